@@ -4,18 +4,18 @@
 //!
 //! `cargo bench --bench authenticators` runs it in full; without `--bench` it runs small, as a test. The hash says that both did the same.
 
-use quorate::auth::{Judge, Open};
-use quorate::base::ring::ring;
-use quorate::base::{Body, GROUP_ONE, NodeId, Number, Origin};
-use quorate::crypto::{DirectionKeys, Keyring, PublicKey, Signed, SigningKey};
-use quorate::wire::Batch;
-use quorate::wire::codec::Heads;
-use quorate::wire::frame::Lane;
-use quorate::wire::hop::{Incoming, LinkId};
-use quorate::wire::members::{Member, Membership};
-use quorate::wire::pbft::{Message, Vote, signed_batch};
-use quorate::wire::roster::{Roll, Roster};
-use quorate::wire::sealer::Sealer;
+use quorate_core::base::ring::ring;
+use quorate_core::base::{Body, GROUP_ONE, NodeId, Number, Origin};
+use quorate_core::crypto::{DirectionKeys, Keyring, PublicKey, Signed, SigningKey};
+use quorate_core::wire::Batch;
+use quorate_core::wire::codec::Heads;
+use quorate_core::wire::frame::Lane;
+use quorate_core::wire::hop::{Incoming, LinkId};
+use quorate_core::wire::members::{Member, Membership};
+use quorate_core::wire::pbft::{Message, Vote, signed_batch};
+use quorate_core::wire::roster::{Roll, Roster};
+use quorate_core::wire::sealer::Sealer;
+use quorate_runtime::auth::{Judge, Open};
 use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::time::Instant;

@@ -8,9 +8,9 @@ mod fixtures {
 }
 
 use fixtures::front::{Front, command};
-use quorate::front::Options;
-use quorate::resp::parse::{Parsed, Parser};
-use quorate::resp::{batch, table};
+use quorate_front::Options;
+use quorate_resp::parse::{Parsed, Parser};
+use quorate_resp::{batch, table};
 use std::hint::black_box;
 use std::time::Instant;
 
@@ -63,7 +63,7 @@ fn steps(name: &str, words: &[&[u8]], rounds: usize) {
             while let Ok(Parsed::Command { used }) = parser.parse(rest, &limits) {
                 let found = table::find(parser.arg(rest, 0));
                 count += usize::from(found.is_some());
-                if let Some(quorate::resp::command::Kind::Data(op)) = found.map(|c| c.kind)
+                if let Some(quorate_resp::command::Kind::Data(op)) = found.map(|c| c.kind)
                     && copies
                 {
                     batch::write(&mut out, op, 0, parser.args(rest, 1));

@@ -3,9 +3,9 @@
 //!
 //! `cargo bench --bench engine` runs it in full; without `--bench` it runs small and without the comparison, as a test.
 
-use quorate::base::Prng;
 use quorate::engine::{ConsensusConfig, ConsensusEngine, Error, block_on};
-use quorate::io::scratch::Scratch;
+use quorate_core::base::Prng;
+use quorate_runtime::io::scratch::Scratch;
 use std::collections::VecDeque;
 use std::io::Write;
 use std::net::TcpListener;

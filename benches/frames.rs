@@ -7,9 +7,9 @@ mod fixtures {
 }
 
 use fixtures::frames::{aligned, append, link};
-use quorate::base::{GroupId, Term};
-use quorate::wire::frame::Lane;
-use quorate::wire::{Message, raft};
+use quorate_core::base::{GroupId, Term};
+use quorate_core::wire::frame::Lane;
+use quorate_core::wire::{Message, raft};
 use std::hint::black_box;
 use std::time::Instant;
 

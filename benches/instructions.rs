@@ -15,15 +15,15 @@ mod fixtures {
 use fixtures::front::{Front, command};
 use fixtures::group::{Group, raft_trio};
 use fixtures::store::{BATCH, bodies, entry_after, filled};
-use quorate::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Prng, Stamp};
-use quorate::protocol::Protocol;
-use quorate::protocol::pbft::{self, Pbft};
-use quorate::resp::Op;
-use quorate::sim::full::{Swarm, World};
-use quorate::sim::table;
-use quorate::store::Replies;
-use quorate::wire::frame::Lane;
-use quorate::wire::{Batch, Message};
+use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Prng, Stamp};
+use quorate_core::protocol::Protocol;
+use quorate_core::protocol::pbft::{self, Pbft};
+use quorate_core::wire::frame::Lane;
+use quorate_core::wire::{Batch, Message};
+use quorate_resp::Op;
+use quorate_sim::full::{Swarm, World};
+use quorate_sim::pbft_cluster;
+use quorate_store::Replies;
 use std::collections::BTreeMap;
 use std::hint::black_box;
 
@@ -153,7 +153,7 @@ fn store_get(count: u64) -> u64 {
 /// The simulator's stand-in signatures keep Ed25519 from hiding the cost of the protocol.
 fn pbft_quartet() -> Group<Pbft> {
     let options = pbft::Options::default();
-    let core = |me: u8| Pbft::new(table::setup(NodeId(me), 4, 1, &options), Instant::ZERO);
+    let core = |me: u8| Pbft::new(pbft_cluster::setup(NodeId(me), 4, 1, &options), Instant::ZERO);
     Group::<Pbft>::new((1..=4).map(core), |message| match message {
         Message::Pbft(message) => message,
         _ => unreachable!("a PBFT core sends only PBFT messages"),

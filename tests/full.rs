@@ -3,10 +3,10 @@
 //! repeats a finding.
 
 use crate::setting;
-use quorate::base::Prng;
-use quorate::sim::full::{Outcome, Swarm, World};
-use quorate::sim::violation::{Violation, catch};
-use quorate::sim::{Coverage, Level, Options, ProtocolName, Reached};
+use quorate_core::base::Prng;
+use quorate_sim::full::{Outcome, Swarm, World};
+use quorate_sim::violation::{Violation, catch};
+use quorate_sim::{Coverage, Level, Options, ProtocolName, Reached};
 use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};

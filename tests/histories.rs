@@ -2,8 +2,8 @@
 //!
 //! The recorded ones are not part of this repository: `QUORATE_HISTORIES` names the folder that holds them and `verdicts.tsv`.
 
-use quorate::sim::history::search::Unlimited;
-use quorate::sim::history::{self, Verdict, formats};
+use quorate_sim::history::search::Unlimited;
+use quorate_sim::history::{self, Verdict, formats};
 use std::io::{BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};

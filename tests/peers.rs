@@ -2,19 +2,19 @@
 //! with a ring of its own. Tests wait for conditions, never for time.
 
 use crossbeam::channel::Receiver;
-use quorate::auth::{self, Open, Seal};
-use quorate::base::ring::{Consumer, Producer, ring};
-use quorate::base::{Body, GroupId, NodeId, Prng, Slot, Stamp, Term};
-use quorate::crypto::{ClusterId, Fingerprint, SecretKey, VerifyingKey};
-use quorate::io::driver::Driver;
-use quorate::io::{Agent, Completion, Entropy, Uring, UringOptions, clock};
-use quorate::net::handshake::Identity;
-use quorate::net::rx::{self, Following, PeerAddress, Rings, Rx};
-use quorate::net::tx::Tx;
-use quorate::wire::hop::{LinkEvent, Opened, Outgoing, PeerNumbers};
-use quorate::wire::members::{Member, Membership};
-use quorate::wire::roster::{Roll, Roster};
-use quorate::wire::{Message, raft};
+use quorate_core::base::ring::{Consumer, Producer, ring};
+use quorate_core::base::{Body, GroupId, NodeId, Prng, Slot, Stamp, Term};
+use quorate_core::crypto::{ClusterId, Fingerprint, SecretKey, VerifyingKey};
+use quorate_core::wire::hop::{LinkEvent, Opened, Outgoing, PeerNumbers};
+use quorate_core::wire::members::{Member, Membership};
+use quorate_core::wire::roster::{Roll, Roster};
+use quorate_core::wire::{Message, raft};
+use quorate_runtime::auth::{self, Open, Seal};
+use quorate_runtime::io::driver::Driver;
+use quorate_runtime::io::{Agent, Completion, Entropy, Uring, UringOptions, clock};
+use quorate_runtime::net::handshake::Identity;
+use quorate_runtime::net::rx::{self, Following, PeerAddress, Rings, Rx};
+use quorate_runtime::net::tx::Tx;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};

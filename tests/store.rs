@@ -1,10 +1,10 @@
 //! The store against redis-server, where it is installed: the same commands, the same replies. Without it there is nothing to compare
 //! with, and the conversations that `cargo test --lib store` holds the store against, which were made by redis-server 7.0, stand alone.
 
-use quorate::base::{Body, GROUP_ONE, NodeId, Origin, Prng, Stamp, Term};
-use quorate::resp::{Op, batch};
-use quorate::store::{HashKey, Options, Replies, Store};
-use quorate::wire::{Entry, EntryKind};
+use quorate_core::base::{Body, GROUP_ONE, NodeId, Origin, Prng, Stamp, Term};
+use quorate_core::wire::{Entry, EntryKind};
+use quorate_resp::{Op, batch};
+use quorate_store::{HashKey, Options, Replies, Store};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;

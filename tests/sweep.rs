@@ -7,11 +7,11 @@
 
 use crate::{first_seed, setting};
 use clap::Parser;
-use quorate::cli::sim::SimArgs;
-use quorate::sim::sweep::{Finding, Sweep, Tally, sweep};
+use quorate_cli::sim::SimArgs;
+use quorate_sim::sweep::{Finding, Sweep, Tally, sweep};
 #[cfg(feature = "canaries")]
-use quorate::sim::violation;
-use quorate::sim::{self, Coverage, Level, Options, ProtocolName, Reached};
+use quorate_sim::violation;
+use quorate_sim::{Coverage, Level, Options, ProtocolName, Reached};
 use std::path::{Path, PathBuf};
 
 fn file(name: &str) -> (PathBuf, String) {
@@ -37,7 +37,7 @@ fn no_property_is_violated_under_random_faults() {
     let tally = sweep(&Sweep {
         seeds: first..first.saturating_add(count),
         options: Options::of(events),
-        run: &sim::run,
+        run: &quorate_sim::run,
         jobs: 2,
         findings_max: 10,
         goes_on: &goes_on,
@@ -65,7 +65,7 @@ fn no_property_is_violated_with_several_groups() {
         let tally = sweep(&Sweep {
             seeds: first..first.saturating_add(count),
             options: Options { level, protocol, groups: true, ..Options::of(6_000) },
-            run: &sim::run,
+            run: &quorate_sim::run,
             jobs: 2,
             findings_max: 10,
             goes_on: &goes_on,
@@ -90,7 +90,7 @@ fn no_property_is_violated_while_members_change() {
         let tally = sweep(&Sweep {
             seeds: first..first.saturating_add(count),
             options: Options { groups, ..options },
-            run: &sim::run,
+            run: &quorate_sim::run,
             jobs: 2,
             findings_max: 10,
             goes_on: &goes_on,
@@ -120,13 +120,13 @@ fn sweep_briefly(protocol: ProtocolName, seeds: u64) {
     let (goes_on, done) = (|| true, |_: &Tally| ());
     for (options, count) in kinds {
         let seeds = first..first.saturating_add(count);
-        let (run, jobs, findings_max) = (&sim::run, 2, 10);
+        let (run, jobs, findings_max) = (&quorate_sim::run, 2, 10);
         let tally = sweep(&Sweep { seeds, options, run, jobs, findings_max, goes_on: &goes_on, done: &done });
         assert!(tally.findings.is_empty(), "{}", describe(&tally.findings));
     }
     // Coverage is judged on fixed seeds, so that it does not depend on the commit.
     let mut coverage = Coverage::default();
-    (1..=20).for_each(|seed| coverage.add(&sim::run(seed, &plain).expect("all holds").coverage));
+    (1..=20).for_each(|seed| coverage.add(&quorate_sim::run(seed, &plain).expect("all holds").coverage));
     for what in [Reached::Written, Reached::Read, Reached::Torn, Reached::Installed, Reached::CoreProgress] {
         assert!(0 < coverage.count(what), "the sweep no longer reaches {:?}", what.name());
     }
@@ -173,7 +173,7 @@ fn no_seed_that_ever_found_something_finds_it_again() {
         let words = command.split_whitespace().skip_while(|word| *word != "sim");
         let Line { args } = Line::try_parse_from(words).unwrap_or_else(|e| panic!("{line}: {e}"));
         for seed in args.range() {
-            if let Err(violation) = sim::run(seed, &args.options()) {
+            if let Err(violation) = quorate_sim::run(seed, &args.options()) {
                 panic!("{cause}: again {violation}\n  {command}");
             }
             ran += 1;
@@ -185,7 +185,9 @@ fn no_seed_that_ever_found_something_finds_it_again() {
 /// What `transcripts.txt` should say, if the runs happen on threads of their own.
 fn transcripts() -> String {
     let runs: Vec<_> = (1..=8_u64)
-        .map(|seed| std::thread::spawn(move || sim::run(seed, &Options::of(2_000)).expect("all holds")))
+        .map(|seed| {
+            std::thread::spawn(move || quorate_sim::run(seed, &Options::of(2_000)).expect("all holds"))
+        })
         .collect();
     let outcomes = runs.into_iter().map(|run| run.join().expect("a run does not panic"));
     (1..).zip(outcomes).map(|(seed, outcome)| format!("{seed} {:016x}\n", outcome.transcript)).collect()
@@ -208,7 +210,7 @@ fn a_seed_has_one_transcript_on_every_thread_and_every_machine() {
 #[cfg(feature = "canaries")]
 #[test]
 fn the_command_outlives_runs_that_end_their_processes() {
-    use quorate::base::canary::Canary;
+    use quorate_core::base::canary::Canary;
     for (bug, property) in
         [(Canary::VoteBeforeDurable, "promises"), (Canary::NextBelowMatch, violation::ASSERTION)]
     {
@@ -225,7 +227,7 @@ fn the_command_outlives_runs_that_end_their_processes() {
             // The same as in this process, to the last word.
             let options = Options { canary: Some(bug), ..Options::of(4000) };
             let seed = failure["seed"].as_u64().expect("a number");
-            let violation = sim::run(seed, &options).expect_err("it is a function of its seed");
+            let violation = quorate_sim::run(seed, &options).expect_err("it is a function of its seed");
             assert_eq!(failure["message"], violation.message);
             assert_eq!(failure["events"], violation.events);
         }

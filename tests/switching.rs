@@ -1,9 +1,9 @@
 //! Whole simulated nodes switch the protocols of their groups under random faults. `quorate sim --level 2 --groups --switch` runs more.
 
-use quorate::crypto::threshold::with_stand_in;
-use quorate::sim::full::{Outcome, Swarm, World};
-use quorate::sim::violation::catch;
-use quorate::sim::{Faults, Level, Options};
+use quorate_core::crypto::threshold::with_stand_in;
+use quorate_sim::full::{Outcome, Swarm, World};
+use quorate_sim::violation::catch;
+use quorate_sim::{Faults, Level, Options};
 
 fn run(seed: u64, nodes: usize, faults: Faults, events: u64) -> Outcome {
     let options = Options {

@@ -3,12 +3,11 @@
 //! they are honest again.
 
 use super::record::{TICK, Tick};
-use super::report::Verified;
-use super::words::grouped;
-use quorate_core::protocol::pbft::liars;
-use quorate_node::admin::client::Client;
+use crate::report::Endured;
+use crate::units::grouped;
+use quorate_core::protocol::pbft::attacks;
+use quorate_runtime::http::client::Client;
 use quorate_runtime::io::process;
-use serde::Serialize;
 use std::time::Duration;
 
 /// Of the calm rate, what counts as being back.
@@ -56,7 +55,7 @@ impl Attack {
     /// or told to this one.
     pub fn amid(name: &str, group: &Group, measured: Duration) -> Attack {
         let nodes = group.processes.len();
-        let attack = liars::Attack::ALL.iter().find(|attack| attack.name() == name);
+        let attack = attacks::Attack::ALL.iter().find(|attack| attack.name() == name);
         let is_of_new_view = attack.is_some_and(|attack| attack.is_of_a_new_view());
         let is_of_voter = attack.is_some_and(|attack| attack.is_of_a_voter());
         let is_of_state = attack.is_some_and(|attack| attack.is_of_a_state());
@@ -152,32 +151,6 @@ fn pause(ticks: &[Tick], from: Duration) -> Duration {
         longest = longest.max(empty);
     }
     TICK * longest
-}
-
-/// What a group still did.
-#[derive(Clone, Debug, Serialize, PartialEq)]
-pub struct Endured {
-    /// The attack's name.
-    pub attack: String,
-    /// The number of Byzantine nodes that ran it.
-    pub liars: usize,
-    /// How often: 0 where nothing happened about which to lie so.
-    pub lies: u64,
-    /// Writes a second while all were honest.
-    pub calm_per_s: f64,
-    /// Writes a second in the second half of the attack.
-    pub attacked_per_s: f64,
-    /// That as a part of the calm figure.
-    pub share: f64,
-    /// The longest time without an answer, from the beginning of the attack on, in tenths of a second.
-    pub pause_ms: f64,
-    /// From the beginning of the attack until a second brought nine tenths of the calm figure, while it went on; none if none did.
-    pub back_amid_ms: Option<f64>,
-    /// The same, from the end of the attack; none if no second of the rest did.
-    pub back_ms: Option<f64>,
-    /// One of several attacks: whether what clients saw is linearizable; none if it was not asked. (A report of one says it itself.)
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub verified: Option<Verified>,
 }
 
 impl Endured {

@@ -1,6 +1,6 @@
 //! Line charts as inline SVG, with round ticks.
 
-use super::words::grouped;
+use crate::units::grouped;
 
 /// The size of a chart, in SVG units.
 const WIDTH: f64 = 860.0;

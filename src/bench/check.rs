@@ -2,7 +2,7 @@
 
 use super::objective::{Objective, too_many_failures};
 use super::report::{Latency, Report};
-use super::words::{duration, grouped};
+use crate::units::{duration, grouped};
 use serde::Serialize;
 use std::time::Duration;
 

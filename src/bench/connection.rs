@@ -162,7 +162,7 @@ impl Connection {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mix::Kind;
+    use crate::workload::mix::Kind;
 
     #[test]
     fn replies_belong_to_the_oldest_commands() {

@@ -8,7 +8,7 @@
 use super::error::LoadError;
 use super::record::{TICK, TICKS_AN_INTERVAL, histogram};
 use super::saved::{self, Saved};
-use super::words::{duration, grouped};
+use crate::units::{duration, grouped};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
@@ -232,7 +232,7 @@ impl Diff {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::place::Place;
+    use crate::data_dir::Place;
     use crate::saved::tests::write_run;
 
     #[test]

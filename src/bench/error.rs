@@ -1,6 +1,5 @@
 //! Why there is no result of a bench, and the exit code that says so.
 
-use super::generator::GenerateError;
 use std::path::{Path, PathBuf};
 
 /// Nothing was measured, or not all of it.
@@ -80,4 +79,36 @@ impl LoadError {
     pub fn file(path: &Path, what: &'static str, source: std::io::Error) -> LoadError {
         LoadError::File { path: path.to_path_buf(), what, source }
     }
+}
+
+/// Why there is no result.
+#[derive(Debug, thiserror::Error)]
+pub enum GenerateError {
+    /// A connection could not be established.
+    #[error("cannot connect to {endpoint}: {source}")]
+    Connect {
+        /// The server's address.
+        endpoint: String,
+        /// The error from the operating system.
+        source: std::io::Error,
+    },
+    /// The password or the command was refused before the load began.
+    #[error("{endpoint} rejected the password: {text}")]
+    Password {
+        /// The server's address.
+        endpoint: String,
+        /// The server's error reply.
+        text: String,
+    },
+    /// It is no server of ours.
+    #[error("{endpoint}: {source}")]
+    Reply {
+        /// The server's address.
+        endpoint: String,
+        /// The parse error.
+        source: crate::reply::NotResp,
+    },
+    /// Ctrl-C, or the process was told to end.
+    #[error("interrupted: there is no result")]
+    Interrupted,
 }

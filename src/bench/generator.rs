@@ -10,15 +10,16 @@ mod preload;
 
 use super::arrivals::{Arrivals, Timetable};
 use super::connection::{Connection, State};
-use super::deal::Deal;
 use super::etcd::Session;
-use super::mix::Mix;
 use super::plan::Plan;
 use super::record::{Recorder, TICK};
 use super::reply::{Answer, Errors, Replies, ReplyReader};
 use super::report::Preloaded;
-use super::witness::{Testimony, Witness};
 use super::workload::Workload;
+use crate::dispatch::Deal;
+use crate::error::GenerateError;
+use crate::history::{Testimony, Witness};
+use crate::workload::mix::Mix;
 use quorate_core::base::{Instant, ReadMode};
 use quorate_runtime::io::driver::{Completion, Driver, Fd, Op, Outcome, Token};
 use std::sync::Arc;
@@ -37,38 +38,6 @@ const PACE: Duration = Duration::from_micros(200);
 
 /// The name of every operation is its connection; sends have this bit set.
 const SENDING: u64 = 1 << 32;
-
-/// Why there is no result.
-#[derive(Debug, thiserror::Error)]
-pub enum GenerateError {
-    /// A connection could not be established.
-    #[error("cannot connect to {endpoint}: {source}")]
-    Connect {
-        /// The server's address.
-        endpoint: String,
-        /// The error from the operating system.
-        source: std::io::Error,
-    },
-    /// The password or the command was refused before the load began.
-    #[error("{endpoint} rejected the password: {text}")]
-    Password {
-        /// The server's address.
-        endpoint: String,
-        /// The server's error reply.
-        text: String,
-    },
-    /// It is no server of ours.
-    #[error("{endpoint}: {source}")]
-    Reply {
-        /// The server's address.
-        endpoint: String,
-        /// The parse error.
-        source: super::reply::NotResp,
-    },
-    /// Ctrl-C, or the process was told to end.
-    #[error("interrupted: there is no result")]
-    Interrupted,
-}
 
 /// Where a load stands; an observer hears of each once, in this order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,13 +1,14 @@
 //! Observes the groups of the local cluster from outside: whether they all serve, who leads them, and what they cost at rest.
 
 use super::error::LoadError;
-use super::generator::{GenerateError, KilledAt, Observer};
+use super::generator::{KilledAt, Observer};
 use super::local::Cluster;
 use super::machine;
 use super::report::AtRest;
 use super::topology::{LOAD_CLASS, Topology};
+use crate::error::GenerateError;
 use quorate_core::base::Instant;
-use quorate_node::admin::client::Client;
+use quorate_runtime::http::client::Client;
 use quorate_runtime::io::{clock, process};
 use std::io::{self, BufRead, BufReader, Write};
 use std::sync::Arc;
@@ -80,7 +81,7 @@ fn await_serving(endpoint: &str, mut keys: Vec<String>, stop: &dyn Fn() -> bool)
 }
 
 fn probe(endpoint: &str, keys: &[String], served: &mut [bool], last_error: &mut String) -> io::Result<()> {
-    let mut stream = BufReader::new(super::ask::connect_with(endpoint, REPLY_WITHIN)?);
+    let mut stream = BufReader::new(crate::node_info::connect_with(endpoint, REPLY_WITHIN)?);
     let reply =
         |stream: &mut BufReader<_>| stream.lines().next().unwrap_or(Err(io::ErrorKind::UnexpectedEof.into()));
     stream.get_mut().write_all(super::connection::RELAXED_ORDER)?;

@@ -1,10 +1,10 @@
 //! Applies scheduled faults to the local cluster, on a thread beside the load.
 
-use super::ask;
 use super::error::LoadError;
 use super::generator::{Observer, Phase};
 use super::local::Cluster;
 use super::schedule::{Action, Fault, Injected, Victim};
+use crate::node_info;
 use quorate_core::base::Instant;
 use quorate_runtime::io::{clock, process};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -98,7 +98,7 @@ impl Injector<'_> {
             let nodes: Vec<usize> = (0..self.active.len()).filter(is_reachable).collect();
             let all = self.cluster.endpoints();
             let endpoints: Vec<String> = nodes.iter().map(|node| all[*node].clone()).collect();
-            ask::leader(&endpoints, None).ok().map(|place| nodes[place])
+            node_info::leader(&endpoints, None).ok().map(|place| nodes[place])
         };
         match victim {
             Victim::Node(node) => Some(node).filter(is_healthy),

@@ -2,7 +2,7 @@
 
 use super::error::LoadError;
 use super::report::Report;
-use super::words::{duration, grouped};
+use crate::units::{duration, grouped};
 
 /// The results of one of the compared configurations.
 #[derive(Clone, Debug)]

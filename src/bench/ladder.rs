@@ -10,8 +10,8 @@ use super::objective::Objective;
 use super::plan::Plan;
 use super::report::{CpuPerOperation, Latency, Report, RoundTrip};
 use super::run::{AsNative, Options, Outcome, Testbed};
-use super::scenario::Scenario;
-use super::words::{duration, grouped, percent_change};
+use crate::run::scenario::Scenario;
+use crate::units::{duration, grouped, percent_change};
 use serde::Serialize;
 
 /// The first steps, in percent of the capacity. Further ones rise by a tenth each.

@@ -6,13 +6,18 @@
 //! result. The harness is not part of the data plane, and treats nodes only as processes that speak RESP.
 
 pub mod cli;
+pub mod data_dir;
+mod dispatch;
+pub mod history;
+pub mod host_stalls;
+pub mod node_info;
 pub mod run;
+pub mod units;
 
 pub mod etcd;
 pub mod generator;
 pub mod plan;
 pub mod reply;
-pub mod witness;
 pub mod workload;
 
 pub mod readback;
@@ -23,7 +28,6 @@ pub mod interleave;
 pub mod launch;
 pub mod limit;
 pub mod local;
-pub mod place;
 
 pub mod proxy;
 pub mod wan;
@@ -32,26 +36,20 @@ pub mod machine;
 pub mod page;
 pub mod record;
 pub mod report;
-pub mod standstills;
 
-pub mod ask;
 pub mod error;
 
 mod arrivals;
 mod chart;
 mod check;
 mod connection;
-mod deal;
 mod diff;
-mod faults;
 mod groups;
 mod injector;
 mod ladder;
 mod merge;
-mod mix;
 mod objective;
 mod saved;
-mod scenario;
 mod schedule;
 mod stages;
 #[cfg(test)]
@@ -59,12 +57,11 @@ mod stall_tests;
 #[cfg(test)]
 mod tests;
 mod topology;
-pub mod words;
 
 pub use error::LoadError;
-pub use mix::Mix;
+pub use history::Witness;
 pub use objective::Objective;
 pub use plan::{Distribution, Plan};
 pub use report::Report;
 pub use run::{Options, Outcome, Target, run};
-pub use witness::Witness;
+pub use workload::mix::Mix;

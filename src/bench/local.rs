@@ -3,17 +3,18 @@
 //! It is made by the program's own commands, `init` and `start`, so that what is measured is what people run. No child outlives us: it
 //! ends when its standard input closes.
 
-use super::ask;
 use super::error::LoadError;
 use super::launch::{self, Process};
 use super::proxy::{Shape, control};
 use super::topology::Topology;
 use super::wan::{self, Site, Wan};
+use crate::node_info;
 use quorate_core::base::Prng;
-use quorate_node::admin::Token;
-use quorate_node::admin::client::{Client, PATIENCE};
 use quorate_runtime::config::cores::Cores;
 use quorate_runtime::config::{Layers, ProtocolKind, groups, units};
+use quorate_runtime::http::client::Client;
+use quorate_runtime::http::client::PATIENCE;
+use quorate_runtime::http::token::Token;
 use quorate_runtime::io::clock;
 use serde::Deserialize;
 use std::io::Write;
@@ -222,7 +223,7 @@ impl Cluster {
         let endpoints = self.endpoints();
         let limit = clock::monotonic().after(patience);
         loop {
-            match ask::leader(&endpoints, None) {
+            match node_info::leader(&endpoints, None) {
                 Ok(leader) => return Ok(leader),
                 Err(last) if limit <= clock::monotonic() => {
                     return Err(LoadError::NoLeader { endpoints: endpoints.join(", "), last });

@@ -1,10 +1,10 @@
 //! `bench merge`: adds the results of load hosts that ran at the same time.
 
 use super::error::LoadError;
-use super::mix::Kind;
 use super::record::{Recorder, TICK, Tick, histogram};
 use super::report::{CpuPerOperation, Latency, Merged, Moment, OperationReport, Report};
 use super::saved::{self, Saved};
+use crate::workload::mix::Kind;
 use hdrhistogram::Histogram;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -134,7 +134,7 @@ fn overlap(runs: &[Saved]) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::place::Place;
+    use crate::data_dir::Place;
     use crate::saved::tests::write_run;
 
     #[test]

@@ -1,7 +1,7 @@
 //! [`Objective`]: limits on latency percentiles that a run must meet (`--slo`).
 
 use super::report::{Latency, Report};
-use super::words::{duration, grouped};
+use crate::units::{duration, grouped};
 use quorate_runtime::config::units;
 use std::fmt;
 use std::time::Duration;

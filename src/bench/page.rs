@@ -4,7 +4,7 @@ use super::chart::{Axis, Chart};
 use super::ladder::{Climb, Ladder, Step};
 use super::record::{Recorder, TICK, Tick};
 use super::report::{FaultReport, Latency, OperationReport, Report, StageReport, per_second};
-use super::words::{duration, grouped};
+use crate::units::{duration, grouped};
 use std::collections::BTreeMap;
 
 const HEAD: &str = "<!doctype html><html lang=en><head><meta charset=utf-8>\

@@ -1,13 +1,13 @@
 //! After a load every key that it touched is read once more: a write that was acknowledged and lost shows here at the latest.
 
-use super::ask;
 use super::connection::RELAXED_ORDER;
 use super::error::LoadError;
 use super::generator::Setup;
 use super::plan::Plan;
 use super::reply::{Answer, Errors, ReplyReader};
-use super::witness::{Testimony, Witness};
 use super::workload::{Asked, Workload};
+use crate::history::{Testimony, Witness};
+use crate::node_info;
 use bytes::BytesMut;
 use quorate_runtime::io::clock;
 use std::io::{Read, Write};
@@ -83,7 +83,7 @@ struct Reader<'a> {
 impl Reader<'_> {
     /// Reads these keys; those that were refused.
     fn read(&mut self, endpoint: &str, password: Option<&str>, keys: &[u64]) -> std::io::Result<Vec<u64>> {
-        let mut stream = ask::connect_with(endpoint, self.timeout)?;
+        let mut stream = node_info::connect_with(endpoint, self.timeout)?;
         let mut out = BytesMut::new();
         if let Some(password) = password {
             out.extend_from_slice(

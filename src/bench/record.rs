@@ -1,6 +1,6 @@
 //! What a load has seen: latencies as HDR histograms, in all and by interval, and a timeline.
 
-use super::mix::Kind;
+use crate::workload::mix::Kind;
 use hdrhistogram::Histogram;
 use hdrhistogram::serialization::V2DeflateSerializer;
 use hdrhistogram::serialization::interval_log::{IntervalLogWriterBuilder, Tag};

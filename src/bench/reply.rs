@@ -1,7 +1,7 @@
 //! Reading replies: only where each ends and whether it is an error. Bytes come in any pieces; bulk data is skipped, unless somebody
 //! holds answers against what was asked.
 
-use quorate_store::resp::read::{Item, Kind, split_line};
+use quorate_resp::read::{Item, Kind, split_line};
 use std::collections::BTreeMap;
 
 /// A line longer than this is no reply of a server that we measure.

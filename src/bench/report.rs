@@ -1,10 +1,9 @@
 //! What a bench says in the end: one value, printed as a table for people and as JSON for programs. The names in it are stable.
 
-use super::attack::Endured;
 use super::machine::Host;
 use super::record::{Recorder, Tick};
-use super::standstills::Standstills;
-use super::words::{duration, grouped, percent_change};
+use crate::host_stalls::Standstills;
+use crate::units::{duration, grouped, percent_change};
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -661,6 +660,32 @@ pub(super) fn sample() -> Report {
         command: "quorate bench".into(),
         ..Report::default()
     }
+}
+
+/// What a group still did.
+#[derive(Clone, Debug, Serialize, PartialEq)]
+pub struct Endured {
+    /// The attack's name.
+    pub attack: String,
+    /// The number of Byzantine nodes that ran it.
+    pub liars: usize,
+    /// How often: 0 where nothing happened about which to lie so.
+    pub lies: u64,
+    /// Writes a second while all were honest.
+    pub calm_per_s: f64,
+    /// Writes a second in the second half of the attack.
+    pub attacked_per_s: f64,
+    /// That as a part of the calm figure.
+    pub share: f64,
+    /// The longest time without an answer, from the beginning of the attack on, in tenths of a second.
+    pub pause_ms: f64,
+    /// From the beginning of the attack until a second brought nine tenths of the calm figure, while it went on; none if none did.
+    pub back_amid_ms: Option<f64>,
+    /// The same, from the end of the attack; none if no second of the rest did.
+    pub back_ms: Option<f64>,
+    /// One of several attacks: whether what clients saw is linearizable; none if it was not asked. (A report of one says it itself.)
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verified: Option<Verified>,
 }
 
 #[cfg(test)]

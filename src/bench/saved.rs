@@ -1,10 +1,10 @@
 //! The files of a result directory: writes them, and reads them back for `bench diff` and `bench merge`.
 
 use super::error::LoadError;
-use super::mix::Kind;
 use super::page::page;
 use super::record::{Recorder, histogram};
 use super::report::Report;
+use crate::workload::mix::Kind;
 use hdrhistogram::Histogram;
 use hdrhistogram::serialization::Deserializer;
 use hdrhistogram::serialization::interval_log::{IntervalLogIterator, LogEntry};
@@ -167,7 +167,7 @@ pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::place::Place;
+    use crate::data_dir::Place;
     use crate::report::{Latency, Moment, sample};
 
     /// Writes a run of reads that starts at second `start`. Each of its seconds has this many commands a tick, of this latency.

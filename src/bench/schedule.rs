@@ -1,8 +1,8 @@
 //! Faults on a schedule (`--fault`): their syntax, and how long the cluster took to recover. `injector` applies them.
 
 use super::record::{Recorder, TICK};
+use quorate_runtime::config::knobs::FLUSH_DELAY_MS_MAX;
 use quorate_runtime::config::units;
-use quorate_runtime::log::FLUSH_DELAY_MS_MAX;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! The breakdown by stage: what the nodes' histograms `quorate_stage_seconds` gained during a load.
 
-use quorate_node::admin::client::Client;
+use quorate_runtime::http::client::Client;
 use quorate_runtime::meter::stages::Stage;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -1,9 +1,10 @@
 //! The generator against servers that stall, disappear or refuse the preload.
 
-use super::generator::{GenerateError, Measured, Setup, generate_with};
+use super::generator::{Measured, Setup, generate_with};
 use super::plan::Plan;
 use super::report::Preloaded;
 use super::tests::{Answer, Phases, plan, read_command, responder};
+use crate::error::GenerateError;
 use quorate_runtime::io::{Uring, UringOptions};
 use std::io::{BufReader, Write};
 use std::sync::Arc;
@@ -60,7 +61,7 @@ fn a_closed_loop_records_its_window_even_if_the_stall_began_in_the_warm_up() {
 
 #[test]
 fn a_closed_loop_counts_the_commands_that_wait_for_a_server_that_is_gone() {
-    let place = super::place::Place::choose(None, true).unwrap();
+    let place = crate::data_dir::Place::choose(None, true).unwrap();
     let path = place.path().join("socket");
     let listener = std::os::unix::net::UnixListener::bind(&path).unwrap();
     std::thread::spawn(move || {

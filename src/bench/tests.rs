@@ -3,10 +3,10 @@
 use super::generator::{Measured, Observer, Phase, Setup, generate, generate_with};
 use super::limit::node::{self, NodeOptions, Stop};
 use super::limit::pbft::MESSAGE_BYTES;
-use super::mix::{Kind, Mix};
 use super::plan::{Distribution, Plan};
-use super::witness::{Ended, Seen, Witness};
 use super::workload::{KEY_PREFIX, Workload};
+use crate::history::{Ended, Seen, Witness};
+use crate::workload::mix::{Kind, Mix};
 use quorate_core::base::{GROUP_ONE, View};
 use quorate_core::wire::codec::{self, Heads};
 use quorate_core::wire::{Message, frame, pbft};
@@ -356,7 +356,7 @@ fn bare(
 
 #[test]
 fn the_bare_machine_answers_every_command_once() {
-    let place = super::place::Place::choose(None, true).unwrap();
+    let place = crate::data_dir::Place::choose(None, true).unwrap();
     let plan = Plan { read_percent: 0, value_bytes: 3000, in_flight: 64, ..plan() };
     let command_bytes = Workload::new(&plan, 0).write_bytes();
     for (nodes, pbft) in [(3, None), (1, Some(7)), (4, Some(7)), (4, Some(4)), (7, Some(7))] {
@@ -392,16 +392,16 @@ fn a_question_who_leads_goes_from_node_to_node() {
     };
     let refuses = responder(Box::new(|_, _| Some(b"-LOADING wait\r\n".to_vec())));
     let endpoints = [refuses.clone(), says("slave"), says("master")];
-    assert_eq!(super::ask::leader(&endpoints, None), Ok(2));
-    let nobody = super::ask::leader(&endpoints[..2], None).unwrap_err();
+    assert_eq!(crate::node_info::leader(&endpoints, None), Ok(2));
+    let nobody = crate::node_info::leader(&endpoints[..2], None).unwrap_err();
     assert!(nobody.contains("role:slave"), "{nobody}");
-    assert!(super::ask::leader(&[refuses], None).unwrap_err().contains("LOADING"));
+    assert!(crate::node_info::leader(&[refuses], None).unwrap_err().contains("LOADING"));
 }
 
 #[test]
 fn a_node_that_ends_before_it_is_ready_is_reported_with_its_last_lines() {
     use std::os::unix::fs::PermissionsExt;
-    let place = super::place::Place::choose(None, true).unwrap();
+    let place = crate::data_dir::Place::choose(None, true).unwrap();
     let program = place.path().join("node.sh");
     let layout = r#"{"nodes":[{"id":1,"config":"/nowhere/node-1.toml","client":"127.0.0.1:1","peer":"127.0.0.1:2","admin":"127.0.0.1:3"}]}"#;
     let script = format!(

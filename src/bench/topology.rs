@@ -2,9 +2,7 @@
 //!
 //! A class is selected by a number in the key, and a partition by a hash tag: `key:0003:{a0Zx}000000000123`.
 
-use super::error::LoadError;
 use super::plan::Plan;
-use super::run::{Options, Target};
 use super::workload::KEY_PREFIX;
 use clap::Args;
 use quorate_core::base::ReadMode;
@@ -80,41 +78,6 @@ impl Topology {
     /// The number of groups without load. Their ids follow those of the busy ones.
     pub fn idle(self) -> u32 {
         self.idle_groups.unwrap_or(0)
-    }
-
-    pub fn check(self, options: &Options) -> Result<(), LoadError> {
-        let (busy, all, keys) = (self.busy(), self.busy() + self.idle(), options.plan.keys);
-        let problem = match &options.target {
-            _ if GROUPS_MAX < all => {
-                format!(
-                    "these flags ask for {all} groups, but a cluster has at most {GROUPS_MAX}; lower them"
-                )
-            }
-            _ if keys < u64::from(busy) => {
-                format!("--keys is {keys}, but each of the {busy} groups needs a key; raise it")
-            }
-            Target::Local { native: true, .. } if 1 < busy => {
-                "--native reaches only group 1; omit --groups and --partitions".to_owned()
-            }
-            _ if self.relaxed_order && options.plan.etcd => {
-                "etcd:// has no CLIENT ORDER; omit --relaxed-order".to_owned()
-            }
-            _ if self.read_mode == ReadMode::Linearizable => return Ok(()),
-            _ if options.plan.read_percent == 0 => {
-                "--read-mode has no effect without reads; add --reads 100".to_owned()
-            }
-            Target::Local { native: true, .. } => {
-                "a native client has no read modes; omit --read-mode".to_owned()
-            }
-            _ if options.verify && self.read_mode.allows_stale() => {
-                let mode = self.read_mode.name();
-                format!(
-                    "--verify checks linearizability, which {mode} reads do not have; omit it, or use --read-mode lease"
-                )
-            }
-            _ => return Ok(()),
-        };
-        Err(LoadError::Usage(problem))
     }
 
     /// The flags for `init`. Defaults are left out, because `--program` may name a release that lacks these flags.

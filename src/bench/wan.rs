@@ -129,7 +129,7 @@ pub fn redirect(config: &Path, via: impl Fn(u8) -> Option<String>) -> Result<(),
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::place::Place;
+    use crate::data_dir::Place;
 
     #[test]
     fn far_networks_get_patient_elections() {

@@ -1,9 +1,10 @@
 //! [`Activity`]: what a cluster did between two answers of `GET /overview`. `ctl top` and `ctl latency` show it.
 
 use super::exit::{Exit, Failure};
-use quorate_node::admin::client::{Client, ClientError};
-use quorate_node::admin::console::{ClassTotals, Histogram, Overview, StageTotals, Summary};
+use quorate_node::status::Client;
+use quorate_node::status::overview::{ClassTotals, Histogram, Overview, StageTotals, Summary};
 use quorate_runtime::config::units;
+use quorate_runtime::http::client::ClientError;
 use quorate_runtime::meter::Stage;
 use serde_json::Value;
 use std::collections::BTreeMap;

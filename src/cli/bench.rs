@@ -5,10 +5,9 @@ use super::exit::{Exit, Failure};
 use super::output::{Output, put};
 use super::verify::{Book, Judgement};
 use quorate_bench::LoadError;
-use quorate_bench::attack::Endured;
 use quorate_bench::cli::{self, BenchArgs, LimitNodeArgs};
 use quorate_bench::generator::Measured;
-use quorate_bench::report::Report;
+use quorate_bench::report::{Endured, Report};
 use quorate_bench::run::Outcome;
 use std::path::Path;
 

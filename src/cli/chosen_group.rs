@@ -4,7 +4,8 @@ use super::exit::{Exit, Failure};
 use quorate_core::base::GroupId;
 use quorate_core::catalog::DEFAULT_CLASS;
 use quorate_core::catalog::change::check_name;
-use quorate_node::admin::client::{Client, ClientError, PATIENCE};
+use quorate_node::status::Client;
+use quorate_runtime::http::client::{ClientError, PATIENCE};
 use serde::Deserialize;
 use std::ops::Range;
 

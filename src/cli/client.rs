@@ -1,18 +1,17 @@
 //! `quorate client`: a native client of a PBFT group, for Redis clients beside it.
 
 use super::exit::{Exit, Failure};
-use super::lineage;
 use super::output::Output;
 use super::settings::Settings;
 use super::start::stop_with_stdin;
+use crate::certificate_chain;
 use clap::Args;
 use quorate_bench::LoadError;
 use quorate_bench::local::NativeClient;
 use quorate_core::base::NodeId;
 use quorate_core::crypto::SecretKey;
-use quorate_node::keys;
-use quorate_node::members;
-use quorate_node::outside::Outside;
+use quorate_node::identity::{keys, members};
+use quorate_node::native_client::Outside;
 use quorate_runtime::config::{ClientCerts, address};
 use quorate_runtime::io::clock::wall;
 use quorate_runtime::io::{Driver, process};
@@ -72,7 +71,7 @@ pub fn run(args: &ClientArgs, output: Output) -> Result<(), Failure> {
         );
         return Err(Failure::new(Exit::Usage, message));
     }
-    let lineage = lineage::read(&config, args.charter.as_deref(), members::beginning_of)?;
+    let lineage = certificate_chain::read(&config, args.charter.as_deref(), members::beginning_of)?;
     process::share_memory();
     if args.stop_with_stdin {
         stop_with_stdin()?;

@@ -1,7 +1,8 @@
 //! The node processes of `demo`, by node id. They log to our standard error, and stop when we end.
 
 use super::exit::{Exit, Failure};
-use super::init::{Layout, NodeLayout};
+use super::init::Layout;
+use crate::files::NodeLayout;
 use quorate_bench::launch::{self, NotReady, Process};
 use quorate_core::base::NodeId;
 use quorate_runtime::io::{clock, process};

@@ -10,7 +10,6 @@ use super::features::{self, FeaturesAsk};
 use super::groups::{self, GroupsAsk, Target};
 use super::healing::{self, HealingAsk};
 use super::latency::{self, LatencyArgs};
-use super::lineage;
 use super::members::drain::{self, DrainArgs};
 use super::members::{self, KeysAsk, MembersAsk};
 use super::output::{Output, columns};
@@ -18,12 +17,14 @@ use super::partition::{self, MonitorArgs};
 use super::settings::read;
 use super::suspects::{self, SuspectsArgs};
 use super::top::{self, TopArgs};
+use crate::certificate_chain;
 use clap::{Args, Subcommand};
 use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_core::protocol::ProtocolKind;
-use quorate_node::admin::client::{Client, ClientError, PATIENCE};
-use quorate_node::admin::{Facts, Token};
+use quorate_node::status::{Client, Facts};
 use quorate_runtime::config::{Resolved, address};
+use quorate_runtime::http::client::{ClientError, PATIENCE};
+use quorate_runtime::http::token::Token;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
@@ -132,7 +133,7 @@ enum LeaderAsk {
 
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Failure {
-        quorate_node::members::change::Failure::from(error).into()
+        quorate_node::control::members::Failure::from(error).into()
     }
 }
 
@@ -425,14 +426,14 @@ impl Told {
 fn present(config: &Resolved) -> Vec<String> {
     let named = config.cluster.members.iter().chain(&config.cluster.joined);
     let named: Vec<String> = named.filter_map(|member| member.admin.clone()).collect();
-    if quorate_node::members::has_learners(config) {
+    if quorate_node::identity::members::has_learners(config) {
         let found = members::nodes::Nodes::find(config, &[]);
         return if found.membership.epoch == 0 { named } else { found.addresses() };
     }
     if config.cluster.operator.is_none() || !config.group.protocol.capabilities().is_reconfigurable() {
         return named;
     }
-    let lineage = lineage::shown(config, &named);
+    let lineage = certificate_chain::shown(config, &named);
     let now = lineage.latest().members.iter().map(|member| member.admin.clone());
     // In the first epoch the configuration lists just these.
     let now: Vec<String> = now.filter(|admin| !admin.is_empty()).collect();
@@ -749,7 +750,7 @@ mod tests {
 
     #[test]
     fn a_follower_that_is_not_being_replicated_to_and_a_wrong_clock_are_warned_of() {
-        let follower = |node, state: &str| quorate_node::admin::status::FollowerFacts {
+        let follower = |node, state: &str| quorate_node::status::FollowerFacts {
             node,
             matched: 1,
             behind: 7,

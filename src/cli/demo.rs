@@ -5,9 +5,9 @@ mod chaos;
 use super::cluster::Children;
 use super::exit::{Exit, Failure};
 use super::init::{self, InitArgs, Layout};
-use super::lineage;
 use super::output::Output;
-use super::topology::{self, Topology};
+use crate::certificate_chain;
+use crate::init::topology::{self, Topology};
 use crate::tls::{self, Security};
 use chaos::Chaos;
 use clap::Args;
@@ -206,9 +206,9 @@ fn same(args: &DemoArgs, found: Layout) -> Result<Layout, Failure> {
 /// The members may have changed since the cluster was made. Those that have stayed know it.
 fn refuse_changed(layout: &Layout, config: &Resolved) -> Result<(), Failure> {
     let admins: Vec<String> = layout.nodes.iter().map(|node| node.admin.clone()).collect();
-    let now = match quorate_node::members::has_learners(config) {
+    let now = match quorate_node::identity::members::has_learners(config) {
         true => super::members::nodes::Nodes::find(config, &admins).membership.nodes(),
-        false => lineage::shown(config, &admins).latest().nodes(),
+        false => certificate_chain::shown(config, &admins).latest().nodes(),
     };
     if now == config.cluster.nodes() {
         return Ok(());

@@ -3,8 +3,8 @@
 
 use super::chosen_group::ChosenGroup;
 use super::exit::{Exit, Failure};
-use super::lineage;
 use super::output::{Output, columns};
+use crate::certificate_chain;
 use bytes::Bytes;
 use clap::Args;
 use quorate_core::base::hex::{from_hex, to_hex};
@@ -12,10 +12,11 @@ use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_core::catalog::Catalog;
 use quorate_core::protocol::bft::{CertificateChain, Verdict};
 use quorate_core::protocol::registry;
-use quorate_node::admin::client::{Client, ClientError, PATIENCE};
-use quorate_node::admin::keeper::proofs;
-use quorate_node::members;
+use quorate_node::identity::members;
+use quorate_node::snapshot_files::proofs;
+use quorate_node::status::Client;
 use quorate_runtime::config::Resolved;
+use quorate_runtime::http::client::{ClientError, PATIENCE};
 use serde_json::{Value, json};
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -149,8 +150,8 @@ fn verify_in(catalog: &Catalog, group: GroupId, config: &Resolved, proof: &[u8])
 /// How the members came about.
 fn lineage_of(args: &EvidenceArgs, config: &Resolved, nodes: &[String]) -> Result<CertificateChain, Failure> {
     match &args.charter {
-        None if !args.is_offline() => Ok(lineage::shown(config, nodes)),
-        path => lineage::read(config, path.as_deref(), members::lineage_of),
+        None if !args.is_offline() => Ok(certificate_chain::shown(config, nodes)),
+        path => certificate_chain::read(config, path.as_deref(), members::lineage_of),
     }
 }
 
@@ -345,14 +346,15 @@ mod tests {
         let scratch = quorate_runtime::io::scratch::Scratch::new("judged");
         let args = InitArgs { protocol: "pbft".into(), ..InitArgs::of(scratch.path(), 4) };
         let made = init::create(&args).unwrap();
-        let read = |node: &init::NodeLayout| Layers::from_file(&node.config).unwrap().resolve().unwrap();
+        let read =
+            |node: &crate::files::NodeLayout| Layers::from_file(&node.config).unwrap().resolve().unwrap();
         let key = |node| -> SigningKey {
             let text = std::fs::read_to_string(&read(node).node.key_file).unwrap();
             SecretKey::parse(text.trim()).unwrap().signing()
         };
         let (config, keys) = (read(&made.nodes[0]), made.nodes.iter().map(key).collect::<Vec<_>>());
         let (early, late) = (&keys[3], SigningKey::from_entropy([9; 32]));
-        let first = quorate_node::members::lineage(&config);
+        let first = quorate_node::identity::members::lineage(&config);
         let mut membership = first.latest().clone();
         (membership.epoch, membership.members[3].signing_key) = (1, late.public());
         let vote = Vote { slot: Slot(64), digest: Digest([1; 32]) };
@@ -399,7 +401,8 @@ mod tests {
 
     #[test]
     fn a_proof_of_another_group_is_judged_by_the_members_of_that_group() {
-        use super::super::{init, topology};
+        use super::super::init;
+        use crate::init::topology;
         use quorate_core::wire::pbft::signed_checkpoint;
         let scratch = quorate_runtime::io::scratch::Scratch::new("judged-groups");
         let groups =
@@ -409,7 +412,7 @@ mod tests {
             .unwrap()
             .first_config()
             .unwrap();
-        let key = quorate_node::keys::read(&config.node.key_file).unwrap().signing();
+        let key = quorate_node::identity::keys::read(&config.node.key_file).unwrap().signing();
         let verdict = |claimed, signed_for| {
             let signed = |value| {
                 let vote = Vote { slot: Slot(64), digest: Digest([value; 32]) };

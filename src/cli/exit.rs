@@ -1,6 +1,6 @@
 //! Exit codes: stable, so that scripts may rely on them.
 
-use quorate_node::members::change::{self, Kind};
+use quorate_node::control::members::{self, Kind};
 use quorate_runtime::config::ConfigError;
 use std::fmt;
 use std::process::ExitCode;
@@ -97,8 +97,8 @@ impl From<ConfigError> for Failure {
     }
 }
 
-impl From<change::Failure> for Failure {
-    fn from(change::Failure { kind, message }: change::Failure) -> Failure {
+impl From<members::Failure> for Failure {
+    fn from(members::Failure { kind, message }: members::Failure) -> Failure {
         let exit = match kind {
             Kind::Usage => Exit::Usage,
             Kind::NoConnection => Exit::NoConnection,

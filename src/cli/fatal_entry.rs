@@ -3,11 +3,11 @@
 use super::exit::{Exit, Failure};
 use super::output::Output;
 use clap::Args;
-use quorate_node::admin::keeper::files;
-use quorate_node::boot::snapshots;
-use quorate_node::crash_loop::{EntryId, Skips, fatal_entries};
+use quorate_node::groups::crash_loop::{EntryId, Skips, fatal_entries};
+use quorate_node::snapshot_files;
+use quorate_node::startup::recovery::snapshots;
+use quorate_resp::skip::describe;
 use quorate_runtime::log::inspect::identity;
-use quorate_store::resp::skip::describe;
 use serde_json::json;
 use std::io::ErrorKind;
 use std::num::NonZeroUsize;
@@ -85,7 +85,7 @@ pub(super) fn skip(args: &SkipArgs, output: Output) -> Result<(), Failure> {
             ));
         }
     }
-    let found = match files::survey(&snapshots(dir), id.group) {
+    let found = match snapshot_files::survey(&snapshots(dir), id.group) {
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
         found => found.map_err(|error| Failure::io(&snapshots(dir), "read it", &error))?,
     };

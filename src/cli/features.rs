@@ -4,8 +4,9 @@ use super::exit::{Exit, Failure};
 use super::output::{Output, put};
 use super::suspects::ask_all;
 use clap::Subcommand;
-use quorate_node::admin::Token;
-use quorate_node::admin::client::{Client, ClientError, PATIENCE};
+use quorate_node::status::Client;
+use quorate_runtime::http::client::{ClientError, PATIENCE};
+use quorate_runtime::http::token::Token;
 use serde_json::json;
 use std::path::PathBuf;
 

@@ -5,9 +5,10 @@ use super::exit::Failure;
 use super::output::{Output, columns};
 use clap::Subcommand;
 use clap::builder::PossibleValuesParser;
-use quorate_node::admin::Token;
-use quorate_node::admin::client::{Client, PATIENCE};
+use quorate_node::status::Client;
 use quorate_runtime::config::HealingMode;
+use quorate_runtime::http::client::PATIENCE;
+use quorate_runtime::http::token::Token;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 

@@ -9,11 +9,10 @@ use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_core::catalog::{Catalog, DEFAULT_CLASS};
-use quorate_node::admin::keeper::files::{self, Found};
-use quorate_node::admin::keeper::stored::{Part, Reader};
-use quorate_runtime::log::inspect;
-use quorate_runtime::log::{LogError, SuperblockError};
-use quorate_store::inspect::{Inspection, Summary};
+use quorate_node::snapshot_files::format::{Part, Reader};
+use quorate_node::snapshot_files::{self, Found};
+use quorate_runtime::log::{LogError, SuperblockError, inspect};
+use quorate_store::snapshot::inspect::{Inspection, Summary};
 use serde_json::{Value, json};
 use std::io::{ErrorKind, IsTerminal};
 use std::ops::RangeInclusive;
@@ -155,7 +154,7 @@ fn snapshots(dir: &Path, selection: &Selection, output: Output) -> Result<(), Fa
     // One of the data directory, or its folder of snapshots itself.
     let folder = Some(dir.join("snapshots")).filter(|inner| inner.is_dir()).unwrap_or_else(|| dir.to_owned());
     let ids = selection.ids(|| Ok(log::Logs::read(dir, None)?.catalog().cloned()))?;
-    let mut groups = files::survey_all(&folder).map_err(|e| Failure::io(&folder, "read it", &e))?;
+    let mut groups = snapshot_files::survey_all(&folder).map_err(|e| Failure::io(&folder, "read it", &e))?;
     groups.retain(|group, _| ids.contains(&group.0));
     if groups.is_empty() {
         output.print(|| format!("{}: no snapshot yet", folder.display()), || json!([]));
@@ -323,7 +322,7 @@ mod tests {
         let scratch = Scratch::new("inspect-snapshot");
         let select = |group: Option<&str>| Selection { group: group.map(String::from), limit: 0 };
         snapshots(scratch.path(), &select(None), Output::Json).unwrap();
-        let path = files::path_of(scratch.path(), GroupId(2), quorate_core::base::Slot(7));
+        let path = snapshot_files::path_of(scratch.path(), GroupId(2), quorate_core::base::Slot(7));
         std::fs::write(&path, b"these are not the bytes of a snapshot, but enough of them to be judged by")
             .unwrap();
         snapshots(scratch.path(), &select(Some("1")), Output::Json).unwrap();

@@ -3,19 +3,21 @@
 //! writes that file. Under joint consensus this command writes a first one, so that the node can start before it is added.
 
 use super::exit::{Exit, Failure};
-use super::init::{InitArgs, NodeLayout, make_dir, member_toml, member_toml_with_id, write_new};
+use super::init::{InitArgs, member_toml, member_toml_with_id};
 use super::output::Output;
-use super::topology::Topology;
+use crate::files::{NodeLayout, make_dir, write_new};
+use crate::init::hosts;
+use crate::init::topology::Topology;
 use crate::tls::{self, Joining, Security};
 use quorate_core::crypto::SecretKey;
 use quorate_core::protocol::Capabilities;
 use quorate_core::wire::members::MemberId;
-use quorate_node::admin::Token;
-use quorate_node::members::change::joint::write_charter;
-use quorate_node::members::change::nodes::Nodes;
-use quorate_node::members::{has_learners, plan};
+use quorate_node::control::members::joint::write_charter;
+use quorate_node::control::members::nodes::Nodes;
+use quorate_node::identity::members::{has_learners, plan};
 use quorate_runtime::config::knobs::Knob;
 use quorate_runtime::config::{self, Layers, ProtocolKind, Resolved, groups, units};
+use quorate_runtime::http::token::Token;
 use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
 use quorate_runtime::log::{Identity, superblock};
 use serde_json::json;
@@ -78,7 +80,7 @@ fn create_in(region: Option<&str>, args: &InitArgs, of: &Path) -> Result<NodeLay
             args.base_port
         )));
     }
-    let hosts = super::hosts::names(args, id)?;
+    let hosts = hosts::names(args, id)?;
     if 1 < hosts.len() {
         return Err(usage(format!(
             "--hosts names {} hosts, but --join adds one node; name its host only",
@@ -279,10 +281,11 @@ impl Newcomer {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{init, topology};
+    use super::super::init;
     use super::*;
+    use crate::init::topology;
     use quorate_core::base::NodeId;
-    use quorate_node::members::{charters, joining};
+    use quorate_node::identity::members::{charters, joining};
     use quorate_runtime::io::scratch::Scratch;
 
     fn args(dir: &Path, protocol: &str, id: Option<u8>) -> InitArgs {

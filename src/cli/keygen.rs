@@ -1,10 +1,10 @@
 //! `quorate keygen`: creates one key, in a file or in an HSM.
 
 use super::exit::{Exit, Failure};
-use super::init::{sync_dir, write_new};
 use super::output::Output;
+use crate::files::{sync_dir, write_new};
 use clap::Args;
-use quorate_node::keys;
+use quorate_node::identity::keys;
 use quorate_runtime::io::pkcs11::{Purpose, Uri};
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -47,7 +47,7 @@ pub(super) fn run(
     if *node {
         return print_node_key(&path, output);
     }
-    let public = super::members::read_key(&path)?.public().to_string();
+    let public = crate::operator_key::read_key(&path)?.public().to_string();
     output.print(
         || {
             format!(

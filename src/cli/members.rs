@@ -1,7 +1,7 @@
 //! `quorate ctl members`: the arguments, and the changes of a cluster whose operator signs each one.
 //!
 //! Such a change is signed here with the operator's key, which no node has. It starts from the membership that the members have signed
-//! (`standing`), goes to every node, and is complete when enough of them are in the next epoch. Changes by joint consensus are in `joint`.
+//! (`epoch`), goes to every node, and is complete when enough of them are in the next epoch. Changes by joint consensus are in `joint`.
 
 mod class;
 pub(crate) mod drain;
@@ -12,13 +12,14 @@ mod spare;
 pub use keys::{KeysAsk, OperatorArgs, RotateArgs, change_keys};
 
 pub(crate) use class::change as change_class;
-pub(crate) use quorate_node::members::change::nodes;
+pub(crate) use quorate_node::control::members::nodes;
 
 use super::client;
 use super::exit::{Exit, Failure};
-use super::lineage::{self, CharterArgs};
 use super::output::Output;
-use super::standing::Standing;
+use crate::certificate_chain::{self, CharterArgs};
+use crate::epoch::Standing;
+use crate::operator_key::read_key;
 use clap::{Args, Subcommand, ValueEnum};
 use quorate_core::base::{GROUP_ONE, NodeId, NodeSet};
 use quorate_core::crypto::{PublicKey, SecretKey, SigningKey, VerifyingKey};
@@ -26,18 +27,17 @@ use quorate_core::protocol::bft::{EpochCertificate, Quorum};
 use quorate_core::protocol::{Capabilities, Reconfiguration};
 use quorate_core::wire::members::{Amendment, Member, MemberId, MemberRole, Membership, Signed};
 use quorate_core::wire::roster::Roll;
-use quorate_node::admin::Token;
-use quorate_node::admin::client::{Client, ClientError, PATIENCE};
-use quorate_node::keys::{check_kind, generate, read_operator, write};
-use quorate_node::members::change::{Failure as Stopped, Mover, dealer};
-use quorate_node::members::plan::{self, Goal};
-use quorate_node::members::{self, joining};
+use quorate_node::control::members::{Failure as Stopped, Mover, dealer};
+use quorate_node::identity::keys::{check_kind, generate, write};
+use quorate_node::identity::members::plan::{self, Goal};
+use quorate_node::identity::members::{self, joining};
 use quorate_node::sizes::Sizes;
+use quorate_node::status::Client;
 use quorate_runtime::config::{NativeClient, ProtocolKind, Resolved, units};
+use quorate_runtime::http::client::{ClientError, PATIENCE};
+use quorate_runtime::http::token::Token;
 use quorate_runtime::io::pkcs11::Purpose;
 use serde_json::json;
-use std::io::ErrorKind;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -258,7 +258,7 @@ pub fn change(
         MembersAsk::Charter(_) if has_learners => {
             Err(usage("only a Byzantine-tolerant cluster has an epoch certificate chain"))
         }
-        MembersAsk::Charter(args) => lineage::write(args, nodes, config, output),
+        MembersAsk::Charter(args) => certificate_chain::write(args, nodes, config, output),
         MembersAsk::Add(AddArgs { node, role: Role::Spare, .. }) => {
             spare::add(new(), nodes, located(config, file)?, &node.how, output)
         }
@@ -710,34 +710,6 @@ fn stays_able(next: &Membership, answering: NodeSet) -> Result<(), Failure> {
         next.members.len()
     );
     Err(Failure::new(Exit::Unhealthy, message))
-}
-
-pub(super) fn read_key(path: &Path) -> Result<SigningKey, Failure> {
-    let io = |error: std::io::Error| {
-        let message = format!(
-            "cannot read the operator key {}: {error}; pass the file that `quorate init` wrote with --operator-key FILE",
-            path.display()
-        );
-        Failure::new(Exit::Io, message)
-    };
-    let mode = std::fs::metadata(path).map_err(io)?.permissions().mode() & 0o7777;
-    if mode & 0o077 != 0 {
-        let path = path.display();
-        let message = format!(
-            "the operator key {path} is accessible to other users (mode {mode:04o}); run: chmod 600 {path}"
-        );
-        return Err(Failure::new(Exit::Io, message));
-    }
-    read_operator(path, give_up).map_err(|error| {
-        let verdict = if error.kind() == ErrorKind::InvalidData { "is invalid" } else { "cannot be used" };
-        Failure::new(Exit::Io, format!("the operator key {} {verdict}: {error}", path.display()))
-    })
-}
-
-/// Ends the command when the operator's HSM has stopped signing. Every change can continue after an interruption.
-fn give_up(why: &str) -> ! {
-    eprintln!("quorate: {why}; repeat the command when the token works");
-    std::process::exit(Exit::Io as i32)
 }
 
 #[cfg(test)]

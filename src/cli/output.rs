@@ -1,5 +1,6 @@
 //! What commands print: for people as aligned columns, for programs as JSON (`-o json`).
 
+use crate::exit::Failure;
 use serde_json::Value;
 use std::io::Write;
 
@@ -53,6 +54,15 @@ pub fn columns(rows: &[Vec<String>]) -> String {
         cells.collect::<Vec<_>>().join("  ").trim_end().to_owned() + "\n"
     };
     rows.iter().map(line).collect()
+}
+
+pub(crate) fn report(output: Output, failure: &Failure) {
+    match output {
+        Output::Text => eprintln!("quorate: {failure}"),
+        Output::Json => {
+            eprintln!("{}", serde_json::json!({"error": failure.message, "exit": failure.exit as u8}))
+        }
+    }
 }
 
 #[cfg(test)]

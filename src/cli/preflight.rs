@@ -3,11 +3,12 @@
 //! It changes nothing and binds none of the node's ports, so it is safe beside a running node.
 
 use quorate_core::crypto::SecretKey;
-use quorate_node::admin::{Token, service};
-use quorate_node::keys::Secrets;
-use quorate_node::members::plan;
-use quorate_node::{boot, members};
+use quorate_node::admin::service;
+use quorate_node::identity::keys::Secrets;
+use quorate_node::identity::members::{self, plan};
+use quorate_node::startup::recovery;
 use quorate_runtime::config::Resolved;
+use quorate_runtime::http::token::Token;
 use quorate_runtime::io::process;
 use quorate_runtime::log::superblock::{self, SuperblockError};
 use quorate_runtime::log::{self, Identity, LogError};
@@ -89,7 +90,7 @@ fn key(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
 
 fn data(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
     let (dir, identity) = (&config.node.dir, Identity { cluster: config.cluster.id.0, node: config.node.id });
-    quorate_node::safeguards::check_not_rolled_back(dir).map_err(|error| error.to_string())?;
+    quorate_node::startup::safeguards::check_not_rolled_back(dir).map_err(|error| error.to_string())?;
     members::check_not_removed(config).map_err(|error| error.to_string())?;
     let file = superblock::path(dir);
     let bytes = fs::read(&file).map_err(|error| match error.kind() {
@@ -105,7 +106,7 @@ fn data(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
     can_create_in(dir).map_err(|error| no_access(dir, &error))?;
     shards.clone().try_for_each(|shard| can_use(&log::directory(dir, shard)))?;
     // A start creates these two if they are missing.
-    [boot::snapshots(dir), boot::evidence(dir)]
+    [recovery::snapshots(dir), recovery::evidence(dir)]
         .iter()
         .filter(|dir| dir.exists())
         .try_for_each(|dir| can_use(dir))?;

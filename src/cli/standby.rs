@@ -3,11 +3,11 @@
 mod endpoint;
 
 use super::exit::{Exit, Failure};
-use super::lineage;
 use super::output::Output;
+use crate::certificate_chain;
 use quorate_node::admin::guard::Guard;
-use quorate_node::members::change::nodes::admins;
-use quorate_node::members::{self, plan};
+use quorate_node::control::members::nodes::admins;
+use quorate_node::identity::members::{self, plan};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::fs as durable;
 use quorate_runtime::tls::Credentials;
@@ -48,7 +48,7 @@ pub(super) fn wait(config: &Resolved, output: Output) -> Result<(), Failure> {
         let mut addresses: Vec<String> = admins(&members::genesis(config)).collect();
         loop {
             // The chain is verified from the initial members on, so it does not matter who shows it.
-            let chain = lineage::shown(config, &addresses);
+            let chain = certificate_chain::shown(config, &addresses);
             if plan::is_member(id, chain.latest()) {
                 is_member.store(true, Ordering::Relaxed);
                 break chain;

@@ -6,8 +6,10 @@ use super::settings::Settings;
 use clap::Args;
 use quorate_core::base::canary::Canary;
 use quorate_core::protocol::Capabilities;
-use quorate_node::liar::{Attack, Lies, all_attacks, attack_named};
-use quorate_node::{self as node, Ready};
+use quorate_core::protocol::attacks::{all_attacks, attack_named};
+use quorate_node::byzantine::{Attack, Lies};
+use quorate_node::error::RunError;
+use quorate_node::startup::Ready;
 use quorate_runtime::config::{ProtocolKind, Resolved, units};
 use quorate_runtime::io::{clock, process};
 use sd_notify::NotifyState;
@@ -101,7 +103,7 @@ pub fn run(args: &StartArgs, output: Output) -> Result<(), Failure> {
     }
     clock::skew_wall(args.clock_skew);
     let scheme = crate::tls::scheme(&config);
-    node::run(config, lies, |ready| announce(ready, scheme, output)).map_err(Failure::from)
+    quorate_node::startup::run(config, lies, |ready| announce(ready, scheme, output)).map_err(Failure::from)
 }
 
 /// The one line on standard output that supervisors and people wait for.
@@ -126,8 +128,8 @@ impl StartArgs {
     }
 }
 
-impl From<node::RunError> for Failure {
-    fn from(error: node::RunError) -> Failure {
+impl From<RunError> for Failure {
+    fn from(error: RunError) -> Failure {
         // Supervisors are told not to restart after `Exit::Io`.
         if error.is_temporary() {
             let advice = "check the address, or start again once the network and DNS are up";

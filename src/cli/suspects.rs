@@ -3,7 +3,8 @@
 use super::exit::{Exit, Failure};
 use super::output::{Output, columns};
 use clap::Args;
-use quorate_node::admin::client::{Client, ClientError};
+use quorate_node::status::Client;
+use quorate_runtime::http::client::ClientError;
 use serde_json::{Value, json};
 use std::time::Duration;
 

@@ -8,13 +8,14 @@ pub use setup::Security;
 pub(crate) use setup::{Joining, is_file_of_tls};
 
 use crate::exit::{Exit, Failure};
-use crate::init::{make_dir, sync_dir, write_new};
+use crate::files::{make_dir, sync_dir, write_new};
 use crate::output::Output;
 use clap::{ArgGroup, Args, Subcommand};
-use quorate_node::admin::Token;
-use quorate_node::admin::client::{Client, PATIENCE};
 use quorate_node::admin::guard::{TLS_CERTIFICATE_PATH, TLS_KEY_PATH};
+use quorate_node::status::Client;
 use quorate_runtime::config::{Resolved, Tls, address};
+use quorate_runtime::http::client::PATIENCE;
+use quorate_runtime::http::token::Token;
 use quorate_runtime::tls::{Authority, Certificate, Credentials, Issued, Subject, TlsError};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};

@@ -4,7 +4,7 @@ use super::activity::{Activity, Sample, Sampler, parse_window, rate, row, show_s
 use super::exit::{Exit, Failure};
 use super::output::{Output, columns};
 use clap::Args;
-use quorate_node::admin::console::{ClassTotals, GroupView, Histogram, MemberView, Summary};
+use quorate_node::status::overview::{ClassTotals, GroupView, Histogram, MemberView, Summary};
 use quorate_runtime::meter::Stage;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use ratatui::layout::{Constraint, Layout, Rect};

@@ -4,8 +4,9 @@ use super::audit::from_any;
 use super::exit::Failure;
 use super::output::Output;
 use quorate_core::base::hex::to_hex;
-use quorate_node::admin::Token;
-use quorate_node::admin::client::{Client, PATIENCE};
+use quorate_node::status::Client;
+use quorate_runtime::http::client::PATIENCE;
+use quorate_runtime::http::token::Token;
 use quorate_runtime::io::{Entropy, SystemEntropy};
 use serde_json::json;
 

@@ -2,8 +2,8 @@
 
 use super::check::{Watch, offences_text, read_at_most};
 use super::exit::{Exit, Failure};
+use quorate_bench::history::{Ended, Seen, Witness};
 use quorate_bench::report::Verified;
-use quorate_bench::witness::{Ended, Seen, Witness};
 use quorate_runtime::io::scratch::Scratch;
 use quorate_sim::history::{self, Model, Outcome, Pen, Record, Recorder, Told, Verb, Verdict, timeline};
 use std::fs::File;

@@ -5,11 +5,7 @@ pub mod aggregate;
 pub mod descent;
 pub mod detect;
 pub mod distance;
+pub mod encoding;
 
 const _: () =
     assert!(cfg!(target_endian = "little"), "values in memory are read as their little-endian bytes");
-
-/// The values as little-endian bytes, without a copy.
-pub fn bytes_of(values: &[f32]) -> &[u8] {
-    pulp::bytemuck::cast_slice(values)
-}

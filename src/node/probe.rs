@@ -1,90 +1,58 @@
-//! The service plane's way to ask the data plane.
+//! What the service plane asks the data plane. The room of composition implements it; here are only the questions.
 
-use crate::admin::bell::Give;
-use crate::admin::{Answer, Ask, GroupAccess, Probe};
+use crate::groups::Directory;
 use crate::replica::agent::{MoveRequest, Question};
-use crossbeam::channel::Sender;
-use quorate_core::base::{GroupId, NodeId};
-use quorate_core::catalog::shard_of;
-use quorate_core::crypto::SecretKey;
-use quorate_runtime::io::driver::Doorbell;
-use std::sync::Arc;
+use crate::sync::bell::Give;
+use quorate_core::base::{GroupId, NodeId, NodeSet};
+use quorate_core::wire::Batch;
+use quorate_front::shared::caller::Caller;
 
-/// Hands questions to the replica's core.
-pub struct DataPlaneProbe {
-    ask: Sender<Question>,
-    doorbell: Arc<dyn Doorbell>,
+/// A question, or a request, to the data plane.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Ask {
+    /// Does a linearizable read that starts now come to an answer?
+    LinearizableRead,
+    /// Hand leadership over, to `to` or to whoever is furthest.
+    TransferLeader {
+        /// The preferred successor, if any.
+        to: Option<NodeId>,
+    },
+    /// Have an operator's amendment ordered.
+    Amend {
+        /// The signed batch that carries the reconfiguration request.
+        batch: Batch,
+    },
+    /// Vote for a higher feature level without waiting for some members.
+    Excuse {
+        /// The members, which are down.
+        nodes: NodeSet,
+    },
 }
 
-impl DataPlaneProbe {
-    /// The replica takes from the other end of `ask`; `doorbell` wakes its core.
-    pub fn new(ask: Sender<Question>, doorbell: Arc<dyn Doorbell>) -> DataPlaneProbe {
-        DataPlaneProbe { ask, doorbell }
-    }
-    /// Lets the replica sign with another key once the group's members list it.
-    pub fn hold(&self, key: &SecretKey) {
-        // A full channel means that nothing works there; the key is on the disk, and held from the next start on.
-        self.send(Question::Hold(key.signing()));
-    }
-    /// A full channel drops the question, which tells the asker.
-    pub(crate) fn send(&self, question: Question) {
-        if self.ask.try_send(question).is_ok() {
-            self.doorbell.ring();
-        }
-    }
-}
+/// What came of it: a sentence for the operator either way.
+pub type Answer = Result<String, String>;
 
-impl Probe for DataPlaneProbe {
-    fn ask(&self, ask: Ask, answer: Give<Answer>) {
-        let question = match ask {
-            Ask::LinearizableRead => {
-                let could = move || answer.give(Ok("a linearizable read succeeded".to_string()));
-                Question::Read(Box::new(could))
-            }
-            Ask::TransferLeader { to } => {
-                Question::Transfer { to, answer: Box::new(|verdict| answer.give(verdict)) }
-            }
-            Ask::Excuse { nodes } => {
-                Question::Excuse { nodes, answer: Box::new(|verdict| answer.give(verdict)) }
-            }
-            Ask::Amend { batch } => {
-                Question::Amend { batch, answer: Box::new(|verdict| answer.give(verdict)) }
-            }
-        };
-        self.send(question);
-    }
-    fn question(&self, _shard: u8, question: Question) {
-        self.send(question);
-    }
-}
-
-/// Reaches every shard and group of a node.
-pub(crate) struct NodeProbe {
-    shards: Vec<Arc<DataPlaneProbe>>,
-    groups: GroupAccess,
-}
-
-impl NodeProbe {
-    pub fn new(shards: Vec<Arc<DataPlaneProbe>>, groups: GroupAccess) -> NodeProbe {
-        NodeProbe { shards, groups }
-    }
-}
-
-impl Probe for NodeProbe {
-    fn ask(&self, ask: Ask, answer: Give<Answer>) {
-        self.shards[0].ask(ask, answer);
-    }
-    fn transfer_in(&self, group: GroupId, to: Option<NodeId>, answer: Give<Answer>) {
-        let shard = &self.shards[usize::from(shard_of(group, self.shards.len() as u8))];
-        shard.send(Question::TransferIn { group, to, answer: Box::new(|verdict| answer.give(verdict)) });
-    }
-    fn advance_moves(&self, shard: u8, request: MoveRequest) {
-        self.shards[usize::from(shard)].send(Question::Move(request));
-    }
-    fn question(&self, shard: u8, question: Question) {
-        self.shards[usize::from(shard)].send(question);
-    }
+/// The way to the data plane. Never blocks; an answer that does not come is the service plane's time-out.
+pub trait Probe: Send + Sync {
+    /// Hands the question over. Dropping `answer` says that the data plane could not take it.
+    fn ask(&self, ask: Ask, answer: Give<Answer>);
+    /// Like `Ask::TransferLeader`, in any group.
+    fn transfer_in(&self, _group: GroupId, _to: Option<NodeId>, _answer: Give<Answer>) {}
+    /// Hands a step of a move to the replica agent of a shard.
+    fn advance_moves(&self, _shard: u8, _request: MoveRequest) {}
+    /// Hands a question to the replica agent of a shard.
+    fn question(&self, _shard: u8, _question: Question) {}
+    /// The node's groups. Without them the routes under `/groups` and `/catalog` answer 503.
     fn groups(&self) -> Option<&GroupAccess> {
-        Some(&self.groups)
+        None
     }
+}
+
+/// What the admin endpoint needs to show and change groups.
+#[derive(Clone)]
+pub struct GroupAccess {
+    /// The node's groups.
+    pub directory: Directory,
+    /// Sends batches to them.
+    pub caller: Caller,
 }

@@ -5,6 +5,7 @@
 pub mod auth;
 pub mod config;
 pub mod fs;
+pub mod http;
 pub mod io;
 pub mod log;
 pub mod meter;

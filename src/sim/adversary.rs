@@ -1,8 +1,8 @@
 //! Someone who sees every message and may act on it. Within the crash model it is the network at its worst: it may hold back or lose
 //! what anyone sends, and never forges. Nodes that it has corrupted, where a protocol endures such, say what it wants them to say
-//! ([`super::liars`]).
+//! ([`crate::byzantine`]).
 
-pub use quorate_core::protocol::pbft::liars::{Fate, Word};
+pub use quorate_core::protocol::pbft::attacks::{Fate, Word};
 
 use quorate_core::base::{Instant, NodeId, NodeSet, Prng, Term};
 use quorate_core::wire::{Message, paxos, raft};

@@ -3,8 +3,9 @@
 
 use bytes::Bytes;
 use quorate_core::base::{Body, GroupId, NodeId, Origin, Slot, Stamp, Term};
+use quorate_core::crypto::sign::OPERATOR;
 use quorate_core::wire::hop::{SnapshotId, StateHead};
-use quorate_core::wire::members::{Members, OPERATOR};
+use quorate_core::wire::members::Members;
 use quorate_core::wire::sequence::{Verdict, judge};
 use quorate_core::wire::{Entry, EntryKind};
 use std::collections::BTreeMap;

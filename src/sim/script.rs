@@ -24,11 +24,11 @@
 //! ```
 
 use super::check::Checks;
-use super::disk::Snapshot;
 use super::host::{Common, Effect, Host, bare_membership};
 use super::options::ProtocolName;
-use super::ranges::Brought;
 use super::render::{brief, entry_text, role_name};
+use crate::host::disk::Snapshot;
+use crate::host::ranges::Brought;
 use bytes::Bytes;
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Slot, Stamp};
 use quorate_core::protocol::raft::{Options, Role};
@@ -36,7 +36,7 @@ use quorate_core::protocol::{Engine, Protocol, pbft};
 use quorate_core::wire::Message;
 use quorate_core::wire::hop::{Demand, Keep, Opened, Outgoing};
 use quorate_core::wire::members::{Member, MemberId, Membership};
-use quorate_node::replica::{Effects, reads, route, seat};
+use quorate_node::replica::{Effects, group, reads, route};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
@@ -128,7 +128,7 @@ impl Script {
             raft,
             route,
             reads,
-            guards: seat::Guards::default(),
+            guards: group::Guards::default(),
         };
         let hosts = (0..nodes).map(|n| Host::new(n, &common, Instant::ZERO, n as u64 + 1)).collect();
         let checks = Checks::of(&common);

@@ -6,7 +6,7 @@ use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Slot, Stamp};
 use quorate_core::protocol::{Lead, pbft, raft};
 use quorate_core::wire::hop::{Decided, Demand, Opened, Outgoing};
 use quorate_core::wire::{Message, forward};
-use quorate_node::replica::seat::Guards;
+use quorate_node::replica::group::Guards;
 use quorate_node::replica::shard::Effects;
 use quorate_node::replica::{reads, route};
 use std::collections::VecDeque;

@@ -2,11 +2,10 @@
 //! testing"), and some show only when limits are tiny.
 
 use super::host::Common;
-use super::options::ProtocolName;
-use super::options::{Fault, Options};
+use super::options::{Fault, Options, ProtocolName};
 use quorate_core::base::Prng;
 use quorate_core::protocol::{pbft, raft};
-use quorate_node::replica::{reads, route, seat};
+use quorate_node::replica::{group, reads, route};
 use std::time::Duration;
 
 /// Chances are per 100,000 events unless said otherwise.
@@ -166,7 +165,7 @@ impl Swarm {
         };
         let reads = reads::Options { demands_max: often(&[1, 16]) as usize, ..reads::Options::default() };
         let unapplied_bytes_max = often(&[16, 100, 256 << 20]) as usize;
-        let guards = seat::Guards { unapplied_bytes_max, ..seat::Guards::default() };
+        let guards = group::Guards { unapplied_bytes_max, ..group::Guards::default() };
         let mut common = Common {
             nodes,
             protocol: options.protocol,

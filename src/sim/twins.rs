@@ -12,8 +12,8 @@
 //! else. At the end everybody hears everybody, and the correct replicas, which never executed two values at a slot, must go on. A story is
 //! a function of its number.
 
-use super::table::{Letter, Seat, Table};
 use super::violation::hold;
+use crate::pbft_cluster::{Letter, Seat, Table};
 use quorate_core::base::{NodeId, NodeSet, Prng, View};
 use quorate_core::protocol::bft::Quorum;
 use quorate_core::protocol::pbft::Options;

@@ -2,6 +2,8 @@
 //!
 //! Replicas compare these texts and keep them in their state (`last_replies`). Changing one needs a new feature level.
 
+use quorate_core::base::Digest;
+use quorate_core::wire::hop::SnapshotId;
 use std::borrow::Cow;
 
 /// A command's refusal. `Display` is the text of the error reply.
@@ -122,11 +124,11 @@ pub enum CommandError {
          the largest client.bulk_bytes_max"
     )]
     ValueTooLong { len: u64, limit: usize },
-    #[error("{}", crate::resp::blob::RESERVED_VALUE)]
+    #[error("{}", quorate_resp::blob::RESERVED_VALUE)]
     ReservedValue,
     #[error("ERR the command ran, but its large value was replaced or flushed before it could be sent")]
     ValueGone,
-    #[error("{}", crate::resp::blob::UPLOAD_LOST)]
+    #[error("{}", quorate_resp::blob::UPLOAD_LOST)]
     UploadLost,
     #[error(
         "OVERLOADED the unfinished large commands of this group exceed {limit} bytes; the command was not executed, try again later"
@@ -149,3 +151,31 @@ impl CommandError {
 
 /// A command either writes its reply or says why not.
 pub(super) type Outcome = Result<(), CommandError>;
+
+/// What is wrong with a snapshot.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum Damage {
+    #[error("not a snapshot, or a snapshot format that this version cannot read")]
+    Magic,
+    #[error("at byte {at}: {what}")]
+    Malformed { at: u64, what: &'static str },
+    #[error("a length of {len} bytes at byte {at} is above the limit of {limit}")]
+    Length { at: u64, len: usize, limit: usize },
+    #[error("the snapshot is truncated at byte {at}")]
+    Truncated { at: u64 },
+    #[error("{extra} unexpected bytes follow the end of the snapshot")]
+    Trailing { extra: usize },
+    #[error("the snapshot is corrupt: expected digest {found:?}, computed {computed:?}")]
+    Digest { found: Digest, computed: Digest },
+    #[error(
+        "the snapshot holds {records} records and {memory} logical bytes, but its trailer says {trailer_records} and {trailer_memory}"
+    )]
+    Totals { records: u64, memory: u64, trailer_records: u64, trailer_memory: u64 },
+    #[error("expected snapshot {wanted:?}, found {found:?}")]
+    WrongId { found: Box<SnapshotId>, wanted: Box<SnapshotId> },
+    #[error("the snapshot belongs to another cluster: its hash key differs")]
+    WrongKey,
+    #[error("a key of bucket {place} is stored in bucket {bucket}")]
+    WrongBucket { place: u32, bucket: u32 },
+}

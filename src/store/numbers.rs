@@ -1,7 +1,7 @@
 //! Limits of values, and numbers as text: a string is an integer exactly when Redis says so.
 
 use super::error::CommandError;
-pub(super) use crate::resp::reply::DIGITS_MAX;
+pub(super) use quorate_resp::reply::DIGITS_MAX;
 
 /// The integer that `text` spells: digits without leading zeros, perhaps behind a minus, nothing else.
 pub(super) fn parse_i64(text: &[u8]) -> Option<i64> {
@@ -31,7 +31,7 @@ pub(super) fn parse_i64(text: &[u8]) -> Option<i64> {
 
 /// A number's text.
 pub(super) fn decimal(number: i64, digits: &mut [u8; DIGITS_MAX]) -> &[u8] {
-    let start = crate::resp::reply::decimal(number, digits);
+    let start = quorate_resp::reply::decimal(number, digits);
     &digits[start..]
 }
 

@@ -1,9 +1,10 @@
 //! [`Store`]: an [`Applier`] with the Redis [`Keyspace`] as its state machine. Every method delegates to one of the two.
 
-use super::extents::Extent;
 use super::keyspace::Keyspace;
-use super::load::Damage;
-use super::table::HashKey;
+use crate::commands::types::crdt::Replica;
+use crate::error::Damage;
+use crate::options::Options;
+use crate::table::extents::Extent;
 use bytes::Bytes;
 use quorate_core::base::bounds::Bounds;
 use quorate_core::base::{Digest, GroupId, NodeSet, Origin, Slot, Stamp};
@@ -13,24 +14,6 @@ use quorate_core::wire::Entry;
 use quorate_core::wire::hop::SnapshotId;
 use std::borrow::{Borrow, BorrowMut};
 use std::sync::Arc;
-
-/// The settings of a store. They are equal on all replicas of a group.
-#[derive(Clone, Copy)]
-pub struct Options {
-    /// The group whose entries are applied.
-    pub group: GroupId,
-    /// The key of the hash function that assigns keys to buckets.
-    pub key: HashKey,
-    /// There are 2^bits buckets.
-    pub bucket_bits: u32,
-}
-
-impl Options {
-    /// A table in which such a store can publish the size bounds of its buckets.
-    pub fn bounds(&self) -> Bounds {
-        Bounds::new(self.key.hasher(), self.bucket_bits)
-    }
-}
 
 /// Buckets of a store, as a power of two: 65,536 of them cost 2 MiB from the first key on, and as much again from the first digest
 /// on. They hold 15 keys each at a million. A digest hashes a changed record's whole bucket.
@@ -66,7 +49,7 @@ impl Store {
     #[must_use]
     pub fn merging(mut self, packets: quorate_core::wire::crdt::Packets) -> Store {
         let keyspace = self.0.machine_mut();
-        keyspace.state.crdt = Some(crate::crdt::Replica::load(&keyspace.state));
+        keyspace.state.crdt = Some(Replica::load(&keyspace.state));
         keyspace.send_packets_to(&packets);
         self
     }

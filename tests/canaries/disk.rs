@@ -2,12 +2,12 @@
 //! not hold, or takes for its own what was never wholly written.
 
 use bytes::Bytes;
-use quorate::base::{Body, GROUP_ONE, NodeId, Slot, Ticket};
-use quorate::io::driver::ALIGN;
-use quorate::io::memory::{Disk, MemoryDriver, Order, Survival};
-use quorate::io::{Completion, Driver};
-use quorate::log::{Identity, Log, LogError, Options, segment};
-use quorate::wire::hop::{Meta, RecordKind, Stored};
+use quorate_core::base::{Body, GROUP_ONE, NodeId, Slot, Ticket};
+use quorate_core::wire::hop::{Meta, RecordKind, Stored};
+use quorate_runtime::io::driver::ALIGN;
+use quorate_runtime::io::memory::{Disk, MemoryDriver, Order, Survival};
+use quorate_runtime::io::{Completion, Driver};
+use quorate_runtime::log::{Identity, Log, LogError, Options, segment};
 use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;

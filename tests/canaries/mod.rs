@@ -6,14 +6,15 @@ mod rooms;
 mod table;
 
 use crate::scenario;
-use quorate::base::Prng;
-use quorate::base::canary::{self, Canary};
-use quorate::crypto::threshold::with_stand_in;
-use quorate::protocol::bft::Attack;
-use quorate::sim::asynchronous::{Strategy, Trial, run_directed};
-use quorate::sim::full::{Swarm, World};
-use quorate::sim::violation::{self, Violation};
-use quorate::sim::{self, Fault, Faults, Options, ProtocolName};
+use quorate_core::base::Prng;
+use quorate_core::base::canary::{self, Canary};
+use quorate_core::crypto::threshold::with_stand_in;
+use quorate_core::protocol::bft::Attack;
+use quorate_sim::asynchronous::{Strategy, Trial};
+use quorate_sim::full::{Swarm, World};
+use quorate_sim::violation::{self, Violation};
+use quorate_sim::world::byzantine::run_directed;
+use quorate_sim::{Fault, Faults, Options, ProtocolName};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Mutex;
@@ -52,11 +53,11 @@ enum Finder {
 /// Looks for `canary`. Gives back what told of it.
 fn find(canary: Canary, finder: &Finder) -> Result<String, String> {
     match finder {
-        Finder::Seeds { typical, property } => {
-            search(canary, seeds(*typical), property, |seed| sim::run(seed, &Options::of(EVENTS)).map(|_| ()))
-        }
+        Finder::Seeds { typical, property } => search(canary, seeds(*typical), property, |seed| {
+            quorate_sim::run(seed, &Options::of(EVENTS)).map(|_| ())
+        }),
         Finder::Members { typical, property } => search(canary, seeds(*typical), property, |seed| {
-            sim::run(seed, &Options { members: true, ..Options::of(EVENTS) }).map(|_| ())
+            quorate_sim::run(seed, &Options { members: true, ..Options::of(EVENTS) }).map(|_| ())
         }),
         Finder::Nodes { typical, property, harsher } => search(canary, seeds(*typical), property, |seed| {
             let mut swarm = Swarm::draw(&mut Prng::from_seed(seed));
@@ -67,7 +68,7 @@ fn find(canary: Canary, finder: &Finder) -> Result<String, String> {
             let run = |seed| {
                 let faults = Faults::ALL.without(Fault::Reconfigure);
                 let options = Options { protocol: ProtocolName::Pbft, faults, ..Options::of(EVENTS) };
-                sim::run(seed, &options).map(|_| ())
+                quorate_sim::run(seed, &options).map(|_| ())
             };
             // The same seeds for every commit.
             search(canary, 1..1 + typical * PATIENCE, property, run)
@@ -79,8 +80,9 @@ fn find(canary: Canary, finder: &Finder) -> Result<String, String> {
             violation::catch(|| with_stand_in(|| run_directed(seed, attacks, strategy))).map(|_| ())
         }),
         &Finder::Ballots { protocol, members, typical, property } => {
-            let run =
-                |seed| sim::run(seed, &Options { protocol, members, ..Options::of(EVENTS) }).map(|_| ());
+            let run = |seed| {
+                quorate_sim::run(seed, &Options { protocol, members, ..Options::of(EVENTS) }).map(|_| ())
+            };
             search(canary, 1..1 + typical * PATIENCE, property, run)
         }
         Finder::Scenario(name) => both(canary, || scenario::play(name)),

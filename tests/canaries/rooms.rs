@@ -1,24 +1,24 @@
 //! Directed tests of single rooms, for bugs that no run of cores shows: each panics when the room does what its rules forbid.
 
 use bytes::Bytes;
-use quorate::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp, Term};
-use quorate::client::{Auth, Core, Settings};
-use quorate::crypto::{DirectionKeys, PublicKey, SigningKey};
-use quorate::protocol::bft::CertificateChain;
-use quorate::protocol::raft::{Options, Raft, Setup};
-use quorate::protocol::{Input, Outbox, Protocol};
-use quorate::resp::{Op, batch};
-use quorate::store::gather::{Gathering, Took};
-use quorate::store::ranges::Indexing;
-use quorate::store::{self, Store};
-use quorate::wire::forward::{self, Reply};
-use quorate::wire::frame::Lane;
-use quorate::wire::hop::{Answer, Demand, Outgoing, SnapshotId};
-use quorate::wire::members::{Member, Membership};
-use quorate::wire::opener::Opener;
-use quorate::wire::raft::Message;
-use quorate::wire::sealer::Sealer;
-use quorate::wire::{Entry, EntryKind, Message as Any};
+use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp, Term};
+use quorate_core::crypto::{DirectionKeys, PublicKey, SigningKey};
+use quorate_core::protocol::bft::CertificateChain;
+use quorate_core::protocol::raft::{Options, Raft, Setup};
+use quorate_core::protocol::{Input, Outbox, Protocol};
+use quorate_core::wire::forward::{self, Reply};
+use quorate_core::wire::frame::Lane;
+use quorate_core::wire::hop::{Answer, Demand, Outgoing, SnapshotId};
+use quorate_core::wire::members::{Member, Membership};
+use quorate_core::wire::opener::Opener;
+use quorate_core::wire::raft::Message;
+use quorate_core::wire::sealer::Sealer;
+use quorate_core::wire::{Entry, EntryKind, Message as Any};
+use quorate_front::native::{Auth, Core, Settings};
+use quorate_resp::{Op, batch};
+use quorate_store::Store;
+use quorate_store::keyspace::transfer::{Gathering, Took};
+use quorate_store::snapshot::ranges::Indexing;
 
 /// A leader of a later term that lacks a committed entry lies, or a quorum was broken: the entry stays whatever it says.
 pub fn committed_entries_stay() {
@@ -83,7 +83,8 @@ struct Shelf {
 
 impl Shelf {
     fn new(bucket_bits: u32) -> Shelf {
-        let options = store::Options { group: GROUP_ONE, key: store::HashKey([7; 16]), bucket_bits };
+        let options =
+            quorate_store::Options { group: GROUP_ONE, key: quorate_store::HashKey([7; 16]), bucket_bits };
         Shelf { store: Store::new(options), log: Vec::new() }
     }
     /// Applies a command as a batch of its own.
@@ -216,7 +217,8 @@ pub fn a_state_that_nobody_certified_is_not_taken_in() {
     let id = shelf.store.begin_snapshot();
     let certified = shelf.store.digest();
     assert_eq!(other.store.begin_snapshot(), id);
-    let options = store::Options { group: GROUP_ONE, key: store::HashKey([7; 16]), bucket_bits: 4 };
+    let options =
+        quorate_store::Options { group: GROUP_ONE, key: quorate_store::HashKey([7; 16]), bucket_bits: 4 };
     let offer = |bytes: &[u8]| {
         let mut indexing = Indexing::begin();
         indexing.feed(bytes).unwrap();
@@ -313,7 +315,7 @@ pub fn a_read_on_which_no_quorum_agrees_is_answered() {
 /// A client that reads beside the log sees what was acknowledged before, in every run of the world of clients.
 pub fn fast_reads_are_never_stale() {
     for seed in 1..=40 {
-        if let Err(why) = quorate::sim::outside::run(seed, true) {
+        if let Err(why) = quorate_sim::native_clients::run(seed, true) {
             panic!("seed {seed}: {why}");
         }
     }

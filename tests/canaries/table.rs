@@ -6,13 +6,13 @@ use super::{disk, rooms};
 use crate::model::paxos::scenarios;
 use crate::pbft::{collectors, early, fast, members, primary, starts, stories};
 use crate::switching;
-use quorate::base::NodeId;
-use quorate::base::canary::Canary;
-use quorate::protocol::bft::Attack;
-use quorate::sim::ProtocolName::{MultiPaxos, Paxos};
-use quorate::sim::asynchronous::Strategy;
-use quorate::sim::full::Swarm;
-use quorate::sim::{reads, regions};
+use quorate_core::base::NodeId;
+use quorate_core::base::canary::Canary;
+use quorate_core::protocol::bft::Attack;
+use quorate_sim::ProtocolName::{MultiPaxos, Paxos};
+use quorate_sim::asynchronous::Strategy;
+use quorate_sim::full::Swarm;
+use quorate_sim::{reads, regions};
 
 /// A room test and its name.
 macro_rules! room {
@@ -168,8 +168,8 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::KeepFutureEpochs, Scheduled(Strategy::Random, &[Attack::Flooding], "hb-bounded-epochs")),
     (Canary::RegionSendsBeforeCommit, room!(regions::leaders_change)),
     (Canary::RegionSpeaksBeforeReplay, room!(regions::leaders_change)),
-    (Canary::TombstoneCollectedEarly, Room("eventual::runs", quorate::sim::eventual::runs)),
-    (Canary::DeliveryNotCausal, Room("eventual::runs", quorate::sim::eventual::runs)),
+    (Canary::TombstoneCollectedEarly, Room("eventual::runs", quorate_sim::eventual::runs)),
+    (Canary::DeliveryNotCausal, Room("eventual::runs", quorate_sim::eventual::runs)),
 ];
 
 /// Found by whole nodes too (level 2). Counted over 100 to 250 seeds.

@@ -3,8 +3,8 @@
 use super::groups_admin::{ctl_json, redis, refused};
 use super::harness::{Client, Cluster, Reply, await_some, http_get};
 use super::members::ctl;
-use quorate::load::proxy::Shape;
-use quorate::load::wan::{Site, Wan};
+use quorate_bench::proxy::Shape;
+use quorate_bench::wan::{Site, Wan};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! `ctl backup`, `restore` and `force-new-cluster` on running clusters.
 
 use super::harness::{Client, Cluster, Reply, await_some, http_get, quorate};
-use quorate::io::scratch::Scratch;
+use quorate_runtime::io::scratch::Scratch;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;

@@ -4,10 +4,10 @@ use super::groups_admin::{ctl_json, redis};
 use super::harness::{Cluster, Reply, await_some, http_get, quorate};
 use super::load::Load;
 use super::members::change;
-use quorate::base::hex::from_hex;
-use quorate::crypto::threshold::Dealing;
-use quorate::io::scratch::Scratch;
-use quorate::wire::members::Membership;
+use quorate_core::base::hex::from_hex;
+use quorate_core::crypto::threshold::Dealing;
+use quorate_core::wire::members::Membership;
+use quorate_runtime::io::scratch::Scratch;
 use serde_json::{Value, json};
 use std::path::Path;
 

@@ -5,8 +5,8 @@
 use super::harness::{Cluster, Reply, await_some, http_get, quorate};
 use super::load::Load;
 use super::members::ctl;
-use quorate::load::proxy::{Shape, control};
-use quorate::load::wan::{Site, Wan};
+use quorate_bench::proxy::{Shape, control};
+use quorate_bench::wan::{Site, Wan};
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -80,9 +80,10 @@ fn a_slow_disk_is_named_and_then_cleared() {
     let cluster = observing(Cluster::init("detect-disk", 3)).serving();
     let (load, slow) = (Load::start(&cluster), cluster.others(cluster.await_leader())[0]);
     let delay = |to: &str| {
-        let token = quorate::admin::Token::read(&cluster.dir.join("admin.token")).expect("init wrote it");
+        let token = quorate_runtime::http::token::Token::read(&cluster.dir.join("admin.token"))
+            .expect("init wrote it");
         let wait = std::time::Duration::from_secs(30);
-        let client = quorate::admin::client::Client::new(&cluster.admins[slow - 1], wait, Some(token));
+        let client = quorate_node::status::Client::new(&cluster.admins[slow - 1], wait, Some(token));
         client.post(&format!("/flush-delay?to={to}")).expect("the node accepts it");
     };
     delay("300ms");

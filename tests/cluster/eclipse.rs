@@ -1,10 +1,10 @@
 //! Strangers that hold connections to the peer port, or handshakes that they never finish.
 
 use super::harness::{Cluster, Reply, await_some, http_get};
-use quorate::base::NodeId;
-use quorate::config::Layers;
-use quorate::crypto::SecretKey;
-use quorate::net::handshake::{Handshake, Identity, Lives};
+use quorate_core::base::NodeId;
+use quorate_core::crypto::SecretKey;
+use quorate_runtime::config::Layers;
+use quorate_runtime::net::handshake::{Handshake, Identity, Lives};
 use std::collections::VecDeque;
 use std::io::{Read, Write};
 use std::net::{SocketAddrV4, TcpStream};

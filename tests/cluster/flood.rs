@@ -5,12 +5,12 @@ use super::harness::{Cluster, await_some};
 use super::load::Load;
 use super::memory::peak_bytes;
 use crate::peers::{self, Node};
-use quorate::base::{Body, GROUP_ONE, NodeId, Origin};
-use quorate::config::Layers;
-use quorate::crypto::{SecretKey, Signature, SigningKey};
-use quorate::net::handshake::Identity;
-use quorate::net::rx::Settings;
-use quorate::wire::{Batch, forward, pbft};
+use quorate_core::base::{Body, GROUP_ONE, NodeId, Origin};
+use quorate_core::crypto::{SecretKey, Signature, SigningKey};
+use quorate_core::wire::{Batch, forward, pbft};
+use quorate_runtime::config::Layers;
+use quorate_runtime::net::handshake::Identity;
+use quorate_runtime::net::rx::Settings;
 
 const CLIENT: NodeId = NodeId(64);
 const NODES: u8 = 4;

@@ -3,7 +3,7 @@
 use super::harness::{Cluster, Reply, await_some, http_get, quorate};
 use super::load::Load;
 use super::members::ctl;
-use quorate::catalog::{SLOTS, key_slot};
+use quorate_core::catalog::{SLOTS, key_slot};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

@@ -1,8 +1,8 @@
 //! Creating, listing and dropping groups on running clusters, with `ctl groups` and over HTTP.
 
 use super::harness::{Cluster, Reply, await_some, http_get, quorate};
-use quorate::base::hex::from_hex;
-use quorate::catalog::Catalog;
+use quorate_core::base::hex::from_hex;
+use quorate_core::catalog::Catalog;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpStream;

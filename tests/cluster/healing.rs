@@ -5,8 +5,9 @@
 use super::harness::{Cluster, Reply, await_some, http_get, quorate};
 use super::members::ctl;
 use super::snapshots;
-use quorate::admin::Token;
-use quorate::admin::client::{Client, ClientError};
+use quorate_node::status::Client;
+use quorate_runtime::http::client::ClientError;
+use quorate_runtime::http::token::Token;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;

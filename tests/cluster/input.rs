@@ -26,7 +26,7 @@ fn check(cluster: &Cluster, node: usize, set: &[String]) -> (Option<i32>, String
 
 #[test]
 fn init_makes_one_node_per_host_however_the_hosts_are_typed() {
-    let scratch = quorate::cli::scratch::Scratch::new("typed-hosts");
+    let scratch = quorate_runtime::io::scratch::Scratch::new("typed-hosts");
     let names = ["a:7101", "b:7102", "c:7103"];
     let cases: [(&[&str], [&str; 3], usize); 7] = [
         (&["--hosts", "a b c"], names, 0),

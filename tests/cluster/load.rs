@@ -4,9 +4,9 @@
 //! The clients are those of the harness, and share nothing with the program but the checker.
 
 use super::harness::{Client, Cluster, Reply, await_some};
-use quorate::base::Prng;
-use quorate::config::limits::NODES_MAX;
-use quorate::sim::history::{
+use quorate_core::base::Prng;
+use quorate_core::limits::NODES_MAX;
+use quorate_sim::history::{
     self, Limits, Model, Outcome, Pen, Record, Recorder, Told, Verb, Verdict, formats,
 };
 use std::io::{self, Write};

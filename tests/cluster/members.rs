@@ -4,11 +4,12 @@ mod raft;
 
 use super::harness::{Cluster, Outside, Reply, await_some, http_get, quorate};
 use super::load::Load;
-use quorate::admin::Token;
-use quorate::admin::client::{Client as Plane, ClientError};
-use quorate::base::GROUP_ONE;
-use quorate::crypto::{ClusterId, SigningKey};
-use quorate::wire::members::{Amendment, Membership, Signed};
+use quorate_core::base::GROUP_ONE;
+use quorate_core::crypto::{ClusterId, SigningKey};
+use quorate_core::wire::members::{Amendment, Membership, Signed};
+use quorate_node::status::Client as Plane;
+use quorate_runtime::http::client::ClientError;
+use quorate_runtime::http::token::Token;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -222,7 +223,8 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
     // What the tool refuses to make, somebody who has the token may make by hand: the nodes look for themselves.
     change(&cluster, &["keys", "rotate", "--id", "1"]);
     let now = members(&cluster, 1);
-    let bytes = quorate::base::hex::from_hex(now["membership"].as_str().expect("digits")).expect("digits");
+    let bytes =
+        quorate_core::base::hex::from_hex(now["membership"].as_str().expect("digits")).expect("digits");
     let now_in = Membership::take(&mut &bytes[..]).expect("a membership");
     let text = std::fs::read_to_string(cluster.dir.join("operator.key")).expect("init wrote it");
     let operator = SigningKey::parse(text.trim()).expect("digits");

@@ -1,9 +1,9 @@
 //! Models on real processes: attackers, deadlines, `BLOCK`, native clients, crashes and state transfer.
 
 use super::harness::{Client, Cluster, Reply, await_some, http_get};
-use quorate::base::Prng;
-use quorate::learn::aggregate::{Method, Rule, aggregate};
-use quorate::learn::bytes_of;
+use quorate_core::base::Prng;
+use quorate_learn::aggregate::{Method, Rule, aggregate};
+use quorate_learn::encoding::bytes_of;
 
 const WORKERS: usize = 7;
 const NNM_TRIMMED_MEAN: Method = Method { rule: Rule::TrimmedMean, faulty: 2, nnm: true, clip: None };

@@ -1,7 +1,7 @@
 //! Native clients of a PBFT group: real processes that ask every replica.
 
 use super::harness::{Client, Cluster, Reply, await_some, quorate};
-use quorate::crypto::SecretKey;
+use quorate_core::crypto::SecretKey;
 
 fn start(name: &str, settings: &[(&str, toml::Value)]) -> Cluster {
     let mut cluster = Cluster::init_pbft(name, 4, 2);

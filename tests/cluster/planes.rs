@@ -2,9 +2,9 @@
 
 use super::harness::{Cluster, await_some, http_get};
 use super::members::{change, ctl};
-use quorate::base::hex::{from_hex, to_hex};
-use quorate::crypto::PublicKey;
-use quorate::wire::members::Membership;
+use quorate_core::base::hex::{from_hex, to_hex};
+use quorate_core::crypto::PublicKey;
+use quorate_core::wire::members::Membership;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};

@@ -3,7 +3,7 @@
 use super::eclipse::metric;
 use super::groups_admin::{ctl_json, redis};
 use super::harness::{Cluster, Reply, await_some, quorate};
-use quorate::crypto::SecretKey;
+use quorate_core::crypto::SecretKey;
 
 fn init(name: &str, nodes: usize, flags: &[&str]) -> Cluster {
     let cluster = Cluster::init_flags(name, nodes, &[&["--post-quantum"], flags].concat()).patient();

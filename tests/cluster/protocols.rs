@@ -3,8 +3,8 @@
 use super::groups_admin::{ctl_json, redis, refused};
 use super::harness::{Cluster, Reply, await_some, http_get, quorate};
 use super::load::Load;
-use quorate::io::scratch::Scratch;
-use quorate::protocol::{Capabilities, ProtocolKind};
+use quorate_core::protocol::{Capabilities, ProtocolKind};
+use quorate_runtime::io::scratch::Scratch;
 use serde_json::{Value, json};
 
 /// Writes after a fault that show that the cluster has recovered.

@@ -2,8 +2,8 @@
 
 use super::groups_admin::{ctl, ctl_json, redis, refused};
 use super::harness::{Client, Cluster, Reply, await_some, has, http_get, quorate};
-use quorate::base::hex::from_hex;
-use quorate::catalog::Catalog;
+use quorate_core::base::hex::from_hex;
+use quorate_core::catalog::Catalog;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::process::Command;

@@ -2,7 +2,7 @@
 
 use super::harness::{Cluster, Reply, await_some, http_get};
 use super::load::Load;
-use quorate::admin::Facts;
+use quorate_node::status::Facts;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
@@ -106,9 +106,9 @@ fn status_metrics_and_leader_transfer_know_groups_and_shards() {
     let token = token.expect("init names a token");
     let transfer = || {
         let leader = usize::from(status(&cluster, 1, "?group=2").leader?);
-        let (to, token) = (leader % 3 + 1, quorate::admin::Token::read(&token).ok());
+        let (to, token) = (leader % 3 + 1, quorate_runtime::http::token::Token::read(&token).ok());
         let wait = std::time::Duration::from_secs(10);
-        let client = quorate::admin::client::Client::new(&cluster.admins[leader - 1], wait, token);
+        let client = quorate_node::status::Client::new(&cluster.admins[leader - 1], wait, token);
         let reply = client.post(&format!("/leader/transfer?group=2&to={to}")).ok()?;
         Some((to, reply.body))
     };

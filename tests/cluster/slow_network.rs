@@ -2,8 +2,8 @@
 
 use super::harness::{Client, Cluster, Reply};
 use super::load::Load;
-use quorate::load::proxy::{Shape, control};
-use quorate::load::wan::{self, Site, Wan};
+use quorate_bench::proxy::{Shape, control};
+use quorate_bench::wan::{self, Site, Wan};
 use std::path::Path;
 
 /// Writes after a fault that show that it is overcome.

@@ -2,8 +2,8 @@
 
 use super::harness::{Client, Cluster, Reply, await_some, http_get, quorate};
 use quorate_core::base::GROUP_ONE;
-use quorate_node::admin::keeper::files;
-use quorate_node::admin::keeper::stored::Reader;
+use quorate_node::snapshot_files;
+use quorate_node::snapshot_files::format::Reader;
 use std::io::Read;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -89,7 +89,7 @@ fn start_corrupted(cluster: &mut Cluster, node: usize) {
 
 /// Starts a node from a snapshot with a valid checksum, in which `text` begins with another letter.
 pub(super) fn start_altered(cluster: &mut Cluster, node: usize, text: &[u8]) {
-    let newest = files::newest(&cluster.data_dir(node).join("snapshots"), GROUP_ONE);
+    let newest = snapshot_files::newest(&cluster.data_dir(node).join("snapshots"), GROUP_ONE);
     let path = newest.expect("a directory").expect("a snapshot").path;
     let mut bytes = plain(&path);
     let at = bytes.windows(text.len()).position(|window| window == text).expect("the text is there");

@@ -1,9 +1,10 @@
 //! TLS on the client and admin ports, its certificates, and strangers who hold connections.
 
 use super::harness::{Client, Cluster, Reply, await_some, has, http_get, quorate};
-use quorate_node::admin::Token;
-use quorate_node::admin::client::{self as admin, Access};
 use quorate_runtime::config::Layers;
+use quorate_runtime::http::client as admin;
+use quorate_runtime::http::client::Access;
+use quorate_runtime::http::token::Token;
 use quorate_runtime::tls::{Connector, Credentials, Trust};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -54,10 +55,10 @@ fn ask(stream: &mut BufReader<impl Read + Write>, command: &str) -> io::Result<S
     stream.read_line(&mut line).map(|_| line.trim_end().into())
 }
 
-fn reader(cluster: &Cluster, node: usize, token: Option<&str>) -> admin::Client {
+fn reader(cluster: &Cluster, node: usize, token: Option<&str>) -> quorate_node::status::Client {
     let token = token.map(|name| Token::read(&cluster.dir.join(name)).unwrap());
     let access = Access { tls: Some(connector(cluster, None)), read_token: None };
-    admin::Client::new(&cluster.admins[node - 1], WAIT, token).with_access(access)
+    quorate_node::status::Client::new(&cluster.admins[node - 1], WAIT, token).with_access(access)
 }
 
 fn started(mut cluster: Cluster) -> Cluster {

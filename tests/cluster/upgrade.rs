@@ -4,7 +4,7 @@
 use super::groups_admin::redis;
 use super::harness::{Cluster, Reply, await_some, http_get, quorate};
 use super::load::Load;
-use quorate::base::level::NEWEST;
+use quorate_core::base::level::NEWEST;
 use std::path::PathBuf;
 
 /// Writes after a restart that show that the cluster has recovered.

@@ -1,12 +1,12 @@
 //! Single epochs under every strategy of the scheduler and every attack.
 
-use quorate::base::NodeId;
-use quorate::crypto::threshold::with_stand_in;
-use quorate::protocol::bft::Attack;
-use quorate::protocol::honeybadger::Violation;
-use quorate::protocol::honeybadger::attacks::ATTACKS;
-use quorate::sim::asynchronous::{Findings, Strategy, Trial};
-use quorate::sim::violation;
+use quorate_core::base::NodeId;
+use quorate_core::crypto::threshold::with_stand_in;
+use quorate_core::protocol::bft::Attack;
+use quorate_core::protocol::honeybadger::Violation;
+use quorate_core::protocol::honeybadger::attacks::ATTACKS;
+use quorate_sim::asynchronous::{Findings, Strategy, Trial};
+use quorate_sim::violation;
 
 fn run(trial: Trial, seed: u64) -> Findings {
     violation::catch(|| with_stand_in(|| trial.run(seed)))

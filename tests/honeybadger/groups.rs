@@ -1,11 +1,12 @@
 //! Each attack and each strategy of the scheduler against a simulated group in which nothing else goes wrong.
 
-use quorate::base::NodeId;
-use quorate::crypto::threshold::with_stand_in;
-use quorate::protocol::bft::Attack;
-use quorate::protocol::honeybadger::attacks::ATTACKS;
-use quorate::sim::asynchronous::{Strategy, run_directed};
-use quorate::sim::{Outcome, Reached, violation};
+use quorate_core::base::NodeId;
+use quorate_core::crypto::threshold::with_stand_in;
+use quorate_core::protocol::bft::Attack;
+use quorate_core::protocol::honeybadger::attacks::ATTACKS;
+use quorate_sim::asynchronous::Strategy;
+use quorate_sim::world::byzantine::run_directed;
+use quorate_sim::{Outcome, Reached, violation};
 
 const BYZANTINE: NodeId = NodeId(4);
 const SEED: u64 = 3;

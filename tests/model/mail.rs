@@ -1,6 +1,6 @@
 //! The network of a model: links that lose, delay and reorder messages.
 
-use quorate::base::NodeId;
+use quorate_core::base::NodeId;
 use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;

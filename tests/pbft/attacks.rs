@@ -2,9 +2,9 @@
 //! here is what the attack must come to. Primaries that only do their work badly are in `primary`, clients in `clients`.
 
 use super::setting;
-use quorate::base::{NodeId, NodeSet};
-use quorate::sim::liars::Attack;
-use quorate::sim::{Fault, Faults, Options, ProtocolName, Reached, Siege, World, violation};
+use quorate_core::base::{NodeId, NodeSet};
+use quorate_sim::byzantine::Attack;
+use quorate_sim::{Fault, Faults, Options, ProtocolName, Reached, Siege, World, violation};
 
 /// In the worlds of 1 and 2 clients ask for little.
 const FIRST: u64 = 3;

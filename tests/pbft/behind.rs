@@ -2,16 +2,16 @@
 
 use super::clients::{CLIENT, Group, LONG, OTHER, batch, batch_of};
 use super::stories;
-use quorate::base::{Body, Digest, Instant, NodeId, Slot, Stamp, Term, View};
-use quorate::crypto::Signature;
-use quorate::protocol::Input;
-use quorate::protocol::pbft::Options;
-use quorate::sim::host::keys;
-use quorate::sim::liars::sign;
-use quorate::sim::table::{Letter, Seat, Table};
-use quorate::wire::hop::StateHead;
-use quorate::wire::pbft::{self, Message, Status, Vote};
-use quorate::wire::{Entry, Message as Any};
+use quorate_core::base::{Body, Digest, Instant, NodeId, Slot, Stamp, Term, View};
+use quorate_core::crypto::Signature;
+use quorate_core::protocol::Input;
+use quorate_core::protocol::pbft::Options;
+use quorate_core::wire::hop::StateHead;
+use quorate_core::wire::pbft::{self, Message, Status, Vote};
+use quorate_core::wire::{Entry, Message as Any};
+use quorate_sim::byzantine::sign;
+use quorate_sim::host::keys;
+use quorate_sim::pbft_cluster::{Letter, Seat, Table};
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -1,13 +1,13 @@
 //! What clients may try against a PBFT group: four real cores, whose messages arrive at once and whose writes are durable at once.
 
-use quorate::base::{Body, Digest, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp};
-use quorate::crypto::{Keyring, Signature, SigningKey};
-use quorate::protocol::pbft::{Options, Pbft, Setup};
-use quorate::protocol::{
+use quorate_core::base::{Body, Digest, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp};
+use quorate_core::crypto::{Keyring, Signature, SigningKey};
+use quorate_core::protocol::pbft::{Options, Pbft, Setup};
+use quorate_core::protocol::{
     DigestAt, FaultKind, Fetch, Fetched, Input, Outbox, Protocol, RefusalKind, Ship, Target,
 };
-use quorate::wire::pbft::{Message, Note, signed_batch};
-use quorate::wire::{self, Batch, Entry, Record};
+use quorate_core::wire::pbft::{Message, Note, signed_batch};
+use quorate_core::wire::{self, Batch, Entry, Record};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

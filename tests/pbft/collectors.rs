@@ -2,15 +2,15 @@
 
 use crate::pbft::fast::{executed, fast};
 use crate::pbft::stories::{everybody, options};
-use quorate::base::{GROUP_ONE, NodeId, View};
-use quorate::crypto::Mac;
-use quorate::protocol::pbft::{LEISURE, Options};
-use quorate::sim::host::keys;
-use quorate::sim::table::{Letter, Table};
-use quorate::wire::pbft::{
+use quorate_core::base::{GROUP_ONE, NodeId, View};
+use quorate_core::crypto::Mac;
+use quorate_core::protocol::pbft::{LEISURE, Options};
+use quorate_core::wire::pbft::{
     Ballot, Certificate, Collected, Message, Phase, Status, Vote, digest, tagged_vote,
 };
-use quorate::wire::{Batch, Entry};
+use quorate_core::wire::{Batch, Entry};
+use quorate_sim::host::keys;
+use quorate_sim::pbft_cluster::{Letter, Table};
 use std::cell::Cell;
 use std::time::Duration;
 

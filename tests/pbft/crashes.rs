@@ -2,7 +2,7 @@
 //! returns without it counts as a liar; here a crash makes a replica slow (Bessani and others, USENIX ATC 2013).
 
 use super::stories::{everybody, options, order};
-use quorate::sim::table::Table;
+use quorate_sim::pbft_cluster::Table;
 use std::time::Duration;
 
 /// Nobody was accused of anything, or is said to be convicted.

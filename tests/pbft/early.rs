@@ -2,11 +2,11 @@
 
 use crate::pbft::fast::{executed, fast};
 use crate::pbft::stories::{everybody, options, order};
-use quorate::base::{Slot, View};
-use quorate::protocol::Input;
-use quorate::protocol::pbft::Options;
-use quorate::sim::table::{Letter, Table};
-use quorate::wire::pbft::Message;
+use quorate_core::base::{Slot, View};
+use quorate_core::protocol::Input;
+use quorate_core::protocol::pbft::Options;
+use quorate_core::wire::pbft::Message;
+use quorate_sim::pbft_cluster::{Letter, Table};
 use std::time::Duration;
 
 const NODES: usize = 4;

@@ -2,12 +2,12 @@
 //! way outlives the view.
 
 use crate::pbft::stories::{everybody, options};
-use quorate::base::{NodeId, Slot, Stamp, View};
-use quorate::protocol::Input;
-use quorate::protocol::pbft::{LEISURE, Options};
-use quorate::sim::table::{Letter, Table};
-use quorate::wire::Batch;
-use quorate::wire::pbft::Message;
+use quorate_core::base::{NodeId, Slot, Stamp, View};
+use quorate_core::protocol::Input;
+use quorate_core::protocol::pbft::{LEISURE, Options};
+use quorate_core::wire::Batch;
+use quorate_core::wire::pbft::Message;
+use quorate_sim::pbft_cluster::{Letter, Table};
 use std::time::Duration;
 
 /// Replicas at the table.

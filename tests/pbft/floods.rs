@@ -2,11 +2,11 @@
 
 use super::fast::executed;
 use super::stories::{everybody, options};
-use quorate::base::{Digest, NodeId, Slot, View};
-use quorate::protocol::pbft::{BAR, Options};
-use quorate::protocol::{FaultKind, Input};
-use quorate::sim::table::{Letter, Table};
-use quorate::wire::pbft::{Message, Status, Vote};
+use quorate_core::base::{Digest, NodeId, Slot, View};
+use quorate_core::protocol::pbft::{BAR, Options};
+use quorate_core::protocol::{FaultKind, Input};
+use quorate_core::wire::pbft::{Message, Status, Vote};
+use quorate_sim::pbft_cluster::{Letter, Table};
 
 /// More messages than anybody may waste.
 const MANY: u64 = 800;

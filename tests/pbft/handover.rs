@@ -2,10 +2,10 @@
 
 use super::clients::{CLIENT, Group, LONG, REPLICAS, batch, key};
 use super::stories::options;
-use quorate::base::{GROUP_ONE, Instant, NodeId, View};
-use quorate::protocol::{Input, Room};
-use quorate::sim::table::Table;
-use quorate::wire::pbft::{Change, Message};
+use quorate_core::base::{GROUP_ONE, Instant, NodeId, View};
+use quorate_core::protocol::{Input, Room};
+use quorate_core::wire::pbft::{Change, Message};
+use quorate_sim::pbft_cluster::Table;
 
 fn views(group: &Group) -> Vec<(View, bool)> {
     group.cores.iter().map(|core| (core.view(), core.is_active())).collect()

@@ -2,13 +2,14 @@
 
 use super::stories::{everybody, options};
 use bytes::Bytes;
-use quorate::base::{Body, Digest, GROUP_ONE, GroupId, NodeId, NodeSet, Origin, Slot};
-use quorate::crypto::{ClusterId, VerifyingKey};
-use quorate::sim::host::{CLIENT, amendment, client, keys, member, signed_by};
-use quorate::sim::table::{Letter, Table};
-use quorate::wire::members::{Amendment, Membership, OPERATOR};
-use quorate::wire::pbft::{EpochCertificate, Message, Succession, Vote, signed_batch};
-use quorate::wire::{Batch, Entry, EntryKind};
+use quorate_core::base::{Body, Digest, GROUP_ONE, GroupId, NodeId, NodeSet, Origin, Slot};
+use quorate_core::crypto::sign::OPERATOR;
+use quorate_core::crypto::{ClusterId, VerifyingKey};
+use quorate_core::wire::members::{Amendment, Membership};
+use quorate_core::wire::pbft::{EpochCertificate, Message, Succession, Vote, signed_batch};
+use quorate_core::wire::{Batch, Entry, EntryKind};
+use quorate_sim::host::{CLIENT, amendment, client, keys, member, signed_by};
+use quorate_sim::pbft_cluster::{Letter, Table};
 use std::time::Duration;
 
 /// Long enough for whatever is asked again now and then.
@@ -363,7 +364,7 @@ pub fn a_forged_or_repeated_amendment_changes_nothing() {
         table.ask(batch, 0..4);
         table.pass_for(LONG, everybody);
     }
-    let untouched = |seat: &quorate::sim::table::Seat| seat.machine.members.is_empty();
+    let untouched = |seat: &quorate_sim::pbft_cluster::Seat| seat.machine.members.is_empty();
     assert!(epochs(&table) == [0; 4] && table.seats.iter().all(untouched));
     go_over(&mut table, &rotated());
     let next = membership(2, 1, &[(1, 2), (2, 0), (3, 1), (4, 0)], &[]);

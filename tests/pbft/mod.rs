@@ -18,7 +18,7 @@ pub mod stories;
 mod tags;
 mod twins;
 
-use quorate::sim::{self, Fault, Faults, Options, ProtocolName};
+use quorate_sim::{Fault, Faults, Options, ProtocolName};
 
 fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name)
@@ -35,7 +35,7 @@ fn options(nodes: usize, events: u64) -> Options {
 fn sweep(first: u64, seeds: u64, of: impl Fn(u64) -> Options) -> u64 {
     let (mut bad, mut committed) = (Vec::new(), 0);
     for seed in first..first + setting("QUORATE_SEEDS", seeds) {
-        match sim::run(seed, &of(seed)) {
+        match quorate_sim::run(seed, &of(seed)) {
             Ok(outcome) => committed += outcome.committed,
             Err(violation) => bad.push(format!("seed {seed}: {violation}")),
         }

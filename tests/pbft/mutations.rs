@@ -5,10 +5,10 @@
 
 use super::setting;
 use super::stories::{everybody, options};
-use quorate::base::NodeId;
-use quorate::sim::host::keys;
-use quorate::sim::liars::{mutate, sign};
-use quorate::sim::table::{Letter, Table};
+use quorate_core::base::NodeId;
+use quorate_sim::byzantine::{mutate, sign};
+use quorate_sim::host::keys;
+use quorate_sim::pbft_cluster::{Letter, Table};
 use std::time::Duration;
 
 /// It leads the second view.

@@ -1,10 +1,10 @@
 //! Primaries that do their work badly without ever saying anything false: each is replaced, and everybody's clients are served.
 
-use quorate::base::{Body, Instant, NodeId, NodeSet, Prng};
-use quorate::crypto::Signature;
-use quorate::sim::adversary::{Adversary, Fate, Word};
-use quorate::sim::{Faults, Options, Outcome, ProtocolName, Siege, Swarm, World, violation};
-use quorate::wire::{Message, forward, pbft};
+use quorate_core::base::{Body, Instant, NodeId, NodeSet, Prng};
+use quorate_core::crypto::Signature;
+use quorate_core::wire::{Message, forward, pbft};
+use quorate_sim::adversary::{Adversary, Fate, Word};
+use quorate_sim::{Faults, Options, Outcome, ProtocolName, Siege, Swarm, World, violation};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::OnceLock;
@@ -239,7 +239,7 @@ impl Adversary for StandsStill {
 fn a_primary_that_loses_its_core_for_a_tenth_of_a_second_keeps_its_view() {
     let (protocol, nodes, faults) = (ProtocolName::Pbft, Some(4), Faults::NONE);
     let options = Options { protocol, nodes, faults, ..Options::of(40_000) };
-    let usual = quorate::protocol::pbft::Options::default().request_timeout;
+    let usual = quorate_core::protocol::pbft::Options::default().request_timeout;
     let is_usual = |seed: &u64| {
         let swarm = Swarm::draw(&mut Prng::from_seed(*seed), &options);
         let Swarm { write_us_max, delay_us_max, apply_us_max, .. } = swarm;

@@ -1,8 +1,8 @@
 //! Small batches of greedy members share the rounds of a busy origin.
 
 use super::stories::{everybody, options};
-use quorate::sim::table::Table;
-use quorate::wire::pbft::Message;
+use quorate_core::wire::pbft::Message;
+use quorate_sim::pbft_cluster::Table;
 use std::time::Duration;
 
 const NODES: usize = 4;

@@ -3,12 +3,12 @@
 //! of the slots below, for with a fourth view-change it brings them there.
 
 use super::stories::{everybody, options};
-use quorate::base::{Digest, NodeId, Slot, View};
-use quorate::protocol::pbft::choose::choose;
-use quorate::sim::host::keys;
-use quorate::sim::liars::sign;
-use quorate::sim::table::{Letter, Table};
-use quorate::wire::pbft::{Accepted, Change, Message, NewView, Prepared, Status, Vote};
+use quorate_core::base::{Digest, NodeId, Slot, View};
+use quorate_core::protocol::pbft::new_view::choose;
+use quorate_core::wire::pbft::{Accepted, Change, Message, NewView, Prepared, Status, Vote};
+use quorate_sim::byzantine::sign;
+use quorate_sim::host::keys;
+use quorate_sim::pbft_cluster::{Letter, Table};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

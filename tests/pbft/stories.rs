@@ -1,17 +1,17 @@
 //! Short stories of single replicas, told at a table: what each must do at one place of the protocol, and what a classic bug there would
 //! do instead (`tests/canaries` switches the bugs on and plays them again).
 
-use quorate::base::{Digest, GROUP_ONE, NodeId, Slot, Stamp, View};
-use quorate::crypto::Signature;
-use quorate::protocol::pbft::Options;
-use quorate::protocol::{FaultKind, Input};
-use quorate::resp::{Op, batch};
-use quorate::sim::host::keys;
-use quorate::sim::liars::sign;
-use quorate::sim::table::{Letter, Seat, Table};
-use quorate::store::{self, Admission, HashKey, Replies, Store};
-use quorate::wire::pbft::{self, Accepted, Change, Message, NULL, NewView, Prepared, Proposal, Vote};
-use quorate::wire::{Batch, Entry, EntryKind};
+use quorate_core::base::{Digest, GROUP_ONE, NodeId, Slot, Stamp, View};
+use quorate_core::crypto::Signature;
+use quorate_core::protocol::pbft::Options;
+use quorate_core::protocol::{FaultKind, Input};
+use quorate_core::wire::pbft::{self, Accepted, Change, Message, NULL, NewView, Prepared, Proposal, Vote};
+use quorate_core::wire::{Batch, Entry, EntryKind};
+use quorate_resp::{Op, batch};
+use quorate_sim::byzantine::sign;
+use quorate_sim::host::keys;
+use quorate_sim::pbft_cluster::{Letter, Seat, Table};
+use quorate_store::{Admission, HashKey, Replies, Store};
 use std::time::Duration;
 
 /// Replicas at the table.
@@ -460,7 +460,7 @@ fn a_client_that_lies_about_growth_fills_no_store_beyond_its_bound() {
     table.seats[2].restart(now);
     table.pass_for(Duration::from_millis(300), everybody);
     let carry_out = |seat: &Seat| {
-        let options = store::Options { group: GROUP_ONE, key: HashKey([7; 16]), bucket_bits: 8 };
+        let options = quorate_store::Options { group: GROUP_ONE, key: HashKey([7; 16]), bucket_bits: 8 };
         let (mut store, mut replies) = (Store::new(options), Replies::default());
         seat.history
             .iter()

@@ -1,13 +1,12 @@
 //! Clients that vouch for their batches by tags, one for each replica (`group.client_auth = "mac"`), and what they may try.
 
 use super::clients::{CLIENT, Group, LONG, REPLICAS, batch, key};
-use quorate::base::{Body, GROUP_ONE, NodeId, Origin, Prng, Stamp, View};
-use quorate::crypto::{Keyring, Signature};
-use quorate::protocol::pbft;
-use quorate::protocol::{FaultKind, Input, RefusalKind};
-use quorate::sim::{self, Fault, Faults, Options, ProtocolName};
-use quorate::wire::Batch;
-use quorate::wire::pbft::{Message, Proposal, signed_batch};
+use quorate_core::base::{Body, GROUP_ONE, NodeId, Origin, Prng, Stamp, View};
+use quorate_core::crypto::{Keyring, Signature};
+use quorate_core::protocol::{FaultKind, Input, RefusalKind, pbft};
+use quorate_core::wire::Batch;
+use quorate_core::wire::pbft::{Message, Proposal, signed_batch};
+use quorate_sim::{Fault, Faults, Options, ProtocolName};
 use std::time::Duration;
 
 fn group() -> Group {
@@ -160,7 +159,7 @@ fn a_big_mac_client_costs_one_view_and_must_sign_from_then_on() {
 #[cfg(feature = "canaries")]
 #[test]
 fn without_that_a_big_mac_client_costs_a_view_each_time() {
-    use quorate::base::canary::{Canary, with};
+    use quorate_core::base::canary::{Canary, with};
     assert!(4 <= with(Canary::ProposeUnchecked, views_of_a_big_mac_client));
 }
 
@@ -184,9 +183,9 @@ fn a_primary_cannot_make_up_what_no_client_said() {
     let mut group = group();
     let proposal = |slot: u64, batch: &Batch| {
         let Batch { origin, sequence, floor, ref body, signature, ref macs, .. } = *batch;
-        let kind = quorate::wire::EntryKind::Batch;
-        let slot = quorate::base::Slot(slot);
-        let entry = quorate::wire::Entry {
+        let kind = quorate_core::wire::EntryKind::Batch;
+        let slot = quorate_core::base::Slot(slot);
+        let entry = quorate_core::wire::Entry {
             slot,
             kind,
             origin,
@@ -200,11 +199,12 @@ fn a_primary_cannot_make_up_what_no_client_said() {
     // Other commands under the name, and with the tags, of what the client did say.
     let forged = Batch { body: Body::new(b"forged!!".to_vec().into()), ..tagged(1, 1..=REPLICAS) };
     let proposals = vec![proposal(1, &forged)];
-    let votes = vec![quorate::wire::pbft::Vote {
-        slot: quorate::base::Slot(1),
-        digest: quorate::wire::pbft::digest(&proposals[0].entry),
+    let votes = vec![quorate_core::wire::pbft::Vote {
+        slot: quorate_core::base::Slot(1),
+        digest: quorate_core::wire::pbft::digest(&proposals[0].entry),
     }];
-    let signature = key(NodeId(1)).sign(&quorate::wire::pbft::signed_proposals(GROUP_ONE, View(0), &votes));
+    let signature =
+        key(NodeId(1)).sign(&quorate_core::wire::pbft::signed_proposals(GROUP_ONE, View(0), &votes));
     for backup in 2..=4 {
         let message = Message::PrePrepare { view: View(0), proposals: proposals.clone(), signature };
         group.tell(backup, Input::Receive { from: NodeId(1), message });
@@ -226,7 +226,7 @@ fn a_primary_cannot_make_up_what_no_client_said() {
 fn a_big_mac_client_among_others_costs_views_and_breaks_no_promise() {
     let run = |seed, faults| {
         let options = Options { protocol: ProtocolName::Pbft, nodes: Some(4), faults, ..Options::of(6_000) };
-        sim::run(seed, &options).unwrap_or_else(|violation| panic!("seed {seed}: {violation}")).term
+        quorate_sim::run(seed, &options).unwrap_or_else(|violation| panic!("seed {seed}: {violation}")).term
     };
     let views = |faults| (1..=20).map(|seed| run(seed, faults)).sum::<u64>();
     let (with, without) = (views(Faults::NONE.with(Fault::BigMac)), views(Faults::NONE));
@@ -271,15 +271,16 @@ fn what_some_hear_and_others_do_not_is_executed_by_all_or_by_none() {
 #[test]
 fn a_primary_cannot_say_for_a_client_that_it_has_its_answer() {
     let mut group = group();
-    let entry = |sequence| quorate::wire::Entry { origin: batch(1).origin, sequence, ..Default::default() };
+    let entry =
+        |sequence| quorate_core::wire::Entry { origin: batch(1).origin, sequence, ..Default::default() };
     for sequence in 1..=2 {
         let batch = Batch { floor: sequence, ..unsigned(sequence) };
         assert_eq!(group.propose_now(&with_tags(batch, 1..=REPLICAS)), None);
         group.run();
     }
     assert_eq!([1, 2].map(|sequence| group.cores[1].is_answered(&entry(sequence))), [true, false]);
-    let (slot, kind) = (quorate::base::Slot(3), quorate::wire::EntryKind::Batch);
-    let forged = quorate::wire::Entry { slot, kind, stamp: Stamp(1), floor: 99, ..entry(1) };
+    let (slot, kind) = (quorate_core::base::Slot(3), quorate_core::wire::EntryKind::Batch);
+    let forged = quorate_core::wire::Entry { slot, kind, stamp: Stamp(1), floor: 99, ..entry(1) };
     let proposals = vec![Proposal { entry: forged, ..Proposal::default() }];
     let message = Message::PrePrepare { view: View(0), proposals, signature: Signature([7; 64]) };
     group.tell(2, Input::Receive { from: NodeId(1), message });

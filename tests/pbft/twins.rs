@@ -1,9 +1,9 @@
 //! A fixed sample of stories of twins; `scripts/sweep` runs them by the hundred thousand. `QUORATE_TWINS` says how many.
 
 use super::setting;
-use quorate::base::NodeSet;
-use quorate::sim::twins::{NODES, Scenario};
-use quorate::sim::violation;
+use quorate_core::base::NodeSet;
+use quorate_sim::twins::{NODES, Scenario};
+use quorate_sim::violation;
 
 /// Numbers in a row begin alike; these do not.
 fn far(number: u64) -> u64 {

@@ -1,7 +1,7 @@
 //! Stories of clusters, each its own transcript. `QUORATE_REWRITE=1` writes what happens now: read the difference before you
 //! believe it.
 
-use quorate::sim::Script;
+use quorate_sim::Script;
 use std::path::{Path, PathBuf};
 
 /// Plays a scenario; panics unless everything happens as its text says.

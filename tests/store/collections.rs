@@ -1,7 +1,7 @@
 //! Random commands on lists, sets, sorted sets and hashes get the replies of Redis 7.4 or newer.
 
 use super::{Ours, Redis, pick, shown, words};
-use quorate::base::Prng;
+use quorate_core::base::Prng;
 
 /// Sends the same random commands to the store and to redis-server, in RESP2 and RESP3, and compares the normalized replies.
 pub fn compare(

@@ -2,7 +2,7 @@
 
 use super::collections::compare;
 use super::pick;
-use quorate::base::Prng;
+use quorate_core::base::Prng;
 
 /// `$name` is a word from `word`, `a|b` is one of the two, `?` begins an optional part, and `,` joins the words of one part. All ids are
 /// given, and idle times are 0 or too long to pass, so that no reply depends on the clock.

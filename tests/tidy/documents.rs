@@ -3,7 +3,7 @@
 use super::source::{File, root};
 use super::{hold, tells_apart, tree};
 use clap::CommandFactory;
-use quorate::config::knobs;
+use quorate_runtime::config::knobs;
 use std::collections::BTreeSet;
 
 fn is_document(file: &File) -> bool {
@@ -12,7 +12,7 @@ fn is_document(file: &File) -> bool {
 
 /// Words and marks that may follow `quorate` where no command is meant.
 fn subcommands() -> BTreeSet<String> {
-    let command = quorate::cli::Cli::command();
+    let command = quorate_cli::Cli::command();
     command.get_subcommands().map(|c| c.get_name().to_owned()).chain(["help".into()]).collect()
 }
 
@@ -190,14 +190,14 @@ fn every_word_of_the_glossary_is_used_and_has_one_meaning() {
 #[test]
 fn the_page_of_commands_lists_every_exit_code_and_every_command() {
     let page = std::fs::read_to_string(root().join("docs/COMMANDS.md")).unwrap();
-    for (exit, meaning) in quorate::cli::Exit::ALL {
+    for (exit, meaning) in quorate_cli::Exit::ALL {
         let code = *exit as u8;
         assert!(
             page.contains(&format!("| {code} | {meaning}")),
             "docs/COMMANDS.md does not say: {code} {meaning}"
         );
     }
-    let command = quorate::cli::Cli::command();
+    let command = quorate_cli::Cli::command();
     for shown in command.get_subcommands().filter(|c| !c.is_hide_set()) {
         let name = shown.get_name();
         // In the table of commands: `start --config F`, `bench`, `check history FILE`, or beside another: `version`.
@@ -218,7 +218,7 @@ fn the_page_of_metrics_lists_every_metric() {
     let listed: BTreeSet<&str> = page.split(|c: char| !(c.is_ascii_lowercase() || c == '_')).collect();
     let shows = |file: &File| {
         file.room().is_some_and(|room| !["client", "bench", "sim"].contains(&room))
-            && file.path != "src/node/liar.rs"
+            && file.path != "src/node/byzantine.rs"
     };
     let mut count = 0;
     for file in tree().into_iter().filter(shows) {

@@ -3,6 +3,7 @@
 
 mod documents;
 mod hazards;
+mod layers;
 mod mechanisms;
 mod names;
 mod properties;

@@ -8,7 +8,7 @@ const PURE: &[&str] = &["protocol", "machine", "crypto", "wire", "resp", "store"
 /// Rooms that meet only in `node`, through values of `wire::hop`.
 const ROLES: &[&str] = &["front", "auth", "net", "log", "store", "replica"];
 /// Rooms that may read clocks and wait: they meet the kernel, or are no part of the data plane.
-const CLOCKS: &[&str] = &["io", "admin", "bench", "cli", "node"];
+const CLOCKS: &[&str] = &["io", "http", "bench", "cli", "node"];
 
 /// Whether `name` is `path` or lies inside it.
 fn within(name: &str, path: &str) -> bool {
@@ -62,7 +62,7 @@ fn rule_1_pure_rooms_name_no_clock_file_thread_or_log_line() {
         "use std::sync::{Arc, Mutex};",
         "use std::sync::Arc;",
     );
-    tells_apart(pure_rooms_are_told_everything, "src/store/resp/x.rs", "fn f() { println!() }", "fn f() {}");
+    tells_apart(pure_rooms_are_told_everything, "src/resp/x.rs", "fn f() { println!() }", "fn f() {}");
     tells_apart(
         pure_rooms_are_told_everything,
         "src/store/x.rs",
@@ -135,24 +135,6 @@ fn rule_4_io_does_not_name_wire() {
     hold(the_kernel_knows_no_message);
 }
 
-fn the_ground_stands_alone(file: &File) -> Vec<String> {
-    let others = ["crypto", "wire", "protocol", "core::limits"];
-    match file.room() {
-        Some("base") => names(
-            file,
-            |n| others.iter().any(|o| within(n, &format!("crate::{o}"))),
-            "every room stands on base",
-        ),
-        _ => Vec::new(),
-    }
-}
-
-#[test]
-fn base_names_no_other_room() {
-    tells_apart(the_ground_stands_alone, "src/core/base/x.rs", "use crate::wire::Entry;", "use super::Slot;");
-    hold(the_ground_stands_alone);
-}
-
 fn roles_do_not_meet(file: &File) -> Vec<String> {
     let Some(room) = file.room().filter(|room| ROLES.contains(room)) else { return Vec::new() };
     let other =
@@ -162,41 +144,8 @@ fn roles_do_not_meet(file: &File) -> Vec<String> {
 
 #[test]
 fn rule_5_roles_do_not_name_each_other() {
-    tells_apart(roles_do_not_meet, "src/store/front/x.rs", "use crate::Store;", "use crate::front::take;");
+    tells_apart(roles_do_not_meet, "src/front/x.rs", "use quorate_runtime::net::Link;", "use crate::Take;");
     hold(roles_do_not_meet);
-}
-
-/// Between crates the compiler holds the layers. This holds them inside the node's crate.
-fn parts_do_not_name_the_composition(file: &File) -> Vec<String> {
-    match file.room() {
-        Some("admin" | "apply" | "replica") => {
-            // The directory of groups is shared state, which every part follows.
-            let is_shared = |n: &str| {
-                ["crate::node::groups", "crate::node::detect", "crate::node::crash_loop"]
-                    .iter()
-                    .any(|m| within(n, m))
-            };
-            // The driver of healing runs its state machine, and changes members as an operator would.
-            let is_driven = |n: &str| {
-                file.path.starts_with("src/node/admin/healing/")
-                    && ["crate::node::healing", "crate::node::members"].iter().any(|m| within(n, m))
-            };
-            let is_composition = |n: &str| within(n, "crate::node") && !is_shared(n) && !is_driven(n);
-            names(file, is_composition, "the composition uses its parts, never the reverse")
-        }
-        _ => Vec::new(),
-    }
-}
-
-#[test]
-fn rule_6_the_parts_of_a_node_do_not_name_its_composition() {
-    tells_apart(
-        parts_do_not_name_the_composition,
-        "src/node/admin/x.rs",
-        "use crate::run;",
-        "use crate::admin::Event;",
-    );
-    hold(parts_do_not_name_the_composition);
 }
 
 fn time_is_passed_in(file: &File) -> Vec<String> {
@@ -218,12 +167,7 @@ fn rule_7_time_and_randomness_are_passed_in() {
         "let now = Instant::now();",
         "let now = driver.now();",
     );
-    tells_apart(
-        time_is_passed_in,
-        "src/store/front/x.rs",
-        "fn f() { std::thread::sleep(d) }",
-        "// SystemTime",
-    );
+    tells_apart(time_is_passed_in, "src/front/x.rs", "fn f() { std::thread::sleep(d) }", "// SystemTime");
     hold(time_is_passed_in);
 }
 

@@ -2,10 +2,10 @@
 
 use super::source::File;
 use super::{hold, tells_apart, tree};
-use quorate::protocol::ProtocolKind;
+use quorate_core::protocol::ProtocolKind;
 
 /// The crates that host protocols. The simulator and the bench have checkers, attacks and baselines for single protocols.
-const HOSTS: &[&str] = &["src/runtime/", "src/store/", "src/node/", "src/cli/"];
+const HOSTS: &[&str] = &["src/runtime/", "src/resp/", "src/store/", "src/front/", "src/node/", "src/cli/"];
 
 /// The files in them that may name a protocol.
 const MAY_NAME: &[&str] = &[
@@ -14,11 +14,11 @@ const MAY_NAME: &[&str] = &[
     // The simulator's small sizes.
     "src/node/sizes.rs",
     // The attacks of `start --byzantine`.
-    "src/node/liar.rs",
+    "src/node/byzantine.rs",
     // The engine's public names of the protocols.
     "src/node/engine/protocol.rs",
     // The simulator's command line.
-    "src/cli/sim.rs",
+    "src/cli/sim/mod.rs",
 ];
 
 /// Finds variants, types, modules and functions of a protocol, its name as a string, and comparisons of protocols. The `[raft]` table of

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 /// Directories of a crate that are modules with layering rules of their own. Every other file counts as its crate.
 const MODULES: &[&str] = &[
-    "base", "crypto", "wire", "protocol", "machine", "config", "io", "meter", "log", "net", "auth", "resp",
-    "front", "client", "replica", "apply", "admin",
+    "base", "crypto", "wire", "protocol", "machine", "config", "io", "meter", "log", "net", "auth", "http",
+    "replica", "apply",
 ];
 
 /// A file of the tree.
@@ -44,7 +44,7 @@ impl File {
         if is_module { format!("crate::{rest}") } else { format!("crate::{package}::{rest}") }
     }
     /// Every path that the code names, whole: `use a::{b, c::d}` is `a::b` and `a::c::d`.
-    pub fn names(&self) -> Vec<String> {
+    pub fn paths(&self) -> Vec<String> {
         let mut names = Vec::new();
         let mut rest = self.code.as_str();
         while let Some(at) = rest.find("use ") {
@@ -54,7 +54,7 @@ impl File {
                 expand("", &rest[..end], &mut names);
             }
         }
-        for root in ["std::", "core::", "crate::", "quorate::", "quorate_"] {
+        for root in ["std::", "core::", "crate::", "super::", "quorate::", "quorate_"] {
             for (at, _) in self.code.match_indices(root) {
                 let tail = &self.code[at..];
                 let end =
@@ -65,7 +65,11 @@ impl File {
                 }
             }
         }
-        names.into_iter().map(|name| self.flattened(name)).collect()
+        names
+    }
+    /// The same, with the paths into the workspace flattened.
+    pub fn names(&self) -> Vec<String> {
+        self.paths().into_iter().map(|name| self.flattened(name)).collect()
     }
     /// The first line of the code with `what` in it.
     pub fn line_of(&self, what: &str) -> Option<usize> {

@@ -4,10 +4,10 @@
 //! latency. Leaving it out would hide a stall that lasts to the end of the run.
 
 use super::{Generator, Measured};
-use crate::deal::Deal;
-use crate::mix::Kind;
+use crate::dispatch::Deal;
 use crate::reply::Replies;
 use crate::workload::Step;
+use crate::workload::mix::Kind;
 use quorate_core::base::Instant;
 use std::sync::atomic::Ordering;
 use std::time::Duration;

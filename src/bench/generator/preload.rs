@@ -2,7 +2,8 @@
 //!
 //! It uses the load's own connections, which is the only way through a native client.
 
-use super::{GenerateError, Generator, Observer, reader};
+use super::{Generator, Observer, reader};
+use crate::error::GenerateError;
 use crate::reply::{Answer, ReplyReader};
 use crate::report::Preloaded;
 use quorate_core::base::Instant;

@@ -65,7 +65,7 @@ pub fn shown(links: &[LinkState]) -> Value {
 
 /// Asks a proxy one thing; its answer, which may be an `error`.
 pub fn ask(control: &str, line: &str) -> std::io::Result<Value> {
-    let mut stream = crate::ask::connect(control)?;
+    let mut stream = crate::node_info::connect(control)?;
     stream.write_all(format!("{line}\n").as_bytes())?;
     let mut answer = String::new();
     BufReader::new(stream).read_line(&mut answer)?;

@@ -12,7 +12,7 @@
 
 use crate::exit::{Exit, Failure};
 use quorate_core::base::{Digest, GroupId};
-use quorate_node::backup::Manifest;
+use quorate_node::control::backup::Manifest;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::File;

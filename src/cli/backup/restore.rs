@@ -8,7 +8,7 @@ use super::verify::verify;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use clap::Args;
-use quorate_node::backup::show_time;
+use quorate_node::control::backup::show_time;
 use serde_json::json;
 use std::path::PathBuf;
 

@@ -8,12 +8,13 @@ use super::file::Writer;
 use super::progress::Progress;
 use super::survey::Node;
 use quorate_core::base::GroupId;
-use quorate_node::admin::Token;
-use quorate_node::admin::client::{Client, ClientError, PATIENCE};
-use quorate_node::backup::Marker;
-use quorate_node::backup::protocol::{
+use quorate_node::control::backup::protocol::{
     CAPTURE_PATH, CaptureRequest, Fingerprint, Fingerprinting, Frame, Role,
 };
+use quorate_node::groups::captures::Marker;
+use quorate_node::status::Client;
+use quorate_runtime::http::client::{ClientError, PATIENCE};
+use quorate_runtime::http::token::Token;
 use quorate_runtime::io::{Entropy, SystemEntropy};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};

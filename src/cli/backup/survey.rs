@@ -1,11 +1,12 @@
 //! Finds the groups of a cluster and the nodes that can be asked for them, without trusting one node of a Byzantine-tolerant cluster.
 
 use crate::exit::{Exit, Failure};
-use quorate_node::admin::Token;
-use quorate_node::admin::client::{Client, ClientError};
-use quorate_node::backup::Manifest;
-use quorate_node::backup::protocol::{SURVEY_PATH, Survey};
+use quorate_node::control::backup::Manifest;
+use quorate_node::control::backup::protocol::{SURVEY_PATH, Survey};
+use quorate_node::status::Client;
 use quorate_runtime::config::Resolved;
+use quorate_runtime::http::client::ClientError;
+use quorate_runtime::http::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::ToSocketAddrs;
 use std::time::Duration;

@@ -5,16 +5,17 @@
 use super::count;
 use super::progress::Progress;
 use crate::exit::{Exit, Failure};
-use crate::hosts;
-use crate::init::{self, InitArgs, Layout, sync_dir};
+use crate::files::sync_dir;
+use crate::init::topology::{self, Topology};
+use crate::init::{self, InitArgs, Layout, hosts};
 use crate::output::Output;
 use crate::tls::{self, Security};
-use crate::topology::{self, Topology};
 use clap::Args;
 use quorate_core::base::{GroupId, NodeId, NodeSet};
 use quorate_core::catalog::Definition;
 use quorate_core::limits::NODES_MAX;
-use quorate_node::backup::{ClassShape, Manifest, NewCluster};
+use quorate_node::control::backup::{ClassShape, Manifest};
+use quorate_node::startup::new_cluster::NewCluster;
 use quorate_runtime::config::Layers;
 use quorate_runtime::fs as durable;
 use serde_json::{Value, json};
@@ -151,7 +152,7 @@ impl<'a> Target<'a> {
         fill: impl FnOnce(&mut NewCluster, &GroupIds) -> Result<(), Failure>,
     ) -> Result<Layout, Failure> {
         let (dir, partial, is_new) = (&self.init.dir, self.init.dir.join(PARTIAL), !self.init.dir.exists());
-        init::make_dir(dir)?;
+        crate::files::make_dir(dir)?;
         fs::create_dir(&partial).map_err(|error| Failure::io(&partial, "create it", &error))?;
         if let Err(failure) = self.build(&partial, output, fill) {
             let _ = fs::remove_dir_all(&partial);
@@ -171,7 +172,7 @@ impl<'a> Target<'a> {
     ) -> Result<(), Failure> {
         let layout =
             init::create_with(&InitArgs { dir: partial.to_owned(), ..self.init.clone() }, &self.topology)?;
-        let config = |node: &init::NodeLayout| Layers::from_file(&node.config)?.resolve();
+        let config = |node: &crate::files::NodeLayout| Layers::from_file(&node.config)?.resolve();
         let mut cluster = NewCluster::open(layout.nodes.iter().map(config).collect::<Result<_, _>>()?)?;
         let ids = self.manifest.groups().map(|(old, _)| old).zip(cluster.groups()).collect();
         fill(&mut cluster, &ids)?;

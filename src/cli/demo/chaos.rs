@@ -3,11 +3,13 @@
 use super::tell;
 use crate::cluster::Children;
 use crate::exit::{Exit, Failure};
-use crate::init::{Layout, NodeLayout};
+use crate::files::NodeLayout;
+use crate::init::Layout;
 use crate::output::Output;
-use quorate_node::admin::Token;
-use quorate_node::admin::client::{Access, Client};
+use quorate_node::status::Client;
 use quorate_runtime::config::units::{duration_or_seconds, show_duration};
+use quorate_runtime::http::client::Access;
+use quorate_runtime::http::token::Token;
 use serde_json::json;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpStream;

@@ -7,10 +7,11 @@ use crate::exit::Failure;
 use crate::output::{Output, columns};
 use clap::{Args, Subcommand};
 use quorate_core::protocol::ProtocolKind;
-use quorate_node::admin::Token;
-use quorate_node::admin::client::{Client, PATIENCE};
-use quorate_node::members::change::permit;
+use quorate_node::control::members::permit;
+use quorate_node::status::Client;
 use quorate_runtime::config::groups;
+use quorate_runtime::http::client::PATIENCE;
+use quorate_runtime::http::token::Token;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 

@@ -2,16 +2,16 @@
 
 use super::{AccessArgs, Target};
 use crate::exit::{Exit, Failure};
-use crate::members::read_key;
+use crate::operator_key::read_key;
 use crate::output::Output;
 use quorate_core::catalog::change::{Change, Request};
 use quorate_core::catalog::{Catalog, Class, ClassState};
 use quorate_core::crypto::SigningKey;
-use quorate_node::admin::Token;
-use quorate_node::members::change::Failure as Stopped;
-use quorate_node::members::change::catalog::Driver;
-use quorate_node::members::change::joint::sign_present;
-use quorate_node::members::change::survey::Survey;
+use quorate_node::control::members::Failure as Stopped;
+use quorate_node::control::members::catalog::Driver;
+use quorate_node::control::members::joint::sign_present;
+use quorate_node::control::members::survey::Survey;
+use quorate_runtime::http::token::Token;
 use serde_json::json;
 
 pub(super) fn run(

@@ -3,9 +3,10 @@
 use crate::exit::Failure;
 use crate::output::{Output, columns};
 use quorate_core::catalog::GROUPS_MAX;
-use quorate_node::admin::client::{Client, ClientError, PATIENCE};
-use quorate_node::members::change::poll::{Answers, object, poll};
+use quorate_node::control::members::poll::{Answers, object, poll};
+use quorate_node::status::Client;
 use quorate_runtime::config::units::show_size;
+use quorate_runtime::http::client::{ClientError, PATIENCE};
 use serde_json::{Value, json};
 
 /// So many groups fit one response, even with the longest names and prefixes.

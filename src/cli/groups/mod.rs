@@ -17,9 +17,9 @@ use quorate_core::catalog::Definition;
 use quorate_core::catalog::change::Request;
 use quorate_core::catalog::regions::Locality;
 use quorate_core::protocol::ProtocolKind;
-use quorate_node::admin::Token;
-use quorate_node::members::change::survey::{self, Survey};
+use quorate_node::control::members::survey::{self, Survey};
 use quorate_runtime::config::{Resolved, groups, regions, units};
+use quorate_runtime::http::token::Token;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

@@ -6,9 +6,9 @@ use crate::exit::Failure;
 use crate::output::Output;
 use clap::Args;
 use quorate_core::protocol::ProtocolKind;
-use quorate_node::admin::Token;
-use quorate_node::members::change::switch::{Switched, set_protocol};
+use quorate_node::control::members::switch::{Switched, set_protocol};
 use quorate_runtime::config::groups;
+use quorate_runtime::http::token::Token;
 use serde_json::json;
 
 /// The arguments of `quorate ctl groups set-protocol`.
@@ -36,7 +36,7 @@ pub(super) fn run(
     let class = survey.catalog.named(name);
     if class.is_none_or(|class| !class.is_switching()) {
         let begun = survey.catalog.begin_switch(name, *to, &survey.cluster);
-        begun.map_err(quorate_node::members::change::Failure::from)?;
+        begun.map_err(quorate_node::control::members::Failure::from)?;
     }
     let driver = connect(&survey, target, access, token, output)?;
     let Switched { catalog, from } = set_protocol(&driver, &survey, name, *to)?;

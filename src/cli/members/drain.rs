@@ -3,9 +3,10 @@
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use clap::Args;
-use quorate_node::admin::Token;
-use quorate_node::admin::client::{Client, PATIENCE};
+use quorate_node::status::Client;
 use quorate_runtime::config::units;
+use quorate_runtime::http::client::PATIENCE;
+use quorate_runtime::http::token::Token;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::path::PathBuf;

@@ -1,13 +1,14 @@
 //! `quorate ctl members add`, `promote`, `remove` and `replace` where group 1 has learners.
 
-use super::{HowArgs, Newcomer, read_key};
+use super::{HowArgs, Newcomer};
 use crate::exit::{Exit, Failure};
+use crate::operator_key::read_key;
 use crate::output::Output;
 use quorate_core::crypto::SigningKey;
 use quorate_core::wire::members::{MemberRole, Membership};
-use quorate_node::members::change::nodes::Nodes;
-use quorate_node::members::change::{Driver, joint};
-use quorate_node::members::plan::Goal;
+use quorate_node::control::members::nodes::Nodes;
+use quorate_node::control::members::{Driver, joint};
+use quorate_node::identity::members::plan::Goal;
 use quorate_runtime::config::Resolved;
 use serde_json::json;
 use std::path::Path;

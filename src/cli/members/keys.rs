@@ -1,14 +1,15 @@
 //! `quorate ctl keys`: rotates the keys of nodes, and the operator key.
 
-use super::{Change, Group, HowArgs, joint, located, member_id, read_key, tell, usage};
+use super::{Change, Group, HowArgs, joint, located, member_id, tell, usage};
 use crate::exit::{Exit, Failure};
 use crate::healing;
+use crate::operator_key::read_key;
 use crate::output::Output;
 use clap::{ArgGroup, Args, Subcommand};
 use quorate_core::wire::members::{MemberId, Membership};
-use quorate_node::keys;
-use quorate_node::members::change::{Driver, rekey};
-use quorate_node::members::has_learners;
+use quorate_node::control::members::{Driver, rekey};
+use quorate_node::identity::keys;
+use quorate_node::identity::members::has_learners;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::io::pkcs11::Purpose;
 use std::path::{Path, PathBuf};

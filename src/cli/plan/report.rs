@@ -6,7 +6,7 @@ use crate::exit::Failure;
 use crate::output::{Output, columns};
 use quorate_bench::page::{Curve, scaling_page};
 use quorate_bench::report::Latency;
-use quorate_bench::words::{duration, grouped};
+use quorate_bench::units::{duration, grouped};
 use quorate_core::limits::NODES_MAX;
 use quorate_sim::ProtocolName;
 use quorate_sim::capacity::{Prediction, Setup};

@@ -6,7 +6,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Output, columns};
 use quorate_bench::Objective;
 use quorate_bench::cli::Rate;
-use quorate_bench::words::grouped;
+use quorate_bench::units::grouped;
 use quorate_sim::ProtocolName;
 use quorate_sim::capacity::{Prediction, Setup};
 use serde_json::{Value, json};

@@ -1,9 +1,9 @@
 //! The admin endpoint of a waiting spare. It tells the healing controller and health checks that the spare lives, and has nothing else.
 
 use quorate_node::admin::guard::Guard;
-use quorate_node::admin::http::{self, Method, Response};
 use quorate_runtime::config::Resolved;
-use quorate_runtime::io::strangers::Strangers;
+use quorate_runtime::http::message::{self, Method, Response};
+use quorate_runtime::io::unauthenticated::Strangers;
 use serde_json::json;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -51,7 +51,7 @@ fn answer(mut stream: impl Read + Write, guard: &Guard, body: &serde_json::Value
     let request = loop {
         let count = stream.read(&mut chunk)?;
         head.extend_from_slice(&chunk[..count]);
-        match http::parse(&head) {
+        match message::parse(&head) {
             Ok(Some((request, _))) => break request,
             Ok(None) if 0 < count => {}
             _ => return Ok(()),

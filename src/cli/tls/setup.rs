@@ -5,10 +5,10 @@ use super::{
     write_issued,
 };
 use crate::exit::{Exit, Failure};
-use crate::init::{NodeLayout, write_new};
+use crate::files::{NodeLayout, write_new};
 use clap::Args;
-use quorate_node::admin::Token;
 use quorate_runtime::config::{ClientCerts, Resolved, is_local};
+use quorate_runtime::http::token::Token;
 use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
 use quorate_runtime::tls::Authority;
 use std::path::{Path, PathBuf};

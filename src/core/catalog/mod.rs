@@ -31,8 +31,6 @@ use switch::Era;
 
 /// The name of the class that owns all keys without a matching prefix.
 pub const DEFAULT_CLASS: &str = "default";
-/// The id under which a shard logs the catalog. No group has it.
-pub const CATALOG_RECORDS: GroupId = GroupId(0);
 /// The size of an encoded catalog. It travels as one argument, one message and one log record.
 pub const CATALOG_BYTES_MAX: usize = 256 << 10;
 /// The number of groups that exist at one time.
@@ -295,11 +293,6 @@ fn keys_for(protocol: ProtocolKind, keys: &[(NodeId, VerifyingKey)]) -> Vec<(Nod
 #[inline]
 pub fn shard_of(group: GroupId, shards: u8) -> u8 {
     (group.0.wrapping_sub(GROUP_ONE.0) % u32::from(shards)) as u8
-}
-
-/// The id under which a node sends batches to a group without using a replica of its own. The group treats it as a native client.
-pub fn client_position(node: NodeId) -> NodeId {
-    NodeId(node.0 + NODES_MAX as u8)
 }
 
 /// The inverse of [`client_position`].

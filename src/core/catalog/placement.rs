@@ -5,12 +5,12 @@
 //! A node can leave a class and return, so within a class a position's generation is not the node's. It is the version of the catalog
 //! in which the node became a host, or 0 for an initial member.
 
-use super::{Catalog, Class, client_position};
+use super::{Catalog, Class};
 use crate::base::{NodeId, NodeSet};
 use crate::crypto::hybrid::{identity_slot, slot_owner};
 use crate::crypto::threshold::Dealing;
 use crate::crypto::{PublicKey, VerifyingKey};
-use crate::wire::members::{Member, MemberId, MemberRole, Membership, NativeClient};
+use crate::wire::members::{Member, MemberId, MemberRole, Membership, NativeClient, client_position};
 use std::sync::Arc;
 
 /// The replicas of a class.

@@ -10,10 +10,10 @@
 //! cosignature   classical public key 32 · ML-DSA public key 1952 · ML-DSA signature 3309
 //! ```
 
+use super::sign::OPERATOR;
 use super::{HexError, Keyring, PublicKey, Signature, SigningKey, VerifyingKey, read_hex, write_hex};
 use crate::base::{Body, NodeId};
 use crate::limits::NODES_MAX;
-use crate::wire::members::OPERATOR;
 use bytes::Bytes;
 use ml_dsa::{EncodedVerifyingKey, MlDsa65, Seed};
 use std::collections::BTreeMap;

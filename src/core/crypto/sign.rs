@@ -426,6 +426,9 @@ fn modelled(key: &VerifyingKey, message: &[u8]) -> Signature {
     Signature(signature)
 }
 
+/// Stands for the operator where batches name the node that they are from. No member and no native client has this id.
+pub const OPERATOR: NodeId = NodeId(u8::MAX);
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,8 +5,9 @@ use super::level::Genesis;
 use super::{Admission, Context, Digestible, Replies, Sessions, StateMachine, reply_cache};
 use crate::base::canary::{self, Canary};
 use crate::base::{Digest, GROUP_ONE, GroupId, NodeSet, Slot, Stamp, Term};
+use crate::crypto::sign::OPERATOR;
 use crate::wire::hop::SnapshotId;
-use crate::wire::members::{Members, Membership, OPERATOR};
+use crate::wire::members::{Members, Membership};
 use crate::wire::{self, Entry, EntryKind};
 use bytes::Bytes;
 

@@ -9,8 +9,8 @@
 
 use super::sessions::Sessions;
 use crate::base::{NodeId, NodeSet, Origin, Slot};
+use crate::crypto::sign::OPERATOR;
 use crate::wire::Batch;
-use crate::wire::members::OPERATOR;
 
 /// The lane of the votes. Their incarnation field holds the era.
 pub const LANE: u8 = 253;

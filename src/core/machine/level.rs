@@ -5,8 +5,8 @@
 
 use super::sessions::Sessions;
 use crate::base::{GROUP_ONE, GroupId, NodeSet, level};
+use crate::crypto::sign::OPERATOR;
 use crate::wire::level::Vote;
-use crate::wire::members::OPERATOR;
 
 /// The feature level and the members that a group was created with. Equal on all its replicas.
 #[derive(Clone, Copy, Debug)]

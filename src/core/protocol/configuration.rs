@@ -5,8 +5,9 @@ use super::Unfit;
 use crate::base::canary::{self, Canary};
 use crate::base::{NodeId, NodeSet, Slot};
 use crate::crypto::ClusterId;
+use crate::crypto::sign::OPERATOR;
 use crate::wire::Batch;
-use crate::wire::members::{Amendment, Members, Membership, OPERATOR};
+use crate::wire::members::{Amendment, Members, Membership};
 use std::sync::Arc;
 
 /// One membership, as the sets that quorums need.

@@ -11,13 +11,13 @@
 //! 5. At start, replay what was stored (see the core's `recover`) before the first `step`.
 
 pub mod amendment;
+pub mod attacks;
 pub mod bft;
 mod capabilities;
 mod configuration;
 pub mod engine;
 pub mod eventual;
 pub mod hierarchical;
-pub mod hole;
 pub mod honeybadger;
 mod lead;
 mod leadership;
@@ -27,8 +27,10 @@ pub mod outbox;
 pub mod paxos;
 pub mod pbft;
 pub mod raft;
+pub mod recovery_error;
 mod registered;
 pub mod registry;
+pub mod rpc;
 pub mod task;
 
 #[cfg(test)]
@@ -39,13 +41,13 @@ pub use capabilities::{
     Capabilities, Communication, FaultModel, ReadOrdering, Reconfiguration, StateTransfer, Submission,
 };
 pub use engine::Engine;
-pub use hole::Hole;
 pub use lead::Lead;
 pub use leases::{LeaseCounts, ReadClock};
 pub use outbox::{
     Commit, DigestAt, Fault, FaultKind, Fetch, Install, Outbox, ReadAt, Refusal, RefusalKind, Refused, Send,
     Ship, Target,
 };
+pub use recovery_error::Hole;
 pub use registered::Startup;
 pub use registry::ProtocolKind;
 

@@ -1,12 +1,11 @@
 //! Encodes a [`Record`] as a header and a body, which `log` stores without interpreting them.
 
-use super::Record;
 use super::codec::{self, CodecError, EntryHead, Heads};
 use super::hop::{META_MAX, Meta, RecordKind, Stored};
 use super::pbft::{Note, Vote};
-use super::{codec_honeybadger, codec_paxos};
+use super::record::CATALOG_RECORDS;
+use super::{Record, codec_honeybadger, codec_paxos};
 use crate::base::{Body, Digest, NodeId, Slot, Stamp, Term, Ticket, View};
-use crate::catalog::CATALOG_RECORDS;
 use rkyv::{Archive, Deserialize, Serialize};
 use thiserror::Error;
 

@@ -60,7 +60,7 @@ pub struct Batch {
     pub signature: Signature,
     /// Stands for a signature where one is dear, for those whom it names (`pbft::tags`). Over the same.
     pub macs: Authenticator,
-    /// Whose replies the origin waits for, where others may take their time (`pbft::leisure`); empty when it waits for whoever is first. Nobody
+    /// Whose replies the origin waits for, where others may take their time (`pbft::lazy_votes`); empty when it waits for whoever is first. Nobody
     /// vouches for it: a primary that changes it costs the origin a moment.
     pub awaited: NodeSet,
     /// The commands, in `resp::batch` form. Empty for an entry that only carries a stamp.

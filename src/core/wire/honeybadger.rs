@@ -2,9 +2,9 @@
 //!
 //! An *epoch* is one run of the protocol. Its number also names the membership that runs it, and is the term of its entries.
 
-use super::members::OPERATOR;
 use super::{Batch, Entry, EntryKind};
 use crate::base::{Body, NodeSet, Slot};
+use crate::crypto::sign::OPERATOR;
 
 /// The low bits of an epoch's number count the epochs of one membership.
 const MEMBERSHIP_SHIFT: u32 = 40;

@@ -24,16 +24,13 @@ pub use super::roles::MemberRole;
 use super::bft::signed_batch;
 use super::{Batch, member_dealing};
 use crate::base::{Body, Digest, GroupId, NodeId, NodeSet, Origin, Slot};
-use crate::catalog::client_position;
+use crate::crypto::sign::OPERATOR;
 use crate::crypto::threshold::{DEALING_BYTES_MAX, Dealing};
 use crate::crypto::{
     ClusterId, Cosignature, HybridSignature, Keyring, PublicKey, Signature, SigningKey, VerifyingKey,
 };
-use crate::limits::{CLIENTS_MAX, is_client};
+use crate::limits::{CLIENTS_MAX, NODES_MAX, is_client};
 use bytes::BufMut;
-
-/// Stands for the operator where batches name the node that they are from. No member and no native client has this id.
-pub const OPERATOR: NodeId = NodeId(u8::MAX);
 
 /// Longest address of a member, in bytes.
 pub const ADDRESS_BYTES_MAX: usize = 255;
@@ -548,6 +545,11 @@ pub(crate) fn text(bytes: &mut &[u8]) -> Option<String> {
     let (text, rest) = bytes.split_at_checked(length.into())?;
     *bytes = rest;
     String::from_utf8(text.to_vec()).ok()
+}
+
+/// The id under which a node sends batches to a group without using a replica of its own. The group treats it as a native client.
+pub fn client_position(node: NodeId) -> NodeId {
+    NodeId(node.0 + NODES_MAX as u8)
 }
 
 #[cfg(test)]

@@ -46,7 +46,6 @@ pub mod raft;
 pub mod record;
 mod roles;
 pub mod roster;
-pub mod rpc;
 pub mod sealer;
 pub mod sequence;
 

@@ -83,3 +83,6 @@ pub enum Record {
         group: GroupId,
     },
 }
+
+/// The id under which a shard logs the catalog. No group has it.
+pub const CATALOG_RECORDS: GroupId = GroupId(0);

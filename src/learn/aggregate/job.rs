@@ -5,7 +5,7 @@ use super::kernels::{self, BLOCK, Row, Rows, Value};
 use super::select::Gram;
 use super::simd::InstructionSet;
 use super::{Error, Method, Outcome, Rule};
-use crate::bytes_of;
+use crate::encoding::bytes_of;
 
 /// An aggregation in progress.
 pub struct Aggregation {

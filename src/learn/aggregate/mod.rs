@@ -139,7 +139,7 @@ pub fn check_vector(vector: &[f32], dimension: usize) -> Result<(), Error> {
     if vector.len() != dimension {
         return Err(Error::Length { expected: dimension, found: vector.len() });
     }
-    check_bytes(crate::bytes_of(vector), 0)
+    check_bytes(crate::encoding::bytes_of(vector), 0)
 }
 
 /// Checks that little-endian values are finite. `start` is the index of the first within its vector.

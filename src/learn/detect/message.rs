@@ -44,7 +44,7 @@ impl Message {
                         opinion.cause as u8 | (FORECAST * u8::from(opinion.is_forecast)),
                     ]);
                     out.extend(((opinion.score * 1000.0) as u16).to_le_bytes());
-                    out.extend(crate::bytes_of(&[
+                    out.extend(crate::encoding::bytes_of(&[
                         opinion.value,
                         opinion.usual,
                         opinion.rtt_ms.unwrap_or(-1.0),
@@ -52,7 +52,7 @@ impl Message {
                 }
                 out
             }
-            Message::Update(parameters) => [&[UPDATE], crate::bytes_of(parameters)].concat(),
+            Message::Update(parameters) => [&[UPDATE], crate::encoding::bytes_of(parameters)].concat(),
         }
     }
 

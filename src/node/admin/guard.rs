@@ -1,13 +1,13 @@
-//! [`Guard`]: what protects the admin endpoint before a request reaches a route: TLS, and the token for reads.
+//! [`Guard`]: what protects the admin endpoint before a request reaches a route: TLS and tokens.
 
-use super::http::{Method, Request, Response};
-use super::token::Token;
+use super::routes::table::{self, Handler, Right};
+use crate::context::Context;
 use quorate_runtime::config::Resolved;
+use quorate_runtime::http::message::{Request, Response};
+use quorate_runtime::http::token::Token;
 use quorate_runtime::tls::{Credentials, TlsError};
 use serde_json::json;
 
-/// The paths that need no token even where reads do. Load balancers and supervisors call them.
-const PROBES: [&str; 2] = ["/livez", "/readyz"];
 /// Returns the public half of a new TLS key.
 pub const TLS_KEY_PATH: &str = "/tls/key";
 /// Takes the certificate for that key.
@@ -43,10 +43,9 @@ impl Guard {
         request.bearer.as_ref().is_some_and(|shown| self.tokens.iter().any(|token| token.matches(shown)))
     }
 
-    /// Refuses a request that may not even read. Routes that change something check the admin token themselves.
+    /// Refuses a request that may not even read.
     pub fn check(&self, request: &Request) -> Result<(), Response> {
-        let is_probe =
-            matches!(request.method, Method::Get | Method::Head) && PROBES.contains(&request.path.as_str());
+        let is_probe = table::find(request).is_ok_and(|route| route.right == Right::Anyone);
         if !self.closes_reads || is_probe || self.knows(request) {
             return Ok(());
         }
@@ -61,14 +60,21 @@ impl Guard {
         ))
     }
 
-    /// The two steps of a certificate's renewal. The caller has checked the admin token.
+    /// The handler of a request that has the right of its route.
+    pub(super) fn admit(&self, context: &Context, request: &Request) -> Result<Handler, Response> {
+        self.check(request)?;
+        let route = table::find(request)?;
+        if route.right == Right::Admin {
+            check_admin_token(context, request)?;
+        }
+        Ok(route.handler)
+    }
+
+    /// The two steps of a certificate's renewal.
     pub(super) async fn renew(&self, request: &Request) -> Response {
         let Some(credentials) = self.tls.clone() else {
             return Response::text(409, "this node does not use TLS\n");
         };
-        if request.method != Method::Post {
-            return Response::text(405, "use POST\n");
-        }
         let (is_first, pem) =
             (request.path == TLS_KEY_PATH, String::from_utf8_lossy(&request.body).into_owned());
         let step = move || -> Result<_, TlsError> {
@@ -81,6 +87,19 @@ impl Guard {
         match glommio::executor().spawn_blocking(step).await {
             Ok(value) => Response::json(200, &value),
             Err(error) => Response::text(409, format!("{error}\n")),
+        }
+    }
+}
+
+pub(super) fn check_admin_token(context: &Context, request: &Request) -> Result<(), Response> {
+    let Some(token) = &context.token else {
+        return Err(Response::text(401, "this node has no admin token, so it accepts no changes\n"));
+    };
+    match &request.bearer {
+        Some(shown) if token.matches(shown) => Ok(()),
+        Some(_) => Err(Response::text(401, "wrong token\n")),
+        None => {
+            Err(Response::text(401, "send the token that `quorate init` wrote as: Authorization: Bearer\n"))
         }
     }
 }

@@ -1,51 +1,15 @@
-//! The service plane: one thread with a glommio executor, apart from the data plane, that serves operators and keeps snapshots.
+//! The admin endpoint. [`Service`] is its thread: a glommio executor, off the data path, which also runs the snapshot manager.
 //!
-//! [`Service`] is the thread. It serves HTTP (`http`, `server`, `routes`) and runs the keeper of snapshots ([`keeper`]). What it
-//! tells comes from a [`Status`] and a `meter::Board` that the cores refresh about once a second, and from a [`Probe`] that asks
-//! the data plane. Events go through an [`EventSink`] to a thread of their own, so that a full pipe on stderr stops nobody.
-//!
-//! Nothing here is on the way of a command. The data plane hands over values and rings a [`Bell`]; it never waits for this room.
+//! `server` serves HTTP, `guard` checks TLS and tokens, and `routes` and `console` answer. They read the status and metrics that the shards
+//! publish about once a second, or ask a shard through `probe`. The data plane never waits for this thread.
 
-pub(crate) mod adapt;
-pub mod audit;
-pub(crate) mod backup;
-pub mod bell;
-pub mod client;
-mod connection;
 pub mod console;
-mod context;
-pub(crate) mod detection;
-pub mod events;
-mod flush_delay;
-mod groups;
 pub mod guard;
-pub(crate) mod healing;
-pub mod http;
-pub mod keeper;
-mod leader_regions;
-pub mod log_lines;
-mod members;
-mod partition;
-pub mod probe;
-mod routes;
+pub mod routes;
 pub mod server;
 pub mod service;
-pub(crate) mod standing;
-pub mod status;
-mod tasks;
-pub mod token;
-mod users;
 
-pub use bell::Bell;
-pub use context::Context;
-pub use events::{Event, EventSink};
-pub use groups::GroupAccess;
-pub use keeper::Keeper;
-pub use log_lines::{LogFormat, LogLines};
-pub use probe::{Answer, Ask, KeyMaker, Probe};
-pub use service::{Service, ServiceError, ServiceOptions};
-pub use status::{Facts, Status};
-pub use token::Token;
+pub use service::{Service, ServiceOptions};
 
 #[cfg(test)]
 mod service_tests;

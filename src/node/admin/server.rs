@@ -1,20 +1,19 @@
 //! The HTTP server: connections on glommio, a bounded number of them, each with bounded memory and bounded patience.
 
-use super::backup::Captured;
-use super::backup::protocol::CAPTURE_PATH;
-use super::bell::Bell;
-use super::context::Context;
-use super::guard::{Guard, TLS_CERTIFICATE_PATH, TLS_KEY_PATH};
-use super::http::{self, HEAD_BYTES_MAX, Malformed, Method, Request, Response};
-use super::routes::{allowed, answer};
+use super::guard::{Guard, check_admin_token};
+use super::routes::backup::Captured;
+use super::routes::table::Handler;
+use crate::context::Context;
+use crate::sync::bell::Bell;
 use futures_lite::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, future};
 use futures_rustls::TlsAcceptor;
 use glommio::GlommioError;
 use glommio::net::{TcpListener, TcpStream};
 use glommio::timer::{sleep, timeout};
 use quorate_core::catalog::CATALOG_BYTES_MAX;
+use quorate_runtime::http::message::{self, HEAD_BYTES_MAX, Malformed, Method, Request, Response};
 use quorate_runtime::io::driver::Doorbell;
-use quorate_runtime::io::strangers::Strangers;
+use quorate_runtime::io::unauthenticated::Strangers;
 use quorate_runtime::meter::{Metered, Report};
 use quorate_runtime::tls::HANDSHAKE_RECORD;
 use std::cell::RefCell;
@@ -194,28 +193,22 @@ async fn converse(stream: &mut dyn Stream, place: &Place, limits: Limits) -> io:
                 return refuse(stream, &Response::text(why.status(), format!("{why}\n")), limits).await;
             }
         };
-        let is_admin = request.bearer.is_some() && allowed(context, &request).is_ok();
+        let is_admin = check_admin_token(context, &request).is_ok();
         if is_admin || guard.knows(&request) {
             strangers.borrow_mut().remove(place.id);
         }
-        let response = if let Err(refusal) = guard.check(&request) {
-            refusal
-        } else if request.method == Method::Post && request.path == CAPTURE_PATH {
-            match allowed(context, &request).and_then(|()| Captured::begin(context, &request)) {
+        let response = match guard.admit(context, &request) {
+            Ok(Handler::Call(answer)) => answer(context, &request).await,
+            Ok(Handler::Renewal) => guard.renew(&request).await,
+            Ok(Handler::Capture) => match Captured::begin(context, &request) {
                 Ok(captured) => {
                     let streamed = captured.stream(stream).await;
                     context.status.audit.record_command(&request, 200);
                     return streamed;
                 }
                 Err(refusal) => refusal,
-            }
-        } else if [TLS_KEY_PATH, TLS_CERTIFICATE_PATH].contains(&request.path.as_str()) {
-            match allowed(context, &request) {
-                Ok(()) => guard.renew(&request).await,
-                Err(refusal) => refusal,
-            }
-        } else {
-            answer(context, &request).await
+            },
+            Err(refusal) => refusal,
         };
         if is_admin {
             context.status.audit.record_command(&request, response.status);
@@ -261,7 +254,7 @@ async fn take_request(stream: &mut dyn Stream, bytes: &mut Vec<u8>, limits: Limi
 
 async fn read_whole(stream: &mut dyn Stream, bytes: &mut Vec<u8>) -> io::Result<Taken> {
     loop {
-        match http::parse(bytes) {
+        match message::parse(bytes) {
             Err(why) => return Ok(Taken::Malformed(why)),
             Ok(Some((mut request, head_bytes))) => {
                 let whole = head_bytes + request.body_bytes;

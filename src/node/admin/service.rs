@@ -1,19 +1,20 @@
 //! The service thread: starts glommio, listens, runs the keeper, looks after heartbeats, and ends when told.
 
-use super::bell::Bell;
-use super::context::Context;
-use super::detection;
-use super::events::{Event, EventSink};
 use super::guard::Guard;
-use super::keeper::{Keeper, KeeperBell};
 use super::server::{Counts, Limits, serve_guarded};
-use super::tasks;
+use crate::context::Context;
+use crate::control::{detection, leader_regions};
+use crate::error::ServiceError;
+use crate::events::{Event, EventSink};
+use crate::snapshots::Keeper;
+use crate::status::snapshot_requests::KeeperBell;
+use crate::sync::bell::Bell;
+use crate::sync::tasks;
 use glommio::{GlommioError, LocalExecutorBuilder, Placement, PoolPlacement};
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::listener::listen;
-use quorate_runtime::io::uring::{DriverError, Uring, UringOptions};
+use quorate_runtime::io::uring::{Uring, UringOptions};
 use quorate_runtime::meter::{Metered, Report};
-use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -36,45 +37,6 @@ pub struct ServiceOptions {
     pub address: SocketAddr,
     /// The HTTP server's limits.
     pub limits: Limits,
-}
-
-/// Why the admin endpoint cannot start.
-#[derive(thiserror::Error, Debug)]
-pub enum ServiceError {
-    /// Another process has the address, or the machine does not.
-    #[error("cannot listen on the admin address {address}: {error}; change admin.listen")]
-    Bind {
-        /// The address that could not be bound.
-        address: SocketAddr,
-        /// The underlying I/O error.
-        error: io::Error,
-    },
-    /// Too little memory may be locked.
-    #[error(
-        "the admin endpoint needs a memlock limit of {needed} bytes, but it is {limit}; raise it: `ulimit -l {}`, \
-         LimitMEMLOCK= in the systemd unit, or --ulimit memlock= of the container", needed.div_ceil(1024)
-    )]
-    Memlock {
-        /// The memlock limit, in bytes.
-        limit: u64,
-        /// The amount of lockable memory required, in bytes.
-        needed: u64,
-    },
-    /// What may be locked is used up.
-    #[error(
-        "the admin endpoint cannot lock memory: this user's processes have used up the memlock limit of {limit} bytes; \
-         raise the limit (`ulimit -l`, LimitMEMLOCK=) or run fewer nodes as one user"
-    )]
-    Locked {
-        /// The memlock limit, in bytes.
-        limit: u64,
-    },
-    /// io_uring is not to be had.
-    #[error(transparent)]
-    Uring(#[from] DriverError),
-    /// Startup failed for another reason.
-    #[error("cannot start the admin endpoint: {0}")]
-    Other(String),
 }
 
 /// glommio starts with no less, though it uses a third of it.
@@ -235,7 +197,7 @@ fn run(
         let context = Rc::new(context);
         detection.into_iter().for_each(|driver| driver.start(context.clone()));
         tasks::detach(super::console::serve_peers(context.clone()));
-        tasks::detach(super::leader_regions::run(context.clone()));
+        tasks::detach(leader_regions::run(context.clone()));
         tasks::detach(watch(context.clone(), bells, events));
         let is_embedded = endpoint.is_none();
         if let Some((listener, limits, guard)) = endpoint {

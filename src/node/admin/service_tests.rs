@@ -1,18 +1,22 @@
 //! The service plane over real sockets.
 
-use super::bell::Give;
-use super::client::{Client, ClientError};
-use super::context::Context;
-use super::http::{BODY_BYTES_MAX, HEAD_BYTES_MAX};
 use super::server::Limits;
-use super::service::{Service, ServiceError, ServiceOptions};
-use super::status::{Facts, Status};
-use super::{Answer, Ask, EventSink, KeyMaker, Probe, Token};
+use super::service::{Service, ServiceOptions};
+use crate::context::Context;
+use crate::error::ServiceError;
+use crate::events::EventSink;
+use crate::identity::keys::KeyMaker;
+use crate::probe::{Answer, Ask, Probe};
+use crate::status::{Client, Facts, Status};
+use crate::sync::bell::Give;
 use quorate_core::base::{Digest, GROUP_ONE, NodeId, Slot};
 use quorate_core::crypto::{ClusterId, PublicKey, SigningKey, VerifyingKey};
 use quorate_core::wire::members::{Amendment, Member, Membership, Signed};
 use quorate_core::wire::pbft::Vote;
 use quorate_core::wire::roster::{Roll, Roster};
+use quorate_runtime::http::client::ClientError;
+use quorate_runtime::http::message::{BODY_BYTES_MAX, HEAD_BYTES_MAX};
+use quorate_runtime::http::token::Token;
 use quorate_runtime::io::scratch::Scratch;
 use quorate_runtime::meter::{Board, Figures, Report};
 use std::io::{Read, Write};

@@ -6,7 +6,7 @@ use super::shared::Shared;
 use crate::groups::{Directory, Group, Groups};
 use quorate_core::base::{GROUP_ONE, GroupId, NodeSet};
 use quorate_core::machine::Applier;
-use quorate_store::front::{Hub, Source};
+use quorate_front::{Hub, Source};
 use std::borrow::BorrowMut;
 use std::sync::Arc;
 

@@ -5,14 +5,15 @@ use super::permits::PERMITS_MAX;
 use super::tests::{Mute, ORIGIN, command, entry};
 use super::{Ports, ReplySender, StoreAgent};
 use crate::groups::Directory;
-use crate::members;
+use crate::identity::members;
 use crate::sizes::Sizes;
 use quorate_core::base::ring::{Consumer, Producer, ring};
 use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Origin, Slot};
-use quorate_core::catalog::{Catalog, Class, client_position};
+use quorate_core::catalog::{Catalog, Class};
 use quorate_core::crypto::SigningKey;
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Answer, Decided, Keep, Load, Outgoing, PeerNumbers};
+use quorate_core::wire::members::client_position;
 use quorate_core::wire::{self, Entry, forward};
 use quorate_runtime::config::Layers;
 use quorate_runtime::io::Agent;
@@ -230,12 +231,7 @@ fn the_catalog_of_group_one_reaches_the_directory_and_a_rejection_is_reported_on
         });
         // The internal command that sets the catalog.
         let mut body = Vec::new();
-        quorate_store::resp::batch::write(
-            &mut body,
-            quorate_store::resp::Op::Get,
-            0,
-            [&catalog.encode()[..]].into_iter(),
-        );
+        quorate_resp::batch::write(&mut body, quorate_resp::Op::Get, 0, [&catalog.encode()[..]].into_iter());
         body[0] = 241;
         shard.commit(1, Entry { body: Body::new(body.into()), ..entry(1, ORIGIN, 1, "GET k") });
         assert_eq!(shard.settle(), answers(&[(1, "+OK")]));

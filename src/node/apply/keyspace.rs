@@ -1,17 +1,16 @@
 //! The Redis store in an [`ApplyAgent`]: the numbers and metrics that are specific to its keyspace.
 
 use super::follow::Factory;
-use super::{ApplyAgent, Captures, Observable, Ports, Progress};
+use super::{ApplyAgent, Observable, Ports, Progress};
+use crate::groups::captures::Captures;
+use crate::groups::status::StoreStatus;
 use crate::groups::{Directory, Group};
-use quorate_core::base::bounds::Bounds;
-use quorate_core::base::{NodeId, Number, Origin};
+use quorate_core::base::{NodeId, Origin};
 use quorate_core::catalog::{Catalog, Class};
 use quorate_core::machine::{Sessions, StateMachine};
 use quorate_core::wire::hop::{PeerNumbers, SnapshotId};
-use quorate_learn::detect::Activity;
+use quorate_resp::events::Events;
 use quorate_runtime::meter::Report;
-use quorate_store::front::Users;
-use quorate_store::resp::events::Events;
 use quorate_store::{ExportStep, Keyspace, Store};
 use std::collections::BTreeMap;
 
@@ -32,47 +31,6 @@ impl StoreAgent {
         let factory = Factory { state: Group::empty_store, status: |group| group.store.clone() };
         StoreAgent::following((directory, shard), (stores, factory), own, ports, peers)
     }
-}
-
-/// The numbers that a [`StoreAgent`] publishes: those of [`Progress`], then the keyspace's own.
-#[derive(Clone, Default)]
-pub struct StoreStatus {
-    /// The last applied slot. Numbers that describe a slot are set before this one.
-    pub applied: Number,
-    /// The logical size of the data, in bytes.
-    pub memory: Number,
-    /// When the next key expires, in ms since the Unix epoch, or `u64::MAX`.
-    pub due: Number,
-    /// The sequence number of this node's last applied batch.
-    pub settled: Number,
-    /// The first eight bytes of the state digest at `digest_slot`, big endian.
-    pub digest: Number,
-    /// The slot that `digest` belongs to; 0 before the first.
-    pub digest_slot: Number,
-    /// 1 after a snapshot could not be restored, until another one is.
-    pub damaged: Number,
-    /// The feature level in force.
-    pub level: Number,
-    /// The number of keys.
-    pub keys: Number,
-    /// The number of keys that expire.
-    pub expiring: Number,
-    /// The bytes of the longest key. The front end bounds replies by this and the next three fields.
-    pub longest_key: Number,
-    /// The bytes of the longest string.
-    pub longest_string: Number,
-    /// The logical bytes of the largest record.
-    pub largest_record: Number,
-    /// The size bounds of each bucket (`Options::bounds`). If it is empty, none are published.
-    pub bounds: Bounds,
-    /// Where the rounds of models go for fault detection.
-    pub activity: Activity,
-    /// What the store of an eventual group has for its core.
-    pub packets: quorate_core::wire::crdt::Packets,
-    /// The backups that wait for this store.
-    pub captures: Captures,
-    /// Where the store reports the users.
-    pub users: Option<Users>,
 }
 
 impl Observable for Keyspace {

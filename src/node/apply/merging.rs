@@ -1,7 +1,7 @@
 //! The metrics of a replica of an eventual group.
 
 use quorate_runtime::meter::Report;
-use quorate_store::crdt::Statistics;
+use quorate_store::commands::types::crdt::Statistics;
 
 pub(super) fn report(statistics: &Statistics, labels: &[(&'static str, &str)], to: &mut dyn Report) {
     let Statistics { updates, repairs, repair_bytes, tombstones } = *statistics;

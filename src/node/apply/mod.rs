@@ -43,15 +43,8 @@ mod status;
 mod tests;
 mod work;
 
-pub(crate) use capture::{Capture, Piece};
-pub use capture::{Captures, Marker};
-pub use keyspace::{StoreAgent, StoreStatus};
-pub use replies::ReplySender;
-pub use snapshot::Triggers;
-pub use status::{Observable, Progress};
-
-use follow::Follower;
-use hosted::Hosted;
+use crate::groups::triggers::Triggers;
+pub use keyspace::StoreAgent;
 use quorate_core::base::ring::{Consumer, Producer};
 use quorate_core::base::{GroupId, Instant, Origin, incarnation, level};
 use quorate_core::machine::Applier;
@@ -59,6 +52,11 @@ use quorate_core::wire::hop::{Answer, Decided, Digested, Keep, Load};
 use quorate_runtime::io::agent::FULL_PAUSE;
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::{Agent, Driver};
+pub use replies::ReplySender;
+pub use status::{Observable, Progress};
+
+use follow::Follower;
+use hosted::Hosted;
 use schedule::Schedule;
 use shared::Shared;
 use std::borrow::BorrowMut;

@@ -16,7 +16,7 @@ use quorate_core::machine::reply_cache::{CachedReply, WINDOW, is_cached};
 use quorate_core::wire::forward::{Message, Reply};
 use quorate_core::wire::hop::Outgoing;
 use quorate_core::wire::members::Members;
-use quorate_store::client::shorten_replies;
+use quorate_front::native::shorten_replies;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,11 +5,11 @@ use super::hosted::Hosted;
 use super::pace::Pace;
 use super::permits::{Claim, Pool};
 use super::shared::Shared;
+use crate::groups::triggers::Triggers;
 use quorate_core::base::{GroupId, Instant};
 use quorate_core::machine::Applier;
 use quorate_core::wire::hop::{Keep, SnapshotId};
 use std::borrow::BorrowMut;
-use std::time::Duration;
 
 const SAVED_BYTES_PER_TURN: usize = 64 << 10;
 const CHUNKS_PER_TURN: usize = 4;
@@ -25,36 +25,6 @@ const ENTRY_OVERHEAD: u64 = 128;
 /// An idle group takes a snapshot if its log has grown by this much since the previous one, and by this many times its state.
 const IDLE_LOG_BYTES_MIN: u64 = 2 << 20;
 const IDLE_LOG_RATIO_MIN: u64 = 2;
-
-/// When snapshots are taken, and how fast.
-#[derive(Clone, Copy, Debug)]
-pub struct Triggers {
-    /// A snapshot is due after this many entries. `u64::MAX` means that the protocol requests all snapshots.
-    pub entries: u64,
-    /// A snapshot is also due after this many bytes of log.
-    pub bytes: u64,
-    /// How much earlier the first snapshot is due, in thousandths of both limits. It differs between nodes, which would otherwise all
-    /// write their snapshots at once and leave no majority free of that work.
-    pub ahead: u64,
-    /// The most bytes applied during a snapshot. Further entries wait, which bounds the log.
-    pub beside: u64,
-    /// The entries between two snapshots, whoever requests them. Each is paced to finish long before the next.
-    pub every: u64,
-    /// The longest time over which a snapshot is spread. It differs between nodes too.
-    pub within: Duration,
-}
-
-impl Triggers {
-    fn head_start(&self, whole: u64) -> u64 {
-        (u128::from(whole) * u128::from(self.ahead.min(1000)) / 1000) as u64
-    }
-    /// The thousandths of a snapshot that should be written after this many entries and bytes were applied during it.
-    fn target(&self, entries: u64, bytes: u64) -> u64 {
-        let of =
-            |done: u64, whole: u64| (u128::from(done) * 1000 / u128::from(whole.max(1))).min(1000) as u64;
-        of(entries, self.every / 4).max(of(bytes, self.bytes.min(self.beside) / 8))
-    }
-}
 
 /// What the snapshot manager is sent next.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -1,17 +1,17 @@
 //! The numbers that the agent publishes for other agents, and its metrics. A machine adds its own through [`Observable`].
 
 use super::ApplyAgent;
-use super::capture::Captures;
 use super::hosted::Hosted;
 use super::shared::Shared;
+use crate::groups::captures::Captures;
 use quorate_core::base::{GroupId, Number};
 use quorate_core::catalog::{Catalog, Class};
 use quorate_core::machine::{Admission, Applier, Buffered, Digestible, Sessions, SimpleMachine};
 use quorate_core::wire::hop::SnapshotId;
+use quorate_resp::events::Events;
 use quorate_runtime::meter::stages::Stage;
 use quorate_runtime::meter::{Metered, Report};
 use quorate_store::ExportStep;
-use quorate_store::resp::events::Events;
 use std::borrow::BorrowMut;
 
 /// The numbers that are published for every machine. Those that describe a slot are set before `applied` is.

@@ -1,7 +1,8 @@
 //! The agent between its rings, with the Redis store and with a simple machine.
 
-use super::Observable;
-use super::{ApplyAgent, Ports, Progress, StoreAgent, StoreStatus, Triggers};
+use super::{ApplyAgent, Observable, Ports, Progress, StoreAgent};
+use crate::groups::status::StoreStatus;
+use crate::groups::triggers::Triggers;
 use quorate_core::base::ring::{Consumer, Producer, ring};
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp, Term};
 use quorate_core::crypto::{ClusterId, PublicKey, VerifyingKey};
@@ -9,9 +10,10 @@ use quorate_core::machine::{Applier, Buffered, Context, SimpleMachine};
 use quorate_core::wire::hop::{Answer, Decided, Digested, Keep, Load, SnapshotId};
 use quorate_core::wire::members::{Amendment, Member, Membership, Voices};
 use quorate_core::wire::{Entry, EntryKind};
+use quorate_resp::{Op, batch};
 use quorate_runtime::io::driver::Doorbell;
-use quorate_store::resp::{Op, batch};
-use quorate_store::{HashKey, Options, Store, inspect};
+use quorate_store::snapshot::inspect;
+use quorate_store::{HashKey, Options, Store};
 use std::borrow::BorrowMut;
 use std::sync::Arc;
 use std::time::Duration;

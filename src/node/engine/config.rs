@@ -1,11 +1,12 @@
 //! [`ConsensusConfig`]: the engine's settings and their checks.
 
 use super::{ConsensusProtocol, Error};
-use crate::liar::{Lies, attack_named};
+use crate::byzantine::Lies;
 use quorate_core::limits::{FRAME_BODIES_MAX, NODES_MAX};
+use quorate_core::protocol::attacks::attack_named;
+use quorate_core::protocol::rpc::Call;
 use quorate_core::protocol::{Capabilities, ProtocolKind};
 use quorate_core::wire::members::ADDRESS_BYTES_MAX;
-use quorate_core::wire::rpc::Call;
 use quorate_runtime::config::address;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -92,7 +92,7 @@ impl DataDirectory {
             fs::remove_file(&unused).map_err(Error::io("remove", &unused))?;
         }
         let owner = log::Identity { cluster: resolved.cluster.id.0, node: resolved.node.id };
-        superblock::create(&self.path, owner, 1).map_err(crate::RunError::from)?;
+        superblock::create(&self.path, owner, 1).map_err(crate::error::RunError::from)?;
         durable::rename(&pending, &self.path.join(IDENTITY)).map_err(Error::io("rename", &pending))
     }
 }

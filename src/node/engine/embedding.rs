@@ -6,31 +6,19 @@ use super::journal::Journal;
 use super::machine::Embedded;
 use super::queue::Queue;
 use super::transport::{EngineTap, Request};
-use crate::RunError;
-use crate::apply::{ApplyAgent, Ports};
-use crate::boot::BootedShard;
+use crate::apply::ApplyAgent;
+use crate::error::{CoreError, RunError};
 use crate::groups::Directory;
-use crate::run::CoreError;
-use crate::wiring::{Application, Begun};
+use crate::startup::recovery::BootedShard;
+use crate::startup::wiring::{Application, Begun, Embedding};
 use crossbeam::channel::Receiver;
-use quorate_core::base::{Instant, NodeId, Origin};
-use quorate_core::machine::Applier;
+use quorate_core::base::Instant;
 use quorate_core::protocol::Communication;
-use quorate_core::wire::hop::PeerNumbers;
+use quorate_front::Lingering;
 use quorate_runtime::io::{Agent, Driver};
 use quorate_runtime::meter::{Metered, Report};
-use quorate_store::front::Lingering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// The parts for the wiring of an engine's only shard.
-pub(crate) struct Embedding {
-    /// Group 1's recovered state.
-    state: Applier<Embedded>,
-    front: Front,
-    tap: EngineTap,
-    redirects: Option<BTreeMap<String, String>>,
-}
 
 /// What an [`Embedding`] is made from.
 pub(super) struct Parts {
@@ -42,50 +30,38 @@ pub(super) struct Parts {
     pub addresses_to_dial: BTreeMap<String, String>,
 }
 
-impl Embedding {
-    /// Takes the client rings from `begun` and the store from `booted`.
-    pub(super) fn new(
-        Parts { guest, journal, queue, requests, addresses_to_dial }: Parts,
-        directory: &Directory,
-        (begun, booted): (&mut Begun, &mut BootedShard),
-    ) -> Result<Embedding, RunError> {
-        let (config, group) = (directory.config(), directory.latest().first().clone());
-        let store = std::mem::replace(&mut booted.rest.replicas[0].store, group.empty_store());
-        let state = Embedded::recover(store, &group, guest, journal.clone()).map_err(|why| {
+/// Takes the client rings from `begun` and the store from `booted`.
+pub(super) fn embed(
+    Parts { guest, journal, queue, requests, addresses_to_dial }: Parts,
+    directory: &Directory,
+    (begun, booted): (&mut Begun, &mut BootedShard),
+) -> Result<Embedding, RunError> {
+    let (config, group) = (directory.config(), directory.latest().first().clone());
+    let store = std::mem::replace(&mut booted.rest.replicas[0].store, group.empty_store());
+    let state = Embedded::recover(store, &group, guest, journal.clone()).map_err(|why| {
             let why = format!(
                 "the state machine cannot restore the snapshot in {}: {why}; start the state machine that wrote it",
                 config.node.dir.display()
             );
             CoreError::Failed { agent: "store", why }
         })?;
-        let lingering = match config.group.protocol.capabilities().communication {
-            Communication::Star | Communication::ByRegion => Lingering::LEADER,
-            Communication::AllToAll => Lingering::all_to_all(config.cluster.members.len()),
-        };
-        Ok(Embedding {
-            state,
-            front: Front::new(queue, begun.replace_clients(), begun.ending.clone(), lingering),
-            redirects: requests.is_none().then_some(addresses_to_dial),
-            tap: EngineTap::new(journal, config.group.protocol, config.times.answer_within, requests),
-        })
-    }
-
-    pub(crate) fn into_application(
-        self,
-        directory: Directory,
-        own: Origin,
-        ports: Ports,
-        peers: &BTreeMap<NodeId, PeerNumbers>,
-    ) -> Application {
-        let agent = ApplyAgent::with_states(directory, vec![self.state], Embedded::unused, own, ports, peers);
+    let lingering = match config.group.protocol.capabilities().communication {
+        Communication::Star | Communication::ByRegion => Lingering::LEADER,
+        Communication::AllToAll => Lingering::all_to_all(config.cluster.members.len()),
+    };
+    let front = Front::new(queue, begun.replace_clients(), begun.ending.clone(), lingering);
+    let redirects = requests.is_none().then_some(addresses_to_dial);
+    let tap = EngineTap::new(journal, config.group.protocol, config.times.answer_within, requests);
+    Ok(Box::new(move |directory, own, ports, peers| {
+        let agent = ApplyAgent::with_states(directory, vec![state], Embedded::unused, own, ports, peers);
         Application {
             store: Box::new(MachineAgent(agent)),
-            take: Some(Box::new(self.front)),
+            take: Some(Box::new(front)),
             reply: None,
-            tap: Some(Box::new(self.tap)),
-            redirects: self.redirects,
+            tap: Some(Box::new(tap)),
+            redirects,
         }
-    }
+    }))
 }
 
 /// The apply agent. It also stops the node when the guest has rejected a snapshot.

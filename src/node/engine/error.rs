@@ -53,8 +53,8 @@ impl Error {
     }
 }
 
-impl From<crate::RunError> for Error {
-    fn from(error: crate::RunError) -> Error {
+impl From<crate::error::RunError> for Error {
+    fn from(error: crate::error::RunError) -> Error {
         Error::Failed(error.to_string())
     }
 }

@@ -4,12 +4,12 @@
 
 use super::queue::{Gathered, Kind, Outcome, Queue, Replies};
 use super::{Error, error};
-use crate::wiring::{ClientEnds, Ending};
+use crate::startup::wiring::{ClientEnds, Ending};
 use quorate_core::base::{Body, Instant, ReadMode};
 use quorate_core::wire::hop::{Answer, Demand};
+use quorate_front::Lingering;
 use quorate_runtime::io::{Agent, Driver};
 use quorate_runtime::meter::{Metered, Report};
-use quorate_store::front::Lingering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -20,7 +20,7 @@ use quorate_core::base::{NodeId, level};
 use quorate_core::crypto::{Keyring, Signature, SigningKey};
 use quorate_core::wire::hello::{CAPABILITY_LEVEL_SHIFT, Hello, Packet, RefusalCode};
 use quorate_runtime::config::Resolved;
-use quorate_runtime::io::patience::patiently;
+use quorate_runtime::io::bind_retry::patiently;
 use quorate_runtime::io::{Entropy, SystemEntropy, listener};
 use serde::{Deserialize, Serialize};
 use std::io::{self, ErrorKind, Read, Write};

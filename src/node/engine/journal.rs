@@ -10,7 +10,7 @@ use super::status::seconds;
 use super::{LogEntry, batch};
 use bytes::Bytes;
 use quorate_core::base::{NodeId, Slot, Stamp, Term};
-use quorate_core::wire::members::OPERATOR;
+use quorate_core::crypto::sign::OPERATOR;
 use quorate_core::wire::{Entry, EntryKind, Record};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -3,7 +3,7 @@
 //! Anybody can compute a derived key, so those authenticate nothing and are allowed on loopback addresses only.
 
 use super::{ConsensusConfig, Error, config};
-use crate::keys;
+use crate::identity::keys;
 use quorate_core::crypto::{PublicKey, SecretKey, SigningKey, VerifyingKey};
 use quorate_runtime::config::{is_local, text_file};
 use std::fs::{self, DirBuilder};

@@ -36,7 +36,6 @@ mod transport;
 pub use batch::{CLIENT_ID_BYTES_MAX, COMMAND_BYTES_MAX};
 pub use bytes::Bytes;
 pub use config::ConsensusConfig;
-pub(crate) use embedding::Embedding;
 pub use error::Error;
 pub use futures::{Execution, Proposal, Read};
 /// A minimal executor, for a program that has none.
@@ -46,13 +45,13 @@ pub use protocol::ConsensusProtocol;
 pub use quorate_core::machine::{Context, SimpleMachine, StateMachine};
 pub use status::{ByzantineNode, LogEntry, Metrics, NodeState};
 
-use crate::admin::bell::once;
+use crate::sync::bell::once;
 use guest::{Custom, MakeGuest};
 use key_value::KeyValue;
 use queue::{Kind, Ticket};
 use quorate_core::base::{Slot, Term};
 use quorate_core::machine::Buffered;
-use quorate_core::wire::rpc::Call;
+use quorate_core::protocol::rpc::Call;
 use run::Run;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
@@ -336,5 +335,7 @@ async fn on_thread<T: Send + 'static>(
 
 fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), Error> {
     let thread = std::thread::Builder::new().name(name.into()).spawn(body);
-    Ok(thread.map(drop).map_err(crate::machine("cannot start a thread", crate::MORE_PROCESSES))?)
+    Ok(thread
+        .map(drop)
+        .map_err(crate::error::machine("cannot start a thread", crate::error::MORE_PROCESSES))?)
 }

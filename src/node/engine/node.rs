@@ -2,7 +2,7 @@
 //!
 //! It is the node that `quorate start` runs, without the client port, the admin endpoint, the log lines and the signal handlers.
 
-use super::embedding::{Embedding, Parts};
+use super::embedding::{Parts, embed};
 use super::guest::Guest;
 use super::identity::Identity;
 use super::keys::Keys;
@@ -10,15 +10,16 @@ use super::queue::Queue;
 use super::run::{POLL, Run};
 use super::transport::Request;
 use super::{Error, NodeState};
-use crate::admin::events::Stamped;
-use crate::admin::{EventSink, Status};
-use crate::assembly::{self, Node};
+use crate::error::{CoreError, RunError};
+use crate::events::{EventSink, Stamped};
 use crate::groups::{Directory, Group};
-use crate::probe::DataPlaneProbe;
-use crate::run::CoreError;
-use crate::threads::Threads;
-use crate::wiring::{Ending, begin_shards};
-use crate::{RunError, members, safeguards};
+use crate::identity::members;
+use crate::startup::assembly::{self, Node};
+use crate::startup::probe::DataPlaneProbe;
+use crate::startup::safeguards;
+use crate::startup::threads::Threads;
+use crate::startup::wiring::{Ending, begin_shards};
+use crate::status::Status;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, never, unbounded};
 use quorate_core::base::{GROUP_ONE, NodeId, incarnation};
 use quorate_core::protocol::{Cause, StateTransfer};
@@ -122,13 +123,13 @@ impl EmbeddedNode {
         threads.run_ahead(Vec::new());
         let mut booted = threads.booted(&never()).map_err(explain)?.expect(no_signal);
         let (sink, events) = EventSink::new();
-        crate::log_recovery(&booted, &sink);
+        crate::startup::log_recovery(&booted, &sink);
         let (transport, requests) = run.config.trusted_transport.then(unbounded).unzip();
         // The calls of a trusted transport name entries by their slots, so each command needs a slot of its own.
         let queue = Arc::new(Queue::new(doorbell, transport.is_none()));
         let (journal, addresses_to_dial) = (run.journal.clone(), run.config.addresses_to_dial()?);
         let parts = Parts { guest, journal, queue: queue.clone(), requests, addresses_to_dial };
-        let embedding = Embedding::new(parts, &directory, (&mut begun[0], &mut booted[0]))?;
+        let embedding = embed(parts, &directory, (&mut begun[0], &mut booted[0]))?;
         let (ending, lies) = (begun[0].ending.clone(), run.config.attacks()?);
         let mut node =
             assembly::assemble(&directory, lies, &threads, (begun, booted), &sink, Some(embedding), None)?;

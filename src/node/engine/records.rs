@@ -4,9 +4,8 @@
 
 use quorate_core::base::{Origin, Slot, Stamp, level};
 use quorate_core::machine::{Context, Replies, StateMachine};
+use quorate_resp::{Op, batch, read};
 use quorate_store::Keyspace;
-use quorate_store::resp::read;
-use quorate_store::resp::{Op, batch};
 
 /// The first byte of a key says what the record is.
 #[derive(Clone, Copy)]

@@ -6,14 +6,14 @@
 use super::journal::Journal;
 use super::run::Run;
 use super::{ConsensusConfig, Error, LogEntry, batch, config};
-use crate::admin::bell::{Give, once};
 use crate::replica::agent::Tap;
 use crate::replica::shard::Effects;
+use crate::sync::bell::{Give, once};
 use crossbeam::channel::Receiver;
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp, Term};
 use quorate_core::protocol::ProtocolKind;
+use quorate_core::protocol::rpc::{Answer, Call};
 use quorate_core::wire::hop::{Decided, Opened};
-use quorate_core::wire::rpc::{Answer, Call};
 use quorate_core::wire::{Entry, EntryKind};
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,18 +1,18 @@
 //! [`Directory`]: the newest catalog that a node has accepted, shared by all its threads.
 
 use super::Group;
-use crate::crash_loop::Tracker;
-use crate::detect::Detection;
-use crate::members;
+use super::crash_loop::Tracker;
+use crate::identity::members;
+use crate::observations::Detection;
 use crate::sizes::Sizes;
 use quorate_core::base::{GROUP_ONE, GroupId, Latest, Number};
 use quorate_core::catalog::{Catalog, Router};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::wire::roster::Roster;
+use quorate_front::Fronts;
+use quorate_front::shared::routes::Routes;
 use quorate_runtime::config::Resolved;
-use quorate_store::front::Fronts;
-use quorate_store::front::routes::Routes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};

@@ -1,10 +1,9 @@
 //! [`Group`]: one group on one node, with the settings that follow from its class and the numbers that its agents publish.
 
 use super::Handover;
-use crate::apply::{StoreStatus, Triggers};
-use crate::boot::store_options;
-use crate::members;
-use crate::replica::agent::Told;
+use super::status::{StoreStatus, Told};
+use super::triggers::Triggers;
+use crate::identity::members;
 use crate::sizes::Sizes;
 use quorate_core::base::{GROUP_ONE, GroupId, NodeId, Number, Slot, Term, Tuning};
 use quorate_core::catalog::{Class, Configuration, Placement, shard_of};
@@ -14,13 +13,14 @@ use quorate_core::machine::era;
 use quorate_core::protocol::bft::{CertificateChain, CheckpointSchedule, Quorum};
 use quorate_core::protocol::offline::era_position;
 use quorate_core::protocol::registry::Settings;
-use quorate_core::protocol::{Communication, StateTransfer};
+use quorate_core::protocol::{Capabilities, Communication, StateTransfer};
 use quorate_core::wire::members::{Amendment, MemberId};
+use quorate_front::shared::partition::Availability;
+use quorate_front::shared::routes::GroupView;
+use quorate_front::{Extent, Verification};
 use quorate_runtime::config::Resolved;
-use quorate_store::front::partition::Availability;
-use quorate_store::front::routes::GroupView;
-use quorate_store::front::{Extent, Verification};
-use quorate_store::{self as store, Store};
+use quorate_store as store;
+use quorate_store::{HashKey, Store};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -281,7 +281,7 @@ impl Group {
         let (members, capabilities) = (&self.placement.current, self.class.protocol.capabilities());
         Availability {
             voters: members.voters(),
-            quorum: crate::partition::quorum(capabilities, members.voters().len(), members.faulty),
+            quorum: quorum(capabilities, members.voters().len(), members.faulty),
             is_eventual: capabilities.is_eventual(),
             drift_percent: self.config.group.clock_drift_percent,
             confirmed: self.told.confirmed.clone(),
@@ -351,4 +351,18 @@ pub fn amendment(config: &Resolved, sizes: &Sizes, class: &Class, target: &Confi
     let schedule = class.protocol.checkpoints(&Settings { quorum, ..sizes.protocol_settings(config) });
     let CheckpointSchedule { window, checkpoint_every, .. } = schedule.unwrap_or_default();
     Amendment { cluster: config.cluster.id, window, checkpoint_every, membership: target.membership(class) }
+}
+
+/// How every store of the cluster is made.
+pub fn store_options(config: &Resolved, sizes: &Sizes) -> store::Options {
+    store::Options {
+        group: GROUP_ONE,
+        key: HashKey::derive(&config.cluster.id.0),
+        bucket_bits: sizes.bucket_bits,
+    }
+}
+
+/// How many of a group's voters make a quorum. `faulty` counts only where replicas can be Byzantine.
+pub(crate) fn quorum(capabilities: Capabilities, voters: usize, faulty: u8) -> usize {
+    (voters + if capabilities.is_byzantine() { usize::from(faulty) } else { 0 }) / 2 + 1
 }

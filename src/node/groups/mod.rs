@@ -2,14 +2,18 @@
 //!
 //! Agents never tell each other about groups. Each checks the directory's version once per turn and reconciles its own state with it.
 
+pub mod captures;
+pub mod crash_loop;
 mod directory;
-mod group;
+pub mod group;
 mod handover;
+pub mod membership;
 mod nodes;
 mod per_class;
 pub(crate) mod permit;
-pub mod plan;
 mod replicas;
+pub mod status;
+pub mod triggers;
 
 pub use directory::{Directory, Groups, Rejection};
 pub use group::{Group, amendment};

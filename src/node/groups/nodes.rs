@@ -1,7 +1,7 @@
 //! What the agents ask the [`Directory`] about the cluster's nodes, which are the members of group 1.
 
 use super::Directory;
-use crate::members::{self, approval};
+use crate::identity::members::{self, approval};
 use quorate_core::wire::members::{Member, Membership};
 
 impl Directory {

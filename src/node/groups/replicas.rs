@@ -1,7 +1,7 @@
 //! [`Replicas`]: builds the protocol cores of a node's groups, from their logs or from nothing.
 
 use super::{Group, Start};
-use crate::keys::Secrets;
+use crate::identity::keys::Secrets;
 use quorate_core::base::{Digest, Instant, Origin};
 use quorate_core::crypto::{ClusterId, Keyring, SigningKey};
 use quorate_core::protocol::bft::{EpochCertificate, Vote};

@@ -3,6 +3,7 @@
 //! It does no I/O of its own. What must not be lost (records, decisions, answers) waits here when a ring is full, and no input is
 //! taken meanwhile; what is weak by contract (messages to peers) is dropped and counted.
 
+mod admin_requests;
 mod detection;
 mod hosting;
 mod levels;
@@ -12,7 +13,6 @@ mod monitoring;
 mod moving;
 mod output;
 mod progress;
-mod questions;
 mod read_clock;
 mod relay;
 mod requests;
@@ -26,10 +26,10 @@ pub use moving::{MoveReport, MoveRequest};
 use super::applying::Applying;
 use super::class_metrics::ClassMetrics;
 use super::clock_guard::ClockGuard;
-use super::invariants::LeaderHistory;
 use super::monitor::Monitor;
 use super::shard::{Effects, Shard};
-use crate::groups::plan::{Observed, Rejected};
+use crate::groups::status::Told;
+use crate::identity::members::plan::{Observed, Rejected};
 use crossbeam::channel::Receiver;
 use hdrhistogram::Histogram;
 use hosting::Hosting;
@@ -42,11 +42,11 @@ use quorate_core::base::{
 };
 use quorate_core::catalog::switch::untagged;
 use quorate_core::crypto::SigningKey;
-use quorate_core::protocol::{Fault, Fetched, FollowerStanding, Lead, registry};
+use quorate_core::protocol::{Fault, Fetched, Lead, registry};
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{
-    Answer, Decided, Demand, Digested, FollowerNumbers, Keep, Kept, LogFetch, LogFetched, Opened, Outgoing,
-    PeerNumbers, Stored,
+    Answer, Decided, Demand, Digested, Keep, Kept, LogFetch, LogFetched, Opened, Outgoing, PeerNumbers,
+    Stored,
 };
 use quorate_core::wire::level::LANE as LEVEL_LANE;
 use quorate_core::wire::roster::Roster;
@@ -57,7 +57,7 @@ use quorate_runtime::io::{Agent, Driver};
 use quorate_runtime::meter::latencies;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// Most inputs of each ring in a turn.
 const BURST_MAX: usize = 256;
@@ -202,57 +202,6 @@ pub struct Heard {
     pub peers: Vec<(NodeId, PeerNumbers)>,
     /// 1 once the node is going down.
     pub drain: Number,
-}
-
-/// The numbers that this agent publishes, for whoever shows them.
-#[derive(Clone, Default)]
-pub struct Told {
-    /// Who leads; 0 for nobody.
-    pub leader: Number,
-    /// The term, view or ballot.
-    pub term: Number,
-    /// The newest committed slot.
-    pub commit: Number,
-    /// The newest slot in this node's log.
-    pub last: Number,
-    /// Elections that this replica has started.
-    pub elections: Number,
-    /// What moved the last of them, or the loss of the last leader: the number of a [`Cause`](quorate_core::protocol::Cause).
-    pub cause: Number,
-    /// At the leader, how far the others are. Touched once a second.
-    pub followers: Arc<Mutex<Vec<FollowerStanding>>>,
-    /// The followers' progress as shared counters, updated more often than `followers`.
-    pub members: Vec<(NodeId, FollowerNumbers)>,
-    /// 0 while a node that has just started brings its store up to its log (`catch_up`).
-    pub loaded: Number,
-    /// How many members there are.
-    pub replicas: Number,
-    /// 1 when no batch of this node's clients is outstanding and leadership has been handed over.
-    pub drained: Number,
-    /// This node's clock minus a majority's, in milliseconds as an `i64`; 0 within the tolerance.
-    pub clock_skew_ms: Number,
-    /// How far the log's time is ahead of the clock, in milliseconds; 0 within the tolerance.
-    pub log_lead_ms: Number,
-    /// 1 if the protocol has no leader.
-    pub leaderless: Number,
-    /// 1 while the group is idle and has stopped its timers.
-    pub quiescent: Number,
-    /// 1 while the replica is being repaired, and must serve no reads. Whoever repairs it sets this.
-    pub repairing: Number,
-    /// When the newest read index that is committed here was requested (`base::Instant`); 0 for never.
-    pub confirmed: Number,
-    /// Rises before degrading reads that have fallen back are answered.
-    pub degraded: Number,
-    /// Who led the newest terms.
-    pub leaders: LeaderHistory,
-}
-
-impl Told {
-    /// For a replica whose group has these other members.
-    pub fn of(others: impl Iterator<Item = NodeId>) -> Told {
-        let members = others.map(|other| (other, FollowerNumbers::default())).collect();
-        Told { members, ..Told::default() }
-    }
 }
 
 /// One shard between its rings.

@@ -1,33 +1,10 @@
 //! The replica's part in the safety verifier (`keeper::compare`): it records who led each term, and notices a commit index that falls.
 
+use crate::groups::status::LeaderHistory;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{NodeId, Slot};
 use quorate_core::protocol::Standing;
 use quorate_core::wire::compare::Report;
-use std::sync::{Arc, Mutex, PoisonError};
-
-/// The terms whose leader is remembered.
-pub(crate) const TERMS_MAX: usize = 8;
-
-/// The leaders of the newest terms, as one replica saw them. Clones share the list.
-#[derive(Clone, Default)]
-pub struct LeaderHistory(Arc<Mutex<Vec<(u64, NodeId)>>>);
-
-impl LeaderHistory {
-    /// By rising term.
-    pub(crate) fn get(&self) -> Vec<(u64, NodeId)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    fn push(&self, term: u64, leader: NodeId) {
-        let mut leaders = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        leaders.retain(|(earlier, _)| *earlier < term);
-        if TERMS_MAX <= leaders.len() {
-            leaders.remove(0);
-        }
-        leaders.push((term, leader));
-    }
-}
 
 /// Looks at one core after each burst.
 #[derive(Default)]
@@ -72,6 +49,7 @@ pub(super) fn with_canaries(mut standing: Standing, me: NodeId) -> Standing {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::groups::status::TERMS_MAX;
 
     #[test]
     fn each_settled_term_is_recorded_once_and_a_falling_commit_index_is_reported() {

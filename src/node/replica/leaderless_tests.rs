@@ -1,6 +1,6 @@
 //! A shard with a core that never has a leader.
 
-use super::{Effects, Shard, reads, route, seat, shard};
+use super::{Effects, Shard, group, reads, route, shard};
 use bytes::Bytes;
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp};
 use quorate_core::crypto::Signature;
@@ -122,7 +122,7 @@ fn leaderless(fault_model: FaultModel) -> Shard<Epochs> {
         boot: 1,
         route: route::Options::default(),
         reads: reads::Options::default(),
-        guards: seat::Guards::default(),
+        guards: group::Guards::default(),
     });
     let (proposals, commit) = (Vec::new(), Slot::ZERO);
     shard.add(GROUP_ONE, Epochs { fault_model, proposals, read: None, epoch_end: None, commit });
@@ -210,7 +210,7 @@ fn a_refused_entry_for_expiry_is_proposed_again_after_a_pause() {
     for _ in 0..3 {
         shard.settle(now, Stamp(1000), &mut Effects::default());
     }
-    assert_eq!(shard.deadline(), Some(now.after(seat::Guards::default().expiry_pause)));
+    assert_eq!(shard.deadline(), Some(now.after(group::Guards::default().expiry_pause)));
 }
 
 #[test]

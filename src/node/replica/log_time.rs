@@ -1,6 +1,6 @@
-//! The time with which a leader stamps entries: its clock, or the log's own time while the clock is behind that (`base::run_on`).
+//! The time with which a leader stamps entries: its clock, or the log's own time while the clock is behind that (`base::log_clock`).
 
-use quorate_core::base::run_on::RunOn;
+use quorate_core::base::log_clock::RunOn;
 use quorate_core::base::{Instant, Stamp};
 use std::time::Duration;
 

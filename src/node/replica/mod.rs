@@ -13,6 +13,7 @@ pub(crate) mod clock_guard;
 pub mod deadlines;
 mod fault_metrics;
 pub mod gate;
+pub mod group;
 pub(crate) mod invariants;
 #[cfg(test)]
 mod leaderless_tests;
@@ -24,14 +25,13 @@ mod read_router;
 pub mod reads;
 mod remote;
 mod remotes;
+mod round_trips;
 pub mod route;
 mod routed_reads;
-pub mod seat;
 pub mod shard;
 mod stale_reads;
 mod switch;
 mod timings;
-mod trips;
 
 pub use agent::ReplicaAgent;
 pub use shard::{Effects, Shard};

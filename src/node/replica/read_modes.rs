@@ -1,7 +1,7 @@
 //! [`ReadModes`]: sorts the reads of one group by their mode, and gets each kind the read index that it needs.
 
+use super::group::Seat;
 use super::reads::{self, Reads};
-use super::seat::Seat;
 use super::stale_reads::StaleReads;
 use bytes::Bytes;
 use quorate_core::base::{GroupId, Instant, ReadMode, Slot};

@@ -9,7 +9,7 @@
 use quorate_core::base::{Body, GroupId, Instant, NodeId, NodeSet, ReadMode, Tuning};
 use quorate_core::wire::forward::{Message, Reply};
 use quorate_core::wire::hop::{Answer, Outgoing};
-use quorate_store::client::reply_ends;
+use quorate_front::native::reply_ends;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -112,7 +112,7 @@ impl ReadRouter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_store::resp::{Op, batch};
+    use quorate_resp::{Op, batch};
 
     #[test]
     fn reads_keep_their_order_across_a_lost_reply_and_a_change_of_replica() {

@@ -11,7 +11,7 @@ use quorate_core::base::{Body, GroupId, Instant, NodeId, NodeSet, Origin};
 use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::wire::forward::{Message, Refusal, Reply, STALE_READ_LANE};
 use quorate_core::wire::hop::{Answer, Demand, Failure, Outgoing};
-use quorate_store::client::{Core, WINDOW, reply_ends};
+use quorate_front::native::{Core, WINDOW, reply_ends};
 use std::collections::BTreeMap;
 
 /// The client of one group. It numbers writes and reads in one sequence, which continues when the group switches protocols.
@@ -391,7 +391,7 @@ impl Forwarder {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use quorate_store::resp::{Op, batch};
+    use quorate_resp::{Op, batch};
 
     const ORIGIN: Origin = Origin { node: NodeId(67), lane: 0, boot: 9 };
     const ALL: NodeSet = NodeSet(0b1110);

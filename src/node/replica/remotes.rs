@@ -1,19 +1,19 @@
 //! [`Remotes`]: a shard's clients of the groups that its node does not host, or is joining or leaving.
 
 use super::deadlines::Deadlines;
+use super::group;
 use super::remote::{Forwarder, Link, Remote};
-use super::seat;
 use super::shard::{Effects, Shard};
 use crate::groups::{Group, Groups};
 use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Origin};
-use quorate_core::catalog::{client_position, node_at};
+use quorate_core::catalog::node_at;
 use quorate_core::crypto::SigningKey;
 use quorate_core::protocol::Lead;
 use quorate_core::wire::Message;
 use quorate_core::wire::grouped::append_selected;
 use quorate_core::wire::hop::{Answer, Outgoing};
-use quorate_core::wire::members::Voices;
-use quorate_store::client::{self, Auth, Core};
+use quorate_core::wire::members::{Voices, client_position};
+use quorate_front::native::{self, Auth, Core};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -163,14 +163,14 @@ impl Remotes {
 fn connect(group: &Group, origin: Origin, keys: &[SigningKey]) -> Link {
     let (class, hosts) = (&group.class, group.placement.positions());
     let (write_wait, answer_within) = group.waits();
-    let (options, _) = seat::waits(write_wait, answer_within);
+    let (options, _) = group::waits(write_wait, answer_within);
     let first = group.preferred_leader().or(hosts.iter().next()).expect("a class has hosts");
     if !class.protocol.capabilities().is_byzantine() {
         let mut forwarder = Box::new(Forwarder::new(group.id, origin, hosts, first, options));
         forwarder.may_retry_elsewhere = !class.protocol.capabilities().is_eventual();
         return Link::Trusting(forwarder);
     }
-    let settings = client::Settings {
+    let settings = native::Settings {
         group: group.id,
         me: origin.node,
         boot: origin.boot,

@@ -3,8 +3,8 @@
 //! A read waits until the store has applied a batch of its sender, so the sender's clients see their own writes. Nothing is refused: the
 //! sender goes through the log if no reply comes.
 
+use super::group::Seat;
 use super::read_modes::{FreshClock, ReadPolicy};
-use super::seat::Seat;
 use quorate_core::base::{Body, GroupId, Instant, NodeId, Origin, Slot};
 use quorate_core::limits::is_client;
 use quorate_core::protocol::{Lead, ReadClock};
@@ -12,7 +12,7 @@ use quorate_core::wire::Entry;
 use quorate_core::wire::forward::STALE_READ_LANE;
 use quorate_core::wire::hop::Decided;
 use quorate_core::wire::sequence::{Verdict, judge};
-use quorate_store::client::WINDOW;
+use quorate_front::native::WINDOW;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 

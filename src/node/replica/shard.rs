@@ -9,11 +9,11 @@ pub(super) use eras::SeatEra;
 
 use super::deadlines::Deadlines;
 use super::gate::Gate;
+use super::group::{self, Guards, LOG_RESERVE, Output, Seat};
 use super::offload::Offload;
 use super::read_modes::{FreshClock, REFRESH_AFTER, ReadPolicy, allows_stale};
 use super::reads;
 use super::route::{self, Dispatch, Route};
-use super::seat::{self, Guards, LOG_RESERVE, Output, Seat};
 use super::timings::Timings;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{
@@ -188,7 +188,7 @@ impl<E: Lead> Shard<E> {
     /// Like `add`, for a group with its own initial members and memory quota.
     pub fn add_with(&mut self, group: GroupId, engine: E, members: NodeSet, memory_max: u64) {
         let (route, reads) = match self.times.as_ref().map(|times| times.waits(engine.capabilities())) {
-            Some((write_wait, answer_within)) => seat::waits(write_wait, answer_within),
+            Some((write_wait, answer_within)) => group::waits(write_wait, answer_within),
             None => (self.options.route, self.options.reads),
         };
         // The own core keeps a batch until it is decided, so a retry would only add load to a slow group. Among Byzantine replicas, it

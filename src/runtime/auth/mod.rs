@@ -4,14 +4,14 @@
 //! [`Seal`] between the replica and the network. Both learn of links from the network's receiver and hold the keys of one life of
 //! each link. Where that is not the replica's core, a [`Judge`] checks signatures there too.
 
-pub mod judge;
 pub mod open;
 pub mod seal;
 mod shares;
+pub mod verifier;
 
-pub use judge::Judge;
 pub use open::Open;
 pub use seal::Seal;
+pub use verifier::Judge;
 
 /// Places in tables by peer: the ids of nodes and native clients are below it.
 const PEERS_MAX: usize = 1 + quorate_core::limits::NODES_MAX + quorate_core::limits::CLIENTS_MAX;

@@ -235,8 +235,8 @@ impl Metered for Open {
 
 #[cfg(test)]
 mod tests {
-    use super::super::judge::tests::{ORIGIN, batch, judge, key};
     use super::*;
+    use crate::auth::verifier::tests::{ORIGIN, batch, judge, key};
     use quorate_core::base::ring::ring;
     use quorate_core::base::{GroupId, Term};
     use quorate_core::crypto::DirectionKeys;

@@ -3,6 +3,7 @@
 use quorate_core::base::level;
 use quorate_core::catalog::SLOTS;
 use quorate_core::limits;
+use quorate_core::protocol::ProtocolKind;
 
 /// What values a setting takes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -85,7 +86,6 @@ const fn duration(min_ms: u64, max_ms: u64) -> Kind {
 use Fallback::{Derived, Required, Value};
 use Kind::{Address, Boolean, OneOf, Path, Text};
 use limits::{KIB, MIB};
-use quorate_core::protocol::ProtocolKind;
 
 /// The array of tables that names the members; not a knob, because it has a shape of its own.
 pub const MEMBERS_KEY: &str = "cluster.members";
@@ -550,7 +550,7 @@ pub const KNOBS: &[Knob] = &[
     ),
     knob(
         "log.flush_delay",
-        duration(0, crate::log::FLUSH_DELAY_MS_MAX),
+        duration(0, FLUSH_DELAY_MS_MAX),
         Value("0s"),
         "Time added to every synced log write, to imitate a slower disk in benchmarks and fault drills. `POST /flush-delay` changes it on a running node.",
     ),
@@ -771,6 +771,9 @@ fn similarity(written: &str, known: &str) -> f64 {
     let whole = strsim::jaro_winkler(written, known);
     whole.max(strsim::jaro_winkler(&last(written), &last(known)) - 0.01)
 }
+
+/// The longest `log.flush_delay`, in milliseconds.
+pub const FLUSH_DELAY_MS_MAX: u64 = 10_000;
 
 #[cfg(test)]
 mod tests {

@@ -1,6 +1,6 @@
 //! Listening sockets for the admin endpoint, which runs on glommio's reactor.
 
-use super::patience::patiently;
+use super::bind_retry::patiently;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::fd::{FromRawFd, IntoRawFd};

@@ -7,6 +7,7 @@
 pub mod affinity;
 pub mod agent;
 mod aligned;
+pub mod bind_retry;
 pub mod clock;
 pub mod driver;
 pub mod entropy;
@@ -17,14 +18,13 @@ pub mod huge_pages;
 pub mod listener;
 pub mod memory;
 pub mod page_cache;
-pub mod patience;
 pub mod pipe;
 pub mod pkcs11;
 pub mod port;
 pub mod process;
 pub mod progress;
 pub mod scratch;
-pub mod strangers;
+pub mod unauthenticated;
 pub mod uring;
 
 pub use agent::Agent;

@@ -9,8 +9,8 @@ use crate::meter::stages::Stage;
 use crate::meter::{Metered, Report};
 use quorate_core::base::ring::{Consumer, Producer};
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, Number};
-use quorate_core::catalog::CATALOG_RECORDS;
 use quorate_core::wire::hop::{LogFetch, LogFetched, Stored};
+use quorate_core::wire::record::CATALOG_RECORDS;
 use std::sync::Arc;
 use std::time::Duration;
 

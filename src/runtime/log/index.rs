@@ -4,8 +4,8 @@
 use super::record::{self, BATCH_HEADER, Flaw, Head};
 use super::segment::FIRST_BATCH;
 use quorate_core::base::{GROUP_ONE, GroupId, Slot};
-use quorate_core::catalog::CATALOG_RECORDS;
 use quorate_core::wire::hop::{RecordKind, Stored};
+use quorate_core::wire::record::CATALOG_RECORDS;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Where a record lies. Locations in segments order as the log does; `archive` describes the others.

@@ -61,6 +61,7 @@ pub use rewrite::bytes_max;
 pub use superblock::{Superblock, SuperblockError};
 pub use writer::Log;
 
+use crate::io::driver;
 use quorate_core::base::NodeId;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -68,9 +69,6 @@ use std::time::Duration;
 
 /// Version of the bytes on disk: superblock, segments, batches, records.
 pub const FORMAT_VERSION: u32 = 1;
-
-/// The longest `log.flush_delay`, in milliseconds.
-pub const FLUSH_DELAY_MS_MAX: u64 = 10_000;
 
 /// Whose log this is. It is bound into every header and checksum, so that another node's bytes never verify here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -143,7 +141,7 @@ impl Options {
     }
     /// Panics when the settings contradict each other; `config` has checked them before.
     pub(crate) fn check(&self) {
-        let block = crate::io::driver::ALIGN;
+        let block = driver::ALIGN;
         assert!(
             (self.segment_bytes as usize).is_multiple_of(block) && self.batch_bytes.is_multiple_of(block)
         );

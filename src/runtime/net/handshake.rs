@@ -19,7 +19,7 @@
 mod hybrid;
 
 use super::continuity::{Continuity, Greeting};
-use crate::io::strangers::Source;
+use crate::io::unauthenticated::Source;
 use quorate_core::base::{NodeId, Stamp, level};
 use quorate_core::crypto::{
     ClusterId, Exchange, Fingerprint, LinkKeys, Noise, NoiseError, PublicKey, SecretKey, Side,

@@ -9,13 +9,13 @@
 //! after `tx` has been told, so nothing is sent on a descriptor that has been reused. An agent that finds a
 //! link unusable reports it through a shared counter.
 
+mod closing;
 mod connections;
-mod ends;
 mod handshakes;
 mod roster;
 mod shards;
-mod strangers;
 mod turn;
+mod unauthenticated;
 
 pub use roster::Following;
 
@@ -25,7 +25,7 @@ use super::continuity::Continuity;
 use super::handshake::{Identity, Lives};
 use crate::io::driver::listen_for;
 use crate::io::port::SharedPort;
-use crate::io::strangers::Source;
+use crate::io::unauthenticated::Source;
 use crate::io::{Agent, Completion, Driver, Entropy, Fd, Op, Outcome, Token};
 use crate::meter::{Metered, Report};
 use bytes::Bytes;
@@ -115,7 +115,7 @@ pub struct Rx {
     due: Instant,
     /// The last reason for which a stranger was turned away.
     stranger_refused: String,
-    refused_keys: strangers::RefusedKeys,
+    refused_keys: unauthenticated::RefusedKeys,
     /// Tracks the current membership, in a group whose members can change.
     following: Option<Following>,
     /// Of a member; a native client has none.

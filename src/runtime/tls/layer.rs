@@ -6,7 +6,7 @@
 
 use super::link::{Link, Phase, Receive, Sender};
 use super::{Connector, Credentials, HANDSHAKE_RECORD, Layered};
-use crate::io::strangers::Strangers;
+use crate::io::unauthenticated::Strangers;
 use crate::io::{BufferId, Completion, Driver, Fd, Op, Outcome, Token};
 use crate::meter::{Metered, Report};
 use bytes::Bytes;

@@ -6,7 +6,7 @@
 mod conformance;
 mod epochs;
 mod replicas;
-mod scheduler;
+pub(crate) mod scheduler;
 mod split;
 
 pub use epochs::{Findings, Trial};
@@ -15,8 +15,7 @@ pub use scheduler::Strategy;
 
 use crate::adversary::{Adversary, Fate, Word};
 use crate::host::{Common, members};
-use crate::options::{Fault, Faults, Options, ProtocolName};
-use crate::world::{Siege, World};
+use crate::options::{Fault, Options, ProtocolName};
 use quorate_core::base::{GROUP_ONE, Instant, NodeId, NodeSet, Prng};
 use quorate_core::crypto::ClusterId;
 use quorate_core::protocol::bft::Attack;
@@ -69,18 +68,6 @@ pub fn draw(mut prng: Prng, common: &Common, options: &Options) -> Option<Box<dy
     let adversary =
         Asynchronous::new(prng.next_u64(), common, corrupted, attacks).scheduling(strategy, delay_max);
     (strategy != Strategy::Random || !corrupted.is_empty()).then(|| Box::new(adversary) as _)
-}
-
-/// A run of four replicas without other faults, in which node 4 plays `attacks` and the scheduler follows `strategy`.
-pub fn run_directed(seed: u64, attacks: &[Attack], strategy: Strategy) -> Siege {
-    let options = Options {
-        protocol: ProtocolName::Honeybadger,
-        nodes: Some(4),
-        faults: Faults::NONE,
-        ..Options::of(6000)
-    };
-    let (corrupted, delay_max) = (NodeSet::from_iter([NodeId(4)]), Duration::from_millis(200));
-    World::run_scheduled(seed, &options, (corrupted, attacks), (strategy, delay_max))
 }
 
 fn target(common: &Common) -> Target {

@@ -2,9 +2,9 @@
 
 use crate::violation::hold;
 use quorate_core::base::{NodeId, Origin, Stamp};
+use quorate_core::crypto::sign::OPERATOR;
 use quorate_core::protocol::honeybadger::{HoneyBadger, Proposal, WINDOW};
 use quorate_core::wire::honeybadger::Note;
-use quorate_core::wire::members::OPERATOR;
 use quorate_core::wire::{Entry, EntryKind, Record};
 use quorate_node::replica::Effects;
 use std::collections::{BTreeMap, BTreeSet};

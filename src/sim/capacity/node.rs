@@ -9,8 +9,8 @@ use quorate_core::protocol::{Communication, pbft, raft};
 use quorate_core::wire::honeybadger::Note;
 use quorate_core::wire::hop::{Answer, Decided, Demand, Digested, LogFetch, Opened, Outgoing};
 use quorate_core::wire::{EntryKind, Message, Record, codec};
-use quorate_node::replica::{Effects, seat};
-use quorate_store::front::Lingering;
+use quorate_front::Lingering;
+use quorate_node::replica::{Effects, group};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -73,7 +73,7 @@ pub(super) fn settings(setup: &Setup, sync: Duration) -> Common {
         window_bytes_max: WINDOW_BYTES,
         ..usual
     };
-    let (mut route, reads) = seat::waits(PATIENCE, PATIENCE);
+    let (mut route, reads) = group::waits(PATIENCE, PATIENCE);
     route.retry_after = PATIENCE;
     let mut common = Common {
         nodes: setup.nodes,
@@ -82,7 +82,7 @@ pub(super) fn settings(setup: &Setup, sync: Duration) -> Common {
         pbft: pbft::Options { collect_from: COLLECT_FROM, ..pbft::Options::default() },
         route,
         reads,
-        guards: seat::Guards::default(),
+        guards: group::Guards::default(),
     };
     let mut settings = common.settings(None);
     (settings.pbft.sizes, settings.is_durable) = (None, setup.is_durable);

@@ -1,14 +1,14 @@
 //! Bounded memory: "put a limit on everything" (TigerBeetle, TIGER_STYLE; hazards L2). Whatever a peer, a client or a slow disk does, no
 //! queue of a node grows beyond what its options allow.
 
+use crate::host::replica::Replica;
 use crate::host::{Common, Host};
-use crate::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::{GROUP_ONE, NodeId, Slot};
 use quorate_core::protocol::Engine;
 use quorate_core::protocol::raft::Raft;
 use quorate_node::replica::gate::HELD_MAX;
-use quorate_node::replica::seat::Seat;
+use quorate_node::replica::group::Seat;
 
 const PROPERTY: &str = "bounded-queues";
 

@@ -2,7 +2,7 @@
 //! dropped group keeps none. Level 2 checks that the real log frees the rest.
 
 use crate::host::Common;
-use crate::replica::Replica;
+use crate::host::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::{GroupId, NodeId};
 use quorate_core::protocol::StateTransfer;

@@ -2,7 +2,7 @@
 //! (thesis 3.5), and copies are counted when they are on stable storage (3.8, 10.2.1). So when anyone first says that an entry is
 //! committed, a majority would still have it if the power failed now.
 
-use crate::replica::Replica;
+use crate::host::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::{NodeSet, Slot, Term};
 

@@ -1,6 +1,6 @@
 //! Leader Append-Only: "a leader never overwrites or deletes entries in its log; it only appends new entries" (thesis, figure 3.2).
 
-use crate::replica::Replica;
+use crate::host::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::{NodeId, Slot, Term};
 use quorate_core::protocol::raft::Raft;

@@ -1,7 +1,7 @@
 //! Durability across configurations (thesis 4.3). The quorums here come from the committed history, not from a core.
 
 use super::durability;
-use crate::replica::Replica;
+use crate::host::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::{NodeId, NodeSet, Slot, Term};
 use quorate_core::wire::Record;

@@ -36,17 +36,18 @@ pub mod validity;
 use super::asynchronous::ReplicaChecks;
 use super::coverage::{Coverage, Reached};
 use super::host::{Common, Host};
-use super::replica::Replica;
+use crate::host::replica::Replica;
 use quorate_core::base::{NodeSet, Slot};
 use quorate_core::crypto::ClusterId;
+use quorate_core::crypto::sign::OPERATOR;
 use quorate_core::protocol::paxos::Replica as PaxosReplica;
 use quorate_core::protocol::{Engine, Lead};
 use quorate_core::wire::hop::Decided;
-use quorate_core::wire::members::{Amendment, Membership, OPERATOR};
+use quorate_core::wire::members::{Amendment, Membership};
 use quorate_core::wire::sequence::Verdict;
 use quorate_core::wire::{Batch, Entry, Record};
 use quorate_node::replica::Effects;
-use quorate_node::replica::seat::Seat;
+use quorate_node::replica::group::Seat;
 
 /// All checkers of a run.
 pub struct Checks {

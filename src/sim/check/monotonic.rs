@@ -1,7 +1,7 @@
 //! Monotonicity of what Raft keeps: "current term numbers increase monotonically over time" (thesis 3.3), also over a crash; and
 //! "index of highest log entry known to be replicated ... increases monotonically" (figure 3.1, matchIndex), as does a log's floor.
 
-use crate::replica::Replica;
+use crate::host::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::{NodeId, Slot, Term};
 use quorate_core::protocol::raft::Raft;

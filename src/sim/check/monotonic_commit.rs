@@ -2,7 +2,7 @@
 //! lastApplied are "initialized to 0, increases monotonically"), and nothing is applied that is not decided.
 
 use crate::host::Host;
-use crate::replica::Replica;
+use crate::host::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::{NodeId, Slot};
 use quorate_core::protocol::Lead;

@@ -1,7 +1,7 @@
 //! One vote a term: "each server will vote for at most one candidate in a given term" (thesis 3.4), and keeps it through a crash:
 //! votedFor is "updated on stable storage before responding" (figure 3.1). So over all lives of a node no vote changes within a term.
 
-use crate::replica::Replica;
+use crate::host::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::{NodeId, Term};
 use quorate_core::protocol::raft::Raft;

@@ -2,8 +2,9 @@
 //! what has become durable, so they do not rely on a core's own counting.
 
 use crate::coverage::{Coverage, Reached};
+use crate::host::acceptor_history::AcceptorHistory;
+use crate::host::replica::Replica;
 use crate::machine::digest;
-use crate::replica::Replica;
 use crate::violation::{fail, hold};
 use quorate_core::base::{NodeId, NodeSet, Slot, Stamp};
 use quorate_core::protocol::paxos::{self, Acceptor};
@@ -29,43 +30,6 @@ const CHOSEN: &str = "paxos-committed-is-chosen";
 /// Identifies a value. A learner raises the timestamp, so that is left out.
 fn value_of(entry: &Entry) -> u64 {
     digest(&Entry { stamp: Stamp::ZERO, ..entry.clone() })
-}
-
-/// All promises and acceptances that have ever become durable on one disk. Compaction does not remove them.
-#[derive(Default)]
-pub(crate) struct AcceptorHistory {
-    promised: Ballot,
-    /// By slot, including the promises that acceptances imply.
-    promises: BTreeMap<Slot, Ballot>,
-    /// By slot, with rising ballots.
-    accepted: BTreeMap<Slot, Vec<Ballot>>,
-}
-
-impl AcceptorHistory {
-    /// A record has become durable.
-    pub fn keep(&mut self, note: &Note) {
-        match note {
-            Note::Promised { ballot } => self.promised = self.promised.max(*ballot),
-            Note::PromisedSlot { slot, ballot } => self.promise(*slot, *ballot),
-            Note::Accepted { ballot, entry, .. } => {
-                self.accepted.entry(entry.slot).or_default().push(*ballot);
-                if *ballot != Ballot::CHOSEN {
-                    self.promise(entry.slot, *ballot);
-                }
-            }
-            Note::Chosen { .. } => (),
-        }
-    }
-    fn promise(&mut self, slot: Slot, ballot: Ballot) {
-        let known = self.promises.entry(slot).or_default();
-        *known = ballot.max(*known);
-    }
-    fn promised_at(&self, slot: Slot) -> Ballot {
-        self.promised.max(self.promises.get(&slot).copied().unwrap_or_default())
-    }
-    fn accepted(&self, slot: Slot) -> &[Ballot] {
-        self.accepted.get(&slot).map_or(&[], Vec::as_slice)
-    }
 }
 
 /// The checkers of one Paxos group.

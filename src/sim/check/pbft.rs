@@ -3,11 +3,11 @@
 //! quorum stands behind (TOCS 2002, 4.3), equal slots have equal states, and what it holds stays bounded whatever others say.
 
 use crate::coverage::{Coverage, Reached};
-use crate::replica::Replica;
+use crate::host::replica::Replica;
 use crate::violation::{fail, hold};
 use quorate_core::base::{Body, Digest, NodeId, NodeSet, Slot, View};
 use quorate_core::protocol::bft::Quorum;
-use quorate_core::protocol::pbft::choose::choose;
+use quorate_core::protocol::pbft::new_view::choose;
 use quorate_core::protocol::pbft::slots::{OPEN_OF_BACKUP, VALUES_MAX};
 use quorate_core::protocol::pbft::{Options, Pbft};
 use quorate_core::wire::pbft::{Ballot, Certificate, Change, Collected, Message, Phase, Vote, Words, digest};

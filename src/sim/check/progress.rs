@@ -3,8 +3,8 @@
 //! demanded only where the model grants it). Whatever was asked ends all the same, with an answer or an error.
 
 use crate::host::Host;
+use crate::host::replica::Replica;
 use crate::machine::Machine;
-use crate::replica::Replica;
 use crate::violation::fail;
 
 const PROPERTY: &str = "progress";

@@ -2,7 +2,7 @@
 //! stable storage before responding to RPCs"). So nothing that leaves a node speaks of a vote or an entry that a power failure now
 //! would undo.
 
-use crate::replica::Replica;
+use crate::host::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::NodeId;
 use quorate_core::protocol::raft::Raft;

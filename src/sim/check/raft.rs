@@ -5,7 +5,7 @@ use super::{
     promises,
 };
 use crate::coverage::{Coverage, Reached};
-use crate::replica::Replica;
+use crate::host::replica::Replica;
 use quorate_core::base::{NodeId, Slot};
 use quorate_core::protocol::raft::Raft;
 use quorate_core::wire::{Entry, Message, Record, raft};

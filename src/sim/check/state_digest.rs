@@ -2,7 +2,7 @@
 //! equal commands in equal order stay equal), whether they came there by applying or by a snapshot. A digest over the whole state is
 //! compared, not only the history that led to it: a snapshot may name its slot rightly and hold the wrong state.
 
-use crate::replica::Replica;
+use crate::host::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::Slot;
 use std::collections::BTreeMap;

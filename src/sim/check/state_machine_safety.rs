@@ -1,8 +1,8 @@
 //! State Machine Safety: "if a server has applied a log entry at a given index to its state machine, no other server will ever apply
 //! a different log entry for the same index" (thesis, figure 3.2). And equal entries make equal states, snapshots included.
 
+use crate::host::replica::Replica;
 use crate::machine::{Machine, digest};
-use crate::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::Slot;
 use quorate_core::wire::Entry;

@@ -7,7 +7,7 @@ use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Term};
 use quorate_core::protocol::raft::{Options, Raft, Replay, Setup};
 use quorate_core::protocol::{Input, Outbox, Protocol, pbft};
 use quorate_core::wire::{Batch, Entry, EntryKind, Record};
-use quorate_node::replica::{reads, route, seat};
+use quorate_node::replica::{group, reads, route};
 
 /// So many nodes that have just been made.
 pub fn hosts(protocol: ProtocolName, nodes: usize) -> Vec<Host> {
@@ -23,7 +23,7 @@ pub fn common(protocol: ProtocolName, nodes: usize) -> Common {
         pbft: pbft::Options::default(),
         route: route::Options::default(),
         reads: reads::Options::default(),
-        guards: seat::Guards::default(),
+        guards: group::Guards::default(),
     }
 }
 

@@ -1,7 +1,7 @@
 //! [`Cluster`]: the real shards, cores and stores of one eventual group, with a simulated network and simulated disks.
 
 use super::history::History;
-use crate::disk::{Disk, Snapshot};
+use crate::host::disk::{Disk, Snapshot};
 use crate::host::{Common, members};
 use crate::options::ProtocolName;
 use quorate_core::base::{Body, GroupId, Instant, NodeId, NodeSet, Origin, Prng, Stamp};
@@ -12,9 +12,9 @@ use quorate_core::protocol::{Engine, ProtocolKind, Startup, pbft, raft};
 use quorate_core::wire::crdt::Packets;
 use quorate_core::wire::hop::{Decided, Demand, LogFetch, Opened, Outgoing};
 use quorate_core::wire::{Entry, Message};
-use quorate_node::replica::{Effects, Shard, reads, route, seat, shard};
-use quorate_store::crdt::Statistics;
-use quorate_store::resp::{Op, batch};
+use quorate_node::replica::{Effects, Shard, group, reads, route, shard};
+use quorate_resp::{Op, batch};
+use quorate_store::commands::types::crdt::Statistics;
 use quorate_store::{Admission, HashKey, Keyspace, Options, Replies, Store};
 use std::borrow::Borrow;
 use std::collections::VecDeque;
@@ -113,7 +113,7 @@ impl Cluster {
             pbft: pbft::Options::default(),
             route: route::Options::default(),
             reads: reads::Options::default(),
-            guards: seat::Guards::default(),
+            guards: group::Guards::default(),
         };
         let mut cluster = Cluster {
             prng: Prng::from_seed(seed),

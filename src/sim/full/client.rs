@@ -10,7 +10,7 @@ use crate::history::event::{Builder, Invocation};
 use crate::history::{History, Literal, Outcome, Verb};
 use crate::violation::{fail, hold};
 use quorate_core::base::Prng;
-use quorate_store::resp::read;
+use quorate_resp::read;
 use std::collections::{BTreeMap, VecDeque};
 
 /// The name of the property that each append takes effect exactly once.

@@ -1,11 +1,11 @@
-//! Transfer by ranges in the simulated keeper: the real checks (`store::gather`) over bytes in memory.
+//! Transfer by ranges in the simulated keeper: the real checks (`keyspace::transfer`) over bytes in memory.
 
 use bytes::Bytes;
 use quorate_core::base::{Body, Digest};
 use quorate_core::wire::hop::{Certified, SnapshotId};
 use quorate_store as store;
-use quorate_store::gather::{Gathering, Next, Then, Took};
-use quorate_store::ranges::{Index, Indexing, Segment};
+use quorate_store::keyspace::transfer::{Gathering, Next, Then, Took};
+use quorate_store::snapshot::ranges::{Index, Indexing, Segment};
 
 /// What a piece has brought.
 pub enum Brought {

@@ -224,9 +224,9 @@ impl World {
         live.iter().find_map(|index| {
             let node = &self.nodes[*index];
             let life = node.life.as_ref()?;
-            let files = super::keeper::snapshots_on(
+            let files = super::snapshots::snapshots_on(
                 &node.shelf,
-                &quorate_node::boot::snapshots(&super::node::data()),
+                &quorate_node::startup::recovery::snapshots(&super::node::data()),
             );
             let counts = files.iter().map(|(group, found)| (*group, found.len()));
             let excess =

@@ -7,7 +7,7 @@ use crate::coverage::Reached;
 use crate::violation::{fail, hold};
 use quorate_core::base::{NodeId, NodeSet, Prng};
 use quorate_core::wire::members::{MemberId, MemberRole, Membership};
-use quorate_node::members::plan::{self, Goal, Observed, Rejected, Step};
+use quorate_node::identity::members::plan::{self, Goal, Observed, Rejected, Step};
 use quorate_node::replica::agent::Question;
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, Sender, channel};

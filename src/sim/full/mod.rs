@@ -8,7 +8,7 @@
 //!   Byzantine nodes. [`GroupMix`]: the same for several groups and shards.
 //! - [`driver`]: the simulated `io::Driver`, which operates on [`disk`] and [`sockets`].
 //!
-//! Three parts are not production code: the snapshot manager ([`keeper`]), the admin endpoint, and a core's
+//! Three parts are not production code: the snapshot manager ([`snapshots`]), the admin endpoint, and a core's
 //! event loop ([`node`]). The loop runs the agents in an order drawn from the seed, so one core covers every
 //! placement.
 
@@ -16,11 +16,10 @@ mod checks;
 pub mod client;
 pub mod disk;
 pub mod driver;
+mod faults;
 mod gather;
-mod group_keeper;
+mod group_snapshots;
 mod groups;
-mod harm;
-pub mod keeper;
 mod members;
 mod mix;
 pub mod node;
@@ -28,6 +27,7 @@ mod operator;
 mod order;
 pub mod pbft;
 mod rollback;
+pub mod snapshots;
 pub mod sockets;
 pub mod swarm;
 mod switcher;

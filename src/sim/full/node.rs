@@ -2,8 +2,8 @@
 
 use super::disk::{Disk, Harms};
 use super::driver::{Manners, Silent, SimDriver};
-use super::keeper::{self, SimKeeper, SnapshotsOf};
 use super::pbft::{self, Pbft};
+use super::snapshots::{self, SimKeeper, SnapshotsOf};
 use super::swarm::Swarm;
 use quorate_core::base::ring::Consumer;
 use quorate_core::base::{Instant, NodeId, Number, Prng, Stamp, place};
@@ -11,23 +11,24 @@ use quorate_core::catalog::Catalog;
 use quorate_core::crypto::{ClusterId, SecretKey, SigningKey, VerifyingKey};
 use quorate_core::wire::hop::{LinkEvent, PeerNumbers, SnapshotId};
 use quorate_core::wire::members::Membership;
-use quorate_node::admin::Probe;
+use quorate_front::shared::caller::Caller;
 use quorate_node::agent::NodeAgent;
-use quorate_node::apply::StoreStatus;
-use quorate_node::boot::{BootedShard, boot_shard, identify_with, snapshots, store_options};
+use quorate_node::byzantine::Gang;
+use quorate_node::error::RunError;
 use quorate_node::groups::Directory;
-use quorate_node::liar::Gang;
-use quorate_node::replica::agent::Told;
+use quorate_node::groups::group::store_options;
+use quorate_node::groups::status::{StoreStatus, Told};
+use quorate_node::identity::members;
+use quorate_node::probe::Probe;
 use quorate_node::sizes::Sizes;
-use quorate_node::wiring::{Ending, Surroundings, Wired, begin_shards, wire_shard};
-use quorate_node::{RunError, members};
+use quorate_node::startup::recovery::{BootedShard, boot_shard, identify_with, snapshots};
+use quorate_node::startup::wiring::{Ending, Surroundings, Wired, begin_shards, wire_shard};
 use quorate_runtime::config::cores::Cores;
 use quorate_runtime::config::{self, Cluster, Member, Resolved};
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::{Completion, Driver, Entropy};
 use quorate_runtime::log::Identity;
 use quorate_runtime::log::superblock::{self, Superblock};
-use quorate_store::front::exchange::Caller;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
@@ -236,7 +237,7 @@ pub struct Node {
     /// The disk that holds the snapshots.
     pub shelf: Disk,
     /// The snapshot manager's counters from the node's earlier runs.
-    pub kept: keeper::Counts,
+    pub kept: snapshots::Counts,
     /// How it lies if it does, or else which of the liars overhear it.
     pub turn: Number,
     /// Local time is `offset + now * rate / 1000`.
@@ -258,7 +259,7 @@ impl Node {
         let mut disk = Disk::default();
         let fresh = Superblock::fresh(identity);
         disk.put_whole(&superblock::path(&data()), &fresh).expect("an empty disk has room");
-        let (shelf, kept) = (Disk::default(), keeper::Counts::default());
+        let (shelf, kept) = (Disk::default(), snapshots::Counts::default());
         let (down, life) = (Some(Down::Crashed), None);
         let (disk, turn) = (Some(disk), pbft::loud());
         Node {
@@ -407,7 +408,9 @@ impl Node {
     ) {
         let incarnation = shards[0].origin.boot;
         let shards = self.wire(common, &directory, shards, entropy);
-        self.membership.iter().for_each(|stored| members::start_from(&directory, stored.clone()));
+        self.membership
+            .iter()
+            .for_each(|stored| quorate_node::groups::membership::start_from(&directory, stored.clone()));
         let Wired { sight, store, ending, caller, probe, .. } = &shards[0].0;
         let (told, position, caller) = (sight.told.clone(), sight.log.position.clone(), caller.clone());
         let (store, ending, probe) = (store.clone(), ending.clone(), probe.clone());
@@ -497,8 +500,8 @@ impl Life {
     pub(super) fn keepers_mut(&mut self) -> impl Iterator<Item = &mut SimKeeper> {
         std::iter::once(&mut self.keeper).chain(&mut self.other_keepers)
     }
-    pub(super) fn snapshot_counts(&self) -> keeper::Counts {
-        let mut sum = keeper::Counts::default();
+    pub(super) fn snapshot_counts(&self) -> snapshots::Counts {
+        let mut sum = snapshots::Counts::default();
         self.keepers().for_each(|keeper| sum.add(keeper.counts));
         sum
     }

@@ -7,7 +7,7 @@ use quorate_core::base::GroupId;
 use quorate_core::catalog::ClassState;
 use quorate_core::catalog::change::{Change, ChangeError, Cluster, Request};
 use quorate_core::wire::hop::Failure;
-use quorate_store::front::exchange::Replies;
+use quorate_front::shared::caller::Replies;
 use quorate_store::routing::{Outcome, Procedure, ProcedureError};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};

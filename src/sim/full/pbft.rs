@@ -1,5 +1,5 @@
 //! What a seed stands for of a PBFT group of whole nodes: its times and tiny windows, and which of its nodes lie. A node that lies runs all
-//! that others run; between its replica and store and the rings to its peers stand the attacks ([`quorate_node::liar`]). All liars of a group
+//! that others run; between its replica and store and the rings to its peers stand the attacks ([`quorate_node::byzantine`]). All liars of a group
 //! are of one mind, with the keys of each, and know, as at level 1, what correct nodes tell each other.
 
 use crate::options::{Fault, Options};
@@ -7,8 +7,8 @@ use quorate_core::base::{NodeId, NodeSet, Number, Prng};
 use quorate_core::crypto::SecretKey;
 use quorate_core::protocol::bft::Quorum;
 use quorate_core::protocol::pbft::Sizes as PbftSizes;
-use quorate_core::protocol::pbft::liars::Attack;
-use quorate_node::liar::{self, Gang};
+use quorate_core::protocol::pbft::attacks::Attack;
+use quorate_node::byzantine::Gang;
 use quorate_node::sizes::Sizes;
 use quorate_runtime::config::{Group, ProtocolKind, Resolved};
 use std::time::Duration;
@@ -38,7 +38,7 @@ pub struct Pbft {
     pub attacks: Vec<Attack>,
 }
 
-/// The turns of a liar (`node::liar::watch`): as the seed has it, and when everything else is healed.
+/// The turns of a liar (`node::byzantine::watch`): as the seed has it, and when everything else is healed.
 const LIES: u64 = 1;
 const LIES_CALMLY: u64 = 2;
 
@@ -101,8 +101,9 @@ impl Pbft {
         while self.liars.len() < count {
             self.liars.insert(NodeId(1 + prng.below(nodes as u64) as u8));
         }
-        let all: Vec<Attack> =
-            liar::attacks_on(options.protocol.kind()).filter(|attack| !attack.is_of_a_store()).collect();
+        let all: Vec<Attack> = quorate_core::protocol::attacks::attacks_on(options.protocol.kind())
+            .filter(|attack| !attack.is_of_a_store())
+            .collect();
         let count = 1 + prng.below(3);
         self.attacks = (0..count).map(|_| all[prng.below(all.len() as u64) as usize]).collect();
         // Who says nothing tells no other lie.

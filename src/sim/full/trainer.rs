@@ -6,10 +6,10 @@ use super::world::{Event, World};
 use crate::violation::hold;
 use quorate_core::base::{GROUP_ONE, Prng};
 use quorate_core::wire::hop::Failure;
+use quorate_front::shared::caller::Replies;
 use quorate_learn::aggregate::{Method, Rule, aggregate};
-use quorate_learn::bytes_of;
-use quorate_store::front::exchange::Replies;
-use quorate_store::resp::{Op, batch};
+use quorate_learn::encoding::bytes_of;
+use quorate_resp::{Op, batch};
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
 /// Pushes are accepted, and each round yields the aggregate of its vectors and the parameters that follow from it.

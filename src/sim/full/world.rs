@@ -5,8 +5,8 @@
 use super::checks::{Checks, Lies};
 use super::client::{Account, Client};
 use super::disk::Harms;
+use super::faults::RESTS_AFTER_MS;
 use super::groups::GroupRun;
-use super::harm::RESTS_AFTER_MS;
 use super::members::MemberRun;
 use super::node::{Common, Down, Node};
 use super::pbft;
@@ -819,7 +819,7 @@ mod tests {
     use crate::options::{Faults, Level, Options, ProtocolName};
     use crate::violation::violates;
     use quorate_core::base::NodeId;
-    use quorate_core::protocol::pbft::liars::Attack;
+    use quorate_core::protocol::pbft::attacks::Attack;
 
     #[test]
     fn a_calm_cluster_elects_a_leader_and_answers() {

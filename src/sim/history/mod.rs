@@ -11,11 +11,11 @@
 pub mod event;
 pub mod formats;
 pub mod recorder;
+pub mod verdict;
 // What it is held against.
 pub mod models;
 pub mod states;
 // How it is decided.
-pub mod judge;
 pub mod memo;
 pub mod search;
 // What is shown.
@@ -24,11 +24,11 @@ pub mod timeline;
 
 pub use event::{History, Literal, Operation, Outcome, Verb};
 pub use formats::{Format, FormatError};
-pub use judge::{Report, Verdict, check};
 pub use models::{Model, Nonsense};
 pub use recorder::{Pen, Record, Recorder, Told};
 pub use search::Limits;
 pub use shrink::Offence;
+pub use verdict::{Report, Verdict, check};
 
 #[cfg(test)]
 mod tests;

@@ -10,11 +10,11 @@
 //!
 //! Weakening is monotone, so trying each operation once leaves a part of which nothing more can be left out or freed.
 
-use super::judge::Budget;
 use super::models::Machine;
 use super::search::{Found, Item, Limits, find_order, last_states};
 use super::states::State;
 use super::timeline;
+use super::verdict::Budget;
 
 /// Steps for one attempt, for the states before a window, and for all together.
 const TRIAL_STEPS: u64 = 1 << 18;

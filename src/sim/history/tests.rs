@@ -1,11 +1,10 @@
 //! The search against a dumb second implementation: all orders of a small history, each run on plain values.
 
 use super::event::{Builder, Invocation};
+use super::models::Machine;
 use super::search::{Found, Item, Unlimited, find_order};
 use super::states::State;
-use super::{
-    History, Literal, Model, Offence, Operation, Outcome, Verb, Verdict, check, judge, models::Machine,
-};
+use super::{History, Literal, Model, Offence, Operation, Outcome, Verb, Verdict, check, verdict};
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
@@ -267,7 +266,7 @@ fn core_has_order(history: &History, offence: &Offence, without: Option<u32>) ->
     let mut items = Vec::new();
     for place in offence.core.iter().chain(&offence.freed) {
         let is_free = offence.freed.contains(place) || Some(*place) == without;
-        let (_, compiled) = judge::compile(history, &[*place], &mut machine).unwrap();
+        let (_, compiled) = verdict::compile(history, &[*place], &mut machine).unwrap();
         let item = compiled.into_iter().next().expect("what says nothing is in no core");
         if !is_free {
             items.push(Item { end: item.end.filter(|end| *end <= offence.until), ..item });

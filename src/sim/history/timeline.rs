@@ -3,8 +3,8 @@
 //! Events are drawn at equal distances in their order, for order is what linearizability is about; the times stand in the bars' titles.
 
 use super::event::{History, Operation};
-use super::judge::Report;
 use super::shrink::Offence;
+use super::verdict::Report;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 

@@ -9,7 +9,7 @@ use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, ReadMode, Slot, Stamp
 use quorate_core::protocol::{Lead, pbft, raft};
 use quorate_core::wire::Message;
 use quorate_core::wire::hop::{Answer, Demand, Failure, LogFetch, Opened, Outgoing};
-use quorate_node::replica::{Effects, reads, route, seat};
+use quorate_node::replica::{Effects, group, reads, route};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ impl Cluster {
             pbft: pbft::Options::default(),
             route: route::Options::default(),
             reads: reads::Options::default(),
-            guards: seat::Guards::default(),
+            guards: group::Guards::default(),
         };
         let host = |node| Host::new(node, &common, Instant::ZERO, seed * 64 + node as u64);
         let mut cluster = Cluster {

@@ -2,8 +2,8 @@
 //! overlay. Each false message may come from any of its nodes.
 
 use super::cluster::{Cluster, Shape};
+use crate::byzantine::{self, Liars};
 use crate::host::Common;
-use crate::liars::{self, Liars};
 use quorate_core::base::{GROUP_ONE, GroupId, NodeId, NodeSet, Prng, Slot, Term};
 use quorate_core::protocol::bft::{Fate, Word};
 use quorate_core::wire::{Message, raft};
@@ -20,7 +20,7 @@ impl Byzantine {
         let overlay = Common { nodes: shape.regions, ..shape.global.clone() };
         let attack = shape.byzantine.flatten();
         let attacker =
-            attack.map(|attack| liars::among(prng, &overlay, NodeSet::from_iter([NodeId(1)]), &[attack]));
+            attack.map(|attack| byzantine::among(prng, &overlay, NodeSet::from_iter([NodeId(1)]), &[attack]));
         Byzantine { attacker, audiences: [u64::MAX; 2] }
     }
     pub fn reaches(&self, is_twin: bool, region: usize) -> bool {

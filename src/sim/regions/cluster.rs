@@ -5,11 +5,11 @@ use super::consistency::Consistency;
 use super::node::{GLOBAL, Node, READ, REGIONAL, WRITE};
 use super::{Outcome, Scenario};
 use crate::check::linearizability::Linearizability;
-use crate::disk::Snapshot;
+use crate::host::disk::Snapshot;
+use crate::host::ranges::Brought;
 use crate::host::{Common, Effect, members};
 use crate::machine::Machine;
 use crate::options::ProtocolName;
-use crate::ranges::Brought;
 use crate::violation::{self, hold};
 use bytes::Bytes;
 use quorate_core::base::{
@@ -23,7 +23,7 @@ use quorate_core::wire::hop::{
 };
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::{self, Message, Record};
-use quorate_node::replica::{Effects, seat};
+use quorate_node::replica::{Effects, group};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -77,8 +77,8 @@ impl Shape {
             fast_path: pick(&[0, 1, 1]) == 1,
             ..pbft::Options::default()
         };
-        let (route, reads) = seat::waits(Duration::from_secs(10), Duration::from_secs(10));
-        let (nodes, guards) = (regions * region_size, seat::Guards::default());
+        let (route, reads) = group::waits(Duration::from_secs(10), Duration::from_secs(10));
+        let (nodes, guards) = (regions * region_size, group::Guards::default());
         let global = Common { nodes, protocol: ProtocolName::Pbft, raft, pbft, route, reads, guards };
         let byzantine = match scenario {
             Scenario::RegionTwinned => Some(None),

@@ -2,7 +2,7 @@
 
 use super::cluster::{Cluster, Event};
 use super::node::GLOBAL;
-use crate::disk::Snapshot;
+use crate::host::disk::Snapshot;
 use crate::violation::hold;
 use quorate_core::base::{GROUP_ONE, GroupId, NodeId, NodeSet, Slot};
 use quorate_core::machine::era::GAP;

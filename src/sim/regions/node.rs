@@ -1,9 +1,9 @@
 //! [`Node`]: one simulated node with the global group and its region's group, and its clients.
 
 use super::cluster::{SNAPSHOT_EVERY, Shape};
+use crate::host::replica::Replica;
 use crate::host::{empty_shard, members};
 use crate::machine::Machine;
-use crate::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, Slot};
 use quorate_core::crypto::{ClusterId, Keyring};

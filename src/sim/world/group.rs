@@ -6,7 +6,7 @@ use super::node::{id_of, index_of};
 use crate::adversary::Adversary;
 use crate::check::Checks;
 use crate::host::Common;
-use crate::replica::Replica;
+use crate::host::replica::Replica;
 use quorate_core::base::{GroupId, Instant, NodeSet, Slot};
 use quorate_core::protocol::Engine;
 use quorate_node::replica::{Effects, Shard};

@@ -5,14 +5,14 @@ use super::group::{FIRST, Group, Place, Store};
 use super::node::{Node, id_of, index_of};
 use crate::coverage::Reached;
 use crate::host;
-use crate::replica::Replica;
+use crate::host::replica::Replica;
 use quorate_core::base::{GROUP_ONE, NodeId};
 use quorate_core::crypto::ClusterId;
-use quorate_core::crypto::sign::modelled_key;
+use quorate_core::crypto::sign::{OPERATOR, modelled_key};
 use quorate_core::protocol::bft::{CheckpointSchedule, Vote};
 use quorate_core::protocol::{Engine, Lead};
 use quorate_core::wire::Batch;
-use quorate_core::wire::members::{Amendment, Membership, OPERATOR};
+use quorate_core::wire::members::{Amendment, Membership};
 
 /// Nodes that may come to a group beside those that it began with.
 pub(super) const NEWCOMERS_MAX: usize = 3;

@@ -7,28 +7,28 @@
 //! - `catalog`, `links`: what only a run with several groups has.
 //! - `members`: the operator, who changes members and keys.
 //! - `joint`: the same for a Raft group.
-//! - `harm`: fault injection.
-//! - `lies`: the behaviour of Byzantine nodes.
+//! - `faults`: fault injection.
+//! - `byzantine`: the behaviour of Byzantine nodes.
 //! - `big_mac`: the behaviour of a Byzantine client.
 //! - `clients`: the requests sent to the nodes.
-//! - `healing`, `resting`: what must hold once the faults stop.
+//! - `healing`, `quiescence`: what must hold once the faults stop.
 
-mod agenda;
 mod big_mac;
 mod burst;
+pub mod byzantine;
 mod catalog;
 mod clients;
 mod clock;
+mod event_queue;
+mod faults;
 mod group;
-mod harm;
 mod healing;
 mod joint;
-mod lies;
 mod links;
 mod members;
 mod node;
+mod quiescence;
 mod read_modes;
-mod resting;
 mod trace;
 mod wal;
 
@@ -36,17 +36,16 @@ use super::adversary::{Adversary, Hunter};
 use super::asynchronous::{self, Asynchronous, Strategy};
 use super::check::Checks;
 use super::coverage::{Coverage, Reached};
-use super::disk::Snapshot;
-use super::host;
-use super::liars::{self, Attack};
 use super::machine::Machine;
 use super::network::Network;
 use super::options::{Fault, Options};
 use super::swarm::Swarm;
-use super::violation;
-use agenda::Agenda;
+use super::{host, violation};
+use crate::byzantine::Attack;
+use crate::host::disk::Snapshot;
 use catalog::Layout;
 use clock::Clock;
+use event_queue::Agenda;
 use group::{FIRST, Group, Place};
 use node::Node;
 use quorate_core::base::{Body, GROUP_ONE, Instant, JobId, NodeId, NodeSet, Prng, Ticket};
@@ -232,7 +231,8 @@ impl World {
     pub fn run_among(seed: u64, options: &Options, corrupted: NodeSet, attacks: &[Attack]) -> Siege {
         let honest = Options { faults: options.faults.without(Fault::Liars), ..*options };
         let mut world = World::new(seed, &honest);
-        let liars = liars::among(Prng::from_seed(seed ^ 7), &world.swarm.common, corrupted, attacks);
+        let liars =
+            crate::byzantine::among(Prng::from_seed(seed ^ 7), &world.swarm.common, corrupted, attacks);
         world.face(Box::new(liars));
         world.play(options)
     }
@@ -289,7 +289,7 @@ impl World {
         let network = Network::new(count + if swarm.amends { members::NEWCOMERS_MAX } else { 0 });
         let hunter = Hunter::new(stream(6), count);
         let hunter: Option<Box<dyn Adversary>> = if swarm.hunt { Some(Box::new(hunter)) } else { None };
-        let liars = liars::draw(stream(7), &swarm.common, options);
+        let liars = crate::byzantine::draw(stream(7), &swarm.common, options);
         let mut world = World {
             now: Instant::ZERO,
             dice,

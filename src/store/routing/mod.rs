@@ -1,18 +1,17 @@
 //! The keyspace's part in creating and dropping groups.
 //!
 //! - `Routing` is the replicated state: a group's fences, and in group 1 the catalog.
-//! - `commands` changes and reads it. These commands have no name, so Redis clients cannot send them.
+//! - `commands::system::catalog` changes and reads it. These commands have no name, so Redis clients cannot send them.
 //! - [`Procedure`] sends them, to carry out a `quorate_core::catalog::change::Change`.
 
-pub(crate) mod commands;
 pub(crate) mod procedure;
 
 pub use procedure::{CALLS_OPEN_MAX, Call, Outcome, Procedure, ProcedureError};
 
 use crate::error::CommandError;
-use crate::resp::batch::Command;
 use bytes::BufMut;
 use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog, Class};
+use quorate_resp::batch::Command;
 use std::sync::Arc;
 
 /// The longest encoding. The fences are a part of some catalog.
@@ -26,11 +25,11 @@ pub(crate) const ENCODED_BYTES_MAX: usize = 2 * CATALOG_BYTES_MAX;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Routing {
     /// The version of the catalog that the fences come from.
-    version: u64,
+    pub(crate) version: u64,
     /// Invariant: sorted, not empty, and none begins with another.
-    fences: Vec<String>,
+    pub(crate) fences: Vec<String>,
     /// Invariant: its version is `version`.
-    catalog: Option<Arc<Catalog>>,
+    pub(crate) catalog: Option<Arc<Catalog>>,
 }
 
 impl Routing {
@@ -117,3 +116,13 @@ impl Routing {
         (is_valid && !routing.is_empty()).then_some(routing)
     }
 }
+
+pub(crate) const GET: u8 = 240;
+
+pub(crate) const SET: u8 = 241;
+
+pub(crate) const FENCE: u8 = 242;
+
+pub(crate) const FIND: u8 = 243;
+
+pub(crate) const CONFLICT: &str = "CONFLICT";

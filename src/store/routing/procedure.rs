@@ -1,14 +1,14 @@
 //! [`Procedure`]: carries out a change of the catalog, or one step of it, as calls to groups. It does no I/O and has no clock.
 
-use super::commands::{CONFLICT, FENCE, FIND, GET, SET};
-use crate::resp::batch::write_frame;
-use crate::resp::read::{self, Kind};
+use super::{CONFLICT, FENCE, FIND, GET, SET};
 use bytes::Bytes;
 use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_core::catalog::change::{Change, ChangeError, Finding, Preparation};
 use quorate_core::catalog::{Catalog, Class};
 use quorate_core::crypto::SigningKey;
 use quorate_core::wire::hop::Failure;
+use quorate_resp::batch::write_frame;
+use quorate_resp::read::{self, Kind};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;

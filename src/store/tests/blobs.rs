@@ -2,13 +2,14 @@
 
 use super::support::{OPTIONS, entry_after, tick};
 use super::transactions::{restore, snapshot};
-use crate::resp::blob::{CHUNK_BYTES, GRACE_MS, HOLD_MS, Part, Reference, Window};
-use crate::resp::{Op, batch};
-use crate::upload::LEASE_MS;
+use crate::commands::upload::LEASE_MS;
+use crate::snapshot::inspect;
 use crate::{Replies, Store};
 use quorate_core::base::{NodeSet, Prng, Stamp, level};
 use quorate_core::limits::{LARGE_VALUE_BYTES_MAX, MIB};
 use quorate_core::wire::Entry;
+use quorate_resp::blob::{CHUNK_BYTES, GRACE_MS, HOLD_MS, Part, Reference, Window};
+use quorate_resp::{Op, batch};
 
 /// What remains of large values in an empty store: the counter.
 const COUNTER_BYTES: u64 = 140;
@@ -84,7 +85,7 @@ fn wait(store: &mut Store, ms: u64) {
 
 /// All logical bytes, with the chunks that do not count against the limit.
 fn stored_bytes(store: &mut Store) -> u64 {
-    crate::inspect::snapshot([snapshot(store)], |_| ()).unwrap().memory
+    inspect::snapshot([snapshot(store)], |_| ()).unwrap().memory
 }
 
 #[test]

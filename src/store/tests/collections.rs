@@ -3,17 +3,18 @@
 use super::fences::{default_class, definition};
 use super::support::{OPTIONS, call, entry_after, tick};
 use super::transactions::{apply, batch_of, restore, runs, snapshot, transferred, watch};
-use crate::import::Import;
-use crate::inspect::{self, Summary};
-use crate::pieces::Splitter;
-use crate::record::Record;
-use crate::resp::batch::FLAG_RESP3;
+use crate::snapshot::import::Import;
+use crate::snapshot::inspect::{self, Summary};
+use crate::snapshot::pieces::Splitter;
+use crate::table::format;
+use crate::table::record::Record;
 use crate::transcript::words;
 use crate::{HashKey, Options, Replies, Store};
 use quorate_core::base::{NodeSet, Prng, Slot, Stamp, Term, level};
 use quorate_core::catalog::{Catalog, Router};
 use quorate_core::crypto::ClusterId;
 use quorate_core::wire::Entry;
+use quorate_resp::batch::FLAG_RESP3;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -394,7 +395,7 @@ fn a_backup_is_restored_into_a_cluster_with_another_hash_key() {
 fn damaged_collections_and_pages_are_refused_or_read_without_a_panic() {
     let (mut splitter, mut records) = (Splitter::default(), Vec::new());
     splitter.feed(&snapshot(&mut filled(130)), |_, piece| records.push(piece.to_vec()));
-    records.retain(|piece| crate::format::is_encoded(piece[0]));
+    records.retain(|piece| format::is_encoded(piece[0]));
     let mut prng = Prng::from_seed(3);
     let decodes = |_: &usize| {
         let piece = &records[prng.below(records.len() as u64) as usize];

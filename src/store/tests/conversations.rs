@@ -2,9 +2,9 @@
 
 use super::support::{OPTIONS, call, tick};
 use crate::Store;
-use crate::resp::batch::FLAG_RESP3;
 use crate::transcript::{Line, parse};
 use quorate_core::base::Stamp;
+use quorate_resp::batch::FLAG_RESP3;
 
 /// The conversations' beginning: some day in 2026.
 const BEGINNING: u64 = 1_795_000_000_000;

@@ -2,15 +2,17 @@
 
 use super::support::{OPTIONS, entry_after};
 use super::transactions::{batch_of, exec, replies_to, restore, snapshot};
-use crate::execute::execute;
-use crate::resp::acl::encode_list;
-use crate::resp::{Op, batch};
+use crate::commands::execute::execute;
+use crate::commands::state::State;
+use crate::commands::types::crdt;
+use crate::commands::work::{MEASURED_MAX, VISIT};
 use crate::transcript::render;
-use crate::work::{MEASURED_MAX, VISIT};
 use crate::{Keyspace, Replies, Store};
 use quorate_core::base::{NodeSet, Prng, Stamp, level};
 use quorate_core::machine::Applier;
 use quorate_core::wire::Entry;
+use quorate_resp::acl::encode_list;
+use quorate_resp::{Op, batch};
 use std::borrow::BorrowMut;
 use std::collections::BTreeMap;
 
@@ -25,7 +27,7 @@ struct Pair {
     scope: Vec<u8>,
 }
 
-fn state(store: &mut Store) -> &mut crate::state::State {
+fn state(store: &mut Store) -> &mut State {
     &mut BorrowMut::<Applier<Keyspace>>::borrow_mut(store).machine_mut().state
 }
 
@@ -225,11 +227,11 @@ fn an_eventual_group_skips_the_tombstones_of_an_empty_key_and_is_charged_for_oth
     let mut pair = Pair { store, silent, ..Pair::at(level::METERING) };
     pair.ask(&format!("SADD k{}", each("#", 500)));
     assert_eq!(pair.ask("DEL k"), ":1");
-    crate::crdt::reload(state(&mut pair.silent));
+    crdt::reload(state(&mut pair.silent));
     assert_eq!(pair.apply(batch_of(&["DEL k k", "HDEL k f", "SETEX k 9 v", "DEL k"])), ":0 | :0 | +OK | :1");
     assert_eq!(pair.work(), 0);
     pair.ask("SADD k new");
-    crate::crdt::reload(state(&mut pair.silent));
+    crdt::reload(state(&mut pair.silent));
     for line in ["DEL k", "FLUSHALL"] {
         pair.ask(line);
         assert!(16_000 < pair.work(), "{line}");

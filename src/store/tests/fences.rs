@@ -2,18 +2,20 @@
 
 use super::support::{OPTIONS, call, command, entry_after};
 use super::transactions::{apply, batch_of, exec, restore, runs, snapshot, transferred, watch};
-use crate::resp::command::Kind;
-use crate::resp::table::COMMANDS;
-use crate::routing::commands::{FENCE, FIND, GET, SET};
 use crate::routing::procedure::batch;
+use crate::routing::{FENCE, FIND, GET, SET};
+use crate::snapshot::inspect;
 use crate::transcript::words;
 use crate::{Options, Replies, Store};
 use quorate_core::base::{Body, GROUP_ONE, GroupId, NodeId, NodeSet, Origin, Stamp, level};
 use quorate_core::catalog::{Catalog, Class, ClassState, DEFAULT_CLASS, Definition};
+use quorate_core::crypto::sign::OPERATOR;
 use quorate_core::crypto::{ClusterId, PublicKey, SigningKey};
 use quorate_core::protocol::ProtocolKind;
 use quorate_core::wire::Entry;
-use quorate_core::wire::members::{Amendment, OPERATOR};
+use quorate_core::wire::members::Amendment;
+use quorate_resp::command::Kind;
+use quorate_resp::table::COMMANDS;
 
 pub(super) fn key(number: u8) -> SigningKey {
     SigningKey::from_entropy([number; 32])
@@ -96,7 +98,7 @@ fn every_key_position_of_every_command_is_fenced() {
             let line = (1..count).fold(row.name.to_string(), |line, at| format!("{line} {}", argument(at)));
             let is_fixed =
                 (row.keys.first as usize..=last).step_by(row.keys.step as usize).any(|at| at == position);
-            let is_key = is_fixed || op.key_layout() == crate::resp::keys::STORED && position == 3;
+            let is_key = is_fixed || op.key_layout() == quorate_resp::command::keys::STORED && position == 3;
             let keys_before = store.len();
             let reply = call(&mut store, Stamp(1000), 0, &words(&line));
             assert_eq!(reply.starts_with("-TRYAGAIN keys with the prefix 'a:'"), is_key, "{line}: {reply}");
@@ -255,7 +257,7 @@ fn a_stored_snapshot_with_a_catalog_opens() {
     for at in 0..bytes.len() {
         let mut damaged = bytes.clone();
         damaged[at] ^= 0x81;
-        assert!(crate::inspect::snapshot([&damaged], |_| {}).is_err(), "byte {at}");
+        assert!(inspect::snapshot([&damaged], |_| {}).is_err(), "byte {at}");
     }
 }
 

@@ -1,11 +1,11 @@
 //! The bound on memory, as an entry says it.
 
 use super::support::{OPTIONS, command, entry_after};
-use crate::resp::batch::Reader;
 use crate::transcript::words;
 use crate::{Replies, Store};
 use quorate_core::base::{Prng, Stamp};
 use quorate_core::wire::Entry;
+use quorate_resp::batch::Reader;
 
 const BOUND: u64 = 1 << 20;
 

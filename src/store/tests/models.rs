@@ -2,17 +2,17 @@
 
 use super::support::{OPTIONS, command, entry_after, tick};
 use super::transactions::{restore, snapshot, transferred};
-use crate::resp::Op;
-use crate::resp::batch::{self, FLAG_RESP3};
-use crate::resp::blob::GRACE_MS;
-use crate::resp::blob::Window;
+use crate::snapshot::inspect;
 use crate::transcript::{render, words};
-use crate::{Keyspace, Replies, Store, inspect};
+use crate::{Keyspace, Replies, Store};
 use quorate_core::base::{NodeId, NodeSet, Origin, Prng, Stamp, level};
 use quorate_core::machine::{Applier, StateMachine};
 use quorate_core::wire::Entry;
 use quorate_learn::aggregate::{Method, Rule, aggregate};
-use quorate_learn::bytes_of;
+use quorate_learn::encoding::bytes_of;
+use quorate_resp::Op;
+use quorate_resp::batch::{self, FLAG_RESP3};
+use quorate_resp::blob::{GRACE_MS, Window};
 use std::borrow::BorrowMut;
 
 const START: Stamp = Stamp(1000);
@@ -420,7 +420,7 @@ fn a_large_round_is_aggregated_in_steps_with_the_bits_of_one_call_and_its_chunks
 #[test]
 fn meta_that_looks_like_a_reference_is_only_bytes() {
     let mut store = created("MODEL.CREATE m DIM 100000 WORKERS 1 FAULTY 0 RULE mean");
-    let forged = crate::resp::blob::Reference::encode([crate::resp::blob::Part { chunk: 0, len: 4 }]);
+    let forged = quorate_resp::blob::Reference::encode([quorate_resp::blob::Part { chunk: 0, len: 4 }]);
     let escaped: String = forged.iter().map(|byte| format!("\\x{byte:02x}")).collect();
     expect(
         &mut store,

@@ -2,14 +2,15 @@
 
 use super::support::{OPTIONS, call, entry_after, tick};
 use super::transactions::{batch_of, restore, snapshot, transferred, watch};
-use crate::named::records::{PREFIX, RETENTION_MS, WINDOW};
-use crate::resp::Op;
-use crate::resp::batch::{self, FLAG_RESP3, Reader};
-use crate::resp::named::{ClientId, Name};
-use crate::resp::transaction::Ticket;
+use crate::commands::system::named::records::{RETENTION_MS, WINDOW};
+use crate::table::hidden::PREFIX;
 use crate::transcript::{render, words};
 use crate::{Replies, Store};
 use quorate_core::base::{NodeSet, Stamp, level};
+use quorate_resp::Op;
+use quorate_resp::batch::{self, FLAG_RESP3, Reader};
+use quorate_resp::named::{ClientId, Name};
+use quorate_resp::transaction::Ticket;
 
 const NOW: Stamp = Stamp(1000);
 pub(crate) const CLIENT: &str = "1000-a";

@@ -2,9 +2,8 @@
 
 use super::fences::{default_class, definition, operator};
 use super::support::{OPTIONS, call, entry_after};
-use crate::routing::commands::FENCE;
 use crate::routing::procedure::batch;
-use crate::routing::{CALLS_OPEN_MAX, Call, Outcome, Procedure, ProcedureError};
+use crate::routing::{CALLS_OPEN_MAX, Call, FENCE, Outcome, Procedure, ProcedureError};
 use crate::transcript::words;
 use crate::{Options, Replies, Store};
 use quorate_core::base::{GROUP_ONE, GroupId, Prng, Stamp};

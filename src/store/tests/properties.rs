@@ -1,8 +1,9 @@
 //! What must hold whatever is asked: equal logs make equal states, through snapshots and without; damage is refused.
 
 use super::support::{OPTIONS, ORIGIN, call, command, entry_after, tick};
+use crate::snapshot::inspect;
 use crate::transcript::{render, words};
-use crate::{Admission, Damage, Replies, Store, inspect};
+use crate::{Admission, Damage, Replies, Store};
 use bytes::Bytes;
 use quorate_core::base::{Origin, Prng, Slot, Stamp, Term};
 use quorate_core::wire::hop::SnapshotId;

@@ -1,8 +1,8 @@
 //! Snapshots in ranges: what differs is all that travels, and nothing but what was certified becomes the state.
 
 use super::support::{call, tick};
-use crate::gather::{Gathering, Next, Then, Took};
-use crate::ranges::{Assembly, Index, Indexing, Outline};
+use crate::keyspace::transfer::{Gathering, Next, Then, Took};
+use crate::snapshot::ranges::{Assembly, Index, Indexing, Outline};
 use crate::{HashKey, Options, Store};
 use bytes::Bytes;
 use quorate_core::base::{Body, Digest, GROUP_ONE, Stamp};

@@ -2,13 +2,13 @@
 
 use super::support::{OPTIONS, call, tick};
 use super::transactions::{restore, snapshot, transferred};
-use crate::collection::{self, Type};
-use crate::resp::Op;
-use crate::resp::named::{ClientId, NAME_BYTES_MAX, Name};
+use crate::table::collection::Type;
 use crate::{Keyspace, Store};
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::{Number, Stamp};
 use quorate_core::machine::Applier;
+use quorate_resp::Op;
+use quorate_resp::named::{ClientId, NAME_BYTES_MAX, Name};
 use std::borrow::BorrowMut;
 
 fn say_at(store: &mut Store, now: u64, line: &str) -> String {
@@ -141,7 +141,9 @@ fn the_layout_is_fixed() {
     ] {
         say(&mut store, line);
     }
-    let stream = collection::read(&keyspace(&mut store).state, b"s", Type::Stream).unwrap().unwrap();
+    let stream = crate::commands::types::collection::read(&keyspace(&mut store).state, b"s", Type::Stream)
+        .unwrap()
+        .unwrap();
     let entries = (0..8).flat_map(|tree| stream.tree(tree).iter().map(move |entry| (tree, entry)));
     let lines = entries.map(|(tree, entry)| {
         format!("{tree} {} {}={}\n", entry.key.order, to_hex(entry.key.name), to_hex(entry.value))

@@ -1,10 +1,10 @@
 //! A store that is talked to in words.
 
-use crate::resp::{Op, batch};
 use crate::transcript::render;
 use crate::{HashKey, Options, Replies, Store};
 use quorate_core::base::{Body, GROUP_ONE, NodeId, Origin, Stamp, Term};
 use quorate_core::wire::{Entry, EntryKind};
+use quorate_resp::{Op, batch};
 
 pub const OPTIONS: Options = Options { group: GROUP_ONE, key: HashKey([7; 16]), bucket_bits: 8 };
 pub const ORIGIN: Origin = Origin { node: NodeId(1), lane: 0, boot: 1 };

@@ -1,16 +1,17 @@
 //! WATCH and EXEC as the log carries them, and what the feature level allows.
 
 use super::support::{OPTIONS, ORIGIN, call, command, entry_after, tick};
-use crate::ranges::{Assembly, Indexing, Outline};
-use crate::resp::transaction::{TIME, Ticket};
-use crate::resp::{Op, batch};
+use crate::commands::work::{SLOW_FLOAT_WORK, WORK_MAX};
+use crate::snapshot::inspect;
+use crate::snapshot::ranges::{Assembly, Indexing, Outline};
+use crate::table::watches::{AGE_MS_MAX, KEYS_MAX, TOTAL_KEYS_MAX};
 use crate::transcript::{render, words};
-use crate::watches::{AGE_MS_MAX, KEYS_MAX, TOTAL_KEYS_MAX};
-use crate::work::{SLOW_FLOAT_WORK, WORK_MAX};
 use crate::{Replies, Store, id_of};
 use quorate_core::base::{NodeId, NodeSet, Origin, Stamp, level};
 use quorate_core::limits::REPLY_BYTES_MAX;
 use quorate_core::wire::Entry;
+use quorate_resp::transaction::{TIME, Ticket};
+use quorate_resp::{Op, batch};
 
 const NOW: Stamp = Stamp(1000);
 
@@ -135,7 +136,7 @@ fn a_stored_snapshot_with_watches_opens() {
     for at in 0..bytes.len() {
         let mut damaged = bytes.clone();
         damaged[at] ^= 0x81;
-        assert!(crate::inspect::snapshot([&damaged], |_| {}).is_err(), "byte {at}");
+        assert!(inspect::snapshot([&damaged], |_| {}).is_err(), "byte {at}");
     }
 }
 

@@ -2,8 +2,9 @@
 
 use super::bench;
 use crate::cluster::harness::{Cluster, await_some, has, http_get, quorate};
-use quorate::admin::Token;
-use quorate::admin::client::{Client, PATIENCE};
+use quorate_node::status::Client;
+use quorate_runtime::http::client::PATIENCE;
+use quorate_runtime::http::token::Token;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;

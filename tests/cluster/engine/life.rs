@@ -2,7 +2,7 @@
 
 use super::*;
 use quorate::engine::generate_keys;
-use quorate::io::scratch::Scratch;
+use quorate_runtime::io::scratch::Scratch;
 
 #[test]
 fn contradictions_are_errors_that_name_the_setting() {
@@ -39,7 +39,7 @@ fn a_single_node_leads_after_its_start_and_resumes_from_its_directory() {
     assert_eq!(block_on(engine.start_node(&ids[0], NO_PEERS)), Err(Error::AlreadyRunning));
     let first = block_on(engine.propose(set("a", 1), "c")).unwrap();
     let snapshot = block_on(engine.create_snapshot()).unwrap();
-    assert_eq!(quorate::store::id_of(&snapshot).unwrap().term.0, first.term);
+    assert_eq!(quorate_store::id_of(&snapshot).unwrap().term.0, first.term);
     assert_eq!((engine.log(), engine.get_metrics().snapshot_index), (vec![], first.index));
     let second = block_on(engine.propose(set("b", 2), "c")).unwrap();
     fails(block_on(engine.propose(vec![0; (1 << 20) + 1], "c")), "the limit is 1048576");
@@ -69,7 +69,7 @@ fn the_stored_identity_is_stable_and_a_later_format_is_refused() {
     block_on(engine.stop()).unwrap();
     let (written, fixture) =
         (std::fs::read_to_string(&file).unwrap(), std::fs::read_to_string(fixture).unwrap());
-    let level = format!("\"level\": {}", quorate::base::level::NEWEST);
+    let level = format!("\"level\": {}", quorate_core::base::level::NEWEST);
     assert!(written == fixture.replace("\"level\": 3", &level), "{written}");
     std::fs::write(&file, fixture.replace("\"format\": 1", "\"format\": 2")).unwrap();
     fails(block_on(engine.start_node("127.0.0.1:7002", NO_PEERS)), "it has format 2");

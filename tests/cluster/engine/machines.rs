@@ -2,9 +2,9 @@
 
 use super::*;
 use quorate::engine::{Context, SimpleMachine, StateMachine};
-use quorate::io::scratch::Scratch;
-use quorate::machine::{Replies, Sessions};
-use quorate::wire::hop::SnapshotId;
+use quorate_core::machine::{Replies, Sessions};
+use quorate_core::wire::hop::SnapshotId;
+use quorate_runtime::io::scratch::Scratch;
 
 /// Keeps every command with its index. A query returns their hash.
 #[derive(Default)]

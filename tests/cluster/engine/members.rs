@@ -2,7 +2,7 @@
 
 use super::*;
 use quorate::engine::generate_keys;
-use quorate::io::scratch::Scratch;
+use quorate_runtime::io::scratch::Scratch;
 
 #[test]
 fn a_node_is_added_the_leader_is_removed_and_the_new_member_restarts() {

@@ -1,7 +1,7 @@
 //! The engine with Paxos, Multi-Paxos and HoneyBadger.
 
 use super::*;
-use quorate::io::scratch::Scratch;
+use quorate_runtime::io::scratch::Scratch;
 
 fn config_of(protocol: ConsensusProtocol, size: usize) -> ConsensusConfig {
     ConsensusConfig {

@@ -1,7 +1,7 @@
 //! Commands, reads, failover and compaction.
 
 use super::*;
-use quorate::io::scratch::Scratch;
+use quorate_runtime::io::scratch::Scratch;
 
 #[test]
 fn concurrent_commands_share_batches_and_have_the_same_indexes_everywhere() {

@@ -2,7 +2,7 @@
 
 use super::*;
 use quorate::engine::LogEntry;
-use quorate::io::scratch::Scratch;
+use quorate_runtime::io::scratch::Scratch;
 
 fn entry(term: u64, index: u64) -> LogEntry {
     let command = set("k", format!("{term}-{index}")).into();

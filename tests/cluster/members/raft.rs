@@ -244,13 +244,16 @@ fn beside_a_pbft_group_the_members_change_only_with_the_operators_signature() {
 
 /// The admin token alone does not suffice at the nodes either.
 fn refuses_an_unsigned_request(cluster: &Cluster) {
-    use quorate::admin::{Token, client::Client};
-    use quorate::wire::members::{Amendment, Membership, Signed};
+    use quorate_core::wire::members::{Amendment, Membership, Signed};
+    use quorate_node::status::Client;
+    use quorate_runtime::http::token::Token;
     let leader = cluster.await_leader();
     let answer = get(cluster, leader, "/members");
-    let bytes = quorate::base::hex::from_hex(answer["membership"].as_str().expect("digits")).expect("digits");
+    let bytes =
+        quorate_core::base::hex::from_hex(answer["membership"].as_str().expect("digits")).expect("digits");
     let now = Membership::take(&mut &bytes[..]).expect("a membership");
-    let id = quorate::crypto::ClusterId::parse(answer["cluster"].as_str().expect("digits")).expect("an id");
+    let id =
+        quorate_core::crypto::ClusterId::parse(answer["cluster"].as_str().expect("digits")).expect("an id");
     let request = Signed::unsigned(&Amendment::immediate(id, now.change_to(now.clone())), 1).bytes();
     let token = Token::read(&cluster.dir.join("admin.token")).expect("init wrote it");
     let client = Client::new(&cluster.admins[leader - 1], std::time::Duration::from_secs(20), Some(token));

@@ -2,8 +2,9 @@
 
 use crate::cluster::harness::{Cluster, await_some, free_base, has, http_get};
 use crate::cluster::load::Load;
-use quorate::admin::Token;
-use quorate::admin::client::{Client, ClientError, PATIENCE};
+use quorate_node::status::Client;
+use quorate_runtime::http::client::{ClientError, PATIENCE};
+use quorate_runtime::http::token::Token;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::io::{Read, Write};

@@ -8,13 +8,13 @@ use quorate_core::base::{GROUP_ONE, NodeId};
 use quorate_core::crypto::{ClusterId, DirectionKeys, Fingerprint, SecretKey};
 use quorate_core::wire::frame::{HEADER_BYTES, Header};
 use quorate_core::wire::opener::Opener;
-use quorate_node::admin::http;
-use quorate_node::admin::keeper::stored::Reader;
+use quorate_node::snapshot_files::format::Reader;
+use quorate_resp::parse::{Limits, Parsed, Parser};
+use quorate_runtime::http::message;
 use quorate_runtime::io::scratch::Scratch;
 use quorate_runtime::net::assembler::Assembler;
 use quorate_runtime::net::handshake::{Handshake, Identity, Lives};
-use quorate_store::inspect::Inspection;
-use quorate_store::resp::parse::{Limits, Parsed, Parser};
+use quorate_store::snapshot::inspect::Inspection;
 use quorate_store::{HashKey, Options, Store};
 use std::io::Read;
 use std::sync::LazyLock;
@@ -55,11 +55,11 @@ pub fn resp(data: &[u8]) -> bool {
 
 /// A request lies within its bytes and its limits, and no shorter input is another request.
 pub fn http(data: &[u8]) -> bool {
-    let Ok(Some((request, used))) = http::parse(data) else { return false };
-    assert!(used <= data.len().min(http::HEAD_BYTES_MAX) && request.path.starts_with('/'));
+    let Ok(Some((request, used))) = message::parse(data) else { return false };
+    assert!(used <= data.len().min(message::HEAD_BYTES_MAX) && request.path.starts_with('/'));
     assert!(request.body_bytes <= quorate_core::catalog::CATALOG_BYTES_MAX);
-    assert_eq!(http::parse(&data[..used - 1]), Ok(None));
-    assert_eq!(http::parse(&data[..used]), Ok(Some((request, used))));
+    assert_eq!(message::parse(&data[..used - 1]), Ok(None));
+    assert_eq!(message::parse(&data[..used]), Ok(Some((request, used))));
     true
 }
 
@@ -201,7 +201,7 @@ pub fn snapshot_file(data: &[u8]) -> bool {
 /// A backup file, which is refused with a cause if at all. The same bytes also go to the parser of the stream that a node sends.
 pub fn backup(data: &[u8]) -> bool {
     let mut stream = data;
-    while quorate_node::backup::protocol::Frame::read(&mut stream).is_ok() {}
+    while quorate_node::control::backup::protocol::Frame::read(&mut stream).is_ok() {}
     let (mut bytes, mut at, mut checksum) = (data.to_vec(), 8, [0; 32]);
     while let Some(length) = data.get(at + 1..).and_then(<[u8]>::first_chunk) {
         let end = at + 5 + u32::from_le_bytes(*length) as usize;

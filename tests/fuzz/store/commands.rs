@@ -8,7 +8,7 @@
 
 use super::number;
 use super::replicas::{Replicas, START, is_ok, op_named, words};
-use quorate_store::resp::Op;
+use quorate_resp::Op;
 
 /// The cap on time is for a whole input, so an input ends after this many lines, or bytes of data and replies.
 const LINES_MAX: usize = 400;

@@ -3,7 +3,7 @@
 use super::replicas::{Replicas, is_ok, words};
 use super::split;
 use quorate_core::base::level;
-use quorate_store::resp::Op;
+use quorate_resp::Op;
 
 const DOCUMENT: &[u8] = br#"{"a":[{"id":1,"s":"x","a":[1,2.5]},{"id":2,"s":"\u00e9y","b":null},[true,[]],-3],"b":{"a":{"a":9223372036854775807},"c d":"x"},"n":2}"#;
 

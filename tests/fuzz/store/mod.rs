@@ -78,7 +78,7 @@ fn number<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
 #[test]
 fn the_seeds_use_every_command() {
     let words: Vec<_> = include_str!("seeds/commands.txt").split([' ', '\n', ':']).collect();
-    for op in quorate_store::resp::Op::ALL.iter().filter(|op| !op.is_internal()) {
+    for op in quorate_resp::Op::ALL.iter().filter(|op| !op.is_internal()) {
         assert!(words.contains(&op.name()), "add {} to seeds/commands.txt", op.name());
     }
 }

@@ -4,8 +4,8 @@ use quorate_core::base::{Body, GROUP_ONE, NodeId, NodeSet, Origin, Stamp, Term, 
 use quorate_core::machine::Applier;
 use quorate_core::wire::level::Vote;
 use quorate_core::wire::{Entry, EntryKind};
-use quorate_store::resp::parse::{Limits, Parsed, Parser};
-use quorate_store::resp::{Op, batch};
+use quorate_resp::parse::{Limits, Parsed, Parser};
+use quorate_resp::{Op, batch};
 use quorate_store::{BatchKind, HashKey, Keyspace, Options, Replies, Store};
 use std::borrow::BorrowMut;
 

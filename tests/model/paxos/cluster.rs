@@ -2,10 +2,10 @@
 
 use super::super::explore::{Model, Property};
 use super::node::{Core, Effects, Mail, NODES, Node, Value};
-use quorate::base::{Body, NodeId, Origin, Stamp};
-use quorate::protocol::Input;
-use quorate::wire::Batch;
-use quorate::wire::paxos::{Ballot, Kind, Message};
+use quorate_core::base::{Body, NodeId, Origin, Stamp};
+use quorate_core::protocol::Input;
+use quorate_core::wire::Batch;
+use quorate_core::wire::paxos::{Ballot, Kind, Message};
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
 use std::marker::PhantomData;

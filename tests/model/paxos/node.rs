@@ -1,11 +1,11 @@
 //! A node of the model: a real Paxos core, its disk, and what waits for the disk.
 
-use quorate::base::{GROUP_ONE, Instant, NodeId, NodeSet, Slot, Ticket};
-use quorate::protocol::paxos::{MultiPaxos, Paxos, Replay, Setup};
-use quorate::protocol::raft::{Base, Mark, Options};
-use quorate::protocol::{Input, Lead, Outbox, Target};
-use quorate::wire::paxos::{Ballot, Kind, Message, Note};
-use quorate::wire::{self, Entry, Record};
+use quorate_core::base::{GROUP_ONE, Instant, NodeId, NodeSet, Slot, Ticket};
+use quorate_core::protocol::paxos::{MultiPaxos, Paxos, Replay, Setup};
+use quorate_core::protocol::raft::{Base, Mark, Options};
+use quorate_core::protocol::{Input, Lead, Outbox, Target};
+use quorate_core::wire::paxos::{Ballot, Kind, Message, Note};
+use quorate_core::wire::{self, Entry, Record};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;

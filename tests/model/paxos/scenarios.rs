@@ -4,9 +4,9 @@ use super::super::explore::Model;
 use super::cluster::{Bounds, Budget, Cluster, Event, State};
 use super::duel;
 use super::node::Core;
-use quorate::base::Slot;
-use quorate::protocol::paxos::{MultiPaxos, Paxos};
-use quorate::wire::paxos::Kind;
+use quorate_core::base::Slot;
+use quorate_core::protocol::paxos::{MultiPaxos, Paxos};
+use quorate_core::wire::paxos::Kind;
 use std::marker::PhantomData;
 
 /// Nodes are named by their ids. Every property of the model is checked after each step.

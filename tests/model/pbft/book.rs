@@ -1,13 +1,13 @@
 //! Replicas and letters by number. What a replica does upon a letter depends on the two of them alone, so it is computed once, however
 //! many states of the group it is a part of.
 
-use quorate::base::{Instant, NodeId, NodeSet, Slot, View};
-use quorate::protocol::Protocol;
-use quorate::protocol::pbft::Options;
-use quorate::protocol::pbft::choose::choose;
-use quorate::sim::table::{Letter, Seat, setup};
-use quorate::wire::pbft::{Change, Message, Status, Vote, digest};
-use quorate::wire::{Batch, Entry, EntryKind};
+use quorate_core::base::{Instant, NodeId, NodeSet, Slot, View};
+use quorate_core::protocol::Protocol;
+use quorate_core::protocol::pbft::Options;
+use quorate_core::protocol::pbft::new_view::choose;
+use quorate_core::wire::pbft::{Change, Message, Status, Vote, digest};
+use quorate_core::wire::{Batch, Entry, EntryKind};
+use quorate_sim::pbft_cluster::{Letter, Seat, setup};
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
@@ -86,7 +86,7 @@ impl Book {
         seat.tick(now);
         for batch in heard {
             let (from, batch) = (batch.origin.node, batch.clone());
-            seat.step(now, quorate::protocol::Input::Heard { from, batch });
+            seat.step(now, quorate_core::protocol::Input::Heard { from, batch });
         }
         self.enter(seat, now, false)
     }

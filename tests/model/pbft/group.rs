@@ -3,11 +3,11 @@
 use super::super::explore::{Model, Property};
 use super::book::{Book, Event, NODES, Replica, Step};
 use super::lies;
-use quorate::base::canary::{self, Canary};
-use quorate::base::{Instant, NodeId, NodeSet, Slot, View};
-use quorate::sim::table::{Seat, setup};
-use quorate::wire::Batch;
-use quorate::wire::pbft::{Vote, digest};
+use quorate_core::base::canary::{self, Canary};
+use quorate_core::base::{Instant, NodeId, NodeSet, Slot, View};
+use quorate_core::wire::Batch;
+use quorate_core::wire::pbft::{Vote, digest};
+use quorate_sim::pbft_cluster::{Seat, setup};
 use std::cell::RefCell;
 use std::rc::Rc;
 

@@ -1,13 +1,13 @@
 //! What a liar may say of the first slot, to each of the others.
 
 use super::book::NODES;
-use quorate::base::{NodeId, Slot, View};
-use quorate::crypto::Signature;
-use quorate::sim::host::keys;
-use quorate::sim::liars::sign;
-use quorate::sim::table::Letter;
-use quorate::wire::pbft::{Accepted, Change, Message, NULL, Prepared, Proposal, Vote, digest};
-use quorate::wire::{Batch, Entry, EntryKind};
+use quorate_core::base::{NodeId, Slot, View};
+use quorate_core::crypto::Signature;
+use quorate_core::wire::pbft::{Accepted, Change, Message, NULL, Prepared, Proposal, Vote, digest};
+use quorate_core::wire::{Batch, Entry, EntryKind};
+use quorate_sim::byzantine::sign;
+use quorate_sim::host::keys;
+use quorate_sim::pbft_cluster::Letter;
 
 /// The first slot's value with this batch.
 pub fn entry(batch: &Batch) -> Entry {

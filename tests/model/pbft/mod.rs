@@ -13,8 +13,8 @@ mod lies;
 
 use super::explore::{self, Report};
 use group::{Bounds, Group};
-use quorate::base::NodeId;
-use quorate::base::canary::Canary;
+use quorate_core::base::NodeId;
+use quorate_core::base::canary::Canary;
 
 fn explore(bounds: Bounds, canary: Option<Canary>) -> Report {
     let group = Group::new(bounds, canary);

@@ -2,12 +2,12 @@
 
 use super::super::explore::{Model, Property};
 use super::node::{Effects, Mail, NODES, Node};
-use quorate::base::canary::{self, Canary};
-use quorate::base::{Body, NodeId, Origin, Slot, Stamp, Term};
-use quorate::protocol::Input;
-use quorate::protocol::raft::Role;
-use quorate::wire::raft::Message;
-use quorate::wire::{Batch, Entry};
+use quorate_core::base::canary::{self, Canary};
+use quorate_core::base::{Body, NodeId, Origin, Slot, Stamp, Term};
+use quorate_core::protocol::Input;
+use quorate_core::protocol::raft::Role;
+use quorate_core::wire::raft::Message;
+use quorate_core::wire::{Batch, Entry};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::hash::{Hash, Hasher};

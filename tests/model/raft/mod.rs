@@ -10,7 +10,7 @@ mod node;
 
 use super::explore::{self, Report};
 use cluster::{Bounds, Cluster};
-use quorate::base::canary::Canary;
+use quorate_core::base::canary::Canary;
 
 fn explore(bounds: Bounds, canary: Option<Canary>) -> Report {
     let report = explore::explore(&Cluster { bounds, canary });

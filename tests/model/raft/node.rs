@@ -1,11 +1,11 @@
 //! A node of the model: the real core, its disk, and what waits for the disk.
 
-use quorate::base::{GROUP_ONE, Instant, NodeId, Term, Ticket};
-use quorate::protocol::raft::recover::Replay;
-use quorate::protocol::raft::{Mark, Options, Raft, Setup};
-use quorate::protocol::{Input, Outbox, Protocol, Target};
-use quorate::wire::raft::Message;
-use quorate::wire::{Entry, Record};
+use quorate_core::base::{GROUP_ONE, Instant, NodeId, Term, Ticket};
+use quorate_core::protocol::raft::recover::Replay;
+use quorate_core::protocol::raft::{Mark, Options, Raft, Setup};
+use quorate_core::protocol::{Input, Outbox, Protocol, Target};
+use quorate_core::wire::raft::Message;
+use quorate_core::wire::{Entry, Record};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// Nodes have the ids 1 to 3.
@@ -142,7 +142,9 @@ impl Node {
             self.writes.push((out.last_ticket(), std::mem::take(&mut out.records)));
         }
         for send in out.sends.drain(..) {
-            let quorate::wire::Message::Raft(message) = send.message else { panic!("only of this protocol") };
+            let quorate_core::wire::Message::Raft(message) = send.message else {
+                panic!("only of this protocol")
+            };
             let is_for =
                 |to: &NodeId| *to != id && (send.to == Target::Others || send.to == Target::One(*to));
             for to in (1..=NODES).map(NodeId).filter(is_for) {

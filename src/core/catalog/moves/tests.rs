@@ -4,10 +4,10 @@ use super::*;
 use crate::base::hex::{from_hex, to_hex};
 use crate::base::{Slot, level};
 use crate::catalog::change::{Change, ChangeError, Cluster, Finding, Nodes, Request};
-use crate::catalog::{DEFAULT_CLASS, Definition, client_position};
+use crate::catalog::{DEFAULT_CLASS, Definition};
 use crate::crypto::{ClusterId, SigningKey};
 use crate::protocol::ProtocolKind;
-use crate::wire::members::{Amendment, Members};
+use crate::wire::members::{Amendment, Members, client_position};
 
 fn id(id: u32) -> MemberId {
     MemberId::new(id).unwrap()

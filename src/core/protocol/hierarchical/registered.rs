@@ -8,6 +8,7 @@ use super::options::{Layout, Options, overlay_settings};
 use super::requests::Requests;
 use crate::base::{JobId, Slot, Stamp};
 use crate::crypto::Check;
+use crate::crypto::sign::OPERATOR;
 use crate::protocol::bft::CheckpointSchedule;
 use crate::protocol::pbft::Pbft;
 use crate::protocol::raft::{self, Mark, Raft};
@@ -17,7 +18,6 @@ use crate::protocol::{
     Capabilities, Communication, FaultModel, FollowerStanding, Hole, ReadOrdering, Reconfiguration, Room,
     Standing, StateTransfer, Submission, lead,
 };
-use crate::wire::members::OPERATOR;
 use crate::wire::{Batch, Entry, Message, Record};
 
 /// The regional log, as far as it has been read. The overlay's records are decoded later, when Raft commits them again.

@@ -26,11 +26,11 @@ pub(super) use recovery::Replay;
 
 use crate::base::{Body, GroupId, Instant, NodeId, Origin, Slot, Stamp, Term};
 use crate::crypto::ClusterId;
+use crate::crypto::sign::OPERATOR;
 use crate::protocol::bft::{self, CheckpointSchedule};
 use crate::protocol::registry::Settings;
 use crate::protocol::{FaultKind, Input, Outbox, Target};
 use crate::wire::honeybadger::{ends_epoch, membership_epoch};
-use crate::wire::members::OPERATOR;
 use crate::wire::{Entry, EntryKind, Record};
 use members::Reconfiguration;
 use message::{Message, Note};

@@ -4,9 +4,9 @@ use super::HoneyBadger;
 use super::checkpoint::Position;
 use super::proposal::Proposal;
 use crate::base::{JobId, Slot, Stamp, Term, Ticket};
+use crate::crypto::sign::OPERATOR;
 use crate::protocol::{FaultKind, Fetch, Fetched, Outbox};
 use crate::wire::honeybadger::{Note, ends_epoch};
-use crate::wire::members::OPERATOR;
 use crate::wire::{Batch, Entry, EntryKind, Record};
 use std::collections::VecDeque;
 

@@ -7,11 +7,12 @@
 
 use crate::base::canary::{self, Canary};
 use crate::base::{Body, GroupId, NodeId, Origin, Stamp};
+use crate::crypto::sign::OPERATOR;
 use crate::crypto::{Keyring, Signature};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::protocol::bft::signed_batch;
 use crate::wire::Batch;
-use crate::wire::members::{Amendment, OPERATOR};
+use crate::wire::members::Amendment;
 use bytes::{Buf, BufMut, Bytes};
 use std::cmp::Reverse;
 

@@ -7,8 +7,8 @@
 use super::options::{Options, WINDOW};
 use super::proposal::Proposal;
 use crate::base::{NodeId, Origin, Prng};
+use crate::crypto::sign::OPERATOR;
 use crate::protocol::RefusalKind;
-use crate::wire::members::OPERATOR;
 use crate::wire::sequence::{Verdict, judge};
 use crate::wire::{Batch, Entry, EntryKind};
 use std::collections::{BTreeMap, VecDeque};

@@ -13,13 +13,13 @@ use super::proposal::PROPOSAL_BYTES_MAX;
 use super::queue::Queue;
 use super::reads::Reads;
 use crate::base::{GroupId, Instant, JobId, NodeId, NodeSet, Origin, Prng, Stamp};
+use crate::crypto::sign::OPERATOR;
 use crate::crypto::{Check, ClusterId, Signature};
 use crate::protocol::bft::{quorum_of, signed_batch};
 use crate::protocol::task::Tasks;
 use crate::protocol::{FaultKind, Input, Outbox, Protocol, RefusalKind, Refused, Target};
 use crate::wire::Batch;
 use crate::wire::honeybadger::{Message, membership_epoch};
-use crate::wire::members::OPERATOR;
 use std::sync::Arc;
 
 /// One replica of a HoneyBadgerBFT group. [`Recovery`](crate::protocol::registry::Recovery) builds it.

@@ -9,9 +9,10 @@ use super::proposer::is_majority;
 use super::replica::Replica;
 use crate::base::canary::{self, Canary};
 use crate::base::{Instant, NodeId, NodeSet, Slot};
+use crate::crypto::sign::OPERATOR;
 use crate::protocol::Unfit;
 use crate::protocol::configuration::Configuration;
-use crate::wire::members::{Amendment, Members, Membership, OPERATOR};
+use crate::wire::members::{Amendment, Members, Membership};
 use crate::wire::{Batch, Entry, EntryKind};
 
 /// The membership according to the chosen prefix of the log.

@@ -12,9 +12,9 @@
 //! it, and whom a voter's tag does not convince says so with where it stands: for a while it is told without that voter. Each says it for
 //! itself alone, so who says it falsely costs the others no more than its silence would: the fast path.
 
-use super::patience::Patience;
 use super::peers::Word;
 use super::slots::Place;
+use super::timeouts::Patience;
 use super::{Pbft, Vote};
 use crate::base::canary::{self, Canary};
 use crate::base::{Digest, Instant, NodeId, NodeSet, Slot, View};

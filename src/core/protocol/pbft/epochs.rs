@@ -16,9 +16,10 @@ use super::{NUMBER_MAX, Pbft, set};
 use crate::base::canary::{self, Canary};
 use crate::base::{Body, Instant, NodeId, NodeSet, Slot, View};
 use crate::crypto::SigningKey;
+use crate::crypto::sign::OPERATOR;
 use crate::protocol::bft::{self, Certificates, Quorum, SignedSuccession, Succeeded, Successions};
 use crate::protocol::{FaultKind, Outbox, Target, Unfit};
-use crate::wire::members::{Amendment, Members, Membership, OPERATOR};
+use crate::wire::members::{Amendment, Members, Membership};
 use crate::wire::pbft::{EpochCertificate, Message, Note, Proof, Vote};
 use crate::wire::{Batch, Entry, EntryKind};
 

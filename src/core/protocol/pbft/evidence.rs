@@ -1,20 +1,20 @@
 //! Signed words that contradict each other: proof that whoever holds the group's public keys can check without trusting anyone here.
 //!
 //! What only a tag vouches for (prepares, commits) convicts nobody; it is counted as a fault. A correct replica never signs two such
-//! words, over crashes too: it writes them down before it says them, or else says nothing more in that view (`early`).
+//! words, over crashes too: it writes them down before it says them, or else says nothing more in that view (`early_pre_prepare`).
 //!
 //! A primary signs every assignment, and no backup looks at each of those signatures before it votes: they say nothing to it that the
 //! link's tag does not, and cost a seventh of its work. But a primary that signs badly could contradict itself in every view that it leads
 //! and never be convicted. So whenever a backup says where it stands it looks at a few of those on open slots, which nobody else can foresee.
 //! What does not hold proves the lie to this backup alone, for the tag that vouches for it convinces no other. So it *distrusts* the
-//! primary: it works on and complains of each of its views (`pace`), and `f + 1` that do leave them.
+//! primary: it works on and complains of each of its views (`performance`), and `f + 1` that do leave them.
 //!
 //! A proof is kept on disk, shown to operators, and told to the other replicas, each of which looks for itself. A convicted replica is
 //! no longer served as a primary: its views are left and skipped. That takes only time from the group, never safety, so nothing here
 //! waits for the disk.
 
 use super::Pbft;
-use super::choose::choose;
+use super::new_view::choose;
 use super::normal::PROPOSALS_MAX;
 use super::options::change_bytes_max;
 use super::peers::Long;
@@ -22,8 +22,7 @@ use super::view_change::is_change_sane;
 use crate::base::canary::{self, Canary};
 use crate::base::{Body, Digest, GroupId, Instant, NodeId, NodeSet, Slot, View};
 use crate::crypto::{Cosignature, Keyring, Signature};
-use crate::protocol::bft::Conviction;
-use crate::protocol::bft::Quorum;
+use crate::protocol::bft::{Conviction, Quorum};
 use crate::protocol::{FaultKind, Outbox, Target};
 use crate::wire::pbft::{
     Accusation, Begun, Change, Message, Proof, Succession, Vote, Words, signed_checkpoint, signed_proposals,

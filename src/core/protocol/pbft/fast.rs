@@ -2,16 +2,16 @@
 //! (Golan Gueta and others, "SBFT", DSN 2019, V; the idea is older: Kotla and others, "Zyzzyva", SOSP 2007).
 //!
 //! Whoever begins a later view hears a quorum, so `f + 1` correct replicas at least, and each tells in Q that this is what it accepted last
-//! (`choose`). Nothing else can be chosen then, as if a quorum had committed it.
+//! (`new_view`). Nothing else can be chosen then, as if a quorum had committed it.
 //!
 //! One replica that is silent or slow ends the fast path, and waiting for it must cost little. So a commit is held back only
-//! if all have voted in time lately, and no longer than a round of votes takes, but where nobody waits (`leisure`). Whoever loses patience
+//! if all have voted in time lately, and no longer than a round of votes takes, but where nobody waits (`lazy_votes`). Whoever loses patience
 //! first sends its commit, and all who hear it send theirs.
 //!
 //! Where votes are collected (`collect`) the primary alone waits. It passes on everybody's prepares, which decide the slot wherever they
 //! arrive, or a quorum's, which backups answer with their commits at once.
 
-use super::leisure::LEISURE;
+use super::lazy_votes::LEISURE;
 use super::slots::Place;
 use super::{Pbft, Vote};
 use crate::base::{Instant, Latency, Slot};

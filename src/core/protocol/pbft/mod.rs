@@ -6,49 +6,50 @@
 //!
 //! - `registered`: the entry in the registry. `settings`: the options that follow from a configuration.
 //! - `slots`: the window of slots under agreement, `by_slot`: how one is found.
-//! - `normal`: pre-prepare, prepare, commit, execution (4.3). `speak`: when what it has to say is said, and what it has to write written.
-//!   `early`: pre-prepares that do not wait for the primary's disk. `deliver`: what is executed, on its way to the store.
-//! - `fast`: a value that all have accepted needs no commits. `leisure`: who need not know that at once. `collect`: votes by way of the
+//! - `normal`: pre-prepare, prepare, commit, execution (4.3). `output`: when what it has to say is said, and what it has to write written.
+//!   `early_pre_prepare`: pre-prepares that do not wait for the primary's disk. `deliver`: what is executed, on its way to the store.
+//! - `fast`: a value that all have accepted needs no commits. `lazy_votes`: who need not know that at once. `collect`: votes by way of the
 //!   primary, where replicas are many.
 //! - `requests`: what waits to be ordered, a fair share for each node, and since when (4.3, 4.4; Aardvark 4.3). `schedule`: who is next.
 //! - `checked`: signatures that somebody has looked at before. `tags`: batches of native clients that nobody has signed.
-//! - `pace`: what a primary that is slow is held against, `turns`: one that is unfair (Aardvark 4.3). `floods`: who says too much.
+//! - `performance`: what a primary that is slow is held against, `fairness`: one that is unfair (Aardvark 4.3). `floods`: who says too much.
 //!   `stamps`: whether its time is believable.
 //! - `checkpoint`: equal states become stable, and what lies below is forgotten (4.2, 4.3).
-//! - `view_change`, `choose`: another primary, and what its view begins with (4.5, figure 4).
-//! - `past`, `catch_up`, `transfer`: what a replica has missed, from any other, believed only with `f + 1` voices or a certificate (4.6,
+//! - `view_change`, `new_view`: another primary, and what its view begins with (4.5, figure 4).
+//! - `executed`, `catch_up`, `transfer`: what a replica has missed, from any other, believed only with `f + 1` voices or a certificate (4.6,
 //!   6.2). `peers`: where the others stand, and what each was told already.
 //! - `quiescence`: an idle group stops its status messages.
 //! - `epochs`: members come and go, keys change.
-//! - `evidence`: signed words that contradict each other. `liars`: what a replica that lies would say, for tests.
+//! - `evidence`: signed words that contradict each other. `attacks`: what a replica that lies would say, for tests.
 //! - `recover`: a start from what was stored. `status`: what others see of a replica. `outline`: what a model checker compares.
 //!
 //! # What waits for durability
-//! Everything that speaks of a slot or a view, but an `early` pre-prepare, which is no vote. Own votes are counted when they are durable.
+//! Everything that speaks of a slot or a view, but an `early_pre_prepare` pre-prepare, which is no vote. Own votes are counted when they are durable.
 //! So a replica that crashes and returns is a slow one, not a liar, and all of them may lose power at once. (As published, PBFT keeps
 //! this in memory.)
 
+pub mod attacks;
 mod by_slot;
 mod catch_up;
 mod checked;
 mod checkpoint;
-pub mod choose;
 mod collect;
 mod deliver;
-mod early;
+mod early_pre_prepare;
 mod epochs;
 pub mod evidence;
+mod executed;
+mod fairness;
 mod fast;
 mod floods;
-mod leisure;
-pub mod liars;
+mod lazy_votes;
+pub mod new_view;
 mod normal;
 pub mod options;
 mod outline;
-mod pace;
-mod past;
-mod patience;
+mod output;
 mod peers;
+mod performance;
 mod quiescence;
 pub mod recover;
 mod registered;
@@ -58,18 +59,17 @@ mod schedule;
 mod settings;
 mod signing;
 pub mod slots;
-mod speak;
 mod stamps;
 pub mod status;
 mod tags;
+mod timeouts;
 mod transfer;
-mod turns;
 mod view_change;
 
 pub use epochs::Anchor;
 pub use evidence::Rules;
 pub use floods::BAR;
-pub use leisure::LEISURE;
+pub use lazy_votes::LEISURE;
 pub use options::Options;
 pub use recover::{Replay, Setup};
 pub use settings::{Settings, Sizes};
@@ -83,21 +83,21 @@ use crate::wire::pbft::{Message, Phase, Proposal, SharedView, Status, Vote};
 use checkpoint::Checkpoints;
 use collect::Collecting;
 use deliver::Delivery;
-use early::Early;
+use early_pre_prepare::Early;
 use epochs::Epochs;
 use evidence::Evidence;
+use executed::Past;
 use fast::Fast;
 use floods::Floods;
-use leisure::Leisure;
-use pace::Pace;
-use past::Past;
+use lazy_votes::Leisure;
+use output::Speech;
 use peers::{Peers, Word};
+use performance::Pace;
 use quiescence::Quiescence;
 use requests::Requests;
 use schedule::Schedule;
 use signing::Signing;
 use slots::Slots;
-use speak::Speech;
 use std::collections::{BTreeMap, VecDeque};
 use tags::Tags;
 use transfer::Transfer;

@@ -5,8 +5,9 @@ use super::{Admitted, NUMBER_MAX, Pbft, READ_LANE, Spoken};
 use crate::base::canary::{self, Canary};
 use crate::base::{Body, Digest, Instant, NodeId, NodeSet, Origin, Slot, Term, View};
 use crate::crypto::Signature;
+use crate::crypto::sign::OPERATOR;
 use crate::protocol::{FaultKind, Outbox, RefusalKind, Room};
-use crate::wire::members::{Amendment, OPERATOR};
+use crate::wire::members::Amendment;
 use crate::wire::pbft::{self, Message, NULL, Note, Phase, Proposal, Vote};
 use crate::wire::{Batch, Entry, EntryKind};
 

@@ -5,13 +5,13 @@
 //! Tolerate Byzantine Faults", NSDI 2009; Amir and others, Prime). Every node has a queue of its own, with a limit of its own, and only the
 //! first few of it are watched: who asks for more than a group can do could else have every primary suspected.
 
-use super::turns::Turns;
+use super::fairness::Turns;
 use super::{Admitted, Pbft, READ_LANE};
 use crate::base::canary::{self, Canary};
 use crate::base::{Instant, NodeId, Origin, Slot};
 use crate::crypto::Signature;
+use crate::crypto::sign::OPERATOR;
 use crate::protocol::{FaultKind, Outbox, RefusalKind, Refused, Room, Target};
-use crate::wire::members::OPERATOR;
 use crate::wire::pbft::{Message, signed_batch};
 use crate::wire::sequence::{Verdict, judge};
 use crate::wire::{Batch, Entry};

@@ -6,8 +6,8 @@
 
 use super::schedule::NOBODY;
 use crate::base::{Instant, NodeId};
+use crate::crypto::sign::OPERATOR;
 use crate::wire::Batch;
-use crate::wire::members::OPERATOR;
 use std::time::Duration;
 
 /// A batch is large from this size on.

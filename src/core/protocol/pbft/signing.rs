@@ -5,7 +5,7 @@
 //!
 //! A primary that kept signatures back could contradict itself without leaving proof. So whenever a backup says where it stands it asks for
 //! those that should have come, as a link that was lost may have taken them along, and complains of a primary that sends none for long
-//! (`pace`). Whom it has assigned something else than `f + 1` others needs no signature to distrust it (`evidence`).
+//! (`performance`). Whom it has assigned something else than `f + 1` others needs no signature to distrust it (`evidence`).
 
 use super::Pbft;
 use super::normal::PROPOSALS_MAX;

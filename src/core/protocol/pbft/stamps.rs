@@ -3,7 +3,7 @@
 //! on its way. But stamps that go on lagging keep every key alive, and are complained of, be it a lie or a clock that has stopped.
 
 use super::Pbft;
-use crate::base::run_on::RunOn;
+use crate::base::log_clock::RunOn;
 use crate::base::{Instant, Stamp};
 use crate::protocol::FaultKind;
 use crate::wire::Entry;

@@ -3,9 +3,9 @@
 use super::requests::KEPT_NOW;
 use super::{NodeId, Options, Pbft, Proposal, Quorum, Slot, View};
 use crate::base::Body;
+use crate::crypto::sign::OPERATOR;
 use crate::protocol::{Cause, FollowerStanding, Room, Standing};
 use crate::wire::Batch;
-use crate::wire::members::OPERATOR;
 use crate::wire::pbft::{NewView, Vote, signed_batch};
 
 impl Pbft {

@@ -13,9 +13,9 @@ use super::slots::Place;
 use crate::base::canary::{self, Canary};
 use crate::base::{Instant, NodeId, Slot};
 use crate::crypto::Signature;
+use crate::crypto::sign::OPERATOR;
 use crate::protocol::Outbox;
 use crate::wire::Batch;
-use crate::wire::members::OPERATOR;
 use crate::wire::pbft::{Proposal, Vote, batch_of, signed_batch};
 use std::collections::BTreeSet;
 

@@ -1,13 +1,13 @@
 //! View changes: a primary that does not do its work is replaced, and what may have been decided is carried over (TOCS 2002, 4.5).
 
-use super::choose::{self, Choice, choose, is_certified};
-use super::early::Early;
+use super::early_pre_prepare::Early;
 use super::evidence::Judged;
+use super::new_view::{self, Choice, choose, is_certified};
 use super::options::{change_bytes_max, checkpoints_max};
-use super::pace::Blame;
-use super::patience::Patience;
 use super::peers::Long;
+use super::performance::Blame;
 use super::slots::VALUES_MAX;
+use super::timeouts::Patience;
 use super::{NUMBER_MAX, Options, Pbft};
 use crate::base::canary::{self, Canary};
 use crate::base::{Instant, NodeId, Slot, View};
@@ -359,7 +359,7 @@ impl Pbft {
     /// decide all that follows it, so what keeps a view from there is a lie that their other words outweigh. Above a later checkpoint,
     /// which perhaps one correct replica alone has reached, the others could not follow. Nobody need come, so hope has its time.
     fn hopes_for_more(&self, changes: &[&Change], choice: &Choice) -> bool {
-        let is_oldest = choose::oldest(changes, self.quorum) == Some(choice.checkpoint.slot);
+        let is_oldest = new_view::oldest(changes, self.quorum) == Some(choice.checkpoint.slot);
         self.changing.hopes_until.is_some() && !is_oldest && changes.len() < self.members.len()
     }
 

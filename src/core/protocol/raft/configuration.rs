@@ -2,8 +2,9 @@
 
 use crate::base::canary::{self, Canary};
 use crate::base::{NodeSet, Slot};
+use crate::crypto::sign::OPERATOR;
 use crate::protocol::configuration::Configuration;
-use crate::wire::members::{Amendment, Membership, OPERATOR};
+use crate::wire::members::{Amendment, Membership};
 use crate::wire::{Entry, EntryKind};
 
 /// The newest configuration known to be committed, and the one after it in the log.

@@ -1,18 +1,21 @@
 //! Builds this node's [`Summary`], and the [`Overview`] of all members. It runs only on request, so an unwatched cluster pays nothing.
 
-use super::overview::{ClassTotals, GroupView, MemberView, Overview, ReplicaProgress, StageTotals, Summary};
 use super::peers;
-use crate::admin::context::Context;
-use crate::admin::http::Response;
-use crate::admin::{routes, standing};
+use crate::admin::routes;
+use crate::context::Context;
 use crate::groups::{Group, Groups};
+use crate::status::groups;
+use crate::status::overview::{
+    ClassTotals, GroupView, MemberView, Overview, ReplicaProgress, StageTotals, Summary,
+};
 use quorate_core::base::{GROUP_ONE, NodeId};
 use quorate_core::limits::NODES_MAX;
 use quorate_core::wire::members::Membership;
+use quorate_runtime::http::message::Response;
 use quorate_runtime::meter::{Buckets, Figures, Stage};
 use std::sync::Arc;
 
-pub(super) async fn overview(context: &Context) -> Response {
+pub(in crate::admin) async fn overview(context: &Context) -> Response {
     let Some(access) = context.probe.groups() else {
         return Response::text(503, "this node does not serve groups\n");
     };
@@ -73,8 +76,8 @@ pub(super) fn summary(context: &Context, groups: &Groups) -> Summary {
         applied: group.store.applied.get(),
     };
     let replicas = shown(groups).filter(|group| group.is_member).map(progress).collect();
-    let facts = standing::facts(&context.status, groups, groups.first());
-    let (figures, roll) = (routes::figures(context), context.roster.latest());
+    let facts = groups::facts(&context.status, groups, groups.first());
+    let (figures, roll) = (routes::node::figures(context), context.roster.latest());
     let id = |node: u8| id_of(&roll.membership, NodeId(node));
     let total = |name| figures.total(name, &[]) as u64;
     let stage = |stage: Stage| StageTotals {

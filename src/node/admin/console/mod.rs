@@ -1,22 +1,18 @@
 //! The read-only console at `/ui`, and the routes that it and `quorate ctl top` need.
 //!
 //! - `assets/` holds the page. Browsers run these files as they are.
-//! - `overview` is the JSON of `GET /overview`, `collect` fills it, and `peers` gets the other members' parts over the peer links.
-//! - `quality` keeps the model-quality figures that applications report.
+//! - `collect` answers `GET /overview`, and `peers` gets the other members' parts over the peer links.
+//! - `quality` takes the model-quality figures that applications report.
 
 mod collect;
-mod overview;
 mod peers;
 mod quality;
 
-pub use overview::{
-    ClassTotals, GroupView, Histogram, MemberView, Overview, ReplicaProgress, StageTotals, Summary,
-};
-pub(super) use peers::{Summaries, serve_peers};
-pub(super) use quality::ModelQuality;
+pub(super) use collect::overview;
+pub(super) use peers::serve_peers;
+pub(super) use quality::record_quality;
 
-use super::context::Context;
-use super::http::{Method, Request, Response};
+use quorate_runtime::http::message::{Request, Response};
 
 const HTML: &str = "text/html; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
@@ -35,17 +31,11 @@ const ASSETS: [(&str, &str, &str); 10] = [
     ("/ui/panels.js", SCRIPT, include_str!("assets/panels.js")),
 ];
 
-/// Answers a request for one of these routes. `None` for other paths.
-pub(super) async fn answer(context: &Context, request: &Request) -> Option<Response> {
-    let asset = ASSETS.iter().find(|(path, ..)| *path == request.path);
-    let is_read = matches!(request.method, Method::Get | Method::Head);
-    Some(match (request.path.as_str(), asset) {
-        ("/model-quality", _) => quality::answer(context, request),
-        ("/overview", _) | (_, Some(_)) if !is_read => Response::text(405, "use GET\n"),
-        ("/overview", _) => collect::overview(context).await,
-        (_, Some((_, content_type, body))) => Response { status: 200, content_type, body: body.to_string() },
-        (_, None) => return None,
-    })
+pub(super) fn asset(request: &Request) -> Response {
+    match ASSETS.iter().find(|(path, ..)| *path == request.path) {
+        Some((_, content_type, body)) => Response { status: 200, content_type, body: body.to_string() },
+        None => super::routes::table::not_found(),
+    }
 }
 
 #[cfg(test)]

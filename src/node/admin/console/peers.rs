@@ -3,14 +3,14 @@
 //! A request is the byte 0. A reply is the byte 1, and then a [`Summary`] as JSON.
 
 use super::collect;
-use super::overview::Summary;
-use crate::admin::context::Context;
-use crate::detect::Topic;
+use crate::context::Context;
 use crate::groups::Directory;
+use crate::observations::Topic;
+use crate::status::overview::{State, Summary};
 use quorate_core::base::{NodeId, NodeSet, level};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 const REQUEST: u8 = 0;
@@ -23,17 +23,6 @@ const WAIT_MAX: Duration = Duration::from_millis(450);
 const POLL_EVERY: Duration = Duration::from_millis(10);
 /// An older summary is not shown.
 const AGE_MAX: Duration = Duration::from_secs(3);
-
-/// The newest summary of each member.
-#[derive(Default)]
-pub(crate) struct Summaries(Mutex<State>);
-
-#[derive(Default)]
-struct State {
-    asked_at: Option<Instant>,
-    answered_at: BTreeMap<NodeId, Instant>,
-    received: BTreeMap<NodeId, (Instant, Summary)>,
-}
 
 fn state(context: &Context) -> MutexGuard<'_, State> {
     context.status.summaries.0.lock().unwrap_or_else(PoisonError::into_inner)

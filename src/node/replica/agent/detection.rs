@@ -1,7 +1,7 @@
 //! The replica agent's part in fault detection: it drives the [`Sensor`], and carries the messages of the admin thread.
 
 use super::ReplicaAgent;
-use crate::detect::Topic;
+use crate::observations::Topic;
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, NodeSet, Stamp, level};
 use quorate_core::protocol::{FaultKind, Lead};
 use quorate_core::wire::forward;

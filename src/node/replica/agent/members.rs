@@ -4,7 +4,7 @@
 //! joined since, and so could never catch up. Peers therefore tell each other the newest committed membership.
 
 use super::ReplicaAgent;
-use crate::groups::plan::{self, Goal, Observed, Rejected, Step};
+use crate::identity::members::plan::{self, Goal, Observed, Rejected, Step};
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, NodeSet, Stamp, level};
 use quorate_core::limits::is_client;
 use quorate_core::protocol::bft::Vote;

@@ -2,7 +2,7 @@
 
 use super::ReplicaAgent;
 use crate::replica::fault_metrics;
-use crate::replica::seat::Seat;
+use crate::replica::group::Seat;
 use quorate_core::base::{GROUP_ONE, GroupId, NodeSet, Reign};
 use quorate_core::protocol::Lead;
 use quorate_runtime::meter::stages::Stage;

@@ -6,8 +6,8 @@
 
 use super::ReplicaAgent;
 use crate::groups::{Group, Groups};
+use crate::replica::group::Seat;
 use crate::replica::remote::Remote;
-use crate::replica::seat::Seat;
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, Stamp};
 use quorate_core::catalog::Configuration;
 use quorate_core::crypto::{HybridSignature, SigningKey};

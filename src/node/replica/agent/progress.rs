@@ -1,6 +1,7 @@
 //! The numbers that the replica agent exchanges with other agents for each group.
 
-use super::{Heard, ReplicaAgent, Told};
+use super::{Heard, ReplicaAgent};
+use crate::groups::status::Told;
 use crate::groups::{Group, Handover};
 use crate::replica::catch_up::CatchUp;
 use crate::replica::invariants::{self, Observer};

@@ -1,7 +1,7 @@
 //! The replica between rings that are full.
 
 use super::*;
-use crate::replica::{reads, route, seat, shard};
+use crate::replica::{group, reads, route, shard};
 use quorate_core::base::ring::ring;
 use quorate_core::base::{JobId, NodeSet};
 use quorate_core::protocol::Engine;
@@ -25,7 +25,7 @@ fn shard(nodes: u8) -> Shard<Engine> {
         boot: 1,
         route: route::Options::default(),
         reads: reads::Options::default(),
-        guards: seat::Guards::default(),
+        guards: group::Guards::default(),
     };
     let setup = Setup { me: NodeId(1), members, options: raft::Options::default(), seed: 1 };
     let mut shard = Shard::new(options);

@@ -1,8 +1,8 @@
 //! The shard's part in switching protocols: it replaces a group's core, and keeps each core from the input of other eras.
 
 use super::Shard;
+use crate::replica::group::Seat;
 use crate::replica::route::Dispatch;
-use crate::replica::seat::Seat;
 use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Slot, Ticket};
 use quorate_core::catalog::switch::tagged;
 use quorate_core::machine::era::{self, EraState};

@@ -1,7 +1,7 @@
 //! Dials, accepts and reads connections.
 
 use super::{Announcement, Kind, Rx, STRANGERS_MAX};
-use crate::io::strangers::source_of;
+use crate::io::unauthenticated::source_of;
 use crate::io::{Driver, Fd, Op, Outcome};
 use crate::net::connection::{BACKLOG_BYTES_MAX, Connection, Receiving, Stage};
 use crate::net::handshake::Handshake;

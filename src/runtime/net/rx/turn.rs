@@ -3,7 +3,7 @@
 
 use super::{Announcement, Kind, Rx, TURN_FRAMES_MAX};
 use crate::io::agent::FULL_PAUSE;
-use crate::io::{Driver, Op, Token};
+use crate::io::{Driver, Op, Token, unauthenticated};
 use crate::net::connection::{Connection, Stage};
 use quorate_core::base::ring::{Load, Producer};
 use quorate_core::base::{Instant, NodeId};
@@ -132,7 +132,7 @@ impl Rx {
         state.refused.clear();
         state.numbers.lost.add(1);
         let address = driver.peer_address(fd).unwrap_or_default();
-        state.source = crate::io::strangers::source_of(&address);
+        state.source = unauthenticated::source_of(&address);
         self.tell(LinkEvent::Up { peer, address });
     }
 

@@ -10,6 +10,7 @@
 use super::message::{Message, Note};
 use super::{Checkpointer, Event};
 use crate::base::{NodeId, NodeSet, Slot, Term};
+use crate::crypto::sign::OPERATOR;
 use crate::crypto::threshold::DealtKeys;
 use crate::crypto::{Keyring, SigningKey};
 use crate::protocol::bft::{
@@ -17,7 +18,7 @@ use crate::protocol::bft::{
 };
 use crate::protocol::{FaultKind, Outbox, Unfit};
 use crate::wire::honeybadger::first_epoch;
-use crate::wire::members::{Amendment, Members, Membership, OPERATOR};
+use crate::wire::members::{Amendment, Members, Membership};
 use crate::wire::{Batch, Entry};
 
 /// The window and the checkpoint interval that a request must name. With these it takes effect at its own slot.

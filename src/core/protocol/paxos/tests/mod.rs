@@ -4,10 +4,11 @@ mod network;
 
 use super::{MultiPaxos, Paxos};
 use crate::base::{NodeId, Slot};
+use crate::crypto::sign::OPERATOR;
 use crate::protocol::raft::Base;
 use crate::protocol::{Input, Lead, Protocol, Room, Unfit};
 use crate::wire::EntryKind;
-use crate::wire::members::{Member, MemberId, Membership, OPERATOR};
+use crate::wire::members::{Member, MemberId, Membership};
 use crate::wire::paxos::Kind;
 use network::{ALPHA, Core, Network};
 use std::cell::Cell;

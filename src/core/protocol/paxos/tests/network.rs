@@ -2,10 +2,11 @@
 
 use super::super::{MultiPaxos, Paxos, Replay, Replica, Setup};
 use crate::base::{Body, Instant, NodeId, NodeSet, Origin, Prng, Slot, Stamp, Ticket};
+use crate::crypto::sign::OPERATOR;
 use crate::protocol::raft::{Base, Mark, Options};
 use crate::protocol::{Fetch, Fetched, Input, Lead, Outbox, Send, Target};
 use crate::wire::hop::StateHead;
-use crate::wire::members::{Amendment, Member, Members, Membership, OPERATOR};
+use crate::wire::members::{Amendment, Member, Members, Membership};
 use crate::wire::paxos::{Kind, Message, Note};
 use crate::wire::{self, Batch, Entry, Record};
 use std::collections::{BTreeMap, VecDeque};

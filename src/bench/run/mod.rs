@@ -1,0 +1,798 @@
+//! A whole bench: make a cluster or take endpoints, measure the machine, the load and the limit, and put the result together.
+
+pub(crate) mod faults;
+pub(crate) mod scenario;
+
+use super::arrivals::Arrivals;
+use super::attack::{Attack, Group, liars_max};
+use super::error::LoadError;
+use super::generator::{self, KilledAt, Measured, Observer, Phase, Setup};
+use super::groups::{self, Recovery};
+use super::limit::{Bare, BareOptions};
+use super::local::{self, Cluster, ClusterOptions, NativeClient};
+use super::machine::{self, Host};
+use super::plan::{IN_FLIGHT_MAX, Plan, Preload};
+use super::proxy::Shape;
+use super::readback::read_back_with;
+use super::report::{
+    CpuPerOperation, Latency, Moment, OperationReport, Report, RoundTrip, TopologyReport, Twin,
+};
+use super::stages::Scrape;
+use super::topology::Topology;
+use super::workload::{FRESH_BYTES, Workload};
+use super::{etcd, injector, schedule};
+use crate::data_dir::Place;
+use crate::history::Witness;
+use crate::host_stalls::Lookout;
+use faults::{Faults, LeaderDelay, RunningDelay};
+use quorate_core::base::ReadMode;
+use quorate_core::catalog::GROUPS_MAX;
+use quorate_core::protocol::{Capabilities, ProtocolKind};
+use quorate_runtime::http::client::Access;
+use quorate_runtime::io::{Driver, Uring, UringOptions, clock, pipe, process};
+use quorate_runtime::tls::Layer;
+use scenario::Scenario;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, SystemTime};
+
+/// Under this durability nothing need be on a disk.
+const VOLATILE: &str = "none";
+
+/// Without `--preload always`, no more than this is preloaded: a large `--keys` must not fill a server.
+const PRELOAD_BYTES_MAX: u64 = 1 << 30;
+/// Roughly what a key takes in a server's memory, besides its value.
+const KEY_BYTES: u64 = 100;
+
+/// What is to be loaded.
+#[derive(Clone, Debug)]
+pub enum Target {
+    /// Servers that run already, ours or not.
+    Endpoints {
+        /// The servers' addresses.
+        endpoints: Vec<String>,
+        /// Their processes, if they run on this machine and their CPU time is wanted.
+        processes: Vec<u32>,
+    },
+    /// A cluster for the length of the bench.
+    Local {
+        /// The protocol of its group, for the report; `set` makes it so.
+        protocol: String,
+        /// The number of nodes.
+        nodes: usize,
+        /// `quorum-sync` or `none`.
+        durability: String,
+        /// Nodes poll instead of sleeping.
+        spin: bool,
+        /// Load all nodes, not the leader alone.
+        spread: bool,
+        /// Further settings of the nodes, `KEY=VALUE`.
+        set: Vec<String>,
+        /// How every link between them behaves.
+        wan: Option<Shape>,
+        /// Send the load through a native client.
+        native: bool,
+        /// As many nodes as the group endures, the primary among them, play this attack in the second third of the measured time.
+        attack: Option<String>,
+    },
+}
+
+/// The settings of one benchmark run.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The load to generate.
+    pub plan: Plan,
+    /// The servers to put under load.
+    pub target: Target,
+    /// Where local nodes write; `None` for the first real disk.
+    pub dir: Option<PathBuf>,
+    /// Measure the bare machine too.
+    pub limit: bool,
+    /// Kill the leader this long after the start of the measured time.
+    pub kill_leader_at: Option<Duration>,
+    /// A witness hears of every operation, and in the end every key is read back.
+    pub verify: bool,
+    /// The program of local nodes; ours unless another build is compared.
+    pub program: Option<PathBuf>,
+    /// The command line, which the report quotes.
+    pub command: String,
+}
+
+/// A result, and what it was made from.
+pub struct Outcome {
+    /// The summary that is printed as text or JSON.
+    pub report: Report,
+    /// The raw measurements, from which files and HTML pages are written.
+    pub measured: Measured,
+    /// When the measured time began.
+    pub started: SystemTime,
+}
+
+/// Makes the driver of a load that is a native client itself: behind its socket every node is asked, on the load's own thread.
+pub type AsNative = fn(&NativeClient) -> Result<Box<dyn Driver>, LoadError>;
+
+/// A running cluster, given servers or the bare machine, which can take one load after another.
+pub(super) struct Testbed {
+    options: Options,
+    scenario: Scenario,
+    under: Under,
+    groups: Option<TopologyReport>,
+    /// Whether the next load writes every key first.
+    preload: bool,
+    /// Known after the first load.
+    host: Option<Host>,
+}
+
+/// What is under load, for as long as it is.
+#[derive(Default)]
+struct Under {
+    endpoints: Vec<String>,
+    /// All nodes that never lie, loaded or not: what was written is read back through each.
+    all: Vec<String>,
+    processes: Vec<u32>,
+    leader: Option<u32>,
+    attack: Option<Attack>,
+    // Dropped in this order: the processes end before their directory goes.
+    cluster: Option<Cluster>,
+    _bare: Option<Bare>,
+    place: Option<Place>,
+}
+
+/// Runs a bench. The witness, if any, hears of every operation.
+pub fn run(
+    options: &Options,
+    observer: &mut dyn Observer,
+    witness: Option<&mut dyn Witness>,
+    as_native: AsNative,
+) -> Result<Outcome, LoadError> {
+    run_scenario(options, &Scenario::default(), observer, witness, as_native)
+}
+
+pub(super) fn run_scenario(
+    options: &Options,
+    scenario: &Scenario,
+    observer: &mut dyn Observer,
+    witness: Option<&mut dyn Witness>,
+    as_native: AsNative,
+) -> Result<Outcome, LoadError> {
+    scenario.check(options)?;
+    options.preloads(scenario.preload)?;
+    let before = machine::core_round_trip_ns();
+    let baseline = options.limit.then(|| measure_limit(options, scenario.arrivals, observer, as_native));
+    let baseline = baseline.transpose()?;
+    let plan = &options.plan;
+    let mut outcome =
+        Testbed::start(options, scenario, observer)?.load(plan, observer, witness, as_native)?;
+    let report = &mut outcome.report;
+    report.core_round_trip_ns = RoundTrip { before, after: machine::core_round_trip_ns() };
+    if let Some((closed, at_rate)) = baseline {
+        report.limit_per_s = Some(closed.report.achieved_per_s);
+        report.share_of_limit = Some(report.achieved_per_s / closed.report.achieved_per_s.max(1.0));
+        report.limit_latency_us = Some(closed.report.latency_us);
+        report.limit_cpu_us_per_op = Some(closed.report.cpu_us_per_op);
+        report.limit_latency_at_rate_us = at_rate.as_ref().map(|outcome| outcome.report.latency_us);
+        report.limit_curve = at_rate.unwrap_or(closed).measured.recorder.curve();
+    }
+    if let Some(twin) = scenario.uniform_twin() {
+        let twin = Testbed::start(options, &twin, observer)?.load(plan, observer, None, as_native)?;
+        report.uniform_twin = Some(Twin::of(&twin.report, twin.measured.recorder.curve(), report));
+    }
+    Ok(outcome)
+}
+
+/// Loads the bare machine in a closed loop, and then at the rate that the nodes are offered, if there is one.
+fn measure_limit(
+    options: &Options,
+    arrivals: Arrivals,
+    observer: &mut dyn Observer,
+    as_native: AsNative,
+) -> Result<(Outcome, Option<Outcome>), LoadError> {
+    let mut bare = Testbed::bare(options, arrivals)?;
+    let plan = bare.plan().clone();
+    let closed = bare.load(&Plan { rate: None, ..plan.clone() }, observer, None, as_native)?;
+    Ok((closed, plan.rate.map(|_| bare.load(&plan, observer, None, as_native)).transpose()?))
+}
+
+impl Testbed {
+    /// Starts the local cluster, or takes the given servers. The scenario must have been checked.
+    pub fn start(
+        options: &Options,
+        scenario: &Scenario,
+        observer: &dyn Observer,
+    ) -> Result<Testbed, LoadError> {
+        let Scenario { topology, faults, .. } = *scenario;
+        let preload = options.preloads(scenario.preload)?;
+        process::sharpen_timers();
+        let mut under = Under::start(options, topology, observer)?;
+        let groups = under.prepare_groups(options, topology, faults, observer)?;
+        under.silence(faults.silent_nodes);
+        Ok(Testbed {
+            options: options.clone(),
+            scenario: scenario.clone(),
+            under,
+            groups,
+            preload,
+            host: None,
+        })
+    }
+
+    /// Starts the bare machine, which takes the same load with writes only.
+    pub fn bare(options: &Options, arrivals: Arrivals) -> Result<Testbed, LoadError> {
+        let mut plan = Plan { read_percent: 0, password: None, etcd: false, ..options.plan.clone() };
+        if let Target::Local { native: true, .. } = options.target {
+            // What a native client is asked on all of its connections it passes on in one stream.
+            plan.in_flight = IN_FLIGHT_MAX.min(plan.connections * plan.in_flight);
+            plan.connections = 1;
+        }
+        process::sharpen_timers();
+        let durable = options.durability() != VOLATILE;
+        let place = Place::choose(options.dir.as_deref(), !durable)?;
+        let program = options.program.clone().map_or_else(local::own_program, Ok)?;
+        let command_bytes = Workload::new(&plan, 0).write_bytes();
+        let (dir, nodes) = (place.path().to_path_buf(), options.nodes());
+        let pbft = match &options.target {
+            Target::Local { protocol, set, .. } if protocol == "pbft" => Some(local::collect_from(set)),
+            _ => None,
+        };
+        let bare = Bare::start(&BareOptions { program, dir, nodes, pbft, durable, command_bytes })?;
+        let (endpoints, processes) = (vec![bare.endpoint().to_string()], bare.processes());
+        let target = Target::Endpoints { endpoints: endpoints.clone(), processes: processes.clone() };
+        let under = Under { endpoints, processes, _bare: Some(bare), place: Some(place), ..Under::default() };
+        let options = Options { plan, target, kill_leader_at: None, verify: false, ..options.clone() };
+        let scenario = Scenario { arrivals, ..Scenario::default() };
+        Ok(Testbed { options, scenario, under, groups: None, preload: false, host: None })
+    }
+
+    /// The load that the options ask for.
+    pub fn plan(&self) -> &Plan {
+        &self.options.plan
+    }
+
+    /// Runs one load with the scenario's faults.
+    pub fn load(
+        &mut self,
+        plan: &Plan,
+        observer: &mut dyn Observer,
+        mut witness: Option<&mut dyn Witness>,
+        as_native: AsNative,
+    ) -> Result<Outcome, LoadError> {
+        let infixes = self.scenario.topology.infixes();
+        let setup = self.next_setup(&infixes);
+        let Testbed { options, scenario, under, .. } = self;
+        let admins = under.cluster.as_ref().map_or_else(|| scenario.admins.clone(), Cluster::admins);
+        let (mut watch, killed_at) = (Watch::new(&under.processes, &admins, observer), KilledAt::default());
+        let killer =
+            Killer { armed: options.kill_leader_at, leader: under.leader, killed_at: killed_at.clone() };
+        watch.killer = Some(killer);
+        let recoveries = under.watch_recoveries(options, scenario.topology, &killed_at);
+        (watch.attack, watch.delay) = (under.attack.clone(), under.leader_delay(options, scenario.faults));
+        let mut driver =
+            under.cluster.as_ref().and_then(Cluster::native).map_or_else(own_driver, as_native)?;
+        let disk = under.place.as_ref().and_then(|place| Lookout::of_disk(place.path()));
+        let cores = Lookout::of_cores();
+        let mut tls = under.tls();
+        let generate = |observer: &mut dyn Observer| {
+            let driver: &mut dyn Driver = match &mut tls {
+                Some(layer) => &mut layer.over(driver.as_mut()),
+                None => driver.as_mut(),
+            };
+            let witness = witness.as_mut().map(|witness| &mut **witness as &mut dyn Witness);
+            generator::generate_with(setup, driver, plan, &under.endpoints, killed_at, observer, witness)
+        };
+        let (measured, injected) =
+            injector::during(under.cluster.as_mut(), &scenario.schedule, &mut watch, generate);
+        let mut measured = measured?;
+        let faults = schedule::assess(&scenario.schedule, &injected?, &measured.recorder);
+        let first_scrape = watch.scrape.take().and_then(|thread| thread.join().ok());
+        let stages = first_scrape.map(|first| Scrape::of(&admins).since(&first)).unwrap_or_default();
+        if let Some(witness) = witness {
+            read_back_with(setup, plan, &under.all, &measured.touched, witness)?;
+        }
+        let [disk_standstills, core_standstills] = [disk, cores].map(|lookout| lookout?.end());
+        // A native client ends before the nodes do.
+        drop(driver);
+        let [busy_recovery, idle_recovery] =
+            recoveries.map(|recovery| recovery.map(Recovery::finish).transpose());
+        measured.recovery = busy_recovery?.or(measured.recovery);
+        let idle_recovery_ms = idle_recovery?.map(|time| time.as_secs_f64() * 1e3);
+        watch.running_delay.take().map(RunningDelay::finish).transpose()?;
+        let mut usage = watch.usage();
+        // The time of a killed node is lost with it.
+        usage.nodes = usage.nodes.filter(|_| !scenario.kills());
+        let host = self.host.get_or_insert_with(|| Host::look(under.place.as_ref().map(Place::path))).clone();
+        let report = Report {
+            workload: scenario.describe(plan),
+            topology: self.groups.map(|groups| TopologyReport { idle_recovery_ms, ..groups }),
+            endured: under.attack.as_ref().map(|attack| attack.judge(measured.recorder.ticks())),
+            fault: scenario.faults.describe(options.is_leaderless()),
+            disk_standstills,
+            core_standstills,
+            faults,
+            stages,
+            ..options.report(plan, &measured, &usage, host)
+        };
+        Ok(Outcome { report, measured, started: usage.started })
+    }
+
+    fn next_setup<'a>(&mut self, infixes: &'a [String]) -> Setup<'a> {
+        let Scenario { topology, mix, arrivals, .. } = self.scenario;
+        Setup {
+            preload: std::mem::take(&mut self.preload),
+            infixes,
+            is_bound: 1 < infixes.len() && self.groups.is_some_and(|groups| groups.direct_to_leaders),
+            relaxed_order: 1 < infixes.len() || topology.relaxed_order,
+            read_mode: topology.read_mode,
+            mix,
+            arrivals,
+            records_pauses: !self.scenario.schedule.is_empty(),
+            ..Setup::PLAIN
+        }
+    }
+}
+
+/// For one load: what is left in it goes with it.
+fn own_driver() -> Result<Box<dyn Driver>, LoadError> {
+    // One buffer for each of many connections that are answered together.
+    let options = UringOptions {
+        receive_buffers: 64,
+        receive_bytes: 4096,
+        write_buffers: 0,
+        names_within: Duration::from_secs(10),
+        ..UringOptions::NODE
+    };
+    Ok(Box::new(Uring::new(options)?))
+}
+
+impl Under {
+    /// The baseline of `--limit` and the native client speak plaintext.
+    fn tls(&self) -> Option<Layer> {
+        let is_plain = self._bare.is_some() || self.cluster.as_ref().and_then(Cluster::native).is_some();
+        Access::current().tls.filter(|_| !is_plain).map(Layer::client)
+    }
+
+    fn start(options: &Options, topology: Topology, observer: &dyn Observer) -> Result<Under, LoadError> {
+        match &options.target {
+            Target::Endpoints { endpoints, processes } => Ok(Under {
+                endpoints: endpoints.clone(),
+                all: endpoints.clone(),
+                processes: processes.clone(),
+                ..Under::default()
+            }),
+            Target::Local { protocol: _, nodes, durability, spin, spread, set, wan, native, attack } => {
+                let place = Place::choose(options.dir.as_deref(), durability == VOLATILE)?;
+                let program = options.program.clone().map_or_else(local::own_program, Ok)?;
+                let settings = ClusterOptions {
+                    program,
+                    dir: place.path().to_path_buf(),
+                    nodes: *nodes,
+                    durability: durability.clone(),
+                    spin: *spin,
+                    set: set.clone(),
+                    wan: *wan,
+                    native: *native,
+                    attack: attack.clone(),
+                    variant: options.plan.seed,
+                };
+                let cluster = Cluster::start_with(&settings, topology)?;
+                let leader = groups::await_all(&cluster, topology, options.is_leaderless(), observer)?;
+                let mut endpoints = cluster.endpoints();
+                let processes = cluster.processes();
+                let leader_process = processes[leader];
+                let mut all = endpoints.clone();
+                endpoints.truncate(nodes / topology.region_count());
+                // All are known, for when the leader is gone; the first is where everybody goes at first.
+                endpoints.swap(0, leader);
+                if !spread && options.kill_leader_at.is_none() && !options.is_leaderless() {
+                    endpoints.truncate(1);
+                }
+                let attack = attack.as_ref().map(|name| {
+                    let group = Group { processes: &processes, admins: &cluster.admins(), leader };
+                    let attack = Attack::amid(name, &group, options.plan.duration);
+                    let is_spared = |node: &usize| attack.spares(processes[*node]);
+                    endpoints = (0..*nodes).filter(is_spared).map(|node| all[node].clone()).collect();
+                    all.clone_from(&endpoints);
+                    attack
+                });
+                if let Some(native) = cluster.native() {
+                    endpoints = vec![native.listen.display().to_string()];
+                }
+                Ok(Under {
+                    endpoints,
+                    all,
+                    processes,
+                    leader: Some(leader_process),
+                    attack,
+                    cluster: Some(cluster),
+                    _bare: None,
+                    place: Some(place),
+                })
+            }
+        }
+    }
+
+    /// Measures the local cluster at rest, if that was asked for, and directs the connections to the leaders of several groups.
+    fn prepare_groups(
+        &mut self,
+        options: &Options,
+        topology: Topology,
+        faults: Faults,
+        observer: &dyn Observer,
+    ) -> Result<Option<TopologyReport>, LoadError> {
+        let (Target::Local { spread, native, attack, .. }, Some(cluster)) = (&options.target, &self.cluster)
+        else {
+            return Ok(None);
+        };
+        let (plan, busy_groups) = (&options.plan, topology.busy());
+        let measure = |_| groups::at_rest(&self.processes, plan.warm_up, plan.duration, observer);
+        let at_rest = topology.idle_groups.map(measure).transpose()?;
+        let has_steady_leaders = !options.is_leaderless() && !faults.delay_leader;
+        let is_aimed = !spread && !native && attack.is_none() && has_steady_leaders;
+        let direct_to_leaders = match busy_groups {
+            1 => is_aimed && options.kill_leader_at.is_none(),
+            _ => is_aimed && topology.fits(plan) && faults.silent_nodes == 0,
+        };
+        if 1 < busy_groups && direct_to_leaders {
+            let leaders = groups::leaders(&cluster.admins(), busy_groups)?;
+            self.leader = Some(self.processes[leaders[0]]);
+            // Connection `c` starts at endpoint `c`, and moves to the next when it breaks.
+            let first_choices = leaders.iter().cycle().take(plan.connections).map(|node| &self.all[*node]);
+            self.endpoints = first_choices.chain(&self.all).cloned().collect();
+        } else if (1 < busy_groups && attack.is_none()) || faults.delay_leader {
+            self.endpoints.clone_from(&self.all);
+        }
+        let Topology { groups, partitions, shards, .. } = topology;
+        let (idle_groups, idle_recovery_ms) = (topology.idle(), None);
+        Ok(Some(TopologyReport {
+            groups,
+            partitions,
+            busy_groups,
+            idle_groups,
+            shards,
+            direct_to_leaders,
+            at_rest,
+            idle_recovery_ms,
+        }))
+    }
+
+    /// Freezes the last `count` nodes that do not lead, and keeps the load away from them.
+    fn silence(&mut self, count: usize) {
+        let Some(cluster) = &self.cluster else { return };
+        let nodes = self.processes.iter().zip(cluster.endpoints()).rev();
+        for (id, silent) in nodes.filter(|(id, _)| Some(**id) != self.leader).take(count) {
+            process::pause(*id);
+            self.endpoints.retain(|endpoint| *endpoint != silent);
+            self.all.retain(|endpoint| *endpoint != silent);
+        }
+    }
+
+    fn leader_delay(&self, options: &Options, faults: Faults) -> Option<LeaderDelay> {
+        let Target::Local { wan: Some(shape), .. } = options.target else { return None };
+        let cluster = self.cluster.as_ref().filter(|_| faults.delay_leader)?;
+        Some(LeaderDelay::new(cluster, shape, options.capabilities()?))
+    }
+
+    /// Watches the recovery of the busy groups, if there are several, and that of the idle groups.
+    fn watch_recoveries(
+        &self,
+        options: &Options,
+        topology: Topology,
+        killed_at: &KilledAt,
+    ) -> [Option<Recovery>; 2] {
+        let watch = |keys: Vec<String>| {
+            let victim = options.kill_leader_at.and(self.leader).filter(|_| !keys.is_empty())?;
+            // With fewer nodes, nothing recovers.
+            let mut nodes = self.processes.iter().zip(self.cluster.as_ref()?.endpoints());
+            let (_, survivor) = nodes.find(|(id, endpoint)| **id != victim && self.all.contains(endpoint))?;
+            (3 <= self.all.len()).then(|| Recovery::watch(survivor, keys, victim, killed_at.clone()))
+        };
+        [if 1 < topology.busy() { topology.busy_probes() } else { Vec::new() }, topology.idle_probes()]
+            .map(watch)
+    }
+}
+
+impl Options {
+    /// Those of the local cluster's protocol.
+    pub(super) fn capabilities(&self) -> Option<Capabilities> {
+        let Target::Local { protocol, .. } = &self.target else { return None };
+        ProtocolKind::named(protocol).map(ProtocolKind::capabilities)
+    }
+
+    fn is_leaderless(&self) -> bool {
+        self.capabilities().is_some_and(Capabilities::is_leaderless)
+    }
+
+    pub(super) fn check(&self) -> Result<(), LoadError> {
+        let usage = |text: &str| Err(LoadError::Usage(text.to_string()));
+        match &self.target {
+            Target::Endpoints { endpoints, .. } if endpoints.is_empty() => usage("--endpoints is empty"),
+            Target::Endpoints { .. } if self.kill_leader_at.is_some() => {
+                usage("--kill-leader-at needs a local cluster; omit --endpoints")
+            }
+            _ if self.limit && self.is_leaderless() => {
+                usage("--limit has no baseline for a protocol without a leader; omit it")
+            }
+            Target::Local { nodes: 0, .. } => usage("--nodes is 0; it must be at least 1"),
+            Target::Local { native: true, .. } if pipe::CONNECTIONS_MAX < self.plan.connections => {
+                let (asked, most) = (self.plan.connections, pipe::CONNECTIONS_MAX);
+                usage(&format!("--connections is {asked}, but --native takes at most {most}"))
+            }
+            Target::Local { attack: Some(_), .. }
+                if !cfg!(feature = "byzantine") && self.program.is_none() =>
+            {
+                usage("--attack needs a binary built with `cargo build --features byzantine`")
+            }
+            Target::Local { attack: Some(_), nodes, .. } if liars_max(*nodes) == 0 => usage(&format!(
+                "--attack: a group of {nodes} tolerates no Byzantine replica; use --nodes 4 or more"
+            )),
+            _ if self.plan.etcd
+                && (0 < self.plan.read_percent || self.verify || self.plan.password.is_some()) =>
+            {
+                usage("etcd:// supports only writes; omit --reads, --verify and --password")
+            }
+            _ if self.plan.etcd && etcd::VALUE_BYTES_MAX < self.plan.value_bytes => {
+                let (value, most) = (self.plan.value_bytes, etcd::VALUE_BYTES_MAX);
+                usage(&format!("--value-bytes is {value}, but etcd:// takes at most {most}"))
+            }
+            _ if self.kill_leader_at.is_some_and(|at| self.plan.duration <= at) => {
+                usage("--kill-leader-at is after the end of the run; use a longer --duration")
+            }
+            _ if self.kill_leader_at.is_some() && 0 < self.plan.read_percent && !self.verify => {
+                usage("--kill-leader-at measures when writes resume; omit --reads, or add --verify")
+            }
+            _ if self.verify && self.plan.value_bytes < FRESH_BYTES => {
+                let bytes = self.plan.value_bytes;
+                usage(&format!(
+                    "--value-bytes is {bytes}, but --verify needs at least {FRESH_BYTES} to make values unique"
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn preloads(&self, preload: Preload) -> Result<bool, LoadError> {
+        let plan = &self.plan;
+        let bytes = plan.keys.saturating_mul(plan.value_bytes as u64 + KEY_BYTES);
+        // Such a run uses new key names each time, so every preload would stay in the user's store.
+        let litters = self.verify && matches!(self.target, Target::Endpoints { .. });
+        match preload {
+            Preload::Always if plan.etcd => {
+                Err(LoadError::Usage("etcd:// does not support --preload always".to_string()))
+            }
+            Preload::Always => Ok(true),
+            Preload::Never => Ok(false),
+            Preload::Auto => Ok(0 < plan.read_percent && bytes <= PRELOAD_BYTES_MAX && !litters),
+        }
+    }
+
+    fn nodes(&self) -> usize {
+        match &self.target {
+            // What a bare machine of nobody in particular has.
+            Target::Endpoints { endpoints, processes } => endpoints.len().max(processes.len()),
+            Target::Local { nodes, .. } => *nodes,
+        }
+    }
+
+    fn durability(&self) -> &str {
+        match &self.target {
+            Target::Endpoints { .. } => "unknown",
+            Target::Local { durability, .. } => durability,
+        }
+    }
+
+    /// The report of a load, without its faults and comparisons.
+    fn report(&self, plan: &Plan, measured: &Measured, usage: &Usage, host: Host) -> Report {
+        let achieved_per_s = measured.ok as f64 / plan.duration.as_secs_f64();
+        let reads = measured.hits + measured.misses;
+        Report {
+            protocol: match &self.target {
+                Target::Local { protocol, .. } => protocol,
+                Target::Endpoints { .. } if plan.etcd => "etcd",
+                Target::Endpoints { .. } => "resp",
+            }
+            .to_string(),
+            nodes: self.nodes(),
+            durability: self.durability().to_string(),
+            links: match &self.target {
+                Target::Local { wan, .. } => wan.map(|shape| shape.show()),
+                Target::Endpoints { .. } => None,
+            },
+            value_bytes: plan.value_bytes,
+            connections: plan.connections,
+            in_flight: plan.in_flight,
+            offered_per_s: plan.rate,
+            achieved_per_s,
+            errors: measured.errors,
+            indeterminate: measured.indeterminate,
+            unanswered: measured.unanswered,
+            read_hits: measured.hits,
+            read_misses: measured.misses,
+            hit_rate: (0 < reads).then(|| measured.hits as f64 / reads as f64),
+            preload: measured.preloaded.clone(),
+            latency_us: Latency::of(measured.recorder.total()),
+            operations: OperationReport::all(&measured.recorder),
+            cpu_us_per_op: usage.per_operation(measured.ok),
+            memory_bytes_per_node: usage.memory.map(|(mean, _)| mean),
+            memory_bytes_of_largest: usage.memory.map(|(_, largest)| largest),
+            recovery_ms: measured.recovery.map(|time| time.as_secs_f64() * 1e3),
+            error_texts: measured.texts.clone().into_iter().collect(),
+            timeline: measured.recorder.ticks().iter().map(Moment::of).collect(),
+            host,
+            command: self.command.clone(),
+            ..Report::default()
+        }
+    }
+}
+
+/// What the measured time has cost.
+struct Usage {
+    nodes: Option<Duration>,
+    load: Duration,
+    memory: Option<(u64, u64)>,
+    started: SystemTime,
+}
+
+impl Usage {
+    fn per_operation(&self, operations: u64) -> CpuPerOperation {
+        let share = |time: Duration| time.as_secs_f64() * 1e6 / operations.max(1) as f64;
+        CpuPerOperation { nodes: self.nodes.map(share), load: share(self.load) }
+    }
+}
+
+/// Kills the leader when its time has come.
+struct Killer {
+    armed: Option<Duration>,
+    leader: Option<u32>,
+    killed_at: KilledAt,
+}
+
+impl Killer {
+    /// From a thread of its own: the load must not wait.
+    fn arm(&mut self) {
+        let (Some(after), Some(leader)) = (self.armed.take(), self.leader) else { return };
+        let killed_at: Arc<AtomicU64> = self.killed_at.clone();
+        std::thread::spawn(move || {
+            std::thread::sleep(after);
+            // Before the signal: a node does nothing after it, and something may be answered between the two.
+            killed_at.store(clock::monotonic().0, Ordering::Relaxed);
+            process::kill(leader);
+        });
+    }
+}
+
+/// Looks at CPU times and memory when phases change, and passes everything on.
+struct Watch<'a> {
+    processes: Vec<u32>,
+    /// Where each process and the load stood when measuring began. A process that is killed keeps what it had last.
+    begun: Vec<Option<Duration>>,
+    ended: Vec<Option<Duration>>,
+    load: (Duration, Duration),
+    memory: Option<(u64, u64)>,
+    started: SystemTime,
+    killer: Option<Killer>,
+    attack: Option<Attack>,
+    delay: Option<LeaderDelay>,
+    running_delay: Option<RunningDelay>,
+    admins: Vec<String>,
+    /// Reads the nodes' stages when the warm-up begins. Later it would disturb the measured latencies.
+    scrape: Option<JoinHandle<Scrape>>,
+    next: &'a mut dyn Observer,
+}
+
+impl<'a> Watch<'a> {
+    fn new(processes: &[u32], admins: &[String], next: &'a mut dyn Observer) -> Watch<'a> {
+        Watch {
+            processes: processes.to_vec(),
+            begun: Vec::new(),
+            ended: Vec::new(),
+            load: (Duration::ZERO, Duration::ZERO),
+            memory: None,
+            started: SystemTime::now(),
+            killer: None,
+            attack: None,
+            delay: None,
+            running_delay: None,
+            admins: admins.to_vec(),
+            scrape: None,
+            next,
+        }
+    }
+
+    fn usage(&self) -> Usage {
+        let spent = |(begun, ended): (&Option<Duration>, &Option<Duration>)| match (begun, ended) {
+            (Some(begun), Some(ended)) => ended.saturating_sub(*begun),
+            _ => Duration::ZERO,
+        };
+        let nodes = self.begun.iter().zip(&self.ended).map(spent).sum();
+        Usage {
+            nodes: (!self.processes.is_empty()).then_some(nodes),
+            load: self.load.1.saturating_sub(self.load.0),
+            memory: self.memory,
+            started: self.started,
+        }
+    }
+}
+
+impl Observer for Watch<'_> {
+    fn phase(&mut self, phase: Phase) {
+        let times = |processes: &[u32]| processes.iter().map(|id| process::cpu_time(*id)).collect();
+        let own = process::cpu_time(std::process::id()).unwrap_or_default();
+        match phase {
+            Phase::Measure => {
+                (self.begun, self.load.0) = (times(&self.processes), own);
+                self.started = SystemTime::now();
+                if let Some(killer) = &mut self.killer {
+                    killer.arm();
+                }
+                if let Some(attack) = self.attack.take() {
+                    attack.play();
+                }
+                self.running_delay = self.delay.take().map(LeaderDelay::start);
+            }
+            Phase::Drain => {
+                self.running_delay.iter_mut().for_each(RunningDelay::stop);
+                (self.ended, self.load.1) = (times(&self.processes), own);
+                let memory: Vec<u64> =
+                    self.processes.iter().filter_map(|id| machine::resident_bytes(*id)).collect();
+                let mean = memory.iter().sum::<u64>().checked_div(memory.len() as u64);
+                self.memory = mean.zip(memory.iter().max().copied());
+            }
+            Phase::WarmUp => {
+                let admins = std::mem::take(&mut self.admins);
+                self.scrape = Some(std::thread::spawn(move || Scrape::of(&admins)));
+            }
+            Phase::Done => {}
+        }
+        self.next.phase(phase);
+    }
+
+    fn progress(&mut self, thousandths: u64, per_second: u64) {
+        self.next.progress(thousandths, per_second);
+    }
+
+    fn preloading(&mut self, done: u64, total: u64) {
+        self.next.preloading(done, total);
+    }
+
+    fn is_interrupted(&self) -> bool {
+        self.next.is_interrupted()
+    }
+}
+
+impl Topology {
+    pub fn check(self, options: &Options) -> Result<(), LoadError> {
+        let (busy, all, keys) = (self.busy(), self.busy() + self.idle(), options.plan.keys);
+        let problem = match &options.target {
+            _ if GROUPS_MAX < all => {
+                format!(
+                    "these flags ask for {all} groups, but a cluster has at most {GROUPS_MAX}; lower them"
+                )
+            }
+            _ if keys < u64::from(busy) => {
+                format!("--keys is {keys}, but each of the {busy} groups needs a key; raise it")
+            }
+            Target::Local { native: true, .. } if 1 < busy => {
+                "--native reaches only group 1; omit --groups and --partitions".to_owned()
+            }
+            _ if self.relaxed_order && options.plan.etcd => {
+                "etcd:// has no CLIENT ORDER; omit --relaxed-order".to_owned()
+            }
+            _ if self.read_mode == ReadMode::Linearizable => return Ok(()),
+            _ if options.plan.read_percent == 0 => {
+                "--read-mode has no effect without reads; add --reads 100".to_owned()
+            }
+            Target::Local { native: true, .. } => {
+                "a native client has no read modes; omit --read-mode".to_owned()
+            }
+            _ if options.verify && self.read_mode.allows_stale() => {
+                let mode = self.read_mode.name();
+                format!(
+                    "--verify checks linearizability, which {mode} reads do not have; omit it, or use --read-mode lease"
+                )
+            }
+            _ => return Ok(()),
+        };
+        Err(LoadError::Usage(problem))
+    }
+}

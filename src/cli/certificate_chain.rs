@@ -1,0 +1,96 @@
+//! How the members of a PBFT group came about, as its nodes or a file show it. Each charter is checked against the members before,
+//! beginning with those that a configuration lists, so a node that lies can only keep some of it back.
+
+use super::exit::{Exit, Failure};
+use super::output::Output;
+use clap::Args;
+use quorate_core::base::hex::from_hex;
+use quorate_core::limits::NODES_MAX;
+use quorate_core::protocol::bft::{CertificateChain, EpochCertificate};
+use quorate_node::identity::members;
+use quorate_node::status::Client;
+use quorate_runtime::config::Resolved;
+use quorate_runtime::http::client::PATIENCE;
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+
+/// Where to write it.
+#[derive(Args, Debug)]
+pub struct CharterArgs {
+    /// File to write; an existing one is overwritten
+    #[arg(long, value_name = "FILE")]
+    to: PathBuf,
+}
+
+/// Most addresses that are asked: more than any two memberships have. Each that does not answer costs a time-out.
+const ASKED_MAX: usize = 2 * NODES_MAX;
+
+/// What a file says, as `believe` reads it; without one it is known only who was there from the first.
+pub fn read(
+    config: &Resolved,
+    path: Option<&Path>,
+    believe: impl FnOnce(&Resolved, &Path) -> Result<CertificateChain, String>,
+) -> Result<CertificateChain, Failure> {
+    let Some(path) = path else { return Ok(members::lineage(config)) };
+    believe(config, path).map_err(|why| {
+        let message = format!(
+            "{}: {why}; export the epoch certificate chain again with `quorate ctl members charter`",
+            path.display()
+        );
+        Failure::new(Exit::Usage, message)
+    })
+}
+
+/// What nodes can show, those asked who turn out to be members too.
+pub fn shown(config: &Resolved, nodes: &[String]) -> CertificateChain {
+    let mut lineage = members::lineage(config);
+    let (mut addresses, mut charters) = (nodes.to_vec(), Vec::new());
+    let mut asked = 0;
+    while asked < addresses.len() {
+        charters.extend(ask(&addresses[asked]));
+        asked += 1;
+        if lineage.follow_all(charters.iter()) {
+            let admins = lineage.latest().members.iter().map(|member| member.admin.clone());
+            let new: Vec<String> =
+                admins.filter(|admin| !admin.is_empty() && !addresses.contains(admin)).collect();
+            addresses.extend(new.into_iter().take(ASKED_MAX.saturating_sub(asked)));
+        }
+    }
+    lineage
+}
+
+/// One node's; none where it does not answer.
+fn ask(address: &str) -> Vec<EpochCertificate> {
+    let Ok(reply) = Client::new(address, PATIENCE, None).get("/charters") else { return Vec::new() };
+    let answer: Value = serde_json::from_str(&reply.body).unwrap_or_default();
+    let charters = answer["charters"].as_array().into_iter().flatten();
+    charters.filter_map(|one| EpochCertificate::decode(&from_hex(one.as_str()?)?)).collect()
+}
+
+/// Writes it for a native client that begins when the first members are gone, or for whoever judges proofs without asking nodes.
+pub fn write(
+    args: &CharterArgs,
+    nodes: &[String],
+    config: Option<&Resolved>,
+    output: Output,
+) -> Result<(), Failure> {
+    let config = config.ok_or_else(|| {
+        Failure::new(
+            Exit::Usage,
+            "the certificate chain is verified against the initial members; pass --config FILE",
+        )
+    })?;
+    let lineage = shown(config, nodes);
+    if lineage.charters().is_empty() {
+        let message = "no node returned an epoch certificate; if the membership has never changed, the configuration file is all that a client needs";
+        return Err(Failure::new(Exit::Unhealthy, message));
+    }
+    members::write(lineage.charters(), &args.to)
+        .map_err(|error| Failure::io(&args.to, "write it", &error))?;
+    let epoch = lineage.latest().epoch;
+    output.print(
+        || format!("wrote the certificate chain up to epoch {epoch} to {}", args.to.display()),
+        || json!({ "epoch": epoch, "charter": args.to }),
+    );
+    Ok(())
+}

@@ -1,0 +1,22 @@
+//! `quorate completions SHELL`.
+
+use super::Cli;
+use crate::Failure;
+use clap::{Args, CommandFactory};
+use std::io::Write;
+
+/// The arguments of `quorate completions`.
+#[derive(Args, Debug)]
+pub struct CompletionsArgs {
+    /// Shell to generate the script for
+    shell: clap_complete::Shell,
+}
+
+/// Runs the command.
+pub fn run(args: &CompletionsArgs) -> Result<(), Failure> {
+    let mut script = Vec::new();
+    clap_complete::generate(args.shell, &mut Cli::command(), "quorate", &mut script);
+    // A closed pipe is no error of ours.
+    let _ = std::io::stdout().lock().write_all(&script);
+    Ok(())
+}

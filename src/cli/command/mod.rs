@@ -1,0 +1,285 @@
+//! The command line as a whole: parses it, and runs the subcommand.
+
+pub mod completions;
+pub(crate) mod man;
+
+use crate::exit::{self, Exit, Failure};
+use crate::output::{Output, report};
+use crate::{
+    backup, bench, check, choices, client, command, configure, ctl, demo, detect, fatal_entry, init, inspect,
+    join, keygen, panic, plan, proxy, sim, start, tls, tune, version,
+};
+use clap::parser::ValueSource;
+use clap::{ArgGroup, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches};
+use quorate_bench::cli::{BenchArgs, LimitNodeArgs};
+use quorate_runtime::config::address;
+
+/// A replicated store for standard Redis clients that tolerates crashes, partitions and Byzantine nodes
+#[derive(Parser, Debug)]
+#[command(name = "quorate", version, after_help = exit::HELP, max_term_width = 110)]
+pub struct Cli {
+    /// Output format
+    #[arg(short, long, global = true, value_enum, default_value_t)]
+    output: Output,
+    #[command(subcommand)]
+    command: Command,
+    /// Whether `init --nodes` was typed, which its default value hides.
+    #[arg(skip)]
+    has_nodes_flag: bool,
+}
+
+// `InspectCommand` is released, so it cannot get another variant.
+#[derive(Subcommand, Debug)]
+enum Inspect {
+    #[command(flatten)]
+    Files(inspect::InspectCommand),
+    /// Show the commands of a log entry that has crashed the node twice
+    Entry(fatal_entry::ShowArgs),
+}
+
+/// The subcommands of `quorate`.
+#[derive(Subcommand, Debug)]
+enum Command {
+    /// Create the configuration files, keys and data directories for a new cluster
+    #[command(group = ArgGroup::new("topology").args(["groups", "partitions", "shards", "regions"]).multiple(true).conflicts_with("join"))]
+    Init {
+        #[command(flatten)]
+        args: init::InitArgs,
+        #[command(flatten)]
+        topology: init::topology::Topology,
+        /// With --join: the region of the new node, in a cluster with regions
+        #[arg(long, value_name = "NAME", requires = "join", value_parser = quorate_runtime::config::regions::name)]
+        region: Option<String>,
+    },
+    /// Create a new cluster from a backup
+    Restore(backup::restore::RestoreArgs),
+    /// Create a new cluster from a survivor's data, after a quorum is lost for good
+    ForceNewCluster(backup::force::ForceArgs),
+    /// Create an operator key, which a cluster needs before it can get PBFT groups
+    Keygen(keygen::KeygenArgs),
+    /// Create a CA, and issue, renew or revoke TLS certificates
+    #[command(subcommand)]
+    Tls(tls::TlsCommand),
+    /// Run one node until SIGTERM or SIGINT
+    Start(start::StartArgs),
+    /// Run a whole cluster on this machine until Ctrl-C
+    Demo(demo::DemoArgs),
+    /// Benchmark a temporary local cluster, or any Redis-compatible server
+    Bench {
+        #[command(flatten)]
+        args: Box<BenchArgs>,
+        #[command(flatten)]
+        security: tls::BenchSecurity,
+    },
+    /// Predict throughput and latency before deploying, or list the clusters that meet a target
+    Plan(Box<plan::PlanArgs>),
+    /// Worker process of `bench --limit`
+    #[command(hide = true)]
+    LimitNode(LimitNodeArgs),
+    /// Inject network faults between nodes: latency, stalls, cuts and corruption
+    #[command(subcommand)]
+    Proxy(proxy::ProxyCommand),
+    /// Run a native PBFT client: a local Redis proxy that trusts no single node
+    Client(client::ClientArgs),
+    /// Query and administer a running cluster
+    Ctl(ctl::CtlArgs),
+    /// Read and verify the data directory of a stopped node, or a backup
+    #[command(subcommand)]
+    Inspect(Inspect),
+    /// Make a node skip a log entry that crashes it, from its next start on
+    SkipEntry(fatal_entry::SkipArgs),
+    /// Check a node's configuration, or show its settings
+    #[command(subcommand)]
+    Config(configure::ConfigCommand),
+    /// Check a host's kernel settings against a profile, change them, and restore them
+    #[command(subcommand)]
+    Tune(tune::TuneCommand),
+    /// Run the deterministic simulator; exit 7 if a property is violated
+    Sim(Box<sim::SimArgs>),
+    /// Evaluate the fault detectors
+    #[command(subcommand)]
+    Detect(detect::DetectCommand),
+    /// Worker process of `sim`; reads its jobs from standard input
+    #[command(hide = true)]
+    SimWorker,
+    /// Check a recorded history for linearizability
+    #[command(subcommand)]
+    Check(check::CheckCommand),
+    /// Print a shell completion script
+    Completions(command::completions::CompletionsArgs),
+    /// Write the man pages of all subcommands
+    Man(command::man::ManArgs),
+    /// Print the version, format versions and build features
+    Version,
+}
+
+/// Parses the command line, does what it says, and ends the process.
+pub fn main() -> std::process::ExitCode {
+    panic::install();
+    let cli = match Cli::from_words(std::env::args_os()) {
+        Ok(cli) => cli,
+        Err(error) if error.use_stderr() && wants_json(std::env::args_os()) => {
+            let text = error.render().to_string();
+            let what = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");
+            report(Output::Json, &Failure::new(Exit::Usage, what.replace('\n', " ")));
+            return Exit::Usage.into();
+        }
+        Err(error) => {
+            // Help and version come here too, and are no error. Nothing helps when even this cannot be printed.
+            let _ = error.print();
+            return if error.use_stderr() { Exit::Usage } else { Exit::Ok }.into();
+        }
+    };
+    match cli.run() {
+        Ok(()) => Exit::Ok.into(),
+        Err(failure) => {
+            report(cli.output_of_errors(), &failure);
+            failure.exit.into()
+        }
+    }
+}
+
+impl Cli {
+    fn from_words(words: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, clap::Error> {
+        let matches = choices::in_any_case(Cli::command()).try_get_matches_from(words)?;
+        let nodes = matches.subcommand_matches("init").and_then(|init| init.value_source("nodes"));
+        Ok(Cli {
+            has_nodes_flag: nodes == Some(ValueSource::CommandLine),
+            ..Cli::from_arg_matches(&matches)?
+        })
+    }
+
+    fn run(&self) -> Result<(), Failure> {
+        match &self.command {
+            Command::Init { args, topology, region } => match (&args.join, &topology.regions) {
+                (Some(of), _) => join::run_in(region.as_deref(), args, of, self.output),
+                (None, Some(regions)) => {
+                    let args = regions.with_all_nodes(args, self.has_nodes_flag.then_some(args.nodes))?;
+                    init::run_with(&args, topology, self.output)
+                }
+                _ if self.has_nodes_flag => {
+                    init::hosts::check_count(args).and_then(|()| init::run_with(args, topology, self.output))
+                }
+                _ => init::run_with(args, topology, self.output),
+            },
+            Command::Restore(args) => backup::restore::run(args, self.output),
+            Command::ForceNewCluster(args) => backup::force::run(args, self.output),
+            Command::Keygen(args) => keygen::run(args, self.output),
+            Command::Tls(command) => tls::run(command, self.output),
+            Command::Start(args) => start::run(args, self.output),
+            Command::Demo(args) => demo::run(args, self.output),
+            Command::Bench { args, security } => {
+                let (args, _certificates) = security.apply(args)?;
+                bench::run(&with_plain_endpoints(&args)?, self.output)
+            }
+            Command::Plan(args) => plan::run(args, self.output),
+            Command::LimitNode(args) => bench::run_limit_node(args),
+            Command::Proxy(command) => proxy::run(command, self.output),
+            Command::Client(args) => client::run(args, self.output),
+            Command::Ctl(args) => ctl::run(args, self.output),
+            Command::Inspect(Inspect::Files(command)) => inspect::run(command, self.output),
+            Command::Inspect(Inspect::Entry(args)) => fatal_entry::show(args, self.output),
+            Command::SkipEntry(args) => fatal_entry::skip(args, self.output),
+            Command::Config(command) => configure::run(command, self.output),
+            Command::Tune(command) => tune::run(command, self.output),
+            Command::Sim(args) => sim::run(args, self.output),
+            Command::Detect(command) => detect::run(command, self.output),
+            Command::SimWorker => sim::runs::work(),
+            Command::Check(command) => check::run(command, self.output),
+            Command::Completions(args) => command::completions::run(args),
+            Command::Man(args) => command::man::run(args),
+            Command::Version => version::run(self.output),
+        }
+    }
+
+    /// Why a process ended stands at the end of its log lines: it is JSON where they are.
+    fn output_of_errors(&self) -> Output {
+        let logs_json = match &self.command {
+            Command::Start(args) => args.logs_json(),
+            Command::Client(args) => args.logs_json(),
+            _ => false,
+        };
+        if logs_json { Output::Json } else { self.output }
+    }
+}
+
+fn with_plain_endpoints(args: &BenchArgs) -> Result<BenchArgs, Failure> {
+    let usage = |message| Failure::new(Exit::Usage, message);
+    let mut plain = args.clone();
+    plain.endpoints = address::endpoints("--endpoints", &args.endpoints).map_err(usage)?;
+    // Without endpoints the bench would start a cluster of its own and report that one's figures.
+    if plain.endpoints.is_empty() && !args.endpoints.is_empty() {
+        return Err(usage(
+            "--endpoints is empty; name a server, or leave the flag out to start a local cluster".into(),
+        ));
+    }
+    Ok(plain)
+}
+
+/// Whether a command line that cannot be parsed asks for JSON.
+fn wants_json(args: impl Iterator<Item = std::ffi::OsString>) -> bool {
+    let args: Vec<String> = args.map(|arg| arg.to_string_lossy().to_lowercase()).collect();
+    let apart = args.windows(2).any(|pair| (pair[0] == "-o" || pair[0] == "--output") && pair[1] == "json");
+    apart || args.iter().any(|arg| ["-ojson", "-o=json", "--output=json"].contains(&arg.as_str()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_line_contradicts_itself_nowhere() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn choices_are_taken_in_any_case_and_arrive_in_the_listed_spelling() {
+        let parse = |line: &str| Cli::from_words(line.split(' ').map(Into::into));
+        let cli = parse("quorate init --dir d --protocol PBFT -o JSON").unwrap();
+        assert_eq!(cli.output, Output::Json);
+        assert!(matches!(cli.command, Command::Init { args, .. } if args.protocol == "pbft"));
+        let cli =
+            parse("quorate bench --durability None --distribution Uniform --rate MAX --wan Region").unwrap();
+        assert!(matches!(cli.command, Command::Bench { args, .. } if args.durability == "none"));
+        assert!(parse("quorate init --dir d --protocol zab").unwrap_err().to_string().contains("raft, pbft"));
+    }
+
+    #[test]
+    fn a_bench_gets_plain_endpoints_and_never_an_empty_list() {
+        let endpoints = |typed: &str| {
+            let cli = Cli::from_words(["quorate", "bench", "--endpoints", typed].map(Into::into)).unwrap();
+            let Command::Bench { args, .. } = cli.command else { panic!("{typed}") };
+            with_plain_endpoints(&args).map(|args| args.endpoints)
+        };
+        assert_eq!(endpoints("redis://a:1, b:2,").unwrap(), ["a:1", "b:2"]);
+        assert_eq!(endpoints(",").unwrap_err().exit, Exit::Usage);
+    }
+
+    #[test]
+    fn a_wrong_command_line_may_ask_for_json() {
+        let asks = |line: &str| wants_json(line.split(' ').map(Into::into));
+        for line in [
+            "quorate -o json nosuch",
+            "quorate ctl --output json",
+            "quorate x --output=json",
+            "quorate x -ojson",
+        ] {
+            assert!(asks(line), "{line}");
+        }
+        for line in ["quorate nosuch", "quorate -o text json", "quorate json -o"] {
+            assert!(!asks(line), "{line}");
+        }
+    }
+
+    #[test]
+    fn every_subcommand_and_flag_has_a_help_text() {
+        fn check(command: &clap::Command) {
+            assert!(command.get_about().is_some(), "{} has no help", command.get_name());
+            let lacking = command.get_arguments().find(|a| a.get_help().is_none());
+            assert!(lacking.is_none(), "{}: {lacking:?} has no help", command.get_name());
+            command.get_subcommands().for_each(check);
+        }
+        check(&Cli::command());
+    }
+}

@@ -1,0 +1,183 @@
+//! Where a PBFT group stands, for its operator, who signs what is to follow. The members' own signatures say it, from the first ones on,
+//! whom the configuration lists; so it does not matter who shows them. Only a later epoch that nobody can show so any more is believed
+//! when more nodes tell the same than may lie.
+//!
+//! A voice is an address that was known before anybody was asked. Whatever a node says of itself or of others, it has one.
+
+use super::exit::{Exit, Failure};
+use crate::certificate_chain;
+use quorate_core::base::hex::from_hex;
+use quorate_core::base::{Digest, NodeId, NodeSet, Slot};
+use quorate_core::limits::NODES_MAX;
+use quorate_core::protocol::bft::{CertificateChain, EpochCertificate, NULL, Vote};
+use quorate_core::wire::members::Membership;
+use quorate_node::identity::members::genesis;
+use quorate_node::status::Client;
+use quorate_runtime::config::Resolved;
+use quorate_runtime::http::client::{ClientError, PATIENCE};
+use serde_json::Value;
+
+/// A PBFT group's current membership, as the operator has verified it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Standing {
+    /// Who is in the group.
+    pub membership: Membership,
+    /// How that came about; where nobody can show it, the last one alone, unsigned.
+    pub charters: Vec<EpochCertificate>,
+    /// Who answers.
+    pub answering: NodeSet,
+    /// Whether more of them have come to this epoch than may lie.
+    pub is_entered: bool,
+}
+
+impl Standing {
+    /// Asks service planes, each of another node.
+    pub fn ask(addresses: &[String], config: &Resolved) -> Result<Standing, Failure> {
+        let mut answers = Answers::default();
+        addresses.iter().for_each(|address| answers.ask(address, config));
+        // Asked later, so that whoever told an epoch shows how it began.
+        answers.judge(&certificate_chain::shown(config, addresses))
+    }
+}
+
+/// What nodes tell of where the group stands.
+#[derive(Default)]
+struct Answers {
+    /// Who an address says that it is, and in which epoch.
+    found: Vec<(NodeId, EpochCertificate)>,
+    failed: Vec<String>,
+    silent: usize,
+}
+
+impl Answers {
+    fn ask(&mut self, address: &str, config: &Resolved) {
+        match Client::new(address, PATIENCE, None).get("/members") {
+            Ok(reply) => match read(&reply.body, config) {
+                Ok(told) => self.found.push(told),
+                Err(why) => self.failed.push(format!("{address}: {why}")),
+            },
+            Err(error) => {
+                self.silent += usize::from(matches!(error, ClientError::Connect { .. }));
+                self.failed.push(error.to_string());
+            }
+        }
+    }
+    fn judge(&self, lineage: &CertificateChain) -> Result<Standing, Failure> {
+        let (known, charters) = (lineage.latest(), lineage.charters());
+        let is_told = |epoch| {
+            let there = self.found.iter().filter(|(_, told)| epoch <= told.membership.epoch).count();
+            usize::from(known.faulty) < there
+        };
+        if !is_told(0) {
+            return Err(self.failure());
+        }
+        let (membership, charters) = match is_told(known.epoch + 1) {
+            true => self.agreed(known).map(|later| (later.membership.clone(), vec![later.clone()])),
+            false => Some((known.clone(), charters.to_vec())),
+        }
+        .ok_or_else(|| self.failure())?;
+        let answering = self.found.iter().map(|(node, _)| *node).collect();
+        let is_entered = is_told(membership.epoch);
+        Ok(Standing { membership, charters, answering, is_entered })
+    }
+    /// What most tell, to the letter, of an epoch after the known one, and more than may lie. Who has the state from others may not know
+    /// what the epoch began with, and has no voice.
+    fn agreed(&self, known: &Membership) -> Option<&EpochCertificate> {
+        let votes = |wanted: &EpochCertificate| self.found.iter().filter(|(_, told)| told == wanted).count();
+        let is_later =
+            |told: &&EpochCertificate| known.epoch < told.membership.epoch && told.vote.digest != NULL;
+        let is_believed =
+            |told: &&EpochCertificate| usize::from(known.faulty.max(told.membership.faulty)) < votes(told);
+        let later = self.found.iter().map(|(_, told)| told).filter(is_later);
+        later.filter(is_believed).max_by_key(|told| votes(told))
+    }
+    fn failure(&self) -> Failure {
+        let asked = self.found.len() + self.failed.len();
+        if self.silent == asked {
+            return Failure::new(
+                Exit::NoConnection,
+                format!("none of {asked} nodes answers; is the cluster running?"),
+            );
+        }
+        let epoch = |(node, told): &(NodeId, EpochCertificate)| {
+            format!("node {node} in epoch {}", told.membership.epoch)
+        };
+        let told: Vec<String> = self.found.iter().map(epoch).chain(self.failed.iter().cloned()).collect();
+        let message = format!(
+            "too few of {asked} nodes agree on the membership: {}; start the missing nodes, or add more with --endpoints",
+            told.join(", ")
+        );
+        Failure::new(Exit::Unhealthy, message)
+    }
+}
+
+/// What a node answered, if it is one of this cluster's: who it is, and how its epoch began, unsigned.
+fn read(body: &str, config: &Resolved) -> Result<(NodeId, EpochCertificate), String> {
+    let answer: Value = serde_json::from_str(body).map_err(|error| error.to_string())?;
+    let (number, text) = (|name: &str| answer[name].as_u64(), |name: &str| answer[name].as_str());
+    if text("cluster") != Some(&config.cluster.id.to_string()) {
+        return Err(format!("it does not belong to cluster {}", config.cluster.id));
+    }
+    let odd = || "its reply has no valid membership".to_string();
+    let node = number("node").filter(|node| (1..=NODES_MAX as u64).contains(node)).ok_or_else(odd)?;
+    let membership = match number("epoch").ok_or_else(odd)? {
+        0 => genesis(config),
+        _ => {
+            let bytes = text("membership").and_then(from_hex).ok_or_else(odd)?;
+            let mut rest = &bytes[..];
+            Membership::take(&mut rest).filter(|_| rest.is_empty()).ok_or_else(odd)?
+        }
+    };
+    let digest = text("base_digest").and_then(from_hex).and_then(|bytes| bytes.try_into().ok()).map(Digest);
+    let vote = Vote { slot: Slot(number("base_slot").ok_or_else(odd)?), digest: digest.ok_or_else(odd)? };
+    Ok((NodeId(node as u8), EpochCertificate::unsigned(vote, membership)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::base::GROUP_ONE;
+    use quorate_core::crypto::{PublicKey, VerifyingKey};
+    use quorate_core::wire::members::Member;
+
+    fn charter(epoch: u64, ids: &[u8], faulty: u8) -> EpochCertificate {
+        let member = |id: &u8| Member {
+            id: NodeId(*id),
+            key: PublicKey([*id; 32]),
+            signing_key: VerifyingKey([*id; 32]),
+            peer: String::new(),
+            client: String::new(),
+            admin: format!("h:{id}"),
+        };
+        let members = ids.iter().map(member).collect();
+        let membership = Membership { epoch, faulty, members, ..Membership::default() };
+        let vote = Vote { slot: Slot(8 * epoch), digest: Digest([epoch as u8; 32]) };
+        EpochCertificate::unsigned(vote, membership)
+    }
+    fn judged(told: &[(u8, &EpochCertificate)]) -> Result<Standing, Failure> {
+        let found = told.iter().map(|(node, told)| (NodeId(*node), (*told).clone())).collect();
+        let first = charter(0, &[1, 2, 3, 4], 1).membership;
+        Answers { found, ..Answers::default() }.judge(&CertificateChain::new(GROUP_ONE, first))
+    }
+
+    #[test]
+    fn a_later_epoch_that_nobody_can_show_is_what_more_nodes_tell_than_may_lie() {
+        let (first, now) = (charter(0, &[1, 2, 3, 4], 1), charter(70, &[1, 2, 3, 5], 1));
+        // A liar that claims that nobody lies is still one voice, where one is known to lie.
+        let lie = charter(99, &[1, 2, 3, 9], 0);
+        let stands = judged(&[(1, &first), (2, &first), (4, &lie)]).expect("it is known");
+        assert_eq!((stands.membership.epoch, stands.charters.len(), stands.is_entered), (0, 0, true));
+        assert_eq!(stands.answering, [1, 2, 4].map(NodeId).into_iter().collect());
+        let stands = judged(&[(4, &lie), (1, &now), (2, &now), (3, &first)]).expect("two say the same");
+        assert_eq!((&stands.membership, &stands.charters[..]), (&now.membership, &[now.clone()][..]));
+        let unknowing = EpochCertificate { vote: Vote { digest: NULL, ..now.vote }, ..now.clone() };
+        for too_few in
+            [&[(1, &first)][..], &[(1, &now), (4, &lie), (3, &first)], &[(1, &now), (2, &unknowing)]]
+        {
+            let why = judged(too_few).unwrap_err();
+            assert_eq!(why.exit, Exit::Unhealthy);
+            assert!(why.message.contains("node 1 in epoch"), "{}", why.message);
+        }
+        assert!(judged(&[]).unwrap_err().message.contains("none of 0"));
+    }
+}

@@ -1,0 +1,40 @@
+//! Creates the files and directories of a cluster.
+
+use crate::exit::Failure;
+use quorate_core::base::NodeId;
+use quorate_runtime::fs as durable;
+use std::fs;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+use std::path::PathBuf;
+
+/// A file that was not there, on stable storage.
+pub(crate) fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
+    durable::write_new(path, text.as_bytes(), mode).map(drop).map_err(|e| Failure::io(path, "write it", &e))
+}
+
+/// A directory that only its owner reads.
+pub(crate) fn make_dir(path: &Path) -> Result<(), Failure> {
+    let make = || fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+    make().map_err(|e| Failure::io(path, "create it", &e))
+}
+
+/// Makes the names in a directory durable.
+pub(crate) fn sync_dir(path: &Path) -> Result<(), Failure> {
+    durable::sync_directory(path).map_err(|e| Failure::io(path, "sync it", &e))
+}
+
+/// A node on disk.
+#[derive(Clone, Debug)]
+pub struct NodeLayout {
+    /// The node's id.
+    pub id: NodeId,
+    /// The node's configuration file.
+    pub config: PathBuf,
+    /// The address that clients connect to.
+    pub client: String,
+    /// The address that other nodes connect to.
+    pub peer: String,
+    /// The address of the admin endpoint.
+    pub admin: String,
+}

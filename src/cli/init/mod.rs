@@ -1,0 +1,670 @@
+//! `quorate init`: identities, keys and configurations of a new cluster, and each node's empty data directory.
+//!
+//! It never overwrites: what is there may be the only copy of a key or of data.
+
+pub(crate) mod hosts;
+pub(crate) mod regions;
+pub(crate) mod topology;
+
+use super::exit::{Exit, Failure};
+use super::output::{Output, columns};
+use super::tls::Security;
+use crate::files::{NodeLayout, make_dir, sync_dir, write_new};
+use clap::Args;
+use quorate_core::base::NodeId;
+use quorate_core::base::hex::to_hex;
+use quorate_core::crypto::threshold::Dealing;
+use quorate_core::crypto::{ClusterId, SecretKey, SigningKey};
+use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
+use quorate_core::protocol::Capabilities;
+use quorate_node::control::members::dealer;
+use quorate_runtime::config::{self, ProtocolKind, units};
+use quorate_runtime::http::token::Token;
+use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
+use quorate_runtime::log::{Identity, superblock};
+use serde_json::json;
+use std::path::{Path, PathBuf};
+use topology::Topology;
+
+/// What kind of cluster is wanted.
+#[derive(Args, Debug, Clone)]
+pub struct InitArgs {
+    /// Directory to write to; created if missing
+    #[arg(long, value_name = "DIR")]
+    pub dir: PathBuf,
+    /// Number of nodes, 1 to 63; with --hosts, the number of hosts
+    #[arg(long, default_value_t = 5)]
+    pub nodes: usize,
+    /// Node K listens on P+K (clients), P+100+K (peers) and P+200+K (admin endpoint)
+    #[arg(long, value_name = "P", default_value_t = 7000)]
+    pub base_port: u16,
+    /// One host name or IP address per node, in id order, separated by commas or spaces [default: all on 127.0.0.1]
+    #[arg(long, value_name = "HOST", num_args = 1..)]
+    pub hosts: Vec<String>,
+    /// Consensus protocol: raft, paxos and multi-paxos tolerate crashes; pbft and honeybadger tolerate f Byzantine nodes out of 3f+1
+    #[arg(long, value_name = "NAME", default_value = ProtocolKind::DEFAULT.name(), value_parser = ProtocolKind::NAMES)]
+    pub protocol: String,
+    /// PBFT and HoneyBadger: number of Byzantine nodes to tolerate [default: (nodes - 1) / 3, which must be at least 1]
+    #[arg(long = "f", value_name = "F")]
+    pub faulty: Option<usize>,
+    /// PBFT and HoneyBadger: number of native clients to create; each gets an id (from 64) and a key file
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub clients: usize,
+    /// Create one new node for a running cluster; FILE is the configuration of any existing node
+    #[arg(long, value_name = "FILE", requires = "id")]
+    pub join: Option<PathBuf>,
+    /// With --join: the id of the new node, which the cluster must never have used; `ctl members` shows the next free one
+    #[arg(id = "id", long = "id", value_name = "N", requires = "join")]
+    pub member_id: Option<u32>,
+    /// The same for programs that name an id up to 255; `member_id` takes precedence.
+    #[arg(skip)]
+    pub id: Option<u8>,
+    /// Size of each log segment file
+    #[arg(long, value_name = "SIZE", default_value = "64MiB")]
+    pub segment_bytes: String,
+    /// With --join, in a cluster that uses TLS: the CA's key [default: ca.key beside tls.ca_file]
+    #[arg(long, value_name = "FILE", requires = "join")]
+    pub ca_key: Option<PathBuf>,
+    /// Use this operator key from `quorate keygen`, such as one in an HSM, and write no operator.key
+    #[arg(long, value_name = "FILE", conflicts_with = "join")]
+    pub operator_key: Option<PathBuf>,
+    /// TLS and post-quantum cryptography. A node that joins takes both from the cluster.
+    #[command(flatten)]
+    pub security: Security,
+}
+
+/// A cluster on disk: where its files are and where its nodes will listen.
+#[derive(Clone, Debug)]
+pub struct Layout {
+    /// The cluster's name.
+    pub cluster: ClusterId,
+    /// The directory of it all.
+    pub dir: PathBuf,
+    /// Holds the token that changes ask for.
+    pub token_file: PathBuf,
+    /// Rising by id.
+    pub nodes: Vec<NodeLayout>,
+    /// Rising by id.
+    pub clients: Vec<ClientLayout>,
+    /// How many nodes of a pbft group may lie.
+    pub faulty: Option<usize>,
+    /// Holds the key that signs changes of members, keys and groups. No node needs it.
+    pub operator_file: Option<PathBuf>,
+}
+
+/// A native client on disk.
+#[derive(Clone, Debug)]
+pub struct ClientLayout {
+    /// The client's id.
+    pub id: NodeId,
+    /// The file that holds the client's private key.
+    pub key_file: PathBuf,
+}
+
+/// Runs the command.
+pub fn run(args: &InitArgs, output: Output) -> Result<(), Failure> {
+    run_with(args, &Topology::default(), output)
+}
+
+pub(super) fn run_with(args: &InitArgs, topology: &Topology, output: Output) -> Result<(), Failure> {
+    let layout = create_with(args, topology)?;
+    let first = layout.first_config()?;
+    let (catalog, shards) = (first.catalog(), first.cluster.shards);
+    let names = hosts::names(args, 1)?;
+    let warnings: Vec<String> =
+        hosts::warnings(&names).into_iter().chain(args.security.warning(&names)).collect();
+    output.print(
+        || {
+            layout.to_text(&topology::to_text(&catalog, shards))
+                + &args.security.advice(&layout.dir)
+                + &warnings.iter().map(|text| format!("\nWarning: {text}.")).collect::<String>()
+        },
+        || {
+            let mut json = layout.to_json();
+            topology::add_to_json(&mut json, &catalog, shards);
+            json["warnings"] = json!(warnings);
+            json["ca_file"] = json!(first.tls.as_ref().map(|tls| &tls.ca_file));
+            json["read_token_file"] = json!(first.admin.read_token_file);
+            json
+        },
+    );
+    Ok(())
+}
+
+/// Writes a whole cluster. Fails before the first write when anything is in the way.
+pub fn create(args: &InitArgs) -> Result<Layout, Failure> {
+    create_with(args, &Topology::default())
+}
+
+pub(super) fn create_with(args: &InitArgs, topology: &Topology) -> Result<Layout, Failure> {
+    let plan = Plan::new(
+        &InitArgs { hosts: hosts::names(args, 1)?, ..args.clone() },
+        topology.with_regional_classes(),
+    )?;
+    plan.refuse_to_overwrite()?;
+    plan.write()
+}
+
+/// Checks the arguments of `create_with`, and writes nothing.
+pub(super) fn check(args: &InitArgs, topology: &Topology) -> Result<(), Failure> {
+    Plan::new(&InitArgs { hosts: hosts::names(args, 1)?, ..args.clone() }, topology.clone()).map(drop)
+}
+
+/// Finds the cluster that an earlier `create` left in `dir`, by the configuration of its first node.
+pub fn open(dir: &Path) -> Result<Layout, Failure> {
+    let dir = std::path::absolute(dir).map_err(|e| Failure::io(dir, "resolve the path", &e))?;
+    let first = config::Layers::from_file(&dir.join("node-1.toml"))?.resolve()?;
+    let nodes = first.cluster.members.iter().map(|member| NodeLayout {
+        id: member.id,
+        config: dir.join(format!("node-{}.toml", member.id)),
+        client: member.client.clone(),
+        peer: member.peer.clone(),
+        admin: member.admin.clone().unwrap_or_default(),
+    });
+    Ok(Layout {
+        cluster: first.cluster.id,
+        token_file: first.admin.token_file.clone(),
+        nodes: nodes.collect(),
+        clients: first.cluster.clients.iter().map(|client| ClientLayout::new(&dir, client.id)).collect(),
+        faulty: first.group.protocol.capabilities().is_byzantine().then_some(first.group.faulty),
+        operator_file: first.cluster.operator.map(|_| operator_file(&dir)),
+        dir,
+    })
+}
+
+impl Layout {
+    /// The configuration of its first node, without the environment.
+    pub(super) fn first_config(&self) -> Result<config::Resolved, Failure> {
+        Ok(config::Layers::from_file(&self.nodes[0].config)?.resolve()?)
+    }
+
+    pub(super) fn to_text(&self, groups: &str) -> String {
+        let mut text =
+            format!("cluster {} of {} nodes in {}\n\n", self.cluster, self.nodes.len(), self.dir.display());
+        text += &self.table();
+        text += groups;
+        text += "\nStart each node:\n";
+        for node in &self.nodes {
+            text += &format!("  quorate start --config {}\n", node.config.display());
+        }
+        if !self.clients.is_empty() {
+            text += "\nStart a native client, a local Redis proxy that trusts no single node:\n";
+        }
+        for client in &self.clients {
+            text += &format!("  {}\n", client.command(&self.nodes[0].config));
+        }
+        if let Some(file) = &self.operator_file {
+            text += &format!(
+                "\nThe operator key {} authorizes changes of members and groups wherever PBFT or HoneyBadger is used. Nodes do not need it, so move it to a safe place.\n",
+                file.display()
+            );
+        }
+        text
+    }
+    /// One line a node: where it listens; and how many of a pbft group may lie.
+    pub fn table(&self) -> String {
+        let head = ["node", "clients", "peers", "admin"].map(String::from).to_vec();
+        let row = |n: &NodeLayout| vec![n.id.to_string(), n.client.clone(), n.peer.clone(), n.admin.clone()];
+        let table = columns(&std::iter::once(head).chain(self.nodes.iter().map(row)).collect::<Vec<_>>());
+        let lie = |f: usize| format!("\nUp to {f} of these {} nodes may be Byzantine.\n", self.nodes.len());
+        table + &self.faulty.map(lie).unwrap_or_default()
+    }
+    /// Returns the layout as JSON, for scripts.
+    pub fn to_json(&self) -> serde_json::Value {
+        let node = |n: &NodeLayout| json!({"id": n.id.0, "config": n.config, "client": n.client, "peer": n.peer, "admin": n.admin});
+        json!({
+            "cluster": self.cluster.to_string(),
+            "dir": self.dir,
+            "token_file": self.token_file,
+            "f": self.faulty,
+            "operator_file": self.operator_file,
+            "nodes": self.nodes.iter().map(node).collect::<Vec<_>>(),
+            "clients": self.clients.iter().map(|c| json!({"id": c.id.0, "key_file": c.key_file})).collect::<Vec<_>>(),
+        })
+    }
+}
+
+/// Everything that will be written, made in memory first.
+struct Plan {
+    layout: Layout,
+    keys: Vec<SecretKey>,
+    client_keys: Vec<SecretKey>,
+    protocol: ProtocolKind,
+    topology: Topology,
+    /// Every cluster gets one, because any cluster may get a Byzantine-tolerant group later.
+    operator: SigningKey,
+    is_operator_new: bool,
+    dealings: Vec<Dealing>,
+    segment_bytes: u64,
+    /// All nodes are on this machine.
+    together: bool,
+    security: Security,
+}
+
+/// How many of `count` nodes may be Byzantine; `None` if the protocol tolerates only crashes.
+fn faulty(protocol: ProtocolKind, requested: Option<usize>, count: usize) -> Result<Option<usize>, String> {
+    match (protocol.capabilities().is_byzantine(), requested) {
+        (false, Some(_)) => Err(format!(
+            "--f applies only to {}; leave it out, or choose --protocol {}",
+            ProtocolKind::titles_with(Capabilities::is_byzantine),
+            ProtocolKind::names_with(Capabilities::is_byzantine)
+        )),
+        (false, None) => Ok(None),
+        (true, None) if count < 4 => Err(format!(
+            "with {count} nodes, {} tolerates no Byzantine node; use at least 4 (3f + 1 tolerate f), or pass --f 0",
+            protocol.title()
+        )),
+        (true, _) => Ok(Some(requested.unwrap_or((count - 1) / 3))),
+    }
+}
+
+impl Plan {
+    fn new(args: &InitArgs, topology: Topology) -> Result<Plan, Failure> {
+        let usage = |message: String| Err(Failure::new(Exit::Usage, message));
+        let count = if args.hosts.is_empty() { args.nodes } else { args.hosts.len() };
+        if !(1..=NODES_MAX).contains(&count) {
+            return usage(format!(
+                "cannot create {count} nodes: a cluster has 1 to {NODES_MAX}; 3, 5 or 7 are usual"
+            ));
+        }
+        if 65_535 < usize::from(args.base_port) + 200 + count {
+            let highest = 65_535 - 200 - count;
+            return usage(format!(
+                "--base-port is {}, but ports end at 65535; choose at most {highest}",
+                args.base_port
+            ));
+        }
+        if CLIENTS_MAX < args.clients {
+            return usage(format!("--clients is {}, but a cluster has at most {CLIENTS_MAX}", args.clients));
+        }
+        let segment_bytes = match units::size(&args.segment_bytes) {
+            Ok(bytes) => bytes,
+            Err(why) => return usage(format!("--segment-bytes is {}, but {why}", args.segment_bytes)),
+        };
+        let protocol = ProtocolKind::named(&args.protocol).unwrap_or(ProtocolKind::DEFAULT);
+        let faulty = faulty(protocol, args.faulty, count).map_err(|why| Failure::new(Exit::Usage, why))?;
+        let mut entropy = SystemEntropy;
+        let mut cluster = ClusterId::default();
+        entropy.fill(&mut cluster.0);
+        let dir =
+            std::path::absolute(&args.dir).map_err(|e| Failure::io(&args.dir, "resolve the path", &e))?;
+        let nodes = (1..=count as u8).map(|id| NodeLayout::new(&dir, id, args)).collect();
+        let client = |place| ClientLayout::new(&dir, NodeId((NODES_MAX + 1 + place) as u8));
+        let clients = (0..args.clients).map(client).collect();
+        let operator_file = Some(args.operator_key.clone().unwrap_or_else(|| operator_file(&dir)));
+        let mut random = || {
+            let mut secret = [0; 32];
+            entropy.fill(&mut secret);
+            secret
+        };
+        let operator = operator_key(args, random())?;
+        let token_file = dir.join("admin.token");
+        let layout = Layout { cluster, token_file, dir, nodes, clients, faulty, operator_file };
+        let mut key = || SecretKey::generate(random(), args.security.post_quantum);
+        let keys = (0..count).map(|_| key()).collect();
+        let client_keys = (0..args.clients).map(|_| key()).collect();
+        let together = args.hosts.is_empty();
+        let dealings = Vec::new();
+        let mut plan = Plan {
+            protocol,
+            topology,
+            keys,
+            client_keys,
+            operator,
+            is_operator_new: args.operator_key.is_none(),
+            dealings,
+            segment_bytes,
+            together,
+            security: args.security,
+            layout,
+        };
+        plan.dealings = plan.layers(0)?.deal(&dealer::seed()).map_err(Topology::blame)?;
+        plan.check()?;
+        Ok(plan)
+    }
+
+    /// What a node will be told when it starts, the operator is told now.
+    fn check(&self) -> Result<(), Failure> {
+        for place in 0..self.layout.nodes.len() {
+            self.layers(place)?.resolve().map_err(Topology::blame)?;
+        }
+        Ok(())
+    }
+
+    fn layers(&self, place: usize) -> Result<config::Layers, Failure> {
+        let mut layers = config::Layers::from_text(&self.toml(place), &self.layout.nodes[place].config)?;
+        if !self.together {
+            layers.add_flag("(a password will be there)", "client.insecure", "true")?;
+            layers.settings.remove("client.password_file");
+        }
+        Ok(layers)
+    }
+
+    fn refuse_to_overwrite(&self) -> Result<(), Failure> {
+        let files = self.layout.nodes.iter().flat_map(|n| [n.config.clone(), n.key_file(), n.data_dir()]);
+        let files = files.chain(self.layout.clients.iter().map(|client| client.key_file.clone()));
+        let files = files.chain(self.layout.operator_file.clone().filter(|_| self.is_operator_new));
+        let files = files.chain(self.security.files(&self.layout.dir, &self.layout.nodes));
+        match files.chain([self.layout.token_file.clone(), self.password_file()]).find(|f| f.exists()) {
+            None => Ok(()),
+            Some(file) => Err(Failure::new(
+                Exit::Usage,
+                format!(
+                    "{} exists, and init never overwrites keys or data; choose another --dir or remove it",
+                    file.display()
+                ),
+            )),
+        }
+    }
+
+    fn write(self) -> Result<Layout, Failure> {
+        make_dir(&self.layout.dir)?;
+        let mut entropy = SystemEntropy;
+        let mut random = [0; 32];
+        entropy.fill(&mut random);
+        Token::create(&self.layout.token_file, random)
+            .map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
+        if !self.together {
+            entropy.fill(&mut random);
+            write_new(&self.password_file(), &format!("{}\n", to_hex(&random[..16])), 0o600)?;
+        }
+        for (place, node) in self.layout.nodes.iter().enumerate() {
+            write_new(&node.key_file(), &format!("{}\n", *self.keys[place].to_hex()), 0o600)?;
+            make_dir(&node.data_dir())?;
+            let identity = Identity { cluster: self.layout.cluster.0, node: node.id };
+            superblock::create(&node.data_dir(), identity, self.topology.shards.unwrap_or(1).into())
+                .map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
+            write_new(&node.config, &self.toml(place), 0o644)?;
+        }
+        for (client, key) in self.layout.clients.iter().zip(&self.client_keys) {
+            write_new(&client.key_file, &format!("{}\n", *key.to_hex()), 0o600)?;
+        }
+        if self.is_operator_new {
+            write_new(&operator_file(&self.layout.dir), &format!("{}\n", *self.operator.to_hex()), 0o600)?;
+        }
+        self.security.write(&self.layout.dir, &self.layout.nodes)?;
+        sync_dir(&self.layout.dir)?;
+        Ok(self.layout)
+    }
+
+    fn shares_its_host(&self, node: &NodeLayout) -> bool {
+        let host = |node: &NodeLayout| node.peer.rsplit_once(':').map(|(host, _)| host.to_ascii_lowercase());
+        self.together
+            || self.layout.nodes.iter().any(|other| other.id != node.id && host(other) == host(node))
+    }
+
+    fn password_file(&self) -> PathBuf {
+        self.layout.dir.join("client.password")
+    }
+
+    /// The configuration of one node: what differs from the defaults, and all members.
+    fn toml(&self, place: usize) -> String {
+        let node = &self.layout.nodes[place];
+        let mut text = format!(
+            "# Written by `quorate init`. Run `quorate config show --config FILE` on this file to list all settings.\n\n\
+             [node]\nid = {id}\ndir = \"node-{id}\"\nkey_file = \"node-{id}.key\"\n\n\
+             [admin]\ntoken_file = \"admin.token\"\n{tls}\n\
+             [log]\nsegment_bytes = \"{segment}\"\n\n",
+            id = node.id,
+            tls = self.security.to_toml(node),
+            segment = units::show_size(self.segment_bytes),
+        );
+        if !self.protocol.is_default() {
+            let faulty = self.layout.faulty.map(|f| format!("f = {f}\n")).unwrap_or_default();
+            text += &format!("[group]\nprotocol = \"{}\"\n{faulty}\n", self.protocol.name());
+        }
+        if self.shares_its_host(node) {
+            // Several nodes on one machine: pinned to the same cores they would only wait for each other.
+            text += "[placement]\npin = false\n\n";
+        }
+        if !self.together {
+            text += "[client]\npassword_file = \"client.password\"\n\n";
+        }
+        text += &format!("[cluster]\nid = \"{}\"\n", self.layout.cluster);
+        text += &format!("initial_level = {}\n", quorate_core::base::level::NEWEST);
+        text += self.security.cluster_toml();
+        text += &format!("operator = \"{}\"\n", self.operator.public());
+        text += &config::dealings::to_toml(&self.dealings);
+        text += &self.topology.to_toml();
+        for (member, key) in self.layout.nodes.iter().zip(&self.keys) {
+            let region = self.topology.regions.as_ref().map(|it| it.region_of(member.id, self.keys.len()));
+            text += &member_toml("members", &member.as_member(key));
+            text += &config::regions::line("region", region);
+        }
+        for (client, key) in self.layout.clients.iter().zip(&self.client_keys) {
+            text += &format!(
+                "\n[[cluster.clients]]\nid = {}\nkey = \"{}\"\nsigning_key = \"{}\"\n",
+                client.id,
+                key.public(),
+                key.signing().public()
+            );
+        }
+        text
+    }
+}
+
+fn operator_key(args: &InitArgs, entropy: [u8; 32]) -> Result<SigningKey, Failure> {
+    let post_quantum = args.security.post_quantum;
+    let Some(file) = &args.operator_key else {
+        return Ok(SigningKey::generate_operator(entropy, post_quantum));
+    };
+    let key = crate::operator_key::read_key(file)?;
+    let checked = quorate_node::identity::keys::check_kind(file, key.is_post_quantum(), post_quantum);
+    checked.map(|()| key).map_err(|why| Failure::new(Exit::Usage, why))
+}
+
+/// Where the operator's key is written.
+fn operator_file(dir: &Path) -> PathBuf {
+    dir.join("operator.key")
+}
+
+impl ClientLayout {
+    fn new(dir: &Path, id: NodeId) -> ClientLayout {
+        ClientLayout { id, key_file: dir.join(format!("client-{id}.key")) }
+    }
+    /// Returns the command line that starts this client.
+    fn command(&self, config: &Path) -> String {
+        format!("quorate client --config {} --key-file {}", config.display(), self.key_file.display())
+    }
+}
+
+#[cfg(test)]
+impl InitArgs {
+    /// A Raft cluster of so many nodes, all on this machine.
+    pub(super) fn of(dir: &Path, nodes: usize) -> InitArgs {
+        let (dir, protocol, segment_bytes) = (dir.to_owned(), "raft".into(), "4MiB".into());
+        InitArgs {
+            dir,
+            nodes,
+            base_port: 7000,
+            hosts: Vec::new(),
+            protocol,
+            faulty: None,
+            clients: 0,
+            join: None,
+            member_id: None,
+            id: None,
+            ca_key: None,
+            operator_key: None,
+            security: Security::default(),
+            segment_bytes,
+        }
+    }
+}
+
+impl NodeLayout {
+    pub(super) fn new(dir: &Path, id: u8, args: &InitArgs) -> NodeLayout {
+        let host = args.hosts.get(usize::from(id) - 1).map_or("127.0.0.1", String::as_str);
+        let address = |offset: u16| format!("{host}:{}", args.base_port + offset + u16::from(id));
+        NodeLayout {
+            id: NodeId(id),
+            config: dir.join(format!("node-{id}.toml")),
+            client: address(0),
+            peer: address(100),
+            admin: address(200),
+        }
+    }
+    /// As all configurations list it.
+    fn as_member(&self, key: &SecretKey) -> config::Member {
+        let (id, peer, client) = (self.id, self.peer.clone(), self.client.clone());
+        let (admin, signing_key) = (Some(self.admin.clone()), Some(key.signing().public()));
+        config::Member { id, peer, client, admin, key: key.public(), signing_key }
+    }
+    pub(super) fn key_file(&self) -> PathBuf {
+        self.config.with_extension("key")
+    }
+    pub(super) fn data_dir(&self) -> PathBuf {
+        self.config.with_extension("")
+    }
+}
+
+/// A member as a configuration lists it.
+pub(super) fn member_toml(array: &str, member: &config::Member) -> String {
+    member_toml_with_id(array, member.id.0.into(), member)
+}
+
+/// The same for a member whose id may differ from its position.
+pub(super) fn member_toml_with_id(array: &str, id: u32, member: &config::Member) -> String {
+    let config::Member { peer, client, admin, key, signing_key, .. } = member;
+    let mut text = format!("\n[[cluster.{array}]]\nid = {id}\npeer = \"{peer}\"\nclient = \"{client}\"\n");
+    text += &admin.iter().map(|admin| format!("admin = \"{admin}\"\n")).collect::<String>();
+    text += &format!("key = \"{key}\"\n");
+    text + &signing_key.iter().map(|key| format!("signing_key = \"{key}\"\n")).collect::<String>()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_runtime::io::scratch::Scratch;
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt;
+
+    fn args(dir: &Path, nodes: usize, hosts: &[&str]) -> InitArgs {
+        let hosts = hosts.iter().map(|h| h.to_string()).collect();
+        InitArgs { hosts, ..InitArgs::of(dir, nodes) }
+    }
+
+    #[test]
+    fn every_node_gets_a_configuration_that_resolves_and_a_key_of_its_own() {
+        let scratch = Scratch::new("init-resolves");
+        let layout = create(&args(scratch.path(), 5, &[])).unwrap();
+        assert_eq!(open(scratch.path()).unwrap().to_json(), layout.to_json());
+        let resolved =
+            layout.nodes.iter().map(|n| config::Layers::from_file(&n.config).unwrap().resolve().unwrap());
+        for (place, config) in resolved.enumerate() {
+            assert_eq!(usize::from(config.node.id.0), place + 1);
+            assert_eq!(config.cluster.members.len(), 5);
+            assert_eq!(config.cluster.id, layout.cluster);
+            assert_eq!(config.client.listen, format!("127.0.0.1:{}", 7001 + place));
+            assert_eq!(config.log.segment_bytes, 4 << 20);
+            let secret = SecretKey::parse(fs::read_to_string(&config.node.key_file).unwrap().trim()).unwrap();
+            assert_eq!(secret.public(), config.own_member().key);
+            let mode = |p: &Path| fs::metadata(p).unwrap().permissions().mode() & 0o777;
+            assert_eq!((mode(&config.node.key_file), mode(&config.admin.token_file)), (0o600, 0o600));
+            assert_eq!(mode(&config.node.dir), 0o700);
+        }
+    }
+
+    #[test]
+    fn a_pbft_group_that_bears_no_liar_is_made_only_if_that_is_said() {
+        let scratch = Scratch::new("init-none-lies");
+        for (nodes, faulty, says) in [(3, Some(0), "0 of these 3"), (7, None, "2 of these 7")] {
+            let dir = scratch.path().join(nodes.to_string());
+            let layout =
+                create(&InitArgs { protocol: "pbft".into(), faulty, ..args(&dir, nodes, &[]) }).unwrap();
+            assert!(layout.table().contains(says), "{}", layout.table());
+        }
+    }
+
+    #[test]
+    fn a_pbft_group_has_an_operator_whose_key_only_its_owner_reads() {
+        let scratch = Scratch::new("init-operator");
+        let args = InitArgs { protocol: "pbft".into(), ..args(scratch.path(), 4, &[]) };
+        let layout = create(&args).unwrap();
+        assert_eq!(open(scratch.path()).unwrap().to_json(), layout.to_json());
+        let file = layout.operator_file.expect("it is a pbft group");
+        assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+        let key = SigningKey::parse(fs::read_to_string(&file).unwrap().trim()).unwrap();
+        for node in &layout.nodes {
+            let config = config::Layers::from_file(&node.config).unwrap().resolve().unwrap();
+            assert_eq!(config.cluster.operator, Some(key.public()));
+        }
+    }
+
+    #[test]
+    fn groups_and_shards_reach_every_node_and_a_bad_group_is_named_by_its_flag() {
+        let scratch = Scratch::new("init-groups");
+        let with = |flags: &[&str]| {
+            let groups = flags.iter().map(|flag| topology::definition(flag).unwrap()).collect();
+            Topology { groups, partitions: Some(3), shards: Some(2), ..Topology::default() }
+        };
+        for (nodes, flags, part) in [
+            (3, &["rules:pbft:rules:"][..], "--group rules: a pbft group needs at least 4"),
+            (4, &["a:raft:x", "b:raft:x"], "--group b: the prefix \"x\" belongs to"),
+            (4, &["a:raft:"], "--group a: the prefix has 0 bytes"),
+        ] {
+            let error = create_with(&args(scratch.path(), nodes, &[]), &with(flags)).unwrap_err();
+            assert!(error.exit == Exit::Usage && error.message.contains(part), "{error}");
+        }
+        let layout = create_with(&args(scratch.path(), 4, &[]), &with(&["rules:pbft:a\"b:"])).unwrap();
+        assert!(layout.operator_file.as_ref().is_some_and(|file| file.exists()));
+        for node in &layout.nodes {
+            let config = config::Layers::from_file(&node.config).unwrap().resolve().unwrap();
+            let rules = config.catalog().named("rules").cloned().unwrap();
+            assert_eq!((rules.prefix.as_str(), rules.ids(), rules.faulty), ("a\"b:", 4..5, 1));
+            assert!(quorate_runtime::log::directory(&config.node.dir, 1).is_dir());
+        }
+    }
+
+    #[test]
+    fn nothing_is_ever_overwritten() {
+        let scratch = Scratch::new("init-twice");
+        create(&args(scratch.path(), 3, &[])).unwrap();
+        let key = fs::read(scratch.path().join("node-1.key")).unwrap();
+        let error = create(&args(scratch.path(), 3, &[])).unwrap_err();
+        assert_eq!(error.exit, Exit::Usage);
+        assert!(error.message.contains("never overwrites"), "{error}");
+        assert_eq!(fs::read(scratch.path().join("node-1.key")).unwrap(), key);
+    }
+
+    #[test]
+    fn nodes_on_several_hosts_get_a_password() {
+        let scratch = Scratch::new("init-hosts");
+        let layout = create(&args(scratch.path(), 1, &["10.0.0.1", "10.0.0.2", "10.0.0.3"])).unwrap();
+        let config = config::Layers::from_file(&layout.nodes[2].config).unwrap().resolve().unwrap();
+        assert_eq!(config.client.listen, "10.0.0.3:7003");
+        assert!(config.client.password.is_some());
+    }
+
+    #[test]
+    fn nodes_that_share_a_host_are_not_pinned_to_the_same_core() {
+        let scratch = Scratch::new("init-shared");
+        let layout = create(&args(scratch.path(), 1, &["a b A"])).unwrap();
+        let pin =
+            |n: &NodeLayout| config::Layers::from_file(&n.config).unwrap().resolve().unwrap().placement.pin;
+        assert_eq!(layout.nodes.iter().map(pin).collect::<Vec<_>>(), [false, true, false]);
+    }
+
+    #[test]
+    fn what_cannot_be_is_refused_before_anything_is_written() {
+        let scratch = Scratch::new("init-refused");
+        let dir = scratch.path().join("new");
+        for (change, part) in [
+            (InitArgs { nodes: 0, ..args(&dir, 0, &[]) }, "1 to 63"),
+            (InitArgs { nodes: 64, ..args(&dir, 0, &[]) }, "1 to 63"),
+            (InitArgs { base_port: 65_400, ..args(&dir, 3, &[]) }, "at most 65332"),
+            (InitArgs { segment_bytes: "1MiB".into(), ..args(&dir, 3, &[]) }, "from 4MiB to 1GiB"),
+            (InitArgs { faulty: Some(1), ..args(&dir, 4, &[]) }, "choose --protocol pbft"),
+            (
+                InitArgs { faulty: Some(2), protocol: "pbft".into(), ..args(&dir, 6, &[]) },
+                "tolerate at most 1",
+            ),
+            (InitArgs { protocol: "pbft".into(), ..args(&dir, 3, &[]) }, "tolerates no Byzantine node"),
+            (InitArgs { segment_bytes: "big".into(), ..args(&dir, 3, &[]) }, "write a size like"),
+        ] {
+            let error = create(&change).unwrap_err();
+            assert!(error.message.contains(part), "{error}");
+            assert!(!dir.exists());
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! The groups and shards of a new cluster: the flags that `init` and `demo` share, and how both show the result.
+
+use super::regions::{self, RegionNames};
+use crate::exit::{Exit, Failure};
+use crate::output::columns;
+use clap::Args;
+use quorate_core::catalog::{Catalog, Class, Definition};
+use quorate_runtime::config::cluster::SHARDS_MAX;
+use quorate_runtime::config::knobs::GROUPS_KEY;
+use quorate_runtime::config::{Cluster, ConfigError, groups, units};
+use serde_json::{Value, json};
+
+/// The groups and shards that were asked for.
+#[derive(Args, Debug, Clone, Default)]
+pub(crate) struct Topology {
+    /// Replicate the keys that begin with PREFIX in a group of their own, like rules:pbft:rules: (repeatable)
+    #[arg(long = "group", value_name = "NAME:PROTOCOL:PREFIX", value_parser = definition)]
+    pub groups: Vec<Definition>,
+    /// Spread the keys without a matching prefix over K groups by hash slot, 1 to 16384 [default: 1]
+    #[arg(long, value_name = "K", value_parser = groups::partitions)]
+    pub partitions: Option<u32>,
+    /// Shards per node, each with its own thread, log and links, 1 to 64; cannot be changed later [default: 1]
+    #[arg(long, value_name = "S", value_parser = shards)]
+    pub shards: Option<u8>,
+    /// Regions of --nodes nodes each [default: 3], as a count or as names like eu,us,ap; each gets a group for the keys that begin with its name and a colon, and four or more share a hierarchical one for global:
+    #[arg(long, value_name = "R", value_parser = regions::parse)]
+    pub regions: Option<RegionNames>,
+}
+
+impl Topology {
+    /// The topology with which a cluster began.
+    pub fn of(cluster: &Cluster) -> Topology {
+        Topology {
+            groups: cluster.groups.clone(),
+            partitions: Some(cluster.partitions),
+            shards: Some(cluster.shards),
+            regions: RegionNames::of(&cluster.regions),
+        }
+    }
+
+    /// The same with the classes that its regions bring.
+    pub fn with_regional_classes(&self) -> Topology {
+        let regional = self.regions.iter().flat_map(RegionNames::classes);
+        Topology { groups: self.groups.iter().cloned().chain(regional).collect(), ..self.clone() }
+    }
+
+    /// The end of a `[cluster]` section: the settings that differ from their defaults, then the tables of the groups.
+    pub fn to_toml(&self) -> String {
+        let numbers = [("shards", self.shards.map(u32::from)), ("partitions", self.partitions)];
+        let line =
+            |(key, value): (&str, Option<u32>)| Some(format!("{key} = {}\n", value.filter(|n| *n != 1)?));
+        numbers.into_iter().filter_map(line).chain(self.groups.iter().map(groups::to_toml)).collect()
+    }
+
+    /// Names the flag instead of a line in a configuration file that has not been written.
+    pub fn blame(error: ConfigError) -> Failure {
+        match error {
+            ConfigError::BadValue(bad) if bad.key.starts_with(GROUPS_KEY) => {
+                Failure::new(Exit::Usage, format!("--group {}: {}; {}", bad.value, bad.limit, bad.cure))
+            }
+            ConfigError::BadValue(bad) if bad.key == "cluster.partitions" => Failure::new(
+                Exit::Usage,
+                format!("--partitions is {}, but {}; {}", bad.value, bad.limit, bad.cure),
+            ),
+            error => error.into(),
+        }
+    }
+
+    /// Its groups as `--group` takes them, sorted; `None` if it has none.
+    pub fn group_flags(&self) -> Option<String> {
+        let flag = |group: &Definition| format!("{}:{}:{}", group.name, group.protocol.name(), group.prefix);
+        let mut flags: Vec<String> = self.groups.iter().map(flag).collect();
+        flags.sort();
+        (!flags.is_empty()).then(|| flags.join(" "))
+    }
+}
+
+pub(crate) fn shards(text: &str) -> Result<u8, String> {
+    match units::integer(text).map_err(|why| why.to_string())? {
+        count if (1..=SHARDS_MAX as u64).contains(&count) => Ok(count as u8),
+        _ => Err(format!("it must be from 1 to {SHARDS_MAX}; choose at most the number of cores")),
+    }
+}
+
+/// Reads `NAME:PROTOCOL:PREFIX`. The prefix is everything after the second colon.
+pub(crate) fn definition(text: &str) -> Result<Definition, String> {
+    let mut parts = text.trim().splitn(3, ':');
+    let (Some(name), Some(protocol), Some(prefix)) = (parts.next(), parts.next(), parts.next()) else {
+        return Err("it needs three parts; write NAME:PROTOCOL:PREFIX, like rules:pbft:rules:".into());
+    };
+    // Each of these would create a group that never receives the keys that were meant.
+    if prefix.starts_with(char::is_whitespace) {
+        return Err("the prefix begins with a space; remove it".into());
+    }
+    if prefix.ends_with('*') {
+        return Err("the prefix is not a pattern; leave out the `*`".into());
+    }
+    let is_definition =
+        |rest: &str| rest.split(':').nth(1).is_some_and(|word| groups::protocol(word).is_ok());
+    if prefix.split([',', ' ', ';']).skip(1).any(is_definition) {
+        return Err("it holds several groups; repeat --group for each".into());
+    }
+    Ok(Definition {
+        name: name.trim().to_owned(),
+        protocol: groups::protocol(protocol).map_err(|why| why.to_string())?,
+        prefix: prefix.to_owned(),
+        nodes: None,
+        partitions: 1,
+        memory_max: None,
+        locality: Default::default(),
+    })
+}
+
+/// A table of the classes and a line on the shards, each after an empty line. Empty for one group on one shard.
+pub(crate) fn to_text(catalog: &Catalog, shards: u8) -> String {
+    let mut text = String::new();
+    for region in catalog.regions.names() {
+        let nodes: Vec<String> = catalog.regions.nodes(region).iter().map(|id| id.to_string()).collect();
+        text += &format!(
+            "{}Region {region}: nodes {}\n",
+            if text.is_empty() { "\n" } else { "" },
+            nodes.join(",")
+        );
+    }
+    if 1 < catalog.group_count() {
+        let head = ["group", "protocol", "keys", "partitions", "nodes"].map(String::from).to_vec();
+        let row = |class: &Class| {
+            let keys = match class.prefix.as_str() {
+                "" if catalog.active().count() == 1 => "all".to_owned(),
+                "" => "all others".to_owned(),
+                prefix => format!("{prefix}*"),
+            };
+            let nodes = class.members.iter().map(|id| id.to_string()).collect::<Vec<_>>().join(",");
+            vec![class.name.clone(), class.protocol.name().into(), keys, class.partitions.to_string(), nodes]
+        };
+        text += "\n";
+        text += &columns(&std::iter::once(head).chain(catalog.active().map(row)).collect::<Vec<_>>());
+    }
+    if 1 < shards {
+        text += &format!("\nEach node runs {shards} shards.\n");
+    }
+    text
+}
+
+/// Adds `shards` and `groups` to a JSON object.
+pub(crate) fn add_to_json(object: &mut Value, catalog: &Catalog, shards: u8) {
+    let group = |class: &Class| {
+        json!({
+            "name": class.name, "id": class.first_group.0, "protocol": class.protocol.name(), "prefix": class.prefix,
+            "partitions": class.partitions, "members": class.members.iter().map(|id| id.0).collect::<Vec<_>>(),
+        })
+    };
+    let region = |name| json!({"name": name, "nodes": catalog.regions.nodes(name).iter().map(|id| id.0).collect::<Vec<_>>()});
+    object["regions"] = catalog.regions.names().into_iter().map(region).collect();
+    object["shards"] = json!(shards);
+    object["groups"] = catalog.active().map(group).collect();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prefix_keeps_its_colons_and_common_mistakes_are_named() {
+        for (typed, prefix) in [("rules:pbft:rules:", "rules:"), (" rules : PBFT:a:b:c\r", "a:b:c")] {
+            let found = definition(typed).unwrap();
+            assert_eq!(
+                (&found.name[..], found.protocol.name(), &found.prefix[..]),
+                ("rules", "pbft", prefix)
+            );
+        }
+        for (typed, cause) in [
+            ("rules:pbft", "three parts"),
+            ("rules:rules:pbft", "one of raft, pbft"),
+            ("rules:pbft:rules:*", "not a pattern"),
+            ("rules: pbft: rules:", "begins with a space"),
+            ("a:raft:a:,b:pbft:b:", "repeat --group"),
+        ] {
+            let error = definition(typed).unwrap_err();
+            assert!(error.contains(cause), "{typed}: {error}");
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Reads the operator's signing key.
+
+use crate::exit::{Exit, Failure};
+use quorate_core::crypto::SigningKey;
+use quorate_node::identity::keys::read_operator;
+use std::io::ErrorKind;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+pub(crate) fn read_key(path: &Path) -> Result<SigningKey, Failure> {
+    let io = |error: std::io::Error| {
+        let message = format!(
+            "cannot read the operator key {}: {error}; pass the file that `quorate init` wrote with --operator-key FILE",
+            path.display()
+        );
+        Failure::new(Exit::Io, message)
+    };
+    let mode = std::fs::metadata(path).map_err(io)?.permissions().mode() & 0o7777;
+    if mode & 0o077 != 0 {
+        let path = path.display();
+        let message = format!(
+            "the operator key {path} is accessible to other users (mode {mode:04o}); run: chmod 600 {path}"
+        );
+        return Err(Failure::new(Exit::Io, message));
+    }
+    read_operator(path, give_up).map_err(|error| {
+        let verdict = if error.kind() == ErrorKind::InvalidData { "is invalid" } else { "cannot be used" };
+        Failure::new(Exit::Io, format!("the operator key {} {verdict}: {error}", path.display()))
+    })
+}
+
+/// Ends the command when the operator's HSM has stopped signing. Every change can continue after an interruption.
+fn give_up(why: &str) -> ! {
+    eprintln!("quorate: {why}; repeat the command when the token works");
+    std::process::exit(Exit::Io as i32)
+}

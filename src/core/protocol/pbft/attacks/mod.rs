@@ -1,0 +1,403 @@
+//! Liars: what corrupted replicas of a PBFT group do, one file an attack. An attack twists what the correct replica of a corrupted node
+//! wants to say, keeps things from it, and says what it likes in the name and with the keys of all nodes that are corrupted. Several
+//! go together. The simulator (`sim::byzantine`) and a node of a test (`node::byzantine`) put the same ones between a replica and everybody else;
+//! at a node they also stand between its store and who is told what it replied.
+//!
+//! Their power is that of the adversary of Castro and Liskov (1999, 2): it sees all messages, coordinates the faulty nodes and delays
+//! the correct ones, and cannot forge a correct node's tag or signature.
+
+mod changes;
+mod checkpoints;
+mod decisions;
+mod equivocate;
+mod flood;
+mod greedy;
+pub mod mutate;
+mod omit_prepared;
+mod parting;
+mod poison;
+mod replay;
+mod replies;
+mod requests;
+mod silent;
+mod slow;
+mod small_batches;
+mod spoiling;
+mod two_faced;
+mod unfair;
+
+pub use crate::protocol::bft::{Attack, Fate, Word};
+pub use mutate::mutate;
+
+use super::{NUMBER_MAX, Options, Quorum};
+use crate::base::{GROUP_ONE, Instant, NodeId, NodeSet, Prng, View};
+use crate::crypto::{Keyring, Mac, Signature};
+use crate::wire::Message as Any;
+use crate::wire::pbft::{
+    Ballot, Change, Message, Phase, Proposal, Status, Vote, digest, signed_checkpoint, signed_proposals,
+};
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// `None` for an attack on another protocol.
+fn make(attack: Attack, scene: &mut Scene) -> Option<Box<dyn Lie>> {
+    Some(match attack {
+        Attack::Silent => Box::new(silent::Mute),
+        Attack::Omitting => Box::new(silent::Silent::to_some(scene)),
+        Attack::Equivocating => Box::new(equivocate::Equivocating::new(scene)),
+        Attack::TwoFaced => Box::new(two_faced::TwoFaced::new(scene)),
+        Attack::Spoiling => Box::new(spoiling::Spoiling::new(scene)),
+        Attack::Slow => Box::new(slow::Slow::new(scene)),
+        Attack::Unfair => Box::new(unfair::Unfair::new(scene)),
+        Attack::OmitsPrepared => Box::new(omit_prepared::OmitsPrepared::new(scene)),
+        Attack::FalseChanges => Box::new(changes::FalseChanges::new(scene)),
+        Attack::FalseCheckpoints => Box::new(checkpoints::FalseCheckpoints::new(scene)),
+        Attack::PoisonedState => Box::new(poison::PoisonedState::new(scene)),
+        Attack::FalseDecisions => Box::new(decisions::FalseDecisions::new(scene)),
+        Attack::Replaying => Box::new(replay::Replaying::new(scene)),
+        Attack::ForgedRequests => Box::new(requests::ForgedRequests::new(scene)),
+        Attack::Flooding => Box::new(flood::Flooding::new(scene)),
+        Attack::Mutating => Box::new(mutate::Mutating::new(scene)),
+        Attack::Parting => Box::new(parting::Parting::new(scene)),
+        Attack::FalseReplies => Box::new(replies::FalseReplies),
+        Attack::Greedy => Box::new(greedy::Greedy::new(scene)),
+        Attack::SmallBatches => Box::new(small_batches::SmallBatches),
+        Attack::BadShares | Attack::BadShards | Attack::BadCiphertexts | Attack::FalseClocks => return None,
+    })
+}
+
+/// What attacks know and may use.
+pub struct Scene {
+    /// The adversary's dice.
+    pub prng: Prng,
+    /// The current time.
+    pub now: Instant,
+    /// How many nodes there are.
+    pub nodes: usize,
+    /// The nodes whose keys the adversary holds.
+    pub corrupted: NodeSet,
+    /// What the group is tuned by.
+    pub options: Options,
+    /// Sizes of quorums.
+    pub quorum: Quorum,
+    /// The newest view that a correct node has spoken of.
+    pub view: View,
+    keys: BTreeMap<NodeId, Keyring>,
+    leader_offset: usize,
+}
+
+impl Scene {
+    /// Iterates over the ids of all nodes, from 1.
+    pub fn all(&self) -> impl Iterator<Item = NodeId> + use<> {
+        (1..=self.nodes as u8).map(NodeId)
+    }
+    /// Those that are not corrupted.
+    pub fn correct(&self) -> impl Iterator<Item = NodeId> + use<> {
+        let corrupted = self.corrupted;
+        self.all().filter(move |node| !corrupted.contains(*node))
+    }
+    /// Returns the primary of `view`.
+    pub fn primary_of(&self, view: View) -> NodeId {
+        NodeId(super::primary_index(view, self.leader_offset, self.nodes) as u8 + 1)
+    }
+    /// One of the corrupted.
+    pub fn any_liar(&mut self) -> NodeId {
+        let at = self.prng.below(self.corrupted.len() as u64) as usize;
+        self.corrupted.iter().nth(at).expect("somebody is corrupted")
+    }
+    /// One of the correct.
+    pub fn any_correct(&mut self) -> NodeId {
+        let count = (self.nodes - self.corrupted.len()) as u64;
+        let at = self.prng.below(count) as usize;
+        self.correct().nth(at).expect("somebody is correct")
+    }
+    /// Whom a flood goes to that answers one message: one of the correct, or all of them where votes are collected, for there a backup hears
+    /// so much less.
+    pub fn flooded(&mut self) -> NodeSet {
+        let (one, is_collected) = (self.any_correct(), self.options.collect_from <= self.nodes);
+        self.correct().filter(|node| is_collected || *node == one).collect()
+    }
+    /// The message with whatever signature of `from` it needs.
+    pub fn signed(&self, from: NodeId, message: Message) -> Message {
+        sign(&self.keys[&from], message)
+    }
+    /// What convinces `to` that a corrupted node says this.
+    fn mac(&self, from: NodeId, to: NodeId, message: &[u8]) -> Mac {
+        self.keys[&from].mac(to, message).unwrap_or_default()
+    }
+    /// A ballot as votes that go to each replica itself: so attacks can tell each something else.
+    fn spread(&self, word: &Word) -> Option<Vec<Word>> {
+        let Any::Pbft(Message::Ballot(Ballot { phase, view, votes, .. })) = &word.message else {
+            return None;
+        };
+        let message = match phase {
+            Phase::Prepare => Message::Prepare { view: *view, votes: votes.clone() },
+            Phase::Commit => Message::Commit { view: *view, votes: votes.clone() },
+        };
+        let others = self.all().filter(|node| *node != word.from);
+        Some(others.map(|to| Word { to, message: message.clone().into(), ..*word }).collect())
+    }
+    /// Signs as a corrupted node.
+    pub fn sign(&self, from: NodeId, message: &[u8]) -> Signature {
+        self.keys[&from].sign(message)
+    }
+}
+
+/// What an attack does. Whatever it does not say stays as it is.
+trait Lie: Send {
+    /// A corrupted node's replica, or an attack before this one, wants to say `message`. What is said instead goes into `out`.
+    fn twist(&mut self, _scene: &mut Scene, word: Word, out: &mut Vec<Word>) {
+        out.push(word);
+    }
+    /// A correct node says `message`, to whomever. What is said thereupon goes into `out`.
+    fn overhear(&mut self, _scene: &mut Scene, _from: NodeId, _message: &Message, _out: &mut Vec<Word>) {}
+    /// Whether and when a corrupted node's replica is to hear of this.
+    fn hears(&mut self, _scene: &mut Scene, _from: NodeId, _message: &Any) -> Fate {
+        Fate::Pass
+    }
+    /// What becomes of a correct node's message, while the network obeys.
+    fn fate(&mut self, _scene: &mut Scene, _from: NodeId, _to: NodeId, _message: &Any) -> Fate {
+        Fate::Pass
+    }
+}
+
+/// A word of PBFT.
+fn word(from: NodeId, to: NodeId, message: Message) -> Word {
+    Word { from, to, message: message.into(), after: Duration::ZERO }
+}
+
+/// Most words that wait to be said.
+const WORDS_MAX: usize = 256;
+/// Requests that are still made up once the network obeys nobody.
+const CALM_REQUESTS_MAX: usize = 200;
+
+/// Corrupted nodes and their attacks.
+pub struct Liars {
+    scene: Scene,
+    attacks: Vec<Box<dyn Lie>>,
+    /// Words that the attacks have thought of by themselves.
+    waiting: VecDeque<Word>,
+    /// Requests that they may still make up.
+    requests_left: usize,
+    is_calm: bool,
+}
+
+impl Liars {
+    /// What the nodes do whose `keys` they have, of a group of the nodes 1 to `nodes`.
+    ///
+    /// # Panics
+    /// When more are corrupted than the group endures, or none.
+    pub fn new(
+        prng: Prng,
+        nodes: usize,
+        options: Options,
+        keys: BTreeMap<NodeId, Keyring>,
+        attacks: &[Attack],
+    ) -> Liars {
+        let quorum = options.quorum(nodes);
+        let corrupted: NodeSet = keys.keys().copied().collect();
+        assert!(!corrupted.is_empty() && corrupted.len() <= quorum.f());
+        let (now, view) = (Instant::ZERO, View::ZERO);
+        let mut scene = Scene { prng, now, nodes, corrupted, options, quorum, view, keys, leader_offset: 0 };
+        let attacks = attacks.iter().filter_map(|attack| make(*attack, &mut scene)).collect();
+        let (waiting, requests_left) = (VecDeque::new(), usize::MAX);
+        Liars { scene, attacks, waiting, requests_left, is_calm: false }
+    }
+
+    /// Sets the offset by which the attacked group rotates its primaries.
+    #[must_use]
+    pub fn with_leader_offset(mut self, offset: Option<usize>) -> Liars {
+        self.scene.leader_offset = offset.unwrap_or(0);
+        self
+    }
+
+    fn wait(&mut self, words: Vec<Word>) {
+        for word in words {
+            let is_request = matches!(word.message, Any::Pbft(Message::Request { .. }));
+            if self.waiting.len() < WORDS_MAX && (!is_request || 0 < self.requests_left) {
+                self.requests_left -= usize::from(is_request);
+                self.waiting.push_back(word);
+            }
+        }
+    }
+}
+
+impl Liars {
+    /// The nodes that lie.
+    pub fn corrupted(&self) -> NodeSet {
+        self.scene.corrupted
+    }
+
+    /// A corrupted node's replica wants to say `word`. What is said instead goes into `out`.
+    pub fn instead(&mut self, now: Instant, word: Word, out: &mut Vec<Word>) {
+        self.scene.now = now;
+        let Some(votes) = self.scene.spread(&word) else { return out.extend(self.twisted(vec![word])) };
+        let twisted = self.twisted(votes.clone());
+        // Votes without a ballot are a lie of their own, which ends the fast path: other attacks would never meet that.
+        out.extend(if twisted == votes { vec![word] } else { twisted });
+    }
+
+    fn twisted(&mut self, mut words: Vec<Word>) -> Vec<Word> {
+        for attack in &mut self.attacks {
+            let mut next = Vec::new();
+            words.into_iter().for_each(|word| attack.twist(&mut self.scene, word, &mut next));
+            words = next;
+        }
+        words
+    }
+
+    /// Whether and when a corrupted node's replica is to hear of this.
+    pub fn hears(&mut self, now: Instant, from: NodeId, message: &Any) -> Fate {
+        self.scene.now = now;
+        first_of(self.attacks.iter_mut().map(|attack| attack.hears(&mut self.scene, from, message)))
+    }
+
+    /// What they say of their own accord: asked after each message that they heard or said.
+    pub fn unasked(&mut self, out: &mut Vec<Word>) {
+        // A few at a time: each is a message of which correct nodes may say more.
+        out.extend(self.waiting.drain(..self.waiting.len().min(4)));
+    }
+
+    /// A correct node's message is overheard. What becomes of it, where the network obeys.
+    pub fn fate(&mut self, now: Instant, from: NodeId, to: NodeId, message: &Any) -> Fate {
+        self.scene.now = now;
+        if let Any::Pbft(said) = message {
+            // No replica takes a later one: another liar has made it up.
+            if let Some(view) = view_of(said).filter(|view| view.0 < NUMBER_MAX) {
+                self.scene.view = self.scene.view.max(view);
+            }
+            let mut words = Vec::new();
+            let overhear =
+                |attack: &mut Box<dyn Lie>| attack.overhear(&mut self.scene, from, said, &mut words);
+            self.attacks.iter_mut().for_each(overhear);
+            self.wait(words);
+        }
+        if self.is_calm {
+            return Fate::Pass;
+        }
+        first_of(self.attacks.iter_mut().map(|attack| attack.fate(&mut self.scene, from, to, message)))
+    }
+
+    /// From now on the network obeys nobody. Lies go on, but for floods of requests, which come to an end: each well-signed one is
+    /// work that a correct group does, so while they come it is never done.
+    pub fn calm(&mut self) {
+        self.is_calm = true;
+        self.requests_left = self.requests_left.min(CALM_REQUESTS_MAX);
+    }
+}
+
+/// What the first attack wants that does not let it pass. All are asked: some only listen.
+fn first_of(fates: impl Iterator<Item = Fate>) -> Fate {
+    fates.fold(Fate::Pass, |first, next| if first == Fate::Pass { next } else { first })
+}
+
+/// The message with whatever signature it needs, in the order that `wire` asks for.
+pub fn sign(keys: &Keyring, message: Message) -> Message {
+    match message {
+        Message::PrePrepare { view, proposals, signature } => {
+            let vote = |p: &Proposal| Vote { slot: p.entry.slot, digest: digest(&p.entry) };
+            let votes: Vec<Vote> = proposals.iter().map(vote).collect();
+            let is_signed = signature != Signature::NONE;
+            let own = || keys.sign(&signed_proposals(GROUP_ONE, view, &votes));
+            let signature = if is_signed { own() } else { Signature::NONE };
+            Message::PrePrepare { view, proposals, signature }
+        }
+        Message::Checkpoint { vote, kept, .. } | Message::CosignedCheckpoint { vote, kept, .. } => {
+            Message::checkpoint(vote, keys.sign_hybrid(&signed_checkpoint(GROUP_ONE, &vote)), kept)
+        }
+        Message::ViewChange(mut change) => {
+            order(&mut change);
+            (change.signature, change.cosignature) = keys.sign_both(&change.signed(GROUP_ONE));
+            Message::ViewChange(change)
+        }
+        Message::NewView(view) => {
+            let mut view = view.into_inner();
+            view.changes.iter_mut().for_each(order);
+            view.changes.sort_by_key(|change| change.node);
+            view.changes.dedup_by_key(|change| change.node);
+            (view.signature, view.cosignature) = keys.sign_both(&view.signed(GROUP_ONE));
+            Message::NewView(view.into())
+        }
+        Message::Succession(word) | Message::CosignedSuccession(word, _) => {
+            let (signature, cosignature) = keys.sign_both(&word.signed(GROUP_ONE));
+            Message::succession((crate::wire::pbft::Succession { signature, ..word }, cosignature))
+        }
+        other => other,
+    }
+}
+
+/// Lists out of order are no message at all: `wire` lets none in.
+fn order(change: &mut Change) {
+    change.checkpoints.sort_unstable();
+    change.checkpoints.dedup_by_key(|vote| vote.slot);
+    change.prepared.sort_unstable();
+    change.prepared.dedup_by_key(|prepared| prepared.vote.slot);
+    change.accepted.sort_unstable();
+    change.accepted.dedup_by_key(|accepted| accepted.vote);
+}
+
+/// The view that a message speaks of.
+fn view_of(message: &Message) -> Option<View> {
+    match message {
+        Message::PrePrepare { view, .. }
+        | Message::Prepare { view, .. }
+        | Message::Commit { view, .. }
+        | Message::Status(Status { view, .. }) => Some(*view),
+        Message::Ballot(ballot) => Some(ballot.view),
+        Message::Collected(collected) => Some(collected.view),
+        Message::ViewChange(change) => Some(change.view),
+        Message::NewView(view) => Some(view.view),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::Slot;
+
+    #[test]
+    fn a_ballot_stays_as_it_is_unless_the_attack_is_about_votes() {
+        let (members, liar) = ((1..=7).map(NodeId).collect(), NodeId(4));
+        let votes = vec![Vote { slot: Slot(1), digest: digest(&Default::default()) }];
+        let ballot = Ballot { phase: Phase::Prepare, view: View(0), votes, macs: vec![Mac::default(); 7] };
+        let wanted = word(liar, NodeId(1), Message::Ballot(ballot));
+        for (attack, expected) in [(Attack::Slow, vec![wanted.clone()]), (Attack::Silent, Vec::new())] {
+            let (keys, mut said) = ([(liar, Keyring::modelled(liar, members))].into(), Vec::new());
+            let mut liars = Liars::new(Prng::from_seed(1), 7, Options::default(), keys, &[attack]);
+            liars.instead(Instant::ZERO, wanted.clone(), &mut said);
+            assert_eq!(said, expected);
+        }
+    }
+
+    #[test]
+    fn floods_of_requests_end_when_the_network_is_calm() {
+        let (members, liar) = ((1..=4).map(NodeId).collect(), NodeId(4));
+        let keys = [(liar, Keyring::modelled(liar, members))].into();
+        let attacks = [Attack::ForgedRequests, Attack::Flooding];
+        let mut liars = Liars::new(Prng::from_seed(1), 4, Options::default(), keys, &attacks);
+        let heard = Message::Prepare {
+            view: View(1),
+            votes: vec![Vote { slot: Slot(1), digest: digest(&Default::default()) }],
+        };
+        // What they say of so many messages: requests, and the rest.
+        let hear = |liars: &mut Liars, count: usize| {
+            let mut said = Vec::new();
+            for _ in 0..count {
+                liars.fate(Instant::ZERO, NodeId(1), liar, &heard.clone().into());
+                liars.unasked(&mut said);
+            }
+            let is_request = |word: &&Word| matches!(word.message, Any::Pbft(Message::Request { .. }));
+            let requests = said.iter().filter(is_request).count();
+            (requests, said.len() - requests)
+        };
+        assert!(CALM_REQUESTS_MAX < hear(&mut liars, 50_000).0);
+        liars.calm();
+        let (requests, others) = hear(&mut liars, 50_000);
+        assert!(
+            requests <= CALM_REQUESTS_MAX + WORDS_MAX && CALM_REQUESTS_MAX < others,
+            "{requests} {others}"
+        );
+        assert_eq!(hear(&mut liars, 1_000).0, 0);
+    }
+}

@@ -1,0 +1,61 @@
+//! Counts what each connection sends, for fault detection. The cost is per read from a socket, not per command.
+
+use crate::session::{Counters, Desk};
+use quorate_core::base::Instant;
+use quorate_learn::detect::ClientSample;
+use std::time::Duration;
+
+const PERIOD: Duration = Duration::from_secs(1);
+/// Further connections of a period are not counted.
+const SAMPLES_MAX: usize = 4096;
+
+/// The connections that were active in this period.
+#[derive(Default)]
+pub(crate) struct Activity {
+    samples: Vec<ClientSample>,
+    /// For each seat, the index of its sample. It is valid if that sample has the connection's id.
+    places: Vec<u16>,
+    due: Instant,
+}
+
+/// The counters that a connection is charged for: commands and errors.
+#[inline]
+pub(crate) fn totals(counters: &Counters) -> (u64, u64) {
+    (counters.commands, counters.authentications_failed + counters.protocol_errors)
+}
+
+impl Activity {
+    /// Charges a seat with `bytes`, and with what the desk has counted since `before`.
+    #[inline]
+    pub fn count(&mut self, desk: &Desk, seat: usize, before: (u64, u64), bytes: usize) {
+        let Some(Some(identity)) = desk.directory.get(seat) else { return };
+        if self.places.len() <= seat {
+            self.places.resize(seat + 1, 0);
+        }
+        if self.samples.get(usize::from(self.places[seat])).is_none_or(|sample| sample.client != identity.id)
+        {
+            if self.samples.len() == SAMPLES_MAX || !desk.fronts.activity.clients.is_consumed() {
+                return;
+            }
+            self.places[seat] = self.samples.len() as u16;
+            self.samples.push(ClientSample {
+                client: identity.id,
+                address: identity.peer.clone(),
+                ..ClientSample::default()
+            });
+        }
+        let (sample, after) = (&mut self.samples[usize::from(self.places[seat])], totals(&desk.counters));
+        sample.commands += after.0 - before.0;
+        sample.errors += after.1 - before.1;
+        sample.bytes += bytes as u64;
+    }
+
+    /// Hands the samples to the admin thread once per period.
+    #[inline]
+    pub fn publish(&mut self, desk: &Desk) {
+        if self.due <= desk.now && !self.samples.is_empty() {
+            self.due = desk.now.after(PERIOD);
+            desk.fronts.activity.clients.push(std::mem::take(&mut self.samples));
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! The agent that answers clients: takes plans and answers, has them put in order (`order`), and sends.
+//!
+//! A socket has one outstanding send; what is answered meanwhile leaves with the next.
+
+use crate::exchange::{Collector, Unverified};
+use crate::outcome::Kind;
+use crate::replies::order::Order;
+use crate::replies::plan::{Planned, Settled};
+use crate::verify::Verification;
+use hdrhistogram::Histogram;
+use quorate_core::base::Instant;
+use quorate_core::base::ring::Consumer;
+use quorate_core::wire::hop::Answer;
+use quorate_runtime::io::{self, Agent, Completion, Driver, Op, Token};
+use quorate_runtime::meter::stages::Stage;
+use quorate_runtime::meter::{Metered, Report, latencies};
+
+/// The agent that orders replies and sends them to clients.
+pub struct Reply {
+    plans: Consumer<Planned>,
+    /// From the store, and from the replica.
+    answers: [Consumer<Answer>; 2],
+    settled: Settled,
+    order: Order,
+    collector: Collector,
+    slot: u8,
+    sends: u64,
+    bytes_out: u64,
+    /// When the replies of this turn were made, a value a batch of writes.
+    made: Vec<Instant>,
+    /// Nanoseconds from there to the end of the turn, in which they went to the kernel.
+    reply: Histogram<u64>,
+}
+
+impl Reply {
+    /// Publishes what is answered in `settled`. With `verification` only what others confirm is answered.
+    pub fn new(
+        plans: Consumer<Planned>,
+        store_answers: Consumer<Answer>,
+        replica_answers: Consumer<Answer>,
+        settled: Settled,
+        verification: Option<Verification>,
+    ) -> Reply {
+        let answers = [store_answers, replica_answers];
+        Reply {
+            plans,
+            answers,
+            settled,
+            order: Order::new(),
+            collector: Collector::alone(verification),
+            slot: 0,
+            sends: 0,
+            bytes_out: 0,
+            made: Vec::new(),
+            reply: latencies(),
+        }
+    }
+
+    /// Connects it to the exchange, which then decides by each batch's group whether to verify the answer.
+    pub fn collecting(self, collector: Collector) -> Reply {
+        Reply { collector, ..self }
+    }
+
+    /// Takes what has come over the rings. The answers that are taken were there before the plans were looked at: whatever is
+    /// answered has then been planned, although answers come by another way.
+    fn hear(&mut self, now: Instant) -> usize {
+        let counts = [self.answers[0].len(), self.answers[1].len()];
+        let mut heard = counts[0] + counts[1];
+        while let Some(Planned { seat, plan }) = self.plans.pop() {
+            self.collector.planned(&plan);
+            self.order.plan(seat, plan);
+            heard += 1;
+        }
+        heard += self.collector.begin_turn(now);
+        for (ring, count) in counts.into_iter().enumerate() {
+            for _ in 0..count {
+                let Some(answer) = self.answers[ring].pop() else { break };
+                if let Answer::Write { made, .. } = &answer {
+                    self.made.push(*made);
+                }
+                self.collector.answer(now, ring, answer);
+            }
+        }
+        heard += self.collector.end_turn(now);
+        for (kind, number, outcome) in self.collector.finished() {
+            match kind {
+                Kind::Write => self.order.answer_write(number, outcome),
+                Kind::Read => self.order.answer_read(number, outcome),
+            }
+        }
+        heard
+    }
+
+    /// Sends to a seat, or closes it.
+    fn act(&mut self, seat: u32, driver: &mut dyn Driver) {
+        let Some(line) = self.order.line(seat) else { return };
+        if line.is_over() {
+            driver.submit(Op::Close { fd: line.fd }, token(self.slot, seat, line.life));
+            return self.order.close(seat);
+        }
+        if line.sending || line.outbox.is_empty() {
+            return;
+        }
+        let parts = line.outbox.take();
+        line.handed(parts.iter().map(|p| p.len() as u64).sum());
+        self.sends += 1;
+        driver.submit(Op::Send { fd: line.fd, parts }, token(self.slot, seat, line.life));
+    }
+}
+
+fn token(slot: u8, seat: u32, life: u32) -> Token {
+    Token { agent: slot, value: u64::from(life) << 32 | u64::from(seat) }
+}
+
+impl Agent for Reply {
+    fn name(&self) -> &'static str {
+        "reply"
+    }
+
+    fn start(&mut self, slot: u8, _driver: &mut dyn Driver) -> std::io::Result<()> {
+        self.slot = slot;
+        Ok(())
+    }
+
+    fn complete(&mut self, completion: Completion, _driver: &mut dyn Driver) {
+        let (seat, life) = (completion.token.value as u32, (completion.token.value >> 32) as u32);
+        let Some(line) = self.order.line_of(seat, life) else { return };
+        match completion.outcome {
+            io::Outcome::Sent { bytes, parts } => {
+                let was_under_way = line.sent(bytes as u64);
+                line.outbox.give_back(parts);
+                self.bytes_out += bytes as u64;
+                self.order.sent(was_under_way);
+                self.order.list(seat);
+            }
+            _ => {
+                line.failed();
+                self.order.break_off(seat);
+            }
+        }
+    }
+
+    fn work(&mut self, driver: &mut dyn Driver) -> usize {
+        let mut done = self.hear(driver.now());
+        while let Some(seat) = self.order.next_ready() {
+            self.act(seat, driver);
+            done += 1;
+        }
+        done += self.order.publish(&self.settled);
+        if !self.made.is_empty() {
+            let handed = driver.fresh();
+            let nanos = self.made.drain(..).map(|made| handed.since(made).as_nanos() as u64);
+            nanos.for_each(|nanos| self.reply.saturating_record(nanos));
+        }
+        done
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.collector.deadline()
+    }
+}
+
+impl Metered for Reply {
+    fn report(&self, to: &mut dyn Report) {
+        to.counter("quorate_commands_answered_total", "Commands answered.", &[], self.order.answered);
+        to.counter("quorate_client_sends_total", "Send operations to clients.", &[], self.sends);
+        to.counter("quorate_client_sent_bytes_total", "Bytes sent to clients.", &[], self.bytes_out);
+        let shard = ("shard", &*self.collector.shard().to_string());
+        Stage::Reply.report(shard, &self.reply, to);
+        if let Some(Unverified { contradicted, unconfirmed }) = self.collector.unverified() {
+            let help = "Replies of this node that f+1 other nodes contradicted.";
+            to.counter("quorate_replies_contradicted_total", help, &[shard], contradicted);
+            let help = "Replies of this node that too few nodes confirmed in time.";
+            to.counter("quorate_replies_unconfirmed_total", help, &[shard], unconfirmed);
+        }
+        let help = "Client connections dropped because a send failed or the client did not read its replies.";
+        to.counter("quorate_client_connections_broken_total", help, &[], self.order.broken);
+        let help = "Bytes of replies waiting to be sent.";
+        to.gauge("quorate_client_unsent_bytes", help, &[], self.order.unsent as f64);
+    }
+}

@@ -1,0 +1,69 @@
+//! What [`Take`] does with its mail from the hub: it runs the blocked connections that are woken, and plans the messages of subscribers.
+
+use super::Take;
+use crate::agents::connection::Seat;
+use crate::replies::plan::{Plan, Planned};
+use crate::session::{Desk, Stop};
+use quorate_runtime::io::Driver;
+
+impl Take {
+    /// Returns how much was done.
+    #[inline]
+    pub(super) fn follow_events(&mut self, driver: &mut dyn Driver) -> usize {
+        let Desk { fronts, shard, waiters, subscribers, now, .. } = &mut self.desk;
+        if let Some(mut mail) = fronts.hub().collect(*shard, subscribers.messages.is_empty()) {
+            subscribers.messages.append(&mut mail.messages);
+            if mail.has_lost_messages {
+                subscribers.fail_all();
+            }
+            mail.changed.into_iter().for_each(|hash| waiters.wake_readers(Some(hash)));
+            mail.called.into_iter().for_each(|seat| waiters.wake(seat));
+            if mail.has_lost_changes {
+                waiters.wake_readers(None);
+            }
+        }
+        waiters.wake_due(*now);
+        let woken = std::mem::take(&mut waiters.woken);
+        let is_parked = |seat: &Seat| seat.stop == Stop::Blocked && !seat.finished;
+        for &index in &woken {
+            if self.seats[index as usize].as_ref().is_some_and(is_parked) {
+                self.run(index, &[]);
+                self.follow_up(index, driver);
+            }
+        }
+        woken.len() + if self.desk.subscribers.is_idle() { 0 } else { self.deliver(driver) }
+    }
+
+    #[inline(never)]
+    fn deliver(&mut self, driver: &mut dyn Driver) -> usize {
+        let Desk { subscribers, directory, options, unsent, .. } = &mut self.desk;
+        // While the ring is full, further messages wait here once instead of once per subscriber.
+        let mut done =
+            if subscribers.ready.is_empty() { subscribers.deliver(directory, options, *unsent) } else { 0 };
+        while 0 < self.ports.plans.room()
+            && let Some((index, why)) = self.desk.subscribers.failed.pop_first()
+        {
+            self.desk.counters.connections_abandoned += 1;
+            self.warn(index, &format!("closed the subscriber's connection because {why}"));
+            self.finish(index, Plan::Abandon);
+            self.follow_up(index, driver);
+            done += 1;
+        }
+        while 0 < self.ports.plans.room()
+            && let Some(&index) = self.desk.subscribers.ready.first()
+        {
+            self.plan_messages(index);
+            done += 1;
+        }
+        done
+    }
+
+    /// Plans a subscriber's messages. If some remain the ring is full, so no reply can overtake them.
+    pub(super) fn plan_messages(&mut self, index: u32) {
+        while 0 < self.ports.plans.room()
+            && let Some(plan) = self.desk.subscribers.next_plan(index)
+        {
+            assert!(self.ports.plans.push(Planned { seat: index, plan }).is_ok(), "there was room");
+        }
+    }
+}

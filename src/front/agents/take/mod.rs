@@ -1,0 +1,768 @@
+//! The agent that hears clients: accepts, receives, has sessions make plans of what came, and hands batches to the replica.
+//!
+//! A receive buffer is parsed in place; only what is cut or cannot go on yet is copied. A connection that cannot go on is looked at
+//! once a turn (`watched`); one that can costs nothing but its own bytes.
+
+mod events;
+mod unauthenticated;
+mod users;
+
+use super::activity::{self, Activity};
+use super::connection::{Hold, Seat, Totals, Verdict};
+use crate::View;
+use crate::exchange::Dispatcher;
+use crate::options::Options;
+use crate::replies::plan::{Flow, Plan, Planned, Settled};
+use crate::session::fetch::{Fetcher, Fetching};
+use crate::session::{Desk, Identity, Session, Stop};
+use crate::shared::routes::Routes;
+use bytes::Bytes;
+use hdrhistogram::Histogram;
+use quorate_core::base::ring::Producer;
+use quorate_core::base::{Instant, Latest, ReadMode};
+use quorate_core::wire::hop::Demand;
+use quorate_runtime::io::driver::listen_for;
+use quorate_runtime::io::port::SharedPort;
+use quorate_runtime::io::unauthenticated::Strangers;
+use quorate_runtime::io::{Agent, Completion, Driver, Fd, Op, Outcome, Token};
+use quorate_runtime::meter::stages::Stage;
+use quorate_runtime::meter::{Metered, Report, latencies};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Where plans and demands go, and what comes back.
+pub struct TakePorts {
+    /// Reply plans, to `front::reply`.
+    pub plans: Producer<Planned>,
+    /// Client requests for the replica.
+    pub demands: Producer<Demand>,
+    /// The batches that `front::reply` has settled.
+    pub settled: Settled,
+}
+
+/// The agent that accepts clients, parses their commands and submits batches.
+pub struct Take {
+    desk: Desk,
+    ports: TakePorts,
+    dispatcher: Dispatcher,
+    slot: u8,
+    listener: Option<Fd>,
+    /// Of a node with several shards.
+    port: Option<SharedPort>,
+    /// Connections that are accepted and not yet seated. With `open` at most `connections_max`.
+    arrivals: VecDeque<Fd>,
+    seats: Vec<Option<Seat>>,
+    free: Vec<u32>,
+    /// The seats that were not authenticated when they were taken, by client id.
+    strangers: Strangers<u32>,
+    /// Number of seats taken.
+    open: usize,
+    /// This shard's part of `Facts::connections`.
+    open_published: usize,
+    /// The node is draining, and this shard has answered and closed all its connections.
+    is_drained: bool,
+    /// Seats that are looked at every turn; each stands here at most once.
+    watched: Vec<u32>,
+    /// Seats that have a `fetcher`.
+    streaming: Vec<u32>,
+    /// Lives given so far.
+    lives: u32,
+    /// Bytes of all seats that are not yet commands, without backlogs.
+    rest_bytes: usize,
+    /// Bytes of all backlogs.
+    backlog_bytes: usize,
+    /// Lines for the log, and how many more there were since they were last taken.
+    warnings: Vec<String>,
+    warnings_dropped: u64,
+    /// `Settled::broken` when it was last looked at.
+    broken: u64,
+    /// When the next connection that does not read is given up, or looked for.
+    wake: Option<Instant>,
+    /// When connections that do not read are looked for again.
+    search_at: Instant,
+    /// Why no more connections can be accepted.
+    deaf: Option<String>,
+    /// Nanoseconds from the first command of a write batch to the batch's leaving.
+    receive: Histogram<u64>,
+    activity: Activity,
+    /// The `Access::epoch` that all seats have followed.
+    users_epoch: u64,
+}
+
+/// The token value that identifies the accept operation.
+const LISTEN: u64 = u64::MAX;
+/// How long a connection that is given up is still read from.
+const LINGER: Duration = Duration::from_secs(1);
+/// Of sends to connections that are refused; the socket stands below.
+const REFUSAL: u64 = 1 << 63;
+const LIVES: u32 = REFUSAL.wrapping_shr(32) as u32 - 1;
+/// How often connections are looked for that do not read.
+const SEARCH_EVERY: Duration = Duration::from_secs(1);
+/// Most warnings about clients that are logged per second.
+const WARNINGS_MAX: usize = 8;
+const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
+
+impl Take {
+    /// Listens once it is started.
+    pub fn new(options: Options, view: View, ports: TakePorts) -> Take {
+        Take {
+            desk: Desk::new(options, view),
+            ports,
+            dispatcher: Dispatcher::alone(),
+            slot: 0,
+            listener: None,
+            port: None,
+            arrivals: VecDeque::new(),
+            seats: Vec::new(),
+            free: Vec::new(),
+            strangers: Strangers::default(),
+            open: 0,
+            open_published: 0,
+            is_drained: false,
+            watched: Vec::new(),
+            streaming: Vec::new(),
+            lives: 0,
+            rest_bytes: 0,
+            backlog_bytes: 0,
+            warnings: Vec::new(),
+            warnings_dropped: 0,
+            broken: 0,
+            wake: None,
+            search_at: Instant::ZERO,
+            deaf: None,
+            receive: latencies(),
+            activity: Activity::default(),
+            users_epoch: 0,
+        }
+    }
+
+    /// Connects it to the exchange, through which it reaches every group of the node.
+    pub fn dispatching(self, dispatcher: Dispatcher) -> Take {
+        Take { dispatcher, ..self }
+    }
+
+    /// Makes it share the client address with the front ends of other shards.
+    pub fn sharing(self, port: SharedPort) -> Take {
+        Take { port: Some(port), ..self }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn groups(&self) -> &crate::session::groups::Groups {
+        &self.desk.groups
+    }
+
+    #[cfg(test)]
+    pub(crate) fn hub(&self) -> crate::Hub {
+        self.desk.fronts.hub().clone()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn unsent(&self) -> u64 {
+        self.ports.settled.unsent.get()
+    }
+
+    fn token(&self, index: u32, life: u32) -> Token {
+        Token { agent: self.slot, value: u64::from(life) << 32 | u64::from(index) }
+    }
+
+    /// Makes it the front end of shard `shard`, which routes commands to the groups of `routes`. Without this it serves the one group
+    /// that its [`View`] describes. The views of all shards must share one [`Facts`](crate::Facts).
+    pub fn routing(mut self, routes: Latest<Routes>, shard: u8) -> Take {
+        self.desk.route_by(routes, shard);
+        self
+    }
+
+    // ---- connections come ---------------------------------------------------------------------------------------
+
+    fn arrive(&mut self, fd: Fd, driver: &mut dyn Driver) {
+        if self.desk.draining {
+            return driver.submit(Op::Close { fd }, Token { agent: self.slot, value: REFUSAL });
+        }
+        if !self.admit(driver) {
+            self.desk.counters.connections_refused += 1;
+            let token = Token { agent: self.slot, value: REFUSAL | u64::from(fd.0) };
+            return driver.submit(Op::Send { fd, parts: vec![Bytes::from_static(TOO_MANY)] }, token);
+        }
+        self.arrivals.push_back(fd);
+    }
+
+    /// Seats those who have come, as far as reply can hear of them.
+    fn seat_arrivals(&mut self, driver: &mut dyn Driver) -> usize {
+        let mut seated = 0;
+        while let Some((fd, _)) = self.port.as_ref().and_then(|port| port.take(driver)) {
+            self.arrive(fd, driver);
+        }
+        while !self.arrivals.is_empty() && 0 < self.ports.plans.room() {
+            if let Some(fd) = self.arrivals.pop_front() {
+                self.seat(fd, driver);
+                seated += 1;
+            }
+        }
+        seated
+    }
+
+    fn seat(&mut self, fd: Fd, driver: &mut dyn Driver) {
+        let index = self.free.pop().unwrap_or_else(|| {
+            self.seats.push(None);
+            self.desk.directory.push(None);
+            self.seats.len() as u32 - 1
+        });
+        let flow = Arc::new(Flow::default());
+        let plan = Plan::Open { fd, flow: flow.clone() };
+        assert!(self.ports.plans.push(Planned { seat: index, plan }).is_ok(), "there was room");
+        self.desk.counters.connections += 1;
+        self.lives = (self.lives + 1) & LIVES;
+        let place = index as usize;
+        self.desk.directory[place] = Some(Identity {
+            id: self.desk.fronts.next_id(),
+            peer: driver.peer_address(fd).unwrap_or_default(),
+            local: driver.local_address(fd).unwrap_or_default(),
+            since: self.desk.now,
+            active: self.desk.now,
+            ..Identity::default()
+        });
+        let mut session = Session::new(index, flow, false);
+        if let Some(name) = driver.peer_name(fd) {
+            session.set_certificate_user(name.as_bytes());
+        }
+        session.follow_users(&mut self.desk);
+        if let Some(identity) = self.desk.directory[place].as_ref().filter(|_| !session.authenticated) {
+            self.strangers.insert(identity.id, &identity.peer, index);
+        }
+        self.seats[place] = Some(Seat::new(session, fd, self.lives));
+        self.open += 1;
+        self.follow_up(index, driver);
+    }
+
+    // ---- their bytes --------------------------------------------------------------------------------------------
+
+    /// Has a session take what it can: of `fresh` bytes in place, or of those that were left, with the fresh ones behind them.
+    fn run(&mut self, index: u32, fresh: &[u8]) {
+        if !self.desk.subscribers.ready.is_empty() {
+            self.plan_messages(index);
+        }
+        let Some(seat) = self.seats[index as usize].as_mut() else { return };
+        seat.session.is_ending = seat.ended;
+        // Before the run: an answer that comes meanwhile is news.
+        (seat.answered, seat.sent) = (seat.session.flow.answered(), seat.session.flow.sent());
+        self.desk.plans_room = self.ports.plans.room();
+        self.desk.demands_room = self.dispatcher.space(&mut self.ports.demands);
+        let before = activity::totals(&self.desk.counters);
+        seat.stop = if seat.rejection.is_some() {
+            seat.rest.append(fresh);
+            let is_crowded = self.desk.options.partial_bytes_max < self.rest_bytes;
+            seat.reject(&mut self.desk, is_crowded)
+        } else if seat.rest.is_empty() {
+            let ran = seat.session.run(&mut seat.parser, &mut self.desk, fresh);
+            seat.rest.append(&fresh[ran.used..]);
+            ran.stop
+        } else {
+            seat.rest.append(fresh);
+            let ran = seat.session.run(&mut seat.parser, &mut self.desk, seat.rest.bytes());
+            seat.rest.consume(ran.used);
+            ran.stop
+        };
+        self.activity.count(&self.desk, index as usize, before, fresh.len());
+        self.recount(index);
+        self.bound_rest(index);
+        self.hand_plans(index);
+    }
+
+    /// Unfinished commands of all connections together have a bound: whoever passes it is told so and closed.
+    fn bound_rest(&mut self, index: u32) {
+        let Some(seat) = self.seats[index as usize].as_mut() else { return };
+        let passed = self.desk.options.partial_bytes_max < self.rest_bytes && !seat.rest.is_empty();
+        let is_known = seat.session.authenticated;
+        if passed && is_known && seat.stop == Stop::Starved && self.evict_stranger() {
+            return;
+        }
+        let Some(seat) = self.seats[index as usize].as_mut() else { return };
+        if passed && seat.stop == Stop::Starved && self.desk.plans.len() < self.desk.plans_room {
+            self.desk.counters.refused_overload += 1;
+            let error = format!(
+                "OVERLOADED incomplete commands of all clients use too much memory: more than {} bytes, a limit that follows \
+                 client.bulk_bytes_max; send smaller commands, or fewer at once",
+                self.desk.options.partial_bytes_max
+            );
+            seat.session.give_up(&mut self.desk, &error);
+            self.desk.flush_replies();
+        }
+        if seat.session.astray {
+            seat.linger.get_or_insert(self.desk.now.after(LINGER));
+        }
+        if seat.session.closing {
+            seat.rest.clear();
+            self.recount(index);
+        }
+    }
+
+    /// Ends a connection that has begun a command and not said who it is: those who have come first.
+    fn evict_stranger(&mut self) -> bool {
+        let is_stranger =
+            |seat: &Seat| !seat.session.authenticated && !seat.finished && !seat.rest.is_empty();
+        let found = self.seats.iter().position(|seat| seat.as_ref().is_some_and(is_stranger));
+        let Some(index) = found.filter(|_| self.desk.plans.len() < self.ports.plans.room()) else {
+            return false;
+        };
+        self.finish(index as u32, Plan::Abandon);
+        let seat = self.seats[index].as_mut().expect("it was found");
+        if !std::mem::replace(&mut seat.watched, true) {
+            self.watched.push(index as u32);
+        }
+        true
+    }
+
+    fn hand_plans(&mut self, index: u32) {
+        for plan in self.desk.plans.drain(..) {
+            assert!(
+                self.ports.plans.push(Planned { seat: index, plan }).is_ok(),
+                "the session keeps to the room"
+            );
+        }
+    }
+
+    // ---- what follows from where a seat stands ------------------------------------------------------------------
+
+    /// After anything has happened to a seat: ends it, reads from it or not, has it watched or not.
+    fn follow_up(&mut self, index: u32, driver: &mut dyn Driver) {
+        let place = index as usize;
+        let Some(seat) = self.seats[place].as_mut() else { return };
+        if seat.session.flow.is_broken() && !seat.finished {
+            seat.ended = true;
+            self.finish(index, Plan::Abandon);
+        } else if seat.is_at_its_end(self.desk.now) && !seat.finished {
+            self.finish(index, Plan::Close);
+        }
+        let Some(seat) = self.seats[place].as_mut() else { return };
+        let hold = seat.hold(&self.desk.options, self.ports.settled.unsent.get());
+        let reads = self.stall(index, hold, driver) || hold.is_none();
+        let Some(seat) = self.seats[place].as_mut() else { return };
+        let over = seat.ended || seat.finished;
+        let (token_life, fd) = (seat.life, seat.fd);
+        if !over && reads && !seat.receiving {
+            seat.receiving = true;
+            let token = self.token(index, token_life);
+            driver.submit(Op::Receive { fd }, token);
+        } else if (seat.ended || !reads) && !seat.finished && seat.receiving && !seat.stopping {
+            seat.stopping = true;
+            let token = self.token(index, token_life);
+            driver.submit(Op::StopReceive { fd }, token);
+        }
+        let live = self.seats[place].as_ref().filter(|seat| !seat.finished);
+        let paused = live.and_then(|seat| seat.session.paused_until()).filter(|until| self.desk.now < *until);
+        if let Some(until) = live.and_then(|seat| seat.linger).or(paused) {
+            self.wake_by(until);
+        }
+        if let Some(seat) = self.seats[place].as_mut()
+            && !seat.watched
+            && (seat.waits() || hold.is_some())
+        {
+            seat.watched = true;
+            self.watched.push(index);
+        }
+    }
+
+    /// Plans the end of a connection; later, when the ring is full.
+    fn finish(&mut self, index: u32, plan: Plan) {
+        let Some(seat) = self.seats[index as usize].as_mut() else { return };
+        if self.ports.plans.push(Planned { seat: index, plan }).is_ok() {
+            seat.finished = true;
+            seat.session.release_quotas();
+            seat.session.end_blocking(&mut self.desk, false);
+            seat.session.unsubscribe_all(&mut self.desk);
+            self.desk.subscribers.failed.remove(&index);
+            seat.rest.clear();
+            self.recount(index);
+        }
+    }
+
+    /// Deals with a connection that does not read its replies (`seat::backlog`). Returns whether to read from it despite its hold.
+    fn stall(&mut self, index: u32, hold: Option<Hold>, driver: &dyn Driver) -> bool {
+        let Some(seat) = self.seats[index as usize].as_mut() else { return false };
+        if seat.finished || hold != Some(Hold::Unread) {
+            seat.end_stall();
+            return false;
+        }
+        let (now, fd) = (self.desk.now, seat.fd);
+        let totals = Totals { unsent: self.ports.settled.unsent.get(), backlog: self.backlog_bytes };
+        // A rejected backlog is discarded before more is read.
+        let is_behind = seat.rejection.is_some() && matches!(seat.stop, Stop::Budget | Stop::Full);
+        match seat.judge_stall(now, &self.desk.options, totals, || driver.unacknowledged(fd)) {
+            Verdict::Wait { until, reads } => {
+                self.wake_by(until);
+                self.recount(index);
+                return reads && !is_behind;
+            }
+            Verdict::Rejected(why) => {
+                self.warn(index, &format!("rejected the rest of a pipeline: {why}"));
+                self.wake_by(now);
+            }
+            Verdict::Abandon(why) if 0 < self.ports.plans.room() => {
+                self.desk.counters.connections_abandoned += 1;
+                self.warn(index, &format!("closed the connection because {why}"));
+                self.finish(index, Plan::Abandon);
+            }
+            Verdict::Abandon(_) => {}
+        }
+        false
+    }
+
+    fn warn(&mut self, index: u32, what: &str) {
+        if self.warnings.len() == WARNINGS_MAX {
+            self.warnings_dropped += 1;
+        } else if let Some(Identity { id, peer, .. }) = &self.desk.directory[index as usize] {
+            self.warnings.push(format!("client {peer} (id {id}): {what}"));
+        }
+    }
+
+    /// Brings the totals up to date after a seat's `rest` has changed.
+    fn recount(&mut self, index: u32) {
+        let Some(seat) = self.seats[index as usize].as_mut() else { return };
+        if seat.stop == Stop::Starved {
+            seat.backlog = None;
+        }
+        let counted = if seat.backlog.is_some() { (0, seat.rest.len()) } else { (seat.rest.len(), 0) };
+        let before = std::mem::replace(&mut seat.counted, counted);
+        self.rest_bytes = self.rest_bytes + counted.0 - before.0;
+        self.backlog_bytes = self.backlog_bytes + counted.1 - before.1;
+    }
+
+    /// Looks at the seats that wait for something. Returns how much was done.
+    fn attend(&mut self, driver: &mut dyn Driver) -> usize {
+        let before = self.desk.counters.commands + self.desk.queued_parts;
+        let mut freed = 0;
+        for position in 0..self.watched.len() {
+            let index = self.watched[position];
+            let Some(seat) = self.seats[index as usize].as_mut() else { continue };
+            if seat.finished && seat.session.flow.is_gone() {
+                seat.session.charge_replies(self.desk.now);
+                self.seats[index as usize] = None;
+                if let Some(identity) = self.desk.directory[index as usize].take() {
+                    self.strangers.remove(identity.id);
+                }
+                self.free.push(index);
+                self.open -= 1;
+                self.desk.fronts.release();
+                freed += 1;
+                continue;
+            }
+            let is_due = seat.stop == Stop::Waiting
+                && seat.session.paused_until().is_some_and(|until| until <= self.desk.now);
+            if !seat.finished && (seat.can_go_on() || is_due) {
+                self.run(index, &[]);
+            }
+            // Stays in the list unless `follow_up` finds nothing to wait for: it stands in line already.
+            self.follow_up(index, driver);
+        }
+        let seats = &mut self.seats;
+        let (options, unsent) = (&self.desk.options, self.ports.settled.unsent.get());
+        self.watched.retain(|index| {
+            let Some(seat) = seats[*index as usize].as_mut() else { return false };
+            seat.watched = seat.waits() || seat.hold(options, unsent).is_some();
+            seat.watched
+        });
+        (self.desk.counters.commands + self.desk.queued_parts - before) as usize + freed
+    }
+
+    /// Fetches large values for the connections that are being sent some. Returns how many commands it submitted.
+    fn fetch_values(&mut self, driver: &mut dyn Driver) -> usize {
+        for index in self.ports.settled.streaming.take() {
+            if let Some(seat) = self.seats[index as usize].as_mut().filter(|seat| seat.fetcher.is_none()) {
+                seat.fetcher = Some(Box::new(Fetcher::new(self.desk.now)));
+                self.streaming.push(index);
+            }
+        }
+        let (mut streaming, mut submitted) = (std::mem::take(&mut self.streaming), 0);
+        streaming.retain(|&index| {
+            let Some(seat) = self.seats[index as usize].as_mut() else { return false };
+            let Some(fetcher) = &mut seat.fetcher else { return false };
+            self.desk.plans_room = self.ports.plans.room();
+            self.desk.demands_room = self.dispatcher.space(&mut self.ports.demands);
+            let fetching = fetcher.step(&mut self.desk, &seat.session.flow, seat.received);
+            submitted += self.desk.plans.len();
+            match fetching {
+                Fetching::Until(until) => self.wake_by(until),
+                Fetching::Done => {
+                    seat.fetcher = None;
+                    return false;
+                }
+                Fetching::Failed(why) if 0 < self.ports.plans.room() => {
+                    seat.fetcher = None;
+                    self.desk.counters.connections_abandoned += 1;
+                    self.warn(index, &format!("closed the connection because {why}"));
+                    self.finish(index, Plan::Abandon);
+                    self.follow_up(index, driver);
+                }
+                Fetching::Failed(_) => {}
+            }
+            self.hand_plans(index);
+            true
+        });
+        self.streaming = streaming;
+        submitted
+    }
+
+    /// Finds connections that have broken or do not read while they are silent themselves. All are looked at, so only when some must
+    /// be there, and those that do not read once in a while.
+    fn search(&mut self, driver: &mut dyn Driver) {
+        let unread = self.desk.options.unsent_bytes_max < self.ports.settled.unsent.get();
+        let due = unread && self.search_at <= self.desk.now;
+        let broken = self.ports.settled.broken.get();
+        if due || broken != self.broken {
+            self.broken = broken;
+            self.search_at = self.desk.now.after(SEARCH_EVERY);
+            for index in 0..self.seats.len() as u32 {
+                if self.seats[index as usize].as_ref().is_some_and(|seat| !seat.finished && !seat.watched) {
+                    self.follow_up(index, driver);
+                }
+            }
+        }
+        if unread {
+            self.wake_by(self.search_at);
+        }
+    }
+
+    fn wake_by(&mut self, at: Instant) {
+        self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
+    }
+
+    /// Nothing more is accepted or read; what has come is answered.
+    fn begin_drain(&mut self, driver: &mut dyn Driver) {
+        self.desk.draining = true;
+        let token = Token { agent: self.slot, value: REFUSAL };
+        if let Some(fd) = self.listener.take() {
+            driver.submit(Op::Close { fd }, token);
+        }
+        for fd in self.arrivals.drain(..) {
+            self.desk.fronts.release();
+            driver.submit(Op::Close { fd }, token);
+        }
+        for index in 0..self.seats.len() as u32 {
+            if let Some(seat) = self.seats[index as usize].as_mut() {
+                seat.ended = true;
+                self.follow_up(index, driver);
+            }
+        }
+    }
+
+    /// Hands the batches to the replica that are to leave.
+    fn hand_demands(&mut self, driver: &dyn Driver) -> usize {
+        let desk = &mut self.desk;
+        desk.close_due_batches();
+        let count = desk.demands.len();
+        desk.counters.batches += count as u64;
+        for (group, mut demand) in desk.demands.drain(..) {
+            if let Demand::Write { left, .. } = &mut demand {
+                let came = std::mem::replace(left, driver.fresh());
+                self.receive.saturating_record(left.since(came).as_nanos() as u64);
+            }
+            self.dispatcher.send(group, demand);
+        }
+        count.max(self.dispatcher.work(desk.now, &mut self.ports.demands))
+    }
+
+    /// Publishes the numbers that concern the whole node.
+    fn publish(&mut self) {
+        let Desk { fronts, view, counters, groups, shard, draining, .. } = &self.desk;
+        fronts.publish(*shard, counters.commands, counters.bytes_in);
+        // All shards add to the same number.
+        if self.open != self.open_published {
+            view.facts.connections.add((self.open as u64).wrapping_sub(self.open_published as u64));
+            self.open_published = self.open;
+        }
+        if *draining && self.open == 0 && groups.is_settled() && !self.is_drained {
+            self.is_drained = true;
+            if fronts.finish_drain() {
+                view.facts.drained.set(1);
+            }
+        }
+    }
+
+    /// A receive has ended, or brought bytes.
+    fn received(&mut self, completion: Completion, driver: &mut dyn Driver) {
+        let (index, life) = (completion.token.value as u32, (completion.token.value >> 32) as u32);
+        let live = |seat: &&mut Seat| seat.life == life && !seat.finished;
+        let seat = self.seats.get_mut(index as usize).and_then(|s| s.as_mut()).filter(live);
+        let Some(seat) = seat else {
+            // Of a connection that is over, or nearly: nobody is interested.
+            if let Outcome::Received { buffer, .. } = completion.outcome {
+                driver.recycle(buffer);
+            }
+            return;
+        };
+        if completion.last {
+            seat.receiving = false;
+            seat.stopping = false;
+        }
+        match completion.outcome {
+            Outcome::Received { buffer, len } => {
+                self.desk.counters.bytes_in += len as u64;
+                if !seat.ended {
+                    self.take_in(index, driver.received(buffer, len));
+                }
+                driver.recycle(buffer);
+            }
+            Outcome::Closed { stopped: true } => {}
+            _ => seat.ended = true,
+        }
+        self.follow_up(index, driver);
+    }
+
+    fn take_in(&mut self, index: u32, bytes: &[u8]) {
+        let Some(seat) = self.seats[index as usize].as_mut() else { return };
+        seat.received += bytes.len() as u64;
+        if seat.session.closing {
+            return;
+        }
+        if seat.stop == Stop::Starved || seat.rejection.is_some() {
+            return self.run(index, bytes);
+        }
+        // Its turn comes with the others that wait.
+        seat.rest.append(bytes);
+        self.recount(index);
+    }
+}
+
+impl Agent for Take {
+    fn name(&self) -> &'static str {
+        "take"
+    }
+
+    fn start(&mut self, slot: u8, driver: &mut dyn Driver) -> std::io::Result<()> {
+        self.slot = slot;
+        self.desk.started = driver.now();
+        let address = &self.desk.options.address;
+        self.listener = match &mut self.port {
+            Some(port) => port.listen("clients", address, driver)?,
+            None => Some(listen_for("clients", address, driver)?),
+        };
+        if let Some(listener) = self.listener {
+            driver.submit(Op::Accept { listener }, Token { agent: slot, value: LISTEN });
+        }
+        Ok(())
+    }
+
+    fn complete(&mut self, completion: Completion, driver: &mut dyn Driver) {
+        self.desk.now = driver.now();
+        self.desk.clock = driver.clock();
+        let value = completion.token.value;
+        match completion.outcome {
+            Outcome::Accepted(fd) => {
+                if let Some(fd) = self.port.as_mut().map_or(Some(fd), |port| port.spread(fd, driver)) {
+                    self.arrive(fd, driver);
+                }
+            }
+            // The driver goes on by itself after whatever passes.
+            Outcome::Failed { error, .. } if value == LISTEN && self.listener.is_some() => {
+                self.deaf =
+                    Some(format!("cannot accept client connections any more ({error}); restart the node"));
+            }
+            _ if value == LISTEN => {}
+            _ if value & REFUSAL != 0 => driver.submit(Op::Close { fd: Fd(value as u32) }, completion.token),
+            _ => self.received(completion, driver),
+        }
+    }
+
+    fn work(&mut self, driver: &mut dyn Driver) -> usize {
+        (self.desk.now, self.desk.clock) = (driver.now(), driver.clock());
+        self.desk.refresh(&self.ports.settled);
+        self.desk.view.follow();
+        if !self.desk.draining && self.desk.view.facts.drain.get() == 1 {
+            self.begin_drain(driver);
+        }
+        let seated = self.seat_arrivals(driver);
+        self.wake = None;
+        self.follow_users(driver);
+        self.search(driver);
+        let done = self.attend(driver) + self.follow_events(driver) + self.fetch_values(driver);
+        let done = done + self.hand_demands(driver) + seated;
+        self.publish();
+        self.activity.publish(&self.desk);
+        done
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        let timers = self.wake.into_iter().chain(self.desk.waiters.deadline());
+        timers.chain(self.desk.groups.due()).chain(self.dispatcher.deadline()).min()
+    }
+
+    fn failure(&self) -> Option<String> {
+        self.deaf.clone()
+    }
+
+    fn take_warnings(&mut self) -> Vec<String> {
+        let dropped = std::mem::take(&mut self.warnings_dropped);
+        let more = (0 < dropped).then(|| format!("{dropped} more clients did not read their replies"));
+        self.warnings.drain(..).chain(more).collect()
+    }
+}
+
+impl Metered for Take {
+    fn report(&self, to: &mut dyn Report) {
+        let c = &self.desk.counters;
+        let counters = [
+            ("quorate_client_connections_total", "Client connections accepted.", c.connections),
+            (
+                "quorate_client_connections_refused_total",
+                "Client connections refused because client.connections_max was reached.",
+                c.connections_refused,
+            ),
+            (
+                "quorate_client_connections_abandoned_total",
+                "Client connections closed because they did not read their replies.",
+                c.connections_abandoned,
+            ),
+            ("quorate_commands_total", "Commands received from clients.", c.commands),
+            ("quorate_write_commands_total", "Write commands submitted to the log.", c.writes),
+            ("quorate_read_commands_total", "Read commands served without the log.", c.reads),
+            (
+                "quorate_read_commands_in_log_total",
+                "Read commands sent through the log, for example behind a write of the same connection.",
+                c.reads_in_log,
+            ),
+            ("quorate_staged_commands_total", "Large commands sent through the log in chunks.", c.staged),
+            ("quorate_batches_total", "Batches of commands passed to the replica.", c.batches),
+            ("quorate_client_received_bytes_total", "Bytes received from clients.", c.bytes_in),
+            (
+                "quorate_client_protocol_errors_total",
+                "Connections closed because of a protocol error.",
+                c.protocol_errors,
+            ),
+            (
+                "quorate_commands_refused_memory_total",
+                "Commands refused with -OOM before replication.",
+                c.refused_memory,
+            ),
+            (
+                "quorate_commands_refused_overload_total",
+                "Commands refused with -OVERLOADED before replication.",
+                c.refused_overload,
+            ),
+        ];
+        for (name, help, value) in counters {
+            to.counter(name, help, &[], value);
+        }
+        self.report_users(to);
+        for (mode, count) in ReadMode::NAMES.into_iter().zip(c.reads_by_mode) {
+            let help = "Read commands served without the log, by read mode.";
+            to.counter("quorate_read_mode_commands_total", help, &[("mode", mode)], count);
+        }
+        Stage::Receive.report(("shard", &self.dispatcher.shard().to_string()), &self.receive, to);
+        to.gauge("quorate_client_connections", "Open client connections.", &[], self.open as f64);
+        let unfinished = (self.rest_bytes + self.backlog_bytes) as f64;
+        to.gauge(
+            "quorate_client_unfinished_bytes",
+            "Bytes received from clients and not yet parsed.",
+            &[],
+            unfinished,
+        );
+        let pending = self.desk.groups.pending_bytes() as f64;
+        to.gauge(
+            "quorate_client_pending_bytes",
+            "Bytes of commands that are waiting for a reply.",
+            &[],
+            pending,
+        );
+    }
+}

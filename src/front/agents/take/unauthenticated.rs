@@ -1,0 +1,32 @@
+//! Keeps connections that never authenticate from filling `client.connections_max`.
+
+use super::Take;
+use crate::agents::connection::Seat;
+use crate::replies::plan::Plan;
+use quorate_runtime::io::Driver;
+
+impl Take {
+    /// Counts a new connection as open. At the limit, it displaces one of this shard that has not authenticated.
+    pub(super) fn admit(&mut self, driver: &mut dyn Driver) -> bool {
+        let limit = self.desk.options.connections_max;
+        // The displaced connection counts until it is closed, a turn later.
+        let has_displaced = limit as u64 <= self.desk.fronts.open() && self.displace(driver);
+        self.desk.fronts.admit(if has_displaced { usize::MAX } else { limit })
+    }
+
+    fn displace(&mut self, driver: &mut dyn Driver) -> bool {
+        // Connections that have authenticated since they arrived leave the list only here, so that commands pay nothing for it.
+        while 0 < self.ports.plans.room()
+            && let Some((_, index)) = self.strangers.evict()
+        {
+            let is_stranger = |seat: &Seat| !seat.session.authenticated && !seat.finished;
+            if self.seats[index as usize].as_ref().is_some_and(is_stranger) {
+                self.desk.counters.connections_refused += 1;
+                self.finish(index, Plan::Abandon);
+                self.follow_up(index, driver);
+                return true;
+            }
+        }
+        false
+    }
+}

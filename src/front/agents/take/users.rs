@@ -1,0 +1,39 @@
+//! What [`Take`] does about users: it applies each new table to the connections that are idle too.
+
+use super::Take;
+use crate::UserSource;
+use quorate_runtime::io::Driver;
+use quorate_runtime::meter::Report;
+
+impl Take {
+    /// Says where its users come from. Without this there is only the user `default`.
+    pub fn with_users(mut self, source: UserSource) -> Take {
+        self.desk.access.set_source(source);
+        self
+    }
+
+    #[inline]
+    pub(super) fn follow_users(&mut self, driver: &mut dyn Driver) {
+        if std::mem::replace(&mut self.users_epoch, self.desk.access.epoch) == self.desk.access.epoch {
+            return;
+        }
+        for index in 0..self.seats.len() {
+            if let Some(seat) = self.seats[index].as_mut().filter(|seat| !seat.finished) {
+                seat.session.follow_users(&mut self.desk);
+                if seat.session.closing {
+                    self.follow_up(index as u32, driver);
+                }
+            }
+        }
+    }
+
+    pub(super) fn report_users(&self, to: &mut dyn Report) {
+        let counters = &self.desk.counters;
+        let help = "Failed authentication attempts.";
+        to.counter("quorate_authentications_failed_total", help, &[], counters.authentications_failed);
+        let help = "Commands refused with -NOPERM before replication.";
+        to.counter("quorate_commands_refused_permission_total", help, &[], counters.refused_permission);
+        let help = "Commands and logins refused by a quota of commands, bytes or connections.";
+        to.counter("quorate_commands_refused_quota_total", help, &[], counters.refused_quota);
+    }
+}

@@ -1,0 +1,432 @@
+//! The front ends of several nodes and shards on real stores: who gets an element, what ends a wait, and changes of users.
+
+use super::group_tests::entry_after;
+use super::group_tests::{catalog, routes};
+use super::pubsub_tests::read;
+use super::*;
+use crate::shared::routes::Routes;
+use crate::{Fronts, Source};
+use quorate_core::base::{GroupId, Latest, NodeId, NodeSet, Prng, level};
+use quorate_core::machine::Applier;
+use quorate_core::wire::Entry;
+use quorate_resp::waiting;
+use quorate_store::Keyspace;
+use quorate_store::{Replies, Store};
+use std::borrow::BorrowMut;
+
+/// Front ends 0 and 1 are the shards of node 1, and 2 and 3 those of node 2. Node 3, with 4 and 5, has no replica.
+const FRONTS: usize = 6;
+const REPLICAS: usize = 2;
+/// Where a client waits, and where a later one asks.
+const PLACES: [(usize, usize); 7] = [(0, 0), (1, 0), (2, 0), (4, 0), (0, 4), (4, 4), (5, 4)];
+const CREATE: &str = "XGROUP CREATE q g $ MKSTREAM";
+const CONSUME: &str = "XREADGROUP GROUP g c BLOCK 0 STREAMS q >";
+const POP_SCRIPT: &str = "EVAL \"return redis.call('lpop',KEYS[1])\" 1 q";
+
+type Client = (usize, Fd);
+
+/// Keys that begin with `q` are in group 2. In each round, the batches of lower front ends enter the log first.
+struct Cluster {
+    fronts: Vec<(Front, GroupId)>,
+    stores: BTreeMap<(usize, GroupId), Store>,
+    stopped: Option<usize>,
+    entries: usize,
+    now: Stamp,
+    level: u64,
+}
+
+fn events(store: &mut Store) -> &mut events::Events {
+    BorrowMut::<Applier<Keyspace>>::borrow_mut(store).machine_mut().events()
+}
+
+impl Cluster {
+    fn new() -> Cluster {
+        let mut fronts = Vec::new();
+        for node in 0..FRONTS / 2 {
+            let mut routes = Routes { shards: 2, fronts: Fronts::new(2), ..routes(catalog(1, &["q"]), None) };
+            routes.groups.values_mut().for_each(|group| Arc::make_mut(group).is_member = node < REPLICAS);
+            routes.fronts.hub().connect(&[], None);
+            let routes = Latest::new(routes);
+            for shard in 0..2 {
+                let front = Front::of(Options::at("x"), View { node: NodeId(node as u8 + 1), ..view() });
+                let take = front.take.routing(routes.clone(), shard);
+                fronts.push((Front { take, prompt: false, ..front }, GROUP_ONE));
+            }
+        }
+        Cluster {
+            fronts,
+            stores: BTreeMap::new(),
+            stopped: None,
+            entries: 0,
+            now: Stamp(1),
+            level: level::NEWEST,
+        }
+    }
+
+    fn execute(&mut self, group: GroupId, demand: &Demand) -> Answer {
+        let mut out = Replies::default();
+        for node in 0..REPLICAS {
+            let hub = self.fronts[2 * node].0.take.hub();
+            let store = self.stores.entry((node, group)).or_insert_with(|| {
+                Store::new(quorate_store::Options {
+                    group,
+                    key: quorate_store::HashKey([7; 16]),
+                    bucket_bits: 8,
+                })
+                .starting_at(self.level, NodeSet(0b1110))
+            });
+            events(store).listen(hub.wanted());
+            match (demand, (node == 0).then_some(&mut out)) {
+                (Demand::Write { body, .. }, out) => {
+                    _ = store.apply(&Entry { stamp: self.now, ..entry_after(store, body.clone()) }, out)
+                }
+                (Demand::Read { body, .. }, Some(out)) => store.read(body, out),
+                _ => {}
+            }
+            let source = Source { group, slot: store.applied(), stamp: Stamp(1), needs_relay: false };
+            hub.forward(events(store), source, |_| false);
+            events(store).clear();
+        }
+        let (replies, ends) = (out.bytes.into(), out.ends);
+        self.entries += usize::from(matches!(demand, Demand::Write { .. }));
+        match *demand {
+            Demand::Write { sequence, .. } => {
+                Answer::Write { sequence, replies, ends, made: Instant::ZERO, voices: None }
+            }
+            Demand::Read { id, .. } => Answer::Read { id, replies, ends },
+            _ => unreachable!("all reads are linearizable"),
+        }
+    }
+
+    /// A round takes 5 ms.
+    fn run(&mut self, rounds: usize) {
+        for _ in 0..rounds {
+            self.now.0 += 5;
+            for (index, (front, _)) in self.fronts.iter_mut().enumerate() {
+                front.driver.now = front.driver.now.after(Duration::from_millis(5));
+                if self.stopped != Some(index) {
+                    front.run();
+                }
+            }
+            for index in 0..FRONTS {
+                for demand in std::mem::take(&mut self.fronts[index].0.waiting) {
+                    if let Demand::Group(group) = demand {
+                        self.fronts[index].1 = group;
+                    } else {
+                        let answer = self.execute(self.fronts[index].1, &demand);
+                        self.fronts[index].0.answers.push(answer).unwrap();
+                    }
+                }
+            }
+        }
+    }
+
+    fn connect(&mut self, index: usize) -> Client {
+        (index, self.fronts[index].0.connect())
+    }
+    fn send(&mut self, (index, fd): Client, lines: &str) {
+        self.fronts[index].0.say(fd, format!("{}\r\n", lines.replace("; ", "\r\n")).as_bytes());
+    }
+    /// Sends a pipeline on a new connection, and lets less time pass than any deadline takes.
+    fn start(&mut self, index: usize, lines: &str) -> Client {
+        let client = self.connect(index);
+        self.send(client, lines);
+        self.run(30);
+        client
+    }
+    fn heard(&mut self, (index, fd): Client) -> String {
+        read(&mut self.fronts[index].0, fd)
+    }
+    fn ask(&mut self, index: usize, lines: &str) -> String {
+        let client = self.start(index, lines);
+        self.heard(client)
+    }
+    fn has_queues(&self) -> bool {
+        self.fronts.iter().any(|(front, _)| front.take.hub().has_queues())
+    }
+}
+
+#[test]
+fn a_waiting_client_goes_before_the_rest_of_the_pushers_pipeline() {
+    const PUSH: &str = "EVAL \"redis.call('rpush','q','token')\" 1 qx";
+    let scripts = format!("{PUSH}; EVAL \"return redis.call('lpop',KEYS[1])\" 1 q");
+    for (waiting, pipeline) in [
+        ("BLPOP q 0", "RPUSH q token; BLPOP q 0.01"),
+        ("BRPOP qx q 0", "LPUSH q token; LPOP q"),
+        ("BLMOVE q qx LEFT LEFT 0", "MULTI; RPUSH q token; EXEC; MULTI; LPOP q; EXEC"),
+        ("BRPOPLPUSH q qx 0", "RPUSH qy token; RENAME qy q; DEL q other"),
+        ("BLMPOP 0 1 q LEFT COUNT 2", "RPUSH qy token; LMOVE qy q LEFT LEFT; LMPOP 1 q LEFT"),
+        ("BLPOP q 0", "ONCE 1-a 1 RPUSH q token; ONCE 1-a 2 LPOP q"),
+        ("BLPOP q 0", "RPUSH q token next; LPOP q"),
+        ("BLPOP q 0", &scripts),
+        ("BZPOPMIN q 0", "ZADD q 1 token; BZPOPMAX q 0.01"),
+        ("BZMPOP 0 1 q MAX", "ZADD qy 1 token; ZUNIONSTORE q 1 qy; ZPOPMIN q"),
+        (&format!("{CREATE}; {CONSUME}"), "XADD q 1 f token; XREADGROUP GROUP g d STREAMS q >"),
+    ] {
+        for (first, second) in PLACES {
+            let mut cluster = Cluster::new();
+            let waiter = cluster.start(first, waiting);
+            if (first, second) == (0, 4) && !pipeline.contains("0.01") {
+                // Without a replica, a node learns of the waiter with an earlier command.
+                assert_eq!(cluster.ask(4, "LPOP qz"), "$-1");
+            }
+            let replies = cluster.ask(second, &format!("{pipeline}; PING"));
+            let context = format!("{waiting} at {first}, {pipeline} at {second}: {replies}");
+            assert!(cluster.heard(waiter).contains("token"), "{context}");
+            assert!(replies.ends_with("+PONG") && !cluster.has_queues(), "{context}");
+        }
+    }
+}
+
+#[test]
+fn clients_of_all_shards_and_nodes_are_served_in_the_order_in_which_they_blocked() {
+    let mut cluster = Cluster::new();
+    let waiters = [3, 2, 0, 1, 2, 0].map(|index| cluster.start(index, "BLPOP q 0"));
+    cluster.start(0, "RPUSH q a");
+    cluster.start(0, "RPUSH q b c d e");
+    assert_eq!(waiters.map(|it| cluster.heard(it)), ["*2 q a", "*2 q b", "*2 q c", "*2 q d", "*2 q e", ""]);
+}
+
+#[test]
+fn pushes_reads_and_other_keys_share_one_entry_although_a_client_waits() {
+    let mut cluster = Cluster::new();
+    let (waiter, before) = (cluster.start(0, "BLPOP q 0"), cluster.entries);
+    assert_eq!(
+        cluster.ask(0, "RPUSH q a; RPUSH q b; RPUSH qx c; LPOP qx; GET qx; LINDEX q -1"),
+        ":1 :2 :1 c $-1 b"
+    );
+    assert_eq!((cluster.heard(waiter), cluster.entries - before), ("*2 q a".into(), 2));
+}
+
+#[test]
+fn a_client_that_has_left_delays_nobody_and_a_stopped_node_only_once() {
+    let mut cluster = Cluster::new();
+    assert_eq!(cluster.ask(2, "BLPOP q 0.02"), "*-1");
+    let (_, fd) = cluster.start(2, "BLPOP q 0");
+    cluster.fronts[2].0.driver.at(fd).ended = true;
+    cluster.run(5);
+    assert!(!cluster.has_queues());
+
+    let [_, _, waiter] = [2, 2, 1].map(|index| cluster.start(index, "BLPOP q 0"));
+    cluster.stopped = Some(2);
+    cluster.start(0, "RPUSH q a");
+    assert_eq!(cluster.heard(waiter), "");
+    cluster.run(80);
+    assert_eq!(cluster.heard(waiter), "*2 q a");
+    assert_eq!(cluster.ask(0, "RPUSH q b; LPOP q"), ":1 b");
+}
+
+#[test]
+fn clients_that_poll_do_not_starve_one_that_waits() {
+    for poll in ["LPOP q", POP_SCRIPT, "LREM q 1 a", "MULTI; BLPOP q 0; EXEC"] {
+        for (waiting, polling) in [(2, 1), (4, 1), (2, 4)] {
+            let mut cluster = Cluster::new();
+            let (waiter, pusher) = (cluster.start(waiting, "BLPOP q 0"), cluster.connect(0));
+            let mut pollers = Vec::new();
+            let is_served = (0..600).any(|round| {
+                if round < 4 {
+                    pollers.push(cluster.connect(polling));
+                    cluster.send(pollers[round], &format!("{poll}; PING"));
+                } else if round % 23 == 0 {
+                    cluster.send(pusher, "RPUSH q a");
+                }
+                cluster.run(1);
+                cluster.fronts[polling].0.run();
+                for poller in &pollers {
+                    if cluster.heard(*poller).ends_with("PONG") {
+                        cluster.send(*poller, &format!("{poll}; PING"));
+                    }
+                }
+                cluster.heard(waiter) == "*2 q a"
+            });
+            assert!(is_served, "{poll} at {polling}, waiter at {waiting}");
+        }
+    }
+}
+
+#[test]
+fn the_last_of_many_scripts_pushes_for_the_waiting_client() {
+    for index in [0, 4] {
+        let mut cluster = Cluster::new();
+        let waiter = cluster.start(2, "BLPOP q 0");
+        cluster.start(index, "LPOP qz");
+        let idle = [POP_SCRIPT; 7].join("; ");
+        cluster.start(index, &format!("{idle}; EVAL redis.call([[rpush]],KEYS[1],7) 1 q; {POP_SCRIPT}"));
+        assert_eq!(cluster.heard(waiter), "*2 q 7");
+    }
+}
+
+#[test]
+fn a_native_client_gives_way_to_the_clients_of_nodes() {
+    let (mut cluster, view) = (Cluster::new(), view());
+    view.facts.level.set(level::NEWEST);
+    let front = Front::of(Options::at("x"), View { node: NodeId(65), ..view });
+    let take = front.take.with_users(crate::UserSource::Remote);
+    cluster.fronts[5].0 = Front { take, prompt: false, ..front };
+    for (pop, nil) in [("BLPOP k 0.01", "*-1"), ("LPOP k", "$-1")] {
+        let waiter = cluster.start(0, "BLPOP k 0");
+        assert_eq!(cluster.ask(5, &format!("RPUSH k a; {pop}")), format!(":1 {nil}"));
+        assert_eq!(cluster.heard(waiter), "*2 k a");
+    }
+}
+
+#[test]
+fn an_element_that_never_leaves_a_script_or_transaction_is_no_loss() {
+    let mut cluster = Cluster::new();
+    cluster.start(2, "BLPOP q 0");
+    cluster.start(0, "MULTI; RPUSH q a; LPOP q; EXEC");
+    cluster.start(0, "EVAL \"redis.call('rpush','q',1) redis.call('lpop','q')\" 1 q");
+    assert_eq!(cluster.fronts[0].0.take.hub().queues().losses(&[(waiting::hash(b"q"), waiting::LIST)]), 0);
+}
+
+#[test]
+fn without_a_replica_other_keys_share_one_entry_and_a_stopped_node_delays_only_once() {
+    let mut cluster = Cluster::new();
+    cluster.start(2, "BLPOP q 0");
+    cluster.stopped = Some(2);
+    let before = cluster.entries;
+    assert_eq!(cluster.ask(4, "RPUSH qx a; LPOP qx; DEL qx"), ":1 a :0");
+    assert_eq!(cluster.entries - before, 1);
+    let client = cluster.start(4, "RPUSH q a; LPOP q");
+    assert_eq!(cluster.heard(client), ":1");
+    cluster.run(80);
+    assert_eq!(cluster.heard(client), "a");
+    assert_eq!(cluster.ask(4, "RPUSH q b; LPOP q"), ":1 b");
+}
+
+#[test]
+fn from_level_4_on_a_store_lists_a_client_while_its_node_renews_it() {
+    for (level, listed) in [(level::GROUPS, ":0"), (level::METERING, "$8")] {
+        let mut cluster = Cluster { level, ..Cluster::new() };
+        for (index, line) in [(0, "BLPOP q 0"), (2, "BLPOP qx 0")] {
+            cluster.start(index, line);
+        }
+        cluster.stopped = Some(2);
+        for _ in 0..4 {
+            let clock = &mut cluster.fronts[0].0.driver.now;
+            *clock = clock.after(Duration::from_millis(waiting::RENEW_MS));
+            cluster.now.0 += waiting::RENEW_MS;
+            cluster.run(5);
+        }
+        assert_eq!(cluster.ask(0, "BLPOP qy 0.01; DBSIZE"), "*-1 :0");
+        let (mut body, mut out) = (Vec::new(), Replies::default());
+        quorate_resp::batch::write(
+            &mut body,
+            quorate_resp::Op::Peek,
+            0,
+            [events::PEEK_AWAITED, b""].into_iter(),
+        );
+        cluster.stores.get_mut(&(0, GroupId(2))).unwrap().read(&body, &mut out);
+        assert!(out.bytes.starts_with(listed.as_bytes()), "{:?}", out.bytes);
+        assert!(level == level::GROUPS || out.bytes[4..12] == waiting::hash(b"q").to_le_bytes());
+    }
+}
+
+#[test]
+fn from_level_4_on_a_consumer_sleeps_through_setid_until_the_next_entry() {
+    for (level, index) in [(level::METERING, 0), (level::METERING, 4), (level::GROUPS, 4)] {
+        let mut cluster = Cluster { level, ..Cluster::new() };
+        cluster.start(2, &format!("XADD q 1 f old; {CREATE}"));
+        let waiter = cluster.start(index, CONSUME);
+        cluster.start(2, "XGROUP SETID q g 0");
+        cluster.run(450);
+        cluster.start(2, "XADD q 2 f new");
+        let reply = cluster.heard(waiter);
+        assert_eq!((reply.contains("old"), reply.contains("new")), (true, level == level::METERING));
+    }
+}
+
+#[test]
+fn a_push_right_after_the_first_attempt_and_skipped_entries_are_not_missed() {
+    let mut cluster = Cluster::new();
+    let waiter = cluster.connect(0);
+    cluster.send(waiter, "BZPOPMIN q 0; BZPOPMIN q 0");
+    cluster.start(1, "ZADD q 1 a");
+    cluster.fronts[0].0.take.hub().report_gap();
+    cluster.start(1, "ZADD q 2 b");
+    assert_eq!(cluster.heard(waiter), "*3 q a 1 *3 q b 2");
+}
+
+#[test]
+fn busy_consumers_get_every_element_once_without_waiting_for_a_deadline() {
+    let lines = ["BLPOP q 0", "BLPOP qx q 0.02", "BRPOP q qx 0", "BLMPOP 0.05 2 q qx LEFT COUNT 3"];
+    for seed in 0..4 {
+        let (mut cluster, mut prng, mut taken) = (Cluster::new(), Prng::from_seed(seed), Vec::new());
+        let consumers = Vec::from_iter((0..18).map(|index| cluster.connect(index % (3 + seed as usize))));
+        consumers.iter().for_each(|it| cluster.send(*it, lines[2]));
+        let (pusher, mut pushed) = (cluster.connect(0), 0);
+        for round in 0..180 {
+            for _ in 0..if round < 150 && prng.below(3) == 0 { prng.below(12) } else { 0 } {
+                cluster.send(pusher, &format!("RPUSH {} {pushed}", ["q", "qx"][prng.below(2) as usize]));
+                pushed += 1;
+            }
+            cluster.run(1);
+            for (index, consumer) in consumers.iter().enumerate() {
+                let reply = cluster.heard(*consumer);
+                taken.extend(reply.split(' ').filter_map(|word| word.parse::<u32>().ok()));
+                if !reply.is_empty() {
+                    cluster.send(*consumer, lines[index % 4]);
+                }
+            }
+        }
+        taken.sort_unstable();
+        assert_eq!(taken, Vec::from_iter(0..pushed), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_wait_ends_as_in_redis() {
+    for (before, waiting, changes, expected) in [
+        ("PING", "BLPOP q 0", "ZADD q 1 a, SET qx a; RENAME qx q, DEL q; RPUSH q b", "*2 q b"),
+        ("PING", "BZPOPMIN q 0", "MULTI; ZADD q 1 a; SET q a; EXEC, DEL q; ZADD q 1 b", "*3 q b 1"),
+        ("PING", "BLPOP q 0", "MULTI; RPUSH q a; DEL q; EXEC, RPUSH q b", "*2 q b"),
+        ("PING", "BLPOP q qx 0", "SET q a; RPUSH qx b", "-WRONGTYPE"),
+        ("SET qx a", "BRPOPLPUSH q qx 0", "RPUSH q a", "-WRONGTYPE"),
+        ("SET q a", "BLPOP q 0", "PING", "-WRONGTYPE"),
+        ("PING", "XREAD BLOCK 0 STREAMS q $", "SET qx a; RENAME qx q, DEL q; XADD q 1 f v", "*1 *2 q"),
+        (CREATE, CONSUME, "DEL q", "-NOGROUP"),
+        (CREATE, CONSUME, "XGROUP DESTROY q g", "-NOGROUP"),
+        (CREATE, CONSUME, "SET q a", "-WRONGTYPE"),
+        (CREATE, CONSUME, "FLUSHALL", "-NOGROUP"),
+        (CREATE, "XREADGROUP GROUP g c BLOCK 300 STREAMS q >", "FLUSHALL", "-NOGROUP"),
+        ("PING", "CLIENT REPLY SKIP; BLPOP q 0; LLEN q", "RPUSH q a b", ":1"),
+        ("PING", "CLIENT REPLY OFF; BLPOP q 0; CLIENT REPLY ON; LLEN q", "RPUSH q a b", "+OK :1"),
+        ("PING", "BLPOP q -0.0001; BLPOP q 9.1e15", "RPUSH q a, RPUSH q b", "*2 q a *2 q b"),
+        ("PING", "BLPOP q 1e-400; BZMPOP 1e-4940 1 q MIN", "RPUSH q a", "*-1 *-1"),
+        ("PING", "BLPOP q -1e-400; BLPOP q 0e-9999", "RPUSH q a, RPUSH q b", "*2 q a *2 q b"),
+        ("PING", "BLPOP q 1e-5000", "PING", "-ERR timeout is not a float or out of range"),
+        ("PING", "XREAD BLOCK 9223372036854775807 STREAMS q $", "PING", "-ERR timeout is out of range"),
+    ] {
+        for index in [0, 4] {
+            let mut cluster = Cluster::new();
+            cluster.start(2, before);
+            let waiter = cluster.start(index, waiting);
+            changes.split(", ").for_each(|lines| _ = cluster.start(2, lines));
+            cluster.run(if matches!(changes, "FLUSHALL" | "SET q a") { 200 } else { 0 });
+            let reply = cluster.heard(waiter);
+            assert!(reply.starts_with(expected), "{waiting} at {index}, then {changes}: {reply}");
+        }
+    }
+}
+
+#[test]
+fn a_client_that_fails_passes_its_turn_on() {
+    let mut cluster = Cluster::new();
+    let first = cluster.start(2, "SET qx a; BRPOPLPUSH q qx 0");
+    let (second, third) = (cluster.start(0, "BRPOPLPUSH q qy 0"), cluster.start(1, "BLPOP qy 0"));
+    cluster.start(0, "RPUSH q a");
+    assert!(cluster.heard(first).starts_with("+OK -WRONGTYPE"));
+    assert_eq!([second, third].map(|it| cluster.heard(it)), ["a", "*2 qy a"]);
+}
+
+#[test]
+fn of_two_concurrent_changes_the_one_that_would_lock_everybody_out_is_refused() {
+    let mut cluster = Cluster::new();
+    assert_eq!(cluster.ask(0, "ACL SETUSER root on >secret +acl"), "+OK");
+    let first = cluster.connect(0);
+    cluster.send(first, "ACL SETUSER default off");
+    assert!(
+        cluster.ask(2, "ACL DELUSER root").starts_with("-ERR this change of user 'root' would leave nobody")
+    );
+    assert_eq!(cluster.heard(first), "+OK");
+}

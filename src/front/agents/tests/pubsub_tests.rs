@@ -1,0 +1,162 @@
+//! Subscriptions: their replies, the delivery of messages, and the subscribers that are disconnected.
+
+use super::*;
+use crate::shared::hub::Topic;
+use quorate_resp::events::Class;
+
+/// What the client has read, with a space for each line end and without the lengths of strings.
+pub(super) fn read(front: &mut Front, fd: Fd) -> String {
+    let heard = front.heard(fd);
+    let lines = heard.split_terminator("\r\n").filter(|line| !line.starts_with('$') || *line == "$-1");
+    lines.collect::<Vec<_>>().join(" ")
+}
+
+fn ask(front: &mut Front, fd: Fd, line: &str) -> String {
+    front.say(fd, format!("{line}\r\n").as_bytes());
+    read(front, fd)
+}
+
+#[test]
+fn a_resp2_subscriber_gets_its_messages_and_may_send_few_commands() {
+    let mut front = Front::with_replica(Options::at("x"));
+    let (fd, other) = (front.connect(), front.connect());
+    assert_eq!(ask(&mut front, fd, "UNSUBSCRIBE"), "*3 unsubscribe $-1 :0");
+    assert_eq!(
+        ask(&mut front, fd, "subscribe a b a"),
+        "*3 subscribe a :1 *3 subscribe b :2 *3 subscribe a :2"
+    );
+    assert_eq!(
+        ask(&mut front, fd, "PSUBSCRIBE a*\r\nSSUBSCRIBE a"),
+        "*3 psubscribe a* :3 *3 ssubscribe a :1"
+    );
+    front.happen(Class::Message, "a", "one");
+    front.happen(Class::Message, "c", "two");
+    front.happen(Class::ShardMessage, "a", "three");
+    assert_eq!(read(&mut front, fd), "*3 message a one *4 pmessage a* a one *3 smessage a three");
+    assert!(ask(&mut front, fd, "GET k").starts_with("-ERR Can't execute 'get': only"));
+    assert_eq!(ask(&mut front, fd, "PING x"), "*2 pong x");
+    for (line, reply) in [
+        ("PUBSUB CHANNELS", "*2 a b"),
+        ("PUBSUB CHANNELS b*", "*1 b"),
+        ("PUBSUB SHARDCHANNELS", "*1 a"),
+        ("PUBSUB NUMSUB a c", "*4 a :1 c :0"),
+        ("PUBSUB NUMPAT", ":1"),
+        ("MULTI\r\nSUBSCRIBE a\r\nDISCARD", "+OK -ERR Command not allowed inside a transaction +OK"),
+    ] {
+        assert_eq!(ask(&mut front, other, line), reply);
+    }
+    assert!(ask(&mut front, other, "CLIENT LIST TYPE PUBSUB").contains("flags=P db=0 sub=2 psub=1"));
+    assert_eq!(ask(&mut front, fd, "UNSUBSCRIBE"), "*3 unsubscribe a :2 *3 unsubscribe b :1");
+    assert_eq!(ask(&mut front, fd, "RESET\r\nPING"), "+RESET +PONG");
+    assert!(front.take.hub().interests().subscribed.iter().all(BTreeMap::is_empty));
+}
+
+#[test]
+fn a_resp3_subscriber_runs_commands_and_gets_messages_after_their_replies() {
+    let mut front = Front::with_replica(Options::at("x"));
+    let fd = front.connect();
+    assert!(ask(&mut front, fd, "HELLO 3\r\nSUBSCRIBE a").ends_with(">3 subscribe a :1"));
+    front.say(fd, b"PUBLISH a one\r\n");
+    let Demand::Write { body, .. } = &front.waiting[0] else { panic!("PUBLISH goes through the log") };
+    let arguments: Vec<_> = Reader::new(body.bytes()).next().unwrap().args().collect();
+    assert_eq!(arguments, [&b"a"[..], b"one", b"1"]);
+    front.happen(Class::Message, "a", "one");
+    front.answer_with(":1\r\n");
+    front.run();
+    assert_eq!(read(&mut front, fd), ":1 >3 message a one");
+}
+
+#[test]
+fn notifications_follow_their_flags() {
+    let mut front = Front::with_replica(Options::at("x"));
+    let (fd, admin) = (front.connect(), front.connect());
+    ask(&mut front, fd, "SUBSCRIBE __keyspace@0__:k __keyevent@0__:set");
+    for (flags, shown, messages) in [
+        ("g$", "g$", ""),
+        ("Kg", "gK", ""),
+        ("E$g", "g$E", "*3 message __keyevent@0__:set k"),
+        ("KEA", "AKE", "*3 message __keyspace@0__:k set *3 message __keyevent@0__:set k"),
+    ] {
+        assert_eq!(ask(&mut front, admin, &format!("CONFIG SET notify-keyspace-events {flags}")), "+OK");
+        assert!(ask(&mut front, admin, "CONFIG GET notify-keyspace-events").ends_with(shown));
+        front.happen(Class::String, "k", "set");
+        assert_eq!(read(&mut front, fd), messages);
+    }
+    assert!(ask(&mut front, admin, "CONFIG SET notify-keyspace-events Km").contains("'m' is not supported"));
+}
+
+#[test]
+fn a_slow_subscriber_is_disconnected_at_the_limit_and_the_others_miss_nothing() {
+    let mut front = Front::with_replica(Options { subscriber_bytes_max: 100_000, ..Options::at("x") });
+    // More subscribers than the ring has space for plans.
+    let fds: Vec<Fd> = (0..100).map(|_| front.connect()).collect();
+    fds.iter().for_each(|fd| _ = ask(&mut front, *fd, "SUBSCRIBE a"));
+    front.driver.at(fds[0]).stalled = true;
+    let message = "m".repeat(30_000);
+    for count in 1..=4 {
+        front.happen(Class::Message, "a", &message);
+        assert_eq!(front.driver.at(fds[0]).closed, count == 4);
+        assert!(fds[1..].iter().all(|fd| read(&mut front, *fd) == format!("*3 message a {message}")));
+    }
+    assert!(front.take.take_warnings()[0].contains("client.subscriber_bytes_max"));
+    front.take.hub().report_gap();
+    front.run();
+    assert!(fds.iter().all(|fd| front.driver.at(*fd).closed));
+    assert!(front.take.hub().interests().subscribed[0].is_empty());
+}
+
+#[test]
+fn a_native_client_refuses_subscriptions() {
+    let mut front = Front::new(Options::at("x"));
+    let fd = front.connect();
+    assert!(ask(&mut front, fd, "SUBSCRIBE a").starts_with("-ERR a native client has no replica"));
+}
+
+#[test]
+fn confirmations_and_messages_arrive_with_replies_off() {
+    for (version, push, nil) in [(2, "*", "$-1"), (3, ">", "_")] {
+        for (form, class) in [("", Class::Message), ("p", Class::Message), ("s", Class::ShardMessage)] {
+            for (mode, pong) in [("OFF", ""), ("SKIP", "+PONG")] {
+                let mut front = Front::with_replica(Options::at("x"));
+                let fd = front.connect();
+                ask(&mut front, fd, &format!("HELLO {version}\r\nCLIENT REPLY {mode}"));
+                assert_eq!(
+                    ask(&mut front, fd, &format!("{form}subscribe a")),
+                    format!("{push}3 {form}subscribe a :1")
+                );
+                front.happen(class, "a", "one");
+                assert!(read(&mut front, fd).ends_with(" a one"));
+                for name in ["a", nil] {
+                    let line = format!("{form}unsubscribe\r\nCLIENT REPLY {mode}");
+                    assert_eq!(ask(&mut front, fd, &line), format!("{push}3 {form}unsubscribe {name} :0"));
+                }
+                assert_eq!(ask(&mut front, fd, "PING\r\nPING"), pong);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_message_that_many_patterns_match_is_delivered_once_to_each_over_several_turns() {
+    let mut front = Front::with_replica(Options::at("x"));
+    let (fd, payload) = (front.connect(), "m".repeat(600 << 10));
+    ask(&mut front, fd, "SUBSCRIBE a\r\nPSUBSCRIBE * ? [a] a* b*");
+    front.happen(Class::Message, "a", &payload);
+    let expected =
+        "*3 message a M *4 pmessage * a M *4 pmessage ? a M *4 pmessage [a] a M *4 pmessage a* a M";
+    assert_eq!(read(&mut front, fd).replace(&payload, "M"), expected);
+}
+
+#[test]
+fn costly_patterns_are_tried_only_once_and_cost_only_their_subscriber() {
+    let mut front = Front::with_replica(Options::at("x"));
+    let (costly, plain, channel) = (front.connect(), front.connect(), "a".repeat(60_000));
+    ask(&mut front, plain, "PSUBSCRIBE a*");
+    for number in 0..20 {
+        ask(&mut front, costly, &format!("PSUBSCRIBE *{}{number}*", "a?".repeat(2000)));
+    }
+    let (_, steps) = front.take.hub().receivers(Topic::Channel, channel.as_bytes());
+    assert!(steps < 1 << 26, "{steps}");
+    front.happen(Class::Message, &channel, "one");
+    assert!(front.driver.at(costly).closed && read(&mut front, plain).ends_with("a one"));
+}

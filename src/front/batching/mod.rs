@@ -1,0 +1,6 @@
+//! Collects commands into batches, within the limits on their size, their replies and their order.
+
+pub(crate) mod gather;
+pub(crate) mod reply_size;
+pub(crate) mod search;
+pub(crate) mod sequence;

@@ -1,0 +1,59 @@
+//! How long the replies of list, set and sorted-set commands can be. A few elements of a large collection must not count as all of it.
+
+use super::{Largest, SMALL_BYTES};
+use quorate_resp::Op;
+
+/// What stands around an element, with its score.
+const ELEMENT_BYTES: u64 = 2 * SMALL_BYTES;
+/// A range of scores or names without `LIMIT` counts as this many elements. Most are short, and must not wait for each other.
+const UNCOUNTED: u64 = 1000;
+/// One step of a scan covers a collection of this many elements, whatever its `COUNT`.
+const SCANNED_MIN: u64 = 128;
+
+fn parse_i64(text: &[u8]) -> Option<i64> {
+    std::str::from_utf8(text).ok()?.parse().ok()
+}
+
+impl Largest {
+    #[inline(never)]
+    pub(super) fn collection<'a>(&self, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) -> u64 {
+        use Op::*;
+        let number = |index: usize| args.clone().nth(index).and_then(parse_i64);
+        // The number that follows a keyword after `skipped` others.
+        let option = |name: &str, skipped: usize| {
+            let mut rest = args.clone().skip_while(|arg| !arg.eq_ignore_ascii_case(name.as_bytes()));
+            rest.nth(1 + skipped).and_then(parse_i64).and_then(|count| u64::try_from(count).ok())
+        };
+        let has = |name: &str| args.clone().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
+        let by_rank = || match number(1).zip(number(2)) {
+            Some((start, stop)) if (start < 0) == (stop < 0) => stop.abs_diff(start).saturating_add(1),
+            _ => u64::MAX,
+        };
+        let by_bounds = || option("LIMIT", 1).unwrap_or(UNCOUNTED);
+        let count = match op {
+            Zmscore | Smismember => return SMALL_BYTES * args.clone().count() as u64,
+            Zscore | Zincrby | Zrank | Zrevrank => return ELEMENT_BYTES,
+            Lpos if !has("COUNT") => return SMALL_BYTES,
+            Lpos => option("COUNT", 0).filter(|count| 0 < *count).unwrap_or(u64::MAX),
+            Lindex | Lmove | Blmove | Rpoplpush | Brpoplpush | Blpop | Brpop | Bzpopmin | Bzpopmax => 1,
+            Lpop | Rpop | Spop | Zpopmin | Zpopmax => number(1).map_or(1, i64::unsigned_abs),
+            Lmpop | Blmpop | Zmpop | Bzmpop => option("COUNT", 0).unwrap_or(1),
+            // A negative count repeats elements, so the size of the collection is no bound.
+            Srandmember | Zrandmember | Hrandfield => {
+                let each = 2 * self.string(args.clone().next().unwrap_or_default()) + ELEMENT_BYTES;
+                return each.saturating_mul(number(1).map_or(1, i64::unsigned_abs));
+            }
+            Zrange if has("BYSCORE") || has("BYLEX") => by_bounds(),
+            Zrangebyscore | Zrevrangebyscore | Zrangebylex | Zrevrangebylex => by_bounds(),
+            Lrange | Zrange | Zrevrange => by_rank(),
+            Sscan | Zscan => option("COUNT", 0).unwrap_or(0).max(SCANNED_MIN),
+            Smembers | Sunion | Sinter | Sdiff | Zunion | Zinter | Zdiff => u64::MAX,
+            _ => return SMALL_BYTES,
+        };
+        let of_key = |key: &[u8]| {
+            let elements = count.saturating_mul(self.string(key) + ELEMENT_BYTES);
+            (if count == 1 { elements } else { elements.min(self.record(key)) }) + key.len() as u64
+        };
+        op.keys(args.clone()).map(of_key).sum::<u64>() + ELEMENT_BYTES
+    }
+}

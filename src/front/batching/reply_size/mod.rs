@@ -1,0 +1,277 @@
+//! How long the replies to commands can be: asked before a command is handed on, so that what it makes has room.
+//!
+//! The store publishes how large what it holds is (`Extent`), and where something is large also by the hash of its key, so that one large
+//! value does not make the replies of others look large. A value that another node's client makes larger meanwhile is not
+//! in that number yet: the store has a last bound of its own (`config::limits::BATCH_REPLIES_MAX`).
+
+mod collections;
+mod work;
+
+use quorate_core::base::Number;
+use quorate_core::base::bounds::{Bounds, SMALL_MAX};
+use quorate_core::limits::{BATCH_BYTES_MAX, LARGE_VALUE_BYTES_MAX, REPLY_BYTES_MAX};
+use quorate_resp::Op;
+use quorate_resp::batch::{FLOAT_BYTES_MAX, creates, growth_max, may_pass_limit, rename_growth};
+use quorate_resp::blob::CHUNK_BYTES;
+use quorate_resp::command::Group;
+
+/// What the store publishes of the size of what it holds.
+#[derive(Clone, Debug, Default)]
+pub struct Extent {
+    /// The longest key, in bytes.
+    pub longest_key: Number,
+    /// The longest string of any kind, in bytes.
+    pub longest_string: Number,
+    /// The largest record, in logical bytes: more than a reply with all its fields takes.
+    pub largest_record: Number,
+    /// Logical bytes of everything: more than a reply with all keys takes.
+    pub memory: Number,
+    /// The longest string and the largest record by the hash of the key.
+    pub bounds: Bounds,
+}
+
+/// The numbers of [`Extent`] in one turn, and what may become of them by the writes that are on their way.
+#[derive(Debug, Default)]
+pub(crate) struct Largest {
+    key: u64,
+    string: u64,
+    record: u64,
+    memory: u64,
+    bounds: Bounds,
+    /// Logical bytes that writes on their way can add.
+    growth: u64,
+    /// The longest arguments of the writes since `epoch`, and of those between the two epochs before.
+    sent: [Sent; 2],
+    /// The number of a write batch. Invariant: every write before the last epoch is settled, so the store's numbers know of it.
+    epoch: u64,
+    /// Whether the group is known to be below feature level 4.
+    pub is_unmetered: bool,
+}
+
+/// The longest arguments of some writes.
+#[derive(Debug, Default)]
+struct Sent {
+    /// Of those that are short, or whose key is not told apart.
+    all: u64,
+    /// Of the others, by some bits of their keys' hashes. Empty while there are none.
+    cells: Vec<u32>,
+    /// The largest record that was copied or renamed.
+    moved: u64,
+}
+
+/// Bits of a key's hash that tell writes apart.
+const SENT_BITS: u32 = 10;
+
+/// What is stored under a key is looked up when there is something longer than this: below, it costs more than it brings.
+const LOOK_UP_ABOVE: u64 = 4096;
+
+/// What stands around one string of a reply, or a number, or a word.
+pub(crate) const SMALL_BYTES: u64 = 32;
+/// `MODEL.INFO` without its `META`: two integers and two fractions for each worker, and the names.
+const MODEL_INFO_BYTES: u64 = 80 * quorate_learn::aggregate::VECTORS_MAX as u64 + 1024;
+/// Keys that SCAN may return beyond what it was asked for: those of the last bucket.
+const SCAN_EXCESS: u64 = 1024;
+
+/// Bytes of a command with these arguments in a batch.
+#[inline]
+pub(crate) fn batch_bytes<'a>(args: impl Iterator<Item = &'a [u8]>) -> usize {
+    8 + args.map(|arg| 4 + arg.len()).sum::<usize>()
+}
+
+/// Whether SETRANGE could make a value so long: else the store refuses it, and while that is on its way it must count for nothing, or one
+/// such command would have everybody's writes refused for want of memory.
+#[cold]
+fn can_be_reached(offset: &[u8]) -> bool {
+    let offset = std::str::from_utf8(offset).ok().and_then(|text| text.parse::<usize>().ok());
+    offset.is_some_and(|offset| offset <= LARGE_VALUE_BYTES_MAX)
+}
+
+impl Sent {
+    fn clear(&mut self) {
+        (self.all, self.moved) = (0, 0);
+        self.cells.clear();
+    }
+    fn note(&mut self, hash: Option<u64>, longest: u64) {
+        let Some(hash) = hash else {
+            self.all = self.all.max(longest);
+            return;
+        };
+        self.cells.resize(1 << SENT_BITS, 0);
+        let cell = &mut self.cells[(hash >> (64 - SENT_BITS)) as usize];
+        *cell = (*cell).max(u32::try_from(longest).unwrap_or(u32::MAX));
+    }
+    fn under(&self, hash: u64) -> u64 {
+        let cell = self.cells.get((hash >> (64 - SENT_BITS)) as usize);
+        self.all.max(cell.copied().unwrap_or(0).into())
+    }
+}
+
+impl Largest {
+    /// Creates an instance that reads the bounds which `extent` publishes.
+    pub fn of(extent: &Extent) -> Largest {
+        Largest { bounds: extent.bounds.clone(), ..Largest::default() }
+    }
+    /// `settled` is the last write batch that is answered, `number` the one that is being gathered.
+    pub fn hear(&mut self, extent: &Extent, settled: u64, number: u64, growth: u64) {
+        if self.epoch <= settled {
+            self.epoch = number;
+            self.sent.swap(0, 1);
+            self.sent[0].clear();
+        }
+        self.growth = growth;
+        self.key = extent.longest_key.get();
+        self.string = extent.longest_string.get();
+        self.record = extent.largest_record.get();
+        self.memory = extent.memory.get();
+    }
+    /// A write is handed on, of so many bytes in all. Here and below, `args` are those after the command's name.
+    #[inline]
+    pub fn note<'a>(&mut self, bytes: usize, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) {
+        // What is small is covered by what is said of small values, whatever is stored.
+        let known = self.string.min(SMALL_MAX).max(self.sent[0].all);
+        if matches!(op, Op::Copy | Op::Rename | Op::Renamenx) {
+            self.note_moved(args);
+        } else if known < bytes as u64 && !matches!(op, Op::Watch | Op::Exec | Op::Once | Op::Staged) {
+            self.note_long(op, args);
+        }
+    }
+    #[cold]
+    fn note_long<'a>(&mut self, op: Op, mut args: impl Iterator<Item = &'a [u8]> + Clone) {
+        // A value that does not fit a batch is stored, and returned, as a reference. That is shorter than a chunk.
+        let stored = |arg: &[u8]| if BATCH_BYTES_MAX < arg.len() { CHUNK_BYTES } else { arg.len() };
+        let longest = args.clone().map(stored).max().unwrap_or(0) as u64;
+        let has_one_key = !matches!(op, Op::Mset | Op::Msetnx | Op::JsonMset | Op::Eval | Op::Evalsha);
+        let key = args.next().filter(|_| has_one_key && SMALL_MAX < longest);
+        let hash = key.and_then(|key| self.bounds.hash(key));
+        self.sent[0].note(hash, longest);
+    }
+    /// The destination becomes as large as the source.
+    #[cold]
+    fn note_moved<'a>(&mut self, mut args: impl Iterator<Item = &'a [u8]>) {
+        let [from, to] = [args.next(), args.next()].map(Option::unwrap_or_default);
+        let (string, record) = (self.string(from), self.stored_record(from));
+        let hash = self.bounds.hash(to).filter(|_| SMALL_MAX < string);
+        self.sent[0].note(hash, string);
+        self.sent[0].moved = self.sent[0].moved.max(record);
+    }
+
+    /// The logical bytes that a command may add to the store, as far as this node can tell. The store checks again. `size` is its
+    /// `batch_bytes` and the number of its arguments with the name.
+    #[inline]
+    pub fn growth<'a>(
+        &self,
+        op: Op,
+        size: (usize, usize),
+        mut args: impl Iterator<Item = &'a [u8]> + Clone,
+    ) -> u64 {
+        if !op.may_grow() {
+            return 0;
+        }
+        let (bytes, count) = size;
+        match op {
+            _ if may_pass_limit(op, args.clone()) && !self.is_unmetered => 0,
+            Op::Rename | Op::Renamenx => rename_growth(args),
+            Op::Xgroup => u64::from(creates(args)) * growth_max(bytes, count, None),
+            Op::Copy => growth_max(bytes, count, None) + self.stored_record(args.next().unwrap_or_default()),
+            Op::Setrange => growth_max(bytes, count, args.nth(1).filter(|offset| can_be_reached(offset))),
+            _ => growth_max(bytes, count, None),
+        }
+    }
+
+    /// Upper bound of the bytes of the reply to a command, and what stands for its work (`work`).
+    #[inline]
+    pub fn reply<'a>(&self, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) -> u64 {
+        use Op::*;
+        let key = || args.clone().next().unwrap_or_default();
+        let string = || self.string(key()) + SMALL_BYTES;
+        let bytes = match op {
+            Get | Getrange | Getdel | Getex | Getset | Hget => string(),
+            // With GET among its options it returns what was there.
+            Set if args.clone().nth(2).is_some() => string(),
+            Hmget => string() * (1 + args.clone().count()) as u64,
+            Mget => args.map(|key| self.string(key) + SMALL_BYTES).sum(),
+            Hgetall | Hkeys | Hvals | Hscan => self.record(key()) + SMALL_BYTES,
+            ModelAggregate | ModelParams => string() + 8 * SMALL_BYTES,
+            // Only an estimate: a key can have a value from each member.
+            ConflictList => 2 * string() + 8 * SMALL_BYTES,
+            ModelInfo => string() + MODEL_INFO_BYTES,
+            VersionPublish | VersionMerge | VersionCompare | VersionHeads | VersionGet | VersionList => {
+                quorate_resp::versions::reply_bytes_max(op)
+            }
+            Incrbyfloat | Hincrbyfloat => FLOAT_BYTES_MAX as u64 + SMALL_BYTES,
+            JsonGet | JsonType | JsonArrlen | JsonObjkeys | JsonNumincrby | JsonArrappend => string(),
+            JsonMget => args.map(|key| self.string(key) + SMALL_BYTES).sum(),
+            // Only an estimate: a script can return anything.
+            Eval | Evalsha | EvalRo | EvalshaRo => {
+                op.keys(args).map(|key| self.string(key)).sum::<u64>() + 8 * SMALL_BYTES
+            }
+            Xrange | Xrevrange | Xread | Xreadgroup | Xpending | Xclaim | Xautoclaim | Xinfo => {
+                self.entries(op, args)
+            }
+            FtSearch | FtAggregate | FtInfo | FtList => {
+                super::search::reply_bytes(op, args, self.record, self.memory + self.growth)
+            }
+            Randomkey => self.key + SMALL_BYTES + self.work(op, args),
+            Append | Setrange | Copy | Rename | Renamenx | ModelCreate => SMALL_BYTES + self.work(op, args),
+            Lrem | Linsert | Lpos | Sintercard | Zintercard | Sunionstore | Sinterstore | Sdiffstore
+            | Zunionstore | Zinterstore | Zdiffstore | Zrangestore => {
+                self.collection(op, args.clone()) + self.work(op, args)
+            }
+            Scan => self.scan(args),
+            Keys => self.memory + self.growth + SMALL_BYTES,
+            _ if op == Hrandfield || matches!(op.group(), Group::List | Group::Set | Group::SortedSet) => {
+                self.collection(op, args)
+            }
+            _ => SMALL_BYTES,
+        };
+        bytes.min(REPLY_BYTES_MAX as u64)
+    }
+
+    /// The longest string under a key.
+    #[inline]
+    fn string(&self, key: &[u8]) -> u64 {
+        let [now, before] = &self.sent;
+        let longest = self.string.max(now.all).max(before.all);
+        let is_plain = now.cells.is_empty() && before.cells.is_empty() && longest <= LOOK_UP_ABOVE;
+        if is_plain { longest } else { self.string_under(key) }
+    }
+    fn string_under(&self, key: &[u8]) -> u64 {
+        let [now, before] = &self.sent;
+        let Some(hash) = self.bounds.hash(key) else { return self.string.max(now.all).max(before.all) };
+        let stored = self.string.min(self.bounds.of(hash).string.bytes_max());
+        stored.max(now.under(hash)).max(before.under(hash))
+    }
+    /// The record of a key, after the writes that are on their way.
+    fn record(&self, key: &[u8]) -> u64 {
+        let [now, before] = &self.sent;
+        self.stored_record(key).max(now.moved).max(before.moved) + self.growth
+    }
+    fn stored_record(&self, key: &[u8]) -> u64 {
+        let hash = self.bounds.hash(key).filter(|_| LOOK_UP_ABOVE < self.record);
+        hash.map_or(self.record, |hash| self.record.min(self.bounds.of(hash).record.bytes_max()))
+    }
+
+    /// Only an estimate. Most reads of a long stream without `COUNT` return its last few entries, and must not wait for each other.
+    #[inline(never)]
+    fn entries<'a>(&self, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) -> u64 {
+        const UNCOUNTED: u64 = 1000;
+        let mut after_count = args.clone().skip_while(|arg| !arg.eq_ignore_ascii_case(b"COUNT")).skip(1);
+        let count = after_count.next().and_then(quorate_resp::named::decimal).filter(|count| 0 < *count);
+        let is_range = matches!(op, Op::Xrange | Op::Xrevrange);
+        let count = count.unwrap_or(if is_range { u64::MAX } else { UNCOUNTED });
+        let of_stream =
+            |key| (2 * self.record(key)).min(count.saturating_mul(2 * (self.string(key) + SMALL_BYTES)));
+        op.keys(args).map(of_stream).sum::<u64>() + 16 * SMALL_BYTES
+    }
+
+    fn scan<'a>(&self, args: impl Iterator<Item = &'a [u8]>) -> u64 {
+        // As the store reads them: in pairs, of which the last of a name counts.
+        let (mut options, mut count) = (args.skip(1), None);
+        while let (Some(name), Some(value)) = (options.next(), options.next()) {
+            count = if name.eq_ignore_ascii_case(b"COUNT") { Some(value) } else { count };
+        }
+        let count = count.and_then(|text| std::str::from_utf8(text).ok()?.parse().ok()).unwrap_or(10u64);
+        let found = count.saturating_add(SCAN_EXCESS).saturating_mul(self.key + SMALL_BYTES);
+        found.min(self.memory + SMALL_BYTES)
+    }
+}

@@ -1,0 +1,41 @@
+//! Counts the work of a command with a short reply as if it were reply bytes. A batch is closed by those, so a pipeline of costly commands
+//! is spread over log entries that stay below the store's work limit, and other clients get their turns in between.
+
+use super::Largest;
+use crate::batching::gather::REPLIES_AIM;
+use quorate_core::limits::{BULK_BYTES_MAX, VALUE_BYTES_MAX};
+use quorate_resp::Op;
+use quorate_resp::named::decimal;
+
+/// A full batch then does about a quarter of the work that an entry may.
+const WORK_PER_BYTE: u64 = 8;
+/// A key may be larger than this node knows: it has just been written, or the node is not a member of its group.
+const UNKNOWN_WORK: u64 = 32 << 10;
+/// An `APPEND` to the longest string.
+const APPEND_WORK: u64 = 16 << 10;
+/// New chunks at both ends of a value, and a reference to all between.
+const CHUNKS_WORK: u64 = 128 << 10;
+
+impl Largest {
+    #[inline(never)]
+    pub(super) fn work<'a>(&self, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) -> u64 {
+        let key = args.clone().next().unwrap_or_default();
+        let work = match op {
+            Op::Append => self.string(key).min(APPEND_WORK),
+            Op::Setrange => {
+                let offset = args.clone().nth(1).and_then(decimal).unwrap_or(0);
+                CHUNKS_WORK * offset.min(BULK_BYTES_MAX as u64) / BULK_BYTES_MAX as u64
+            }
+            Op::Copy => self.stored_record(key),
+            Op::Rename | Op::Renamenx => self.stored_record(key).min(VALUE_BYTES_MAX as u64),
+            Op::ModelCreate => CHUNKS_WORK,
+            Op::Randomkey => UNKNOWN_WORK,
+            Op::Lrem | Op::Linsert => UNKNOWN_WORK + self.record(key) / 4,
+            _ => op
+                .keys(args)
+                .map(|key| self.stored_record(key))
+                .fold(UNKNOWN_WORK + self.growth, u64::saturating_add),
+        };
+        (work / WORK_PER_BYTE).min(REPLIES_AIM)
+    }
+}

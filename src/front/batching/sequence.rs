@@ -1,0 +1,94 @@
+//! [`Sequence`]: a connection's unanswered commands by group, which decide whether its next command may go on.
+//!
+//! Commands are named by the connection's `planned` count after them, so one is answered once `Flow::answered` reaches its name. The
+//! comment of `front` states the rules.
+
+use super::gather::Mark;
+use quorate_core::base::{GROUP_ONE, GroupId};
+use std::collections::BTreeMap;
+
+/// The newest commands of a connection in one group.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Newest {
+    /// The newest that went into the log.
+    pub write: u64,
+    /// The newest that took a read index.
+    pub read: u64,
+    /// The state of the read batch before the first read of the burst that sent `read`. `None` if an earlier read was still unanswered.
+    pub mark: Option<Mark>,
+}
+
+impl Newest {
+    fn last(&self) -> u64 {
+        self.write.max(self.read)
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Sequence {
+    /// Whether commands may overtake those for other groups (`CLIENT ORDER RELAXED`).
+    pub is_relaxed: bool,
+    /// The group that was entered last, and the newest commands in it.
+    group: GroupId,
+    pub newest: Newest,
+    /// The newest command that was sent before that group was entered.
+    before: u64,
+    /// The other groups that may have unanswered commands.
+    others: BTreeMap<GroupId, Newest>,
+    /// Answered groups are removed from `others` when it has this many entries.
+    prune_at: usize,
+}
+
+const PRUNE_AT_MIN: usize = 32;
+
+impl Sequence {
+    pub fn new() -> Sequence {
+        Sequence {
+            is_relaxed: false,
+            group: GROUP_ONE,
+            newest: Newest::default(),
+            before: 0,
+            others: BTreeMap::new(),
+            prune_at: PRUNE_AT_MIN,
+        }
+    }
+
+    /// The newest command for any group.
+    pub fn last(&self) -> u64 {
+        self.before.max(self.newest.last())
+    }
+
+    /// Whether a command may begin that involves other groups than the last one.
+    pub fn may_leave(&self, answered: u64) -> bool {
+        self.is_relaxed || self.last() <= answered
+    }
+
+    /// Makes `newest` describe `group`, unless a command for it must wait. The parts of one command do not wait for each other.
+    #[inline]
+    pub fn enter(&mut self, group: GroupId, answered: u64, is_part: bool) -> bool {
+        if group == self.group {
+            return self.before <= answered || self.is_relaxed || is_part;
+        }
+        let may_enter = is_part || self.may_leave(answered);
+        if may_enter {
+            self.switch(group, answered);
+        }
+        may_enter
+    }
+
+    fn switch(&mut self, group: GroupId, answered: u64) {
+        self.before = self.before.max(self.newest.last());
+        if self.before <= answered {
+            self.others.clear();
+            self.prune_at = PRUNE_AT_MIN;
+        } else if self.prune_at <= self.others.len() {
+            self.others.retain(|_, newest| answered < newest.last());
+            self.prune_at = PRUNE_AT_MIN.max(2 * self.others.len());
+        }
+        if answered < self.newest.last() {
+            self.others.insert(self.group, self.newest);
+        }
+        // A group's entry is rewritten whenever the group is left with unanswered commands, so an old entry names only answered ones.
+        (self.group, self.newest) = (group, self.others.get(&group).copied().unwrap_or_default());
+    }
+}

@@ -1,0 +1,572 @@
+//! Puts answers into the order of each connection. Names sockets only to hand them through; sends nothing.
+//!
+//! Every command belongs to a range, every range to a batch, and each costs the same whatever number of commands it has. A batch is
+//! kept until all its ranges have been served and no longer; what comes for a batch that is gone, or answered, is dropped.
+
+use super::merge::Merge;
+use super::outbox::Outbox;
+use super::plan::{Boundary, Dropped, Flow, InternalPlan, Plan, Purpose, Range, Settled, SpanPlan};
+use super::stream;
+use crate::outcome::{ChunkError, Kind, Outcome};
+use bytes::Bytes;
+use quorate_core::wire::hop::Failure;
+use quorate_resp::blob::UPLOAD_LOST;
+use quorate_runtime::io::Fd;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+/// A batch with ranges that are not served.
+#[derive(Debug, Default)]
+struct Batch {
+    /// How many ranges are not served.
+    ranges: u32,
+    outcome: Option<Outcome>,
+    /// The connections that have commands in this batch.
+    seats: Vec<u32>,
+}
+
+/// The batches of one road. They are answered and served in any order, so a stalled group keeps only its own batches here.
+#[derive(Debug, Default)]
+pub(crate) struct Road {
+    batches: BTreeMap<u64, Batch>,
+    /// The highest number that was planned.
+    planned: u64,
+    /// Every batch up to this number is answered.
+    settled: u64,
+}
+
+impl Road {
+    /// Every batch up to this number is answered.
+    pub fn settled(&self) -> u64 {
+        self.settled
+    }
+    /// A range of the batch is wanted. Plans come before answers, so the batch is unanswered.
+    fn expect(&mut self, seat: u32, number: u64) {
+        let batch = self.batches.entry(number).or_default();
+        assert!(
+            self.settled < number && batch.outcome.is_none(),
+            "a batch is planned whole before it leaves"
+        );
+        self.planned = self.planned.max(number);
+        batch.ranges += 1;
+        if batch.seats.last() != Some(&seat) {
+            batch.seats.push(seat);
+        }
+    }
+    /// Takes the first answer to a batch; tells whose it is.
+    fn answer(&mut self, number: u64, outcome: Outcome) -> Vec<u32> {
+        let Some(batch) = self.batches.get_mut(&number).filter(|b| b.outcome.is_none()) else {
+            return Vec::new();
+        };
+        batch.outcome = Some(outcome);
+        let seats = std::mem::take(&mut batch.seats);
+        let unanswered = self.batches.range(self.settled + 1..).find(|(_, batch)| batch.outcome.is_none());
+        self.settled = unanswered.map_or(self.planned, |(number, _)| number - 1);
+        seats
+    }
+    /// Passes the outcome of a range's batch to `write`, if it is there.
+    #[inline]
+    fn serve(&mut self, range: &Range, write: impl FnOnce(&Outcome)) -> bool {
+        let Entry::Occupied(mut entry) = self.batches.entry(range.batch) else {
+            unreachable!("a batch is kept while a range of it is not served")
+        };
+        let batch = entry.get_mut();
+        let Some(outcome) = &batch.outcome else { return false };
+        write(outcome);
+        batch.ranges -= 1;
+        if batch.ranges == 0 {
+            entry.remove();
+        }
+        true
+    }
+}
+
+impl Outcome {
+    /// Whether the batch got an error although it may take effect.
+    fn is_uncertain(&self) -> bool {
+        matches!(self, Outcome::Failed(Failure::Indeterminate | Failure::Unverified))
+    }
+    /// The outcome of a probe, unless it is for the client. An attempt is repeated after nil, a failure, or the refusal of its name,
+    /// and sometimes after a wrong type.
+    #[cold]
+    fn of_probe(&self, range: &Range, is_attempt: bool) -> Option<Dropped> {
+        const REPEATED: [&[u8]; 6] =
+            [b"_\r\n", b"$-1\r\n", b"*-1\r\n", b"-EXPIRED ", b"-ERR the client id ", b"-WRONGTYPE"];
+        if let Outcome::Failed(why) = self {
+            return Some(Dropped::Failed(*why));
+        }
+        let reply = self.first(range);
+        (!is_attempt || REPEATED.iter().any(|start| reply.starts_with(start)))
+            .then_some(Dropped::Reply(reply))
+    }
+    /// The reply to the first command of a range.
+    fn first(&self, range: &Range) -> Bytes {
+        match self {
+            Outcome::Replies(replies, ends) => {
+                let start = range.first.checked_sub(1).map_or(0, |previous| ends[previous as usize]);
+                replies.slice(start as usize..ends[range.first as usize] as usize)
+            }
+            Outcome::Failed(why) => Bytes::from_static(failure_text(*why).as_bytes()),
+        }
+    }
+    /// Notes the first error for a chunk of an upload. `position` is the connection's `answered` before it.
+    fn note_chunk(&self, range: &Range, flow: &Flow, position: u64) {
+        let text = match self.first(range).strip_prefix(b"-") {
+            None => return,
+            Some(_) if self.is_uncertain() => UPLOAD_LOST.to_string(),
+            Some(text) => String::from_utf8_lossy(text).trim_end().to_string(),
+        };
+        let may_retry = matches!(self, Outcome::Failed(Failure::Indeterminate | Failure::NoLeader));
+        flow.chunk_error().get_or_insert((position, ChunkError { text, may_retry }));
+    }
+    fn write(&self, range: &Range, outbox: &mut Outbox, flow: &Flow, is_cut_off: bool) {
+        let (first, count) = (range.first as usize, range.count as usize);
+        match self {
+            Outcome::Replies(replies, ends) => {
+                let start = if first == 0 { 0 } else { ends[first - 1] as usize };
+                let (ends, mut at) = (&ends[first..first + count], start);
+                let may_have_large = |end: &u32| {
+                    stream::may_have_large(&replies[std::mem::replace(&mut at, *end as usize)..*end as usize])
+                };
+                if ends.iter().any(may_have_large) {
+                    stream::push_replies(outbox, flow, replies, start..ends[count - 1] as usize);
+                } else {
+                    outbox.push(replies, start, ends[count - 1] as usize);
+                }
+            }
+            Outcome::Failed(Failure::NoLeader) if is_cut_off => {
+                (0..count).for_each(|_| outbox.push_small(CUT_OFF.as_bytes()))
+            }
+            Outcome::Failed(why) => (0..count).for_each(|_| outbox.push_small(failure_text(*why).as_bytes())),
+        }
+    }
+    /// Adds the replies to a range to a merge. `merging` is the number of bytes that all merges hold.
+    fn merge(&self, range: &Range, merge: &mut Merge, merging: &mut usize) {
+        let others = *merging - merge.len();
+        for index in range.first as usize..(range.first + range.count) as usize {
+            let reply = match self {
+                Outcome::Replies(replies, ends) => {
+                    let start = if index == 0 { 0 } else { ends[index - 1] as usize };
+                    &replies[start..ends[index] as usize]
+                }
+                Outcome::Failed(why) => failure_text(*why).as_bytes(),
+            };
+            merge.add(reply, self.is_uncertain(), others);
+        }
+        *merging = others + merge.len();
+    }
+}
+
+/// The text of `Failure::NoLeader` with its likely cause.
+const CUT_OFF: &str = "-CLUSTERDOWN no leader was available in time; the command was not executed; \
+                       this node is cut off from a quorum, so try another node\r\n";
+
+/// What a client reads when its command has no reply.
+pub(crate) fn failure_text(why: Failure) -> &'static str {
+    match why {
+        Failure::NoLeader => "-CLUSTERDOWN no leader was available in time; the command was not executed\r\n",
+        Failure::Overloaded => "-OVERLOADED too many commands are in flight; try again later\r\n",
+        Failure::DiskFull => {
+            "-OVERLOADED the disk is full; writes are refused until space is freed, reads still work\r\n"
+        }
+        Failure::OutOfMemory => "-OOM command not allowed when used memory > 'maxmemory'.\r\n",
+        Failure::Indeterminate => {
+            "-INDETERMINATE the outcome is unknown: the command may or may not have taken effect; \
+             read before you send it again\r\n"
+        }
+        Failure::Behind => "-TRYAGAIN this node is behind the read index; retry here or on another node\r\n",
+        Failure::Stale => {
+            "-STALE this node cannot confirm that its data is within the staleness bound; \
+             use another node, a larger bound, or CLIENT READMODE LOCAL\r\n"
+        }
+        Failure::Recovering => {
+            "-LOADING this replica has not caught up with a leader since it started; read from another node\r\n"
+        }
+        Failure::Repairing => "-TRYAGAIN this replica is being repaired; read from another node\r\n",
+        Failure::Unverified => {
+            "-UNVERIFIED the command was executed, but other nodes contradict this node's reply; use another node\r\n"
+        }
+        Failure::NoGroup => {
+            "-TRYAGAIN the key's group is being created or dropped; the command was not executed\r\n"
+        }
+        Failure::Witness => {
+            "-ERR this node is a witness and holds no data; connect to a node that CLUSTER NODES lists\r\n"
+        }
+        Failure::Draining => "-CLUSTERDOWN this node is shutting down; the command was not executed\r\n",
+    }
+}
+
+/// One connection's replies.
+#[derive(Debug)]
+pub(crate) struct Line {
+    pub fd: Fd,
+    flow: Arc<Flow>,
+    /// Tells completions of this connection from those of an earlier one of the same seat.
+    pub life: u32,
+    /// What is still to be answered, in order.
+    waiting: VecDeque<Plan>,
+    /// Set while the ranges at the front of `waiting` are the parts of one command.
+    merge: Option<Box<Merge>>,
+    /// The range at the front of `waiting` is a probe, and whether that is an attempt.
+    probe: Option<bool>,
+    /// The fetches and holds in flight. They are served as their answers come.
+    internal: Vec<InternalPlan>,
+    pub outbox: Outbox,
+    answered: u64,
+    /// Handed to the kernel and not yet sent.
+    under_way: u64,
+    sent: u64,
+    /// A send is outstanding.
+    pub sending: bool,
+    /// Nothing more is sent: what is answered is counted and dropped.
+    broken: bool,
+    /// Everything before the end is answered.
+    ending: bool,
+    /// Stands in `Order::ready`.
+    listed: bool,
+}
+
+impl Line {
+    /// Whether the socket can be closed: all is answered, and sent or given up.
+    pub fn is_over(&self) -> bool {
+        let is_sent = !self.sending && self.outbox.is_empty() && !self.outbox.has_gaps();
+        self.ending && self.internal.is_empty() && (self.broken || is_sent)
+    }
+    /// So many bytes were handed to the kernel.
+    pub fn handed(&mut self, bytes: u64) {
+        self.sending = true;
+        self.under_way = bytes;
+    }
+    /// They have been sent, or given up before. Returns how many of them counted as unsent.
+    pub fn sent(&mut self, bytes: u64) -> u64 {
+        assert!(self.sending, "one send at a time");
+        self.sending = false;
+        self.sent += bytes;
+        let counted = std::mem::take(&mut self.under_way);
+        self.publish();
+        counted
+    }
+    /// The send has failed.
+    pub fn failed(&mut self) {
+        self.sending = false;
+    }
+    /// The client is not there any more. Returns whether that is new.
+    pub fn break_off(&mut self) -> bool {
+        self.outbox.clear();
+        self.under_way = 0;
+        let first = !std::mem::replace(&mut self.broken, true);
+        self.flow.set_broken();
+        self.publish();
+        first
+    }
+    /// The socket is closed.
+    pub fn gone(&self) {
+        self.flow.set_gone();
+    }
+    /// Removes the first plan, and follows it if it only changes the state of the line.
+    #[inline]
+    fn pop_plan(&mut self) {
+        match self.waiting.pop_front() {
+            Some(Plan::Span(SpanPlan(Boundary::Begin(op)))) => self.merge = Some(Box::new(Merge::new(op))),
+            Some(Plan::Span(SpanPlan(Boundary::Probe { is_attempt }))) => self.probe = Some(is_attempt),
+            Some(Plan::Local { bytes, count: 0 }) => self.flow.remove_queued(bytes.len() as u64),
+            Some(Plan::Close | Plan::Abandon) => self.ending = true,
+            _ => {}
+        }
+    }
+    fn unsent(&self) -> u64 {
+        self.outbox.bytes + self.under_way
+    }
+    fn publish(&self) {
+        self.flow.set_bytes(self.unsent(), self.sent);
+        if self.outbox.has_gaps() {
+            self.flow.streams().ready_bytes = self.outbox.ready_bytes() + self.under_way;
+        }
+    }
+}
+
+/// All connections, and what they wait for.
+pub(crate) struct Order {
+    pub writes: Road,
+    pub reads: Road,
+    lines: Vec<Option<Line>>,
+    /// Seats of which something may be answered, sent or closed. Each at most once.
+    ready: Vec<u32>,
+    lives: u32,
+    /// How many have broken.
+    pub broken: u64,
+    /// Unsent bytes of all lines.
+    pub unsent: u64,
+    /// Commands answered.
+    pub answered: u64,
+    /// Bytes that the merges of all lines hold.
+    merging: usize,
+    /// Batches that were answered out of order since the last `publish`.
+    early: Vec<(Kind, u64)>,
+    /// Seats whose outbox has got its first gap since then.
+    streaming: Vec<u32>,
+    peeked: Vec<(Purpose, Bytes)>,
+    /// How many fetches have been answered since then.
+    fetched: usize,
+    is_cut_off: bool,
+}
+
+impl Order {
+    pub fn new() -> Order {
+        Order {
+            writes: Road::default(),
+            reads: Road::default(),
+            lines: Vec::new(),
+            ready: Vec::new(),
+            lives: 0,
+            broken: 0,
+            unsent: 0,
+            answered: 0,
+            merging: 0,
+            early: Vec::new(),
+            streaming: Vec::new(),
+            peeked: Vec::new(),
+            fetched: 0,
+            is_cut_off: false,
+        }
+    }
+
+    /// Tells `take` how far things are. Returns how much has changed: `take`, which works before `reply`, must look again.
+    pub fn publish(&mut self, settled: &Settled) -> usize {
+        let Settled { writes, reads, unsent, broken, cut_off, early, streaming, peeked } = settled;
+        self.is_cut_off = cut_off.get() != 0;
+        let mut changed =
+            self.early.len() + self.streaming.len() + self.peeked.len() + std::mem::take(&mut self.fetched);
+        if 0 < changed {
+            early.append(&mut self.early);
+            streaming.append(&mut self.streaming);
+            peeked.append(&mut self.peeked);
+        }
+        let values = [self.writes.settled(), self.reads.settled(), self.unsent, self.broken];
+        for (number, value) in [writes, reads, unsent, broken].into_iter().zip(values) {
+            if number.get() != value {
+                number.set(value);
+                changed += 1;
+            }
+        }
+        changed
+    }
+
+    /// Takes the next plan of a seat.
+    pub fn plan(&mut self, seat: u32, plan: Plan) {
+        match &plan {
+            Plan::Open { fd, flow } => return self.open(seat, *fd, flow.clone()),
+            Plan::Write(range) => self.writes.expect(seat, range.batch),
+            Plan::Read(range) => self.reads.expect(seat, range.batch),
+            Plan::Internal(internal) => {
+                let road = if internal.kind == Kind::Write { &mut self.writes } else { &mut self.reads };
+                road.expect(seat, internal.range.batch);
+                if internal.purpose != Purpose::Chunk {
+                    return self.line(seat).expect("plans are of open connections").internal.push(*internal);
+                }
+            }
+            Plan::Abandon => self.break_off(seat),
+            Plan::Local { .. } | Plan::Close | Plan::Span(_) => {}
+        }
+        let line = self.lines[seat as usize].as_mut().expect("plans are of open connections");
+        line.waiting.push_back(plan);
+        // What waits for a batch is listed when the answer comes.
+        if line.waiting.len() == 1 {
+            self.list(seat);
+        }
+    }
+
+    fn open(&mut self, seat: u32, fd: Fd, flow: Arc<Flow>) {
+        let place = seat as usize;
+        if self.lines.len() <= place {
+            self.lines.resize_with(place + 1, || None);
+        }
+        assert!(self.lines[place].is_none(), "a seat is used anew only when it is free");
+        self.lives = self.lives.wrapping_add(1);
+        self.lines[place] = Some(Line {
+            fd,
+            flow,
+            life: self.lives,
+            waiting: VecDeque::new(),
+            merge: None,
+            probe: None,
+            internal: Vec::new(),
+            outbox: Outbox::default(),
+            answered: 0,
+            under_way: 0,
+            sent: 0,
+            sending: false,
+            broken: false,
+            ending: false,
+            listed: false,
+        });
+    }
+
+    /// Takes what became of a write batch.
+    pub fn answer_write(&mut self, number: u64, outcome: Outcome) {
+        self.answer(Kind::Write, number, outcome);
+    }
+    /// Takes what became of a read batch.
+    pub fn answer_read(&mut self, number: u64, outcome: Outcome) {
+        self.answer(Kind::Read, number, outcome);
+    }
+    fn answer(&mut self, kind: Kind, number: u64, outcome: Outcome) {
+        let road = if kind == Kind::Write { &mut self.writes } else { &mut self.reads };
+        let seats = road.answer(number, outcome);
+        if road.settled < number && !seats.is_empty() {
+            self.early.push((kind, number));
+        }
+        seats.into_iter().for_each(|seat| self.list(seat));
+    }
+
+    /// Something may be done for a seat.
+    pub fn list(&mut self, seat: u32) {
+        if let Some(line) = self.lines[seat as usize].as_mut()
+            && !line.listed
+        {
+            line.listed = true;
+            self.ready.push(seat);
+        }
+    }
+    /// The next seat for which something may be done, served: its outbox is to be sent, or it is over.
+    pub fn next_ready(&mut self) -> Option<u32> {
+        let seat = self.ready.pop()?;
+        let had_gaps = self.line(seat).is_some_and(|line| line.outbox.has_gaps());
+        self.serve(seat);
+        if let Some(line) = self.line(seat).filter(|line| line.outbox.has_gaps() || !line.internal.is_empty())
+        {
+            if !had_gaps && line.outbox.has_gaps() {
+                self.streaming.push(seat);
+            }
+            self.serve_internal(seat);
+        }
+        Some(seat)
+    }
+    pub fn line(&mut self, seat: u32) -> Option<&mut Line> {
+        self.lines.get_mut(seat as usize)?.as_mut()
+    }
+    /// The connection of a completion, if it is still there.
+    pub fn line_of(&mut self, seat: u32, life: u32) -> Option<&mut Line> {
+        self.line(seat).filter(|line| line.life == life)
+    }
+    /// So many bytes are sent that were unsent.
+    pub fn sent(&mut self, bytes: u64) {
+        self.unsent -= bytes;
+    }
+    /// Forgets a connection that is over.
+    pub fn close(&mut self, seat: u32) {
+        if let Some(line) = self.lines[seat as usize].take() {
+            self.unsent -= line.unsent();
+            self.merging -= line.merge.as_ref().map_or(0, |merge| merge.len());
+            line.gone();
+        }
+    }
+    /// Nothing more can be sent to a client, or it is not worth it.
+    pub fn break_off(&mut self, seat: u32) {
+        if let Some(line) = self.lines[seat as usize].as_mut() {
+            self.unsent -= line.unsent();
+            self.broken += u64::from(line.break_off());
+            self.list(seat);
+        }
+    }
+
+    /// Takes the answers to a line's fetches and holds.
+    #[cold]
+    fn serve_internal(&mut self, seat: u32) {
+        let Some(line) = self.lines[seat as usize].as_mut() else { return };
+        let (before, mut is_whole) = (line.outbox.bytes, true);
+        line.internal.retain(|InternalPlan { kind, range, purpose }| {
+            let road = if *kind == Kind::Write { &mut self.writes } else { &mut self.reads };
+            !road.serve(range, |outcome| {
+                if *purpose == Purpose::Fetch && !line.broken {
+                    let may_retry = matches!(outcome, Outcome::Failed(_));
+                    is_whole = line.flow.streams().fetched(&mut line.outbox, outcome.first(range), may_retry);
+                    self.fetched += 1;
+                } else if matches!(purpose, Purpose::Awaited | Purpose::Overtaking) {
+                    self.peeked.push((*purpose, outcome.first(range)));
+                }
+            })
+        });
+        self.unsent = self.unsent + line.outbox.bytes - before;
+        line.publish();
+        // A part of the value has left, so no error can take its place.
+        if !is_whole {
+            self.break_off(seat);
+        }
+    }
+
+    /// Moves what is answered from a line's queue to its outbox, up to the first that is not.
+    fn serve(&mut self, seat: u32) {
+        let Some(line) = self.lines[seat as usize].as_mut() else { return };
+        line.listed = false;
+        let (before, mut parts) = ((line.outbox.bytes, line.answered), 0);
+        while let Some(plan) = line.waiting.front() {
+            let outbox = (!line.broken).then_some(&mut line.outbox);
+            let count = match plan {
+                Plan::Local { bytes, count } => {
+                    outbox.into_iter().for_each(|outbox| outbox.push(bytes, 0, bytes.len()));
+                    *count
+                }
+                Plan::Write(range) | Plan::Read(range) => {
+                    let writes = matches!(plan, Plan::Write(_));
+                    let road = if writes { &mut self.writes } else { &mut self.reads };
+                    let answered = line.answered + u64::from(range.count);
+                    let is_served = road.serve(range, |outcome| {
+                        if writes && outcome.is_uncertain() {
+                            line.flow.set_last_uncertain(answered);
+                        }
+                        if let Some(merge) = &mut line.merge {
+                            outcome.merge(range, merge, &mut self.merging);
+                            parts += u64::from(range.count);
+                            if merge.is_decided() {
+                                line.flow.set_last_decisive(answered);
+                            }
+                        } else if let Some(dropped) =
+                            line.probe.take().and_then(|kind| outcome.of_probe(range, kind))
+                        {
+                            *line.flow.dropped() = Some(dropped);
+                            parts += 1;
+                        } else if let Some(outbox) = outbox.filter(|_| !range.silent) {
+                            outcome.write(range, outbox, &line.flow, self.is_cut_off);
+                        }
+                    });
+                    if !is_served {
+                        break;
+                    }
+                    range.count
+                }
+                Plan::Internal(InternalPlan { range, .. }) => {
+                    if !self
+                        .writes
+                        .serve(range, |outcome| outcome.note_chunk(range, &line.flow, line.answered))
+                    {
+                        break;
+                    }
+                    parts += 1;
+                    1
+                }
+                Plan::Span(SpanPlan(Boundary::End(end))) => {
+                    let merge = line.merge.take().expect("a span begins before it ends");
+                    self.merging -= merge.len();
+                    if let Some(outbox) = outbox.filter(|_| !end.is_silent) {
+                        let reply = Bytes::from(merge.finish(end));
+                        stream::push_replies(outbox, &line.flow, &reply, 0..reply.len());
+                    }
+                    1
+                }
+                _ => 0,
+            };
+            line.answered += u64::from(count);
+            line.pop_plan();
+        }
+        self.unsent += line.outbox.bytes - before.0;
+        self.answered += line.answered - before.1 - parts;
+        // In this order: what counts as answered must not be missing from what is unsent.
+        line.publish();
+        line.flow.set_answered(line.answered);
+    }
+}
+
+#[cfg(test)]
+mod tests;

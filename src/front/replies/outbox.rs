@@ -1,0 +1,105 @@
+//! [`Outbox`]: the replies of one connection that are made and not yet handed to the kernel.
+
+use bytes::Bytes;
+use std::collections::VecDeque;
+
+/// Replies of fewer bytes are copied together, longer ones are sent from where they are.
+pub(crate) const COPIED_BYTES_MAX: usize = 16 << 10;
+/// Parts of a batch's replies that are smaller than this share of them are copied too.
+const KEPT_SHARE: usize = 8;
+/// Parts of one send: the kernel takes 1,024.
+const PARTS_MAX: usize = 512;
+/// Bytes of one send, which is done when all of them are taken: the measure by which a slow reader is told from one that does not read.
+pub(crate) const SEND_BYTES_MAX: usize = 1 << 20;
+
+/// Replies that are made and not handed to the kernel.
+#[derive(Debug, Default)]
+pub(crate) struct Outbox {
+    /// For each large value that is not yet complete (`stream`), what is sent before the rest of it. `parts` follow the last.
+    gaps: VecDeque<VecDeque<Bytes>>,
+    parts: VecDeque<Bytes>,
+    /// Of the last send, for its capacity.
+    spare: Vec<Bytes>,
+    /// Bytes that are sent after `parts`.
+    small: Vec<u8>,
+    pub bytes: u64,
+}
+
+impl Outbox {
+    pub fn push(&mut self, whole: &Bytes, start: usize, end: usize) {
+        // A part keeps the whole in memory: that must not be much more than what counts as unsent.
+        if end - start < COPIED_BYTES_MAX || (end - start) * KEPT_SHARE < whole.len() {
+            return self.push_small(&whole[start..end]);
+        }
+        self.close_small();
+        self.parts.push_back(whole.slice(start..end));
+        self.bytes += (end - start) as u64;
+    }
+    #[inline]
+    pub fn push_small(&mut self, bytes: &[u8]) {
+        self.small.extend_from_slice(bytes);
+        self.bytes += bytes.len() as u64;
+    }
+    fn close_small(&mut self) {
+        if !self.small.is_empty() {
+            self.parts.push_back(Bytes::from(std::mem::take(&mut self.small)));
+        }
+    }
+    /// What is pushed from now on waits until this gap is closed. Until then, `weight` counts as unsent bytes.
+    pub fn open_gap(&mut self, weight: u64) {
+        self.bytes += weight;
+        self.close_small();
+        self.gaps.push_back(std::mem::take(&mut self.parts));
+    }
+    /// Adds bytes to the first gap.
+    pub fn fill_gap(&mut self, bytes: Bytes) {
+        self.bytes += bytes.len() as u64;
+        self.gaps[0].push_back(bytes);
+    }
+    /// `weight` is the one that the first gap was opened with.
+    pub fn close_gap(&mut self, weight: u64) {
+        self.bytes -= weight;
+        let before = self.gaps.pop_front().expect("there is a gap");
+        let next = self.gaps.front_mut().unwrap_or(&mut self.parts);
+        before.into_iter().rev().for_each(|part| next.push_front(part));
+    }
+    #[inline]
+    pub fn has_gaps(&self) -> bool {
+        !self.gaps.is_empty()
+    }
+    /// The bytes that can be sent now.
+    pub fn ready_bytes(&self) -> u64 {
+        self.gaps.front().map_or(self.bytes, |parts| parts.iter().map(|part| part.len() as u64).sum())
+    }
+    /// Whether nothing can be sent now.
+    pub fn is_empty(&self) -> bool {
+        self.gaps.front().map_or(self.bytes == 0, VecDeque::is_empty)
+    }
+    pub fn clear(&mut self) {
+        *self = Outbox::default();
+    }
+    /// What one send may carry.
+    pub fn take(&mut self) -> Vec<Bytes> {
+        self.close_small();
+        let mut parts = std::mem::take(&mut self.spare);
+        let (mut room, ready) = (SEND_BYTES_MAX, self.gaps.front_mut().unwrap_or(&mut self.parts));
+        while 0 < room
+            && parts.len() < PARTS_MAX
+            && let Some(first) = ready.front_mut()
+        {
+            let part = first.split_to(room.min(first.len()));
+            if first.is_empty() {
+                ready.pop_front();
+            }
+            room -= part.len();
+            parts.push(part);
+        }
+        self.bytes -= (SEND_BYTES_MAX - room) as u64;
+        parts
+    }
+    /// Gives a vector back for its capacity.
+    pub fn give_back(&mut self, parts: Vec<Bytes>) {
+        assert!(parts.is_empty());
+        self.spare = parts;
+    }
+}

@@ -1,0 +1,259 @@
+//! What take and reply tell each other: a plan down the ring, numbers back.
+
+use super::merge::End;
+use super::stream::Streams;
+use crate::outcome::{ChunkError, Kind};
+use bytes::Bytes;
+use quorate_core::base::Number;
+use quorate_core::wire::hop::Failure;
+use quorate_resp::Op;
+use quorate_runtime::io::Fd;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// The next thing that one connection is to be sent, or that happens to it. Plans of a connection are in its order.
+#[derive(Debug)]
+pub struct Planned {
+    /// The connection's place in both agents' tables. Used anew only after `Flow::is_gone`.
+    pub seat: u32,
+    /// What to send or do.
+    pub plan: Plan,
+}
+
+/// One step for a connection: replies to send, or a change of its state.
+#[derive(Debug)]
+pub enum Plan {
+    /// The connection begins.
+    Open {
+        /// The connection's socket.
+        fd: Fd,
+        /// The flow-control counters that both agents share.
+        flow: Arc<Flow>,
+    },
+    /// These bytes answer `count` commands.
+    Local {
+        /// The replies, encoded as RESP.
+        bytes: Bytes,
+        /// How many commands they answer. With 0 they are messages for a subscriber.
+        count: u32,
+    },
+    /// The replies to commands of a write batch.
+    Write(Range),
+    /// The replies to commands of a read batch.
+    Read(Range),
+    /// Nothing more will come: close the socket when everything before is answered and sent.
+    Close,
+    /// As `Close`, without sending what is unsent: its reader does not read.
+    Abandon,
+    /// A command that spans groups begins or ends. The ranges in between are its parts.
+    Span(SpanPlan),
+    /// A command that the front end has made itself, for a large command or reply. The client does not see its reply.
+    Internal(InternalPlan),
+}
+
+/// Where such a command is, and what it is for.
+#[derive(Clone, Copy, Debug)]
+pub struct InternalPlan {
+    pub(crate) kind: Kind,
+    pub(crate) range: Range,
+    pub(crate) purpose: Purpose,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Purpose {
+    /// A chunk of an upload. It counts as a command of the connection.
+    Chunk,
+    /// These two belong to `stream`, and do not count.
+    Fetch,
+    Hold,
+    /// Tells the other nodes that a blocked client still waits or has given up. It does not count either.
+    Notice,
+    /// Nor do these two of `contention`, whose replies go to `Settled::peeked`.
+    Awaited,
+    Overtaking,
+}
+
+/// The beginning or the end of a command that spans groups.
+#[derive(Debug)]
+pub struct SpanPlan(pub(crate) Boundary);
+
+#[derive(Debug)]
+pub(crate) enum Boundary {
+    Begin(Op),
+    End(Box<End>),
+    /// The next range is one command of `blocking`. Only an attempt's reply can reach the client.
+    Probe {
+        is_attempt: bool,
+    },
+}
+
+/// The outcome of a probe that the client does not get.
+#[derive(Debug)]
+pub(crate) enum Dropped {
+    Reply(Bytes),
+    Failed(Failure),
+}
+
+impl SpanPlan {
+    pub(crate) fn begin(op: Op) -> SpanPlan {
+        SpanPlan(Boundary::Begin(op))
+    }
+    pub(crate) fn end(end: End) -> SpanPlan {
+        SpanPlan(Boundary::End(Box::new(end)))
+    }
+}
+
+/// Commands of one connection that stand side by side in a batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Range {
+    /// The write batch's sequence, or the read batch's id.
+    pub batch: u64,
+    /// Place of the first within the batch.
+    pub first: u32,
+    /// The number of commands.
+    pub count: u32,
+    /// The client has said that it wants no replies to them (CLIENT REPLY).
+    pub silent: bool,
+}
+
+/// What reply tells take about one connection.
+#[derive(Debug, Default)]
+pub struct Flow {
+    answered: AtomicU64,
+    last_uncertain: AtomicU64,
+    last_decisive: AtomicU64,
+    /// Bytes of messages that are planned and not yet in the outbox.
+    queued: AtomicU64,
+    unsent: AtomicU64,
+    sent: AtomicU64,
+    broken: AtomicBool,
+    gone: AtomicBool,
+    /// Both agents run on one thread, so nobody waits for these locks. Only large commands and replies take them.
+    streams: Mutex<Streams>,
+    /// The first error for a chunk, and `answered` before that chunk.
+    chunk_error: Mutex<Option<(u64, ChunkError)>>,
+    /// Set before `answered` covers the probe.
+    dropped: Mutex<Option<Dropped>>,
+}
+
+impl Flow {
+    /// How many commands of the connection are answered: as replies are made in order, the first so many.
+    pub fn answered(&self) -> u64 {
+        self.answered.load(Ordering::Acquire)
+    }
+    /// Bytes that are made and not yet sent.
+    pub fn unsent(&self) -> u64 {
+        self.unsent.load(Ordering::Relaxed)
+    }
+    /// Bytes sent since the connection began.
+    pub fn sent(&self) -> u64 {
+        self.sent.load(Ordering::Relaxed)
+    }
+    /// Sending has failed or was given up: the client is not there any more, or does not read.
+    pub fn is_broken(&self) -> bool {
+        self.broken.load(Ordering::Relaxed)
+    }
+    /// The socket is closed and the seat free.
+    pub fn is_gone(&self) -> bool {
+        self.gone.load(Ordering::Acquire)
+    }
+
+    /// `answered` after the last command that got an error although it may take effect; 0 if there was none. Set before `answered`.
+    pub(crate) fn last_uncertain(&self) -> u64 {
+        self.last_uncertain.load(Ordering::Relaxed)
+    }
+    pub(crate) fn set_last_uncertain(&self, count: u64) {
+        self.last_uncertain.store(count, Ordering::Relaxed);
+    }
+    /// `answered` after the last part that made the further parts of its command useless; 0 if there was none.
+    pub(crate) fn last_decisive(&self) -> u64 {
+        self.last_decisive.load(Ordering::Relaxed)
+    }
+    pub(crate) fn set_last_decisive(&self, count: u64) {
+        self.last_decisive.store(count, Ordering::Relaxed);
+    }
+    pub(crate) fn dropped(&self) -> MutexGuard<'_, Option<Dropped>> {
+        self.dropped.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+    pub(crate) fn queued(&self) -> u64 {
+        self.queued.load(Ordering::Relaxed)
+    }
+    pub(crate) fn add_queued(&self, bytes: u64) {
+        self.queued.fetch_add(bytes, Ordering::Relaxed);
+    }
+    pub(crate) fn remove_queued(&self, bytes: u64) {
+        self.queued.fetch_sub(bytes, Ordering::Relaxed);
+    }
+    pub(crate) fn streams(&self) -> MutexGuard<'_, Streams> {
+        self.streams.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+    pub(crate) fn chunk_error(&self) -> MutexGuard<'_, Option<(u64, ChunkError)>> {
+        self.chunk_error.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+    pub(crate) fn set_answered(&self, count: u64) {
+        self.answered.store(count, Ordering::Release);
+    }
+    pub(crate) fn set_bytes(&self, unsent: u64, sent: u64) {
+        self.unsent.store(unsent, Ordering::Relaxed);
+        self.sent.store(sent, Ordering::Relaxed);
+    }
+    pub(crate) fn set_broken(&self) {
+        self.broken.store(true, Ordering::Relaxed);
+    }
+    pub(crate) fn set_gone(&self) {
+        self.gone.store(true, Ordering::Release);
+    }
+}
+
+/// What reply tells take about all connections. Clones name the same numbers.
+#[derive(Clone, Debug, Default)]
+pub struct Settled {
+    /// Every write batch up to this sequence is answered.
+    pub writes: Number,
+    /// Every read batch up to this id is answered.
+    pub reads: Number,
+    /// Bytes that are made and not yet sent, of all connections.
+    pub unsent: Number,
+    /// How many connections have broken (`Flow::is_broken`) since the start.
+    pub broken: Number,
+    /// From take: 1 while the node is cut off from a quorum, so that errors can say so.
+    pub(crate) cut_off: Number,
+    /// Batches that were answered before one with a lower number. No more than are in flight.
+    pub(crate) early: Arc<Mailbox<(Kind, u64)>>,
+    /// Seats that have large values to be fetched. No more than are open.
+    pub(crate) streaming: Arc<Mailbox<u32>>,
+    /// Replies for `contention`. No more than commands were in flight.
+    pub(crate) peeked: Arc<Mailbox<(Purpose, Bytes)>>,
+}
+
+/// What reply has left until take collects it.
+#[derive(Debug)]
+pub(crate) struct Mailbox<T> {
+    /// Spares take the lock while it is empty. Both agents run on one thread, so nobody waits for it.
+    has_any: AtomicBool,
+    items: Mutex<Vec<T>>,
+}
+
+impl<T> Default for Mailbox<T> {
+    fn default() -> Mailbox<T> {
+        Mailbox { has_any: AtomicBool::new(false), items: Mutex::default() }
+    }
+}
+
+impl<T> Mailbox<T> {
+    pub fn append(&self, items: &mut Vec<T>) {
+        if !items.is_empty() {
+            self.items.lock().unwrap_or_else(PoisonError::into_inner).append(items);
+            self.has_any.store(true, Ordering::Release);
+        }
+    }
+    #[inline]
+    pub fn take(&self) -> Vec<T> {
+        if !self.has_any.load(Ordering::Acquire) {
+            return Vec::new();
+        }
+        let mut items = self.items.lock().unwrap_or_else(PoisonError::into_inner);
+        self.has_any.store(false, Ordering::Relaxed);
+        std::mem::take(&mut items)
+    }
+}

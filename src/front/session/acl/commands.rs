@@ -1,0 +1,335 @@
+//! `ACL`. Changes go through the log of group 1, with their passwords hashed. The other subcommands are answered from the shard's table.
+
+use super::guard::{checked_outer, named};
+use crate::arguments::Args;
+use crate::session::groups::FIRST;
+use crate::session::local::command::Entry;
+use crate::session::local::{compose, integer, other_subcommand};
+use crate::session::{Burst, Desk, Refusal, Session, Taken, wrong_number};
+use crate::shared::users::lock;
+use quorate_core::base::hex::to_hex;
+use quorate_core::base::{Stamp, level};
+use quorate_resp::acl::{
+    DEFAULT, DELETE_USERS, LOGINS, Logins, PasswordHash, Quota, SET_GROUP, SET_USER, Selector, User,
+    categories, hash_password, rule_error,
+};
+use quorate_resp::command::Kind;
+use quorate_resp::reply::Writer;
+use quorate_resp::{Op, table};
+use quorate_runtime::config::units;
+use quorate_runtime::io::{Entropy, SystemEntropy};
+
+const NAME_BYTES_MAX: usize = 128;
+/// More than the store accepts for a user, and less than what would be staged.
+const CHANGE_BYTES_MAX: usize = 64 << 10;
+const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
+const NO_FILE: &str =
+    "ERR there is no ACL file: users are replicated, and every change is durable once it is acknowledged";
+
+/// The subcommands with their least and greatest numbers of arguments, `ACL` and their own name included.
+const ARITIES: [(&str, usize, usize); 12] = [
+    ("cat", 2, 3),
+    ("deluser", 3, usize::MAX),
+    ("dryrun", 4, usize::MAX),
+    ("genpass", 2, 3),
+    ("getuser", 3, 3),
+    ("groups", 2, 2),
+    ("list", 2, 2),
+    ("log", 2, 3),
+    ("setgroup", 4, usize::MAX),
+    ("setuser", 3, usize::MAX),
+    ("users", 2, 2),
+    ("whoami", 2, 2),
+];
+
+/// The subcommand in lower case, or nothing if it is unknown. Fails if it has the wrong number of arguments.
+fn subcommand(args: Args) -> Result<&'static str, String> {
+    match ARITIES.iter().find(|(name, ..)| args.is(1, name)) {
+        Some((name, min, max)) if (*min..=*max).contains(&args.len()) => Ok(name),
+        Some((name, ..)) => Err(wrong_number(&format!("acl|{name}"))),
+        None => Ok(""),
+    }
+}
+
+fn quoted(arg: &[u8]) -> String {
+    String::from_utf8_lossy(&arg[..arg.len().min(NAME_BYTES_MAX)]).into_owned()
+}
+
+impl Session {
+    /// Takes `ACL` outside a transaction.
+    #[inline(never)]
+    pub(crate) fn take_acl(&mut self, desk: &mut Desk, args: Args, burst: &Burst) -> Taken {
+        let name = subcommand(args).unwrap_or_default();
+        let outcome = match name {
+            "setuser" | "deluser" | "setgroup" => self.change(desk, name, args, burst),
+            "dryrun" | "getuser" | "groups" | "list" | "users" => {
+                self.sync(desk, burst).map(|()| answer(self, desk, args)).map_err(Refusal::Wait)
+            }
+            _ => {
+                answer(self, desk, args);
+                Ok(())
+            }
+        };
+        self.taken(desk, outcome)
+    }
+
+    fn change(&mut self, desk: &mut Desk, name: &str, args: Args, burst: &Burst) -> Result<(), Refusal> {
+        let refusal = |error: String| Refusal::Error(error.into());
+        if let Some(error) = desk.groups[FIRST].level_refusal(&format!("acl|{name}"), level::GROUPS) {
+            return Err(refusal(error));
+        }
+        if CHANGE_BYTES_MAX < args.from(0).map(|arg| arg.len() + 4).sum::<usize>() {
+            return Err(refusal(format!("ERR an ACL command may have {CHANGE_BYTES_MAX} bytes; split it")));
+        }
+        let words = match name {
+            "setuser" => set_user(desk, args).map_err(refusal)?,
+            "setgroup" => set_group(desk, args).map_err(refusal)?,
+            _ => std::iter::once(DELETE_USERS.to_vec()).chain(args.from(2).map(Vec::from)).collect(),
+        };
+        let logins = Logins {
+            has_configured_password: desk.secret.is_some(),
+            has_certificates: self.login.certificate.is_some(),
+        }
+        .encode();
+        let is_checked = level::METERING <= desk.groups[FIRST].view.level.get();
+        let words =
+            [LOGINS, &logins].into_iter().filter(|_| is_checked).chain(words.iter().map(Vec::as_slice));
+        self.submit(desk, desk.submission(FIRST, Op::SetAcl, words.clone()), words, burst)?;
+        // The next command goes by the new table. The change does not log out the connection that makes it.
+        (self.login.resume_at, self.login.is_guarded, self.login.at) = (self.planned, true, Stamp::ZERO);
+        Ok(())
+    }
+}
+
+/// The arguments of `SETACL` for `ACL SETUSER`.
+fn set_user(desk: &Desk, args: Args) -> Result<Vec<Vec<u8>>, String> {
+    if args.at(2).iter().any(|byte| byte.is_ascii_whitespace() || *byte == 0) {
+        return Err("ERR Usernames can't contain spaces or null characters".to_string());
+    }
+    let is_valid =
+        |name: &&str| (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control);
+    let name = std::str::from_utf8(args.at(2)).ok().filter(is_valid).ok_or_else(|| {
+        format!(
+            "ERR invalid user name '{}'; use 1 to {NAME_BYTES_MAX} bytes of UTF-8 text",
+            quoted(args.at(2))
+        )
+    })?;
+    let takes_configured =
+        name == DEFAULT && desk.access.table.users[DEFAULT].user.takes_configured_password();
+    let (mut words, mut rules) = (vec![SET_USER.to_vec(), name.into()], args.from(3));
+    while let Some(first) = rules.next() {
+        let mut rule = first.to_vec();
+        while rule.starts_with(b"(") && !rule.ends_with(b")") {
+            let unmatched =
+                || format!("ERR Unmatched parenthesis in acl selector starting at '{}'.", quoted(first));
+            rule.push(b' ');
+            rule.extend_from_slice(rules.next().ok_or_else(unmatched)?);
+        }
+        let stored = stored_rule(name, &rule, desk.secret.filter(|_| takes_configured));
+        words.push(stored.map_err(|why| rule_error(&rule, &why))?);
+    }
+    Ok(words)
+}
+
+/// Checks a rule as far as that needs no state, hashes its password, and resolves its unit.
+fn stored_rule(user: &str, rule: &[u8], configured: Option<PasswordHash>) -> Result<Vec<u8>, String> {
+    let hashed = |sign: char, password| format!("{sign}{}", to_hex(&hash_password(password))).into_bytes();
+    let rule = match rule {
+        [b'>', password @ ..] => hashed('#', password),
+        [b'<', password @ ..] => hashed('!', password),
+        _ => quota_rule(rule).unwrap_or_else(|| Ok(rule.to_vec()))?,
+    };
+    match rule.strip_prefix(b"!") {
+        Some(hex) if configured.is_some_and(|hash| to_hex(&hash).as_bytes() == hex) => {
+            Ok(b"delconfigpass".to_vec())
+        }
+        // Only the store knows whether the password exists.
+        Some(_) => Ok(rule),
+        None => User::blank(user).apply(&rule, true).map(|()| rule).map_err(str::to_string),
+    }
+}
+
+/// `name=value` with the value as a plain number. `None` if the rule sets no quota.
+fn quota_rule(rule: &[u8]) -> Option<Result<Vec<u8>, String>> {
+    let (name, value) = std::str::from_utf8(rule).ok()?.split_once('=')?;
+    let name = name.to_ascii_lowercase();
+    let number = match &name[..] {
+        Quota::COMMANDS | Quota::CONNECTIONS => units::integer(value),
+        Quota::BYTES | Quota::MEMORY => units::size(value),
+        _ => return None,
+    };
+    Some(number.map(|number| format!("{name}={number}").into_bytes()).map_err(|why| why.to_string()))
+}
+
+/// The arguments of `SETACL` for `ACL SETGROUP`.
+fn set_group(desk: &Desk, args: Args) -> Result<Vec<Vec<u8>>, String> {
+    let name = quoted(args.at(2));
+    let exists =
+        desk.groups.routes().map_or(name == DEFAULT, |routes| routes.router.catalog().named(&name).is_some());
+    // The quota of a dropped class can still be removed.
+    if !exists && !desk.access.groups.contains_key(&name) {
+        return Err(format!("ERR there is no class '{name}'; `quorate ctl groups list` shows the classes"));
+    }
+    let mut words = vec![SET_GROUP.to_vec(), name.into_bytes()];
+    for rule in args.from(3) {
+        let stored = match quota_rule(rule) {
+            Some(Ok(stored)) if stored.starts_with(Quota::MEMORY.as_bytes()) => {
+                Err("a class gets its memory quota from `quorate ctl groups create --maxmemory`".to_string())
+            }
+            Some(stored) => stored,
+            None if rule.eq_ignore_ascii_case(b"resetquotas") => Ok(rule.to_ascii_lowercase()),
+            None => {
+                Err("use commands-per-second=N, bytes-per-second=SIZE, connections=N or resetquotas"
+                    .to_string())
+            }
+        };
+        words.push(
+            stored.map_err(|why| format!("ERR Error in ACL SETGROUP modifier '{}': {why}", quoted(rule)))?,
+        );
+    }
+    Ok(words)
+}
+
+/// Whether the command changes users or quotas.
+pub(crate) fn is_change(args: Args) -> bool {
+    matches!(subcommand(args), Ok("setuser" | "deluser" | "setgroup"))
+}
+
+/// Answers a subcommand that changes no user.
+pub(crate) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
+    let table = desk.access.table.clone();
+    let line = |kind: &str, name: &str, rules: Vec<Vec<u8>>| {
+        [vec![kind.into(), name.into()], rules].concat().join(&b' ')
+    };
+    let lines: Vec<Vec<u8>> = match subcommand(args) {
+        Err(error) => return session.error(desk, &error),
+        Ok("whoami") => {
+            let name = session.user_name().to_string();
+            return session.reply(desk, |out| out.bulk(name.as_bytes()));
+        }
+        Ok("getuser") => {
+            return compose(session, desk, |desk, out| match table.find(args.at(2)) {
+                Some(account) => write_user(&account.user, desk.secret, out),
+                None => out.null(),
+            });
+        }
+        Ok("log") => return compose(session, desk, |desk, out| log(desk, args, out)),
+        Ok("dryrun") => return compose(session, desk, |desk, out| dry_run(desk, args, out)),
+        Ok("genpass") => return session.reply(desk, |out| generate_password(args, out)),
+        Ok("users") => table.users.keys().map(|name| name.clone().into_bytes()).collect(),
+        Ok("list") => table
+            .users
+            .iter()
+            .map(|(name, of)| line("user", name, of.user.shown_rules(desk.secret)))
+            .collect(),
+        Ok("groups") => table.groups.iter().map(|(name, quota)| line("group", name, quota.rules())).collect(),
+        Ok("cat") => match args.get(2).map(|name| categories::bit(name).ok_or(name)) {
+            None => categories::NAMES.map(Vec::from).to_vec(),
+            Some(Ok(bit)) => commands_in(bit),
+            Some(Err(name)) => {
+                return session.error(desk, &format!("ERR Unknown category '{}'", quoted(name)));
+            }
+        },
+        _ if args.is(1, "SAVE") || args.is(1, "LOAD") => return session.error(desk, NO_FILE),
+        _ => return other_subcommand(session, desk, args),
+    };
+    session.reply(desk, |out| write_list(&lines, out));
+}
+
+fn write_list(items: &[Vec<u8>], out: &mut Writer) {
+    out.array(items.len());
+    items.iter().for_each(|item| out.bulk(item));
+}
+
+fn commands_in(category: u32) -> Vec<Vec<u8>> {
+    let mut names = Vec::new();
+    for command in table::COMMANDS.iter().filter(|command| command.kind != Kind::Data(Op::Once)) {
+        let has = |first: Option<&str>| categories::of(command, first.map(str::as_bytes)) & category != 0;
+        if has(None) && (!categories::has_subcommands(command.name) || command.accepts(1)) {
+            names.push(command.name.into());
+        }
+        let subcommands =
+            categories::subcommands(command.name).map(|it| it.name).filter(|name| has(Some(name)));
+        names.extend(subcommands.map(|name| format!("{}|{name}", command.name).into_bytes()));
+    }
+    names
+}
+
+/// The fields beyond Redis's appear only where they are set.
+fn write_user(user: &User, configured: Option<PasswordHash>, out: &mut Writer) {
+    let write_selector = |selector: &Selector, out: &mut Writer| {
+        let (commands, keys) = (selector.command_rules(), selector.key_rules());
+        for (name, rules) in [("commands", commands), ("keys", keys), ("channels", selector.channel_rules())]
+        {
+            out.bulk(name.as_bytes());
+            out.bulk(&rules.join(&b' '));
+        }
+    };
+    let (flags, quotas) = (user.flags(user.is_open(configured)), user.quota.rules());
+    out.map(6 + usize::from(user.worker.is_some()) + usize::from(!quotas.is_empty()));
+    out.bulk(b"flags");
+    out.set(flags.len());
+    flags.iter().for_each(|flag| out.bulk(flag));
+    out.bulk(b"passwords");
+    write_list(&user.passwords(configured).map(|hash| to_hex(&hash).into_bytes()).collect::<Vec<_>>(), out);
+    write_selector(&user.selectors[0], out);
+    out.bulk(b"selectors");
+    out.array(user.selectors.len() - 1);
+    for selector in &user.selectors[1..] {
+        out.map(3);
+        write_selector(selector, out);
+    }
+    if let Some(worker) = user.worker {
+        out.bulk(b"worker");
+        out.bulk(worker.to_string().as_bytes());
+    }
+    if !quotas.is_empty() {
+        out.bulk(b"quotas");
+        out.bulk(&quotas.join(&b' '));
+    }
+}
+
+fn log(desk: &Desk, args: Args, out: &mut Writer) {
+    let mut log = lock(&desk.fronts.users().0.log);
+    match args.get(2).map_or(Some(10), integer) {
+        Some(count) => log.write(count.max(0) as usize, desk.clock.0, out),
+        None if args.is(2, "RESET") => {
+            log.clear();
+            out.ok();
+        }
+        None => out.error(NOT_AN_INTEGER),
+    }
+}
+
+fn dry_run(desk: &Desk, args: Args, out: &mut Writer) {
+    let Some(account) = desk.access.table.find(args.at(2)) else {
+        return out.error(&format!("ERR User '{}' not found", quoted(args.at(2))));
+    };
+    let Some((command, entry)) = table::find(args.at(3)).zip(Entry::called(args, 3)) else {
+        return out.error(&format!("ERR Command '{}' not found", quoted(args.at(3))));
+    };
+    if !entry.accepts(args.len() - 3) {
+        return out.error(&wrong_number(&entry.name()));
+    }
+    let outer = checked_outer(command).map_or(Ok(()), |once| account.user.check(once, std::iter::empty()));
+    let (command, first) = named(command, args.from(4));
+    match outer.and_then(|()| account.user.check(command, args.from(3 + first))) {
+        Ok(()) => out.ok(),
+        Err(denial) => out.bulk(denial.text(&account.user.name, true).as_bytes()),
+    }
+}
+
+fn generate_password(args: Args, out: &mut Writer) {
+    let bits = match args.get(2).map_or(Some(256), integer) {
+        Some(bits @ 1..=4096) => bits as usize,
+        Some(_) => {
+            return out.error(
+                "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096",
+            );
+        }
+        None => return out.error(NOT_AN_INTEGER),
+    };
+    let mut random = vec![0; bits.div_ceil(8)];
+    SystemEntropy.fill(&mut random);
+    out.bulk(&to_hex(&random).as_bytes()[..bits.div_ceil(4)]);
+}

@@ -1,0 +1,179 @@
+//! The checks between parsing a command and taking it: the user's rules, and the quotas of the user and of the keys' classes.
+
+use crate::arguments::Args;
+use crate::session::transaction::ends_transaction;
+use crate::session::{Burst, Desk, Refusal, Session, Stop, Taken};
+use crate::shared::users::log::Event;
+use quorate_core::base::Instant;
+use quorate_resp::acl::{Account, Budget, DEFAULT, Denial};
+use quorate_resp::command::{Command, Flags, Group, Kind, Local};
+use quorate_resp::waiting::hash;
+use quorate_resp::{Op, table};
+use std::time::Duration;
+
+/// After a refusal by a quota the connection is not served for a while, so that answering a flood takes little from others. Each refusal
+/// of a run adds a step.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_STEP: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// The command that counts, and the position of its first argument. For `ONCE` and `IFVERSION` that is the command within.
+pub(crate) fn named<'c, 'a>(
+    command: &'c Command,
+    mut args: impl Iterator<Item = &'a [u8]>,
+) -> (&'c Command, usize) {
+    if command.kind == Kind::Local(Local::Ifversion) {
+        return args.nth(1).and_then(table::find).map_or((command, 1), |inner| (inner, 3));
+    }
+    let inner = (command.kind == Kind::Data(Op::Once)).then(|| table::find(args.nth(2)?)).flatten();
+    match inner {
+        // It returns the reply of an earlier `EXEC`.
+        Some(inner) if inner.kind == Kind::Local(Local::Discard) => {
+            (table::find(b"exec").unwrap_or(inner), 4)
+        }
+        Some(inner) => (inner, 4),
+        None => (command, 1),
+    }
+}
+
+/// `ONCE` writes a record whatever it names, so it needs a permission of its own. `outer` is the command as it was sent.
+pub(crate) fn checked_outer(outer: &Command) -> Option<&Command> {
+    (outer.kind == Kind::Data(Op::Once)).then_some(outer)
+}
+
+/// Whether the store needs the user's rules to run the command.
+fn needs_scope(account: &Account, command: &Command) -> bool {
+    let Kind::Data(op) = command.kind else { return false };
+    let reaches_further = matches!(op, Op::Exec | Op::Scan | Op::Keys | Op::Randomkey)
+        || matches!(op.group(), Group::Scripting | Group::Search);
+    account.is_restricted && reaches_further
+        || account.user.quota.memory != 0 && (op.may_grow() || op == Op::Exec)
+}
+
+/// Counts a costly check like a long reply, so that a run ends after a few.
+fn check_counted<'a>(
+    desk: &mut Desk,
+    account: &Account,
+    command: &Command,
+    args: impl Iterator<Item = &'a [u8]> + Clone,
+) -> Result<(), Denial> {
+    let budget = Budget::default();
+    let verdict = account.user.check_within(command, args, &budget);
+    desk.composed += budget.taken() as usize / 16;
+    verdict
+}
+
+impl Session {
+    /// Returns `None` if the command may go on. A command that waits comes here again, and is charged only once.
+    #[inline(never)]
+    pub(crate) fn guard(
+        &mut self,
+        desk: &mut Desk,
+        outer: &Command,
+        args: Args,
+        burst: &Burst,
+    ) -> Option<Taken> {
+        if burst.answered < self.login.resume_at {
+            return Some(Taken::Not(Stop::Waiting));
+        }
+        let (command, first) = named(outer, args.from(1));
+        self.login.scope = None;
+        if !self.authenticated || command.flags.has(Flags::NO_AUTH) {
+            return None;
+        }
+        match self.admit(desk, outer, (command, args, first), burst) {
+            Ok(()) => None,
+            Err(Refusal::Wait(stop)) => Some(Taken::Not(stop)),
+            Err(Refusal::Error(error)) => Some(self.refuse(desk, command, &error)),
+        }
+    }
+
+    fn admit(
+        &mut self,
+        desk: &mut Desk,
+        outer: &Command,
+        (command, args, first): (&Command, Args, usize),
+        burst: &Burst,
+    ) -> Result<(), Refusal> {
+        if !self.login.is_charged {
+            self.confirm(desk, (command, args, first), burst)?;
+            // A client that pipelines would otherwise run the commands of its transaction one by one, or leave it open.
+            let is_free = command.kind == Kind::Local(Local::Multi) || ends_transaction(command);
+            if !is_free && let Err(error) = self.charge(desk, command, args, first) {
+                desk.counters.refused_quota += 1;
+                let until =
+                    self.login.paused_until.map_or(desk.now.after(PAUSE_MIN), |at| at.after(PAUSE_STEP));
+                self.login.paused_until = Some(until.min(desk.now.after(PAUSE_MAX)));
+                return Err(Refusal::Error(error.into()));
+            }
+            self.login.is_charged = true;
+        }
+        let account = self.login.account.as_ref().expect("the connection is authenticated");
+        if account.is_restricted
+            && let Err(denial) = checked_outer(outer)
+                .map_or(Ok(()), |once| account.user.check(once, std::iter::empty()))
+                .and_then(|()| check_counted(desk, account, command, args.from(first)))
+        {
+            let (name, context) =
+                (&account.user.name, if self.transaction.is_some() { "multi" } else { "toplevel" });
+            desk.counters.refused_permission += 1;
+            self.log(desk, Event::new(denial.reason.name(), context, &denial.object, name.as_bytes()));
+            return Err(Refusal::Error(format!("NOPERM {}", denial.text(name, false)).into()));
+        }
+        self.login.scope = needs_scope(account, command).then(|| account.clone());
+        Ok(())
+    }
+
+    fn charge(&mut self, desk: &Desk, command: &Command, args: Args, first: usize) -> Result<(), String> {
+        if self.login.meter.is_none() && desk.access.groups.is_empty() {
+            return Ok(());
+        }
+        self.charge_replies(desk.now);
+        let (login, bytes) = (&mut self.login, args.from(0).map(<[u8]>::len).sum::<usize>() as u64);
+        let user = &login.account.as_ref().expect("the connection is authenticated").user;
+        if let Some(meter) = &login.meter {
+            meter.hold(&user.quota, &mut login.leases)?;
+            meter.charge(&user.quota, None, bytes, desk.now)?;
+        }
+        // A command that the user may not run must not use up the quota of somebody else's class.
+        let Kind::Data(op) = command.kind else { return Ok(()) };
+        if desk.access.groups.is_empty() || user.check(command, args.from(first)).is_err() {
+            return Ok(());
+        }
+        // The connections of `default` are unrelated clients, so each gets a share of its own.
+        let client = match &user.name[..] {
+            DEFAULT => u64::from(desk.shard) << 32 | u64::from(self.seat),
+            name => hash(name.as_bytes()) | 1 << 63,
+        };
+        let class = |key| desk.groups.routes().map_or(DEFAULT, |routes| &routes.router.class_of(key).name);
+        let mut keys = op.keys(args.from(first));
+        let (head, mut others) = (class(keys.next().unwrap_or_default()), Vec::new());
+        for name in keys.map(class).filter(|name| *name != head) {
+            if !others.contains(&name) {
+                others.push(name);
+            }
+        }
+        for (quota, meter) in others.into_iter().chain([head]).filter_map(|name| desk.access.groups.get(name))
+        {
+            meter.hold(quota, &mut login.leases)?;
+            meter.charge(quota, Some(client), bytes, desk.now)?;
+        }
+        Ok(())
+    }
+
+    /// Charges the user for the replies that were sent since the last call.
+    pub(crate) fn charge_replies(&mut self, now: Instant) {
+        let sent = self.flow.sent();
+        let bytes = sent - std::mem::replace(&mut self.login.sent, sent);
+        if let Some((meter, account)) = self.login.meter.as_ref().zip(self.login.account.as_ref())
+            && 0 < bytes
+        {
+            meter.charge_replies(&account.user.quota, bytes, now);
+        }
+    }
+
+    /// The connection is closing, so others may take its places in the quotas.
+    pub(crate) fn release_quotas(&mut self) {
+        self.login.leases.clear();
+    }
+}

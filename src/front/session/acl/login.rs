@@ -1,0 +1,267 @@
+//! [`Login`]: the user of a connection. It follows the changes of the table.
+
+use crate::session::local::client;
+use crate::session::transaction::Transaction;
+use crate::session::{Burst, Desk, Session, Stop};
+use crate::shared::hub::Topic;
+use crate::shared::quota::{Lease, Meter, Subject};
+use crate::shared::users::log::Event;
+use crate::shared::users::{UserSource, lock, throttle};
+use quorate_core::base::{Instant, Stamp};
+use quorate_core::wire::hop::Failure;
+use quorate_resp::acl::{Account, Budget, DEFAULT, PasswordHash, Quota, User, hash_password};
+use std::sync::Arc;
+
+const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
+const NOT_KNOWN_YET: &str = "LOADING this node does not know the users yet; try again, or use another node";
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Credential {
+    /// The user `default` needs no password.
+    #[default]
+    None,
+    Password(PasswordHash),
+    Certificate,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Login {
+    /// Whether commands must pass `Session::guard`.
+    pub is_guarded: bool,
+    /// The first command of the input has been charged to the quotas.
+    pub is_charged: bool,
+    /// The user whose rules travel with that command.
+    pub scope: Option<Arc<Account>>,
+    /// Invariant: set exactly while `Session::authenticated`.
+    pub(crate) account: Option<Arc<Account>>,
+    credential: Credential,
+    /// The `Access::epoch` that all this follows; 0 for none.
+    epoch: u64,
+    /// The time of the login. A change that was made earlier and arrives later still applies to it.
+    pub(crate) at: Stamp,
+    /// The login went by a table that was not confirmed, so it is checked again with each newer one.
+    is_provisional: bool,
+    /// The same, for a login without `AUTH` that has yet to wait for the newest table.
+    is_pending: bool,
+    /// The name in the client's certificate.
+    pub(crate) certificate: Option<Box<[u8]>>,
+    /// The user's usage, if it has a quota.
+    pub(crate) meter: Option<Arc<Meter>>,
+    /// Its places in the quotas of connections.
+    pub(crate) leases: Vec<Lease>,
+    /// `Flow::sent` when replies were last charged.
+    pub(crate) sent: u64,
+    /// No command is taken before this many are answered, nor before this time.
+    pub(crate) resume_at: u64,
+    pub(crate) paused_until: Option<Instant>,
+    /// The command at `resume_at` is a read of `sync`.
+    pub(crate) is_probing: bool,
+    /// The outcome of that read, and when it came.
+    pub(crate) synced: Option<(Result<(), Failure>, Instant)>,
+}
+
+impl Session {
+    /// Takes the name in a verified client certificate. If it is that of a user that is on, the connection is that user without `AUTH`.
+    pub(crate) fn set_certificate_user(&mut self, name: &[u8]) {
+        self.login.certificate = Some(name.into());
+        (self.login.epoch, self.login.is_pending) = (0, true);
+    }
+
+    pub(crate) fn user_name(&self) -> &str {
+        self.login.account.as_ref().map_or(DEFAULT, |account| &account.user.name)
+    }
+
+    /// When a pause ends.
+    pub(crate) fn paused_until(&self) -> Option<Instant> {
+        self.login.paused_until
+    }
+
+    /// Call it before each run. Returns why the run must not begin.
+    #[inline]
+    pub(crate) fn prepare_login(&mut self, desk: &mut Desk, burst: &Burst) -> Option<Stop> {
+        desk.access.refresh(desk.fronts.users());
+        let Login { epoch, is_pending, resume_at, paused_until, synced, .. } = &self.login;
+        let is_settled = !is_pending && *resume_at == 0 && paused_until.is_none() && synced.is_none();
+        if is_settled && *epoch == desk.access.epoch { None } else { self.update_login(desk, burst).err() }
+    }
+
+    #[cold]
+    fn update_login(&mut self, desk: &mut Desk, burst: &Burst) -> Result<(), Stop> {
+        self.login.paused_until.take_if(|until| *until <= desk.now);
+        if !self.closing && (burst.answered < self.login.resume_at || self.login.paused_until.is_some()) {
+            return Err(Stop::Waiting);
+        }
+        self.login.resume_at = 0;
+        self.finish_probe(desk);
+        self.follow_users(desk);
+        if self.login.is_pending && !self.closing {
+            self.sync(desk, burst)?;
+            self.login.is_pending = false;
+        }
+        Ok(())
+    }
+
+    /// Applies the shard's table to the connection. As in Redis, the connections of a deleted user are closed, and so are subscribers
+    /// that have lost a channel.
+    pub(crate) fn follow_users(&mut self, desk: &mut Desk) {
+        if std::mem::replace(&mut self.login.epoch, desk.access.epoch) != desk.access.epoch {
+            if let Some(old) = self.login.account.clone() {
+                self.follow_account(desk, &old);
+            }
+            self.log_in_implicitly(desk);
+        }
+        let access = &desk.access;
+        let is_limited =
+            |account: &Arc<Account>| account.is_restricted || account.user.quota != Quota::default();
+        self.login.is_guarded = self.login.account.as_ref().is_some_and(is_limited)
+            || !access.is_confirmed
+            || !access.groups.is_empty()
+            || access.source == UserSource::Remote
+            // A command that spans groups may still need it. Only the guard clears it.
+            || self.login.scope.is_some();
+    }
+
+    fn follow_account(&mut self, desk: &mut Desk, old: &Account) {
+        let (table, login) = (desk.access.table.clone(), &self.login);
+        let Some(new) = table.users.get(&old.user.name).filter(|new| new.created == old.created) else {
+            self.closing = true;
+            return self.set_account(desk, None);
+        };
+        let is_in_doubt = login.is_provisional || login.is_pending || table.version < login.at.0;
+        if is_in_doubt && !is_valid(&new.user, login.credential, desk) {
+            self.closing |= self.is_subscriber || self.blocked.is_some() || self.span.is_some();
+            self.end_transaction();
+            return self.set_account(desk, None);
+        }
+        self.login.is_provisional &= !desk.access.is_confirmed;
+        // The queued commands were checked by other rules.
+        let has_changed = (&old.user.selectors, old.user.worker) != (&new.user.selectors, new.user.worker);
+        if has_changed && new.is_restricted && matches!(self.transaction, Some(Transaction::Open(_))) {
+            self.transaction = Some(Transaction::Failed);
+        }
+        self.set_account(desk, Some(new.clone()));
+    }
+
+    fn log_in_implicitly(&mut self, desk: &mut Desk) {
+        if self.closing || self.login.account.is_some() && self.login.credential != Credential::None {
+            return;
+        }
+        let table = desk.access.table.clone();
+        let certified = self.login.certificate.as_ref().and_then(|name| table.find(name));
+        if let Some(account) = certified.filter(|account| account.user.is_enabled) {
+            self.enter(desk, account.clone(), Credential::Certificate);
+        } else if self.login.account.is_none() && is_valid(&table.users[DEFAULT].user, Credential::None, desk)
+        {
+            self.enter(desk, table.users[DEFAULT].clone(), Credential::None);
+            self.login.is_pending |= table.version != 0;
+        } else if self.login.account.is_none() {
+            self.authenticated = false;
+        }
+    }
+
+    fn enter(&mut self, desk: &mut Desk, account: Arc<Account>, credential: Credential) {
+        (self.login.credential, self.login.at) = (credential, desk.clock);
+        self.login.is_provisional = !desk.access.is_confirmed;
+        self.set_account(desk, Some(account));
+    }
+
+    fn set_account(&mut self, desk: &mut Desk, account: Option<Arc<Account>>) {
+        self.charge_replies(desk.now);
+        let limited = account.as_ref().filter(|account| account.user.quota != Quota::default());
+        let meter = limited.map(|account| desk.fronts.users().meter(Subject::User, &account.user.name));
+        let groups = desk.access.groups.values().map(|(_, meter)| meter);
+        self.login.leases.retain(|lease| meter.iter().chain(groups.clone()).any(|meter| lease.is_of(meter)));
+        let has_lost = |topic, user: &User| {
+            let names = desk.subscribers.names(self.seat, topic);
+            let budget = Budget::default();
+            !names.iter().all(|name| user.may_subscribe(name, topic == Topic::Pattern, &budget))
+        };
+        if let Some(account) = account.as_ref().filter(|account| self.is_subscriber && account.is_restricted)
+        {
+            let topics = [Topic::Channel, Topic::Pattern, Topic::ShardChannel];
+            self.closing |= topics.into_iter().any(|topic| has_lost(topic, &account.user));
+            desk.composed += 32 * desk.subscribers.counts(self.seat).iter().sum::<usize>();
+        }
+        if let Some(identity) = client::identity(self, desk) {
+            identity.account = account.clone();
+        }
+        (self.authenticated, self.login.account, self.login.meter) = (account.is_some(), account, meter);
+    }
+
+    /// For `RESET`.
+    pub(crate) fn log_out(&mut self, desk: &mut Desk) {
+        self.set_account(desk, None);
+        self.login.epoch = 0;
+        self.follow_users(desk);
+    }
+
+    /// Whether `AUTH` with a password alone is pointless.
+    pub(crate) fn is_default_open(desk: &Desk) -> bool {
+        desk.access.table.users[DEFAULT].user.is_open(desk.secret)
+    }
+
+    /// Call it before `log_in`. Fails while the attempt must wait: after wrong passwords, or for the newest table.
+    pub(crate) fn await_login(
+        &mut self,
+        desk: &mut Desk,
+        (name, password): (&[u8], &[u8]),
+        burst: &Burst,
+    ) -> Result<(), Stop> {
+        let key = self.throttle_key(desk, name);
+        self.login.paused_until = lock(&desk.fronts.users().0.throttle).closed_until(&key, desk.now);
+        if self.login.paused_until.is_some() {
+            return Err(Stop::Waiting);
+        }
+        // A cluster that has no users pays no read for its one password.
+        let (access, credential) = (&desk.access, Credential::Password(hash_password(password)));
+        let is_right =
+            access.table.find(name).is_some_and(|account| is_valid(&account.user, credential, desk));
+        if is_right && access.is_confirmed && access.table.version == 0 {
+            Ok(())
+        } else {
+            self.sync(desk, burst)
+        }
+    }
+
+    /// Makes the connection this user, or fails with the error for the client and changes nothing.
+    pub(crate) fn log_in(&mut self, desk: &mut Desk, name: &[u8], password: &[u8]) -> Result<(), String> {
+        let (credential, found) =
+            (Credential::Password(hash_password(password)), desk.access.table.find(name).cloned());
+        if !desk.access.is_confirmed && name != DEFAULT.as_bytes() && (desk.loading || found.is_none()) {
+            return Err(NOT_KNOWN_YET.to_string());
+        }
+        let Some(account) = found.filter(|account| is_valid(&account.user, credential, desk)) else {
+            desk.counters.authentications_failed += 1;
+            let key = self.throttle_key(desk, name);
+            lock(&desk.fronts.users().0.throttle).fail(key, desk.now);
+            self.log(desk, Event::new("auth", "toplevel", b"AUTH", name));
+            return Err(WRONG_PASSWORD.to_string());
+        };
+        if account.user.quota.connections != 0 {
+            let meter = desk.fronts.users().meter(Subject::User, &account.user.name);
+            let held = meter.hold(&account.user.quota, &mut self.login.leases);
+            held.inspect_err(|_| desk.counters.refused_quota += 1)?;
+        }
+        self.enter(desk, account, credential);
+        self.follow_users(desk);
+        Ok(())
+    }
+
+    fn throttle_key(&self, desk: &mut Desk, name: &[u8]) -> throttle::Key {
+        throttle::key(client::identity(self, desk).map_or("", |identity| &identity.peer), name)
+    }
+
+    pub(crate) fn log(&self, desk: &Desk, event: Event) {
+        let identity = desk.directory.get(self.seat as usize).and_then(Option::as_ref);
+        let client = identity.map(|identity| client::line(self.seat, identity, desk));
+        lock(&desk.fronts.users().0.log).add(event, client.unwrap_or_default(), desk.clock.0);
+    }
+}
+
+fn is_valid(user: &User, credential: Credential, desk: &Desk) -> bool {
+    match credential {
+        Credential::None => user.is_enabled && user.is_open(desk.secret),
+        Credential::Password(hash) => user.accepts(&hash, desk.secret),
+        Credential::Certificate => user.is_enabled,
+    }
+}

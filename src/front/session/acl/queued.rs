@@ -1,0 +1,53 @@
+//! The rules of users for queued writes, which run long after they were checked.
+//!
+//! A node that has restarted in a partition cannot confirm its table. It queues writes all the same, with a hash of the passwords that it
+//! took the user to have. Such a write runs only if those turn out to be the right ones.
+
+use crate::session::{Desk, Session};
+use crate::shared::partition::Write;
+use crate::shared::users::Users;
+use quorate_resp::acl::User;
+use quorate_resp::deferred::command_of;
+use quorate_resp::{Op, batch, table};
+use std::sync::atomic::Ordering;
+
+fn credentials(user: &User) -> u64 {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(&[user.is_open(None).into(), user.takes_configured_password().into()]);
+    user.passwords(None).for_each(|hash| _ = hasher.update(&hash[..]));
+    u64::from_le_bytes(*hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes")).max(1)
+}
+
+impl Users {
+    /// Whether a linearizable read of group 1 has succeeded since the node started.
+    pub fn is_confirmed(&self) -> bool {
+        self.0.is_confirmed.load(Ordering::Acquire)
+    }
+    /// Records that one has.
+    pub fn confirm(&self) {
+        self.0.is_confirmed.store(true, Ordering::Release);
+    }
+
+    /// The command of a queued write, followed by its user's `SCOPE` if it needs one. `None` if the newest rules forbid it.
+    pub fn admit_queued(&self, write: &Write) -> Option<Vec<u8>> {
+        let (users, command) = (self.0.table.latest(), command_of(&write.command)?);
+        let account = users.find(&write.user).filter(|account| account.user.is_enabled)?;
+        if write.credentials != 0 && write.credentials != credentials(&account.user) {
+            return None;
+        }
+        self.check(&account.user.name, table::find(command.op.name().as_bytes())?, command.args()).ok()?;
+        let mut commands = write.command.to_vec();
+        if account.user.quota.memory != 0 {
+            batch::write(&mut commands, Op::Scope, 0, std::iter::once(&account.scope[..]));
+        }
+        Some(commands)
+    }
+}
+
+impl Session {
+    /// See [`Write::credentials`].
+    pub(crate) fn unconfirmed_credentials(&self, desk: &Desk) -> u64 {
+        let account = self.login.account.as_ref().filter(|_| !desk.access.is_confirmed);
+        account.map_or(0, |account| credentials(&account.user))
+    }
+}

@@ -1,0 +1,513 @@
+//! Commands that wait: blocking pops, and the `BLOCK` option of stream and model reads. The store never waits. It replies nil, and the
+//! front end asks again.
+//!
+//! A blocking command stays at the head of the connection's input while the front end sends *probes* for it. An *attempt* is the command
+//! itself, and `order` drops its reply if that is nil or a failure. A `PEEK` is a read that tells whether an attempt is worth a log entry.
+//! Between probes the connection is parked (`waiters`) until this node's replica changes one of its keys and, for a pop,
+//! until it is its turn (`hub::Queues`). Without a replica it polls.
+//!
+//! An attempt that takes elements away is wrapped in `ONCE`. If its outcome is unknown, as after a change of leader, it is repeated under
+//! the same name, and the store returns the elements that the first one took.
+
+use super::groups::Handle;
+use super::{Burst, Desk, Refusal, Replies, Session, Stop, Taken};
+use crate::arguments::Args;
+use crate::batching::gather::Cost;
+use crate::batching::reply_size::SMALL_BYTES;
+use crate::outcome::Kind as Road;
+use crate::replies::order::failure_text;
+use crate::replies::plan::{Boundary, Dropped, Plan, Purpose, SpanPlan};
+use crate::shared::hub::Turn;
+use bytes::Bytes;
+use quorate_core::base::{GroupId, Instant, Stamp};
+use quorate_core::wire::hop::Failure;
+use quorate_resp::Op;
+use quorate_resp::command::Group;
+use quorate_resp::events::{PEEK_ENTRIES, PEEK_GROUP, PEEK_IDS, PEEK_KEYS};
+use quorate_resp::named::{ClientId, Name, decimal};
+use quorate_resp::waiting::{
+    self, NOTICE_HEAD, Notice, RENEW_MS, SEQUENCE_STEP, Status, hash, stream_option,
+};
+use std::time::Duration;
+
+/// The pause between probes without a replica, or after a failure, doubles from the minimum to the maximum.
+const POLL_MIN: Duration = Duration::from_millis(2);
+const POLL_MAX: Duration = Duration::from_millis(50);
+/// The pause with a replica. These probes notice a flushed or replaced stream or model, and a replica that is cut off.
+const RECHECK: Duration = Duration::from_secs(1);
+/// After probes have failed for this long, the client gets the error.
+const FAILING_MAX: Duration = Duration::from_secs(10);
+/// A longer timeout has no limit.
+const TIMEOUT_MS_MAX: u64 = 1 << 40;
+/// A connection's client id for `ONCE` changes this often, well before the store would refuse it as too old.
+const CLIENT_ID_MS: u64 = 5 * 60 * 1000;
+/// The text of a stream id and a space.
+const ID_BYTES: u64 = 42;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Step {
+    /// Asks which ids `$` stands for.
+    Resolve,
+    Peek,
+    Attempt,
+}
+
+/// A command that waits for a reply other than nil.
+#[derive(Debug)]
+pub(crate) struct Blocked {
+    until: Option<Instant>,
+    /// The end of the connection's client ids, and its hash.
+    origin: String,
+    connection: u64,
+    /// The group of the last attempt, if it pops.
+    popped_group: Option<GroupId>,
+    /// The probe whose outcome has not been looked at, and the connection's `planned` after it.
+    probe: Option<(Step, u64)>,
+    /// The probe to send without waiting.
+    next: Option<Step>,
+    has_probed: bool,
+    /// An attempt has found nothing.
+    has_waited: bool,
+    /// This node's replica has not reported its last attempt, so it cannot rely on being called.
+    is_polling: bool,
+    /// The last probe was sent because of a change or a call, and not because of the time.
+    was_woken: bool,
+    /// The last `PEEK` has found something.
+    has_seen: bool,
+    /// The last ids of a consumer's streams when they had nothing new. `XGROUP SETID` leaves them, and so wakes nobody, as in Redis.
+    known_ids: Option<Bytes>,
+    /// `PEEK_ENTRIES`, until the store turns out not to know it.
+    stream_question: &'static [u8],
+    renew_at: Instant,
+    pause: Duration,
+    retry_at: Instant,
+    /// Since when all probes have failed, and why the last one did.
+    failing: Option<(Instant, Failure)>,
+    /// Whether it has a `$`, and the last id of each stream when it began, separated by spaces.
+    needs_ids: bool,
+    ids: Option<Bytes>,
+    /// Whether attempts are wrapped in `ONCE`, and the time in the client id and the sequence of the current one.
+    is_named: bool,
+    name: Option<(Stamp, u64)>,
+    /// An attempt may have taken effect.
+    is_uncertain: bool,
+}
+
+/// Redis reads seconds as a `long double`, which reaches closer to zero than an `f64`, and rounds them up to milliseconds.
+fn seconds(text: &[u8]) -> Option<Result<u64, &'static str>> {
+    let text = std::str::from_utf8(text).ok()?;
+    let value = text.parse::<f64>().ok()?;
+    let (digits, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    if value == 0.0 && digits.contains(|digit| ('1'..='9').contains(&digit)) {
+        // Half of the least `long double` is 1.8226e-4951.
+        let scaled = format!("{digits}e{}", exponent.parse().unwrap_or(i32::MIN).saturating_add(4951));
+        let is_in_range = 1.8226 <= scaled.parse::<f64>().ok()?.abs();
+        return Some(
+            is_in_range
+                .then_some(value.is_sign_positive().into())
+                .ok_or("ERR timeout is not a float or out of range"),
+        );
+    }
+    let millis = (value * 1000.0).ceil();
+    (0.0..i64::MAX as f64).contains(&millis).then_some(Ok(millis as u64))
+}
+
+/// The timeout in milliseconds, or 0 for no limit. `None` if the command does not wait, or has an error that the store reports.
+fn timeout_ms(op: Op, args: Args) -> Option<Result<u64, &'static str>> {
+    match op {
+        Op::Xread | Op::Xreadgroup => {
+            decimal(stream_option("BLOCK", args.from(1))?).filter(|millis| *millis <= i64::MAX as u64).map(Ok)
+        }
+        Op::ModelInfo => None,
+        Op::ModelAggregate | Op::ModelParams => {
+            let first = if op == Op::ModelParams { 2 } else { 3 };
+            let at = (first..args.len()).step_by(2).take(2).find(|at| args.is(*at, "BLOCK"))?;
+            decimal(args.get(at + 1)?).map(Ok)
+        }
+        Op::Blmpop | Op::Bzmpop => seconds(args.at(1)),
+        _ => seconds(args.at(args.len() - 1)),
+    }
+}
+
+fn awaited<'a>(op: Op, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    waiting::awaited(op, args.from(1))
+}
+
+impl Blocked {
+    fn begin(desk: &mut Desk, seat: u32, op: Op, args: Args, timeout_ms: u64) -> Blocked {
+        let origin = format!("{}.{:x}.{}.{seat}", desk.view.node.0, desk.view.generation, desk.shard);
+        let (hub, now, connection) = (desk.fronts.hub(), desk.now, hash(origin.as_bytes()));
+        desk.waiters.add(
+            (hub, desk.shard),
+            seat,
+            awaited(op, args).filter(|_| op.is_read()).map(hash).collect(),
+        );
+        hub.queues().begin(connection, (desk.shard, seat));
+        let needs_ids =
+            op == Op::Xread && args.from(args.len() - awaited(op, args).count()).any(|id| id == b"$");
+        Blocked {
+            until: (1..TIMEOUT_MS_MAX)
+                .contains(&timeout_ms)
+                .then(|| now.after(Duration::from_millis(timeout_ms))),
+            origin,
+            connection,
+            popped_group: None,
+            probe: None,
+            next: Some(if needs_ids { Step::Resolve } else { Step::Attempt }),
+            has_probed: false,
+            has_waited: false,
+            is_polling: false,
+            was_woken: false,
+            has_seen: false,
+            known_ids: None,
+            stream_question: PEEK_ENTRIES,
+            renew_at: now.after(Duration::from_millis(RENEW_MS)),
+            pause: POLL_MIN / 2,
+            retry_at: now,
+            failing: None,
+            needs_ids,
+            ids: None,
+            is_named: !op.is_read(),
+            name: None,
+            is_uncertain: false,
+        }
+    }
+
+    /// Takes the outcome of a probe. Fails with the client's reply if the command ends.
+    fn learn(
+        &mut self,
+        desk: &mut Desk,
+        (op, args): (Op, Args),
+        step: Step,
+        outcome: Dropped,
+    ) -> Result<(), Bytes> {
+        let now = desk.now;
+        self.pause = (2 * self.pause).min(POLL_MAX);
+        let reply = match outcome {
+            Dropped::Reply(reply) => reply,
+            Dropped::Failed(why) => {
+                self.is_uncertain |= why == Failure::Indeterminate && step == Step::Attempt && !op.is_read();
+                let since = self.failing.map_or(now, |(since, _)| since);
+                self.failing = Some((since, why));
+                let is_final = matches!(
+                    why,
+                    Failure::Unverified | Failure::Witness | Failure::Draining | Failure::OutOfMemory
+                );
+                let gives_up =
+                    is_final || self.is_uncertain && !self.is_named || FAILING_MAX <= now.since(since);
+                return if gives_up { Err(self.error(why)) } else { Ok(()) };
+            }
+        };
+        self.failing = None;
+        match (step, reply.first()) {
+            (Step::Resolve, Some(b'+')) => {
+                (self.ids, self.next) =
+                    (Some(reply.slice(1..reply.len().saturating_sub(2).max(1))), Some(Step::Attempt));
+            }
+            (Step::Resolve, _) => return Err(reply),
+            (Step::Peek, _) => self.learn_from_peek(desk, (op, args), &reply),
+            (Step::Attempt, first) if first != Some(&b'-') || reply.starts_with(b"-WRONGTYPE") => {
+                let status = desk.fronts.hub().queues().take_status(self.connection);
+                // As in Redis, a key of another type ends the wait only together with a key that is ready.
+                let is_unready = match op {
+                    Op::Xread => !self.was_woken || awaited(op, args).count() == 1,
+                    _ => status == Some(Status::WrongType),
+                };
+                if first == Some(&b'-') && !(self.has_waited && is_unready) {
+                    return Err(reply);
+                }
+                (self.has_waited, self.is_uncertain, self.name, self.known_ids) = (true, false, None, None);
+                self.is_polling = !op.is_read() && status.is_none();
+                if self.is_polling || status == Some(Status::WrongType) {
+                    self.keep_place(desk, op, args);
+                }
+            }
+            (Step::Attempt, _) if self.is_uncertain => {
+                return Err(self.error(Failure::Indeterminate));
+            }
+            (Step::Attempt, _) if !self.is_named => return Err(reply),
+            // The store has refused the name, because of this node's clock or for lack of space.
+            (Step::Attempt, _) => (self.is_named, self.next) = (false, Some(Step::Attempt)),
+        }
+        Ok(())
+    }
+
+    fn learn_from_peek(&mut self, desk: &Desk, (op, args): (Op, Args), reply: &Bytes) {
+        match &reply[..] {
+            b":0\r\n" if op == Op::Xreadgroup && self.stream_question == PEEK_ENTRIES => {
+                (self.stream_question, self.next) = (PEEK_GROUP, Some(Step::Peek));
+                return;
+            }
+            [b'+', has_unread, ids @ ..] => {
+                // With a replica, an entry that came before the first `PEEK` has called the client.
+                let has_grown = self.known_ids.as_ref().map_or(self.is_polling, |known| known != ids);
+                self.has_seen = *has_unread == b'1' && has_grown;
+                if !self.has_seen {
+                    self.known_ids = Some(Bytes::copy_from_slice(ids));
+                }
+            }
+            other => self.has_seen = other != b":0\r\n",
+        }
+        if !self.has_seen && self.was_woken {
+            self.keep_place(desk, op, args);
+        }
+    }
+
+    /// Tells the other nodes that a pop still waits, or has given up. Returns whether it could.
+    fn announce(&self, desk: &mut Desk, status: Status) -> bool {
+        let exists =
+            |group: &GroupId| desk.groups.routes().is_none_or(|routes| routes.groups.contains_key(group));
+        let may_tell = self.has_waited && self.failing.is_none() && !desk.draining;
+        let Some(group) = self.popped_group.filter(exists).filter(|_| may_tell) else { return false };
+        let (head, notice) = (NOTICE_HEAD.encode(), Notice::of_status(self.connection, status).encode());
+        let (batch, cost) =
+            ((desk.groups.select(group), Road::Write), Cost { growth: 0, reply: SMALL_BYTES });
+        desk.send_internal(batch, Purpose::Notice, cost, &[&head, &notice]).is_ok()
+    }
+
+    fn error(&self, why: Failure) -> Bytes {
+        failure_text(if self.is_uncertain { Failure::Indeterminate } else { why }).into()
+    }
+
+    /// Tells the queues that a pop has found nothing, where the log does not give it a place.
+    fn keep_place(&self, desk: &Desk, op: Op, args: Args) {
+        // The replica may have seen a push since the attempt, so only a client that polls reports the keys as empty.
+        let notice =
+            Notice::of_attempt((self.connection, Status::Waits), op, args.from(1), |_| !self.is_polling);
+        if let Some(group) = self.popped_group {
+            desk.fronts.hub().queues().apply(group, &notice, self.is_polling);
+        }
+    }
+
+    /// The probe to send now. Fails with the time at which to ask again.
+    fn step_after_pause(&mut self, desk: &mut Desk, seat: u32, op: Op) -> Result<Step, Instant> {
+        let has_seen = std::mem::take(&mut self.has_seen);
+        let turn = if desk.waiters.take_change(seat) {
+            Turn::Called
+        } else if op.is_read() || self.failing.is_some() {
+            Turn::Idle
+        } else {
+            desk.fronts.hub().queues().turn(self.connection, has_seen, desk.now)
+        };
+        self.was_woken = turn == Turn::Called;
+        match turn {
+            Turn::Behind(deadline) => Err(deadline),
+            _ if has_seen => Ok(Step::Attempt),
+            Turn::Idle if desk.now < self.retry_at => Err(self.retry_at),
+            _ if self.needs_ids && self.ids.is_none() => Ok(Step::Resolve),
+            _ if op.is_read() || self.is_uncertain || !self.has_waited => Ok(Step::Attempt),
+            Turn::Called if !self.is_polling => Ok(Step::Attempt),
+            _ => Ok(Step::Peek),
+        }
+    }
+
+    /// The arguments of an attempt, with an id in place of each `$`.
+    fn arguments<'a>(&'a self, op: Op, args: Args<'a>) -> Vec<&'a [u8]> {
+        let mut arguments: Vec<&[u8]> = args.from(1).collect();
+        if let Some(ids) = &self.ids {
+            let first = arguments.len() - awaited(op, args).count();
+            let pairs = arguments[first..].iter_mut().zip(ids.split(|byte| *byte == b' '));
+            pairs.filter(|(given, _)| **given == b"$").for_each(|(given, last)| *given = last);
+        }
+        arguments
+    }
+}
+
+impl Session {
+    /// Takes a command that can block, outside a transaction. Returns `None` if it is to be submitted like any other.
+    #[inline(never)]
+    pub(crate) fn take_blocking(
+        &mut self,
+        desk: &mut Desk,
+        (handle, op): (Handle, Op),
+        args: Args,
+        burst: &Burst,
+    ) -> Option<Taken> {
+        let wait = timeout_ms(op, args);
+        // A probe must be alone in its range. And a long aggregation follows the entry that closes the round, so a model's read within
+        // that entry would miss the connection's own push.
+        if burst.answered < self.sequence.last() && (wait.is_some() || op.group() == Group::Model) {
+            return Some(Taken::Not(Stop::Waiting));
+        }
+        let is_limited = self.blocked.is_none() && op.group() != Group::Model;
+        let wait = match wait? {
+            Ok(wait) if !is_limited || wait <= (i64::MAX as u64).saturating_sub(desk.clock.0) => wait,
+            other => {
+                self.error(desk, other.err().unwrap_or("ERR timeout is out of range"));
+                return Some(Taken::Yes);
+            }
+        };
+        let mut blocked =
+            self.blocked.take().unwrap_or_else(|| Box::new(Blocked::begin(desk, self.seat, op, args, wait)));
+        let outcome = match self.next_step(desk, &mut blocked, (handle, op), args) {
+            Ok(Some(step)) => self.probe(desk, (&mut blocked, step), (handle, op), args, burst),
+            Ok(None) => Err(Refusal::Wait(Stop::Blocked)),
+            Err(reply) => {
+                self.reply(desk, |out| out.raw(&reply));
+                self.closing |= self.is_ending;
+                Ok(())
+            }
+        };
+        self.blocked = Some(blocked);
+        Some(self.taken(desk, outcome))
+    }
+
+    /// The next probe, or `None` while the connection is parked. Fails with the client's reply if the command ends.
+    fn next_step(
+        &mut self,
+        desk: &mut Desk,
+        blocked: &mut Blocked,
+        (handle, op): (Handle, Op),
+        args: Args,
+    ) -> Result<Option<Step>, Bytes> {
+        let (now, has_learned) = (desk.now, blocked.probe.is_some());
+        if let Some((step, _)) = blocked.probe.take() {
+            let outcome = self.flow.dropped().take().expect("the probe's reply was dropped");
+            blocked.learn(desk, (op, args), step, outcome)?;
+            if blocked.has_waited {
+                desk.waiters.show(desk.fronts.hub(), self.seat);
+            }
+            let has_replica = desk.groups[handle].view.is_member && desk.fronts.hub().is_connected();
+            let is_notified = has_replica && !blocked.is_polling && blocked.failing.is_none();
+            blocked.retry_at = now.after(if is_notified { RECHECK } else { blocked.pause });
+        }
+        // Elements that an attempt has taken are worth more than a punctual timeout.
+        let until = blocked.until.filter(|_| !blocked.is_uncertain);
+        // No event tells a consumer that its stream was flushed or replaced, so it looks once more before it times out.
+        if op == Op::Xreadgroup
+            && blocked.next.is_none()
+            && blocked.failing.is_none()
+            && !has_learned
+            && until.is_some_and(|until| until <= now)
+        {
+            (blocked.next, blocked.was_woken) = (Some(Step::Peek), false);
+        }
+        let is_late = blocked.next.is_none() && !blocked.has_seen && until.is_some_and(|until| until <= now);
+        // No element is taken for a client that has left.
+        if is_late || self.is_ending && blocked.has_probed {
+            return Err(match blocked.failing {
+                Some((_, why)) if blocked.is_uncertain || !blocked.has_waited => blocked.error(why),
+                _ if self.version.flags() != 0 => Bytes::from_static(b"_\r\n"),
+                _ if op.group() == Group::Model => Bytes::from_static(b"$-1\r\n"),
+                _ => Bytes::from_static(b"*-1\r\n"),
+            });
+        }
+        if blocked.next.is_none() {
+            match blocked.step_after_pause(desk, self.seat, op) {
+                Ok(step) => blocked.next = Some(step),
+                Err(at) => desk.waiters.park(self.seat, until.map_or(at, |until| until.min(at))),
+            }
+        }
+        if blocked.next.is_none() && blocked.renew_at <= now && blocked.announce(desk, Status::Waits) {
+            blocked.renew_at = now.after(Duration::from_millis(RENEW_MS));
+        }
+        Ok(blocked.next)
+    }
+
+    /// Submits a probe. The command goes on waiting unless that gives an error.
+    fn probe(
+        &mut self,
+        desk: &mut Desk,
+        (blocked, step): (&mut Blocked, Step),
+        (handle, op): (Handle, Op),
+        args: Args,
+        burst: &Burst,
+    ) -> Result<(), Refusal> {
+        let replies = self.replies;
+        if step == Step::Attempt {
+            self.attempt(desk, blocked, (handle, op), args, burst)?;
+            blocked.popped_group = (!op.is_read()).then_some(desk.groups[handle].id);
+        } else {
+            let mut arguments: Vec<&[u8]> = match op {
+                Op::Xread => vec![PEEK_IDS, b""],
+                Op::Xreadgroup => {
+                    vec![blocked.stream_question, stream_option("GROUP", args.from(1)).unwrap_or_default()]
+                }
+                _ if op.group() == Group::List => vec![PEEK_KEYS, b"list"],
+                _ => vec![PEEK_KEYS, b"zset"],
+            };
+            arguments.extend(awaited(op, args).map(|key| -> &[u8] { key }));
+            let mut peek = desk.submission(handle, Op::Peek, arguments.iter().copied());
+            peek.cost.reply = SMALL_BYTES + ID_BYTES * arguments.len() as u64;
+            self.submit(desk, peek, arguments.iter().copied(), burst)?;
+        }
+        // The probe's range is the last plan.
+        let boundary = Boundary::Probe { is_attempt: step == Step::Attempt };
+        desk.plans.insert(desk.plans.len() - 1, Plan::Span(SpanPlan(boundary)));
+        (blocked.probe, blocked.next, blocked.has_probed) = (Some((step, self.planned)), None, true);
+        // `CLIENT REPLY SKIP` holds until the command ends.
+        (self.upload, self.replies) = (None, replies);
+        Err(Refusal::Wait(Stop::Waiting))
+    }
+
+    fn attempt(
+        &mut self,
+        desk: &mut Desk,
+        blocked: &mut Blocked,
+        (handle, op): (Handle, Op),
+        args: Args,
+        burst: &Burst,
+    ) -> Result<(), Refusal> {
+        let name = blocked.is_named.then(|| {
+            *blocked.name.get_or_insert_with(|| {
+                // Starting from the clock keeps sequences rising even in a cluster that was restored from a backup.
+                desk.attempts = (desk.attempts + 1).max(desk.clock.0 << 10);
+                (Stamp(desk.clock.0 - desk.clock.0 % CLIENT_ID_MS), desk.attempts.wrapping_mul(SEQUENCE_STEP))
+            })
+        });
+        let arguments = blocked.arguments(op, args);
+        let (submission, arguments) =
+            (desk.submission(handle, op, arguments.iter().copied()), arguments.iter().copied());
+        let Some((created, sequence)) = name else { return self.submit(desk, submission, arguments, burst) };
+        let id = format!("{}-{}", created.0, blocked.origin);
+        let (client, quota) =
+            (ClientId { bytes: id.as_bytes(), created }, desk.groups[handle].view.memory_max);
+        self.submit_as(
+            desk,
+            Name { op, is_full: false, sequence, quota, client },
+            submission,
+            arguments,
+            burst,
+        )
+    }
+
+    /// Whether the blocked command has got its reply. `None` while its probe is unanswered.
+    #[inline]
+    pub(crate) fn probe_outcome(&self, answered: u64) -> Option<bool> {
+        let Some((_, probe)) = self.blocked.as_ref().and_then(|blocked| blocked.probe) else {
+            return Some(false);
+        };
+        (probe <= answered).then(|| self.flow.dropped().is_none())
+    }
+
+    /// The error for a command that cannot go on. It must not say that nothing was executed if an earlier attempt may have been.
+    pub(crate) fn honest<'a>(&self, error: &'a str) -> &'a str {
+        let is_uncertain = self.blocked.as_ref().is_some_and(|blocked| {
+            let is_last = |(step, probe)| step == Step::Attempt && self.flow.last_uncertain() == probe;
+            blocked.is_uncertain || blocked.is_named && blocked.probe.is_some_and(is_last)
+        });
+        if is_uncertain { failure_text(Failure::Indeterminate)[1..].trim_end() } else { error }
+    }
+
+    /// Forgets the blocked command, if there is one. Only with `may_plan` does it tell the other nodes.
+    #[inline]
+    pub(crate) fn end_blocking(&mut self, desk: &mut Desk, may_plan: bool) {
+        if let Some(blocked) = self.blocked.take() {
+            self.leave_queues(desk, &blocked, may_plan);
+        }
+    }
+
+    #[inline(never)]
+    fn leave_queues(&mut self, desk: &mut Desk, blocked: &Blocked, may_plan: bool) {
+        let is_served = self.flow.dropped().take().is_none() && blocked.probe.is_some();
+        if self.replies == Replies::SkipNext {
+            self.replies = Replies::On;
+        }
+        desk.waiters.remove((desk.fronts.hub(), desk.shard), self.seat);
+        desk.fronts.hub().queues().end(blocked.connection);
+        if !is_served && may_plan {
+            // Without it, the other nodes wait for this client once, until their deadline.
+            blocked.announce(desk, Status::Done);
+        }
+    }
+}

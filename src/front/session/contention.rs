@@ -1,0 +1,268 @@
+//! Asks a group's store about the blocked clients that `hub::Queues` cannot follow, because either node has no replica.
+//!
+//! A front end without a replica learns which keys are awaited from a `PEEK` that shares a batch with its pushes and pops, so that nobody
+//! waits for it. A command that takes from such a key first asks whether a blocked client could take an element, until none can.
+//!
+//! A client that polls never hears that a change had nothing for it. So a front end with a replica asks too, if a turn takes long.
+
+use super::fairness::{Effect, pause_after};
+use super::{Burst, Desk, Refusal, Session, Stop};
+use crate::batching::gather::Cost;
+use crate::batching::reply_size::SMALL_BYTES;
+use crate::outcome::Kind as Road;
+use crate::replies::plan::{Dropped, Purpose, Settled};
+use crate::shared::hub::{GRACE, QueueId};
+use crate::shared::users::UserSource;
+use bytes::Buf;
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, level};
+use quorate_resp::Op;
+use quorate_resp::events::{PEEK_AWAITED, PEEK_CONTENTION};
+use quorate_resp::read::bulk;
+use quorate_resp::waiting::{Contention, LISTED_BYTES_MAX};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The least time between two requests for a group's awaited keys.
+const LIST_AFTER: Duration = Duration::from_millis(100);
+/// The pauses between a command's questions, without a replica and with one.
+const ASK_AFTER: Duration = Duration::from_millis(2);
+const CHECK_AFTER: Duration = Duration::from_millis(10);
+/// These keep a question small. A longer key is not asked about.
+const KEYS_MAX: usize = 16;
+const KEY_BYTES_MAX: usize = 4 << 10;
+/// Beyond this many overtaken clients, all are forgotten.
+const OVERTAKEN_MAX: usize = 1024;
+
+/// What a front end knows of the blocked clients of the groups that its node has no replica of.
+#[derive(Default)]
+pub(crate) struct RemoteWaiters {
+    pub has_groups: bool,
+    routes_version: Option<u64>,
+    groups: BTreeMap<GroupId, Awaited>,
+    /// By `Contention::first`, how often this front end's commands have overtaken that client.
+    losses: BTreeMap<u64, u32>,
+}
+
+#[derive(Default)]
+struct Awaited {
+    keys: BTreeSet<u64>,
+    list_at: Instant,
+    /// The store's time when a client last missed its turn. Its node may be gone, so only those count that were renewed since.
+    missed_at: u64,
+}
+
+/// What a pipeline has found out.
+#[derive(Debug, Default)]
+pub(crate) struct Inquiry {
+    /// The queues that have nothing for an earlier client, and whether they have such a client.
+    settled: BTreeMap<QueueId, bool>,
+    /// The store's time at the first answer. Clients that block later do not count.
+    began: Option<u64>,
+    ask_at: Option<Instant>,
+    give_up_at: Option<Instant>,
+    has_paused: bool,
+    /// The last question, if its clients go on waiting. It is repeated in the command's batch, to see whether that overtakes them.
+    repeat: Option<Box<Question>>,
+}
+
+impl Inquiry {
+    pub fn note_push(&mut self) {
+        self.settled.retain(|_, has_waiter| !*has_waiter);
+    }
+}
+
+/// A `PEEK_CONTENTION`.
+#[derive(Debug)]
+pub(crate) struct Question {
+    group: GroupId,
+    ids: Vec<QueueId>,
+    args: Vec<Vec<u8>>,
+    /// With a replica: `Queues::changes` when it was asked.
+    changes: Option<u64>,
+    is_polling: bool,
+}
+
+impl Question {
+    fn new<'a>(
+        group: GroupId,
+        times: [u64; 2],
+        queues: impl Iterator<Item = (&'a QueueId, &'a Vec<u8>)>,
+    ) -> Question {
+        let (mut ids, mut args) =
+            (Vec::new(), vec![PEEK_CONTENTION.to_vec(), times.map(u64::to_le_bytes).concat()]);
+        for (id, key) in queues.take(KEYS_MAX) {
+            ids.push(*id);
+            if key.len() <= KEY_BYTES_MAX {
+                args.extend([id.1.to_le_bytes().to_vec(), key.clone()]);
+            }
+        }
+        Question { group, ids, args, changes: None, is_polling: false }
+    }
+}
+
+impl Desk {
+    /// Follows the routes, and takes the answers that nobody has waited for.
+    #[inline]
+    pub(crate) fn refresh_remote_waiters(&mut self, settled: &Settled) {
+        let (remote, version) = (&mut self.remote_waiters, self.groups.version());
+        if remote.routes_version.replace(version) != Some(version) {
+            remote.has_groups =
+                self.access.source == UserSource::Remote || self.groups.views().any(|view| !view.is_member);
+            remote.groups.clear();
+        }
+        for (purpose, reply) in settled.peeked.take() {
+            let Some(mut answer) = bulk(&reply) else { continue };
+            if purpose == Purpose::Awaited {
+                if let Some(group) =
+                    answer.try_get_u32_le().ok().and_then(|id| remote.groups.get_mut(&GroupId(id)))
+                {
+                    group.keys = answer.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
+                }
+            } else if let Some(overtaken) = Contention::decode(answer).filter(|it| it.is_ready) {
+                if OVERTAKEN_MAX <= remote.losses.len() {
+                    remote.losses.clear();
+                }
+                let losses = remote.losses.entry(overtaken.first).or_default();
+                *losses = losses.saturating_add(1);
+            }
+        }
+    }
+
+    fn group_of(&self, key: &[u8]) -> GroupId {
+        self.groups.routes().map_or(GROUP_ONE, |routes| routes.router.group_of(key))
+    }
+
+    /// The key's group, if it lists its blocked clients and this node has no replica of it.
+    fn remote_group(&self, key: &[u8]) -> Option<GroupId> {
+        let group = self.remote_waiters.has_groups.then(|| self.group_of(key))?;
+        let view =
+            self.groups.routes().map_or(self.groups.views().next(), |routes| routes.groups.get(&group))?;
+        let is_remote = !view.is_member || self.access.source == UserSource::Remote;
+        (is_remote && level::METERING <= view.level.get()).then_some(group)
+    }
+
+    /// Whether the key was awaited when its group was last asked, and asks again if that is due. `None` if the key is not remote.
+    pub(crate) fn is_awaited_remotely(&mut self, key: &[u8], hash: u64) -> Option<bool> {
+        let group = self.remote_group(key)?;
+        let awaited = self.remote_waiters.groups.entry(group).or_default();
+        let is_awaited = awaited.keys.contains(&hash);
+        if awaited.list_at <= self.now {
+            awaited.list_at = self.now.after(LIST_AFTER);
+            self.peek_in_batch(group, Purpose::Awaited, &[PEEK_AWAITED, &group.0.to_le_bytes()]);
+        }
+        Some(is_awaited)
+    }
+
+    fn peek_in_batch(&mut self, group: GroupId, purpose: Purpose, args: &[&[u8]]) {
+        let reply = SMALL_BYTES + if purpose == Purpose::Awaited { LISTED_BYTES_MAX } else { 0 };
+        let batch = (self.groups.select(group), Road::Write);
+        // A later command asks again.
+        let _is_sent = self.send_internal(batch, purpose, Cost { growth: 0, reply }, args);
+    }
+}
+
+impl Session {
+    /// Returns why a command must wait for the blocked clients of a group without a replica here.
+    pub(crate) fn give_way_remotely(
+        &mut self,
+        desk: &mut Desk,
+        effect: &Effect,
+        burst: &Burst,
+    ) -> Option<Stop> {
+        let inquiry = self.fairness.inquiry()?;
+        let open = effect.takes.iter().filter(|(id, _)| !inquiry.settled.contains_key(id));
+        let Some(group) = open.clone().find_map(|(_, key)| desk.remote_group(key)) else {
+            let question =
+                inquiry.repeat.take().filter(|it| desk.remote_waiters.groups.contains_key(&it.group))?;
+            let args = Vec::from_iter(question.args.iter().map(Vec::as_slice));
+            desk.peek_in_batch(question.group, Purpose::Overtaking, &args);
+            return None;
+        };
+        if let Some(at) = inquiry.ask_at.filter(|at| desk.now < *at) {
+            return Some(self.park(desk, at));
+        }
+        let missed_at = desk.remote_waiters.groups.get(&group).map_or(0, |group| group.missed_at);
+        let queues = open.filter(|(_, key)| desk.group_of(key) == group);
+        let question = Question::new(group, [missed_at, inquiry.began.unwrap_or(u64::MAX)], queues);
+        self.ask_store(desk, Question { is_polling: effect.is_polling, ..question }, burst)
+    }
+
+    /// Waits for the turn of a queue's clients to end, and checks meanwhile that the key has something for them.
+    pub(crate) fn await_turn(
+        &mut self,
+        desk: &mut Desk,
+        queue: (&QueueId, &Vec<u8>),
+        until: Instant,
+        burst: &Burst,
+    ) -> Stop {
+        let Some(inquiry) = self.fairness.inquiry() else { return self.park(desk, until) };
+        let ask_at = *inquiry.ask_at.get_or_insert(desk.now.after(CHECK_AFTER));
+        if desk.now < ask_at {
+            return self.park(desk, until.min(ask_at));
+        }
+        let changes = Some(desk.fronts.hub().queues().changes());
+        let question = Question::new(desk.group_of(queue.1), [0, u64::MAX], std::iter::once(queue));
+        self.ask_store(desk, Question { changes, ..question }, burst)
+            .unwrap_or_else(|| self.park(desk, until))
+    }
+
+    pub(crate) fn park(&self, desk: &mut Desk, until: Instant) -> Stop {
+        desk.waiters.park(self.seat, until);
+        Stop::Blocked
+    }
+
+    /// `None` if the group takes no question now.
+    fn ask_store(&mut self, desk: &mut Desk, question: Question, burst: &Burst) -> Option<Stop> {
+        let handle = desk.groups.select(question.group);
+        match self.submit_probe(desk, (handle, Op::Peek), question.args.iter().map(Vec::as_slice), burst) {
+            Ok(()) => {
+                self.fairness.question = Some((self.planned, Box::new(question)));
+                Some(Stop::Waiting)
+            }
+            Err(Refusal::Wait(stop)) => Some(stop),
+            Err(Refusal::Error(_)) => None,
+        }
+    }
+
+    /// Takes the answer to the open question. Returns false while there is none. After a failure the command goes ahead.
+    #[inline(never)]
+    pub(crate) fn take_contention(&mut self, desk: &mut Desk, answered: u64) -> bool {
+        let Some((_, question)) = self.fairness.question.take_if(|(at, _)| *at <= answered) else {
+            return false;
+        };
+        let answer = match self.flow.dropped().take() {
+            Some(Dropped::Reply(reply)) => bulk(&reply).and_then(Contention::decode),
+            _ => None,
+        };
+        let (Some(inquiry), remote, now) = (self.fairness.inquiry(), &mut desk.remote_waiters, desk.now)
+        else {
+            return true;
+        };
+        inquiry.ask_at = None;
+        if let Some(changes) = question.changes {
+            if answer.is_some_and(|answer| !answer.is_ready) {
+                desk.fronts.hub().queues().cancel_turn(question.ids[0], changes);
+            }
+            return true;
+        }
+        if let Some(answer) = answer {
+            let began = *inquiry.began.get_or_insert(answer.now);
+            if !answer.is_ready {
+                let losses = remote.losses.get(&answer.first).copied().unwrap_or(0);
+                let pause = pause_after(losses, question.is_polling).filter(|_| !inquiry.has_paused);
+                inquiry.has_paused |= pause.is_some();
+                (inquiry.ask_at, inquiry.give_up_at) = (pause.map(|pause| now.after(pause)), None);
+            } else if now < *inquiry.give_up_at.get_or_insert(now.after(GRACE)) {
+                inquiry.ask_at = Some(now.after(ASK_AFTER));
+            } else if let Some(group) = remote.groups.get_mut(&question.group) {
+                group.missed_at = began;
+            }
+        }
+        if inquiry.ask_at.is_none() {
+            let has_waiter = answer.is_some_and(|answer| !answer.is_ready);
+            inquiry.settled.extend(question.ids.iter().map(|id| (*id, has_waiter)));
+            (inquiry.repeat, inquiry.give_up_at) = (has_waiter.then_some(question), None);
+        }
+        true
+    }
+}

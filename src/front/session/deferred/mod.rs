@@ -1,0 +1,278 @@
+//! A connection's queued writes: `CLIENT WRITEMODE`, `IFVERSION` and `RECEIPT`.
+//!
+//! In the deferred mode a write takes the usual way, unless its group is cut off, has no leader, or has queued writes that it would
+//! overtake. It then goes to the node's queue, and stays at the head of the connection's input until the queue has answered.
+
+use super::groups::{FIRST, Handle};
+use super::local::staleness::LastRead;
+use super::route::{CROSS_KEYS, Target, owner};
+use super::{Burst, Desk, Session, Stop, Taken, wrong_number};
+use crate::arguments::Args;
+use crate::batching::reply_size::batch_bytes;
+use crate::shared::partition::{Request, Responder, Response, Write};
+use quorate_resp::command::{Command, Flags, Kind, Local};
+use quorate_resp::deferred::{WRITE_BYTES_MAX, is_queueable, parse_version};
+use quorate_resp::{Op, batch, table};
+
+/// The position of the write among the arguments of `IFVERSION`.
+const COMMAND_AT: usize = 2;
+
+const IN_TRANSACTION: &str = "CLUSTERDOWN this node has no quorum for these keys or has queued writes for them, and writes in a \
+                              transaction cannot be queued; send them without MULTI, or try again later";
+const NO_QUEUE: &str =
+    "LOADING this node has not opened its queue of writes yet; the command was not executed";
+const NOT_A_NODE: &str = "ERR only a node can queue writes, not `quorate client`; connect to a node";
+const NEEDS_MODE: &str = "ERR IFVERSION can answer with a receipt; send CLIENT WRITEMODE DEFERRED first";
+
+/// What a connection has asked for in case of a partition.
+#[derive(Debug, Default)]
+pub(crate) struct Fallback {
+    /// Whether it defers writes or allows stale reads. Other connections pay only for this flag.
+    pub is_on: bool,
+    defers: bool,
+    /// The connection's `planned` before a command that must go through the queue, whatever happens meanwhile.
+    committed_at: Option<u64>,
+    pub last_read: LastRead,
+    /// Set while the first command of the input waits for the queue, with the connection's `planned` before it.
+    pub waiting: Option<(u64, Response)>,
+}
+
+fn quoted(arg: &[u8]) -> String {
+    arg[..arg.len().min(128)].escape_ascii().to_string()
+}
+
+/// `CLIENT WRITEMODE`. Without an argument it returns the mode.
+pub(crate) fn write_mode(session: &mut Session, desk: &mut Desk, args: Args) {
+    let defers = match args.len() {
+        2 => {
+            let mode = if session.partition.defers { "deferred" } else { "immediate" };
+            return session.reply(desk, |out| out.bulk(mode.as_bytes()));
+        }
+        3 if args.is(2, "DEFERRED") => true,
+        3 if args.is(2, "IMMEDIATE") => false,
+        3 => {
+            let error = format!("ERR unknown write mode '{}'; use immediate or deferred", quoted(args.at(2)));
+            return session.error(desk, &error);
+        }
+        _ => return session.error(desk, &wrong_number("client|writemode")),
+    };
+    if defers && !desk.fronts.hub().is_connected() {
+        return session.error(desk, NOT_A_NODE);
+    }
+    let refusal = desk.groups[FIRST].level_refusal("client|writemode", Op::Deferred.level());
+    if let Some(error) = refusal.filter(|_| defers && !desk.loading) {
+        return session.error(desk, &error);
+    }
+    session.set_deferring(defers);
+    session.reply(desk, |out| out.ok());
+}
+
+impl Session {
+    pub(crate) fn set_deferring(&mut self, defers: bool) {
+        self.partition.defers = defers;
+        self.review_fallback();
+    }
+    /// Call it after a change of a mode.
+    pub(crate) fn review_fallback(&mut self) {
+        self.partition.is_on = self.partition.defers || self.read_mode.allows_stale();
+    }
+
+    /// Sees each valid and permitted command of a connection that has a fallback. `None` lets the command take the usual way.
+    #[inline(never)]
+    pub(crate) fn take_with_fallback(
+        &mut self,
+        desk: &mut Desk,
+        command: &Command,
+        args: Args,
+        burst: &Burst,
+    ) -> Option<Taken> {
+        let op = match command.kind {
+            Kind::Local(Local::Client)
+                if args.is(1, "STALENESS") && burst.answered < self.sequence.last() =>
+            {
+                return Some(Taken::Not(Stop::Waiting));
+            }
+            Kind::Local(_) => return None,
+            Kind::Data(op) => op,
+        };
+        if op.is_read() || op == Op::Exec {
+            self.partition.last_read.begin(desk.now);
+        }
+        let is_write = command.flags.has(Flags::WRITE) || matches!(op, Op::Eval | Op::Evalsha | Op::Exec);
+        let has_begun = self.upload.is_some() || self.blocked.is_some();
+        if !self.partition.defers || !is_write || has_begun || op == Op::Exec && self.transaction.is_none() {
+            return None;
+        }
+        let target = if op == Op::Once { Target::Several } else { self.route(desk, op, args) };
+        let is_committed = self.partition.committed_at == Some(self.planned);
+        let error = match target {
+            Target::Group(handle) if !is_committed && !must_queue(desk, handle) => return None,
+            Target::Several if desk.fronts.partition().queued() == 0 => return None,
+            Target::Refused(_) => return None,
+            _ if self.transaction.is_some() => IN_TRANSACTION.to_string(),
+            Target::Group(handle) if is_queueable(op, args.from(1)) => {
+                return Some(self.enqueue(desk, (handle, op), None, (args, 1), burst));
+            }
+            _ => format!(
+                "CLUSTERDOWN this node has no quorum for these keys or has queued writes for them, and '{}' cannot be queued; the \
+                 command was not executed",
+                command.name
+            ),
+        };
+        self.reject(desk, Some(command), &error);
+        Some(Taken::Yes)
+    }
+
+    /// Whether this command, whose arguments begin at `first`, goes to the queue. If so, it can no longer take the usual way.
+    #[cold]
+    pub(crate) fn commits_to_queue(
+        &mut self,
+        desk: &mut Desk,
+        command: &Command,
+        args: Args,
+        first: usize,
+    ) -> bool {
+        let Kind::Data(op) = command.kind else { return false };
+        let commits = self.partition.defers
+            && self.transaction.is_none()
+            && !args.is(0, "ONCE")
+            && is_queueable(op, args.from(first))
+            && group_of(desk, op, args, first).is_some_and(|handle| must_queue(desk, handle));
+        self.partition.committed_at = commits.then_some(self.planned);
+        commits
+    }
+
+    /// Takes `IFVERSION` or `RECEIPT`.
+    #[inline(never)]
+    pub(crate) fn take_for_queue(
+        &mut self,
+        desk: &mut Desk,
+        what: Local,
+        args: Args,
+        burst: &Burst,
+    ) -> Taken {
+        let error = match what {
+            _ if self.transaction.is_some() => "ERR Command not allowed inside a transaction".to_string(),
+            Local::Receipt => {
+                let (receipt, user) = (quoted(args.at(1)), self.user_name().into());
+                return self.ask_queue(desk, |responder| Request::Receipt { receipt, user, responder });
+            }
+            _ => match self.check_conditional(desk, args) {
+                Ok((target, version)) => {
+                    return self.enqueue(desk, target, Some(version), (args, COMMAND_AT + 1), burst);
+                }
+                Err(error) => error,
+            },
+        };
+        self.reject(desk, None, &error);
+        Taken::Yes
+    }
+
+    /// The group, the command and the version of an `IFVERSION`, or why it is refused.
+    fn check_conditional(&mut self, desk: &mut Desk, args: Args) -> Result<((Handle, Op), u64), String> {
+        if !self.partition.defers {
+            return Err(NEEDS_MODE.to_string());
+        }
+        let version = parse_version(args.at(1)).ok_or_else(|| {
+            format!(
+                "ERR invalid version '{}'; use the reply of KEYVERSION, or 0 for a missing key",
+                quoted(args.at(1))
+            )
+        })?;
+        let inner = table::find(args.at(COMMAND_AT)).ok_or_else(|| {
+            format!("ERR unknown command '{}' after IFVERSION", quoted(args.at(COMMAND_AT)))
+        })?;
+        if !inner.accepts(args.len() - COMMAND_AT) {
+            return Err(wrong_number(inner.name));
+        }
+        let op = match inner.kind {
+            Kind::Data(op) if is_queueable(op, args.from(COMMAND_AT + 1)) => op,
+            _ => {
+                return Err(format!(
+                    "ERR '{}' cannot be queued, so it cannot follow IFVERSION; use WATCH",
+                    inner.name
+                ));
+            }
+        };
+        let handle = group_of(desk, op, args, COMMAND_AT + 1).ok_or(CROSS_KEYS)?;
+        match desk.groups[handle].view.availability.is_eventual {
+            true => Err("ERR IFVERSION needs consensus, but the key is in an eventual class; write it unconditionally".into()),
+            false => Ok(((handle, op), version)),
+        }
+    }
+
+    /// Hands a write to the queue. Its arguments begin at `first`.
+    fn enqueue(
+        &mut self,
+        desk: &mut Desk,
+        (handle, op): (Handle, Op),
+        version: Option<u64>,
+        (args, first): (Args, usize),
+        burst: &Burst,
+    ) -> Taken {
+        if burst.answered < self.sequence.last() {
+            return Taken::Not(Stop::Waiting);
+        }
+        let (group, bytes) = (&desk.groups[handle], batch_bytes(args.from(first)));
+        let too_long = || {
+            format!(
+                "ERR the write has {bytes} bytes, and at most {WRITE_BYTES_MAX} can be queued; split it, or send it with a quorum"
+            )
+        };
+        let refusal = group.level_refusal("client|writemode", Op::Deferred.level());
+        if let Some(error) = refusal.or_else(|| (WRITE_BYTES_MAX < bytes).then(too_long)) {
+            self.error(desk, &error);
+            return Taken::Yes;
+        }
+        let mut command = Vec::with_capacity(bytes);
+        batch::write(&mut command, op, 0, args.from(first));
+        let (user, credentials) = (self.user_name().into(), self.unconfirmed_credentials(desk));
+        let write = Write { group: group.id, user, credentials, version, command: command.into() };
+        let may_wait = !desk.fronts.partition().is_cut_off(group.id, &group.view);
+        self.ask_queue(desk, |responder| Request::Write { write, may_wait, responder })
+    }
+
+    fn ask_queue(&mut self, desk: &mut Desk, request: impl FnOnce(Responder) -> Request) -> Taken {
+        let Some(queue) = desk.fronts.partition().queue() else {
+            self.error(desk, if desk.fronts.hub().is_connected() { NO_QUEUE } else { NOT_A_NODE });
+            return Taken::Yes;
+        };
+        let (response, hub) = (Response::default(), desk.fronts.hub().clone());
+        self.partition.waiting = Some((self.planned, response.clone()));
+        queue(request(Responder { response, version: self.version, hub, shard: desk.shard }));
+        // A connection that has stopped for this reason runs in every turn, and the responder causes one.
+        Taken::Not(Stop::Full)
+    }
+
+    /// Continues the command that waits for the queue. `None` if it has been answered otherwise, with the rest of a rejected pipeline.
+    #[cold]
+    pub(crate) fn resume_queued(&mut self, desk: &mut Desk) -> Option<Taken> {
+        let (planned, response) =
+            self.partition.waiting.take().filter(|(planned, _)| *planned == self.planned)?;
+        if let Some(reply) = response.get() {
+            self.reply(desk, |out| out.raw(reply));
+            return Some(Taken::Yes);
+        }
+        self.partition.waiting = Some((planned, response));
+        Some(Taken::Not(Stop::Full))
+    }
+}
+
+/// The group of a write whose arguments begin at `first`. `None` if its keys are in several.
+fn group_of(desk: &mut Desk, op: Op, args: Args, first: usize) -> Option<Handle> {
+    match desk.groups.routes().map(|routes| owner(&routes.router, op, args.from(first))) {
+        Some(group) => Some(desk.groups.select(group?)),
+        None => Some(FIRST),
+    }
+}
+
+/// Whether a write for this group must go through the queue.
+fn must_queue(desk: &Desk, handle: Handle) -> bool {
+    let (group, partition) = (&desk.groups[handle], desk.fronts.partition());
+    let lacks_leader = group.view.is_member && group.view.leader.get() == 0;
+    !group.view.availability.is_eventual
+        && (lacks_leader || partition.is_cut_off(group.id, &group.view) || partition.has_queued(group.id))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,186 @@
+//! Holds back a command that could take an element from a client that already waits for it (`hub::Queues`).
+//!
+//! Such a command first waits for the connection's own pushes, so that the node knows of their elements, and then for the clients that
+//! those have called. Pushes, reads and commands on other keys never wait. A pipeline gives way only to those who waited before it
+//! came, so it does not slow down to the pace of its consumers.
+
+use super::contention::{Inquiry, Question};
+use super::{Burst, Desk, Session, Stop};
+use crate::arguments::Args;
+use crate::shared::hub::QueueId;
+use quorate_core::base::Instant;
+use quorate_resp::batch::Frames;
+use quorate_resp::command::{Flags, Group, Kind};
+use quorate_resp::waiting::{ANY_KIND, hash, kind, stream_option};
+use quorate_resp::{Op, table};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A client that polls always has a pop on its way, which would get every element. So while a blocked client that was overtaken waits,
+/// commands that take from its key pause for 2 ms, doubling with each loss up to 2 to this power.
+const PAUSE_DOUBLINGS_MAX: u32 = 8;
+/// Busy consumers overtake each other now and then, so blocking pops pause only after more losses than this.
+const BLOCKING_LOSSES_MAX: u32 = 3;
+
+pub(crate) fn pause_after(losses: u32, is_polling: bool) -> Option<Duration> {
+    let losses = losses.saturating_sub(if is_polling { 0 } else { BLOCKING_LOSSES_MAX });
+    (0 < losses).then(|| Duration::from_millis(1 << losses.min(PAUSE_DOUBLINGS_MAX)))
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Fairness {
+    /// The connection's commands may have added something for blocked clients.
+    has_pushed: bool,
+    pipeline: Option<Box<Pipeline>>,
+    /// An unanswered question, and the connection's `planned` after it.
+    pub question: Option<(u64, Box<Question>)>,
+}
+
+impl Fairness {
+    pub fn inquiry(&mut self) -> Option<&mut Inquiry> {
+        self.pipeline.as_mut().map(|pipeline| &mut pipeline.inquiry)
+    }
+}
+
+/// Commands that came together.
+#[derive(Debug, Default)]
+struct Pipeline {
+    /// `Burst::planned` of the run that continues it.
+    position: u64,
+    ticket: u64,
+    inquiry: Inquiry,
+    has_polled: bool,
+    paused_until: Option<Instant>,
+}
+
+/// What a command or a transaction does to awaited keys.
+#[derive(Default)]
+pub(crate) struct Effect {
+    /// The queues that it may take from, with their keys.
+    pub takes: BTreeMap<QueueId, Vec<u8>>,
+    pushes: bool,
+    /// It takes without blocking.
+    pub is_polling: bool,
+    /// It follows unanswered commands of its connection.
+    is_pipelined: bool,
+}
+
+impl Effect {
+    fn add<'a>(&mut self, desk: &mut Desk, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) {
+        use Op::*;
+        let is_plain_pop = matches!(op, Lpop | Rpop | Lmpop | Lmove | Rpoplpush | Zpopmin | Zpopmax | Zmpop)
+            || op == Xreadgroup && stream_option("BLOCK", args.clone()).is_none();
+        let is_pop = is_plain_pop || op.flags().has(Flags::BLOCKING);
+        // It takes from so many keys, and pushes to the one at this position.
+        let (sources, destination) = match op {
+            _ if op.is_read() => return,
+            Lmove | Blmove | Rpoplpush | Brpoplpush | Rename | Renamenx => (1, Some(1)),
+            Copy => (0, Some(1)),
+            Eval | Evalsha => {
+                self.pushes = true;
+                (usize::MAX, None)
+            }
+            _ if is_pop || matches!(op, Del | Unlink) => (usize::MAX, None),
+            Xadd => (0, Some(0)),
+            _ if !matches!(op.group(), Group::List | Group::SortedSet) => return,
+            _ if op.may_grow() => (0, Some(0)),
+            _ => (1, None),
+        };
+        let kind = if is_pop { kind(op, args.clone()) } else { ANY_KIND };
+        let is_blocking = is_pop && !is_plain_pop;
+        for (position, key) in op.keys(args).enumerate() {
+            let hash = hash(key);
+            // The list of awaited keys may be old. A blocking pop waits for the commands before it anyway, so it asks to be sure.
+            let is_awaited = desk
+                .is_awaited_remotely(key, hash)
+                .is_some_and(|is_listed| is_listed || is_blocking && self.is_pipelined)
+                || desk.fronts.hub().may_have_queue(hash);
+            if is_awaited && position < sources {
+                self.takes.insert((hash, kind), key.to_vec());
+                self.is_polling |= !is_blocking;
+            }
+            self.pushes |= is_awaited && Some(position) == destination;
+        }
+    }
+}
+
+impl Session {
+    /// Returns why a command for the store must wait. Call it only while the hub has queues, or some group has no replica here.
+    #[inline(never)]
+    pub(crate) fn give_way(&mut self, desk: &mut Desk, op: Op, args: Args, burst: &Burst) -> Option<Stop> {
+        if op.group() == Group::String || self.blocked.is_some() || self.upload.is_some() || desk.draining {
+            return None;
+        }
+        let (op, first) = match op {
+            Op::Once => match table::find(args.at(3))?.kind {
+                Kind::Data(named) => (named, 4),
+                Kind::Local(_) => return None,
+            },
+            _ => (op, 1),
+        };
+        self.fairness.pipeline.take_if(|pipeline| pipeline.position != burst.planned);
+        let is_pipelined = burst.answered < self.sequence.last() || self.fairness.pipeline.is_some();
+        let mut effect = Effect { is_pipelined, ..Effect::default() };
+        match &self.transaction {
+            None => effect.add(desk, op, args.from(first)),
+            Some(transaction) if op == Op::Exec => {
+                let steps = Frames::new(transaction.steps()).filter_map(|step| step.command());
+                steps.for_each(|step| effect.add(desk, step.op, step.args()));
+            }
+            Some(_) => return None,
+        }
+        let stop = match effect.takes.is_empty() {
+            true => None,
+            false => {
+                self.hold_back(desk, &effect, burst).or_else(|| self.give_way_remotely(desk, &effect, burst))
+            }
+        };
+        // A `PEEK` may have taken the command's place in the rings.
+        let stop = stop.or((!desk.has_room()).then_some(Stop::Full));
+        match &mut self.fairness.pipeline {
+            Some(pipeline) if stop.is_some() => pipeline.position = self.planned,
+            Some(pipeline) if effect.pushes => pipeline.inquiry.note_push(),
+            _ => {}
+        }
+        self.fairness.has_pushed |= effect.pushes && stop.is_none();
+        stop
+    }
+
+    fn hold_back(&mut self, desk: &mut Desk, effect: &Effect, burst: &Burst) -> Option<Stop> {
+        let (Fairness { has_pushed, pipeline, .. }, mut queues) =
+            (&mut self.fairness, desk.fronts.hub().queues());
+        let new =
+            || Box::new(Pipeline { position: burst.planned, ticket: queues.ticket(), ..Pipeline::default() });
+        let pipeline = pipeline.get_or_insert_with(new);
+        let ticket = pipeline.ticket;
+        let ids: Vec<QueueId> = effect.takes.keys().flat_map(|id| queues.earlier(*id, ticket)).collect();
+        if ids.is_empty() {
+            return None;
+        }
+        if *has_pushed {
+            if burst.answered < self.sequence.last() {
+                return Some(Stop::Waiting);
+            }
+            (*has_pushed, pipeline.has_polled) = (false, false);
+        }
+        if !std::mem::replace(&mut pipeline.has_polled, true) {
+            queues.poll(&ids);
+        }
+        let (held, losses) =
+            (queues.hold(&ids, ticket, (desk.shard, self.seat), desk.now), queues.losses(&ids));
+        let is_polled = held.is_some_and(|(id, _)| queues.is_polled(id));
+        drop(queues);
+        match held {
+            Some((_, until)) if is_polled => Some(self.park(desk, until)),
+            Some((id, until)) => {
+                let (_, key) = effect.takes.range((id.0, 0)..).next()?;
+                Some(self.await_turn(desk, (&id, key), until, burst))
+            }
+            None => {
+                let pause = pause_after(losses, effect.is_polling)?;
+                let until = *pipeline.paused_until.get_or_insert(desk.now.after(pause));
+                (desk.now < until).then(|| self.park(desk, until))
+            }
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Fetches the chunks of the large values that `replies::stream` sends.
+
+use super::Desk;
+use super::groups::{FIRST, Handle};
+use crate::batching::gather::Cost;
+use crate::batching::reply_size::SMALL_BYTES;
+use crate::outcome::Kind as Road;
+use crate::replies::plan::{Flow, Purpose};
+use crate::replies::stream::Streams;
+use quorate_core::base::{GroupId, Instant, ReadMode};
+use quorate_resp::blob::{CHUNK_BYTES, GRACE_MS, HOLD_MS, Reference};
+use std::time::Duration;
+
+/// The bytes of one fetch. A connection has at most one in flight, and less than that ready to send when it asks for the next.
+const FETCH_BYTES: usize = 2 << 20;
+
+/// The same where the node is not a member, and the replies to a batch must fit a frame.
+const FORWARDED_FETCH_BYTES: usize = 1 << 20;
+
+/// How often the holds of a connection are renewed, beginning this long after its first gap.
+const HOLD_EVERY: Duration = Duration::from_secs(2);
+
+/// A fetch that fails is repeated after this time, and this often.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+const _: () =
+    assert!(2 * HOLD_EVERY.as_millis() < GRACE_MS as u128 && GRACE_MS <= HOLD_MS, "a renewal may be late");
+
+/// The timers of a connection that has gaps.
+pub(crate) struct Fetcher {
+    hold_at: Instant,
+    /// `Streams::failures` when it was last looked at, and when the next attempt may begin.
+    retry: (u32, Instant),
+    /// A sum that changes while the client reads or writes, and when it last changed.
+    progress: (u64, Instant),
+}
+
+pub(crate) enum Fetching {
+    /// Look again at this time at the latest.
+    Until(Instant),
+    Done,
+    /// Close the connection, for this reason.
+    Failed(&'static str),
+}
+
+impl Fetcher {
+    pub fn new(now: Instant) -> Fetcher {
+        Fetcher { hold_at: now.after(HOLD_EVERY), retry: (0, now), progress: (0, now) }
+    }
+
+    /// Submits the fetch and the holds that are due. `received` is the number of bytes that the client has sent.
+    pub fn step(&mut self, desk: &mut Desk, flow: &Flow, received: u64) -> Fetching {
+        let (mut streams, now) = (flow.streams(), desk.now);
+        if flow.is_broken() || flow.is_gone() || streams.values.is_empty() {
+            return Fetching::Done;
+        }
+        let progress = flow.sent() + received / CHUNK_BYTES as u64;
+        if self.progress.0 != progress {
+            self.progress = (progress, now);
+        } else if self.progress.1.after(desk.options.stall_max) <= now {
+            return Fetching::Failed("it stopped reading a large value");
+        }
+        if self.retry.0 != streams.failures {
+            self.retry = (streams.failures, if streams.failures == 0 { now } else { now.after(RETRY_AFTER) });
+        }
+        let Some(handle) = select(desk, streams.values[0].group) else {
+            return Fetching::Failed("the group of a large value was dropped");
+        };
+        if streams.fetching.is_none() && self.retry.1 <= now {
+            fetch(desk, handle, &mut streams);
+        }
+        if self.hold_at <= now && renew(desk, &mut streams) {
+            (self.hold_at, streams.renewed) = (now.after(HOLD_EVERY), 0);
+        }
+        let timers = [self.hold_at, self.retry.1].into_iter().filter(|at| now < *at);
+        Fetching::Until(timers.min().unwrap_or(now.after(RETRY_AFTER)))
+    }
+}
+
+fn select(desk: &mut Desk, group: GroupId) -> Option<Handle> {
+    match desk.groups.routes() {
+        Some(routes) => routes.groups.contains_key(&group).then(|| desk.groups.select(group)),
+        None => Some(FIRST),
+    }
+}
+
+fn fetch(desk: &mut Desk, handle: Handle, streams: &mut Streams) {
+    // While the node holds too many replies, a connection gets one chunk at a time.
+    let is_short = desk.options.unsent_bytes_total_max < desk.unsent + FETCH_BYTES as u64;
+    let group = &desk.groups[handle];
+    let len = match group.view.is_member {
+        _ if is_short => CHUNK_BYTES,
+        true => FETCH_BYTES,
+        false => FORWARDED_FETCH_BYTES,
+    };
+    if len as u64 <= streams.ready_bytes {
+        return;
+    }
+    let road = if group.reads_in_log { Road::Write } else { Road::Read };
+    // The replica that made the reference has the chunks, so it needs no read index.
+    let mode =
+        if group.view.is_member && streams.failures == 0 { ReadMode::Local } else { ReadMode::Linearizable };
+    if road == Road::Read
+        && group.gather.read_mode != mode
+        && (!desk.has_room()
+            || desk.groups.switch_read_mode(handle, mode, desk.now, &mut desk.demands).is_err())
+    {
+        return;
+    }
+    let (window, mut encoded) = (streams.values[0].window().slice(streams.delivered, len), Vec::new());
+    window.encode(&mut encoded);
+    let cost = Cost { growth: 0, reply: window.len as u64 + SMALL_BYTES };
+    if desk.send_internal((handle, road), Purpose::Fetch, cost, &[&encoded]).is_ok() {
+        streams.fetching = Some(window.len);
+    }
+}
+
+/// Returns true once all values have been held in this round.
+fn renew(desk: &mut Desk, streams: &mut Streams) -> bool {
+    while let Some(source) = streams.values.get(streams.renewed) {
+        let is_repeat = 0 < streams.renewed && *source == streams.values[streams.renewed - 1];
+        if let Some(handle) = select(desk, source.group).filter(|_| !is_repeat) {
+            let (reference, cost) = (source.window().reference, Cost { growth: 0, reply: SMALL_BYTES });
+            let encoded = Reference::encode(reference.parts());
+            if desk.send_internal((handle, Road::Write), Purpose::Hold, cost, &[&encoded]).is_err() {
+                return false;
+            }
+        }
+        streams.renewed += 1;
+    }
+    true
+}

@@ -1,0 +1,548 @@
+//! [`Groups`]: the batches and accounts of the groups that one front end has used recently.
+//!
+//! A group gets its state with its first command and loses it after an idle second. A turn visits only the groups that have gathered
+//! commands or answered batches, so idle groups cost nothing.
+//!
+//! Batches are numbered over all groups, writes and reads separately. A batch gets its number with its first command.
+
+use super::Stop;
+use crate::View;
+use crate::batching::gather::{Cost, Gather, Lingering, Mark, REPLIES_AIM, Road};
+use crate::batching::reply_size::Largest;
+use crate::options::Options;
+use crate::outcome::Kind;
+use crate::replies::plan::Settled;
+use crate::shared::routes::{GroupView, Routes};
+use bytes::Bytes;
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, Latest, ReadMode, level};
+use quorate_core::limits::REPLIES_MADE_MAX;
+use quorate_core::wire::hop::Demand;
+use quorate_resp::Op;
+use quorate_resp::command::level_error;
+use std::collections::BTreeMap;
+use std::ops::{Index, IndexMut};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How many write batches, and how many read batches, all front ends of a node may have in flight for one group. The replica refuses more
+/// than 256, or 32 where the node is not a member. The difference is left to the admin endpoint.
+const MEMBER_BATCHES_MAX: usize = 240;
+const OTHER_BATCHES_MAX: usize = 28;
+/// A group may have this many bytes of commands, and of replies, in flight although other groups have used up the node's limit.
+const RESERVED_BYTES: u64 = 64 << 10;
+/// How long an idle group keeps its state, unless more than `KEPT_MAX` groups have one.
+const KEPT_FOR: Duration = Duration::from_secs(1);
+const KEPT_MAX: usize = 1024;
+/// `GroupView::level` of a native client that has not learnt it yet.
+const LEVEL_UNKNOWN: u64 = 0;
+
+/// Where a group's state is kept. It is valid until the next [`Groups::refresh`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Handle(usize);
+
+/// The state of group 1, which is always kept.
+pub(crate) const FIRST: Handle = Handle(0);
+
+/// One group's open batches, its batches in flight, and its published numbers as of this turn.
+pub(crate) struct Group {
+    pub id: GroupId,
+    pub view: Arc<GroupView>,
+    pub gather: Gather,
+    pub largest: Largest,
+    pub is_loading: bool,
+    pub is_repairing: bool,
+    pub reads_in_log: bool,
+    /// The logical size of its store in bytes.
+    pub memory: u64,
+    /// The front end's numbers for the open write batch and read batch; 0 while a batch is empty.
+    numbers: [u64; 2],
+    batches_max: usize,
+    /// Whether it is in `Groups::open`.
+    is_listed: bool,
+    /// The last turn in which it was used, and that turn's time.
+    used: (u64, Instant),
+}
+
+/// A batch that has left and is not answered.
+struct InFlight {
+    group: GroupId,
+    /// Its number in that group's `Road`.
+    number: u64,
+    body: Bytes,
+    begun: Instant,
+    commands: u32,
+    left: Instant,
+}
+
+/// The groups in recent use, and the routes to all groups.
+pub(crate) struct Groups {
+    /// `None` for a front end that serves the group of its `View` alone.
+    source: Option<Latest<Routes>>,
+    routes: Option<Arc<Routes>>,
+    /// Changes whenever the routes do.
+    version: u64,
+    is_single: bool,
+    are_reads_stopped: bool,
+    states: Vec<Group>,
+    handles: BTreeMap<GroupId, Handle>,
+    /// The groups that may have gathered commands.
+    open: Vec<GroupId>,
+    /// When the first lingering batch must leave.
+    due: Option<Instant>,
+    /// The last number that a write batch got, and a read batch.
+    numbered: [u64; 2],
+    in_flight: [BTreeMap<u64, InFlight>; 2],
+    /// The batches that the last `refresh` found answered, each with its latency.
+    pub answered: Vec<(Bytes, Duration)>,
+    /// The sums of `Gather::pending_bytes` and `Gather::pending_reply` over all groups.
+    pending_bytes: u64,
+    pending_reply: u64,
+    turn: (u64, Instant),
+    /// The state that eviction examines next, and how many states were created since it last ran.
+    hand: usize,
+    created: usize,
+}
+
+impl Group {
+    fn new(id: GroupId, view: Arc<GroupView>) -> Group {
+        Group {
+            id,
+            gather: Gather::new(Lingering::LEADER),
+            largest: Largest::of(&view.extent),
+            is_loading: false,
+            is_repairing: false,
+            reads_in_log: view.verification.is_some(),
+            memory: 0,
+            numbers: [0; 2],
+            batches_max: usize::MAX,
+            is_listed: false,
+            used: (0, Instant::ZERO),
+            view,
+        }
+    }
+
+    /// Call it after the answered batches are accounted for, so that growth is never counted too low.
+    fn refresh(&mut self, turn: (u64, Instant), are_reads_stopped: bool) {
+        let Group { view, gather, .. } = self;
+        let lingering = Lingering::of(view.replicas.get());
+        let lingering = view.tuning.as_ref().map_or(lingering, |tuning| lingering.tuned(tuning));
+        gather.lingering = Lingering { open_max: lingering.open_max.min(self.batches_max), ..lingering };
+        self.memory = view.extent.memory.get();
+        let writes = &gather.writes;
+        self.largest.hear(&view.extent, writes.settled(), writes.number(), gather.pending_growth());
+        self.largest.is_unmetered = (level::FIRST..level::METERING).contains(&view.level.get());
+        self.is_loading = view.loaded.get() == 0;
+        self.is_repairing = are_reads_stopped || view.repairing.get() != 0;
+        self.used = turn;
+    }
+
+    /// With one group on one shard, the replica holds the front end back through its ring instead.
+    fn limit_batches(&mut self, routes: &Routes) {
+        let whole = if self.view.is_member { MEMBER_BATCHES_MAX } else { OTHER_BATCHES_MAX };
+        let is_alone = routes.groups.len() == 1 && routes.shards == 1;
+        self.batches_max = if is_alone { usize::MAX } else { (whole / usize::from(routes.shards)).max(1) };
+    }
+
+    /// The error for a command that needs a higher feature level than the group is known to have.
+    #[inline]
+    pub fn level_refusal(&self, name: &str, needed: u64) -> Option<String> {
+        let current = (level::FIRST < needed).then(|| self.view.level.get())?;
+        (current != LEVEL_UNKNOWN && current < needed).then(|| level_error(name, needed, current))
+    }
+
+    /// Whether this many more logical bytes could pass the group's quota.
+    #[inline]
+    pub fn is_full_by(&self, growth: u64) -> bool {
+        let memory_max = self.view.memory_max;
+        0 < growth && 0 < memory_max && memory_max < self.memory + self.gather.pending_growth() + growth
+    }
+
+    #[inline]
+    fn road(&mut self, kind: Kind) -> &mut Road {
+        match kind {
+            Kind::Write => &mut self.gather.writes,
+            Kind::Read => &mut self.gather.reads,
+        }
+    }
+
+    fn is_idle(&self) -> bool {
+        !self.is_listed && self.gather.is_settled()
+    }
+}
+
+impl Groups {
+    /// The one group that `view` describes.
+    pub fn alone(options: &Options, view: &View) -> Groups {
+        let facts = &view.facts;
+        let only = GroupView {
+            is_member: true,
+            leader: facts.leader.clone(),
+            replicas: facts.replicas.clone(),
+            extent: facts.extent.clone(),
+            memory_max: view.memory_max,
+            level: facts.level.clone(),
+            keys: facts.keys.clone(),
+            expiring: facts.expiring.clone(),
+            loaded: facts.loaded.clone(),
+            repairing: Default::default(),
+            availability: Default::default(),
+            tuning: None,
+            verification: None,
+        };
+        Groups::of(Group { reads_in_log: options.reads_in_log, ..Group::new(GROUP_ONE, Arc::new(only)) })
+    }
+
+    /// The groups of `source`, now and later.
+    pub fn routed(source: Latest<Routes>) -> Groups {
+        let first = Group::new(GROUP_ONE, source.latest().groups[&GROUP_ONE].clone());
+        let mut groups = Groups { source: Some(source), ..Groups::of(first) };
+        groups.follow_routes();
+        groups
+    }
+
+    fn of(first: Group) -> Groups {
+        Groups {
+            source: None,
+            routes: None,
+            version: 0,
+            are_reads_stopped: false,
+            is_single: true,
+            states: vec![first],
+            handles: BTreeMap::new(),
+            open: Vec::new(),
+            due: None,
+            numbered: [0; 2],
+            in_flight: Default::default(),
+            answered: Vec::new(),
+            pending_bytes: 0,
+            pending_reply: 0,
+            turn: (0, Instant::ZERO),
+            hand: 0,
+            created: 0,
+        }
+    }
+
+    /// Whether group 1 is the only group.
+    #[inline]
+    pub fn is_single(&self) -> bool {
+        self.is_single
+    }
+    pub fn routes(&self) -> Option<&Arc<Routes>> {
+        self.routes.as_ref()
+    }
+    /// A number that changes whenever the routes do.
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+    /// Every group of the node, in use or not.
+    pub fn views(&self) -> impl Iterator<Item = &Arc<GroupView>> {
+        let others = self.routes.iter().flat_map(|routes| routes.groups.values().skip(1));
+        std::iter::once(&self[FIRST].view).chain(others)
+    }
+    /// Bytes of commands that are gathered or in flight.
+    pub fn pending_bytes(&self) -> u64 {
+        self.pending_bytes
+    }
+    /// Whether every batch that left is answered.
+    pub fn is_settled(&self) -> bool {
+        self.in_flight.iter().all(BTreeMap::is_empty)
+    }
+    /// When `close_due` must run although nothing has arrived.
+    pub fn due(&self) -> Option<Instant> {
+        self.due
+    }
+    /// The number of groups that have state.
+    #[cfg(test)]
+    pub fn kept(&self) -> usize {
+        self.states.len()
+    }
+
+    // ---- a turn begins ------------------------------------------------------------------------------------------
+
+    /// Accounts for the answered batches, and adopts new routes.
+    pub fn refresh(&mut self, now: Instant, settled: &Settled) {
+        self.turn = (self.turn.0 + 1, now);
+        for (kind, last) in [(Kind::Write, settled.writes.get()), (Kind::Read, settled.reads.get())] {
+            while let Some(first) = self.in_flight[kind as usize].first_entry()
+                && *first.key() <= last
+            {
+                let batch = first.remove();
+                self.settle(kind, batch);
+            }
+        }
+        for (kind, number) in settled.early.take() {
+            if let Some(batch) = self.in_flight[kind as usize].remove(&number) {
+                self.settle(kind, batch);
+            }
+        }
+        self.follow_routes();
+        self.are_reads_stopped = self.routes.as_ref().is_some_and(|routes| routes.fronts.are_reads_stopped());
+        self.states[FIRST.0].refresh(self.turn, self.are_reads_stopped);
+        if 1 < self.states.len() {
+            self.evict(now);
+        }
+    }
+
+    fn settle(&mut self, kind: Kind, InFlight { group, number, body, begun, commands, left }: InFlight) {
+        self.answered.push((body, self.turn.1.since(begun)));
+        let handle = self.find(group).expect("a group with batches in flight keeps its state");
+        let (bytes, cost) = self[handle].road(kind).settle(number);
+        if let Some(tuning) = self[handle].view.tuning.as_ref().filter(|_| kind == Kind::Write) {
+            // The average command has waited for half of the time that its batch was open.
+            tuning.count_answered(commands, bytes, self.turn.1.since(left) + left.since(begun) / 2);
+        }
+        self.pending_bytes -= bytes as u64;
+        self.pending_reply -= cost.reply;
+    }
+
+    fn follow_routes(&mut self) {
+        let Some(routes) = self.source.as_ref().and_then(|source| source.news(&mut self.version)) else {
+            return;
+        };
+        self.is_single = routes.groups.len() == 1;
+        for group in &mut self.states {
+            // A group gets another view when it moves to this node or away from it.
+            if let Some(view) = routes.groups.get(&group.id).filter(|view| !Arc::ptr_eq(view, &group.view)) {
+                group.reads_in_log = view.verification.is_some();
+                (group.largest, group.view) = (Largest::of(&view.extent), view.clone());
+            }
+            group.limit_batches(&routes);
+        }
+        self.routes = Some(routes);
+    }
+
+    /// Examines a few states, and drops the idle ones. It examines more than were created, so that it keeps up.
+    fn evict(&mut self, now: Instant) {
+        let steps = 4 + 2 * std::mem::take(&mut self.created);
+        for _ in 0..steps.min(self.states.len() - 1) {
+            self.hand =
+                if (2..=self.states.len()).contains(&self.hand) { self.hand } else { self.states.len() };
+            self.hand -= 1;
+            let group = &self.states[self.hand];
+            if group.is_idle() && (KEPT_MAX < self.states.len() || KEPT_FOR <= now.since(group.used.1)) {
+                self.handles.remove(&self.states.swap_remove(self.hand).id);
+                if let Some(moved) = self.states.get(self.hand) {
+                    self.handles.insert(moved.id, Handle(self.hand));
+                }
+            }
+        }
+        if 8 * self.states.len() < self.states.capacity() {
+            self.states.shrink_to(2 * self.states.len());
+        }
+    }
+
+    // ---- commands -----------------------------------------------------------------------------------------------
+
+    #[inline]
+    fn find(&self, id: GroupId) -> Option<Handle> {
+        if id == GROUP_ONE { Some(FIRST) } else { self.handles.get(&id).copied() }
+    }
+
+    /// The state of a group that the routes have.
+    #[inline]
+    pub fn select(&mut self, id: GroupId) -> Handle {
+        let handle = self.find(id).unwrap_or_else(|| self.create(id));
+        let group = &mut self.states[handle.0];
+        if group.used.0 != self.turn.0 {
+            group.refresh(self.turn, self.are_reads_stopped);
+        }
+        handle
+    }
+
+    #[cold]
+    fn create(&mut self, id: GroupId) -> Handle {
+        let routes = self.routes.as_ref().expect("only routes name other groups");
+        let mut group = Group::new(id, routes.groups[&id].clone());
+        group.limit_batches(routes);
+        group.refresh(self.turn, self.are_reads_stopped);
+        let handle = Handle(self.states.len());
+        self.states.push(group);
+        self.handles.insert(id, handle);
+        self.created += 1;
+        handle
+    }
+
+    /// Whether a group may have a further command of this size in flight.
+    #[inline]
+    pub fn fits_command(&self, handle: Handle, bytes: usize, max: u64) -> bool {
+        self.fits(|| self[handle].gather.pending_bytes(), self.pending_bytes, bytes as u64, max)
+    }
+    /// Whether a group may be asked for a further reply of this size.
+    #[inline]
+    pub fn fits_reply(&self, handle: Handle, bytes: u64) -> bool {
+        self.fits(|| self[handle].gather.pending_reply(), self.pending_reply, bytes, REPLIES_MADE_MAX as u64)
+    }
+
+    /// Shares a node-wide limit among the groups. A group may hold no more than it leaves free, so one stalled group takes at most half,
+    /// and each further one at most half of the rest. Small amounts may also draw on an eighth beyond the limit.
+    #[inline]
+    fn fits(&self, own: impl FnOnce() -> u64, total: u64, more: u64, max: u64) -> bool {
+        let after = total + more;
+        if self.is_single || total == 0 {
+            return after <= max || total == 0;
+        }
+        match own() {
+            own if own + more <= RESERVED_BYTES => after <= max + max / 8,
+            0 => after <= max,
+            own => after + own + more <= max,
+        }
+    }
+
+    /// Closes the open batch if it is too full for `bytes` of commands with `reply` bytes of replies. Fails if it cannot leave yet.
+    #[inline]
+    pub fn make_space(
+        &mut self,
+        (handle, kind): (Handle, Kind),
+        (bytes, reply): (usize, u64),
+        (bytes_max, now): (usize, Instant),
+        demands: &mut Vec<(GroupId, Demand)>,
+    ) -> Result<(), Stop> {
+        let group = &mut self[handle];
+        let bytes_max =
+            if kind == Kind::Write { bytes_max.min(group.gather.lingering.bytes_max) } else { bytes_max };
+        // The replies to a node that is not a member must fit a frame, with a margin for estimates that are too low.
+        let reply = if group.view.is_member { reply } else { reply + REPLIES_AIM / 2 };
+        if group.road(kind).is_full(bytes, reply, bytes_max) {
+            if group.batches_max <= group.road(kind).in_flight() {
+                return Err(Stop::Full);
+            }
+            self.close(handle, kind, now, demands);
+        }
+        Ok(())
+    }
+
+    /// Closes the open read batch, because a batch has one mode, and gives the next one `mode`. Fails if it cannot leave yet.
+    pub fn switch_read_mode(
+        &mut self,
+        handle: Handle,
+        mode: ReadMode,
+        now: Instant,
+        demands: &mut Vec<(GroupId, Demand)>,
+    ) -> Result<(), Stop> {
+        let Group { gather, batches_max, .. } = &self[handle];
+        if 0 < gather.reads.count() && *batches_max <= gather.reads.in_flight() {
+            return Err(Stop::Full);
+        }
+        self.close(handle, Kind::Read, now, demands);
+        self[handle].gather.read_mode = mode;
+        Ok(())
+    }
+
+    /// The number of the open batch and the position of its next command. The caller must add that command.
+    #[inline]
+    fn place(&mut self, handle: Handle, kind: Kind) -> (u64, u32) {
+        let group = &mut self.states[handle.0];
+        if group.numbers[kind as usize] == 0 {
+            self.numbered[kind as usize] += 1;
+            group.numbers[kind as usize] = self.numbered[kind as usize];
+            if !std::mem::replace(&mut group.is_listed, true) {
+                self.open.push(group.id);
+            }
+        }
+        (group.numbers[kind as usize], group.road(kind).count())
+    }
+
+    /// Appends a command to an open batch. Returns the batch's number and the command's position in it.
+    #[inline]
+    pub fn add<'a>(
+        &mut self,
+        (handle, kind): (Handle, Kind),
+        (op, flags, cost): (Op, u8, Cost),
+        args: impl Iterator<Item = &'a [u8]>,
+    ) -> (u64, u32) {
+        let place = self.place(handle, kind);
+        let group = &mut self.states[handle.0];
+        // An index is built, or its documents are deleted, in steps between entries.
+        let seals = level::FIRST < op.level()
+            && (group.view.level.get() == LEVEL_UNKNOWN || matches!(op, Op::FtCreate | Op::FtDropindex));
+        let road = group.road(kind);
+        self.pending_bytes += road.add(op, flags, cost, args) as u64;
+        self.pending_reply += cost.reply;
+        if seals {
+            road.seal();
+        }
+        place
+    }
+
+    /// Moves the reads after `mark` to the write batch. Returns the number of the read batch and their new place.
+    pub fn demote(&mut self, handle: Handle, mark: &Mark) -> (u64, (u64, u32)) {
+        let place = self.place(handle, Kind::Write);
+        let (group, reads) = (&mut self.states[handle.0], Kind::Read as usize);
+        let id = group.numbers[reads];
+        group.gather.demote(mark);
+        if group.gather.reads.count() == 0 {
+            // The number is free again unless another group has taken a later one. So an only group's numbers have no holes.
+            group.numbers[reads] = 0;
+            self.numbered[reads] -= u64::from(self.numbered[reads] == id);
+        }
+        (id, place)
+    }
+
+    // ---- batches leave ------------------------------------------------------------------------------------------
+
+    /// Closes an open batch, if it holds anything.
+    pub fn close(&mut self, handle: Handle, kind: Kind, now: Instant, demands: &mut Vec<(GroupId, Demand)>) {
+        let gather = &mut self[handle].gather;
+        let demand = if kind == Kind::Write { gather.leave_writes(now) } else { gather.leave_reads() };
+        self.send(handle, demand, demands);
+    }
+
+    /// Closes every batch that need not wait for more commands or for earlier batches.
+    pub fn close_due(&mut self, now: Instant, demands: &mut Vec<(GroupId, Demand)>) {
+        self.due = None;
+        let mut open = std::mem::take(&mut self.open);
+        open.retain(|id| {
+            let handle = self.select(*id);
+            let writes = self[handle].gather.leave_due_writes(now);
+            self.send(handle, writes, demands);
+            if self[handle].gather.reads.in_flight() < self[handle].batches_max {
+                self.close(handle, Kind::Read, now, demands);
+            }
+            let group = &mut self.states[handle.0];
+            self.due = self.due.into_iter().chain(group.gather.due()).min();
+            group.is_listed = group.numbers != [0; 2];
+            group.is_listed
+        });
+        self.open = open;
+    }
+
+    /// Replaces the group's own number of a closed batch with the front end's.
+    #[inline]
+    fn send(&mut self, handle: Handle, demand: Option<Demand>, demands: &mut Vec<(GroupId, Demand)>) {
+        let Some(mut demand) = demand else { return };
+        let is_stale = matches!(&demand, Demand::ReadAs { mode, .. } if mode.allows_stale());
+        let (kind, number, body, begun) = match &mut demand {
+            Demand::Write { sequence, body, left, .. } => {
+                (Kind::Write, sequence, body.bytes().clone(), *left)
+            }
+            Demand::Read { id, body } | Demand::ReadAs { id, body, .. } => {
+                (Kind::Read, id, body.clone(), self.turn.1)
+            }
+            Demand::Group(_) => unreachable!("a road makes only batches"),
+        };
+        let group = &mut self.states[handle.0];
+        let own = std::mem::replace(number, std::mem::take(&mut group.numbers[kind as usize]));
+        let (commands, left) = (group.road(kind).last_count(), self.turn.1.max(begun));
+        if let Some(tuning) = &group.view.tuning {
+            tuning.count_sent(commands, is_stale);
+        }
+        let batch = InFlight { group: group.id, number: own, body, begun, commands, left };
+        self.in_flight[kind as usize].insert(*number, batch);
+        demands.push((group.id, demand));
+    }
+}
+
+impl Index<Handle> for Groups {
+    type Output = Group;
+    #[inline]
+    fn index(&self, handle: Handle) -> &Group {
+        &self.states[handle.0]
+    }
+}
+
+impl IndexMut<Handle> for Groups {
+    #[inline]
+    fn index_mut(&mut self, handle: Handle) -> &mut Group {
+        &mut self.states[handle.0]
+    }
+}

@@ -1,0 +1,83 @@
+//! `CLIENT READMODE`, and which way a connection's reads take under each mode. The replica keeps the modes' guarantees.
+
+use super::client::identity;
+use crate::arguments::Args;
+use crate::session::groups::Group;
+use crate::session::{Desk, Refusal, Session, Stop, wrong_number};
+use quorate_core::base::ReadMode;
+use quorate_resp::Op;
+
+/// Without arguments it returns the mode.
+pub(crate) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
+    if 4 < args.len() {
+        return session.error(desk, &wrong_number("client|readmode"));
+    }
+    let text = |index| args.get(index).map(|arg| String::from_utf8_lossy(&arg[..arg.len().min(128)]));
+    let Some(name) = text(2) else {
+        let mode = session.read_mode.to_string();
+        return session.reply(desk, |out| out.bulk(mode.as_bytes()));
+    };
+    // The second form is the one that the command returns.
+    match text(3).map_or_else(|| name.parse(), |bound| ReadMode::parse(&name, Some(&bound))) {
+        Ok(mode) => {
+            set(session, desk, mode);
+            session.reply(desk, |out| out.ok());
+        }
+        Err(why) => session.error(desk, &format!("ERR {why}")),
+    }
+}
+
+pub(crate) fn set(session: &mut Session, desk: &mut Desk, mode: ReadMode) {
+    if std::mem::replace(&mut session.read_mode, mode) != mode {
+        session.read_mode_after = session.sequence.last();
+        session.partition.last_read.begin(desk.now);
+        session.review_fallback();
+    }
+    if let Some(identity) = identity(session, desk) {
+        identity.read_mode = mode;
+    }
+}
+
+impl Session {
+    /// The mode of a command in `group`, and whether the command must go through the log. `answered` counts the connection's replies.
+    #[inline]
+    pub(crate) fn choose_way(
+        &mut self,
+        group: &Group,
+        op: Op,
+        answered: u64,
+    ) -> Result<(ReadMode, bool), Refusal> {
+        // Time passes with the log: where nothing is written, what is left of it would stand still.
+        let is_logged = !op.is_read() || matches!(op, Op::Ttl | Op::Pttl | Op::Xpending | Op::Xinfo);
+        // The replica keeps the order of reads only within a mode.
+        if answered < self.read_mode_after {
+            return Err(Refusal::Wait(Stop::Waiting));
+        }
+        let is_routed = || {
+            matches!(self.read_mode, ReadMode::Bounded(_) | ReadMode::Local)
+                && group.view.tuning.as_ref().is_some_and(|tuning| tuning.routes_reads)
+        };
+        if self.read_mode == ReadMode::Linearizable
+            || group.reads_in_log
+            || !(group.view.is_member || is_routed())
+        {
+            return Ok((ReadMode::Linearizable, is_logged));
+        }
+        if self.read_mode.allows_stale() && op.is_read() && (!is_logged || group.view.leader.get() == 0) {
+            self.partition.last_read.note(group, self.read_mode);
+        }
+        if !self.read_mode.allows_stale() || group.view.leader.get() != 0 {
+            return Ok((self.read_mode, is_logged));
+        }
+        // Without a leader, a read that joined the connection's writes in the log would fail with them.
+        let is_logged = is_logged && !(op.is_read() && self.read_mode == ReadMode::Local);
+        let newest = &self.sequence.newest;
+        match answered < if is_logged { newest.read } else { newest.write } {
+            true => Err(Refusal::Wait(Stop::Waiting)),
+            false => Ok((self.read_mode, is_logged)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,74 @@
+//! `CLIENT STALENESS`: an upper bound of how stale a connection's last read was.
+//!
+//! A replica is at most as stale as the newest read index that it has committed (`Availability::confirmed`). That only improves between
+//! a read's submission and its answer. A degrading read was linearizable if no read of its group has fallen back since.
+
+use crate::session::groups::{FIRST, Group};
+use crate::session::{Desk, Session};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, ReadMode};
+
+/// The parts of a connection's last read that may have been stale.
+#[derive(Debug, Default)]
+pub(crate) struct LastRead {
+    began: Instant,
+    /// At most one for each group.
+    parts: Vec<Part>,
+}
+
+#[derive(Debug)]
+struct Part {
+    group: GroupId,
+    /// `None` if no bound is known.
+    staleness_ms: Option<u64>,
+    /// Of a degrading read: `Availability::degraded` before it.
+    degraded: Option<u64>,
+}
+
+impl LastRead {
+    pub fn begin(&mut self, now: Instant) {
+        self.began = now;
+        self.parts.clear();
+    }
+
+    /// The read goes to the replica of `group`, in a mode that allows stale answers.
+    pub fn note(&mut self, group: &Group, mode: ReadMode) {
+        if self.parts.last().is_some_and(|part| part.group == group.id) {
+            return;
+        }
+        let availability = &group.view.availability;
+        let confirmed = Some(Instant(availability.confirmed.get())).filter(|at| *at != Instant::ZERO);
+        let slowest_rate = 100 - u128::from(availability.drift_percent);
+        let age =
+            confirmed.map(|at| (self.began.since(at).as_micros() * 100).div_ceil(1000 * slowest_rate) as u64);
+        let staleness_ms = match mode {
+            _ if availability.is_eventual => None,
+            ReadMode::Bounded(bound) | ReadMode::Degrade(bound) => {
+                Some(age.unwrap_or(u64::MAX).min(bound.as_millis() as u64))
+            }
+            _ => age,
+        };
+        let is_degrading = matches!(mode, ReadMode::Degrade(_)) && !availability.is_eventual;
+        let degraded = is_degrading.then(|| availability.degraded.get());
+        self.parts.push(Part { group: group.id, staleness_ms, degraded });
+    }
+}
+
+/// The connection's earlier reads are answered.
+pub(crate) fn staleness(session: &mut Session, desk: &mut Desk) {
+    let of_part = |part: &Part| {
+        let view = match part.group {
+            GROUP_ONE => Some(&desk.groups[FIRST].view),
+            group => desk.groups.routes().and_then(|routes| routes.groups.get(&group)),
+        };
+        let was_linearizable =
+            view.is_some_and(|view| part.degraded == Some(view.availability.degraded.get()));
+        // 0 is kept for reads that were linearizable.
+        if was_linearizable { Some(0) } else { part.staleness_ms.map(|ms| ms.max(1)) }
+    };
+    let staleness =
+        session.partition.last_read.parts.iter().try_fold(0, |most, part| Some(of_part(part)?.max(most)));
+    session.reply(desk, |out| match staleness {
+        Some(ms) => out.integer(ms as i64),
+        None => out.null(),
+    });
+}

@@ -1,0 +1,936 @@
+//! The state of one connection, and what its bytes become: plans, and commands in the batches of the turn.
+//!
+//! No socket and no ring is named here: [`Session::run`] is given bytes and the [`Desk`], on which it leaves what is to be handed on.
+
+pub(crate) mod acl;
+pub(crate) mod blocking;
+pub(crate) mod contention;
+pub(crate) mod deferred;
+pub(crate) mod fairness;
+pub(crate) mod fetch;
+pub(crate) mod groups;
+pub(crate) mod local;
+pub(crate) mod named;
+pub(crate) mod route;
+pub(crate) mod span;
+pub(crate) mod subscribers;
+pub(crate) mod transaction;
+pub(crate) mod upload;
+pub(crate) mod waiters;
+
+use super::{Fronts, View};
+use crate::arguments::Args;
+use crate::batching::gather::Cost;
+use crate::batching::reply_size::batch_bytes;
+use crate::batching::sequence::Sequence;
+use crate::options::Options;
+use crate::outcome::Kind as Road;
+use crate::replies::plan::{Flow, InternalPlan, Plan, Purpose, Range, Settled};
+use crate::shared::routes::Routes;
+use crate::shared::users::Access;
+use acl::login::Login;
+use blocking::Blocked;
+use bytes::Bytes;
+use contention::RemoteWaiters;
+use deferred::Fallback;
+use fairness::Fairness;
+use groups::{FIRST, Groups, Handle};
+use local::pubsub;
+use quorate_core::base::{GroupId, Instant, Latest, Number, Prng, ReadMode, Stamp};
+use quorate_core::limits::BULK_BYTES_MAX;
+use quorate_core::wire::hop::Demand;
+use quorate_resp::acl::{Account, PasswordHash, hash_password};
+use quorate_resp::command::{Command, Flags, Kind, Local};
+use quorate_resp::parse::{self, Limits, Parsed, Parser};
+use quorate_resp::reply::{Version, Writer};
+use quorate_resp::{Op, table};
+use route::Target;
+use span::Span;
+use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::iter::once;
+use std::sync::Arc;
+use subscribers::Subscribers;
+use transaction::{Transaction, ends_transaction};
+use upload::Upload;
+use waiters::Waiters;
+
+/// Who a connection says it is: what CLIENT LIST shows. Kept apart from the session, for any connection may ask about all.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Identity {
+    /// Rises by one a connection.
+    pub id: u64,
+    pub peer: String,
+    pub local: String,
+    pub name: Vec<u8>,
+    pub library: Vec<u8>,
+    pub library_version: Vec<u8>,
+    pub since: Instant,
+    /// When it last said something, and what its last command was.
+    pub active: Instant,
+    pub command: &'static str,
+    pub version: Version,
+    /// Commands queued since MULTI.
+    pub queued: Option<usize>,
+    /// Whether it has asked for `CLIENT ORDER RELAXED`.
+    pub is_relaxed: bool,
+    pub read_mode: ReadMode,
+    /// Its user, once it is authenticated.
+    pub account: Option<Arc<Account>>,
+}
+
+/// What take has counted since the start.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Counters {
+    pub connections: u64,
+    pub connections_refused: u64,
+    pub connections_abandoned: u64,
+    pub commands: u64,
+    pub writes: u64,
+    pub reads: u64,
+    /// `reads` by `ReadMode::index`.
+    pub reads_by_mode: [u64; ReadMode::NAMES.len()],
+    pub reads_in_log: u64,
+    pub batches: u64,
+    /// Commands that went through the log in chunks.
+    pub staged: u64,
+    pub bytes_in: u64,
+    pub protocol_errors: u64,
+    pub refused_memory: u64,
+    pub refused_overload: u64,
+    pub refused_permission: u64,
+    pub refused_quota: u64,
+    pub authentications_failed: u64,
+}
+
+/// What all sessions of a take share: what they read, and where they leave their work.
+pub(super) struct Desk {
+    pub options: Options,
+    /// The hash of `Options::password`.
+    pub secret: Option<PasswordHash>,
+    pub access: Access,
+    pub view: View,
+    pub shard: u8,
+    pub fronts: Fronts,
+    pub groups: Groups,
+    /// The identity of each open connection, indexed by seat number.
+    pub directory: Vec<Option<Identity>>,
+    pub counters: Counters,
+    pub now: Instant,
+    pub clock: Stamp,
+    pub started: Instant,
+    /// Whether the node is loading its data. Commands for the store go by their own group instead.
+    pub loading: bool,
+    pub draining: bool,
+    /// Bytes that are made and unsent, of all connections.
+    pub unsent: u64,
+    /// How many plans and demands the rings take.
+    pub plans_room: usize,
+    pub demands_room: usize,
+    /// Plans of the session that runs. Handed on before `demands`, so that reply knows of a batch before its answer can come.
+    pub plans: Vec<Plan>,
+    /// Batches that were closed because they are full.
+    pub demands: Vec<(GroupId, Demand)>,
+    /// Local replies that are not yet a plan, and how many commands they answer.
+    pub replies: Vec<u8>,
+    pub replied: u32,
+    /// Bytes of local replies that the run has composed, whether anybody is to see them or not.
+    pub composed: usize,
+    /// Bytes that all connections have queued since MULTI.
+    pub queued_bytes: Number,
+    /// The last token given to a WATCH.
+    pub watches: u64,
+    /// How many uploads have begun.
+    pub uploads: u64,
+    /// How often a part of a large command has been queued after MULTI. It shows that a turn has done work.
+    pub queued_parts: u64,
+    /// Draws the group for `RANDOMKEY`.
+    pub random: Prng,
+    pub subscribers: Subscribers,
+    pub waiters: Waiters,
+    pub remote_waiters: RemoteWaiters,
+    /// Numbers the named attempts of blocking commands.
+    pub attempts: u64,
+}
+
+impl Desk {
+    pub fn new(options: Options, view: View) -> Desk {
+        Desk {
+            secret: options.password.as_ref().map(|p| hash_password(p.as_bytes())),
+            access: Access::new(),
+            groups: Groups::alone(&options, &view),
+            random: Prng::from_seed(view.generation << 8 | u64::from(view.node.0)),
+            options,
+            view,
+            shard: 0,
+            fronts: Fronts::new(1),
+            directory: Vec::new(),
+            counters: Counters::default(),
+            now: Instant::ZERO,
+            clock: Stamp::ZERO,
+            started: Instant::ZERO,
+            loading: false,
+            draining: false,
+            unsent: 0,
+            plans_room: 0,
+            demands_room: 0,
+            plans: Vec::new(),
+            demands: Vec::new(),
+            replies: Vec::new(),
+            replied: 0,
+            composed: 0,
+            queued_bytes: Number::default(),
+            watches: 0,
+            uploads: 0,
+            queued_parts: 0,
+            subscribers: Subscribers::default(),
+            waiters: Waiters::default(),
+            remote_waiters: RemoteWaiters::default(),
+            attempts: 0,
+        }
+    }
+    /// Why a group does not take this command now.
+    #[inline]
+    pub fn refusal(&self, handle: Handle, command: &Command, op: Op) -> Option<Cow<'static, str>> {
+        let group = &self.groups[handle];
+        match op {
+            _ if group.is_loading && !command.flags.has(Flags::LOADING) => Some(LOADING.into()),
+            _ if self.draining => Some(DRAINING.into()),
+            _ if group.is_repairing && op.is_read() => Some(REPAIRING.into()),
+            // `exec` first reports a missing or failed MULTI.
+            Op::Exec => None,
+            _ => group.level_refusal(command.name, op.level()).map(Cow::Owned),
+        }
+    }
+    /// Describes a command for the store. `args` follow its name.
+    #[inline]
+    pub fn submission<'a>(
+        &self,
+        handle: Handle,
+        op: Op,
+        args: impl Iterator<Item = &'a [u8]> + Clone,
+    ) -> Submission {
+        let (bytes, largest) = (batch_bytes(args.clone()), &self.groups[handle].largest);
+        let growth = largest.growth(op, (bytes, 1 + args.size_hint().0), args.clone());
+        Submission {
+            handle,
+            op,
+            bytes,
+            cost: Cost { growth, reply: largest.reply(op, args) },
+            is_part: false,
+        }
+    }
+    /// Whether one more command, which may close a batch, can be handed on.
+    #[inline]
+    pub fn has_room(&self) -> bool {
+        // Two demands are kept for the batches that are still being gathered, two more for those that one command can close.
+        self.plans.len() + 3 <= self.plans_room && self.demands.len() + 4 <= self.demands_room
+    }
+    /// Counts a look at every group like a long reply, so that a run ends after a few such commands.
+    pub fn count_groups_as_work(&mut self) {
+        self.composed += 32 * self.groups.routes().map_or(0, |routes| routes.groups.len() - 1);
+    }
+    /// Makes a plan of the local replies so far.
+    pub fn flush_replies(&mut self) {
+        if 0 < self.replied {
+            let bytes = Bytes::from(std::mem::take(&mut self.replies));
+            self.plans.push(Plan::Local { bytes, count: std::mem::take(&mut self.replied) });
+        }
+    }
+    /// Closes a batch if it is too full for so many bytes of commands, with replies of so many.
+    #[inline]
+    fn make_space(&mut self, batch: (Handle, Road), bytes: usize, reply: u64) -> Result<(), Refusal> {
+        let limit = (self.options.batch_bytes_max, self.now);
+        self.groups.make_space(batch, (bytes, reply), limit, &mut self.demands).map_err(Refusal::Wait)
+    }
+    /// Adds a command of the front end's own to a batch, and plans its reply.
+    pub fn send_internal(
+        &mut self,
+        (handle, kind): (Handle, Road),
+        purpose: Purpose,
+        cost: Cost,
+        args: &[&[u8]],
+    ) -> Result<(), Stop> {
+        let bytes = batch_bytes(args.iter().copied());
+        let fits = self.groups.fits_command(handle, bytes, self.options.pending_bytes_max)
+            && self.groups.fits_reply(handle, cost.reply);
+        if !fits || !self.has_room() || self.make_space((handle, kind), bytes, cost.reply).is_err() {
+            return Err(Stop::Full);
+        }
+        let op = match purpose {
+            Purpose::Chunk => Op::Stage,
+            Purpose::Fetch => Op::Fetch,
+            Purpose::Hold => Op::Hold,
+            Purpose::Notice => Op::Relay,
+            Purpose::Awaited | Purpose::Overtaking => Op::Peek,
+        };
+        let (batch, first) = self.groups.add((handle, kind), (op, 0, cost), args.iter().copied());
+        let range = Range { batch, first, count: 1, silent: true };
+        self.flush_replies();
+        self.plans.push(Plan::Internal(InternalPlan { kind, range, purpose }));
+        Ok(())
+    }
+    /// Moves the batches that are due to `demands`.
+    pub fn close_due_batches(&mut self) {
+        self.groups.close_due(self.now, &mut self.demands);
+    }
+    pub fn route_by(&mut self, routes: Latest<Routes>, shard: u8) {
+        (self.shard, self.fronts) = (shard, routes.latest().fronts.clone());
+        self.options.divide(self.fronts.shards());
+        self.groups = Groups::routed(routes);
+        pubsub::set_notifications(self, self.options.notify_keyspace_events.as_bytes())
+            .expect("the configuration has checked the flags");
+    }
+    /// Reads what others publish.
+    pub fn refresh(&mut self, settled: &Settled) {
+        self.groups.refresh(self.now, settled);
+        for (body, latency) in self.groups.answered.drain(..) {
+            self.fronts.latencies().record(&body, latency, self.clock);
+        }
+        self.access.refresh(self.fronts.users());
+        self.refresh_remote_waiters(settled);
+        self.unsent = settled.unsent.get();
+        settled.cut_off.set(self.fronts.partition().is_node_cut_off().into());
+        self.loading = self.view.facts.loaded.get() == 0;
+    }
+}
+
+/// Bytes of local replies after which a run ends: CLIENT LIST among thousands of connections is as much work as thousands of commands.
+const COMPOSED_BYTES_MAX: usize = 256 << 10;
+
+/// Bytes of replies that may be made for a connection which has taken all that it was sent, however much others leave unread.
+const SHARE_BYTES: u64 = 64 << 10;
+
+/// What the client wants to be sent (CLIENT REPLY).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum Replies {
+    #[default]
+    On,
+    Off,
+    /// Not to the next command.
+    SkipNext,
+}
+
+/// Why a run ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Stop {
+    /// The bytes end within a command, or at its end.
+    Starved,
+    /// The turn's share is used up: run again next turn.
+    Budget,
+    /// Answers must come first.
+    Waiting,
+    /// A blocking command, or one that gives way to it, is parked until `waiters` wakes it.
+    Blocked,
+    /// The client must first take what it has been answered, or is about to be.
+    Unread,
+    /// The rings are full.
+    Full,
+    /// Nothing more is read from this connection.
+    Closing,
+}
+
+/// What a run did.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Ran {
+    /// Bytes that were taken. What is left begins with a command.
+    pub used: usize,
+    pub commands: usize,
+    pub stop: Stop,
+}
+
+/// One connection's place in its protocol.
+#[derive(Debug)]
+pub(super) struct Session {
+    pub seat: u32,
+    pub flow: Arc<Flow>,
+    pub version: Version,
+    pub authenticated: bool,
+    pub login: Login,
+    pub replies: Replies,
+    /// The last command that was known.
+    last_command: &'static str,
+    /// No further command is taken: QUIT, or the stream has lost its place.
+    pub closing: bool,
+    /// Its stream has lost its place: more may be on its way.
+    pub astray: bool,
+    /// Commands planned; `flow` counts those answered. Invariant: `flow.answered() <= planned`.
+    pub planned: u64,
+    /// For each run whose commands are not all answered: `planned` at its end, and the bytes of the replies to them, at most.
+    promises: VecDeque<(u64, u64)>,
+    /// Their sum, and that of the present run.
+    promised: u64,
+    pub sequence: Sequence,
+    pub read_mode: ReadMode,
+    /// The last command for a group before `read_mode` was set.
+    pub read_mode_after: u64,
+    pub partition: Fallback,
+    /// Set while the first command of the input spans groups and is partly submitted.
+    pub span: Option<Box<Span>>,
+    /// Set while the first command of the input is a blocking one that waits.
+    pub blocked: Option<Box<Blocked>>,
+    pub fairness: Fairness,
+    /// Nothing more is received, so a blocking command does not wait.
+    pub is_ending: bool,
+    /// Whether it has a subscription.
+    pub is_subscriber: bool,
+    /// Set while the first command of the input is being staged.
+    pub upload: Option<Box<Upload>>,
+    /// How many chunks its uploads may have in flight.
+    pub window: u64,
+    /// Between MULTI and EXEC.
+    pub transaction: Option<Transaction>,
+    /// The token of the last WATCH; 0 if nothing is watched.
+    pub watch: u64,
+    /// The group of the last WATCH, and `Groups::version` at that time. Stale while nothing is watched.
+    pub watched: Option<(GroupId, u64)>,
+    /// `planned` before the first WATCH that is in force, and after the last one that went into the log.
+    pub before_watch: u64,
+    pub last_watch: u64,
+    /// While this is set, a local reply goes here instead of to the client.
+    pub captured: Option<Vec<u8>>,
+}
+
+/// How a burst began: what rule 3 of `front` needs to know.
+pub(super) struct Burst {
+    /// Commands of the connection that were planned.
+    pub planned: u64,
+    /// Commands of the connection that were answered.
+    pub answered: u64,
+}
+
+/// A command for the store, without its arguments.
+#[derive(Clone, Copy)]
+pub(super) struct Submission {
+    pub handle: Handle,
+    pub op: Op,
+    /// Its `batch_bytes`.
+    pub bytes: usize,
+    pub cost: Cost,
+    /// Whether it is one part of a command that spans groups.
+    pub is_part: bool,
+}
+
+/// Why a command was not added to a batch.
+pub(super) enum Refusal {
+    Wait(Stop),
+    Error(Cow<'static, str>),
+}
+
+pub(super) enum Taken {
+    Yes,
+    /// It must wait, and nothing has been done.
+    Not(Stop),
+}
+
+impl Session {
+    pub fn new(seat: u32, flow: Arc<Flow>, authenticated: bool) -> Session {
+        Session {
+            seat,
+            flow,
+            version: Version::Resp2,
+            authenticated,
+            login: Login::default(),
+            replies: Replies::On,
+            last_command: "",
+            closing: false,
+            astray: false,
+            planned: 0,
+            promises: VecDeque::new(),
+            promised: 0,
+            sequence: Sequence::new(),
+            read_mode: ReadMode::default(),
+            read_mode_after: 0,
+            partition: Fallback::default(),
+            span: None,
+            blocked: None,
+            fairness: Fairness::default(),
+            is_ending: false,
+            is_subscriber: false,
+            upload: None,
+            window: upload::WINDOW_FIRST,
+            transaction: None,
+            watch: 0,
+            watched: None,
+            before_watch: 0,
+            last_watch: 0,
+            captured: None,
+        }
+    }
+
+    /// Takes commands from `bytes`, which begin where the last run left off.
+    pub fn run(&mut self, parser: &mut Parser, desk: &mut Desk, bytes: &[u8]) -> Ran {
+        // In this order: what is no longer promised has become unsent before.
+        let answered = self.flow.answered();
+        self.keep_promises(answered);
+        let (unsent, before) = (self.flow.unsent(), self.promised);
+        let burst = Burst { planned: self.planned, answered };
+        let (mut used, mut commands) = (0, 0);
+        desk.composed = 0;
+        let mut stop = match self.fairness.question.is_some() && !self.take_contention(desk, answered) {
+            true => Some(Stop::Waiting),
+            false if bytes.is_empty() => None,
+            false => self.prepare_login(desk, &burst),
+        };
+        let stop = loop {
+            if let Some(stop) = stop.take().or(self.closing.then_some(Stop::Closing)) {
+                break stop;
+            }
+            if !desk.has_room() {
+                break Stop::Full;
+            }
+            if desk.options.burst_commands_max <= commands || COMPOSED_BYTES_MAX <= desk.composed {
+                break Stop::Budget;
+            }
+            let is_spanning = self.span.as_ref().is_some_and(|span| answered < span.resume_at);
+            let is_staging = self.upload.as_ref().is_some_and(|upload| answered < upload.resume_at);
+            if desk.options.pipeline_max <= self.planned - answered || is_spanning || is_staging {
+                break Stop::Waiting;
+            }
+            if self.is_unread(desk, unsent) {
+                break Stop::Unread;
+            }
+            let limits = if self.authenticated { &desk.options.limits } else { &Limits::UNAUTHENTICATED };
+            match parser.parse(&bytes[used..], limits) {
+                Ok(Parsed::Command { used: length }) => {
+                    let args = Args { parser, bytes: &bytes[used..] };
+                    if let Taken::Not(stop) = self.take(desk, args, &burst) {
+                        break stop;
+                    }
+                    self.end_blocking(desk, true);
+                    (self.upload, self.login.is_charged) = (None, false);
+                    used += length;
+                    commands += 1;
+                }
+                Ok(Parsed::Partial { .. }) => break Stop::Starved,
+                Err(error) => {
+                    desk.counters.protocol_errors += 1;
+                    let text = protocol_error(error, parser.excess(), limits, self.authenticated);
+                    self.give_up(desk, &text);
+                    used = bytes.len();
+                    break Stop::Closing;
+                }
+            }
+        };
+        desk.counters.commands += commands as u64;
+        desk.flush_replies();
+        self.note(desk, commands);
+        if before < self.promised {
+            self.promises.push_back((self.planned, self.promised - before));
+        }
+        Ran { used, commands, stop }
+    }
+
+    /// What CLIENT LIST shows of the run.
+    fn note(&self, desk: &mut Desk, commands: usize) {
+        if 0 < commands
+            && let Some(Some(identity)) = desk.directory.get_mut(self.seat as usize)
+        {
+            (identity.active, identity.command) = (desk.now, self.last_command);
+            identity.queued = self.transaction.as_ref().map(Transaction::queued);
+        }
+    }
+
+    /// What is answered is no longer promised.
+    fn keep_promises(&mut self, answered: u64) {
+        while let Some((planned, bytes)) = self.promises.front()
+            && *planned <= answered
+        {
+            self.promised -= bytes;
+            self.promises.pop_front();
+        }
+    }
+
+    /// Whether nothing more may be made for this connection until it has taken something.
+    fn is_unread(&self, desk: &Desk, unsent: u64) -> bool {
+        desk.options.unsent_bytes_max <= unsent + self.promised
+            || ((0 < unsent || SHARE_BYTES < self.promised)
+                && desk.options.unsent_bytes_total_max < desk.unsent)
+    }
+
+    /// Whether a reply of so many bytes has room: beside the connection's others, and beside all that are being made.
+    #[inline]
+    fn room_for(&self, desk: &Desk, handle: Handle, reply: u64) -> Result<(), Stop> {
+        let own = self.flow.unsent() + self.promised;
+        if 0 < own && desk.options.unsent_bytes_max < own + reply {
+            return Err(Stop::Unread);
+        }
+        if desk.groups.fits_reply(handle, reply) { Ok(()) } else { Err(Stop::Full) }
+    }
+
+    #[inline]
+    fn take(&mut self, desk: &mut Desk, args: Args, burst: &Burst) -> Taken {
+        if self.span.is_some()
+            && let Some(span) = self.span.take()
+        {
+            return self.continue_span(desk, span, args, burst);
+        }
+        if self.partition.waiting.is_some()
+            && let Some(taken) = self.resume_queued(desk)
+        {
+            return taken;
+        }
+        match self.probe_outcome(burst.answered) {
+            None => return Taken::Not(Stop::Waiting),
+            Some(true) => return Taken::Yes,
+            Some(false) => {}
+        }
+        if args.len() == 0 {
+            return Taken::Yes;
+        }
+        let Some(command) = table::find(args.at(0)) else { return self.take_unknown(desk, args) };
+        self.last_command = command.name;
+        if !command.accepts(args.len()) {
+            self.reject(desk, Some(command), &wrong_number(command.name));
+            return Taken::Yes;
+        }
+        if self.is_listening_only() && self.refuse_while_listening(desk, command) {
+            return Taken::Yes;
+        }
+        if self.login.is_guarded
+            && let Some(taken) = self.guard(desk, command, args, burst)
+        {
+            return taken;
+        }
+        let is_open = command.flags.has(Flags::NO_AUTH);
+        match command.kind {
+            _ if !self.authenticated && !is_open => self.reject(desk, Some(command), NO_AUTH),
+            _ if self.partition.is_on
+                && let Some(taken) = self.take_with_fallback(desk, command, args, burst) =>
+            {
+                return taken;
+            }
+            Kind::Local(what @ (Local::Ifversion | Local::Receipt)) => {
+                return self.take_for_queue(desk, what, args, burst);
+            }
+            Kind::Data(op)
+                if (desk.fronts.hub().has_queues() || desk.remote_waiters.has_groups)
+                    && let Some(stop) = self.give_way(desk, op, args, burst) =>
+            {
+                return Taken::Not(stop);
+            }
+            Kind::Data(Op::Once) => return self.take_named(desk, command, args, burst),
+            Kind::Data(op) => return self.take_data(desk, (command, op), args, burst),
+            _ if desk.loading && !command.flags.has(Flags::LOADING) && !is_open => {
+                self.reject(desk, Some(command), LOADING);
+            }
+            _ if let Some(arg) = args.from(1).find(|arg| BULK_BYTES_MAX < arg.len()) => {
+                self.reject(desk, Some(command), &upload::not_a_value(arg.len()));
+            }
+            _ if self.transaction.is_some() && !ends_transaction(command) => {
+                return self.queue(desk, command, FIRST, args);
+            }
+            Kind::Local(Local::Acl) => return self.take_acl(desk, args, burst),
+            Kind::Local(what @ (Local::Auth | Local::Hello)) => {
+                return local::log_in(what, self, desk, args, burst);
+            }
+            Kind::Local(what) => local::answer(what, self, desk, args),
+        }
+        Taken::Yes
+    }
+
+    #[cold]
+    fn take_unknown(&mut self, desk: &mut Desk, args: Args) -> Taken {
+        if args.is(0, "POST") || args.is(0, "Host:") {
+            self.give_up(desk, WEB);
+        } else {
+            self.reject(desk, None, &unknown(args));
+        }
+        Taken::Yes
+    }
+
+    /// Takes a valid command for the store.
+    #[inline]
+    fn take_data(
+        &mut self,
+        desk: &mut Desk,
+        (command, op): (&'static Command, Op),
+        args: Args,
+        burst: &Burst,
+    ) -> Taken {
+        let handle = match self.route(desk, op, args) {
+            Target::Group(handle) => handle,
+            Target::Several => return self.begin_span(desk, (command, op), args, burst),
+            Target::Refused(error) => return self.refuse(desk, command, error),
+        };
+        if let Some(error) = desk.refusal(handle, command, op) {
+            return self.refuse(desk, command, &error);
+        }
+        match op {
+            Op::Exec => return self.exec(desk, handle, None, burst),
+            _ if self.transaction.is_some() => return self.queue(desk, command, handle, args),
+            Op::Watch => return self.watch(desk, handle, args, burst),
+            Op::Publish | Op::Spublish => return self.publish(desk, (handle, op), args, burst),
+            _ => {}
+        }
+        let may_block = matches!(op, Op::ModelAggregate | Op::ModelParams | Op::ModelInfo);
+        if (may_block || command.flags.has(Flags::BLOCKING))
+            && let Some(taken) = self.take_blocking(desk, (handle, op), args, burst)
+        {
+            return taken;
+        }
+        let submission = desk.submission(handle, op, args.from(1));
+        let outcome = self.submit(desk, submission, args.from(1), burst);
+        self.taken(desk, outcome)
+    }
+
+    /// Answers a command whose submission has failed.
+    #[inline]
+    pub(super) fn taken(&mut self, desk: &mut Desk, outcome: Result<(), Refusal>) -> Taken {
+        match outcome {
+            Ok(()) => {}
+            Err(Refusal::Error(error)) => self.error(desk, self.honest(&error)),
+            Err(Refusal::Wait(stop)) => return Taken::Not(stop),
+        }
+        Taken::Yes
+    }
+
+    #[cold]
+    pub(super) fn refuse(&mut self, desk: &mut Desk, command: &Command, error: &str) -> Taken {
+        if command.kind == Kind::Data(Op::Watch) {
+            self.fail_watch(desk);
+        }
+        self.reject(desk, Some(command), self.honest(error));
+        Taken::Yes
+    }
+
+    /// Adds a command to the read batch or the write batch of its group. After an error nothing has been added.
+    #[inline]
+    pub(super) fn submit<'a>(
+        &mut self,
+        desk: &mut Desk,
+        submission: Submission,
+        args: impl Iterator<Item = &'a [u8]> + Clone,
+        burst: &Burst,
+    ) -> Result<(), Refusal> {
+        let scope_bytes =
+            self.login.scope.as_ref().map_or(0, |account| batch_bytes(once(&account.scope[..])));
+        if upload::is_large(submission.bytes + scope_bytes, &args) {
+            return self.submit_large(desk, submission, &args.collect::<Vec<_>>(), burst);
+        }
+        let Submission { handle, op, bytes, cost, is_part } = submission;
+        let (is_read, reply, bytes) = (op.is_read(), cost.reply, bytes + scope_bytes);
+        if !self.sequence.enter(desk.groups[handle].id, burst.answered, is_part) {
+            return Err(Refusal::Wait(Stop::Waiting));
+        }
+        self.room_for(desk, handle, reply).map_err(Refusal::Wait)?;
+        let (mode, is_logged) = self.choose_way(&desk.groups[handle], op, burst.answered)?;
+        if is_logged && burst.answered < self.sequence.newest.read {
+            self.demote(desk, handle, burst)?;
+        }
+        if !desk.groups.fits_command(handle, bytes, desk.options.pending_bytes_max) {
+            desk.counters.refused_overload += 1;
+            return Err(Refusal::Error("OVERLOADED too many commands are in flight; try again later".into()));
+        }
+        let (group, newest) = (&desk.groups[handle], &mut self.sequence.newest);
+        if group.is_full_by(cost.growth) {
+            desk.counters.refused_memory += 1;
+            return Err(Refusal::Error(OUT_OF_MEMORY.into()));
+        }
+        let road = if !is_logged && newest.write <= burst.answered && !group.reads_in_log {
+            if group.gather.read_mode != mode {
+                desk.groups
+                    .switch_read_mode(handle, mode, desk.now, &mut desk.demands)
+                    .map_err(Refusal::Wait)?;
+            }
+            if newest.read <= burst.planned {
+                newest.mark =
+                    (newest.read <= burst.answered).then(|| desk.groups[handle].gather.reads.mark());
+            }
+            desk.make_space((handle, Road::Read), bytes, reply)?;
+            newest.read = self.planned + 1;
+            desk.counters.reads += 1;
+            desk.counters.reads_by_mode[mode.index()] += 1;
+            Road::Read
+        } else {
+            desk.make_space((handle, Road::Write), bytes, reply)?;
+            desk.groups[handle].largest.note(bytes, op, args.clone());
+            newest.write = self.planned + 1;
+            desk.counters.writes += u64::from(!is_read);
+            desk.counters.reads_in_log += u64::from(is_read);
+            Road::Write
+        };
+        self.promised += reply;
+        self.planned += 1;
+        if let Some(account) = &self.login.scope {
+            // No plan refers to its reply.
+            desk.groups.add((handle, road), (Op::Scope, 0, Cost::default()), once(&account.scope[..]));
+        }
+        let (batch, first) = desk.groups.add((handle, road), (op, self.version.flags(), cost), args);
+        let range = Range { batch, first, count: 1, silent: !is_part && self.is_silent() };
+        match road {
+            Road::Read => plan_read(desk, range),
+            Road::Write => plan_write(desk, range),
+        }
+        Ok(())
+    }
+
+    /// Moves this burst's reads into the log's batch, unless some unanswered read has left or is older (rule 3 of `front`).
+    #[cold]
+    fn demote(&mut self, desk: &mut Desk, handle: Handle, burst: &Burst) -> Result<(), Refusal> {
+        let (newest, reads) = (&mut self.sequence.newest, &desk.groups[handle].gather.reads);
+        let Some(mark) = newest.mark.filter(|mark| burst.planned < newest.read && reads.holds(mark)) else {
+            return Err(Refusal::Wait(Stop::Waiting));
+        };
+        desk.make_space((handle, Road::Write), reads.len(), reads.reply())?;
+        let ((id, (batch, first)), mut moved) = (desk.groups.demote(handle, &mark), 0);
+        for plan in &mut desk.plans {
+            if let Plan::Read(range) = *plan
+                && range.batch == id
+            {
+                assert!(mark.count() <= range.first);
+                moved += range.count;
+                *plan = Plan::Write(Range { batch, first: first + (range.first - mark.count()), ..range });
+            }
+        }
+        desk.counters.reads -= u64::from(moved);
+        desk.counters.reads_by_mode[desk.groups[handle].gather.read_mode.index()] -= u64::from(moved);
+        desk.counters.reads_in_log += u64::from(moved);
+        newest.write = std::mem::take(&mut newest.read);
+        Ok(())
+    }
+
+    /// Whether the command that is being taken is not to be replied to. Asked once a command.
+    #[inline]
+    pub fn is_silent(&mut self) -> bool {
+        match self.replies {
+            Replies::On => false,
+            Replies::Off => true,
+            Replies::SkipNext => {
+                self.replies = Replies::On;
+                true
+            }
+        }
+    }
+
+    /// Answers a command here and now, in its place.
+    pub fn reply(&mut self, desk: &mut Desk, write: impl FnOnce(&mut Writer)) {
+        if let Some(captured) = &mut self.captured {
+            write(&mut Writer::new(captured, self.version));
+            desk.composed += captured.len();
+            return;
+        }
+        let start = desk.replies.len();
+        write(&mut Writer::new(&mut desk.replies, self.version));
+        desk.composed += desk.replies.len() - start;
+        if self.is_silent() {
+            desk.replies.truncate(start);
+        }
+        self.promised += (desk.replies.len() - start) as u64;
+        desk.replied += 1;
+        self.planned += 1;
+    }
+
+    /// Answers a command with pushes, which `CLIENT REPLY` does not suppress.
+    pub fn reply_with_pushes(&mut self, desk: &mut Desk, pushes: &[u8]) {
+        let was_off = std::mem::take(&mut self.replies) == Replies::Off;
+        self.reply(desk, |out| out.raw(pushes));
+        self.replies = if was_off { Replies::Off } else { Replies::On };
+    }
+
+    /// Takes a command that gets no reply at all.
+    pub fn no_reply(&mut self, desk: &mut Desk) {
+        desk.replied += 1;
+        self.planned += 1;
+    }
+
+    /// The last thing that the client is told: its stream has lost its place.
+    pub fn give_up(&mut self, desk: &mut Desk, text: &str) {
+        self.replies = Replies::On;
+        self.error(desk, text);
+        (self.closing, self.astray) = (true, true);
+    }
+
+    /// Answers a command with an error.
+    pub fn error(&mut self, desk: &mut Desk, text: &str) {
+        self.reply(desk, |out| out.error(text));
+    }
+}
+
+pub(super) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+/// A browser that a page has talk to this port would carry the page's commands in the body of its request.
+const WEB: &str = "ERR this port speaks the Redis protocol, not HTTP; closing the connection";
+const NO_AUTH: &str = "NOAUTH Authentication required.";
+pub(super) const LOADING: &str = "LOADING this node is loading the dataset; the command was not executed";
+const REPAIRING: &str = "TRYAGAIN this replica is being repaired or is isolated; read from another node";
+const DRAINING: &str = "CLUSTERDOWN this node is shutting down; the command was not executed";
+
+#[inline]
+fn plan_read(desk: &mut Desk, range: Range) {
+    desk.flush_replies();
+    if let Some(Plan::Read(last)) = desk.plans.last_mut()
+        && extend(last, &range)
+    {
+        return;
+    }
+    desk.plans.push(Plan::Read(range));
+}
+
+#[inline]
+fn plan_write(desk: &mut Desk, range: Range) {
+    desk.flush_replies();
+    if let Some(Plan::Write(last)) = desk.plans.last_mut()
+        && extend(last, &range)
+    {
+        return;
+    }
+    desk.plans.push(Plan::Write(range));
+}
+
+/// Adds `next` to `last` if it stands directly behind it.
+#[inline]
+fn extend(last: &mut Range, next: &Range) -> bool {
+    let joins =
+        last.batch == next.batch && last.silent == next.silent && last.first + last.count == next.first;
+    last.count += if joins { next.count } else { 0 };
+    joins
+}
+
+/// The parser's error, and the limit if one was exceeded. `excess` is the length that exceeded it.
+#[cold]
+fn protocol_error(
+    error: parse::Error,
+    excess: Option<usize>,
+    limits: &Limits,
+    is_authenticated: bool,
+) -> String {
+    let (what, limit, setting) = match error {
+        parse::Error::ArrayLength => ("arguments", limits.args_max, "client.arguments_max"),
+        parse::Error::BulkLength => ("bytes", limits.bulk_bytes_max, "client.bulk_bytes_max"),
+        parse::Error::CommandLength(_) if is_authenticated => {
+            return format!("{error}; split it, or raise client.bulk_bytes_max, which this limit follows");
+        }
+        _ => return error.to_string(),
+    };
+    let setting = if is_authenticated { setting } else { "fixed before AUTH" };
+    excess.map_or(error.to_string(), |len| {
+        format!("{error}: {len} {what} exceed the limit of {limit} ({setting})")
+    })
+}
+
+/// Redis's text for a command that it does not know. Quotes at most 128 bytes of the name, and arguments until 128 bytes are quoted.
+#[cold]
+fn unknown(args: Args) -> String {
+    let cut = |bytes: &[u8], max: usize| String::from_utf8_lossy(&bytes[..bytes.len().min(max)]).into_owned();
+    let name = cut(args.at(0), 128);
+    if let Some(error) = table::unsupported(args.at(0)) {
+        return error;
+    }
+    let mut quoted = String::new();
+    for arg in args.from(1) {
+        if 128 <= quoted.len() {
+            break;
+        }
+        quoted.push_str(&format!("'{}' ", cut(arg, 128 - quoted.len())));
+    }
+    format!("ERR unknown command '{name}', with args beginning with: {quoted}")
+}
+
+/// Redis's text. A subcommand is named `client|id`.
+#[cold]
+pub(super) fn wrong_number(name: &str) -> String {
+    format!("ERR wrong number of arguments for '{name}' command")
+}
+
+#[cfg(test)]
+pub(super) mod tests;

@@ -1,0 +1,230 @@
+//! `ONCE client-id sequence command [argument...]`: checks the name, and submits the command to its group. The store deduplicates it.
+
+use super::groups::{FIRST, Handle};
+use super::route::{CROSS_KEYS, owner};
+use super::{Burst, Desk, Refusal, Session, Submission, Taken, wrong_number};
+use crate::arguments::Args;
+use crate::batching::gather::Cost;
+use crate::batching::reply_size::batch_bytes;
+use quorate_core::base::{GROUP_ONE, level};
+use quorate_resp::command::{Command, Kind, Local};
+use quorate_resp::named::{CLIENT_ID_BYTES_MAX, ClientId, NAME_BYTES_MAX, Name, decimal};
+use quorate_resp::{Op, table};
+use std::borrow::Cow;
+use std::iter::once;
+
+/// The position of the named command among the arguments of `ONCE`.
+const COMMAND_AT: usize = 3;
+
+const IN_TRANSACTION: &str =
+    "ERR ONCE inside MULTI is not allowed; name the whole transaction with ONCE <id> <sequence> EXEC";
+const SPANS_GROUPS: &str = "CROSSSLOT This command spans several groups; send it without ONCE";
+
+impl Session {
+    /// Takes a `ONCE` whose number of arguments is valid.
+    #[inline(never)]
+    pub(crate) fn take_named(
+        &mut self,
+        desk: &mut Desk,
+        command: &Command,
+        args: Args,
+        burst: &Burst,
+    ) -> Taken {
+        let (inner, is_discard) = match table::find(args.at(COMMAND_AT)) {
+            Some(inner) if inner.kind == Kind::Local(Local::Discard) => (table::find(b"exec"), true),
+            inner => (inner, false),
+        };
+        match self.check_named(desk, command, inner, args) {
+            Ok((name, handle)) if name.op == Op::Exec => {
+                // With a broken watch the transaction cannot run, so the reply is the recorded one or nil.
+                if is_discard && self.transaction.is_some() {
+                    self.fail_watch(desk);
+                }
+                self.exec(desk, handle, Some(name), burst)
+            }
+            Ok((name, handle)) => self.submit_named(desk, name, handle, args, burst),
+            Err(error) => {
+                self.reject(desk, inner, &error);
+                Taken::Yes
+            }
+        }
+    }
+
+    /// The name and the group of the command `inner`, or why it is refused.
+    fn check_named<'a>(
+        &mut self,
+        desk: &mut Desk,
+        command: &Command,
+        inner: Option<&Command>,
+        args: Args<'a>,
+    ) -> Result<(Name<'a>, Handle), Cow<'static, str>> {
+        let quoted = |index: usize| {
+            let arg = args.at(index);
+            arg[..arg.len().min(128)].escape_ascii()
+        };
+        let client = ClientId::parse(args.at(1)).ok_or_else(|| {
+            format!(
+                "ERR invalid client id '{}'; use <Unix time in ms>-<unique text> of at most {CLIENT_ID_BYTES_MAX} bytes, \
+                 such as {}-7f3a9c01",
+                quoted(1),
+                desk.clock.0
+            )
+        })?;
+        let sequence = decimal(args.at(2)).ok_or_else(|| {
+            format!("ERR invalid sequence '{}'; use an integer from 0 to 2^64 - 1", quoted(2))
+        })?;
+        let inner =
+            inner.ok_or_else(|| format!("ERR unknown command '{}' after ONCE", quoted(COMMAND_AT)))?;
+        let op = match inner.kind {
+            Kind::Data(op) if !matches!(op, Op::Once | Op::Watch) => op,
+            _ => return Err(format!("ERR '{}' cannot be named; send it without ONCE", inner.name).into()),
+        };
+        if !inner.accepts(args.len() - COMMAND_AT) {
+            return Err(wrong_number(inner.name).into());
+        }
+        if self.transaction.is_some() && op != Op::Exec {
+            return Err(IN_TRANSACTION.into());
+        }
+        let handle = self.route_named(desk, op, args)?;
+        if let Some(error) = desk.refusal(handle, command, Op::Once) {
+            return Err(error);
+        }
+        let quota = desk.groups[handle].view.memory_max;
+        Ok((Name { op, is_full: false, sequence, quota, client }, handle))
+    }
+
+    fn route_named(&mut self, desk: &mut Desk, op: Op, args: Args) -> Result<Handle, &'static str> {
+        let group = match desk.groups.routes() {
+            Some(_) if op == Op::Exec && !desk.groups.is_single() => {
+                self.transaction_group(desk)?.unwrap_or(GROUP_ONE)
+            }
+            Some(routes) if !desk.groups.is_single() => owner(&routes.router, op, args.from(COMMAND_AT + 1))
+                .ok_or(if op.key_layout() == quorate_resp::command::keys::EVERY {
+                    SPANS_GROUPS
+                } else {
+                    CROSS_KEYS
+                })?,
+            _ => return Ok(FIRST),
+        };
+        Ok(desk.groups.select(group))
+    }
+
+    fn submit_named(
+        &mut self,
+        desk: &mut Desk,
+        name: Name,
+        handle: Handle,
+        args: Args,
+        burst: &Burst,
+    ) -> Taken {
+        // Below this level, a retry with another count would be refused as a different command.
+        let is_counted = matches!(name.op, Op::Publish | Op::Spublish)
+            && level::METERING <= desk.groups[handle].view.level.get();
+        let count =
+            is_counted.then(|| super::local::pubsub::receivers(desk, name.op, args.at(COMMAND_AT + 1)));
+        let arguments = args.from(COMMAND_AT + 1).chain(count.as_deref().map(str::as_bytes));
+        let largest = &mut desk.groups[handle].largest;
+        let bytes = batch_bytes(arguments.clone());
+        let growth = largest.growth(name.op, (bytes, args.len() - COMMAND_AT), arguments.clone());
+        let cost = Cost { growth, reply: largest.reply(name.op, arguments.clone()) };
+        largest.note(bytes, name.op, arguments.clone());
+        let inner = Submission { handle, op: name.op, bytes, cost, is_part: false };
+        match self.submit_as(desk, name, inner, arguments, burst) {
+            Ok(()) => {}
+            Err(Refusal::Error(error)) => self.error(desk, &error),
+            Err(Refusal::Wait(stop)) => return Taken::Not(stop),
+        }
+        Taken::Yes
+    }
+
+    /// Like `submit`, but wraps the command in a `ONCE`.
+    pub(crate) fn submit_as<'a>(
+        &mut self,
+        desk: &mut Desk,
+        name: Name,
+        inner: Submission,
+        args: impl Iterator<Item = &'a [u8]> + Clone,
+        burst: &Burst,
+    ) -> Result<(), Refusal> {
+        let bytes = inner.bytes + 4 + name.encoded_len();
+        // A full group must still answer the retry of a command that it has executed.
+        let is_full = desk.groups[inner.handle].is_full_by(inner.cost.growth);
+        let cost = Cost { growth: if is_full { 0 } else { inner.cost.growth }, ..inner.cost };
+        let mut buffer = [0; NAME_BYTES_MAX];
+        let args = once(Name { is_full, ..name }.encode(&mut buffer)).chain(args.map(|arg| -> &[u8] { arg }));
+        self.submit(desk, Submission { op: Op::Once, bytes, cost, ..inner }, args, burst)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::session::tests::Client;
+    use quorate_core::base::level;
+    use quorate_core::wire::hop::Demand;
+    use quorate_resp::Op;
+    use quorate_resp::batch::Reader;
+    use quorate_resp::named::Name;
+
+    /// The named commands that have left: their opcodes, and whether the group was full.
+    fn sent(client: &mut Client) -> Vec<(Op, bool)> {
+        client.leave();
+        let mut sent = Vec::new();
+        for demand in client.demands.drain(..) {
+            let Demand::Write { body, .. } = demand else { panic!("named commands go through the log") };
+            for command in Reader::new(body.bytes()) {
+                let name = command.args().next().and_then(Name::decode).expect("a name");
+                sent.push((name.op, name.is_full));
+            }
+        }
+        sent
+    }
+
+    #[test]
+    fn a_command_with_a_bad_name_is_not_executed() {
+        let mut client = Client::new();
+        let long = format!("ONCE 1-{} 1 INCR n", "a".repeat(63));
+        for (line, error) in [
+            ("ONCE alice 1 INCR n", "invalid client id 'alice'"),
+            ("ONCE 1- 1 INCR n", "invalid client id"),
+            (&long, "at most 64 bytes"),
+            ("ONCE 1-a -1 INCR n", "invalid sequence '-1'"),
+            ("ONCE 1-a 1 INCR", "wrong number of arguments for 'incr'"),
+            ("ONCE 1-a 1", "wrong number of arguments for 'once'"),
+            ("ONCE 1-a 1 NOPE", "unknown command 'NOPE'"),
+            ("ONCE 1-a 1 PING", "'ping' cannot be named"),
+            ("ONCE 1-a 1 WATCH n", "'watch' cannot be named"),
+            ("ONCE 1-a 1 ONCE 1-a 2 INCR n", "'once' cannot be named"),
+            ("ONCE 1-a 1 EXEC", "EXEC without MULTI"),
+            ("MULTI\r\nONCE 1-a 1 INCR n\r\nEXEC", "EXECABORT"),
+            ("MULTI\r\nINCR n\r\nONCE alice 1 EXEC", "EXECABORT"),
+        ] {
+            let reply = client.ask(line);
+            assert!(reply.contains(error), "{line}: {reply}");
+            assert!(client.session.transaction.is_none());
+        }
+        client.desk.view.facts.level.set(level::TRANSACTIONS);
+        assert!(client.ask("ONCE 1-a 1 INCR n").starts_with("-ERR 'once' needs feature level 3"));
+        assert!(sent(&mut client).is_empty());
+    }
+
+    #[test]
+    fn a_named_publish_carries_its_receivers_from_level_4_on() {
+        for (level, last) in [(level::GROUPS, b"m"), (level::METERING, b"0")] {
+            let mut client = Client::new();
+            client.desk.view.facts.level.set(level);
+            client.ask("ONCE 1-a 1 PUBLISH c m");
+            client.leave();
+            let Demand::Write { body, .. } = &client.demands[0] else { panic!("it goes through the log") };
+            assert_eq!(Reader::new(body.bytes()).next().unwrap().args().last().unwrap(), last);
+        }
+    }
+
+    #[test]
+    fn reads_and_transactions_can_be_named() {
+        let mut client = Client::new();
+        client.ask(
+            "ONCE 1-a 1 GET n\r\nMULTI\r\nINCR n\r\nONCE 1-a 2 EXEC\r\nMULTI\r\nINCR n\r\nONCE 1-a 2 DISCARD",
+        );
+        assert_eq!(sent(&mut client), [(Op::Get, false), (Op::Exec, false), (Op::Exec, false)]);
+    }
+}

@@ -1,0 +1,84 @@
+//! Finds the group of a command, by its keys and by the connection's transaction.
+
+use super::groups::{FIRST, Handle};
+use super::{Desk, Session};
+use crate::arguments::Args;
+use crate::batching::search;
+use crate::replies::scan;
+use quorate_core::base::{GROUP_ONE, GroupId};
+use quorate_core::catalog::Router;
+use quorate_resp::Op;
+use quorate_resp::command::keys;
+
+pub(crate) const CROSS_KEYS: &str = "CROSSSLOT Keys in request don't belong to the same group; send one command per group, \
+                                     or use keys with the same prefix and {hash tag}";
+pub(crate) const CROSS_TRANSACTION: &str = "CROSSSLOT Keys in transaction don't belong to the same group; watch and use only \
+                                            keys with the same prefix and {hash tag}";
+const SPANS_IN_TRANSACTION: &str = "CROSSSLOT This command spans several groups; send it outside MULTI";
+
+/// Where a command goes.
+pub(crate) enum Target {
+    Group(Handle),
+    /// It is split into one part for each group (`span`).
+    Several,
+    /// It gets this error.
+    Refused(&'static str),
+}
+
+/// The group that owns all keys of a command, or group 1 if it has none. `None` if it concerns several groups. `args` follow the name.
+#[inline]
+pub(crate) fn owner<'a>(
+    router: &Router,
+    op: Op,
+    mut args: impl Iterator<Item = &'a [u8]> + Clone,
+) -> Option<GroupId> {
+    match op.key_layout() {
+        keys::ONE => args.next().map(|key| router.group_of(key)),
+        keys::EVERY => None,
+        _ => {
+            let mut groups = op.keys(args).map(|key| router.group_of(key));
+            let group = groups.next().unwrap_or(GROUP_ONE);
+            groups.all(|other| other == group).then_some(group)
+        }
+    }
+}
+
+impl Session {
+    /// Routes a command for the store whose number of arguments is valid.
+    #[inline]
+    pub(crate) fn route(&mut self, desk: &mut Desk, op: Op, args: Args) -> Target {
+        if desk.groups.is_single() && op != Op::Scan {
+            return Target::Group(FIRST);
+        }
+        match self.find_group(desk, op, args) {
+            Ok(Some(group)) => Target::Group(desk.groups.select(group)),
+            Ok(None) => Target::Several,
+            Err(error) => Target::Refused(error),
+        }
+    }
+
+    fn find_group(&mut self, desk: &Desk, op: Op, args: Args) -> Result<Option<GroupId>, &'static str> {
+        let Some(routes) = desk.groups.routes() else { return Ok(Some(GROUP_ONE)) };
+        let is_queued = self.transaction.is_some();
+        if op == Op::Scan && scan::is_for_group_one(routes, args.at(1), is_queued) {
+            return Ok(Some(GROUP_ONE));
+        }
+        if op == Op::Exec || matches!(op, Op::Watch | Op::Publish | Op::Spublish) && is_queued {
+            return Ok(self.transaction_group(desk)?.or(Some(GROUP_ONE)));
+        }
+        if op == Op::FtCreate && !search::is_within_one_group(&routes.router, args.from(1)) {
+            return Err(search::CROSS_INDEX);
+        }
+        let owner = owner(&routes.router, op, args.from(1));
+        let can_split = op.key_layout() == keys::EVERY || matches!(op, Op::Mget | Op::Exists | Op::Touch);
+        match owner {
+            None if !can_split => Err(CROSS_KEYS),
+            None if is_queued => Err(SPANS_IN_TRANSACTION),
+            Some(group) if is_queued || op == Op::Watch => match self.transaction_group(desk)? {
+                Some(bound) if bound != group => Err(CROSS_TRANSACTION),
+                _ => Ok(owner),
+            },
+            _ => Ok(owner),
+        }
+    }
+}

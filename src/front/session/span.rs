@@ -1,0 +1,270 @@
+//! Splits a command that spans groups into one part for each group. `merge` joins the replies.
+//!
+//! The command stays at the head of the connection's input until all its parts are submitted, a window at a time. Each part counts as a
+//! command of the connection, so the usual limits on batches and replies apply to it.
+//!
+//! A command without keys also waits for the answers. Group 1 orders the catalog, so once it has answered, this node knows every group
+//! that existed when the command arrived. The command then visits the groups that have appeared meanwhile.
+
+use super::{Burst, Desk, Refusal, Session, Stop, Submission, Taken};
+use crate::arguments::Args;
+use crate::batching::gather::Cost;
+use crate::batching::reply_size::batch_bytes;
+use crate::replies::merge::{End, Layout};
+use crate::replies::plan::{Plan, SpanPlan};
+use crate::replies::scan::{self, Step};
+use crate::shared::routes::Routes;
+use quorate_core::base::{GROUP_ONE, GroupId, Prng};
+use quorate_core::catalog::ClassState;
+use quorate_resp::Op;
+use quorate_resp::command::Command;
+use quorate_resp::glob::literal_prefix;
+use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::iter::{empty, once};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// The number of unanswered parts of one command.
+pub(crate) const PARTS_MAX: u64 = 64;
+/// The number of groups among which `RANDOMKEY` draws by size.
+const DRAWN_MAX: usize = 64;
+const DROPPED: &str = "TRYAGAIN a group was dropped while the command ran; try again";
+
+/// A spanning command that is not yet submitted in full.
+#[derive(Debug)]
+pub(crate) struct Span {
+    command: &'static Command,
+    op: Op,
+    work: Work,
+    /// The routes by which `work` was planned.
+    routes: Arc<Routes>,
+    is_silent: bool,
+    /// The connection's `planned` before the first part.
+    start: u64,
+    /// The command cannot go on before this many of the connection's commands are answered.
+    pub resume_at: u64,
+}
+
+#[derive(Debug)]
+enum Work {
+    /// The group and index of each key, sorted. Those before `next` are submitted.
+    Keys { keys: Vec<(GroupId, u32)>, next: usize },
+    /// The groups that have yet to get the command as it is.
+    Groups(VecDeque<Range<u32>>),
+    /// `RANDOMKEY` tries this group before it turns to all.
+    Draw(Option<GroupId>),
+    /// `step.groups` before `next` are submitted.
+    Scan { step: Step, next: usize },
+}
+
+impl Work {
+    fn new(routes: &Routes, op: Op, args: Args, random: &mut Prng) -> Work {
+        match op {
+            Op::Mget | Op::Exists | Op::Touch => {
+                let mut keys: Vec<_> = args.from(1).map(|key| routes.router.group_of(key)).zip(0..).collect();
+                keys.sort_unstable();
+                Work::Keys { keys, next: 0 }
+            }
+            Op::Scan => Work::Scan { step: Step::new(routes, args), next: 0 },
+            Op::Randomkey => Work::Draw(Some(draw(routes, random))),
+            _ => Work::groups(routes, None, op, args),
+        }
+    }
+
+    /// The groups of `routes` that the command concerns and that `visited` lacks.
+    fn groups(routes: &Routes, visited: Option<&Routes>, op: Op, args: Args) -> Work {
+        let prefix = if op == Op::Keys { literal_prefix(args.at(1)) } else { Vec::new() };
+        let is_visited = |group| visited.is_some_and(|routes| routes.groups.contains_key(&group));
+        let classes = scan::classes(routes, &prefix);
+        let new = classes.filter(|class| class.state == ClassState::Active && !is_visited(class.first_group));
+        Work::Groups(new.map(|class| class.ids()).collect())
+    }
+
+    /// The group of the next part.
+    fn next(&self) -> Option<GroupId> {
+        match self {
+            Work::Keys { keys, next } => keys.get(*next).map(|(group, _)| *group),
+            Work::Groups(ranges) => ranges.front().map(|range| GroupId(range.start)),
+            Work::Draw(group) => *group,
+            Work::Scan { step, .. } if step.confirms => Some(GROUP_ONE),
+            Work::Scan { step, next } => step.groups.get(*next).copied(),
+        }
+    }
+
+    /// Passes over the part for `group`, which `next` has returned.
+    fn advance(&mut self, group: GroupId) {
+        match self {
+            Work::Keys { keys, next } => *next += keys_of(&keys[*next..], group).len(),
+            Work::Groups(ranges) if ranges[0].len() == 1 => drop(ranges.pop_front()),
+            Work::Groups(ranges) => ranges[0].start += 1,
+            Work::Draw(group) => *group = None,
+            Work::Scan { step, .. } if step.confirms => step.confirms = false,
+            Work::Scan { next, .. } => *next += 1,
+        }
+    }
+}
+
+/// The keys of `group`, which come first.
+fn keys_of(keys: &[(GroupId, u32)], group: GroupId) -> &[(GroupId, u32)] {
+    &keys[..keys.partition_point(|(other, _)| *other == group)]
+}
+
+/// Draws one of some neighbouring groups, weighted by their numbers of keys. A group of unknown size counts like the largest.
+fn draw(routes: &Routes, random: &mut Prng) -> GroupId {
+    let start = GroupId(random.below(routes.router.catalog().next_group.0.into()) as u32);
+    let groups = routes.groups.range(start..).chain(routes.groups.range(..start)).take(DRAWN_MAX);
+    let largest = groups.clone().map(|(_, view)| view.keys.get()).max().unwrap_or(0).max(1);
+    let (mut drawn, mut total) = (GROUP_ONE, 0);
+    for (group, view) in groups {
+        let weight = if view.is_member { view.keys.get() } else { largest };
+        total += weight;
+        if 0 < weight && random.below(total) < weight {
+            drawn = *group;
+        }
+    }
+    drawn
+}
+
+impl Session {
+    /// Takes a command that `route` found to span groups.
+    pub(crate) fn begin_span(
+        &mut self,
+        desk: &mut Desk,
+        (command, op): (&'static Command, Op),
+        args: Args,
+        burst: &Burst,
+    ) -> Taken {
+        if !self.sequence.may_leave(burst.answered) {
+            return Taken::Not(Stop::Waiting);
+        }
+        let routes = desk.groups.routes().expect("only routes name several groups").clone();
+        let work = Work::new(&routes, op, args, &mut desk.random);
+        desk.flush_replies();
+        desk.plans.push(Plan::Span(SpanPlan::begin(op)));
+        let (is_silent, start) = (self.is_silent(), self.planned);
+        let span = Span { command, op, work, routes, is_silent, start, resume_at: 0 };
+        self.continue_span(desk, Box::new(span), args, burst)
+    }
+
+    /// Submits further parts. Keeps `span` in the session unless the command is complete.
+    pub(crate) fn continue_span(
+        &mut self,
+        desk: &mut Desk,
+        mut span: Box<Span>,
+        args: Args,
+        burst: &Burst,
+    ) -> Taken {
+        let error = match self.submit_parts(desk, &mut span, args, burst) {
+            Ok(()) => None,
+            Err(Refusal::Error(error)) => Some(error),
+            Err(Refusal::Wait(stop)) => {
+                self.span = Some(span);
+                return Taken::Not(stop);
+            }
+        };
+        self.end_span(desk, *span, error);
+        Taken::Yes
+    }
+
+    /// Plans the reply. `error` is why the remaining parts were not submitted.
+    pub(crate) fn end_span(&mut self, desk: &mut Desk, span: Span, error: Option<Cow<'static, str>>) {
+        let has_new_routes = desk.groups.routes().is_some_and(|routes| !Arc::ptr_eq(routes, &span.routes));
+        let layout = match span.work {
+            Work::Keys { keys, .. } => Layout::Positions(keys.into_iter().map(|(_, index)| index).collect()),
+            Work::Scan { step, .. } => Layout::Scan { step, has_new_routes },
+            Work::Groups(_) | Work::Draw(_) => Layout::Plain,
+        };
+        desk.plans.push(Plan::Span(SpanPlan::end(End { layout, error, is_silent: span.is_silent })));
+        self.planned += 1;
+    }
+
+    /// Returns `Ok` when no further part is needed. The desk then has space for one more plan.
+    fn submit_parts(
+        &mut self,
+        desk: &mut Desk,
+        span: &mut Span,
+        args: Args,
+        burst: &Burst,
+    ) -> Result<(), Refusal> {
+        loop {
+            if !desk.has_room() {
+                return Err(Refusal::Wait(Stop::Full));
+            }
+            if span.start < self.flow.last_decisive() {
+                return Ok(());
+            }
+            let routes = desk.groups.routes().expect("a span has routes");
+            let unanswered = self.planned - burst.answered.max(span.start);
+            match (span.work.next(), &span.work) {
+                (Some(_), _) if PARTS_MAX <= unanswered => {
+                    span.resume_at = self.planned - PARTS_MAX / 2;
+                    return Err(Refusal::Wait(Stop::Waiting));
+                }
+                (Some(group), _) if routes.groups.contains_key(&group) => {
+                    self.submit_part(desk, span, group, args, burst)?;
+                    span.work.advance(group);
+                }
+                // A dropped group has no keys to count, list or delete.
+                (Some(group), Work::Groups(_) | Work::Draw(_)) => span.work.advance(group),
+                (Some(_), _) => return Err(Refusal::Error(DROPPED.into())),
+                (None, Work::Keys { .. }) => return Ok(()),
+                (None, _) if 0 < unanswered => {
+                    span.resume_at = self.planned;
+                    return Err(Refusal::Wait(Stop::Waiting));
+                }
+                (None, Work::Draw(_)) => {
+                    (span.work, span.routes) = (Work::groups(routes, None, span.op, args), routes.clone());
+                }
+                (None, Work::Groups(_)) if !Arc::ptr_eq(routes, &span.routes) => {
+                    span.work = Work::groups(routes, Some(&span.routes), span.op, args);
+                    span.routes = routes.clone();
+                }
+                (None, _) => return Ok(()),
+            }
+        }
+    }
+
+    fn submit_part(
+        &mut self,
+        desk: &mut Desk,
+        span: &Span,
+        group: GroupId,
+        args: Args,
+        burst: &Burst,
+    ) -> Result<(), Refusal> {
+        let handle = desk.groups.select(group);
+        if let Some(error) = desk.refusal(handle, span.command, span.op) {
+            return Err(Refusal::Error(error));
+        }
+        let part = Submission { handle, op: span.op, bytes: 0, cost: Cost::default(), is_part: true };
+        match &span.work {
+            Work::Keys { keys, next } => {
+                let keys = keys_of(&keys[*next..], group).iter();
+                self.submit_sized(desk, part, keys.map(|(_, index)| args.at(1 + *index as usize)), burst)
+            }
+            Work::Groups(_) | Work::Draw(_) => self.submit_sized(desk, part, args.from(1), burst),
+            // Any linearizable read confirms the routes, and this is the cheapest.
+            Work::Scan { step, .. } if step.confirms => {
+                self.submit_sized(desk, Submission { op: Op::Dbsize, ..part }, empty(), burst)
+            }
+            Work::Scan { step, next } => {
+                let cursor = if *next == 0 { step.within } else { 0 }.to_string();
+                let options = args.from(2).map(|option| -> &[u8] { option });
+                self.submit_sized(desk, part, once(cursor.as_bytes()).chain(options), burst)
+            }
+        }
+    }
+
+    /// Fills in the sizes of a part, which never adds to a store, and submits it.
+    fn submit_sized<'a>(
+        &mut self,
+        desk: &mut Desk,
+        part: Submission,
+        args: impl Iterator<Item = &'a [u8]> + Clone,
+        burst: &Burst,
+    ) -> Result<(), Refusal> {
+        let cost = Cost { growth: 0, reply: desk.groups[part.handle].largest.reply(part.op, args.clone()) };
+        self.submit(desk, Submission { bytes: batch_bytes(args.clone()), cost, ..part }, args, burst)
+    }
+}

@@ -1,0 +1,283 @@
+//! [`Subscribers`]: the subscriptions of one front end's connections, and the messages on their way to them.
+//!
+//! Messages are gathered per connection during a turn, and then become plans. So they keep their place among its replies.
+
+use super::Identity;
+use crate::options::Options;
+use crate::replies::outbox::{COPIED_BYTES_MAX, SEND_BYTES_MAX};
+use crate::replies::plan::{Flow, Plan};
+use crate::shared::hub::{Hub, Message, Topic};
+use bytes::Bytes;
+use quorate_resp::acl::Budget;
+use quorate_resp::glob::Pattern;
+use quorate_resp::reply::{Version, Writer};
+use quorate_runtime::config::units::show_size;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// The memory of all subscriptions of a front end, and what one counts beside its name.
+pub(crate) const SUBSCRIBED_BYTES_MAX: usize = 128 << 20;
+const SUBSCRIPTION_BYTES: usize = 192;
+/// A turn delivers no further message after this much work, in bytes copied or compared.
+const WORK_PER_TURN: usize = 1 << 20;
+/// The work of finding a subscriber or of trying a pattern.
+const STEP_WORK: usize = 64;
+
+struct Subscriber {
+    flow: Arc<Flow>,
+    /// By `Topic`. Invariant: not all are empty.
+    names: [BTreeSet<Bytes>; 3],
+    /// Messages that are not yet plans: first `parts`, then `small`.
+    parts: VecDeque<Bytes>,
+    small: Vec<u8>,
+    bytes: u64,
+}
+
+impl Subscriber {
+    fn push(&mut self, message: &Bytes) {
+        self.bytes += message.len() as u64;
+        if message.len() < COPIED_BYTES_MAX {
+            return self.small.extend_from_slice(message);
+        }
+        self.close_small();
+        self.parts.push_back(message.clone());
+    }
+    fn close_small(&mut self) {
+        if !self.small.is_empty() {
+            self.parts.push_back(std::mem::take(&mut self.small).into());
+        }
+    }
+
+    /// Why a message of `len` bytes is one too many. `unsent` is that of all connections. A subscriber that has caught up takes any.
+    fn overflow(&self, len: usize, options: &Options, unsent: u64) -> Option<String> {
+        let behind = self.bytes + self.flow.queued() + self.flow.unsent();
+        if 0 < behind && options.subscriber_bytes_max < behind + len as u64 {
+            let limit = show_size(options.subscriber_bytes_max);
+            return Some(format!("its unread messages exceed client.subscriber_bytes_max ({limit})"));
+        }
+        (options.unsent_bytes_total_max < unsent && (SEND_BYTES_MAX as u64) < behind).then(|| {
+            let limit = show_size(options.unsent_bytes_total_max);
+            format!("it is behind with its messages, and the unread replies of all clients exceed {limit}")
+        })
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Subscribers {
+    by_seat: BTreeMap<u32, Subscriber>,
+    /// The seats that subscribe to each name, by `Topic`.
+    by_name: [BTreeMap<Bytes, BTreeSet<u32>>; 3],
+    bytes: usize,
+    /// Messages from the hub that are not yet delivered.
+    pub messages: VecDeque<Message>,
+    /// If the first of them is partly delivered: the last pattern that was tried, and its `encode_tail`.
+    progress: Option<(Bytes, Option<Bytes>)>,
+    /// The seats that have messages which are not yet plans.
+    pub ready: BTreeSet<u32>,
+    /// The seats that are to be disconnected, and why. They get no further message.
+    pub failed: BTreeMap<u32, String>,
+}
+
+impl Subscribers {
+    /// Whether a turn has nothing to do here.
+    #[inline]
+    pub fn is_idle(&self) -> bool {
+        self.messages.is_empty() && self.ready.is_empty() && self.failed.is_empty()
+    }
+    /// The number of a seat's subscriptions, by `Topic`.
+    pub fn counts(&self, seat: u32) -> [usize; 3] {
+        self.by_seat.get(&seat).map_or([0; 3], |subscriber| subscriber.names.each_ref().map(BTreeSet::len))
+    }
+    pub fn names(&self, seat: u32, topic: Topic) -> Vec<Bytes> {
+        let names = self.by_seat.get(&seat).map(|subscriber| &subscriber.names[topic as usize]);
+        names.into_iter().flatten().cloned().collect()
+    }
+    pub fn has_space<'a>(&self, names: impl Iterator<Item = &'a [u8]>) -> bool {
+        self.bytes + names.map(|name| name.len() + SUBSCRIPTION_BYTES).sum::<usize>() <= SUBSCRIBED_BYTES_MAX
+    }
+
+    pub fn add(
+        &mut self,
+        (hub, shard): (&Hub, u8),
+        (seat, flow): (u32, &Arc<Flow>),
+        topic: Topic,
+        name: &[u8],
+    ) {
+        let subscriber = self.by_seat.entry(seat).or_insert_with(|| Subscriber {
+            flow: flow.clone(),
+            names: Default::default(),
+            parts: VecDeque::new(),
+            small: Vec::new(),
+            bytes: 0,
+        });
+        let name = Bytes::copy_from_slice(name);
+        if subscriber.names[topic as usize].insert(name.clone()) {
+            self.bytes += name.len() + SUBSCRIPTION_BYTES;
+            self.by_name[topic as usize].entry(name.clone()).or_default().insert(seat);
+            *hub.interests().subscribed[topic as usize].entry(name).or_default() += 1;
+            hub.set_has_subscribers(shard, true);
+        }
+    }
+
+    pub fn remove(&mut self, (hub, shard): (&Hub, u8), seat: u32, topic: Topic, name: &[u8]) {
+        let Some(subscriber) = self.by_seat.get_mut(&seat) else { return };
+        if !subscriber.names[topic as usize].remove(name) {
+            return;
+        }
+        if subscriber.names.iter().all(BTreeSet::is_empty) {
+            self.by_seat.remove(&seat);
+            self.ready.remove(&seat);
+            hub.set_has_subscribers(shard, !self.by_seat.is_empty());
+        }
+        self.bytes -= name.len() + SUBSCRIPTION_BYTES;
+        let seats = &mut self.by_name[topic as usize];
+        if seats.get_mut(name).is_some_and(|seats| seats.remove(&seat) && seats.is_empty()) {
+            seats.remove(name);
+        }
+        let counts = &mut hub.interests().subscribed[topic as usize];
+        match counts.get_mut(name) {
+            Some(count @ 2..) => *count -= 1,
+            _ => drop(counts.remove(name)),
+        }
+    }
+
+    pub fn remove_all(&mut self, hub: (&Hub, u8), seat: u32) {
+        for topic in [Topic::Channel, Topic::Pattern, Topic::ShardChannel] {
+            self.names(seat, topic).iter().for_each(|name| self.remove(hub, seat, topic, name));
+        }
+    }
+
+    /// Gives up all subscribers, because they have missed messages.
+    pub fn fail_all(&mut self) {
+        self.messages.clear();
+        self.progress = None;
+        let why = "this node has skipped messages, because it fell behind or installed a snapshot";
+        self.failed.extend(self.by_seat.keys().map(|seat| (*seat, why.to_string())));
+    }
+
+    /// Hands a turn's share of `messages` to their subscribers. Returns how many messages it has worked on.
+    pub fn deliver(&mut self, directory: &[Option<Identity>], options: &Options, unsent: u64) -> usize {
+        let Subscribers { by_seat, by_name, messages, progress, ready, failed, .. } = self;
+        let mut delivery =
+            Delivery { by_seat, ready, failed, directory, options, unsent, work: 0, tail: None };
+        let mut count = 0;
+        while delivery.work < WORK_PER_TURN
+            && let Some(message) = messages.front()
+        {
+            let (after, tail) = progress.take().unzip();
+            (count, delivery.work, delivery.tail) = (count + 1, delivery.work + STEP_WORK, tail.flatten());
+            if let Some(seats) =
+                by_name[message.topic as usize].get(&message.channel).filter(|_| after.is_none())
+            {
+                delivery.send(message, None, seats);
+            }
+            let patterns = by_name[Topic::Pattern as usize]
+                .range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+            for (name, seats) in patterns.take_while(|_| message.topic == Topic::Channel) {
+                delivery.try_pattern(message, name, seats);
+                if WORK_PER_TURN <= delivery.work {
+                    *progress = Some((name.clone(), delivery.tail));
+                    return count;
+                }
+            }
+            messages.pop_front();
+        }
+        count
+    }
+
+    /// The next plan of a seat that is `ready`. The caller must hand it on.
+    pub fn next_plan(&mut self, seat: u32) -> Option<Plan> {
+        let subscriber = self.by_seat.get_mut(&seat)?;
+        subscriber.close_small();
+        let bytes = subscriber.parts.pop_front()?;
+        if subscriber.parts.is_empty() {
+            self.ready.remove(&seat);
+        }
+        subscriber.bytes -= bytes.len() as u64;
+        subscriber.flow.add_queued(bytes.len() as u64);
+        Some(Plan::Local { bytes, count: 0 })
+    }
+}
+
+/// One turn of delivering messages.
+struct Delivery<'a> {
+    by_seat: &'a mut BTreeMap<u32, Subscriber>,
+    ready: &'a mut BTreeSet<u32>,
+    failed: &'a mut BTreeMap<u32, String>,
+    directory: &'a [Option<Identity>],
+    options: &'a Options,
+    unsent: u64,
+    work: usize,
+    /// `encode_tail` of the current message, once somebody has got it.
+    tail: Option<Bytes>,
+}
+
+impl Delivery<'_> {
+    fn try_pattern(&mut self, message: &Message, name: &[u8], seats: &BTreeSet<u32>) {
+        let pattern = Pattern::new(name);
+        if pattern.matches(&message.channel) {
+            self.send(message, Some(name), seats);
+        } else if pattern.is_too_costly() {
+            let why = "comparing one of its patterns with a channel takes too long; use a shorter pattern";
+            self.failed.extend(seats.iter().map(|seat| (*seat, why.to_string())));
+        }
+        self.work += STEP_WORK + pattern.steps();
+    }
+
+    fn send(&mut self, message: &Message, pattern: Option<&[u8]>, seats: &BTreeSet<u32>) {
+        let (key, mut heads) = (message.notified_key(), [None, None]);
+        for seat in seats {
+            self.work += STEP_WORK;
+            let Some(subscriber) = self.by_seat.get_mut(seat).filter(|_| !self.failed.contains_key(seat))
+            else {
+                continue;
+            };
+            let Some(payload) = &message.payload else {
+                self.failed
+                    .insert(*seat, "a message for it was too long to be relayed from another group".into());
+                continue;
+            };
+            let identity = self.directory[*seat as usize].as_ref();
+            let account = identity.and_then(|identity| identity.account.as_ref());
+            if key.zip(account).is_some_and(|(key, account)| !account.user.may_read(key, &Budget::default()))
+            {
+                continue;
+            }
+            let version = identity.map_or(Version::Resp2, |identity| identity.version);
+            let head =
+                heads[version as usize].get_or_insert_with(|| encode_head(message.topic, pattern, version));
+            let tail = self.tail.get_or_insert_with(|| encode_tail(&message.channel, payload));
+            self.work += head.len() + tail.len();
+            if let Some(why) = subscriber.overflow(head.len() + tail.len(), self.options, self.unsent) {
+                self.failed.insert(*seat, why);
+            } else {
+                subscriber.push(head);
+                subscriber.push(tail);
+                self.ready.insert(*seat);
+            }
+        }
+    }
+}
+
+fn encode_head(topic: Topic, pattern: Option<&[u8]>, version: Version) -> Bytes {
+    let mut bytes = Vec::with_capacity(48 + pattern.map_or(0, <[u8]>::len));
+    let mut out = Writer::new(&mut bytes, version);
+    out.push(3 + usize::from(pattern.is_some()));
+    out.bulk(match (pattern, topic) {
+        (Some(_), _) => b"pmessage",
+        (None, Topic::ShardChannel) => b"smessage",
+        (None, _) => b"message",
+    });
+    pattern.into_iter().for_each(|pattern| out.bulk(pattern));
+    bytes.into()
+}
+
+/// All subscribers share this part, so a long message takes its memory once however many patterns match it.
+fn encode_tail(channel: &[u8], payload: &[u8]) -> Bytes {
+    let mut bytes = Vec::with_capacity(48 + channel.len() + payload.len());
+    let mut out = Writer::new(&mut bytes, Version::Resp2);
+    out.bulk(channel);
+    out.bulk(payload);
+    bytes.into()
+}

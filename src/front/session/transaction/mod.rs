@@ -1,0 +1,374 @@
+//! `MULTI`, `EXEC`, `DISCARD` and `WATCH` of one connection.
+//!
+//! Commands after `MULTI` are queued here and enter the log as one `EXEC` command (`resp::transaction`), staged if it is large.
+//! Nothing of a transaction leaves this
+//! node before `EXEC`, so one that is refused or discarded has no effect. The store keeps the watched keys; a connection only keeps the token
+//! of its last `WATCH`.
+//!
+//! A transaction runs in one group: that of its watched keys and queued commands, or group 1 if it has no keys.
+
+use super::acl::commands::is_change;
+use super::groups::{FIRST, Handle};
+use super::local::{self, pubsub};
+use super::route::{CROSS_TRANSACTION, owner};
+use super::upload::is_large;
+use super::{Burst, Desk, OUT_OF_MEMORY, Refusal, Session, Stop, Submission, Taken};
+use crate::arguments::Args;
+use crate::batching::gather::Cost;
+use crate::batching::reply_size::{self, Largest, batch_bytes};
+use quorate_core::base::{GroupId, Number, level};
+use quorate_core::limits::{ARGUMENTS_MAX, BATCH_BYTES_MAX, REPLY_BYTES_MAX};
+use quorate_resp::Op;
+use quorate_resp::batch::{Frames, write_frame_part};
+use quorate_resp::command::{Command, Group, Kind, Local};
+use quorate_resp::named::Name;
+use quorate_resp::transaction::{EXEC_OVERHEAD, LITERAL, TIME, Ticket};
+use std::iter::once;
+
+/// A connection between `MULTI` and `EXEC`.
+#[derive(Debug)]
+pub(crate) enum Transaction {
+    Open(Queue),
+    /// A command could not be queued. As in Redis, later ones are answered `QUEUED` and `EXEC` fails.
+    Failed,
+    /// `MULTI` itself was refused. A client may have sent the commands without waiting for that reply, so they are refused too.
+    Refused,
+}
+
+/// The queued commands.
+#[derive(Debug)]
+pub(crate) struct Queue {
+    steps: Vec<u8>,
+    count: usize,
+    /// The bytes at the end of `steps` that belong to a command which is partly copied.
+    partial: usize,
+    /// The group of the queued keys, by the routes of `Groups::version` `version`.
+    group: Option<GroupId>,
+    version: u64,
+    /// Bytes queued by all connections. This queue's share is taken off when it is dropped, also with its connection.
+    total: Number,
+}
+
+impl Drop for Queue {
+    fn drop(&mut self) {
+        self.total.set(self.total.get() - self.steps.len() as u64);
+    }
+}
+
+impl Transaction {
+    /// The queued commands, as in a batch.
+    pub fn steps(&self) -> &[u8] {
+        if let Transaction::Open(queue) = self { &queue.steps } else { &[] }
+    }
+    /// How many commands are queued.
+    pub fn queued(&self) -> usize {
+        if let Transaction::Open(queue) = self { queue.count } else { 0 }
+    }
+}
+
+/// The bytes of a command that are queued in one turn.
+const COPIED_BYTES_MAX: usize = 4 << 20;
+
+const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
+const AFTER_REFUSAL: &str = "ERR command not executed, because MULTI was refused; send DISCARD to continue";
+const NOT_ALLOWED: &str = "ERR Command not allowed inside a transaction";
+const TOO_MANY: &str = "OVERLOADED the open transactions of this node use too much memory; try again later";
+
+/// Whether a command runs at once after `MULTI`, instead of being queued.
+pub(crate) fn ends_transaction(command: &Command) -> bool {
+    matches!(command.kind, Kind::Data(Op::Exec) | Kind::Local(Local::Discard | Local::Reset | Local::Quit))
+}
+
+impl Session {
+    pub(crate) fn multi(&mut self, desk: &mut Desk) {
+        // A node that is loading has not reached the current level yet. Redis accepts MULTI then, and EXEC checks again.
+        if let Some(error) =
+            desk.groups[FIRST].level_refusal("multi", level::TRANSACTIONS).filter(|_| !desk.loading)
+        {
+            self.transaction = Some(Transaction::Refused);
+            return self.error(desk, &error);
+        }
+        let (version, total) = (desk.groups.version(), desk.queued_bytes.clone());
+        let queue = Queue { steps: Vec::new(), count: 0, partial: 0, group: None, version, total };
+        self.transaction = Some(Transaction::Open(queue));
+        self.reply(desk, |out| out.ok());
+    }
+
+    pub(crate) fn discard(&mut self, desk: &mut Desk) {
+        if self.transaction.is_none() {
+            return self.error(desk, "ERR DISCARD without MULTI");
+        }
+        self.end_transaction();
+        self.reply(desk, |out| out.ok());
+    }
+
+    pub(crate) fn end_transaction(&mut self) {
+        (self.transaction, self.watch) = (None, 0);
+    }
+
+    /// The group to which the watched keys and the queued commands bind the transaction. Fails if new routes have separated them.
+    pub(crate) fn transaction_group(&mut self, desk: &Desk) -> Result<Option<GroupId>, &'static str> {
+        let version = desk.groups.version();
+        let watched =
+            self.watched.filter(|(_, at)| self.watch != 0 && *at == version).map(|(group, _)| group);
+        let (Some(Transaction::Open(queue)), Some(routes)) = (&mut self.transaction, desk.groups.routes())
+        else {
+            return Ok(watched);
+        };
+        if queue.version != version {
+            let mut groups = Frames::new(&queue.steps)
+                .filter_map(|step| step.command().filter(|step| step.op.group() != Group::Pubsub))
+                .map(|step| owner(&routes.router, step.op, step.args()));
+            let first = groups.next();
+            if first.is_some_and(|first| first.is_none() || groups.any(|other| other != first)) {
+                return Err(CROSS_TRANSACTION);
+            }
+            (queue.group, queue.version) = (first.flatten(), version);
+        }
+        Ok(queue.group.or(watched))
+    }
+
+    /// After a change of the routes, a watched key may belong to a group that does not know of the watch. So the watch fails.
+    fn check_watched_group(&mut self, desk: &mut Desk) {
+        if self.watch != 0 && self.watched.take_if(|(_, at)| *at != desk.groups.version()).is_some() {
+            self.fail_watch(desk);
+        }
+    }
+
+    /// Answers a command that is not executed or queued. An open transaction will fail.
+    #[cold]
+    pub(crate) fn reject(&mut self, desk: &mut Desk, command: Option<&Command>, error: &str) {
+        match (command.map(|command| command.kind), &self.transaction) {
+            (Some(Kind::Data(Op::Exec)), _) => return self.abort(desk, error),
+            (_, Some(Transaction::Open(_))) => self.transaction = Some(Transaction::Failed),
+            _ => {}
+        }
+        self.error(desk, error);
+    }
+
+    /// The client may not have waited for the reply to a `WATCH` that is refused. The store never sees this token, so `EXEC` returns nil.
+    pub(crate) fn fail_watch(&mut self, desk: &mut Desk) {
+        self.watched = self.watched.filter(|_| self.watch != 0);
+        desk.watches += 1;
+        self.watch = desk.watches;
+    }
+
+    fn abort(&mut self, desk: &mut Desk, error: &str) {
+        self.end_transaction();
+        let cause = error.strip_prefix("ERR ").unwrap_or(error);
+        self.error(desk, &format!("EXECABORT Transaction discarded because of: {cause}"));
+    }
+
+    /// Takes a valid command after `MULTI`. `handle` is its group, if it is for the store.
+    pub(crate) fn queue(&mut self, desk: &mut Desk, command: &Command, handle: Handle, args: Args) -> Taken {
+        let misplaced = match command.kind {
+            _ if matches!(self.transaction, Some(Transaction::Refused)) => Some(AFTER_REFUSAL),
+            Kind::Local(Local::Multi) => Some("ERR MULTI calls can not be nested"),
+            Kind::Data(Op::Watch) => Some("ERR WATCH inside MULTI is not allowed"),
+            _ => None,
+        };
+        if let Some(error) = misplaced {
+            self.error(desk, error);
+            return Taken::Yes;
+        }
+        let queued = match command.kind {
+            // Any group can publish, so this does not bind the transaction to one.
+            Kind::Data(op @ (Op::Publish | Op::Spublish)) => {
+                let mut count = String::new();
+                let arguments = pubsub::counted(desk, op, args, &mut count);
+                self.push(desk, op as u8, arguments)
+            }
+            Kind::Data(op) => {
+                let (size, group) = ((batch_bytes(args.from(1)), args.len()), &desk.groups[handle]);
+                if let Some(Transaction::Open(queue)) = &mut self.transaction {
+                    queue.group = Some(group.id);
+                }
+                if group.is_full_by(group.largest.growth(op, size, args.from(1))) {
+                    desk.counters.refused_memory += 1;
+                    Err(OUT_OF_MEMORY.to_string())
+                } else {
+                    self.push(desk, op as u8, args.from(1))
+                }
+            }
+            Kind::Local(Local::Time) => self.push(desk, TIME, std::iter::empty()),
+            Kind::Local(Local::Unwatch) => self.push(desk, LITERAL, once(&b"+OK\r\n"[..])),
+            Kind::Local(what) => {
+                self.rehearse(desk, what, args).and_then(|reply| self.push(desk, LITERAL, once(&reply[..])))
+            }
+        };
+        match queued {
+            Ok(()) if matches!(&self.transaction, Some(Transaction::Open(queue)) if 0 < queue.partial) => {
+                desk.queued_parts += 1;
+                return Taken::Not(Stop::Budget);
+            }
+            Ok(()) => self.reply(desk, |out| out.simple("QUEUED")),
+            Err(error) => self.reject(desk, None, &error),
+        }
+        Taken::Yes
+    }
+
+    /// The reply to a local command, to be sent as part of the reply to `EXEC`.
+    fn rehearse(&mut self, desk: &mut Desk, what: Local, args: Args) -> Result<Vec<u8>, String> {
+        // These change the connection or its messages. Only the store knows whether the transaction runs, so they could not be part of it.
+        let sets_client = ["SETNAME", "SETINFO", "REPLY", "ORDER"].iter().any(|name| args.is(1, name))
+            || (args.is(1, "READMODE") || args.is(1, "WRITEMODE")) && 2 < args.len();
+        let sets_events = what == Local::Config && args.is(1, "SET") && args.is(2, "notify-keyspace-events");
+        let subscribes = pubsub::change_of(what).is_some() || sets_events;
+        let sets_user = matches!(what, Local::Auth | Local::Hello) || what == Local::Acl && is_change(args);
+        if sets_user || subscribes || what == Local::Client && sets_client {
+            return Err(NOT_ALLOWED.to_string());
+        }
+        self.captured = Some(Vec::new());
+        local::answer(what, self, desk, args);
+        let reply = self.captured.take().unwrap_or_default();
+        // Redis checks a subcommand's name and arity when it queues it.
+        let is_invalid = reply.starts_with(b"-ERR unknown subcommand")
+            || what != Local::Ping && reply.starts_with(b"-ERR wrong number of arguments");
+        if is_invalid { Err(String::from_utf8_lossy(&reply[1..]).trim_end().to_string()) } else { Ok(reply) }
+    }
+
+    /// Queues a command, or the next part of a large one.
+    fn push<'a>(
+        &mut self,
+        desk: &mut Desk,
+        opcode: u8,
+        args: impl Iterator<Item = &'a [u8]> + Clone,
+    ) -> Result<(), String> {
+        let Some(Transaction::Open(queue)) = &mut self.transaction else { return Ok(()) };
+        let bytes = batch_bytes(args.clone()) - queue.partial;
+        let (limit, why) = match desk.groups[FIRST].view.level.get() {
+            level::FIRST..level::GROUPS if ARGUMENTS_MAX < args.clone().count() => {
+                return Err(format!(
+                    "ERR a command of more than {ARGUMENTS_MAX} arguments needs feature level 3; split it"
+                ));
+            }
+            level::FIRST..level::GROUPS => (BATCH_BYTES_MAX, "the limit below feature level 3"),
+            _ => (desk.options.limits.command_bytes_max, "this limit follows client.bulk_bytes_max"),
+        };
+        if limit < EXEC_OVERHEAD + queue.steps.len() + bytes {
+            return Err(format!(
+                "ERR the transaction exceeds {limit} bytes at command {} ({why}); split it, or send a pipeline without MULTI \
+                 (redis-py: pipeline(transaction=False))",
+                queue.count + 1
+            ));
+        }
+        if (desk.options.partial_bytes_max as u64) < queue.total.get() + bytes as u64 {
+            desk.counters.refused_overload += 1;
+            return Err(TOO_MANY.to_string());
+        }
+        // The reply to a local command could differ in the next turn.
+        let copied = if opcode == LITERAL { bytes } else { bytes.min(COPIED_BYTES_MAX) };
+        let part = queue.partial..queue.partial + copied;
+        write_frame_part(&mut queue.steps, (opcode, self.version.flags()), args, part.clone());
+        queue.total.add(copied as u64);
+        queue.partial = if copied < bytes { part.end } else { 0 };
+        queue.count += usize::from(copied == bytes);
+        Ok(())
+    }
+
+    pub(crate) fn exec(
+        &mut self,
+        desk: &mut Desk,
+        handle: Handle,
+        name: Option<Name>,
+        burst: &Burst,
+    ) -> Taken {
+        let queue = match self.transaction.take() {
+            Some(Transaction::Open(queue)) => queue,
+            Some(Transaction::Failed | Transaction::Refused) => {
+                self.end_transaction();
+                self.error(desk, ABORTED);
+                return Taken::Yes;
+            }
+            None => {
+                self.error(desk, "ERR EXEC without MULTI");
+                return Taken::Yes;
+            }
+        };
+        if let Some(error) = desk.groups[handle].level_refusal("exec", Op::Exec.level()) {
+            self.abort(desk, &error);
+            return Taken::Yes;
+        }
+        if self.watch != 0 && self.flow.answered() < self.last_watch {
+            self.transaction = Some(Transaction::Open(queue));
+            return Taken::Not(Stop::Waiting);
+        }
+        // A WATCH with an unknown outcome can take effect after the reads that it should protect, and so miss a write between them.
+        if self.watch != 0 && self.before_watch < self.flow.last_uncertain() {
+            self.fail_watch(desk);
+        }
+        self.check_watched_group(desk);
+        let ticket = self.ticket(desk, self.watch).encode();
+        let bytes = EXEC_OVERHEAD + queue.steps.len();
+        let cost = cost(&mut desk.groups[handle].largest, &queue.steps);
+        let exec = Submission { handle, op: Op::Exec, bytes, cost, is_part: false };
+        let args = [&ticket[..], &queue.steps].into_iter();
+        let submitted = match name {
+            Some(name) => self.submit_as(desk, name, exec, args, burst),
+            None => self.submit(desk, exec, args, burst),
+        };
+        match submitted {
+            Ok(()) => self.end_transaction(),
+            Err(Refusal::Error(error)) => self.abort(desk, &error),
+            Err(Refusal::Wait(stop)) => {
+                self.transaction = Some(Transaction::Open(queue));
+                return Taken::Not(stop);
+            }
+        }
+        Taken::Yes
+    }
+
+    /// A group sees all front ends of a node as one, so the connection's index includes the shard.
+    fn ticket(&self, desk: &Desk, token: u64) -> Ticket {
+        Ticket { connection: u32::from(desk.shard) << 24 | self.seat, token }
+    }
+
+    pub(crate) fn watch(&mut self, desk: &mut Desk, handle: Handle, args: Args, burst: &Burst) -> Taken {
+        self.check_watched_group(desk);
+        let token = desk.watches + 1;
+        let tickets = self.ticket(desk, token).encode_after(self.watch);
+        let arguments = once(&tickets[..]).chain(args.from(1).map(|key| -> &[u8] { key }));
+        let cost = Cost { growth: 0, reply: reply_size::SMALL_BYTES };
+        let bytes = batch_bytes(arguments.clone());
+        if self.watch == 0 {
+            self.before_watch = self.planned;
+        }
+        if is_large(bytes, &arguments) {
+            self.error(desk, &format!("ERR WATCH exceeds {BATCH_BYTES_MAX} bytes or {ARGUMENTS_MAX} arguments; watch fewer keys at once"));
+        } else {
+            let watch = Submission { handle, op: Op::Watch, bytes, cost, is_part: false };
+            match self.submit(desk, watch, arguments, burst) {
+                Ok(()) => self.last_watch = self.planned,
+                Err(Refusal::Error(error)) => self.error(desk, &error),
+                Err(Refusal::Wait(stop)) => return Taken::Not(stop),
+            }
+        }
+        (desk.watches, self.watch) = (token, token);
+        self.watched = Some((desk.groups[handle].id, desk.groups.version()));
+        Taken::Yes
+    }
+}
+
+/// What the steps can add to the store, and how long their reply can be.
+fn cost(largest: &mut Largest, steps: &[u8]) -> Cost {
+    /// The reply of TIME.
+    const TIME_BYTES: usize = 64;
+    let mut cost = Cost { growth: 0, reply: reply_size::SMALL_BYTES };
+    for step in Frames::new(steps) {
+        let Some(command) = step.command() else {
+            cost.reply += step.args().next().map_or(TIME_BYTES, <[u8]>::len) as u64;
+            continue;
+        };
+        let (op, args) = (command.op, command.args());
+        // These can return all that earlier steps have written.
+        let lists = matches!(op, Op::Hgetall | Op::Hkeys | Op::Hvals | Op::Hscan | Op::Scan | Op::Keys);
+        cost.reply += largest.reply(op, args.clone()) + if lists { cost.growth } else { 0 };
+        let bytes = batch_bytes(args.clone());
+        cost.growth += largest.growth(op, (bytes, 1 + command.argument_count()), args.clone());
+        largest.note(bytes, op, args);
+    }
+    Cost { reply: cost.reply.min(REPLY_BYTES_MAX as u64), ..cost }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,320 @@
+//! Stages a command that does not fit a log entry: sends it in chunks, and then one `STAGED` that runs it (`resp::blob`).
+//!
+//! The command stays at the head of the connection's input meanwhile, and each attempt to submit it sends further chunks. Only a window
+//! of chunks is in flight, so the commands of other clients pass between them. Nothing has an effect before `STAGED`.
+
+use super::groups::Handle;
+use super::{Burst, Desk, OUT_OF_MEMORY, Refusal, Session, Stop, Submission};
+use crate::batching::gather::Cost;
+use crate::batching::reply_size::{SMALL_BYTES, batch_bytes};
+use crate::outcome::Kind as Road;
+use crate::replies::plan::Purpose;
+use bytes::BufMut;
+use quorate_core::base::{GroupId, Instant, level};
+use quorate_core::limits::{ARGUMENTS_MAX, BATCH_BYTES_MAX, BULK_BYTES_MAX, STAGED_COMMAND_BYTES_MAX};
+use quorate_resp::Op;
+use quorate_resp::batch::{Frames, write_frame};
+use quorate_resp::blob::{CHUNK_BYTES, Part, RESERVED_VALUE, Reference, UploadId, is_reference, mark_values};
+use quorate_resp::named::Name;
+use std::borrow::Cow;
+use std::ops::Range;
+use std::time::Duration;
+
+/// The limits of a connection's window, in chunks. It doubles while half of it is answered within `FAST`, and halves beyond `SLOW`, so
+/// that on a slow link or disk neither the chunks nor the commands behind them time out.
+const WINDOW_MIN: u64 = 2;
+pub(crate) const WINDOW_FIRST: u64 = 16;
+const WINDOW_MAX: u64 = 64;
+const FAST: Duration = Duration::from_millis(150);
+const SLOW: Duration = Duration::from_millis(400);
+/// How often a chunk is sent again after a failure of its batch, for example during an election.
+const RETRIES_MAX: u32 = 4;
+
+/// A command whose chunks are being sent.
+#[derive(Debug)]
+pub(crate) struct Upload {
+    id: UploadId,
+    /// Where it goes, and `Groups::version` at its beginning. It begins again if either changes.
+    target: (GroupId, u64),
+    layout: Layout,
+    /// The index of the next chunk.
+    next: usize,
+    /// The hash of the large values of a named command, and the number of chunks in it.
+    fingerprint: Option<(blake3::Hasher, usize)>,
+    /// What the command may add to the store beside its large values.
+    growth: u64,
+    /// Whether the command runs in a full store, so that its chunks must be admitted too.
+    may_pass_limit: bool,
+    /// The connection's `planned` before the chunk at which sending began or began again, and that chunk's index.
+    start: (u64, usize),
+    /// How often it has gone back to that chunk.
+    retries: u32,
+    /// Since when it waits for half of a full window.
+    waiting_since: Option<Instant>,
+    /// It cannot go on before this many of the connection's commands are answered.
+    pub resume_at: u64,
+}
+
+/// A command cut into chunks: first its large values, then `body`.
+#[derive(Debug, Default)]
+struct Layout {
+    /// For each chunk of a value, the argument that holds it and its range there.
+    values: Vec<(usize, Range<usize>)>,
+    /// The encoded command, with references in place of those values.
+    body: Vec<u8>,
+}
+
+type Refused = Cow<'static, str>;
+
+/// Whether a command must be staged. `bytes` is its `batch_bytes`.
+#[inline]
+pub(crate) fn is_large<'a>(bytes: usize, args: &(impl Iterator<Item = &'a [u8]> + Clone)) -> bool {
+    4 * ARGUMENTS_MAX < bytes && (BATCH_BYTES_MAX < bytes || ARGUMENTS_MAX < args.clone().count())
+}
+
+impl Layout {
+    fn of(op: Op, flags: u8, args: &[&[u8]]) -> Result<Layout, Refused> {
+        let mut layout = Layout::default();
+        let name = args.first().filter(|_| op == Op::Once).and_then(|name| Name::decode(name));
+        let (inner, first) = name.map_or((op, 0), |name| (name.op, 1));
+        let mut encoded: Vec<_> = args[..first].iter().copied().map(Cow::Borrowed).collect();
+        if let (Op::Exec, &[ticket, steps]) = (inner, &args[first..]) {
+            encoded.extend([ticket.into(), layout.transaction(first + 1, steps)?.into()]);
+        } else {
+            for (index, (arg, is_value)) in (first..).zip(mark_values(inner, args[first..].iter().copied())) {
+                encoded.push(layout.argument((index, 0), arg, is_value)?);
+            }
+        }
+        check_size(batch_bytes(encoded.iter().map(|arg| &**arg)))?;
+        write_frame(&mut layout.body, op as u8, flags, encoded.iter().map(|arg| &**arg));
+        Ok(layout)
+    }
+
+    /// The steps of a transaction, which are the argument at `index`, with references in place of their large values.
+    fn transaction(&mut self, index: usize, steps: &[u8]) -> Result<Vec<u8>, Refused> {
+        let mut out = Vec::new();
+        for step in Frames::new(steps) {
+            // The reply to a local command is no value, like the arguments of `EXEC`.
+            let op = step.command().map_or(Op::Exec, |command| command.op);
+            let encode = |(arg, is_value): (_, _)| {
+                let offset = <[u8]>::as_ptr(arg).addr() - steps.as_ptr().addr();
+                self.argument((index, offset), arg, is_value)
+            };
+            let args: Vec<_> = mark_values(op, step.args()).map(encode).collect::<Result<_, _>>()?;
+            check_size(out.len() + batch_bytes(args.iter().map(|arg| &**arg)))?;
+            write_frame(&mut out, step.opcode, step.flags, args.iter().map(|arg| &**arg));
+        }
+        Ok(out)
+    }
+
+    /// What stands in the body for `arg`, which lies at `offset` of the argument at `index`.
+    fn argument<'a>(
+        &mut self,
+        (index, offset): (usize, usize),
+        arg: &'a [u8],
+        is_value: bool,
+    ) -> Result<Cow<'a, [u8]>, Refused> {
+        if !is_value && BULK_BYTES_MAX < arg.len() {
+            return Err(not_a_value(arg.len()).into());
+        } else if is_value && is_reference(arg) {
+            return Err(RESERVED_VALUE.into());
+        } else if !is_value || arg.len() <= CHUNK_BYTES {
+            return Ok(arg.into());
+        }
+        let reference = parts(self.values.len(), arg.len());
+        let end = offset + arg.len();
+        self.values
+            .extend((offset..end).step_by(CHUNK_BYTES).map(|at| (index, at..end.min(at + CHUNK_BYTES))));
+        Ok(reference.into())
+    }
+
+    fn chunk<'a>(&'a self, index: usize, args: &[&'a [u8]]) -> Option<&'a [u8]> {
+        match self.values.get(index) {
+            Some((argument, range)) => Some(&args[*argument][range.clone()]),
+            None => self.body.chunks(CHUNK_BYTES).nth(index - self.values.len()),
+        }
+    }
+}
+
+/// A reference to `len` bytes in the chunks of an upload from `first` on.
+fn parts(first: usize, len: usize) -> Vec<u8> {
+    let part = |(chunk, at): (u64, usize)| Part { chunk, len: CHUNK_BYTES.min(len - at) };
+    Reference::encode((first as u64..).zip((0..len).step_by(CHUNK_BYTES)).map(part))
+}
+
+fn check_size(bytes: usize) -> Result<(), Refused> {
+    if bytes <= STAGED_COMMAND_BYTES_MAX {
+        return Ok(());
+    }
+    let error = format!(
+        "ERR apart from its values of more than {CHUNK_BYTES} bytes, the command exceeds the fixed limit of \
+         {STAGED_COMMAND_BYTES_MAX} bytes; split it"
+    );
+    Err(error.into())
+}
+
+pub(crate) fn not_a_value(len: usize) -> String {
+    format!(
+        "ERR an argument of {len} bytes exceeds the fixed limit of {BULK_BYTES_MAX} bytes for keys, fields and options; \
+         client.bulk_bytes_max applies only to values that are stored"
+    )
+}
+
+impl Session {
+    /// Like `submit`, for a command that `is_large`. It waits until all chunks are in the log.
+    #[cold]
+    pub(crate) fn submit_large(
+        &mut self,
+        desk: &mut Desk,
+        command: Submission,
+        args: &[&[u8]],
+        burst: &Burst,
+    ) -> Result<(), Refusal> {
+        let target = (desk.groups[command.handle].id, desk.groups.version());
+        let mut upload = match self.upload.take().filter(|upload| upload.target == target) {
+            Some(upload) => upload,
+            None => Box::new(self.begin_upload(desk, command, args, burst)?),
+        };
+        let outcome = self.send_chunks(desk, command.handle, &mut upload, args, burst).and_then(|()| {
+            let Upload { id, layout, fingerprint, growth, .. } = &*upload;
+            let body = parts(layout.values.len(), layout.body.len());
+            let fingerprint = fingerprint.as_ref().map_or([0; 32], |(hasher, _)| hasher.finalize().into());
+            let args = [&id[..], &body, &fingerprint[..8]].into_iter();
+            let (bytes, cost) = (batch_bytes(args.clone()), Cost { growth: *growth, ..command.cost });
+            self.submit(desk, Submission { op: Op::Staged, bytes, cost, ..command }, args, burst)
+        });
+        match outcome {
+            Ok(()) => desk.counters.staged += 1,
+            Err(Refusal::Wait(_)) => self.upload = Some(upload),
+            Err(Refusal::Error(_)) => {}
+        }
+        outcome
+    }
+
+    fn begin_upload(
+        &mut self,
+        desk: &mut Desk,
+        Submission { handle, op, bytes, cost, .. }: Submission,
+        args: &[&[u8]],
+        burst: &Burst,
+    ) -> Result<Upload, Refusal> {
+        let group = &desk.groups[handle];
+        if group.level_refusal("", level::GROUPS).is_some() {
+            let error = format!(
+                "ERR a command of {bytes} bytes and {} arguments needs feature level {}; until every member is upgraded, the \
+                 limits are {BATCH_BYTES_MAX} bytes and {ARGUMENTS_MAX} arguments (`quorate ctl feature-level` shows which are missing)",
+                args.len(),
+                level::GROUPS
+            );
+            return Err(Refusal::Error(error.into()));
+        }
+        // The outcome of an earlier command can still break the watch, whose token is encoded now.
+        if self.watch != 0 && burst.answered < self.planned {
+            return Err(Refusal::Wait(Stop::Waiting));
+        }
+        if group.is_full_by(cost.growth) {
+            desk.counters.refused_memory += 1;
+            return Err(Refusal::Error(OUT_OF_MEMORY.into()));
+        }
+        let layout = Layout::of(op, self.version.flags(), args).map_err(Refusal::Error)?;
+        let value_bytes: usize = layout.values.iter().map(|(_, range)| range.len()).sum();
+        desk.uploads += 1;
+        let mut id = UploadId::default();
+        let mut out = &mut id[..];
+        out.put_u64_le(desk.view.generation);
+        out.put_u64_le(desk.clock.0);
+        out.put_u64_le(u64::from(desk.shard) << 56 | desk.uploads);
+        Ok(Upload {
+            id,
+            target: (group.id, desk.groups.version()),
+            fingerprint: (op == Op::Once && 0 < value_bytes).then(Default::default),
+            growth: cost.growth.saturating_sub(value_bytes as u64),
+            may_pass_limit: cost.growth == 0 && !desk.groups[handle].largest.is_unmetered,
+            layout,
+            next: 0,
+            start: (self.planned, 0),
+            retries: 0,
+            waiting_since: None,
+            resume_at: 0,
+        })
+    }
+
+    /// Returns `Ok` once every chunk has been stored. The desk then has space for one more command.
+    fn send_chunks(
+        &mut self,
+        desk: &mut Desk,
+        handle: Handle,
+        upload: &mut Upload,
+        args: &[&[u8]],
+        burst: &Burst,
+    ) -> Result<(), Refusal> {
+        if let Some(since) = upload.waiting_since.take() {
+            let waited = desk.now.since(since);
+            let window = if waited < FAST {
+                2 * self.window
+            } else if SLOW < waited {
+                self.window / 2
+            } else {
+                self.window
+            };
+            self.window = window.clamp(WINDOW_MIN, WINDOW_MAX);
+        }
+        self.recover(upload, burst)?;
+        while let Some(chunk) = upload.layout.chunk(upload.next, args) {
+            let unanswered = self.planned - burst.answered.max(upload.start.0);
+            // The window covers the other connections' commands too, but each connection may have one chunk in flight.
+            let is_crowded = self.window * CHUNK_BYTES as u64 <= desk.groups[handle].gather.pending_bytes();
+            let sent = if WINDOW_MAX <= unanswered || 0 < unanswered && is_crowded {
+                Err(Stop::Waiting)
+            } else {
+                let index = (upload.next as u32).to_le_bytes();
+                let growth = if upload.may_pass_limit { 0 } else { chunk.len() as u64 };
+                let cost = Cost { growth, reply: SMALL_BYTES };
+                desk.send_internal((handle, Road::Write), Purpose::Chunk, cost, &[&upload.id, &index, chunk])
+            };
+            match sent {
+                Ok(()) => {}
+                Err(stop) if unanswered == 0 => return Err(Refusal::Wait(stop)),
+                Err(_) => {
+                    // Each attempt parses the command again, so it waits for half of the answers.
+                    (upload.resume_at, upload.waiting_since) =
+                        (self.planned - unanswered / 2, Some(desk.now));
+                    return Err(Refusal::Wait(Stop::Waiting));
+                }
+            }
+            if let Some((hasher, hashed)) = &mut upload.fingerprint
+                && *hashed == upload.next
+                && upload.next < upload.layout.values.len()
+            {
+                hasher.update(chunk);
+                *hashed += 1;
+            }
+            upload.next += 1;
+            self.planned += 1;
+        }
+        upload.resume_at = self.planned;
+        if burst.answered < self.planned { Err(Refusal::Wait(Stop::Waiting)) } else { Ok(()) }
+    }
+
+    /// After an error for a chunk: waits for the later ones, and then goes back to it or gives up.
+    fn recover(&mut self, upload: &mut Upload, burst: &Burst) -> Result<(), Refusal> {
+        let mut failed = self.flow.chunk_error();
+        if failed.is_some() && burst.answered < self.planned {
+            upload.resume_at = self.planned;
+            return Err(Refusal::Wait(Stop::Waiting));
+        }
+        // An error before `start` is that of an upload which was given up.
+        let Some((position, error)) = failed.take().filter(|(position, _)| upload.start.0 <= *position)
+        else {
+            return Ok(());
+        };
+        let index = upload.start.1 + (position - upload.start.0) as usize;
+        upload.retries = if index == upload.start.1 { upload.retries + 1 } else { 1 };
+        // With nothing to lose, the command fails as soon as a small one would.
+        if !error.may_retry || index == 0 || RETRIES_MAX < upload.retries {
+            return Err(Refusal::Error(error.text.into()));
+        }
+        (upload.start, upload.next, self.window) = ((self.planned, index), index, WINDOW_MIN);
+        Ok(())
+    }
+}

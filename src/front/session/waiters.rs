@@ -1,0 +1,104 @@
+//! [`Waiters`]: the blocked connections of one front end, and the timers of those that are parked. A parked one costs a turn nothing.
+//!
+//! Blocked reads take nothing away, so a change of a key wakes all of them. They are listed here from before their first attempt, so no
+//! change goes unnoticed. Blocked pops take turns (`hub::Queues`).
+
+use crate::shared::hub::Hub;
+use quorate_core::base::Instant;
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Default)]
+struct Waiter {
+    /// The hashes of a read's keys.
+    keys: BTreeSet<u64>,
+    has_changed: bool,
+    /// An attempt has found nothing. Only then is it shown as blocked, so whoever sees that comes later.
+    is_shown: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Waiters {
+    by_seat: BTreeMap<u32, Waiter>,
+    by_key: BTreeSet<(u64, u32)>,
+    /// Invariant: both have the same pairs.
+    parked: BTreeMap<u32, Instant>,
+    timers: BTreeSet<(Instant, u32)>,
+    /// The seats that were woken and have not run since.
+    pub woken: Vec<u32>,
+}
+
+impl Waiters {
+    pub fn is_shown(&self, seat: u32) -> bool {
+        self.by_seat.get(&seat).is_some_and(|waiter| waiter.is_shown)
+    }
+    /// When the first parked connection must go on.
+    #[inline]
+    pub fn deadline(&self) -> Option<Instant> {
+        self.timers.first().map(|(at, _)| *at)
+    }
+
+    pub fn add(&mut self, (hub, shard): (&Hub, u8), seat: u32, keys: BTreeSet<u64>) {
+        for key in &keys {
+            self.by_key.insert((*key, seat));
+            hub.set_awaited(shard, *key, true);
+        }
+        hub.change(|interests| interests.blocking += 1);
+        self.by_seat.insert(seat, Waiter { keys, ..Waiter::default() });
+    }
+
+    pub fn show(&mut self, hub: &Hub, seat: u32) {
+        if let Some(waiter) = self.by_seat.get_mut(&seat).filter(|waiter| !waiter.is_shown) {
+            waiter.is_shown = true;
+            hub.interests().blocked += 1;
+        }
+    }
+
+    pub fn remove(&mut self, (hub, shard): (&Hub, u8), seat: u32) {
+        self.unpark(seat);
+        let Some(waiter) = self.by_seat.remove(&seat) else { return };
+        hub.change(|interests| {
+            interests.blocking -= 1;
+            interests.blocked -= usize::from(waiter.is_shown);
+        });
+        for key in waiter.keys {
+            self.by_key.remove(&(key, seat));
+            hub.set_awaited(shard, key, false);
+        }
+    }
+
+    /// Whether a key of this read has changed since the last call.
+    pub fn take_change(&mut self, seat: u32) -> bool {
+        self.by_seat.get_mut(&seat).is_some_and(|waiter| std::mem::take(&mut waiter.has_changed))
+    }
+
+    /// The connection runs again when it is woken, and at the latest at `until`.
+    pub fn park(&mut self, seat: u32, until: Instant) {
+        self.unpark(seat);
+        self.parked.insert(seat, until);
+        self.timers.insert((until, seat));
+    }
+
+    pub fn wake(&mut self, seat: u32) {
+        if self.unpark(seat) {
+            self.woken.push(seat);
+        }
+    }
+    /// The key with this hash has changed, or for `None` any key may have.
+    pub fn wake_readers(&mut self, key: Option<u64>) {
+        let readers = self.by_key.range((key.unwrap_or(0), 0)..=(key.unwrap_or(u64::MAX), u32::MAX));
+        for seat in Vec::from_iter(readers.map(|(_, seat)| *seat)) {
+            self.by_seat.entry(seat).and_modify(|waiter| waiter.has_changed = true);
+            self.wake(seat);
+        }
+    }
+    /// Wakes the connections whose time has come.
+    pub fn wake_due(&mut self, now: Instant) {
+        while let Some(&(_, seat)) = self.timers.first().filter(|(at, _)| *at <= now) {
+            self.wake(seat);
+        }
+    }
+
+    fn unpark(&mut self, seat: u32) -> bool {
+        self.parked.remove(&seat).is_some_and(|until| self.timers.remove(&(until, seat)))
+    }
+}

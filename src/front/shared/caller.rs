@@ -1,0 +1,86 @@
+//! [`Caller`]: submits single batches to any group from outside the data plane.
+
+use bytes::Bytes;
+use quorate_core::base::{GroupId, ReadMode};
+use quorate_core::catalog::shard_of;
+use quorate_core::wire::hop::Failure;
+use quorate_runtime::io::driver::Doorbell;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+
+/// The number of calls that may wait for one shard. Further calls fail with [`Failure::Overloaded`].
+pub const CALLS_MAX: usize = 1024;
+
+/// The replies to the commands of one batch.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Replies {
+    /// All replies, encoded as RESP.
+    pub bytes: Bytes,
+    /// The end offset in `bytes` of each command's reply.
+    pub ends: Vec<u32>,
+}
+
+pub(crate) type Callback = Box<dyn FnOnce(Result<Replies, Failure>) + Send>;
+
+pub(crate) struct Call {
+    pub group: GroupId,
+    pub batch: Bytes,
+    pub is_write: bool,
+    pub mode: ReadMode,
+    pub callback: Callback,
+}
+
+/// A handle to the exchange for other threads. All clones are equivalent.
+#[derive(Clone)]
+pub struct Caller {
+    shards: Arc<[Mailbox]>,
+}
+
+/// One shard's queue of calls, and the doorbell of its dispatcher.
+type Mailbox = (SyncSender<Call>, Arc<dyn Doorbell>);
+
+impl Caller {
+    pub(crate) fn new(doorbells: &[Arc<dyn Doorbell>]) -> (Caller, Vec<Receiver<Call>>) {
+        let connect = |doorbell: &Arc<dyn Doorbell>| {
+            let (sender, receiver) = sync_channel(CALLS_MAX);
+            ((sender, doorbell.clone()), receiver)
+        };
+        let (shards, receivers): (Vec<_>, _) = doorbells.iter().map(connect).unzip();
+        (Caller { shards: shards.into() }, receivers)
+    }
+
+    /// Submits `batch`, in `resp::batch` form, to `group`. A write goes through the log, and claims no memory from the group's quota.
+    /// A read uses a read index, or the log if the group verifies replies.
+    ///
+    /// `callback` runs once, on a data-plane thread, so it must not block. It runs inside this call if the batch cannot be queued, and it
+    /// is dropped without running if the node stops first.
+    pub fn call(
+        &self,
+        group: GroupId,
+        batch: Bytes,
+        is_write: bool,
+        callback: impl FnOnce(Result<Replies, Failure>) + Send + 'static,
+    ) {
+        self.send(Call { group, batch, is_write, mode: ReadMode::default(), callback: Box::new(callback) });
+    }
+
+    /// Like [`Caller::call`] for a read, in any mode. The read is linearizable if the group verifies replies or has no replica here.
+    pub fn read(
+        &self,
+        group: GroupId,
+        batch: Bytes,
+        mode: ReadMode,
+        callback: impl FnOnce(Result<Replies, Failure>) + Send + 'static,
+    ) {
+        self.send(Call { group, batch, is_write: false, mode, callback: Box::new(callback) });
+    }
+
+    fn send(&self, call: Call) {
+        let (calls, doorbell) = &self.shards[usize::from(shard_of(call.group, self.shards.len() as u8))];
+        match calls.try_send(call) {
+            Ok(()) => doorbell.ring(),
+            Err(TrySendError::Full(call)) => (call.callback)(Err(Failure::Overloaded)),
+            Err(TrySendError::Disconnected(call)) => (call.callback)(Err(Failure::Draining)),
+        }
+    }
+}

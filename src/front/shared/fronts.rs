@@ -1,0 +1,134 @@
+//! [`Fronts`]: the few numbers that the front ends of a node's shards share.
+
+use super::latencies::Latencies;
+use super::partition::Partition;
+use crate::{Hub, Users};
+use quorate_core::base::Number;
+use quorate_learn::detect::Activity;
+use std::sync::Arc;
+
+/// The node-wide state of all front ends. All clones are the same state.
+#[derive(Clone, Debug)]
+pub struct Fronts {
+    /// Connections that are accepted and not yet closed.
+    open: Number,
+    /// The last client id, which is also the number of connections that were ever served.
+    last_id: Number,
+    refused: Number,
+    /// How many shards have answered and closed all their connections after the node began to drain.
+    drained: Number,
+    /// 1 while healing has stopped the reads of clients, and while it limits their rate.
+    reads_stopped: Number,
+    rate_limited: Number,
+    /// By shard, so that no two threads write the same number for each command.
+    traffic: Arc<[Traffic]>,
+    /// What clients and gradient workers have done, for fault detection.
+    pub activity: Activity,
+    hub: Hub,
+    users: Users,
+    latencies: Arc<Latencies>,
+    partition: Arc<Partition>,
+}
+
+#[derive(Debug, Default)]
+struct Traffic {
+    commands: Number,
+    bytes_in: Number,
+}
+
+impl Fronts {
+    /// The state of a node with `shards` shards and no connections.
+    pub fn new(shards: u8) -> Fronts {
+        Fronts {
+            open: Number::default(),
+            last_id: Number::default(),
+            refused: Number::default(),
+            drained: Number::default(),
+            reads_stopped: Number::default(),
+            rate_limited: Number::default(),
+            traffic: (0..shards).map(|_| Traffic::default()).collect(),
+            activity: Activity::default(),
+            hub: Hub::new(shards),
+            users: Users::default(),
+            latencies: Arc::default(),
+            partition: Arc::default(),
+        }
+    }
+
+    /// Sets whether the front ends refuse the reads of clients, and whether they pause between batches.
+    pub fn restrict(&self, stops_reads: bool, limits_rate: bool) {
+        self.reads_stopped.set(stops_reads.into());
+        self.rate_limited.set(limits_rate.into());
+    }
+    /// Whether the front ends refuse the reads of clients.
+    pub fn are_reads_stopped(&self) -> bool {
+        self.reads_stopped.get() != 0
+    }
+    pub(crate) fn is_rate_limited(&self) -> bool {
+        self.rate_limited.get() != 0
+    }
+
+    /// Which groups this node is cut off from, and the way to its queue of writes.
+    pub fn partition(&self) -> &Partition {
+        &self.partition
+    }
+    pub(crate) fn latencies(&self) -> &Latencies {
+        &self.latencies
+    }
+    /// What carries the stores' events to the front ends.
+    #[inline]
+    pub fn hub(&self) -> &Hub {
+        &self.hub
+    }
+
+    /// The users, as far as this node knows them.
+    #[inline]
+    pub fn users(&self) -> &Users {
+        &self.users
+    }
+
+    pub(crate) fn shards(&self) -> usize {
+        self.traffic.len()
+    }
+
+    /// Counts a new connection as open, unless the node has `connections_max` already.
+    pub(crate) fn admit(&self, connections_max: usize) -> bool {
+        let is_admitted = self.open.add(1) < connections_max as u64;
+        if !is_admitted {
+            self.release();
+            self.refused.add(1);
+        }
+        is_admitted
+    }
+    /// Counts an admitted connection as closed.
+    pub(crate) fn release(&self) {
+        self.open.add(1u64.wrapping_neg());
+    }
+    pub(crate) fn next_id(&self) -> u64 {
+        self.last_id.add(1) + 1
+    }
+    /// Each shard calls this once. Returns whether it was the last.
+    pub(crate) fn finish_drain(&self) -> bool {
+        self.drained.add(1) + 1 == self.shards() as u64
+    }
+    pub(crate) fn publish(&self, shard: u8, commands: u64, bytes_in: u64) {
+        let traffic = &self.traffic[usize::from(shard)];
+        traffic.commands.set(commands);
+        traffic.bytes_in.set(bytes_in);
+    }
+
+    pub(crate) fn open(&self) -> u64 {
+        self.open.get()
+    }
+    pub(crate) fn served(&self) -> u64 {
+        self.last_id.get()
+    }
+    pub(crate) fn refused(&self) -> u64 {
+        self.refused.get()
+    }
+    /// The commands and the bytes that the shards other than `shard` have received.
+    pub(crate) fn traffic_beside(&self, shard: u8) -> (u64, u64) {
+        let others = self.traffic.iter().enumerate().filter(|(other, _)| *other != usize::from(shard));
+        others.fold((0, 0), |sum, (_, of)| (sum.0 + of.commands.get(), sum.1 + of.bytes_in.get()))
+    }
+}

@@ -1,0 +1,11 @@
+//! What the front ends of a node's shards share with each other and with the node.
+
+pub mod caller;
+pub(crate) mod fronts;
+pub(crate) mod hub;
+pub(crate) mod latencies;
+pub mod partition;
+pub(crate) mod quota;
+pub mod routes;
+pub(crate) mod users;
+pub(crate) mod view;

@@ -1,0 +1,52 @@
+//! [`Routes`]: what the front end knows about the groups of its node. The node publishes a new value for each version of the catalog.
+
+use super::partition::Availability;
+use crate::{Extent, Fronts, Verification};
+use quorate_core::base::{GroupId, Number, Tuning};
+use quorate_core::catalog::Router;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The catalog's routing table, and the published numbers of each active group.
+#[derive(Clone, Debug)]
+pub struct Routes {
+    /// Finds the group of a key.
+    pub router: Router,
+    /// The number of shards on each node.
+    pub shards: u8,
+    /// What the front ends of those shards share. It is the same in every version.
+    pub fronts: Fronts,
+    /// Every active group of the catalog, whether this node is a member or not.
+    pub groups: BTreeMap<GroupId, Arc<GroupView>>,
+}
+
+/// One group, as the front ends of a node see it. It is replaced when the group's placement changes.
+#[derive(Clone, Debug)]
+pub struct GroupView {
+    /// Whether this node has a replica. Otherwise it forwards batches to the members, and `extent` is an estimate from past replies.
+    pub is_member: bool,
+    /// The leader, as far as this node knows; 0 for none.
+    pub leader: Number,
+    /// See [`Facts::replicas`](crate::Facts::replicas).
+    pub replicas: Number,
+    /// The sizes of what the group holds.
+    pub extent: Extent,
+    /// The group's memory quota in bytes; 0 for none.
+    pub memory_max: u64,
+    /// The feature level in force.
+    pub level: Number,
+    /// The number of keys in the local replica.
+    pub keys: Number,
+    /// How many of them expire.
+    pub expiring: Number,
+    /// 0 while the local replica is replaying its log.
+    pub loaded: Number,
+    /// 1 while the local replica is being repaired, and serves no reads.
+    pub repairing: Number,
+    /// What decides how it is served during a partition.
+    pub availability: Availability,
+    /// Set if the node adapts.
+    pub tuning: Option<Arc<Tuning>>,
+    /// Set if replies wait for confirmation by other replicas. Reads then go through the log.
+    pub verification: Option<Verification>,
+}

@@ -1,0 +1,193 @@
+//! Users in the front end. Each shard holds a copy of the table of users, and decides about every command before it is submitted.
+//!
+//! `log` is `ACL LOG`, and `throttle` slows down wrong passwords. `session::acl` has the part of each connection.
+//!
+//! A connection that no rule or quota restricts skips all of this with one branch.
+
+pub(crate) mod log;
+pub(crate) mod throttle;
+
+use super::quota::{Meter, Subject};
+use quorate_core::base::{Instant, Latest};
+use quorate_core::wire::Entry;
+use quorate_resp::Op;
+use quorate_resp::acl::{Listener, Quota, Table};
+use quorate_resp::batch::Frames;
+use quorate_resp::command::Command;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Where a front end gets its users from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum UserSource {
+    /// Nowhere: there is only the user `default`.
+    None,
+    /// The node's replica of group 1 publishes them to [`Users::listener`].
+    Replica,
+    /// The front end reads them from group 1 while it has commands. A native client does this.
+    Remote,
+}
+
+/// What all front ends of a node share about users. All clones are the same.
+#[derive(Clone, Debug, Default)]
+pub struct Users(pub(crate) Arc<Shared>);
+
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) table: Latest<Table>,
+    /// A linearizable read of group 1 has succeeded since the start, so `table` was up to date at some time since.
+    pub(crate) is_confirmed: AtomicBool,
+    /// Whether the log had entries of group 1 at the start, and the slot of the last one that changes users.
+    has_log: AtomicBool,
+    last_change: AtomicU64,
+    pub(crate) log: Mutex<log::Log>,
+    pub(crate) throttle: Mutex<throttle::Throttle>,
+    /// They outlive connections, so that reconnecting does not refill a quota.
+    meters: Mutex<BTreeMap<(Subject, String), Arc<Meter>>>,
+}
+
+impl Default for Shared {
+    fn default() -> Shared {
+        let (is_confirmed, has_log, last_change, log, throttle, meters) = Default::default();
+        Shared {
+            table: Latest::new(Table::default()),
+            is_confirmed,
+            has_log,
+            last_change,
+            log,
+            throttle,
+            meters,
+        }
+    }
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Listener for Shared {
+    /// A replica that is being repaired goes back in time. The users must not.
+    fn changed(&self, table: Table) {
+        if self.table.latest().version < table.version {
+            lock(&self.meters).retain(|(subject, name), _| match subject {
+                Subject::User => table.users.contains_key(name),
+                Subject::Group => table.groups.contains_key(name),
+            });
+            self.table.put(table);
+        }
+    }
+
+    fn denied_in_script(&self, user: &str, reason: &'static str, object: &[u8], time_ms: u64) {
+        // Before that, the entry may be one that the node replays.
+        if self.is_confirmed.load(Ordering::Acquire) {
+            lock(&self.log).add(
+                log::Event::new(reason, "lua", object, user.as_bytes()),
+                String::new(),
+                time_ms,
+            );
+        }
+    }
+}
+
+impl Users {
+    /// What the node's stores report to.
+    pub fn listener(&self) -> Arc<dyn Listener> {
+        self.0.clone()
+    }
+
+    /// Call it for each entry of group 1 that the log holds at the start. A replica may apply them only after it has found a leader.
+    pub fn note_logged(&self, entry: &Entry) {
+        self.0.has_log.store(true, Ordering::Relaxed);
+        if Frames::new(entry.body.bytes()).any(|frame| frame.opcode == Op::SetAcl as u8) {
+            self.0.last_change.fetch_max(entry.slot.0, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a replica that has applied this slot knows the users as well as the node ever did.
+    pub(crate) fn is_as_logged(&self, applied: u64) -> bool {
+        (0 < applied || self.0.has_log.load(Ordering::Relaxed))
+            && self.0.last_change.load(Ordering::Relaxed) <= applied
+    }
+
+    /// Whether the user may run a command by the newest rules. `args` follow its name. Fails with the error for the client.
+    pub fn check<'a>(
+        &self,
+        name: &str,
+        command: &Command,
+        args: impl Iterator<Item = &'a [u8]> + Clone,
+    ) -> Result<(), String> {
+        let table = self.0.table.latest();
+        let account = table.users.get(name).ok_or_else(|| format!("NOPERM User {name} was deleted"))?;
+        account.user.check(command, args).map_err(|denial| format!("NOPERM {}", denial.text(name, false)))
+    }
+
+    pub(crate) fn meter(&self, subject: Subject, name: &str) -> Arc<Meter> {
+        let mut meters = lock(&self.0.meters);
+        meters
+            .entry((subject, name.to_string()))
+            .or_insert_with(|| Arc::new(Meter::new(subject, name)))
+            .clone()
+    }
+}
+
+/// One shard's copy of the users.
+pub(crate) struct Access {
+    pub source: UserSource,
+    /// Changes whenever `table` or `is_confirmed` does. It is never 0.
+    pub epoch: u64,
+    pub(crate) table: Arc<Table>,
+    seen: u64,
+    pub(crate) is_confirmed: bool,
+    /// The classes that have a quota.
+    pub(crate) groups: BTreeMap<String, (Quota, Arc<Meter>)>,
+    /// Until when commands wait for group 1 to load or to elect a leader, and whether it was loading when they began to.
+    pub(crate) grace: Option<(Instant, bool)>,
+    /// Group 1 has no quorum, so commands that do not need one go by the unconfirmed table.
+    pub(crate) has_given_up: bool,
+    /// When a native client last got the table, and when it last asked for it.
+    pub(crate) fetched_at: Option<Instant>,
+    pub(crate) asked_at: Instant,
+}
+
+impl Access {
+    pub fn new() -> Access {
+        Access {
+            source: UserSource::None,
+            epoch: 1,
+            table: Arc::default(),
+            seen: 0,
+            is_confirmed: true,
+            groups: BTreeMap::new(),
+            grace: None,
+            has_given_up: false,
+            fetched_at: None,
+            asked_at: Instant::ZERO,
+        }
+    }
+
+    pub fn set_source(&mut self, source: UserSource) {
+        (self.source, self.is_confirmed) = (source, source == UserSource::None);
+        self.epoch += 1;
+    }
+
+    /// Adopts what the store and the other shards have published.
+    #[inline]
+    pub fn refresh(&mut self, users: &Users) {
+        // In this order: a table that is read after the confirmation is at least the confirmed one.
+        if !self.is_confirmed && users.0.is_confirmed.load(Ordering::Acquire) {
+            (self.is_confirmed, self.epoch) = (true, self.epoch + 1);
+        }
+        if let Some(table) = users.0.table.news(&mut self.seen) {
+            self.adopt(users, table);
+        }
+    }
+
+    #[cold]
+    fn adopt(&mut self, users: &Users, table: Arc<Table>) {
+        let metered =
+            |(name, quota): (&String, &Quota)| (name.clone(), (*quota, users.meter(Subject::Group, name)));
+        self.groups = table.groups.iter().map(metered).collect();
+        (self.table, self.epoch) = (table, self.epoch + 1);
+    }
+}

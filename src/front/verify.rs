@@ -1,0 +1,253 @@
+//! Answers only what other replicas confirm: the node as a client of its group, for clients that cannot ask several nodes themselves.
+//!
+//! [`Verifier`] holds back what the own store replied to a batch until enough replicas, this one among them, have the same replies: of
+//! `f + 1` one is correct. It holds as many batches as the front has under way, and for each at most one word a replica.
+//!
+//! A batch takes effect in one epoch, which every word about it names. Its members alone are counted, and as many must agree as it asks
+//! for, also when the next one has begun meanwhile: then some of them may be gone, and what too few have confirmed ends as unknown.
+
+use crate::outcome::Outcome;
+use bytes::Bytes;
+use quorate_core::base::{Digest, Instant, NodeId, NodeSet};
+use quorate_core::protocol::bft::{Quorum, Tally, replies_needed};
+use quorate_core::wire::hop::Failure;
+use quorate_core::wire::members::Voices;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The settings for verifying replies against other replicas.
+#[derive(Clone, Debug)]
+pub struct Verification {
+    /// This node's id.
+    pub me: NodeId,
+    /// With whom the group began.
+    pub first: Voices,
+    /// Reads of native clients need not be ordered.
+    pub fast_reads: bool,
+    /// How long the own reply waits for the others; then its outcome is unknown to the client.
+    pub within: Duration,
+}
+
+/// In which epoch a batch took effect, and the digest of the replies.
+type Word = (u64, Digest);
+
+/// What the own store replied.
+#[derive(Debug)]
+struct Own {
+    replies: Bytes,
+    ends: Vec<u32>,
+    word: Word,
+    at: Instant,
+    /// Who has a voice, and how many of them must agree.
+    voices: NodeSet,
+    enough: usize,
+}
+
+/// A batch that is not answered.
+#[derive(Debug, Default)]
+struct Unverified {
+    own: Option<Own>,
+    tally: Tally<Word>,
+}
+
+/// The batches of writes on their way to their clients.
+#[derive(Debug)]
+pub(super) struct Verifier {
+    settings: Verification,
+    open: BTreeMap<u64, Unverified>,
+    /// The number of batches whose local reply differed from that of the other replicas.
+    pub contradicted: u64,
+    /// The number of batches that too few replicas confirmed in time.
+    pub unconfirmed: u64,
+}
+
+impl Verifier {
+    pub fn new(settings: Verification) -> Verifier {
+        Verifier { settings, open: BTreeMap::new(), contradicted: 0, unconfirmed: 0 }
+    }
+    /// The own store's replies, and where each ends. Gives back what may be answered now.
+    pub fn replied(
+        &mut self,
+        at: Instant,
+        number: u64,
+        (replies, ends): (Bytes, Vec<u32>),
+        voices: Option<Voices>,
+    ) -> Option<Outcome> {
+        let Verification { me, first, fast_reads, .. } = self.settings;
+        let Voices { epoch, nodes: voices, faulty } = voices.unwrap_or(first);
+        let quorum = Quorum::new(voices.len(), faulty.into()).expect("a membership bears its liars");
+        let (word, enough) = ((epoch, Digest::of(&replies)), replies_needed(quorum, fast_reads));
+        let batch = self.open.entry(number).or_default();
+        batch.tally.hear(me, word);
+        batch.own = Some(Own { replies, ends, word, at, voices, enough });
+        self.judge(number)
+    }
+    /// Another replica's word about a batch that is not answered. Gives back what may be answered now.
+    pub fn vouched(&mut self, number: u64, from: NodeId, word: Word) -> Option<Outcome> {
+        if from == self.settings.me {
+            return None;
+        }
+        self.open.entry(number).or_default().tally.hear(from, word);
+        self.judge(number)
+    }
+    /// A batch is answered by other means.
+    pub fn forget(&mut self, number: u64) {
+        self.open.remove(&number);
+    }
+    /// Whether no batch is being verified.
+    pub fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+    fn judge(&mut self, number: u64) -> Option<Outcome> {
+        let Unverified { own, tally } = self.open.get(&number)?;
+        let agreed = own.as_ref().and_then(|own| tally.agreed_among(own.voices, own.enough))?;
+        let own = self.open.remove(&number)?.own?;
+        if own.word == agreed {
+            return Some(Outcome::Replies(own.replies, own.ends));
+        }
+        self.contradicted += 1;
+        Some(Outcome::Failed(Failure::Unverified))
+    }
+    /// A batch whose own reply has waited too long, with its outcome: the others may never have applied it one by one.
+    pub fn expire(&mut self, now: Instant) -> Option<(u64, Outcome)> {
+        let within = self.settings.within;
+        let late = |batch: &Unverified| batch.own.as_ref().is_some_and(|own| within <= now.since(own.at));
+        let number = *self.open.iter().find(|(_, batch)| late(batch))?.0;
+        self.open.remove(&number);
+        self.unconfirmed += 1;
+        Some((number, Outcome::Failed(Failure::Indeterminate)))
+    }
+    /// When `expire` has something to do.
+    pub fn deadline(&self) -> Option<Instant> {
+        // The store replies to batches in their order, so the first that it replied to has waited longest.
+        let oldest = self.open.values().find_map(|batch| batch.own.as_ref());
+        oldest.map(|own| own.at.after(self.settings.within))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WITHIN: Duration = Duration::from_secs(2);
+    const ME: NodeId = NodeId(1);
+
+    /// An epoch of the nodes from 1 on.
+    fn voices(epoch: u64, nodes: u8, faulty: u8) -> Voices {
+        Voices { epoch, nodes: (1..=nodes).map(NodeId).collect(), faulty }
+    }
+    fn verifier_of(first: Voices, fast_reads: bool) -> Verifier {
+        Verifier::new(Verification { me: ME, first, fast_reads, within: WITHIN })
+    }
+    fn verifier() -> Verifier {
+        verifier_of(voices(0, 4, 1), false)
+    }
+    fn reply_in(verifier: &mut Verifier, number: u64, epoch: Option<Voices>) -> Option<Outcome> {
+        verifier.replied(Instant::ZERO, number, (Bytes::from_static(b"+OK\r\n"), vec![5]), epoch)
+    }
+    fn reply(verifier: &mut Verifier, number: u64) -> Option<Outcome> {
+        reply_in(verifier, number, None)
+    }
+    fn right() -> Word {
+        (0, Digest::of(b"+OK\r\n"))
+    }
+    fn wrong() -> Word {
+        (0, Digest::of(b":7\r\n"))
+    }
+    fn right_in(epoch: u64) -> Word {
+        (epoch, right().1)
+    }
+    fn is_answered(outcome: Option<Outcome>) -> bool {
+        matches!(outcome, Some(Outcome::Replies(replies, _)) if replies == b"+OK\r\n"[..])
+    }
+
+    #[test]
+    fn the_client_gets_the_right_answer_although_a_replica_lies() {
+        let mut verifier = verifier();
+        assert!(verifier.vouched(1, NodeId(4), wrong()).is_none());
+        assert!(reply(&mut verifier, 1).is_none());
+        assert!(verifier.vouched(1, NodeId(4), right()).is_none(), "who has lied has spoken");
+        assert!(is_answered(verifier.vouched(1, NodeId(3), right())));
+        assert_eq!((verifier.open.len(), verifier.contradicted), (0, 0));
+        // The words may come before the own reply.
+        assert!(verifier.vouched(2, NodeId(2), right()).is_none());
+        assert!(is_answered(reply(&mut verifier, 2)));
+    }
+
+    #[test]
+    fn the_own_word_counts_once_and_nobody_can_speak_for_this_node() {
+        let mut verifier = verifier();
+        assert!(verifier.vouched(1, ME, right()).is_none());
+        assert!(reply(&mut verifier, 1).is_none());
+        assert_eq!(verifier.deadline(), Some(Instant::ZERO.after(WITHIN)));
+    }
+
+    #[test]
+    fn a_reply_that_others_contradict_is_never_given() {
+        let mut verifier = verifier();
+        assert!(reply(&mut verifier, 1).is_none());
+        assert!(verifier.vouched(1, NodeId(2), wrong()).is_none());
+        let outcome = verifier.vouched(1, NodeId(3), wrong());
+        assert!(matches!(outcome, Some(Outcome::Failed(Failure::Unverified))));
+        assert_eq!(verifier.contradicted, 1);
+    }
+
+    #[test]
+    fn a_reply_that_too_few_confirm_ends_as_unknown_and_what_is_answered_is_forgotten() {
+        let mut verifier = verifier();
+        assert!(verifier.vouched(1, NodeId(2), wrong()).is_none());
+        assert!(reply(&mut verifier, 1).is_none());
+        assert!(verifier.vouched(5, NodeId(2), wrong()).is_none());
+        assert!(verifier.expire(Instant(1)).is_none());
+        let expired = verifier.expire(Instant::ZERO.after(WITHIN));
+        assert!(matches!(expired, Some((1, Outcome::Failed(Failure::Indeterminate)))));
+        assert_eq!((verifier.deadline(), verifier.unconfirmed), (None, 1));
+        verifier.forget(5);
+        assert!(verifier.open.is_empty());
+    }
+
+    #[test]
+    fn words_of_two_epochs_do_not_add_up() {
+        let mut verifier = verifier_of(voices(0, 7, 2), false);
+        let next = voices(1, 7, 2);
+        // Whoever names another epoch than the batch took effect in lies, though the replies are equal.
+        assert!(reply_in(&mut verifier, 1, Some(next)).is_none());
+        assert!(verifier.vouched(1, NodeId(2), right_in(0)).is_none());
+        assert!(verifier.vouched(1, NodeId(3), right_in(1)).is_none());
+        assert!(is_answered(verifier.vouched(1, NodeId(4), right_in(1))));
+        // Others may be in the next epoch before this node.
+        assert!(verifier.vouched(2, NodeId(5), right_in(1)).is_none());
+        assert!(verifier.vouched(2, NodeId(6), right_in(1)).is_none());
+        assert!(is_answered(reply_in(&mut verifier, 2, Some(next))));
+    }
+
+    #[test]
+    fn a_batch_needs_as_many_as_its_own_epoch_asks_for_and_of_its_members() {
+        let (seven, four) = (voices(0, 7, 2), voices(1, 4, 1));
+        for (fast_reads, needed, then) in [(false, 3, 2), (true, 5, 3)] {
+            let mut verifier = verifier_of(seven, fast_reads);
+            assert!(reply_in(&mut verifier, 1, None).is_none());
+            // Fewer may lie in the next epoch, and there fewer are asked for.
+            assert!(reply_in(&mut verifier, 2, Some(four)).is_none());
+            assert!(verifier.vouched(2, NodeId(7), right_in(1)).is_none(), "it has left");
+            let confirmed = |verifier: &mut Verifier, number, epoch| {
+                (2..).find(|node| is_answered(verifier.vouched(number, NodeId(*node), right_in(epoch))))
+            };
+            assert_eq!(confirmed(&mut verifier, 2, 1), Some(then));
+            assert_eq!(confirmed(&mut verifier, 1, 0), Some(needed));
+        }
+    }
+
+    #[test]
+    fn a_batch_that_waits_over_a_boundary_is_answered_or_ends_as_unknown() {
+        let mut verifier = verifier();
+        assert!(reply(&mut verifier, 1).is_none() && reply(&mut verifier, 2).is_none());
+        assert!(is_answered(reply_in(&mut verifier, 3, Some(voices(1, 1, 0)))), "it is alone there");
+        assert!(is_answered(verifier.vouched(1, NodeId(2), right())));
+        // The others have left, or say what counts no more.
+        assert!(verifier.vouched(2, NodeId(2), right_in(1)).is_none());
+        let expired = verifier.deadline().and_then(|at| verifier.expire(at));
+        assert!(matches!(expired, Some((2, Outcome::Failed(Failure::Indeterminate)))));
+        assert!(verifier.open.is_empty());
+    }
+}

@@ -1,0 +1,237 @@
+//! The routes under `/backup`, which `ctl backup` calls. `protocol` has their messages. The caller has checked the token.
+
+use crate::admin::server::{Stream, send};
+use crate::context::Context;
+use crate::control::backup::manifest::Manifest;
+use crate::control::backup::protocol::{
+    CaptureRequest, Fingerprinting, Frame, GROUPS_PER_REQUEST_MAX, PAYLOAD_BYTES_MAX, Role, Survey,
+};
+use crate::groups::Group;
+use crate::groups::captures::{Capture, Captures, Marker, Piece};
+use crate::probe::GroupAccess;
+use crate::sync::bell::once;
+use glommio::timer::{sleep, timeout};
+use quorate_core::base::{Digest, GROUP_ONE, GroupId, Number};
+use quorate_core::wire::hop::Failure;
+use quorate_front::shared::caller::Caller;
+use quorate_runtime::http::message::{Request, Response};
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const RESPONSE_HEAD: &[u8] =
+    b"HTTP/1.1 200 OK\r\nContent-Type: application/octet-stream\r\nConnection: close\r\n\
+                               Cache-Control: no-store\r\n\r\n";
+/// A marker is submitted again for this long, which covers an election.
+const SUBMIT_FOR: Duration = Duration::from_secs(8);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// A capture ends when no marker has executed or the client has read nothing for this long. It holds memory until then.
+const STALL_MAX: Duration = Duration::from_secs(60);
+const ALIVE_EVERY: Duration = Duration::from_secs(1);
+const POLL_PAUSE: Duration = Duration::from_millis(1);
+const REPAIRING: &str = "is being repaired on this node";
+
+fn access(context: &Context) -> Result<&GroupAccess, Response> {
+    context.probe.groups().ok_or_else(|| Response::text(503, "this node does not serve groups\n"))
+}
+
+/// `POST /backup/survey`.
+pub(in crate::admin) async fn survey(context: &Context) -> Response {
+    let GroupAccess { directory, caller } = match access(context) {
+        Ok(access) => access,
+        Err(refusal) => return refusal,
+    };
+    // Once group 1 has answered a read, the directory has every catalog that was committed before.
+    let stale = submit(caller, GROUP_ONE, Marker([0; 32]), false).await.err();
+    let (groups, roll) = (directory.latest(), directory.roster().latest());
+    let members = roll.membership.members.iter().filter(|member| !member.admin.is_empty());
+    let sizes = groups.all.values().map(|group| (group.id.0, group.store.memory.get()));
+    let survey = Survey {
+        node: directory.config().node.id.0,
+        stale: stale.map(|why| format!("group 1 {why}")),
+        version: groups.catalog.version,
+        manifest: Manifest::of(directory.config(), &groups.catalog, &roll.membership),
+        endpoints: members.map(|member| (member.id.0, member.admin.clone())).collect(),
+        sizes: sizes.filter(|(_, bytes)| 0 < *bytes).collect(),
+        disputed: context.status.facts().disputed_groups.iter().copied().collect(),
+    };
+    Response {
+        status: 200,
+        content_type: "application/json",
+        body: serde_json::to_string(&survey).expect("plain data"),
+    }
+}
+
+/// The captures of one `POST /backup/capture`. Dropping it cancels them.
+pub(in crate::admin) struct Captured {
+    /// Each with the number that is set while its replica differs from a quorum.
+    captures: Vec<(GroupId, Capture, Number)>,
+    /// The requested groups of which this node has no replica, or one that is known to differ from the others.
+    missing: Vec<GroupId>,
+    is_source: bool,
+    _submissions: Vec<glommio::Task<()>>,
+}
+
+impl Captured {
+    /// Makes the replicas wait for the marker, and submits it if this node is the source.
+    pub fn begin(context: &Context, request: &Request) -> Result<Captured, Response> {
+        let invalid = |why: String| Response::text(400, format!("{why}; use `quorate ctl backup`\n"));
+        let CaptureRequest { mut groups, role } = serde_json::from_slice(&request.body)
+            .map_err(|why| invalid(format!("the body is invalid: {why}")))?;
+        if GROUPS_PER_REQUEST_MAX < groups.len() {
+            return Err(invalid(format!(
+                "{} groups are above the limit of {GROUPS_PER_REQUEST_MAX}",
+                groups.len()
+            )));
+        }
+        groups.sort_unstable();
+        groups.dedup();
+        let (marker, hash) = match role {
+            Role::Source(bytes) => (Some(Marker(bytes)), Marker(bytes).hash()),
+            Role::Verifier(hash) => (None, Digest(hash)),
+        };
+        let GroupAccess { directory, caller } = access(context)?;
+        let (known, mut captures, mut missing, mut submissions) =
+            (directory.latest(), vec![], vec![], vec![]);
+        for id in groups.into_iter().map(GroupId) {
+            let is_usable = |group: &&Arc<Group>| group.is_member && group.told.repairing.get() == 0;
+            let Some(group) = known.all.get(&id).filter(is_usable) else {
+                missing.push(id);
+                continue;
+            };
+            let is_ordered = group.class.protocol.capabilities().is_byzantine();
+            captures.push((id, group.store.captures.arm(hash, is_ordered), group.told.repairing.clone()));
+            if let Some(marker) = marker {
+                let task = trigger(caller.clone(), group.store.captures.clone(), id, marker, is_ordered);
+                submissions.push(glommio::spawn_local(task));
+            }
+        }
+        Ok(Captured { captures, missing, is_source: marker.is_some(), _submissions: submissions })
+    }
+
+    /// Writes the whole response.
+    pub(in crate::admin) async fn stream(mut self, stream: &mut dyn Stream) -> io::Result<()> {
+        send(stream, RESPONSE_HEAD, STALL_MAX).await?;
+        let mut out = Output { stream, last_sent: Instant::now() };
+        out.send(Frame::Alive).await?;
+        for group in std::mem::take(&mut self.missing) {
+            out.send(Frame::Failed(
+                group,
+                "this node has no replica of the group, or is repairing it".into(),
+            ))
+            .await?;
+        }
+        let mut waiting_since = Instant::now();
+        while !self.captures.is_empty() && waiting_since.elapsed() < STALL_MAX {
+            let begun = self
+                .captures
+                .iter()
+                .enumerate()
+                .find_map(|(at, (_, capture, _))| Some((at, capture.next()?)));
+            let Some((at, first)) = begun else {
+                out.pause().await?;
+                continue;
+            };
+            let (group, capture, repairing) = self.captures.remove(at);
+            out.group(group, first, &capture, &repairing, self.is_source).await?;
+            waiting_since = Instant::now();
+        }
+        Ok(())
+    }
+}
+
+struct Output<'a> {
+    stream: &'a mut dyn Stream,
+    last_sent: Instant,
+}
+
+impl Output<'_> {
+    /// Sends a group's snapshot if this node is the source, and otherwise its fingerprint.
+    async fn group(
+        &mut self,
+        group: GroupId,
+        first: Piece,
+        capture: &Capture,
+        repairing: &Number,
+        is_source: bool,
+    ) -> io::Result<()> {
+        let (mut next, mut fingerprinting) = (Some(first), Fingerprinting::default());
+        let last = loop {
+            match next.take().or_else(|| capture.next()) {
+                None => self.pause().await?,
+                Some(Piece::Failed(why)) => break Frame::Failed(group, why),
+                // The comparison may have found the difference after the marker.
+                Some(Piece::End) if is_source && repairing.get() != 0 => {
+                    break Frame::Failed(group, format!("the group {REPAIRING}"));
+                }
+                Some(Piece::End) if is_source => break Frame::End(group),
+                Some(Piece::End) => match fingerprinting.finish(group) {
+                    Ok(fingerprint) => break Frame::Fingerprint(group, fingerprint),
+                    Err(damage) => break Frame::Failed(group, damage.to_string()),
+                },
+                Some(Piece::Chunk(chunk)) if is_source => {
+                    for part in chunk.chunks(PAYLOAD_BYTES_MAX) {
+                        self.send(Frame::Chunk(group, chunk.slice_ref(part))).await?;
+                    }
+                }
+                Some(Piece::Chunk(chunk)) => match fingerprinting.feed(&chunk) {
+                    Ok(_) => self.keep_alive().await?,
+                    Err(damage) => break Frame::Failed(group, damage.to_string()),
+                },
+            }
+            // The thread also writes snapshots and answers health checks.
+            glommio::executor().yield_task_queue_now().await;
+        };
+        self.send(last).await
+    }
+
+    async fn send(&mut self, frame: Frame) -> io::Result<()> {
+        self.last_sent = Instant::now();
+        send(self.stream, &frame.encode(), STALL_MAX).await
+    }
+    /// This is also how the node notices that the client has left.
+    async fn keep_alive(&mut self) -> io::Result<()> {
+        if self.last_sent.elapsed() < ALIVE_EVERY { Ok(()) } else { self.send(Frame::Alive).await }
+    }
+    async fn pause(&mut self) -> io::Result<()> {
+        sleep(POLL_PAUSE).await;
+        self.keep_alive().await
+    }
+}
+
+/// Submits the marker. If that does not start the capture, it fails the capture.
+async fn trigger(caller: Caller, captures: Captures, group: GroupId, marker: Marker, is_ordered: bool) {
+    let why = submit(&caller, group, marker, is_ordered).await.err();
+    let why = why.map_or("this node does not hold the group's data".into(), |why| format!("the group {why}"));
+    captures.give_up(marker.hash(), why);
+}
+
+/// The error completes a sentence about the group.
+async fn submit(
+    caller: &Caller,
+    group: GroupId,
+    marker: Marker,
+    is_ordered: bool,
+) -> Result<(), &'static str> {
+    let until = Instant::now() + SUBMIT_FOR;
+    loop {
+        let (give, take) = once();
+        caller.call(group, marker.batch(), is_ordered, move |result| give.give(result));
+        let left = until.saturating_duration_since(Instant::now()).max(RETRY_PAUSE);
+        let why = match timeout(left, async move { Ok(take.await) }).await {
+            Ok(Some(Ok(_))) => return Ok(()),
+            Ok(None | Some(Err(Failure::Draining))) => return Err("is shutting down on this node"),
+            Ok(Some(Err(Failure::Witness))) => return Err("has only a witness on this node"),
+            Ok(Some(Err(Failure::Repairing))) => return Err(REPAIRING),
+            Ok(Some(Err(Failure::NoGroup))) => "does not exist on this node",
+            Ok(Some(Err(Failure::DiskFull))) => "has a full disk",
+            Ok(Some(Err(Failure::Overloaded))) => "is overloaded",
+            Ok(Some(Err(Failure::Behind))) => "is behind on this node",
+            Ok(Some(Err(_))) | Err(_) => "has no leader or no quorum",
+        };
+        if until <= Instant::now() {
+            return Err(why);
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}

@@ -1,0 +1,112 @@
+//! Runs a [`Procedure`] on the admin thread.
+
+use super::{error, refusal};
+use crate::groups::Rejection;
+use crate::probe::GroupAccess;
+use crate::sync::bell::once;
+use bytes::Bytes;
+use glommio::timer::{sleep, timeout};
+use quorate_core::catalog::{Catalog, Class};
+use quorate_core::wire::hop::Failure;
+use quorate_front::shared::caller::Caller;
+use quorate_runtime::http::message::Response;
+use quorate_store::routing::{Call, Outcome, Procedure};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// A failed call is sent again for this long, which covers an election and the start of a new group.
+const RETRY_FOR: Duration = Duration::from_secs(3);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The data plane fails a call at its time limit. This is added to it in case that answer never comes.
+const CALL_GRACE: Duration = Duration::from_secs(10);
+
+impl GroupAccess {
+    /// Runs a procedure that begins at group 1, and adopts the catalog that it ends with.
+    pub(super) async fn run(&self, procedure: Procedure) -> Result<Outcome, Response> {
+        let known = self.directory.latest().catalog.clone();
+        let outcome = self.drive(procedure).await?;
+        // A Byzantine-tolerant group 1 has checked the signature with the key in force then, which may have been replaced since.
+        let is_trusted = known.default_class().protocol.capabilities().is_byzantine();
+        let offered = self.directory.offer(Catalog::clone(&outcome.catalog));
+        if !is_trusted {
+            offered.map_err(|why| error(409, why))?;
+            self.verify(&known, &outcome.catalog)?;
+        }
+        Ok(outcome)
+    }
+
+    /// Commits this node's catalog if it begins a signed move and group 1 lacks it. The operator's command may have died in between.
+    pub(super) async fn commit_signed_move(&self) -> Result<(), Response> {
+        let known = self.directory.latest().catalog.clone();
+        if known.has_signed_move() {
+            let committed = self.drive(Procedure::read(self.genesis())).await?.catalog;
+            if committed.version.checked_add(1) == Some(known.version) {
+                self.drive(Procedure::publish(Catalog::clone(&known), self.genesis())).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Succeeds once every group of an active class answers a read through this node.
+    pub(super) async fn probe(&self, class: &Class, catalog: Arc<Catalog>) -> Result<(), Response> {
+        self.drive(Procedure::probe(class, catalog)).await.map(drop)
+    }
+
+    /// A faulty leader of a crash-tolerant group 1 can report any catalog. The operator must not be led to sign its successor.
+    fn verify(&self, known: &Catalog, reported: &Catalog) -> Result<(), Response> {
+        // A version that was signed and never committed can put this node ahead by one.
+        let is_far_behind = reported.version.saturating_add(1) < known.version;
+        // From there the operator could be led to abort the creation of a class that already holds data.
+        let hides_a_class = known.signature.is_some()
+            && reported.version <= known.version
+            && known.active().any(|class| reported.class_of(class.first_group).is_none());
+        // Or to sign a second membership for an epoch that some groups have entered.
+        let hides_a_move = reported.version < known.version && known.has_signed_move();
+        let is_stale = is_far_behind || hides_a_class || hides_a_move;
+        let is_forged = 0 < reported.version
+            && reported != known
+            && !matches!(self.directory.check(known, reported), Ok(()) | Err(Rejection::Conflict(_)));
+        if !is_stale && !is_forged {
+            return Ok(());
+        }
+        let why = format!(
+            "group 1 reports version {} of the catalog, which contradicts this node's version {}; a member of group 1 is faulty",
+            reported.version, known.version
+        );
+        Err(error(409, why))
+    }
+
+    async fn drive(&self, mut procedure: Procedure) -> Result<Outcome, Response> {
+        let times = &self.directory.config().times;
+        let wait = times.write_wait.max(times.answer_within_max()) + CALL_GRACE;
+        let mut open = VecDeque::new();
+        loop {
+            while let Some(call) = procedure.next_call() {
+                open.push_back((call.group, glommio::spawn_local(send(self.caller.clone(), call, wait))));
+            }
+            let Some((group, task)) = open.pop_front() else { break };
+            procedure.reply(group, task.await.as_deref().map_err(|failure| *failure));
+        }
+        let outcome = procedure.outcome().expect("a procedure without calls has ended");
+        outcome.clone().map_err(|why| refusal(&why))
+    }
+}
+
+async fn send(caller: Caller, call: Call, wait: Duration) -> Result<Bytes, Failure> {
+    let until = Instant::now() + RETRY_FOR;
+    loop {
+        let (give, take) = once();
+        caller.call(call.group, call.batch.clone(), call.is_write, move |result| give.give(result));
+        let failure = match timeout(wait, async move { Ok(take.await) }).await {
+            Ok(Some(Ok(replies))) => return Ok(replies.bytes),
+            Ok(Some(Err(failure))) => failure,
+            Ok(None) => Failure::Draining,
+            Err(_) => Failure::Indeterminate,
+        };
+        if until <= Instant::now() || failure == Failure::Draining {
+            return Err(failure);
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}

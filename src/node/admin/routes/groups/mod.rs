@@ -1,0 +1,166 @@
+//! The routes that list, create and drop groups.
+//!
+//! - `list`: `GET /groups`, and `GET /catalog/switch`, with which `quorate ctl groups set-protocol` follows a switch.
+//! - `change`: `POST /groups` and `DELETE /groups/NAME`. The node carries out the whole change, so it cannot need a signature.
+//! - `steps`: the routes under `/catalog`. Each is one step of a change that `quorate ctl groups` drives and signs.
+//! - `moves`: `POST /catalog/move`, with which `quorate ctl members` changes the members of groups other than group 1.
+//! - `drive`: sends the calls of a procedure.
+
+mod change;
+mod drive;
+mod list;
+mod moves;
+mod steps;
+
+use crate::context::Context;
+use crate::probe::GroupAccess;
+use quorate_core::base::{GROUP_ONE, level};
+use quorate_core::catalog::change::{ChangeError, Cluster, Nodes};
+use quorate_core::catalog::{Catalog, Class};
+use quorate_core::crypto::VerifyingKey;
+use quorate_core::wire::members::{Amendment, Signed};
+use quorate_runtime::http::message::{Method, Request, Response};
+use quorate_store::routing::ProcedureError;
+use serde_json::json;
+use std::sync::Arc;
+
+/// A response, or the one that says why there is none.
+type Answer = Result<Response, Response>;
+
+pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Response {
+    let Some(access) = context.probe.groups() else { return error(503, "this node does not serve groups") };
+    let answer = match (request.method, request.path.as_str()) {
+        (Method::Post, "/groups") => change::create(access, &request.body).await,
+        (Method::Post, "/catalog") => steps::publish(access, &request.body).await,
+        (Method::Post, "/catalog/prepare") => steps::prepare(access, &request.body).await,
+        (Method::Post, "/catalog/adopt") => steps::adopt(access, request).await,
+        (Method::Post, "/catalog/move") => moves::advance(context, access, &request.body).await,
+        (Method::Delete, path) => change::drop(access, path.strip_prefix("/groups/").unwrap_or(path)).await,
+        (_, "/catalog/switch") => list::switched(&access.directory, request),
+        (_, "/catalog") => steps::read(access).await,
+        _ => list::list(&access.directory, request),
+    };
+    answer.unwrap_or_else(|refusal| refusal)
+}
+
+/// Refuses a reconfiguration of group 1 in `request` that would strand other groups. They learn of changes only from the catalog.
+pub(in crate::admin) fn check_members(context: &Context, request: &Request) -> Result<(), Response> {
+    let amendment = Signed::decode(&request.body).and_then(|batch| Amendment::decode(batch.body.bytes()));
+    let Some((access, amendment)) = context.probe.groups().zip(amendment) else { return Ok(()) };
+    let (catalog, roll) = (access.directory.latest().catalog.clone(), access.directory.roster().latest());
+    let (now, next) = (&roll.membership, amendment.membership.target());
+    let count: u32 = catalog.classes.iter().map(|class| class.partitions).sum();
+    if 1 < count && access.directory.operator().is_some_and(|operator| operator != next.operator) {
+        let why = format!(
+            "the operator key can change only while the cluster has one group, but it has {count}; \
+             `quorate ctl groups list` shows them, and `quorate ctl groups drop` removes one with its keys"
+        );
+        return Err(error(409, why));
+    }
+    for member in next.members.iter().filter(|member| {
+        now.members.iter().any(|old| old.id == member.id && old.signing_key != member.signing_key)
+    }) {
+        let has_old_key = |class: &&Class| {
+            let listed = catalog.placement(class).current.key_of(member.id);
+            !class.placed_ids().is_empty() && listed.is_some_and(|key| key != member.signing_key)
+        };
+        if let Some(class) = catalog.active().find(has_old_key) {
+            let (id, name) = (now.id_at(member.id), &class.name);
+            let why = format!(
+                "the group {name:?} still has the old key of node {id}; `quorate ctl keys rotate` changes it there first"
+            );
+            return Err(error(409, why));
+        }
+    }
+    // A Byzantine-tolerant group 1 must replace a dead node before the new one can start, and so before the other groups can move.
+    let is_replaced_first =
+        catalog.default_class().is_changed_by_signature() && next.nodes() != next.nodes().and(now.nodes());
+    for node in now.nodes().without(next.nodes()).iter().filter(|_| !is_replaced_first) {
+        let id = now.id_at(node);
+        let is_hosted =
+            |class: &&Class| !class.placed_ids().is_empty() && catalog.placement(class).host(id).is_some();
+        if let Some(class) = catalog.active().find(is_hosted) {
+            let why = format!(
+                "node {id} still hosts the group {:?}; `quorate ctl members remove` and `replace` move its groups first",
+                class.name
+            );
+            return Err(error(409, why));
+        }
+    }
+    Ok(())
+}
+
+impl GroupAccess {
+    fn genesis(&self) -> Arc<Catalog> {
+        Arc::new(self.directory.config().catalog())
+    }
+
+    /// The nodes of the cluster as a new class would get them.
+    fn cluster(&self) -> Cluster {
+        let (roll, config) = (self.directory.roster().latest(), self.directory.config());
+        let keys = roll.membership.members.iter().map(|member| (member.id, member.signing_key));
+        let keys = keys
+            .chain(roll.membership.members.iter().filter_map(|member| member.key.identity_entry(member.id)));
+        // Nodes compare this setting when they connect only if the default class is Byzantine-tolerant.
+        let may_differ = !config.group.protocol.capabilities().is_byzantine();
+        Cluster {
+            nodes: roll.membership.nodes(),
+            keys: keys.filter(|(_, key)| *key != VerifyingKey::default()).collect(),
+            operator: self.directory.operator(),
+            level: self.directory.latest().all[&GROUP_ONE].store.level.get(),
+            memory_max: may_differ.then_some(config.store.maxmemory),
+        }
+    }
+
+    /// The members of group 1, which are read after the catalog had `version`.
+    fn nodes(&self, version: u64) -> Nodes {
+        let membership = &self.directory.roster().latest().membership;
+        let ids = membership.nodes().iter().map(|position| membership.id_at(position)).collect();
+        Nodes { version, ids, voters: membership.voters().without(membership.witnesses) }
+    }
+
+    /// Below level 3, replicas of older releases would not know the commands.
+    fn check_level(&self) -> Result<(), Response> {
+        match self.cluster().level {
+            0 => Err(error(503, "this node is recovering its log; try again in a moment")),
+            level if level < level::GROUPS => Err(refusal(&ChangeError::Level { level }.into())),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_may_change(&self) -> Result<(), Response> {
+        self.check_level()?;
+        let Some(slot) = self.directory.roster().latest().boundary else { return Ok(()) };
+        let why = format!(
+            "a reconfiguration is in progress and takes effect after slot {}; change groups once `quorate ctl members` \
+             shows the new epoch",
+            slot.0
+        );
+        Err(error(409, why))
+    }
+}
+
+fn error(status: u16, why: impl ToString) -> Response {
+    Response::json(status, &json!({ "error": why.to_string() }))
+}
+
+fn refusal(why: &ProcedureError) -> Response {
+    use ChangeError::*;
+    let status = match why {
+        ProcedureError::Refused(NoSuchClass(_)) => 404,
+        ProcedureError::Refused(
+            Name(_)
+            | DefaultClass
+            | PrefixLength(_)
+            | Partitions(_)
+            | NoNodes
+            | Region(_)
+            | UnknownNode { .. }
+            | Memory(_),
+        ) => 400,
+        ProcedureError::Refused(_) | ProcedureError::Rejected { .. } => 409,
+        ProcedureError::Unsigned => 403,
+        ProcedureError::Unavailable { .. } => 503,
+    };
+    error(status, why)
+}

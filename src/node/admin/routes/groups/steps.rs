@@ -1,0 +1,134 @@
+//! The steps of a change that `quorate ctl groups` drives. Each answer holds the newest committed catalog that the step saw.
+
+use super::{Answer, error};
+use crate::probe::GroupAccess;
+use quorate_core::base::hex::to_hex;
+use quorate_core::base::level;
+use quorate_core::catalog::Catalog;
+use quorate_core::catalog::change::{Cluster, Finding, Nodes, Preparation};
+use quorate_core::crypto::SecretKey;
+use quorate_core::wire::members::MemberId;
+use quorate_runtime::config::text_file;
+use quorate_runtime::http::message::{Request, Response};
+use quorate_store::routing::Procedure;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Prepare {
+    version: u64,
+    prefix: String,
+    fence: bool,
+    scan: bool,
+}
+
+/// `GET /catalog`: the committed catalog, and what a new class takes from the cluster.
+pub(super) async fn read(access: &GroupAccess) -> Answer {
+    let catalog = match access.cluster().level {
+        // No later version can exist, and the reader learns the level from the answer.
+        level::FIRST..level::GROUPS => access.genesis(),
+        _ => {
+            access.check_level()?;
+            access.commit_signed_move().await?;
+            access.run(Procedure::read(access.genesis())).await?.catalog
+        }
+    };
+    let Cluster { keys, operator, level, memory_max, .. } = access.cluster();
+    let config = access.directory.config();
+    let listed = |node| keys.iter().find(|(id, _)| *id == node).map(|(_, key)| key.to_string());
+    // The configuration of a crash-tolerant cluster need not list signing keys.
+    let from_file = || {
+        let text = text_file::read(&config.node.key_file, text_file::SECRET_BYTES_MAX).ok()?;
+        Some(SecretKey::parse(text.trim()).ok()?.signing().public().to_string())
+    };
+    let mut answer = describe(&catalog);
+    answer["node"] = json!(config.node.id.0);
+    answer["signing_key"] = json!(listed(config.node.id).or_else(from_file));
+    let Nodes { ids, voters, .. } = access.nodes(catalog.version);
+    let node = |id: &MemberId| {
+        let (position, is_voter) = (id.position(), voters.contains(id.position()));
+        json!({ "id": position.0, "member_id": id.get(), "data_voter": is_voter, "signing_key": listed(position),
+                "fingerprint": listed(quorate_core::crypto::hybrid::identity_slot(position)) })
+    };
+    answer["nodes"] = ids.iter().map(node).collect();
+    answer["operator"] = json!(operator.map(|key| key.to_string()));
+    answer["feature_level"] = json!(level);
+    answer["maxmemory"] = json!(memory_max);
+    Ok(Response::json(200, &answer))
+}
+
+/// `POST /catalog/prepare`: fences and scans the parent class of a prefix, if the committed catalog has the given version.
+pub(super) async fn prepare(access: &GroupAccess, body: &[u8]) -> Answer {
+    let Prepare { version, prefix, fence, scan } = serde_json::from_slice(body)
+        .map_err(|why| error(400, format!("the body is invalid: {why}; use `quorate ctl groups`")))?;
+    access.check_may_change()?;
+    let preparation = Preparation { prefix, fence, scan };
+    let outcome = access.run(Procedure::prepare(version, preparation, access.genesis())).await?;
+    let mut answer = describe(&outcome.catalog);
+    answer["finding"] = json!(match outcome.finding {
+        None => "other_version",
+        Some(Finding::Clear) => "clear",
+        Some(Finding::OtherFences) => "other_fences",
+        Some(Finding::Key(key)) => {
+            answer["key"] = json!(to_hex(&key));
+            "key"
+        }
+    });
+    Ok(Response::json(200, &answer))
+}
+
+/// `POST /catalog`: compare-and-set. The answer holds another catalog if that one has won.
+pub(super) async fn publish(access: &GroupAccess, body: &[u8]) -> Answer {
+    let next = decode(body)?;
+    access.check_may_change()?;
+    // A crash-tolerant group 1 commits any next version. One that the nodes reject would block all later changes.
+    let current = access.run(Procedure::read(access.genesis())).await?.catalog;
+    if current.version.checked_add(1) != Some(next.version) {
+        return Ok(Response::json(200, &describe(&current)));
+    }
+    access.directory.check(&current, &next).map_err(|why| error(409, why))?;
+    let outcome = access.run(Procedure::publish(next, access.genesis())).await?;
+    Ok(Response::json(200, &describe(&outcome.catalog)))
+}
+
+/// `POST /catalog/adopt`: brings this node to a committed catalog. With `?group=NAME` it answers once that class serves here,
+/// and with `?durable` once the catalog would survive a crash.
+pub(super) async fn adopt(access: &GroupAccess, request: &Request) -> Answer {
+    let committed = decode(&request.body)?;
+    let version = committed.version;
+    if committed.signature.is_some() || access.directory.is_witness() {
+        // The signature is enough, so this works on a node that group 1 does not reach. A witness has no other source.
+        access.directory.offer(committed).map_err(|why| error(409, why))?;
+    } else if access.directory.latest().catalog.version < version {
+        access.run(Procedure::read(access.genesis())).await?;
+    }
+    let catalog = access.directory.latest().catalog.clone();
+    if catalog.version < version {
+        return Err(error(
+            409,
+            format!("version {version} is not committed; the newest is {}", catalog.version),
+        ));
+    }
+    if request.parameter("durable").is_some() && access.directory.durable_version() < version {
+        return Err(error(503, format!("version {version} of the catalog is not on this node's disk yet")));
+    }
+    if let Some(name) = request.parameter("group") {
+        let class = catalog.active().find(|class| class.name == name);
+        let class = class.ok_or_else(|| error(404, format!("no active group is named {name:?}")))?;
+        access.probe(class, catalog.clone()).await?;
+    }
+    Ok(Response::json(
+        200,
+        &json!({ "node": access.directory.config().node.id.0, "version": catalog.version }),
+    ))
+}
+
+fn decode(body: &[u8]) -> Result<Catalog, Response> {
+    Catalog::decode(body)
+        .ok_or_else(|| error(400, "the body is not an encoded catalog; use `quorate ctl groups`"))
+}
+
+fn describe(catalog: &Catalog) -> Value {
+    json!({ "version": catalog.version, "catalog": to_hex(&catalog.encode()) })
+}

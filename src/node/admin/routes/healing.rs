@@ -1,0 +1,267 @@
+//! The routes under `/healing`. The operator shows the state, sets the mode and registers spares. The controller uses the others.
+
+use crate::context::Context;
+use crate::control::audit::trail::Trail;
+use crate::control::healing::policy::Spare;
+use crate::control::healing::policy::presigned::{Presigned, Replacement};
+use crate::control::healing::policy::state::{Incident, Running, State};
+use crate::control::healing::shares;
+use crate::identity::members::plan;
+use crate::probe::{Ask, GroupAccess};
+use crate::status::audit::now_ms;
+use crate::status::groups;
+use crate::status::healing::{Instruction, Observation};
+use quorate_core::base::{NodeId, ReadMode};
+use quorate_core::wire::members::MemberId;
+use quorate_runtime::config::HealingMode;
+use quorate_runtime::http::message::{Request, Response};
+use quorate_store::commands::system::audit::{self, Register};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+const SPARES_MAX: usize = 16;
+/// A change of the register is tried this often while others change it too.
+const ATTEMPTS_MAX: usize = 8;
+/// A linearizable read that takes this long is slow. An asynchronous protocol takes longer when nothing is wrong, and is not probed.
+const SLOW_AFTER: Duration = Duration::from_millis(500);
+
+type Answer = Result<Value, Response>;
+
+fn error(status: u16, why: impl ToString) -> Response {
+    Response::json(status, &json!({ "error": why.to_string() }))
+}
+
+pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Response {
+    let Some(access) = context.probe.groups() else { return error(503, "this node does not heal") };
+    let answer = match request.path.as_str() {
+        "/healing/mode" => set_mode(context, access, request).await,
+        "/healing/spares" => add_spare(context, access, request).await,
+        "/healing/spares/remove" => remove_spare(context, access, request).await,
+        "/healing/presigned" => store_part(access, request).await,
+        "/healing/share" => release_share(context, access, request).await,
+        "/healing/observe" => observe(context, access, request).await,
+        "/healing/refresh" => {
+            context.status.healing.lock().has_news = true;
+            Ok(json!({}))
+        }
+        _ => show(context, access, request).await,
+    };
+    answer.map_or_else(|refusal| refusal, |value| Response::json(200, &value))
+}
+
+fn body<T: DeserializeOwned>(request: &Request) -> Result<T, Response> {
+    serde_json::from_slice(&request.body)
+        .map_err(|why| error(400, format!("the body is invalid: {why}; use `quorate ctl`")))
+}
+
+async fn show(context: &Context, access: &GroupAccess, request: &Request) -> Answer {
+    let (config, roll) = (access.directory.config(), access.directory.roster().latest());
+    // A node that has no register still shows its configured mode and its alerts.
+    let payload = Trail(access).read(audit::Request::Get, request.parameter("local").is_some()).await;
+    let register = Register::decode(payload.as_deref().unwrap_or_default());
+    let state = State::decode(&register.value, &config.cluster.id.to_string());
+    let incident = |(node, it): (&u32, &Incident)| {
+        json!({ "node": node, "cause": it.cause, "state": it.phase, "since_ms": it.since_ms,
+                "restrictions": it.restrictions, "text": it.text })
+    };
+    let action = |Running { action, since_ms, .. }: &Running| json!({ "name": action.name(), "node": action.node(), "text": action.describe(), "since_ms": since_ms });
+    let spare = |Spare { id, peer, client, admin, .. }: &Spare| {
+        let position = MemberId::new(*id).and_then(|id| plan::position_of(id, &roll.membership).ok());
+        let role = position
+            .and_then(|position| roll.membership.role_of(position))
+            .map_or("spare", |role| role.name());
+        json!({ "id": id, "peer": peer, "client": client, "admin": admin, "role": role })
+    };
+    let cooldown_ms =
+        (config.healing.cooldown.as_millis() as u64).saturating_sub(now_ms().abs_diff(state.ended_ms));
+    let local = context.status.healing.lock();
+    Ok(json!({
+        "node": config.member_id().get(),
+        "mode": state.mode_or(config.healing.mode).name(),
+        "state": state.phase(),
+        "unavailable": payload.err(),
+        "controller": local.controller,
+        "action": state.running.as_ref().map(action),
+        "cooldown_ms": cooldown_ms,
+        "incidents": state.incidents.iter().map(incident).collect::<Vec<_>>(),
+        "isolated": state.isolated().collect::<Vec<_>>(),
+        "spares": state.spares.iter().map(spare).collect::<Vec<_>>(),
+        "restrictions": local.restrictions,
+        "learned": state.bandit.to_json(),
+        "alerts": context.status.audit.recent_alerts(),
+    }))
+}
+
+/// Changes the shared state by compare-and-set, and has the controller notified.
+async fn update(
+    context: &Context,
+    access: &GroupAccess,
+    change: impl Fn(&mut State) -> Result<(), Response>,
+) -> Result<(), Response> {
+    let (trail, cluster) = (Trail(access), access.directory.config().cluster.id.to_string());
+    let unavailable = |why| error(503, why);
+    let mut register = Register::decode(
+        &trail.call(audit::Request::Get, ReadMode::Linearizable).await.map_err(unavailable)?,
+    );
+    for _ in 0..ATTEMPTS_MAX {
+        let mut state = State::decode(&register.value, &cluster);
+        change(&mut state)?;
+        let value = state.encode();
+        let swap = audit::Request::Swap { version: register.version, value: &value, events: &[] };
+        register = Register::decode(&trail.call(swap, ReadMode::Linearizable).await.map_err(unavailable)?);
+        if register.value == value {
+            context.status.healing.lock().must_notify = true;
+            return Ok(());
+        }
+    }
+    Err(error(503, format!("the healing state changed {ATTEMPTS_MAX} times during this request; repeat it")))
+}
+
+async fn set_mode(context: &Context, access: &GroupAccess, request: &Request) -> Answer {
+    let name = request.parameter("to").unwrap_or_default();
+    let invalid = || error(400, format!("`to` is {name:?}; give off, advise or act"));
+    let mode = HealingMode::named(name).ok_or_else(invalid)?.name();
+    let change = |state: &mut State| {
+        state.mode = Some(mode.into());
+        Ok(())
+    };
+    update(context, access, change).await?;
+    Ok(json!({ "mode": mode }))
+}
+
+async fn add_spare(context: &Context, access: &GroupAccess, request: &Request) -> Answer {
+    let spare: Spare = body(request)?;
+    let invalid =
+        || error(400, "a spare needs an id, two keys and three addresses; use `quorate ctl members add`");
+    let (id, member) = spare.member().ok_or_else(invalid)?;
+    let change = |state: &mut State| {
+        if state.spares.contains(&spare) {
+            return Ok(());
+        }
+        plan::check_new(id, &member, &access.directory.roster().latest().membership)
+            .map_err(|why| error(409, why))?;
+        let mut others = state.spares.iter().filter_map(Spare::member);
+        let why = match others.find(|(_, other)| other.id == member.id || other.key == member.key) {
+            Some((other, _)) => {
+                format!("the spare {other} has the position or the key of node {id}; remove that spare first")
+            }
+            None if SPARES_MAX <= state.spares.len() => {
+                format!("a cluster has at most {SPARES_MAX} spares; remove one first")
+            }
+            None => {
+                state.spares.push(spare.clone());
+                return Ok(());
+            }
+        };
+        Err(error(409, why))
+    };
+    update(context, access, change).await?;
+    Ok(json!({ "spare": id.get() }))
+}
+
+/// Also deletes this node's shares for the spare, so it is sent to every node.
+async fn remove_spare(context: &Context, access: &GroupAccess, request: &Request) -> Answer {
+    let id = request.parameter("id").and_then(|id| id.parse::<u32>().ok());
+    let id = id.ok_or_else(|| error(400, "`id` must be the id of a spare"))?;
+    let change = |state: &mut State| {
+        state.spares.retain(|spare| spare.id != id);
+        Ok(())
+    };
+    update(context, access, change).await?;
+    let data = access.directory.config().node.dir.clone();
+    let deleted =
+        glommio::executor().spawn_blocking(move || shares::delete(&data, |other| other.spare == id)).await;
+    deleted.map_err(|why| {
+        error(500, format!("cannot delete the presigned replacements: {why}; check the data directory"))
+    })?;
+    Ok(json!({ "removed": id }))
+}
+
+async fn store_part(access: &GroupAccess, request: &Request) -> Answer {
+    let (part, config, roll): (Presigned, _, _) =
+        (body(request)?, access.directory.config(), access.directory.roster().latest());
+    let (epoch, now) = (part.replacement.epoch, roll.membership.epoch);
+    if epoch <= now {
+        return Err(error(
+            409,
+            format!("the request is for epoch {epoch}, but this node is in epoch {now}; repeat the command"),
+        ));
+    }
+    if !part.is_valid(roll.membership.operator, config.node.id) {
+        return Err(error(
+            403,
+            "the operator has not signed this share for this node; use `quorate ctl members add`",
+        ));
+    }
+    let data = config.node.dir.clone();
+    let written = glommio::executor().spawn_blocking(move || shares::write(&data, &part)).await;
+    written.map_err(|why| {
+        error(500, format!("cannot store the presigned replacement: {why}; check the data directory"))
+    })?;
+    Ok(json!({}))
+}
+
+/// Releases this node's share only on its own evidence, whatever the controller claims.
+async fn release_share(context: &Context, access: &GroupAccess, request: &Request) -> Answer {
+    let (replacement, config): (Replacement, _) = (body(request)?, access.directory.config());
+    let id = MemberId::new(replacement.node).ok_or_else(|| error(400, "`node` must be a node id"))?;
+    let position = plan::position_of(id, &access.directory.roster().latest().membership)
+        .map_err(|why| error(409, why))?;
+    let is_lost = |(node, time): (NodeId, Duration)| node == position && config.healing.replace_after <= time;
+    let is_unreachable = context.status.healing.lock().down_for().any(is_lost);
+    if !is_unreachable && !convicted(context, access).contains(&position.0) {
+        return Err(error(
+            409,
+            format!(
+                "this node has no proof against node {id}, and has not lost it for healing.replace_after"
+            ),
+        ));
+    }
+    let data = config.node.dir.clone();
+    let part = glommio::executor().spawn_blocking(move || shares::read(&data, replacement)).await;
+    let part = part.ok_or_else(|| error(409, "this node has no share of that replacement"))?;
+    Ok(json!({ "share": part.share }))
+}
+
+/// Proof names a position. Where that has had an earlier holder, the proof may be against that one.
+fn convicted(context: &Context, access: &GroupAccess) -> Vec<u8> {
+    let membership = &access.directory.roster().latest().membership;
+    let first_holders = membership.nodes().iter().filter(|node| membership.id_at(*node).generation() == 0);
+    let proven = context.status.facts().convicted;
+    first_holders.map(|node| node.0).filter(|node| proven.iter().any(|it| it.node == *node)).collect()
+}
+
+async fn observe(context: &Context, access: &GroupAccess, request: &Request) -> Answer {
+    let Instruction { restrictions, wants_probe, wants_reads } = body(request)?;
+    let (directory, healing) = (&access.directory, &context.status.healing);
+    healing.restrict(restrictions, &*context.probe, directory);
+    let is_probed = wants_probe
+        && !directory.is_witness()
+        && !directory.config().group.protocol.capabilities().is_asynchronous();
+    let read = async { Ok(context.ask(Ask::LinearizableRead).await) };
+    let is_slow =
+        is_probed && !glommio::timer::timeout(SLOW_AFTER, read).await.is_ok_and(|answer| answer.is_ok());
+    let groups = directory.latest();
+    let leads = wants_probe && 0 < groups::facts(&context.status, &groups, groups.first()).groups.led;
+    let reads = wants_reads.then(|| {
+        let figures = context.board.figures().to_json();
+        let series = figures["quorate_read_commands_total"].as_array().into_iter().flatten();
+        series.filter_map(|one| one["value"].as_u64()).sum()
+    });
+    let (facts, id) = (context.status.facts(), directory.config().member_id().get());
+    let local = healing.lock();
+    Ok(json!(Observation {
+        id,
+        is_controller: local.controller == Some(id),
+        down_ms: local.down_for().map(|(node, time)| (node.0, time.as_millis() as u64)).collect(),
+        convicted: convicted(context, access).into_iter().collect(),
+        is_drained: local.is_drained,
+        is_diverged: !facts.diverged_groups.is_empty(),
+        restrictions: local.restrictions.clone(),
+        connections: facts.connections,
+        leads,
+        is_slow,
+        reads,
+    }))
+}

@@ -1,0 +1,204 @@
+//! The routes that show and change the cluster's nodes. They only decode a request. The replica validates it, including the operator's
+//! signature where one is needed.
+
+use crate::context::Context;
+use crate::groups::Directory;
+use crate::probe::Ask;
+use crate::replica::agent::Question;
+use crate::sync::bell::{Give, once};
+use quorate_core::base::NodeId;
+use quorate_core::base::hex::to_hex;
+use quorate_core::protocol::FollowerStanding;
+use quorate_core::wire::Batch;
+use quorate_core::wire::members::{Member, MemberRole, Signed};
+use quorate_core::wire::roster::Notice;
+use quorate_runtime::http::message::{Request, Response};
+use serde_json::{Value, json};
+
+/// Who is in the group: once for people, and once as the bytes that replicas agree on.
+/// `?catalog` adds this node's catalog, and `?stored` the epoch in its file `members`.
+pub(in crate::admin) fn show(context: &Context, request: &Request) -> Response {
+    let (roll, facts) = (context.roster.latest(), context.status.facts());
+    let membership = &roll.membership;
+    let directory = context.probe.groups().map(|access| &access.directory);
+    let operator = directory.filter(|directory| directory.has_learners());
+    let operator = operator
+        .map_or(membership.operator, |directory| directory.config().cluster.operator.unwrap_or_default());
+    let catalog = directory.map(|directory| directory.latest().catalog.clone());
+    let member = |m: &Member| -> Value {
+        json!({"id": membership.id_at(m.id).get(), "position": m.id.0, "peer": m.peer, "client": m.client, "admin": m.admin,
+               "key": m.key.to_string(), "signing_key": m.signing_key.to_string(),
+               "role": membership.role_of(m.id).map(MemberRole::name), "has_data": !membership.witnesses.contains(m.id)})
+    };
+    let mut answer = json!({
+        "node": facts.node,
+        "id": directory.map(|directory| directory.config().member_id().get()),
+        "cluster": facts.cluster,
+        "protocol": facts.protocol,
+        "epoch": membership.epoch,
+        "f": membership.faulty,
+        "members": membership.members.iter().map(member).collect::<Vec<_>>(),
+        "operator": operator.to_string(),
+        "clients": membership.clients.iter().map(|client| client.id.0).collect::<Vec<_>>(),
+        "retired": membership.retired.iter().map(|position| membership.id_at(position).get()).collect::<Vec<_>>(),
+        "next_id": membership.next_id().map(|id| id.get()),
+        "boundary": roll.boundary.map(|slot| slot.0),
+        "base_slot": roll.base.slot.0,
+        "base_digest": to_hex(&roll.base.digest.0),
+        "window": roll.window,
+        "checkpoint_every": roll.checkpoint_every,
+        "membership": to_hex(&Notice::encode(membership)),
+        "joint": membership.is_joint(),
+        "needs_signature": directory.is_some_and(Directory::needs_signed_nodes),
+        "one_group": catalog.as_ref().is_none_or(|catalog| catalog.classes.iter().map(|class| class.partitions).sum::<u32>() == 1),
+    });
+    if let Some(catalog) = catalog.filter(|_| request.parameter("catalog").is_some()) {
+        answer["catalog"] = json!(to_hex(&catalog.encode()));
+    }
+    if let Some(directory) = directory.filter(|it| it.has_learners() && request.parameter("stored").is_some())
+    {
+        answer["stored_epoch"] = json!(directory.stored_epoch());
+    }
+    Response::json(200, &answer)
+}
+
+/// How the members came about, as far as this node can show it. Whoever knows the first members need not believe it.
+pub(in crate::admin) fn charters(context: &Context) -> Response {
+    let (roll, facts) = (context.roster.latest(), context.status.facts());
+    let charters = roll.charters.iter().map(|charter| to_hex(charter.body().bytes()));
+    let charters: Vec<String> = charters.collect();
+    Response::json(200, &json!({ "node": facts.node, "cluster": facts.cluster, "charters": charters }))
+}
+
+/// Hands an operator's amendment to the replica.
+pub(in crate::admin) async fn amend(context: &Context, request: &Request) -> Response {
+    if let Err(refusal) = super::groups::check_members(context, request) {
+        return refusal;
+    }
+    if request.parameter("notice").is_some() {
+        return notice(context, &request.body);
+    }
+    let Some(batch) = Signed::decode(&request.body) else {
+        return error(400, "the body is not a valid reconfiguration request; use `quorate ctl members`");
+    };
+    if context.probe.groups().is_some_and(|access| access.directory.has_learners()) {
+        return reconfigure(context, batch, request.parameter("dry_run").is_some()).await;
+    }
+    match context.ask(Ask::Amend { batch }).await {
+        Ok(fact) => Response::json(202, &json!({ "outcome": fact })),
+        Err(why) => Response::json(409, &json!({ "error": why })),
+    }
+}
+
+/// `POST /members?notice`: a committed membership, which the node takes as it would from a peer.
+fn notice(context: &Context, body: &[u8]) -> Response {
+    let directory = context.probe.groups().map(|access| &access.directory).filter(|it| it.has_learners());
+    match directory.zip(Notice::decode(body)) {
+        Some((directory, Notice(membership))) if directory.trusts(&membership) => {
+            context.probe.question(0, Question::Notice(Box::new(membership)));
+            Response::json(202, &json!({ "outcome": "the node follows the membership if it is newer" }))
+        }
+        _ => error(400, "the body is not a membership that this node may follow; use `quorate ctl members`"),
+    }
+}
+
+/// One step of a change by joint consensus. Status 503 says that it may succeed shortly.
+async fn reconfigure(context: &Context, batch: Batch, is_dry_run: bool) -> Response {
+    let epoch = batch.origin.boot;
+    let question = |give: Give<_>| Question::Reconfigure {
+        batch,
+        is_dry_run,
+        answer: Box::new(|result| give.give(result)),
+    };
+    match query(context, 0, question).await {
+        Ok(Ok(())) if is_dry_run => {
+            Response::json(200, &json!({ "outcome": "the request would be accepted" }))
+        }
+        Ok(Ok(())) => {
+            Response::json(202, &json!({ "outcome": format!("the request for epoch {epoch} was submitted") }))
+        }
+        Ok(Err(rejected)) => error(if rejected.is_transient { 503 } else { 409 }, &rejected.why),
+        Err(refusal) => refusal,
+    }
+}
+
+/// `GET /members/progress`: the members according to this node's replica of group 1, and at the leader how far each is.
+pub(in crate::admin) async fn progress(context: &Context) -> Response {
+    let question = |give: Give<_>| Question::Members(Box::new(|observed| give.give(observed)));
+    let observed = match query(context, 0, question).await {
+        Ok(observed) => observed,
+        Err(refusal) => return refusal,
+    };
+    let facts = context.status.facts();
+    let me = NodeId(facts.node);
+    let follower = |f: &FollowerStanding| {
+        let is_linked = facts.peers.iter().any(|peer| peer.node == f.id.0 && peer.up);
+        json!({ "node": f.id.0, "matched": f.matched.0, "state": f.mode, "up": is_linked })
+    };
+    let answer = json!({
+        "node": facts.node,
+        "cluster": facts.cluster,
+        "leader": observed.leader.map(|leader| leader.0),
+        "takes_changes": observed.leader == Some(me) || (facts.is_leaderless() && observed.membership.voters().contains(me)),
+        "commit": observed.commit.0,
+        "epoch": observed.membership.epoch,
+        "membership": to_hex(&Notice::encode(&observed.membership)),
+        "changing": observed.is_changing,
+        "followers": observed.followers.iter().map(follower).collect::<Vec<_>>(),
+    });
+    Response::json(200, &answer)
+}
+
+/// `POST /members/leave?id=N`: a learner that is about to be removed answers its clients and closes their connections, while it still
+/// receives the log. It serves no client again until it restarts.
+pub(in crate::admin) fn leave(context: &Context, request: &Request) -> Response {
+    let facts = context.status.facts();
+    let id = context.probe.groups().map(|access| access.directory.config().member_id().to_string());
+    if id.as_deref() != request.parameter("id") {
+        return error(409, "`id` must be the id of this node");
+    }
+    if context.roster.latest().membership.role_of(NodeId(facts.node)) != Some(MemberRole::Learner) {
+        return error(503, "only a learner can leave; use `quorate ctl members remove`");
+    }
+    (0..facts.shards).for_each(|shard| context.probe.question(shard, Question::Leave));
+    Response::json(202, &json!({ "connections": facts.connections }))
+}
+
+/// `POST /drain`: hands over every leadership and takes none, until `?undo` or a restart.
+pub(in crate::admin) async fn drain(context: &Context, request: &Request) -> Response {
+    let is_drained = request.parameter("undo").is_none();
+    let is_eligible = context.status.healing.set_drained(is_drained);
+    for shard in 0..context.status.facts().shards {
+        let question = |give: Give<_>| Question::Eligible { is_eligible, answer: Box::new(|| give.give(())) };
+        if let Err(refusal) = query(context, shard, question).await {
+            return refusal;
+        }
+    }
+    Response::json(202, &json!({ "drained": is_drained }))
+}
+
+/// Asks the replica agent of a shard, and waits a bounded time.
+async fn query<T>(
+    context: &Context,
+    shard: u8,
+    question: impl FnOnce(Give<T>) -> Question,
+) -> Result<T, Response> {
+    let (give, take) = once();
+    context.probe.question(shard, question(give));
+    let answer = glommio::timer::timeout(context.probe_wait, async move { Ok(take.await) }).await;
+    answer.ok().flatten().ok_or_else(|| error(503, "the data plane did not answer in time; try again"))
+}
+
+fn error(status: u16, why: &str) -> Response {
+    Response::json(status, &json!({ "error": why }))
+}
+
+/// Makes this node's next keys, and tells their public halves.
+pub(in crate::admin) fn make_keys(context: &Context) -> Response {
+    match context.keys.next() {
+        Ok((key, signing)) => {
+            Response::json(200, &json!({ "key": key.to_string(), "signing_key": signing.to_string() }))
+        }
+        Err(why) => Response::json(409, &json!({ "error": why })),
+    }
+}

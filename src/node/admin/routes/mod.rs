@@ -1,0 +1,14 @@
+//! The routes of the admin endpoint. `table` lists them with their rights, and the server checks those before it calls a handler.
+
+pub(crate) mod adapt;
+pub mod audit;
+pub(crate) mod backup;
+pub(crate) mod detection;
+pub(crate) mod flush_delay;
+pub(crate) mod groups;
+pub(crate) mod healing;
+pub(crate) mod members;
+pub(super) mod node;
+pub(crate) mod partition;
+pub(super) mod table;
+pub(crate) mod users;

@@ -1,0 +1,194 @@
+//! The routes of the node itself: metrics, health, status, evidence, leadership and the feature level.
+
+use crate::context::Context;
+use crate::groups::{Group, Groups};
+use crate::probe::{Answer, Ask};
+use crate::status::groups::{facts, readiness};
+use crate::status::{Convicted, Facts, Status};
+use bytes::Bytes;
+use quorate_core::base::hex::to_hex;
+use quorate_core::base::{GROUP_ONE, GroupId, NodeId, NodeSet};
+use quorate_core::limits::NODES_MAX;
+use quorate_runtime::http::message::{Request, Response};
+use quorate_runtime::meter::{Figures, Metered};
+use serde_json::{Value, json};
+use std::fmt::Write;
+use std::sync::Arc;
+
+pub(in crate::admin) fn figures(context: &Context) -> Figures {
+    let mut figures = context.board.figures();
+    let node = context.status.facts().node.to_string();
+    let mut own = Figures::new(&[("node", &node)]);
+    context.own.iter().for_each(|source| source.report(&mut own));
+    context.status.model_quality.report(&mut own);
+    figures.merge(&own);
+    figures
+}
+
+pub(super) fn metrics(context: &Context) -> Response {
+    let body = figures(context).to_prometheus();
+    Response { status: 200, content_type: "text/plain; version=0.0.4; charset=utf-8", body }
+}
+
+/// Only whether the event loops turn: a supervisor restarts by this answer, and a restart cures neither a lost quorum nor a lag.
+pub(super) fn live(status: &Status) -> Response {
+    let stalled = status.stalled();
+    if stalled.is_empty() {
+        return Response::text(200, "ok\n");
+    }
+    let mut body = String::new();
+    for (core, still) in stalled {
+        let _ =
+            writeln!(body, "the event loop of core {core} has been stalled for {:.1} s", still.as_secs_f64());
+    }
+    Response::text(503, body)
+}
+
+pub(super) async fn ready(context: &Context, request: &Request) -> Response {
+    let (facts, verbose) = (context.status.facts(), request.parameter("verbose").is_some());
+    let mut checks = vec![leader_known(&facts), applied(&facts, context.applied_lag_max), disk(&facts)];
+    if context.roster.latest().membership.witnesses.contains(NodeId(facts.node)) {
+        checks.retain(|(name, _)| *name != "applied");
+        let role = Err("a witness serves no clients; ?exclude=role checks only its health".to_string());
+        checks.extend((request.parameter("exclude") != Some("role")).then_some(("role", role)));
+    } else {
+        let read = match checks[0].1 {
+            // Without a leader the read would only wait for its time-out.
+            Err(_) => Err("not tried without a leader".to_string()),
+            // Without a leader check, this is the only one that shows a missing quorum.
+            Ok(_) if facts.is_leaderless() => context
+                .ask(Ask::LinearizableRead)
+                .await
+                .map_err(|why| format!("{why}; check that a quorum is running")),
+            Ok(_) => context.ask(Ask::LinearizableRead).await,
+        };
+        checks.push(("read", read));
+    }
+    let groups = context.probe.groups().map(|access| access.directory.latest());
+    if let Some(groups) = groups.filter(|groups| 1 < groups.all.len() || 1 < facts.shards) {
+        checks.push(("shards", readiness(&context.status, &groups)));
+    }
+    if context
+        .probe
+        .groups()
+        .is_some_and(|access| access.directory.routes().latest().fronts.are_reads_stopped())
+    {
+        checks.push((
+            "healing",
+            Err("this node is isolated and serves no reads; see GET /healing".to_string()),
+        ));
+    }
+    let ready = checks.iter().all(|(_, outcome)| outcome.is_ok());
+    // It explains a failed check. On its own it could be out of date.
+    let cut_off = facts.partition.as_ref().and_then(|view| view.cut_off()).filter(|_| !ready);
+    checks.extend(cut_off.map(|why| ("quorum", Err(why))));
+    let mut body = String::new();
+    for (name, outcome) in &checks {
+        match outcome {
+            Ok(fact) if verbose => drop(writeln!(body, "[+] {name}: {fact}")),
+            Ok(_) => {}
+            Err(why) => drop(writeln!(body, "[-] {name}: {why}")),
+        }
+    }
+    if let Some(warning) = facts.clock_warning.as_ref().filter(|_| verbose) {
+        let _ = writeln!(body, "[!] clock: {warning}");
+    }
+    body.push_str(if ready { "ready\n" } else { "not ready\n" });
+    Response::text(if ready { 200 } else { 503 }, body)
+}
+
+type Check = (&'static str, Result<String, String>);
+
+fn leader_known(facts: &Facts) -> Check {
+    let outcome = match facts.leader {
+        Some(leader) => Ok(format!("node {leader} leads {}", facts.reign())),
+        None if facts.is_leaderless() => Ok("the protocol needs none".to_string()),
+        None if facts.role.is_empty() => Err("recovering the log".to_string()),
+        None => Err(format!("no leader is known in {}", facts.reign())),
+    };
+    ("leader", outcome)
+}
+
+fn applied(facts: &Facts, lag_max: u64) -> Check {
+    let lag = facts.commit.saturating_sub(facts.applied);
+    let fact = format!("applied {} of {} committed slots", facts.applied, facts.commit);
+    ("applied", if lag <= lag_max { Ok(fact) } else { Err(format!("{fact}, allowed lag {lag_max}")) })
+}
+
+fn disk(facts: &Facts) -> Check {
+    ("disk", facts.disk_error.clone().map_or(Ok("no error".to_string()), Err))
+}
+
+type Chosen = (Arc<Groups>, Arc<Group>);
+
+/// The node's groups, and the one that the parameter `group` names, which is 1 by default. `None` if the probe reaches only group 1.
+pub(super) fn chosen_group(context: &Context, request: &Request) -> Result<Option<Chosen>, Response> {
+    let id = match request.parameter("group") {
+        None => GROUP_ONE,
+        Some(text) => GroupId(text.parse().map_err(|_| {
+            Response::text(400, format!("`group` must be a group id, not {text:?}; GET /groups lists them\n"))
+        })?),
+    };
+    let groups = context.probe.groups().map(|access| access.directory.latest());
+    match groups.and_then(|groups| Some((groups.clone(), groups.all.get(&id)?.clone()))) {
+        None if id != GROUP_ONE => {
+            let error = format!("this node knows no group {id}; `quorate ctl groups list` lists them");
+            Err(Response::json(404, &json!({ "error": error })))
+        }
+        found => Ok(found),
+    }
+}
+
+/// What `/statusz` prints: the facts, and what only this plane knows.
+pub(super) fn status(context: &Context, request: &Request) -> Response {
+    let status = &*context.status;
+    let mut value = json!(match chosen_group(context, request) {
+        Ok(Some((groups, group))) => facts(status, &groups, &group),
+        Ok(None) => status.facts(),
+        Err(refusal) => return refusal,
+    });
+    value["region"] = json!(context.probe.groups().and_then(|access| access.directory.config().region()));
+    value["uptime_seconds"] = json!(status.uptime().as_secs());
+    let stalled = status.stalled();
+    let cores = stalled.iter().map(|(core, still)| json!({ "core": core, "seconds": still.as_secs() }));
+    value["stalled_cores"] = cores.collect();
+    Response::json(200, &value)
+}
+
+/// What `quorate ctl evidence` reads: each proof as hexadecimal digits, so that it can be kept and checked elsewhere.
+pub(super) fn evidence(status: &Status) -> Value {
+    let one = |(convicted, proof): (Convicted, Bytes)| json!({ "node": convicted.node, "kind": convicted.kind, "proof": to_hex(&proof) });
+    json!({ "node": status.facts().node, "evidence": status.proofs().into_iter().map(one).collect::<Vec<_>>() })
+}
+
+pub(super) async fn transfer(context: &Context, request: &Request) -> Response {
+    let to = match request.parameter("to").map(str::parse::<u8>) {
+        None => None,
+        Some(Ok(node)) if 0 < node => Some(NodeId(node)),
+        Some(_) => return Response::text(400, "`to` must be a node id\n"),
+    };
+    outcome(match chosen_group(context, request) {
+        Ok(Some((_, group))) => context.wait_for(|give| context.probe.transfer_in(group.id, to, give)).await,
+        Ok(None) => context.ask(Ask::TransferLeader { to }).await,
+        Err(refusal) => return refusal,
+    })
+}
+
+pub(super) async fn excuse(context: &Context, request: &Request) -> Response {
+    let id =
+        |text: &str| text.parse().ok().filter(|id| (1..=NODES_MAX).contains(&usize::from(*id))).map(NodeId);
+    match request.parameter("excuse").and_then(|ids| ids.split(',').map(id).collect::<Option<NodeSet>>()) {
+        Some(nodes) => outcome(context.ask(Ask::Excuse { nodes }).await),
+        None => Response::text(
+            400,
+            format!("`excuse` must list node ids from 1 to {NODES_MAX}, separated by commas\n"),
+        ),
+    }
+}
+
+pub(super) fn outcome(answer: Answer) -> Response {
+    match answer {
+        Ok(fact) => Response::json(202, &json!({ "outcome": fact })),
+        Err(why) => Response::json(409, &json!({ "error": why })),
+    }
+}

@@ -1,0 +1,170 @@
+//! Every route of the admin endpoint, with the right that it needs.
+
+use super::{adapt, audit, backup, detection, flush_delay, groups, healing, members, node, partition, users};
+use crate::admin::console;
+use crate::context::Context;
+use Right::{Admin, Anyone, Reader};
+use quorate_runtime::http::message::Method::{self, Delete, Get, Head, Post};
+use quorate_runtime::http::message::{Request, Response};
+use std::pin::Pin;
+
+/// Who may call a route.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::admin) enum Right {
+    /// Load balancers and supervisors have no token.
+    Anyone,
+    /// Either token, unless `admin.open_reads` is set.
+    Reader,
+    /// The admin token.
+    Admin,
+}
+
+type Pending<'a> = Pin<Box<dyn Future<Output = Response> + 'a>>;
+
+#[derive(Clone, Copy)]
+pub(in crate::admin) enum Handler {
+    Call(for<'a> fn(&'a Context, &'a Request) -> Pending<'a>),
+    /// Takes over the connection.
+    Capture,
+    /// Needs the server's TLS credentials.
+    Renewal,
+}
+
+pub(in crate::admin) struct Route {
+    pub right: Right,
+    method: Method,
+    /// The path with an example of its query. `NAME` at its end matches any text.
+    usage: &'static str,
+    pub handler: Handler,
+    /// Empty for a route that `GET /` does not list.
+    help: &'static str,
+}
+
+const fn route(
+    right: Right,
+    method: Method,
+    usage: &'static str,
+    handler: Handler,
+    help: &'static str,
+) -> Route {
+    Route { right, method, usage, handler, help }
+}
+
+macro_rules! call {
+    (|$context:pat_param, $request:pat_param| $body:expr) => {
+        Handler::Call(|$context, $request| Box::pin(async move { $body }))
+    };
+}
+
+const ADAPT: Handler = call!(|c, r| adapt::answer(c, r).await);
+const DETECTION: Handler = call!(|c, r| detection::answer(c, r));
+const FLUSH_DELAY: Handler = call!(|c, r| flush_delay::answer(c, r));
+const GROUPS: Handler = call!(|c, r| groups::answer(c, r).await);
+const HEALING: Handler = call!(|c, r| healing::answer(c, r).await);
+
+#[rustfmt::skip]
+static ROUTES: &[Route] = &[
+    route(Reader, Get, "/ui", call!(|_, r| console::asset(r)), "the console, for a browser"),
+    route(Reader, Get, "/overview", call!(|c, _| console::overview(c).await), "every member's status, rates and latencies, for the console and `quorate ctl top`"),
+    route(Reader, Get, "/metrics", call!(|c, _| node::metrics(c)), "metrics in Prometheus text format"),
+    route(Reader, Get, "/metrics.json", call!(|c, _| Response::json(200, &node::figures(c).to_json())), "metrics as JSON, with quantiles"),
+    route(Anyone, Get, "/livez", call!(|c, _| node::live(&c.status)), "liveness: the event loops are running"),
+    route(Anyone, Get, "/readyz", call!(|c, r| node::ready(c, r).await), "readiness: clients can be served (?verbose lists each check)"),
+    route(Reader, Get, "/statusz", call!(|c, r| node::status(c, r)), "this node's status (?group=ID for another group than 1)"),
+    route(Reader, Get, "/evidence", call!(|c, _| Response::json(200, &node::evidence(&c.status))), "evidence of Byzantine behaviour"),
+    route(Reader, Get, "/suspects", DETECTION, "suspected nodes, links, workers and clients, and who suspects whom"),
+    route(Reader, Get, "/partition", call!(|c, _| partition::show(c)), "the sides of a partition, cut links and unreachable members"),
+    route(Reader, Get, "/features?kind=peers", DETECTION, "recent features of peers, workers or clients as CSV (&since=MS)"),
+    route(Reader, Get, "/members", call!(|c, r| members::show(c, r)), "current membership and its first slot"),
+    route(Reader, Get, "/members/progress", call!(|c, _| members::progress(c).await), "the members according to this node's replica, and at the leader their progress"),
+    route(Reader, Get, "/charters", call!(|c, _| members::charters(c)), "epoch certificate chain"),
+    route(Reader, Get, "/groups?group=NAME", GROUPS, "the groups, or those with one name or id"),
+    route(Reader, Get, "/catalog", GROUPS, "the committed catalog of groups, encoded"),
+    route(Reader, Get, "/audit?after=SEQ", call!(|c, r| audit::list(c, r).await), "the audit trail (&limit=N; &local needs no quorum)"),
+    route(Reader, Get, "/healing", HEALING, "the healing mode, incidents and spares"),
+    route(Reader, Get, "/adapt", ADAPT, "what adaptation has chosen on this node"),
+    route(Admin, Post, "/adapt/permit", ADAPT, "store a share of a permitted switch, for `quorate ctl adapt`"),
+    route(Admin, Post, "/healing/mode?to=MODE", HEALING, "set the healing mode: off, advise or act"),
+    route(Admin, Post, "/healing/spares", HEALING, "register a spare, for `quorate ctl members`"),
+    route(Admin, Post, "/leader/transfer?to=N", call!(|c, r| node::transfer(c, r).await), "transfer leadership (&group=ID for another group than 1)"),
+    route(Admin, Post, "/members", call!(|c, r| members::amend(c, r).await), "submit a reconfiguration request"),
+    route(Admin, Post, "/members/leave?id=N", call!(|c, r| members::leave(c, r)), "stop serving clients before a removal, for `quorate ctl members`"),
+    route(Admin, Post, "/drain", call!(|c, r| members::drain(c, r).await), "hand over every leadership (?undo ends that)"),
+    route(Admin, Post, "/feature-level?excuse=N", call!(|c, r| node::excuse(c, r).await), "raise the feature level without dead members"),
+    route(Admin, Post, "/users/reset-default", call!(|c, r| users::reset_default(c, r).await), "give the user `default` all permissions and the password in the body"),
+    route(Admin, Post, "/suspects/scores", DETECTION, "the scores of your own model, as one more observer"),
+    route(Admin, Post, "/partition/reports", call!(|c, r| partition::record(c, r)), "what an outside monitor reaches, for `quorate ctl monitor`"),
+    route(Admin, Post, "/flush-delay?to=TIME", FLUSH_DELAY, "imitate a slow disk; 0s ends that, and GET shows it"),
+    route(Admin, Post, "/model-quality", call!(|c, r| console::record_quality(c, r)), "report a figure of a model, as JSON with model, metric and value"),
+    route(Admin, Post, "/keys/next", call!(|c, _| members::make_keys(c)), "generate this node's next keys"),
+    route(Admin, Post, "/tls/key", Handler::Renewal, "generate this node's next TLS key, for a renewal"),
+    route(Admin, Post, "/tls/certificate", Handler::Renewal, "install the certificate for that key"),
+    route(Admin, Post, "/groups", GROUPS, "create a group from JSON"),
+    route(Admin, Delete, "/groups/NAME", GROUPS, "drop a group with its keys"),
+    route(Admin, Post, "/catalog", GROUPS, "publish the next catalog, for `quorate ctl groups`"),
+    route(Admin, Post, "/catalog/prepare", GROUPS, "fence and scan a prefix, for `quorate ctl groups`"),
+    route(Admin, Post, "/catalog/move", GROUPS, "change the members of other groups, for `quorate ctl members`"),
+    route(Admin, Post, "/catalog/adopt", GROUPS, "adopt a committed catalog, for `quorate ctl groups`"),
+    route(Admin, Post, "/backup/survey", call!(|c, _| backup::survey(c).await), "the cluster's shape, for `quorate ctl backup`"),
+    route(Admin, Post, "/backup/capture", Handler::Capture, "stream the state of groups, for `quorate ctl backup`"),
+    route(Reader, Get, "/", call!(|_, _| Response::text(200, index())), ""),
+    route(Reader, Get, "/ui/NAME", call!(|_, r| console::asset(r)), ""),
+    route(Reader, Get, "/flush-delay", FLUSH_DELAY, ""),
+    route(Reader, Get, "/catalog/switch", GROUPS, ""),
+    route(Admin, Post, "/healing/spares/remove", HEALING, ""),
+    route(Admin, Post, "/healing/presigned", HEALING, ""),
+    route(Admin, Post, "/healing/share", HEALING, ""),
+    route(Admin, Post, "/healing/observe", HEALING, ""),
+    route(Admin, Post, "/healing/refresh", HEALING, ""),
+];
+
+impl Route {
+    fn has_path(&self, path: &str) -> bool {
+        let own = self.usage.split_once('?').map_or(self.usage, |(own, _)| own);
+        own.strip_suffix("NAME").map_or(own == path, |prefix| path.starts_with(prefix))
+    }
+
+    fn method_name(&self) -> String {
+        format!("{:?}", self.method).to_uppercase()
+    }
+}
+
+/// The route of a request, or the response that says why there is none.
+pub(in crate::admin) fn find(request: &Request) -> Result<&'static Route, Response> {
+    let method = if request.method == Head { Get } else { request.method };
+    let at_path = || ROUTES.iter().filter(|route| route.has_path(&request.path));
+    at_path().find(|route| route.method == method).ok_or_else(|| {
+        match at_path().map(Route::method_name).collect::<Vec<_>>().as_slice() {
+            [] => not_found(),
+            methods => Response::text(405, format!("use {}\n", methods.join(" or "))),
+        }
+    })
+}
+
+pub(in crate::admin) fn not_found() -> Response {
+    Response::text(404, format!("no such path; the paths are:\n{}", index()))
+}
+
+fn index() -> String {
+    let line = |route: &Route| {
+        let call = format!("{:4} {}", route.method_name(), route.usage);
+        format!("{call:29} {}{}\n", route.help, if route.right == Admin { " (bearer token)" } else { "" })
+    };
+    ROUTES.iter().filter(|route| !route.help.is_empty()).map(line).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_runtime::http::message::parse;
+
+    #[test]
+    fn every_route_is_reachable_and_every_change_needs_the_admin_token() {
+        for route in ROUTES {
+            let head = format!("{} {} HTTP/1.1\r\nHost: a\r\n\r\n", route.method_name(), route.usage);
+            let (request, _) = parse(head.as_bytes()).unwrap().unwrap();
+            assert!(find(&request).is_ok_and(|found| std::ptr::eq(found, route)), "{head}");
+            assert_eq!(route.right == Admin, route.method != Get, "{head}");
+        }
+    }
+}

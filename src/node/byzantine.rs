@@ -1,0 +1,555 @@
+//! A node that lies, for tests: the attacks of [`quorate_core::protocol::pbft::attacks`] stand between its replica and store, and everybody else, as
+//! they do in the simulated world. Everything else of the node is what it always is: links, tags, log. A simulated node that is correct has
+//! such a [`Mouth`] too where others lie, and says all as it is: so they see what correct nodes tell each other.
+//!
+//! A HoneyBadger group gets the attacks of [`quorate_core::protocol::honeybadger::attacks`] in the same way.
+//!
+//! `quorate start` makes one only where the cargo feature `byzantine` is built in.
+
+pub use quorate_core::protocol::pbft::attacks::Attack;
+
+use super::agent::NodeAgent;
+use super::sizes::Sizes;
+use crate::identity::members::genesis;
+use quorate_core::base::ring::{Consumer, Producer, ring};
+use quorate_core::base::{GROUP_ONE, Instant, NodeId, NodeSet, Number, Prng};
+use quorate_core::crypto::{Keyring, SecretKey};
+use quorate_core::protocol::honeybadger::attacks::{Attackers, Target};
+use quorate_core::protocol::pbft;
+use quorate_core::protocol::pbft::attacks::{Fate, Liars, Word};
+use quorate_core::wire::Opened;
+use quorate_core::wire::hop::Outgoing;
+use quorate_runtime::config::Resolved;
+use quorate_runtime::io::{Agent, Completion, Driver};
+use quorate_runtime::meter::{Metered, Report};
+use signal_hook::consts::{SIGUSR1, SIGUSR2};
+use signal_hook::iterator::Signals;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// What a node is to do to its group.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Lies {
+    /// The attacks to run, one after another.
+    pub attacks: Vec<Attack>,
+    /// Of the attacks' dice: in which of its ways each goes about it.
+    pub seed: u64,
+    /// It is honest until it is told to begin ([`watch`]); else it begins at once.
+    pub waits: bool,
+}
+
+impl Lies {
+    /// Each attack as one node plays it.
+    pub fn liars(&self, config: &Resolved, secret: &SecretKey) -> Vec<Gang> {
+        let alone = [(config.node.id, secret)];
+        self.attacks
+            .iter()
+            .map(|attack| Gang::playing(config, &Sizes::NODE, &alone, self.seed, &[*attack]))
+            .collect()
+    }
+}
+
+/// What these nodes say when they play these attacks together, with their own keys and nobody else's.
+pub fn liars(
+    config: &Resolved,
+    sizes: &Sizes,
+    secrets: &[(NodeId, &SecretKey)],
+    seed: u64,
+    attacks: &[Attack],
+) -> Liars {
+    let first = genesis(config);
+    let ring = |secret: &SecretKey| Keyring::new(secret.signing(), first.signing_keys());
+    let keys = secrets.iter().map(|(id, secret)| (*id, ring(secret))).collect();
+    let (dice, nodes) = (Prng::from_seed(seed), config.cluster.members.len());
+    Liars::new(dice, nodes, pbft::Options::from_settings(&sizes.protocol_settings(config)), keys, attacks)
+}
+
+/// Nodes that lie with one mind: what any of them hears all know, and each may think of what another is to say. In a process of its own a
+/// node is alone.
+#[derive(Clone)]
+pub struct Gang(Arc<Mutex<Mind>>);
+
+struct Mind {
+    liars: Faulty,
+    /// Words of others than whoever thought of them.
+    errands: Vec<Word>,
+}
+
+/// The fault injection of a group's protocol.
+enum Faulty {
+    Pbft(Box<Liars>),
+    HoneyBadger(Box<Attackers>),
+}
+
+impl Faulty {
+    fn corrupted(&self) -> NodeSet {
+        match self {
+            Faulty::Pbft(liars) => liars.corrupted(),
+            Faulty::HoneyBadger(attackers) => attackers.corrupted(),
+        }
+    }
+    fn instead(&mut self, now: Instant, word: Word, out: &mut Vec<Word>) {
+        match self {
+            Faulty::Pbft(liars) => liars.instead(now, word, out),
+            Faulty::HoneyBadger(attackers) => attackers.instead(word, out),
+        }
+    }
+    /// Only the attacks on PBFT react to what other nodes send.
+    fn reacting(&mut self) -> Option<&mut Liars> {
+        if let Faulty::Pbft(liars) = self { Some(liars) } else { None }
+    }
+}
+
+impl Gang {
+    /// Those nodes whose keys `liars` have.
+    pub fn new(liars: Liars) -> Gang {
+        Gang::of(Faulty::Pbft(Box::new(liars)))
+    }
+    /// These nodes play these attacks together on group 1, whichever Byzantine protocol it runs.
+    pub fn playing(
+        config: &Resolved,
+        sizes: &Sizes,
+        secrets: &[(NodeId, &SecretKey)],
+        seed: u64,
+        attacks: &[Attack],
+    ) -> Gang {
+        // Only HoneyBadger has threshold keys.
+        let Some(target) = Target::new(config.cluster.id, GROUP_ONE, &genesis(config)) else {
+            return Gang::new(liars(config, sizes, secrets, seed, attacks));
+        };
+        let corrupted = secrets.iter().map(|(id, _)| *id).collect();
+        Gang::of(Faulty::HoneyBadger(Box::new(Attackers::new(seed, target, corrupted, attacks))))
+    }
+    /// Ends the attacks that give correct nodes work without end.
+    pub fn calm(&self) {
+        match &mut self.mind().liars {
+            Faulty::Pbft(liars) => liars.calm(),
+            Faulty::HoneyBadger(attackers) => attackers.calm(),
+        }
+    }
+    fn of(liars: Faulty) -> Gang {
+        Gang(Arc::new(Mutex::new(Mind { liars, errands: Vec::new() })))
+    }
+    fn mind(&self) -> MutexGuard<'_, Mind> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Mind {
+    /// A peer has said something to `me`. What that one's replica hears of it.
+    fn hears(&mut self, now: Instant, me: NodeId, Opened { from, message, .. }: &Opened) -> Fate {
+        let Some(liars) = self.liars.reacting() else { return Fate::Pass };
+        let heard = liars.hears(now, *from, message);
+        if heard == Fate::Pass && !liars.corrupted().contains(*from) {
+            liars.fate(now, *from, me, message);
+        }
+        heard
+    }
+    /// A correct node says something. If it is to one of the liars, that one will hear it.
+    fn overhears(&mut self, now: Instant, from: NodeId, Outgoing { to, message, .. }: &Outgoing) {
+        if let Some(liars) = self.liars.reacting().filter(|liars| !liars.corrupted().contains(*to)) {
+            liars.fate(now, from, *to, message);
+        }
+    }
+}
+
+/// Lets a process say when this node lies: from each SIGUSR1 on it plays the next attack, from SIGUSR2 on none. The number is 0 while it
+/// is honest, else the place of the attack, counted from 1.
+pub fn watch(lies: &Lies) -> std::io::Result<Number> {
+    let (turn, last) = (Number::default(), lies.attacks.len() as u64);
+    let mut begun = u64::from(!lies.waits);
+    turn.set(begun);
+    let mut signals = Signals::new([SIGUSR1, SIGUSR2])?;
+    let told = turn.clone();
+    let obey = move || {
+        for signal in signals.forever() {
+            let begins = signal == SIGUSR1;
+            begun = if begins { (begun + 1).min(last) } else { begun };
+            told.set(if begins { begun } else { 0 });
+        }
+    };
+    std::thread::Builder::new().name("lies".into()).stack_size(128 * 1024).spawn(obey)?;
+    Ok(turn)
+}
+
+/// Most messages of peers in a turn.
+const BURST_MAX: usize = 256;
+/// Most words that are held back; what comes beyond that is said at once.
+const HELD_MAX: usize = 1 << 14;
+
+/// A ring to the peers, and what wants to put something into it.
+struct Way {
+    said: Consumer<Outgoing>,
+    outgoing: Producer<Outgoing>,
+}
+
+impl Way {
+    /// Takes a ring's end from who has it, and leaves it the end of another.
+    fn tap(outgoing: &mut Producer<Outgoing>) -> Way {
+        let (ours, said) = ring(outgoing.capacity());
+        Way { said, outgoing: std::mem::replace(outgoing, ours) }
+    }
+    /// What is to be said next, if there is room for it: the store keeps what has none.
+    fn next(&mut self) -> Option<Outgoing> {
+        if self.outgoing.room() == 0 { None } else { self.said.pop() }
+    }
+    fn send(&mut self, outgoing: Outgoing) {
+        // Delivery is weak by contract, a liar's too.
+        let _ = self.outgoing.push(outgoing);
+    }
+}
+
+/// What stands between a node's replica and store, and the rings that connect them with its peers.
+pub struct Mouth {
+    gangs: Vec<Gang>,
+    /// Which of them it is in; see [`watch`].
+    turn: Number,
+    me: NodeId,
+    opened: Consumer<Opened>,
+    heard: Producer<Opened>,
+    /// What the replica hears later, in order of its time.
+    late: VecDeque<(Instant, Opened)>,
+    /// The replica's, and the store's, which tells what it replied.
+    ways: [Way; 2],
+    /// Said later, and which way, in order of their time.
+    held: VecDeque<(Instant, usize, Outgoing)>,
+    words: Vec<Word>,
+    lies: u64,
+}
+
+impl Mouth {
+    /// Takes the replica's and the store's ends of these rings, and leaves them the ends of its own.
+    pub fn between(
+        me: NodeId,
+        gangs: Vec<Gang>,
+        turn: Number,
+        opened: &mut Consumer<Opened>,
+        [replica, store]: [&mut Producer<Outgoing>; 2],
+    ) -> Mouth {
+        let (heard, to_replica) = ring(replica.capacity());
+        let opened = std::mem::replace(opened, to_replica);
+        let ways = [replica, store].map(Way::tap);
+        let (late, held, words) = (VecDeque::new(), VecDeque::new(), Vec::new());
+        Mouth { gangs, turn, me, opened, heard, late, ways, held, words, lies: 0 }
+    }
+
+    /// Returns the Byzantine behaviour that is currently active, if any.
+    fn liars(&self) -> Option<&Gang> {
+        let turn = self.turn.get() as usize;
+        turn.checked_sub(1).and_then(|place| self.gangs.get(place))
+    }
+    /// With whom it lies now, if it does.
+    fn gang(&self) -> Option<Gang> {
+        self.liars().filter(|gang| gang.mind().liars.corrupted().contains(self.me)).cloned()
+    }
+
+    /// What peers said goes to the replica, if it is to hear of it.
+    fn listen(&mut self, now: Instant) -> usize {
+        let mut count = 0;
+        while count < BURST_MAX && self.heard.room() != 0 {
+            count += 1;
+            if self.late.front().is_some_and(|(at, _)| *at <= now) {
+                let (_, opened) = self.late.pop_front().expect("it was there");
+                assert!(self.heard.push(opened).is_ok(), "there is room");
+                continue;
+            }
+            let Some(opened) = self.opened.pop() else { return count - 1 };
+            let gang = self.gang().filter(|_| opened.group == GROUP_ONE);
+            let heard = gang.map_or(Fate::Pass, |gang| gang.mind().hears(now, self.me, &opened));
+            self.lies += u64::from(heard != Fate::Pass);
+            match heard {
+                Fate::Pass => assert!(self.heard.push(opened).is_ok(), "there is room"),
+                // One attack holds everything back for as long: they are in order.
+                Fate::Hold(after) if self.late.len() < HELD_MAX => {
+                    self.late.push_back((now.after(after), opened));
+                }
+                Fate::Hold(_) | Fate::Lose => (),
+            }
+            self.blurt(now);
+        }
+        count
+    }
+
+    /// What replica and store want to say is said otherwise.
+    fn speak(&mut self, now: Instant) -> usize {
+        let mut count = 0;
+        for way in 0..self.ways.len() {
+            while let Some(outgoing) = self.ways[way].next() {
+                count += 1;
+                self.twist(now, way, outgoing);
+            }
+        }
+        while self.held.front().is_some_and(|(at, ..)| *at <= now) {
+            let (_, way, outgoing) = self.held.pop_front().expect("it was there");
+            self.ways[way].send(outgoing);
+            count += 1;
+        }
+        count
+    }
+
+    fn twist(&mut self, now: Instant, way: usize, outgoing: Outgoing) {
+        // Only group 1 is attacked, because forging messages needs the members and keys of the group.
+        if outgoing.group != GROUP_ONE {
+            return self.ways[way].send(outgoing);
+        }
+        let Some(gang) = self.gang() else {
+            if let Some(liars) = self.liars() {
+                liars.mind().overhears(now, self.me, &outgoing);
+            }
+            return self.ways[way].send(outgoing);
+        };
+        let (from, mut words) = (self.me, std::mem::take(&mut self.words));
+        let Outgoing { to, message, .. } = outgoing;
+        let wanted = Word { from, to, message, after: Duration::ZERO };
+        gang.mind().liars.instead(now, wanted.clone(), &mut words);
+        self.lies += u64::from(words != [wanted]);
+        words.drain(..).for_each(|word| self.say(now, way, word));
+        self.words = words;
+        self.blurt(now);
+    }
+
+    /// What the attacks say of their own accord, and what others have thought of for this node.
+    fn blurt(&mut self, now: Instant) {
+        let mut words = std::mem::take(&mut self.words);
+        if let Some(gang) = self.gang() {
+            let mut mind = gang.mind();
+            if let Some(liars) = mind.liars.reacting() {
+                liars.unasked(&mut words);
+            }
+            words.extend(mind.errands.extract_if(.., |word| word.from == self.me));
+        }
+        self.lies += words.len() as u64;
+        words.drain(..).for_each(|word| self.say(now, 0, word));
+        self.words = words;
+    }
+
+    fn say(&mut self, now: Instant, way: usize, Word { from, to, message, after }: Word) {
+        if from != self.me {
+            // Links are authentic: nobody speaks as another.
+            if let Some(gang) = self.gang() {
+                let errands = &mut gang.mind().errands;
+                if errands.len() < HELD_MAX {
+                    errands.push(Word { from, to, message, after });
+                }
+            }
+            return;
+        }
+        if to == self.me {
+            return;
+        }
+        let outgoing = Outgoing { to, group: GROUP_ONE, message };
+        if after.is_zero() || HELD_MAX <= self.held.len() {
+            return self.ways[way].send(outgoing);
+        }
+        let at = now.after(after);
+        let place = self.held.partition_point(|(other, ..)| *other <= at);
+        self.held.insert(place, (at, way, outgoing));
+    }
+}
+
+/// A replica, and what stands between it and its peers.
+struct Liar<R> {
+    replica: R,
+    mouth: Mouth,
+}
+
+/// The replica, behind the mouth if there is one.
+pub fn behind<R: NodeAgent + 'static>(mouth: Option<Mouth>, replica: R) -> Box<dyn NodeAgent> {
+    match mouth {
+        None => Box::new(replica),
+        Some(mouth) => Box::new(Liar { replica, mouth }),
+    }
+}
+
+impl<R: NodeAgent> Agent for Liar<R> {
+    fn name(&self) -> &'static str {
+        self.replica.name()
+    }
+    fn start(&mut self, slot: u8, driver: &mut dyn Driver) -> std::io::Result<()> {
+        self.replica.start(slot, driver)
+    }
+    fn complete(&mut self, completion: Completion, driver: &mut dyn Driver) {
+        self.replica.complete(completion, driver);
+    }
+    fn work(&mut self, driver: &mut dyn Driver) -> usize {
+        let now = driver.now();
+        self.mouth.listen(now) + self.replica.work(driver) + self.mouth.speak(now)
+    }
+    fn deadline(&self) -> Option<Instant> {
+        let held = self.mouth.held.front().map(|(at, ..)| *at);
+        let late = self.mouth.late.front().map(|(at, _)| *at);
+        [held, late, self.replica.deadline()].into_iter().flatten().min()
+    }
+    fn failure(&self) -> Option<String> {
+        self.replica.failure()
+    }
+}
+
+impl<R: NodeAgent> Metered for Liar<R> {
+    fn report(&self, to: &mut dyn Report) {
+        self.replica.report(to);
+        let help = "Messages that this node forged, withheld or ignored because of --byzantine.";
+        to.counter("quorate_lies_total", help, &[], self.mouth.lies);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::base::{Body, Digest, NodeSet, Origin, Slot, View};
+    use quorate_core::protocol::pbft::Options;
+    use quorate_core::wire::forward::{self, Reply};
+    use quorate_core::wire::pbft::{Message as Said, Vote};
+    use quorate_core::wire::{Batch, Message};
+
+    const ME: NodeId = NodeId(2);
+
+    struct Rig {
+        mouth: Mouth,
+        turn: Number,
+        open: Producer<Opened>,
+        to_replica: Consumer<Opened>,
+        from_replica: Producer<Outgoing>,
+        from_store: Producer<Outgoing>,
+        seal: Consumer<Outgoing>,
+        vouched: Consumer<Outgoing>,
+    }
+
+    fn gang(ids: &[NodeId], nodes: u8, seed: u64, attacks: &[Attack]) -> Gang {
+        let members: NodeSet = (1..=nodes).map(NodeId).collect();
+        let keys = ids.iter().map(|id| (*id, Keyring::modelled(*id, members))).collect();
+        Gang::new(Liars::new(Prng::from_seed(seed), nodes.into(), Options::default(), keys, attacks))
+    }
+    fn rig(attacks: &[Attack]) -> Rig {
+        rig_in(ME, gang(&[ME], 4, 1, attacks))
+    }
+    fn rig_in(me: NodeId, gang: Gang) -> Rig {
+        let ((open, mut to_replica), (mut from_replica, seal)) = (ring(8), ring(8));
+        let (mut from_store, vouched) = ring(8);
+        let turn = Number::default();
+        turn.set(1);
+        let mouth = Mouth::between(
+            me,
+            vec![gang],
+            turn.clone(),
+            &mut to_replica,
+            [&mut from_replica, &mut from_store],
+        );
+        Rig { mouth, turn, open, to_replica, from_replica, from_store, seal, vouched }
+    }
+    fn pre_prepare() -> Message {
+        let (view, proposals) = (View(1), Vec::new());
+        Said::PrePrepare { view, proposals, signature: Default::default() }.into()
+    }
+    fn prepare() -> Message {
+        let vote = Vote { slot: Slot(1), digest: Digest([1; 32]) };
+        Said::Prepare { view: View(1), votes: vec![vote] }.into()
+    }
+
+    #[test]
+    fn who_is_silent_says_nothing_and_hears_all() {
+        let mut rig = rig(&[Attack::Silent]);
+        rig.open.push(Opened::assumed(NodeId(1), GROUP_ONE, prepare())).expect("room");
+        let wanted = Outgoing { to: NodeId(1), group: GROUP_ONE, message: prepare() };
+        rig.from_replica.push(wanted).expect("room");
+        assert_eq!(rig.mouth.listen(Instant::ZERO), 1);
+        assert_eq!(rig.mouth.speak(Instant::ZERO), 1);
+        assert_eq!(rig.to_replica.pop().map(|opened| opened.from), Some(NodeId(1)));
+        assert_eq!((rig.seal.pop(), rig.mouth.lies), (None, 1));
+        // An honest turn: it goes as it is.
+        rig.turn.set(0);
+        rig.from_replica
+            .push(Outgoing { to: NodeId(1), group: GROUP_ONE, message: prepare() })
+            .expect("room");
+        rig.mouth.speak(Instant::ZERO);
+        assert_eq!((rig.seal.pop().map(|o| o.message), rig.mouth.lies), (Some(prepare()), 1));
+    }
+
+    #[test]
+    fn what_one_liar_hears_another_speaks_of() {
+        let other = NodeId(3);
+        let speaks = |seed| {
+            let gang = gang(&[ME, other], 7, seed, &[Attack::TwoFaced]);
+            let (mut hears, mut speaks) = (rig_in(ME, gang.clone()), rig_in(other, gang));
+            hears.open.push(Opened::assumed(NodeId(1), GROUP_ONE, prepare())).expect("room");
+            hears.mouth.listen(Instant::ZERO);
+            speaks.mouth.blurt(Instant::ZERO);
+            speaks.seal.pop().is_some()
+        };
+        // Some dice have it that they say nothing of their own accord.
+        assert!((1..20).any(speaks));
+    }
+
+    #[test]
+    fn what_a_correct_node_says_to_another_it_says_as_it_is_and_a_liar_speaks_of() {
+        let speaks = |seed| {
+            let gang = gang(&[ME], 4, seed, &[Attack::TwoFaced]);
+            let (mut correct, mut liar) = (rig_in(NodeId(1), gang.clone()), rig_in(ME, gang));
+            let said = Outgoing { to: NodeId(3), group: GROUP_ONE, message: prepare() };
+            correct.from_replica.push(said.clone()).expect("room");
+            correct.mouth.speak(Instant::ZERO);
+            assert_eq!((correct.seal.pop(), correct.seal.pop(), correct.mouth.lies), (Some(said), None, 0));
+            liar.mouth.blurt(Instant::ZERO);
+            liar.seal.pop().is_some()
+        };
+        assert!((1..20).any(speaks));
+    }
+
+    #[test]
+    fn what_the_store_replied_is_told_otherwise_to_a_native_client() {
+        let mut rig = rig(&[Attack::FalseReplies]);
+        let body = Body::new(b"$5\r\nvalue\r\n".to_vec().into());
+        let (digest, leader) = (body.digest(), NodeId(1));
+        for sequence in 0..8 {
+            let reply = Reply { boot: 1, lane: 0, sequence, leader, epoch: 0, digest, body: body.clone() };
+            let message = forward::Message::Replied(reply).into();
+            rig.from_store.push(Outgoing { to: NodeId(64), group: GROUP_ONE, message }).expect("room");
+        }
+        assert_eq!(rig.mouth.speak(Instant::ZERO), 8);
+        let mut told = 0;
+        while let Some(Outgoing { to, message: Message::Forward(forward::Message::Replied(reply)), .. }) =
+            rig.vouched.pop()
+        {
+            assert_eq!(
+                (to, reply.digest),
+                (NodeId(64), reply.body.digest()),
+                "a link lets nothing else through"
+            );
+            assert!(reply.digest != digest || reply.epoch != 0, "{reply:?}");
+            told += 1;
+        }
+        assert_eq!((told, rig.mouth.lies, rig.seal.pop()), (6, 8, None));
+    }
+
+    #[test]
+    fn who_is_unfair_hears_one_late_and_all_others_at_once() {
+        let mut rig = rig(&[Attack::Unfair]);
+        for node in [3, 1, 3].map(NodeId) {
+            let origin = Origin { node, lane: 0, boot: 1 };
+            let message = Said::Request { batch: Batch { origin, ..Batch::default() } }.into();
+            rig.open.push(Opened::assumed(node, GROUP_ONE, message)).expect("room");
+        }
+        let mut heard_at = |now| {
+            rig.mouth.listen(now);
+            std::iter::from_fn(|| rig.to_replica.pop().map(|opened| opened.from.0)).collect::<Vec<u8>>()
+        };
+        assert_eq!(heard_at(Instant::ZERO), [1]);
+        assert_eq!(heard_at(Instant::ZERO.after(Options::default().request_timeout)), [3, 3]);
+    }
+
+    #[test]
+    fn who_is_slow_says_it_when_its_time_has_come() {
+        let mut rig = rig(&[Attack::Slow]);
+        for message in [pre_prepare(), prepare()] {
+            let wanted = Outgoing { to: NodeId(1), group: GROUP_ONE, message };
+            rig.from_replica.push(wanted).expect("room");
+        }
+        assert_eq!(rig.mouth.speak(Instant::ZERO), 2);
+        assert_eq!(rig.seal.pop().map(|o| o.message), Some(prepare()), "only assignments are late");
+        let (at, ..) = *rig.mouth.held.front().expect("it is held back");
+        assert!(Instant::ZERO < at);
+        rig.mouth.speak(at);
+        assert_eq!(rig.seal.pop().map(|o| o.message), Some(pre_prepare()));
+    }
+}

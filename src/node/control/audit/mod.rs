@@ -1,0 +1,4 @@
+//! Appends queued events to the audit trail, and posts alerts.
+
+pub(crate) mod trail;
+pub(crate) mod webhook;

@@ -1,0 +1,118 @@
+//! [`Trail`]: sends the requests of `quorate_store::audit` to group 1. [`start`] runs the thread that appends a node's events.
+
+use super::webhook;
+use crate::events::EventSink;
+use crate::probe::GroupAccess;
+use crate::status::Status;
+use crate::sync::bell::{Take, once};
+use crossbeam::channel::{Receiver, RecvTimeoutError, select};
+use futures_lite::future::block_on;
+use quorate_core::base::{GROUP_ONE, ReadMode, level};
+use quorate_core::wire::hop::Failure;
+use quorate_front::shared::caller::Replies;
+use quorate_store::commands::system::audit::{EVENTS_MAX, Event, Request, payload};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// How long an HTTP request waits for a quorum before it reads this node's replica as it is.
+const QUORUM_WAIT: Duration = Duration::from_secs(1);
+
+/// The audit trail and the healing register, through this node.
+#[derive(Clone, Copy)]
+pub(crate) struct Trail<'a>(pub &'a GroupAccess);
+
+impl Trail<'_> {
+    /// Fails where no request can succeed yet. Replicas of older releases would not know the commands.
+    pub fn check(self) -> Result<(), String> {
+        match self.0.directory.latest().first().store.level.get() {
+            _ if self.0.directory.is_witness() => {
+                Err("a witness holds no audit trail; ask another node".into())
+            }
+            0 => Err("this node is recovering its log; try again in a moment".into()),
+            level if level < level::GROUPS => Err(format!(
+                "the audit trail and healing need feature level {}, but the cluster is at level {level}; upgrade every node, and see \
+                 `quorate ctl feature-level`",
+                level::GROUPS
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the payload of the reply. The data plane bounds the wait. `mode` applies to reads.
+    pub async fn call(self, request: Request<'_>, mode: ReadMode) -> Result<Vec<u8>, String> {
+        self.check()?;
+        match self.send(request, mode).await {
+            Some(Ok(replies)) => payload(&replies.bytes).map(<[u8]>::to_vec),
+            Some(Err(failure)) => {
+                Err(format!("group 1 did not answer ({failure:?}); check that a quorum is running"))
+            }
+            None => Err("this node is shutting down".into()),
+        }
+    }
+
+    /// A read for the admin thread: linearizable unless `is_local`, or no quorum answers in time.
+    pub async fn read(self, request: Request<'_>, is_local: bool) -> Result<Vec<u8>, String> {
+        let within = |wait, mode| async move {
+            let call = async { Ok(self.call(request, mode).await) };
+            let late = "group 1 did not answer in time; check that a quorum is running";
+            glommio::timer::timeout(wait, call).await.unwrap_or_else(|_| Err(late.into()))
+        };
+        if !is_local && let Ok(payload) = within(QUORUM_WAIT, ReadMode::Linearizable).await {
+            return Ok(payload);
+        }
+        within(3 * QUORUM_WAIT, ReadMode::Local).await
+    }
+
+    fn send(self, request: Request<'_>, mode: ReadMode) -> Take<Result<Replies, Failure>> {
+        let ((give, take), batch) = (once(), request.encode().into());
+        match request.is_write() {
+            true => self.0.caller.call(GROUP_ONE, batch, true, move |result| give.give(result)),
+            false => self.0.caller.read(GROUP_ONE, batch, mode, move |result| give.give(result)),
+        }
+        take
+    }
+}
+
+/// Starts the threads that append events and post alerts. They end when the sender of `stop` is dropped.
+pub(crate) fn start(
+    status: &Arc<Status>,
+    access: &GroupAccess,
+    log: &EventSink,
+    stop: &Receiver<()>,
+) -> io::Result<()> {
+    let _ = status.audit.log.set(log.clone());
+    webhook::start(status, access.directory.config(), stop)?;
+    let (status, access, stop) = (status.clone(), access.clone(), stop.clone());
+    std::thread::Builder::new()
+        .name("audit".into())
+        .spawn(move || append_all(&status, &access, &stop))
+        .map(drop)
+}
+
+fn append_all(status: &Status, access: &GroupAccess, stop: &Receiver<()>) {
+    let (audit, queue) = (&status.audit, &status.audit.queue.1);
+    let session = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64;
+    for number in 1.. {
+        let first = select! {
+            recv(queue) -> event => event,
+            recv(stop) -> _ => return,
+        };
+        let events: Vec<Event> = first.into_iter().chain(queue.try_iter()).take(EVENTS_MAX).collect();
+        let request = Request::Append { session, number, events: &events };
+        let counter = loop {
+            if access.directory.is_witness() {
+                break &audit.dropped;
+            }
+            if block_on(Trail(access).call(request, ReadMode::Linearizable)).is_ok() {
+                break &audit.appended;
+            }
+            if stop.recv_timeout(RETRY_PAUSE) != Err(RecvTimeoutError::Timeout) {
+                return;
+            }
+        };
+        counter.fetch_add(events.len() as u64, Ordering::Relaxed);
+    }
+}

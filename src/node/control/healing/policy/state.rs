@@ -1,0 +1,144 @@
+//! [`State`]: the value of the healing register, as JSON. Any node can continue from it. Nodes are named by their ids.
+
+use super::bandit::Bandit;
+use crate::status::healing::{Action, Step};
+use quorate_core::crypto::{PublicKey, VerifyingKey};
+use quorate_core::wire::members::{ADDRESS_BYTES_MAX, Member, MemberId};
+use quorate_runtime::config::HealingMode;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The state of the cluster's response.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct State {
+    /// A cluster that was restored from a backup must not inherit the spares and incidents of the original.
+    pub cluster: String,
+    /// The mode that the operator has set. It overrides `healing.mode`.
+    pub mode: Option<String>,
+    pub spares: Vec<Spare>,
+    pub incidents: BTreeMap<u32, Incident>,
+    /// The one action in progress.
+    pub running: Option<Running>,
+    /// When the last action ended; 0 for never.
+    pub ended_ms: u64,
+    pub bandit: Bandit,
+    /// The voters at the last rebalancing; empty for the initial members.
+    pub balanced: BTreeSet<u32>,
+}
+
+impl State {
+    /// An empty, foreign or unreadable register gives the initial state.
+    pub fn decode(value: &[u8], cluster: &str) -> State {
+        let own = serde_json::from_slice(value).ok().filter(|state: &State| state.cluster == cluster);
+        own.unwrap_or_else(|| State { cluster: cluster.into(), ..State::default() })
+    }
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("plain data")
+    }
+    pub fn mode_or(&self, configured: HealingMode) -> HealingMode {
+        self.mode.as_deref().and_then(HealingMode::named).unwrap_or(configured)
+    }
+    /// The phase of the action in progress, or else the most advanced one of any incident.
+    pub fn phase(&self) -> Phase {
+        let of_incidents = self.incidents.values().map(|incident| incident.phase).max();
+        self.running.as_ref().map(|running| running.phase).or(of_incidents).unwrap_or(Phase::Monitor)
+    }
+    /// The nodes with a restriction.
+    pub fn isolated(&self) -> impl Iterator<Item = u32> {
+        self.incidents.iter().filter(|(_, incident)| !incident.restrictions.is_empty()).map(|(id, _)| *id)
+    }
+}
+
+/// The states of the machine.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Phase {
+    /// Nothing is wrong, or the fault is contained.
+    Monitor,
+    /// A fault is known, and no step is due yet.
+    Diagnose,
+    /// A restriction is on its way to the node.
+    Isolate,
+    /// State or members are being restored.
+    Recover,
+    /// The step was taken, and its effect is awaited.
+    Confirm,
+    /// A person was called.
+    Escalate,
+}
+
+/// How much is known against a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Fault {
+    /// Measurements, which justify only reversible steps.
+    Suspected,
+    Unreachable,
+    /// There is proof that it is Byzantine.
+    Convicted,
+}
+
+/// One node's fault, from its discovery to its end.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Incident {
+    pub fault: Fault,
+    pub cause: String,
+    pub phase: Phase,
+    pub since_ms: u64,
+    /// The finding, or why a person was called.
+    pub text: String,
+    /// The steps in force. Invariant: empty unless the fault is `Suspected`.
+    pub restrictions: BTreeSet<Step>,
+    pub tried: BTreeSet<Step>,
+    /// Since when the fault has been gone.
+    pub clear_ms: Option<u64>,
+    /// The spare of the last attempt to replace the node, and when that failed.
+    pub failed: Option<(u32, u64)>,
+}
+
+/// An action in progress.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Running {
+    pub action: Action,
+    /// `Isolate`, `Recover` or `Confirm`.
+    pub phase: Phase,
+    /// When it entered that phase.
+    pub since_ms: u64,
+}
+
+/// A node that waits to replace a member. It is the body of `POST /healing/spares`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Spare {
+    pub(crate) id: u32,
+    key: String,
+    signing_key: String,
+    pub(crate) peer: String,
+    pub(crate) client: String,
+    pub(crate) admin: String,
+}
+
+impl Spare {
+    /// The spare with this id, keys and addresses.
+    pub fn new(id: MemberId, member: &Member) -> Spare {
+        let Member { key, signing_key, peer, client, admin, .. } = member.clone();
+        Spare {
+            id: id.get(),
+            key: key.to_string(),
+            signing_key: signing_key.to_string(),
+            peer,
+            client,
+            admin,
+        }
+    }
+
+    /// `None` if no membership could list it.
+    pub(crate) fn member(&self) -> Option<(MemberId, Member)> {
+        let Spare { id, key, signing_key, peer, client, admin } = self.clone();
+        let fits =
+            [&peer, &client, &admin].iter().all(|address| (1..=ADDRESS_BYTES_MAX).contains(&address.len()));
+        let id = MemberId::new(id).filter(|_| fits)?;
+        let (key, signing_key) = (PublicKey::parse(&key).ok()?, VerifyingKey::parse(&signing_key).ok()?);
+        Some((id, Member { id: id.position(), key, signing_key, peer, client, admin }))
+    }
+}

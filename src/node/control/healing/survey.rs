@@ -1,0 +1,289 @@
+//! [`Survey`]: asks the members for their observations, and makes the state machine's [`View`] from them.
+
+use super::policy::Spare;
+use super::policy::presigned::Replacement;
+use super::policy::state::{Fault, State};
+use super::policy::view::{Finding, Node, View};
+use super::{Host, shares};
+use crate::control::members::nodes;
+use crate::identity::members::{genesis, has_learners, plan};
+use crate::status::audit::now_ms;
+use crate::status::healing::{Instruction, Observation};
+use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::protocol::bft::Quorum;
+use quorate_core::wire::members::{Member, MemberId, Membership};
+use quorate_learn::detect::{Cause, Report};
+use quorate_runtime::config::Resolved;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+const ANSWER_WITHIN: Duration = Duration::from_millis(1500);
+/// An unreachable node that has not answered is not asked again for this long, because each attempt may cost a timeout.
+const SKIPPED_FOR: Duration = Duration::from_secs(5);
+/// A shorter outage is not an incident.
+const OUTAGE_MIN: Duration = Duration::from_secs(2);
+
+/// What the controller remembers between two rounds.
+#[derive(Default)]
+pub(super) struct Survey {
+    /// The answers of the last round.
+    pub observations: BTreeMap<NodeId, Observation>,
+    silent: BTreeMap<NodeId, Instant>,
+    /// The consecutive rounds in which the controller's own read was slow.
+    slow_rounds: u32,
+    /// The last sum of the nodes' reads.
+    reads: Option<(u64, Instant)>,
+    overloaded: Option<Instant>,
+    /// The epoch and the catalog's version, and since when they have been unchanged.
+    shape: Option<((u64, u64), Instant)>,
+}
+
+/// The voters that group 1 needs to decide.
+pub(super) fn quorum(config: &Resolved, now: &Membership) -> usize {
+    let voters = now.voters().len();
+    let strong = Quorum::new(voters, now.faulty.into())
+        .filter(|_| config.group.protocol.capabilities().is_byzantine());
+    strong.map_or(voters / 2 + 1, Quorum::strong)
+}
+
+/// The spares that could join as read replicas.
+pub(super) fn free_spares<'s>(host: &Host, state: &'s State, now: &Membership) -> Vec<&'s Spare> {
+    let may_join = has_learners(host.config())
+        && !host.directory().needs_signed_nodes()
+        && 0 < host.config().healing.read_rate_max;
+    state
+        .spares
+        .iter()
+        .filter(|spare| may_join && MemberId::new(spare.id).is_some_and(|id| now.is_free(id)))
+        .collect()
+}
+
+fn is_running(host: &Host, spare: &Spare) -> bool {
+    nodes::ask(&spare.admin, "/members", host.config()).is_some()
+}
+
+impl Survey {
+    /// One round. It also renews or lifts each member's restrictions.
+    pub fn ask(&mut self, host: &Host, state: &State, now: &Membership) {
+        let (me, down) = (host.config().node.id, host.status.healing.lock().down());
+        let (report, wants_reads) =
+            (host.directory().detection().report(), !free_spares(host, state, now).is_empty());
+        let accused = report.suspects.iter().filter(|suspect| suspect.suspicion.cause != Cause::Unreachable);
+        let open = state.incidents.iter().filter(|(_, incident)| incident.fault == Fault::Suspected);
+        let probed: NodeSet = accused
+            .map(|it| NodeId(it.node))
+            .chain(open.filter_map(|(id, _)| Some(MemberId::new(*id)?.position())))
+            .collect();
+        self.silent.retain(|node, at| down.contains(*node) && at.elapsed() < SKIPPED_FOR);
+        let asked = now.members.iter().filter(|member| !self.silent.contains_key(&member.id));
+        let instruct = |member| {
+            let Member { id: node, .. }: &Member = member;
+            let incident = state.incidents.get(&now.id_at(*node).get());
+            let restrictions = incident.map(|incident| incident.restrictions.clone()).unwrap_or_default();
+            let wants_probe = probed.contains(*node) || (*node == me && !probed.is_empty());
+            (
+                member,
+                serde_json::to_vec(&Instruction { restrictions, wants_probe, wants_reads })
+                    .expect("plain data"),
+            )
+        };
+        let replies = host.post_all(asked.map(instruct), "/healing/observe", ANSWER_WITHIN);
+        self.observations.clear();
+        for (node, reply) in replies {
+            let observation =
+                reply.ok().and_then(|reply| serde_json::from_str::<Observation>(&reply.body).ok());
+            match observation.filter(|observation| observation.id == now.id_at(node).get()) {
+                Some(observation) => _ = self.observations.insert(node, observation),
+                None => _ = self.silent.insert(node, Instant::now()),
+            }
+        }
+        let is_slow = self.observations.get(&me).is_some_and(|own| own.is_slow);
+        self.slow_rounds = if is_slow { self.slow_rounds.saturating_add(1) } else { 0 };
+        self.note_reads(host.config(), now);
+    }
+
+    fn note_reads(&mut self, config: &Resolved, now: &Membership) {
+        let serving = now.nodes().without(now.witnesses);
+        let sum: Option<u64> = serving
+            .iter()
+            .try_fold(0u64, |sum, node| Some(sum.saturating_add(self.observations.get(&node)?.reads?)));
+        // Nodes publish their counters once a second, so a shorter interval could see no change.
+        if sum.is_some() && self.reads.is_some_and(|(_, at)| at.elapsed() < Duration::from_millis(1500)) {
+            return;
+        }
+        let before = std::mem::replace(&mut self.reads, sum.map(|sum| (sum, Instant::now())));
+        let rate = sum
+            .zip(before)
+            .map(|(sum, (before, at))| sum.saturating_sub(before) as f64 / at.elapsed().as_secs_f64());
+        let is_overloaded =
+            rate.is_some_and(|rate| config.healing.read_rate_max as f64 * (serving.len() as f64) < rate);
+        self.overloaded = is_overloaded.then(|| self.overloaded.unwrap_or_else(Instant::now));
+    }
+
+    /// See [`View::newcomers`]. Call it regularly, so that it notices changes.
+    pub fn newcomers(&mut self, host: &Host, state: &State, now: &Membership) -> BTreeSet<u32> {
+        let (shape, after) =
+            ((now.epoch, host.directory().latest().catalog.version), host.config().healing.rebalance_after);
+        let (_, since) = *self
+            .shape
+            .insert(self.shape.filter(|(known, _)| *known == shape).unwrap_or((shape, Instant::now())));
+        if now.epoch == 0 || after.is_zero() || since.elapsed() < after {
+            return BTreeSet::new();
+        }
+        let initial = genesis(host.config());
+        let is_new = |id: &MemberId| match state.balanced.is_empty() {
+            true => !plan::is_member(*id, &initial),
+            false => !state.balanced.contains(&id.get()),
+        };
+        now.voters()
+            .without(now.witnesses)
+            .iter()
+            .map(|node| now.id_at(node))
+            .filter(is_new)
+            .map(MemberId::get)
+            .collect()
+    }
+
+    pub fn view(&mut self, host: &Host, state: &State, now: &Membership) -> View {
+        let (config, groups, report) =
+            (host.config(), host.directory().latest(), host.directory().detection().report());
+        let node = |position: NodeId| {
+            let (observation, id) = (self.observations.get(&position), now.id_at(position).get());
+            let own = observation.cloned().unwrap_or_default();
+            let finding = self.finding(host, now, &report, position);
+            let is_lost =
+                finding.as_ref().is_some_and(|finding| finding.is_confirmed) && state.running.is_none();
+            let node = Node {
+                is_voter: now.voters().contains(position),
+                has_data: !now.witnesses.contains(position),
+                is_up: observation.is_some(),
+                finding,
+                replacement: is_lost.then(|| replacement(host, state, now, position)),
+                is_drained: own.is_drained,
+                is_diverged: own.is_diverged,
+                leads: own.leads || groups.first().told.leader.get() == u64::from(position.0),
+                has_clients: 0 < own.connections,
+                are_reads_slow: own.is_slow,
+                restrictions: own.restrictions,
+            };
+            (id, node)
+        };
+        let nodes = now.nodes().iter().map(node).collect();
+        let is_overloaded =
+            self.overloaded.is_some_and(|since| config.healing.overload_after <= since.elapsed());
+        let ready =
+            free_spares(host, state, now).into_iter().find(|spare| is_overloaded && is_running(host, spare));
+        let has_left = |id: &u32| MemberId::new(*id).is_none_or(|id| plan::has_left(id, now));
+        View {
+            now_ms: now_ms(),
+            mode: state.mode_or(config.healing.mode),
+            nodes,
+            quorum: quorum(config, now),
+            has_leaders: groups.catalog.active().any(|class| !class.protocol.capabilities().is_leaderless()),
+            is_service_slow: 1 < self.slow_rounds,
+            read_replica: ready.map(|spare| spare.id),
+            newcomers: self.newcomers(host, state, now),
+            has_several_groups: 1 < groups.all.len(),
+            retired_spares: state.spares.iter().map(|spare| spare.id).filter(has_left).collect(),
+            job: None,
+        }
+    }
+
+    /// The overload has had its answer, and must last anew to get another.
+    pub fn forget_overload(&mut self) {
+        self.overloaded = None;
+    }
+
+    fn finding(&self, host: &Host, now: &Membership, report: &Report, node: NodeId) -> Option<Finding> {
+        let (config, id) = (host.config(), now.id_at(node));
+        let (quorum, after) = (quorum(config, now), config.healing.replace_after);
+        let voters = || {
+            self.observations.iter().filter(|(other, _)| **other != node && now.voters().contains(**other))
+        };
+        let count = |is_sure: &dyn Fn(&Observation) -> bool| voters().filter(|(_, it)| is_sure(it)).count();
+        let lost_for = |time: Duration| {
+            count(&|it| it.down_ms.get(&node.0).is_some_and(|ms| time.as_millis() <= (*ms).into()))
+        };
+        let found = |fault, is_confirmed, cause: &str, text| {
+            Some(Finding { fault, is_confirmed, cause: cause.into(), text })
+        };
+        // One voter's word that it holds proof is not proof, so an incident needs the controller's own.
+        let has_proof = |it: &Observation| it.convicted.contains(&node.0);
+        if self.observations.get(&config.node.id).is_some_and(has_proof) {
+            let text = format!("there is proof that node {id} is Byzantine; `quorate ctl evidence` shows it");
+            return found(Fault::Convicted, quorum <= count(&has_proof), "byzantine", text);
+        }
+        // A correct voter that still reaches the node prevents its replacement, unless voters may lie.
+        let needed = if config.group.protocol.capabilities().is_byzantine() {
+            quorum
+        } else {
+            quorum.max(voters().count())
+        };
+        let suspicion =
+            report.suspects.iter().find(|suspect| suspect.node == node.0).map(|suspect| &suspect.suspicion);
+        if needed <= lost_for(OUTAGE_MIN.min(after))
+            || suspicion.is_some_and(|it| it.cause == Cause::Unreachable)
+        {
+            return found(
+                Fault::Unreachable,
+                needed <= lost_for(after),
+                "unreachable",
+                format!("no node reaches node {id}"),
+            );
+        }
+        if self.observations.get(&node).is_some_and(|own| own.is_diverged) {
+            return found(
+                Fault::Suspected,
+                false,
+                "diverged",
+                format!("the state of node {id} differs from a quorum's"),
+            );
+        }
+        suspicion.and_then(|it| found(Fault::Suspected, false, it.cause.name(), it.explanation.clone()))
+    }
+}
+
+/// The spare that can take a member's place, or why there is none.
+fn replacement(host: &Host, state: &State, now: &Membership, old: NodeId) -> Result<u32, String> {
+    let (config, node) = (host.config(), now.id_at(old).get());
+    let by_hand = "replace it with `quorate ctl members replace`";
+    let is_presigned = !has_learners(config);
+    if if is_presigned {
+        1 < host.directory().latest().all.len()
+    } else {
+        host.directory().needs_signed_nodes()
+    } {
+        return Err(format!("moving its groups needs the operator's key; {by_hand}"));
+    }
+    let interrupted = state.incidents.get(&node).and_then(|incident| incident.failed).map(|(spare, _)| spare);
+    let mut spares: Vec<(MemberId, &Spare)> =
+        state.spares.iter().filter_map(|it| Some((MemberId::new(it.id)?, it))).collect();
+    // A read replica has the data already, which a witness must not have.
+    let is_replica = |id: MemberId| {
+        plan::is_member(id, now) && now.learners.contains(id.position()) && !now.witnesses.contains(old)
+    };
+    spares.retain(|(id, spare)| {
+        spare.id != node && (now.is_free(*id) || is_replica(*id) || Some(spare.id) == interrupted)
+    });
+    spares.sort_by_key(|(id, _)| now.is_free(*id));
+    let mut why = format!(
+        "there is no spare; start the node, add a spare with `quorate ctl members add --role spare`, or {by_hand}"
+    );
+    // A replacement that has begun has removed the node from the catalog, and its spare was checked then.
+    let region = host.directory().latest().catalog.regions.of(old).map(String::from);
+    let is_elsewhere = |spare: &Spare| region.is_some() && nodes::region(&spare.admin, config) != region;
+    for (id, spare) in spares {
+        let approval = Replacement { epoch: now.epoch + 1, node, spare: spare.id };
+        why = match () {
+            _ if is_presigned && shares::read(&config.node.dir, approval).is_none() => format!(
+                "the operator has not approved the spare {id} for the present members; repeat `quorate ctl members add --role spare`, or {by_hand}"
+            ),
+            _ if is_running(host, spare) && is_elsewhere(spare) => {
+                format!("the spare {id} is not in the region of node {node}; add a spare there, or {by_hand}")
+            }
+            _ if is_running(host, spare) => return Ok(spare.id),
+            _ => format!("the spare {id} does not answer at {}; start it", spare.admin),
+        };
+    }
+    Err(why)
+}

@@ -1,0 +1,218 @@
+//! [`Driver`]: publishes versions of the catalog, for moves and for `quorate ctl groups create` and `drop`.
+//!
+//! In a cluster with a Byzantine-tolerant class, no step relies on one node. More than f nodes must report the same catalog and the same
+//! result of each scan, and a signed catalog must verify with the operator's own key.
+
+use super::dealer::deal_catalog;
+use super::poll::{Answers, object, poll};
+use super::survey::{Survey, catalog_in, require_all};
+use super::{Failure, Kind, Progress};
+use crate::status::Client;
+use quorate_core::base::NodeSet;
+use quorate_core::base::hex::from_hex;
+use quorate_core::catalog::Catalog;
+use quorate_core::catalog::change::{Change, ChangeError, Finding, Preparation};
+use quorate_core::crypto::SigningKey;
+use quorate_runtime::http::client::ClientError;
+use quorate_runtime::http::token::Token;
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+
+/// Correct nodes differ while another change commits or a client writes, so a step is tried this often.
+const ATTEMPTS_MAX: usize = 3;
+/// Once enough nodes serve the result, the others get this long.
+const GRACE: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Reads and publishes versions of the catalog through the nodes.
+pub struct Driver {
+    addresses: Vec<String>,
+    nodes: NodeSet,
+    /// See [`Survey::needed`].
+    pub needed: usize,
+    pub(super) token: Token,
+    pub(super) operator: Option<SigningKey>,
+    pub(super) wait: Duration,
+    progress: Progress,
+}
+
+impl Driver {
+    /// `operator` signs the versions that need it.
+    pub fn new(
+        survey: &Survey,
+        token: Token,
+        operator: Option<SigningKey>,
+        wait: Duration,
+        progress: Progress,
+    ) -> Driver {
+        let (addresses, nodes, needed) = (survey.addresses.clone(), survey.cluster.nodes, survey.needed);
+        Driver { addresses, nodes, needed, token, operator, wait, progress }
+    }
+
+    /// Signs `next` if it needs that, and commits it unless another version has followed `current`. Returns the committed catalog, and
+    /// whether that is `next`.
+    pub fn publish(&self, current: &Catalog, mut next: Catalog) -> Result<(Catalog, bool), Failure> {
+        if current.needs_signature(&next) {
+            let message = "another command has created a Byzantine-tolerant group meanwhile; repeat this one";
+            next.sign(self.operator.as_ref().ok_or_else(|| Failure::new(Kind::ServerError, message))?);
+        }
+        let committed = self.newer(current, &self.step("/catalog", next.encode(), &["catalog"])?)?;
+        let has_won = committed == next;
+        Ok((committed, has_won))
+    }
+
+    /// Commits a signed version without a change, unless another has followed `current`. Returns the committed catalog.
+    pub(super) fn publish_signed(&self, current: &Catalog) -> Result<Catalog, Failure> {
+        let mut next = Catalog { version: current.version + 1, ..current.clone() };
+        next.sign(self.operator.as_ref().expect("a change that adds a Byzantine-tolerant class has the key"));
+        Ok(self.publish(current, next)?.0)
+    }
+
+    /// The committed catalog, which is `current` or a later one.
+    pub fn reread(&self, current: &Catalog) -> Result<Catalog, Failure> {
+        // This compare-and-set loses, and its answer has the catalog.
+        self.believe(catalog_in(&self.step("/catalog", current.encode(), &["catalog"])?)?)
+    }
+
+    /// Publishes versions until the change is complete, and returns the last.
+    pub fn carry_out(&self, change: &mut Change, mut current: Catalog) -> Result<Catalog, Failure> {
+        while let Some(preparation) = change.prepare(&current)? {
+            let (newest, finding) = self.prepare(&current, &preparation)?;
+            let Some(finding) = finding else {
+                current = newest;
+                continue;
+            };
+            let next = deal_catalog(change.next_version(&current, finding)?)?;
+            if next.has_byzantine_group() && !current.has_byzantine_group() {
+                self.store_everywhere(&current)?;
+            }
+            let name = change.request().name();
+            let state = next.named(name).map_or("removed", |class| class.state.name());
+            self.progress(&format!("publishing version {} of the catalog: {name} is {state}", next.version));
+            current = self.publish(&current, next)?.0;
+        }
+        Ok(current)
+    }
+
+    /// Makes every node store a signed version before the first Byzantine-tolerant class serves. A node that had only unsigned
+    /// versions would accept a forged one from a faulty leader of group 1, and route the keys of that class elsewhere.
+    pub(super) fn store_everywhere(&self, signed: &Catalog) -> Result<(), Failure> {
+        self.progress(&format!("waiting until every node has stored the signed version {}", signed.version));
+        let answers = self.hand_out(signed, "?durable", self.addresses.len());
+        require_all(self.nodes, &self.addresses, &answers)
+    }
+
+    /// The newest catalog, and the finding if that is still `current`.
+    fn prepare(
+        &self,
+        current: &Catalog,
+        preparation: &Preparation,
+    ) -> Result<(Catalog, Option<Finding>), Failure> {
+        let Preparation { prefix, fence, scan } = preparation;
+        let parent = &current.parent(prefix).name;
+        match (fence, scan) {
+            (false, false) => return Ok((current.clone(), Some(Finding::Clear))),
+            (false, true) => {
+                self.progress(&format!("looking for keys with the prefix {prefix:?} in {parent}"))
+            }
+            (true, true) => {
+                self.progress(&format!("fencing the prefix {prefix:?} in {parent}, and looking again"))
+            }
+            (true, false) => self.progress(&format!("returning the prefix {prefix:?} to {parent}")),
+        }
+        let body = json!({ "version": current.version, "prefix": prefix, "fence": fence, "scan": scan });
+        let answer = self.step("/catalog/prepare", body.to_string().into(), &["catalog", "finding"])?;
+        let finding = match answer["finding"].as_str() {
+            Some("clear") => Finding::Clear,
+            Some("key") => Finding::Key(answer["key"].as_str().and_then(from_hex).unwrap_or_default()),
+            Some("other_fences") => Finding::OtherFences,
+            _ => return Ok((self.newer(current, &answer)?, None)),
+        };
+        Ok((current.clone(), Some(finding)))
+    }
+
+    /// Posts to as many nodes as it takes to get `needed` answers with equal `fields`.
+    fn step(&self, path: &'static str, body: Vec<u8>, fields: &[&str]) -> Result<Value, Failure> {
+        let mut attempts = 0;
+        loop {
+            let (body, token, wait) = (body.clone(), self.token.clone(), self.wait);
+            let ask = move |address: &str| {
+                object(address, &Client::new(address, wait, Some(token.clone())).post_body(path, &body)?)
+            };
+            let is_enough = |answers: &Answers| answers.agreed(self.needed, fields).is_some();
+            let answers = poll(&self.addresses, self.needed, Duration::ZERO, ask, is_enough);
+            attempts += 1;
+            match answers.agreed(self.needed, fields) {
+                Some(answer) => return Ok(answer.clone()),
+                None if attempts < ATTEMPTS_MAX && self.needed <= answers.values.len() => {}
+                None => return Err(answers.failure(self.needed)),
+            }
+        }
+    }
+
+    /// The catalog in an agreed answer, which must follow `current`.
+    fn newer(&self, current: &Catalog, answer: &Value) -> Result<Catalog, Failure> {
+        let catalog = self.believe(catalog_in(answer)?)?;
+        if current.version < catalog.version {
+            return Ok(catalog);
+        }
+        let message = format!(
+            "the nodes report version {} of the catalog after version {}; check that all endpoints belong to one cluster",
+            catalog.version, current.version
+        );
+        Err(Failure::new(Kind::ServerError, message))
+    }
+
+    /// Checks a catalog that enough nodes have reported. That suffices for version 0, and for one without a Byzantine-tolerant class.
+    pub fn believe(&self, catalog: Catalog) -> Result<Catalog, Failure> {
+        // The operator's key can change only while the default class is the only one. Such a catalog may carry an earlier key's signature.
+        let must_verify =
+            0 < catalog.version && 1 < catalog.classes.len() && catalog.needs_signature(&catalog);
+        match &self.operator {
+            Some(operator) if must_verify && !catalog.is_signed_by(operator.public()) => {
+                let message = format!(
+                    "version {} of the catalog lacks the operator's signature, so it was forged; find the faulty nodes before you change groups",
+                    catalog.version
+                );
+                Err(Failure::new(Kind::CheckFailed, message))
+            }
+            _ => Ok(catalog),
+        }
+    }
+
+    /// Makes every node adopt a committed catalog, and waits until `needed` have.
+    pub fn hand_out(&self, catalog: &Catalog, query: &str, needed: usize) -> Answers {
+        let (path, body) = (format!("/catalog/adopt{query}"), catalog.encode());
+        let (token, wait, begun) = (self.token.clone(), self.wait, Instant::now());
+        let ask = move |address: &str| loop {
+            match Client::new(address, wait, Some(token.clone())).post_body(&path, &body) {
+                Err(ClientError::Refused { status: 503, .. }) if begun.elapsed() < wait => {
+                    std::thread::sleep(PAUSE)
+                }
+                reply => return object(address, &reply?),
+            }
+        };
+        poll(&self.addresses, usize::MAX, GRACE, ask, |answers| needed <= answers.values.len())
+    }
+
+    pub(super) fn progress(&self, line: &str) {
+        (self.progress)(line);
+    }
+}
+
+impl From<ChangeError> for Failure {
+    fn from(error: ChangeError) -> Failure {
+        use ChangeError::*;
+        let kind = match error {
+            KeysExist { .. }
+            | Level { .. }
+            | Overlaps { .. }
+            | DroppedMeanwhile(_)
+            | Contended
+            | Leaving(_)
+            | NodesChanged => Kind::ServerError,
+            _ => Kind::Usage,
+        };
+        Failure::new(kind, error.to_string())
+    }
+}

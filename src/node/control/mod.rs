@@ -1,0 +1,10 @@
+//! The control plane: what observes a cluster and changes it. `admin::routes` and the CLI call it.
+
+pub(crate) mod adapt;
+pub mod audit;
+pub mod backup;
+pub(crate) mod detection;
+pub mod healing;
+pub(crate) mod leader_regions;
+pub mod members;
+pub(crate) mod partition;

@@ -1,0 +1,31 @@
+//! A node during a partition.
+//!
+//! - `gossip` learns from heartbeats who reaches whom. `monitor` is the thread that sends them, and publishes a `detect::Connectivity`.
+//! - `queue` holds the queued writes and their results, `journal` stores them, and `submitter` is the thread that submits them.
+
+mod gossip;
+mod journal;
+mod monitor;
+mod queue;
+mod submitter;
+
+use crate::context::Context;
+use crate::error::{MORE_PROCESSES, RunError, machine};
+use crate::events::EventSink;
+use crossbeam::channel::{Sender, bounded};
+
+/// Opens the queue and starts both threads. They end when the returned value is dropped.
+pub(crate) fn start(context: &mut Context, events: &EventSink) -> Result<Sender<()>, RunError> {
+    let (running, stop) = bounded(0);
+    let access = context.probe.groups().expect("a node's probe reaches its groups").clone();
+    let config = access.directory.config();
+    let path = config.node.dir.join(journal::FILE_NAME);
+    let cure = "check the disk, or move the file away to give up its writes";
+    let queue = queue::Queue::open(&path, config.client.deferred_bytes_max)
+        .map_err(machine(format!("cannot read the queued writes in {}", path.display()), cure))?;
+    let cannot_start = || machine("cannot start the threads for partitions", MORE_PROCESSES);
+    context.own.push(submitter::start(queue, &access, events, &stop).map_err(cannot_start())?);
+    let metrics = monitor::start(context, &access.directory, events, &stop).map_err(cannot_start())?;
+    context.own.push(metrics);
+    Ok(running)
+}

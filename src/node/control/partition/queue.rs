@@ -1,0 +1,319 @@
+//! [`Queue`]: a node's queued writes and their results. Every change is durable before it shows.
+//!
+//! ```text
+//! next     0 · sequence u64
+//! write    1 · sequence u64 · user length u32 · user · group u32 · is conditional u8 · version u64 · credentials u64 · command
+//! result   2 · sequence u64 · user length u32 · user · outcome
+//! ```
+
+use super::journal::{AppendError, Journal, damage};
+use bytes::{Buf, BufMut, Bytes};
+use quorate_core::base::GroupId;
+use quorate_front::shared::partition::Write;
+use quorate_resp::deferred::Outcome;
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::path::Path;
+
+const NEXT: u8 = 0;
+const WRITE: u8 = 1;
+const RESULT: u8 = 2;
+/// What a write or a result counts for, beside its bytes.
+const OVERHEAD_BYTES: usize = 128;
+/// The file is rewritten when it exceeds twice its live contents by this much.
+const SLACK_BYTES: u64 = 1 << 20;
+/// More sequences than one block can hold. A group may have seen those of a block that was damaged later, so they are skipped.
+const SKIPPED_AFTER_DAMAGE: u64 = 1 << 20;
+
+/// What the queue knows of a sequence.
+pub(super) enum Lookup<'a> {
+    Pending,
+    Done(&'a Outcome),
+    /// Newer results have displaced its result.
+    Forgotten,
+    /// It was never issued, or to another user.
+    Unknown,
+}
+
+pub(super) struct Queue {
+    journal: Journal,
+    /// The limit of `pending_bytes`. `result_bytes` may reach twice as much, so the results of a full queue of small writes fit.
+    pub bytes_max: usize,
+    next: u64,
+    pending: BTreeMap<u64, Write>,
+    /// The sequences of `pending` by group. Invariant: each list rises, and none is empty.
+    pub by_group: BTreeMap<GroupId, VecDeque<u64>>,
+    pub pending_bytes: usize,
+    /// With the user of each.
+    results: BTreeMap<u64, (Vec<u8>, Outcome)>,
+    /// The sequences of `results`, in the order in which they got one.
+    finished: VecDeque<u64>,
+    result_bytes: usize,
+}
+
+/// The bytes that a write takes of the queue's limit.
+pub(super) fn weight(write: &Write) -> usize {
+    OVERHEAD_BYTES + write.user.len() + write.command.len()
+}
+
+fn result_weight((user, outcome): &(Vec<u8>, Outcome)) -> usize {
+    OVERHEAD_BYTES + user.len() + outcome.replies.iter().map(Vec::len).sum::<usize>()
+}
+
+fn head(kind: u8, sequence: u64, user: &[u8]) -> Vec<u8> {
+    [&[kind][..], &sequence.to_le_bytes(), &(user.len() as u32).to_le_bytes(), user].concat()
+}
+
+fn write_record(sequence: u64, write: &Write) -> Vec<u8> {
+    let mut record = head(WRITE, sequence, &write.user);
+    record.put_u32_le(write.group.0);
+    record.put_u8(write.version.is_some().into());
+    record.put_u64_le(write.version.unwrap_or(0));
+    record.put_u64_le(write.credentials);
+    record.put_slice(&write.command);
+    record
+}
+
+fn result_record(sequence: u64, user: &[u8], outcome: &Outcome) -> Vec<u8> {
+    [head(RESULT, sequence, user), outcome.encode()].concat()
+}
+
+impl Queue {
+    pub fn open(path: &Path, bytes_max: usize) -> io::Result<Queue> {
+        let (journal, contents) = Journal::open(path)?;
+        let (pending, by_group, results, finished) = Default::default();
+        let mut queue = Queue {
+            journal,
+            bytes_max,
+            next: 1,
+            pending,
+            by_group,
+            pending_bytes: 0,
+            results,
+            finished,
+            result_bytes: 0,
+        };
+        for record in contents.records {
+            queue.replay(&record).ok_or_else(|| damage("it has a record that this release does not know"))?;
+        }
+        queue.next += if contents.is_torn { SKIPPED_AFTER_DAMAGE } else { 0 };
+        Ok(queue)
+    }
+
+    fn replay(&mut self, mut record: &[u8]) -> Option<()> {
+        let (kind, sequence) = (record.try_get_u8().ok()?, record.try_get_u64_le().ok()?);
+        if kind == NEXT {
+            self.next = self.next.max(sequence);
+            return Some(());
+        }
+        let length = record.try_get_u32_le().ok()?;
+        let (user, mut rest) = record.split_at_checked(length as usize)?;
+        match kind {
+            WRITE => {
+                let (group, is_conditional) =
+                    (GroupId(rest.try_get_u32_le().ok()?), rest.try_get_u8().ok()? != 0);
+                let version = Some(rest.try_get_u64_le().ok()?).filter(|_| is_conditional);
+                let (credentials, command) = (rest.try_get_u64_le().ok()?, Bytes::copy_from_slice(rest));
+                self.add_write(sequence, Write { group, user: user.to_vec(), credentials, version, command });
+            }
+            RESULT => self.add_result(sequence, (user.to_vec(), Outcome::decode(rest)?)),
+            _ => return None,
+        }
+        Some(())
+    }
+
+    fn add_write(&mut self, sequence: u64, write: Write) {
+        self.next = self.next.max(sequence + 1);
+        self.pending_bytes += weight(&write);
+        self.by_group.entry(write.group).or_default().push_back(sequence);
+        self.pending.insert(sequence, write);
+    }
+
+    fn add_result(&mut self, sequence: u64, result: (Vec<u8>, Outcome)) {
+        if let Some(write) = self.pending.remove(&sequence) {
+            self.pending_bytes -= weight(&write);
+            let sequences = self.by_group.entry(write.group).or_default();
+            assert_eq!(sequences.pop_front(), Some(sequence), "the writes of a group end in order");
+            if sequences.is_empty() {
+                self.by_group.remove(&write.group);
+            }
+        }
+        self.result_bytes += result_weight(&result);
+        self.results.insert(sequence, result);
+        self.finished.push_back(sequence);
+        while 2 * self.bytes_max < self.result_bytes
+            && let Some(oldest) = self.finished.pop_front()
+        {
+            self.result_bytes -= self.results.remove(&oldest).as_ref().map_or(0, result_weight);
+        }
+    }
+
+    /// Tells this queue from those of other nodes.
+    pub fn id(&self) -> u64 {
+        self.journal.id
+    }
+    pub fn count(&self) -> usize {
+        self.pending.len()
+    }
+    /// The pending writes of a group, oldest first.
+    pub fn writes_of(&self, group: GroupId) -> impl Iterator<Item = (u64, &Write)> {
+        self.by_group.get(&group).into_iter().flatten().map(|sequence| (*sequence, &self.pending[sequence]))
+    }
+    pub fn look_up(&self, sequence: u64, user: &[u8]) -> Lookup<'_> {
+        match (self.pending.get(&sequence), self.results.get(&sequence)) {
+            (Some(write), _) if write.user == user => Lookup::Pending,
+            (_, Some((owner, outcome))) if owner == user => Lookup::Done(outcome),
+            (None, None) if (1..self.next).contains(&sequence) => Lookup::Forgotten,
+            _ => Lookup::Unknown,
+        }
+    }
+
+    /// Stores writes with one sync. Returns the sequence of the first; the others follow it.
+    pub fn push(&mut self, writes: Vec<Write>) -> Result<u64, AppendError> {
+        let first = self.next;
+        self.prepare()?;
+        // Also after a failure, because a restart may find these sequences.
+        self.next += writes.len() as u64;
+        self.journal.append((first..).zip(&writes).map(|(sequence, write)| write_record(sequence, write)))?;
+        (first..).zip(writes).for_each(|(sequence, write)| self.add_write(sequence, write));
+        Ok(first)
+    }
+
+    /// Stores the results of the oldest writes of a group, with one sync.
+    pub fn finish(&mut self, results: &[(u64, Outcome)]) -> Result<(), AppendError> {
+        self.prepare()?;
+        let record = |(sequence, outcome): &(u64, Outcome)| {
+            result_record(*sequence, &self.pending[sequence].user, outcome)
+        };
+        self.journal.append(results.iter().map(record))?;
+        for (sequence, outcome) in results {
+            self.add_result(*sequence, (self.pending[sequence].user.clone(), outcome.clone()));
+        }
+        Ok(())
+    }
+
+    /// Rewrites the file if that is due. A file that is only too long can still be appended to.
+    fn prepare(&mut self) -> Result<(), AppendError> {
+        let live = (self.pending_bytes + self.result_bytes) as u64;
+        if self.journal.length().is_some_and(|length| length <= 2 * live + SLACK_BYTES) {
+            return Ok(());
+        }
+        let next = [&[NEXT][..], &self.next.to_le_bytes()].concat();
+        let results = self.finished.iter().map(|sequence| {
+            let (user, outcome) = &self.results[sequence];
+            result_record(*sequence, user, outcome)
+        });
+        let writes = self.pending.iter().map(|(sequence, write)| write_record(*sequence, write));
+        match self.journal.rewrite(std::iter::once(next).chain(results).chain(writes)) {
+            Err(error) if self.journal.length().is_none() => Err(AppendError { error, may_be_stored: false }),
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::base::hex::{from_hex, to_hex};
+    use quorate_resp::deferred::Status;
+    use std::path::PathBuf;
+
+    struct File(PathBuf);
+
+    impl File {
+        fn new(name: &str) -> File {
+            File(std::env::temp_dir().join(format!("quorate-queue-{}-{name}.log", std::process::id())))
+        }
+        fn open(&self) -> io::Result<Queue> {
+            Queue::open(&self.0, 4096)
+        }
+    }
+    impl Drop for File {
+        fn drop(&mut self) {
+            let _ = std::fs::remove_file(&self.0);
+        }
+    }
+
+    fn write(group: u32, command: &[u8]) -> Write {
+        Write {
+            group: GroupId(group),
+            user: b"ann".to_vec(),
+            credentials: 6,
+            version: Some(5),
+            command: command.to_vec().into(),
+        }
+    }
+    fn conflict() -> Outcome {
+        Outcome::error(Status::Conflict, "C")
+    }
+    /// Three writes, of which the first has its result. Returns the length of the file before that result.
+    fn fill(queue: &mut Queue) -> usize {
+        assert_eq!(queue.push(vec![write(1, b"a"), write(2, b"b"), write(1, b"c")]).unwrap(), 1);
+        let length = queue.journal.length().unwrap() as usize;
+        queue.finish(&[(1, conflict())]).unwrap();
+        length
+    }
+    fn assert_filled(queue: &Queue) {
+        assert_eq!(queue.writes_of(GroupId(1)).collect::<Vec<_>>(), [(3, &write(1, b"c"))]);
+        assert!(matches!(queue.look_up(1, b"ann"), Lookup::Done(outcome) if *outcome == conflict()));
+        assert!(matches!(
+            [queue.look_up(2, b"ann"), queue.look_up(4, b"ann")],
+            [Lookup::Pending, Lookup::Unknown]
+        ));
+        assert!(matches!(
+            [queue.look_up(1, b"bob"), queue.look_up(2, b"bob")],
+            [Lookup::Unknown, Lookup::Unknown]
+        ));
+    }
+
+    #[test]
+    fn the_file_has_a_fixed_format() {
+        let file = File::new("format");
+        let mut queue = file.open().unwrap();
+        queue.journal.id = 7;
+        fill(&mut queue);
+        let fixture = include_str!("queue.hex").trim();
+        assert_eq!(to_hex(&std::fs::read(&file.0).unwrap()), fixture);
+        std::fs::write(&file.0, from_hex(fixture).unwrap()).unwrap();
+        assert_filled(&file.open().unwrap());
+    }
+
+    #[test]
+    fn a_torn_last_block_is_left_out_and_other_damage_is_an_error() {
+        let file = File::new("damage");
+        let last_block = fill(&mut file.open().unwrap());
+        let whole = std::fs::read(&file.0).unwrap();
+        for at in 0..whole.len() {
+            let mut bytes = whole.clone();
+            bytes[at] ^= 1;
+            std::fs::write(&file.0, bytes).unwrap();
+            assert_eq!(
+                file.open().map(|queue| queue.count()).ok(),
+                (last_block <= at).then_some(3),
+                "byte {at}"
+            );
+        }
+        std::fs::write(&file.0, &whole[..whole.len() - 1]).unwrap();
+        assert_eq!(file.open().unwrap().push(vec![write(1, b"d")]).unwrap(), 4 + SKIPPED_AFTER_DAMAGE);
+        assert_eq!(file.open().unwrap().count(), 4);
+    }
+
+    #[test]
+    fn old_results_are_forgotten_and_the_file_stays_bounded() {
+        let file = File::new("bounded");
+        let mut queue = file.open().unwrap();
+        queue.push(vec![write(2, b"stays")]).unwrap();
+        for _ in 0..4 {
+            let first = queue.push(vec![write(1, &[0; 20_000]); 40]).unwrap();
+            queue
+                .finish(&(first..first + 40).map(|sequence| (sequence, conflict())).collect::<Vec<_>>())
+                .unwrap();
+        }
+        let last = queue.push(vec![write(1, b"last")]).unwrap();
+        assert!(queue.journal.length().unwrap() < SLACK_BYTES + 20_000);
+        let queue = file.open().unwrap();
+        assert!(matches!(queue.look_up(2, b"ann"), Lookup::Forgotten));
+        assert!(matches!(queue.look_up(last - 1, b"ann"), Lookup::Done(_)));
+        assert_eq!((queue.count(), queue.next), (2, last + 1));
+    }
+}

@@ -1,0 +1,42 @@
+//! Tells operators when this node's clock disagrees with its peers' or with the time of the log.
+
+use crate::events::{Event, EventSink};
+use crate::groups::status::Told;
+
+/// The warning, from one look a second to the next.
+#[derive(Default)]
+pub(crate) struct ClockWarning {
+    /// Whether the node's clock was wrong, and whether the log was ahead, at the last look.
+    seen: (bool, bool),
+    /// The same as it was last logged.
+    logged: (bool, bool),
+}
+
+impl ClockWarning {
+    /// The present warning. It must hold for two looks, because a node that was paused reads its peers' clocks late.
+    pub fn look(&mut self, told: &Told, events: &EventSink) -> Option<String> {
+        let (skew_ms, lead_ms) = (told.clock_skew_ms.get() as i64, told.log_lead_ms.get());
+        let now = (skew_ms != 0, lead_ms != 0);
+        let lasting = (now.0 && self.seen.0, now.1 && self.seen.1);
+        self.seen = now;
+        let skew = lasting.0.then(|| {
+            let (seconds, way) =
+                (skew_ms.unsigned_abs() / 1000, if 0 < skew_ms { "ahead of" } else { "behind" });
+            format!("this node's clock is {seconds} s {way} the clocks of a majority; correct it (check NTP)")
+        });
+        let lead = lasting.1.then(|| {
+            format!(
+                "the log's time is {} s ahead of the clock: keys with an absolute deadline expire early, and TTLs run at 90 % of real \
+                 time until the clock has caught up",
+                lead_ms / 1000
+            )
+        });
+        let warning = skew.into_iter().chain(lead).reduce(|first, second| format!("{first}; {second}"));
+        if std::mem::replace(&mut self.logged, lasting) != lasting {
+            let what =
+                warning.clone().unwrap_or_else(|| "the clock agrees with the cluster's time again".into());
+            events.emit(Event::Warning { what });
+        }
+        warning
+    }
+}

@@ -1,0 +1,104 @@
+//! What operators see of the shards after the first, and of the catalog. Shard 0 reports through `reporting`, together with group 1.
+
+use crate::events::{Event, EventSink};
+use crate::groups::Directory;
+use crate::replica::group::ROOM_MIN;
+use crate::status::{LogFacts, Status};
+use quorate_core::base::NodeId;
+use quorate_core::wire::hop::LinkEvent;
+use quorate_runtime::log::Told as LogTold;
+use std::collections::BTreeSet;
+
+/// Publishes the state of one shard's log.
+pub struct LogSight {
+    shard: u8,
+    log: LogTold,
+    is_direct: bool,
+    is_full: bool,
+}
+
+impl LogSight {
+    pub fn new(shard: u8, log: LogTold, is_direct: bool) -> LogSight {
+        LogSight { shard, log, is_direct, is_full: false }
+    }
+
+    /// Call it once a second.
+    pub fn report(&mut self, status: &Status, events: &EventSink) {
+        let LogSight { shard, log, .. } = &*self;
+        let error = disk_error(log).map(|why| format!("{why} (shard {shard})"));
+        let (segments, bytes) = (log.segments.get(), log.bytes.get());
+        let log = LogFacts { segments, bytes, first: log.first.get(), direct: self.is_direct };
+        status.update_shard(*shard, |facts| (facts.log, facts.disk_error) = (log, error.clone()));
+        if std::mem::replace(&mut self.is_full, error.is_some()) != self.is_full {
+            events
+                .emit(error.map_or(Event::DiskRoom, |why| Event::DiskError { operation: "log".into(), why }));
+        }
+    }
+}
+
+/// Why a log cannot be written, if it cannot.
+pub(crate) fn disk_error(log: &LogTold) -> Option<String> {
+    let room = log.room.get();
+    let full =
+        || format!("full: the log has {room} bytes of free space; writes are paused until there is more");
+    (room < ROOM_MIN).then(full)
+}
+
+/// Publishes one shard's links. When a peer goes, all its links do, so a shard logs only what shard 0 does not.
+pub struct LinksSight {
+    shard: u8,
+    /// The peers whose link this shard has logged as down.
+    logged: BTreeSet<NodeId>,
+}
+
+impl LinksSight {
+    pub fn new(shard: u8) -> LinksSight {
+        LinksSight { shard, logged: BTreeSet::new() }
+    }
+
+    pub fn publish(&mut self, status: &Status, events: &EventSink, event: LinkEvent) {
+        let shard = self.shard;
+        match event {
+            LinkEvent::Up { peer, address } => {
+                status.update_shard(shard, |facts| _ = facts.links.insert(peer.0, Ok(())));
+                if self.logged.remove(&peer) {
+                    events.emit(Event::PeerUp { peer: peer.0, address });
+                }
+            }
+            LinkEvent::Down { peer, why } => {
+                let why = format!("shard {shard}: {why}");
+                let was_up = status.facts().peers.iter().any(|known| known.node == peer.0 && known.up);
+                status.update_shard(shard, |facts| _ = facts.links.insert(peer.0, Err(why.clone())));
+                if was_up && self.logged.insert(peer) {
+                    events.emit(Event::PeerDown { peer: peer.0, why: why.into() });
+                }
+            }
+            LinkEvent::Refused { who, why } if !why.starts_with("cannot connect") => {
+                events.emit(Event::Refused { who, why: format!("shard {shard}: {why}").into() });
+            }
+            LinkEvent::Refused { .. } => {}
+        }
+    }
+}
+
+/// Logs each new version of the catalog.
+pub struct CatalogSight {
+    directory: Directory,
+    seen: u64,
+}
+
+impl CatalogSight {
+    /// The version with which the node starts is not logged.
+    pub fn new(directory: Directory) -> CatalogSight {
+        let mut seen = 0;
+        directory.news(&mut seen);
+        CatalogSight { directory, seen }
+    }
+
+    pub fn look(&mut self, events: &EventSink) {
+        if let Some(groups) = self.directory.news(&mut self.seen) {
+            let (version, classes) = (groups.catalog.version, groups.catalog.active().count() as u64);
+            events.emit(Event::Catalog { version, classes, groups: groups.all.len() as u64 });
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Requests to export a group's state for a backup. The apply agent serves them.
+
+use bytes::Bytes;
+use quorate_core::base::Digest;
+use quorate_resp::{Op, batch};
+use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+/// The chunks, of 128 KiB each, that may wait for the reader of a capture.
+const CHUNKS_MAX: usize = 8;
+
+pub(crate) const KEY_SUFFIX: &[u8] = b" quorate backup marker";
+
+pub(crate) const MARKER_BYTES: usize = 12 + size_of::<Marker>() + KEY_SUFFIX.len();
+
+/// The random bytes that identify one capture.
+#[derive(Clone, Copy)]
+pub struct Marker(pub [u8; 32]);
+
+impl Marker {
+    /// The batch that triggers the capture.
+    pub(crate) fn batch(&self) -> Bytes {
+        let (mut out, key) = (Vec::new(), [&self.0, KEY_SUFFIX].concat());
+        batch::write(&mut out, Op::Exists, 0, [&key[..]].into_iter());
+        assert_eq!(out.len(), MARKER_BYTES);
+        out.into()
+    }
+    /// What replicas wait for.
+    pub fn hash(&self) -> Digest {
+        Digest::of(&self.batch())
+    }
+}
+
+/// What a capture delivers.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Piece {
+    Chunk(Bytes),
+    End,
+    Failed(String),
+}
+
+/// The captures of one group that wait for their markers. All clones are the same list.
+#[derive(Clone, Default)]
+pub struct Captures(Arc<Mutex<Vec<Waiting>>>);
+
+pub(crate) struct Waiting {
+    pub(crate) marker_hash: Digest,
+    /// Only a log entry counts. Otherwise a faulty member that knows the marker could send it to a lagging replica as a local read.
+    pub(crate) needs_entry: bool,
+    pub(crate) sender: SyncSender<Piece>,
+    reader: Weak<()>,
+}
+
+/// The reading end of a capture. Dropping it cancels the capture.
+pub(crate) struct Capture {
+    pieces: Receiver<Piece>,
+    _reader: Arc<()>,
+}
+
+impl Capture {
+    pub fn next(&self) -> Option<Piece> {
+        match self.pieces.try_recv() {
+            Ok(piece) => Some(piece),
+            Err(TryRecvError::Empty) => None,
+            Err(TryRecvError::Disconnected) => {
+                Some(Piece::Failed("the replica was removed or stopped".into()))
+            }
+        }
+    }
+}
+
+impl Captures {
+    /// Waits for the marker with this hash. Each admin connection has at most one capture of a group, which bounds the list.
+    pub(crate) fn arm(&self, marker_hash: Digest, needs_entry: bool) -> Capture {
+        let ((sender, pieces), reader) = (sync_channel(CHUNKS_MAX), Arc::new(()));
+        self.waiting().push(Waiting { marker_hash, needs_entry, sender, reader: Arc::downgrade(&reader) });
+        Capture { pieces, _reader: reader }
+    }
+    /// Fails the capture if it still waits for its marker.
+    pub(crate) fn give_up(&self, marker_hash: Digest, why: String) {
+        if let Some(waiting) = self.take(|one| one.marker_hash == marker_hash) {
+            let _ = waiting.sender.try_send(Piece::Failed(why));
+        }
+    }
+    pub(crate) fn take(&self, which: impl Fn(&Waiting) -> bool) -> Option<Waiting> {
+        let mut waiting = self.waiting();
+        let at = waiting.iter().position(which)?;
+        Some(waiting.swap_remove(at))
+    }
+    fn waiting(&self) -> MutexGuard<'_, Vec<Waiting>> {
+        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        waiting.retain(Waiting::is_wanted);
+        waiting
+    }
+}
+
+impl Waiting {
+    pub(crate) fn is_wanted(&self) -> bool {
+        0 < self.reader.strong_count()
+    }
+}

@@ -1,0 +1,126 @@
+//! The counters that the replica agent and the apply agent publish for a group.
+
+use super::captures::Captures;
+use quorate_core::base::bounds::Bounds;
+use quorate_core::base::{NodeId, Number};
+use quorate_core::protocol::FollowerStanding;
+use quorate_core::wire::hop::FollowerNumbers;
+use quorate_front::Users;
+use quorate_learn::detect::Activity;
+use std::sync::PoisonError;
+use std::sync::{Arc, Mutex};
+
+/// The numbers that this agent publishes, for whoever shows them.
+#[derive(Clone, Default)]
+pub struct Told {
+    /// Who leads; 0 for nobody.
+    pub leader: Number,
+    /// The term, view or ballot.
+    pub term: Number,
+    /// The newest committed slot.
+    pub commit: Number,
+    /// The newest slot in this node's log.
+    pub last: Number,
+    /// Elections that this replica has started.
+    pub elections: Number,
+    /// What moved the last of them, or the loss of the last leader: the number of a [`Cause`](quorate_core::protocol::Cause).
+    pub cause: Number,
+    /// At the leader, how far the others are. Touched once a second.
+    pub followers: Arc<Mutex<Vec<FollowerStanding>>>,
+    /// The followers' progress as shared counters, updated more often than `followers`.
+    pub members: Vec<(NodeId, FollowerNumbers)>,
+    /// 0 while a node that has just started brings its store up to its log (`catch_up`).
+    pub loaded: Number,
+    /// How many members there are.
+    pub replicas: Number,
+    /// 1 when no batch of this node's clients is outstanding and leadership has been handed over.
+    pub drained: Number,
+    /// This node's clock minus a majority's, in milliseconds as an `i64`; 0 within the tolerance.
+    pub clock_skew_ms: Number,
+    /// How far the log's time is ahead of the clock, in milliseconds; 0 within the tolerance.
+    pub log_lead_ms: Number,
+    /// 1 if the protocol has no leader.
+    pub leaderless: Number,
+    /// 1 while the group is idle and has stopped its timers.
+    pub quiescent: Number,
+    /// 1 while the replica is being repaired, and must serve no reads. Whoever repairs it sets this.
+    pub repairing: Number,
+    /// When the newest read index that is committed here was requested (`base::Instant`); 0 for never.
+    pub confirmed: Number,
+    /// Rises before degrading reads that have fallen back are answered.
+    pub degraded: Number,
+    /// Who led the newest terms.
+    pub leaders: LeaderHistory,
+}
+
+impl Told {
+    /// For a replica whose group has these other members.
+    pub fn of(others: impl Iterator<Item = NodeId>) -> Told {
+        let members = others.map(|other| (other, FollowerNumbers::default())).collect();
+        Told { members, ..Told::default() }
+    }
+}
+
+/// The numbers that a [`StoreAgent`] publishes: those of [`Progress`], then the keyspace's own.
+#[derive(Clone, Default)]
+pub struct StoreStatus {
+    /// The last applied slot. Numbers that describe a slot are set before this one.
+    pub applied: Number,
+    /// The logical size of the data, in bytes.
+    pub memory: Number,
+    /// When the next key expires, in ms since the Unix epoch, or `u64::MAX`.
+    pub due: Number,
+    /// The sequence number of this node's last applied batch.
+    pub settled: Number,
+    /// The first eight bytes of the state digest at `digest_slot`, big endian.
+    pub digest: Number,
+    /// The slot that `digest` belongs to; 0 before the first.
+    pub digest_slot: Number,
+    /// 1 after a snapshot could not be restored, until another one is.
+    pub damaged: Number,
+    /// The feature level in force.
+    pub level: Number,
+    /// The number of keys.
+    pub keys: Number,
+    /// The number of keys that expire.
+    pub expiring: Number,
+    /// The bytes of the longest key. The front end bounds replies by this and the next three fields.
+    pub longest_key: Number,
+    /// The bytes of the longest string.
+    pub longest_string: Number,
+    /// The logical bytes of the largest record.
+    pub largest_record: Number,
+    /// The size bounds of each bucket (`Options::bounds`). If it is empty, none are published.
+    pub bounds: Bounds,
+    /// Where the rounds of models go for fault detection.
+    pub activity: Activity,
+    /// What the store of an eventual group has for its core.
+    pub packets: quorate_core::wire::crdt::Packets,
+    /// The backups that wait for this store.
+    pub captures: Captures,
+    /// Where the store reports the users.
+    pub users: Option<Users>,
+}
+
+/// The terms whose leader is remembered.
+pub(crate) const TERMS_MAX: usize = 8;
+
+/// The leaders of the newest terms, as one replica saw them. Clones share the list.
+#[derive(Clone, Default)]
+pub struct LeaderHistory(Arc<Mutex<Vec<(u64, NodeId)>>>);
+
+impl LeaderHistory {
+    /// By rising term.
+    pub(crate) fn get(&self) -> Vec<(u64, NodeId)> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn push(&self, term: u64, leader: NodeId) {
+        let mut leaders = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        leaders.retain(|(earlier, _)| *earlier < term);
+        if TERMS_MAX <= leaders.len() {
+            leaders.remove(0);
+        }
+        leaders.push((term, leader));
+    }
+}

@@ -1,0 +1,291 @@
+//! A native client as a process: Redis clients on one side, every replica of a PBFT group on the other.
+//!
+//! ```text
+//! Redis clients -> take -> client -> seal -> tx -> every replica
+//!                  reply <- client <- open <- rx <- every replica
+//! ```
+//! It is made of the agents that a node is made of, with `client::ClientAgent` where a node has its replica, log and store. So a Redis
+//! client that has such a process beside it trusts no node.
+
+pub(crate) mod driver;
+
+use super::agent::NodeAgent;
+use crate::error::{RunError, machine};
+use crate::event_loop::reporting::{MembersSight, Sights, Watch};
+use crate::event_loop::{self, Core as Agents};
+use crate::events::log_lines::{LogFormat, LogLines};
+use crate::events::{Event, EventSink};
+use crate::identity::members;
+use crate::sizes::Sizes;
+use crate::startup::threads::{DRAIN_PAUSE, ring_options};
+use crate::startup::tls::{Reloading, secure};
+use crate::startup::wiring::{self, Identified};
+use crate::startup::{STALL_AFTER, signals};
+use crate::status::{Facts as StatusFacts, Status};
+use crossbeam::channel::{Receiver, never};
+use driver::Beside;
+use quorate_core::base::bounds::Bounds;
+use quorate_core::base::ring::{Consumer, ring};
+use quorate_core::base::{GROUP_ONE, NodeId, Number, Origin};
+use quorate_core::crypto::SecretKey;
+use quorate_core::limits::NODES_MAX;
+use quorate_core::protocol::bft::{CertificateChain, EpochCertificate};
+use quorate_core::wire::hop::{LinkEvent, PeerNumbers};
+use quorate_core::wire::roster::Roster;
+use quorate_front::native::{Auth, ClientAgent, Core, Ports, Settings};
+use quorate_front::replies::plan::Settled;
+use quorate_front::{Extent, Facts, Member, Reply, Take, TakePorts, View};
+use quorate_runtime::auth::Open;
+use quorate_runtime::config::{ClientAuth, LineFormat, Resolved};
+use quorate_runtime::io::driver::Doorbell;
+use quorate_runtime::io::{SystemEntropy, Uring, clock};
+use quorate_runtime::meter::Board;
+use quorate_runtime::net::rx::{Following, Rings as RxRings};
+use quorate_runtime::net::tx::Tx;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// What this process knows of the length of replies, for want of a store: it bounds the memory that a connection's replies may take
+/// before they come. A longer reply comes all the same.
+const STRING_BYTES: u64 = 16 << 10;
+/// The assumed maximum key length, in bytes. Like `STRING_BYTES`, it is used to estimate reply sizes.
+const KEY_BYTES: u64 = 1 << 10;
+
+/// Which client this process is.
+#[derive(Clone, Debug)]
+pub struct Outside {
+    /// The cluster, as any of its nodes knows it.
+    pub config: Resolved,
+    /// The client's private key.
+    pub secret: SecretKey,
+    /// Who is in the group, as far as is known beforehand.
+    pub lineage: CertificateChain,
+    /// Where Redis clients connect.
+    pub listen: String,
+    /// The number of this life, above those of all earlier ones: members turn away whoever comes back from an earlier life.
+    pub life: u64,
+}
+
+/// The numbers that agents, and cannot start the shutdown thread, tell each other.
+#[derive(Clone, Default)]
+struct Shared {
+    drain: Number,
+    core: Number,
+    clients: Number,
+    stop: Number,
+    /// How many members there are.
+    replicas: Number,
+    /// The group's feature level; 0 until it is known.
+    level: Number,
+}
+
+impl Outside {
+    /// Its name: the key says it.
+    pub fn id(&self) -> Option<NodeId> {
+        let key = self.secret.public();
+        self.lineage.latest().clients.iter().find(|client| client.key == key).map(|client| client.id)
+    }
+
+    /// Runs until SIGTERM or SIGINT. Calls `announce` with its id when it is ready.
+    pub fn run(&self, announce: impl FnOnce(NodeId)) -> Result<(), RunError> {
+        let id = self.listed()?;
+        let format = match self.config.log_lines.format {
+            LineFormat::Text => LogFormat::Text,
+            LineFormat::Json => LogFormat::Json,
+        };
+        let (events, lines) = LogLines::start(format, id.0)
+            .map_err(machine("cannot start the logging thread", "raise the process limit (ulimit -u)"))?;
+        let ended = self.live(id, &events, announce);
+        drop(events);
+        lines.join();
+        ended
+    }
+
+    /// Runs on the calling thread, for whoever uses the driver; there is no orderly end. Its events are told to nobody.
+    pub fn beside(&self) -> Result<Beside, RunError> {
+        let core = self.core(self.listed()?, &EventSink::new().0, &Shared::default(), None);
+        Ok(Beside::begin(core, self.driver()?)?)
+    }
+
+    fn listed(&self) -> Result<NodeId, RunError> {
+        let unknown = || std::io::Error::from(std::io::ErrorKind::NotFound);
+        let cure = "`quorate init --clients` lists the initial clients in [[cluster.clients]]; a client that was added later needs --charter";
+        self.id().ok_or_else(|| machine("the key of a native client", cure)(unknown()))
+    }
+
+    fn driver(&self) -> Result<Uring, RunError> {
+        Ok(Uring::new(ring_options(&self.config))?)
+    }
+
+    fn live(&self, id: NodeId, events: &EventSink, announce: impl FnOnce(NodeId)) -> Result<(), RunError> {
+        let (signals, shared) = (signals::signals(events, false)?, Shared::default());
+        let mut driver = self.driver()?;
+        let tls = Reloading::start(&self.config, false, events)?;
+        let core = self.core(id, events, &shared, tls.as_ref());
+        let doorbell = quorate_runtime::io::Driver::doorbell(&driver);
+        let within = self.config.times.drain_within;
+        let end = move || end_in_order(&signals, &shared, doorbell.as_ref(), within);
+        std::thread::Builder::new()
+            .name("ending".into())
+            .spawn(end)
+            .map_err(machine("cannot start the shutdown thread", "raise the process limit (ulimit -u)"))?;
+        event_loop::run(core, &mut driver, || announce(id))?;
+        events.emit(Event::Stop { why: "a signal".into() });
+        Ok(())
+    }
+
+    /// Creates and connects all agents of the client's core.
+    fn core(&self, id: NodeId, events: &EventSink, shared: &Shared, tls: Option<&Reloading>) -> Agents {
+        let beginning =
+            || EpochCertificate { membership: self.lineage.latest().clone(), ..members::first(&self.config) };
+        let known = self.lineage.charters().last().cloned().unwrap_or_else(beginning);
+        let roster = Roster::new(members::roll(&self.config, &Sizes::NODE, &known));
+        let (agents, links) = self.wire(id, &roster, shared, tls);
+        let watch = self.watch(id, events, &agents, links, roster);
+        Agents { agents, begun: Vec::new(), neighbours: Vec::new(), watch, stop: shared.stop.clone() }
+    }
+
+    fn watch(
+        &self,
+        id: NodeId,
+        events: &EventSink,
+        agents: &[Box<dyn NodeAgent>],
+        links: Consumer<LinkEvent>,
+        roster: Roster,
+    ) -> Watch {
+        let facts = StatusFacts { node: id.0, ..StatusFacts::default() };
+        let (status, board) = (Arc::new(Status::new(1, STALL_AFTER, facts)), Arc::new(Board::new(1)));
+        let names: Vec<&'static str> = agents.iter().map(|agent| agent.name()).collect();
+        let members = Some(MembersSight::new(roster));
+        let sights = Sights { links: Some(links), members, ..Sights::default() };
+        Watch::new(0, status, board, events.clone(), &names, &[("client", &id.to_string())], sights)
+    }
+
+    /// Makes all agents and connects them.
+    fn wire(
+        &self,
+        id: NodeId,
+        roster: &Roster,
+        shared: &Shared,
+        tls: Option<&Reloading>,
+    ) -> (Vec<Box<dyn NodeAgent>>, Consumer<LinkEvent>) {
+        let (config, sizes) = (&self.config, Sizes::NODE);
+        let origin = Origin { node: id, lane: 0, boot: self.life };
+        // Members come and go.
+        let numbers: BTreeMap<NodeId, PeerNumbers> =
+            (1..=NODES_MAX as u8).map(|id| (NodeId(id), PeerNumbers::default())).collect();
+        let (incoming, seal_links, send_links) = (ring(sizes.ring_values), ring(sizes.few), ring(sizes.few));
+        let (events, opened, demands) = (ring(sizes.few), ring(sizes.ring_values), ring(sizes.ring_values));
+        let (outgoing, sealed, answers) =
+            (ring(sizes.ring_values), ring(sizes.ring_values), ring(sizes.ring_values));
+        let (planned, settled) = (ring(sizes.ring_values), Settled::default());
+        let rings = RxRings { open: incoming.0, seal: seal_links.0, tx: send_links.0, events: events.0 };
+        let identified =
+            Identified { secrets: self.secret.clone().into(), origin, entropy: Box::new(SystemEntropy) };
+        let mut seen = 0;
+        let roll = roster.news(&mut seen).expect("nobody has looked before");
+        let following = Following { roster: roster.clone(), numbers: numbers.clone(), keys: never(), seen };
+        let ports = Ports {
+            demands: demands.1,
+            opened: opened.1,
+            outgoing: outgoing.0,
+            answers: answers.0,
+            drain: shared.drain.clone(),
+            drained: shared.core.clone(),
+            roster: roster.clone(),
+            replicas: shared.replicas.clone(),
+        };
+        let core = Core::new(self.settings(id, origin.boot), self.lineage.clone(), self.secret.signing())
+            .with_protocol(self.config.group.protocol);
+        let take_ports = TakePorts { plans: planned.0, demands: demands.0, settled: settled.clone() };
+        let options = quorate_front::Options {
+            address: self.listen.clone(),
+            reads_in_log: !config.group.fast_reads,
+            ..wiring::client_options(config)
+        };
+        let outgoing = [outgoing.1, ring(1).1];
+        let take = Box::new(
+            Take::new(options, self.view(id, origin.boot, shared), take_ports)
+                .with_users(quorate_front::UserSource::Remote),
+        );
+        let reply = Box::new(Reply::new(planned.1, answers.1, ring(1).1, settled, None));
+        let [take, reply] = secure(tls, &self.listen, [take, reply]);
+        let agents: Vec<Box<dyn NodeAgent>> = vec![
+            Box::new(wiring::make_rx(config, identified, &numbers, rings, &roll).following(following)),
+            Box::new(Open::new(incoming.1, opened.0, numbers.clone())),
+            take,
+            Box::new(ClientAgent::new(core, ports).publishing_level(shared.level.clone())),
+            Box::new(wiring::make_seal(config, id, outgoing, seal_links.1, sealed.0, &numbers)),
+            Box::new(Tx::new(wiring::SEND_STALL_MAX, sealed.1, send_links.1, numbers)),
+            reply,
+        ];
+        (agents, events.1)
+    }
+
+    fn settings(&self, me: NodeId, boot: u64) -> Settings {
+        let (_, answer_within) = self.config.times.waits(self.config.group.protocol.capabilities());
+        Settings {
+            group: GROUP_ONE,
+            me,
+            boot,
+            fast_reads: self.config.group.fast_reads,
+            auth: match self.config.group.client_auth {
+                ClientAuth::Sign => Auth::Sign,
+                ClientAuth::Mac => Auth::Mac,
+            },
+            // The first attempt goes to one replica, which may be down: a few round trips, and time for three more.
+            retry_after: answer_within / 10,
+            answer_within,
+        }
+    }
+
+    /// What Redis clients are told of this process: it is alone, and takes everything.
+    fn view(&self, me: NodeId, boot: u64, shared: &Shared) -> View {
+        View {
+            node: me,
+            cluster: u128::from_be_bytes(self.config.cluster.id.0),
+            generation: boot,
+            members: vec![Member::at(me, &self.listen)],
+            roster: None,
+            memory_max: 0,
+            process: std::process::id(),
+            facts: Facts {
+                leader: Number::new(me.0.into()),
+                extent: Extent {
+                    longest_key: Number::new(KEY_BYTES),
+                    longest_string: Number::new(STRING_BYTES),
+                    largest_record: Number::new(STRING_BYTES),
+                    memory: Number::new(STRING_BYTES),
+                    bounds: Bounds::default(),
+                },
+                loaded: Number::new(1),
+                level: shared.level.clone(),
+                replicas: shared.replicas.clone(),
+                drain: shared.drain.clone(),
+                drained: shared.clients.clone(),
+                ..Facts::default()
+            },
+        }
+    }
+}
+
+/// Waits for a signal; then everything that was asked is answered, for so long at most.
+fn end_in_order(
+    signals: &Receiver<i32>,
+    shared: &Shared,
+    doorbell: &dyn Doorbell,
+    within: std::time::Duration,
+) {
+    // No signal comes any more when the process has ended otherwise.
+    if signals.recv().is_err() {
+        return;
+    }
+    shared.drain.set(1);
+    let until = clock::monotonic().after(within);
+    while (shared.core.get() == 0 || shared.clients.get() == 0) && clock::monotonic() < until {
+        doorbell.ring();
+        std::thread::sleep(DRAIN_PAUSE);
+    }
+    shared.stop.set(1);
+    doorbell.ring();
+}

@@ -1,0 +1,113 @@
+//! [`Mail`]: messages between the admin threads of members. Delivery is authenticated and unreliable, and needs feature level 3.
+//!
+//! A message travels as `forward::Message::Admin`, whose body is one byte for the [`Topic`] and then the payload.
+
+use crate::sync::bell::Bell;
+use quorate_core::base::{Body, NodeId};
+use quorate_runtime::io::driver::Doorbell;
+use std::sync::{Mutex, PoisonError};
+
+/// These messages share the priority queue with votes, so they must be small.
+const PAYLOAD_BYTES_MAX: usize = 16 << 10;
+/// The limit is per sender and topic, so that one peer cannot displace the others' messages.
+const WAITING_MAX: usize = 32;
+
+/// Who a message is for. The numbers are on the wire.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Topic {
+    /// Probes and their replies. The replica agent consumes them.
+    Probe = 0,
+    /// Scores and model updates.
+    Detection = 1,
+    /// The response to faults.
+    Healing = 2,
+    /// The console.
+    Console = 3,
+    /// Heartbeats that say who reaches whom.
+    Partition = 4,
+    /// Measurements for adaptation, and shares of permitted switches.
+    Adapt = 5,
+}
+
+impl Topic {
+    const ALL: [Topic; 6] =
+        [Topic::Probe, Topic::Detection, Topic::Healing, Topic::Console, Topic::Partition, Topic::Adapt];
+
+    /// The body of a message with this payload.
+    pub(crate) fn wrap(self, payload: &[u8]) -> Body {
+        debug_assert!(payload.len() <= PAYLOAD_BYTES_MAX);
+        Body::new([&[self as u8], payload].concat().into())
+    }
+
+    /// The topic and the payload. `None` for an unknown topic, or a payload that is too long.
+    pub(crate) fn unwrap(body: &Body) -> Option<(Topic, &[u8])> {
+        let (topic, payload) = body.bytes().split_first()?;
+        Some((*Topic::ALL.get(usize::from(*topic))?, payload)).filter(|_| payload.len() <= PAYLOAD_BYTES_MAX)
+    }
+}
+
+/// The received messages of each topic.
+#[derive(Default)]
+pub struct Mail {
+    inboxes: [Inbox; Topic::ALL.len()],
+}
+
+#[derive(Default)]
+struct Inbox {
+    waiting: Mutex<Vec<(NodeId, Vec<u8>)>>,
+    bell: Bell,
+}
+
+impl Mail {
+    /// Removes the waiting messages of a topic, and returns them with their senders, oldest first.
+    pub fn take(&self, topic: Topic) -> Vec<(NodeId, Vec<u8>)> {
+        let inbox = &self.inboxes[topic as usize];
+        std::mem::take(&mut *inbox.waiting.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Rings when a message of this topic arrives. Only one task may wait for it.
+    pub fn bell(&self, topic: Topic) -> &Bell {
+        &self.inboxes[topic as usize].bell
+    }
+
+    /// Queues a message. If too many of its sender are waiting, the oldest of them is dropped.
+    pub(crate) fn deliver(&self, from: NodeId, topic: Topic, payload: &[u8]) {
+        let inbox = &self.inboxes[topic as usize];
+        let mut waiting = inbox.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut own = waiting.iter().enumerate().filter(|(_, (sender, _))| *sender == from);
+        if let Some((oldest, _)) = own.next()
+            && WAITING_MAX <= 1 + own.count()
+        {
+            waiting.remove(oldest);
+        }
+        waiting.push((from, payload.to_vec()));
+        drop(waiting);
+        inbox.bell.ring();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flooding_peer_displaces_only_its_own_messages() {
+        let mail = Mail::default();
+        mail.deliver(NodeId(2), Topic::Healing, b"kept");
+        (0..100).for_each(|number| mail.deliver(NodeId(3), Topic::Healing, &[number]));
+        assert_eq!(mail.take(Topic::Console), []);
+        let taken = mail.take(Topic::Healing);
+        assert_eq!((taken.len(), &taken[0]), (1 + WAITING_MAX, &(NodeId(2), b"kept".to_vec())));
+        assert_eq!(taken[WAITING_MAX], (NodeId(3), vec![99]));
+    }
+
+    #[test]
+    fn unknown_topics_and_long_payloads_are_ignored() {
+        let body = Topic::Healing.wrap(b"x");
+        assert_eq!(body.bytes()[..], [2, b'x']);
+        assert_eq!(Topic::unwrap(&body), Some((Topic::Healing, &b"x"[..])));
+        for bytes in [vec![], vec![255, 0], vec![1; PAYLOAD_BYTES_MAX + 2]] {
+            assert_eq!(Topic::unwrap(&Body::new(bytes.into())), None);
+        }
+    }
+}

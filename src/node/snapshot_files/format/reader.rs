@@ -1,0 +1,240 @@
+//! [`Reader`]: reads a stored snapshot of any form, with blocking calls.
+
+use super::layout::{BLOCK_BYTES, Layout, MAGIC, damage};
+use super::{CHAIN_FILES_MAX, ID_BYTES, id_of};
+use crate::snapshot_files::path_of;
+use quorate_core::base::Slot;
+use quorate_core::wire::hop::SnapshotId;
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, VecDeque};
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+/// The decompressed blocks that a reader keeps, 8 MiB. Under load buckets are saved out of order, so a delta jumps around in its base.
+const CACHED_BLOCKS_MAX: usize = 256;
+
+/// Reads the bytes that the state machine wrote. Damage is an error of kind `InvalidData`.
+///
+/// It holds a shared lock on each of its files, so the node does not reuse them, and it keeps working after they were deleted.
+pub struct Reader {
+    id: SnapshotId,
+    bytes: u64,
+    /// The snapshot's own file, then its bases.
+    parts: Vec<Part>,
+    form: Form,
+    /// The offset of the next sequential read.
+    position: u64,
+}
+
+/// One of the files that hold a snapshot.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Part {
+    /// The file's path.
+    pub path: PathBuf,
+    /// The slot of the snapshot that it was written for.
+    pub slot: Slot,
+    /// Its size on disk.
+    pub bytes: u64,
+}
+
+enum Form {
+    Plain(File),
+    /// The layers are in the order of the parts.
+    Packed(Vec<(File, Layout)>, Cache),
+}
+
+#[derive(Default)]
+struct Cache {
+    /// By layer and number.
+    blocks: HashMap<(usize, usize), Vec<u8>>,
+    order: VecDeque<(usize, usize)>,
+}
+
+/// Whether the file is a packed snapshot.
+pub(crate) fn is_packed(path: &Path) -> io::Result<bool> {
+    Ok(path.metadata()?.is_file() && has_magic(&File::open(path)?)?)
+}
+
+fn has_magic(file: &File) -> io::Result<bool> {
+    let mut magic = [0; MAGIC.len()];
+    match file.read_exact_at(&mut magic, 0) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
+        read => read.map(|()| magic == *MAGIC),
+    }
+}
+
+/// Also returns the file's size.
+fn open_locked(path: &Path) -> io::Result<(File, u64)> {
+    let file = File::open(path)?;
+    // Where a file system has no locks, the node reuses no file (`writer::retire`).
+    let _ = file.lock_shared();
+    let opened = file.metadata()?;
+    // The node may have taken the file for reuse just before the lock.
+    if path.metadata()?.ino() != opened.ino() {
+        return Err(io::ErrorKind::NotFound.into());
+    }
+    Ok((file, opened.len()))
+}
+
+impl Reader {
+    /// Opens a snapshot file, and the bases that it needs from the same directory.
+    pub fn open(path: &Path) -> io::Result<Reader> {
+        let (file, file_bytes) = open_locked(path)?;
+        let part = |id: SnapshotId| vec![Part { path: path.to_owned(), slot: id.slot, bytes: file_bytes }];
+        if !has_magic(&file)? {
+            let mut beginning = vec![0; file_bytes.min(ID_BYTES as u64) as usize];
+            file.read_exact_at(&mut beginning, 0)?;
+            let truncated = || damage(format!("the snapshot is truncated at byte {file_bytes}"));
+            let id = id_of(&beginning).ok_or_else(truncated)?;
+            return Ok(Reader {
+                id,
+                bytes: file_bytes,
+                parts: part(id),
+                form: Form::Plain(file),
+                position: 0,
+            });
+        }
+        let (layout, _) = Layout::read(&file, file_bytes)?;
+        let (id, bytes, mut parts) = (layout.id, layout.bytes, part(layout.id));
+        let mut layers = vec![(file, layout)];
+        while let Some((part, layer)) = open_base(path, &layers[layers.len() - 1].1)? {
+            if CHAIN_FILES_MAX <= layers.len() {
+                return Err(damage(format!("its chain has more than {CHAIN_FILES_MAX} files")));
+            }
+            parts.push(part);
+            layers.push(layer);
+        }
+        Ok(Reader { id, bytes, parts, form: Form::Packed(layers, Cache::default()), position: 0 })
+    }
+
+    /// The state that the snapshot holds.
+    pub fn id(&self) -> SnapshotId {
+        self.id
+    }
+    /// The length of the snapshot as the state machine wrote it.
+    pub fn size(&self) -> u64 {
+        self.bytes
+    }
+    /// The snapshot's own file, then the older ones that it needs.
+    pub fn parts(&self) -> &[Part] {
+        &self.parts
+    }
+    /// Whether the files are compressed.
+    pub fn is_compressed(&self) -> bool {
+        matches!(self.form, Form::Packed(..))
+    }
+
+    /// Reads `length` bytes from `offset`, or as many as there are.
+    pub fn read_at(&mut self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        self.read_stretch(offset, length, true)
+    }
+
+    /// Like `read_at`, but returns `None` rather than wait for the disk.
+    pub(crate) fn read_cached(&mut self, offset: u64, length: usize) -> Option<Vec<u8>> {
+        self.is_compressed().then(|| self.read_stretch(offset, length, false).ok())?
+    }
+
+    fn read_stretch(&mut self, offset: u64, length: usize, may_block: bool) -> io::Result<Vec<u8>> {
+        let mut out = vec![0; self.bytes.saturating_sub(offset).min(length as u64) as usize];
+        match &mut self.form {
+            Form::Plain(file) => file.read_exact_at(&mut out, offset)?,
+            Form::Packed(layers, cache) => {
+                Walk { layers, cache, parts: &self.parts, may_block }.fill(0, offset, &mut out)?;
+            }
+        }
+        Ok(out)
+    }
+}
+
+impl Read for Reader {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let bytes = self.read_at(self.position, out.len())?;
+        out[..bytes.len()].copy_from_slice(&bytes);
+        self.position += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+}
+
+/// Opens the base of `delta` if it has one, in the directory of `path`, and checks that it holds all that `delta` copies.
+fn open_base(path: &Path, delta: &Layout) -> io::Result<Option<(Part, (File, Layout))>> {
+    let Some((slot, checksum)) = delta.base else {
+        return if delta.copies.is_empty() { Ok(None) } else { Err(damage("it copies, but has no base")) };
+    };
+    let path = path_of(path.parent().unwrap_or(Path::new("")), delta.id.group, slot);
+    let opened = open_locked(&path).and_then(|(file, bytes)| {
+        let (layout, found) = Layout::read(&file, bytes)?;
+        if found != checksum || delta.copies.iter().any(|copy| layout.bytes < copy.from + copy.length) {
+            return Err(damage("it is not the file that the delta was made from"));
+        }
+        Ok(Some((Part { path: path.clone(), slot, bytes }, (file, layout))))
+    });
+    opened.map_err(|error| in_base(&path, error))
+}
+
+fn in_base(path: &Path, error: io::Error) -> io::Error {
+    match error.kind() {
+        io::ErrorKind::NotFound => damage(format!("its base {} is missing", path.display())),
+        io::ErrorKind::InvalidData => damage(format!("in its base {}: {error}", path.display())),
+        _ => error,
+    }
+}
+
+/// One read through a chain.
+struct Walk<'a> {
+    layers: &'a [(File, Layout)],
+    cache: &'a mut Cache,
+    parts: &'a [Part],
+    may_block: bool,
+}
+
+impl Walk<'_> {
+    /// Fills `out` from `offset` of a layer's snapshot, which is long enough.
+    fn fill(&mut self, layer: usize, mut offset: u64, mut out: &mut [u8]) -> io::Result<()> {
+        let layout = &self.layers[layer].1;
+        while !out.is_empty() {
+            let next = layout.copies.partition_point(|copy| copy.at <= offset);
+            let copy = next.checked_sub(1).map(|last| layout.copies[last]).unwrap_or_default();
+            let copy_end = copy.at + copy.length;
+            let literals_end = layout.copies.get(next).map_or(layout.bytes, |copy| copy.at);
+            let end = if offset < copy_end { copy_end } else { literals_end };
+            let (now, later) = out.split_at_mut((end - offset).min(out.len() as u64) as usize);
+            if offset < copy_end {
+                self.fill(layer + 1, copy.from + (offset - copy.at), now)?;
+            } else {
+                self.fill_literals(layer, copy.literal_bytes + (offset - copy_end), now)?;
+            }
+            (offset, out) = (offset + now.len() as u64, later);
+        }
+        Ok(())
+    }
+
+    fn fill_literals(&mut self, layer: usize, mut offset: u64, mut out: &mut [u8]) -> io::Result<()> {
+        while !out.is_empty() {
+            let (number, within) = (offset / BLOCK_BYTES as u64, offset % BLOCK_BYTES as u64);
+            let literals = &self.block(layer, number as usize)?[within as usize..];
+            let (now, later) = out.split_at_mut(literals.len().min(out.len()));
+            now.copy_from_slice(&literals[..now.len()]);
+            (offset, out) = (offset + now.len() as u64, later);
+        }
+        Ok(())
+    }
+
+    fn block(&mut self, layer: usize, number: usize) -> io::Result<&[u8]> {
+        let (Cache { blocks, order }, key) = (&mut *self.cache, (layer, number));
+        if let Entry::Vacant(vacant) = blocks.entry(key) {
+            if !self.may_block {
+                return Err(io::ErrorKind::WouldBlock.into());
+            }
+            let (file, layout) = &self.layers[layer];
+            let place = |error| if layer == 0 { error } else { in_base(&self.parts[layer].path, error) };
+            vacant.insert(layout.read_block(file, number).map_err(place)?);
+            order.push_back(key);
+            if CACHED_BLOCKS_MAX < order.len() {
+                order.pop_front().and_then(|oldest| blocks.remove(&oldest));
+            }
+        }
+        Ok(&blocks[&key])
+    }
+}

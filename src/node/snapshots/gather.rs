@@ -1,0 +1,213 @@
+//! A certified state on its way in by ranges: what the own newest snapshot has is copied, the rest comes from others; each range was
+//! checked before it is written, so the file is not read back. And the other side: ranges of the own snapshots for others.
+//!
+//! Where another state is wanted before this one is whole, or the node ends, the file is left for the next one to copy from, like the own
+//! snapshot. It goes once that has been done, or when a snapshot is durable, or when the disk has refused something.
+
+use super::retention::Piece;
+use super::source::{PIECE_BYTES_MAX, Volume};
+use super::writer::Writer;
+use super::{Core, open};
+use crate::snapshot_files::{GATHERED, left_path};
+use bytes::Bytes;
+use quorate_core::base::{Body, Digest, GroupId, Slot};
+use quorate_core::wire::hop::{Certified, Kept, SnapshotId};
+use quorate_store::keyspace::transfer::{Gathering, Next, Then, Took};
+use quorate_store::snapshot::ranges::Index;
+use std::rc::Rc;
+use std::time::Instant;
+
+/// A certified state, as far as it has come.
+pub(super) struct Gathered {
+    id: SnapshotId,
+    pub gathering: Gathering,
+    /// Once there is an outline.
+    pub writer: Option<Writer>,
+}
+
+impl Core {
+    /// Takes a piece of an answer.
+    pub(super) async fn range(
+        self: &Rc<Self>,
+        id: SnapshotId,
+        (offset, total, body): (u64, u64, &Bytes),
+        certified: &Certified,
+        gathered: &mut Option<Gathered>,
+    ) {
+        if self.installs.contains(id) {
+            return;
+        }
+        if id.slot <= self.newest_slot(id.group) {
+            return self.load_again(id);
+        }
+        if gathered.as_ref().is_none_or(|known| !known.gathering.is_of(id, certified.digest)) {
+            self.leave(gathered).await;
+            *gathered = Some(self.begin_gathering(id, certified.digest));
+        }
+        let Some(known) = gathered.as_mut() else { return };
+        self.counts.of(id.group, |tally| tally.ranges_fetched_bytes += body.len() as u64);
+        match known.gathering.take(offset, total, body, &certified.ranges) {
+            Took::Nothing | Took::Part => {}
+            Took::Again(next) => self.ask_again(id, next).await,
+            Took::Poisoned(why) => self.poisoned(id, &why).await,
+            Took::Outlined(head) => {
+                let begun = self.begin_file(known, &head).await;
+                self.go_on(begun, gathered).await;
+            }
+            Took::Ranges(bytes, then) => {
+                let written = self.write_ranges(known, &bytes).await;
+                match (written, then) {
+                    (Ok(()), Then::Part) => {}
+                    (Ok(()), Then::Poisoned(why)) => self.poisoned(id, why).await,
+                    (written, _) => self.go_on(written, gathered).await,
+                }
+            }
+        }
+    }
+
+    pub(super) fn begin_gathering(&self, id: SnapshotId, digest: Digest) -> Gathered {
+        let options =
+            self.group(id.group).map_or_else(|| self.verify.options(), |group| group.store_options());
+        Gathered { id, gathering: Gathering::new(id, digest, options), writer: None }
+    }
+
+    async fn poisoned(&self, id: SnapshotId, why: &str) {
+        self.failed(id, why);
+        self.tell(Kept::Poisoned { id }).await;
+    }
+
+    /// Begins the file, with all that the own newest snapshot has, and what has come before of another state.
+    async fn begin_file(&self, known: &mut Gathered, head: &[u8]) -> Result<(), String> {
+        let id = known.id;
+        let created = Writer::create(&self.options.directory, id, GATHERED, None).await;
+        known.writer = Some(created.map_err(|error| error.to_string())?);
+        self.write_ranges(known, head).await?;
+        let newest =
+            self.shelves.borrow_mut().get_mut(&id.group).and_then(|shelf| shelf.ask(None, Instant::now()));
+        if let Some(volume) = newest {
+            match volume.index(&self.read_pace).await {
+                Ok(index) => self.copy_had(known, &volume, &index).await?,
+                // What the own disk does not give comes from others.
+                Err(error) => self.disk_error(id.group, "reading the local snapshot", &error),
+            }
+        }
+        let left = left_path(&self.options.directory, id.group);
+        if let Ok((file, bytes)) = open(&left).await {
+            let volume = Volume::new(id, bytes, left, file);
+            if let Ok(index) = volume.index_of_part(&self.read_pace).await {
+                self.copy_had(known, &volume, &index).await?;
+            }
+            self.remove_left(id.group).await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn copy_had(
+        &self,
+        known: &mut Gathered,
+        volume: &Volume,
+        index: &Index,
+    ) -> Result<(), String> {
+        for number in known.gathering.had(index) {
+            glommio::yield_if_needed().await;
+            let Ok(range) = volume.range(index, number).await else { continue };
+            self.read_pace.spend(range.len()).await;
+            if known.gathering.adopt(number, &range) {
+                self.counts.of(known.id.group, |tally| tally.ranges_had_bytes += range.len() as u64);
+                self.write_ranges(known, &range).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn write_ranges(&self, known: &mut Gathered, bytes: &[u8]) -> Result<(), String> {
+        let Some(writer) = &mut known.writer else { return Ok(()) };
+        if self.options.received_bytes_max < writer.len() + bytes.len() as u64 {
+            return Err(format!("the transferred state exceeds {} bytes", self.options.received_bytes_max));
+        }
+        writer.append(bytes, &self.write_pace).await.map_err(|error| error.to_string())
+    }
+
+    /// Asks for what is missing, or ends.
+    async fn go_on(self: &Rc<Self>, written: Result<(), String>, gathered: &mut Option<Gathered>) {
+        let Some(known) = gathered.as_mut() else { return };
+        let id = known.id;
+        let next = match written {
+            Ok(()) => known.gathering.go_on().map_err(|damage| damage.to_string()),
+            Err(why) => Err(why),
+        };
+        let failure = match next {
+            Ok(Next::Wanted(ranges)) => return self.tell(Kept::Wanted { id, ranges }).await,
+            Ok(Next::Whole(trailer)) => self.write_ranges(known, &trailer).await.err(),
+            Err(why) => Some(why),
+        };
+        match failure {
+            None => {
+                if let Some(writer) = gathered.take().and_then(|known| known.writer) {
+                    self.spawn_install(writer, false).await;
+                }
+            }
+            // The disk, most likely. The core asks again when nothing comes for a while.
+            Some(why) => {
+                self.failed(id, &why);
+                self.give_up(gathered).await;
+            }
+        }
+    }
+
+    /// Another state is wanted now.
+    async fn leave(&self, gathered: &mut Option<Gathered>) {
+        let Some(writer) = gathered.take().and_then(|known| known.writer) else { return };
+        let group = writer.id.group;
+        if let Err(error) = writer.leave(&left_path(&self.options.directory, group), &self.write_pace).await {
+            self.disk_error(group, "saving a partial state transfer", &error);
+        }
+    }
+
+    /// Gives up with all its space.
+    pub(super) async fn give_up(&self, gathered: &mut Option<Gathered>) {
+        let Some(Gathered { id, writer, .. }) = gathered.take() else { return };
+        if let Some(writer) = writer {
+            writer.discard().await;
+        }
+        self.remove_left(id.group).await;
+    }
+
+    /// Removes what has come of an earlier state, if there is any.
+    pub(super) async fn remove_left(&self, group: GroupId) {
+        let _ = glommio::io::remove(left_path(&self.options.directory, group)).await;
+    }
+
+    /// Gives up a state that the own snapshots have passed.
+    pub(super) async fn tend_gathered(&self, gathered: &mut Option<Gathered>) {
+        if gathered.as_ref().is_some_and(|known| self.is_obsolete(known.id)) {
+            self.give_up(gathered).await;
+        }
+    }
+
+    /// A piece of an answer for another replica. No piece when the snapshot is gone, cannot be read or has no such range.
+    pub(super) async fn fetch_range(
+        &self,
+        group: GroupId,
+        slot: Slot,
+        ranges: &[u8],
+        offset: u64,
+        bytes: usize,
+    ) -> Piece {
+        let volume = self.shelves.borrow_mut().get_mut(&group)?.ask(Some(slot), Instant::now())?;
+        self.read_pace.spend(bytes.min(PIECE_BYTES_MAX)).await;
+        match volume.answer(&self.read_pace, ranges, offset, bytes).await {
+            Ok(answer) => {
+                let (total, piece) = answer?;
+                self.counts.of(group, |tally| tally.shipped_bytes += piece.len() as u64);
+                Some((volume.id, total, offset, Body::new(piece)))
+            }
+            Err(error) => {
+                self.disk_error(group, "reading a snapshot", &error);
+                // The core has the next one made; until then others serve.
+                self.lose(volume.id, &error);
+                None
+            }
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Writes the snapshots that this node's store produces. Those of several groups arrive interleaved; the store limits how many.
+
+use super::Core;
+use super::writer::Writer;
+use crate::events::Event;
+use crate::sync::bell::Bell;
+use quorate_core::base::ring::Consumer;
+use quorate_core::base::{GroupId, level};
+use quorate_core::wire::grouped::Selection;
+use quorate_core::wire::hop::{Keep, Kept, SnapshotId};
+use std::collections::BTreeMap;
+use std::io;
+use std::rc::Rc;
+
+/// A snapshot that is being written.
+struct Own {
+    writer: Writer,
+    is_export: bool,
+}
+
+/// The chunks of a group that has no snapshot here are ignored: its snapshot failed or is obsolete.
+type Writers = BTreeMap<GroupId, Own>;
+
+impl Core {
+    /// Processes the store's ring, for ever.
+    pub(super) async fn serve_store(self: &Rc<Self>, mut ring: Consumer<Keep>, bell: Bell) {
+        let (mut writers, mut selection) = (Writers::new(), Selection::default());
+        loop {
+            self.take_requests().await;
+            self.delete_idle_exports().await;
+            self.tend_comparisons().await;
+            match selection.pop(&mut ring) {
+                Some((_, Keep::Begin(id))) => self.begin(id, false, &mut writers).await,
+                Some((_, Keep::Export(id))) => self.begin(id, true, &mut writers).await,
+                Some((group, Keep::Chunk(bytes))) => self.chunk(group, &bytes, &mut writers).await,
+                Some((group, Keep::End)) => self.end(group, &mut writers).await,
+                Some((group, Keep::Report(report))) => self.report(group, report).await,
+                Some(_) => unreachable!("the store sends only its snapshots and reports"),
+                None => {
+                    self.discard_obsolete(&mut writers).await;
+                    bell.rung().await;
+                }
+            }
+            // A delta writes so little that nothing else may have waited.
+            glommio::yield_if_needed().await;
+        }
+    }
+
+    fn is_unwanted(&self, id: SnapshotId, is_export: bool) -> bool {
+        if is_export {
+            id.slot < self.newest_slot(id.group) || self.is_dropped(id.group)
+        } else {
+            self.is_obsolete(id)
+        }
+    }
+
+    /// The store abandons a snapshot without notice when it restores a newer one, or when the group is dropped.
+    async fn discard_obsolete(&self, writers: &mut Writers) {
+        while let Some(own) = writers.values().find(|own| self.is_unwanted(own.writer.id, own.is_export)) {
+            discard(own.writer.id.group, writers).await;
+        }
+    }
+
+    async fn begin(&self, id: SnapshotId, is_export: bool, writers: &mut Writers) {
+        discard(id.group, writers).await;
+        self.discard_obsolete(writers).await;
+        if self.is_unwanted(id, is_export) {
+            return;
+        }
+        match self.create(id, is_export).await {
+            Ok(writer) => drop(writers.insert(id.group, Own { writer, is_export })),
+            Err(error) => self.own_failed(id, &error),
+        }
+    }
+
+    async fn create(&self, id: SnapshotId, is_export: bool) -> io::Result<Writer> {
+        let directory = &self.options.directory;
+        if is_export {
+            self.delete_export(id.group).await;
+            return Writer::export(directory, id, &self.readers).await;
+        }
+        if self.group(id.group).is_none_or(|group| group.store.level.get() < level::GROUPS) {
+            return Writer::recycle(directory, id).await;
+        }
+        let mut base = self.newest(id.group).filter(|newest| newest.baseline.borrow().is_some());
+        if let Some(newest) = &base
+            && !newest.is_whole().await
+        {
+            base = None;
+        }
+        Writer::pack(directory, id, base.as_ref(), &self.readers).await
+    }
+
+    async fn chunk(&self, group: GroupId, bytes: &[u8], writers: &mut Writers) {
+        let Some(Own { writer, .. }) = writers.get_mut(&group) else { return };
+        self.counts.of(group, |tally| tally.taken_bytes += bytes.len() as u64);
+        if let Err(error) = writer.append(bytes, &self.write_pace).await {
+            self.own_failed(writer.id, &error);
+            discard(group, writers).await;
+        }
+    }
+
+    async fn end(&self, group: GroupId, writers: &mut Writers) {
+        let Some(Own { mut writer, is_export }) = writers.remove(&group) else { return };
+        let (id, began) = (writer.id, writer.began);
+        if let Err(error) = writer.complete(&self.write_pace).await {
+            self.own_failed(id, &error);
+            return writer.discard().await;
+        }
+        if is_export {
+            return self.keep_export(writer.into_volume().await).await;
+        }
+        match self.publish(writer).await {
+            Err(error) => self.own_failed(id, &error),
+            // A leader's newer one has come in the meantime.
+            Ok(None) => {}
+            Ok(Some(volume)) => {
+                let bytes = volume.bytes;
+                self.counts.of(id.group, |tally| tally.snapshots += 1);
+                self.succeeded(
+                    id.group,
+                    Event::Snapshotted { slot: id.slot.0, bytes, took: began.elapsed() },
+                );
+                self.tell(Kept::Snapshotted { id, bytes }).await;
+            }
+        }
+    }
+
+    fn own_failed(&self, id: SnapshotId, error: &io::Error) {
+        self.failed(id, &error.to_string());
+        // A full snapshot is next. It overwrites the spare file, so it may fit on a disk that has no space for a delta.
+        self.newest(id.group).into_iter().for_each(|newest| drop(newest.baseline.take()));
+        self.fail_waiters(id.group, &format!("cannot write the snapshot: {error}"));
+    }
+}
+
+async fn discard(group: GroupId, writers: &mut Writers) {
+    if let Some(own) = writers.remove(&group) {
+        own.writer.discard().await;
+    }
+}

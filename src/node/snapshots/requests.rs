@@ -1,0 +1,128 @@
+//! Snapshots on request, for callers on any thread.
+//!
+//! A group that schedules its own snapshots simply takes one. Where the protocol schedules them, the store writes an *export* instead: a
+//! temporary snapshot that the protocol does not learn of. Repairs use exports too.
+
+use super::Core;
+use super::source::Volume;
+use crate::status::snapshot_requests::{Callback, REQUESTS_MAX, too_many};
+use quorate_core::base::{GroupId, Slot};
+use quorate_core::wire::compare::Command;
+use quorate_core::wire::hop::Load;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+/// An export is deleted when it was not read for this long, or when there are more than this many.
+const EXPORT_IDLE_MAX: Duration = Duration::from_secs(30);
+const EXPORTS_MAX: usize = 16;
+
+struct Waiter {
+    ticket: u64,
+    /// The oldest slot that will do, once the store has reported it. Its published slot can lag behind its replies.
+    slot: Option<Slot>,
+    done: Callback,
+}
+
+/// The requests that a manager works on, and its exports.
+#[derive(Default)]
+pub(super) struct Waiters {
+    tickets: Cell<u64>,
+    groups: RefCell<BTreeMap<GroupId, Vec<Waiter>>>,
+    /// Each with the time of its last use.
+    exports: RefCell<BTreeMap<GroupId, (Rc<Volume>, Instant)>>,
+}
+
+impl Core {
+    pub(super) async fn take_requests(&self) {
+        for (group, done) in self.status.snapshots.take(self.shard) {
+            if self.group(group).is_none_or(|group| !group.is_member) {
+                done(Err(format!("this node has no replica of group {group}")));
+            } else if self.is_diverged(group) {
+                done(Err(format!("the replica of group {group} is being repaired; use another node")));
+            } else if self.waiters.groups.borrow().get(&group).is_some_and(|all| REQUESTS_MAX <= all.len()) {
+                done(Err(too_many()));
+            } else {
+                let ticket = self.waiters.tickets.replace(self.waiters.tickets.get() + 1);
+                self.waiters.groups.borrow_mut().entry(group).or_default().push(Waiter {
+                    ticket,
+                    slot: None,
+                    done,
+                });
+                self.hand_over(group, Load::Command(Command::Position(ticket))).await;
+            }
+        }
+    }
+
+    /// The store has reported its position for a request.
+    pub(super) async fn positioned(&self, group: GroupId, ticket: u64, slot: Slot) {
+        let is_it = |waiter: &&mut Waiter| waiter.ticket == ticket;
+        match self.waiters.groups.borrow_mut().get_mut(&group).and_then(|all| all.iter_mut().find(is_it)) {
+            Some(waiter) => waiter.slot = Some(slot),
+            None => return,
+        }
+        if let Some(newest) = self.newest(group).filter(|newest| slot <= newest.id.slot) {
+            return self.answer_waiters(&newest).await;
+        }
+        let load = if self.schedules_snapshots(group) && slot != Slot::ZERO {
+            Load::Wanted
+        } else {
+            Load::Command(Command::Export)
+        };
+        self.hand_over(group, load).await;
+    }
+
+    /// Gives a complete snapshot to those for whom it is new enough.
+    pub(super) async fn answer_waiters(&self, volume: &Volume) {
+        let (group, is_served) =
+            (volume.id.group, |waiter: &Waiter| waiter.slot.is_some_and(|slot| slot <= volume.id.slot));
+        let Some(all) = self.waiters.groups.borrow_mut().remove(&group) else { return };
+        let (served, waiting): (Vec<_>, Vec<_>) = all.into_iter().partition(is_served);
+        self.waiters.groups.borrow_mut().extend((!waiting.is_empty()).then_some((group, waiting)));
+        for waiter in served {
+            (waiter.done)(
+                volume.reader().await.map_err(|error| format!("cannot read the snapshot: {error}")),
+            );
+        }
+    }
+
+    pub(super) fn fail_waiters(&self, group: GroupId, why: &str) {
+        let all = self.waiters.groups.borrow_mut().remove(&group);
+        all.into_iter().flatten().for_each(|waiter| (waiter.done)(Err(why.to_string())));
+    }
+
+    pub(super) async fn keep_export(&self, volume: Volume) {
+        let volume = Rc::new(volume);
+        self.waiters.exports.borrow_mut().insert(volume.id.group, (volume.clone(), Instant::now()));
+        self.answer_waiters(&volume).await;
+    }
+
+    /// The group's newest export.
+    pub(super) fn export(&self, group: GroupId) -> Option<Rc<Volume>> {
+        let mut exports = self.waiters.exports.borrow_mut();
+        let (volume, used) = exports.get_mut(&group)?;
+        *used = Instant::now();
+        Some(volume.clone())
+    }
+
+    /// The next start removes a file that cannot be removed now.
+    pub(super) async fn delete_export(&self, group: GroupId) {
+        let Some((volume, _)) = self.waiters.exports.borrow_mut().remove(&group) else { return };
+        if 1 < Rc::strong_count(&volume) {
+            let _ = volume.keep_open().await;
+        }
+        let _ = glommio::io::remove(volume.path()).await;
+    }
+
+    pub(super) async fn delete_idle_exports(&self) {
+        let stalest = || {
+            let exports = self.waiters.exports.borrow();
+            let (group, (_, used)) = exports.iter().min_by_key(|(_, (_, used))| *used)?;
+            (EXPORTS_MAX < exports.len() || EXPORT_IDLE_MAX < used.elapsed()).then_some(*group)
+        };
+        while let Some(group) = stalest() {
+            self.delete_export(group).await;
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! The durable snapshots of one group: the newest, the one before it where that is asked for, and older ones while
+//! somebody still ships them.
+
+use super::source::Volume;
+use quorate_core::base::{Body, Slot};
+use quorate_core::wire::hop::SnapshotId;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+/// How long an older snapshot stays open after its last piece was asked for.
+const SHIP_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Most older snapshots that stay open, each with its space on the disk.
+const OLDER_MAX: usize = 2;
+
+/// What is on the shelf of one group.
+#[derive(Default)]
+pub(super) struct Shelf {
+    newest: Option<Placed>,
+    /// The one before, where the newest may be of no use to others yet. Its file keeps its name, so that a restart has it too.
+    previous: Option<Placed>,
+    /// Replaced while being shipped. Their files have no name any more; the open descriptor keeps the bytes.
+    older: Vec<Placed>,
+    /// Names of files that cannot be read any more. They stay until another snapshot is durable: a restart may fare better with them.
+    lost: Vec<PathBuf>,
+}
+
+/// What a new snapshot leaves behind.
+#[derive(Default)]
+pub(super) struct Replaced {
+    /// The snapshot that has left the shelf, if it is still being read.
+    pub(super) in_use: Option<Rc<Volume>>,
+    /// The files that no snapshot on the shelf needs any more.
+    pub(super) files: BTreeSet<PathBuf>,
+    /// The one of them that is full, sound and not being read.
+    pub(super) reusable: Option<PathBuf>,
+}
+
+struct Placed {
+    volume: Rc<Volume>,
+    asked_at: Option<Instant>,
+}
+
+impl Placed {
+    fn is_idle(&self, now: Instant) -> bool {
+        self.asked_at.is_none_or(|at| SHIP_PAUSE_MAX < now.duration_since(at))
+    }
+}
+
+impl Shelf {
+    pub(super) fn newest_slot(&self) -> Slot {
+        self.newest.as_ref().map_or(Slot::ZERO, |placed| placed.volume.id.slot)
+    }
+
+    /// Puts a newer snapshot on the shelf. Returns the files that it replaces. With `may_ship`, followers can finish reading them.
+    pub(super) fn place(
+        &mut self,
+        volume: Rc<Volume>,
+        keep_previous: bool,
+        may_ship: bool,
+        now: Instant,
+    ) -> Replaced {
+        assert!(self.newest_slot() < volume.id.slot, "snapshots only become newer");
+        let mut replaced = Replaced { files: self.paths(), ..Replaced::default() };
+        self.lost.clear();
+        let mut retired = self.newest.replace(Placed { volume, asked_at: None });
+        retired.iter().for_each(|retired| drop(retired.volume.baseline.take()));
+        if keep_previous && retired.is_some() {
+            retired = std::mem::replace(&mut self.previous, retired);
+        }
+        if let Some(retired) = retired {
+            let is_shipped = may_ship && !retired.is_idle(now);
+            replaced.in_use =
+                (is_shipped || 1 < Rc::strong_count(&retired.volume)).then(|| retired.volume.clone());
+            let full = retired.volume.parts.last().filter(|_| replaced.in_use.is_none());
+            replaced.reusable = full.map(|part| part.path.clone());
+            self.older.extend(is_shipped.then_some(retired));
+        }
+        self.forget_idle(now);
+        replaced.files = &replaced.files - &self.paths();
+        replaced
+    }
+
+    pub(super) fn newest(&self) -> Option<Rc<Volume>> {
+        self.newest.as_ref().map(|placed| placed.volume.clone())
+    }
+
+    /// A snapshot cannot be read. True when it was the newest: then there is none, and another of the same slot may come.
+    pub(super) fn lose(&mut self, slot: Slot) -> bool {
+        self.older.retain(|placed| placed.volume.id.slot != slot);
+        let is_it = |placed: &mut Placed| placed.volume.id.slot == slot;
+        let (previous, newest) = (self.previous.take_if(is_it), self.newest.take_if(is_it));
+        let named = previous.iter().chain(&newest);
+        self.lost.extend(named.flat_map(|placed| &placed.volume.parts).map(|part| part.path.clone()));
+        newest.iter().for_each(|newest| drop(newest.volume.baseline.take()));
+        newest.is_some()
+    }
+
+    /// The snapshot of `slot`, or the newest.
+    pub(super) fn ask(&mut self, slot: Option<Slot>, now: Instant) -> Option<Rc<Volume>> {
+        let mut all = self.newest.iter_mut().chain(&mut self.previous).chain(&mut self.older);
+        let placed = all.find(|placed| slot.is_none_or(|slot| placed.volume.id.slot == slot))?;
+        placed.asked_at = Some(now);
+        Some(placed.volume.clone())
+    }
+
+    pub(super) fn has_older(&self) -> bool {
+        !self.older.is_empty()
+    }
+
+    /// All files that have a name.
+    pub(super) fn paths(&self) -> BTreeSet<PathBuf> {
+        let parts = self.newest.iter().chain(&self.previous).flat_map(|placed| &placed.volume.parts);
+        parts.map(|part| &part.path).chain(&self.lost).cloned().collect()
+    }
+
+    /// Closes older snapshots that nobody asks for any more, and those above the limit.
+    pub(super) fn forget_idle(&mut self, now: Instant) {
+        self.older.retain(|placed| !placed.is_idle(now));
+        if OLDER_MAX < self.older.len() {
+            let surplus = self.older.len() - OLDER_MAX;
+            self.older.drain(..surplus);
+        }
+    }
+}
+
+/// A piece as the replica wants it.
+pub(super) type Piece = Option<(SnapshotId, u64, u64, Body)>;

@@ -1,0 +1,295 @@
+//! [`Volume`]: a stored snapshot that the manager reads from. Offsets and lengths are those of the state machine's bytes.
+
+use super::rate_limit::Pace;
+use crate::snapshot_files::format::{self, Baseline, Part, Reader};
+use bytes::{Bytes, BytesMut};
+use glommio::io::BufferedFile;
+use quorate_core::wire::hop::SnapshotId;
+use quorate_store::Damage;
+use quorate_store::snapshot::ranges::{Index, Indexing, Segment};
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::io;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+/// What is read at a time to find out where ranges lie.
+const INDEXED_BYTES: usize = 256 << 10;
+/// The maximum size of a snapshot chunk, in bytes.
+pub(super) const PIECE_BYTES_MAX: usize = 1 << 20;
+/// The packed snapshots that stay open between reads, and for how long. Each has a cache, and a descriptor for each file of its chain.
+const READERS_MAX: usize = 8;
+const READER_IDLE_MAX: Duration = Duration::from_secs(10);
+
+type SharedReader = Arc<Mutex<Reader>>;
+
+/// Keeps the packed snapshots that were read last open.
+#[derive(Default)]
+pub(super) struct Readers(RefCell<VecDeque<(SharedReader, Instant)>>);
+
+impl Readers {
+    fn keep(&self, reader: &SharedReader) {
+        self.close(reader);
+        let mut readers = self.0.borrow_mut();
+        readers.push_front((reader.clone(), Instant::now()));
+        readers.truncate(READERS_MAX);
+    }
+    fn close(&self, reader: &SharedReader) {
+        self.0.borrow_mut().retain(|(other, _)| !Arc::ptr_eq(other, reader));
+    }
+    pub fn close_idle(&self, now: Instant) {
+        self.0.borrow_mut().retain(|(_, used)| now.duration_since(*used) < READER_IDLE_MAX);
+    }
+}
+
+/// A snapshot's files. After [`Volume::close`] they are open only while it is being read.
+pub(super) struct Volume {
+    pub(super) id: SnapshotId,
+    pub(super) bytes: u64,
+    /// Its own file, then its bases.
+    pub(super) parts: Vec<Part>,
+    /// Set while the next snapshot can be a delta on this one.
+    pub(super) baseline: RefCell<Option<Rc<Baseline>>>,
+    form: Form,
+    /// Where its ranges lie, once somebody has asked.
+    index: RefCell<Option<Rc<Index>>>,
+}
+
+enum Form {
+    Plain(RefCell<Option<Rc<BufferedFile>>>),
+    Packed(Packed),
+}
+
+struct Packed {
+    readers: Rc<Readers>,
+    reader: RefCell<Weak<Mutex<Reader>>>,
+    /// Set by `keep_open`.
+    kept: RefCell<Option<SharedReader>>,
+}
+
+impl Volume {
+    /// A plain file.
+    pub(super) fn new(id: SnapshotId, bytes: u64, path: PathBuf, file: BufferedFile) -> Volume {
+        let (parts, form) =
+            (vec![Part { path, slot: id.slot, bytes }], Form::Plain(Some(Rc::new(file)).into()));
+        Volume { id, bytes, parts, baseline: RefCell::default(), form, index: RefCell::default() }
+    }
+
+    pub(super) fn packed(id: SnapshotId, bytes: u64, parts: Vec<Part>, readers: Rc<Readers>) -> Volume {
+        let form = Form::Packed(Packed { readers, reader: RefCell::default(), kept: RefCell::default() });
+        Volume { id, bytes, parts, baseline: RefCell::default(), form, index: RefCell::default() }
+    }
+
+    /// Opens a file of any form.
+    pub(super) async fn load(id: SnapshotId, path: PathBuf, readers: &Rc<Readers>) -> io::Result<Volume> {
+        let own = path.clone();
+        let describe = move || -> io::Result<_> {
+            let reader = format::is_packed(&own)?.then(|| Reader::open(&own)).transpose()?;
+            Ok(reader.map(|reader| (reader.size(), reader.parts().to_vec())))
+        };
+        if let Some((bytes, parts)) = glommio::executor().spawn_blocking(describe).await? {
+            return Ok(Volume::packed(id, bytes, parts, readers.clone()));
+        }
+        let file = BufferedFile::open(&path).await?;
+        Ok(Volume::new(id, file.file_size().await?, path, file))
+    }
+
+    pub(super) fn path(&self) -> &PathBuf {
+        &self.parts[0].path
+    }
+
+    /// The size of all its files.
+    pub(super) fn disk_bytes(&self) -> u64 {
+        self.parts.iter().map(|part| part.bytes).sum()
+    }
+
+    /// Whether all its files are still there, with their size.
+    pub(super) async fn is_whole(&self) -> bool {
+        let parts = self.parts.clone();
+        let is_there = |part: &Part| part.path.metadata().is_ok_and(|file| file.len() == part.bytes);
+        glommio::executor().spawn_blocking(move || parts.iter().all(is_there)).await
+    }
+
+    /// Opens its files anew, for a caller on another thread.
+    pub(super) async fn reader(&self) -> io::Result<Reader> {
+        let path = self.path().clone();
+        glommio::executor().spawn_blocking(move || Reader::open(&path)).await
+    }
+
+    pub(super) async fn close(&self) {
+        if let Form::Plain(file) = &self.form
+            && let Some(file) = file.take()
+        {
+            release(file).await;
+        }
+    }
+
+    /// Keeps the bytes readable after the files have lost their names.
+    pub(super) async fn keep_open(&self) -> io::Result<()> {
+        match &self.form {
+            Form::Plain(file) => drop(file.replace(Some(self.open_plain(file).await?))),
+            Form::Packed(packed) => drop(packed.kept.replace(Some(self.open_packed(packed).await?))),
+        }
+        Ok(())
+    }
+
+    async fn open_plain(&self, file: &RefCell<Option<Rc<BufferedFile>>>) -> io::Result<Rc<BufferedFile>> {
+        let kept = || file.borrow().clone();
+        if let Some(file) = kept() {
+            return Ok(file);
+        }
+        match BufferedFile::open(self.path()).await {
+            Ok(file) => Ok(Rc::new(file)),
+            // It may have been replaced during the call.
+            Err(error) => kept().ok_or(error.into()),
+        }
+    }
+
+    async fn open_packed(&self, packed: &Packed) -> io::Result<SharedReader> {
+        let open = || packed.reader.borrow().upgrade();
+        if let Some(reader) = open() {
+            return Ok(reader);
+        }
+        let opened = self.reader().await;
+        // Another task may have opened it during the call, perhaps just before its files were removed.
+        let reader = open().map_or_else(|| opened.map(|reader| Arc::new(Mutex::new(reader))), Ok)?;
+        packed.reader.replace(Arc::downgrade(&reader));
+        Ok(reader)
+    }
+
+    /// Reads `length` bytes that the snapshot is known to have.
+    async fn read_at(&self, offset: u64, length: usize) -> io::Result<Bytes> {
+        let packed = match &self.form {
+            Form::Packed(packed) => packed,
+            Form::Plain(file) => {
+                let file = self.open_plain(file).await?;
+                let read = read_exactly(&file, offset, length).await;
+                release(file).await;
+                return read;
+            }
+        };
+        let reader = self.open_packed(packed).await?;
+        // Whoever has read the trailer is usually done.
+        match offset + (length as u64) < self.bytes {
+            true => packed.readers.keep(&reader),
+            false => packed.readers.close(&reader),
+        }
+        let cached = reader.try_lock().ok().and_then(|mut reader| reader.read_cached(offset, length));
+        let read = move || reader.lock().unwrap_or_else(PoisonError::into_inner).read_at(offset, length);
+        let bytes = match cached {
+            Some(bytes) => bytes,
+            None => glommio::executor().spawn_blocking(read).await?,
+        };
+        if bytes.len() == length { Ok(bytes.into()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+    }
+
+    /// Where its ranges lie. Reads the whole file once, at `pace`.
+    pub(super) async fn index(&self, pace: &Pace) -> io::Result<Rc<Index>> {
+        if let Some(index) = &*self.index.borrow() {
+            return Ok(index.clone());
+        }
+        let (indexing, read) = self.read(pace).await?;
+        let index = Rc::new(read.and_then(|()| indexing.finish()).map_err(bad)?);
+        *self.index.borrow_mut() = Some(index.clone());
+        Ok(index)
+    }
+
+    /// The same of a file that was left unfinished, as far as it is a snapshot's.
+    pub(super) async fn index_of_part(&self, pace: &Pace) -> io::Result<Index> {
+        let (indexing, _) = self.read(pace).await?;
+        indexing.finish_part().map_err(bad)
+    }
+
+    /// Reads the file up to its end or the first damage.
+    async fn read(&self, pace: &Pace) -> io::Result<(Indexing, Result<(), Damage>)> {
+        let (mut indexing, mut offset, mut read) = (Indexing::begin(), 0, Ok(()));
+        while offset < self.bytes && read.is_ok() {
+            pace.spend(INDEXED_BYTES).await;
+            let bytes = self.piece(offset, INDEXED_BYTES).await?;
+            offset += bytes.len() as u64;
+            read = indexing.feed(&bytes);
+        }
+        Ok((indexing, read))
+    }
+
+    /// Bytes of an answer, and how long the whole is.
+    pub(super) async fn answer(
+        &self,
+        pace: &Pace,
+        ranges: &[u8],
+        offset: u64,
+        most: usize,
+    ) -> io::Result<Option<(u64, Bytes)>> {
+        let index = self.index(pace).await?;
+        // A plain file stays open for all segments.
+        let plain = match &self.form {
+            Form::Plain(file) => Some(self.open_plain(file).await?),
+            Form::Packed(_) => None,
+        };
+        let Some((total, segments)) = index.answer(ranges, offset, most.min(PIECE_BYTES_MAX)) else {
+            return Ok(None);
+        };
+        let mut body = BytesMut::with_capacity(most.min(PIECE_BYTES_MAX));
+        for segment in segments {
+            match segment {
+                Segment::Bytes(bytes) => body.extend_from_slice(&bytes),
+                Segment::File { at, length } => {
+                    body.extend_from_slice(&match &plain {
+                        Some(file) => read_exactly(file, at, length as usize).await?,
+                        None => self.read_at(at, length as usize).await?,
+                    });
+                }
+            }
+        }
+        if let Some(file) = plain {
+            release(file).await;
+        }
+        Ok(Some((total, body.freeze())))
+    }
+
+    /// A range, if there is one.
+    pub(super) async fn range(&self, index: &Index, number: u32) -> io::Result<Bytes> {
+        let (at, length) = index.place(number).unwrap_or_default();
+        self.read_at(at, length as usize).await
+    }
+
+    /// At most `bytes` bytes from `offset`; none at and behind the end.
+    pub(super) async fn piece(&self, offset: u64, bytes: usize) -> io::Result<Bytes> {
+        let bytes = bytes.min(PIECE_BYTES_MAX) as u64;
+        let want = self.bytes.saturating_sub(offset).min(bytes) as usize;
+        if want == 0 {
+            return Ok(Bytes::new());
+        }
+        self.read_at(offset, want).await
+    }
+}
+
+async fn release(file: Rc<BufferedFile>) {
+    if let Some(file) = Rc::into_inner(file) {
+        let _ = file.close().await;
+    }
+}
+
+fn bad(damage: Damage) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, damage.to_string())
+}
+
+/// Reads `want` bytes; fewer are an error, because the file is known to hold them.
+pub(super) async fn read_exactly(file: &BufferedFile, offset: u64, want: usize) -> io::Result<Bytes> {
+    let mut bytes = Vec::with_capacity(want);
+    while bytes.len() < want {
+        let read = file.read_at(offset + bytes.len() as u64, want - bytes.len()).await?;
+        if read.is_empty() {
+            let text = format!(
+                "the file ends at {} instead of {}",
+                offset + bytes.len() as u64,
+                offset + want as u64
+            );
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, text));
+        }
+        bytes.extend_from_slice(&read);
+    }
+    Ok(bytes.into())
+}

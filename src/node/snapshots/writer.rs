@@ -1,0 +1,365 @@
+//! A snapshot file in the making: written under a temporary name in large pieces, made durable, then named.
+//!
+//! Buffered writes, each of which goes to the disk at once and then leaves the page cache: the sync at the end is short, the log's own writes
+//! are not kept waiting behind a flood, and a file that is rarely read takes no memory that the kernel would have to win back under load.
+//! glommio's direct files were left alone: they read block device settings with `unwrap`, and a keeper must never end the node.
+//!
+//! An own snapshot is written over the file of one that was replaced. Blocks that are freed a file system may discard at once, and the log's
+//! writes wait behind that: 0.3 to 0.4 s where sixteen nodes on one disk removed 29 MB each.
+
+use super::rate_limit::Pace;
+use super::source::{Readers, Volume, read_exactly};
+use crate::snapshot_files::format::{Baseline, Encoder, Part};
+use crate::snapshot_files::{path_of, spare_path, temporary_path_of};
+use bytes::Bytes;
+use glommio::io::{BufferedFile, Directory, OpenOptions};
+use quorate_core::base::{GROUP_ONE, GroupId};
+use quorate_core::wire::hop::SnapshotId;
+use quorate_runtime::io::page_cache;
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::rc::{Rc, Weak};
+use std::time::Instant;
+
+/// What goes to the kernel in one write.
+const WRITE_BYTES: usize = 256 * 1024;
+/// Bytes between two syncs. A sync of a growing file holds the log's writes up for about as long as it takes: on the virtual disk that we
+/// measure on, beside a snapshot of 100 MiB/s, the worst of a thousand 4 KiB writes took 16-20 ms with 8 MiB here and 11 ms with 1 MiB.
+const SYNC_BYTES: u64 = 1 << 20;
+/// A group other than group 1 keeps a spare file only from this size on. Removing a smaller one delays nothing.
+const SPARE_BYTES_MIN: u64 = 1 << 20;
+
+/// A file that is not yet a snapshot.
+pub(super) struct Writer {
+    pub(super) id: SnapshotId,
+    pub(super) began: Instant,
+    /// `None` while the writer is parked.
+    file: Option<BufferedFile>,
+    path: PathBuf,
+    buffer: Vec<u8>,
+    /// Bytes handed to the kernel.
+    written: u64,
+    /// Of these, how many were there at the last sync.
+    synced: u64,
+    /// `None` for a plain file.
+    packing: Option<Box<Packing>>,
+}
+
+/// The state of a packed file.
+struct Packing {
+    /// `None` once the snapshot is complete. `bytes` and `baseline` are set then.
+    encoder: Option<Encoder>,
+    bytes: u64,
+    baseline: Option<Baseline>,
+    /// The snapshot that this one may be a delta on, and its files.
+    base: Option<(Weak<Volume>, Vec<Part>)>,
+    /// The spare file, until the form is chosen. Only a full snapshot takes it, because a delta would free most of its blocks.
+    spare: Option<PathBuf>,
+    readers: Rc<Readers>,
+}
+
+impl Writer {
+    /// Begins a snapshot of the own store, in the spare file if there is one.
+    pub(super) async fn recycle(directory: &Path, id: SnapshotId) -> io::Result<Writer> {
+        Writer::open(directory, id, "own", true, OpenOptions::new().truncate(false)).await
+    }
+
+    /// Begins a compressed snapshot of the own store, which may become a delta on `base`.
+    pub(super) async fn pack(
+        directory: &Path,
+        id: SnapshotId,
+        base: Option<&Rc<Volume>>,
+        readers: &Rc<Readers>,
+    ) -> io::Result<Writer> {
+        let baseline = base.and_then(|base| base.baseline.borrow().clone());
+        let base = base.filter(|_| baseline.is_some()).map(|base| (Rc::downgrade(base), base.parts.clone()));
+        let writer =
+            Writer::open(directory, id, "own", base.is_none(), OpenOptions::new().truncate(false)).await?;
+        let spare = base.is_some().then(|| spare_path(directory, id.group));
+        let packing = Packing { base, spare, ..Packing::new(id, baseline, readers) };
+        Ok(Writer { packing: Some(Box::new(packing)), ..writer })
+    }
+
+    /// Begins a compressed snapshot that keeps its temporary name.
+    pub(super) async fn export(
+        directory: &Path,
+        id: SnapshotId,
+        readers: &Rc<Readers>,
+    ) -> io::Result<Writer> {
+        let writer = Writer::open(directory, id, "export", false, OpenOptions::new().truncate(true)).await?;
+        Ok(Writer { packing: Some(Box::new(Packing::new(id, None, readers))), ..writer })
+    }
+
+    /// Begins an empty file, which the spare one makes room for. `total` bytes are set aside when it is known, so that a full disk shows at once.
+    pub(super) async fn create(
+        directory: &Path,
+        id: SnapshotId,
+        what: &str,
+        total: Option<u64>,
+    ) -> io::Result<Writer> {
+        let mut writer = Writer::open(directory, id, what, true, OpenOptions::new().truncate(true)).await?;
+        if let Some(total) = total.filter(|total| 0 < *total)
+            && let Err(error) = writer.file().await?.pre_allocate(total, true).await
+        {
+            let error = io::Error::from(error);
+            if error.raw_os_error() == Some(libc::ENOSPC) {
+                writer.discard().await;
+                return Err(error);
+            }
+            // A file system that cannot set space aside fills as it goes.
+        }
+        Ok(writer)
+    }
+
+    async fn open(
+        directory: &Path,
+        id: SnapshotId,
+        what: &str,
+        takes_spare: bool,
+        how: &mut OpenOptions,
+    ) -> io::Result<Writer> {
+        let path = temporary_path_of(directory, id.group, id.slot, what);
+        if takes_spare {
+            // Without a spare file a new one is made.
+            let _ = glommio::io::rename(spare_path(directory, id.group), &path).await;
+        }
+        let opened = how.read(true).write(true).create(true).buffered_open(&path).await;
+        if opened.is_err() {
+            let _ = glommio::io::remove(&path).await;
+        }
+        let file = Some(opened?);
+        Ok(Writer {
+            id,
+            began: Instant::now(),
+            file,
+            path,
+            buffer: Vec::new(),
+            written: 0,
+            synced: 0,
+            packing: None,
+        })
+    }
+
+    /// The file, which is opened again if the writer is parked.
+    async fn file(&mut self) -> io::Result<&mut BufferedFile> {
+        let file = match self.file.take() {
+            Some(file) => file,
+            None => OpenOptions::new().read(true).write(true).buffered_open(&self.path).await?,
+        };
+        Ok(self.file.insert(file))
+    }
+
+    /// Frees the buffer and the descriptor until the next use. It syncs first, because a closed file reports no write errors.
+    pub(super) async fn park(&mut self, pace: &Pace) -> io::Result<()> {
+        if !self.buffer.is_empty() {
+            self.flush(pace).await?;
+        }
+        let Some(file) = self.file.take() else { return Ok(()) };
+        if self.synced < self.written {
+            file.fdatasync().await?;
+            self.synced = self.written;
+        }
+        Ok(file.close().await?)
+    }
+
+    /// The length of the file so far.
+    pub(super) fn len(&self) -> u64 {
+        self.written + self.buffer.len() as u64
+    }
+
+    /// Takes the next bytes.
+    pub(super) async fn append(&mut self, bytes: &[u8], pace: &Pace) -> io::Result<()> {
+        let Some(encoder) = self.packing.as_mut().and_then(|packing| packing.encoder.as_mut()) else {
+            return self.store(bytes, pace).await;
+        };
+        encoder.feed(bytes);
+        let output = encoder.output();
+        self.follow_form().await;
+        self.store(&output, pace).await
+    }
+
+    /// Moves to the spare file if the encoder has just chosen a full snapshot. Only the header precedes that, and it is still buffered.
+    async fn follow_form(&mut self) {
+        let Some(packing) = &mut self.packing else { return };
+        let Some(is_delta) = packing.encoder.as_ref().and_then(Encoder::is_delta) else { return };
+        let Some(spare) = packing.spare.take().filter(|_| !is_delta) else { return };
+        packing.base = None;
+        if glommio::io::rename(spare, &self.path).await.is_ok()
+            && let Some(file) = self.file.take()
+        {
+            let _ = file.close().await;
+        }
+    }
+
+    /// Appends the end of a packed file.
+    async fn finish_packing(&mut self, pace: &Pace) -> io::Result<()> {
+        self.packing
+            .iter_mut()
+            .flat_map(|packing| &mut packing.encoder)
+            .for_each(|encoder| encoder.choose(true));
+        self.follow_form().await;
+        let Some(packing) = &mut self.packing else { return Ok(()) };
+        let Some(encoder) = packing.encoder.take() else { return Ok(()) };
+        let output;
+        (output, packing.bytes, packing.baseline) = encoder.finish();
+        self.store(&output, pace).await
+    }
+
+    /// Whether it is a delta on another snapshot than `newest`. That base may have been deleted.
+    pub(super) fn has_lost_base(&self, newest: Option<&Rc<Volume>>) -> bool {
+        let base = self.packing.as_ref().and_then(|packing| packing.base.as_ref());
+        base.is_some_and(|(base, _)| newest.is_none_or(|newest| !Rc::downgrade(newest).ptr_eq(base)))
+    }
+
+    async fn store(&mut self, mut bytes: &[u8], pace: &Pace) -> io::Result<()> {
+        while !bytes.is_empty() {
+            let room = WRITE_BYTES - self.buffer.len();
+            let (now, later) = bytes.split_at(room.min(bytes.len()));
+            self.buffer.reserve_exact(room);
+            self.buffer.extend_from_slice(now);
+            bytes = later;
+            if self.buffer.len() == WRITE_BYTES {
+                self.flush(pace).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn flush(&mut self, pace: &Pace) -> io::Result<()> {
+        let buffer = std::mem::take(&mut self.buffer);
+        let len = buffer.len();
+        pace.spend(len).await;
+        let at = self.written;
+        let written = self.file().await?.write_at(buffer, at).await?;
+        if written != len {
+            // A regular file takes less than it is given when the disk is full.
+            let text = format!("{written} of {len} bytes were written at {}", self.written);
+            return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+        }
+        self.written += len as u64;
+        if SYNC_BYTES <= self.written - self.synced {
+            self.file().await?.fdatasync().await?;
+            self.synced = self.written;
+        }
+        self.release().await;
+        Ok(())
+    }
+
+    /// Not on the service thread, which must answer while the disk does not.
+    async fn release(&self) {
+        let Some(file) = self.file.as_ref().map(AsRawFd::as_raw_fd) else { return };
+        glommio::executor().spawn_blocking(move || page_cache::release(file)).await;
+    }
+
+    /// Writes and syncs what is left. The file is whole and durable, but not yet named.
+    pub(super) async fn complete(&mut self, pace: &Pace) -> io::Result<()> {
+        self.finish_packing(pace).await?;
+        if !self.buffer.is_empty() {
+            self.flush(pace).await?;
+        }
+        let (written, file) = (self.written, self.file().await?);
+        if written < file.file_size().await? {
+            file.truncate(written).await?;
+        }
+        file.fdatasync().await?;
+        self.synced = written;
+        self.release().await;
+        Ok(())
+    }
+
+    /// Reads back, for the check before the naming.
+    pub(super) async fn read(&mut self, offset: u64, bytes: usize) -> io::Result<Bytes> {
+        read_exactly(self.file().await?, offset, bytes).await
+    }
+
+    /// Gives the complete file its name, durably, and goes on with it for reading.
+    pub(super) async fn publish(mut self, directory: &Path) -> io::Result<Volume> {
+        let name = path_of(directory, self.id.group, self.id.slot);
+        let named = async {
+            self.file().await?.rename(&name).await?;
+            let entries = Directory::open(directory).await?;
+            entries.sync().await?;
+            io::Result::Ok(entries.close().await?)
+        };
+        if let Err(error) = named.await {
+            self.discard().await;
+            return Err(error);
+        }
+        self.path = name;
+        Ok(self.into_volume().await)
+    }
+
+    /// Continues with the complete file for reading, under the name that it has.
+    pub(super) async fn into_volume(self) -> Volume {
+        assert!(self.buffer.is_empty(), "a file is complete before it is read");
+        let Writer { id, file, path, written, packing, .. } = self;
+        let file = file.expect("a complete file is open");
+        let Some(packing) = packing else { return Volume::new(id, written, path, file) };
+        let _ = file.close().await;
+        let mut parts = vec![Part { path, slot: id.slot, bytes: written }];
+        parts.extend(packing.base.into_iter().flat_map(|(_, parts)| parts));
+        let volume = Volume::packed(id, packing.bytes, parts, packing.readers);
+        volume.baseline.replace(packing.baseline.map(Rc::new));
+        volume
+    }
+
+    /// Ends before the file is whole, and leaves it at `path`.
+    pub(super) async fn leave(mut self, path: &Path, pace: &Pace) -> io::Result<()> {
+        let left = match self.complete(pace).await {
+            Ok(()) => glommio::io::rename(&self.path, path).await.map_err(io::Error::from),
+            Err(error) => Err(error),
+        };
+        match left {
+            Ok(()) => self.park(pace).await,
+            Err(error) => {
+                self.discard().await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Abandons the snapshot and removes its file.
+    pub(super) async fn discard(self) {
+        discard(self.file, &self.path).await;
+    }
+}
+
+impl Packing {
+    fn new(id: SnapshotId, baseline: Option<Rc<Baseline>>, readers: &Rc<Readers>) -> Packing {
+        let (encoder, readers) = (Some(Encoder::new(id, baseline)), readers.clone());
+        Packing { encoder, bytes: 0, baseline: None, base: None, spare: None, readers }
+    }
+}
+
+/// Takes the name from the file of a replaced snapshot. A reusable one becomes the spare file, unless its bytes are still wanted: by a
+/// `Reader`, or by an operator who has given it another name, or protected it.
+pub(super) async fn retire(
+    directory: &Path,
+    group: GroupId,
+    path: PathBuf,
+    is_reusable: bool,
+) -> io::Result<()> {
+    let spare = spare_path(directory, group);
+    let is_ours = |file: Metadata| file.is_file() && file.nlink() == 1 && !file.permissions().readonly();
+    let is_large = move |file: &Metadata| group == GROUP_ONE || SPARE_BYTES_MIN <= file.len();
+    // One blocking call, because a reader that waits for the lock occupies the same thread.
+    let retire = move || {
+        let is_spare =
+            is_reusable && path.symlink_metadata().is_ok_and(|file| is_large(&file) && is_ours(file));
+        let locked =
+            is_spare.then(|| File::open(&path).ok()).flatten().filter(|file| file.try_lock().is_ok());
+        if locked.is_some() && fs::rename(&path, spare).is_ok() { Ok(()) } else { fs::remove_file(&path) }
+    };
+    glommio::executor().spawn_blocking(retire).await
+}
+
+/// What cannot be removed now goes at the next start (`files::sweep`).
+async fn discard(file: Option<BufferedFile>, path: &Path) {
+    if let Some(file) = file {
+        let _ = file.close().await;
+    }
+    let _ = glommio::io::remove(path).await;
+}

@@ -1,0 +1,307 @@
+//! Builds a running node from its recovered shards: the agents of each thread, the admin endpoint and the background threads.
+
+use super::probe::{DataPlaneProbe, NodeProbe};
+use super::recovery::BootedShard;
+use super::safeguards::Safeguards;
+use super::threads::Threads;
+use super::wiring::Embedding;
+use super::wiring::{Begun, Surroundings, Wired, wire_embedded};
+use super::{STALL_AFTER, reclaim, snapshots};
+use crate::admin::guard::Guard;
+use crate::admin::server::Limits as HttpLimits;
+use crate::admin::{Service, ServiceOptions};
+use crate::agent::NodeAgent;
+use crate::byzantine::{self, Gang, Lies};
+use crate::context::Context;
+use crate::control::{adapt, healing, partition};
+use crate::error::{MORE_PROCESSES, RunError, machine};
+use crate::event_loop::Core;
+use crate::event_loop::reporting::{MembersSight, Sights, Watch};
+use crate::event_loop::shard_reporting::{CatalogSight, LinksSight, LogSight};
+use crate::events::{Event, EventSink};
+use crate::groups::Directory;
+use crate::identity::keys::{Maker, Secrets};
+use crate::probe::GroupAccess;
+use crate::snapshots::{Keeper, Limits as SnapshotLimits};
+use crate::status::snapshot_requests::KeeperBell;
+use crate::status::{Convicted, Facts, PeerFacts, Status};
+use crossbeam::channel::{Receiver, Sender};
+use quorate_core::base::{GROUP_ONE, Number};
+use quorate_core::protocol::Lead;
+use quorate_runtime::config::cores::Role;
+use quorate_runtime::config::{Member, Resolved};
+use quorate_runtime::http::client::Access;
+use quorate_runtime::http::token::Token;
+use quorate_runtime::io::{SystemEntropy, listener};
+use quorate_runtime::meter::Board;
+use quorate_runtime::tls::Credentials;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Commits that the store may be behind and the node still be ready.
+const APPLIED_LAG_MAX: u64 = 1024;
+/// How long a readiness probe waits for its read.
+const PROBE_WAIT: Duration = Duration::from_secs(2);
+
+/// Everything but the threads of the data plane.
+pub(crate) struct Node {
+    /// In the order of the threads.
+    pub cores: Vec<Core>,
+    pub service: Service,
+    pub status: Arc<Status>,
+    /// Reaches shard 0.
+    pub probe: Arc<DataPlaneProbe>,
+    /// Gets a value once this node was removed from the cluster.
+    pub removed: Receiver<()>,
+    safeguards: Option<Safeguards>,
+    /// Healing, the audit trail and the threads for partitions run until these are dropped. An embedded node has none.
+    _healing: Vec<Sender<()>>,
+    /// The thread that returns free memory runs until this is dropped. An embedded node leaves the heap to its host program.
+    _reclaim: Option<Sender<()>>,
+}
+
+/// Ends the threads. Those of the data plane must have ended before.
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.safeguards.take().into_iter().for_each(Safeguards::stop);
+        self.service.end();
+    }
+}
+
+/// What all shards are built with.
+struct Common<'a> {
+    directory: &'a Directory,
+    threads: &'a Threads,
+    secrets: Secrets,
+    status: Arc<Status>,
+    board: Arc<Board>,
+    events: &'a EventSink,
+    snapshot_limits: SnapshotLimits,
+    /// The node runs inside another program, so it has no admin endpoint and takes no signals.
+    is_embedded: bool,
+    tls: Option<Credentials>,
+}
+
+pub(crate) fn assemble(
+    directory: &Directory,
+    lies: Option<Lies>,
+    threads: &Threads,
+    (begun, booted): (Vec<Begun>, Vec<BootedShard>),
+    events: &EventSink,
+    mut embedding: Option<Embedding>,
+    tls: Option<Credentials>,
+) -> Result<Node, RunError> {
+    let config = directory.config();
+    let common = Common {
+        directory,
+        threads,
+        secrets: Secrets::read(config)?,
+        status: Arc::new(Status::new(threads.count(), STALL_AFTER, facts(config, &booted[0]))),
+        board: Arc::new(Board::new(threads.count())),
+        events,
+        snapshot_limits: snapshots::limits(config),
+        is_embedded: embedding.is_some(),
+        tls,
+    };
+    let mut liars = lies.map(|lies| common.lying(&lies)).transpose()?;
+    // Only the last shard's copy says that the logs exist.
+    let superblock = booted.last().expect("a node has a shard").rest.superblock;
+    let (mut cores, mut keepers, mut probes, mut peers) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let (mut keys, mut first) = (Vec::new(), None);
+    for ((begun, booted), shard) in begun.into_iter().zip(booted).zip(0..) {
+        let (bell, snapshots, is_direct) =
+            (KeeperBell::default(), booted.snapshots.clone(), !booted.log.is_buffered());
+        // The attacks concern group 1, so they run on shard 0.
+        let mut wired = common.wire(shard, (begun, booted), &bell, liars.take(), embedding.take());
+        let sights = sights(&wired, shard, is_direct);
+        let agents = std::mem::take(&mut wired.agents);
+        let Wired { keeper, probe, keys: maker, sight, links, peers: numbers, levels, caller, .. } = wired;
+        let replica = (shard == 0).then_some(sight);
+        cores.extend(common.cores(shard, agents, Sights { links: Some(links), replica, ..sights }));
+        let (limits, reports) = (&common.snapshot_limits, (&common.status, events));
+        keepers.push(snapshots::for_shard(directory, shard, keeper, bell, snapshots, limits, reports));
+        probes.push(probe);
+        peers.push(numbers);
+        keys.push(maker);
+        first.get_or_insert((levels, caller));
+    }
+    let (levels, caller) = first.expect("a node has a shard");
+    let safeguards = Safeguards::start(directory, superblock, (peers, levels), events.clone())?;
+    let groups = directory.clone();
+    let store_bytes = move || groups.latest().all.values().map(|group| group.store.memory.get()).sum();
+    let _reclaim = (!common.is_embedded).then(|| reclaim::start(store_bytes)).transpose();
+    let _reclaim =
+        _reclaim.map_err(machine("cannot start the thread that returns free memory", MORE_PROCESSES))?;
+    let (status, probe) = (common.status.clone(), probes[0].clone());
+    let all_shards = NodeProbe::new(probes, GroupAccess { directory: directory.clone(), caller });
+    let keys = keys.into_iter().reduce(Maker::merge).expect("a node has a shard");
+    let (service, _healing) = common.serve(all_shards, keys, keepers)?;
+    let (removed, safeguards) = (safeguards.removed.clone(), Some(safeguards));
+    Ok(Node { cores, service, status, probe, removed, safeguards, _healing, _reclaim })
+}
+
+impl Common<'_> {
+    fn wire(
+        &self,
+        shard: u8,
+        (begun, booted): (Begun, BootedShard),
+        bell: &KeeperBell,
+        liars: Option<(Vec<Gang>, Number)>,
+        embedding: Option<Embedding>,
+    ) -> Wired {
+        for (group, engine) in booted.engines() {
+            for (node, kind, proof) in engine.evidence() {
+                let convicted = Convicted { node: node.0, kind: kind.into() };
+                self.status.convict_in(group, convicted, proof.bytes().clone());
+            }
+        }
+        let around = Surroundings {
+            doorbells: &|role| self.threads.doorbell(shard, role),
+            keeper: Arc::new(bell.clone()),
+            entropy: Box::new(SystemEntropy),
+            liars,
+            judges: self.threads.placement.judges(),
+        };
+        wire_embedded(begun, self.secrets.clone(), booted, around, embedding)
+    }
+
+    /// Distributes one shard's agents over its threads. Each sight goes to the thread of the agent that it watches.
+    fn cores(&self, shard: u8, mut agents: Vec<(Role, Box<dyn NodeAgent>)>, mut sights: Sights) -> Vec<Core> {
+        let config = self.directory.config();
+        let (node, number) = (config.node.id.to_string(), shard.to_string());
+        let labels = [("node", &*node), ("shard", &*number)];
+        let labels = if config.cluster.shards == 1 { &labels[..1] } else { &labels };
+        // An embedded node lacks some roles.
+        let is_absent = |role: &Role| self.is_embedded && agents.iter().all(|(of, _)| of != role);
+        let absent: Vec<Role> = self.threads.placement.cores.concat().into_iter().filter(is_absent).collect();
+        let core = |(core, roles): (usize, &Vec<Role>)| {
+            let take = |role: &Role| {
+                let at = agents.iter().position(|(of, _)| of == role)?;
+                Some(agents.swap_remove(at).1)
+            };
+            let (has_rx, has_replica) = (roles.contains(&Role::Rx), roles.contains(&Role::Replica));
+            let sights = Sights {
+                links: sights.links.take_if(|_| has_rx),
+                shard_links: sights.shard_links.take_if(|_| has_rx),
+                unlinked: sights.unlinked.clone(),
+                replica: sights.replica.take_if(|_| has_replica),
+                members: sights.members.take_if(|_| has_replica),
+                catalog: sights.catalog.take_if(|_| has_replica),
+                shard_log: sights.shard_log.take_if(|_| has_replica),
+            };
+            let names: Vec<&'static str> =
+                roles.iter().filter(|role| !absent.contains(role)).map(|role| role.agent()).collect();
+            let (index, status, board) =
+                (self.threads.index(shard, core), self.status.clone(), self.board.clone());
+            Core {
+                // The thread inserts those that are running already.
+                agents: roles.iter().filter_map(take).collect(),
+                begun: Vec::new(),
+                neighbours: self.threads.neighbours(shard, core),
+                watch: Watch::new(index, status, board, self.events.clone(), &names, labels, sights),
+                stop: self.threads.stop.clone(),
+            }
+        };
+        self.threads.placement.cores.iter().enumerate().map(core).collect()
+    }
+
+    fn serve(
+        self,
+        probe: NodeProbe,
+        keys: Maker,
+        keepers: Vec<Keeper>,
+    ) -> Result<(Service, Vec<Sender<()>>), RunError> {
+        let (options, token) = (!self.is_embedded).then(|| self.endpoint()).transpose()?.unzip();
+        let Common { directory, status, board, events, tls, .. } = self;
+        let (times, capabilities) =
+            (&directory.config().times, directory.config().group.protocol.capabilities());
+        let mut context = Context {
+            status,
+            board,
+            probe: Arc::new(probe),
+            roster: directory.roster().clone(),
+            keys: Arc::new(keys),
+            token: token.flatten(),
+            applied_lag_max: APPLIED_LAG_MAX,
+            probe_wait: if capabilities.is_asynchronous() {
+                PROBE_WAIT.max(times.waits(capabilities).0)
+            } else {
+                PROBE_WAIT
+            },
+            own: Vec::new(),
+        };
+        context.own.extend(tls.map(|tls| Arc::new(tls) as _));
+        let start = || healing::start(&context.status, context.probe.clone(), context.token.clone(), events);
+        let healing = options.is_some().then(start).transpose();
+        let healing = healing.map_err(machine("cannot start the threads for healing", MORE_PROCESSES))?;
+        context.own.push(Arc::new(healing::Metrics(context.status.clone())));
+        let partition = options.is_some().then(|| partition::start(&mut context, events)).transpose()?;
+        let adapt = options.is_some().then(|| adapt::start(&context)).transpose();
+        let adapt = adapt.map_err(machine("cannot start the thread for adaptation", MORE_PROCESSES))?;
+        let running = healing.into_iter().chain(partition).chain(adapt.flatten()).collect();
+        Ok((Service::start_for_shards(options, context, keepers, events.clone())?, running))
+    }
+
+    fn endpoint(&self) -> Result<((ServiceOptions, Guard), Option<Token>), RunError> {
+        let admin = &self.directory.config().admin;
+        let cure = "set admin.listen to a host:port of this machine";
+        let address = listener::resolve(&admin.listen)
+            .map_err(machine(format!("cannot resolve the admin address {}", admin.listen), cure))?[0];
+        // Without a readable token nothing can be changed over HTTP; that is no reason not to serve.
+        let token = Token::read(&admin.token_file)
+            .inspect_err(|error| self.events.emit(Event::Warning { what: error.to_string() }))
+            .ok();
+        let guard = Guard::new(self.directory.config(), self.tls.clone(), |what| {
+            self.events.emit(Event::Warning { what })
+        });
+        Access { tls: self.tls.as_ref().map(Credentials::connector), read_token: guard.read_token() }
+            .install();
+        Ok(((ServiceOptions { address, limits: HttpLimits::default() }, guard), token))
+    }
+
+    /// The attacks of a node that was started with `--byzantine`, and the number of the current one.
+    fn lying(&self, lies: &Lies) -> Result<(Vec<Gang>, Number), RunError> {
+        let turn = if self.is_embedded { Ok(Number::new(1)) } else { byzantine::watch(lies) };
+        let turn = turn.map_err(machine("cannot start the thread for --byzantine", MORE_PROCESSES))?;
+        Ok((lies.liars(self.directory.config(), &self.secrets.own), turn))
+    }
+}
+
+/// What a shard shows operators, apart from its links and group 1's replica.
+fn sights(wired: &Wired, shard: u8, is_direct: bool) -> Sights {
+    match shard {
+        0 => Sights {
+            unlinked: wired.sight.unlinked.clone(),
+            members: Some(MembersSight::new(wired.roster.clone())),
+            catalog: Some(CatalogSight::new(wired.directory.clone())),
+            ..Sights::default()
+        },
+        _ => Sights {
+            shard_links: Some(LinksSight::new(shard)),
+            shard_log: Some(LogSight::new(shard, wired.sight.log.clone(), is_direct)),
+            ..Sights::default()
+        },
+    }
+}
+
+/// The facts that are known before the threads run. `first` is shard 0.
+fn facts(config: &Resolved, first: &BootedShard) -> Facts {
+    let others = config.cluster.members.iter().filter(|m| m.id != config.node.id);
+    let peer = |m: &Member| PeerFacts { node: m.id.0, address: m.peer.clone(), ..PeerFacts::default() };
+    let mut facts = Facts {
+        node: config.node.id.0,
+        cluster: config.cluster.id.to_string(),
+        group: GROUP_ONE.0,
+        protocol: config.group.protocol.name().to_string(),
+        peers: others.map(peer).collect(),
+        version: env!("CARGO_PKG_VERSION").to_string(),
+        wire_version: quorate_core::wire::hello::VERSION.into(),
+        boot: first.origin.boot,
+        feature_level_supported: quorate_core::base::level::NEWEST,
+        shards: config.cluster.shards,
+        ..Facts::default()
+    };
+    facts.log.direct = !first.log.is_buffered();
+    facts.memory.store_bytes_max = config.catalog().default_class().group_memory_max(config.store.maxmemory);
+    facts
+}

@@ -1,0 +1,171 @@
+//! Starts a node, assembles it from its parts, and stops it. [`run`] does all three.
+
+pub(crate) mod assembly;
+pub(crate) mod early_agents;
+pub mod new_cluster;
+pub mod placement;
+pub(crate) mod probe;
+pub(crate) mod reclaim;
+pub mod recovery;
+pub mod safeguards;
+pub(crate) mod signals;
+pub(crate) mod snapshots;
+pub(crate) mod threads;
+pub(crate) mod tls;
+pub mod wiring;
+
+use crate::byzantine::Lies;
+use crate::error::{MORE_PROCESSES, RunError, machine};
+use crate::events::log_lines::{LogFormat, LogLines};
+use crate::events::{Event, EventSink};
+use crate::{groups, identity, startup};
+use quorate_core::base::NodeId;
+use quorate_runtime::config::cores::Role;
+use quorate_runtime::config::{LineFormat, Resolved};
+use quorate_runtime::io::process;
+use quorate_runtime::log::{FORMAT_VERSION, superblock};
+use recovery::BootedShard;
+use std::net::SocketAddr;
+use std::time::Duration;
+use threads::Threads;
+use wiring::{Ending, begin_shards};
+
+/// A core whose loop does not turn for this long is stalled.
+pub(crate) const STALL_AFTER: Duration = Duration::from_secs(5);
+
+/// Where a node that is ready is reached.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Ready {
+    /// The node's id.
+    pub node: NodeId,
+    /// The address that clients connect to.
+    pub clients: String,
+    /// The address that other nodes connect to.
+    pub peers: String,
+    /// The address of the admin endpoint.
+    pub admin: SocketAddr,
+}
+
+/// Files and sockets of a node that are not its clients', at most.
+const OWN_FILES: usize = 512;
+
+/// What each further shard adds: its links, its unauthenticated connections, and the files of its log and snapshots.
+const SHARD_FILES: usize = 192;
+
+/// Runs one node until SIGTERM or SIGINT, and lets it lie if a test wants that. Calls `announce` when it is ready.
+pub fn run(mut config: Resolved, lies: Option<Lies>, announce: impl FnOnce(&Ready)) -> Result<(), RunError> {
+    // Clients must not take what log, snapshots and links need.
+    let own = OWN_FILES + SHARD_FILES * (usize::from(config.cluster.shards) - 1);
+    let for_clients =
+        startup::tls::files_for_clients(&config, process::open_files_max().saturating_sub(own)).max(1);
+    config.client.connections_max = config.client.connections_max.min(for_clients);
+    let _alone = superblock::lock(&config.node.dir)?;
+    startup::safeguards::check_not_rolled_back(&config.node.dir)?;
+    identity::members::check_not_removed(&config)?;
+    let format = match config.log_lines.format {
+        LineFormat::Text => LogFormat::Text,
+        LineFormat::Json => LogFormat::Json,
+    };
+    let (events, lines) = LogLines::start(format, config.node.id.0)
+        .map_err(machine("cannot start the logging thread", MORE_PROCESSES))?;
+    let ended = live(&config, lies, &events, announce);
+    if let Err(why) = &ended
+        && let Err(error) = startup::safeguards::record_refusal(&config.node.dir, why)
+    {
+        let what = format!(
+            "cannot record the rollback in the data directory: {error}; do not start this node again"
+        );
+        events.emit(Event::Warning { what });
+    }
+    drop(events);
+    lines.join();
+    ended
+}
+
+/// From the first thread to the last.
+fn live(
+    config: &Resolved,
+    lies: Option<Lies>,
+    events: &EventSink,
+    announce: impl FnOnce(&Ready),
+) -> Result<(), RunError> {
+    let signals = signals::signals(events, lies.is_some())?;
+    let tls = startup::tls::Reloading::start(config, true, events)?;
+    let mut threads = Threads::start(config, None)?;
+    for what in threads.remarks.drain(..) {
+        events.emit(Event::Warning { what });
+    }
+    let Some((origin, directory)) = threads.known(&signals)? else { return Ok(()) };
+    let fronts: Vec<_> =
+        (0..config.cluster.shards).map(|shard| threads.doorbell(shard, Role::Take)).collect();
+    let (mut begun, mut ahead) = (begin_shards(&directory, origin, &fronts), Vec::new());
+    for (begun, shard) in begun.iter_mut().zip(0..) {
+        let places = [Role::Take, Role::Reply].map(|role| threads.place_of(shard, role));
+        let agents = begun
+            .clients
+            .take()
+            .map(|agents| startup::tls::secure(tls.as_ref(), &config.client.listen, agents));
+        ahead.extend(places.into_iter().zip(agents.into_iter().flatten()));
+    }
+    threads.run_ahead(ahead);
+    let endings: Vec<Ending> = begun.iter().map(|shard| shard.ending.clone()).collect();
+    let Some(booted) = threads.booted(&signals)? else {
+        events.emit(Event::Stop { why: "a signal, before recovery had finished".into() });
+        // There is no replica that could have anything left to do.
+        endings.iter().for_each(|ending| ending.replica.set(1));
+        threads.drain(&endings, config.times.drain_within);
+        return Ok(());
+    };
+    log_recovery(&booted, events);
+    let _tracking = groups::crash_loop::Tracker::start(&directory, events)?;
+    let credentials = tls.as_ref().map(|tls| tls.credentials.clone());
+    let mut node =
+        startup::assembly::assemble(&directory, lies, &threads, (begun, booted), events, None, credentials)?;
+    threads.hand_out(std::mem::take(&mut node.cores))?;
+    let ready = Ready {
+        node: config.node.id,
+        clients: config.client.listen.clone(),
+        peers: config.peer.listen.clone(),
+        admin: node.service.address(),
+    };
+    announce(&ready);
+    events.emit(Event::Start {
+        version: env!("CARGO_PKG_VERSION"),
+        clients: ready.clients,
+        peers: ready.peers,
+        admin: ready.admin.to_string(),
+        kernel: std::mem::take(&mut threads.ring),
+    });
+    let ended = match threads.wait(&signals, &node.removed) {
+        Err(error) => Err(error),
+        Ok(why) => {
+            events.emit(Event::Stop { why: why.into() });
+            threads.drain(&endings, config.times.drain_within);
+            Ok(())
+        }
+    };
+    drop(threads);
+    drop(node);
+    ended
+}
+
+/// Logs one line for the recovery of all shards, and their warnings.
+pub(crate) fn log_recovery(shards: &[BootedShard], events: &EventSink) {
+    let torn = |(number, shard): (usize, &BootedShard)| {
+        let of = if number == 0 { String::new() } else { format!("shard {number}: ") };
+        shard.log.torn().map(|flaw| format!("{of}{flaw}"))
+    };
+    let torn = shards.iter().enumerate().filter_map(torn).reduce(|all, next| format!("{all}; {next}"));
+    let took = shards.iter().map(|shard| shard.took).max().unwrap_or_default();
+    events.emit(Event::Recovered { last: shards[0].last().0, took, torn });
+    for what in shards.iter().flat_map(|shard| &shard.passed_over) {
+        events.emit(Event::Warning { what: what.clone() });
+    }
+    if shards.iter().any(|shard| shard.log.is_buffered()) {
+        let what = "the log's file system refuses direct I/O: writes go through the page cache and are still synced, which \
+                    costs more CPU and memory";
+        events.emit(Event::Warning { what: what.into() });
+    }
+}
+
+const _: () = assert!(FORMAT_VERSION == 1, "a new format needs a path from the old one");

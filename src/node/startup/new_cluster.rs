@@ -1,0 +1,110 @@
+//! [`NewCluster`]: gives the nodes of a cluster that has never run a snapshot of each group, and a log that begins there.
+
+use super::recovery;
+use crate::error::RunError;
+use crate::groups::{Directory, Groups};
+use crate::identity::members;
+use crate::sizes::Sizes;
+use crate::snapshot_files;
+use quorate_core::base::{GroupId, NodeSet, Ticket};
+use quorate_core::catalog::Router;
+use quorate_core::protocol::offline::{seed_position, seed_records};
+use quorate_core::wire::Record;
+use quorate_runtime::config::Resolved;
+use quorate_runtime::fs as durable;
+use quorate_runtime::io::{Entropy, SystemEntropy, Uring, UringOptions};
+use quorate_runtime::log::{self, Identity, Superblock};
+use quorate_store::snapshot::import::{Import, Imported};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::Path;
+use std::sync::Arc;
+
+/// The data directories that `init` has just made.
+pub struct NewCluster {
+    nodes: Vec<Resolved>,
+    groups: Arc<Groups>,
+    router: Arc<Router>,
+    /// The first log records of each group that has data, with its members and its shard.
+    records: Vec<(NodeSet, u8, Vec<Record>)>,
+}
+
+impl NewCluster {
+    /// `nodes` are the configurations of all nodes.
+    pub fn open(nodes: Vec<Resolved>) -> Result<NewCluster, RunError> {
+        for snapshots in nodes.iter().map(|node| recovery::snapshots(&node.node.dir)) {
+            fs::create_dir(&snapshots).map_err(unwritable(&snapshots))?;
+        }
+        let groups = Directory::new(&nodes[0], &Sizes::NODE, &members::first(&nodes[0])).latest();
+        let router = Arc::new(Router::new(groups.catalog.clone()));
+        Ok(NewCluster { nodes, groups, router, records: Vec::new() })
+    }
+
+    /// The ids of its groups, rising.
+    pub fn groups(&self) -> impl Iterator<Item = GroupId> {
+        self.groups.all.keys().copied()
+    }
+
+    /// Begins to read an old snapshot as the state of `group`.
+    pub fn import(&self, group: GroupId) -> Import<'_> {
+        Import::new(self.groups.all[&group].store_options(), &self.router)
+    }
+
+    /// Writes the state to every member of `group`.
+    pub fn install(&mut self, group: GroupId, mut state: Imported) -> Result<(), RunError> {
+        if state.is_empty() {
+            return Ok(());
+        }
+        let group = &self.groups.all[&group];
+        let (slot, term) = seed_position(group.class.protocol, &group.protocol_settings());
+        let digest = state.digest();
+        let (id, mut chunks) = state.snapshot(slot, term);
+        let members = self.nodes.iter().filter(|node| group.class.members.contains(node.node.id));
+        let paths: Vec<_> = members
+            .map(|node| snapshot_files::path_of(&recovery::snapshots(&node.node.dir), group.id, slot))
+            .collect();
+        let write = File::create_new(&paths[0]).and_then(|mut file| {
+            chunks.try_for_each(|chunk| file.write_all(&chunk))?;
+            file.sync_all()
+        });
+        write.map_err(unwritable(&paths[0]))?;
+        for path in &paths[1..] {
+            fs::copy(&paths[0], path).and_then(|_| File::open(path)?.sync_all()).map_err(unwritable(path))?;
+        }
+        self.records.push((group.class.members, group.shard, seed_records(group.class.protocol, id, digest)));
+        Ok(())
+    }
+
+    /// Writes the logs. `progress` is called after each node.
+    pub fn finish(self, mut progress: impl FnMut()) -> Result<(), RunError> {
+        let mut driver =
+            Uring::new(UringOptions { receive_buffers: 1, write_buffers: 0, ..UringOptions::NODE })?;
+        for config in &self.nodes {
+            let (data, node) = (&config.node.dir, config.node.id);
+            let snapshots = recovery::snapshots(data);
+            durable::sync_directory(&snapshots).map_err(unwritable(&snapshots))?;
+            let identity = Identity { cluster: config.cluster.id.0, node };
+            let mut superblock =
+                Superblock::begin(&mut driver, data, identity, config.membership().0, SystemEntropy.seed())?;
+            for shard in 0..config.cluster.shards {
+                let directory = log::directory(data, shard.into());
+                let mut options = log::Options::usual(directory, identity, superblock.generation, false);
+                (options.shard, options.segment_bytes) = (shard.into(), config.log.segment_bytes as u32);
+                let here =
+                    self.records.iter().filter(|(members, at, _)| members.contains(node) && *at == shard);
+                let records = here.flat_map(|(.., records)| records.iter().cloned()).zip(1..);
+                let stored = records.map(|(record, ticket)| record.store(Ticket(ticket))).collect();
+                log::offline::create(&mut driver, options, stored)?;
+            }
+            superblock.establish(&mut driver, data)?;
+            durable::sync_directory(data).map_err(unwritable(data))?;
+            progress();
+        }
+        Ok(())
+    }
+}
+
+fn unwritable(path: &Path) -> impl FnOnce(io::Error) -> RunError {
+    let what = format!("cannot write {}", path.display());
+    |error| RunError::Machine { what, error, cure: "check the path, its owner and free space" }
+}

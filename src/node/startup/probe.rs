@@ -1,0 +1,90 @@
+//! The service plane's way to ask the data plane.
+
+use crate::probe::{Answer, Ask, GroupAccess, Probe};
+use crate::replica::agent::{MoveRequest, Question};
+use crate::sync::bell::Give;
+use crossbeam::channel::Sender;
+use quorate_core::base::{GroupId, NodeId};
+use quorate_core::catalog::shard_of;
+use quorate_core::crypto::SecretKey;
+use quorate_runtime::io::driver::Doorbell;
+use std::sync::Arc;
+
+/// Hands questions to the replica's core.
+pub struct DataPlaneProbe {
+    ask: Sender<Question>,
+    doorbell: Arc<dyn Doorbell>,
+}
+
+impl DataPlaneProbe {
+    /// The replica takes from the other end of `ask`; `doorbell` wakes its core.
+    pub fn new(ask: Sender<Question>, doorbell: Arc<dyn Doorbell>) -> DataPlaneProbe {
+        DataPlaneProbe { ask, doorbell }
+    }
+    /// Lets the replica sign with another key once the group's members list it.
+    pub fn hold(&self, key: &SecretKey) {
+        // A full channel means that nothing works there; the key is on the disk, and held from the next start on.
+        self.send(Question::Hold(key.signing()));
+    }
+    /// A full channel drops the question, which tells the asker.
+    pub(crate) fn send(&self, question: Question) {
+        if self.ask.try_send(question).is_ok() {
+            self.doorbell.ring();
+        }
+    }
+}
+
+impl Probe for DataPlaneProbe {
+    fn ask(&self, ask: Ask, answer: Give<Answer>) {
+        let question = match ask {
+            Ask::LinearizableRead => {
+                let could = move || answer.give(Ok("a linearizable read succeeded".to_string()));
+                Question::Read(Box::new(could))
+            }
+            Ask::TransferLeader { to } => {
+                Question::Transfer { to, answer: Box::new(|verdict| answer.give(verdict)) }
+            }
+            Ask::Excuse { nodes } => {
+                Question::Excuse { nodes, answer: Box::new(|verdict| answer.give(verdict)) }
+            }
+            Ask::Amend { batch } => {
+                Question::Amend { batch, answer: Box::new(|verdict| answer.give(verdict)) }
+            }
+        };
+        self.send(question);
+    }
+    fn question(&self, _shard: u8, question: Question) {
+        self.send(question);
+    }
+}
+
+/// Reaches every shard and group of a node.
+pub(crate) struct NodeProbe {
+    shards: Vec<Arc<DataPlaneProbe>>,
+    groups: GroupAccess,
+}
+
+impl NodeProbe {
+    pub fn new(shards: Vec<Arc<DataPlaneProbe>>, groups: GroupAccess) -> NodeProbe {
+        NodeProbe { shards, groups }
+    }
+}
+
+impl Probe for NodeProbe {
+    fn ask(&self, ask: Ask, answer: Give<Answer>) {
+        self.shards[0].ask(ask, answer);
+    }
+    fn transfer_in(&self, group: GroupId, to: Option<NodeId>, answer: Give<Answer>) {
+        let shard = &self.shards[usize::from(shard_of(group, self.shards.len() as u8))];
+        shard.send(Question::TransferIn { group, to, answer: Box::new(|verdict| answer.give(verdict)) });
+    }
+    fn advance_moves(&self, shard: u8, request: MoveRequest) {
+        self.shards[usize::from(shard)].send(Question::Move(request));
+    }
+    fn question(&self, shard: u8, question: Question) {
+        self.shards[usize::from(shard)].send(question);
+    }
+    fn groups(&self) -> Option<&GroupAccess> {
+        Some(&self.groups)
+    }
+}

@@ -1,0 +1,80 @@
+//! A background thread that returns freed memory to the operating system, for example after keys were deleted or have expired. It also
+//! moves the memory in use onto huge pages.
+
+use crossbeam::channel::{RecvTimeoutError, Sender, bounded};
+use quorate_runtime::io::huge_pages::Collapser;
+use quorate_runtime::io::{heap, process};
+use std::time::Duration;
+
+const TICK: Duration = Duration::from_secs(1);
+/// Growth of the excess that starts a series of passes. Less is not worth the page faults when the memory is used again.
+const GROWTH_BYTES_MIN: i64 = 16 << 20;
+/// Ticks between the passes of a series.
+const PAUSE_TICKS: u64 = 3;
+/// Passes in a series. One is not enough, because the store frees deleted values in steps, and later while a snapshot reads them.
+const SERIES_PASSES: u32 = 4;
+/// Ticks between passes otherwise, as long as there is an excess.
+const IDLE_TICKS: u64 = 60;
+
+/// Starts the thread. `store_bytes` sums the logical sizes of all stores. The thread ends when the returned value is dropped.
+pub(crate) fn start(store_bytes: impl Fn() -> u64 + Send + 'static) -> std::io::Result<Sender<()>> {
+    let (running, stopped) = bounded(0);
+    let body = move || {
+        let excess = || process::resident_bytes() as i64 - 2 * store_bytes() as i64;
+        let (mut schedule, mut collapser) = (Schedule::new(excess()), Collapser::new());
+        while stopped.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
+            if schedule.tick(excess()) {
+                heap::release_free();
+                schedule.lowest = excess();
+            }
+            collapser.iter_mut().for_each(Collapser::step);
+        }
+    };
+    std::thread::Builder::new().name("reclaim".into()).stack_size(128 << 10).spawn(body)?;
+    Ok(running)
+}
+
+/// Decides when to run a pass from the *excess*: resident memory minus twice the store's logical size. A growing store does not raise the
+/// excess; deleted keys and released buffers do.
+struct Schedule {
+    /// The lowest excess since the last pass.
+    lowest: i64,
+    passes_left: u32,
+    ticks_since_pass: u64,
+}
+
+impl Schedule {
+    fn new(excess: i64) -> Schedule {
+        Schedule { lowest: excess, passes_left: 0, ticks_since_pass: PAUSE_TICKS }
+    }
+
+    /// Whether a pass is due.
+    fn tick(&mut self, excess: i64) -> bool {
+        self.ticks_since_pass += 1;
+        self.lowest = self.lowest.min(excess);
+        if GROWTH_BYTES_MIN <= excess - self.lowest {
+            (self.lowest, self.passes_left) = (excess, SERIES_PASSES);
+        }
+        let is_due = match self.passes_left {
+            0 => IDLE_TICKS <= self.ticks_since_pass && GROWTH_BYTES_MIN <= excess,
+            _ => PAUSE_TICKS <= self.ticks_since_pass,
+        };
+        if is_due {
+            (self.ticks_since_pass, self.passes_left) = (0, self.passes_left.saturating_sub(1));
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_growing_store_causes_no_pass_and_a_deletion_causes_a_series() {
+        let mut schedule = Schedule::new(0);
+        assert!(!(0..100).any(|tick| schedule.tick(-(tick << 20))));
+        let passes: Vec<u64> = (0..100).filter(|_| schedule.tick(100 << 20)).collect();
+        assert_eq!(passes, [0, 3, 6, 9, 69]);
+    }
+}

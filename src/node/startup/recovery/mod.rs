@@ -1,0 +1,136 @@
+//! What happens before any agent runs: who this node is, what it had stored.
+
+mod shard;
+mod snapshot_files;
+pub mod survivor;
+
+pub(crate) use shard::Recovered;
+pub use shard::{BootedShard, boot_shard};
+pub use snapshot_files::{SnapshotFiles, Snapshots};
+
+use crate::error::RunError;
+use crate::groups::Directory;
+use crate::identity::keys::Secrets;
+use crate::identity::members;
+use crate::sizes::Sizes;
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, Origin, Slot};
+use quorate_core::protocol::bft::EpochCertificate;
+use quorate_core::protocol::{Engine, Lead};
+use quorate_core::wire::Record;
+use quorate_core::wire::hop::SnapshotId;
+use quorate_runtime::config::Resolved;
+use quorate_runtime::io::{Driver, Entropy, SystemEntropy};
+use quorate_runtime::log::superblock::Superblock;
+use quorate_runtime::log::{Identity, Log};
+use quorate_store::Store;
+use shard::Rest;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Where snapshots lie within a node's directory.
+pub fn snapshots(data: &Path) -> PathBuf {
+    data.join("snapshots")
+}
+
+/// Where proof lies, within a node's directory, that replicas lie.
+pub fn evidence(data: &Path) -> PathBuf {
+    data.join("evidence")
+}
+
+/// The stored state of a node with one shard, with group 1 set apart.
+pub struct Booted {
+    rest: Rest,
+    /// The origin of the batches that this incarnation creates.
+    pub origin: Origin,
+    /// The log, recovered.
+    pub log: Log,
+    /// The group's core, as it was.
+    pub engine: Engine,
+    /// The store, as of the newest snapshot.
+    pub store: Store,
+    /// That snapshot and its file, and before it the one before, if it was kept.
+    pub snapshots: Vec<(SnapshotId, PathBuf)>,
+    /// Newer snapshots that could not be used, and why: what the log had was enough all the same.
+    pub passed_over: Vec<String>,
+    /// How long it all took.
+    pub took: Duration,
+}
+
+impl Booted {
+    /// The newest slot of the log.
+    pub fn last(&self) -> Slot {
+        self.engine.last()
+    }
+}
+
+impl From<Booted> for BootedShard {
+    fn from(booted: Booted) -> BootedShard {
+        let Booted { mut rest, origin, log, engine, store, snapshots, passed_over, took } = booted;
+        rest.replicas.insert(0, Recovered { group: GROUP_ONE, engine, store });
+        BootedShard { rest, origin, log, snapshots, passed_over, took }
+    }
+}
+
+/// Sees each record that is read back from a log.
+pub(crate) type RecordObserver = Box<dyn FnMut(&Record) + Send>;
+
+/// Who this node is, before anything else of it is known.
+pub struct Known {
+    superblock: Superblock,
+    identity: Identity,
+    /// The origin of the batches that this incarnation creates.
+    pub origin: Origin,
+    /// With which members it begins, last, and how they came about.
+    charters: Vec<EpochCertificate>,
+    begun: Instant,
+    /// The oldest snapshot to keep, for each group of the shards that were recovered so far.
+    oldest_snapshots: BTreeMap<GroupId, Option<Slot>>,
+    pub(crate) observer: Option<RecordObserver>,
+}
+
+impl Known {
+    /// With which members it begins.
+    pub fn charter(&self) -> &EpochCertificate {
+        self.charters.last().expect("one at least")
+    }
+}
+
+/// Looks whose data these are, and begins a new life. Blocks.
+pub fn identify(config: &Resolved, driver: &mut dyn Driver) -> Result<Known, RunError> {
+    identify_with(config, driver, SystemEntropy.seed())
+}
+
+/// Like `identify`, with the random bits that make the incarnation unique passed in.
+pub fn identify_with(config: &Resolved, driver: &mut dyn Driver, random: u64) -> Result<Known, RunError> {
+    let begun = driver.now();
+    let identity = Identity { cluster: config.cluster.id.0, node: config.node.id };
+    let superblock = Superblock::begin(driver, &config.node.dir, identity, config.membership().0, random)?;
+    let origin = Origin { node: config.node.id, lane: 0, boot: superblock.generation };
+    Ok(Known {
+        superblock,
+        identity,
+        origin,
+        charters: members::charters(config)?,
+        begun,
+        oldest_snapshots: BTreeMap::new(),
+        observer: None,
+    })
+}
+
+/// Reads back everything of a node with one shard. Blocks. The driver need not be the one with which the node will run: no file stays open.
+pub fn boot(
+    mut known: Known,
+    config: &Resolved,
+    sizes: &Sizes,
+    secrets: &Secrets,
+    driver: &mut dyn Driver,
+    entropy: &mut dyn Entropy,
+    snapshots: &mut dyn Snapshots,
+) -> Result<Booted, RunError> {
+    let directory = Directory::new(config, sizes, known.charter());
+    let booted = boot_shard(&mut known, &directory, 0, secrets, driver, entropy, snapshots)?;
+    let BootedShard { mut rest, origin, log, snapshots, passed_over, took } = booted;
+    let Recovered { engine, store, .. } = rest.replicas.remove(0);
+    Ok(Booted { rest, origin, log, engine, store, snapshots, passed_over, took })
+}

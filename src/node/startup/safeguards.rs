@@ -1,0 +1,237 @@
+//! The files that guard a data directory against going back in time, and the thread that keeps them up to date.
+//!
+//! - `peers` holds the last incarnation and log position seen of each peer (`net::continuity`). It is not synced: an old or torn copy
+//!   only holds less evidence. Each shard has its own log positions, so shard N has `peers-N`.
+//! - `rolled-back` holds the reason for which this node stopped after a rollback. The node does not start while it exists.
+//! - `members` holds the cluster's nodes, where they change by joint consensus (`members::stored`).
+//! - The superblock records the feature level, so that a release that lacks the level refuses the directory.
+
+use crate::error::{CoreError, MORE_PROCESSES, RunError, machine};
+use crate::events::{Event, EventSink};
+use crate::groups::{Directory, membership};
+use crate::identity::members;
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use quorate_core::base::level::{self, Levels};
+use quorate_core::base::{Digest, NodeId, incarnation};
+use quorate_core::limits::is_client;
+use quorate_core::wire::hop::PeerNumbers;
+use quorate_runtime::log::LogError;
+use quorate_runtime::log::superblock::Superblock;
+use std::collections::BTreeMap;
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+const PEERS: &str = "peers";
+const ROLLED_BACK: &str = "rolled-back";
+/// How often the files are brought up to date.
+const PERIOD: Duration = Duration::from_millis(250);
+/// `peers` is a digest followed by one row for each position: incarnation, log position and generation, little endian.
+const ROW_BYTES: usize = 24;
+const ROWS: usize = 64;
+
+type Peers = BTreeMap<NodeId, PeerNumbers>;
+
+/// Fails if the node has stopped before because its directory was rolled back.
+pub fn check_not_rolled_back(data: &Path) -> Result<(), RunError> {
+    let path = data.join(ROLLED_BACK);
+    let mut why = String::new();
+    match File::open(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(RunError::Unreadable { path, error }),
+        Ok(file) => {
+            // The file counts even if a crash has left it without its text.
+            let _ = file.take(4096).read_to_string(&mut why);
+            let why = Some(why.trim().to_string()).filter(|why| incarnation::is_refusal(why));
+            Err(RunError::RolledBack {
+                path,
+                why: why.unwrap_or_else(|| incarnation::refusal("a peer has shown it")),
+            })
+        }
+    }
+}
+
+/// Makes the refusal survive restarts, if the node has stopped because of a rollback.
+pub(crate) fn record_refusal(data: &Path, error: &RunError) -> io::Result<()> {
+    let why = match error {
+        RunError::Core(CoreError::Failed { why, .. }) if incarnation::is_refusal(why) => why.clone(),
+        RunError::Log(LogError::Generation { .. }) => {
+            incarnation::refusal("its superblock is older than its log")
+        }
+        _ => return Ok(()),
+    };
+    let mut file = File::create(data.join(ROLLED_BACK))?;
+    quorate_runtime::fs::sync_directory(data)?;
+    writeln!(file, "{why}")?;
+    file.sync_all()
+}
+
+/// The thread that writes `peers` and the feature level.
+pub(crate) struct Safeguards {
+    stop: Sender<()>,
+    thread: JoinHandle<()>,
+    /// Gets a value once this node was removed from the cluster. The node then stops in order.
+    pub removed: Receiver<()>,
+}
+
+impl Safeguards {
+    /// Restores what each shard saw of its peers before this start, and keeps it from now on. Call it before any link is made.
+    pub fn start(
+        directory: &Directory,
+        superblock: Superblock,
+        (shards, levels): (Vec<Peers>, Levels),
+        events: EventSink,
+    ) -> Result<Safeguards, RunError> {
+        membership::restore(directory)?;
+        let (data, (removal, removed)) = (&directory.config().node.dir, bounded(1));
+        let file = |(shard, peers)| {
+            let path = data.join(if shard == 0 { PEERS.into() } else { format!("{PEERS}-{shard}") });
+            restore(&path, &peers);
+            PeersFile { path, peers, written: Vec::new() }
+        };
+        let shards = shards.into_iter().enumerate().map(file).collect();
+        let members = MembersFile { directory: directory.clone(), epoch: 0, removal };
+        let mut files = Files { data: data.to_path_buf(), superblock, shards, levels, members };
+        let (stop, stopped) = bounded(0);
+        let body = move || {
+            let (mut is_running, mut has_failed, mut outage) = (true, false, None);
+            while is_running {
+                is_running = stopped.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout);
+                let error = files.update().err();
+                if let Some(error) = error.as_ref().filter(|_| !has_failed) {
+                    let what = format!(
+                        "cannot record the feature level, the members and the peers' positions in {}: {error}; the node keeps trying",
+                        files.data.display()
+                    );
+                    events.emit(Event::Warning { what });
+                }
+                has_failed = error.is_some();
+                report_outage(&mut outage, &events);
+            }
+        };
+        let thread = std::thread::Builder::new().name("safeguards".into()).stack_size(128 * 1024).spawn(body);
+        Ok(Safeguards {
+            stop,
+            removed,
+            thread: thread
+                .map_err(machine("cannot start the thread that records the feature level", MORE_PROCESSES))?,
+        })
+    }
+
+    /// Updates the files a last time.
+    pub fn stop(self) {
+        drop(self.stop);
+        // A panic has ended the process already.
+        let _ = self.thread.join();
+    }
+}
+
+/// Logs that the data plane waits for an HSM, and that it has stopped waiting.
+fn report_outage(reported: &mut Option<String>, events: &EventSink) {
+    let outage = quorate_runtime::io::pkcs11::outage();
+    if outage != *reported {
+        let what = match &outage {
+            Some(why) => format!("{why}; the node waits until the HSM works"),
+            None => "the HSM works again".into(),
+        };
+        events.emit(Event::Warning { what });
+        *reported = outage;
+    }
+}
+
+struct Files {
+    data: PathBuf,
+    superblock: Superblock,
+    shards: Vec<PeersFile>,
+    levels: Levels,
+    members: MembersFile,
+}
+
+struct MembersFile {
+    directory: Directory,
+    /// The epoch that this process has written.
+    epoch: u64,
+    removal: Sender<()>,
+}
+
+struct PeersFile {
+    path: PathBuf,
+    peers: Peers,
+    /// The rows that the file holds.
+    written: Vec<u8>,
+}
+
+impl Files {
+    fn update(&mut self) -> io::Result<()> {
+        self.members.update()?;
+        // A change of members needs this level, and a witness has no state that would show it.
+        let implied = if 0 < self.members.epoch { level::GROUPS } else { 0 };
+        let level = self.levels.in_force.get().max(self.levels.wanted.get()).max(implied);
+        if self.superblock.level < level {
+            self.superblock.raise_level(&self.data, level)?;
+            self.levels.stored.set(level);
+        }
+        self.shards.iter_mut().try_for_each(PeersFile::update)
+    }
+}
+
+impl MembersFile {
+    fn update(&mut self) -> io::Result<()> {
+        let (config, roll) = (self.directory.config(), self.directory.roster().latest());
+        if !members::has_learners(config) || roll.membership.epoch == self.epoch {
+            return Ok(());
+        }
+        let written = members::stored::write(&config.node.dir, &roll.membership);
+        if members::has_removed(config, &roll.membership) {
+            // A full channel has said it already.
+            let _ = self.removal.try_send(());
+        }
+        written.map(|()| self.epoch = roll.membership.epoch)
+    }
+}
+
+impl PeersFile {
+    fn update(&mut self) -> io::Result<()> {
+        let rows = rows(&self.peers);
+        if rows != self.written {
+            // In place: replacing the file would make some file systems flush it, which delays the log's writes.
+            let mut file = OpenOptions::new().write(true).create(true).truncate(false).open(&self.path)?;
+            file.write_all(&[&Digest::of(&rows).0[..], &rows].concat())?;
+            self.written = rows;
+        }
+        Ok(())
+    }
+}
+
+fn members(peers: &Peers) -> impl Iterator<Item = (usize, &PeerNumbers)> {
+    peers.iter().filter(|(id, _)| !is_client(**id)).map(|(id, peer)| (usize::from(id.0) * ROW_BYTES, peer))
+}
+
+fn rows(peers: &Peers) -> Vec<u8> {
+    let mut rows = vec![0; ROWS * ROW_BYTES];
+    for (at, peer) in members(peers) {
+        // Read first, so that what was seen is never of an earlier generation.
+        let generation = peer.generation.get();
+        let (incarnation, position) = peer.seen();
+        rows[at..at + ROW_BYTES]
+            .copy_from_slice([incarnation, position, generation].map(u64::to_le_bytes).as_flattened());
+    }
+    rows
+}
+
+fn restore(path: &Path, peers: &Peers) {
+    let (mut digest, mut rows) = ([0; 32], [0; ROWS * ROW_BYTES]);
+    let read = File::open(path)
+        .and_then(|mut file| file.read_exact(&mut digest).and_then(|()| file.read_exact(&mut rows)));
+    if read.is_err() || Digest::of(&rows).0 != digest {
+        return;
+    }
+    let number = |at: usize| u64::from_le_bytes(rows[at..at + 8].try_into().expect("eight bytes"));
+    for (at, peer) in members(peers) {
+        peer.incarnation.set(number(at));
+        peer.position.set(number(at + 8));
+        peer.generation.set(number(at + 16));
+    }
+}

@@ -1,0 +1,72 @@
+//! The keeper of snapshots as this node has it: where its files lie, how fast it may be, and how it checks what a leader sends.
+
+use super::recovery::{self, evidence};
+use crate::events::EventSink;
+use crate::groups::Directory;
+use crate::snapshots::{self, Check, Keeper, Limits, Verify};
+use crate::status::Status;
+use crate::status::snapshot_requests::KeeperBell;
+use quorate_core::wire::hop::SnapshotId;
+use quorate_runtime::config::Resolved;
+use quorate_store as store;
+use quorate_store::snapshot::inspect::Inspection;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// Largest snapshot that is taken from a leader, in bytes.
+const RECEIVED_SNAPSHOT_MAX: u64 = 1 << 40;
+
+/// The limits on snapshot I/O that all shards of the node share.
+pub fn limits(config: &Resolved) -> Limits {
+    Limits::new(config.raft.snapshot_bytes_per_s, config.raft.snapshot_bytes_per_s)
+}
+
+/// The snapshot manager of one shard, ready for the admin thread. `snapshots` are those of the shard's groups.
+pub fn for_shard(
+    directory: &Directory,
+    shard: u8,
+    ports: snapshots::Ports,
+    bell: KeeperBell,
+    snapshots: Vec<(SnapshotId, PathBuf)>,
+    limits: &Limits,
+    (status, events): (&Arc<Status>, &EventSink),
+) -> Keeper {
+    let config = directory.config();
+    let options = snapshots::Options {
+        directory: recovery::snapshots(&config.node.dir),
+        evidence: evidence(&config.node.dir),
+        write_bytes_per_second: config.raft.snapshot_bytes_per_s,
+        read_bytes_per_second: config.raft.snapshot_bytes_per_s,
+        received_bytes_max: RECEIVED_SNAPSHOT_MAX,
+        keep_previous: directory.latest().first().keeps_previous_snapshot(),
+    };
+    let verify = Arc::new(GroupCheck(directory.clone()));
+    let keeper = Keeper::new(options, ports, bell, snapshots, verify, status.clone(), events.clone());
+    keeper.for_shard(directory.clone(), shard, limits.clone())
+}
+
+/// Checks a received snapshot against the settings of its group's store.
+struct GroupCheck(Directory);
+
+impl Verify for GroupCheck {
+    fn begin(&self, id: SnapshotId) -> Box<dyn Check> {
+        // The snapshot of a dropped group is discarded whatever the check finds.
+        let options =
+            self.0.latest().all.get(&id.group).map_or_else(|| self.options(), |group| group.store_options());
+        Box::new(Checking(Inspection::of(id, &options)))
+    }
+    fn options(&self) -> store::Options {
+        self.0.latest().first().store_options()
+    }
+}
+
+struct Checking(Inspection);
+
+impl Check for Checking {
+    fn update(&mut self, bytes: &[u8]) -> Result<(), String> {
+        self.0.feed(bytes).map_err(|damage| damage.to_string())
+    }
+    fn finish(self: Box<Self>) -> Result<(), String> {
+        self.0.finish().map(drop).map_err(|damage| damage.to_string())
+    }
+}

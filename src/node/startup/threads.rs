@@ -1,0 +1,417 @@
+//! The threads of a node's data plane: one a core, and beside them one that reads back what was stored, while the cores already say that
+//! it does.
+
+use super::early_agents::{self, Ahead};
+use super::placement::Placement;
+use super::recovery::{self, BootedShard, RecordObserver, SnapshotFiles};
+use super::wiring::Ending;
+use crate::admin::service::{MEMLOCK_BYTES_MIN, memlock};
+use crate::agent::NodeAgent;
+use crate::error::{CoreError, MORE_PROCESSES, RunError, machine};
+use crate::event_loop::{self, Core};
+use crate::groups::Directory;
+use crate::identity::keys::Secrets;
+use crate::sizes::Sizes;
+use crossbeam::channel::{Receiver, Sender, bounded, select, unbounded};
+use quorate_core::base::place::Place as Work;
+use quorate_core::base::{Number, Origin};
+use quorate_runtime::config::Resolved;
+use quorate_runtime::config::cores::Role;
+use quorate_runtime::io::driver::Doorbell;
+use quorate_runtime::io::uring::Acceleration;
+use quorate_runtime::io::{Driver, SystemEntropy, Uring, UringOptions, affinity, process};
+use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often an orderly end looks whether it is done.
+pub(crate) const DRAIN_PAUSE: Duration = Duration::from_millis(5);
+/// The locked memory of one thread: its two queues, its buffer ring and its registered write buffers.
+const RING_LOCKED_BYTES: u64 = 96 << 10;
+/// The ring with which the log is read back: no sockets, and nothing that counts as locked memory.
+const READING: UringOptions = UringOptions {
+    submissions: 16,
+    completions: 64,
+    receive_buffers: 1,
+    receive_bytes: 4096,
+    write_buffers: 0,
+    ..UringOptions::NODE
+};
+
+/// What a thread tells the main one.
+enum Word {
+    Known(Origin, Directory),
+    Booted(Vec<BootedShard>),
+    Started,
+    Ended(Result<(), RunError>),
+}
+
+/// An agent that runs ahead of the others, with the number of its core and its place there.
+pub(crate) type Place = (usize, usize);
+
+/// The threads of the data plane, numbered shard by shard.
+pub(crate) struct Threads {
+    pub(crate) placement: Placement,
+    doorbells: Vec<Arc<dyn Doorbell>>,
+    aheads: Vec<Sender<Vec<Ahead>>>,
+    cores: Vec<Sender<Core>>,
+    words: Receiver<Word>,
+    handles: Vec<std::thread::JoinHandle<()>>,
+    pub(crate) stop: Number,
+    /// What the kernel offers the data plane.
+    pub(crate) ring: String,
+    /// What is not as the configuration wishes, though the node goes on.
+    pub(crate) remarks: Vec<String>,
+}
+
+/// What a core's thread begins with.
+struct Awake {
+    granted: Acceleration,
+    index: usize,
+    doorbell: Arc<dyn Doorbell>,
+    ring: String,
+    /// Whether it runs on the core that it was to run on.
+    is_placed: bool,
+}
+
+impl Threads {
+    /// Starts them. Each core's makes its driver and waits for its agents; the other one begins to read, and shows `observer` the log.
+    pub(crate) fn start(config: &Resolved, observer: Option<RecordObserver>) -> Result<Threads, RunError> {
+        let placement = Placement::of(&config.placement.cores);
+        let (tell, words) = unbounded();
+        let (tell_bell, bells) = unbounded();
+        let count = placement.cores.len() * usize::from(config.cluster.shards);
+        let pins = config.placement.pin.then(|| pinned_cpus(config, count));
+        let mut threads = Threads {
+            placement,
+            doorbells: Vec::new(),
+            aheads: Vec::new(),
+            cores: Vec::new(),
+            words,
+            handles: Vec::new(),
+            stop: Number::default(),
+            ring: String::new(),
+            remarks: resource_warnings(config),
+        };
+        let reading = {
+            let (config, tell) = (config.clone(), tell.clone());
+            move || {
+                if let Err(error) = guarded(|| read_back(&config, observer, &tell)) {
+                    // Nobody listens any more once the node has ended; so below.
+                    let _ = tell.send(Word::Ended(Err(error)));
+                }
+            }
+        };
+        // Nobody waits for it: it ends when it has read, or with the process.
+        spawn("reading", reading)?;
+        for index in 0..count {
+            let (ahead, aheads) = bounded(1);
+            let (hand, whole) = bounded(1);
+            let (tell, tell_bell, options) = (tell.clone(), tell_bell.clone(), ring_options(config));
+            let wanted = acceleration(config);
+            let pin = pins.clone().flatten().map(|cores| cores[index]);
+            let body = move || {
+                let is_placed = pin.is_none_or(affinity::pin);
+                let bell = |driver: &Uring| Awake {
+                    index,
+                    doorbell: driver.doorbell(),
+                    ring: format!("{}{}", driver.capabilities(), driver.acceleration()),
+                    granted: driver.acceleration(),
+                    is_placed,
+                };
+                let ended =
+                    guarded(|| core_thread((options, wanted), &tell, tell_bell, bell, &aheads, &whole));
+                let _ = tell.send(Word::Ended(ended));
+            };
+            threads.handles.push(spawn(&format!("core-{index}"), body)?);
+            threads.aheads.push(ahead);
+            threads.cores.push(hand);
+        }
+        drop(tell_bell);
+        let mut found: Vec<Awake> = bells.iter().take(count).collect();
+        found.sort_by_key(|awake| awake.index);
+        threads.ring = found.first().map(|awake| awake.ring.clone()).unwrap_or_default();
+        threads
+            .remarks
+            .extend(found.iter().take(1).flat_map(|awake| acceleration(config).refusals(awake.granted)));
+        let refused = found.iter().filter(|awake| !awake.is_placed).count();
+        if 0 < refused {
+            let what = format!(
+                "placement.pin: the kernel refused to pin {refused} of {count} threads; they run unpinned"
+            );
+            threads.remarks.push(what);
+        }
+        threads.doorbells = found.into_iter().map(|awake| awake.doorbell).collect();
+        if threads.doorbells.len() < count { Err(threads.first_error()) } else { Ok(threads) }
+    }
+
+    /// Waits until the node knows who it is, and has its directory of groups. `None` when a signal comes before.
+    pub(crate) fn known(&self, signals: &Receiver<i32>) -> Result<Option<(Origin, Directory)>, RunError> {
+        match self.word(signals)? {
+            None => Ok(None),
+            Some(Word::Known(origin, directory)) => Ok(Some((origin, directory))),
+            Some(_) => Err(self.first_error()),
+        }
+    }
+
+    /// Lets these agents run ahead of the others.
+    pub(crate) fn run_ahead(&mut self, agents: Vec<(Place, Box<dyn NodeAgent>)>) {
+        let mut by_core: Vec<Vec<Ahead>> = self.cores.iter().map(|_| Vec::new()).collect();
+        agents.into_iter().for_each(|((core, slot), agent)| by_core[core].push((slot, agent)));
+        for (hand, agents) in self.aheads.drain(..).zip(by_core) {
+            // A thread that is gone has said why.
+            let _ = hand.send(agents);
+        }
+    }
+
+    /// Waits for what each shard has stored. `None` when a signal comes before.
+    pub(crate) fn booted(&self, signals: &Receiver<i32>) -> Result<Option<Vec<BootedShard>>, RunError> {
+        match self.word(signals)? {
+            None => Ok(None),
+            Some(Word::Booted(booted)) => Ok(Some(booted)),
+            Some(_) => Err(self.first_error()),
+        }
+    }
+
+    /// The next word of a thread; an error when it is that one has failed, `None` when a signal comes before.
+    fn word(&self, signals: &Receiver<i32>) -> Result<Option<Word>, RunError> {
+        select! {
+            recv(signals) -> _ => Ok(None),
+            recv(self.words) -> word => match word {
+                Ok(Word::Ended(Err(error))) => Err(error),
+                Ok(word) => Ok(Some(word)),
+                Err(_) => Err(self.first_error()),
+            },
+        }
+    }
+
+    /// Gives each core its agents and waits until all have begun.
+    pub(crate) fn hand_out(&mut self, cores: Vec<Core>) -> Result<(), RunError> {
+        for (hand, core) in self.cores.iter().zip(cores) {
+            let _ = hand.send(core);
+        }
+        self.doorbells.iter().for_each(|doorbell| doorbell.ring());
+        for _ in 0..self.handles.len() {
+            match self.words.recv() {
+                Ok(Word::Started) => (),
+                Ok(Word::Ended(Err(error))) => return Err(error),
+                _ => return Err(self.first_error()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Until a signal comes, the node is removed, or a core ends. Returns the reason for an orderly end.
+    pub(crate) fn wait(
+        &self,
+        signals: &Receiver<i32>,
+        removed: &Receiver<()>,
+    ) -> Result<&'static str, RunError> {
+        select! {
+            recv(signals) -> _ => Ok("a signal"),
+            recv(removed) -> _ => Ok("this node was removed from the cluster"),
+            recv(self.words) -> word => match word {
+                Ok(Word::Ended(Err(error))) => Err(error),
+                _ => Err(self.first_error()),
+            },
+        }
+    }
+
+    /// Lets the node finish what it has begun, for so long at most.
+    pub(crate) fn drain(&self, shards: &[Ending], within: Duration) {
+        shards.iter().for_each(|ending| ending.drain.set(1));
+        let until = quorate_runtime::io::clock::monotonic().after(within);
+        while shards.iter().any(|ending| ending.replica.get() == 0 || ending.clients.get() == 0)
+            && quorate_runtime::io::clock::monotonic() < until
+        {
+            self.doorbells.iter().for_each(|doorbell| doorbell.ring());
+            std::thread::sleep(DRAIN_PAUSE);
+        }
+    }
+
+    /// The number of threads.
+    pub(crate) fn count(&self) -> usize {
+        self.doorbells.len()
+    }
+
+    /// The number of the thread that is the `core`-th of a shard.
+    pub(crate) fn index(&self, shard: u8, core: usize) -> usize {
+        usize::from(shard) * self.placement.cores.len() + core
+    }
+
+    /// Where a shard's agent runs.
+    pub(crate) fn place_of(&self, shard: u8, role: Role) -> Place {
+        let (core, slot) = self.placement.place_of(role);
+        (self.index(shard, core), slot)
+    }
+
+    /// Wakes a shard's agent.
+    pub(crate) fn doorbell(&self, shard: u8, role: Role) -> Arc<dyn Doorbell> {
+        self.doorbells[self.place_of(shard, role).0].clone()
+    }
+
+    /// The doorbells of the other threads of the same shard. Other shards are woken only by whoever hands them something.
+    pub(crate) fn neighbours(&self, shard: u8, core: usize) -> Vec<Arc<dyn Doorbell>> {
+        let others = (0..self.placement.cores.len()).filter(|other| *other != core);
+        others.map(|other| self.doorbells[self.index(shard, other)].clone()).collect()
+    }
+
+    /// The error with which a thread has ended, if one has.
+    pub(crate) fn failure(&self) -> Option<RunError> {
+        self.words.try_iter().find_map(|word| match word {
+            Word::Ended(Err(error)) => Some(error),
+            _ => None,
+        })
+    }
+
+    /// Why a thread ended, if one has said so.
+    fn first_error(&self) -> RunError {
+        let silent = || {
+            machine("a data plane thread has ended", "see the log lines above")(
+                std::io::ErrorKind::Other.into(),
+            )
+        };
+        self.failure().unwrap_or_else(silent)
+    }
+}
+
+/// Ends all cores, and waits for them.
+impl Drop for Threads {
+    fn drop(&mut self) {
+        self.stop.set(1);
+        self.aheads.clear();
+        self.cores.clear();
+        self.doorbells.iter().for_each(|doorbell| doorbell.ring());
+        // A thread reports its own panic.
+        for handle in self.handles.drain(..) {
+            // A thread that waits for an HSM may never return. To leave it behind is as safe as a crash.
+            while !handle.is_finished() && quorate_runtime::io::pkcs11::outage().is_none() {
+                std::thread::sleep(Duration::from_millis(1));
+            }
+            if handle.is_finished() {
+                drop(handle.join());
+            }
+        }
+    }
+}
+
+/// Turns a panic into the node's failure, for a program that embeds the node. `quorate start` aborts before the panic gets here.
+fn guarded(body: impl FnOnce() -> Result<(), RunError>) -> Result<(), RunError> {
+    catch_unwind(AssertUnwindSafe(body)).unwrap_or_else(|panic| {
+        let agent = Some(Work::here().agent).filter(|agent| !agent.is_empty()).unwrap_or("recovery");
+        Err(CoreError::Failed { agent, why: panic_message(&*panic) }.into())
+    })
+}
+
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> String {
+    let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
+    format!("panicked: {}", text.unwrap_or("no message"))
+}
+
+/// The CPU of each of `count` threads; `None` if there are too few.
+fn pinned_cpus(config: &Resolved, count: usize) -> Option<Vec<usize>> {
+    match &config.placement.cpus[..] {
+        [] => affinity::plan(&affinity::cores(), config.placement.first_core, count),
+        listed => affinity::plan(listed, 0, count),
+    }
+}
+
+/// Describes the threads, cores and locked memory that the configuration asks for and will not get.
+pub fn resource_warnings(config: &Resolved) -> Vec<String> {
+    let (wanted, first) = (config.placement.cores.count(), config.placement.first_core);
+    let (each, allowed) = (Placement::of(&config.placement.cores).cores.len(), affinity::cores());
+    let count = each * usize::from(config.cluster.shards);
+    let mut warnings = Vec::new();
+    if each < wanted {
+        warnings.push(format!(
+            "placement.cores is {wanted}, but one shard uses at most {each} threads; starting {count}"
+        ));
+    }
+    let each_shard = if each < count { format!(" ({each} for each shard)") } else { String::new() };
+    let (is_unpinned, listed) =
+        (config.placement.pin && pinned_cpus(config, count).is_none(), config.placement.cpus.len());
+    if is_unpinned && 0 < listed {
+        warnings.push(format!(
+            "placement.pin: no thread is pinned, because placement.cpus lists {listed} CPUs for {count} threads{each_shard}; \
+             list more, or lower placement.cores"
+        ));
+    } else if is_unpinned {
+        warnings.push(format!(
+            "placement.pin: no thread is pinned, because {count} threads{each_shard} starting at core {first} do not fit on the {} cores \
+             that this process may use; lower placement.cores or placement.first_core, or set placement.pin = false",
+            allowed.len()
+        ));
+    }
+    process::raise_locked_memory();
+    let needed = MEMLOCK_BYTES_MIN + (count as u64 - 1) * RING_LOCKED_BYTES;
+    if let Some(limit) = memlock().filter(|limit| (MEMLOCK_BYTES_MIN..needed).contains(limit)) {
+        warnings.push(format!(
+            "the rings of {count} threads lock about {needed} bytes, but the memlock limit is {limit}; raise it with `ulimit -l {}` or \
+             LimitMEMLOCK=, unless the process has CAP_IPC_LOCK",
+            needed / 1024
+        ));
+    }
+    warnings
+}
+
+/// The options of a data plane thread's ring.
+pub(crate) fn ring_options(config: &Resolved) -> UringOptions {
+    UringOptions {
+        spin: config.placement.spin,
+        receive_bundles: config.io.receive_bundles,
+        ..UringOptions::NODE
+    }
+}
+
+fn acceleration(config: &Resolved) -> Acceleration {
+    let io = &config.io;
+    Acceleration {
+        busy_poll_us: io.busy_poll_us,
+        sqpoll: io.sqpoll,
+        zero_copy_bytes_min: io.zero_copy_bytes_min,
+    }
+}
+
+fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<std::thread::JoinHandle<()>, RunError> {
+    let thread = std::thread::Builder::new().name(name.into()).spawn(body);
+    thread.map_err(machine(format!("cannot start the thread {name}"), MORE_PROCESSES))
+}
+
+/// Reads back what was stored, with a ring of its own. The shards take turns, because each log may hold a newer catalog.
+fn read_back(
+    config: &Resolved,
+    observer: Option<RecordObserver>,
+    tell: &Sender<Word>,
+) -> Result<(), RunError> {
+    let mut driver = Uring::new(READING)?;
+    let mut known = recovery::identify(config, &mut driver)?;
+    known.observer = observer;
+    let directory = Directory::new(config, &Sizes::NODE, known.charter());
+    let _ = tell.send(Word::Known(known.origin, directory.clone()));
+    let (secrets, entropy) = (Secrets::read(config)?, &mut SystemEntropy);
+    let files = &mut SnapshotFiles::of(&config.node.dir);
+    let boot =
+        |shard| recovery::boot_shard(&mut known, &directory, shard, &secrets, &mut driver, entropy, files);
+    let _ = tell.send(Word::Booted((0..config.cluster.shards).map(boot).collect::<Result<_, _>>()?));
+    Ok(())
+}
+
+/// One core's thread: its driver, the agents that run ahead, and then its loop.
+fn core_thread(
+    (options, wanted): (UringOptions, Acceleration),
+    tell: &Sender<Word>,
+    tell_bell: Sender<Awake>,
+    bell: impl FnOnce(&Uring) -> Awake,
+    aheads: &Receiver<Vec<Ahead>>,
+    whole: &Receiver<Core>,
+) -> Result<(), RunError> {
+    let mut driver = Uring::accelerated(options, wanted)?;
+    // The main thread holds the other ends as long as it needs what is sent.
+    let _ = tell_bell.send(bell(&driver));
+    drop(tell_bell);
+    let Ok(agents) = aheads.recv() else { return Ok(()) };
+    let Some(core) = early_agents::run(agents, whole, &mut driver)? else { return Ok(()) };
+    event_loop::run(core, &mut driver, || drop(tell.send(Word::Started)))?;
+    Ok(())
+}

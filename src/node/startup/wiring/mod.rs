@@ -1,0 +1,411 @@
+//! The rings and numbers between the agents of a node: the only place where roles meet.
+//!
+//! ```text
+//!  peers   -> rx -> open -\                          rings: bounded, one producer, one consumer, all downstream
+//!                          > replica -> seal -> tx -> peers
+//!  clients -> take -------/    |   \-> log           back: numbers only
+//!               \              v
+//!                \-> reply <- store <-> keeper (service plane)
+//! ```
+
+mod agents;
+mod front;
+mod ports;
+mod rings;
+
+pub(crate) use agents::Application;
+pub use front::{Begun, begin, begin_shards};
+pub(crate) use front::{ClientEnds, client_options};
+
+use super::probe::DataPlaneProbe;
+use super::recovery::{Booted, BootedShard, Recovered};
+use crate::agent::NodeAgent;
+use crate::apply::{Ports as StorePorts, ReplySender, StoreAgent};
+use crate::byzantine::Gang;
+use crate::event_loop::reporting::ReplicaSight;
+use crate::groups::status::StoreStatus;
+use crate::groups::{Directory, Group, Replicas};
+use crate::identity::keys::{Maker, Secrets};
+use crate::replica::agent::Heard;
+use crate::replica::monitor::Monitor;
+use crate::replica::offload::Offload;
+use crate::replica::{ReplicaAgent, Shard, group, shard};
+use crate::sizes::Sizes;
+use crate::snapshots;
+use agents::Agents;
+use quorate_core::base::incarnation::History;
+use quorate_core::base::level::Levels;
+use quorate_core::base::ring::{Consumer, Producer, ring};
+use quorate_core::base::{GROUP_ONE, NodeId, Number, Origin};
+use quorate_core::catalog::{Catalog, Class};
+use quorate_core::limits::NODES_MAX;
+use quorate_core::protocol::Engine;
+use quorate_core::wire::hop::{LinkEvent, Outgoing, PeerNumbers, SealLink, SealedFrame};
+use quorate_core::wire::roster::{Roll, Roster};
+use quorate_front::shared::caller::Caller;
+use quorate_runtime::auth::seal::{Renewal, Settings as SealSettings};
+use quorate_runtime::auth::{Judge, Open, Seal};
+use quorate_runtime::config::Resolved;
+use quorate_runtime::config::cores::Role;
+use quorate_runtime::io::Entropy;
+use quorate_runtime::io::driver::Doorbell;
+use quorate_runtime::log::superblock::Superblock;
+use quorate_runtime::log::{LogAgent, Told as LogTold};
+use quorate_runtime::net::continuity::Continuity;
+use quorate_runtime::net::handshake::Identity;
+use quorate_runtime::net::rx::{Following, PeerAddress, Rings as RxRings, Rx, Settings as RxSettings};
+use quorate_runtime::net::tx::Tx;
+use quorate_store::Store;
+use rings::Rings;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A link over which nothing was said for this long says that this node lives. Replicas of PBFT tell each other where they stand once a
+/// second, which does as well.
+const KEEP_ALIVE: Duration = Duration::from_millis(1100);
+/// A peer that hears nothing for this many keep-alives gives the link up.
+const SILENT_KEEP_ALIVES: u32 = 3;
+/// A handshake takes a few round trips; this is for a machine that is very busy.
+const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+/// How long one send may take before its link is given up.
+pub(crate) const SEND_STALL_MAX: Duration = Duration::from_secs(5);
+
+/// A shard's agents, and what others hold of them.
+pub struct Wired {
+    /// One a role, but for those that run already.
+    pub agents: Vec<(Role, Box<dyn NodeAgent>)>,
+    /// For the keeper of snapshots.
+    pub keeper: snapshots::Ports,
+    /// Lets the admin thread send requests to the data plane.
+    pub probe: Arc<DataPlaneProbe>,
+    /// Who is in the group, as the replica says.
+    pub roster: Roster,
+    /// Makes this node's next keys.
+    pub keys: Maker,
+    /// What the core of the replica shows operators.
+    pub sight: ReplicaSight,
+    /// What the store has applied, and the digest that it made of it.
+    pub store: StoreStatus,
+    /// What the core of the network shows operators.
+    pub links: Consumer<LinkEvent>,
+    /// The numbers of an orderly end.
+    pub ending: Ending,
+    /// What is known of each peer.
+    pub peers: BTreeMap<NodeId, PeerNumbers>,
+    pub(crate) levels: Levels,
+    /// The node's groups.
+    pub directory: Directory,
+    /// Submits single batches to any group.
+    pub caller: Caller,
+}
+
+/// The numbers of an orderly end.
+#[derive(Clone, Default)]
+pub struct Ending {
+    /// Set to 1: nothing more is taken in, leadership is handed over, everything pending is answered.
+    pub drain: Number,
+    /// 1 when the replica has nothing to do any more.
+    pub replica: Number,
+    /// 1 when every client is answered.
+    pub clients: Number,
+}
+
+/// What wakes each role's core.
+pub type Doorbells<'a> = &'a dyn Fn(Role) -> Arc<dyn Doorbell>;
+
+/// What agents need of the world around them.
+pub struct Surroundings<'a> {
+    /// What wakes the agents.
+    pub doorbells: Doorbells<'a>,
+    /// What wakes the keeper of snapshots.
+    pub keeper: Arc<dyn Doorbell>,
+    /// The source of randomness for handshakes.
+    pub entropy: Box<dyn Entropy>,
+    /// What this node says instead of what its replica wants to, where a test makes it lie, and which of it now (`liar::watch`); or, where
+    /// it is correct and simulated, who overhears it.
+    pub liars: Option<(Vec<Gang>, Number)>,
+    /// Whether signatures are checked where frames are opened, before the replica sees them.
+    pub judges: bool,
+}
+
+/// Makes the other agents of a node with one shard, and connects them all.
+pub fn wire(
+    begun: Begun,
+    _config: &Resolved,
+    _sizes: &Sizes,
+    secrets: Secrets,
+    booted: Booted,
+    around: Surroundings,
+) -> Wired {
+    let booted = BootedShard::from(booted);
+    begun.directory.restore(Catalog::clone(&booted.rest.catalog));
+    wire_shard(begun, secrets, booted, around)
+}
+
+/// Makes the other agents of one shard, and connects them all.
+pub fn wire_shard(begun: Begun, secrets: Secrets, booted: BootedShard, around: Surroundings) -> Wired {
+    wire_embedded(begun, secrets, booted, around, None)
+}
+
+/// Builds the application of a node that runs inside another program.
+pub(crate) type Embedding =
+    Box<dyn FnOnce(Directory, Origin, crate::apply::Ports, &BTreeMap<NodeId, PeerNumbers>) -> Application>;
+
+/// Like `wire_shard`. An `embedding` replaces the Redis store and the client port.
+pub(crate) fn wire_embedded(
+    begun: Begun,
+    secrets: Secrets,
+    booted: BootedShard,
+    around: Surroundings,
+    embedding: Option<Embedding>,
+) -> Wired {
+    let Begun { clients, ending, directory, caller, shard, front, view, numbers, told, .. } = begun;
+    let (peer_port, store_told) = (begun.peer_port, begun.store_told);
+    let Surroundings { doorbells, keeper: bell, entropy, liars, judges } = around;
+    let (config, sizes, roster) = (directory.config(), directory.sizes(), directory.roster().clone());
+    let (rings, mouth) = Rings::new(sizes).around(config.node.id, liars);
+    let BootedShard { origin, log, rest, .. } = booted;
+    let (ask, questions) = crossbeam::channel::bounded(sizes.errands_max);
+    let (ends, keeper) = rings.connect(front, questions, &roster, bell, doorbells);
+    let (durable, log_told) = (ends.log.durable.clone(), ends.log.told.clone());
+    let heard = heard(!log.is_durable(), &durable, &log_told, &store_told, &numbers, &ending);
+    let probe = Arc::new(DataPlaneProbe::new(ask, doorbells(Role::Replica)));
+    let replicas = Replicas::new(config.cluster.id, origin, &secrets);
+    let (rx, keys) =
+        make_links(&directory, Identified { secrets, origin, entropy }, &numbers, ends.rx, &probe);
+    let rx = peer_port.into_iter().fold(rx, |rx, port| rx.sharing(port.waking(doorbells(Role::Rx))));
+    let first = directory.latest().first().clone();
+    let (continuity, monitor) = own_state(config, &rest.superblock, rest.history, &log_told, &first.store);
+    let (levels, peers) = (continuity.levels.clone(), numbers.clone());
+    let (open, offload) = make_open(Open::new(ends.open.0, ends.open.1, numbers.clone()), &directory, judges);
+    let seal = make_seal(config, config.node.id, ends.seal.0, ends.seal.1, ends.seal.2, &numbers);
+    let tx = Tx::new(SEND_STALL_MAX, ends.tx.0, ends.tx.1, numbers);
+    let mut sight = ReplicaSight::new(config.node.id, (&told, &store_told), &view, roster.clone(), log_told);
+    sight.peers = peers.clone();
+    let (core, stores) = make_shard(&directory, origin, rest.replicas, offload);
+    let (me, nodes) = (config.node.id, config.cluster.nodes());
+    let replies =
+        ReplySender::new(GROUP_ONE, ends.replies, told.leader.clone(), (me, nodes), std::iter::empty());
+    let store_ports = StorePorts { vouching: Some(replies), ..ends.store };
+    let replica = ReplicaAgent::new(core, ends.replica, heard, told).monitoring(monitor);
+    let replica = replica.with_clock_bounds(config.into());
+    let replica = replica.hosting(directory.clone(), shard, rest.logged, replicas).with_recovered_members();
+    let application = match embedding {
+        Some(embedding) => embedding(directory.clone(), origin, store_ports, &peers),
+        None => {
+            let store = StoreAgent::for_shard(directory.clone(), shard, stores, origin, store_ports, &peers);
+            Application::redis(store, clients)
+        }
+    };
+    let (rx, log) = (rx.checking(continuity), make_log(log, ends.log, directory.clone()));
+    let agents = Agents { rx, open, replica, mouth, log, seal, tx }.around(application);
+    let (links, store) = (ends.links, store_told);
+    Wired {
+        agents,
+        roster,
+        keys,
+        keeper,
+        probe,
+        sight,
+        store,
+        links,
+        ending,
+        peers,
+        levels,
+        directory,
+        caller,
+    }
+}
+
+fn make_log(
+    log: quorate_runtime::log::Log,
+    rings: quorate_runtime::log::Rings,
+    directory: Directory,
+) -> LogAgent {
+    LogAgent::new(log, rings)
+        .with_flush_delay(directory.flush_delay_nanos().clone())
+        .with_group_metrics_up_to(move || directory.latest().last_with_metrics())
+}
+
+/// Puts the recovered cores into a shard, and returns their stores.
+fn make_shard(
+    directory: &Directory,
+    origin: Origin,
+    replicas: Vec<Recovered>,
+    offload: Option<Offload>,
+) -> (Shard<Engine>, Vec<Store>) {
+    let (config, groups) = (directory.config(), directory.latest());
+    let (route, reads) = group::waits(config.times.write_wait, config.times.answer_within);
+    let guards =
+        group::Guards { unapplied_bytes_max: config.raft.uncommitted_bytes_max, ..group::Guards::default() };
+    let (me, members) = (config.node.id, config.cluster.nodes());
+    let mut shard = Shard::new(shard::Options {
+        me,
+        members,
+        lane: origin.lane,
+        boot: origin.boot,
+        route,
+        reads,
+        guards,
+    });
+    shard.set_times(config.times.clone());
+    shard.set_offload(offload);
+    let mut stores = Vec::new();
+    for Recovered { group: id, engine, store } in replicas {
+        match groups.all.get(&id) {
+            Some(group) => {
+                shard.add_with(id, engine, group.class.members, group.memory_max());
+                stores.push(store);
+            }
+            // Another shard's log had a newer catalog. The agent drops the group before it runs.
+            None => shard.add(id, engine),
+        }
+    }
+    (shard, stores)
+}
+
+/// What a member tells its peers of its own state, and checks their memory of it against.
+fn own_state(
+    config: &Resolved,
+    superblock: &Superblock,
+    history: History,
+    log: &LogTold,
+    store: &StoreStatus,
+) -> (Continuity, Monitor) {
+    let (in_force, stored) = (store.level.clone(), Number::new(superblock.level));
+    let levels = Levels { in_force, wanted: Number::default(), stored };
+    let continuity = Continuity {
+        history,
+        position: log.position.clone(),
+        levels: levels.clone(),
+        is_byzantine: config.group.protocol.capabilities().is_byzantine(),
+    };
+    (continuity, Monitor::new(config.node.id, levels, log.position.clone(), config.group.clock_skew_max))
+}
+
+/// If `open` is not on the replica's thread, it also verifies signatures and runs the cores' expensive computations.
+fn make_open(open: Open, directory: &Directory, has_own_thread: bool) -> (Open, Option<Offload>) {
+    if !has_own_thread {
+        return (open, None);
+    }
+    let (tasks, results) = (ring(directory.sizes().errands_max), ring(directory.sizes().errands_max));
+    let open = open.judging(Some(make_judge(directory))).computing(tasks.1, results.0);
+    (open, Some(Offload::new(tasks.0, results.1)))
+}
+
+/// Checks the signatures of all Byzantine-tolerant groups that this node hosts.
+fn make_judge(directory: &Directory) -> Judge {
+    let (directory, mut groups, mut seen) = (directory.clone(), directory.latest(), 0);
+    let judge = Judge::new(directory.roster().clone(), groups.first().told.leader.clone());
+    let is_signed = |group: &Group| group.is_member && group.class.protocol.capabilities().is_byzantine();
+    judge.finding_groups(Box::new(move |id| {
+        if let Some(newer) = directory.news(&mut seen) {
+            groups = newer;
+        }
+        let group = groups.all.get(&id).filter(|group| is_signed(group))?;
+        Some(((group.class.clone(), group.placement.clone()), NodeId(group.told.leader.get() as u8)))
+    }))
+}
+
+pub(crate) fn make_seal(
+    config: &Resolved,
+    node: NodeId,
+    outgoing: [Consumer<Outgoing>; 2],
+    links: Consumer<SealLink>,
+    out: Producer<SealedFrame>,
+    numbers: &BTreeMap<NodeId, PeerNumbers>,
+) -> Seal {
+    let settings =
+        SealSettings { node, queue_bytes_max: config.peer.queue_bytes_max, keep_alive: KEEP_ALIVE };
+    let renewal = Renewal { after: config.peer.rekey_after, bytes: config.peer.rekey_bytes };
+    Seal::new(settings, outgoing, links, out, numbers.clone()).renewing(renewal)
+}
+
+/// As what a node, or a native client, shakes hands.
+pub(crate) struct Identified {
+    pub secrets: Secrets,
+    pub origin: Origin,
+    pub entropy: Box<dyn Entropy>,
+}
+
+/// The numbers that flow back to the replica.
+fn heard(
+    is_volatile: bool,
+    durable: &Number,
+    log: &LogTold,
+    store: &StoreStatus,
+    peers: &BTreeMap<NodeId, PeerNumbers>,
+    ending: &Ending,
+) -> Heard {
+    Heard {
+        durable: durable.clone(),
+        is_volatile,
+        room: log.room.clone(),
+        applied: store.applied.clone(),
+        memory: store.memory.clone(),
+        due: store.due.clone(),
+        settled: store.settled.clone(),
+        peers: peers
+            .iter()
+            .filter(|(peer, _)| usize::from(peer.0) <= NODES_MAX)
+            .map(|(peer, numbers)| (*peer, numbers.clone()))
+            .collect(),
+        drain: ending.drain.clone(),
+    }
+}
+
+/// A node's links, which follow the members of its group, and what makes the keys that it shows there.
+fn make_links(
+    directory: &Directory,
+    identified: Identified,
+    numbers: &BTreeMap<NodeId, PeerNumbers>,
+    rings: RxRings,
+    probe: &Arc<DataPlaneProbe>,
+) -> (Rx, Maker) {
+    let (config, roster, probe) = (directory.config(), directory.roster(), probe.clone());
+    let (maker, keys) = Maker::new(config, roster.clone(), Box::new(move |key| probe.hold(&key)));
+    let mut seen = 0;
+    let roll = roster.news(&mut seen).expect("nobody has looked before");
+    let following = Following { roster: roster.clone(), numbers: numbers.clone(), keys, seen };
+    let directory = directory.clone();
+    let is_byzantine = |class: &Class| class.protocol.capabilities().is_byzantine();
+    let has_byzantine_group = move || directory.latest().catalog.active().any(is_byzantine);
+    let rx = make_rx(config, identified, numbers, rings, &roll);
+    (rx.following(following).distrusting(has_byzantine_group), maker)
+}
+
+/// A native client only dials, and knows members only.
+pub(crate) fn make_rx(
+    config: &Resolved,
+    Identified { secrets, origin, entropy }: Identified,
+    numbers: &BTreeMap<NodeId, PeerNumbers>,
+    rings: RxRings,
+    roll: &Roll,
+) -> Rx {
+    let settings = RxSettings {
+        listen: (origin.node == config.node.id).then(|| config.peer.listen.clone()),
+        reconnect_min: config.peer.reconnect_min,
+        reconnect_max: config.peer.reconnect_max,
+        handshake_max: HANDSHAKE_MAX,
+        silence_max: KEEP_ALIVE * SILENT_KEEP_ALIVES,
+    };
+    let others: Vec<_> = roll.linked().filter(|(id, ..)| numbers.contains_key(id)).collect();
+    let mut identity = Identity {
+        node: origin.node,
+        boot: origin.boot,
+        cluster: config.cluster.id,
+        fingerprint: config.fingerprint(),
+        secret: secrets.own,
+        other: secrets.next,
+        other_for: BTreeSet::new(),
+        encrypt: config.peer.encrypt,
+        peers: others.iter().map(|(id, key, _)| (*id, *key)).collect(),
+    };
+    if let Some(own) = roll.membership.members.iter().find(|member| member.id == origin.node) {
+        identity.take_up(own.key);
+    }
+    let address = |(id, _, address)| (id, PeerAddress { address, numbers: numbers[&id].clone() });
+    let addresses = others.into_iter().map(address).collect();
+    Rx::new(settings, identity, addresses, entropy, rings)
+}

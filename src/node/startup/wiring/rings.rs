@@ -1,0 +1,154 @@
+//! The rings within one shard.
+
+use super::Doorbells;
+use super::front::FrontEnds;
+use crate::apply::Ports as StorePorts;
+use crate::byzantine::{Gang, Mouth};
+use crate::replica::agent::{Ports as ReplicaPorts, Question};
+use crate::sizes::Sizes;
+use crate::snapshots;
+use crossbeam::channel::Receiver;
+use quorate_core::base::ring::{Consumer, Producer, ring};
+use quorate_core::base::{NodeId, Number};
+use quorate_core::wire::hop::{
+    Decided, Digested, Incoming, Keep, Kept, LinkEvent, Load, LogFetch, LogFetched, Opened, Outgoing,
+    SealLink, SealedFrame, SendLink, Stored,
+};
+use quorate_core::wire::roster::Roster;
+use quorate_runtime::config::cores::Role;
+use quorate_runtime::io::driver::Doorbell;
+use quorate_runtime::log::Rings as LogRings;
+use quorate_runtime::net::rx::Rings as RxRings;
+use std::sync::Arc;
+
+/// All rings of a shard but those of the client port, each with its two ends.
+pub(super) struct Rings {
+    incoming: (Producer<Incoming>, Consumer<Incoming>),
+    seal_links: (Producer<SealLink>, Consumer<SealLink>),
+    send_links: (Producer<SendLink>, Consumer<SendLink>),
+    link_events: (Producer<LinkEvent>, Consumer<LinkEvent>),
+    opened: (Producer<Opened>, Consumer<Opened>),
+    outgoing: (Producer<Outgoing>, Consumer<Outgoing>),
+    sealed: (Producer<SealedFrame>, Consumer<SealedFrame>),
+    records: (Producer<Stored>, Consumer<Stored>),
+    fetches: (Producer<LogFetch>, Consumer<LogFetch>),
+    fetched: (Producer<LogFetched>, Consumer<LogFetched>),
+    decided: (Producer<Decided>, Consumer<Decided>),
+    digested: (Producer<Digested>, Consumer<Digested>),
+    vouched: (Producer<Outgoing>, Consumer<Outgoing>),
+    store_keeps: (Producer<Keep>, Consumer<Keep>),
+    replica_keeps: (Producer<Keep>, Consumer<Keep>),
+    kept: (Producer<Kept>, Consumer<Kept>),
+    loads: (Producer<Load>, Consumer<Load>),
+}
+
+/// The ends of the rings, by the agent that holds them.
+pub(super) struct Ends {
+    pub rx: RxRings,
+    pub open: (Consumer<Incoming>, Producer<Opened>),
+    pub replica: ReplicaPorts,
+    pub log: LogRings,
+    /// Without its reply sender, which is made around `replies`.
+    pub store: StorePorts,
+    pub replies: Producer<Outgoing>,
+    pub seal: ([Consumer<Outgoing>; 2], Consumer<SealLink>, Producer<SealedFrame>),
+    pub tx: (Consumer<SealedFrame>, Consumer<SendLink>),
+    pub links: Consumer<LinkEvent>,
+}
+
+impl Rings {
+    pub fn new(sizes: &Sizes) -> Rings {
+        let Sizes { ring_values, errands_max, few, .. } = *sizes;
+        Rings {
+            incoming: ring(ring_values),
+            seal_links: ring(few),
+            send_links: ring(few),
+            link_events: ring(few),
+            opened: ring(ring_values),
+            outgoing: ring(ring_values),
+            sealed: ring(ring_values),
+            records: ring(ring_values),
+            fetches: ring(errands_max),
+            fetched: ring(errands_max),
+            decided: ring(ring_values),
+            // Each value that waits to be applied may be one after which a digest is asked for.
+            digested: ring(ring_values),
+            vouched: ring(ring_values),
+            store_keeps: ring(few),
+            replica_keeps: ring(errands_max),
+            kept: ring(errands_max),
+            loads: ring(few),
+        }
+    }
+    /// Routes the messages between this shard and its peers through the Byzantine behaviours, if there are any.
+    pub fn around(mut self, me: NodeId, liars: Option<(Vec<Gang>, Number)>) -> (Rings, Option<Mouth>) {
+        let (opened, ways) = (&mut self.opened.1, [&mut self.outgoing.0, &mut self.vouched.0]);
+        let mouth = liars.map(|(gangs, turn)| Mouth::between(me, gangs, turn, opened, ways));
+        (self, mouth)
+    }
+
+    /// Hands out the ends. `bell` wakes the snapshot manager.
+    pub fn connect(
+        self,
+        front: FrontEnds,
+        questions: Receiver<Question>,
+        roster: &Roster,
+        bell: Arc<dyn Doorbell>,
+        doorbells: Doorbells,
+    ) -> (Ends, snapshots::Ports) {
+        let keeper = snapshots::Ports {
+            from_store: self.store_keeps.1,
+            from_replica: self.replica_keeps.1,
+            to_replica: self.kept.0,
+            to_store: self.loads.0,
+            data_plane: vec![doorbells(Role::Replica), doorbells(Role::Store)],
+        };
+        let replica = ReplicaPorts {
+            opened: self.opened.1,
+            demands: front.demands,
+            fetched: self.fetched.1,
+            digested: self.digested.1,
+            kept: self.kept.1,
+            questions,
+            outgoing: self.outgoing.0,
+            records: self.records.0,
+            fetches: self.fetches.0,
+            decided: self.decided.0,
+            keeps: self.replica_keeps.0,
+            keeper: bell.clone(),
+            answers: front.refusals,
+            roster: roster.clone(),
+        };
+        let log = LogRings {
+            records: self.records.1,
+            fetches: self.fetches.1,
+            fetched: self.fetched.0,
+            durable: Default::default(),
+            told: Default::default(),
+            doorbell: Some(doorbells(Role::Replica)),
+        };
+        let store = StorePorts {
+            decided: self.decided.1,
+            loads: self.loads.1,
+            answers: front.answers,
+            digests: self.digested.0,
+            keeps: self.store_keeps.0,
+            keeper: bell,
+            vouching: None,
+        };
+        let (open, seal, tx, events) =
+            (self.incoming.0, self.seal_links.0, self.send_links.0, self.link_events.0);
+        let ends = Ends {
+            rx: RxRings { open, seal, tx, events },
+            open: (self.incoming.1, self.opened.0),
+            replica,
+            log,
+            store,
+            replies: self.vouched.0,
+            seal: ([self.outgoing.1, self.vouched.1], self.seal_links.1, self.sealed.0),
+            tx: (self.sealed.1, self.send_links.1),
+            links: self.link_events.1,
+        };
+        (ends, keeper)
+    }
+}

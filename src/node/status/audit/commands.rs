@@ -1,0 +1,132 @@
+//! Records the requests that change something. Those without the token are left out, so that strangers cannot fill the trail.
+
+use super::{Audit, Kind};
+use crate::sync::lock;
+use quorate_core::base::NodeSet;
+use quorate_core::catalog::Catalog;
+use quorate_core::wire::members::{Amendment, Signed};
+use quorate_runtime::http::message::{Method, Request};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// Periodic reports, and the inner steps of commands that are recorded elsewhere.
+const UNRECORDED: &[&str] = &[
+    "/backup/survey",
+    "/catalog/adopt",
+    "/catalog/move",
+    "/catalog/prepare",
+    "/members/leave",
+    "/model-quality",
+    "/suspects/scores",
+    "/healing/observe",
+    "/healing/presigned",
+    "/healing/refresh",
+];
+/// A command that polls repeats its request. A repetition within this time is not recorded.
+const REPEAT_WITHIN: Duration = Duration::from_secs(3);
+/// The most entries for one route in a window. The next entry gives the number of those that were left out.
+const ENTRIES_PER_WINDOW: u32 = 60;
+const WINDOW: Duration = Duration::from_secs(60);
+
+/// Keeps a loop of requests from displacing the rest of the trail.
+#[derive(Default)]
+pub(super) struct Limiter {
+    last: Option<(String, Instant)>,
+    routes: BTreeMap<String, Window>,
+}
+
+struct Window {
+    began: Instant,
+    recorded: u32,
+    skipped: u64,
+}
+
+impl Limiter {
+    /// The text to record, if any.
+    fn admit(&mut self, now: Instant, name: &str, text: String) -> Option<String> {
+        let last = self.last.replace((text.clone(), now));
+        if last.is_some_and(|(last, at)| last == text && now < at + REPEAT_WITHIN) {
+            return None;
+        }
+        let window = self.routes.entry(name.into()).or_insert(Window { began: now, recorded: 0, skipped: 0 });
+        if window.began + WINDOW <= now {
+            (window.began, window.recorded) = (now, 0);
+        }
+        if window.recorded == ENTRIES_PER_WINDOW {
+            window.skipped += 1;
+            return None;
+        }
+        window.recorded += 1;
+        Some(match std::mem::take(&mut window.skipped) {
+            0 => text,
+            skipped => format!("{text} ({skipped} earlier requests to this route were not recorded)"),
+        })
+    }
+}
+
+impl Audit {
+    /// Records a request that showed the token and was answered with `status`.
+    pub(crate) fn record_command(&self, request: &Request, status: u16) {
+        let method = match request.method {
+            Method::Post => "POST",
+            Method::Delete => "DELETE",
+            Method::Get | Method::Head => return,
+        };
+        let is_dry_run = request.path == "/members" && request.parameter("dry_run").is_some();
+        if matches!(status, 404 | 405) || is_dry_run || UNRECORDED.contains(&request.path.as_str()) {
+            return;
+        }
+        let name = match request.path.starts_with("/groups/") {
+            true => "groups".to_string(),
+            false => request.path.trim_start_matches('/').replace(['/', '-'], "_"),
+        };
+        let query = if request.query.is_empty() { String::new() } else { format!("?{}", request.query) };
+        let detail = describe(request).map_or(String::new(), |detail| format!(" ({detail})"));
+        let text = format!("{method} {}{query}{detail} answered {status}", request.path);
+        if let Some(text) = lock(&self.commands).admit(Instant::now(), &name, text) {
+            self.record(Kind::Command, &name, None, text);
+        }
+    }
+}
+
+/// What the body asks for. It never quotes a key prefix.
+fn describe(request: &Request) -> Option<String> {
+    let field = |name: &str| serde_json::from_slice::<Value>(&request.body).ok()?.get(name).cloned();
+    match request.path.as_str() {
+        "/members" => {
+            let next = Amendment::decode(Signed::decode(&request.body)?.body.bytes())?.membership.target();
+            let ids = |nodes: NodeSet| nodes.iter().map(|node| next.id_at(node).get()).collect::<Vec<_>>();
+            Some(format!(
+                "epoch {}: voters {:?}, learners {:?}",
+                next.epoch,
+                ids(next.voters()),
+                ids(next.learners)
+            ))
+        }
+        "/catalog" => {
+            let catalog = Catalog::decode(&request.body)?;
+            let names: Vec<&str> = catalog.classes.iter().map(|class| class.name.as_str()).collect();
+            Some(format!("version {}: {}", catalog.version, names.join(", ")))
+        }
+        "/groups" => Some(field("name")?.as_str()?.to_string()),
+        "/healing/spares" => Some(format!("node {}", field("id")?.as_u64()?)),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repetitions_are_left_out_and_a_flood_is_counted() {
+        let (mut limiter, now) = (Limiter::default(), Instant::now());
+        let mut admit = |at, name, text: &str| limiter.admit(at, name, text.into());
+        assert!(admit(now, "drain", "a").is_some() && admit(now, "drain", "a").is_none());
+        let admitted = (0..100).filter_map(|number| admit(now, "transfer", &number.to_string())).count();
+        assert_eq!(admitted, ENTRIES_PER_WINDOW as usize);
+        assert!(admit(now, "drain", "a").is_some());
+        assert!(admit(now + WINDOW, "transfer", "b").unwrap().starts_with("b (40 earlier"));
+    }
+}

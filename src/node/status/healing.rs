@@ -1,0 +1,266 @@
+//! [`Local`]: a node's own part in healing. A restriction is a lease, so it ends by itself if the controller dies or is cut off.
+
+use crate::groups::Directory;
+use crate::probe::Probe;
+use crate::replica::agent::Question;
+use crate::sync::lock;
+use quorate_core::base::{NodeId, NodeSet};
+use quorate_runtime::meter::{Metered, Report};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+/// A restriction ends this long after the controller's last request.
+const LEASE: Duration = Duration::from_secs(15);
+/// Where the controller may be Byzantine, a node accepts restrictions only for this long after it has itself seen a reason.
+const REASON_LASTS: Duration = Duration::from_secs(60);
+/// After a longer gap between two looks, a link may have been up in between.
+const GAP_MAX: Duration = Duration::from_secs(5);
+
+/// The body of `POST /healing/observe`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Instruction {
+    /// Replaces the node's restrictions.
+    pub restrictions: BTreeSet<Step>,
+    /// Asks for `leads` and `is_slow`.
+    pub wants_probe: bool,
+    pub wants_reads: bool,
+}
+
+/// The answer to it. Nodes are named by their positions.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Observation {
+    pub id: u32,
+    pub is_controller: bool,
+    /// For how long each peer has been unreachable from this node.
+    pub down_ms: BTreeMap<u8, u64>,
+    /// The peers against which this node holds proof.
+    pub convicted: BTreeSet<u8>,
+    /// By the operator.
+    pub is_drained: bool,
+    pub is_diverged: bool,
+    pub restrictions: BTreeSet<Step>,
+    pub connections: u64,
+    pub leads: bool,
+    /// Whether a linearizable read has taken too long.
+    pub is_slow: bool,
+    /// The read commands since the node's start.
+    pub reads: Option<u64>,
+}
+
+/// Shared by the admin thread and the healing thread.
+#[derive(Default)]
+pub(crate) struct Local(Mutex<Inner>);
+
+#[derive(Default)]
+pub(crate) struct Inner {
+    pub is_drained: bool,
+    pub restrictions: BTreeSet<Step>,
+    renewed: Option<Instant>,
+    /// When this node was last a suspect in its own eyes.
+    pub suspected: Option<Instant>,
+    /// Since when each peer has been unreachable, by position and id.
+    down: BTreeMap<(NodeId, u32), Instant>,
+    looked: Option<Instant>,
+    /// The id of the node that this one takes for the controller.
+    pub controller: Option<u32>,
+    /// Another node has news for the controller, or this one has.
+    pub has_news: bool,
+    pub must_notify: bool,
+    pub actions: BTreeMap<&'static str, u64>,
+    pub escalated: usize,
+}
+
+impl Inner {
+    fn may_lead(&self) -> bool {
+        !self.is_drained
+            && !self.restrictions.contains(&Step::MoveLeadership)
+            && !self.restrictions.contains(&Step::Repair)
+    }
+
+    pub fn down_for(&self) -> impl Iterator<Item = (NodeId, Duration)> {
+        self.looked
+            .into_iter()
+            .flat_map(|looked| self.down.iter().map(move |((node, _), since)| (*node, looked - *since)))
+    }
+
+    pub fn down(&self) -> NodeSet {
+        self.down.keys().map(|(node, _)| *node).collect()
+    }
+
+    /// Notes which peers are unreachable now.
+    pub fn look(&mut self, now: Instant, down: impl Iterator<Item = (NodeId, u32)>) {
+        let mut before = std::mem::take(&mut self.down);
+        if self.looked.replace(now).is_some_and(|looked| looked + GAP_MAX < now) {
+            before.clear();
+        }
+        self.down = down.map(|peer| (peer, before.get(&peer).copied().unwrap_or(now))).collect();
+    }
+}
+
+impl Local {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Inner> {
+        lock(&self.0)
+    }
+
+    /// Whether the node is neither drained nor restricted.
+    pub fn may_lead(&self) -> bool {
+        self.lock().may_lead()
+    }
+
+    /// Notes the operator's `drain`, and returns whether the node may lead now. Healing and the operator never undo each other.
+    pub fn set_drained(&self, is_drained: bool) -> bool {
+        let mut inner = self.lock();
+        inner.is_drained = is_drained;
+        inner.may_lead()
+    }
+
+    /// Replaces the restrictions, and renews their lease.
+    pub(crate) fn restrict(&self, mut steps: BTreeSet<Step>, probe: &dyn Probe, directory: &Directory) {
+        let (mut inner, groups, config) = (self.lock(), directory.latest(), directory.config());
+        let has_reason = inner.suspected.is_some_and(|at| at.elapsed() < REASON_LASTS);
+        if !has_reason && groups.catalog.has_byzantine_group() {
+            steps.clear();
+        }
+        directory
+            .routes()
+            .latest()
+            .fronts
+            .restrict(steps.contains(&Step::StopReads), steps.contains(&Step::RateLimit));
+        let could_lead = inner.may_lead();
+        (inner.renewed, inner.restrictions) = ((!steps.is_empty()).then(Instant::now), steps);
+        let is_eligible = inner.may_lead();
+        // A Byzantine-tolerant group declines a transfer now and then, and its leadership rotates back.
+        let still_leads =
+            inner.renewed.is_some() && groups.first().told.leader.get() == u64::from(config.node.id.0);
+        if could_lead != is_eligible || (!is_eligible && still_leads) {
+            for shard in 0..config.cluster.shards {
+                probe.question(shard, Question::Eligible { is_eligible, answer: Box::new(|| {}) });
+            }
+        }
+    }
+
+    pub(crate) fn end_expired_lease(&self, probe: &dyn Probe, directory: &Directory) {
+        let has_expired = self.lock().renewed.is_some_and(|at| LEASE <= at.elapsed());
+        if has_expired {
+            self.restrict(BTreeSet::new(), probe, directory);
+        }
+    }
+}
+
+impl Metered for Local {
+    fn report(&self, to: &mut dyn Report) {
+        let inner = self.lock();
+        for action in Action::NAMES {
+            let (help, count) = ("Healing actions that this node has begun.", inner.actions.get(action));
+            to.counter(
+                "quorate_healing_actions_total",
+                help,
+                &[("action", action)],
+                count.copied().unwrap_or(0),
+            );
+        }
+        let help = "The number of restrictions that healing has put on this node.";
+        to.gauge("quorate_healing_restricted", help, &[], inner.restrictions.len() as f64);
+        let help = "At the healing controller, the incidents that wait for a person.";
+        to.gauge("quorate_healing_escalated", help, &[], inner.escalated as f64);
+    }
+}
+
+/// The reversible steps, in the order in which they are tried until outcomes say otherwise. None takes a vote away.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Step {
+    /// Keeps all leadership away from a replica while it fetches the ranges in which it differs from a quorum.
+    Repair,
+    MoveLeadership,
+    StopReads,
+    RateLimit,
+}
+
+impl Step {
+    pub const ALL: [Step; 4] = [Step::Repair, Step::MoveLeadership, Step::StopReads, Step::RateLimit];
+}
+
+/// What the cluster can do by itself.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Action {
+    /// The bandit learns from the outcome if `is_scored`. A precaution has none.
+    Restrict {
+        node: u32,
+        step: Step,
+        is_scored: bool,
+    },
+    Replace {
+        node: u32,
+        spare: u32,
+    },
+    AddReadReplica {
+        spare: u32,
+    },
+    Rebalance {
+        onto: BTreeSet<u32>,
+    },
+}
+
+impl Action {
+    pub const NAMES: [&'static str; 7] =
+        ["repair", "move_leadership", "stop_reads", "rate_limit", "replace", "add_read_replica", "rebalance"];
+
+    pub fn name(&self) -> &'static str {
+        Action::NAMES[match self {
+            Action::Restrict { step, .. } => *step as usize,
+            Action::Replace { .. } => 4,
+            Action::AddReadReplica { .. } => 5,
+            Action::Rebalance { .. } => 6,
+        }]
+    }
+    /// The node that it concerns.
+    pub fn node(&self) -> Option<u32> {
+        match self {
+            Action::Restrict { node, .. } | Action::Replace { node, .. } => Some(*node),
+            Action::AddReadReplica { spare } => Some(*spare),
+            Action::Rebalance { .. } => None,
+        }
+    }
+    /// As an imperative.
+    pub fn describe(&self) -> String {
+        match self {
+            Action::Restrict { node, step, .. } => match step {
+                Step::Repair => format!("isolate node {node} while it repairs its state by ranges"),
+                Step::MoveLeadership => format!("keep leadership away from node {node}"),
+                Step::StopReads => format!("stop serving reads on node {node}"),
+                Step::RateLimit => format!("limit the rate of the clients of node {node}"),
+            },
+            Action::Replace { node, spare } => format!("replace node {node} with the spare {spare}"),
+            Action::AddReadReplica { spare } => format!("add the spare {spare} as a read replica"),
+            Action::Rebalance { onto } => {
+                let ids: Vec<String> = onto.iter().map(u32::to_string).collect();
+                format!("rebalance groups and leaders onto node {}", ids.join(", "))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outage_begins_anew_after_a_contact_a_gap_or_a_change_of_holder() {
+        let (mut inner, start) = (Inner::default(), Instant::now());
+        let mut look = |second, id: Option<u32>| {
+            inner.look(start + Duration::from_secs(second), id.map(|id| (NodeId(2), id)).into_iter());
+            inner.down_for().next().map(|(_, time)| time.as_secs())
+        };
+        assert_eq!([look(0, Some(2)), look(3, Some(2)), look(4, None)], [Some(0), Some(3), None]);
+        assert_eq!(
+            [look(5, Some(2)), look(20, Some(2)), look(21, Some(2)), look(22, Some(65))],
+            [0, 0, 1, 0].map(Some)
+        );
+    }
+}

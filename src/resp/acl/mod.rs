@@ -1,0 +1,159 @@
+//! Users, their access rules and the quotas, as the front ends and the store share them. All of this needs feature level 3.
+//!
+//! ```text
+//! SETACL   ["user"] [name] [rule]...  |  ["group"] [class] [rule]...  |  ["delete"] [name]...
+//!          from feature level 4 on, ["logins"] [bits u8] may come first
+//! USERS    [version u64]?     returns +OK, or the list of all fields if a version is given and the stored one differs
+//! SCOPE    [list of a user's name and rules]     restricts the next command of the batch
+//! fields   "version" -> u64  |  "u" · name -> version at its creation u64 · list of rules  |  "g" · class -> list of rules
+//! ```
+//! A list is encoded like a command of a batch, with opcode 0. No rule holds a password, only its hash. The version is the log's time
+//! of the last change in milliseconds, or one more than the version before.
+
+mod budget;
+pub mod categories;
+mod selector;
+mod user;
+
+pub use budget::Budget;
+pub use selector::{Denial, READ, Selector, WRITE};
+pub use user::{ADMIN_BYTES_PER_SECOND_MIN, DEFAULT, PasswordHash, Quota, User, hash_password, rule_error};
+
+use super::Op;
+use super::batch::{Args, Frames, write, write_frame};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub const LOGINS: &[u8] = b"logins";
+pub const SET_USER: &[u8] = b"user";
+pub const SET_GROUP: &[u8] = b"group";
+pub const DELETE_USERS: &[u8] = b"delete";
+
+pub const VERSION_FIELD: &[u8] = b"version";
+pub const USER_FIELD: u8 = b'u';
+pub const GROUP_FIELD: u8 = b'g';
+
+/// Learns what a store knows about users. Its methods run on the store's thread, and must not block.
+pub trait Listener: Send + Sync {
+    /// Group 1 holds this table. The call precedes the reply to the command that made it.
+    fn changed(&self, table: Table);
+    /// A rule has stopped a command that a script called, at this time of the log.
+    fn denied_in_script(&self, user: &str, reason: &'static str, object: &[u8], time_ms: u64);
+}
+
+/// The ways to log in that depend on a node's settings. The node that submits a change says which it has.
+#[derive(Clone, Copy, Default)]
+pub struct Logins {
+    pub has_configured_password: bool,
+    pub has_certificates: bool,
+}
+
+impl Logins {
+    pub fn encode(self) -> [u8; 1] {
+        [u8::from(self.has_configured_password) | u8::from(self.has_certificates) << 1]
+    }
+    pub fn decode(bytes: &[u8]) -> Logins {
+        let bits = bytes.first().unwrap_or(&0);
+        Logins { has_configured_password: bits & 1 != 0, has_certificates: bits & 2 != 0 }
+    }
+}
+
+/// A batch for group 1 that lets an operator back in. It turns the user `default` on, with all permissions, no quotas and only this
+/// password. Other users stay as they are. It needs feature level 3, and its reply is `+OK`.
+pub fn recovery_batch(password: &[u8]) -> Vec<u8> {
+    let (hash, mut batch) = (user::hash_rule(hash_password(password)), Vec::new());
+    let args: [&[u8]; 8] = [SET_USER, DEFAULT.as_bytes(), b"reset", b"on", &hash, b"~*", b"&*", b"+@all"];
+    write(&mut batch, Op::SetAcl, 0, args.into_iter());
+    batch
+}
+
+/// A user of the table.
+#[derive(Debug)]
+pub struct Account {
+    pub user: User,
+    /// Tells it from an earlier user of the same name.
+    pub created: u64,
+    /// The argument of `SCOPE`.
+    pub scope: Vec<u8>,
+    /// Whether some command, key or channel may be refused.
+    pub is_restricted: bool,
+}
+
+impl Account {
+    fn new(user: User, created: u64) -> Arc<Account> {
+        let rules = [vec![user.name.clone().into_bytes()], user.permission_rules()].concat();
+        Arc::new(Account { scope: encode_list(&rules), is_restricted: user.is_restricted(), user, created })
+    }
+}
+
+/// One version of all users and of the quotas of classes.
+#[derive(Debug)]
+pub struct Table {
+    /// 0 before the first change.
+    pub version: u64,
+    /// Invariant: has the user `default`.
+    pub users: BTreeMap<String, Arc<Account>>,
+    pub groups: BTreeMap<String, Quota>,
+}
+
+impl Default for Table {
+    fn default() -> Table {
+        let users = BTreeMap::from([(DEFAULT.to_string(), Account::new(User::initial(DEFAULT), 0))]);
+        Table { version: 0, users, groups: BTreeMap::new() }
+    }
+}
+
+impl Table {
+    pub fn of_fields<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Table {
+        let mut table = Table::default();
+        for (field, value) in fields {
+            let name = String::from_utf8_lossy(field.get(1..).unwrap_or_default()).into_owned();
+            match field.first() {
+                Some(&USER_FIELD) => {
+                    let (created, user) = decode_user(&name, value);
+                    table.users.insert(name, Account::new(user, created));
+                }
+                Some(&GROUP_FIELD) => _ = table.groups.insert(name, decode_quota(value)),
+                _ if field == VERSION_FIELD => table.version = decode_number(value),
+                _ => {}
+            }
+        }
+        table
+    }
+
+    /// Reads the list that `USERS` returns.
+    pub fn decode(bytes: &[u8]) -> Option<Table> {
+        let mut list = decode_list(bytes)?;
+        Some(Table::of_fields(std::iter::from_fn(|| list.next().zip(list.next()))))
+    }
+
+    pub fn find(&self, name: &[u8]) -> Option<&Arc<Account>> {
+        self.users.get(std::str::from_utf8(name).ok()?)
+    }
+}
+
+pub fn encode_list(items: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    let mut out = Vec::new();
+    write_frame(&mut out, 0, 0, items.iter().map(AsRef::as_ref));
+    out
+}
+
+pub fn decode_list(bytes: &[u8]) -> Option<Args<'_>> {
+    Frames::new(bytes).next().map(|frame| frame.args())
+}
+
+pub fn decode_number(bytes: &[u8]) -> u64 {
+    bytes.first_chunk().map_or(0, |number| u64::from_le_bytes(*number))
+}
+
+/// The version at which a stored user was created, and the user. One that cannot be read is off and may do nothing.
+pub fn decode_user(name: &str, value: &[u8]) -> (u64, User) {
+    let user = value.get(8..).and_then(decode_list).and_then(|rules| User::of_rules(name, rules));
+    (decode_number(value), user.unwrap_or_else(|| User::blank(name)))
+}
+
+pub fn decode_quota(value: &[u8]) -> Quota {
+    let mut quota = Quota::default();
+    decode_list(value).into_iter().flatten().for_each(|rule| _ = quota.apply(rule));
+    quota
+}

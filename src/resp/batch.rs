@@ -1,0 +1,277 @@
+//! The encoding of commands on their way from a front end through the log to every store. A command is
+//! encoded once, while the client's bytes are still in the CPU cache, and is read in place from then on.
+//!
+//! Layout of a command, little endian, no padding: op `u8`, flags `u8`, number of arguments `u16`, length of
+//! what follows `u32`, then for each argument its length `u32` and its bytes. The arguments do not include
+//! the command's name. A command with more than 65,535 arguments has [`FLAG_WIDE`], and its reader counts them.
+
+use super::Op;
+use quorate_core::base::level;
+
+/// The client speaks RESP3: the reply is to be written so.
+pub const FLAG_RESP3: u8 = 1;
+
+/// The command has more arguments than its count can say. It is ignored below feature level 3.
+pub const FLAG_WIDE: u8 = 2;
+
+const HEAD: usize = 8;
+
+/// The text of a floating-point number is shorter than this, as in Redis. A few bytes of input (`1e4000`) can give a result near it.
+pub const FLOAT_BYTES_MAX: usize = 5 * 1024;
+
+/// Logical bytes that RENAME adds: only a longer name takes any.
+pub fn rename_growth<'a>(mut args: impl Iterator<Item = &'a [u8]>) -> u64 {
+    let [from, to] = [args.next(), args.next()].map(|key| key.map_or(0, <[u8]>::len));
+    to.saturating_sub(from) as u64
+}
+
+/// Whether a command that can grow is nevertheless submitted to a full store, from feature level 4 on. It checks the memory itself.
+#[inline]
+pub fn may_pass_limit<'a>(op: Op, args: impl Iterator<Item = &'a [u8]>) -> bool {
+    const RENAME_GROWTH_MAX: u64 = 1024;
+    matches!(op, Op::ModelPush | Op::Eval | Op::Evalsha)
+        || matches!(op, Op::Rename | Op::Renamenx) && rename_growth(args) <= RENAME_GROWTH_MAX
+}
+
+/// Whether an `XGROUP` adds something. Its other subcommands must work when memory is full.
+pub fn creates<'a>(mut args: impl Iterator<Item = &'a [u8]>) -> bool {
+    args.next().and_then(|name| name.get(..6)).is_some_and(|start| start.eq_ignore_ascii_case(b"CREATE"))
+}
+
+/// Upper bound of the logical bytes by which a command of so many bytes and arguments, its name among them, can make a store grow: every
+/// argument may become a record or a field of its own. `offset` is SETRANGE's.
+pub fn growth_max(bytes: usize, count: usize, offset: Option<&[u8]>) -> u64 {
+    /// More than the store's own account of a record, a field, or a number in decimal.
+    const EACH: u64 = 96;
+    // The string is filled with zeros up to the offset. A bad offset is an error later, and adds nothing; neither does one that no value
+    // can reach. It is cut here because a client chose it: the sums of many such must not overflow.
+    let offset =
+        offset.and_then(|text| std::str::from_utf8(text).ok()).and_then(|text| text.parse::<u64>().ok());
+    bytes as u64 + EACH * count as u64 + offset.unwrap_or(0).min(u64::from(u32::MAX))
+}
+
+/// Appends a command. `args` are those after the name.
+pub fn write<'a>(out: &mut Vec<u8>, op: Op, flags: u8, args: impl Iterator<Item = &'a [u8]>) {
+    write_frame(out, op as u8, flags, args);
+}
+
+/// Appends a command with any opcode.
+#[inline]
+pub fn write_frame<'a>(out: &mut Vec<u8>, opcode: u8, flags: u8, args: impl Iterator<Item = &'a [u8]>) {
+    let start = out.len();
+    out.extend_from_slice(&[opcode, flags, 0, 0, 0, 0, 0, 0]);
+    let mut count = 0usize;
+    for arg in args {
+        out.extend_from_slice(&(arg.len() as u32).to_le_bytes());
+        out.extend_from_slice(arg);
+        count += 1;
+    }
+    let length = (out.len() - start - HEAD) as u32;
+    let count = u16::try_from(count).unwrap_or_else(|_| {
+        out[start + 1] |= FLAG_WIDE;
+        u16::MAX
+    });
+    out[start + 2..start + 4].copy_from_slice(&count.to_le_bytes());
+    out[start + 4..start + 8].copy_from_slice(&length.to_le_bytes());
+}
+
+/// Appends the bytes in `range` of what `write_frame` would append, so that a large command can be copied in steps.
+pub fn write_frame_part<'a>(
+    out: &mut Vec<u8>,
+    (opcode, flags): (u8, u8),
+    args: impl Iterator<Item = &'a [u8]> + Clone,
+    range: std::ops::Range<usize>,
+) {
+    let (count, length) =
+        args.clone().fold((0usize, 0), |(count, sum), arg| (count + 1, sum + 4 + arg.len()));
+    let (count, flags) = u16::try_from(count).map_or((u16::MAX, flags | FLAG_WIDE), |count| (count, flags));
+    let mut at = 0;
+    let mut put = |bytes: &[u8]| {
+        let within = |position: usize| position.saturating_sub(at).min(bytes.len());
+        out.extend_from_slice(&bytes[within(range.start)..within(range.end)]);
+        at += bytes.len();
+    };
+    put(&[opcode, flags]);
+    put(&count.to_le_bytes());
+    put(&(length as u32).to_le_bytes());
+    for arg in args {
+        put(&(arg.len() as u32).to_le_bytes());
+        put(arg);
+    }
+}
+
+/// A command, read in place from a batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Command<'a> {
+    /// The command's opcode.
+    pub op: Op,
+    /// A combination of the `FLAG_*` bits.
+    pub flags: u8,
+    /// Number of arguments, unless it has `FLAG_WIDE`.
+    pub count: u16,
+    args: &'a [u8],
+}
+
+impl<'a> Command<'a> {
+    /// The arguments, in order. Stops early where the bytes are damaged.
+    pub fn args(&self) -> Args<'a> {
+        Args { rest: self.args }
+    }
+    /// The number of arguments.
+    #[inline]
+    pub fn argument_count(&self) -> usize {
+        if self.flags & FLAG_WIDE == 0 { usize::from(self.count) } else { self.args().count() }
+    }
+    /// The arguments that are keys.
+    pub fn keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let mut args = self.args();
+        if self.op == Op::Watch {
+            // The front end has put a ticket before the keys.
+            args.next();
+        }
+        self.op.keys(args)
+    }
+    /// The same command without its first argument.
+    pub fn without_first_argument(&self) -> Command<'a> {
+        let mut args = self.args();
+        args.next();
+        Command { count: self.count.saturating_sub(1), args: args.rest, ..*self }
+    }
+    /// The same command with another opcode and other flags.
+    pub fn as_op(&self, op: Op, flags: u8) -> Command<'a> {
+        Command { op, flags: flags | self.flags & FLAG_WIDE, ..*self }
+    }
+    /// Upper bound of the logical bytes by which it can make a store grow, without the record that COPY copies and the steps of EXEC.
+    pub fn growth(&self) -> u64 {
+        if !self.op.may_grow() {
+            return 0;
+        }
+        let offset = if self.op == Op::Setrange { self.args().nth(1) } else { None };
+        let growth = growth_max(HEAD + self.args.len(), 1 + self.argument_count(), offset);
+        match self.op {
+            Op::Rename | Op::Renamenx => rename_growth(self.args()),
+            Op::VersionPublish | Op::VersionMerge => growth + super::versions::GROWTH_MAX,
+            Op::Xgroup if !creates(self.args()) => 0,
+            // A sorted set stores each member twice, and a stream each consumer's name.
+            Op::Zadd | Op::Zincrby | Op::Xgroup => growth + self.args.len() as u64,
+            Op::Incrbyfloat | Op::Hincrbyfloat => growth + FLOAT_BYTES_MAX as u64,
+            _ => growth,
+        }
+    }
+}
+
+/// Iterates over arguments.
+#[derive(Clone, Debug)]
+pub struct Args<'a> {
+    rest: &'a [u8],
+}
+impl<'a> Iterator for Args<'a> {
+    type Item = &'a [u8];
+    fn next(&mut self) -> Option<&'a [u8]> {
+        let (length, rest) = self.rest.split_first_chunk::<4>()?;
+        let (arg, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        self.rest = rest;
+        Some(arg)
+    }
+}
+
+/// Iterates over the commands of a batch. Stops at the first damage; `is_clean` tells whether there was any.
+#[derive(Clone, Debug)]
+pub struct Reader<'a> {
+    rest: &'a [u8],
+}
+impl<'a> Reader<'a> {
+    /// Starts reading the commands encoded in `bytes`.
+    pub fn new(bytes: &'a [u8]) -> Reader<'a> {
+        Reader { rest: bytes }
+    }
+    /// Whether everything so far could be read.
+    pub fn is_clean(&self) -> bool {
+        self.rest.is_empty()
+    }
+}
+impl<'a> Iterator for Reader<'a> {
+    type Item = Command<'a>;
+    fn next(&mut self) -> Option<Command<'a>> {
+        let mut frames = Frames::new(self.rest);
+        let command = frames.next()?.command()?;
+        self.rest = frames.rest;
+        Some(command)
+    }
+}
+
+/// A command whose opcode this build may not know.
+#[derive(Clone, Copy, Debug)]
+pub struct Frame<'a> {
+    pub opcode: u8,
+    pub flags: u8,
+    count: u16,
+    args: &'a [u8],
+}
+
+impl<'a> Frame<'a> {
+    pub fn args(&self) -> Args<'a> {
+        Args { rest: self.args }
+    }
+    /// `None` for an unknown opcode.
+    #[inline]
+    pub fn command(&self) -> Option<Command<'a>> {
+        let Frame { opcode, flags, count, args } = *self;
+        Some(Command { op: Op::from_u8(opcode)?, flags, count, args })
+    }
+    /// `None` also for an opcode above the feature level: an older replica of the same group may not know it.
+    #[inline]
+    pub fn command_at(&self, level: u64) -> Option<Command<'a>> {
+        let flags = if level < level::GROUPS { self.flags & !FLAG_WIDE } else { self.flags };
+        Frame { flags, ..*self }.command().filter(|command| command.op.level() <= level)
+    }
+}
+
+/// Like [`Reader`], but continues after an unknown opcode.
+#[derive(Clone, Debug)]
+pub struct Frames<'a> {
+    rest: &'a [u8],
+}
+impl<'a> Frames<'a> {
+    pub fn new(bytes: &'a [u8]) -> Frames<'a> {
+        Frames { rest: bytes }
+    }
+    /// Whether all bytes have been read.
+    pub fn is_clean(&self) -> bool {
+        self.rest.is_empty()
+    }
+}
+impl<'a> Iterator for Frames<'a> {
+    type Item = Frame<'a>;
+    #[inline]
+    fn next(&mut self) -> Option<Frame<'a>> {
+        let (head, rest) = self.rest.split_first_chunk::<HEAD>()?;
+        let count = u16::from_le_bytes([head[2], head[3]]);
+        let (args, rest) =
+            rest.split_at_checked(u32::from_le_bytes([head[4], head[5], head[6], head[7]]) as usize)?;
+        self.rest = rest;
+        Some(Frame { opcode: head[0], flags: head[1], count, args })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_written_is_read_and_damage_stops_the_reader() {
+        let mut bytes = Vec::new();
+        write(&mut bytes, Op::Set, 0, [&b"key"[..], b"value"].into_iter());
+        write(&mut bytes, Op::Dbsize, FLAG_RESP3, std::iter::empty());
+        let mut reader = Reader::new(&bytes);
+        let first = reader.next().unwrap();
+        assert_eq!((first.op, first.count), (Op::Set, 2));
+        assert_eq!(first.args().collect::<Vec<_>>(), [&b"key"[..], b"value"]);
+        assert_eq!(reader.next().unwrap().flags, FLAG_RESP3);
+        assert!(reader.next().is_none() && reader.is_clean());
+        for cut in 1..bytes.len() {
+            let mut reader = Reader::new(&bytes[..cut]);
+            assert!(reader.by_ref().count() < 2 || reader.is_clean());
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! The macro that turns the lines of `rows` into types and tables.
+
+/// The bytes of `name` in lower case. `N` is its length.
+pub const fn lowercase<const N: usize>(name: &str) -> [u8; N] {
+    let mut bytes = *name.as_bytes().first_chunk::<N>().expect("N is the length");
+    bytes.make_ascii_lowercase();
+    bytes
+}
+
+macro_rules! commands {
+    (
+        $(data $group:ident {
+            $($op:ident = $opcode:literal $name:literal $arity:literal [$($flag:ident)*] $keys:ident $access:literal
+                $since:literal $summary:literal;)*
+        })*
+        internal {
+            $($i_op:ident = $i_opcode:literal $i_name:literal $i_arity:literal [$($i_flag:ident)*];)*
+        }
+        local {
+            $($local:ident $l_name:literal $l_arity:literal [$($l_flag:ident)*] $l_group:ident $l_since:literal
+                $l_summary:literal;)*
+        }
+    ) => {
+        /// A command that the store carries out. The number is in every log: never reuse one.
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
+        #[repr(u8)]
+        #[allow(missing_docs)]
+        pub enum Op { $($(#[doc = $summary] $op = $opcode,)*)* $($i_op = $i_opcode,)* }
+
+        /// A command that the node a client talks to answers itself.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub enum Local { $(#[doc = $l_summary] $local,)* }
+
+        impl Op {
+            /// Every opcode, in order of declaration.
+            pub const ALL: &'static [Op] = &[$($(Op::$op,)*)* $(Op::$i_op,)*];
+            /// The op of a number, if there is one.
+            #[inline]
+            pub fn from_u8(number: u8) -> Option<Op> {
+                match number { $($($opcode => Some(Op::$op),)*)* $($i_opcode => Some(Op::$i_op),)* _ => None }
+            }
+            /// The command's name, in capitals.
+            pub fn name(self) -> &'static str {
+                match self { $($(Op::$op => $name,)*)* $(Op::$i_op => $i_name,)* }
+            }
+            /// Whether only front ends send it. It is not among [`COMMANDS`].
+            pub fn is_internal(self) -> bool {
+                matches!(self, $(Op::$i_op)|*)
+            }
+            #[inline]
+            pub const fn flags(self) -> Flags {
+                match self {
+                    $($(Op::$op => const { Flags(0)$(.and(Flags::$flag))* },)*)*
+                    $(Op::$i_op => const { Flags(0)$(.and(Flags::$i_flag))* },)*
+                }
+            }
+            #[inline]
+            pub const fn arity(self) -> i8 {
+                match self { $($(Op::$op => $arity,)*)* $(Op::$i_op => $i_arity,)* }
+            }
+            pub fn group(self) -> Group {
+                match self { $($(Op::$op => Group::$group,)*)* $(Op::$i_op => Group::Server,)* }
+            }
+            #[inline]
+            pub fn key_layout(self) -> KeyLayout {
+                static LAYOUTS: [KeyLayout; 256] = {
+                    let mut layouts = [keys::NONE; 256];
+                    $($(layouts[$opcode] = keys::$keys;)*)*
+                    layouts
+                };
+                LAYOUTS[self as usize]
+            }
+            /// The flags of its key specifications, separated by commas. Empty if it never has keys.
+            pub fn key_access(self) -> &'static str {
+                match self { $($(Op::$op => $access,)*)* $(Op::$i_op => "",)* }
+            }
+        }
+
+        /// All commands that a client may send.
+        pub static COMMANDS: &[Command] = &[
+            $($(Command {
+                name: {
+                    const BYTES: &[u8] = &lowercase::<{ $name.len() }>($name);
+                    match std::str::from_utf8(BYTES) {
+                        Ok(name) => name,
+                        Err(_) => panic!("names are ASCII"),
+                    }
+                },
+                kind: Kind::Data(Op::$op),
+                arity: $arity,
+                flags: Op::$op.flags(),
+                keys: keys::$keys.fixed(),
+                group: Group::$group,
+                since: $since,
+                summary: $summary,
+            },)*)*
+            $(Command {
+                name: $l_name,
+                kind: Kind::Local(Local::$local),
+                arity: $l_arity,
+                flags: Flags(0)$(.and(Flags::$l_flag))*,
+                keys: keys::NONE.fixed(),
+                group: Group::$l_group,
+                since: $l_since,
+                summary: $l_summary,
+            },)*
+        ];
+    };
+}
+
+pub(super) use commands;

@@ -1,0 +1,124 @@
+//! Which arguments of a command are keys. Routing, fences and `COMMAND GETKEYS` all use [`Op::keys`].
+
+use super::Keys;
+use crate::Op;
+
+/// Where a command has its keys. The command's name is at position 0.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum KeyLayout {
+    /// It has no keys, and runs in group 1.
+    None,
+    /// It has no keys, and runs in every group.
+    Every,
+    Fixed(Keys),
+    /// The argument `at` says how many keys follow it. A destination is one more key, at position 1.
+    Counted {
+        at: u8,
+        has_destination: bool,
+    },
+    /// The first half of the arguments after `STREAMS`.
+    Streams,
+}
+
+const fn fixed(first: i8, last: i8, step: i8) -> KeyLayout {
+    KeyLayout::Fixed(Keys { first, last, step })
+}
+
+pub const NONE: KeyLayout = KeyLayout::None;
+pub const EVERY: KeyLayout = KeyLayout::Every;
+pub const ONE: KeyLayout = fixed(1, 1, 1);
+pub const TWO: KeyLayout = fixed(1, 2, 1);
+pub const SECOND: KeyLayout = fixed(2, 2, 1);
+pub const ALL: KeyLayout = fixed(1, -1, 1);
+pub const ALL_BUT_LAST: KeyLayout = fixed(1, -2, 1);
+pub const PAIRS: KeyLayout = fixed(1, -1, 2);
+pub const TRIPLES: KeyLayout = fixed(1, -1, 3);
+pub const COUNTED: KeyLayout = KeyLayout::Counted { at: 1, has_destination: false };
+pub const COUNTED_SECOND: KeyLayout = KeyLayout::Counted { at: 2, has_destination: false };
+pub const STORED: KeyLayout = KeyLayout::Counted { at: 2, has_destination: true };
+pub const STREAMS: KeyLayout = KeyLayout::Streams;
+
+impl KeyLayout {
+    /// The positions that do not depend on the arguments, as `COMMAND` shows them.
+    pub const fn fixed(self) -> Keys {
+        match self {
+            KeyLayout::Fixed(keys) => keys,
+            KeyLayout::Counted { has_destination: true, .. } => Keys { first: 1, last: 1, step: 1 },
+            _ => Keys { first: 0, last: 0, step: 0 },
+        }
+    }
+}
+
+impl Op {
+    /// The keys among `args`, which follow the name. With an invalid count of keys, or without `STREAMS`, those keys are left out: the
+    /// command then fails before it uses any.
+    pub fn keys<'a, I>(self, args: I) -> impl Iterator<Item = &'a [u8]> + use<'a, I>
+    where
+        I: Iterator<Item = &'a [u8]> + Clone,
+    {
+        let layout = self.key_layout();
+        let (skipped, span) = match layout {
+            KeyLayout::None | KeyLayout::Every => (0, 0),
+            KeyLayout::Fixed(Keys { first, last: -1, .. }) => (first as usize - 1, usize::MAX),
+            KeyLayout::Fixed(Keys { first, last: ..-1, .. }) => {
+                (first as usize - 1, args.clone().count().saturating_sub(first as usize))
+            }
+            KeyLayout::Fixed(Keys { first, last, .. }) => (first as usize - 1, (last - first + 1) as usize),
+            KeyLayout::Counted { at, .. } => {
+                let mut rest = args.clone().skip(usize::from(at) - 1);
+                let count = rest.next().and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
+                (usize::from(at), count.filter(|count| *count <= rest.count()).unwrap_or(0))
+            }
+            KeyLayout::Streams => streams(args.clone()),
+        };
+        let destinations = usize::from(layout == STORED);
+        let step = layout.fixed().step.max(1) as usize;
+        args.clone().take(destinations).chain(args.skip(skipped).take(span).step_by(step))
+    }
+}
+
+/// How many arguments precede the keys, and how many keys there are. A group or a consumer may itself be named `STREAMS`.
+fn streams<'a>(mut args: impl Iterator<Item = &'a [u8]>) -> (usize, usize) {
+    let mut skipped = 0;
+    while let Some(option) = args.next() {
+        let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
+        if is("STREAMS") {
+            return (skipped + 1, args.count() / 2);
+        }
+        let values = if is("GROUP") { 2 } else { usize::from(is("COUNT") || is("BLOCK")) };
+        skipped += 1 + args.by_ref().take(values).count();
+    }
+    (0, 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::command::Kind;
+    use crate::table::find;
+
+    #[test]
+    fn keys_are_found_wherever_the_arguments_put_them() {
+        for (line, expected) in [
+            ("MSET a 1 b 2", "a b"),
+            ("JSON.MSET a $ 1 b $ 2", "a b"),
+            ("BLPOP a b 0", "a b"),
+            ("LMOVE a b LEFT RIGHT", "a b"),
+            ("XGROUP CREATE a g $", "a"),
+            ("XGROUP HELP", ""),
+            ("LMPOP 2 a b LEFT", "a b"),
+            ("BLMPOP 0 1 a LEFT", "a"),
+            ("ZUNIONSTORE a 2 b c WEIGHTS 1 2", "a b c"),
+            ("EVAL script 1 a argument", "a"),
+            ("EVAL script 0 argument", ""),
+            ("EVAL script 3 a b", ""),
+            ("EVAL script -1 a", ""),
+            ("XREAD COUNT 1 STREAMS a b 0 0", "a b"),
+            ("XREADGROUP GROUP streams streams NOACK streams a >", "a"),
+            ("PUBLISH channel message", ""),
+        ] {
+            let mut words = line.split(' ').map(str::as_bytes);
+            let Kind::Data(op) = find(words.next().unwrap()).unwrap().kind else { panic!("{line}") };
+            assert_eq!(op.keys(words).collect::<Vec<_>>().join(&b' '), expected.as_bytes(), "{line}");
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Redis glob patterns: `*`, `?`, `[a-z]`, `[^a]`, `\x`.
+//!
+//! Redis's matcher recurses at every `*` and takes exponential time on `a*a*a*b`. This one backtracks only to
+//! the last `*`, which suffices because an earlier `*` can match nothing that the last one cannot. The worst
+//! case is still the product of both lengths, so steps are counted.
+
+use std::cell::Cell;
+
+/// Steps that comparing may take beside [`STEPS_A_BYTE`]. One takes about a nanosecond.
+const STEPS_FREE: usize = 1 << 24;
+/// Patterns that people write take one or two steps a byte of text. `*aaa...ab` takes as many as it is long.
+const STEPS_A_BYTE: usize = 8;
+
+/// A pattern, and how much comparing with it may still take.
+pub struct Pattern<'a> {
+    bytes: &'a [u8],
+    /// Steps that are left, and that were there in all.
+    left: Cell<usize>,
+    granted: Cell<usize>,
+}
+
+impl<'a> Pattern<'a> {
+    pub fn new(bytes: &'a [u8]) -> Pattern<'a> {
+        Pattern { bytes, left: Cell::new(STEPS_FREE), granted: Cell::new(STEPS_FREE) }
+    }
+    /// Whether all of `text` matches; not to be believed once it is too costly.
+    pub fn matches(&self, text: &[u8]) -> bool {
+        if self.is_too_costly() {
+            return false;
+        }
+        let more = STEPS_A_BYTE * text.len();
+        self.granted.set(self.granted.get() + more);
+        let mut left = self.left.get() + more;
+        let matched = matches(self.bytes, text, &mut left);
+        self.left.set(left);
+        matched
+    }
+    /// Steps that were taken.
+    pub fn steps(&self) -> usize {
+        self.granted.get() - self.left.get()
+    }
+    /// Whether comparing would have kept everybody waiting.
+    pub fn is_too_costly(&self) -> bool {
+        self.left.get() == 0
+    }
+}
+
+/// The bytes with which every match of a glob pattern begins.
+pub fn literal_prefix(pattern: &[u8]) -> Vec<u8> {
+    let (mut prefix, mut bytes) = (Vec::new(), pattern.iter().copied());
+    while let Some(byte) = bytes.next().filter(|byte| !b"*?[".contains(byte)) {
+        prefix.push(if byte == b'\\' { bytes.next().unwrap_or(byte) } else { byte });
+    }
+    prefix
+}
+
+/// Whether all of `text` matches `pattern`; not if that takes more steps than are left.
+fn matches(pattern: &[u8], text: &[u8], left: &mut usize) -> bool {
+    let (mut p, mut t) = (0, 0);
+    // After the last `*`: the rest of the pattern, and where in the text it is tried next.
+    let mut retry = None;
+    while 0 < *left {
+        if pattern.get(p) == Some(&b'*') {
+            (p, *left) = (p + 1, *left - 1);
+            retry = Some((p, t));
+            continue;
+        }
+        let Some(byte) = text.get(t) else { return p == pattern.len() };
+        let (width, matched) = single(&pattern[p..], *byte);
+        *left = left.saturating_sub(width);
+        match retry {
+            _ if matched => (p, t) = (p + width, t + 1),
+            Some((after, from)) => {
+                (p, t) = (after, from + 1);
+                retry = Some((after, from + 1));
+            }
+            None => return false,
+        }
+    }
+    false
+}
+
+/// How much of the pattern stands for one byte, and whether it matches `byte`.
+fn single(pattern: &[u8], byte: u8) -> (usize, bool) {
+    match pattern {
+        [] => (1, false),
+        [b'?', ..] => (1, true),
+        [b'[', class @ ..] => {
+            let (width, matched) = class_matches(class, byte);
+            (1 + width, matched)
+        }
+        [b'\\', literal, ..] => (2, *literal == byte),
+        [literal, ..] => (1, *literal == byte),
+    }
+}
+
+/// Reads a class up to and including its `]`, or to the end of the pattern, as Redis does: its width, and whether `byte` is in it.
+fn class_matches(class: &[u8], byte: u8) -> (usize, bool) {
+    let negated = class.first() == Some(&b'^');
+    let mut at = usize::from(negated);
+    let mut found = false;
+    while at < class.len() && class[at] != b']' {
+        match &class[at..] {
+            [b'\\', literal, ..] => {
+                found |= *literal == byte;
+                at += 2;
+            }
+            [low, b'-', high, ..] => {
+                found |= (*low.min(high)..=*low.max(high)).contains(&byte);
+                at += 3;
+            }
+            [literal, ..] => {
+                found |= *literal == byte;
+                at += 1;
+            }
+            [] => break,
+        }
+    }
+    (class.len().min(at + 1), found != negated)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns() {
+        for (pattern, text, expected) in [
+            ("*", "", true),
+            ("", "", true),
+            ("", "a", false),
+            ("a", "", false),
+            ("h?llo", "hello", true),
+            ("h?llo", "hllo", false),
+            ("h*llo", "heeeello", true),
+            ("h*llo", "hllo!", false),
+            ("*llo", "hello llo", true),
+            ("user:*:name", "user:17:name", true),
+            ("user:*:name", "user:17:names", false),
+            ("h[ae]llo", "hallo", true),
+            ("h[ae]llo", "hillo", false),
+            ("h[^e]llo", "hello", false),
+            ("h[^e]llo", "hallo", true),
+            ("h[a-c]llo", "hbllo", true),
+            ("h[c-a]llo", "hbllo", true),
+            ("[\\]]", "]", true),
+            ("\\*", "*", true),
+            ("\\*", "a", false),
+            ("a\\", "a\\", true),
+            ("[abc", "b", true),
+            ("[", "a", false),
+            ("**a**", "bab", true),
+            ("*a?", "aaab", true),
+        ] {
+            assert_eq!(
+                Pattern::new(pattern.as_bytes()).matches(text.as_bytes()),
+                expected,
+                "{pattern} {text}"
+            );
+        }
+    }
+
+    #[test]
+    fn many_stars_do_not_explode() {
+        let pattern = "a*".repeat(200) + "b";
+        assert!(!Pattern::new(pattern.as_bytes()).matches("a".repeat(2_000).as_bytes()));
+    }
+
+    #[test]
+    fn who_makes_pattern_and_text_long_does_not_hold_everybody_up() {
+        let (long, text) = ("*".to_string() + &"a".repeat(1 << 19) + "b", "a".repeat(1 << 20));
+        let pattern = Pattern::new(long.as_bytes());
+        assert!(!pattern.matches(text.as_bytes()) && pattern.is_too_costly());
+        assert_eq!(pattern.steps(), STEPS_FREE + STEPS_A_BYTE * text.len());
+        let pattern = Pattern::new(b"*ab");
+        assert!((0..10).all(|_| !pattern.matches(text.as_bytes())) && !pattern.is_too_costly());
+    }
+}

@@ -1,0 +1,32 @@
+//! The client protocol: RESP2 and RESP3.
+//!
+//! - [`command`]: command properties, and [`Op`], the opcodes that reach the store. [`table`]: the table of
+//!   all commands, whose lines are in `rows`. `keys`: which arguments are keys.
+//! - [`batch`]: the encoding of commands from a front end through the log to every store.
+//! - [`parse`]: the command parser. [`reply`]: the reply writer. [`read`]: the reply reader.
+//! - [`acl`]: users, their rules and quotas.
+//! - [`events`]: the messages and changes of keys that go from a store to the front ends. `waiting`: who is blocked.
+//! - `transaction`: `WATCH` and `EXEC` in a batch. `named`: `ONCE` in a batch. `blob`: large values.
+//!   `glob`: the patterns of `KEYS` and `SCAN`. `skip`: commands that an operator has replicas skip.
+
+#![allow(missing_docs, reason = "most items are public only for the store and the front end")]
+
+pub mod acl;
+pub mod batch;
+pub mod blob;
+pub mod command;
+pub mod deferred;
+pub mod events;
+pub mod glob;
+pub mod named;
+pub mod parse;
+pub mod read;
+pub mod reply;
+#[doc(hidden)]
+pub mod skip;
+pub mod table;
+pub mod transaction;
+pub mod versions;
+pub mod waiting;
+
+pub use command::Op;

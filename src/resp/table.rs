@@ -1,0 +1,197 @@
+//! Finds a command by its name.
+
+use super::command::Command;
+pub use crate::command::rows::COMMANDS;
+
+/// Commands that Redis knows and this server does not run: what is not supported, and the names.
+static UNSUPPORTED: [(&str, &str); 10] = [
+    (
+        "geo commands are not supported",
+        "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore",
+    ),
+    ("bitmaps are not supported", "bitcount bitfield bitfield_ro bitop bitpos getbit setbit"),
+    ("HyperLogLog is not supported; count with a set", "pfadd pfcount pfdebug pfmerge pfselftest"),
+    ("functions are not supported; use EVAL", "fcall fcall_ro function"),
+    (
+        "vector sets are not supported; use FT.CREATE with a VECTOR field",
+        "vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim",
+    ),
+    ("there is only database 0; separate data by key prefix", "move swapdb"),
+    (
+        "fields cannot expire; use EXPIRE on the key",
+        "hexpire hexpireat hexpiretime hpersist hpexpire hpexpireat hpexpiretime hpttl httl",
+    ),
+    (
+        "use JSON.GET and JSON.SET, in a script if they must be atomic",
+        "json.arrindex json.arrinsert json.arrpop json.arrtrim json.clear json.debug json.forget json.nummultby json.objlen \
+         json.resp json.strappend json.strlen json.toggle",
+    ),
+    (
+        "modules are not supported",
+        "bf.add bf.exists bf.reserve cf.add cms.incrby tdigest.add topk.add ts.add ts.create ts.range",
+    ),
+    (
+        "",
+        "asking bgrewriteaof bgsave debug dump failover lastsave lcs memory migrate monitor object psync replicaof restore save \
+         shutdown slaveof sort sort_ro substr sync waitaof",
+    ),
+];
+
+/// Whether Redis knows a command of this name that this server does not carry out. Searches; for errors.
+pub fn is_unsupported(name: &[u8]) -> bool {
+    unsupported(name).is_some()
+}
+
+/// The error for such a command.
+pub fn unsupported(name: &[u8]) -> Option<String> {
+    let is_named = |names: &str| names.split(' ').any(|known| known.as_bytes().eq_ignore_ascii_case(name));
+    let (advice, _) = UNSUPPORTED.iter().find(|(_, names)| is_named(names))?;
+    let (name, colon) = (name.escape_ascii(), if advice.is_empty() { "" } else { ": " });
+    Some(format!("ERR unknown command '{name}', this server does not support it{colon}{advice}"))
+}
+
+/// A name as two words that differ for different names of the same length. All letters are made capital by clearing a bit; that maps
+/// other bytes too, but never to a letter, and `find` compares a name that has other bytes in full.
+#[inline]
+const fn words(name: &[u8]) -> (u64, u64) {
+    const CAPITALS: u64 = 0xDFDF_DFDF_DFDF_DFDF;
+    // Two loads that overlap cover any length up to sixteen without a loop.
+    if let (Some(first), Some(last)) = (name.first_chunk::<8>(), name.last_chunk::<8>()) {
+        (u64::from_le_bytes(*first) & CAPITALS, u64::from_le_bytes(*last) & CAPITALS)
+    } else if let (Some(first), Some(last)) = (name.first_chunk::<4>(), name.last_chunk::<4>()) {
+        let word = u32::from_le_bytes(*first) as u64 | (u32::from_le_bytes(*last) as u64) << 32;
+        (word & CAPITALS, 0)
+    } else if name.is_empty() {
+        (0, 0)
+    } else {
+        let word = name[0] as u64 | (name[name.len() / 2] as u64) << 8 | (name[name.len() - 1] as u64) << 16;
+        (word & CAPITALS, 0)
+    }
+}
+
+const PLACES: usize = 512;
+const NAME_BYTES_MAX: usize = 16;
+
+#[inline]
+const fn place((first, last): (u64, u64), len: usize) -> usize {
+    let mixed = (first ^ last.rotate_left(29) ^ len as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+    (mixed >> 55) as usize
+}
+
+#[derive(Clone, Copy)]
+struct Place {
+    words: (u64, u64),
+    len: u8,
+    /// Whether the name has a dot or an underscore.
+    has_punctuation: bool,
+    /// Into `COMMANDS`, plus one; 0 for an empty place.
+    command: u8,
+}
+
+/// An open table with linear probing, made by the compiler. Less than half full; `GET` and `SET` come first, so they need no probing.
+static INDEX: [Place; PLACES] = {
+    assert!(COMMANDS.len() < u8::MAX as usize && PLACES == 1 << (64 - 55));
+    let mut index = [Place { words: (0, 0), len: 0, has_punctuation: false, command: 0 }; PLACES];
+    let mut i = 0;
+    while i < COMMANDS.len() {
+        let name = COMMANDS[i].name.as_bytes();
+        assert!(name.len() <= NAME_BYTES_MAX);
+        let words = words(name);
+        let mut at = place(words, name.len());
+        while index[at].command != 0 {
+            at = (at + 1) % PLACES;
+        }
+        let mut letters = 0;
+        while letters < name.len() && name[letters].is_ascii_lowercase() {
+            letters += 1;
+        }
+        let has_punctuation = letters < name.len();
+        index[at] = Place { words, len: name.len() as u8, has_punctuation, command: i as u8 + 1 };
+        i += 1;
+    }
+    index
+};
+
+/// The command of a name, in letters of either case.
+#[inline]
+pub fn find(name: &[u8]) -> Option<&'static Command> {
+    if NAME_BYTES_MAX < name.len() {
+        return None;
+    }
+    let words = words(name);
+    let mut at = place(words, name.len());
+    loop {
+        let found = &INDEX[at];
+        if found.command == 0 {
+            return None;
+        }
+        if found.words == words && found.len as usize == name.len() {
+            let command = &COMMANDS[found.command as usize - 1];
+            let is_equal = !found.has_punctuation || command.name.as_bytes().eq_ignore_ascii_case(name);
+            return is_equal.then_some(command);
+        }
+        at = (at + 1) % PLACES;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::Op;
+    use quorate_core::base::Prng;
+
+    fn by_search(name: &[u8]) -> Option<&'static Command> {
+        COMMANDS.iter().find(|c| c.name.as_bytes().eq_ignore_ascii_case(name))
+    }
+
+    #[test]
+    fn the_opcodes_of_released_feature_levels_are_fixed() {
+        let count = |level| Op::ALL.iter().filter(|op| op.level() == level).count();
+        assert_eq!((count(1), count(2)), (41, 19));
+        assert!(Op::ALL.iter().all(|op| (*op as u8) < 240));
+    }
+
+    #[test]
+    fn names_are_letters_and_are_found_in_either_case() {
+        for command in COMMANDS {
+            assert!(command.name.replace(['.', '_'], "").bytes().all(|b| b.is_ascii_lowercase()));
+            let mixed: Vec<u8> = command
+                .name
+                .bytes()
+                .enumerate()
+                .map(|(i, b)| if i % 2 == 0 { b.to_ascii_uppercase() } else { b })
+                .collect();
+            for name in [command.name.as_bytes(), command.name.to_ascii_uppercase().as_bytes(), &mixed] {
+                assert_eq!(find(name).map(|c| c.name), Some(command.name));
+            }
+            assert!(!is_unsupported(command.name.as_bytes()));
+        }
+        assert!(is_unsupported(b"GEOADD"));
+    }
+
+    #[test]
+    fn what_is_close_to_a_name_is_found_only_if_a_search_finds_it() {
+        let mut prng = Prng::from_seed(1);
+        for command in COMMANDS {
+            for _ in 0..500 {
+                let mut name = command.name.as_bytes().to_vec();
+                let at = prng.below(name.len() as u64) as usize;
+                match prng.below(3) {
+                    0 => name[at] = prng.next_u64() as u8,
+                    1 => name.insert(at, prng.next_u64() as u8),
+                    _ => drop(name.remove(at)),
+                }
+                assert_eq!(find(&name).map(|c| c.name), by_search(&name).map(|c| c.name), "{name:?}");
+            }
+        }
+        assert_eq!(find(b""), None);
+        assert_eq!(find(&[b'g'; 17]), None);
+    }
+
+    #[test]
+    fn arity_is_exact_or_a_minimum() {
+        let accepted = |name: &[u8], count| find(name).unwrap().accepts(count);
+        assert!(accepted(b"get", 2) && !accepted(b"get", 1) && !accepted(b"get", 3));
+        assert!(accepted(b"mget", 2) && accepted(b"mget", 900) && !accepted(b"mget", 1));
+    }
+}

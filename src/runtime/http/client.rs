@@ -1,0 +1,355 @@
+//! The other side of `server`: a blocking HTTP client for `quorate ctl`. One request a connection, nothing that our server does not
+//! speak.
+
+use super::connection::Connection;
+use super::message::HEAD_BYTES_MAX;
+use super::token::Token;
+use crate::tls::{self, Certificate, Connector};
+use serde::de::DeserializeOwned;
+use std::io::{self, Read};
+use std::marker::PhantomData;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use ureq::Body;
+use ureq::http::{Request, Response, Uri, Version};
+
+/// How long each step of an operator's request may take.
+pub const PATIENCE: Duration = Duration::from_secs(5);
+
+/// The maximum size of a response, in bytes.
+const RESPONSE_BYTES_MAX: u64 = 16 << 20;
+
+/// What it takes to reach the admin endpoints of a cluster, apart from the token for changes.
+#[derive(Clone, Default, Debug)]
+pub struct Access {
+    /// `None` for plain HTTP.
+    pub tls: Option<Connector>,
+    /// The token for reads, where they need one.
+    pub read_token: Option<Token>,
+}
+
+/// A node or a command talks to one cluster, from many places.
+static ACCESS: Mutex<Access> = Mutex::new(Access { tls: None, read_token: None });
+
+impl Access {
+    /// Makes this the access of every [`Client`] that the process creates from now on.
+    pub fn install(self) {
+        *ACCESS.lock().unwrap_or_else(PoisonError::into_inner) = self;
+    }
+    /// The one that was installed last.
+    pub fn current() -> Access {
+        ACCESS.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// A client for callers that do not know the type of a node's status.
+pub type Client = ClientOf<serde_json::Value>;
+
+/// Talks to the admin endpoint of one node, whose status is an `S`.
+pub struct ClientOf<S> {
+    status: PhantomData<fn() -> S>,
+    access: Access,
+    address: String,
+    wait: Duration,
+    token: Option<Token>,
+}
+
+/// An HTTP response from the admin endpoint.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Reply {
+    /// The status code.
+    pub status: u16,
+    /// The response body.
+    pub body: String,
+}
+
+/// Why nothing useful came back.
+#[derive(thiserror::Error, Debug)]
+pub enum ClientError {
+    /// The connection could not be established.
+    #[error(
+        "no connection to {address}: {error}; is the node up, and is this its admin endpoint (admin.listen)?"
+    )]
+    Connect {
+        /// The address of the admin endpoint.
+        address: String,
+        /// The underlying I/O error.
+        error: io::Error,
+    },
+    /// The connection broke, or took too long.
+    #[error("{address} did not answer: {error}")]
+    Broken {
+        /// The address of the admin endpoint.
+        address: String,
+        /// The underlying I/O error.
+        error: io::Error,
+    },
+    /// The answer to a request that changes something did not come.
+    #[error(
+        "{address} did not answer the request: {error}; it may have taken effect, so check `quorate ctl status`"
+    )]
+    Unknown {
+        /// The address of the admin endpoint.
+        address: String,
+        /// The underlying I/O error.
+        error: io::Error,
+    },
+    /// Something else listens there.
+    #[error(
+        "{address} is not a Quorate admin endpoint: {why}; use the node's admin.listen address, not its client or peer port"
+    )]
+    Foreign {
+        /// The address of the admin endpoint.
+        address: String,
+        /// What was unexpected about the response.
+        why: String,
+    },
+    /// The node answered that it will not or cannot.
+    #[error("{address} answered {status}: {body}")]
+    Refused {
+        /// The address of the admin endpoint.
+        address: String,
+        /// The status code.
+        status: u16,
+        /// The response body, which gives the reason.
+        body: String,
+    },
+}
+
+impl<S: DeserializeOwned> ClientOf<S> {
+    /// For `host:port`, with or without `http://` before it. A request may take `wait`.
+    pub fn new(address: &str, wait: Duration, token: Option<Token>) -> Self {
+        let address = address.strip_prefix("http://").unwrap_or(address).trim_end_matches('/');
+        Self { status: PhantomData, access: Access::current(), address: address.to_string(), wait, token }
+    }
+
+    /// Replaces the process's access, for a program that talks to several clusters.
+    pub fn with_access(self, access: Access) -> Self {
+        Self { access, ..self }
+    }
+
+    /// The certificate that the node presents, once it is verified. `None` without TLS.
+    pub fn certificate(&self) -> Result<Option<Certificate>, ClientError> {
+        Ok(self.open()?.certificate())
+    }
+
+    /// Fetches the node's status.
+    pub fn status(&self) -> Result<S, ClientError> {
+        let reply = self.get("/statusz")?;
+        serde_json::from_str(&reply.body).map_err(|error| self.foreign(format!("/statusz: {error}")))
+    }
+
+    /// `GET path`: its reply, if that is a success.
+    pub fn get(&self, path: &str) -> Result<Reply, ClientError> {
+        self.accept(self.exchange("GET", path, &[])?)
+    }
+
+    /// `GET path`, whatever the status: `/readyz` says why with 503.
+    pub fn look(&self, path: &str) -> Result<Reply, ClientError> {
+        self.exchange("GET", path, &[])
+    }
+
+    /// `POST path` with the token. When the answer is lost, it may have been done.
+    pub fn post(&self, path: &str) -> Result<Reply, ClientError> {
+        self.post_body(path, &[])
+    }
+
+    /// `POST path` with the token and that body. When the answer is lost, it may have been done.
+    pub fn post_body(&self, path: &str, body: &[u8]) -> Result<Reply, ClientError> {
+        let reply = self.exchange("POST", path, body).map_err(|error| match error {
+            ClientError::Broken { address, error } => ClientError::Unknown { address, error },
+            other => other,
+        });
+        self.accept(reply?)
+    }
+
+    /// `POST path` with the token, for a response whose body ends with the connection. Each read of the body may take `wait`.
+    pub fn post_streaming(&self, path: &str, body: &[u8]) -> Result<impl Read + Send + use<S>, ClientError> {
+        let connection = self.open()?;
+        let each_read = connection.each_read.clone();
+        let response = self.send(connection, "POST", path, body, self.token.as_ref())?;
+        if response.status() != 200 {
+            self.accept(self.reply(response)?)?;
+            return Err(self.foreign("its reply is not a stream".into()));
+        }
+        each_read.get_or_init(|| self.wait);
+        Ok(response.into_body().into_reader())
+    }
+
+    fn accept(&self, reply: Reply) -> Result<Reply, ClientError> {
+        if (200..300).contains(&reply.status) {
+            return Ok(reply);
+        }
+        let body = reply.body.trim_end().to_string();
+        Err(ClientError::Refused { address: self.address.clone(), status: reply.status, body })
+    }
+
+    fn exchange(&self, method: &str, path: &str, body: &[u8]) -> Result<Reply, ClientError> {
+        let attempt = |token| self.reply(self.send(self.open()?, method, path, body, token)?);
+        if method != "GET" {
+            return attempt(self.token.as_ref());
+        }
+        let token = self.access.read_token.as_ref().or(self.token.as_ref());
+        if self.access.tls.is_some() {
+            return attempt(token);
+        }
+        // In plaintext, a read shows a token only to an endpoint that asks for one.
+        match attempt(None)? {
+            Reply { status: 401, .. } if token.is_some() => attempt(token),
+            reply => Ok(reply),
+        }
+    }
+
+    fn open(&self) -> Result<Connection, ClientError> {
+        Connection::open(&self.address, self.access.tls.as_ref(), self.wait)
+            .map_err(|error| self.unreachable(error))
+    }
+
+    fn send(
+        &self,
+        connection: Connection,
+        method: &str,
+        path: &str,
+        body: &[u8],
+        token: Option<&Token>,
+    ) -> Result<Response<Body>, ClientError> {
+        // A path may hold a name that the operator typed.
+        let escape = |byte: u8| match byte.is_ascii_graphic() && !b"\"#<>`".contains(&byte) {
+            true => char::from(byte).to_string(),
+            false => format!("%{byte:02X}"),
+        };
+        let path: String = path.bytes().map(escape).collect();
+        // The connection is already open when ureq sees this URI, so its host is never used.
+        let uri = Uri::builder().scheme("http").authority("admin.invalid").path_and_query(path).build();
+        let mut request =
+            Request::builder().method(method).header("Host", &self.address).header("Connection", "close");
+        if let Some(token) = token {
+            request = request.header("Authorization", format!("Bearer {}", token.reveal()));
+        }
+        let request = uri.and_then(|uri| request.uri(uri).body(body));
+        let request = request.map_err(|error| self.unreachable(io::Error::other(error)))?;
+        let config = ureq::Agent::config_builder()
+            .proxy(None)
+            .max_redirects(0)
+            .http_status_as_error(false)
+            .max_response_header_size(HEAD_BYTES_MAX);
+        connection.into_agent(config.build()).run(request).map_err(|error| self.failed(error))
+    }
+
+    fn reply(&self, response: Response<Body>) -> Result<Reply, ClientError> {
+        // Without a length, a reply that was cut would look complete.
+        if response.version() != Version::HTTP_11 || !response.headers().contains_key("Content-Length") {
+            return Err(self.foreign("its reply is not HTTP/1.1 with a Content-Length".into()));
+        }
+        let status = response.status().as_u16();
+        let body = response.into_body().into_with_config().limit(RESPONSE_BYTES_MAX).read_to_vec();
+        let body = String::from_utf8(body.map_err(|error| self.failed(error))?);
+        Ok(Reply { status, body: body.map_err(|_| self.foreign("its reply body is not UTF-8".into()))? })
+    }
+
+    fn failed(&self, error: ureq::Error) -> ClientError {
+        let ureq::Error::Io(error) = error else {
+            return self.foreign(format!("its reply is invalid ({error})"));
+        };
+        match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            // In TLS 1.3 a client learns only from its first read that its certificate was refused. The request was then not served.
+            Some(rustls::Error::AlertReceived(_)) => self.unreachable(tls::describe(error)),
+            _ => ClientError::Broken { address: self.address.clone(), error },
+        }
+    }
+
+    fn unreachable(&self, error: io::Error) -> ClientError {
+        ClientError::Connect { address: self.address.clone(), error }
+    }
+
+    fn foreign(&self, why: String) -> ClientError {
+        ClientError::Foreign { address: self.address.clone(), why }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::Write;
+
+    /// A client of a server that answers one request with `response`.
+    fn answered_with(response: &[u8]) -> Client {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let (address, response) = (listener.local_addr().unwrap().to_string(), response.to_vec());
+        std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            assert_ne!(stream.read(&mut [0; 1024]).unwrap(), 0);
+            let _ = stream.write_all(&response);
+        });
+        Client::new(&address, PATIENCE, None)
+    }
+
+    #[test]
+    fn only_a_whole_reply_is_one_and_no_redirect_is_followed() {
+        let whole = b"HTTP/1.1 302 Found\r\nLocation: /b\r\ncontent-length: 3\r\n\r\nabc";
+        assert_eq!(answered_with(whole).look("/a?b=< >").unwrap(), Reply { status: 302, body: "abc".into() });
+        for end in 0..whole.len() {
+            assert!(
+                matches!(answered_with(&whole[..end]).post("/"), Err(ClientError::Unknown { .. })),
+                "{end}"
+            );
+        }
+        let odd: [&[u8]; 6] = [
+            b"-ERR unknown command 'GET'\r\n",
+            b"HTTP/1.1 2x0 OK\r\nContent-Length: 0\r\n\r\n",
+            b"HTTP/1.1 200 OK\r\n\r\n",
+            b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n\xff",
+            &[&b"HTTP/1.1 200 OK\r\nA: "[..], &[b'a'; HEAD_BYTES_MAX]].concat(),
+            &[&b"HTTP/1.1 200 OK\r\nContent-Length: 99999999\r\n\r\n"[..], &vec![0; 17 << 20]].concat(),
+        ];
+        for (index, bytes) in odd.into_iter().enumerate() {
+            assert!(matches!(answered_with(bytes).get("/"), Err(ClientError::Foreign { .. })), "{index}");
+        }
+        let stream = answered_with(&[odd[2], &vec![0; 17 << 20]].concat()).post_streaming("/", b"a");
+        assert_eq!(io::copy(&mut stream.unwrap(), &mut io::sink()).unwrap(), 17 << 20);
+    }
+
+    #[test]
+    fn a_change_whose_answer_is_lost_may_have_been_made() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = Client::new(&listener.local_addr().unwrap().to_string(), Duration::from_secs(5), None);
+        let reset = std::thread::spawn(move || {
+            for _ in 0..2 {
+                // Closed with bytes unread: the other side is told that the connection is reset.
+                let (mut stream, _) = listener.accept().unwrap();
+                stream.read_exact(&mut [0; 1]).unwrap();
+            }
+        });
+        assert!(matches!(client.post("/leader/transfer"), Err(ClientError::Unknown { .. })));
+        assert!(matches!(client.get("/statusz"), Err(ClientError::Broken { .. })));
+        reset.join().unwrap();
+    }
+
+    #[test]
+    fn whoever_sends_a_byte_now_and_then_holds_nobody_for_longer_than_a_request_may_take() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let drips = std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            let reply = format!("HTTP/1.1 200 OK\r\nContent-Length: 40\r\n\r\n{:40}", "");
+            // It gives up when the other side has hung up.
+            reply.bytes().all(|byte| {
+                std::thread::sleep(Duration::from_millis(20));
+                stream.write_all(&[byte]).is_ok()
+            })
+        });
+        let client = Client::new(&address, Duration::from_millis(200), None);
+        assert!(matches!(client.get("/statusz"), Err(ClientError::Broken { .. })));
+        drips.join().unwrap();
+    }
+
+    #[test]
+    fn nobody_there_is_told_with_the_address() {
+        // A port that was free a moment ago and that nobody listens on.
+        let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let client = Client::new(&format!("http://127.0.0.1:{port}/"), Duration::from_secs(5), None);
+        let error = client.get("/statusz").unwrap_err();
+        assert!(matches!(error, ClientError::Connect { .. }), "{error}");
+        assert!(error.to_string().contains(&format!("127.0.0.1:{port}")));
+    }
+}

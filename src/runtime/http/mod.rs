@@ -1,0 +1,6 @@
+//! HTTP for the admin endpoint: its messages, its bearer token, and a blocking client.
+
+pub mod client;
+pub(crate) mod connection;
+pub mod message;
+pub mod token;

@@ -1,0 +1,131 @@
+//! Keeps connections that have not authenticated from locking members out.
+//!
+//! Such connections share a fixed number of places. A newcomer always gets one, at the cost of the source address that holds the most, so
+//! a flood displaces only itself. Within one address, the step of the handshake with the most connections pays.
+
+use super::Rx;
+use crate::io::unauthenticated::{Source, source_of};
+use crate::net::connection::{Connection, Stage};
+use crate::net::handshake::{Handshake, HandshakeError};
+use quorate_core::base::NodeId;
+use quorate_core::crypto::PublicKey;
+use quorate_core::wire::hello::RefusalCode;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::IpAddr;
+
+/// A connection from an unknown address counts as this many from a peer's, so that a flood from many addresses cannot displace a peer.
+const UNKNOWN_SOURCE_WEIGHT: usize = 64;
+/// The number of refusals that [`RefusedKeys`] remembers.
+const REFUSALS_MAX: usize = 1024;
+
+/// An accepted connection during its handshake.
+#[derive(Clone, Copy)]
+struct Stranger {
+    /// Rises with each connection.
+    id: u64,
+    source: Source,
+    step: u8,
+}
+
+/// During a rotation, the key of this node that each dialer has refused, oldest first.
+///
+/// A refusal is not authenticated. It therefore counts only for its source address, or a stranger could make this node show a member the
+/// wrong key for ever.
+#[derive(Default)]
+pub(super) struct RefusedKeys(VecDeque<(Source, NodeId, PublicKey)>);
+
+impl RefusedKeys {
+    /// The refusals from one source.
+    pub fn of(&self, source: Source) -> BTreeMap<NodeId, PublicKey> {
+        self.0.iter().filter(|refusal| refusal.0 == source).map(|(_, peer, key)| (*peer, *key)).collect()
+    }
+    fn add(&mut self, source: Source, peer: NodeId, key: PublicKey) {
+        self.0.retain(|refusal| (refusal.0, refusal.1) != (source, peer));
+        if self.0.len() == REFUSALS_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back((source, peer, key));
+    }
+}
+
+impl Rx {
+    /// The unauthenticated connection to close for a new one.
+    pub(super) fn stranger_to_evict(&self) -> Option<u64> {
+        let stranger = |(id, connection): (&u64, &Connection)| match &connection.stage {
+            Stage::Shaking { handshake, dialled: None, .. } => {
+                Some(Stranger { id: *id, source: handshake.source(), step: handshake.step() })
+            }
+            _ => None,
+        };
+        let strangers: Vec<Stranger> = self.connections.iter().filter_map(stranger).collect();
+        let known = self.peers.values().flat_map(|peer| [source_of(&peer.address), peer.source]);
+        victim(&strangers, &known.flatten().collect())
+    }
+
+    /// Remembers that the dialer of an accepted connection has refused the key that it was shown.
+    pub(super) fn note_refused_key(&mut self, handshake: &Handshake, error: &HandshakeError) {
+        let is_key = matches!(error, HandshakeError::RefusedByPeer { code: Some(RefusalCode::Key), .. });
+        if let Some(peer) = handshake.peer().filter(|_| is_key) {
+            let shown = handshake.secret_for(&self.identity, peer).public();
+            self.refused_keys.add(handshake.source(), peer, shown);
+        }
+    }
+}
+
+/// The oldest connection in the fullest step of the heaviest source. `known` has the addresses of peers.
+fn victim(strangers: &[Stranger], known: &BTreeSet<IpAddr>) -> Option<u64> {
+    let (mut by_source, mut by_step) = (BTreeMap::<_, usize>::new(), BTreeMap::<_, usize>::new());
+    for Stranger { source, step, .. } in strangers {
+        let is_known = source.is_some_and(|address| known.contains(&address));
+        *by_source.entry(*source).or_default() += if is_known { 1 } else { UNKNOWN_SOURCE_WEIGHT };
+        *by_step.entry((*source, *step)).or_default() += 1;
+    }
+    let rank = |it: &&Stranger| (by_source[&it.source], by_step[&(it.source, it.step)], Reverse(it.id));
+    strangers.iter().max_by_key(rank).map(|stranger| stranger.id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::rx::STRANGERS_MAX;
+
+    const MEMBER: &str = "10.0.0.1:1";
+
+    /// Whether a member's handshake in `step` outlives 1,000 later connections.
+    fn survives(is_known: bool, step: u8, flood: impl Fn(u64) -> (String, u8)) -> bool {
+        let known = source_of(MEMBER).filter(|_| is_known).into_iter().collect();
+        let mut strangers = vec![Stranger { id: 0, source: source_of(MEMBER), step }];
+        for id in 1..=1000 {
+            if strangers.len() == STRANGERS_MAX {
+                let evicted = victim(&strangers, &known).unwrap();
+                strangers.retain(|stranger| stranger.id != evicted);
+            }
+            let (address, step) = flood(id);
+            strangers.push(Stranger { id, source: source_of(&address), step });
+        }
+        strangers[0].id == 0
+    }
+
+    #[test]
+    fn a_flood_displaces_only_itself() {
+        for step in 0..3 {
+            assert!(survives(false, step, |id| (format!("10.9.9.9:{id}"), step)), "from one address");
+            assert!(survives(false, step, |id| (format!("[2001:db8::{id}]:1"), step)), "from one network");
+            let many = |id| (format!("10.9.{}.{}:1", id / 250, id % 250), step);
+            assert!(survives(true, step, many) && !survives(false, step, many), "from many addresses");
+            assert!(survives(true, step, |_| (MEMBER.into(), (step + 1) % 3)), "from the member's address");
+        }
+    }
+
+    #[test]
+    fn a_refused_key_counts_only_for_its_source() {
+        let (mut refused, member) = (RefusedKeys::default(), source_of(MEMBER));
+        refused.add(member, NodeId(2), PublicKey([1; 32]));
+        for key in 0..=255 {
+            refused.add(source_of("10.9.9.9:1"), NodeId(2), PublicKey([key; 32]));
+        }
+        assert_eq!(refused.of(member), BTreeMap::from([(NodeId(2), PublicKey([1; 32]))]));
+        assert_eq!((refused.0.len(), source_of("[::ffff:10.0.0.1]:9")), (2, member));
+    }
+}

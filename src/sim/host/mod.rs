@@ -1,0 +1,310 @@
+//! A simulated node with one group: the real shard with a real core, and a [`Replica`] for its disk and store.
+
+pub(crate) mod acceptor_history;
+pub mod disk;
+pub mod ranges;
+pub mod replica;
+
+use super::options::ProtocolName;
+use disk::Snapshot;
+use quorate_core::base::{Digest, GROUP_ONE, Instant, NodeId, NodeSet, Slot};
+use quorate_core::crypto::sign::{OPERATOR, modelled_key};
+use quorate_core::crypto::threshold::Dealing;
+use quorate_core::crypto::{ClusterId, Keyring, PublicKey, VerifyingKey};
+use quorate_core::protocol::bft::Quorum;
+use quorate_core::protocol::pbft::{self, Pbft};
+use quorate_core::protocol::raft::{Options, Raft};
+use quorate_core::protocol::{Engine, FaultModel, registry};
+use quorate_core::wire::Batch;
+use quorate_core::wire::members::{Amendment, Member, Membership};
+use quorate_core::wire::pbft::{Vote, signed_batch};
+use quorate_node::replica::{Shard, group, reads, route, shard};
+use quorate_runtime::config::NativeClient;
+use replica::Replica;
+use std::ops::{Deref, DerefMut};
+use std::time::Duration;
+
+/// What all nodes of a simulated cluster have in common.
+#[derive(Clone, Debug)]
+pub struct Common {
+    /// Nodes have the ids 1 to `nodes`.
+    pub nodes: usize,
+    /// The consensus protocol of the group.
+    pub protocol: ProtocolName,
+    /// The limits of a crash-tolerant core.
+    pub raft: Options,
+    /// The limits of a Byzantine-tolerant core.
+    pub pbft: pbft::Options,
+    /// The shard's options for routing batches.
+    pub route: route::Options,
+    /// The shard's options for reads.
+    pub reads: reads::Options,
+    /// The shard's guard settings.
+    pub guards: group::Guards,
+}
+
+impl Common {
+    /// How many messages a peer sends before it waits for an answer.
+    pub(crate) fn window(&self) -> usize {
+        match self.protocol.capabilities().fault_model {
+            FaultModel::Crash => self.raft.window_appends_max,
+            FaultModel::Byzantine => self.pbft.window as usize,
+        }
+    }
+
+    /// How many slots a Paxos proposer may have open. It is small, so that changes of members end within a run.
+    pub(crate) fn alpha(&self) -> u64 {
+        self.raft.uncommitted_entries_max.min(32)
+    }
+
+    /// The quorum sizes of the initial members, if the group is Byzantine-tolerant.
+    pub(crate) fn quorum(&self) -> Quorum {
+        let faulty = self.pbft.faulty_max.unwrap_or(Quorum::most(self.nodes).f());
+        Quorum::new(self.nodes, faulty).expect("the group tolerates so many faults")
+    }
+
+    /// The settings from which the registry builds a core.
+    pub(crate) fn settings(&self, leader_offset: Option<usize>) -> registry::Settings {
+        let pbft = &self.pbft;
+        let sizes = pbft::Sizes {
+            window: pbft.window,
+            checkpoint_every: pbft.checkpoint_every,
+            snapshot_every: pbft.snapshot_every,
+            snapshot_bytes: pbft.snapshot_bytes,
+            proposals_max: pbft.proposals_max,
+            message_bytes_max: pbft.message_bytes_max,
+            origin_batches_max: pbft.origin_batches_max,
+            cache_entries_max: pbft.cache_entries_max,
+        };
+        let is_byzantine = self.protocol.capabilities().is_byzantine();
+        registry::Settings {
+            quorum: self.quorum(),
+            is_durable: true,
+            memory_mib_max: pbft.memory_mib_max,
+            clock_skew_max: Duration::from_millis(pbft.clock_skew_max_ms),
+            snapshot_chunk_bytes: if is_byzantine { pbft.piece_bytes_max } else { self.raft.piece_bytes_max },
+            verify: false,
+            fast_reads: false,
+            client_macs: pbft.client_tags,
+            regions: Vec::new(),
+            paxos_alpha: Some(self.alpha()),
+            leader_offset,
+            raft: self.raft.clone(),
+            pbft: pbft::Settings {
+                sign_pre_prepares: pbft.sign_pre_prepares,
+                collect_from: pbft.collect_from,
+                fast_path: pbft.fast_path,
+                request_timeout: pbft.request_timeout,
+                new_view_bytes_max: pbft.new_view_bytes_max,
+                post_quantum: false,
+                sizes: Some(sizes),
+            },
+        }
+    }
+
+    /// The membership of epoch 0 of a group with these members.
+    pub(crate) fn genesis(&self, nodes: NodeSet) -> Membership {
+        self.dealt(self.undealt_genesis(nodes))
+    }
+
+    /// Adds threshold keys, if the protocol needs them.
+    pub(crate) fn dealt(&self, membership: Membership) -> Membership {
+        // The drawn limits make the coins differ between runs.
+        let seed = || Digest::of(format!("{} {:?}", membership.epoch, self.pbft).as_bytes()).0;
+        let dealing =
+            self.protocol.capabilities().dealt_keys.then(|| Dealing::modelled(&membership, &seed()));
+        Membership { dealing, ..membership }
+    }
+
+    /// Like `genesis`, without the cost of dealing.
+    pub(crate) fn undealt_genesis(&self, nodes: NodeSet) -> Membership {
+        if !self.protocol.capabilities().is_byzantine() {
+            return Membership { members: nodes.iter().map(Member::bare).collect(), ..Membership::default() };
+        }
+        Membership {
+            faulty: self.quorum().f() as u8,
+            operator: modelled_key(OPERATOR, 0),
+            members: nodes.iter().map(|id| member(id, 0)).collect(),
+            clients: vec![client(0)],
+            ..Membership::default()
+        }
+    }
+}
+
+/// One simulated node: a real shard that hosts group 1. It dereferences to that group's disk and store.
+pub struct Host {
+    /// The same shard type that a real node runs.
+    pub shard: Shard<Engine>,
+    replica: Replica,
+}
+
+impl Deref for Host {
+    type Target = Replica;
+    fn deref(&self) -> &Replica {
+        &self.replica
+    }
+}
+impl DerefMut for Host {
+    fn deref_mut(&mut self) -> &mut Replica {
+        &mut self.replica
+    }
+}
+impl AsRef<Replica> for Host {
+    fn as_ref(&self) -> &Replica {
+        &self.replica
+    }
+}
+
+/// What applying has brought about for this node's clients.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// An entry has been applied.
+    Applied(Slot),
+    /// A batch of this node's clients took effect.
+    Written {
+        /// The batch's sequence number.
+        sequence: u64,
+        /// The slot at which it was applied.
+        slot: Slot,
+    },
+    /// The core wanted the state's digest.
+    Digested {
+        /// The last slot applied to the digested state.
+        slot: Slot,
+        /// The digest of the state.
+        digest: Digest,
+        /// The snapshot that is to be made.
+        keep: Option<Snapshot>,
+    },
+    /// Reads of this node's clients are answered from the present state.
+    Read {
+        /// The id of the read request.
+        id: u64,
+    },
+}
+
+impl Host {
+    /// A node that has never run.
+    pub fn new(index: usize, common: &Common, now: Instant, seed: u64) -> Host {
+        let replica = Replica::new(index, GROUP_ONE, 0, members(common.nodes));
+        let mut host = Host { shard: empty_shard(index, 0, 0, common), replica };
+        host.start(common, now, seed);
+        host
+    }
+
+    /// A node that comes to a group that has these members above that state.
+    pub fn newcomer(index: usize, common: &Common, now: Instant, of: (Vote, Membership)) -> Host {
+        let mut host = Host::new(index, common, now, 0);
+        host.is_up = false;
+        host.boot = 0;
+        host.joined = Some(of);
+        host.start(common, now, 0);
+        host
+    }
+
+    /// Begins a life with what the disk holds.
+    pub fn start(&mut self, common: &Common, now: Instant, seed: u64) {
+        self.boot += 1;
+        self.shard = empty_shard(self.index, 0, self.boot, common);
+        self.shard.add(GROUP_ONE, self.replica.recover(common, now, seed));
+    }
+
+    /// Returns the node's id, which is its index plus one.
+    pub fn id(&self) -> NodeId {
+        self.replica.id()
+    }
+    /// The protocol core.
+    pub fn engine(&self) -> &Engine {
+        &self.shard.seat(GROUP_ONE).expect("the group is hosted").engine
+    }
+    /// The protocol core, where it is known to be Raft.
+    pub fn raft(&self) -> &Raft {
+        match self.engine() {
+            Engine::Raft(raft) => raft,
+            _ => panic!("the caller knows that it is Raft"),
+        }
+    }
+    /// The protocol core, where it is PBFT.
+    pub fn pbft(&self) -> Option<&Pbft> {
+        if let Engine::Pbft(pbft) = self.engine() { Some(pbft) } else { None }
+    }
+    /// Where it stands, for people.
+    pub fn describe(&self) -> String {
+        self.describe_with(self.engine())
+    }
+}
+
+/// The native client of a simulated group, where there is one.
+pub const CLIENT: NodeId = NodeId(64);
+
+/// The signing keys of a simulated node.
+pub fn keys(node: NodeId, nodes: usize) -> Keyring {
+    Keyring::modelled(node, members(nodes)).with_modelled(OPERATOR).with_modelled(CLIENT)
+}
+
+/// An operator's batch by which these are to be the members, signed with its first key; of two, the one with the higher number is the
+/// later.
+pub fn amendment(options: &pbft::Options, membership: Membership, number: u64) -> Batch {
+    let (cluster, window, checkpoint_every) =
+        (ClusterId::default(), options.window, options.checkpoint_every);
+    let batch = Amendment { cluster, window, checkpoint_every, membership }.batch(number);
+    signed_by(modelled_key(OPERATOR, 0), batch)
+}
+
+/// A batch signed with that key of its origin's.
+pub fn signed_by(key: VerifyingKey, batch: Batch) -> Batch {
+    let me = batch.origin.node;
+    let keys = keys(me, 0).renewed(me, [(me, key)]);
+    Batch { signature: keys.sign(&signed_batch(GROUP_ONE, &batch)), ..batch }
+}
+
+/// A simulated member with its key of that number.
+pub fn member(id: NodeId, generation: u8) -> Member {
+    let signing_key = modelled_key(id, generation);
+    let (peer, client, admin) = Default::default();
+    Member { id, key: PublicKey([id.0; 32]), signing_key, peer, client, admin }
+}
+
+/// The native client with its key of that number.
+pub fn client(generation: u8) -> NativeClient {
+    NativeClient { id: CLIENT, key: PublicKey([CLIENT.0; 32]), signing_key: modelled_key(CLIENT, generation) }
+}
+
+/// What a simulated PBFT replica is made of.
+pub fn pbft_setup(me: NodeId, boot: u64, common: &Common) -> pbft::Setup {
+    let members = members(common.nodes);
+    pbft::Setup {
+        cluster: ClusterId::default(),
+        group: GROUP_ONE,
+        me,
+        members,
+        anchor: pbft::Anchor::default(),
+        state: Default::default(),
+        boot,
+        options: common.pbft.clone(),
+        keys: keys(me, common.nodes),
+    }
+}
+
+/// Ids 1 to `nodes`.
+pub fn members(nodes: usize) -> NodeSet {
+    (1..=nodes as u8).map(NodeId).collect()
+}
+
+/// The initial membership of a Raft group of `nodes` voters.
+pub(crate) fn bare_membership(nodes: usize) -> Membership {
+    Membership { members: members(nodes).iter().map(Member::bare).collect(), ..Membership::default() }
+}
+
+/// A shard that hosts no group yet.
+pub(crate) fn empty_shard(index: usize, lane: u8, boot: u64, common: &Common) -> Shard<Engine> {
+    Shard::new(shard::Options {
+        me: NodeId(index as u8 + 1),
+        members: members(common.nodes),
+        lane,
+        boot,
+        route: common.route,
+        reads: common.reads,
+        guards: common.guards,
+    })
+}

@@ -1,0 +1,256 @@
+//! [`Replica`]: what a simulated node keeps for one group outside its shard: a disk, a state machine, and the queues between them.
+
+use super::disk::{Disk, Snapshot};
+use super::ranges::{self, Brought, Gathered};
+use super::{CLIENT, Common, Effect, pbft_setup};
+use crate::machine::Machine;
+use crate::options::ProtocolName;
+use bytes::Bytes;
+use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Origin, Slot};
+use quorate_core::crypto::sign::OPERATOR;
+use quorate_core::crypto::{ClusterId, Keyring};
+use quorate_core::protocol::bft::EpochCertificate;
+use quorate_core::protocol::pbft::{self, Pbft};
+use quorate_core::protocol::registry::Recovery;
+use quorate_core::protocol::{Engine, Hole, Lead, Startup};
+use quorate_core::wire::hop::{Certified, Decided, SnapshotId};
+use quorate_core::wire::members::Membership;
+use quorate_core::wire::pbft::Vote;
+use quorate_core::wire::sequence::Verdict;
+use std::collections::VecDeque;
+
+/// One group's disk and store on one node.
+pub struct Replica {
+    /// The node's index, from 0.
+    pub index: usize,
+    /// The node's incarnation, which increases with each start.
+    pub boot: u64,
+    /// Whether the node runs and hosts the group.
+    pub is_up: bool,
+    /// The state that survives a crash.
+    pub disk: Disk,
+    /// The state machine that stands in for the store.
+    pub machine: Machine,
+    /// Decided, not yet applied.
+    pub decided: VecDeque<Decided>,
+    pub(crate) group: GroupId,
+    /// For a node that joined a running group: the state that its first epoch begins with, and that epoch's members.
+    pub(crate) joined: Option<(Vote, Membership)>,
+    /// The position of the member that should lead, in a run with several groups.
+    pub(crate) leader_offset: Option<usize>,
+    /// Whether its core has the limits of a real node, and not the small ones that a run needs to reach them.
+    pub(crate) has_node_limits: bool,
+    shard: u8,
+    /// The group's initial members.
+    pub(crate) members: NodeSet,
+    /// The generation of its member id in a Raft group.
+    pub(crate) generation: u32,
+    /// Reads that wait for a slot: the demand's id and the slot.
+    reads: Vec<(u64, Slot)>,
+    /// A leader's snapshot, as far as it has come.
+    staging: Option<(SnapshotId, Vec<u8>)>,
+    /// A certified state, as far as it has come.
+    gathered: Gathered,
+}
+
+impl AsRef<Replica> for Replica {
+    fn as_ref(&self) -> &Replica {
+        self
+    }
+}
+
+impl Replica {
+    /// A replica that has never run.
+    pub(crate) fn new(index: usize, group: GroupId, shard: u8, members: NodeSet) -> Replica {
+        Replica {
+            index,
+            boot: 0,
+            is_up: false,
+            disk: Disk::default(),
+            machine: Machine::default(),
+            decided: VecDeque::new(),
+            group,
+            joined: None,
+            leader_offset: None,
+            has_node_limits: false,
+            shard,
+            members,
+            generation: 0,
+            reads: Vec::new(),
+            staging: None,
+            gathered: Gathered::default(),
+        }
+    }
+
+    /// Restores the state machine from the disk, and returns the core for the shard to host.
+    pub(crate) fn recover(&mut self, common: &Common, now: Instant, seed: u64) -> Engine {
+        assert!(!self.is_up);
+        self.is_up = true;
+        self.machine = self.disk.snapshot().map_or_else(Machine::default, |s| Machine::load(&s.bytes));
+        // The simulator shrinks limits of PBFT that the registry's settings do not reach.
+        let core = match common.protocol {
+            ProtocolName::Pbft => self.recover_pbft(common, now),
+            _ => self.recover_registered(common, now, seed),
+        };
+        let mut engine = core.expect("a simulated disk loses nothing that was acknowledged");
+        self.disk.proofs.iter().for_each(|proof| engine.restore_evidence(proof));
+        engine
+    }
+
+    fn recover_registered(&self, common: &Common, now: Instant, seed: u64) -> Result<Engine, Hole> {
+        let mut settings = common.settings(self.leader_offset);
+        settings.paxos_alpha.take_if(|_| self.has_node_limits);
+        let mut recovery = Recovery::new(common.protocol.kind(), settings);
+        self.disk.records().into_iter().try_for_each(|record| recovery.record(record))?;
+        let (vote, membership) =
+            self.joined.clone().unwrap_or_else(|| (Vote::default(), common.genesis(self.members)));
+        recovery.finish(Startup {
+            cluster: ClusterId::default(),
+            group: self.group,
+            me: self.id(),
+            generation: self.generation,
+            members: self.members,
+            boot: self.boot,
+            now,
+            snapshot: self.machine.id(self.group),
+            snapshot_members: self.machine.members.clone(),
+            snapshot_sessions: self.machine.head().settled,
+            certificates: vec![EpochCertificate::unsigned(vote, membership)],
+            keys: self.keys(),
+            seed: &mut || seed,
+        })
+    }
+
+    fn recover_pbft(&self, common: &Common, now: Instant) -> Result<Engine, Hole> {
+        let setup = self.pbft_setup(common);
+        let mut replay = pbft::Replay::new(&setup.options).with_leader_offset(self.leader_offset);
+        self.disk.records().into_iter().try_for_each(|record| replay.record(record))?;
+        let mark = self.disk.mark();
+        let mut pbft = Pbft::recover(setup, now, (mark.slot, mark.stamp), replay)?;
+        self.machine.head().settled.into_iter().for_each(|(origin, last)| pbft.recall_settled(origin, last));
+        Ok(Engine::Pbft(Box::new(pbft)))
+    }
+
+    fn keys(&self) -> Keyring {
+        Keyring::modelled(self.id(), self.members).with_modelled(OPERATOR).with_modelled(CLIENT)
+    }
+
+    fn pbft_setup(&self, common: &Common) -> pbft::Setup {
+        let (group, members, keys) = (self.group, self.members, self.keys());
+        let mut setup = pbft::Setup { group, members, keys, ..pbft_setup(self.id(), self.boot, common) };
+        if let Some((base, membership)) = &self.joined {
+            setup.anchor = pbft::Anchor { epoch: membership.epoch, base: *base };
+            setup.keys = setup.keys.renewed(setup.me, membership.signing_keys());
+            setup.options.faulty_max = Some(membership.faulty.into());
+            setup.members = membership.nodes();
+        }
+        setup.state = self.machine.members.clone();
+        setup
+    }
+
+    /// Ends a life. Of the records under way `keep` survive.
+    pub fn crash(&mut self, keep: usize) {
+        self.is_up = false;
+        self.disk.crash(keep);
+        self.decided.clear();
+        self.reads.clear();
+        self.staging = None;
+        self.gathered = Gathered::default();
+    }
+
+    /// Returns the node's id, which is its index plus one.
+    pub fn id(&self) -> NodeId {
+        NodeId(self.index as u8 + 1)
+    }
+    /// Names its front in this life.
+    pub fn origin(&self) -> Origin {
+        Origin { node: self.id(), lane: self.shard, boot: self.boot }
+    }
+    /// Where it stands, for people.
+    pub(crate) fn describe_with(&self, engine: &Engine) -> String {
+        let (id, applied) = (self.id(), self.machine.applied);
+        match engine {
+            Engine::Raft(raft) => format!("node {id} applied {applied} {:?}", raft.status()),
+            Engine::Pbft(pbft) => format!(
+                "node {id} applied {applied} {:?} active {} epoch {} stable {} held {:?} {:?}",
+                pbft.standing(),
+                pbft.is_active(),
+                pbft.epoch(),
+                pbft.stable().slot,
+                pbft.held(),
+                pbft.followers()
+            ),
+            _ => format!(
+                "node {id} applied {applied} {:?} epoch {:?} {:?}",
+                engine.standing(),
+                engine.epoch(),
+                engine.followers()
+            ),
+        }
+    }
+
+    /// Applies at most `count` of what is decided.
+    pub fn apply(&mut self, count: usize) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        for _ in 0..count {
+            match self.decided.pop_front() {
+                // A leader's snapshot may have brought it already.
+                Some(Decided::Commit { entry, .. }) if self.machine.applied < entry.slot => {
+                    let verdict = self.machine.apply(&entry);
+                    effects.push(Effect::Applied(entry.slot));
+                    if verdict == Some(Verdict::Applied) && entry.origin == self.origin() {
+                        effects.push(Effect::Written { sequence: entry.sequence, slot: entry.slot });
+                    }
+                }
+                Some(Decided::Read { id, slot, .. }) => self.reads.push((id, slot)),
+                Some(Decided::Digest { slot, keep, .. }) if slot == self.machine.applied => {
+                    let (id, bytes) = (self.machine.id(self.group), self.machine.save());
+                    let digest = ranges::digest(&bytes);
+                    effects.push(Effect::Digested {
+                        slot,
+                        digest,
+                        keep: keep.then_some(Snapshot { id, bytes }),
+                    });
+                }
+                // A state that came whole has gone past it.
+                Some(Decided::Digest { .. }) => (),
+                Some(Decided::Commit { .. } | Decided::Ask { .. } | Decided::Again { .. }) | None => (),
+            }
+            let applied = self.machine.applied;
+            let ready = self.reads.extract_if(.., |(_, slot)| *slot <= applied);
+            effects.extend(ready.map(|(id, _)| Effect::Read { id }));
+        }
+        effects
+    }
+
+    /// Removes the reads that wait for a slot, once the group is dropped and everything decided is applied. Returns their ids.
+    pub(crate) fn abandon_reads(&mut self) -> Vec<u64> {
+        let is_finished = !self.is_up && self.decided.is_empty();
+        self.reads.extract_if(.., |_| is_finished).map(|(id, _)| id).collect()
+    }
+
+    /// A piece of a leader's snapshot: gives back the snapshot when it is whole.
+    pub fn stage(&mut self, id: SnapshotId, offset: u64, total: u64, body: &[u8]) -> Option<Snapshot> {
+        if offset == 0 {
+            self.staging = Some((id, Vec::new()));
+        }
+        let (staged, bytes) = self.staging.as_mut().expect("the first piece came first");
+        assert_eq!((*staged, bytes.len() as u64), (id, offset), "pieces join");
+        bytes.extend_from_slice(body);
+        (bytes.len() as u64 == total).then(|| Snapshot { id, bytes: std::mem::take(bytes).into() })
+    }
+
+    /// A piece of a certified state.
+    pub fn gather(&mut self, id: SnapshotId, piece: (u64, u64, &[u8]), certified: &Certified) -> Brought {
+        let own = self.disk.snapshot().map_or_else(Bytes::new, |snapshot| snapshot.bytes.clone());
+        self.gathered.take(id, piece, certified, &own)
+    }
+
+    /// A leader's snapshot is durable: it becomes the state if it is newer.
+    pub fn install(&mut self, snapshot: &Snapshot) {
+        self.disk.keep_snapshot(snapshot.clone());
+        if self.machine.applied < snapshot.id.slot {
+            self.machine = Machine::load(&snapshot.bytes);
+        }
+    }
+}

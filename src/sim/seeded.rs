@@ -1,0 +1,87 @@
+//! Runs one seed in the world that the options select.
+
+use crate::{Level, Options, Outcome, Violation, World, full, twins, violation};
+#[cfg(feature = "canaries")]
+use quorate_core::base::canary;
+use quorate_core::base::canary::Canary;
+use quorate_core::crypto::threshold;
+use std::time::Duration;
+
+/// One run: what `seed` and `options` stand for, and nothing else.
+///
+/// # Panics
+/// When a canary is asked for in a build without the feature `canaries`.
+pub fn run(seed: u64, options: &Options) -> Result<Outcome, Violation> {
+    catch(seed, options, || match options.level {
+        Level::One if options.twins => a_story_of_twins(seed, options),
+        Level::One => World::run(seed, options),
+        Level::Two => whole_nodes(seed, options),
+    })
+}
+
+/// Whether a seed runs the real threshold arithmetic, which is too slow for every seed.
+pub fn uses_real_pairings(seed: u64) -> bool {
+    seed % 500 == 499
+}
+
+/// The scenario of this number.
+fn a_story_of_twins(number: u64, options: &Options) -> Outcome {
+    let story = twins::Scenario::numbered(number, options.nodes.unwrap_or(twins::NODES)).run();
+    Outcome {
+        transcript: story.transcript,
+        events: story.letters,
+        committed: story.executed,
+        ..Outcome::default()
+    }
+}
+
+/// A run of level 2.
+fn whole_nodes(seed: u64, options: &Options) -> Outcome {
+    outcome_of(&full::World::run_swarm(seed, full::Swarm::of(seed, options), options.events))
+}
+/// What only level 2 counts is left out.
+fn outcome_of(came_to: &full::Outcome) -> Outcome {
+    Outcome {
+        transcript: came_to.transcript,
+        events: came_to.events,
+        simulated: Duration::from_nanos(came_to.simulated),
+        committed: came_to.committed,
+        acknowledged: came_to.acknowledged,
+        reads: came_to.reads,
+        lives: came_to.lives,
+        coverage: came_to.coverage,
+        ..Outcome::default()
+    }
+}
+
+/// The same run; `line` is called with each input and each effect.
+pub fn run_traced(
+    seed: u64,
+    options: &Options,
+    line: impl FnMut(&str) + 'static,
+) -> Result<Outcome, Violation> {
+    catch(seed, options, || match options.level {
+        Level::One => World::run_traced(seed, options, line),
+        Level::Two => {
+            let swarm = full::Swarm::of(seed, options);
+            outcome_of(&full::World::run_traced(seed, swarm, options.events, line))
+        }
+    })
+}
+
+fn catch(seed: u64, options: &Options, play: impl FnOnce() -> Outcome) -> Result<Outcome, Violation> {
+    let play = || if uses_real_pairings(seed) { play() } else { threshold::with_stand_in(play) };
+    violation::catch(|| match options.canary {
+        None => play(),
+        Some(bug) => with(bug, play),
+    })
+}
+
+#[cfg(feature = "canaries")]
+fn with<T>(bug: Canary, body: impl FnOnce() -> T) -> T {
+    canary::with(bug, body)
+}
+#[cfg(not(feature = "canaries"))]
+fn with<T>(bug: Canary, _: impl FnOnce() -> T) -> T {
+    panic!("{}: this build has no canaries", bug.name())
+}

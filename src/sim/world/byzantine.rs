@@ -1,0 +1,156 @@
+//! What an adversary makes of a run: which words leave, and whose.
+
+use super::group::{FIRST, Place};
+use super::node::{id_of, index_of};
+use super::{Event, Siege, World};
+use crate::adversary::{Adversary, Fate, Word};
+use crate::asynchronous::scheduler::Strategy;
+use crate::coverage::Reached;
+use crate::options::{Faults, Options, ProtocolName};
+use crate::violation::hold;
+use quorate_core::base::{NodeId, NodeSet, Prng};
+use quorate_core::protocol::bft::Attack;
+use quorate_core::protocol::{Fault, FaultKind};
+use quorate_core::wire::{Message, pbft};
+use std::time::Duration;
+
+const ACCUSATION: &str = "no-correct-node-is-accused";
+
+impl World {
+    /// From now on somebody sees all messages of group 1. A node that it corrupts stays correct in the other groups.
+    pub(super) fn face(&mut self, adversary: Box<dyn Adversary>) {
+        let group = &mut self.groups[FIRST];
+        group.corrupted = adversary.corrupted();
+        group.checks.corrupt(group.corrupted);
+        group.adversary = Some(adversary);
+    }
+
+    /// The replicas of group 1 of which something is demanded.
+    pub(super) fn correct(&self) -> impl Iterator<Item = Place> + use<> {
+        self.places(FIRST, !(self.groups[FIRST].corrupted.0 >> 1))
+    }
+
+    pub(super) fn is_corrupted(&self, place: Place) -> bool {
+        self.groups[place.group].corrupted.contains(id_of(place.node))
+    }
+
+    /// A correct node accuses another of a misdeed: a liar, or something is wrong with the accuser.
+    pub(super) fn accuse(&mut self, place: Place, Fault { peer, kind, .. }: &Fault) {
+        let is_liar = self.groups[place.group].corrupted.contains(*peer);
+        // Who is in another epoch signs with another key, or is no member yet: that is no lie.
+        let is_of_epochs = matches!(kind, FaultKind::BadSignature | FaultKind::NotMember);
+        if (self.is_amended() || self.is_joint_group(place.group)) && is_of_epochs && !is_liar {
+            return;
+        }
+        hold!(ACCUSATION, is_liar, "node {} accuses {peer} of {kind:?}", place.node + 1);
+        self.accused.insert(*peer);
+        self.saw(Reached::Accused);
+    }
+
+    /// A message leaves its node.
+    pub(super) fn leave(&mut self, place: Place, to: NodeId, mut message: Message) {
+        name_awaited(&mut message);
+        let (from, corrupted) = (id_of(place.node), self.groups[place.group].corrupted);
+        let Some(mut adversary) = self.groups[place.group].adversary.take() else {
+            return self.transmit(place, to, message, None);
+        };
+        let mut words = Vec::new();
+        if corrupted.contains(from) {
+            let wanted = Word { from, to, message, after: Duration::ZERO };
+            adversary.instead(self.now, wanted.clone(), &mut words);
+            let is_lie = !is_as_wanted(&wanted, &words, self.swarm.common.nodes);
+            self.groups[place.group].checks.coverage.saw_times(Reached::Lied, is_lie.into());
+        } else {
+            let mut fate = match corrupted.contains(to) {
+                true => adversary.hears(self.now, from, to, &message),
+                false => Fate::Pass,
+            };
+            self.groups[place.group].checks.coverage.saw_times(Reached::Lied, (fate != Fate::Pass).into());
+            if fate == Fate::Pass {
+                fate = adversary.fate(self.now, from, to, &message);
+            }
+            match fate {
+                Fate::Lose if corrupted.contains(to) => (),
+                Fate::Lose => self.drop_message(place, to),
+                Fate::Pass if adversary.keeps(self.now, from, to, &message) => self.saw(Reached::Held),
+                Fate::Pass => self.transmit(place, to, message, None),
+                Fate::Hold(time) => {
+                    self.saw(Reached::Held);
+                    self.transmit(place, to, message, Some(time));
+                }
+            }
+        }
+        let answers = words.len();
+        adversary.unasked(self.now, &mut words);
+        self.groups[place.group].checks.coverage.saw_times(Reached::Lied, (words.len() - answers) as u64);
+        words.retain(|word| !adversary.keeps(self.now, word.from, word.to, &word.message));
+        self.groups[place.group].adversary = Some(adversary);
+        words.into_iter().for_each(|word| self.say(place.group, word));
+        self.release();
+    }
+
+    /// Sends the messages that the adversary no longer keeps.
+    pub(super) fn release(&mut self) {
+        let Some(adversary) = &mut self.groups[FIRST].adversary else { return };
+        let mut words = Vec::new();
+        if let Some(at) = adversary.release(self.now, &mut words).filter(|_| self.release_at <= self.now) {
+            self.release_at = at;
+            self.plan(at, 0, Event::Release);
+        }
+        for Word { from, to, message, .. } in words {
+            if let Some(place) = self.place(FIRST, index_of(from)) {
+                self.transmit(place, to, message, None);
+            }
+        }
+    }
+
+    /// A corrupted node says something. Among themselves they need no network.
+    fn say(&mut self, group: usize, Word { from, to, message, after }: Word) {
+        assert!(
+            self.groups[group].corrupted.contains(from),
+            "links are authentic: nobody speaks as node {from}"
+        );
+        if from != to {
+            let place = self.place(group, index_of(from)).expect("a corrupted node is a member");
+            self.transmit(place, to, message, Some(after));
+        }
+    }
+}
+
+/// Whose replies the client of every second batch waits for: nobody vouches for that, so it may be anybody's.
+fn name_awaited(message: &mut Message) {
+    let Message::Pbft(pbft::Message::PrePrepare { proposals, .. }) = message else { return };
+    for proposal in proposals.iter_mut().filter(|proposal| proposal.entry.sequence.is_multiple_of(2)) {
+        proposal.awaited = NodeSet(Prng::from_seed(proposal.entry.slot.0).next_u64());
+    }
+}
+
+/// Whether a corrupted node says what its replica wanted to say. Votes that a collector would pass on it tells each of the others itself,
+/// which is no lie.
+fn is_as_wanted(wanted: &Word, words: &[Word], nodes: usize) -> bool {
+    let Message::Pbft(pbft::Message::Ballot(ballot)) = &wanted.message else {
+        return words == std::slice::from_ref(wanted);
+    };
+    let says = |word: &Word| match &word.message {
+        Message::Pbft(pbft::Message::Prepare { view, votes }) => {
+            (ballot.phase, ballot.view, &ballot.votes) == (pbft::Phase::Prepare, *view, votes)
+        }
+        Message::Pbft(pbft::Message::Commit { view, votes }) => {
+            (ballot.phase, ballot.view, &ballot.votes) == (pbft::Phase::Commit, *view, votes)
+        }
+        _ => false,
+    };
+    words.len() == nodes - 1 && words.iter().all(|word| word.after == wanted.after && says(word))
+}
+
+/// A run of four replicas without other faults, in which node 4 plays `attacks` and the scheduler follows `strategy`.
+pub fn run_directed(seed: u64, attacks: &[Attack], strategy: Strategy) -> Siege {
+    let options = Options {
+        protocol: ProtocolName::Honeybadger,
+        nodes: Some(4),
+        faults: Faults::NONE,
+        ..Options::of(6000)
+    };
+    let (corrupted, delay_max) = (NodeSet::from_iter([NodeId(4)]), Duration::from_millis(200));
+    World::run_scheduled(seed, &options, (corrupted, attacks), (strategy, delay_max))
+}

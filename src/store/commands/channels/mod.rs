@@ -1,0 +1,145 @@
+//! `PUBLISH`, and the internal commands that serve subscribers and blocked clients. None of them changes a key.
+//!
+//! A message only becomes an event (`resp::events`), which the host passes to the front ends of its node.
+
+mod waiters;
+
+pub(crate) use quorate_resp::events::{Class, Events};
+
+use super::keys::kind_name;
+use super::reply::Reply;
+use super::state::State;
+use super::types::blob::Value;
+use super::types::streams;
+use super::types::strings::next;
+use crate::error::{CommandError, Outcome};
+use crate::numbers::integer;
+use quorate_core::base::level;
+use quorate_resp::Op;
+use quorate_resp::batch::{Args, Command};
+use quorate_resp::command::Flags;
+use quorate_resp::events::{
+    MESSAGE_BYTES_MAX, PEEK_AWAITED, PEEK_CONTENTION, PEEK_ENTRIES, PEEK_GROUP, PEEK_IDS, RelayHead,
+};
+use quorate_resp::named::Name;
+use quorate_resp::waiting::{
+    CONSUMERS, LIST, NOTICE_HEAD, Notice, SORTED_SET, Status, connection_of, kind, stream_option,
+};
+
+/// Relayed messages are dropped once they are this old, because a replica that catches up relays what is long past.
+const RELAYED_AGE_MS_MAX: u64 = 30_000;
+
+/// PUBLISH channel message [receivers], SPUBLISH channel message [receivers]. The front end adds its count of receivers, so that all
+/// replicas make the same reply.
+pub(crate) fn publish(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (channel, message) = (next(&mut args)?, next(&mut args)?);
+    let receivers = args.next().map_or(Ok(0), integer)?;
+    let message =
+        if state.staged.is_some() { Value::of(message, state.level) } else { Value::Inline(message) };
+    if MESSAGE_BYTES_MAX < message.len() {
+        return Err(CommandError::text(format!(
+            "ERR a message of {} bytes exceeds the limit of {MESSAGE_BYTES_MAX}; store it under a key, and publish the key",
+            message.len()
+        )));
+    }
+    let class = if op == Op::Publish { Class::Message } else { Class::ShardMessage };
+    if state.events.wants(class) {
+        state.events.push(class, channel, message.chunks(&state.table));
+    }
+    reply.integer(receivers);
+    Ok(())
+}
+
+/// RELAY head messages.
+pub(crate) fn relay(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (head, messages) = (next(&mut args)?, next(&mut args)?);
+    let stamp = RelayHead::decode(head).ok_or(CommandError::Syntax)?.stamp;
+    if RelayHead::decode(head) == Some(NOTICE_HEAD)
+        && let Some(notice) = Notice::decode(messages)
+    {
+        waiters::update(state, &notice, b"");
+    }
+    if state.events.wants(Class::Relayed) && state.now.0.saturating_sub(stamp.0) < RELAYED_AGE_MS_MAX {
+        state.events.push(Class::Relayed, head, [messages]);
+    }
+    reply.ok();
+    Ok(())
+}
+
+/// PEEK question subject key...
+pub(crate) fn peek(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (question, subject) = (next(&mut args)?, next(&mut args)?);
+    let last_ids = |keys: Args<'_>| Vec::from_iter(keys.map(|key| streams::last_id(state, key))).join(" ");
+    let is_level_4 = level::METERING <= state.level;
+    match question {
+        PEEK_IDS => reply.simple(&last_ids(args)),
+        PEEK_GROUP => reply.count(args.any(|key| is_ready(state, key, CONSUMERS, subject)).into()),
+        PEEK_ENTRIES if is_level_4 => {
+            match args
+                .clone()
+                .try_fold(false, |any, key| Some(any | streams::has_unread(state, key, subject)?))
+            {
+                Some(has_unread) => reply.simple(&format!("{}{}", u8::from(has_unread), last_ids(args))),
+                None => reply.count(1),
+            }
+        }
+        PEEK_AWAITED if is_level_4 => reply.bulk(&waiters::awaited(state, subject)),
+        PEEK_CONTENTION if is_level_4 => match waiters::contention(state, subject, args) {
+            Some(contention) => reply.bulk(&contention.encode()),
+            None => reply.count(0),
+        },
+        _ => reply.count(args.any(|key| has_type(state, key, subject)).into()),
+    }
+    Ok(())
+}
+
+fn has_type(state: &State, key: &[u8], name: &[u8]) -> bool {
+    state.look(key).is_some_and(|record| kind_name(record.view()).as_bytes() == name)
+}
+
+/// Whether the key would end the wait of a client in this kind of queue. `group` is a consumer's.
+fn is_ready(state: &State, key: &[u8], kind: u64, group: &[u8]) -> bool {
+    match kind {
+        LIST => has_type(state, key, b"list"),
+        SORTED_SET => has_type(state, key, b"zset"),
+        _ => streams::has_unread(state, key, group) != Some(false),
+    }
+}
+
+/// Runs a script or a transaction. As in Redis, an element that it both adds and removes wakes nobody.
+#[inline(never)]
+pub(crate) fn atomically<R>(state: &mut State, run: impl FnOnce(&mut State) -> R) -> R {
+    let start = state.events.position();
+    let result = run(state);
+    state.events.end_atomic(start);
+    result
+}
+
+/// What a reply in RESP3 means for a blocked client.
+pub(crate) fn status_of(reply: &[u8]) -> Status {
+    match reply {
+        b"_\r\n" => Status::Waits,
+        _ if reply.starts_with(b"-WRONGTYPE") => Status::WrongType,
+        _ => Status::Done,
+    }
+}
+
+/// Tells the node of a named command that has run, if it is the attempt of a blocked client.
+pub(crate) fn note_attempt(state: &mut State, name: &Name<'_>, command: &Command<'_>, status: Status) {
+    let op = command.op;
+    if !op.flags().has(Flags::BLOCKING.and(Flags::WRITE)) {
+        return;
+    }
+    let Some(connection) = connection_of(name) else { return };
+    let group = stream_option("GROUP", command.args()).unwrap_or_default();
+    let kind = kind(op, command.args());
+    let mut notice =
+        Notice::of_attempt((connection, status), op, command.args(), |key| is_ready(state, key, kind, group));
+    if status == Status::WrongType && notice.keys.iter().any(|(_, is_ready)| *is_ready) {
+        notice.status = Status::Done;
+    }
+    waiters::update(state, &notice, group);
+    if state.events.wants(Class::Relayed) {
+        state.events.push(Class::Relayed, &NOTICE_HEAD.encode(), [&notice.encode()[..]]);
+    }
+}

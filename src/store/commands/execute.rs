@@ -1,0 +1,241 @@
+//! From a command in a batch to the function that carries it out.
+
+use super::channels::atomically;
+use super::reply::Reply;
+use super::state::State;
+use super::system::acl::scope::metered;
+use super::system::named;
+use super::types::{blob, hashes, model, strings};
+use super::work::{self, Cost};
+use super::{expiry, keys, scan, transaction, upload};
+use crate::error::{CommandError, Outcome};
+use quorate_core::base::level;
+use quorate_core::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
+use quorate_core::machine::Replies;
+use quorate_resp::batch::{Args, Command};
+use quorate_resp::command::Group;
+use quorate_resp::reply::{Version, Writer};
+use quorate_resp::{Op, skip};
+
+/// A read may prepare this much before it notices that its reply has no space left.
+const DISCARDED_REPLY_WORK: u64 = 16 << 10;
+
+/// Carries a command out. With `replies` its own is appended there.
+pub(crate) fn execute(state: &mut State, command: &Command<'_>, mut replies: Option<&mut Replies>) {
+    match command.op {
+        Op::Staged => return upload::run(state, command, replies),
+        Op::Exec => atomically(state, |state| transaction::exec(state, command, replies.as_deref_mut())),
+        Op::Once => named::once(state, command, replies.as_deref_mut()),
+        Op::Deferred => super::system::deferred::run(state, command, replies.as_deref_mut()),
+        _ => answer_counted(state, command, replies.as_deref_mut(), None),
+    }
+    if let Some(replies) = replies {
+        replies.ends.push(replies.bytes.len() as u32);
+    }
+}
+
+/// Like `answer`, within the work limit. A step of a transaction has `step_limit`, the bytes that are left for its reply.
+#[inline(always)]
+pub(crate) fn answer_counted(
+    state: &mut State,
+    command: &Command<'_>,
+    replies: Option<&mut Replies>,
+    step_limit: Option<usize>,
+) {
+    let limit = step_limit.unwrap_or(REPLY_BYTES_MAX);
+    match Cost::of(command.op) {
+        // An eventual group keeps tombstones, which any command may have to pass over.
+        Cost::Proportional | Cost::Delegated if state.crdt.is_none() => {
+            answer(state, command, replies, limit)
+        }
+        _ if command.op.is_read() => answer_read(state, command, replies, limit),
+        _ => answer_write(state, command, replies, limit, step_limit.is_some()),
+    }
+}
+
+/// Replicas that owe no reply skip a read, so its work must not reach `State::work`.
+#[inline(never)]
+fn answer_read(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies>, limit: usize) {
+    let Some(replies) = replies else { return };
+    let before = replies.spent;
+    state.measured.set(0);
+    answer(state, command, Some(replies), limit);
+    if level::METERING <= state.level {
+        replies.spent = replies.spent.max(before + state.measured.take() as usize);
+    }
+}
+
+#[inline(never)]
+fn answer_write(
+    state: &mut State,
+    command: &Command<'_>,
+    replies: Option<&mut Replies>,
+    limit: usize,
+    is_step: bool,
+) {
+    let before = state.work;
+    match work::begin(state, command, is_step) {
+        Ok(()) => answer(state, command, replies, limit),
+        Err(error) => replies.into_iter().for_each(|replies| write_error(replies, &error)),
+    }
+    work::end(state, command.op, before);
+}
+
+/// Runs a command other than EXEC and appends a reply of at most `limit` bytes, or an error, to `replies.bytes`.
+fn answer(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies>, limit: usize) {
+    let Some(replies) = replies else {
+        let _refused_everywhere_alike = run(state, command, &mut Reply::nowhere());
+        return;
+    };
+    let (start, is_read) = (replies.bytes.len(), command.op.is_read());
+    if is_read && BATCH_REPLIES_MAX <= replies.spent {
+        return write_error(replies, &CommandError::RepliesTooLong { limit: BATCH_REPLIES_MAX });
+    }
+    let mut reply = Reply::to(&mut replies.bytes, replies.spent, limit, Version::of_flags(command.flags));
+    reply.group = (level::GROUPS <= state.level).then_some(state.group);
+    let outcome = run(state, command, &mut reply).and_then(|()| reply.whole(is_read));
+    replies.spent += reply.spent;
+    if let Err(error) = outcome {
+        if is_read && reply.is_too_long() {
+            state.measure(DISCARDED_REPLY_WORK);
+        }
+        // A command that fails has written nothing, one whose reply is too long a part of it.
+        replies.bytes.truncate(start);
+        write_error(replies, &error);
+    }
+}
+
+/// Replies with an error.
+pub(crate) fn refuse(replies: &mut Replies, error: &CommandError) {
+    write_error(replies, error);
+    replies.ends.push(replies.bytes.len() as u32);
+}
+
+/// An error has the same bytes in RESP2 and RESP3.
+pub(crate) fn write_error(replies: &mut Replies, error: &CommandError) {
+    Writer::new(&mut replies.bytes, Version::Resp2).error(&error.to_string());
+}
+
+fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let op = command.op;
+    if !op.accepts(command.argument_count()) {
+        return Err(wrong_arity(state, command));
+    }
+    state.routing.admit(command)?;
+    named::records::admit(state, command)?;
+    blob::admit(state, command)?;
+    if state.access.scope.is_some() {
+        super::system::quota::admit(state, command)?;
+    }
+    if state.is_full_for(command) {
+        return Err(CommandError::OutOfMemory);
+    }
+    if state.crdt.is_some() {
+        return super::types::crdt::run(state, command, reply, dispatch);
+    }
+    if state.search.is_charged {
+        return super::search::run_charged(state, command, reply, dispatch);
+    }
+    dispatch(state, command, reply)
+}
+
+#[cold]
+fn wrong_arity(state: &State, command: &Command<'_>) -> CommandError {
+    match level::METERING <= state.level && skip::is_replacement(command) {
+        true => CommandError::text(skip::SKIPPED),
+        false => CommandError::Arity(command.op.name().to_ascii_lowercase()),
+    }
+}
+
+/// Runs a command that has been admitted.
+#[inline(always)]
+fn dispatch(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outcome {
+    use Op::*;
+    let (op, args) = (command.op, command.args());
+    match op {
+        Get => strings::get(state, args, reply),
+        Set => strings::set(state, args, reply),
+        Append => strings::append(state, args, reply),
+        Strlen => strings::strlen(state, args, reply),
+        Getrange => strings::getrange(state, args, reply),
+        Setrange => strings::setrange(state, args, reply),
+        Getdel => strings::getdel(state, args, reply),
+        Getex => strings::getex(state, args, reply),
+        Mget => strings::mget(state, args, reply),
+        Mset => strings::mset(state, args, reply),
+        Msetnx => strings::msetnx(state, args, reply),
+        Incr | Incrby | Decr | Decrby => strings::increment(state, op, args, reply),
+        Del | Unlink => keys::del(state, args, reply),
+        Exists | Touch => keys::exists(state, args, reply),
+        Type => keys::kind(state, args, reply),
+        Expire | Pexpire | Expireat | Pexpireat => expiry::expire(state, op, args, reply),
+        Ttl | Pttl | Expiretime | Pexpiretime => expiry::ttl(state, op, args, reply),
+        Persist => expiry::persist(state, args, reply),
+        Scan => metered(state, op, reply, |state, reply| scan::scan(state, args, reply)),
+        Randomkey => metered(state, op, reply, keys::randomkey),
+        Dbsize => keys::dbsize(state, reply),
+        Flushall | Flushdb => keys::flushall(state, args, reply),
+        Hset | Hmset => hashes::hset(state, op, args, reply),
+        Hsetnx => hashes::hsetnx(state, args, reply),
+        Hget => hashes::hget(state, args, reply),
+        Hmget => hashes::hmget(state, args, reply),
+        Hgetall | Hkeys | Hvals => hashes::all(state, op, args, reply),
+        Hdel => hashes::hdel(state, args, reply),
+        Hexists => hashes::hexists(state, args, reply),
+        Hlen => hashes::hlen(state, args, reply),
+        Hincrby => hashes::hincrby(state, args, reply),
+        Hrandfield => hashes::hrandfield(state, args, reply),
+        Hscan => scan::hscan(state, args, reply),
+        Setex | Psetex => strings::setex(state, op, args, reply),
+        Setnx => strings::msetnx(state, args, reply),
+        Getset => strings::getset(state, args, reply),
+        Incrbyfloat => strings::incrbyfloat(state, args, reply),
+        Keys => metered(state, op, reply, |state, reply| scan::keys(state, args, reply)),
+        Rename | Renamenx => keys::rename(state, op, args, reply),
+        Copy => keys::copy(state, args, reply),
+        Hstrlen => hashes::hstrlen(state, args, reply),
+        Hincrbyfloat => hashes::hincrbyfloat(state, args, reply),
+        Watch => transaction::watch(state, args, reply),
+        Stage => upload::stage(state, args, reply),
+        Fetch => blob::fetch(state, args, reply),
+        Hold => blob::collect::hold(state, args, reply),
+        _ => run_rare(state, op, args, reply),
+    }
+}
+
+#[inline(never)]
+fn run_rare(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    match op {
+        Op::Keyversion => super::system::deferred::keyversion(state, args, reply),
+        Op::Peek => super::channels::peek(state, args, reply),
+        Op::Relay => super::channels::relay(state, args, reply),
+        Op::Users => super::system::acl::read(state, args, reply),
+        Op::SetAcl => super::system::acl::change(state, args, reply),
+        // The callers handle these, and a transaction cannot contain them.
+        Op::Exec | Op::Once | Op::Staged | Op::Scope => Err(CommandError::Syntax),
+        _ => run_group(state, op, args, reply),
+    }
+}
+
+/// Runs a command of a type whose module dispatches its own commands.
+fn run_group(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    reply.counts_looks = op.is_read() || state.level < level::METERING;
+    match op.group() {
+        _ if matches!(op, Op::ConflictList | Op::ConflictResolve) => {
+            super::types::crdt::conflicts(state, op, args, reply)
+        }
+        Group::Model if op < Op::VersionPublish => model::run(state, op, args, reply),
+        Group::Model => super::types::versions::run(state, op, args, reply),
+        Group::List => super::types::lists::run(state, op, args, reply),
+        Group::Set => super::types::sets::run(state, op, args, reply),
+        Group::SortedSet => super::types::sorted_sets::run(state, op, args, reply),
+        Group::Transactions => Err(CommandError::Syntax),
+        Group::Stream => super::types::streams::run(state, op, args, reply),
+        Group::Pubsub => super::channels::publish(state, op, args, reply),
+        Group::Connection | Group::Cluster => Err(CommandError::Syntax),
+        Group::Search => metered(state, op, reply, |state, reply| super::search::run(state, op, args, reply)),
+        Group::Generic | Group::String | Group::Hash | Group::Server => Err(CommandError::Syntax),
+        Group::Scripting => atomically(state, |state| super::scripts::run(state, op, args, reply)),
+        Group::Json => super::types::json::run(state, op, args, reply),
+    }
+}

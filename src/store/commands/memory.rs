@@ -1,0 +1,51 @@
+//! [`Limit`]: a group's memory limit or a user's quota, with what counts against it.
+//!
+//! From feature level 4 on, a model reserves the memory of its future rounds, so that other keys cannot stop its training. Commands that
+//! Redis allows in a full store may pass the limit by a margin. Changing these rules needs a new feature level.
+
+use super::state::State;
+use crate::error::{CommandError, Outcome};
+use crate::table::timers::Reservation;
+use quorate_core::base::level;
+
+/// The margin is a quarter of the limit, and this many bytes more.
+const MARGIN_BYTES: u64 = 16 << 20;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Limit {
+    pub bytes: u64,
+    pub used: u64,
+    pub reserved: Reservation,
+}
+
+impl Limit {
+    /// Not if the limit was lowered, or the models are older than feature level 4. Nothing is reserved then, or no key could be written.
+    #[inline]
+    pub fn covers_models(self) -> bool {
+        self.reserved.total <= self.bytes
+    }
+    /// The limit with its margin.
+    pub fn ceiling(self) -> u64 {
+        self.bytes.saturating_add(self.bytes / 4 + MARGIN_BYTES)
+    }
+    /// The bytes that commands may add at a feature level.
+    #[inline]
+    pub fn free(self, level: u64) -> u64 {
+        let free = self.bytes.saturating_sub(self.used);
+        let reserves = 0 < self.reserved.unused && level::METERING <= level && self.covers_models();
+        if reserves { free.saturating_sub(self.reserved.unused) } else { free }
+    }
+}
+
+/// Admits a command that runs in a full store although it may add `growth` bytes.
+pub(crate) fn admit_within_margin(state: &State, growth: u64) -> Outcome {
+    if growth == 0 || state.memory_max == 0 || state.level < level::METERING {
+        return Ok(());
+    }
+    // Uploads have an allowance of their own, and end by themselves.
+    let used = |limit: Limit| limit.used.saturating_sub(state.table.blobs().staged_bytes());
+    match state.find_limit(|limit| limit.ceiling() < used(limit) + growth) {
+        Some(_) => Err(CommandError::OutOfMemory),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,185 @@
+//! Where a command's reply goes: to a client, or nowhere on replicas that owe none.
+
+use crate::error::{CommandError, Outcome};
+use quorate_core::base::GroupId;
+use quorate_core::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
+use quorate_resp::blob::{Reference, Window};
+use quorate_resp::reply::{Version, Writer};
+
+/// A reply in the making. On a replica that is not the origin of the batch every method returns at once.
+pub(crate) struct Reply<'a> {
+    writer: Option<Writer<'a>>,
+    /// Bytes that may still be written.
+    room: usize,
+    /// What making it takes: bytes written, and what was looked at for them.
+    pub spent: usize,
+    /// Without the batch's other replies there would be more.
+    crowded: bool,
+    too_long: bool,
+    /// Whether `looked_at` counts. From feature level 4 on, a write is charged to its entry instead.
+    pub counts_looks: bool,
+    /// The group that has the chunks of large values. `None` below feature level 3, which has no such values.
+    pub group: Option<GroupId>,
+}
+
+/// A reply of so few bytes (a number, `OK`, nil) is always made: only what is read can be long.
+const SMALL_BYTES: usize = 64;
+/// Looking at a record or field counts as so many bytes: it takes as long as writing them, or somewhat longer.
+const LOOK_BYTES: usize = 32;
+
+impl<'a> Reply<'a> {
+    /// Writes behind what `out` holds. The batch's replies before it took `spent`. It may have `limit` bytes.
+    pub fn to(out: &'a mut Vec<u8>, spent: usize, limit: usize, version: Version) -> Reply<'a> {
+        let left = BATCH_REPLIES_MAX.saturating_sub(spent).max(SMALL_BYTES);
+        let limit = limit.max(SMALL_BYTES);
+        let (room, crowded) = (left.min(limit), left < limit);
+        Reply {
+            writer: Some(Writer::new(out, version)),
+            room,
+            spent: 0,
+            crowded,
+            too_long: false,
+            counts_looks: true,
+            group: None,
+        }
+    }
+    /// Writes nothing.
+    pub fn nowhere() -> Reply<'a> {
+        Reply {
+            writer: None,
+            room: REPLY_BYTES_MAX,
+            spent: 0,
+            crowded: false,
+            too_long: false,
+            counts_looks: true,
+            group: None,
+        }
+    }
+    /// An error where the reply is incomplete and must be taken back: it was too long for itself, or for its batch. A command that has
+    /// changed something is never told that it has not.
+    pub fn whole(&self, is_read: bool) -> Outcome {
+        match (self.too_long, is_read, self.crowded) {
+            (false, ..) => Ok(()),
+            (true, true, false) => Err(CommandError::ReplyTooLong { limit: REPLY_BYTES_MAX }),
+            (true, true, true) => Err(CommandError::RepliesTooLong { limit: BATCH_REPLIES_MAX }),
+            (true, false, false) => Err(CommandError::ReplyLost { limit: REPLY_BYTES_MAX }),
+            (true, false, true) => Err(CommandError::ReplyLost { limit: BATCH_REPLIES_MAX }),
+        }
+    }
+    /// Whether the reply has passed its limit, so that writing more is useless.
+    pub fn is_too_long(&self) -> bool {
+        self.too_long
+    }
+    /// So many records or fields were looked at, whether they are part of the reply or not.
+    pub fn looked_at(&mut self, count: usize) {
+        if self.counts_looks {
+            self.spent += count * LOOK_BYTES;
+        }
+    }
+
+    /// Writes items for as long as that is of use.
+    pub fn each<T>(&mut self, mut items: impl Iterator<Item = T>, mut write: impl FnMut(&mut Self, T)) {
+        while self.is_wanted()
+            && !self.too_long
+            && let Some(item) = items.next()
+        {
+            write(self, item);
+        }
+    }
+
+    pub fn ok(&mut self) {
+        self.write(8, |w| w.ok());
+    }
+    pub fn simple(&mut self, text: &str) {
+        self.write(text.len() + 3, |w| w.simple(text));
+    }
+    pub fn integer(&mut self, number: i64) {
+        self.write(24, |w| w.integer(number));
+    }
+    pub fn count(&mut self, number: usize) {
+        self.integer(number as i64);
+    }
+    pub fn bulk(&mut self, bytes: &[u8]) {
+        self.write(bytes.len() + 24, |w| w.bulk(bytes));
+    }
+    pub fn null(&mut self) {
+        self.write(8, |w| w.null());
+    }
+    /// One string of these pieces. `kind` is its RESP type.
+    pub fn joined(&mut self, kind: char, pieces: &[&[u8]]) {
+        let len: usize = pieces.iter().map(|piece| piece.len()).sum();
+        self.write(len + 24, |w| {
+            w.raw(format!("{kind}{len}\r\n").as_bytes());
+            pieces.iter().for_each(|piece| w.raw(piece));
+            w.raw(b"\r\n");
+        });
+    }
+    /// A stored string or field value. The client gets a bulk string; the front end fetches the bytes of a large one.
+    #[inline]
+    pub fn value(&mut self, stored: &[u8]) {
+        match Reference::parse(stored).filter(|_| self.group.is_some()) {
+            Some(_) if self.too_long => {}
+            Some(reference) => self.large(reference.whole()),
+            None => self.bulk(stored),
+        }
+    }
+    /// A part of a large value.
+    #[cold]
+    pub fn large(&mut self, window: Window<'_>) {
+        if let Some(group) = self.group {
+            let reply = window.reply(group);
+            self.write(reply.len(), |w| w.raw(&reply));
+        }
+    }
+    pub fn value_or_null(&mut self, stored: Option<&[u8]>) {
+        match stored {
+            Some(stored) => self.value(stored),
+            None => self.null(),
+        }
+    }
+    pub fn array(&mut self, len: usize) {
+        self.write(24, |w| w.array(len));
+    }
+    pub fn map(&mut self, pairs: usize) {
+        self.write(24, |w| w.map(pairs));
+    }
+    pub fn set(&mut self, len: usize) {
+        self.write(24, |w| w.set(len));
+    }
+    pub fn null_array(&mut self) {
+        self.write(8, |w| w.null_array());
+    }
+    pub fn boolean(&mut self, value: bool) {
+        self.write(8, |w| w.boolean(value));
+    }
+    pub fn bulk_integer(&mut self, number: i64) {
+        self.write(32, |w| w.bulk_integer(number));
+    }
+    /// A double in RESP3, and its text in RESP2.
+    pub fn double(&mut self, number: f64) {
+        self.write(40, |w| w.double(number));
+    }
+    /// An error as an element of the reply.
+    pub fn error(&mut self, text: &str) {
+        self.write(text.len() + 3, |w| w.error(text));
+    }
+    /// Whether anyone gets the reply. A command's effect must not depend on this.
+    pub fn is_wanted(&self) -> bool {
+        self.writer.is_some()
+    }
+    pub fn is_resp3(&self) -> bool {
+        self.writer.as_ref().is_some_and(Writer::is_resp3)
+    }
+
+    fn write(&mut self, bytes_max: usize, write: impl FnOnce(&mut Writer<'a>)) {
+        let Some(writer) = &mut self.writer else { return };
+        match self.room.checked_sub(bytes_max) {
+            Some(room) => {
+                self.room = room;
+                self.spent += bytes_max;
+                write(writer);
+            }
+            None => (self.room, self.too_long) = (0, true),
+        }
+    }
+}

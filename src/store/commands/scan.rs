@@ -1,0 +1,206 @@
+//! KEYS, and SCAN, HSCAN, SSCAN and ZSCAN with cursors that survive changes.
+//!
+//! Redis's promise: what is there from the first call to the last is returned at least once. A key never leaves its bucket, so a
+//! bucket's number keeps it for SCAN. In a collection the cursor is the hash of the next member.
+//!
+//! For HSCAN of a large hash that is not yet a collection, the cursor falls from the number of fields to 0: a removal moves a
+//! field downwards only, so what has not been returned stays below the cursor (`fields` says how removal moves).
+
+use super::keys::kind_name;
+use super::reply::Reply;
+use super::state::State;
+use super::system::acl::scope::is_listed;
+use super::types::hashes::{self, Hash};
+use super::types::sorted_sets::score;
+use super::types::strings::next;
+use crate::error::{CommandError, Outcome};
+use crate::numbers::{DIGITS_MAX, decimal, integer};
+use crate::table::collection::{Entry, Key, Tree, Type};
+use crate::table::fields::{Field, ORDERED_MAX};
+use crate::table::in_order;
+use crate::table::record::Record;
+use quorate_core::base::level;
+use quorate_resp::batch::Args;
+use quorate_resp::glob::Pattern;
+use quorate_resp::reply::double_text;
+
+/// Marks the cursor of a collection. A scan that began before its hash became a collection starts again.
+const PAGED: u64 = 1 << Key::HASH_BITS;
+
+struct Options<'a> {
+    pattern: Option<Pattern<'a>>,
+    count: usize,
+    kind: Option<&'a [u8]>,
+    values: bool,
+}
+
+impl<'a> Options<'a> {
+    fn new() -> Options<'a> {
+        Options { pattern: None, count: 10, kind: None, values: true }
+    }
+    fn parse(mut args: Args<'a>, of_keys: bool, level: u64) -> Result<Options<'a>, CommandError> {
+        let mut options = Options::new();
+        while let Some(option) = args.next() {
+            if level::TRANSACTIONS <= level && option.eq_ignore_ascii_case(b"NOVALUES") {
+                if of_keys {
+                    return Err(CommandError::NoValuesInScan);
+                }
+                options.values = false;
+                continue;
+            }
+            let value = next(&mut args)?;
+            match () {
+                _ if option.eq_ignore_ascii_case(b"MATCH") => {
+                    options.pattern = Some(value).filter(|p| *p != b"*").map(Pattern::new);
+                }
+                _ if option.eq_ignore_ascii_case(b"COUNT") => match integer(value)? {
+                    count if count < 1 => return Err(CommandError::Syntax),
+                    count => options.count = count as usize,
+                },
+                _ if option.eq_ignore_ascii_case(b"TYPE") && of_keys => options.kind = Some(value),
+                _ => return Err(CommandError::Syntax),
+            }
+        }
+        Ok(options)
+    }
+    fn matches(&self, name: &[u8]) -> bool {
+        self.pattern.as_ref().is_none_or(|pattern| pattern.matches(name))
+    }
+    /// What was looked at for a reply; an error if comparing took too long.
+    fn charge(&self, looked_at: usize, reply: &mut Reply<'_>) -> Outcome {
+        reply.looked_at(looked_at);
+        reply.spent += self.pattern.as_ref().map_or(0, Pattern::steps);
+        match &self.pattern {
+            Some(pattern) if pattern.is_too_costly() => Err(CommandError::Pattern),
+            _ => Ok(()),
+        }
+    }
+    fn wants(&self, record: &Record) -> bool {
+        let of_kind = |kind: &[u8]| kind.eq_ignore_ascii_case(kind_name(record.view()).as_bytes());
+        self.matches(record.key()) && self.kind.is_none_or(of_kind)
+    }
+}
+
+fn parse_cursor(text: &[u8]) -> Result<usize, CommandError> {
+    let digits = std::str::from_utf8(text).ok().filter(|t| t.bytes().all(|b| b.is_ascii_digit()));
+    digits.and_then(|d| d.parse::<u64>().ok()).map(|c| c as usize).ok_or(CommandError::Cursor)
+}
+
+fn head(reply: &mut Reply<'_>, cursor: usize, len: usize) {
+    reply.array(2);
+    reply.bulk(decimal(cursor as i64, &mut [0; DIGITS_MAX]));
+    reply.array(len);
+}
+
+/// SCAN cursor [MATCH pattern] [COUNT n] [TYPE type].
+pub(crate) fn scan(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let start = parse_cursor(next(&mut args)?)?;
+    let options = Options::parse(args, true, state.level)?;
+    let buckets = state.table.buckets();
+    let (mut visited, mut end) = (0, start.min(buckets.len()));
+    while end < buckets.len() && visited < options.count {
+        visited += buckets[end].len();
+        end += 1;
+    }
+    let records = buckets[start.min(end)..end].iter().flat_map(in_order);
+    let found: Vec<_> = records.filter(|r| is_listed(state, r) && options.wants(r)).collect();
+    // Most of a small store's buckets are empty, and take less time. The charge must not depend on whether they are allocated.
+    let passed = if buckets.is_empty() { state.table.bucket_count() } else { end };
+    options.charge(visited + passed.saturating_sub(start) / 32, reply)?;
+    head(reply, if end < buckets.len() { end } else { 0 }, found.len());
+    found.iter().for_each(|record| reply.bulk(record.key()));
+    Ok(())
+}
+
+/// KEYS pattern, in the order of SCAN.
+pub(crate) fn keys(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let pattern = Some(next(&mut args)?).filter(|pattern| *pattern != b"*").map(Pattern::new);
+    let options = Options { pattern, ..Options::new() };
+    // Sorted before they are matched: whether a pattern runs out of steps depends on the order.
+    let records = state.table.used().flat_map(in_order);
+    let found: Vec<_> = records.filter(|r| is_listed(state, r) && options.wants(r)).collect();
+    // `used` can hold emptied buckets. Their number differs after a snapshot load, so all buckets are charged, as in SCAN.
+    options.charge(state.table.len() + state.table.bucket_count() / 32, reply)?;
+    reply.array(found.len());
+    found.iter().for_each(|record| reply.bulk(record.key()));
+    Ok(())
+}
+
+/// HSCAN key cursor [MATCH pattern] [COUNT n] [NOVALUES].
+pub(crate) fn hscan(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let key = next(&mut args)?;
+    let cursor = parse_cursor(next(&mut args)?)?;
+    let Some(hash) = hashes::read(state, key)? else {
+        head(reply, 0, 0);
+        return Ok(());
+    };
+    let options = Options::parse(args, false, state.level)?;
+    let items = match hash {
+        Hash::Fields(_, fields) => fields.items(),
+        Hash::Paged(tree) => return entries(tree, Type::Hash, cursor, &options, reply),
+    };
+    let (low, high) = if items.len() <= ORDERED_MAX {
+        (0, items.len())
+    } else {
+        let high = if cursor == 0 { items.len() } else { cursor.min(items.len()) };
+        (high.saturating_sub(options.count), high)
+    };
+    let found: Vec<&Field> = items[low..high].iter().filter(|f| options.matches(Field::name(f))).collect();
+    options.charge(high - low, reply)?;
+    head(reply, low, (1 + usize::from(options.values)) * found.len());
+    for field in found {
+        reply.bulk(field.name());
+        if options.values {
+            reply.value(field.value());
+        }
+    }
+    Ok(())
+}
+
+/// SSCAN or ZSCAN key cursor [MATCH pattern] [COUNT n].
+pub(crate) fn members(state: &State, kind: Type, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let key = next(&mut args)?;
+    let cursor = parse_cursor(next(&mut args)?)?;
+    let Some(collection) = super::types::collection::read(state, key, kind)? else {
+        head(reply, 0, 0);
+        return Ok(());
+    };
+    let options = Options::parse(args, false, state.level)?;
+    if !options.values {
+        return Err(CommandError::NoValuesInScan);
+    }
+    entries(collection.tree(0), kind, cursor, &Options { values: kind != Type::Set, ..options }, reply)
+}
+
+/// One step through a tree of hashed keys. As in Redis, one step covers a small collection.
+fn entries(
+    tree: Tree<'_>,
+    kind: Type,
+    cursor: usize,
+    options: &Options<'_>,
+    reply: &mut Reply<'_>,
+) -> Outcome {
+    let start = tree.rank(Key::new((cursor as u64).saturating_sub(PAGED), &[]));
+    let count = if tree.len() <= ORDERED_MAX { usize::MAX } else { options.count };
+    let (mut found, mut visited, mut last, mut cursor) = (Vec::<Entry<'_>>::new(), 0, 0, 0);
+    for entry in tree.range(start..usize::MAX) {
+        // A cursor cannot point between equal hashes.
+        if count <= visited && entry.key.order != last {
+            cursor = PAGED | entry.key.order;
+            break;
+        }
+        (visited, last) = (visited + 1, entry.key.order);
+        found.extend(Some(entry).filter(|entry| options.matches(entry.key.name)));
+    }
+    options.charge(visited, reply)?;
+    head(reply, cursor as usize, (1 + usize::from(options.values)) * found.len());
+    for entry in found {
+        reply.bulk(entry.key.name);
+        match kind {
+            Type::SortedSet => reply.bulk(double_text(score::decode(entry.value)).as_bytes()),
+            _ if options.values => reply.value(entry.value),
+            _ => {}
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,79 @@
+//! The loaded scripts of a group: one hidden record of `Kind::Script`, with a field for each script.
+//!
+//! ```text
+//! SHA-1 in hexadecimal -> is pinned u8 · log time u64, big endian · text
+//! ```
+//! `SCRIPT LOAD` pins a script. Those that only `EVAL` has loaded are evicted, the oldest first.
+
+use crate::commands::state::State;
+use crate::error::{CommandError, Outcome};
+use crate::table::chunks::PREFIX;
+use crate::table::fields::Fields;
+use crate::table::record::Kind;
+use quorate_core::base::level;
+use quorate_core::limits::MIB;
+
+/// Changing these numbers needs a new feature level.
+pub(super) const SCRIPTS_MAX: usize = 2048;
+const BYTES_MAX: usize = 4 * MIB;
+const HEAD_BYTES: usize = 9;
+
+/// The key of the record.
+pub(crate) fn key() -> Vec<u8> {
+    [&PREFIX[..], b"lua"].concat()
+}
+
+fn fields(state: &State) -> Option<&Fields> {
+    state.look_object(&key(), Kind::Script).ok().flatten()
+}
+
+fn stored<'s>(state: &'s State, sha: &str) -> Option<&'s [u8]> {
+    fields(state)?.get(state.table.field_mark(sha.as_bytes()), sha.as_bytes())
+}
+
+pub(super) fn get<'s>(state: &'s State, sha: &str) -> Option<&'s [u8]> {
+    stored(state, sha)?.get(HEAD_BYTES..)
+}
+
+fn is_pinned(value: &[u8]) -> bool {
+    value.first() == Some(&1)
+}
+
+/// Adds a script that has been checked.
+pub(super) fn put(state: &mut State, sha: &str, text: &[u8], pins: bool) -> Outcome {
+    if stored(state, sha).is_some_and(|value| is_pinned(value) || !pins) {
+        return Ok(());
+    }
+    let value = [&[u8::from(pins)][..], &state.now.0.to_be_bytes(), text].concat();
+    // A client may have to load the script that frees memory. `BYTES_MAX` bounds the growth.
+    let is_exempt = pins && level::METERING <= state.level;
+    if !is_exempt && state.memory_max != 0 && state.is_full_by(value.len() as u64) {
+        return Err(CommandError::OutOfMemory);
+    }
+    let others =
+        fields(state).map_or(&[][..], Fields::items).iter().filter(|field| field.name() != sha.as_bytes());
+    let mut count = others.clone().count() + 1;
+    let mut bytes = others.clone().map(|field| field.value().len()).sum::<usize>() + value.len();
+    let mut candidates: Vec<_> = others.filter(|field| !is_pinned(field.value())).collect();
+    let mut evicted = Vec::new();
+    while SCRIPTS_MAX < count || BYTES_MAX < bytes {
+        let age = |at: &usize| (candidates[*at].value().get(..HEAD_BYTES), candidates[*at].name());
+        let Some(oldest) = (0..candidates.len()).min_by_key(age) else {
+            return Err(CommandError::text(format!(
+                "ERR the loaded scripts would exceed {SCRIPTS_MAX} scripts or {BYTES_MAX} bytes; send SCRIPT FLUSH, \
+                 and pass varying data in ARGV"
+            )));
+        };
+        let field = candidates.swap_remove(oldest);
+        (count, bytes) = (count - 1, bytes - field.value().len());
+        evicted.push(field.name().to_vec());
+    }
+    let key = key();
+    // Below feature level 3 a client could have used this key.
+    if state.look_object(&key, Kind::Script).is_err() {
+        state.remove(&key);
+    }
+    state.put_object_field(&key, Kind::Script, sha.as_bytes(), &value);
+    evicted.iter().for_each(|name| state.remove_object_field(&key, name));
+    Ok(())
+}

@@ -1,0 +1,183 @@
+//! [`Host`]: runs the commands that a script calls.
+
+use super::budget::STEP_BYTES;
+use super::memory::with_overdraft;
+use super::source;
+use crate::commands::execute::execute;
+use crate::commands::state::State;
+use crate::commands::system::acl::scope;
+use crate::commands::types::blob::{Builder, collect};
+use crate::error::CommandError;
+use crate::table::collection::pages;
+use quorate_core::base::{GroupId, level};
+use quorate_core::catalog::{Class, SLOTS, key_slot};
+use quorate_core::limits::BULK_BYTES_MAX;
+use quorate_core::machine::Replies;
+use quorate_resp::batch::{Reader, write};
+use quorate_resp::blob::{RESERVED_VALUE, is_reference, mark_values};
+use quorate_resp::command::{Flags, Kind, Local, keys};
+use quorate_resp::reply::{Version, Writer};
+use quorate_resp::{Op, table};
+use std::borrow::Cow;
+use std::ops::RangeInclusive;
+
+/// A command costs this much, beside its bytes.
+const CALL_STEPS: usize = 100;
+/// This much of a command's work (`work`) is a step.
+const STEP_WORK: usize = 4;
+/// With more bytes in the pages of deleted collections, each write of a script frees some.
+const ORPHAN_BYTES_MAX: u64 = 32 << 20;
+
+const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
+const WRONG_NUMBER: &str = "ERR Wrong number of args calling Redis command from script";
+
+/// The keys that a group owns unless they are fenced. The front end routes by `KEYS`, so only a script can name others.
+#[derive(Clone, Debug)]
+pub(crate) struct Share {
+    prefix: String,
+    slots: RangeInclusive<u16>,
+}
+
+impl Share {
+    /// `None` if the group owns all keys that are not fenced.
+    pub fn of(class: &Class, group: GroupId) -> Option<Share> {
+        let is_partial = !class.prefix.is_empty() || 1 < class.partitions;
+        is_partial.then(|| Share { prefix: class.prefix.clone(), slots: class.slots(group) })
+    }
+    /// The group's share of a quota, by its hash slots.
+    pub fn part_of(&self, bytes: u64) -> u64 {
+        (u128::from(bytes) * self.slots.len() as u128).div_ceil(SLOTS.into()) as u64
+    }
+    fn contains(&self, key: &[u8]) -> bool {
+        key.starts_with(self.prefix.as_bytes()) && self.slots.contains(&key_slot(key))
+    }
+}
+
+pub(super) struct Host<'s> {
+    pub state: &'s mut State,
+    /// The version of the replies that the script gets (`redis.setresp`).
+    pub version: Version,
+    flags: source::Flags,
+    pub has_written: bool,
+}
+
+type Refused = Cow<'static, str>;
+
+impl<'s> Host<'s> {
+    pub fn new(state: &'s mut State, flags: source::Flags) -> Host<'s> {
+        Host { state, version: Version::Resp2, flags, has_written: false }
+    }
+
+    /// The reply to a command, and its cost in steps.
+    pub fn call(&mut self, words: &[Vec<u8>]) -> (Vec<u8>, u64) {
+        let mut replies = Replies::default();
+        if let Err(error) = self.dispatch(words, &mut replies) {
+            Writer::new(&mut replies.bytes, self.version).error(&error);
+        }
+        let bytes = replies.spent + words.iter().map(|word| word.len() + 8 * STEP_BYTES).sum::<usize>();
+        let work = std::mem::take(&mut self.state.work) as usize;
+        (replies.bytes, (CALL_STEPS + bytes / STEP_BYTES + work / STEP_WORK) as u64)
+    }
+
+    fn dispatch(&mut self, words: &[Vec<u8>], replies: &mut Replies) -> Result<(), Refused> {
+        let (name, args) =
+            words.split_first().ok_or("ERR Please specify at least one argument for this redis lib call")?;
+        let Some(command) = table::find(name) else {
+            return Err(table::unsupported(name)
+                .map_or("ERR Unknown Redis command called from script".into(), Cow::from));
+        };
+        if !command.accepts(words.len()) {
+            return Err(WRONG_NUMBER.into());
+        }
+        scope::check_call(self.state, command, args)?;
+        let mut out = Writer::new(&mut replies.bytes, self.version);
+        match (command.kind, args) {
+            (Kind::Data(op), _) if !command.flags.has(Flags::NOSCRIPT) => return self.run(op, args, replies),
+            (Kind::Local(Local::Time), _) => out.time(self.state.now.0),
+            (Kind::Local(Local::Ping), []) => out.simple("PONG"),
+            (Kind::Local(Local::Ping | Local::Echo), [text]) => out.bulk(text),
+            (Kind::Local(Local::Ping), _) => return Err(WRONG_NUMBER.into()),
+            _ => return Err(NOT_ALLOWED.into()),
+        }
+        Ok(())
+    }
+
+    fn run(&mut self, op: Op, args: &[Vec<u8>], replies: &mut Replies) -> Result<(), Refused> {
+        if self.flags.is_read_only && !op.is_read() {
+            return Err("ERR Write commands are not allowed from read-only scripts.".into());
+        }
+        let args = args.iter().map(Vec::as_slice);
+        self.check_keys(op, args.clone())?;
+        let may_overdraw = self.has_written || self.flags.has_shebang;
+        if !op.is_read() {
+            self.free_garbage();
+            // The command's own check sees only the references to these.
+            let large =
+                args.clone().map(<[u8]>::len).filter(|len| BULK_BYTES_MAX < *len).sum::<usize>() as u64;
+            if level::METERING <= self.state.level
+                && self.state.memory_max != 0
+                && op.may_grow()
+                && with_overdraft(self.state, may_overdraw, |state| state.is_full_by(large))
+            {
+                return Err(CommandError::OutOfMemory.to_string().into());
+            }
+        }
+        let mut encoded: Vec<Cow<'_, [u8]>> = Vec::new();
+        for (arg, is_value) in mark_values(op, args) {
+            encoded.push(match arg.len() {
+                _ if is_value && is_reference(arg) => return Err(RESERVED_VALUE.into()),
+                ..=BULK_BYTES_MAX => arg.into(),
+                _ if is_value && !op.is_read() => {
+                    let mut builder = Builder::default();
+                    builder.push(self.state, arg);
+                    builder.finish(self.state).into()
+                }
+                len => {
+                    return Err(format!(
+                        "ERR an argument of {len} bytes exceeds {BULK_BYTES_MAX}, and is not a value"
+                    )
+                    .into());
+                }
+            });
+        }
+        let mut frame = Vec::new();
+        write(&mut frame, op, self.version.flags(), encoded.iter().map(|arg| &**arg));
+        // As in a staged command, the references among the values are genuine.
+        self.state.staged = Some(0);
+        with_overdraft(self.state, may_overdraw, |state| {
+            Reader::new(&frame).for_each(|command| execute(state, &command, Some(replies)));
+        });
+        self.state.staged = None;
+        self.has_written |= !op.is_read()
+            && (!replies.bytes.starts_with(b"-") || replies.bytes.starts_with(b"-INDETERMINATE"));
+        Ok(())
+    }
+
+    /// Not right after a command, because its reply can refer to the chunks of a value that it has removed.
+    fn free_garbage(&mut self) {
+        if level::METERING <= self.state.level && ORPHAN_BYTES_MAX < self.state.table.pages().orphan_bytes() {
+            pages::step(&mut self.state.table);
+        }
+        collect::after_command(self.state);
+    }
+
+    fn check_keys<'a>(&self, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) -> Result<(), Refused> {
+        let State { share, routing, .. } = &*self.state;
+        if share.is_none() && !routing.has_fences() {
+            return Ok(());
+        }
+        if op.key_layout() == keys::EVERY {
+            return Err("CROSSSLOT This command spans several groups; send it outside the script".into());
+        }
+        let is_foreign =
+            |key: &&[u8]| routing.is_fenced(key) || share.as_ref().is_some_and(|share| !share.contains(key));
+        op.keys(args).find(is_foreign).map_or(Ok(()), |key| {
+            Err(format!(
+                "CROSSSLOT Script attempted to access the key '{}' of another group; pass its keys in KEYS, and give them the same \
+                 prefix and {{hash tag}}",
+                key[..key.len().min(128)].escape_ascii()
+            )
+            .into())
+        })
+    }
+}

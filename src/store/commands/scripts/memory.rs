@@ -1,0 +1,32 @@
+//! What a script may do in a full store.
+//!
+//! As in Redis, a script that has written is not refused halfway. Unlike in Redis, that holds only within an *overdraft* above the limit.
+//! The overdraft is shared by all scripts, so repeating one cannot make the store grow further. It is less than the margin in
+//! `crate::memory`, so that scripts leave space for the commands that drain a full store.
+
+use crate::commands::state::State;
+use quorate_core::base::level;
+use quorate_core::limits::MIB;
+
+/// A limit plus its overdraft. Changing it needs a new feature level.
+pub(crate) fn overdrawn(limit: u64) -> u64 {
+    limit.saturating_add((limit / 8).min(64 * MIB as u64))
+}
+
+/// Runs `body` with the overdrafts of the group and of the user, if they are `granted`.
+pub(super) fn with_overdraft<R>(state: &mut State, granted: bool, body: impl FnOnce(&mut State) -> R) -> R {
+    if !granted || state.level < level::METERING {
+        return body(state);
+    }
+    let set = |state: &mut State, memory_max, has_overdraft| {
+        state.memory_max = memory_max;
+        if let Some(quota) = state.access.scope.as_mut().and_then(|scope| scope.memory.as_mut()) {
+            quota.has_overdraft = has_overdraft;
+        }
+    };
+    let memory_max = state.memory_max;
+    set(state, overdrawn(memory_max), true);
+    let result = body(state);
+    set(state, memory_max, false);
+    result
+}

@@ -1,0 +1,206 @@
+//! Lua scripts: `EVAL`, `EVALSHA`, their `_RO` forms, and `SCRIPT`. Every replica runs a script within the entry that carries it.
+//!
+//! - `cache`: the loaded scripts, which are replicated. `source`: checks and rewrites a script's text.
+//! - `interpreter`: one run, in a new Lua state that `sandbox.lua` prepares. `budget`: its limits. `memory`: the rules of a full store.
+//! - `calls`: `redis.call`. `convert`: between replies and Lua values. `cjson`, `pattern`: library functions that count their work.
+//!
+//! What a script can observe, and the point at which a budget ends it, are functions of the log. So any change to the sandbox, to a
+//! price in `budget` or `quorate_lua`, or to the version of Lua or `mlua` can split a group of mixed releases, and needs a new feature level.
+
+mod budget;
+mod cache;
+mod calls;
+mod cjson;
+mod convert;
+mod interpreter;
+mod memory;
+#[cfg(test)]
+mod memory_tests;
+mod pattern;
+mod source;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use cache::key as cache_key;
+pub(crate) use calls::Share;
+pub(crate) use memory::overdrawn;
+
+use self::budget::Budget;
+use self::calls::Host;
+use self::source::{Flags, Source};
+use super::reply::Reply;
+use super::state::State;
+use super::types::strings::next;
+use super::work;
+use crate::error::{CommandError, Outcome};
+use crate::numbers::integer;
+use quorate_core::base::{Prng, level};
+use quorate_resp::Op;
+use quorate_resp::batch::{Args, growth_max};
+use quorate_resp::blob::is_reference;
+use std::rc::Rc;
+
+/// The work of compiling one byte of a script, in steps.
+const COMPILE_STEPS: u64 = 4;
+
+const HELP: [&str; 11] = [
+    "SCRIPT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "EXISTS <sha1> [<sha1> ...]",
+    "    Return which of the scripts are loaded in every group.",
+    "FLUSH [ASYNC|SYNC]",
+    "    Remove all scripts.",
+    "KILL",
+    "    Return NOTBUSY: a script ends when it exceeds its budget.",
+    "LOAD <script>",
+    "    Load a script into every group without running it.",
+    "HELP",
+    "    Print this help.",
+];
+
+pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    if !op.is_read() {
+        work::admit_metered(state)?;
+    }
+    if op == Op::Script { script(state, args, reply) } else { eval(state, op, args, reply) }
+}
+
+fn sha1(bytes: &[u8]) -> String {
+    sha1_smol::Sha1::from(bytes).digest().to_string()
+}
+
+/// EVAL script numkeys key... argument...
+fn eval(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (script, count) = (next(&mut args)?, integer(next(&mut args)?)?);
+    let count =
+        usize::try_from(count).map_err(|_| CommandError::text("ERR Number of keys can't be negative"))?;
+    if args.clone().count() < count {
+        return Err(CommandError::text("ERR Number of keys can't be greater than number of args"));
+    }
+    // `blob::admit` checks only the commands that may grow.
+    if state.staged.is_none() && args.clone().any(is_reference) {
+        return Err(CommandError::ReservedValue);
+    }
+    let (sha, source) = find_source(state, op, script, reply)?;
+    let flags = Flags { is_read_only: op.is_read() || source.flags.is_read_only, ..source.flags };
+    let compile_steps = COMPILE_STEPS * source.text.len() as u64;
+    if is_too_full(state, flags, args.clone()) {
+        account(state, op, compile_steps, reply);
+        return Err(CommandError::OutOfMemory);
+    }
+    // Replicas that owe no reply skip reads, so a read must not advance what writes depend on.
+    let seed = if op.is_read() { state.prng.next_u64() } else { state.write_prng.next_u64() };
+    let outer_prng = std::mem::replace(&mut state.prng, Prng::from_seed(seed));
+    let (outer_work, staged) = (std::mem::take(&mut state.work), state.staged.take());
+
+    let budget = Rc::new(Budget::new(state.level, compile_steps));
+    let mut host = Host::new(state, flags);
+    let outcome = interpreter::run(&mut host, &budget, (&sha, &source), (args, count), reply);
+    let has_written = host.has_written;
+
+    (state.prng, state.work, state.staged) = (outer_prng, outer_work, staged);
+    account(state, op, budget.steps(), reply);
+    outcome.map_err(|error| match error.to_string() {
+        // These two codes tell clients and `ONCE` that nothing has happened.
+        text if has_written && (text.starts_with("TRYAGAIN ") || text.starts_with("OOM ")) => {
+            CommandError::text(format!("ERR the script failed after it had written: {text}"))
+        }
+        _ => error,
+    })
+}
+
+/// As in Redis, a script with a shebang needs free memory to begin, unless its flags say otherwise.
+fn is_too_full(state: &State, flags: Flags, args: Args<'_>) -> bool {
+    let needs_memory = flags.has_shebang && !flags.is_read_only && !flags.allows_oom;
+    // Enough for an `EVALSHA` with these arguments, so that a store that refuses the smallest write is full.
+    let growth =
+        || growth_max(64 + args.clone().map(<[u8]>::len).sum::<usize>(), 3 + args.clone().count(), None);
+    needs_memory && level::METERING <= state.level && state.memory_max != 0 && state.is_full_by(growth())
+}
+
+/// Compiles a new script, and charges for that.
+fn check(state: &mut State, op: Op, script: &[u8], reply: &mut Reply<'_>) -> Result<Source, CommandError> {
+    let budget = Budget::new(state.level, 0);
+    let source = Source::check(script, &budget);
+    account(state, op, budget.steps() + COMPILE_STEPS * script.len() as u64, reply);
+    source
+}
+
+/// Counts steps against the limit of the entry, or against that of the batch's replies.
+fn account(state: &mut State, op: Op, steps: u64, reply: &mut Reply<'_>) {
+    if op.is_read() {
+        reply.looked_at(steps as usize / 32);
+    } else {
+        state.work += steps;
+    }
+}
+
+/// The script's SHA-1 and source. `EVAL` also loads it.
+fn find_source(
+    state: &mut State,
+    op: Op,
+    script: &[u8],
+    reply: &mut Reply<'_>,
+) -> Result<(String, Source), CommandError> {
+    if matches!(op, Op::Evalsha | Op::EvalshaRo) {
+        let sha = String::from_utf8_lossy(script).to_ascii_lowercase();
+        let body = cache::get(state, &sha)
+            .ok_or(CommandError::text("NOSCRIPT No matching script. Please use EVAL."))?;
+        return Ok((sha, Source::of_checked(body)?));
+    }
+    let sha = sha1(script);
+    if cache::get(state, &sha).is_some() {
+        return Ok((sha, Source::of_checked(script)?));
+    }
+    let source = check(state, op, script, reply)?;
+    if op == Op::Eval {
+        let _is_only_a_cache =
+            memory::with_overdraft(state, true, |state| cache::put(state, &sha, script, false));
+    }
+    Ok((sha, source))
+}
+
+/// SCRIPT LOAD | EXISTS | FLUSH | KILL | HELP. The front end sends it to every group.
+fn script(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let given = next(&mut args)?;
+    let given = String::from_utf8_lossy(&given[..given.len().min(128)]);
+    let name = given.to_ascii_lowercase();
+    match (name.as_str(), args.clone().count()) {
+        ("load", 1) => {
+            let body = next(&mut args)?;
+            let sha = sha1(body);
+            if cache::get(state, &sha).is_none() {
+                check(state, Op::Script, body, reply)?;
+            }
+            cache::put(state, &sha, body, true)?;
+            reply.bulk(sha.as_bytes());
+        }
+        ("exists", count @ 1..) => {
+            reply.array(count);
+            for sha in args {
+                reply.integer(
+                    cache::get(state, &String::from_utf8_lossy(sha).to_ascii_lowercase()).is_some().into(),
+                );
+            }
+        }
+        ("flush", count) => {
+            if 1 < count
+                || args
+                    .any(|mode| !mode.eq_ignore_ascii_case(b"SYNC") && !mode.eq_ignore_ascii_case(b"ASYNC"))
+            {
+                return Err(CommandError::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
+            }
+            state.remove(&cache::key());
+            reply.ok();
+        }
+        ("kill", 0) => return Err(CommandError::text("NOTBUSY No scripts in execution right now.")),
+        ("help", 0) => {
+            reply.array(HELP.len());
+            HELP.iter().for_each(|line| reply.simple(line));
+        }
+        ("load" | "exists" | "kill" | "help", _) => {
+            return Err(CommandError::Arity(format!("script|{name}")));
+        }
+        _ => return Err(CommandError::text(format!("ERR unknown subcommand '{given}'. Try SCRIPT HELP."))),
+    }
+    Ok(())
+}

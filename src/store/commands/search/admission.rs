@@ -1,0 +1,252 @@
+//! Admits a write by the memory and the work that it causes in indexes, before it changes anything.
+//!
+//! Invariant: the accounts are complete and current when a write begins, so that all replicas decide alike.
+
+use super::account::{Account, BYTES_PER_WORK, Cost, Stored, value_bytes};
+use super::arguments::{Parsed, error};
+use super::containment::contain;
+use super::schema::{FieldKind, Schema};
+use super::source::{INDEXED_BYTES_MAX, from_hash};
+use super::{Budget, Search};
+use crate::commands::memory::Limit;
+use crate::commands::reply::Reply;
+use crate::commands::state::State;
+use crate::commands::types::blob::Value;
+use crate::commands::types::hashes::{self, Hash};
+use crate::commands::types::json;
+use crate::commands::work::WORK_MAX;
+use crate::error::{CommandError, Outcome};
+use crate::numbers::DIGITS_MAX;
+use crate::table::Table;
+use quorate_core::base::level;
+use quorate_resp::Op;
+use quorate_resp::batch::{Command, FLOAT_BYTES_MAX};
+use std::cell::LazyCell;
+use std::collections::BTreeMap;
+
+/// The work of testing whether an index or a prefix concerns a record.
+const TEST_WORK: u64 = 16;
+
+/// The fields that a command sets, or removes (`None`).
+type Written<'a> = BTreeMap<&'a [u8], Option<&'a [u8]>>;
+
+/// What a command would do to all indexes.
+#[derive(Default)]
+struct Effect {
+    added: u64,
+    freed: u64,
+    work: u64,
+}
+
+impl Effect {
+    /// `cost` tells what the key would cost in an index, and how many of those bytes replace others.
+    fn include(
+        &mut self,
+        state: &State,
+        key: &[u8],
+        mut cost: impl FnMut(&Schema) -> Option<(Cost, u64)>,
+    ) -> Outcome {
+        for index in state.search.coverage.of(key).map(|name| &state.search.indexes[&name[..]]) {
+            let old = index.account.as_ref().map_or(0, |account| account.bytes_of(key));
+            let (new, rewritten) = cost(&index.schema).unwrap_or_default();
+            let filled = rewritten.clamp(new.bytes.saturating_sub(old), new.bytes);
+            (self.added, self.freed) = (self.added + new.bytes, self.freed + old);
+            self.work += TEST_WORK + new.work + filled / BYTES_PER_WORK;
+            if WORK_MAX < self.work {
+                return Err(error(format_args!(
+                    "indexing this write takes at least {} units of work, and the limit is {WORK_MAX}; write smaller \
+                     documents, or cover them with fewer indexes or fields",
+                    self.work
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// `growth` is that of the records. A refused command pays too, because its estimate took time.
+    fn admit(self, state: &mut State, estimate: Outcome, growth: u64) -> Outcome {
+        state.work += self.work;
+        estimate?;
+        if self.freed < self.added && free_bytes(state) < growth + self.added - self.freed {
+            return Err(CommandError::OutOfMemory);
+        }
+        Ok(())
+    }
+}
+
+/// What indexes may still take. A user's quota covers only records.
+pub(super) fn free_bytes(state: &State) -> u64 {
+    let (used, reserved) = (state.table.used_memory(), state.table.timers().reserved());
+    match (state.memory_max, state.search.memory_max) {
+        (0, 0) => u64::MAX,
+        // A transaction was admitted whole, by the size of its commands.
+        (0, bytes) => Limit { bytes, used, reserved }.ceiling().saturating_sub(used),
+        (bytes, _) => Limit { bytes, used, reserved }.free(state.level),
+    }
+}
+
+/// Runs a command in a store whose indexes are charged.
+#[inline(never)]
+pub(crate) fn run_charged(
+    state: &mut State,
+    command: &Command<'_>,
+    reply: &mut Reply<'_>,
+    dispatch: fn(&mut State, &Command<'_>, &mut Reply<'_>) -> Outcome,
+) -> Outcome {
+    if command.op.is_read() {
+        return dispatch(state, command, reply);
+    }
+    let mut effect = Effect::default();
+    let estimate = estimate(state, command, &mut effect);
+    effect.admit(state, estimate, command.growth())?;
+    let outcome = dispatch(state, command, reply);
+    state.search.charge_changes(&mut state.table);
+    outcome
+}
+
+/// Admits JSON documents, each a key and its text as it is stored. `growth` is that of the records. On success the caller must store them.
+pub(crate) fn admit_json(state: &mut State, documents: &[(&[u8], Vec<u8>)], growth: u64) -> Outcome {
+    if !state.search.is_charged {
+        return Ok(());
+    }
+    // The last text of a key is the one that stays.
+    let texts: BTreeMap<&[u8], &[u8]> = documents.iter().map(|(key, text)| (*key, &text[..])).collect();
+    let (mut effect, mut admitted) = (Effect::default(), BTreeMap::<_, Vec<_>>::new());
+    let estimate = texts.into_iter().try_for_each(|(key, text)| {
+        let root = LazyCell::new(|| contain(|| json::parse_bracketed(text).ok())?);
+        effect.include(state, key, |schema| {
+            let root = if schema.is_json { root.as_ref() } else { None };
+            let cost = root.map(|root| Cost::of_json(schema, key, root, text.len()));
+            admitted.entry(key.into()).or_default().push(cost);
+            Some((cost?, 0))
+        })
+    });
+    effect.admit(state, estimate, growth)?;
+    state.search.admitted = admitted;
+    Ok(())
+}
+
+/// Completes the account of a new index, unless that does not fit.
+pub(super) fn admit_index(
+    state: &mut State,
+    schema: &Schema,
+    account: &mut Account,
+    growth: u64,
+) -> Parsed<()> {
+    let free = free_bytes(state).saturating_sub(growth);
+    account.scan(schema, &state.table, free, &mut Budget::unlimited());
+    let tests = state.table.len() * (1 + schema.prefixes.len() / 8) + state.table.bucket_count() / 16;
+    state.work += TEST_WORK * tests as u64;
+    if free < account.total.bytes {
+        // Replicas may have stopped at different totals, so neither the work nor the error can tell it.
+        state.work += WORK_MAX;
+        return Err(CommandError::text(format!(
+            "OOM the index needs more than the {free} bytes that 'maxmemory' leaves; index fewer keys or fields, or raise the limit"
+        )));
+    }
+    state.work += account.total.work + account.total.bytes / BYTES_PER_WORK;
+    Ok(())
+}
+
+/// Deletions were paid for by the insertions, and JSON commands call `admit_json`.
+fn estimate(state: &State, command: &Command<'_>, effect: &mut Effect) -> Outcome {
+    static LONGEST_NUMBER: [u8; FLOAT_BYTES_MAX] = [b'1'; FLOAT_BYTES_MAX];
+    let mut args = command.args();
+    let key = args.next().unwrap_or_default();
+    let written: Written<'_> = match command.op {
+        Op::Copy | Op::Rename | Op::Renamenx => {
+            let (to, source) = (args.next().unwrap_or_default(), Stored::new(&state.table, state.look(key)));
+            if command.op != Op::Copy {
+                effect.include(state, key, |_| None)?;
+            }
+            let outcome =
+                effect.include(state, to, |schema| source.cost(schema, to).map(|cost| (cost, cost.bytes)));
+            // The accounts parse it once more.
+            effect.work += 2 * source.parsed_bytes() as u64;
+            return outcome;
+        }
+        Op::Hset | Op::Hmset | Op::Hsetnx => {
+            std::iter::from_fn(|| Some((args.next()?, args.next()))).collect()
+        }
+        Op::Hincrby => args.take(1).map(|name| (name, Some(&LONGEST_NUMBER[..DIGITS_MAX]))).collect(),
+        Op::Hincrbyfloat => args.take(1).map(|name| (name, Some(&LONGEST_NUMBER[..]))).collect(),
+        Op::Hdel => args.map(|name| (name, None)).collect(),
+        _ => return Ok(()),
+    };
+    match hashes::read(state, key) {
+        Ok(hash) if hash.is_some() || command.op != Op::Hdel => effect.include(state, key, |schema| {
+            let get = |name: &[u8]| written.get(name).copied().unwrap_or_else(|| hash?.get(name));
+            let rewritten = || hash.map_or(0, |hash| rewritten_bytes(&state.table, schema, hash, &written));
+            (!schema.is_json).then(|| (Cost::of_hash(schema, key, get), rewritten()))
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// An index keeps the fields that a write leaves alone, unless the document was left out of it until now.
+fn rewritten_bytes(table: &Table, schema: &Schema, hash: Hash<'_>, written: &Written<'_>) -> u64 {
+    let (mut bytes, mut old_len) = (0, 0);
+    for field in &schema.fields {
+        let (old, new) =
+            (hash.get(&field.attribute.identifier), written.get(&field.attribute.identifier[..]));
+        old_len += old.map_or(0, |old| Value::of(old, level::GROUPS).len());
+        let may_repair = new.is_some() && matches!(field.kind, FieldKind::Numeric | FieldKind::Vector(_));
+        if INDEXED_BYTES_MAX < old_len
+            || (may_repair && old.is_some_and(|old| from_hash(field, table, old, &mut 0).is_err()))
+        {
+            return u64::MAX;
+        }
+        bytes += new.copied().flatten().map_or(0, |new| value_bytes(field, Value::of(new, level::GROUPS)));
+    }
+    bytes
+}
+
+impl Search {
+    /// Enters the changed keys into the accounts.
+    pub fn charge_changes(&mut self, table: &mut Table) {
+        while let Some(key) = table.changes_mut().uncharged.pop_first() {
+            let (stored, mut bytes) =
+                (Stored::new(table, table.find(table.place(&key), &key)), table.index_bytes);
+            let mut admitted = self.admitted.remove(&key).into_iter().flatten();
+            for name in self.coverage.of(&key) {
+                let index = self.indexes.get_mut(&name[..]).expect("the coverage follows the indexes");
+                if let Some(account) = &mut index.account {
+                    bytes -= account.total.bytes;
+                    account.set(&key, admitted.next().unwrap_or_else(|| stored.cost(&index.schema, &key)));
+                    bytes += account.total.bytes;
+                }
+            }
+            if let Some(planned) = self.planned.as_mut().filter(|planned| planned.schema.covers(&key)) {
+                planned.account.set(&key, stored.cost(&planned.schema, &key));
+            }
+            table.index_bytes = bytes;
+        }
+    }
+
+    /// Continues the scans of the accounts after a restore. Returns true once all accounts are complete and current.
+    pub(crate) fn scan_accounts(&mut self, table: &mut Table, budget: &mut Budget) -> bool {
+        self.charge_changes(table);
+        if self.is_scanning_accounts {
+            self.is_scanning_accounts = !self.indexes.values_mut().all(|index| {
+                index
+                    .account
+                    .as_mut()
+                    .is_none_or(|account| account.scan(&index.schema, table, u64::MAX, budget))
+            });
+            table.index_bytes = self.charged_bytes();
+        }
+        !self.is_scanning_accounts
+    }
+
+    pub fn complete_accounts(&mut self, table: &mut Table) {
+        self.scan_accounts(table, &mut Budget::unlimited());
+    }
+
+    pub(super) fn charged_bytes(&self) -> u64 {
+        self.indexes
+            .values()
+            .filter_map(|index| index.account.as_ref())
+            .map(|account| account.total.bytes)
+            .sum()
+    }
+}

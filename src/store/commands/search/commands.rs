@@ -1,0 +1,260 @@
+//! The `FT.*` commands, and the record that holds the definitions of a group's indexes.
+//!
+//! ```text
+//! blob::PREFIX · "indexes"   a record of `Kind::Index`: index name -> its FT.CREATE command, as in a batch, with the flags below
+//! ```
+
+use super::account::Account;
+use super::admission::admit_index;
+use super::arguments::{Arguments, Parsed, error, quoted, unsupported};
+use super::containment::contain;
+use super::index::Demand;
+use super::job::Job;
+use super::schema::Schema;
+use super::{Budget, info};
+use crate::commands::channels::Class;
+use crate::commands::reply::Reply;
+use crate::commands::state::State;
+use crate::commands::system::acl::scope::check_index;
+use crate::commands::types::blob::collect;
+use crate::error::{CommandError, Outcome};
+use crate::table::chunks;
+use crate::table::collection::pages;
+use crate::table::fields::Fields;
+use crate::table::record::Kind;
+use quorate_core::base::level;
+use quorate_resp::Op;
+use quorate_resp::acl::{READ, WRITE};
+use quorate_resp::batch::{self, Args, Frames};
+
+/// The definitions are one record, which is hashed and saved in one step. Changing these limits needs a new feature level.
+const INDEXES_MAX: usize = 1024;
+const DEFINITIONS_BYTES_MAX: u64 = 1 << 20;
+const NAME_BYTES_MAX: usize = 1024;
+/// The documents that one step of `FT.DROPINDEX DD` deletes.
+const DELETED_PER_STEP: usize = 256;
+/// The work of sorting the prefixes again, for each byte of the definitions.
+const DEFINITION_BYTE_WORK: u64 = 4;
+
+/// The index was created at `level::METERING`, and follows its rules.
+const FLAG_METERING: u8 = 0x10;
+/// The index counts against the memory limit. A restored replica needs to know that before it learns the feature level.
+const FLAG_CHARGED: u8 = 0x20;
+
+pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let mut rest = args.clone();
+    let name = rest.next().unwrap_or_default();
+    if let Some(index) = state.search.indexes.get(name).filter(|_| !matches!(op, Op::FtCreate | Op::FtList)) {
+        check_index(state, op, &index.schema.prefixes, if op == Op::FtDropindex { WRITE } else { READ })?;
+    }
+    match op {
+        Op::FtCreate => create(state, name, args, reply),
+        Op::FtDropindex => drop_index(state, name, rest, reply),
+        Op::FtList => {
+            let readable = state
+                .search
+                .indexes
+                .iter()
+                .filter(|(_, index)| check_index(state, op, &index.schema.prefixes, READ).is_ok());
+            let names = readable.map(|(name, _)| name).filter(|name| state.routing.fence_of(name).is_none());
+            reply.array(names.clone().count());
+            names.for_each(|name| reply.bulk(name));
+            Ok(())
+        }
+        Op::FtInfo => {
+            complete(state, name)?;
+            // Within an entry they are complete, and a replica that skips this read must not differ.
+            if state.search.is_scanning_accounts {
+                state.search.complete_accounts(&mut state.table);
+            }
+            info::write(reply, name, &state.search.indexes[name], state.level, state.search.is_exact);
+            Ok(())
+        }
+        _ => {
+            complete(state, name)?;
+            let is_broken = state.search.indexes[name].is_broken();
+            let outcome = if is_broken { None } else { contain(|| search(state, op, args, reply)) };
+            outcome.unwrap_or_else(|| {
+                state.search.indexes.get_mut(name).expect("the index exists").failed_searches += 1;
+                Err(error("the search failed with an internal error; see FT.INFO and the node's log"))
+            })
+        }
+    }
+}
+
+fn search(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    #[cfg(test)]
+    super::tests::failures::inject("search", b"");
+    let mut rest = args.clone();
+    let name = rest.next().unwrap_or_default();
+    let prepared = state.search.take_job(op, args);
+    let index = &state.search.indexes[name];
+    check_fences(state, &index.schema)?;
+    let prepared = prepared.filter(|job| job.index_id == index.id && job.level == state.level);
+    let job = prepared.unwrap_or_else(|| Job::new(op, rest, index, state.level, state.search.is_exact));
+    job.answer(index, &state.table, reply)
+}
+
+fn definitions_key() -> Vec<u8> {
+    [&chunks::PREFIX[..], b"indexes"].concat()
+}
+
+fn definitions(state: &State) -> Option<&Fields> {
+    state.look_object(&definitions_key(), Kind::Index).ok()?
+}
+
+/// Discards all indexes, and begins to build those that the records define. Call it after the table was replaced or cleared.
+pub(crate) fn reload(state: &mut State) {
+    let parse = |definition: &[u8]| {
+        let frame = Frames::new(definition).next()?;
+        let mut args = frame.args();
+        args.next();
+        let level = if frame.flags & FLAG_METERING == 0 { level::GROUPS } else { level::METERING };
+        let schema = Schema::parse(args, level).ok()?;
+        let account = (frame.flags & FLAG_CHARGED != 0).then(|| Account::new(&schema));
+        Some((schema, account))
+    };
+    let stored = definitions(state).map_or(&[][..], Fields::items).iter();
+    let schemas: Vec<_> =
+        stored.filter_map(|field| Some((field.name().to_vec(), parse(field.value())?))).collect();
+    state.search.clear();
+    schemas.into_iter().for_each(|(name, (schema, account))| state.search.add(&name, schema, account));
+    state.search.follow_indexes(&mut state.table);
+    state.search.is_scanning_accounts = state.search.is_charged;
+}
+
+/// Gives accounts to the indexes that were created below `level::METERING`.
+pub(super) fn begin_charging(state: &mut State) {
+    for stored in definitions(state).cloned().unwrap_or_default().items() {
+        let (mut definition, args) = (Vec::new(), Frames::new(stored.value()).flat_map(|frame| frame.args()));
+        batch::write(&mut definition, Op::FtCreate, FLAG_CHARGED, args);
+        state.put_object_field(&definitions_key(), Kind::Index, stored.name(), &definition);
+    }
+    state.search.indexes.values_mut().for_each(|index| index.account = Some(Account::new(&index.schema)));
+    state.search.follow_indexes(&mut state.table);
+    state.search.is_scanning_accounts = true;
+}
+
+fn definitions_changed(state: &mut State) {
+    state.search.follow_indexes(&mut state.table);
+    if level::METERING <= state.level {
+        state.work += DEFINITION_BYTE_WORK * definitions(state).map_or(0, Fields::weight);
+    }
+}
+
+/// Does whatever is left to bring an index up to date. After `Keyspace::prepare` that is little.
+fn complete(state: &mut State, name: &[u8]) -> Parsed<()> {
+    let (State { search, table, now, .. }, budget) = (state, &mut Budget::unlimited());
+    let unknown = || error(format_args!("Unknown index name {}: no such index", quoted(name)));
+    search.indexes.get_mut(name).ok_or_else(unknown)?.demand = Demand::Used;
+    search.refresh(table, *now, budget);
+    search.indexes.get_mut(name).ok_or_else(unknown)?.build(table, *now, budget);
+    Ok(())
+}
+
+/// An index must not miss documents that another group holds.
+fn check_fences(state: &State, schema: &Schema) -> Outcome {
+    match schema.prefixes.iter().find_map(|prefix| state.routing.overlapping_fence(prefix)) {
+        Some(fence) => Err(CommandError::text(format!(
+            "CROSSSLOT the index covers keys with the prefix {}, which belong to another group; give it a PREFIX within one group",
+            quoted(fence.as_bytes())
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn create(state: &mut State, name: &[u8], args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let mut definition = Vec::new();
+    let is_charged = level::METERING <= state.level;
+    let flags = if is_charged { FLAG_METERING | FLAG_CHARGED } else { 0 };
+    batch::write(&mut definition, Op::FtCreate, flags, args.clone());
+    let mut options = args.clone();
+    options.next();
+    if state.search.indexes.contains_key(name) {
+        return Err(error("Index already exists"));
+    }
+    if NAME_BYTES_MAX < name.len() {
+        return Err(error(format_args!(
+            "an index's name may have {NAME_BYTES_MAX} bytes, not {}",
+            name.len()
+        )));
+    }
+    let (count, bytes) = definitions(state).map_or((0, 0), |fields| (fields.len(), fields.weight()));
+    if INDEXES_MAX <= count || DEFINITIONS_BYTES_MAX < bytes + definition.len() as u64 {
+        return Err(error(format_args!(
+            "a group holds at most {INDEXES_MAX} indexes, with {DEFINITIONS_BYTES_MAX} bytes of definitions; drop one"
+        )));
+    }
+    let schema = Schema::parse(options, state.level.min(level::METERING))?;
+    check_index(state, Op::FtCreate, &schema.prefixes, READ)?;
+    check_fences(state, &schema)?;
+    let account = is_charged.then(|| open_account(state, &schema, args, definition.len())).transpose()?;
+    state.put_object_field(&definitions_key(), Kind::Index, name, &definition);
+    state.search.add(name, schema, account);
+    definitions_changed(state);
+    reply.ok();
+    Ok(())
+}
+
+fn open_account(state: &mut State, schema: &Schema, args: Args<'_>, growth: usize) -> Parsed<Account> {
+    state.search.charge_changes(&mut state.table);
+    let mut account = state.search.take_account(args).unwrap_or_else(|| Account::new(schema));
+    if let Err(error) = admit_index(state, schema, &mut account, growth as u64) {
+        state.search.free(account.document_count(), Box::new(account));
+        // Nothing would read the changes under the planned prefixes.
+        if state.search.indexes.is_empty() {
+            state.search.follow_indexes(&mut state.table);
+        }
+        return Err(error);
+    }
+    Ok(account)
+}
+
+fn drop_index(state: &mut State, name: &[u8], args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let ends_entry =
+        args.clone().last().is_some_and(|last| last.as_ptr_range().end.addr() == state.search.entry_end);
+    let mut args = Arguments(args);
+    let deletes = args.take("DD");
+    if let Some(option) = args.0.next() {
+        return Err(unsupported("the option", option, "DD"));
+    }
+    if deletes || !state.search.indexes.contains_key(name) {
+        complete(state, name)?;
+    }
+    let mut index = state.search.indexes.remove(name).expect("the index exists");
+    if state.search.indexes.is_empty() {
+        state.remove(&definitions_key());
+    } else {
+        state.remove_object_field(&definitions_key(), name);
+    }
+    definitions_changed(state);
+    state.search.deleting = deletes.then(|| index.take_keys());
+    state.search.discard(index);
+    // Work that an entry leaves runs after all its commands, and those must not see the documents.
+    while !ends_entry && state.search.deleting.is_some() {
+        delete_some(state);
+    }
+    reply.ok();
+    Ok(())
+}
+
+fn delete_some(state: &mut State) {
+    for _ in 0..DELETED_PER_STEP {
+        let Some(key) = state.search.deleting.as_mut().and_then(Iterator::next) else {
+            state.search.deleting = None;
+            return;
+        };
+        state.remove(&key);
+        state.notify(Class::Generic, "del", &key);
+    }
+}
+
+/// Continues the `FT.DROPINDEX DD` that ended the last entry.
+pub(crate) fn work_step(state: &mut State) {
+    delete_some(state);
+    state.search.charge_changes(&mut state.table);
+    if !state.search.has_work() {
+        pages::step(&mut state.table);
+        collect::step(state);
+    }
+}

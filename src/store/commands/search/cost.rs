@@ -1,0 +1,200 @@
+//! Limits the work of a search, in estimated nanoseconds. Changing any number here needs a new feature level.
+//!
+//! The scan for matches is estimated before it runs, from the query and the totals of the index, because its real work depends on slots and on
+//! where it was cut into steps. Parsing, loading and aggregation run in a fixed order, and are counted as they go.
+
+use super::arguments::{Parsed, error};
+use super::evaluate::Seek;
+use super::index::{Index, Value};
+use super::query::{Node, Query, Terms};
+use super::request::{Order, Request};
+use super::text::Pattern;
+use quorate_core::limits::BATCH_REPLIES_MAX;
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+const WORK_PER_MILLISECOND: u64 = 1_000_000;
+/// A search may do this much work, and more for each document and each byte that its index has.
+const WORK_MAX: u64 = 2_000_000_000;
+const WORK_PER_DOCUMENT: u64 = 4096;
+const WORK_PER_BYTE: u64 = 64;
+/// Only the replicas that owe a reply run a search, so its work counts against the replies of its batch, not against `State::work`.
+pub(super) const WORK_PER_REPLY_BYTE: u64 = 64;
+pub(super) const BATCH_WORK_MAX: u64 = WORK_PER_REPLY_BYTE * BATCH_REPLIES_MAX as u64;
+
+/// No search counts as more in its batch, so that a single one cannot cost other clients their replies.
+pub(super) const SHARE_MAX: u64 = BATCH_WORK_MAX / 3;
+
+/// The work of one search so far.
+#[derive(Default)]
+pub(super) struct Meter {
+    spent: Cell<u64>,
+    /// `None` while nothing is refused.
+    limit: Cell<Option<u64>>,
+    /// The query's `TIMEOUT`, or 0.
+    timeout_ms: Cell<u64>,
+    /// The part of the reserved scan that a graph is expected to save. It does not count against the timeout.
+    saved: Cell<u64>,
+}
+
+impl Meter {
+    pub fn spent(&self) -> u64 {
+        self.spent.get()
+    }
+
+    pub fn add(&self, work: usize) {
+        self.spent.set(self.spent().saturating_add(work as u64));
+    }
+
+    pub fn charge(&self, work: usize) -> Parsed<()> {
+        self.add(work);
+        self.check(self.spent())
+    }
+
+    /// Charges work that is yet to be done, unless it is refused.
+    pub fn reserve(&self, work: usize) -> Parsed<()> {
+        self.check(self.spent().saturating_add(work as u64)).map(|()| self.add(work))
+    }
+
+    /// Raises the limit for a document that is loaded.
+    pub fn allow_for(&self, bytes: usize) {
+        self.limit.set(self.limit.get().map(|limit| limit + WORK_PER_BYTE * bytes as u64));
+    }
+
+    /// Sets the limits, and reserves the work of finding the matches.
+    pub fn admit(&self, request: &Request, index: &Index, graph_work: Option<usize>) -> Parsed<()> {
+        let documents = index.slots.len() as u64;
+        let dimensions =
+            request.query.probes.iter().map(|probe| probe.vector.singles.len() as u64).sum::<u64>();
+        let allowance =
+            (WORK_PER_DOCUMENT + dimensions) * documents + WORK_PER_BYTE * index.sizes.total as u64;
+        self.limit.set(Some(WORK_MAX + allowance));
+        let scan = scan_work(request, index);
+        self.timeout_ms.set(request.query.timeout_ms);
+        self.saved.set(graph_work.map_or(0, |graph| scan.saturating_sub(graph) as u64));
+        self.reserve(scan)
+    }
+
+    fn check(&self, work: u64) -> Parsed<()> {
+        let (needed, timeout) =
+            (work.saturating_sub(self.saved.get()).div_ceil(WORK_PER_MILLISECOND), self.timeout_ms.get());
+        match self.limit.get() {
+            Some(limit) if limit < work => Err(error(format_args!(
+                "the search needs at least {work} units of work, and its limit is {limit}; \
+                 narrow it by a tag or a word, or use fewer clauses, patterns, fields and steps"
+            ))),
+            _ if 0 < timeout && timeout < needed => Err(error(format_args!(
+                "Timeout limit was reached: the search is estimated at {needed} ms or more, and TIMEOUT is {timeout}; \
+                 raise it, or narrow the search"
+            ))),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// A histogram of the sizes of the values in each field. An average would hide a few huge values among many small ones.
+#[derive(Default)]
+pub(crate) struct Sizes {
+    /// The number of values and their bytes, by field and by the logarithm of the size.
+    buckets: BTreeMap<(usize, u32), (usize, usize)>,
+    pub total: usize,
+}
+
+impl Sizes {
+    pub fn add(&mut self, field: usize, value: &Value) {
+        self.change(field, value, |a, b| a + b);
+    }
+
+    pub fn remove(&mut self, field: usize, value: &Value) {
+        self.change(field, value, |a, b| a - b);
+    }
+
+    fn change(&mut self, field: usize, value: &Value, apply: fn(usize, usize) -> usize) {
+        let size = match value {
+            Value::Terms { first, terms, .. } => {
+                terms.iter().map(|term| 8 + term.len()).sum::<usize>().max(8 + first.len())
+            }
+            Value::Numbers(numbers) => 8 * numbers.len(),
+            Value::Missing | Value::Null | Value::Vector => return,
+        };
+        let (count, bytes) = self.buckets.entry((field, size.ilog2())).or_default();
+        (*count, *bytes, self.total) = (apply(*count, 1), apply(*bytes, size), apply(self.total, size));
+    }
+
+    /// At least the bytes that any `documents` have in a field, and at most twice those of the largest.
+    fn largest(&self, field: usize, mut documents: usize) -> usize {
+        let mut sum = 0;
+        for ((_, log), (count, bytes)) in self.buckets.range((field, 0)..(field + 1, 0)).rev() {
+            let taken = documents.min(*count);
+            documents -= taken;
+            sum += (taken << (log + 1)).min(*bytes);
+        }
+        sum
+    }
+}
+
+/// A score reads all text fields of the tested documents, whether they are searched or not.
+#[derive(Clone, Copy)]
+struct Texts {
+    fields: usize,
+    bytes: usize,
+}
+
+fn scan_work(request: &Request, index: &Index) -> usize {
+    let query = &request.query;
+    let (seek, size) = Seek::of(index, &query.root);
+    let tested = seek.count_max(index.slots.len());
+    let kept = tested.min(request.wanted());
+    let distance = |probe: usize| tested * query.probes[probe].work();
+    let ranking = match request.order {
+        Order::Distance { probe, .. } if query.knn.is_none() => distance(probe),
+        Order::Key | Order::Length | Order::Score | Order::Distance { .. } => 0,
+        // The hits hold copies of their sort keys.
+        Order::Field { field, .. } => {
+            8 * index.sizes.largest(field, tested) + 24 * index.sizes.largest(field, kept)
+        }
+    };
+    let nearest = query.knn.map_or(0, |knn| distance(knn.probe));
+    let seeking = size.work() + tested * (20 + 4 * size.lists);
+    let fields = index.schema.fields.iter().enumerate().filter(|(_, field)| field.is_searched_text());
+    let bytes = fields.clone().map(|(at, _)| index.sizes.largest(at, tested)).sum();
+    let texts = Texts { fields: fields.count(), bytes };
+    clause_work(&query.root, query, index, tested, texts)
+        .saturating_add(seeking + nearest + ranking + 500 * kept)
+}
+
+fn clause_work(node: &Node, query: &Query, index: &Index, tested: usize, texts: Texts) -> usize {
+    let of = |node| clause_work(node, query, index, tested, texts);
+    let bytes = |field: &usize| index.sizes.largest(*field, tested);
+    let lookup = |stem: &[u8]| tested * (200 + stem.len());
+    let work = match node {
+        Node::All | Node::Missing { .. } => 0,
+        Node::And(nodes) | Node::Or(nodes) => nodes.iter().map(of).fold(0, usize::saturating_add),
+        Node::Not(node) | Node::Optional(node) | Node::Weighted(_, node) => of(node),
+        Node::Text { node, terms, .. } => {
+            let matched = Seek::of(index, node).0.count_max(tested).min(tested);
+            let term = |text: &[u8]| matched * (200 + text.len() + texts.fields * (8 + text.len() / 8));
+            of(node).saturating_add(match &**terms {
+                Terms::Exact(words) => words.iter().map(|word| term(word)).sum(),
+                Terms::Stemmed { word, .. } => term(&word.text) + term(&word.stem),
+                Terms::Pattern(_) => of(node).saturating_add(term(b"") + texts.bytes),
+            })
+        }
+        Node::Numeric { field, .. } => bytes(field) / 4,
+        Node::Tags { field, tags } => {
+            let scoring = (16 * bytes(field)).min(bytes(field) * 4 + 200 * tested * tags.len());
+            bytes(field) * (1 + tags.len().ilog2() as usize) + usize::from(query.scores_tags) * scoring
+        }
+        Node::Stem { field, stem, skips_stopword } => {
+            lookup(stem) + if *skips_stopword { bytes(field) } else { 0 }
+        }
+        Node::Phrase { field, words, .. } => {
+            words.iter().map(|word| lookup(&word.stem)).sum::<usize>() + bytes(field) * (3 * words.len() - 2)
+        }
+        Node::Pattern { field, pattern: Pattern::Prefix(_) | Pattern::Suffix(_), .. } => 2 * bytes(field),
+        Node::Pattern { field, pattern: Pattern::Infix(_), .. } => 4 * bytes(field),
+        Node::Pattern { field, .. } => 16 * bytes(field),
+        Node::Near { probe } => tested * query.probes[*probe].work(),
+    };
+    work.saturating_add(30 * tested)
+}

@@ -1,0 +1,252 @@
+//! Runs the searches of a batch in bounded steps before the batch is executed, so that executing it takes little time.
+//!
+//! This is only a cache. A command whose job is missing or outdated does the work itself, and replies the same.
+
+use super::account::Account;
+use super::admission::free_bytes;
+use super::containment::contain;
+use super::cost::BATCH_WORK_MAX;
+use super::index::{Demand, Index};
+use super::job::Job;
+use super::request::RESULTS_MAX;
+use super::schema::Schema;
+use super::{Budget, Search};
+use crate::commands::state::State;
+use crate::commands::upload;
+use quorate_core::base::level;
+use quorate_resp::Op;
+use quorate_resp::batch::{self, Args, Frames};
+use quorate_resp::named::Name;
+use std::collections::BTreeSet;
+
+/// An entry waits while the indexes have more changed keys than this to read.
+const BACKLOG_MAX: usize = 1024;
+const TASKS_MAX: usize = 1024;
+/// A transaction can be staged.
+const WRAPPERS_MAX: usize = 2;
+/// A host counts work in bytes of replies, which take about an eighth of a nanosecond each.
+pub(crate) const BYTES_PER_NANOSECOND: usize = 8;
+
+/// What a batch is prepared for. One read and one entry can be in preparation at a time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum BatchKind {
+    /// A read batch. Entries may be applied between the steps.
+    Read,
+    /// An entry, or a read whose replies are compared between replicas.
+    Entry {
+        /// Whether this replica will produce the replies.
+        has_replies: bool,
+    },
+}
+
+/// The result of one step of preparation.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Prepared {
+    /// Whether the batch should be executed now. Otherwise prepare it again.
+    pub is_ready: bool,
+    /// The work of the step, as the bytes of replies that would take as long.
+    pub spent_bytes: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Preparation {
+    /// The commands of the batch that need an index. Those before `next` are done.
+    tasks: Vec<Task>,
+    next: usize,
+    /// The hits that their jobs hold.
+    hit_count: usize,
+    /// The work of their jobs. Beyond its limit the searches of an entry are refused.
+    work: u64,
+    is_running: bool,
+    /// Only changed keys are left to read. Entries wait for that, or they could keep a read waiting for ever.
+    is_draining: bool,
+}
+
+/// The account of an index that the next entry creates. It follows changes like the others.
+pub(crate) struct Planned {
+    /// The `FT.CREATE`, as in a batch.
+    command: Vec<u8>,
+    pub schema: Schema,
+    pub account: Account,
+}
+
+struct Task {
+    op: Op,
+    /// The command, as in a batch.
+    command: Vec<u8>,
+    job: Option<Job>,
+}
+
+impl Task {
+    fn args(&self) -> Args<'_> {
+        Frames::new(&self.command).next().expect("a task has a command").args()
+    }
+
+    /// Adds up what the entry's first new index would be charged. Returns true when that is done.
+    fn plan(&self, state: &mut State, budget: &mut Budget) -> bool {
+        let mut args = self.args();
+        let is_new = args.next().is_some_and(|name| !state.search.indexes.contains_key(name));
+        if is_new
+            && level::METERING <= state.level
+            && state.search.planned.is_none()
+            && let Ok(schema) = Schema::parse(args, level::METERING)
+        {
+            let (command, account) = (self.command.clone(), Account::new(&schema));
+            state.search.planned = Some(Box::new(Planned { command, schema, account }));
+            state.search.follow_indexes(&mut state.table);
+        }
+        let (free, planned) = (free_bytes(state), state.search.planned.as_deref_mut());
+        planned.is_none_or(|Planned { schema, account, .. }| account.scan(schema, &state.table, free, budget))
+    }
+
+    /// Returns true when it is done. Errors are left to the command.
+    fn step(&mut self, state: &mut State, job_kind: Option<bool>, budget: &mut Budget) -> bool {
+        if self.op == Op::FtCreate {
+            return self.plan(state, budget);
+        }
+        let Some(index) = self.args().next().and_then(|name| state.search.indexes.get_mut(name)) else {
+            return true;
+        };
+        index.demand = Demand::Used;
+        if !index.build(&state.table, state.now, budget) {
+            return false;
+        }
+        let Some(is_exact) = job_kind.filter(|_| matches!(self.op, Op::FtSearch | Op::FtAggregate)) else {
+            return true;
+        };
+        contain(|| self.search(index, state.level, is_exact, budget)).unwrap_or_else(|| {
+            self.job = None;
+            true
+        })
+    }
+
+    fn search(&mut self, index: &Index, level: u64, is_exact: bool, budget: &mut Budget) -> bool {
+        #[cfg(test)]
+        super::tests::failures::inject("search", b"");
+        let mut args = self.args();
+        args.next();
+        if self.job.as_ref().is_none_or(|job| job.index_id != index.id) {
+            budget.spend(2000 + 10 * self.command.len());
+            self.job = Some(Job::new(self.op, args, index, level, is_exact));
+        }
+        self.job.as_mut().is_none_or(|job| job.step(index, budget))
+    }
+}
+
+impl Preparation {
+    fn begin(state: &State, batch: &[u8], has_replies: bool) -> Preparation {
+        let mut preparation = Preparation::default();
+        preparation.add_all(state, batch, has_replies, WRAPPERS_MAX);
+        Preparation { is_running: !preparation.tasks.is_empty(), ..preparation }
+    }
+
+    fn add_all(&mut self, state: &State, batch: &[u8], has_replies: bool, wrappers: usize) {
+        const OPS: [Op; 7] =
+            [Op::FtSearch, Op::FtAggregate, Op::FtInfo, Op::FtCreate, Op::FtDropindex, Op::Exec, Op::Staged];
+        let mut uploads = BTreeSet::new();
+        for frame in Frames::new(batch) {
+            let mut args = frame.args();
+            let name = if frame.opcode == Op::Once as u8 { args.next().and_then(Name::decode) } else { None };
+            // Every replica makes the reply to a named command.
+            let (opcode, has_replies) =
+                name.map_or((frame.opcode, has_replies), |name| (name.op as u8, true));
+            let Some(op) = OPS.into_iter().find(|op| opcode == *op as u8) else { continue };
+            match op {
+                Op::Exec if 0 < wrappers => {
+                    let inner = args.nth(1).unwrap_or_default();
+                    self.add_all(state, inner, has_replies, wrappers - 1);
+                }
+                // An upload runs only once, so the bytes that are read here are limited too.
+                Op::Staged
+                    if wrappers == WRAPPERS_MAX
+                        && uploads.len() < TASKS_MAX
+                        && uploads.insert(args.clone().next()) =>
+                {
+                    if let Some(body) = upload::preview(state, args) {
+                        self.add_all(state, &body, has_replies, wrappers - 1);
+                    }
+                }
+                Op::Exec | Op::Staged => {}
+                // Without DD, dropping an index does not read it.
+                Op::FtDropindex if args.clone().count() <= 1 => {}
+                _ if (has_replies || !op.is_read()) && self.tasks.len() < TASKS_MAX => {
+                    let mut command = Vec::new();
+                    batch::write(&mut command, op, 0, args);
+                    self.tasks.push(Task { op, command, job: None });
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn step(&mut self, state: &mut State, kind: BatchKind, budget: &mut Budget) {
+        if !state.search.scan_accounts(&mut state.table, budget) {
+            return;
+        }
+        let is_current = state.search.refresh(&mut state.table, state.now, budget);
+        if kind == BatchKind::Read {
+            budget.renew();
+        }
+        let is_exact = kind != BatchKind::Read || state.search.is_compared;
+        while let Some(task) = self.tasks.get_mut(self.next) {
+            let has_room = self.hit_count < RESULTS_MAX && self.work < BATCH_WORK_MAX;
+            if budget.is_spent() || !task.step(state, has_room.then_some(is_exact), budget) {
+                return;
+            }
+            self.hit_count += task.job.as_ref().map_or(0, Job::hit_count);
+            self.work += task.job.as_ref().map_or(0, Job::work);
+            self.next += 1;
+        }
+        (self.is_running, self.is_draining) = (!is_current, !is_current);
+    }
+}
+
+impl Search {
+    /// The account that was begun for this `FT.CREATE`.
+    pub(super) fn take_account(&mut self, args: Args<'_>) -> Option<Account> {
+        let is_same = |command: &[u8]| Frames::new(command).next().is_some_and(|frame| frame.args().eq(args));
+        self.planned.take_if(|planned| is_same(&planned.command)).map(|planned| planned.account)
+    }
+
+    /// The job that was prepared for this command.
+    pub(super) fn take_job(&mut self, op: Op, args: Args<'_>) -> Option<Job> {
+        let is_exact = self.is_exact;
+        let ready =
+            [&mut self.read, &mut self.entry].into_iter().filter(|preparation| !preparation.is_running);
+        let mut tasks = ready.flat_map(|preparation| &mut preparation.tasks);
+        let is_usable =
+            |task: &Task| task.op == op && task.job.as_ref().is_some_and(|job| job.is_exact || !is_exact);
+        tasks.find(|task| is_usable(task) && task.args().eq(args.clone()))?.job.take()
+    }
+
+    #[cfg(test)]
+    pub(super) fn read_uses_graph(&self) -> bool {
+        self.read.tasks.iter().filter_map(|task| task.job.as_ref()).any(Job::uses_graph)
+    }
+}
+
+pub(crate) fn prepare(state: &mut State, batch: &[u8], kind: BatchKind, budget: &mut Budget) -> bool {
+    let is_read = kind == BatchKind::Read;
+    if !is_read && !state.search.scan_accounts(&mut state.table, budget) {
+        return false;
+    }
+    if !is_read && (state.search.read.is_draining || BACKLOG_MAX < state.table.changes_mut().keys.len()) {
+        state.search.read.is_draining &= !state.search.refresh(&mut state.table, state.now, budget);
+        return false;
+    }
+    let mut preparation =
+        std::mem::take(if is_read { &mut state.search.read } else { &mut state.search.entry });
+    if !preparation.is_running {
+        if let Some(unused) = state.search.planned.take_if(|_| !is_read) {
+            state.search.free(unused.account.document_count(), unused);
+            state.search.follow_indexes(&mut state.table);
+        }
+        preparation = Preparation::begin(state, batch, kind != BatchKind::Entry { has_replies: false });
+    }
+    if preparation.is_running {
+        preparation.step(state, kind, budget);
+    }
+    let is_ready = !preparation.is_running;
+    *(if is_read { &mut state.search.read } else { &mut state.search.entry }) = preparation;
+    is_ready
+}

@@ -1,0 +1,327 @@
+//! Loads the results of `FT.SEARCH` and `FT.AGGREGATE`, and writes them in the shapes that Redis has for RESP2 and RESP3.
+
+use super::Budget;
+use super::arguments::{Parsed, error, number_text, quoted, short_number_text};
+use super::cost::Meter;
+use super::dictionary::Term;
+use super::evaluate::Evaluator;
+use super::expression::Cell;
+use super::index::{Document, Value};
+use super::query::Query;
+use super::request::{Origin, Page, ignores_case};
+use super::source::Source;
+use super::text::lowercase;
+use crate::commands::reply::Reply;
+use crate::commands::types::json::{self, Json, Path};
+use crate::error::Outcome;
+use crate::table::Table;
+use quorate_core::limits::REPLY_BYTES_MAX;
+use std::cell::OnceCell;
+
+/// What the results of a search are read from.
+#[derive(Clone, Copy)]
+pub(super) struct Context<'a> {
+    pub evaluator: Evaluator<'a>,
+    pub table: &'a Table,
+    pub meter: &'a Meter,
+}
+
+pub(super) enum Loaded<'a> {
+    /// The value of a hash's field as it is stored, which may refer to a large one.
+    Stored(&'a [u8]),
+    Cell(Cell),
+}
+
+impl Loaded<'_> {
+    pub fn size(&self) -> usize {
+        match self {
+            Loaded::Stored(bytes) => bytes.len(),
+            Loaded::Cell(cell) => cell.size(),
+        }
+    }
+}
+
+/// Names and values.
+pub(super) type Pairs<'a> = Vec<(&'a [u8], Loaded<'a>)>;
+
+/// The form in which a `SORTABLE` text is sorted and grouped. The way through upper case makes `ß` equal to `ss`, as in Unicode's folding.
+pub(super) fn fold_case(text: &[u8], query: &Query) -> Term {
+    match std::str::from_utf8(text) {
+        Ok(text) if !text.is_ascii() && !query.is_legacy() => {
+            // The dotless i has the upper case of another letter.
+            let parts: Vec<String> = text.split('ı').map(str::to_uppercase).collect();
+            lowercase(parts.join("ı").as_bytes()).into()
+        }
+        _ => lowercase(text).into(),
+    }
+}
+
+/// A document among the results. Its record is read only if the index lacks a value.
+pub(super) struct Found<'a> {
+    pub context: Context<'a>,
+    slot: u32,
+    pub document: &'a Document,
+    source: OnceCell<Option<Source<'a>>>,
+}
+
+impl<'a> Found<'a> {
+    pub fn new(context: Context<'a>, slot: u32) -> Found<'a> {
+        let document = context.evaluator.index.document(slot).expect("a hit has a document");
+        Found { context, slot, document, source: OnceCell::new() }
+    }
+
+    fn source(&self) -> Option<&Source<'a>> {
+        let (Context { evaluator, table, meter }, key) = (self.context, &self.document.key);
+        let read = || {
+            let record = table.find(table.place(key), key)?;
+            let parsed = json::document_bytes(table, record);
+            meter.allow_for(parsed);
+            meter.add(200 + 10 * parsed);
+            Source::of(table, record, &evaluator.index.schema)
+        };
+        self.source.get_or_init(read).as_ref()
+    }
+
+    pub fn score(&self) -> f64 {
+        self.context.evaluator.score(self.slot, &mut Budget::unlimited()).unwrap_or(0.0)
+    }
+
+    /// The first value of a field, as the index has it.
+    pub fn indexed(&self, field: usize) -> Option<Cell> {
+        match &self.document.values[field] {
+            Value::Missing | Value::Null => Some(Cell::Missing),
+            Value::Numbers(numbers) => Some(Cell::of(numbers[0])),
+            Value::Terms { first, .. } => Some(Cell::Text(first.clone())),
+            Value::Vector => None,
+        }
+    }
+
+    /// Whether loading a field would give what the index has. In JSON the index cannot tell arrays, booleans and nulls.
+    pub fn is_indexed_as_stored(&self, field: usize) -> bool {
+        let Evaluator { index, query } = self.context.evaluator;
+        match &self.document.values[field] {
+            Value::Terms { first, is_plain: true, .. } => {
+                query.is_legacy() || !matches!(&**first, b"true" | b"false")
+            }
+            _ => !query.is_legacy() && !index.schema.is_json,
+        }
+    }
+
+    pub fn get(&self, origin: &Origin) -> Parsed<Loaded<'a>> {
+        let Context { evaluator, meter, .. } = self.context;
+        let Evaluator { index, query } = evaluator;
+        meter.charge(50)?;
+        Ok(Loaded::Cell(match origin {
+            Origin::Stage => Cell::Missing,
+            Origin::Key => Cell::Text(self.document.key.clone()),
+            Origin::Score => Cell::of(self.score()),
+            Origin::Distance(probe) => {
+                meter.charge(query.probes[*probe].work())?;
+                let distance = evaluator.distance(*probe, self.slot, &mut Budget::unlimited());
+                distance.map_or(Cell::Missing, Cell::of)
+            }
+            Origin::SortKey(field) => match self.indexed(*field) {
+                Some(Cell::Text(text)) if ignores_case(*field, &index.schema, query) => {
+                    meter.charge(8 * text.len())?;
+                    Cell::Text(fold_case(&text, query))
+                }
+                cell => cell.unwrap_or(Cell::Missing),
+            },
+            Origin::Field(field) => match self.indexed(*field) {
+                Some(cell) if self.is_indexed_as_stored(*field) => cell,
+                _ => {
+                    let attribute = &index.schema.fields[*field].attribute;
+                    return self.fetch(&attribute.identifier, attribute.path.as_ref());
+                }
+            },
+            Origin::Other(identifier, path) => return self.fetch(identifier, path.as_ref()),
+        }))
+    }
+
+    fn fetch(&self, identifier: &[u8], path: Option<&Path>) -> Parsed<Loaded<'a>> {
+        let (meter, missing) = (self.context.meter, Loaded::Cell(Cell::Missing));
+        meter.charge(identifier.len())?;
+        let selected = match (self.source(), path) {
+            (Some(Source::Hash(hash, _)), _) => {
+                return Ok(hash.get(identifier).map_or(missing, Loaded::Stored));
+            }
+            (Some(Source::Json(root)), Some(path)) => self.select(root, path, identifier)?,
+            _ => Vec::new(),
+        };
+        let Some(value) = selected.first() else { return Ok(missing) };
+        let cell = match (value, value.as_f64(), self.context.evaluator.query.is_legacy()) {
+            (Json::String(text), ..) => Cell::Text(text.as_bytes().into()),
+            (Json::Null, _, true) => Cell::Missing,
+            (Json::Null, _, false) => Cell::Nil,
+            (Json::Bool(value), _, false) => Cell::of(u8::from(*value).into()),
+            (_, Some(number), false) => Cell::of(number),
+            _ => Cell::Text(value.to_text().as_bytes().into()),
+        };
+        meter.charge(8 * cell.size()).map(|()| Loaded::Cell(cell))
+    }
+
+    fn select<'j>(&self, root: &'j Json, path: &Path, text: &[u8]) -> Parsed<Vec<&'j Json>> {
+        let mut visits = 0;
+        let selected = path.select_counted(root, &mut visits);
+        self.context.meter.charge(32 * visits)?;
+        selected.or_else(|| self.context.evaluator.query.is_legacy().then(Vec::new)).ok_or_else(|| {
+            let (path, key) = (quoted(text), quoted(&self.document.key));
+            error(format_args!(
+                "the path {path} passed its limit after {visits} visits in {key}; use a simpler path"
+            ))
+        })
+    }
+
+    /// The whole document.
+    pub fn all(&self) -> Pairs<'a> {
+        match self.source() {
+            Some(Source::Hash(hash, _)) => {
+                hash.iter().map(|(name, value)| (name, Loaded::Stored(value))).collect()
+            }
+            Some(Source::Json(root)) => {
+                vec![(b"$", Loaded::Cell(Cell::Text(root.to_text().as_bytes().into())))]
+            }
+            None => Vec::new(),
+        }
+    }
+
+    /// Adds the whole document to a row. A field that the row already has stays in its place, and `is_replaced` decides its value.
+    pub fn merge_all(&self, pairs: &mut Pairs<'a>, is_replaced: impl Fn(usize) -> bool) -> Outcome {
+        let (named, all) = (pairs.len(), self.all());
+        self.context.meter.charge(4 * named * all.len())?;
+        for (name, value) in all {
+            match pairs[..named].iter().position(|(other, _)| *other == name) {
+                Some(at) if is_replaced(at) => pairs[at].1 = value,
+                Some(_) => {}
+                None => pairs.push((name, value)),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Many columns can name one long value, so it stops at a size that makes the reply fail anyway.
+pub(super) fn collect_pairs<'a>(
+    values: impl Iterator<Item = (&'a [u8], Parsed<Loaded<'a>>)>,
+) -> Parsed<Pairs<'a>> {
+    let (mut pairs, mut bytes) = (Vec::new(), 0);
+    for (name, value) in values {
+        let value = value?;
+        bytes += value.size();
+        pairs.push((name, value));
+        if REPLY_BYTES_MAX < bytes {
+            break;
+        }
+    }
+    Ok(pairs)
+}
+
+/// Writes a reply with `rows` results, each of which is `width` elements in RESP2. `row` writes one.
+pub(super) fn write_results(
+    reply: &mut Reply<'_>,
+    total: usize,
+    (rows, width): (usize, usize),
+    mut row: impl FnMut(&mut Reply<'_>, usize) -> Outcome,
+) -> Outcome {
+    if reply.is_resp3() {
+        reply.map(5);
+        reply.simple("attributes");
+        reply.array(0);
+        reply.simple("format");
+        reply.simple("STRING");
+        reply.simple("results");
+        reply.array(rows);
+    } else {
+        reply.array(1 + rows * width);
+        reply.count(total);
+    }
+    for position in 0..rows {
+        if reply.is_too_long() {
+            return Ok(());
+        }
+        row(reply, position)?;
+    }
+    if reply.is_resp3() {
+        reply.simple("total_results");
+        reply.count(total);
+        reply.simple("warning");
+        reply.array(0);
+    }
+    Ok(())
+}
+
+pub(super) fn write_row(
+    reply: &mut Reply<'_>,
+    query: &Query,
+    key: Option<&[u8]>,
+    score: Option<f64>,
+    pairs: Option<Pairs<'_>>,
+) {
+    let label = |reply: &mut Reply<'_>, label: &str| {
+        if reply.is_resp3() {
+            reply.simple(label);
+        }
+    };
+    if reply.is_resp3() {
+        reply.map(
+            1 + usize::from(key.is_some()) + usize::from(score.is_some()) + usize::from(pairs.is_some()),
+        );
+    }
+    if let Some(key) = key {
+        label(reply, "id");
+        reply.bulk(key);
+    }
+    if let Some(score) = score {
+        label(reply, "score");
+        reply.double(score);
+    }
+    if let Some(mut pairs) = pairs {
+        pairs.retain(|(_, value)| !matches!(value, Loaded::Cell(Cell::Missing)));
+        label(reply, "extra_attributes");
+        reply.map(pairs.len());
+        for (name, value) in pairs {
+            reply.bulk(name);
+            match value {
+                Loaded::Stored(stored) => reply.value(stored),
+                Loaded::Cell(Cell::Text(text)) => reply.bulk(&text),
+                Loaded::Cell(Cell::Number(number)) if query.is_legacy() => {
+                    reply.bulk(number_text(number).as_bytes())
+                }
+                Loaded::Cell(Cell::Number(number)) => reply.bulk(short_number_text(number).as_bytes()),
+                Loaded::Cell(Cell::Nil | Cell::Missing) => reply.null(),
+            }
+        }
+    }
+    if reply.is_resp3() {
+        reply.simple("values");
+        reply.array(0);
+    }
+}
+
+/// The reply to `FT.SEARCH`.
+pub(super) fn write_page(
+    reply: &mut Reply<'_>,
+    context: Context<'_>,
+    page: &Page,
+    (total, slots): (usize, &[u32]),
+) -> Outcome {
+    let slots = &slots[page.offset.min(slots.len())..slots.len().min(page.offset + page.count)];
+    let (query, columns) = (context.evaluator.query, &page.columns);
+    let width = 1 + usize::from(page.has_scores) + usize::from(page.has_content);
+    write_results(reply, total, (slots.len(), width), |reply, position| {
+        let found = Found::new(context, slots[position]);
+        let content = || -> Parsed<Pairs<'_>> {
+            let mut pairs =
+                collect_pairs(columns.iter().map(|column| (&column.name[..], found.get(&column.origin))))?;
+            if page.loads_all && query.is_legacy() {
+                pairs.extend(found.all());
+            } else if page.loads_all {
+                found.merge_all(&mut pairs, |at| !matches!(columns[at].origin, Origin::Distance(_)))?;
+            }
+            Ok(pairs)
+        };
+        let pairs = page.has_content.then(content).transpose()?;
+        write_row(reply, query, Some(&found.document.key), page.has_scores.then(|| found.score()), pairs);
+        Ok(())
+    })
+}

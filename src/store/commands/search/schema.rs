@@ -1,0 +1,321 @@
+//! [`Schema`]: the arguments of `FT.CREATE`, parsed. They are stored as sent, and parsed again after a restore.
+
+use super::arguments::{Arguments, Parsed, choose, error, parse_count, parse_factor, quoted, unsupported};
+use super::text::{LANGUAGES, STOPWORDS, Stemming, lowercase};
+use super::vectors::{ELEMENTS, Element};
+use crate::commands::types::json::Path;
+use quorate_core::base::level;
+use quorate_learn::distance::Metric;
+use quorate_resp::batch::Args;
+use rust_stemmers::Algorithm;
+use std::collections::BTreeSet;
+
+pub(super) const FIELDS_MAX: usize = 1024;
+const PREFIXES_MAX: usize = 64;
+const STOPWORDS_MAX: usize = 1024;
+const DIMENSIONS_MAX: usize = 32_768;
+const METRICS: &[(&str, Metric)] =
+    &[("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
+/// Words that may follow a field's type, in the order of `FT.INFO`, with the types that take them. After another type such a word
+/// begins the next field.
+const FLAGS: &[(&str, &[&str])] = &[
+    ("CASESENSITIVE", &["TAG"]),
+    ("SORTABLE", &["TAG", "TEXT", "NUMERIC"]),
+    ("UNF", &["TAG", "TEXT", "NUMERIC"]),
+    ("NOSTEM", &["TEXT"]),
+    ("NOINDEX", &["TAG", "TEXT", "NUMERIC"]),
+    ("WITHSUFFIXTRIE", &["TAG", "TEXT"]),
+    ("INDEXEMPTY", &["TAG", "TEXT"]),
+    ("INDEXMISSING", &["TAG", "TEXT", "NUMERIC", "VECTOR"]),
+];
+/// The options of an index that take no value, in the order of `FT.INFO`.
+pub(super) const OPTIONS: &[&str] = &["NOFIELDS", "NOOFFSETS", "NOHL", "MAXTEXTFIELDS"];
+
+pub(crate) struct Schema {
+    /// The feature level at which the index was created. It keeps reading its definition and its documents by the rules of that level.
+    pub level: u64,
+    options: BTreeSet<&'static str>,
+    pub is_json: bool,
+    /// Not empty. The empty prefix covers all keys.
+    pub prefixes: Vec<Vec<u8>>,
+    pub language: (&'static str, Algorithm),
+    /// Multiplies every document's score.
+    pub score: f64,
+    /// `None` for the default list.
+    pub stopwords: Option<BTreeSet<Vec<u8>>>,
+    pub fields: Vec<Field>,
+}
+
+/// A part of a document, and the name that queries and replies give it.
+#[derive(Clone)]
+pub(crate) struct Attribute {
+    /// A hash's field, or a JSONPath.
+    pub identifier: Vec<u8>,
+    pub name: Vec<u8>,
+    /// Set in an index over JSON.
+    pub path: Option<Path>,
+}
+
+pub(crate) struct Field {
+    pub attribute: Attribute,
+    pub kind: FieldKind,
+    pub flags: Vec<&'static str>,
+    /// The index was created below `level::METERING`.
+    pub is_legacy: bool,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum FieldKind {
+    Tag { separator: Option<u8> },
+    Text { weight: f64 },
+    Numeric,
+    Vector(VectorOptions),
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct VectorOptions {
+    pub is_hnsw: bool,
+    pub element: (&'static str, Element),
+    /// `FLOAT64`, in an index that was created at `level::METERING`.
+    pub is_double: bool,
+    pub dimensions: usize,
+    pub metric: (&'static str, Metric),
+    pub m: usize,
+    pub ef_construction: usize,
+    pub ef_runtime: usize,
+}
+
+impl Schema {
+    /// `args` follow the index's name.
+    pub fn parse(args: Args<'_>, level: u64) -> Parsed<Schema> {
+        let mut args = Arguments(args);
+        let mut schema = Schema {
+            level,
+            options: BTreeSet::new(),
+            is_json: false,
+            prefixes: Vec::new(),
+            language: LANGUAGES[0],
+            score: 1.0,
+            stopwords: None,
+            fields: Vec::new(),
+        };
+        while !args.take("SCHEMA") {
+            schema.parse_option(&mut args)?;
+        }
+        if level::METERING <= level && 1.0 < schema.score {
+            return Err(error(format_args!("Invalid score {}: SCORE must be from 0 to 1", schema.score)));
+        }
+        if schema.has("MAXTEXTFIELDS") && schema.has("NOFIELDS") {
+            return Err(error("MAXTEXTFIELDS cannot be used with NOFIELDS"));
+        }
+        if schema.prefixes.is_empty() {
+            schema.prefixes.push(Vec::new());
+        }
+        while let Some(identifier) = args.0.next() {
+            let field = Field::parse(identifier, schema.is_json, level, &mut args)?;
+            if schema.position(&field.attribute.name).is_some() {
+                return Err(error(format_args!(
+                    "Duplicate field in schema - {}",
+                    quoted(&field.attribute.name)
+                )));
+            }
+            if schema.fields.len() == FIELDS_MAX {
+                return Err(error(format_args!("an index may have at most {FIELDS_MAX} fields")));
+            }
+            schema.fields.push(field);
+        }
+        if schema.fields.is_empty() { Err(error("SCHEMA lacks fields")) } else { Ok(schema) }
+    }
+
+    /// `front::search` skips these options to find the prefixes.
+    fn parse_option(&mut self, args: &mut Arguments<'_>) -> Parsed<()> {
+        if let Some(option) = OPTIONS.iter().find(|option| args.take(option)) {
+            self.options.insert(option);
+            self.options.extend((*option == "NOOFFSETS").then_some("NOHL"));
+            return Ok(());
+        }
+        let (keyword, sent) = args.keyword().ok_or_else(|| error("FT.CREATE lacks SCHEMA"))?;
+        match &keyword[..] {
+            b"ON" => self.is_json = choose("ON", args.value("ON")?, &[("HASH", false), ("JSON", true)])?.1,
+            b"PREFIX" if !self.prefixes.is_empty() => return Err(error("PREFIX is given twice")),
+            b"PREFIX" => self.prefixes.extend(args.list("PREFIX", PREFIXES_MAX)?.into_iter().map(Vec::from)),
+            b"LANGUAGE" => self.language = choose("LANGUAGE", args.value("LANGUAGE")?, LANGUAGES)?,
+            b"SCORE" => self.score = parse_factor("SCORE", args.value("SCORE")?)?,
+            b"STOPWORDS" => {
+                self.stopwords =
+                    Some(args.list("STOPWORDS", STOPWORDS_MAX)?.into_iter().map(lowercase).collect());
+            }
+            _ => {
+                return Err(unsupported(
+                    "the option",
+                    sent,
+                    "ON, PREFIX, LANGUAGE, SCORE, STOPWORDS, then SCHEMA",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether one of `OPTIONS` applies.
+    pub fn has(&self, option: &str) -> bool {
+        level::METERING <= self.level && self.options.contains(option)
+    }
+
+    pub fn covers(&self, key: &[u8]) -> bool {
+        self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    pub fn position(&self, name: &[u8]) -> Option<usize> {
+        self.fields.iter().position(|field| field.attribute.name == name)
+    }
+
+    pub fn is_stopword(&self, word: &[u8]) -> bool {
+        match &self.stopwords {
+            Some(stopwords) => stopwords.contains(word),
+            None => STOPWORDS.iter().any(|stopword| stopword.as_bytes() == word),
+        }
+    }
+
+    /// The language by which a field's words are stemmed, if they are.
+    pub fn stemming(&self, field: usize) -> Option<Stemming> {
+        let field = &self.fields[field];
+        let stemming = Stemming { algorithm: self.language.1, is_legacy: field.is_legacy };
+        (matches!(field.kind, FieldKind::Text { .. }) && !field.has("NOSTEM")).then_some(stemming)
+    }
+}
+
+impl FieldKind {
+    pub fn name(self) -> &'static str {
+        match self {
+            FieldKind::Tag { .. } => "TAG",
+            FieldKind::Text { .. } => "TEXT",
+            FieldKind::Numeric => "NUMERIC",
+            FieldKind::Vector(_) => "VECTOR",
+        }
+    }
+}
+
+impl Field {
+    fn parse(identifier: &[u8], is_json: bool, level: u64, args: &mut Arguments<'_>) -> Parsed<Field> {
+        let is_legacy = level < level::METERING;
+        let name = if args.take("AS") { args.value("AS")? } else { identifier };
+        let path = is_json.then(|| Path::of_attribute(identifier, level)).transpose()?;
+        let no_type = || error(format_args!("the field {} lacks a type", quoted(name)));
+        let (keyword, sent) = args.keyword().ok_or_else(no_type)?;
+        let mut kind = match &keyword[..] {
+            b"TAG" => FieldKind::Tag { separator: (!is_json).then_some(b',') },
+            b"TEXT" => FieldKind::Text { weight: 1.0 },
+            b"NUMERIC" => FieldKind::Numeric,
+            b"VECTOR" => FieldKind::Vector(VectorOptions::parse(args, is_legacy)?),
+            _ => return Err(unsupported("the field type", sent, "TAG, TEXT, NUMERIC, VECTOR")),
+        };
+        let selects_many = if is_legacy {
+            identifier.iter().any(|byte| b"*?".contains(byte))
+                || identifier.windows(2).any(|pair| pair == b"..")
+        } else {
+            path.as_ref().is_some_and(|path| !path.is_static())
+        };
+        if is_json && selects_many && matches!(kind, FieldKind::Vector(_)) {
+            return Err(unsupported("the vector path", identifier, "a path to one array of numbers"));
+        }
+        let mut flags = Vec::new();
+        loop {
+            let type_name = kind.name();
+            let mut allowed = FLAGS.iter().filter(|(_, types)| is_legacy || types.contains(&type_name));
+            if let Some((flag, _)) = allowed.find(|(flag, _)| args.take(flag)) {
+                flags.extend((!flags.contains(flag)).then_some(*flag));
+            } else if matches!(kind, FieldKind::Text { .. }) && args.take("WEIGHT") {
+                kind = FieldKind::Text { weight: parse_factor("WEIGHT", args.value("WEIGHT")?)? };
+            } else if matches!(kind, FieldKind::Tag { .. }) && args.take("SEPARATOR") {
+                kind = match args.value("SEPARATOR")? {
+                    [] => FieldKind::Tag { separator: None },
+                    [byte] => FieldKind::Tag { separator: Some(*byte) },
+                    other => return Err(unsupported("the SEPARATOR", other, "a single character")),
+                };
+            } else if args.take("PHONETIC") {
+                return Err(error("PHONETIC is not supported; use a fuzzy query, such as %word%"));
+            } else {
+                let attribute = Attribute { identifier: identifier.into(), name: name.into(), path };
+                let field = Field { attribute, kind, flags, is_legacy };
+                return if is_legacy { Ok(field) } else { field.checked() };
+            }
+        }
+    }
+
+    /// Refuses what Redis refuses, and adds the flags that it implies.
+    fn checked(mut self) -> Parsed<Field> {
+        let name = quoted(&self.attribute.name);
+        if self.attribute.name.is_empty() {
+            return Err(error("Field name cannot be empty"));
+        }
+        if self.has("NOINDEX") && self.has("INDEXMISSING") {
+            return Err(error(format_args!("the field {name} cannot have both NOINDEX and INDEXMISSING")));
+        }
+        if self.has("UNF") && !self.has("SORTABLE") {
+            return Err(error(format_args!("the field {name} has UNF, which needs SORTABLE")));
+        }
+        let keeps_case = self.attribute.path.is_some()
+            || self.has("CASESENSITIVE")
+            || matches!(self.kind, FieldKind::Numeric);
+        if keeps_case && self.has("SORTABLE") {
+            self.flags.push("UNF");
+        }
+        self.flags = FLAGS.iter().map(|(flag, _)| *flag).filter(|flag| self.has(flag)).collect();
+        Ok(self)
+    }
+
+    pub fn is_searched_text(&self) -> bool {
+        matches!(self.kind, FieldKind::Text { .. }) && !self.has("NOINDEX")
+    }
+
+    pub fn has(&self, flag: &str) -> bool {
+        self.flags.contains(&flag)
+    }
+
+    /// A tag as it is indexed and looked up.
+    pub fn normalize_tag(&self, tag: &[u8]) -> Vec<u8> {
+        let is_whole = !self.is_legacy && matches!(self.kind, FieldKind::Tag { separator: None });
+        let tag = if is_whole { tag } else { tag.trim_ascii() };
+        if self.has("CASESENSITIVE") { tag.to_vec() } else { lowercase(tag) }
+    }
+}
+
+impl VectorOptions {
+    fn parse(args: &mut Arguments<'_>, is_legacy: bool) -> Parsed<VectorOptions> {
+        let is_hnsw =
+            choose("the vector algorithm", args.value("VECTOR")?, &[("FLAT", false), ("HNSW", true)])?.1;
+        let (mut element, mut dimensions, mut metric) = (None, None, None);
+        let (mut m, mut ef_construction, mut ef_runtime) = (16, 200, 10);
+        for pair in args.list("VECTOR", 64)?.chunks(2) {
+            let &[name, value] = pair else {
+                return Err(error("the count after FLAT or HNSW must be even: it counts names and values"));
+            };
+            match (&name.to_ascii_uppercase()[..], is_hnsw) {
+                (b"TYPE", _) => element = Some(choose("the vector TYPE", value, ELEMENTS)?),
+                (b"DIM", _) => dimensions = Some(parse_count("DIM", value, 1, DIMENSIONS_MAX)?),
+                (b"DISTANCE_METRIC", _) => metric = Some(choose("DISTANCE_METRIC", value, METRICS)?),
+                (b"M", true) => m = parse_count("M", value, 2, 512)?,
+                (b"EF_CONSTRUCTION", true) => {
+                    ef_construction = parse_count("EF_CONSTRUCTION", value, 1, 4096)?
+                }
+                (b"EF_RUNTIME", true) => ef_runtime = parse_count("EF_RUNTIME", value, 1, 1 << 20)?,
+                // Memory grows on demand, and range queries are exact.
+                (b"INITIAL_CAP", _) if !is_legacy => _ = parse_count("INITIAL_CAP", value, 0, usize::MAX)?,
+                (b"BLOCK_SIZE", _) if !is_legacy => _ = parse_count("BLOCK_SIZE", value, 1, usize::MAX)?,
+                (b"INITIAL_CAP" | b"BLOCK_SIZE", _) | (b"EPSILON", true) => {
+                    parse_factor(&quoted(name), value)?;
+                }
+                _ => {
+                    let known =
+                        "TYPE, DIM, DISTANCE_METRIC, and with HNSW also M, EF_CONSTRUCTION, EF_RUNTIME";
+                    return Err(unsupported("the vector option", name, known));
+                }
+            }
+        }
+        let (Some(element), Some(dimensions), Some(metric)) = (element, dimensions, metric) else {
+            return Err(error("a VECTOR field needs TYPE, DIM and DISTANCE_METRIC"));
+        };
+        let is_double = !is_legacy && matches!(element.1, Element::Float64);
+        Ok(VectorOptions { is_hnsw, element, is_double, dimensions, metric, m, ef_construction, ef_runtime })
+    }
+}

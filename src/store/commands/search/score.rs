@@ -1,0 +1,174 @@
+//! Redis's scorer `BM25STD`, which takes all text fields of a document as one text, and the statistics that it needs.
+
+use super::dictionary::Term;
+use super::index::{Document, Index, Value};
+use super::query::Terms;
+use super::schema::FieldKind;
+use super::source::GAP;
+use std::collections::BTreeMap;
+
+/// Redis computes parts of the formula in single precision, which shows from the seventh digit on.
+const K1: f32 = 1.2;
+const B: f32 = 0.75;
+/// The share of its field's weight with which a word counts for its stem.
+const STEM_FACTOR: f64 = 0.2;
+
+/// A word that differs from its stem counts as two terms, one of each form.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Form {
+    Word,
+    Stem,
+}
+
+/// The weighted occurrences of a term in one field.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Frequency {
+    form: Form,
+    text: Term,
+    field: u16,
+    count: u32,
+}
+
+/// The terms of one document, without stop words.
+#[derive(Default)]
+pub(crate) struct Frequencies {
+    sorted: Box<[Frequency]>,
+    /// The weighted number of words.
+    pub length: u32,
+}
+
+impl Frequencies {
+    /// The index's dictionaries must have the words of `values`.
+    pub fn of(index: &Index, values: &[Value]) -> Frequencies {
+        let (mut sorted, mut length) = (Vec::new(), 0u32);
+        for (at, field) in
+            index.schema.fields.iter().enumerate().filter(|(_, field)| field.is_searched_text())
+        {
+            let (FieldKind::Text { weight }, Some(dictionary)) = (field.kind, index.dictionary(at)) else {
+                continue;
+            };
+            let mut words: Vec<&Term> = values[at].terms().iter().collect();
+            // A dictionary has one copy of each word, and addresses are faster to sort than texts.
+            words.sort_unstable_by_key(|word| word.as_ptr());
+            for equal in words.chunk_by(|a, b| Term::ptr_eq(a, b)) {
+                let word = equal[0];
+                if **word == *GAP
+                    || index.schema.is_stopword(word)
+                    || (word.is_empty() && !field.has("INDEXEMPTY"))
+                {
+                    continue;
+                }
+                let mut add = |form, text: &Term, weight: f64| {
+                    let count = (weight as f32 as u32).max(1).saturating_mul(equal.len() as u32);
+                    sorted.push(Frequency { form, text: text.clone(), field: at as u16, count });
+                    count
+                };
+                length = length.saturating_add(add(Form::Word, word, weight));
+                if let Some(stem) = dictionary.stem_of(word).filter(|stem| *stem != word) {
+                    add(Form::Stem, stem, weight * STEM_FACTOR);
+                }
+            }
+        }
+        sorted.sort_unstable();
+        sorted.dedup_by(|next, kept| {
+            let is_same = (next.form, next.field, &next.text) == (kept.form, kept.field, &kept.text);
+            kept.count = kept.count.saturating_add(if is_same { next.count } else { 0 });
+            is_same
+        });
+        Frequencies { sorted: sorted.into(), length }
+    }
+
+    /// About how many nanoseconds it takes to count them in or out.
+    pub fn work(&self) -> usize {
+        400 * self.sorted.len()
+    }
+
+    /// For each term, its frequencies in the fields.
+    fn terms(&self) -> impl Iterator<Item = &[Frequency]> {
+        self.sorted.chunk_by(|a, b| (a.form, &a.text) == (b.form, &b.text))
+    }
+
+    fn find(&self, form: Form, text: &[u8]) -> &[Frequency] {
+        let rest =
+            &self.sorted[self.sorted.partition_point(|other| (other.form, &*other.text) < (form, text))..];
+        &rest[..rest.iter().take_while(|other| (other.form, &*other.text) == (form, text)).count()]
+    }
+}
+
+/// Sums over the documents of an index. They are integers, so the order of changes does not matter.
+#[derive(Default)]
+pub(crate) struct Statistics {
+    /// For each form, the number of documents that have a term.
+    containing: [BTreeMap<Term, u32>; 2],
+    length: u64,
+    frequency_count: usize,
+}
+
+impl Statistics {
+    pub fn add(&mut self, document: &Frequencies) {
+        self.length += u64::from(document.length);
+        self.frequency_count += document.sorted.len();
+        for term in document.terms() {
+            *self.containing[term[0].form as usize].entry(term[0].text.clone()).or_default() += 1;
+        }
+    }
+
+    pub fn remove(&mut self, document: &Frequencies) {
+        self.length -= u64::from(document.length);
+        self.frequency_count -= document.sorted.len();
+        for term in document.terms() {
+            let counts = &mut self.containing[term[0].form as usize];
+            match counts.get_mut(&term[0].text) {
+                Some(count @ 2..) => *count -= 1,
+                _ => _ = counts.remove(&term[0].text),
+            }
+        }
+    }
+
+    /// Roughly their memory, with that of the documents' frequencies.
+    pub fn bytes(&self) -> usize {
+        size_of::<Frequency>() * self.frequency_count
+            + 36 * self.containing.iter().map(BTreeMap::len).sum::<usize>()
+    }
+}
+
+/// The inverse document frequency of a term or a tag. `f64::ln` may differ between systems in its last bit.
+pub(super) fn idf(index: &Index, containing: usize) -> f64 {
+    libm::log((1.0 + ((index.slots.len() - containing) as f32 + 0.5) / (containing as f32 + 0.5)).into())
+}
+
+pub(super) fn bm25(index: &Index, document: &Document, idf: f64, frequency: f64) -> f64 {
+    let average = index.statistics.length as f64 / index.slots.len() as f64;
+    // Without any text, Redis divides zero by zero.
+    let length =
+        if average == 0.0 { B.into() } else { f64::from(B * document.frequencies.length as f32) / average };
+    idf * frequency * f64::from(K1 + 1.0) / (frequency + f64::from(K1) * (f64::from(1.0 - B) + length))
+}
+
+/// The score of a text clause that matches. A term that is in one of the sorted `fields` counts with its occurrences in all.
+pub(super) fn of_terms(index: &Index, document: &Document, fields: &[usize], terms: &Terms) -> f64 {
+    let is_searched =
+        |term: &[Frequency]| term.iter().any(|one| fields.binary_search(&one.field.into()).is_ok());
+    let score = |term: &[Frequency], weight: f64| {
+        let containing = index.statistics.containing[term[0].form as usize][&term[0].text];
+        let frequency = term.iter().map(|one| f64::from(one.count)).sum();
+        bm25(index, document, weight * idf(index, containing as usize), frequency)
+    };
+    let of = |form, text: &[u8], weight| {
+        let term = document.frequencies.find(form, text);
+        if is_searched(term) { score(term, weight) } else { 0.0 }
+    };
+    match terms {
+        Terms::Exact(words) => words.iter().map(|word| of(Form::Word, word, 1.0)).sum(),
+        Terms::Stemmed { word, weight } => {
+            let bare_stem = if word.stem == word.text { 0.0 } else { of(Form::Word, &word.stem, 1.0) };
+            of(Form::Word, &word.text, *weight) + of(Form::Stem, &word.stem, 1.0) + bare_stem
+        }
+        Terms::Pattern(pattern) => {
+            let mut words = document.frequencies.terms().take_while(|term| term[0].form == Form::Word);
+            words
+                .find(|term| is_searched(term) && pattern.matches(&term[0].text))
+                .map_or(0.0, |term| score(term, 1.0))
+        }
+    }
+}

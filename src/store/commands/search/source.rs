@@ -1,0 +1,222 @@
+//! [`Source`]: reads the parts of a hash or a JSON document, for an index or for a reply.
+
+use super::arguments::{parse_number, quoted};
+use super::dictionary::Term;
+use super::schema::{Field, FieldKind, Schema};
+use super::text::{without_controls, words};
+use super::vectors::Vector;
+use crate::commands::types::blob;
+use crate::commands::types::hashes::Hash;
+use crate::commands::types::json::{self, Json};
+use crate::table::Table;
+use crate::table::record::Record;
+use quorate_core::base::level;
+use std::borrow::Cow;
+
+/// A document is indexed in one step, so the bytes of its indexed values are limited.
+pub(super) const INDEXED_BYTES_MAX: usize = 4 << 20;
+/// Stands between the strings of a JSON array, so that a phrase cannot span two of them.
+pub(super) const GAP: &[u8] = b"\0";
+
+pub(super) enum Source<'a> {
+    Hash(Hash<'a>, &'a Table),
+    Json(Json),
+}
+
+/// What a document gives one field of an index.
+pub(super) enum Input {
+    Missing,
+    /// A JSON null or an array without values, which `INDEXMISSING` counts as present.
+    Null,
+    /// Not empty. `is_plain` says that the first is not an element of an array.
+    Strings {
+        strings: Vec<Term>,
+        is_plain: bool,
+    },
+    Numbers(Vec<f64>),
+    Vector(Vector),
+}
+
+pub(super) struct Inputs {
+    /// One for each field.
+    pub values: Vec<Input>,
+    pub sort_keys: Box<[(usize, SortKey)]>,
+}
+
+/// Redis sorts a field without `SORTABLE` by what `RETURN` would give. For these JSON values that is not what is indexed.
+pub(crate) enum SortKey {
+    Null,
+    /// As JSON text.
+    Array(Term),
+}
+
+impl SortKey {
+    fn of(field: &Field, selected: &[&Json]) -> Option<SortKey> {
+        match selected.first()? {
+            _ if field.is_legacy || field.has("SORTABLE") || matches!(field.kind, FieldKind::Vector(_)) => {
+                None
+            }
+            Json::Null => Some(SortKey::Null),
+            array @ Json::Array(_) => Some(SortKey::Array(array.to_text().as_bytes().into())),
+            _ => None,
+        }
+    }
+}
+
+/// Why a document cannot be indexed.
+pub(super) struct Invalid {
+    pub field: Option<usize>,
+    pub reason: String,
+}
+
+impl<'a> Source<'a> {
+    /// `None` if the record is not of the schema's type.
+    pub fn of(table: &'a Table, record: &'a Record, schema: &Schema) -> Option<Source<'a>> {
+        if schema.is_json {
+            json::document(table, record).map(Source::Json)
+        } else {
+            Hash::of(table, record).map(|hash| Source::Hash(hash, table))
+        }
+    }
+
+    /// One input for each field, or why the document cannot be indexed. Adds the bytes that were read to `bytes`.
+    pub fn inputs(&self, schema: &Schema, bytes: &mut usize) -> Result<Inputs, Invalid> {
+        let (mut visits, mut sort_keys) = (0, Vec::new());
+        let input = |(at, field): (usize, &Field)| {
+            let input = match self {
+                Source::Hash(hash, table) => match hash.get(&field.attribute.identifier) {
+                    Some(stored) => from_hash(field, table, stored, bytes),
+                    None => Ok(Input::Missing),
+                },
+                Source::Json(root) => select(field, root, &mut visits).and_then(|selected| {
+                    let input = match from_json(field, &selected, bytes)? {
+                        Input::Missing
+                            if !selected.is_empty() && !field.is_legacy && field.has("INDEXMISSING") =>
+                        {
+                            Input::Null
+                        }
+                        input => input,
+                    };
+                    sort_keys.extend(SortKey::of(field, &selected).map(|key| (at, key)));
+                    Ok(input)
+                }),
+            };
+            input.map_err(|cause| Invalid {
+                field: Some(at),
+                reason: format!("field {}: {cause}", quoted(&field.attribute.name)),
+            })
+        };
+        let values = schema.fields.iter().enumerate().map(input).collect::<Result<_, _>>()?;
+        Ok(Inputs { values, sort_keys: sort_keys.into() })
+    }
+}
+
+/// The fields of a document share one limit. In an older index each has its own, and is missing beyond it.
+fn select<'j>(field: &Field, root: &'j Json, visits: &mut usize) -> Result<Vec<&'j Json>, String> {
+    let Some(path) = &field.attribute.path else { return Ok(Vec::new()) };
+    if field.is_legacy {
+        return Ok(path.select_counted(root, &mut 0).unwrap_or_default());
+    }
+    path.select_counted(root, visits).ok_or_else(|| "the paths of the index visit too many values".into())
+}
+
+fn charge(bytes: &mut usize, more: usize) -> Result<(), String> {
+    if INDEXED_BYTES_MAX < *bytes + more {
+        return Err(format!("the indexed values of the document exceed {INDEXED_BYTES_MAX} bytes"));
+    }
+    *bytes += more;
+    Ok(())
+}
+
+pub(super) fn from_hash(
+    field: &Field,
+    table: &Table,
+    stored: &[u8],
+    bytes: &mut usize,
+) -> Result<Input, String> {
+    let value = blob::Value::of(stored, level::GROUPS);
+    charge(bytes, value.len())?;
+    let value = match value {
+        blob::Value::Inline(bytes) => Cow::Borrowed(bytes),
+        blob::Value::Large(_) => Cow::Owned(value.chunks(table).collect::<Vec<_>>().concat()),
+    };
+    match field.kind {
+        FieldKind::Tag { .. } | FieldKind::Text { .. } => {
+            Ok(Input::Strings { strings: vec![value.into()], is_plain: true })
+        }
+        FieldKind::Numeric => {
+            match parse_number(&value).filter(|number| field.is_legacy || is_in_range(*number, &value)) {
+                Some(number) => Ok(Input::Numbers(vec![number])),
+                None => Err(format!("{} is not a number", quoted(&value))),
+            }
+        }
+        FieldKind::Vector(options) => options.decode(&value).map(Input::Vector),
+    }
+}
+
+/// Redis refuses a number that overflows to infinity or underflows to zero.
+fn is_in_range(number: f64, text: &[u8]) -> bool {
+    let mut mantissa = text.iter().take_while(|byte| !matches!(byte, b'e' | b'E'));
+    (number.is_finite() && number != 0.0) || !mantissa.any(|byte| matches!(byte, b'1'..=b'9'))
+}
+
+fn from_json(field: &Field, selected: &[&Json], bytes: &mut usize) -> Result<Input, String> {
+    let mut values = Vec::new();
+    for value in selected {
+        match value {
+            Json::Array(elements) => values.extend(elements),
+            other => values.push(*other),
+        }
+        charge(&mut bytes.clone(), 4 * values.len())?;
+    }
+    charge(bytes, values.iter().map(|value| value.as_str().map_or(4, str::len)).sum())?;
+    let is_vector = matches!(field.kind, FieldKind::Vector(_));
+    values.retain(|value| !matches!(value, Json::Null) || (is_vector && !matches!(selected, [Json::Null])));
+    let numbers = || values.iter().map(|value| value.as_f64().ok_or("a value is not a number"));
+    match field.kind {
+        FieldKind::Vector(options) if !field.is_legacy => match selected {
+            [] | [Json::Null] => Ok(Input::Missing),
+            [Json::Array(_)] if options.is_double => {
+                options.accept_doubles(numbers().collect::<Result<_, _>>()?).map(Input::Vector)
+            }
+            [Json::Array(_)] => {
+                let elements = numbers().map(|number| options.element_of(number?));
+                options.accept(elements.collect::<Result<_, _>>()?).map(Input::Vector)
+            }
+            _ => Err("the value is not an array of numbers".into()),
+        },
+        _ if values.is_empty() => Ok(Input::Missing),
+        FieldKind::Numeric => {
+            Ok(Input::Numbers(numbers().map(|n| n.map(|n| n + 0.0)).collect::<Result<_, _>>()?))
+        }
+        FieldKind::Vector(options) => options
+            .accept(numbers().map(|n| n.map(|n| n as f32)).collect::<Result<_, _>>()?)
+            .map(Input::Vector),
+        FieldKind::Tag { .. } | FieldKind::Text { .. } => {
+            let strings = values.iter().map(|value| match (value, field.kind) {
+                (Json::String(text), _) => Ok(text.as_bytes()),
+                (Json::Bool(true), FieldKind::Tag { .. }) => Ok(&b"true"[..]),
+                (Json::Bool(false), FieldKind::Tag { .. }) => Ok(&b"false"[..]),
+                _ => Err("a value is not a string"),
+            });
+            let is_plain = matches!(selected.first(), Some(Json::String(_) | Json::Bool(_)));
+            let strings = strings.map(|string| string.map(Term::from)).collect::<Result<_, _>>()?;
+            Ok(Input::Strings { strings, is_plain })
+        }
+    }
+}
+
+/// Splits the strings of a field into tags or words.
+pub(super) fn for_each_term(field: &Field, strings: &[Term], mut add: impl FnMut(&[u8])) {
+    for (position, string) in strings.iter().enumerate() {
+        if let FieldKind::Tag { separator } = field.kind {
+            string.split(|byte| Some(*byte) == separator).for_each(|tag| add(&field.normalize_tag(tag)));
+        } else {
+            if 0 < position {
+                add(GAP);
+            }
+            let text = if field.is_legacy { Cow::Borrowed(&**string) } else { without_controls(string) };
+            words(&text).chain(string.is_empty().then(Vec::new)).for_each(|word| add(&word));
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! The memory and the work of indexes.
+
+use super::steps::batch;
+use super::{ask, keyspace, old_store_with, store_with};
+use crate::commands::search::BatchKind;
+use crate::tests::support::entry_after;
+use crate::tests::transactions::{restore, snapshot};
+use crate::transcript::render;
+use crate::{Replies, Store};
+use quorate_core::wire::Entry;
+use quorate_resp::Op;
+use quorate_resp::batch::write;
+use quorate_resp::transaction::Ticket;
+
+/// The replies to one entry under a limit in MiB.
+fn apply(store: &mut Store, memory_mib_max: u32, lines: &[&str]) -> Vec<String> {
+    apply_body(store, memory_mib_max, batch(lines))
+}
+
+fn apply_body(store: &mut Store, memory_mib_max: u32, body: Vec<u8>) -> Vec<String> {
+    let (entry, mut replies) = (entry_after(store, store.stamp(), body), Replies::default());
+    store.apply(&Entry { memory_mib_max, ..entry }, Some(&mut replies));
+    std::iter::successors(render(&replies.bytes), |(_, rest)| render(rest)).map(|(text, _)| text).collect()
+}
+
+fn text(bytes: usize) -> String {
+    "word,".repeat(bytes / 5)
+}
+
+#[test]
+fn a_write_whose_index_entries_do_not_fit_is_refused_from_level_4_on() {
+    let text = text(50_000);
+    let lines = [
+        "FT.CREATE h PREFIX 1 d SCHEMA t TEXT",
+        "FT.CREATE j ON JSON PREFIX 1 d SCHEMA $.t TAG SEPARATOR ,",
+        &format!("HSET outside t {text}"),
+    ];
+    for line in [
+        &format!("HSET d t {text}"),
+        &format!("HSETNX d t {text}"),
+        &format!(r#"JSON.SET d $ {{"t":"{text}"}}"#),
+        "COPY outside d",
+        "RENAME outside d",
+        "FT.CREATE all SCHEMA t TEXT",
+    ] {
+        let mut store = store_with(&lines);
+        let before = store.memory();
+        assert!(apply(&mut store, 1, &[line])[0].starts_with("-OOM"), "{line:.20}");
+        assert_eq!(store.memory(), before);
+        assert!(!apply(&mut store, 2, &[line])[0].starts_with('-') && 1 << 20 < store.memory());
+        assert!(!apply(&mut old_store_with(&lines), 1, &[line])[0].starts_with('-'));
+    }
+    let unindexed = [&format!("HSET d1 u {text}")[..], &format!(r#"JSON.SET d2 $ {{"u":"{text}"}}"#)];
+    assert_eq!(apply(&mut store_with(&lines), 1, &unindexed), [":1", "+OK"]);
+}
+
+#[test]
+fn an_old_index_is_charged_from_level_4_on_and_a_full_store_can_free_it() {
+    let mut old = old_store_with(&["FT.CREATE i SCHEMA t TEXT", &format!("HSET d u x t {}", text(50_000))]);
+    for line in ["DEL d", "HDEL d t", "FT.DROPINDEX i", "FT.DROPINDEX i DD", "FLUSHALL"] {
+        let mut store = restore(&snapshot(&mut old));
+        assert_eq!(store.memory(), old.memory());
+        assert!(apply(&mut store, 1, &["SET a b"])[0].starts_with("-OOM"));
+        assert_eq!(store.memory() - old.memory(), 9216 + 370 + 192 + 32 * 50_000);
+        assert_eq!(restore(&snapshot(&mut store)).memory(), store.memory());
+        assert!(ask(&mut store, "FT.INFO i").contains(r#"+total_index_memory_sz_mb "1.53"#));
+        assert_eq!(apply(&mut store, 1, &[line, "SET a b"])[1], "+OK", "{line}");
+    }
+}
+
+#[test]
+fn an_account_that_was_begun_in_steps_gives_the_same_result() {
+    for (limit, expected) in [(4, "-OOM"), (64, "+OK")] {
+        let results = [false, true].map(|prepares| {
+            let mut store = store_with(&[&format!("SET large {}", text(1_000_000))]);
+            (0..2000).for_each(|key| _ = apply(&mut store, limit, &[&format!("HSET {key} t {}", text(100))]));
+            let (lines, mut steps) =
+                (["DEL 1 2 3", "HSET 4 t x", "HSET new t y", "FT.CREATE i SCHEMA t TEXT"], 0);
+            let kind = BatchKind::Entry { has_replies: true };
+            while prepares && !keyspace(&mut store).prepare(&batch(&lines), kind).is_ready {
+                steps += 1;
+            }
+            assert_eq!(0 < steps, prepares);
+            (apply(&mut store, limit, &lines), store.memory(), keyspace(&mut store).state.work)
+        });
+        assert_eq!(results[0], results[1]);
+        assert!(results[0].0[3].starts_with(expected));
+    }
+}
+
+#[test]
+fn the_indexing_work_of_a_write_and_of_an_entry_is_limited() {
+    let mut store = store_with(&[]);
+    (0..100).for_each(|name| _ = ask(&mut store, &format!("FT.CREATE {name} SCHEMA t TEXT n NUMERIC")));
+    assert!(ask(&mut store, &format!("HSET a t {}", text(500_000))).starts_with("-ERR indexing this write"));
+    assert_eq!(ask(&mut store, &format!("HSET a t {}", text(50_000))), ":1");
+    assert_eq!(apply(&mut store, 0, &["HINCRBY a n 1"; 100])[99], ":100");
+    for lines in [["HSET a n invalid", "HSET a n 1"], ["RENAME a b", "RENAME b a"]] {
+        let replies = apply(&mut store, 0, &lines.repeat(50));
+        assert!(!replies[1].starts_with('-') && replies[98..].concat().contains("work"), "{replies:?}");
+    }
+}
+
+#[test]
+fn the_steps_of_a_transaction_may_use_the_margin_but_no_more() {
+    let mut store = store_with(&["FT.CREATE i SCHEMA t TEXT"]);
+    let lines = ["a", "b"].map(|key| format!("HSET {key} t {}", text(450_000)));
+    let (mut body, steps) = (Vec::new(), batch(&[&lines[0], &lines[1]]));
+    write(&mut body, Op::Exec, 0, [&Ticket { connection: 0, token: 0 }.encode()[..], &steps].into_iter());
+    let reply = apply_body(&mut store, 1, body).concat();
+    assert!(reply.starts_with("[:1 -OOM"), "{reply}");
+}
+
+#[test]
+fn old_indexes_that_dwarf_their_documents_are_built_only_when_they_are_read() {
+    let mut written = old_store_with(&[]);
+    (0..200).for_each(|name| _ = ask(&mut written, &format!("FT.CREATE {name} SCHEMA t TEXT")));
+    ask(&mut written, &format!("HSET a t {}", (0..2000).map(|n| format!("w{n},")).collect::<String>()));
+    for mut store in [restore(&snapshot(&mut written)), written] {
+        while keyspace(&mut store).index_step() {}
+        assert!(keyspace(&mut store).state.search.indexes.values().all(|index| index.slots.is_empty()));
+        for (key, expected) in [("b", "[:2]"), ("c", "[:3]")] {
+            ask(&mut store, &format!("HSET {key} t w7"));
+            assert_eq!(ask(&mut store, "FT.SEARCH 0 w7 LIMIT 0 0"), expected);
+        }
+        assert_eq!(apply(&mut store, 0, &["FT.DROPINDEX 1 DD", "DBSIZE"]), ["+OK", ":0"]);
+    }
+}
+
+#[test]
+fn a_named_command_is_prepared_on_every_replica() {
+    let (mut store, mut body) = (store_with(&["HSET a t x", "FT.CREATE i SCHEMA t TEXT"]), Vec::new());
+    let name = [&[Op::FtSearch as u8][..], &[0; 17], b"0-client"].concat();
+    write(&mut body, Op::Once, 0, [&name[..], b"i", b"x"].into_iter());
+    while !keyspace(&mut store).prepare(&body, BatchKind::Entry { has_replies: false }).is_ready {}
+    assert_eq!(keyspace(&mut store).state.search.indexes[&b"i"[..]].slots.len(), 1);
+}
+
+/// The flags are stored in snapshots. Never change them.
+#[test]
+fn a_stored_definition_says_that_it_is_charged_and_which_rules_it_follows() {
+    let create = ["FT.CREATE i SCHEMA t TEXT"];
+    let mut upgraded = restore(&snapshot(&mut old_store_with(&create)));
+    ask(&mut upgraded, "DEL a");
+    for (mut store, head) in [(upgraded, [223, 0x20, 4, 0, 28]), (store_with(&create), [223, 0x30, 4, 0, 28])]
+    {
+        assert!(snapshot(&mut store).windows(5).any(|bytes| bytes == head));
+    }
+}

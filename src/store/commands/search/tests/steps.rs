@@ -1,0 +1,106 @@
+//! Searches, graphs and deletions that run in steps.
+
+use super::{ask, blob, keys, keyspace, store_with};
+use crate::Store;
+use crate::commands::search::BatchKind;
+use crate::tests::support::{command, entry_after};
+use crate::tests::transactions::{restore, snapshot};
+use crate::transcript::words;
+use quorate_core::base::{Prng, Stamp};
+use quorate_core::machine::{Applier, StateMachine};
+use std::borrow::BorrowMut;
+
+const COUNT: u64 = 1200;
+
+pub(super) fn batch(lines: &[&str]) -> Vec<u8> {
+    let mut body = Vec::new();
+    lines.iter().for_each(|line| _ = command(&mut body, 0, &words(line)));
+    body
+}
+
+fn point(prng: &mut Prng) -> String {
+    blob(&[(); 4].map(|()| prng.below(2000) as f32 / 100.0 - 10.0))
+}
+
+fn write(store: &mut Store, prng: &mut Prng, key: u64) {
+    let text = "dog ".repeat(1 + prng.below(5) as usize) + &"cat ".repeat(prng.below(3) as usize);
+    ask(store, &format!(r#"HSET k{key} t "{text}" n {} v {}"#, prng.below(1000), point(prng)));
+}
+
+pub(super) fn filled(metric: &str, prng: &mut Prng) -> Store {
+    let options = format!("TYPE FLOAT32 DIM 4 DISTANCE_METRIC {metric} M 8 EF_CONSTRUCTION 32");
+    let mut store = store_with(&[&format!("FT.CREATE i SCHEMA t TEXT n NUMERIC v VECTOR HNSW 10 {options}")]);
+    (0..COUNT).for_each(|key| write(&mut store, prng, key));
+    store
+}
+
+#[test]
+fn a_search_in_steps_sees_the_writes_between_them() {
+    let prng = &mut Prng::from_seed(3);
+    let mut store = filled("L2", prng);
+    keyspace(&mut store).state.search.is_compared = true;
+    let (filter, point) = ("(dog | cat | *og | %cot%)", point(prng));
+    for search in [
+        format!(r#"FT.SEARCH i "{filter}=>[KNN 10 @v $q]" NOCONTENT PARAMS 2 q {point}"#),
+        format!(r#"FT.SEARCH i "{filter}" NOCONTENT SORTBY n"#),
+        format!(r#"FT.SEARCH i "{filter}" NOCONTENT"#),
+    ] {
+        for deleted in [3, 90] {
+            let best = keys(&ask(&mut store, &format!("{search} LIMIT 0 {deleted}"))).1;
+            let (body, mut steps) = (batch(&[&search]), 0);
+            while !keyspace(&mut store).prepare(&body, BatchKind::Read).is_ready {
+                let key = prng.below(COUNT + 50);
+                write(&mut store, prng, key);
+                steps += 1;
+            }
+            assert!(3 < steps, "{steps}");
+            ask(&mut store, &format!("DEL {}", best.join(" ")));
+            // The second has no prepared job.
+            assert_eq!(ask(&mut store, &search), ask(&mut store, &search));
+        }
+    }
+}
+
+#[test]
+fn a_graph_finds_most_neighbours_and_every_new_vector() {
+    for metric in ["L2", "IP"] {
+        let prng = &mut Prng::from_seed(4);
+        let mut store = filled(metric, prng);
+        while keyspace(&mut store).index_step() || keyspace(&mut store).graph_step() {}
+        let (mut exact, mut found) = (restore(&snapshot(&mut store)), 0);
+        let knn = |filter: &str, point: &str| {
+            format!(r#"FT.SEARCH i "{filter}=>[KNN 10 @v $q]" NOCONTENT PARAMS 2 q {point}"#)
+        };
+        for _ in 0..20 {
+            let search = knn("*", &point(prng));
+            while !keyspace(&mut store).prepare(&batch(&[&search]), BatchKind::Read).is_ready {}
+            assert!(keyspace(&mut store).state.search.read_uses_graph());
+            let truth = keys(&ask(&mut exact, &search)).1;
+            found += keys(&ask(&mut store, &search)).1.iter().filter(|key| truth.contains(key)).count();
+        }
+        assert!(190 <= found, "{metric}: {found} of 200");
+        let rare = knn("@n:[0 20]", &point(prng));
+        assert_eq!(ask(&mut store, &rare), ask(&mut exact, &rare));
+        let far = blob(&[50.0; 4]);
+        ask(&mut store, &format!("HSET k7 v {far}"));
+        assert_eq!(keys(&ask(&mut store, &knn("*", &far))).1[0], "k7");
+        (0..COUNT * 2 / 3).for_each(|key| _ = ask(&mut store, &format!("DEL k{key}")));
+        while keyspace(&mut store).index_step() || keyspace(&mut store).graph_step() {}
+        assert_eq!(keyspace(&mut store).take_garbage().len(), 1, "the stale graph");
+    }
+}
+
+#[test]
+fn documents_are_deleted_in_steps_unless_a_command_follows() {
+    for (commands, has_work, left) in
+        [(&["FT.DROPINDEX i DD"][..], true, 0), (&["FT.DROPINDEX i DD", "HSET k1 a b"], false, 1)]
+    {
+        let mut store = filled("L2", &mut Prng::from_seed(5));
+        let entry = entry_after(&store, Stamp(0), batch(commands));
+        let applier: &mut Applier<crate::Keyspace> = store.borrow_mut();
+        applier.apply(&entry, None);
+        assert_eq!(keyspace(&mut store).has_work(), has_work);
+        assert_eq!(ask(&mut store, "DBSIZE"), format!(":{left}"));
+        store.check();
+    }
+}

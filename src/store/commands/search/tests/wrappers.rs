@@ -1,0 +1,71 @@
+//! Searches inside `ONCE`, transactions and staged commands.
+
+use super::steps::{batch, filled};
+use super::{keyspace, old_store_with, store_with};
+use crate::commands::search::BatchKind;
+use crate::tests::named::{CLIENT, exec, name, wrap};
+use crate::tests::support::entry_after;
+use crate::{Replies, Store};
+use quorate_core::base::{Prng, Stamp};
+use quorate_resp::Op;
+use quorate_resp::batch::{self, Frames};
+use quorate_resp::blob::{Part, Reference};
+
+fn apply(store: &mut Store, body: Vec<u8>) -> String {
+    let mut replies = Replies::default();
+    store.apply(&entry_after(store, Stamp(0), body), Some(&mut replies));
+    String::from_utf8(replies.bytes).unwrap()
+}
+
+fn frame(op: Op, args: &[&[u8]]) -> Vec<u8> {
+    let mut body = Vec::new();
+    batch::write(&mut body, op, 0, args.iter().copied());
+    body
+}
+
+#[test]
+fn a_wrapped_search_is_prepared_in_steps() {
+    let (store, search) = (&mut filled("L2", &mut Prng::from_seed(1)), "FT.SEARCH i dog|*at NOCONTENT");
+    let (plain, named) = (batch(&[search]), wrap(name(CLIENT, 1), 0, &exec(0, &[search])));
+    apply(store, plain.clone());
+    apply(store, frame(Op::Stage, &[&[1; 24], &[0; 4], &named]));
+    // The entry before the staged command can be from any node.
+    keyspace(store).state.origin.node.0 ^= 1;
+    let staged =
+        frame(Op::Staged, &[&[1; 24], &Reference::encode([Part { chunk: 0, len: named.len() }]), &[0; 8]]);
+    let scoped = [frame(Op::Scope, &[b""]), named.clone()].concat();
+    for body in [wrap(name(CLIENT, 1), 0, &plain), named, scoped, staged] {
+        let (keyspace, kind) = (keyspace(store), BatchKind::Entry { has_replies: false });
+        let steps = (0..1000).take_while(|_| !keyspace.prepare(&body, kind).is_ready).count();
+        assert!(3 < steps, "{steps}");
+        let args = Frames::new(&plain).next().unwrap().args();
+        assert!(keyspace.state.search.take_job(Op::FtSearch, args).is_some_and(|job| 10 <= job.hit_count()));
+    }
+}
+
+#[test]
+fn a_named_command_has_its_usual_shape_in_resp2() {
+    let lines = ["FT.CREATE i SCHEMA t TEXT SORTABLE NOSTEM g TAG", "HSET a t dog g x", "HSET b t dog,cat"];
+    let commands = [
+        "FT.SEARCH i dog WITHSCORES",
+        "FT.SEARCH i dog NOCONTENT",
+        "FT.SEARCH i cow",
+        "FT.SEARCH none dog",
+        "FT.AGGREGATE i * GROUPBY 1 @g",
+        "FT.AGGREGATE i *",
+        "FT.INFO i",
+        "JSON.SET j $ [1,2.0,true]",
+        "JSON.TYPE j",
+        "JSON.TYPE j $[*]",
+        "JSON.TYPE none",
+        "JSON.NUMINCRBY j $[*] 0",
+        "JSON.NUMINCRBY j [0] 0",
+        "JSON.NUMINCRBY j [2] 0",
+    ];
+    let (store, bodies) = (&mut store_with(&lines), commands.map(|command| batch(&[command])));
+    for (sequence, body) in (1..).zip(bodies.iter().chain([&exec(0, &commands)])) {
+        assert_eq!(apply(store, wrap(name(CLIENT, sequence), 0, body)), apply(store, body.clone()));
+    }
+    let old = apply(&mut old_store_with(&lines), wrap(name(CLIENT, 1), 0, &bodies[0]));
+    assert!(old.starts_with("*10\r\n+attributes"), "{old}");
+}

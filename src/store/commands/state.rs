@@ -1,0 +1,231 @@
+//! What commands work on: the records, and the time by which they expire.
+
+use super::channels::{Class, Events};
+use super::memory::Limit;
+use crate::error::CommandError;
+use crate::routing::Routing;
+use crate::table::fields::Fields;
+use crate::table::hidden::is_hidden;
+use crate::table::record::{Kind, Record, View};
+use crate::table::{Place, Table};
+use quorate_core::base::{GroupId, Origin, Prng, Stamp, level};
+use quorate_resp::Op;
+use quorate_resp::batch::{Command, may_pass_limit};
+use quorate_resp::blob::Reference;
+use std::cell::Cell;
+
+/// The records at a moment of the log.
+pub(crate) struct State {
+    pub group: GroupId,
+    pub table: Table,
+    pub routing: Routing,
+    /// The keys that the group owns, if not all. It follows from the group's class, and is not stored.
+    pub share: Option<super::scripts::Share>,
+    /// The compiled sandbox of scripts, once one has run. No part of the state.
+    pub sandbox: Option<Vec<u8>>,
+    /// The stamp of the last applied entry: a record whose deadline it has reached cannot be seen.
+    pub now: Stamp,
+    /// Picks for RANDOMKEY. No part of the state: for reads that ride in the log it begins anew with each entry, as a function of its slot,
+    /// so that replicas that carry out an entry pick alike.
+    pub prng: Prng,
+    /// The same for writes, such as SPOP. Replicas that owe no reply skip reads, so `prng` does not advance alike on all of them.
+    pub write_prng: Prng,
+    /// With more logical bytes than this, commands that could make it grow take no effect; 0 for no bound. No part of the state either:
+    /// the entry says it that is being carried out.
+    pub memory_max: u64,
+    /// The feature level in force. The applier supplies it with each batch.
+    pub level: u64,
+    /// Who submitted the entry that is being applied. No part of the state.
+    pub origin: Origin,
+    /// What that entry has been charged so far (`work`). No part of the state.
+    pub work: u64,
+    /// The work of the running command, which is charged when it ends. No part of the state.
+    pub measured: Cell<u64>,
+    /// The cost of the replies to that entry's named commands, which every replica produces. No part of the state.
+    pub named_reply_bytes: usize,
+    /// While a staged command runs: the fingerprint of its large values. No part of the state.
+    pub staged: Option<u64>,
+    /// While a staged command runs: the key of its upload. No part of the state.
+    pub upload: Option<Vec<u8>>,
+    /// What the front ends have yet to learn of that entry. No part of the state.
+    pub events: Events,
+    /// Set if the group is eventual. It is a function of the records.
+    pub crdt: Option<Box<super::types::crdt::Replica>>,
+    /// The aggregation in progress. No part of the state.
+    pub models: super::types::model::Progress,
+    /// The contents of the indexes. No part of the state.
+    pub search: super::search::Search,
+    /// The rules of the running command's user. No part of the state.
+    pub access: super::system::acl::Access,
+}
+
+impl State {
+    /// The number of keys that clients have stored, including expired ones that are not yet purged.
+    pub fn keys(&self) -> usize {
+        self.table.keys()
+    }
+    /// Reports a change of `key` under Redis's name for it. This feeds keyspace notifications, and wakes the clients that wait for the key.
+    #[inline]
+    pub fn notify(&mut self, class: Class, event: &'static str, key: &[u8]) {
+        record(&mut self.events, class, event, key);
+    }
+    /// Reports work of the running command. In a write it must not depend on whether, or how far, the reply is made.
+    #[inline]
+    pub fn measure(&self, work: u64) {
+        self.measured.set(self.measured.get().saturating_add(work));
+    }
+    /// Removes up to `count` expired records.
+    pub fn purge(&mut self, count: usize) {
+        if self.crdt.is_some() {
+            return super::types::crdt::purge(self, count);
+        }
+        let events = &mut self.events;
+        self.table.purge(self.now, count, |key| record(events, Class::Expired, "expired", key));
+    }
+    /// Whether the command could take the records past their bound: the same at every replica, for it follows from state and entry alone.
+    pub fn is_full_for(&self, command: &Command<'_>) -> bool {
+        if self.memory_max == 0 {
+            return false;
+        }
+        let copied = if command.op == Op::Copy { self.source_weight(command) } else { 0 };
+        self.is_full_by(self.growth(command) + copied)
+    }
+    /// The logical bytes that must be free before the command runs.
+    #[inline]
+    pub fn growth(&self, command: &Command<'_>) -> u64 {
+        match command.op {
+            op if may_pass_limit(op, command.args()) && level::METERING <= self.level => 0,
+            // An eventual group stores the key again with each element.
+            Op::Sadd | Op::Hset | Op::Hmset if self.crdt.is_some() && level::METERING <= self.level => {
+                command.growth()
+                    + (command.args().next().map_or(0, <[u8]>::len) * command.argument_count()) as u64
+            }
+            _ => command.growth(),
+        }
+    }
+    /// Whether this many more logical bytes would pass a bound that is not 0, or the quota of the command's user.
+    pub fn is_full_by(&self, growth: u64) -> bool {
+        0 < growth && self.find_limit(|limit| limit.free(self.level) < growth).is_some()
+    }
+    /// The group's limit, which must not be 0, or else the quota of the command's user, if it `refuses` the command.
+    #[inline]
+    pub fn find_limit(&self, refuses: impl Fn(Limit) -> bool) -> Option<Limit> {
+        let (used, reserved) = (self.table.used_memory(), self.table.timers().reserved());
+        let limit = Limit { bytes: self.memory_max, used, reserved };
+        if refuses(limit) {
+            return Some(limit);
+        }
+        self.access.scope.as_ref()?.memory.as_ref()?.find_limit(self, refuses)
+    }
+    /// Logical bytes of the record that the command's first argument names.
+    pub fn source_weight(&self, command: &Command<'_>) -> u64 {
+        command.args().next().and_then(|key| self.look(key)).map_or(0, Record::size)
+    }
+    /// The record of `key`, if it can be seen.
+    pub fn look(&self, key: &[u8]) -> Option<&Record> {
+        self.table.find(self.table.place(key), key).filter(|r| !r.is_expired(self.now))
+    }
+    /// The string of `key`.
+    pub fn look_string(&self, key: &[u8]) -> Result<Option<&[u8]>, CommandError> {
+        self.look(key).map(as_string).transpose()
+    }
+    /// The fields of `key`.
+    pub fn look_fields(&self, key: &[u8]) -> Result<Option<&Fields>, CommandError> {
+        self.look(key).map(as_fields).transpose()
+    }
+    /// The fields of `key`, which must be an object of this kind.
+    pub fn look_object(&self, key: &[u8], kind: Kind) -> Result<Option<&Fields>, CommandError> {
+        match self.look(key).map(Record::view) {
+            None => Ok(None),
+            Some(View::Object(found, fields)) if found == kind => Ok(Some(fields)),
+            Some(_) => Err(CommandError::WrongType),
+        }
+    }
+    /// Sets a field of the object that `look_object` found at `key`, or creates the object if it found none.
+    pub fn put_object_field(&mut self, key: &[u8], kind: Kind, name: &[u8], value: &[u8]) {
+        let (place, mark) = (self.settle(key).0, self.table.field_mark(name));
+        let set = |record: &mut Record| record.fields_mut().map(|fields| fields.set(mark, name, value));
+        if self.table.update(place, key, set).is_none() {
+            let mut fields = Fields::default();
+            fields.set(mark, name, value);
+            self.table.insert(place, Record::with_fields(kind, place.mark, key, fields, Stamp::ZERO));
+        }
+    }
+    /// Removes a field of the object at `key`. It must not be the only one.
+    pub fn remove_object_field(&mut self, key: &[u8], name: &[u8]) {
+        let (place, mark) = (self.table.place(key), self.table.field_mark(name));
+        self.table.update(place, key, |record| record.fields_mut().map(|fields| fields.remove(mark, name)));
+    }
+
+    /// Where `key` belongs, and its record if it can be seen. One that is expired is gone afterwards, so that what a command makes in
+    /// its place inherits nothing.
+    pub fn settle(&mut self, key: &[u8]) -> (Place, Option<&Record>) {
+        let place = self.table.place(key);
+        if self.table.find(place, key).is_some_and(|r| r.is_expired(self.now)) {
+            self.table.remove(place, key);
+            self.notify(Class::Expired, "expired", key);
+        }
+        (place, self.table.find(place, key))
+    }
+    /// Takes the record of `key` out; whether it could be seen.
+    pub fn remove(&mut self, key: &[u8]) -> bool {
+        let (place, found) = self.settle(key);
+        found.is_some() && self.table.remove(place, key)
+    }
+    /// Makes `key` a string, whatever it was.
+    pub fn put_string(&mut self, place: Place, key: &[u8], value: &[u8], deadline: Stamp) {
+        let replaced = self.table.update(place, key, |record| {
+            record.deadline = deadline;
+            record.set_string(key, value)
+        });
+        match replaced {
+            Some(Some(old)) => self.table.bury(old),
+            Some(None) => {}
+            None => self.table.insert(place, Record::string(place.mark, key, value, deadline)),
+        }
+    }
+    /// Gives `key` the value and deadline of `record`, whatever it had.
+    pub fn put_record(&mut self, key: &[u8], record: Record) {
+        self.measure(match record.view() {
+            View::Hash(fields) | View::Object(_, fields) => {
+                crate::table::work::of_references(fields.references())
+            }
+            View::Collection(collection) => crate::table::work::of_references(collection.references()),
+            View::String(_) | View::Page(_) => 0,
+        });
+        let place = self.table.place(key);
+        self.table.remove(place, key);
+        self.table.insert(place, record.renamed(place.mark, key));
+    }
+    /// Changes the deadline of a record that is there.
+    pub fn put_deadline(&mut self, place: Place, key: &[u8], deadline: Stamp) {
+        let chunks = self.table.update_deadline(place, key, |record| {
+            record.deadline = deadline;
+            as_string(record).ok().and_then(Reference::parse).map_or(0, Reference::count)
+        });
+        self.measure(chunks.unwrap_or(0) as u64);
+    }
+}
+
+#[inline]
+fn record(events: &mut Events, class: Class, event: &'static str, key: &[u8]) {
+    if events.wants(class) && !is_hidden(key) {
+        events.push(class, key, [event.as_bytes()]);
+    }
+}
+
+/// What a string record holds.
+pub(crate) fn as_string(record: &Record) -> Result<&[u8], CommandError> {
+    match record.view() {
+        View::String(value) => Ok(value),
+        _ => Err(CommandError::WrongType),
+    }
+}
+
+/// What a hash record holds.
+pub(crate) fn as_fields(record: &Record) -> Result<&Fields, CommandError> {
+    match record.view() {
+        View::Hash(fields) => Ok(fields),
+        _ => Err(CommandError::WrongType),
+    }
+}

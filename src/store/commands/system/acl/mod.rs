@@ -1,0 +1,219 @@
+//! Users in the state machine: the hidden record of group 1 that holds them, and the commands that change and return it.
+//!
+//! `resp::acl` has the formats. `scope` applies a user's rules to what only the store can see. The limits and error texts of this module
+//! are replicated behaviour. Changing one needs a new feature level.
+
+pub(crate) mod scope;
+#[cfg(test)]
+mod tests;
+
+use crate::commands::reply::Reply;
+use crate::commands::state::State;
+use crate::commands::types::strings::next;
+use crate::error::{CommandError, Outcome};
+use crate::table::audit;
+use crate::table::fields::Fields;
+use crate::table::record::Kind;
+use quorate_core::base::{GROUP_ONE, level};
+use quorate_core::limits::{KIB, is_client};
+use quorate_resp::acl::{
+    ADMIN_BYTES_PER_SECOND_MIN, DEFAULT, DELETE_USERS, GROUP_FIELD, LOGINS, Listener, Logins, Quota,
+    SET_GROUP, SET_USER, Table, USER_FIELD, User, VERSION_FIELD, decode_number, decode_quota, decode_user,
+    encode_list, rule_error,
+};
+use quorate_resp::batch::Args;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The record is hashed, saved and sent to a native client in one piece.
+const RECORD_BYTES_MAX: u64 = 512 * KIB as u64;
+/// A user's rules travel with some of its commands.
+const USER_BYTES_MAX: usize = 16 * KIB;
+
+/// What the state machine keeps about users beside the record. No part of the state.
+#[derive(Default)]
+pub(crate) struct Access {
+    /// The rules for the running command, if it has any.
+    pub scope: Option<Box<scope::Scope>>,
+    /// The last scope, kept so that a user's next command need not parse it again.
+    last: Option<Box<scope::Scope>>,
+    pub(crate) listener: Option<Arc<dyn Listener>>,
+}
+
+/// Like the audit trail, the record survives `FLUSHALL` and does not count against the memory limit.
+fn key() -> Vec<u8> {
+    [&audit::PREFIX[..], b"users"].concat()
+}
+
+fn fields(state: &State) -> Option<&Fields> {
+    state.look_object(&key(), Kind::Users).ok().flatten()
+}
+
+fn field<'s>(state: &'s State, name: &[u8]) -> Option<&'s [u8]> {
+    fields(state)?.get(state.table.field_mark(name), name)
+}
+
+fn version(state: &State) -> u64 {
+    field(state, VERSION_FIELD).map_or(0, decode_number)
+}
+
+fn pairs(state: &State) -> impl Iterator<Item = (&[u8], &[u8])> {
+    fields(state).map_or(&[][..], Fields::items).iter().map(|field| (field.name(), field.value()))
+}
+
+/// Call it after the record may have changed.
+pub(crate) fn publish(state: &State) {
+    if let Some(listener) = state.access.listener.as_ref().filter(|_| state.group == GROUP_ONE) {
+        listener.changed(Table::of_fields(pairs(state)));
+    }
+}
+
+/// USERS, with or without a version.
+pub(crate) fn read(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    if args.next().is_none_or(|known| decode_number(known) == version(state)) {
+        reply.ok();
+        return Ok(());
+    }
+    let mut pairs: Vec<_> = pairs(state).collect();
+    pairs.sort_unstable();
+    reply.bulk(&encode_list(&pairs.into_iter().flat_map(|(name, value)| [name, value]).collect::<Vec<_>>()));
+    Ok(())
+}
+
+/// SETACL. A change takes effect as a whole or not at all.
+pub(crate) fn change(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    if state.group != GROUP_ONE {
+        return Err(CommandError::Syntax);
+    }
+    // A native client can submit any batch, and may belong to a worker that nobody trusts.
+    if is_client(state.origin.node) {
+        return Err(CommandError::text(
+            "NOPERM a native client cannot change users or quotas; connect to a node",
+        ));
+    }
+    let version = version(state).saturating_add(1).max(state.now.0);
+    let (mut verb, mut logins) = (next(&mut args)?, Logins::default());
+    if verb == LOGINS && level::METERING <= state.level {
+        (logins, verb) = (Logins::decode(next(&mut args)?), next(&mut args)?);
+    }
+    match verb {
+        SET_USER => set_user(state, version, logins, args).map(|()| reply.ok()),
+        SET_GROUP => set_group(state, version, args).map(|()| reply.ok()),
+        DELETE_USERS => delete_users(state, version, logins, args).map(|count| reply.count(count)),
+        _ => Err(CommandError::Syntax),
+    }?;
+    state.measure(fields(state).map_or(0, Fields::weight) / 4);
+    publish(state);
+    Ok(())
+}
+
+fn field_name(kind: u8, name: &[u8]) -> Vec<u8> {
+    [&[kind], name].concat()
+}
+
+/// Fails if these users are the only ones who can log in and change users. Deciding this here, in log order, covers concurrent changes.
+fn keep_administrator(state: &State, logins: Logins, losing: &BTreeSet<&[u8]>) -> Outcome {
+    let is_administrator = |name: &[u8]| {
+        let (text, stored) = (String::from_utf8_lossy(name), field(state, &field_name(USER_FIELD, name)));
+        stored
+            .map_or_else(|| User::initial(&text), |value| decode_user(&text, value).1)
+            .is_administrator(logins)
+    };
+    let Some(last) = losing.iter().find(|name| level::METERING <= state.level && is_administrator(name))
+    else {
+        return Ok(());
+    };
+    let stored = pairs(state).filter_map(|(field, _)| field.strip_prefix(&[USER_FIELD]));
+    if std::iter::once(DEFAULT.as_bytes())
+        .chain(stored)
+        .any(|name| !losing.contains(name) && is_administrator(name))
+    {
+        return Ok(());
+    }
+    Err(CommandError::text(format!(
+        "ERR this change of user '{}' would leave nobody who can log in and change users; first make another user that is on, has a \
+         password, may run ACL SETUSER and has no bytes-per-second below {ADMIN_BYTES_PER_SECOND_MIN}: ACL SETUSER <name> on ><password> +acl",
+        String::from_utf8_lossy(last)
+    )))
+}
+
+fn set_user(state: &mut State, version: u64, logins: Logins, mut args: Args<'_>) -> Outcome {
+    let name = std::str::from_utf8(next(&mut args)?).map_err(|_| CommandError::Syntax)?;
+    let field_name = field_name(USER_FIELD, name.as_bytes());
+    let (created, mut user) = match field(state, &field_name) {
+        Some(value) => decode_user(name, value),
+        None => (if name == DEFAULT { 0 } else { version }, User::initial(name)),
+    };
+    let too_long = || {
+        CommandError::text(format!(
+            "ERR the rules of a user may have {USER_BYTES_MAX} bytes; use fewer patterns"
+        ))
+    };
+    if USER_BYTES_MAX < args.clone().map(<[u8]>::len).sum::<usize>() {
+        return Err(too_long());
+    }
+    for rule in args {
+        user.apply(rule, false).map_err(|why| CommandError::text(rule_error(rule, why)))?;
+    }
+    let rules = encode_list(&user.stored_rules());
+    if USER_BYTES_MAX < rules.len() {
+        return Err(too_long());
+    }
+    if !user.is_administrator(logins) {
+        keep_administrator(state, logins, &BTreeSet::from([name.as_bytes()]))?;
+    }
+    put(state, version, &field_name, &[&created.to_le_bytes()[..], &rules].concat())
+}
+
+fn set_group(state: &mut State, version: u64, mut args: Args<'_>) -> Outcome {
+    let name = field_name(GROUP_FIELD, next(&mut args)?);
+    let mut quota = field(state, &name).map(decode_quota).unwrap_or_default();
+    if !args.all(|rule| quota.apply(rule)) {
+        return Err(CommandError::Syntax);
+    }
+    if quota == Quota::default() {
+        remove(state, version, &name);
+        return Ok(());
+    }
+    put(state, version, &name, &encode_list(&quota.rules()))
+}
+
+fn delete_users(
+    state: &mut State,
+    version: u64,
+    logins: Logins,
+    names: Args<'_>,
+) -> Result<usize, CommandError> {
+    if names.clone().any(|name| name == DEFAULT.as_bytes()) {
+        return Err(CommandError::text("ERR The 'default' user cannot be removed"));
+    }
+    keep_administrator(state, logins, &names.clone().collect())?;
+    Ok(names.filter(|name| remove(state, version, &field_name(USER_FIELD, name))).count())
+}
+
+fn put(state: &mut State, version: u64, name: &[u8], value: &[u8]) -> Outcome {
+    let added =
+        (name.len() + value.len()).saturating_sub(field(state, name).map_or(0, |old| name.len() + old.len()));
+    if 0 < added && RECORD_BYTES_MAX < fields(state).map_or(0, Fields::weight) + added as u64 {
+        return Err(CommandError::text(format!(
+            "ERR all users and quotas together may have {RECORD_BYTES_MAX} bytes; delete a user"
+        )));
+    }
+    // Below feature level 3 a client could have used this key.
+    if state.look_object(&key(), Kind::Users).is_err() {
+        state.remove(&key());
+    }
+    state.put_object_field(&key(), Kind::Users, VERSION_FIELD, &version.to_le_bytes());
+    state.put_object_field(&key(), Kind::Users, name, value);
+    Ok(())
+}
+
+/// Returns whether the field existed.
+fn remove(state: &mut State, version: u64, name: &[u8]) -> bool {
+    let exists = field(state, name).is_some();
+    if exists {
+        state.put_object_field(&key(), Kind::Users, VERSION_FIELD, &version.to_le_bytes());
+        state.remove_object_field(&key(), name);
+    }
+    exists
+}

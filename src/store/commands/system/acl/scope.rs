@@ -1,0 +1,173 @@
+//! [`Scope`]: a user's rules for one command, for what a front end cannot check. That is the commands of a script, the keys that are
+//! listed, the keys behind an index, and the memory quota.
+//!
+//! The rules precede the command in its batch. So all replicas of any group decide alike, although only group 1 stores the users.
+
+use crate::commands::execute::{execute, refuse};
+use crate::commands::reply::Reply;
+use crate::commands::state::State;
+use crate::commands::system::quota::MemoryQuota;
+use crate::error::{CommandError, Outcome};
+use crate::table::record::Record;
+use quorate_core::base::level;
+use quorate_core::machine::Replies;
+use quorate_resp::acl::{Budget, User, decode_list, decode_number};
+use quorate_resp::batch::{Command, Frames};
+use quorate_resp::command::Command as Row;
+use quorate_resp::{Op, table};
+use std::collections::BTreeSet;
+
+/// So many steps of matching are one unit of `work`.
+const STEPS_PER_WORK: u64 = 2;
+
+pub(crate) struct Scope {
+    encoded: Vec<u8>,
+    pub user: User,
+    pub memory: Option<MemoryQuota>,
+    /// A hash of the user's name.
+    pub fingerprint: u64,
+    /// Whether this replica replies, and so logs denials.
+    is_answered: bool,
+    /// That of the command which `metered` runs.
+    budget: Budget,
+}
+
+impl Scope {
+    fn decode(state: &State, encoded: &[u8]) -> Option<Box<Scope>> {
+        let mut list = decode_list(encoded)?;
+        let user = User::of_rules(std::str::from_utf8(list.next()?).ok()?, list)?;
+        let memory = MemoryQuota::of(&user, state.share.as_ref());
+        let fingerprint = decode_number(blake3::hash(user.name.as_bytes()).as_bytes());
+        Some(Box::new(Scope {
+            encoded: encoded.to_vec(),
+            user,
+            memory,
+            fingerprint,
+            is_answered: false,
+            budget: Budget::default(),
+        }))
+    }
+}
+
+/// Tracks the prefixes of all memory quotas in a batch. So an entry reads the table at most once, however many users are new to this
+/// replica. That read cannot be charged, because replicas differ in what they track.
+#[inline(never)]
+pub(crate) fn track_quotas(state: &mut State, batch: &[u8]) {
+    let commands = |bytes| Frames::new(bytes).filter_map(|frame| frame.command());
+    let unwrapped = commands(batch).filter_map(|command| match command.op {
+        Op::Deferred => commands(command.args().nth(1)?).nth(1),
+        _ => Some(command),
+    });
+    let scopes: BTreeSet<_> =
+        unwrapped.filter(|it| it.op == Op::Scope).filter_map(|it| it.args().next()).collect();
+    let quotas = scopes.into_iter().filter_map(|encoded| Scope::decode(state, encoded)?.memory);
+    let prefixes = Vec::from_iter(quotas.flat_map(|quota| quota.prefixes));
+    state.table.track_usage(&prefixes);
+}
+
+/// Executes a `SCOPE`, and under it `command`, which follows it in the batch. `logged` is that batch, if it came through the log.
+#[inline(never)]
+pub(crate) fn run(
+    state: &mut State,
+    (scope, command): (&Command<'_>, Option<Command<'_>>),
+    logged: Option<&[u8]>,
+    mut replies: Option<&mut Replies>,
+) {
+    if let Some(replies) = &mut replies {
+        replies.bytes.extend_from_slice(b"+OK\r\n");
+        replies.ends.push(replies.bytes.len() as u32);
+    }
+    let Some(command) = command.filter(|command| replies.is_some() || !command.op.is_read()) else { return };
+    let encoded = scope.args().next().unwrap_or_default();
+    let last = state.access.last.take().filter(|last| last.encoded == encoded);
+    let scope = last.or_else(|| Scope::decode(state, encoded));
+    let Some(mut scope) = scope.filter(|_| logged.is_some() || command.op.is_read()) else {
+        return replies.into_iter().for_each(|replies| refuse(replies, &CommandError::Syntax));
+    };
+    scope.is_answered = replies.is_some();
+    let (memory_max, start) = (state.memory_max, replies.as_ref().map_or(0, |replies| replies.bytes.len()));
+    if let Some(quota) = scope.memory.as_ref().filter(|_| !command.op.is_read()) {
+        if !state.table.usage().tracks(&quota.prefixes) {
+            track_quotas(state, logged.unwrap_or_default());
+        }
+        quota.begin(state);
+    }
+    state.access.scope = Some(scope);
+    execute(state, &command, replies.as_deref_mut());
+    state.memory_max = memory_max;
+    let scope = state.access.scope.take().expect("no command ends a scope");
+    if let Some(quota) = &scope.memory {
+        quota.end(&scope.user, replies.map(|replies| (replies, start)));
+    }
+    state.access.last = Some(scope);
+}
+
+fn budget_at(level: u64) -> Budget {
+    if level::METERING <= level { Budget::default() } else { Budget::unlimited() }
+}
+
+/// Runs a command that calls `is_listed` or `check_index`, and charges it their work.
+#[inline(never)]
+pub(crate) fn metered(
+    state: &mut State,
+    op: Op,
+    reply: &mut Reply<'_>,
+    run: impl FnOnce(&mut State, &mut Reply<'_>) -> Outcome,
+) -> Outcome {
+    if let Some(scope) = &mut state.access.scope {
+        scope.budget = budget_at(state.level);
+    }
+    let outcome = run(state, reply);
+    let Some(scope) = state.access.scope.as_ref().filter(|_| level::METERING <= state.level) else {
+        return outcome;
+    };
+    let work = scope.budget.taken() / STEPS_PER_WORK;
+    if op.is_read() {
+        reply.spent += work as usize;
+    } else {
+        state.measure(work);
+    }
+    match scope.budget.is_exhausted() {
+        true => Err(CommandError::text(format!("NOPERM {}", Budget::EXHAUSTED))),
+        false => outcome,
+    }
+}
+
+/// Whether `SCAN`, `KEYS` and `RANDOMKEY` may return the record to the running command.
+#[inline]
+pub(crate) fn is_listed(state: &State, record: &Record) -> bool {
+    record.is_listed(state.now)
+        && state.access.scope.as_ref().is_none_or(|scope| scope.user.may_read(record.key(), &scope.budget))
+}
+
+/// Fails with the error for the script if its user may not run this command.
+pub(crate) fn check_call(state: &mut State, command: &Row, args: &[Vec<u8>]) -> Result<(), String> {
+    let Some(scope) = &state.access.scope else { return Ok(()) };
+    let budget = budget_at(state.level);
+    let verdict = scope.user.check_within(command, args.iter().map(Vec::as_slice), &budget);
+    if level::METERING <= state.level {
+        state.work += budget.taken() / STEPS_PER_WORK;
+    }
+    verdict.map_err(|denial| {
+        if let Some(listener) = state.access.listener.as_ref().filter(|_| scope.is_answered) {
+            listener.denied_in_script(&scope.user.name, denial.reason.name(), &denial.object, state.now.0);
+        }
+        format!("ERR ACL failure in script: {}", denial.text(&scope.user.name, false))
+    })
+}
+
+/// Fails unless one selector of the user allows `op`, and `access` to all keys with these prefixes.
+pub(crate) fn check_index(state: &State, op: Op, prefixes: &[Vec<u8>], access: u8) -> Outcome {
+    let Some(scope) = &state.access.scope else { return Ok(()) };
+    let command = table::find(op.name().as_bytes()).ok_or(CommandError::Syntax)?;
+    let mut selectors = scope.user.selectors.iter().filter(|selector| selector.allows_command(command, None));
+    if selectors
+        .any(|selector| prefixes.iter().all(|prefix| selector.allows_prefix(prefix, access, &scope.budget)))
+    {
+        return Ok(());
+    }
+    Err(CommandError::text(format!(
+        "NOPERM User {} has no permissions to access all keys that the index covers; give the index a PREFIX within the user's keys",
+        scope.user.name
+    )))
+}

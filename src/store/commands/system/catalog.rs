@@ -1,0 +1,166 @@
+//! The internal commands of feature level 3. Each must be alone in its batch, which bounds the signature checks of an entry to one.
+//!
+//! | opcode | arguments | reply |
+//! |---|---|---|
+//! | [`GET`], a read | | the catalog, or null at version 0 |
+//! | [`SET`] | catalog | `+OK` if group 1 now holds it, `+CONFLICT` if it does not directly follow the one that group 1 holds |
+//! | [`FENCE`] | catalog | `+OK` if the group now has its fences, `+CONFLICT` if it keeps others that are not older |
+//! | [`FIND`], a read | prefix, bucket u32 | the beginning of a key with the prefix, or else the next bucket, or 0 at the end |
+//!
+//! They are not [`Op`](quorate_resp::Op)s. A transaction that contains one is discarded, like any with an unknown opcode.
+
+use crate::CommandError;
+use crate::commands::execute::write_error;
+use crate::commands::state::State;
+use crate::routing::{CONFLICT, FIND, GET, Routing, SET};
+use crate::table::record::Record;
+use quorate_core::base::{GROUP_ONE, GroupId, level};
+use quorate_core::catalog::Catalog;
+use quorate_core::catalog::change::EXAMPLE_BYTES_MAX;
+use quorate_core::crypto::{ClusterId, VerifyingKey};
+use quorate_core::machine::Replies;
+use quorate_resp::batch::Frame;
+use quorate_resp::reply::{Version, Writer};
+use std::sync::Arc;
+
+/// One `FIND` stops at the first bucket boundary after this many keys, so that it does not delay other commands.
+const KEYS_PER_FIND: usize = 4096;
+
+/// Whose catalogs a group accepts. It is equal on all replicas.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Authority {
+    pub cluster: ClusterId,
+    /// Whether catalogs need the operator's signature. Crash-tolerant replicas may have different `cluster.operator` settings, so
+    /// they could disagree about a signature.
+    pub is_byzantine: bool,
+    pub operator: Option<VerifyingKey>,
+}
+
+/// An internal command in its group.
+pub(crate) struct Internal<'a> {
+    pub frame: Frame<'a>,
+    pub group: GroupId,
+    /// `None` in a store that belongs to no cluster.
+    pub authority: Option<Authority>,
+    /// Whether it came through the log.
+    pub may_write: bool,
+}
+
+enum Answer<'a> {
+    Status(&'static str),
+    Catalog(Option<Vec<u8>>),
+    Key(&'a [u8]),
+    Bucket(usize),
+}
+
+/// The internal command that is the whole of `batch`, if the feature level allows it.
+#[inline]
+pub(crate) fn only_in(batch: &[u8], level: u64) -> Option<Frame<'_>> {
+    if !matches!(batch.first(), Some(GET..=FIND)) || level < level::GROUPS {
+        return None;
+    }
+    let mut frames = quorate_resp::batch::Frames::new(batch);
+    frames.next().filter(|_| frames.is_clean())
+}
+
+impl Internal<'_> {
+    #[cold]
+    pub fn execute(&self, state: &mut State, replies: Option<&mut Replies>) {
+        let answer = match self.frame.opcode {
+            GET | FIND if replies.is_none() => return,
+            GET => Ok(Answer::Catalog(state.routing.catalog().map(|catalog| catalog.encode()))),
+            FIND => self.find(state),
+            _ if !self.may_write => Err(CommandError::WriteAmongReads("catalog")),
+            SET => self.set(state).map(status),
+            _ => self.fence(state).map(status),
+        };
+        let Some(replies) = replies else { return };
+        let mut out = Writer::new(&mut replies.bytes, Version::Resp2);
+        match answer {
+            Ok(Answer::Status(status)) => out.simple(status),
+            Ok(Answer::Catalog(Some(bytes))) => out.bulk(&bytes),
+            Ok(Answer::Catalog(None)) => out.null(),
+            Ok(Answer::Key(key)) => out.bulk(&key[..key.len().min(EXAMPLE_BYTES_MAX)]),
+            Ok(Answer::Bucket(next)) => out.integer(next as i64),
+            Err(error) => write_error(replies, &error),
+        }
+        replies.ends.push(replies.bytes.len() as u32);
+    }
+
+    fn set(&self, state: &mut State) -> Result<bool, CommandError> {
+        if self.group != GROUP_ONE {
+            return Err(CommandError::Catalog("only group 1 holds it"));
+        }
+        let next = self.catalog()?;
+        let held = state.routing.catalog();
+        if held.is_some_and(|held| **held == next) {
+            return Ok(true);
+        }
+        if Some(next.version) != state.routing.version.checked_add(1) {
+            return Ok(false);
+        }
+        if held.is_some_and(|held| !next.continues(held)) {
+            return Err(CommandError::Catalog("it redefines an existing or dropped group"));
+        }
+        let fences = Routing::of(&next, next.default_class());
+        replace(state, Routing { catalog: Some(Arc::new(next)), ..fences });
+        Ok(true)
+    }
+
+    fn fence(&self, state: &mut State) -> Result<bool, CommandError> {
+        let catalog = self.catalog()?;
+        let class = catalog.class_of(self.group).ok_or(CommandError::Catalog("it lacks this group"))?;
+        let offered = Routing::of(&catalog, class);
+        // Group 1 takes its fences from the catalog that it holds.
+        if state.routing.version < offered.version && self.group != GROUP_ONE {
+            replace(state, offered);
+            return Ok(true);
+        }
+        Ok(state.routing.fences == offered.fences)
+    }
+
+    /// The catalog in the first argument, if this group may act on it.
+    fn catalog(&self) -> Result<Catalog, CommandError> {
+        let catalog = self.frame.args().next().and_then(Catalog::decode);
+        let catalog = catalog.ok_or(CommandError::Catalog("it is malformed"))?;
+        let Some(Authority { cluster, is_byzantine, operator }) = self.authority else { return Ok(catalog) };
+        if catalog.cluster != cluster {
+            return Err(CommandError::Catalog("it belongs to another cluster"));
+        }
+        if is_byzantine && !operator.is_some_and(|operator| catalog.is_signed_by(operator)) {
+            return Err(CommandError::Catalog("it lacks the operator's signature"));
+        }
+        Ok(catalog)
+    }
+
+    fn find<'s>(&self, state: &'s State) -> Result<Answer<'s>, CommandError> {
+        let mut args = self.frame.args();
+        let (prefix, start) = args.next().zip(args.next()).ok_or(CommandError::Syntax)?;
+        let start = u32::from_le_bytes(start.try_into().map_err(|_| CommandError::Cursor)?);
+        let is_wanted = |record: &&Record| record.key().starts_with(prefix) && !record.is_expired(state.now);
+        let mut visited = 0;
+        for (at, bucket) in state.table.buckets().iter().enumerate().skip(start as usize) {
+            // The order within a bucket differs between replicas, and their replies must not.
+            if let Some(key) = bucket.iter().filter(is_wanted).map(Record::key).min() {
+                return Ok(Answer::Key(key));
+            }
+            visited += bucket.len();
+            if KEYS_PER_FIND <= visited {
+                return Ok(Answer::Bucket(at + 1));
+            }
+        }
+        Ok(Answer::Bucket(0))
+    }
+}
+
+fn status(is_done: bool) -> Answer<'static> {
+    Answer::Status(if is_done { "OK" } else { CONFLICT })
+}
+
+fn replace(state: &mut State, routing: Routing) {
+    // This group would not see a change to a watched key that another group now owns. Watches hold only hashes, so all end.
+    if routing.fences.iter().any(|prefix| state.routing.fence_of(prefix.as_bytes()).is_none()) {
+        *state.table.watches_mut() = Default::default();
+    }
+    state.routing = routing;
+}

@@ -1,0 +1,335 @@
+//! Executes the writes that a node has queued during a partition, each at most once, and computes the versions of keys.
+//!
+//! A node sends its oldest queued writes in order, and repeats them until it has stored their results. So a group needs only the node's
+//! highest sequence and the results of its last batch. Unlike the records of `ONCE` these never expire, because a partition has no limit.
+//! They share the prefix of the audit trail, whose records are hidden and survive `FLUSHALL`.
+//!
+//! ```text
+//! audit::PREFIX · q · position u8   a hash: "last" -> queue u64 · sequence u64; sequence u64 -> result
+//! ```
+//! Changing a limit of this module, or the hash of a version, needs a new feature level.
+
+use super::{acl, named};
+use crate::commands::execute::{execute, write_error};
+use crate::commands::reply::Reply;
+use crate::commands::state::State;
+use crate::commands::work;
+use crate::error::{CommandError, Outcome};
+use crate::table::collection::{self, Reader};
+use crate::table::fields::Fields;
+use crate::table::record::{Kind, View};
+use quorate_core::base::{GROUP_ONE, level};
+use quorate_core::catalog::node_at;
+use quorate_core::limits::is_client;
+use quorate_core::machine::Replies;
+use quorate_resp::Op;
+use quorate_resp::batch::{self, Args, Command, FLAG_RESP3};
+use quorate_resp::deferred::{self, BATCH_WRITES_MAX, Condition, Head, Status, version_text};
+use quorate_resp::reply::{Version, Writer};
+
+const LAST: &[u8] = b"last";
+/// A longer reply is not kept.
+const REPLY_BYTES_MAX: usize = 2 << 10;
+/// The largest value that is hashed for its version, in logical bytes.
+const VERSIONED_BYTES_MAX: u64 = 4 << 20;
+const DENIED: &str =
+    "NOPERM the user was no longer allowed to run this write when it was submitted; it was not executed";
+const FORGOTTEN: &str =
+    "EXPIRED the group no longer has the result of this write, so it may or may not have run";
+
+/// How many of a batch's [`BATCH_WRITES_MAX`] places a write takes. One that can meet an entry's work limit goes alone.
+pub fn places(command: &[u8], is_conditional: bool) -> usize {
+    match deferred::command_of(command) {
+        Some(command) if work::is_counted(command.op) || matches!(command.op, Op::Lrem | Op::Linsert) => {
+            BATCH_WRITES_MAX
+        }
+        _ if is_conditional => BATCH_WRITES_MAX / 8,
+        _ => 1,
+    }
+}
+
+/// Executes a `DEFERRED` and appends one reply to `replies.bytes`.
+#[inline(never)]
+pub(crate) fn run(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies>) {
+    let mut args = command.args();
+    let (head, commands) = (args.next().and_then(Head::decode), args.next().unwrap_or_default());
+    let scope = batch::Reader::new(commands).nth(1).filter(|scope| scope.op == Op::Scope);
+    let write = head.zip(deferred::command_of(commands));
+    let result = write.map(|(head, inner)| run_once(state, &head, &inner.as_op(inner.op, FLAG_RESP3), scope));
+    match (replies, result) {
+        (Some(replies), Some(result)) => Writer::new(&mut replies.bytes, Version::Resp2).bulk(&result),
+        (Some(replies), None) => write_error(replies, &CommandError::Syntax),
+        (None, _) => {}
+    }
+}
+
+/// The encoded result of the first attempt.
+fn run_once(state: &mut State, head: &Head, command: &Command<'_>, scope: Option<Command<'_>>) -> Vec<u8> {
+    // A node that has no replica of a group is a client of it.
+    let node = state.origin.node;
+    let node = if state.group != GROUP_ONE && is_client(node) { node_at(node) } else { node };
+    let (key, name) =
+        ([&crate::table::audit::PREFIX[..], &[b'q', node.0]].concat(), head.sequence.to_be_bytes());
+    let last = field(state, &key, LAST).and_then(|last| last.strip_prefix(&head.queue.to_be_bytes()));
+    match last.map(|last| name[..] <= *last) {
+        Some(true) => {
+            let forgotten = || deferred::Outcome::error(Status::Failed, FORGOTTEN).encode();
+            return field(state, &key, &name).map_or_else(forgotten, <[u8]>::to_vec);
+        }
+        Some(false) => {}
+        None => _ = state.remove(&key),
+    }
+    let result = attempt(state, head, command, scope).encode();
+    state.put_object_field(&key, Kind::Audit, LAST, &[head.queue.to_be_bytes(), name].concat());
+    forget(state, &key, head.floor);
+    state.put_object_field(&key, Kind::Audit, &name, &result);
+    result
+}
+
+fn attempt(
+    state: &mut State,
+    head: &Head,
+    command: &Command<'_>,
+    scope: Option<Command<'_>>,
+) -> deferred::Outcome {
+    let refusal = match head.condition {
+        Condition::Always => None,
+        Condition::Denied => Some((Status::Failed, DENIED.to_string())),
+        Condition::Version(expected) => {
+            let key = command.keys().next().unwrap_or_default();
+            match named::records::admit(state, command).and_then(|()| charged_version(state, key)) {
+                Ok(found) if found == expected => None,
+                Ok(found) => Some((Status::Conflict, conflict(expected, found))),
+                Err(error) => Some((Status::Failed, error.to_string())),
+            }
+        }
+    };
+    if let Some((status, text)) = refusal {
+        return deferred::Outcome::error(status, &text);
+    }
+    let (mut made, mut resp2, memory_max) = (Replies::default(), Vec::new(), state.memory_max);
+    if memory_max == 0 {
+        state.memory_max = head.quota;
+    }
+    if let Some(scope) = scope {
+        acl::scope::run(state, (&scope, Some(*command)), Some(&[]), Some(&mut made));
+        // The scope has a reply of its own.
+        made.bytes.drain(..made.ends[0] as usize);
+    } else {
+        execute(state, command, Some(&mut made));
+    }
+    state.memory_max = memory_max;
+    let status = if made.bytes.starts_with(b"-") { Status::Failed } else { Status::Applied };
+    if REPLY_BYTES_MAX < made.bytes.len() {
+        let text: std::borrow::Cow<str> = match status {
+            Status::Applied => "EXECUTED the write has run, but its reply was too long to keep".into(),
+            _ => String::from_utf8_lossy(&made.bytes[1..REPLY_BYTES_MAX / 4]),
+        };
+        return deferred::Outcome::error(status, &text);
+    }
+    named::shapes::convert(command, state.level, &made.bytes, &mut resp2);
+    deferred::Outcome { status, replies: [resp2, made.bytes] }
+}
+
+fn charged_version(state: &mut State, key: &[u8]) -> Result<u64, CommandError> {
+    work::admit_measured(state)?;
+    let version = version(state, key)?;
+    if level::METERING <= state.level {
+        state.work += state.look(key).map_or(0, |record| record.size());
+    }
+    Ok(version)
+}
+
+fn conflict(expected: u64, found: u64) -> String {
+    let (expected, found) = (version_text(expected), version_text(found));
+    format!(
+        "CONFLICT the key has version {found}, not {expected}; the write was not executed, so read the key again"
+    )
+}
+
+fn field<'s>(state: &'s State, key: &[u8], name: &[u8]) -> Option<&'s [u8]> {
+    state.look_object(key, Kind::Audit).ok()??.get(state.table.field_mark(name), name)
+}
+
+/// Removes the results below `floor`, and leaves space for one more.
+fn forget(state: &mut State, key: &[u8], floor: u64) {
+    let fields =
+        state.look_object(key, Kind::Audit).ok().flatten().into_iter().flat_map(|fields| fields.items());
+    let mut sequences: Vec<u64> =
+        fields.filter_map(|field| Some(u64::from_be_bytes(field.name().try_into().ok()?))).collect();
+    sequences.sort_unstable();
+    let excess = (sequences.len() + 1).saturating_sub(BATCH_WRITES_MAX);
+    for sequence in &sequences[..sequences.partition_point(|sequence| *sequence < floor).max(excess)] {
+        state.remove_object_field(key, &sequence.to_be_bytes());
+    }
+}
+
+/// KEYVERSION key
+pub(crate) fn keyversion(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let key = args.next().ok_or(CommandError::Syntax)?;
+    let version = version(state, key)?;
+    reply.spent += state.look(key).map_or(0, |record| record.size() as usize);
+    reply.bulk(version_text(version).as_bytes());
+    Ok(())
+}
+
+/// A hash of the key's type, value and expiry; 0 if it does not exist. A large value counts by its reference, which names one version.
+fn version(state: &State, key: &[u8]) -> Result<u64, CommandError> {
+    let Some(record) = state.look(key) else { return Ok(0) };
+    if VERSIONED_BYTES_MAX < record.size() {
+        return Err(CommandError::text(format!(
+            "ERR the key has {} bytes, and only keys of up to {VERSIONED_BYTES_MAX} bytes have a version; make the write conditional \
+             on a smaller key, or unconditional",
+            record.size()
+        )));
+    }
+    let mut hasher = blake3::Hasher::new();
+    let mut add = |parts: &[&[u8]]| {
+        parts.iter().for_each(|part| _ = hasher.update(&(part.len() as u32).to_le_bytes()).update(part));
+    };
+    add(&[&record.deadline.0.to_le_bytes()]);
+    let mut add_fields = |kind: Kind, fields: &Fields| {
+        let mut items: Vec<_> = fields.items().iter().map(|field| [field.name(), field.value()]).collect();
+        items.sort_unstable();
+        add(&[&[kind as u8]]);
+        items.iter().for_each(|item| add(item));
+    };
+    match record.view() {
+        View::Hash(fields) => add_fields(Kind::Hash, fields),
+        View::Object(kind, fields) => add_fields(kind, fields),
+        View::String(value) => add(&[&[0], value]),
+        View::Collection(collection) => {
+            let reader = Reader::new(&state.table, collection);
+            add(&[&[collection.kind() as u8], reader.meta()]);
+            for tree in (0..collection::TREES_MAX).map(|tree| reader.tree(tree)) {
+                add(&[&(tree.len() as u64).to_le_bytes()]);
+                tree.iter()
+                    .for_each(|entry| add(&[&entry.key.order.to_le_bytes(), entry.key.name, entry.value]));
+            }
+        }
+        View::Page(_) => return Err(CommandError::ReservedKey),
+    }
+    Ok(u64::from_le_bytes(*hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes")).max(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Store;
+    use crate::tests::support::{OPTIONS, call, command, entry_after};
+    use quorate_core::base::Stamp;
+    use quorate_core::base::hex::to_hex;
+
+    const HEAD: Head = Head { queue: 7, sequence: 1, floor: 1, quota: 0, condition: Condition::Always };
+
+    fn words(line: &str) -> Vec<Vec<u8>> {
+        line.split(' ').map(|word| word.as_bytes().to_vec()).collect()
+    }
+    fn batch(head: Head, line: &str) -> Vec<u8> {
+        let (mut inner, mut batch) = (Vec::new(), Vec::new());
+        command(&mut inner, 0, &words(line));
+        head.write(&mut batch, &inner);
+        batch
+    }
+    /// The status, and the reply in RESP2. Each entry is a day after the last.
+    fn submit(store: &mut Store, head: Head, line: &str) -> (Status, String) {
+        let (mut replies, day) = (Replies::default(), Stamp(86_400_000 * (1 + store.applied().0)));
+        store.apply(&entry_after(store, day, batch(head, line)), Some(&mut replies));
+        let outcome = deferred::Outcome::of_reply(&replies.bytes).expect("a result");
+        (outcome.status, String::from_utf8_lossy(&outcome.replies[0]).trim_end().to_string())
+    }
+    fn ask(store: &mut Store, line: &str) -> String {
+        let stamp = Stamp(86_400_000 * (1 + store.applied().0));
+        call(store, stamp, 0, &words(line))
+    }
+    fn version_of(store: &mut Store, key: &str) -> u64 {
+        let text = ask(store, &format!("KEYVERSION {key}"));
+        deferred::parse_version(text.trim_matches(|c: char| !c.is_ascii_hexdigit()).as_bytes())
+            .expect("a version")
+    }
+
+    #[test]
+    fn a_repeated_write_gets_its_first_result_however_late_it_comes() {
+        let mut store = Store::new(OPTIONS);
+        let second = Head { sequence: 5, ..HEAD };
+        for condition in [Condition::Always, Condition::Always, Condition::Denied] {
+            assert_eq!(
+                submit(&mut store, Head { condition, ..HEAD }, "INCR n"),
+                (Status::Applied, ":1".into())
+            );
+            assert_eq!(submit(&mut store, Head { condition, ..second }, "INCR n").1, ":2");
+            ask(&mut store, "FLUSHALL");
+        }
+        assert_eq!(submit(&mut store, Head { sequence: 6, floor: 6, ..HEAD }, "INCR n").1, ":1");
+        assert!(submit(&mut store, second, "INCR n").1.starts_with("-EXPIRED"));
+        assert_eq!(submit(&mut store, Head { queue: 8, ..HEAD }, "INCR n").1, ":2", "a new node's queue");
+        assert!(ask(&mut store, "DBSIZE").ends_with('1'));
+    }
+
+    #[test]
+    fn a_refused_write_changes_nothing() {
+        let mut store = Store::new(OPTIONS);
+        let mut sequences = 1..;
+        let mut refused = |head: Head, line| {
+            let (status, reply) =
+                submit(&mut store, Head { sequence: sequences.next().unwrap(), ..head }, line);
+            format!("{} {reply}", status.name())
+        };
+        assert!(
+            refused(Head { condition: Condition::Denied, ..HEAD }, "SET a 1").starts_with("failed -NOPERM")
+        );
+        assert!(refused(Head { quota: 1, ..HEAD }, "SET a 1").starts_with("failed -OOM"));
+        assert!(refused(HEAD, "SET a 1 EX soon").starts_with("failed -ERR"));
+        let conditional = Head { condition: Condition::Version(9), ..HEAD };
+        assert!(refused(conditional, "SET a 1").starts_with("conflict -CONFLICT the key has version 0, not"));
+        assert_eq!(version_of(&mut store, "a"), 0);
+    }
+
+    #[test]
+    fn every_change_of_a_key_changes_its_version_and_fails_a_conditional_write() {
+        let mut store = Store::new(OPTIONS);
+        let changes = [
+            "SET k a",
+            "APPEND k b",
+            "EXPIREAT k 99999999999",
+            "DEL k",
+            "HSET k f 1",
+            "HSET k f 2",
+            "DEL k",
+            "RPUSH k a",
+            "RPUSH k a",
+            "DEL k",
+            "SADD k a",
+            "DEL k",
+            "ZADD k 1 a",
+            "ZINCRBY k 0.5 a",
+            "DEL k",
+            "XADD k 1-1 f v",
+            "XGROUP CREATE k g 0",
+            "DEL k",
+            "JSON.SET k $ 1",
+            "JSON.NUMINCRBY k $ 1",
+        ];
+        for (line, sequence) in changes.into_iter().zip((1..).step_by(2)) {
+            let head = Head { sequence, condition: Condition::Version(version_of(&mut store, "k")), ..HEAD };
+            assert_eq!(submit(&mut store, head, line).0, Status::Applied, "{line}");
+            assert_eq!(
+                submit(&mut store, Head { sequence: sequence + 1, ..head }, line).0,
+                Status::Conflict,
+                "{line}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_encodings_are_fixed() {
+        let head = Head { quota: 3, condition: Condition::Version(4), ..HEAD };
+        let expected = "ee0002003e000000290000000700000000000000010000000000000001000000000000000300000000000000\
+                        0400000000000000010d0000000c00010005000000010000006e";
+        assert_eq!(to_hex(&batch(head, "INCR n")), expected);
+        assert_eq!(deferred::Outcome::error(Status::Failed, "E").encode(), b"\x02\x04\0\0\0-E\r\n-E\r\n");
+        let mut store = Store::new(OPTIONS);
+        ask(&mut store, "SET k a");
+        assert_eq!(version_text(version_of(&mut store, "k")), "5515386c5029d2f7");
+    }
+}

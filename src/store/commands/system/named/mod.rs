@@ -1,0 +1,163 @@
+//! `ONCE`: executes a command that a client has named by (client id, sequence) at most once, and repeats its reply to retries.
+//!
+//! A group keeps one record per client (`records`), with the replies to its latest commands. Three rules refuse a retry whose reply is gone:
+//!
+//! 1. Sequences that are equal modulo `WINDOW` share a slot, whose sequence only rises. A lower one is refused.
+//! 2. A record expires `RETENTION_MS` after the client's last command, and never sooner after the time in its id. So an unknown client
+//!    whose id is younger than that has not lost a record to expiry. An older one is refused.
+//! 3. The eviction of a record raises the group's horizon to the time in its id. An unknown client at or below the horizon is refused.
+//!
+//! Replies are replicated state. Every replica produces them in RESP3, from inputs that do not depend on which replica serves the client.
+
+pub(crate) mod records;
+mod resp2;
+pub(crate) mod shapes;
+
+use self::records::{Lookup, Recorded};
+use crate::commands::channels::{note_attempt, status_of};
+use crate::commands::execute::{execute, write_error};
+use crate::commands::state::State;
+use crate::commands::types::crdt;
+use crate::error::CommandError;
+use quorate_core::base::{Prng, level};
+use quorate_core::limits::{BATCH_REPLIES_MAX, REPLIES_MADE_MAX};
+use quorate_core::machine::Replies;
+use quorate_resp::Op;
+use quorate_resp::batch::{Command, FLAG_RESP3, Frames, write_frame};
+use quorate_resp::blob::is_reference;
+use quorate_resp::named::Name;
+use quorate_resp::reply::Version;
+use quorate_resp::transaction::LITERAL;
+
+/// A reply of at most this many bytes is sent however long the other replies of its batch are.
+const SMALL_BYTES: usize = 64;
+
+/// Executes a `ONCE` and appends one reply to `replies.bytes`.
+#[inline(never)]
+pub(crate) fn once(state: &mut State, command: &Command<'_>, mut replies: Option<&mut Replies>) {
+    let level = state.level;
+    let outcome = run(state, command, |reply, inner| match replies.as_deref_mut() {
+        Some(replies) => send(replies, reply, inner, Version::of_flags(command.flags), level),
+        None => Ok(()),
+    });
+    if let (Err(error), Some(replies)) = (outcome, replies) {
+        write_error(replies, &error);
+    }
+}
+
+fn run(
+    state: &mut State,
+    command: &Command<'_>,
+    send: impl FnOnce(&[u8], &Command<'_>) -> Result<(), CommandError>,
+) -> Result<(), CommandError> {
+    if state.crdt.is_some() {
+        return Err(crdt::refuse_named(command));
+    }
+    let name = command.args().next().and_then(Name::decode).ok_or(CommandError::Syntax)?;
+    let inner = command.without_first_argument().as_op(name.op, FLAG_RESP3);
+    // A reply can hold more than the command names, so a restricted user must not get one that was made for somebody else.
+    let user = state.access.scope.as_ref().map_or(0, |scope| scope.fingerprint);
+    let context = state.staged.unwrap_or(0) ^ user;
+    let fingerprint_at = |level| fingerprint(&inner, level) ^ context;
+    let fingerprint = fingerprint_at(state.level);
+    // The level may have risen since the first attempt.
+    let is_same = |first: u64| first == fingerprint || first == fingerprint_at(level::GROUPS);
+    match records::look_up(state, &name)? {
+        Lookup::Found(first) if !is_same(first.fingerprint) => {
+            return Err(CommandError::SequenceReused { sequence: name.sequence });
+        }
+        Lookup::Found(first) if first.reply.is_empty() => return Err(CommandError::ReplyNotKept),
+        Lookup::Found(first) => {
+            let (status, sent) = (status_of(first.reply), send(first.reply, &inner));
+            note_attempt(state, &name, &inner, status);
+            return sent;
+        }
+        Lookup::New if name.is_full => return Err(CommandError::OutOfMemory),
+        Lookup::New => {}
+    }
+    if REPLIES_MADE_MAX <= state.named_reply_bytes {
+        return Err(CommandError::RepliesTooLong { limit: REPLIES_MADE_MAX });
+    }
+    // Only the client's node executes the unnamed reads of the batch, and they advance the generator.
+    state.prng = Prng::from_seed(state.now.0 ^ name.sequence.rotate_left(32));
+    let mut made = Replies::default();
+    match with_resp3_steps(&inner) {
+        Some(frame) => Frames::new(&frame)
+            .filter_map(|exec| exec.command())
+            .for_each(|exec| execute(state, &exec, Some(&mut made))),
+        None => execute(state, &inner, Some(&mut made)),
+    }
+    state.named_reply_bytes += made.spent;
+    if !is_transient(&made.bytes) {
+        records::put(state, &name, Recorded { sequence: name.sequence, fingerprint, reply: &made.bytes });
+    }
+    note_attempt(state, &name, &inner, status_of(&made.bytes));
+    send(&made.bytes, &inner)
+}
+
+/// Whether the reply says that nothing ran and that a later attempt may succeed. It is not recorded.
+fn is_transient(reply: &[u8]) -> bool {
+    let cause =
+        reply.strip_prefix(b"-EXECABORT Transaction discarded because of: ").or(reply.strip_prefix(b"-"));
+    cause.is_some_and(|cause| cause.starts_with(b"TRYAGAIN ") || cause.starts_with(b"OOM "))
+}
+
+/// A copy of an `EXEC` whose steps reply in RESP3. `None` for any other command, and for one that `EXEC` will refuse.
+fn with_resp3_steps(command: &Command<'_>) -> Option<Vec<u8>> {
+    if command.op != Op::Exec {
+        return None;
+    }
+    let mut args = command.args();
+    let (ticket, mut steps) = (args.next()?, Frames::new(args.next()?));
+    let (mut rewritten, mut frame) = (Vec::new(), Vec::new());
+    for step in steps.by_ref() {
+        write_frame(&mut rewritten, step.opcode, FLAG_RESP3, step.args());
+    }
+    write_frame(&mut frame, Op::Exec as u8, FLAG_RESP3, [ticket, &rewritten].into_iter());
+    steps.is_clean().then_some(frame)
+}
+
+/// Detects the reuse of a sequence for another command. It omits what differs between connections: the protocol version, the watch,
+/// the replies that a front end has made for local commands, and the chunks of large values. The front end hashes those values.
+fn fingerprint(command: &Command<'_>, level: u64) -> u64 {
+    let mut hasher = blake3::Hasher::new();
+    let mut add = |opcode: u8, args: &mut dyn Iterator<Item = &[u8]>| {
+        hasher.update(&[0, opcode]);
+        // Each node appends the number of its own receivers.
+        let is_counted =
+            level::METERING <= level && matches!(Op::from_u8(opcode), Some(Op::Publish | Op::Spublish));
+        for arg in args.take(if is_counted { 2 } else { usize::MAX }) {
+            let arg = if is_reference(arg) { &[] } else { arg };
+            hasher.update(&[1]).update(&(arg.len() as u32).to_le_bytes()).update(arg);
+        }
+    };
+    if command.op == Op::Exec {
+        add(Op::Exec as u8, &mut std::iter::empty());
+        for step in Frames::new(command.args().nth(1).unwrap_or_default()) {
+            add(step.opcode, &mut step.args().filter(|_| step.opcode != LITERAL));
+        }
+    } else {
+        add(command.op as u8, &mut command.args());
+    }
+    u64::from_le_bytes(*hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes"))
+}
+
+/// Appends the RESP3 `reply` of a command in the client's version.
+fn send(
+    replies: &mut Replies,
+    reply: &[u8],
+    command: &Command<'_>,
+    version: Version,
+    level: u64,
+) -> Result<(), CommandError> {
+    if SMALL_BYTES < reply.len() && BATCH_REPLIES_MAX < replies.spent + resp2::bytes_max(reply) {
+        return Err(CommandError::ReplyLost { limit: BATCH_REPLIES_MAX });
+    }
+    let start = replies.bytes.len();
+    match version {
+        Version::Resp3 => replies.bytes.extend_from_slice(reply),
+        Version::Resp2 => shapes::convert(command, level, reply, &mut replies.bytes),
+    }
+    replies.spent += replies.bytes.len() - start;
+    Ok(())
+}

@@ -1,0 +1,207 @@
+//! The records of named commands. They are entries of the key table under reserved keys, so snapshots, digests, state transfer, expiry and
+//! the memory quota cover them. Clients can neither list nor address these keys.
+//!
+//! ```text
+//! PREFIX · client id   a hash: slot u8 -> sequence u64 · fingerprint u64 · reply in RESP3, or nothing if it is not kept
+//! PREFIX               a string: the horizon u64
+//! ```
+//! Changing a limit of this module needs a new feature level.
+
+use crate::commands::scripts;
+use crate::commands::state::State;
+use crate::commands::system::quota::UNLIMITED;
+use crate::commands::types::blob;
+use crate::commands::upload::running_chunks;
+use crate::error::{CommandError, Outcome};
+use crate::table::chunks;
+use crate::table::fields::Fields;
+use crate::table::hidden::{PREFIX, is_hidden};
+use crate::table::record::{Record, View};
+use bytes::Buf;
+use quorate_core::base::{Stamp, level};
+use quorate_resp::batch::Command;
+use quorate_resp::command::keys;
+use quorate_resp::named::{CLIENT_ID_BYTES_MAX, ClientId, Name};
+
+/// The number of replies that a group keeps for a client.
+pub(crate) const WINDOW: u64 = 128;
+/// A record expires this long after the last command of its client.
+pub(crate) const RETENTION_MS: u64 = 10 * 60 * 1000;
+/// How far the time in a client id may be ahead of the log. Its eviction would raise the horizon above the ids of new clients.
+const AHEAD_MS_MAX: u64 = 60 * 1000;
+/// The records of a group. Beyond either limit the least recently used one is evicted.
+const RECORDS_MAX: usize = 65_536;
+const BYTES_MAX: u64 = 64 << 20;
+/// The records take at most this fraction of a memory quota.
+const QUOTA_DIVISOR: u64 = 8;
+/// The record of one client. Beyond it, or beyond half of the group's limit, its oldest long replies are dropped.
+const CLIENT_BYTES_MAX: u64 = 4 << 20;
+/// A reply of at most this length is never dropped.
+const SHORT_REPLY_BYTES: usize = 64;
+/// The work of carrying one record across a `FLUSHALL`, in the unit of `work`.
+const FLUSH_WORK: u64 = 512;
+
+/// Fails if a command names a reserved key.
+#[inline]
+pub(crate) fn admit(state: &State, command: &Command<'_>) -> Outcome {
+    let is_reserved = match command.op.key_layout() {
+        keys::ONE => command.args().next().is_some_and(is_hidden),
+        _ => command.keys().any(is_hidden),
+    };
+    if is_reserved && level::GROUPS <= state.level { Err(CommandError::ReservedKey) } else { Ok(()) }
+}
+
+/// The work that the records add to a `FLUSHALL`.
+pub(crate) fn flush_work(state: &State) -> u64 {
+    let kept =
+        state.table.hidden().len() + state.table.hidden().audit.keys.len() + running_chunks(state).count();
+    if level::GROUPS <= state.level { FLUSH_WORK * kept as u64 } else { 0 }
+}
+
+/// Deletes all keys but keeps the records: a retry must not run again after a `FLUSHALL`.
+pub(crate) fn flush_others(state: &mut State) {
+    let mut kept = Vec::new();
+    while level::GROUPS <= state.level
+        && let Some((_, key)) = state.table.hidden().keys.first().cloned()
+    {
+        let place = state.table.place(&key);
+        kept.push((place, state.table.take(place, &key).expect("the index lists only existing records")));
+    }
+    while level::GROUPS <= state.level
+        && let Some(key) = state.table.hidden().audit.keys.first().cloned()
+    {
+        let place = state.table.place(&key);
+        kept.push((place, state.table.take(place, &key).expect("the index lists only existing records")));
+    }
+    // Later steps of a staged transaction still refer to the chunks of its upload.
+    let chunks = running_chunks(state).parts().map(|part| chunks::chunk_key(part.chunk).to_vec());
+    let staged: Vec<Vec<u8>> = chunks.chain(state.upload.clone()).collect();
+    for key in staged {
+        let place = state.table.place(&key);
+        kept.extend(state.table.take(place, &key).map(|record| (place, record)));
+    }
+    // As in Redis, loaded scripts stay.
+    if level::GROUPS <= state.level {
+        let key = scripts::cache_key();
+        let place = state.table.place(&key);
+        kept.extend(state.table.take(place, &key).map(|record| (place, record)));
+    }
+    let next_chunk = blob::next_id(state);
+    state.table.clear();
+    // A reader may still hold a reference, so no id may be used again.
+    next_chunk.into_iter().for_each(|id| blob::set_next_id(state, id));
+    kept.into_iter().for_each(|(place, record)| state.table.insert(place, record));
+}
+
+/// The outcome of one named command.
+#[derive(Clone, Copy)]
+pub(super) struct Recorded<'a> {
+    pub sequence: u64,
+    pub fingerprint: u64,
+    /// Empty if it was too long to keep.
+    pub reply: &'a [u8],
+}
+
+impl<'a> Recorded<'a> {
+    fn decode(bytes: &'a [u8]) -> Option<Recorded<'a>> {
+        let (mut head, reply) = bytes.split_at_checked(16)?;
+        Some(Recorded { sequence: head.get_u64_le(), fingerprint: head.get_u64_le(), reply })
+    }
+    fn store(&self, state: &State, fields: &mut Fields) {
+        let value = [&self.sequence.to_le_bytes(), &self.fingerprint.to_le_bytes(), self.reply].concat();
+        let slot = slot(self.sequence);
+        fields.set(state.table.field_mark(&slot), &slot, &value);
+    }
+}
+
+pub(super) enum Lookup<'a> {
+    /// The command has certainly not been executed in this group.
+    New,
+    Found(Recorded<'a>),
+}
+
+fn slot(sequence: u64) -> [u8; 1] {
+    [(sequence % WINDOW) as u8]
+}
+
+fn key_of<'b>(client: ClientId<'_>, buffer: &'b mut [u8; PREFIX.len() + CLIENT_ID_BYTES_MAX]) -> &'b [u8] {
+    let key = &mut buffer[..PREFIX.len() + client.bytes.len()];
+    key[..PREFIX.len()].copy_from_slice(PREFIX);
+    key[PREFIX.len()..].copy_from_slice(client.bytes);
+    key
+}
+
+/// The newest creation time of an evicted client.
+fn horizon(state: &State) -> Option<Stamp> {
+    Some(Stamp(u64::from_le_bytes(state.look_string(PREFIX).ok()??.try_into().ok()?)))
+}
+
+/// Fails if the group cannot tell whether the command has been executed.
+pub(super) fn look_up<'s>(state: &'s State, name: &Name<'_>) -> Result<Lookup<'s>, CommandError> {
+    let (now, created, sequence) = (state.now.0, name.client.created, name.sequence);
+    // Even if it has a record: below feature level 3 a client could write one, and its deadline would overflow.
+    if now.saturating_add(AHEAD_MS_MAX) < created.0 {
+        return Err(CommandError::ClientAhead { created: created.0, now, limit: AHEAD_MS_MAX });
+    }
+    let Some(fields) = state.look_fields(key_of(name.client, &mut [0; _]))? else {
+        let is_old = created.0 + RETENTION_MS <= now || Some(created) <= horizon(state);
+        return if is_old { Err(CommandError::ClientExpired { now }) } else { Ok(Lookup::New) };
+    };
+    let slot = slot(sequence);
+    match fields.get(state.table.field_mark(&slot), &slot).and_then(Recorded::decode) {
+        Some(last) if last.sequence == sequence => Ok(Lookup::Found(last)),
+        Some(last) if sequence < last.sequence => {
+            Err(CommandError::SequenceExpired { sequence, newer: last.sequence })
+        }
+        _ => Ok(Lookup::New),
+    }
+}
+
+/// Records the result of a command that `look_up` found to be new, and keeps the records within their limits.
+pub(super) fn put(state: &mut State, name: &Name<'_>, result: Recorded<'_>) {
+    let bytes_max =
+        match [state.memory_max, name.quota].into_iter().find(|quota| !matches!(*quota, 0 | UNLIMITED)) {
+            Some(quota) => BYTES_MAX.min(quota / QUOTA_DIVISOR),
+            None => BYTES_MAX,
+        };
+    let client_bytes_max = CLIENT_BYTES_MAX.min(bytes_max / 2);
+    let mut buffer = [0; _];
+    let key = key_of(name.client, &mut buffer);
+    let (place, _) = state.settle(key);
+    let mut fields = state.table.take(place, key).and_then(Record::into_fields).unwrap_or_default();
+    let fits = result.reply.len() <= SHORT_REPLY_BYTES.max(client_bytes_max as usize);
+    Recorded { reply: if fits { result.reply } else { &[] }, ..result }.store(state, &mut fields);
+    while client_bytes_max < fields.weight() && drop_oldest_long_reply(state, &mut fields) {}
+    let deadline = Stamp(state.now.max(name.client.created).0 + RETENTION_MS);
+    state.table.insert(place, Record::hash(place.mark, key, fields, deadline));
+    while (RECORDS_MAX < state.table.hidden().len() || bytes_max < state.table.hidden().bytes)
+        && evict(state, key)
+    {}
+}
+
+/// Returns false if there is no long reply.
+fn drop_oldest_long_reply(state: &State, fields: &mut Fields) -> bool {
+    let results = fields.items().iter().filter_map(|field| {
+        Recorded::decode(field.value()).filter(|result| field.name() == slot(result.sequence))
+    });
+    let oldest =
+        results.filter(|result| SHORT_REPLY_BYTES < result.reply.len()).min_by_key(|result| result.sequence);
+    let Some(Recorded { sequence, fingerprint, .. }) = oldest else { return false };
+    Recorded { sequence, fingerprint, reply: &[] }.store(state, fields);
+    true
+}
+
+/// Removes the least recently used record other than `spared`. Returns false if there is none.
+fn evict(state: &mut State, spared: &[u8]) -> bool {
+    let mut keys = state.table.hidden().keys.iter().map(|(_, key)| key);
+    let Some(key) = keys.find(|key| ***key != *spared && ***key != *PREFIX).cloned() else { return false };
+    let is_client = state.look(&key).is_some_and(|record| matches!(record.view(), View::Hash(_)));
+    state.table.remove(state.table.place(&key), &key);
+    let created = ClientId::parse(&key[PREFIX.len()..]).map(|client| client.created).filter(|_| is_client);
+    if let Some(created) = created.filter(|created| horizon(state) < Some(*created)) {
+        // From its deadline on, the age of the id refuses the same clients.
+        let deadline = Stamp(created.0.saturating_add(RETENTION_MS).min(i64::MAX as u64));
+        state.put_string(state.table.place(PREFIX), PREFIX, &created.0.to_le_bytes(), deadline);
+    }
+    true
+}

@@ -1,0 +1,97 @@
+//! Frees the chunks that nothing refers to, in bounded steps and by log time, so that all replicas free the same ones.
+//!
+//! A reply holds only a reference, and the front end fetches the chunks afterwards. So the chunks of a value that is replaced or deleted
+//! get a *hold* for [`GRACE_MS`], and a front end with a slow client renews a hold of its own. Held chunks do not count against the
+//! memory limit, or `DEL` would not make space at once. They have a limit of their own instead.
+
+use super::CHUNK_BYTES;
+use crate::commands::reply::Reply;
+use crate::commands::state::State;
+use crate::commands::types::strings::next;
+use crate::error::{CommandError, Outcome};
+use crate::table::chunks::{HOLD, PREFIX, chunk_key};
+use quorate_core::base::{Stamp, level};
+use quorate_core::limits::LARGE_VALUE_BYTES_MAX;
+use quorate_resp::batch::Args;
+use quorate_resp::blob::{GRACE_MS, HOLD_MS, Part, Reference};
+
+/// Beyond this, the holds that expire first are dropped.
+const HELD_BYTES_MAX: u64 = 2 * LARGE_VALUE_BYTES_MAX as u64 + (1 << 20);
+/// The chunks that one step frees, in addition to as many as were created since the last.
+const FREED_PER_STEP: usize = 128;
+/// An entry looks for abandoned chunks whenever it has created this many, which is up to 32 MiB.
+const UNCHECKED_MAX: usize = 512;
+
+/// Call it whenever an entry has stopped changing records: no snapshot or digest may begin in between.
+#[inline]
+pub(crate) fn step(state: &mut State) {
+    if state.table.blobs().is_active() {
+        collect(state);
+    }
+}
+
+/// Call it after each command of a batch, a transaction or a script, so that the chunks that they abandon do not pile up.
+#[inline]
+pub(crate) fn after_command(state: &mut State) {
+    if UNCHECKED_MAX <= state.table.blobs_mut().recent_mut().unchecked {
+        if level::METERING <= state.level { collect(state) } else { pack(state) }
+    }
+}
+
+/// Saves memory without changing what the entry's collection will do. No reader knows of a chunk before its entry has ended.
+#[cold]
+fn pack(state: &mut State) {
+    let mut recent = state.table.blobs_mut().take_recent();
+    recent.released.dedup();
+    recent.released_before.extend(recent.released.drain(..));
+    recent.fresh.retain(|&id| {
+        let is_unused = state.table.blobs().is_unused(id);
+        if is_unused {
+            recent.packed.pack(&mut state.table, id);
+        }
+        !is_unused
+    });
+    recent.unchecked = 0;
+    *state.table.blobs_mut().recent_mut() = recent;
+}
+
+#[inline(never)]
+fn collect(state: &mut State) {
+    let recent = state.table.blobs_mut().take_recent();
+    let mut retired = recent.released;
+    retired.extend(recent.released_before);
+    retired.retain(|chunk| state.table.blobs().is_retired(*chunk));
+    retired.sort_unstable();
+    retired.dedup();
+    for chunks in retired.chunks(LARGE_VALUE_BYTES_MAX / CHUNK_BYTES) {
+        put_hold(state, &Reference::encode(chunks.iter().map(|&chunk| Part { chunk, len: 0 })), GRACE_MS);
+    }
+    while HELD_BYTES_MAX < state.table.blobs().held_bytes()
+        && let Some(key) = state.table.blobs().first_hold().map(<[u8]>::to_vec)
+    {
+        state.table.remove(state.table.place(&key), &key);
+    }
+    for _ in 0..FREED_PER_STEP + recent.created {
+        let Some(key) = state.table.blobs().first_unused().map(chunk_key) else { break };
+        state.table.remove(state.table.place(&key), &key);
+    }
+    recent.packed.unpack(&mut state.table);
+    // Restored chunks are not new.
+    state.table.blobs_mut().recent_mut().created = 0;
+}
+
+/// HOLD reference.
+pub(crate) fn hold(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let reference = Reference::parse(next(&mut args)?).ok_or(CommandError::Syntax)?;
+    put_hold(state, &Reference::encode(reference.parts()), HOLD_MS);
+    reply.ok();
+    Ok(())
+}
+
+/// All readers of one version share a hold.
+fn put_hold(state: &mut State, reference: &[u8], duration_ms: u64) {
+    let key = [&PREFIX[..], &[HOLD], &blake3::hash(reference).as_bytes()[..16]].concat();
+    let deadline = Stamp(state.now.0.saturating_add(duration_ms).min(i64::MAX as u64));
+    let deadline = state.look(&key).map_or(deadline, |hold| hold.deadline.max(deadline));
+    state.put_string(state.table.place(&key), &key, reference, deadline);
+}

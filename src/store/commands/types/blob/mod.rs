@@ -1,0 +1,234 @@
+//! Large values. A [`Value`] reads one, and a [`Builder`] makes one.
+//!
+//! The bytes lie in *chunks*: hidden records of at most 64 KiB, which are spread over the buckets like any keys. So snapshots, digests
+//! and state transfer keep their bounded steps. A string or a field holds only a *reference*, the list of its chunks (`resp::blob`).
+//!
+//! The bytes that a reference covers never change, and a chunk's id is never reused. A reference therefore names one version of a value,
+//! and copies share their chunks. The table counts the references to each chunk (`index`), and `collect` frees the unused ones.
+//!
+//! ```text
+//! PREFIX                          the next chunk id, in a record of `Kind::Counter`
+//! PREFIX · c · id u64             a chunk
+//! PREFIX · u · node · upload id   a reference to the chunks of an upload so far (`upload`); it expires
+//! PREFIX · h · hash               a hold: a reference that keeps chunks for readers; it expires
+//! PREFIX · p · id u64 · page u64  a page of a collection (`collection::pages`)
+//! ```
+//! Changing a limit of this module needs a new feature level.
+
+pub(crate) mod collect;
+
+use super::strings::next;
+use crate::commands::reply::Reply;
+use crate::commands::state::State;
+use crate::error::{CommandError, Outcome};
+use crate::table::Table;
+use crate::table::chunks::{PREFIX, chunk, chunk_key};
+use crate::table::record::Kind;
+use quorate_core::base::{Stamp, level};
+use quorate_resp::batch::{Args, Command};
+pub(crate) use quorate_resp::blob::CHUNK_BYTES;
+use quorate_resp::blob::{Part, Reference, Window, is_reference, mark_values};
+
+/// The one field of the counter.
+const NEXT_ID: &[u8] = b"next";
+
+/// A stored value or an argument, large or not.
+#[derive(Clone, Copy)]
+pub(crate) enum Value<'a> {
+    Inline(&'a [u8]),
+    Large(Reference<'a>),
+}
+
+impl<'a> Value<'a> {
+    /// Interprets the bytes of a string, a field or an argument at a feature level.
+    #[inline]
+    pub fn of(stored: &'a [u8], level: u64) -> Value<'a> {
+        Reference::parse(stored)
+            .filter(|_| level::GROUPS <= level)
+            .map_or(Value::Inline(stored), Value::Large)
+    }
+    pub fn len(self) -> usize {
+        match self {
+            Value::Inline(bytes) => bytes.len(),
+            Value::Large(reference) => reference.len(),
+        }
+    }
+    /// The piece at `index`, or `None` after the last. All but the last have `CHUNK_BYTES`, except in a string that was edited.
+    pub fn chunk(self, table: &'a Table, index: usize) -> Option<&'a [u8]> {
+        match self {
+            Value::Inline(bytes) => bytes.chunks(CHUNK_BYTES).nth(index),
+            Value::Large(reference) => read(table, reference.part(index)?),
+        }
+    }
+    pub fn chunks(self, table: &'a Table) -> impl Iterator<Item = &'a [u8]> {
+        (0..).map_while(move |index| self.chunk(table, index))
+    }
+    pub fn equals(self, table: &'a Table, bytes: &[u8]) -> bool {
+        self.len() == bytes.len()
+            && self.chunks(table).try_fold(bytes, <[u8]>::strip_prefix).is_some_and(<[u8]>::is_empty)
+    }
+}
+
+/// Makes a value from left to right. Its chunks may be collected after the command unless a record refers to them by then.
+///
+/// Invariant: two neighbouring parts together exceed a chunk, which bounds the length of a reference.
+#[derive(Default)]
+pub(crate) struct Builder {
+    parts: Vec<Part>,
+    /// The bytes after the parts; fewer than a chunk.
+    tail: Vec<u8>,
+}
+
+impl Builder {
+    pub fn push(&mut self, state: &mut State, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            let (head, rest) = bytes.split_at(bytes.len().min(CHUNK_BYTES - self.tail.len()));
+            if head.len() == CHUNK_BYTES {
+                self.parts.push(put_chunk(state, head));
+            } else {
+                self.tail.extend_from_slice(head);
+                if self.tail.len() == CHUNK_BYTES {
+                    self.flush(state);
+                }
+            }
+            bytes = rest;
+        }
+    }
+    /// All full chunks of zeros are one chunk.
+    pub fn push_zeros(&mut self, state: &mut State, count: usize) {
+        static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
+        let first = count.min((CHUNK_BYTES - self.tail.len()) % CHUNK_BYTES);
+        self.push(state, &ZEROS[..first]);
+        let (full, last) = ((count - first) / CHUNK_BYTES, (count - first) % CHUNK_BYTES);
+        if 0 < full {
+            self.parts.extend(std::iter::repeat_n(put_chunk(state, &ZEROS), full));
+        }
+        self.push(state, &ZEROS[..last]);
+    }
+    /// Appends the bytes of `value` from `start` to `end`. Chunks that lie within them are shared, not copied.
+    pub fn push_range(&mut self, state: &mut State, value: Value<'_>, start: usize, end: usize) {
+        let window = match value {
+            _ if end <= start => return,
+            Value::Inline(bytes) => return self.push(state, &bytes[start..end]),
+            Value::Large(reference) => reference.whole().slice(start, end - start),
+        };
+        let (mut skip, mut left) = (window.skip, window.len);
+        for part in window.reference.parts() {
+            let len = left.min(part.len - skip);
+            if len == part.len && (self.tail.is_empty() || CHUNK_BYTES < self.tail.len() + len) {
+                self.flush(state);
+                self.push_part(state, part);
+            } else {
+                let bytes = copy(&state.table, part);
+                self.push(state, &bytes[skip..skip + len]);
+            }
+            (skip, left) = (0, left - len);
+        }
+    }
+    /// What to store as a string or a field: a reference, or the bytes themselves if they are few.
+    pub fn finish(mut self, state: &mut State) -> Vec<u8> {
+        if self.parts.is_empty() && !is_reference(&self.tail) {
+            return self.tail;
+        }
+        self.flush(state);
+        Reference::encode(self.parts)
+    }
+
+    fn push_part(&mut self, state: &mut State, part: Part) {
+        if self.parts.last().is_some_and(|last| last.len + part.len <= CHUNK_BYTES) {
+            self.tail = copy(&state.table, part);
+            self.flush(state);
+        } else {
+            self.parts.push(part);
+        }
+    }
+    /// Turns the tail into a part, or into the end of the last one if it fits.
+    fn flush(&mut self, state: &mut State) {
+        if self.tail.is_empty() {
+            return;
+        }
+        let part = match self.parts.pop_if(|last| last.len + self.tail.len() <= CHUNK_BYTES) {
+            Some(last) => extend(state, last, &self.tail),
+            None => put_chunk(state, &self.tail),
+        };
+        self.parts.push(part);
+        self.tail.clear();
+    }
+}
+
+/// Appends to a part. Its chunk grows in place if it ends there, because other references cover only the bytes that it had.
+fn extend(state: &mut State, part: Part, more: &[u8]) -> Part {
+    if chunk(&state.table, part.chunk).is_none_or(|bytes| bytes.len() != part.len) {
+        return put_chunk(state, &[&copy(&state.table, part), more].concat());
+    }
+    let key = chunk_key(part.chunk);
+    state.table.update(state.table.place(&key), &key, |record| {
+        record.string_mut().into_iter().for_each(|(bytes, _)| bytes.extend_from_slice(more));
+    });
+    Part { len: part.len + more.len(), ..part }
+}
+
+/// The bytes of a part. Only a reference that was forged below feature level 3 can lack its chunk, which then reads as zeros.
+fn copy(table: &Table, part: Part) -> Vec<u8> {
+    read(table, part).map_or_else(|| vec![0; part.len], <[u8]>::to_vec)
+}
+
+pub(crate) fn read(table: &Table, part: Part) -> Option<&[u8]> {
+    chunk(table, part.chunk)?.get(..part.len)
+}
+
+/// The bytes of a window, in pieces. `None` if a chunk is gone.
+pub(crate) fn pieces<'t>(table: &'t Table, window: Window<'_>) -> Option<Vec<&'t [u8]>> {
+    let window = window.slice(0, window.len);
+    let (mut skip, mut left) = (window.skip, window.len);
+    let piece = |part| {
+        let bytes = &read(table, part)?[std::mem::take(&mut skip)..];
+        let bytes = &bytes[..bytes.len().min(left)];
+        left -= bytes.len();
+        Some(bytes)
+    };
+    window.reference.parts().map(piece).collect()
+}
+
+/// Stores a chunk under a new id.
+pub(crate) fn put_chunk(state: &mut State, bytes: &[u8]) -> Part {
+    let id = next_id(state).unwrap_or(0);
+    set_next_id(state, id + 1);
+    let key = chunk_key(id);
+    state.put_string(state.table.place(&key), &key, bytes, Stamp::ZERO);
+    let recent = state.table.blobs_mut().recent_mut();
+    recent.fresh.insert(id);
+    recent.unchecked += 1;
+    Part { chunk: id, len: bytes.len() }
+}
+
+/// `None` if the group has never had a chunk.
+pub(crate) fn next_id(state: &State) -> Option<u64> {
+    let fields = state.look_object(PREFIX, Kind::Counter).ok()??;
+    Some(u64::from_le_bytes(fields.get(state.table.field_mark(NEXT_ID), NEXT_ID)?.try_into().ok()?))
+}
+
+pub(crate) fn set_next_id(state: &mut State, id: u64) {
+    if state.look_object(PREFIX, Kind::Counter).is_err() {
+        state.remove(PREFIX);
+    }
+    state.put_object_field(PREFIX, Kind::Counter, NEXT_ID, &id.to_le_bytes());
+}
+
+/// Fails if a client's value could be taken for a reference. `upload` has checked those of a staged command.
+#[inline]
+pub(crate) fn admit(state: &State, command: &Command<'_>) -> Outcome {
+    let is_forged = command.op.may_grow()
+        && mark_values(command.op, command.args()).any(|(arg, is_value)| is_value && is_reference(arg));
+    if is_forged && state.staged.is_none() && level::GROUPS <= state.level {
+        return Err(CommandError::ReservedValue);
+    }
+    Ok(())
+}
+
+/// FETCH window.
+pub(crate) fn fetch(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let window = Window::parse(next(&mut args)?).ok_or(CommandError::Syntax)?;
+    reply.joined('=', &pieces(&state.table, window).ok_or(CommandError::ValueGone)?);
+    Ok(())
+}

@@ -1,0 +1,392 @@
+//! [`Editor`]: changes a collection. Each call descends to one leaf, and updates, splits or merges the nodes on its way back.
+//!
+//! Every change ends with an update of the key's own record, so watches see it. A call that changes nothing updates nothing.
+
+use crate::commands::channels::Class;
+use crate::commands::state::State;
+use crate::error::CommandError;
+use crate::table::collection::node::{self, Child, ENTRIES_MAX, Entry, Key, Node};
+use crate::table::collection::pages::{self, Address};
+use crate::table::collection::tree::Reader;
+use crate::table::collection::{Collection, TREES_MAX, Type, of_type};
+use crate::table::locator::Locator;
+use crate::table::record::Record;
+use quorate_core::base::Stamp;
+use quorate_resp::blob::{Reference, is_reference};
+use std::ops::Range;
+
+/// The collection at a key. The first change creates the key, and only `finish` and `clear` delete it.
+pub(crate) struct Editor<'a> {
+    pub state: &'a mut State,
+    record: Locator<'a>,
+    kind: Type,
+    /// The collection's id.
+    id: u64,
+    /// What the next update of the key's record must add to its `page_bytes`, and to its `longest`.
+    page_growth: i64,
+    longest: usize,
+}
+
+/// A node: the root of a tree, or a page.
+#[derive(Clone, Copy)]
+enum At {
+    Root(usize),
+    Page(Address),
+}
+
+#[derive(Clone, Copy)]
+enum Target<'k> {
+    Key(Key<'k>),
+    Rank(usize),
+}
+
+/// A change of a leaf.
+enum Splice<'e> {
+    Insert(usize, Entry<'e>),
+    Replace(usize, Entry<'e>),
+    Remove(Range<usize>),
+}
+
+/// What a parent must know of a child that has changed.
+#[derive(Clone, Copy)]
+struct Changed {
+    total: usize,
+    repair: Option<Repair>,
+}
+
+#[derive(Clone, Copy)]
+enum Repair {
+    SplitAt(usize),
+    Merge,
+}
+
+impl Changed {
+    fn grown(node: &Node, index: usize) -> Changed {
+        Changed { total: node.total(), repair: node.split_point(index).map(Repair::SplitAt) }
+    }
+    fn shrunk(node: &Node) -> Changed {
+        Changed { total: node.total(), repair: node.is_sparse().then_some(Repair::Merge) }
+    }
+}
+
+impl<'a> Editor<'a> {
+    /// Fails if the key has another type.
+    pub fn open(state: &'a mut State, key: &'a [u8], kind: Type) -> Result<Editor<'a>, CommandError> {
+        let (place, found) = state.settle(key);
+        let id = found.map(|record| of_type(record, kind)).transpose()?.map_or(0, |found| found.id);
+        let record = Locator::new(&mut state.table, place, key);
+        Ok(Editor { state, record, kind, id, page_growth: 0, longest: 0 })
+    }
+    /// Like `open`, for a key that the command has settled.
+    pub fn reopen(state: &'a mut State, record: Locator<'a>, kind: Type) -> Result<Editor<'a>, CommandError> {
+        let id = record
+            .find(&state.table)
+            .map(|found| of_type(found, kind))
+            .transpose()?
+            .map_or(0, |found| found.id);
+        Ok(Editor { state, record, kind, id, page_growth: 0, longest: 0 })
+    }
+    /// Deletes the key, whatever its type, for a new collection.
+    pub fn replacing(state: &'a mut State, key: &'a [u8], kind: Type) -> Editor<'a> {
+        let place = state.table.place(key);
+        if state.table.find(place, key).is_some() {
+            state.table.remove(place, key);
+        }
+        let record = Locator::new(&mut state.table, place, key);
+        Editor { state, record, kind, id: 0, page_growth: 0, longest: 0 }
+    }
+    pub fn exists(&self) -> bool {
+        self.collection().is_some()
+    }
+    /// The collection as it is now. It is empty if the key does not exist.
+    pub fn read(&self) -> Reader<'_> {
+        let table = &self.state.table;
+        self.collection().map_or(Reader::empty(table), |collection| Reader::new(table, collection))
+    }
+    /// The number of entries in the first tree.
+    pub fn len(&self) -> usize {
+        self.read().len()
+    }
+
+    /// Sets the value of a key. Returns true if the key is new.
+    pub fn put(&mut self, tree: usize, key: Key<'_>, value: &[u8]) -> bool {
+        let (entry, mut is_new) = (Entry { key, value }, false);
+        self.edit(tree, Target::Key(key), |_, position| {
+            is_new = position.is_err();
+            Some(position.map_or_else(|at| Splice::Insert(at, entry), |at| Splice::Replace(at, entry)))
+        });
+        is_new
+    }
+    /// Inserts an entry unless its key exists. Returns whether it did.
+    pub fn add(&mut self, tree: usize, key: Key<'_>, value: &[u8]) -> bool {
+        let entry = Entry { key, value };
+        self.edit(tree, Target::Key(key), |_, position| position.err().map(|at| Splice::Insert(at, entry)))
+    }
+    /// Returns whether the key existed.
+    pub fn remove(&mut self, tree: usize, key: Key<'_>) -> bool {
+        self.edit(tree, Target::Key(key), |_, position| position.ok().map(|at| Splice::Remove(at..at + 1)))
+    }
+    /// Removes the entries with these ranks, as far as they exist, a leaf at a time.
+    pub fn remove_range(&mut self, tree: usize, ranks: Range<usize>) {
+        let mut left = ranks.end.min(self.read().tree(tree).len()).saturating_sub(ranks.start);
+        while 0 < left {
+            self.edit(tree, Target::Rank(ranks.start), |leaf, position| {
+                let start = position.ok()?;
+                let count = left.min(leaf.len() - start);
+                left -= count;
+                Some(Splice::Remove(start..start + count))
+            });
+        }
+    }
+    /// Inserts a value into a tree without keys. The rank is at most the tree's length.
+    pub fn insert_at(&mut self, tree: usize, rank: usize, value: &[u8]) {
+        let entry = Entry { key: Key::default(), value };
+        self.edit(tree, Target::Rank(rank), |_, position| Some(Splice::Insert(position.ok()?, entry)));
+    }
+    /// Replaces a value in a tree without keys. The rank is below the tree's length.
+    pub fn set_at(&mut self, tree: usize, rank: usize, value: &[u8]) {
+        let entry = Entry { key: Key::default(), value };
+        self.edit(tree, Target::Rank(rank), |_, position| Some(Splice::Replace(position.ok()?, entry)));
+    }
+    pub fn set_meta(&mut self, meta: &[u8]) {
+        self.update(|collection| meta.clone_into(&mut collection.meta));
+    }
+    /// Ends a command that has changed a collection that cannot be empty: reports the change, and deletes the key if nothing is left.
+    pub fn finish(mut self, class: Class, event: &'static str) {
+        self.state.notify(class, event, self.record.key);
+        if self.len() == 0 {
+            self.clear();
+            self.state.notify(Class::Generic, "del", self.record.key);
+        }
+    }
+    /// Deletes the key. This takes constant time: the pages are freed later.
+    pub fn clear(&mut self) {
+        self.state.table.remove(self.record.place, self.record.key);
+        self.id = 0;
+    }
+
+    /// Applies the splice that `decide` chooses from the target's leaf and its position there. Returns whether it chose one.
+    fn edit<'e>(
+        &mut self,
+        tree: usize,
+        target: Target<'_>,
+        decide: impl FnOnce(&Node, Result<usize, usize>) -> Option<Splice<'e>>,
+    ) -> bool {
+        let root = At::Root(tree);
+        let Some(changed) = self.descend(root, target, decide) else { return false };
+        match changed.repair {
+            Some(Repair::SplitAt(index)) => self.split_root(root, index),
+            Some(Repair::Merge) => self.collapse_root(root),
+            None => {}
+        }
+        debug_assert_eq!(self.page_growth, 0, "the root is written last");
+        true
+    }
+
+    fn descend<'e>(
+        &mut self,
+        at: At,
+        target: Target<'_>,
+        decide: impl FnOnce(&Node, Result<usize, usize>) -> Option<Splice<'e>>,
+    ) -> Option<Changed> {
+        let node = self.node(at);
+        let (index, below) = match target {
+            Target::Key(key) if node.is_leaf() => {
+                return Some(self.splice(at, decide(node, node.search(key))?));
+            }
+            Target::Rank(rank) if node.is_leaf() => return Some(self.splice(at, decide(node, Ok(rank))?)),
+            Target::Key(key) => (node.child_of_key(key), target),
+            Target::Rank(rank) => {
+                let (index, within) = node.child_of_rank(rank);
+                (index, Target::Rank(within))
+            }
+        };
+        let (child, total) = (node.child(index), node.total());
+        let page = self.page(child.page);
+        let changed = self.descend(page, below, decide)?;
+        let repaired = match changed.repair {
+            Some(Repair::SplitAt(cut)) => Some(self.split(at, index, page, cut)),
+            Some(Repair::Merge) => self.merge(at, index, changed.total),
+            None => None,
+        };
+        if repaired.is_none() && (changed.total != child.count || matches!(at, At::Root(_))) {
+            self.write(at, |node| node.set_count(index, changed.total));
+        }
+        Some(repaired.unwrap_or(Changed { total: total - child.count + changed.total, repair: None }))
+    }
+
+    fn splice(&mut self, at: At, splice: Splice<'_>) -> Changed {
+        let (removed, inserted) = match &splice {
+            Splice::Insert(index, entry) => (*index..*index, Some(*entry)),
+            Splice::Replace(index, entry) => (*index..*index + 1, Some(*entry)),
+            Splice::Remove(indices) => (indices.clone(), None),
+        };
+        if let Some(Entry { key, value }) = inserted {
+            self.longest = key.name.len().max(value.len());
+            self.state.table.blobs_mut().count_values(Reference::parse(value).into_iter(), 1);
+        }
+        let (changed, released) = self.write(at, |leaf| {
+            let values = removed.map(|index| leaf.entry(index).value);
+            let released: Vec<Vec<u8>> = values.filter(|v| is_reference(v)).map(<[u8]>::to_vec).collect();
+            let grown = match splice {
+                Splice::Insert(index, entry) => {
+                    leaf.insert(index, entry);
+                    index
+                }
+                Splice::Replace(index, entry) => {
+                    leaf.replace(index, entry);
+                    index
+                }
+                Splice::Remove(indices) => {
+                    leaf.remove(indices);
+                    return (Changed::shrunk(leaf), released);
+                }
+            };
+            (Changed::grown(leaf, grown), released)
+        });
+        self.state.table.blobs_mut().count_values(released.iter().filter_map(|v| Reference::parse(v)), -1);
+        changed
+    }
+
+    /// Splits `child`, which is at `index` of `parent`, before its entry `cut`.
+    #[inline(never)]
+    fn split(&mut self, parent: At, index: usize, child: At, cut: usize) -> Changed {
+        self.state.measure(self.node(child).moving_work());
+        let (order, name, right, left_count) = self.write(child, |node| {
+            let separator = node.separator(cut);
+            (separator.order, separator.name.to_vec(), node.split_off(cut), node.total())
+        });
+        let right = self.create_page(right).encode();
+        self.write(parent, |node| {
+            node.set_count(index, left_count);
+            node.insert(index + 1, Entry { key: Key::new(order, &name), value: &right });
+            Changed::grown(node, index + 1)
+        })
+    }
+
+    #[inline(never)]
+    fn split_root(&mut self, root: At, cut: usize) {
+        let old = self.write(root, std::mem::take);
+        let mut new = Node::new(old.height() + 1);
+        let child = self.create_page(old);
+        new.insert(0, Entry { key: Key::default(), value: &child.encode() });
+        self.write(root, |node| *node = new);
+        self.split(root, 0, self.page(child.page), cut);
+    }
+
+    /// Removes the child at `index` if its new `count` is 0, or else merges it with a sibling if they fit one node.
+    fn merge(&mut self, parent: At, index: usize, count: usize) -> Option<Changed> {
+        let node = self.node(parent);
+        let mut removed = index;
+        let mut merged_count = None;
+        if count == 0 {
+            self.take_page(node.child(index).page);
+        } else {
+            let sibling = if index + 1 < node.len() { index + 1 } else { index.checked_sub(1)? };
+            let total = count + node.child(sibling).count;
+            // This spares a queue two look-ups for each pop from its first leaf.
+            if node.height() == 1 && ENTRIES_MAX * 3 / 4 < total {
+                return None;
+            }
+            removed = index.max(sibling);
+            let (left, right) = (self.page(node.child(removed - 1).page), node.child(removed).page);
+            if !self.node(left).can_merge(self.node(self.page(right))) {
+                return None;
+            }
+            let separator = node.entry(removed).key;
+            let (order, name) = (separator.order, separator.name.to_vec());
+            let right = self.take_page(right);
+            self.write(left, |left| left.append(&right, Key::new(order, &name)));
+            merged_count = Some(total);
+        }
+        Some(self.write(parent, |node| {
+            node.remove(removed..removed + 1);
+            merged_count.into_iter().for_each(|count| node.set_count(removed - 1, count));
+            Changed::shrunk(node)
+        }))
+    }
+
+    fn collapse_root(&mut self, root: At) {
+        while let Some(only) = Some(self.node(root)).filter(|node| !node.is_leaf() && node.len() == 1) {
+            let child = self.take_page(only.child(0).page);
+            self.write(root, |node| *node = child);
+        }
+    }
+
+    /// The large values of a node stay counted while the editor moves the node. So this and `take_page` undo what the table counts.
+    fn create_page(&mut self, node: Node) -> Child {
+        self.state.measure(node.moving_work());
+        let table = &mut self.state.table;
+        if self.id == 0 {
+            self.id = table.pages_mut().add_owner();
+        }
+        let child = Child { page: table.pages().unused_number(self.id), count: node.total() };
+        self.page_growth += pages::weight(&node) as i64;
+        table.blobs_mut().count_values(node.references(), -1);
+        Address::new(table, self.id, child.page).insert(table, node);
+        child
+    }
+    fn take_page(&mut self, number: u64) -> Node {
+        let table = &mut self.state.table;
+        let address = Address::new(table, self.id, number);
+        let mut record =
+            table.take(address.place, &address.key).expect("a branch lists only pages that exist");
+        let node = std::mem::take(record.node_mut().expect("it is a page"));
+        self.page_growth -= pages::weight(&node) as i64;
+        table.blobs_mut().count_values(node.references(), 1);
+        self.state.measure(node.moving_work());
+        node
+    }
+
+    fn collection(&self) -> Option<&Collection> {
+        of_type(self.record.find(&self.state.table)?, self.kind).ok()
+    }
+    fn page(&self, number: u64) -> At {
+        At::Page(Address::new(&self.state.table, self.id, number))
+    }
+    fn node(&self, at: At) -> &Node {
+        match at {
+            At::Root(tree) => self.collection().map_or(&node::EMPTY, |found| found.root(tree)),
+            At::Page(address) => address.node(&self.state.table),
+        }
+    }
+    fn write<R>(&mut self, at: At, change: impl FnOnce(&mut Node) -> R) -> R {
+        match at {
+            At::Root(tree) => self.update(|Collection { roots, .. }| {
+                if roots.len() <= tree {
+                    assert!(tree < TREES_MAX);
+                    roots.reserve_exact(tree + 1 - roots.len());
+                    roots.resize_with(tree + 1, Node::default);
+                }
+                change(&mut roots[tree])
+            }),
+            At::Page(address) => {
+                let (result, growth) = self.state.table.update_page(address.place, &address.key, change);
+                self.page_growth += growth;
+                result
+            }
+        }
+    }
+    /// Changes the key's record, or creates it.
+    fn update<R>(&mut self, change: impl FnOnce(&mut Collection) -> R) -> R {
+        let (id, longest, growth) = (self.id, self.longest as u32, std::mem::take(&mut self.page_growth));
+        let mut change = Some(|collection: &mut Collection| {
+            (collection.id, collection.longest) = (id, collection.longest.max(longest));
+            collection.page_bytes = collection.page_bytes.wrapping_add_signed(growth);
+            change(collection)
+        });
+        let mut apply = |record: &mut Record| {
+            change.take().expect("it runs once")(record.collection_mut().expect("the type was checked"))
+        };
+        let table = &mut self.state.table;
+        table.pages_mut().add_bytes(-growth);
+        self.record.update(table, &mut apply).unwrap_or_else(|| {
+            let empty = Collection::new(self.kind);
+            table.insert(
+                self.record.place,
+                Record::collection(self.record.place.mark, self.record.key, empty, Stamp::ZERO),
+            );
+            self.record.update(table, apply).expect("it was just inserted")
+        })
+    }
+}

@@ -1,0 +1,35 @@
+//! What the commands on lists, sets, sorted sets, streams and large hashes share.
+
+pub(crate) mod args;
+pub(crate) mod editor;
+pub(crate) mod random;
+
+use crate::commands::reply::Reply;
+use crate::commands::state::State;
+use crate::error::CommandError;
+use crate::table::collection::tree::Reader;
+use crate::table::collection::{Type, of_type};
+use editor::Editor;
+
+/// The collection at `key`, which must be of this type.
+pub(crate) fn read<'s>(state: &'s State, key: &[u8], kind: Type) -> Result<Option<Reader<'s>>, CommandError> {
+    state.look(key).map(|record| Ok(Reader::new(&state.table, of_type(record, kind)?))).transpose()
+}
+
+/// Opens the first of the keys that exists, and begins a reply of `reply_len` elements with its name. Replies with null if none does.
+pub(crate) fn begin_pop<'a, 'k: 'a>(
+    state: &'a mut State,
+    mut keys: impl Iterator<Item = &'k [u8]>,
+    kind: Type,
+    reply_len: usize,
+    reply: &mut Reply<'_>,
+) -> Result<Option<Editor<'a>>, CommandError> {
+    let Some(key) = keys.find(|key| state.look(key).is_some()) else {
+        reply.null_array();
+        return Ok(None);
+    };
+    let editor = Editor::open(state, key, kind)?;
+    reply.array(reply_len);
+    reply.bulk(key);
+    Ok(Some(editor))
+}

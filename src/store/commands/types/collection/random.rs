@@ -1,0 +1,87 @@
+//! Random choices of elements, for `SPOP`, `SRANDMEMBER`, `ZRANDMEMBER` and `HRANDFIELD`.
+
+use super::args::{is, signed};
+use crate::commands::reply::Reply;
+use crate::error::CommandError;
+use quorate_core::base::Prng;
+use quorate_core::limits::REPLY_BYTES_MAX;
+use quorate_resp::batch::Args;
+use std::collections::BTreeMap;
+
+/// A reply counts at least 24 bytes for each element, so more repeated picks cannot fit it.
+const REPEATED_MAX: u64 = REPLY_BYTES_MAX as u64 / 24;
+
+/// `[count [WITHSCORES | WITHVALUES]]`
+pub(crate) struct Sample {
+    /// A negative count allows repetitions. Without a count, the reply is one element and not an array.
+    count: Option<i64>,
+    pub has_values: bool,
+    prng: Prng,
+}
+
+impl Sample {
+    /// `keyword` asks for the values, if the type has any.
+    pub fn parse(mut args: Args<'_>, keyword: Option<&str>, prng: &mut Prng) -> Result<Sample, CommandError> {
+        let (count, option) = (args.next(), args.next());
+        if keyword.is_none() && option.is_some() {
+            return Err(CommandError::Syntax);
+        }
+        let count = count.map(signed).transpose()?;
+        let has_values = option.zip(keyword).is_some_and(|(option, keyword)| is(option, keyword));
+        if has_values != option.is_some() || args.next().is_some() {
+            return Err(CommandError::Syntax);
+        }
+        if has_values && count.is_some_and(|count| i64::MAX / 2 < count.abs()) {
+            return Err(CommandError::text("ERR value is out of range"));
+        }
+        Ok(Sample { count, has_values, prng: Prng::from_seed(prng.next_u64()) })
+    }
+
+    /// Picks among `len` elements and writes the head of the reply. The caller writes the elements with the returned ranks.
+    pub fn begin(&mut self, len: usize, reply: &mut Reply<'_>) -> Result<Vec<usize>, CommandError> {
+        let ranks = match self.count.unwrap_or(1) {
+            _ if len == 0 => Vec::new(),
+            count @ 0.. => distinct(&mut self.prng, len, count as usize),
+            count if REPEATED_MAX < count.unsigned_abs() => {
+                return Err(CommandError::ReplyTooLong { limit: REPLY_BYTES_MAX });
+            }
+            count => (count..0).map(|_| self.prng.below(len as u64) as usize).collect(),
+        };
+        reply.looked_at(ranks.len());
+        match self.count {
+            Some(_) => begin_pairs(reply, ranks.len(), self.has_values),
+            None if len == 0 => reply.null(),
+            None => {}
+        }
+        Ok(ranks)
+    }
+}
+
+/// The head of an array of `len` elements that may have a value each. RESP3 nests each pair, and RESP2 does not.
+pub(crate) fn begin_pairs(reply: &mut Reply<'_>, len: usize, has_values: bool) {
+    reply.array(if has_values && !reply.is_resp3() { 2 * len } else { len });
+}
+
+/// Precedes each element of such an array.
+pub(crate) fn begin_pair(reply: &mut Reply<'_>, has_values: bool) {
+    if has_values && reply.is_resp3() {
+        reply.array(2);
+    }
+}
+
+/// Up to `count` different ranks below `len`: the first steps of a Fisher-Yates shuffle, which stores only the moved ranks.
+pub(crate) fn distinct(prng: &mut Prng, len: usize, count: usize) -> Vec<usize> {
+    if len <= count {
+        return (0..len).collect();
+    }
+    let mut moved = BTreeMap::new();
+    let pick = |step: usize| {
+        let at = step + prng.below((len - step) as u64) as usize;
+        let rank = moved.get(&at).copied().unwrap_or(at);
+        if step + 1 < count {
+            moved.insert(at, moved.get(&step).copied().unwrap_or(step));
+        }
+        rank
+    };
+    (0..count).map(pick).collect()
+}

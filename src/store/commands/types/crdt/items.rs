@@ -1,0 +1,152 @@
+//! Where the items are stored: one hidden collection, so snapshots, backups and the memory quota cover them.
+//!
+//! ```text
+//! key      blob::PREFIX · e
+//! meta     replica u8 · clock u64 · version vector
+//! tree 0   (hash of the key, name) -> versions     so a key's items, and a Merkle leaf's, are consecutive
+//! tree 1   the answers that a repair has staged
+//! ```
+
+use super::Replica;
+use super::item::{Change, Content, Item, Kind, Name, Version};
+use crate::commands::state::State;
+use crate::commands::types::collection::editor::Editor;
+use crate::table::chunks::PREFIX;
+use crate::table::collection::{Key, Reader, Type};
+use bytes::{Buf, BufMut};
+use quorate_core::base::NodeId;
+use quorate_core::wire::crdt::{Dot, VersionVector};
+
+const KEY: [u8; PREFIX.len() + 1] = {
+    let mut key = [b'e'; PREFIX.len() + 1];
+    *key.first_chunk_mut().expect("it is longer") = *PREFIX;
+    key
+};
+pub(super) const ITEMS: usize = 0;
+pub(super) const STAGED: usize = 1;
+
+pub(super) fn reader(state: &State) -> Reader<'_> {
+    crate::commands::types::collection::read(state, &KEY, Type::Hash)
+        .ok()
+        .flatten()
+        .unwrap_or(Reader::empty(&state.table))
+}
+
+pub(super) fn editor(state: &mut State) -> Editor<'_> {
+    Editor::open(state, &KEY, Type::Hash).expect("no command can name the key")
+}
+
+fn order(key: &[u8]) -> u64 {
+    Key::hashed(key).order
+}
+
+fn decode(state: &State, name: Name<'_>, bytes: &[u8]) -> Item {
+    state.measure(
+        crate::table::work::LOOKUP
+            + crate::table::work::of_bytes(name.key.len() + name.element.len() + bytes.len()),
+    );
+    Item::decode(bytes)
+}
+
+pub(super) fn get(state: &State, name: Name<'_>) -> Item {
+    reader(state)
+        .tree(ITEMS)
+        .get(Key::new(order(name.key), &name.encode()))
+        .map(|bytes| decode(state, name, bytes))
+        .unwrap_or_default()
+}
+
+/// The items of a key, from the kind `from` on.
+pub(super) fn of_key<'s>(state: &'s State, key: &[u8], from: Kind) -> impl Iterator<Item = (Name<'s>, Item)> {
+    let tree = reader(state).tree(ITEMS);
+    let first = tree.rank(Key::new(order(key), &Name::of(key, from).encode()));
+    tree.range(first..tree.len()).map_while(move |entry| {
+        Name::decode(entry.key.name)
+            .filter(|name| name.key == key)
+            .map(|name| (name, decode(state, name, entry.value)))
+    })
+}
+
+impl Replica {
+    pub(super) fn read_items(&mut self, state: &State) {
+        let reader = reader(state);
+        let mut meta = reader.meta();
+        self.me = NodeId(meta.try_get_u8().unwrap_or(0));
+        self.clock = meta.try_get_u64_le().unwrap_or(0);
+        self.stored_clock = self.clock;
+        self.vector = VersionVector::decode(&mut meta).unwrap_or_default();
+        let before = self.vector.total().saturating_sub(1);
+        for entry in reader.tree(ITEMS).iter() {
+            let item = Item::decode(entry.value);
+            item.dots().for_each(|dot| self.tree.toggle(entry.key.order, dot, before));
+            self.tombstones.extend(item.tombstones().map(|version| (version.dot, entry.key.name.into())));
+            if let Some(name) = Name::decode(entry.key.name) {
+                self.count_element(entry.key.order, name.kind, &Item::default(), &item);
+            }
+        }
+    }
+
+    /// False if all fields and members of the key are deleted. That spares a walk over their tombstones.
+    pub(super) fn may_have_elements(&self, key: &[u8]) -> bool {
+        self.elements.contains_key(&order(key))
+    }
+
+    fn count_element(&mut self, order: u64, kind: Kind, old: &Item, new: &Item) {
+        if matches!(kind, Kind::Field | Kind::Member) && old.is_deleted() != new.is_deleted() {
+            let count = self.elements.entry(order).or_default();
+            *count = if new.is_deleted() { *count - 1 } else { *count + 1 };
+            if *count == 0 {
+                self.elements.remove(&order);
+            }
+        }
+    }
+
+    pub(super) fn write_meta(&mut self, state: &mut State) {
+        self.stored_clock = self.clock;
+        let mut meta = vec![self.me.0];
+        meta.put_u64_le(self.clock);
+        self.vector.encode(&mut meta);
+        editor(state).set_meta(&meta);
+    }
+
+    /// Replaces the item `old`. Call it before the vector includes the new versions.
+    pub(super) fn put(&mut self, state: &mut State, name: Name<'_>, old: &Item, new: &Item) {
+        let (order, kind, name, total) = (order(name.key), name.kind, name.encode(), self.vector.total());
+        self.count_element(order, kind, old, new);
+        old.dots().chain(new.dots()).for_each(|dot| self.tree.toggle(order, dot, total));
+        old.tombstones().for_each(|version| _ = self.tombstones.remove(&version.dot));
+        self.tombstones.extend(new.tombstones().map(|version| (version.dot, name[..].into())));
+        if new.0.is_empty() {
+            editor(state).remove(ITEMS, Key::new(order, &name));
+        } else {
+            editor(state).put(ITEMS, Key::new(order, &name), &new.encode());
+        }
+    }
+
+    /// The dot of the next own write.
+    pub(super) fn next_dot(&self) -> Dot {
+        Dot { node: self.me, counter: self.vector.get(self.me) + 1 }
+    }
+
+    /// Adds an own write to the item `old`. It supersedes the versions that `is_kept` rejects.
+    pub(super) fn write(
+        &mut self,
+        state: &mut State,
+        (name, old): (Name<'_>, &Item),
+        (content, time): (Content, u64),
+        is_kept: impl Fn(&Version) -> bool,
+    ) {
+        let resets = if matches!(content, Content::Count(_)) { Vec::new() } else { old.resets() };
+        let version = Version { dot: self.next_dot(), time, resets, content };
+        let (dot, mut new) = (version.dot, Item(old.0.iter().filter(|one| is_kept(one)).cloned().collect()));
+        new.insert(version);
+        self.put(state, name, old, &new);
+        let (_, changes) = self.unsent.get_or_insert_with(|| (self.vector.clone(), Vec::new()));
+        if changes.len() <= super::UPDATE_BYTES_MAX
+            && let Some(version) = new.0.iter().find(|version| version.dot == dot)
+        {
+            Change::encode(changes, &name.encode(), &new, version);
+        }
+        self.vector.insert(dot);
+    }
+}

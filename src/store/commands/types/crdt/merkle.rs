@@ -1,0 +1,92 @@
+//! [`MerkleTree`]: hashes of the versions in a replica, by ranges of the keys' hashes. It is a function of the items, and is not stored.
+//!
+//! A node's hash is the XOR of the keyed hashes of the dots below it, so a write updates one node per level and reads no other item.
+
+use crate::table::collection::Key;
+use quorate_core::wire::crdt::{Dot, Nodes};
+use siphasher::sip::SipHasher13;
+
+/// A node has 2^this children.
+const FANOUT_BITS: u32 = 4;
+const FANOUT: usize = 1 << FANOUT_BITS;
+/// The number of a node has 16 bits.
+const DEPTH_MAX: u32 = 4;
+
+pub(super) struct MerkleTree {
+    hasher: SipHasher13,
+    depth: u32,
+    /// The levels below the root, one after another. Allocated by the first write, like `changed`.
+    hashes: Vec<u64>,
+    /// For each leaf, a number above the total of the replica's vector before its last change, and not above the total after it.
+    changed: Vec<u64>,
+}
+
+/// The number of nodes above `level`, without the root.
+fn start_of(level: u32) -> usize {
+    (1..level).map(|above| FANOUT.pow(above)).sum()
+}
+
+impl MerkleTree {
+    /// A tree with about as many leaves as the table has buckets. `key` is equal on all replicas.
+    pub fn new(key: u64, bucket_bits: u32) -> MerkleTree {
+        let (hasher, depth) =
+            (SipHasher13::new_with_keys(key, 0), (bucket_bits / FANOUT_BITS).clamp(1, DEPTH_MAX));
+        MerkleTree { hasher, depth, hashes: Vec::new(), changed: Vec::new() }
+    }
+    pub fn is_leaf_level(&self, level: u8) -> bool {
+        self.depth <= u32::from(level)
+    }
+    /// The leaf of the items with this [`Key::order`].
+    pub fn leaf_of(&self, order: u64) -> u64 {
+        order >> (Key::HASH_BITS - FANOUT_BITS * self.depth)
+    }
+    /// The lowest order in a leaf.
+    pub fn first_order(&self, leaf: u16) -> u64 {
+        u64::from(leaf) << (Key::HASH_BITS - FANOUT_BITS * self.depth)
+    }
+
+    /// Adds a version, or removes it. `total` is that of the replica's vector before the change.
+    pub fn toggle(&mut self, order: u64, dot: Dot, total: u64) {
+        if self.hashes.is_empty() {
+            (self.hashes, self.changed) =
+                (vec![0; start_of(self.depth + 1)], vec![0; FANOUT.pow(self.depth)]);
+        }
+        let hash =
+            self.hasher.hash(&((u128::from(dot.node.0) << 64) | u128::from(dot.counter)).to_le_bytes());
+        let leaf = self.leaf_of(order) as usize;
+        for level in 1..=self.depth {
+            self.hashes[start_of(level) + (leaf >> (FANOUT_BITS * (self.depth - level)))] ^= hash;
+        }
+        self.changed[leaf] = total + 1;
+    }
+
+    /// The leaves that have changed since the replica's vector had this total.
+    pub fn changed_since(&self, total: u64) -> Vec<u16> {
+        (0..=u16::MAX).zip(&self.changed).filter(|(_, at)| total < **at).map(|(leaf, _)| leaf).collect()
+    }
+
+    /// The number and the hash of each child. Nodes that do not exist, and leaves, have none.
+    fn children<'a>(&'a self, parents: &'a Nodes) -> impl Iterator<Item = (u16, u64)> + 'a {
+        let level = u32::from(parents.level);
+        let (count, start) =
+            if level < self.depth { (FANOUT.pow(level), start_of(level + 1)) } else { (0, 0) };
+        let parents =
+            parents.numbers.iter().map(|number| usize::from(*number)).filter(move |number| *number < count);
+        let children = parents.flat_map(|parent| parent * FANOUT..(parent + 1) * FANOUT);
+        children.map(move |child| (child as u16, self.hashes.get(start + child).copied().unwrap_or(0)))
+    }
+
+    pub fn child_hashes(&self, parents: &Nodes) -> Vec<u8> {
+        self.children(parents).flat_map(|(_, hash)| hash.to_le_bytes()).collect()
+    }
+
+    /// The children whose hashes differ from another replica's `child_hashes`.
+    pub fn differences(&self, parents: &Nodes, hashes: &[u8]) -> Nodes {
+        let pairs = self.children(parents).zip(hashes.as_chunks::<8>().0);
+        let differing = pairs.filter(|((_, own), other)| *own != u64::from_le_bytes(**other));
+        Nodes {
+            level: parents.level.saturating_add(1),
+            numbers: differing.map(|((child, _), _)| child).collect(),
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! The state machine's part of an eventual class: conflict-free replicated data types under the ordinary keys.
+//! `docs/internals/EVENTUAL.md` has the design.
+//!
+//! The replicated truth is a hidden collection of items (`item`, `items`). The ordinary records are a view of it (`view`), so reads and
+//! replies use the ordinary code.
+//!
+//! - `commands`: runs a client's write on the view, then records it in the items and in an update for the other replicas.
+//! - `packets`: merges the updates of other replicas, and collects tombstones.
+//! - `repair`, `merkle`: finds and merges what updates did not bring.
+
+mod commands;
+mod item;
+mod items;
+mod merkle;
+mod packets;
+mod repair;
+mod view;
+
+pub(crate) use commands::{conflicts, refuse_named, run};
+pub(crate) use packets::apply_internal;
+
+use crate::commands::channels::Class;
+use crate::commands::state::State;
+use crate::table::collection::pages;
+use crate::table::hidden::is_hidden;
+use merkle::MerkleTree;
+use quorate_core::base::NodeId;
+use quorate_core::limits::BULK_BYTES_MAX;
+use quorate_core::wire::crdt::{Dot, Message, Packets, Report, Update, VersionVector};
+use std::collections::BTreeMap;
+
+/// A larger update would not fit a log entry. It is not sent, and the other replicas fetch its writes by a repair.
+const UPDATE_BYTES_MAX: usize = BULK_BYTES_MAX + commands::NAME_BYTES_MAX + (16 << 10);
+
+/// The metrics of one replica. The counters begin at the node's start.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Statistics {
+    /// The updates of other replicas that were merged without a repair.
+    pub updates: u64,
+    /// The repairs that this replica has completed.
+    pub repairs: u64,
+    /// The bytes of the requests and answers of repairs that it has received.
+    pub repair_bytes: u64,
+    /// The tombstones that await collection.
+    pub tombstones: u64,
+}
+
+/// What a store keeps beside its records if its group is eventual.
+pub(crate) struct Replica {
+    me: NodeId,
+    /// The hybrid logical clock: milliseconds, and 16 bits that count within one. No version has a later time.
+    clock: u64,
+    /// The clock in the hidden record. A replay from a snapshot must give each write the time that it had before.
+    stored_clock: u64,
+    vector: VersionVector,
+    tree: MerkleTree,
+    /// Invariant: the dot and the item's name of each of `Item::tombstones`.
+    pub(crate) tombstones: BTreeMap<Dot, Box<[u8]>>,
+    /// Invariant: for each hash of a key, the number of its fields and members that are not deleted, if there are any.
+    elements: BTreeMap<u64, usize>,
+    /// The vector before the own writes that are not yet sent, and their changes.
+    unsent: Option<(VersionVector, Vec<u8>)>,
+    job: Option<repair::Job>,
+    /// The last report, and what the next one says apart from the state.
+    reported: Report,
+    boot: u64,
+    is_collecting: bool,
+    /// Without it, nobody listens.
+    pub(crate) packets: Option<Packets>,
+    pub(crate) statistics: Statistics,
+}
+
+impl Replica {
+    /// The replica of the items in `state`. It reads all of them.
+    pub(crate) fn load(state: &State) -> Box<Replica> {
+        let mut replica = Box::new(Replica {
+            me: NodeId::default(),
+            clock: 0,
+            stored_clock: 0,
+            vector: VersionVector::default(),
+            tree: MerkleTree::new(state.table.key_check(), state.table.bits()),
+            tombstones: BTreeMap::new(),
+            elements: BTreeMap::new(),
+            unsent: None,
+            job: None,
+            reported: Report::default(),
+            boot: 0,
+            is_collecting: false,
+            packets: None,
+            statistics: Statistics::default(),
+        });
+        replica.read_items(state);
+        replica
+    }
+
+    fn send(&self, message: &Message<'_>) {
+        if let Some(packets) = &self.packets {
+            packets.push(message.packet());
+        }
+    }
+
+    /// Sends the own writes, and stores and reports the vector if it has changed.
+    fn flush(&mut self, state: &mut State) {
+        if let Some((context, changes)) = self.unsent.take().filter(|(_, all)| all.len() <= UPDATE_BYTES_MAX)
+        {
+            let last = Dot { node: self.me, counter: self.vector.get(self.me) };
+            self.send(&Message::Update(Update { context, last, changes: &changes }));
+        }
+        let (vector, tombstones) = (self.vector.clone(), self.tombstones.len() as u64);
+        let report = Report { boot: self.boot, vector, tombstones, is_collecting: self.is_collecting };
+        if report != self.reported || self.clock != self.stored_clock {
+            self.write_meta(state);
+        }
+        if report != self.reported {
+            self.send(&Message::Report(report.clone()));
+            self.reported = report;
+        }
+    }
+}
+
+/// Runs `body` with the replica taken out of the state. Commands that it executes meanwhile behave as in any other group.
+fn with_replica<T>(state: &mut State, body: impl FnOnce(&mut Replica, &mut State) -> T) -> Option<T> {
+    let mut replica = state.crdt.take()?;
+    let result = body(&mut replica, state);
+    state.crdt = Some(replica);
+    Some(result)
+}
+
+/// Call it after the last command of an entry.
+#[inline]
+pub(crate) fn end_entry(state: &mut State) {
+    if state.crdt.is_some() {
+        with_replica(state, Replica::flush);
+    }
+}
+
+/// Like `State::purge`. The expiry of a key is a deletion by this replica.
+#[cold]
+pub(crate) fn purge(state: &mut State, count: usize) {
+    let mut expired = Vec::new();
+    state.table.purge(state.now, count, |key| expired.extend((!is_hidden(key)).then(|| key.to_vec())));
+    if !expired.is_empty() {
+        with_replica(state, |replica, state| {
+            for key in &expired {
+                state.notify(Class::Expired, "expired", key);
+                replica.expire(state, key);
+            }
+            replica.flush(state);
+        });
+    }
+}
+
+#[inline]
+pub(crate) fn has_work(state: &State) -> bool {
+    state.crdt.as_ref().is_some_and(|replica| replica.job.is_some())
+}
+
+/// Does a step of the job that the last entry has left.
+pub(crate) fn work_step(state: &mut State) {
+    with_replica(state, |replica, state| {
+        replica.step_job(state);
+        if replica.job.is_none() {
+            replica.flush(state);
+            pages::step(&mut state.table);
+        }
+    });
+}
+
+/// A snapshot has replaced the records.
+pub(crate) fn reload(state: &mut State) {
+    if let Some(old) = state.crdt.take() {
+        let mut replica = Replica::load(state);
+        replica.packets = old.packets;
+        state.crdt = Some(replica);
+        // See `packets::apply_internal`.
+        state.routing = Default::default();
+    }
+}

@@ -1,0 +1,119 @@
+//! The entries that hold a packet instead of a client's commands.
+
+use super::item::{Change, Item, Name};
+use super::{Replica, Statistics, items, view, with_replica};
+use crate::commands::execute::refuse;
+use crate::commands::state::State;
+use crate::commands::system::catalog;
+use crate::error::CommandError;
+use crate::table::collection::pages;
+use quorate_core::base::Stamp;
+use quorate_core::machine::Replies;
+use quorate_core::wire::crdt::{Dot, LANE, Message, Update, VersionVector};
+use quorate_resp::batch::Frame;
+use quorate_resp::reply::{Version, Writer};
+
+/// The tombstones that one entry examines.
+const COLLECTED_MAX: usize = 1024;
+
+/// Applies a batch of an eventual group unless it holds a client's commands. Returns whether it did.
+///
+/// The group keeps no fences, because only one replica would get each. So it cannot prove that a prefix is unused either, and no class
+/// can be created within its prefix.
+#[inline(never)]
+pub(crate) fn apply_internal(
+    state: &mut State,
+    batch: &[u8],
+    is_entry: bool,
+    replies: Option<&mut Replies>,
+) -> bool {
+    if is_entry && state.origin.lane == LANE {
+        with_replica(state, |replica, state| replica.receive(state, batch));
+        pages::step(&mut state.table);
+        return true;
+    }
+    let is_about_fences =
+        |frame: &Frame<'_>| matches!(frame.opcode, crate::routing::FENCE | crate::routing::FIND);
+    let Some(frame) = catalog::only_in(batch, state.level).filter(is_about_fences) else { return false };
+    match replies {
+        Some(replies) if frame.opcode == crate::routing::FENCE => {
+            Writer::new(&mut replies.bytes, Version::Resp2).ok();
+            replies.ends.push(replies.bytes.len() as u32);
+        }
+        Some(replies) => {
+            let why = "the prefix lies within an eventual class, whose other replicas may hold such keys; choose another prefix";
+            refuse(replies, &CommandError::Catalog(why));
+        }
+        None => {}
+    }
+    true
+}
+
+impl Replica {
+    fn receive(&mut self, state: &mut State, packet: &[u8]) {
+        match Message::decode(packet) {
+            Some(Message::Start { me, boot }) => {
+                if boot != self.boot {
+                    self.statistics = Statistics::default();
+                }
+                (self.me, self.boot) = (me, boot);
+                self.discard_staged(state);
+            }
+            Some(Message::Update(update)) => self.merge_update(state, update),
+            Some(Message::Collect(stable)) => self.collect(state, &stable),
+            Some(message) => {
+                self.statistics.repair_bytes += packet.len() as u64;
+                self.receive_repair(state, message, packet);
+            }
+            None => {}
+        }
+        self.flush(state);
+    }
+
+    /// A repair may have brought the update since the core logged it.
+    fn merge_update(&mut self, state: &mut State, update: Update<'_>) {
+        if !update.is_deliverable(&self.vector) {
+            return;
+        }
+        let Update { mut context, last, mut changes } = update;
+        while let Some(change) = Change::decode(&mut changes) {
+            context.insert(change.version.dot);
+            self.merge(state, change, &context);
+        }
+        self.vector.insert(last);
+        self.statistics.updates += 1;
+    }
+
+    /// Merges a change from a replica that had the writes in `context`.
+    pub(super) fn merge(&mut self, state: &mut State, change: Change<'_>, context: &VersionVector) {
+        self.clock = self.clock.max(change.version.time);
+        let (name, old) = (change.name, items::get(state, change.name));
+        let mut new = old.clone();
+        new.merge(change, context, &self.vector);
+        if !new.dots().eq(old.dots()) {
+            self.put(state, name, &old, &new);
+            let now = std::mem::replace(&mut state.now, Stamp::ZERO);
+            view::update(self, state, name, &old, &new);
+            state.now = now;
+        }
+    }
+
+    /// Removes stable tombstones, each with the values that it shadows. No client sees a difference.
+    fn collect(&mut self, state: &mut State, stable: &VersionVector) {
+        let due = stable.iter().flat_map(|last| self.tombstones.range(Dot { counter: 0, ..last }..=last));
+        let due: Vec<(Dot, Box<[u8]>)> =
+            due.take(COLLECTED_MAX).map(|(dot, name)| (*dot, name.clone())).collect();
+        let before = self.tombstones.len();
+        for (dot, name) in &due {
+            let Some(name) = Name::decode(name) else { continue };
+            let old = items::get(state, name);
+            let Some(tombstone) = old.0.iter().find(|version| version.dot == *dot) else { continue };
+            // A replica that lacks a shadowed value could still overwrite the tombstone, and would then keep that value.
+            if old.0.iter().all(|other| !tombstone.shadows(other) || stable.contains(other.dot)) {
+                let kept = old.0.iter().filter(|other| other.dot != *dot && !tombstone.shadows(other));
+                self.put(state, name, &old, &Item(kept.cloned().collect()));
+            }
+        }
+        self.is_collecting = due.len() == COLLECTED_MAX && self.tombstones.len() < before;
+    }
+}

@@ -1,0 +1,221 @@
+//! The store's part in a repair (`protocol::eventual::repair` has the steps): it answers a peer's requests, and stages and merges the
+//! answers to its own core's. Reading and merging can take long, so they are [`Job`]s, which run in steps between two entries.
+
+use super::Replica;
+use super::item::{Change, Item, put_bytes, take_bytes};
+use super::items::{self, ITEMS, STAGED};
+use crate::commands::state::State;
+use crate::table::collection::Key;
+use bytes::{Buf, BufMut};
+use quorate_core::wire::crdt::{ChangeRequest, Changes, Dot, Message, RequestId, Scope, VersionVector};
+
+/// An answer holds at most this many bytes of changes, or one change.
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+/// The items that one step reads, and the changes that it merges.
+const READ_PER_STEP: usize = 2048;
+const MERGED_PER_STEP: usize = 128;
+
+pub(super) enum Job {
+    Answer(Box<Answer>),
+    Merge(Merge),
+}
+
+/// An answer to a `ChangeRequest` that is being read.
+pub(super) struct Answer {
+    id: RequestId,
+    is_first: bool,
+    /// Whether it begins a round after the first.
+    may_be_last: bool,
+    known: VersionVector,
+    bytes_max: usize,
+    /// The leaves that are left, the next one last.
+    leaves: Vec<u16>,
+    /// The rank of the next item, once the current leaf is begun.
+    rank: Option<usize>,
+    /// The last version that this answer or the previous one holds.
+    cursor: Cursor,
+    changes: Vec<u8>,
+}
+
+/// A position among all versions.
+#[derive(Default)]
+struct Cursor {
+    order: u64,
+    name: Vec<u8>,
+    dot: Dot,
+}
+
+impl Cursor {
+    fn key(&self) -> Key<'_> {
+        Key::new(self.order, &self.name)
+    }
+    fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        out.put_u64_le(self.order);
+        put_bytes(&mut out, &self.name);
+        self.dot.encode(&mut out);
+        out
+    }
+    fn decode(mut bytes: &[u8]) -> Option<Cursor> {
+        let (order, name) = (bytes.try_get_u64_le().ok()?, take_bytes(&mut bytes)?.to_vec());
+        Some(Cursor { order, name, dot: Dot::decode(&mut bytes)? })
+    }
+}
+
+/// The staged answers are being merged.
+#[derive(Default)]
+pub(super) struct Merge {
+    /// The source's vector in the current answer, its changes, and how many bytes of them are merged.
+    vector: VersionVector,
+    changes: Vec<u8>,
+    done: usize,
+}
+
+impl Replica {
+    pub(super) fn receive_repair(&mut self, state: &mut State, message: Message<'_>, packet: &[u8]) {
+        match message {
+            Message::HashRequest(id, parents) => {
+                let (vector, hashes) = (self.vector.clone(), self.tree.child_hashes(&parents));
+                self.send(&Message::Hashes { id, vector, parents, hashes: &hashes });
+            }
+            Message::Hashes { id, parents, hashes, .. } => {
+                let nodes = self.tree.differences(&parents, hashes);
+                self.send(&Message::Differences {
+                    id,
+                    are_leaves: self.tree.is_leaf_level(nodes.level),
+                    nodes,
+                });
+            }
+            Message::ChangeRequest(request) => {
+                self.job = Some(Job::Answer(Box::new(self.begin_answer(request))))
+            }
+            Message::Changes(Changes { is_first, is_last, .. }) => {
+                if is_first {
+                    self.discard_staged(state);
+                }
+                let count = items::reader(state).tree(STAGED).len();
+                items::editor(state).insert_at(STAGED, count, packet);
+                self.job = is_last.then(|| Job::Merge(Merge::default()));
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn discard_staged(&self, state: &mut State) {
+        items::editor(state).remove_range(STAGED, 0..usize::MAX);
+    }
+
+    pub(super) fn step_job(&mut self, state: &mut State) {
+        self.job = match self.job.take() {
+            Some(Job::Answer(mut answer)) => {
+                self.step_answer(state, &mut answer).then_some(Job::Answer(answer))
+            }
+            Some(Job::Merge(mut merge)) => self.step_merge(state, &mut merge).then_some(Job::Merge(merge)),
+            None => None,
+        };
+    }
+
+    fn begin_answer(&self, request: ChangeRequest<'_>) -> Answer {
+        let ChangeRequest { id, is_first, bytes_max, known, scope, cursor } = request;
+        let bytes_max = ANSWER_BYTES_MAX.min(bytes_max as usize);
+        let may_be_last = cursor.is_empty() && matches!(scope, Scope::Since(_));
+        let cursor = Cursor::decode(cursor).unwrap_or_default();
+        let mut leaves = match scope {
+            Scope::Leaves(nodes) => nodes.numbers,
+            Scope::Since(total) => self.tree.changed_since(total),
+        };
+        leaves.retain(|leaf| self.tree.leaf_of(cursor.order) <= u64::from(*leaf));
+        leaves.reverse();
+        Answer {
+            id,
+            is_first,
+            may_be_last,
+            known,
+            bytes_max,
+            leaves,
+            rank: None,
+            cursor,
+            changes: Vec::new(),
+        }
+    }
+
+    /// Returns false once the answer is sent.
+    fn step_answer(&self, state: &State, answer: &mut Answer) -> bool {
+        let tree = items::reader(state).tree(ITEMS);
+        let mut entries = tree.range(answer.rank.unwrap_or(0)..tree.len());
+        for _ in 0..READ_PER_STEP {
+            let Some(&leaf) = answer.leaves.last() else {
+                self.send_answer(answer, &[]);
+                return false;
+            };
+            let rank = answer.rank.unwrap_or_else(|| {
+                let rank = tree.rank(Key::new(self.tree.first_order(leaf), &[]).max(answer.cursor.key()));
+                entries = tree.range(rank..tree.len());
+                rank
+            });
+            match entries.next().filter(|entry| self.tree.leaf_of(entry.key.order) == u64::from(leaf)) {
+                Some(entry) if answer.add(entry.key, &Item::decode(entry.value)) => {
+                    answer.rank = Some(rank + 1)
+                }
+                Some(_) => {
+                    self.send_answer(answer, &answer.cursor.encode());
+                    return false;
+                }
+                None => {
+                    answer.rank = None;
+                    answer.leaves.pop();
+                }
+            }
+        }
+        true
+    }
+
+    fn send_answer(&self, answer: &Answer, cursor: &[u8]) {
+        let (id, is_first, is_last) = (answer.id, answer.is_first, answer.may_be_last && cursor.is_empty());
+        let (vector, changes) = (self.vector.clone(), &answer.changes[..]);
+        self.send(&Message::Changes(Changes { id, is_first, is_last, vector, cursor, changes }));
+    }
+
+    /// Returns false once all answers are merged. Only then does the vector include their writes.
+    fn step_merge(&mut self, state: &mut State, merge: &mut Merge) -> bool {
+        let mut rest = &merge.changes[merge.done..];
+        for _ in 0..MERGED_PER_STEP {
+            let Some(change) = Change::decode(&mut rest) else { return self.take_staged(state, merge) };
+            self.merge(state, change, &merge.vector);
+        }
+        merge.done = merge.changes.len() - rest.len();
+        true
+    }
+
+    fn take_staged(&mut self, state: &mut State, merge: &mut Merge) -> bool {
+        let first = items::reader(state).tree(STAGED).at(0).and_then(|entry| Message::decode(entry.value));
+        let Some(Message::Changes(Changes { vector, changes, .. })) = first else {
+            self.vector.merge(&merge.vector);
+            self.statistics.repairs += 1;
+            return false;
+        };
+        *merge = Merge { vector, changes: changes.to_vec(), done: 0 };
+        items::editor(state).remove_range(STAGED, 0..1);
+        true
+    }
+}
+
+impl Answer {
+    /// Adds the versions of an item that the peer lacks. Returns false if one does not fit.
+    fn add(&mut self, key: Key<'_>, item: &Item) -> bool {
+        for version in &item.0 {
+            if self.known.contains(version.dot) || (key, version.dot) <= (self.cursor.key(), self.cursor.dot)
+            {
+                continue;
+            }
+            let before = self.changes.len();
+            Change::encode(&mut self.changes, key.name, item, version);
+            if 0 < before && self.bytes_max < self.changes.len() {
+                self.changes.truncate(before);
+                return false;
+            }
+            self.cursor = Cursor { order: key.order, name: key.name.to_vec(), dot: version.dot };
+        }
+        true
+    }
+}

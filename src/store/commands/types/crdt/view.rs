@@ -1,0 +1,114 @@
+//! Keeps a key's ordinary record equal to what its items say, after a merge.
+
+use super::item::{Item, Kind, Name, Version};
+use super::{Replica, items};
+use crate::commands::channels::Class;
+use crate::commands::reply::Reply;
+use crate::commands::state::State;
+use crate::commands::types::{hashes, sets};
+use crate::table::collection::Type;
+use crate::table::record::View;
+use quorate_core::base::Stamp;
+use quorate_resp::Op;
+use quorate_resp::batch::{self, Reader};
+
+/// The kind of the items that the key's record shows.
+fn shown(state: &State, key: &[u8]) -> Option<Kind> {
+    Some(match state.look(key)?.view() {
+        View::String(_) => Kind::String,
+        View::Collection(collection) if collection.kind() == Type::Set => Kind::Member,
+        _ => Kind::Field,
+    })
+}
+
+/// An item has changed. No record may count as expired meanwhile, or it would vanish without its items.
+pub(super) fn update(replica: &Replica, state: &mut State, name: Name<'_>, old: &Item, new: &Item) {
+    let (key, value) = (name.key, new.visible());
+    if name.kind != Kind::Deadline && old.visible() != value {
+        match (value, shown(state, key)) {
+            (Some(_), Some(shown)) if shown < name.kind => {}
+            (Some(value), shown) => {
+                if shown.is_some_and(|shown| shown != name.kind) {
+                    state.remove(key);
+                }
+                show(state, name, &value);
+            }
+            (None, shown) if shown == Some(name.kind) => {
+                hide(state, name);
+                reveal(replica, state, key);
+            }
+            (None, _) => {}
+        }
+    }
+    if let Some(current) = state.look(key).map(|record| record.deadline) {
+        let wanted = deadline(state, key);
+        if wanted != current {
+            state.put_deadline(state.table.place(key), key, wanted);
+        }
+    }
+}
+
+/// If the key has no record, shows its items of the next type. Only concurrent writes leave any.
+pub(super) fn reveal(replica: &Replica, state: &mut State, key: &[u8]) {
+    if state.look(key).is_some() || !replica.may_have_elements(key) {
+        return;
+    }
+    let elements = items::of_key(state, key, Kind::Field).filter(|(name, _)| name.kind != Kind::Deadline);
+    let live: Vec<(Kind, Vec<u8>, Vec<u8>)> = elements
+        .filter_map(|(name, item)| Some((name.kind, name.element.to_vec(), item.visible()?.into_owned())))
+        .collect();
+    for (kind, element, value) in live.iter().take_while(|(kind, ..)| *kind == live[0].0) {
+        show(state, Name { key, kind: *kind, element }, value);
+    }
+}
+
+/// The key's deadline. It does not apply to a string that was set later.
+pub(super) fn deadline(state: &State, key: &[u8]) -> Stamp {
+    let item = items::get(state, Name::of(key, Kind::Deadline));
+    let Some(last) = item.values().into_iter().next() else { return Stamp::ZERO };
+    let string = items::get(state, Name::of(key, Kind::String));
+    let command = |version: &Version| (version.time, version.dot.node);
+    if string.values().first().is_some_and(|value| command(last) < command(value)) {
+        return Stamp::ZERO;
+    }
+    last.value()
+        .and_then(|bytes| bytes.try_into().ok())
+        .map_or(Stamp::ZERO, |at| Stamp(u64::from_le_bytes(at)))
+}
+
+fn show(state: &mut State, Name { key, kind, element }: Name<'_>, value: &[u8]) {
+    match kind {
+        Kind::String => {
+            state.put_string(state.table.place(key), key, value, Stamp::ZERO);
+            state.notify(Class::String, "set", key);
+        }
+        Kind::Field => call(state, Op::Hset, &[key, element, value]),
+        Kind::Member => call(state, Op::Sadd, &[key, element]),
+        Kind::Deadline => {}
+    }
+}
+
+fn hide(state: &mut State, Name { key, kind, element }: Name<'_>) {
+    match kind {
+        Kind::String => {
+            state.remove(key);
+            state.notify(Class::Generic, "del", key);
+        }
+        Kind::Field => call(state, Op::Hdel, &[key, element]),
+        Kind::Member => call(state, Op::Srem, &[key, element]),
+        Kind::Deadline => {}
+    }
+}
+
+/// Runs a command without the checks of a client's: a merge cannot be refused.
+fn call(state: &mut State, op: Op, args: &[&[u8]]) {
+    let (mut frame, reply) = (Vec::new(), &mut Reply::nowhere());
+    batch::write(&mut frame, op, 0, args.iter().copied());
+    let args = Reader::new(&frame).next().expect("it was just written").args();
+    let outcome = match op {
+        Op::Hset => hashes::hset(state, op, args, reply),
+        Op::Hdel => hashes::hdel(state, args, reply),
+        _ => sets::run(state, op, args, reply),
+    };
+    debug_assert_eq!(outcome, Ok(()), "the caller has checked the type");
+}

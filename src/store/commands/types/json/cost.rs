@@ -1,0 +1,85 @@
+//! [`Cost`]: what a JSON command has done so far. Changing any number here needs a new feature level.
+
+use super::parser::Dialect;
+use super::{Json, Path};
+use crate::commands::work::WORK_MAX;
+use crate::error::{CommandError, Outcome};
+
+/// Visiting a value costs as much as parsing this many bytes.
+const VISIT_WORK: usize = 4;
+/// The least work of parsing or copying an array or an object, however short its text is.
+const CONTAINER_WORK: usize = 16;
+/// An argument counts for less than a stored document, because its sender has paid for its bytes already.
+const ARGUMENT_BYTES_PER_WORK: usize = 4;
+const PATH_BYTE_WORK: usize = 4;
+/// The unit of `Reply::looked_at`.
+const LOOK_WORK: usize = 32;
+
+pub(super) struct Cost {
+    level: u64,
+    pub visits: usize,
+    /// The text that was put into documents, with every copy.
+    pub added_bytes: usize,
+    /// The text of the stored documents that were parsed.
+    parsed_bytes: usize,
+    /// Invariant: 0 below `level::METERING`.
+    other_work: usize,
+}
+
+fn container_work(text: &[u8]) -> usize {
+    CONTAINER_WORK * text.iter().filter(|byte| matches!(byte, b'[' | b'{')).count()
+}
+
+impl Cost {
+    pub fn new(level: u64) -> Cost {
+        Cost { level, visits: 0, added_bytes: 0, parsed_bytes: 0, other_work: 0 }
+    }
+    /// What a write adds to the work of its entry.
+    pub fn work(&self) -> u64 {
+        (self.parsed_bytes + self.other_work + VISIT_WORK * self.visits) as u64
+    }
+    /// What a read adds to the cost of its reply.
+    pub fn looks(&self) -> usize {
+        (self.parsed_bytes + self.other_work) / LOOK_WORK + VISIT_WORK * self.visits / LOOK_WORK
+    }
+
+    pub fn add(&mut self, work: usize) {
+        if Dialect::at(self.level) != Dialect::Level3 {
+            self.other_work += work;
+        }
+    }
+    pub fn parse_path(&mut self, text: &[u8]) -> Result<Path, CommandError> {
+        self.add(PATH_BYTE_WORK * text.len());
+        Path::parse(text, self.level)
+    }
+    /// Returns the work, which each further copy of the argument costs again.
+    pub fn add_argument(&mut self, text: &[u8]) -> usize {
+        let work = container_work(text).max(text.len() / ARGUMENT_BYTES_PER_WORK);
+        self.add(work);
+        work
+    }
+    pub fn copy(&mut self, document: &Json) -> Json {
+        self.add(VISIT_WORK * document.item_count());
+        document.clone()
+    }
+    pub fn add_document(&mut self, text: &[u8]) -> Outcome {
+        self.parsed_bytes += text.len();
+        if WORK_MAX < self.parsed_bytes as u64 {
+            return Err(CommandError::text(format!(
+                "ERR the documents exceed {WORK_MAX} bytes together; use fewer keys"
+            )));
+        }
+        self.add(container_work(text).saturating_sub(text.len()));
+        Ok(())
+    }
+    /// Whether a command of many keys may go on to the next one.
+    pub fn admit_next(&self) -> Outcome {
+        let (work, limit) = (self.other_work as u64, 2 * WORK_MAX);
+        if work <= limit {
+            return Ok(());
+        }
+        Err(CommandError::text(format!(
+            "ERR the JSON values take at least {work} units of work, above the limit of {limit} for one command; use fewer keys"
+        )))
+    }
+}

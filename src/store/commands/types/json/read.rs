@@ -1,0 +1,204 @@
+//! `JSON.GET`, `JSON.MGET`, `JSON.TYPE`, `JSON.ARRLEN` and `JSON.OBJKEYS`.
+
+use super::select::Selection;
+use super::value::{Style, Text};
+use super::{Cost, Dialect, Json, Path, last_path, load, no_key, no_path, parse_stored, stored};
+use crate::commands::reply::Reply;
+use crate::commands::state::State;
+use crate::commands::types::blob::Value;
+use crate::commands::types::strings::next;
+use crate::error::{CommandError, Outcome};
+use indexmap::IndexMap;
+use quorate_core::limits::REPLY_BYTES_MAX;
+use quorate_resp::Op;
+use quorate_resp::batch::Args;
+
+const TOO_LONG: CommandError = CommandError::ReplyTooLong { limit: REPLY_BYTES_MAX };
+const PATHS_MAX: usize = 256;
+const WHITESPACE_BYTES_MAX: usize = 256;
+
+pub(super) fn run(
+    state: &State,
+    op: Op,
+    mut args: Args<'_>,
+    reply: &mut Reply<'_>,
+    cost: &mut Cost,
+) -> Outcome {
+    match op {
+        Op::JsonGet => return get(state, args, reply, cost),
+        Op::JsonMget => return mget(state, args, reply, cost),
+        _ => {}
+    }
+    let key = next(&mut args)?;
+    let path = last_path(args, op, cost)?;
+    let document = load(state, key, cost)?;
+    if op == Op::JsonType && reply.is_resp3() {
+        reply.array(1);
+    }
+    let Some(document) = document else {
+        reply.null();
+        return if path.is_legacy() || op == Op::JsonType { Ok(()) } else { Err(no_key()) };
+    };
+    let selection = Selection::of(&path.segments, path.dialect, &document, &mut cost.visits)?;
+    if !path.is_legacy() {
+        reply.array(selection.values().len());
+        return selection.values().try_for_each(|value| {
+            describe(op, value, reply);
+            reply.whole(true)
+        });
+    }
+    match (op, selection.values().next()) {
+        (Op::JsonArrlen, None) => return Err(no_path(&path, "")),
+        (_, None) => reply.null(),
+        (Op::JsonType, Some(value))
+        | (Op::JsonArrlen, Some(value @ Json::Array(_)))
+        | (Op::JsonObjkeys, Some(value @ Json::Object(_))) => describe(op, value, reply),
+        (Op::JsonArrlen, _) => return Err(no_path(&path, " or not an array")),
+        _ => return Err(no_path(&path, " or not an object")),
+    }
+    Ok(())
+}
+
+fn describe(op: Op, value: &Json, reply: &mut Reply<'_>) {
+    match (op, value) {
+        (Op::JsonType, _) => reply.bulk(value.type_name().as_bytes()),
+        (Op::JsonArrlen, Json::Array(elements)) => reply.count(elements.len()),
+        (Op::JsonObjkeys, Json::Object(members)) => {
+            reply.array(members.len());
+            members.iter().for_each(|(name, _)| reply.bulk(name.as_bytes()));
+        }
+        _ => reply.null(),
+    }
+}
+
+/// JSON.GET key [INDENT text] [NEWLINE text] [SPACE text] [path...].
+fn get(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut Cost) -> Outcome {
+    let key = next(&mut args)?;
+    let (style, paths) = get_options(args, Dialect::at(state.level), cost)?;
+    let Some(stored) = stored(state, key)? else {
+        reply.null();
+        return Ok(());
+    };
+    if paths.len() == 1 && paths[0].is_root() && style == Style::default() {
+        whole(stored, &paths[0], reply);
+        return Ok(());
+    }
+    let document = parse_stored(&state.table, stored, cost)?;
+    let is_legacy = paths.iter().all(Path::is_legacy);
+    let mut found = IndexMap::new();
+    for path in &paths {
+        let values: Vec<&Json> =
+            Selection::of(&path.segments, path.dialect, &document, &mut cost.visits)?.values().collect();
+        if is_legacy && values.is_empty() {
+            return Err(no_path(path, ""));
+        }
+        found.insert(&path.text, values);
+    }
+    let mut text = Text::new(style, REPLY_BYTES_MAX);
+    match paths.len() {
+        1 => write_values(&mut text, &found[0], is_legacy),
+        _ => text.object(found.iter(), |text, values| write_values(text, values, is_legacy)),
+    }
+    send(&text, reply, cost)
+}
+
+fn get_options<'a>(
+    mut args: Args<'a>,
+    dialect: Dialect,
+    cost: &mut Cost,
+) -> Result<(Style<'a>, Vec<Path>), CommandError> {
+    let (mut style, mut paths) = (Style::default(), Vec::new());
+    while let Some(arg) = args.next() {
+        let is = |name: &str| arg.eq_ignore_ascii_case(name.as_bytes());
+        let whitespace = match () {
+            _ if is("INDENT") => &mut style.indent,
+            _ if is("NEWLINE") => &mut style.newline,
+            _ if is("SPACE") => &mut style.space,
+            _ if is("NOESCAPE") => continue,
+            _ if is("FORMAT") && dialect == Dialect::Redis => {
+                return Err(CommandError::text(
+                    "ERR FORMAT is not supported; write .format for a member of that name",
+                ));
+            }
+            _ if paths.len() == PATHS_MAX => {
+                return Err(CommandError::text(format!("ERR JSON.GET takes at most {PATHS_MAX} paths")));
+            }
+            _ => {
+                paths.push(cost.parse_path(arg)?);
+                continue;
+            }
+        };
+        *whitespace = next(&mut args)?;
+        if WHITESPACE_BYTES_MAX < whitespace.len() {
+            return Err(CommandError::text(format!(
+                "ERR INDENT, NEWLINE and SPACE take at most {WHITESPACE_BYTES_MAX} bytes"
+            )));
+        }
+    }
+    if paths.is_empty() {
+        paths.push(cost.parse_path(b".")?);
+    }
+    Ok((style, paths))
+}
+
+/// JSON.MGET key... path. A key of another type is null, like a missing one.
+fn mget(state: &State, args: Args<'_>, reply: &mut Reply<'_>, cost: &mut Cost) -> Outcome {
+    let (count, path) =
+        (args.clone().count().saturating_sub(1), cost.parse_path(args.clone().last().unwrap_or_default())?);
+    reply.array(count);
+    for key in args.take(count) {
+        match stored(state, key).ok().flatten() {
+            None => reply.null(),
+            Some(stored) if path.is_root() => {
+                whole(stored, &path, reply);
+                reply.whole(true)?;
+            }
+            Some(stored) => {
+                cost.admit_next()?;
+                let document = parse_stored(&state.table, stored, cost)?;
+                let values: Vec<&Json> =
+                    Selection::of(&path.segments, path.dialect, &document, &mut cost.visits)?
+                        .values()
+                        .collect();
+                if path.is_legacy() && values.is_empty() {
+                    reply.null();
+                    continue;
+                }
+                let mut text = Text::new(Style::default(), REPLY_BYTES_MAX);
+                write_values(&mut text, &values, path.is_legacy());
+                send(&text, reply, cost)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Replies with the stored text. A legacy path gets it without the brackets.
+fn whole(stored: Value<'_>, root: &Path, reply: &mut Reply<'_>) {
+    let skip = usize::from(root.is_legacy());
+    let len = stored.len().saturating_sub(2 * skip);
+    match stored {
+        Value::Inline(bytes) => reply.bulk(bytes.get(skip..skip + len).unwrap_or_default()),
+        Value::Large(reference) => reply.large(reference.whole().slice(skip, len)),
+    }
+}
+
+fn write_values(text: &mut Text<'_>, values: &[&Json], is_legacy: bool) {
+    match values.first() {
+        Some(first) if is_legacy => text.value(first),
+        _ => text.array(values.iter().copied()),
+    }
+}
+
+fn send(text: &Text<'_>, reply: &mut Reply<'_>, cost: &mut Cost) -> Outcome {
+    if text.is_too_long() {
+        reply.looked_at(text.bytes.len() / 32);
+        return Err(TOO_LONG);
+    }
+    reply.bulk(&text.bytes);
+    // A reply counts only the bytes that fit.
+    if reply.is_too_long() {
+        cost.add(text.bytes.len());
+    }
+    reply.whole(true)
+}

@@ -1,0 +1,617 @@
+//! The commands that change documents. Each edits a parsed copy and then stores its text, so one that fails changes nothing.
+
+use super::path::{Segment, Selector};
+use super::select::{Locations, Selection, count, follow};
+use super::value::{DEPTH_MAX, Style, Text, too_deep};
+use super::{
+    Cost, DOCUMENT_BYTES_MAX, Dialect, FIELD, Json, Path, joined, last_path, load, no_key, no_path, stored,
+};
+use crate::commands::channels::Class;
+use crate::commands::reply::Reply;
+use crate::commands::search;
+use crate::commands::state::State;
+use crate::commands::types::blob::{Builder, Value};
+use crate::commands::types::strings::next;
+use crate::error::{CommandError, Outcome};
+use crate::table::record::Kind;
+use indexmap::IndexMap;
+use quorate_resp::Op;
+use quorate_resp::batch::Args;
+use std::collections::BTreeMap;
+use std::iter::repeat_n;
+
+/// `JSON.MSET` measures a document again once it has added this much text to it.
+const UNMEASURED_BYTES_MAX: usize = DOCUMENT_BYTES_MAX / 4;
+
+pub(super) fn run(
+    state: &mut State,
+    op: Op,
+    mut args: Args<'_>,
+    reply: &mut Reply<'_>,
+    cost: &mut Cost,
+) -> Outcome {
+    if op == Op::JsonMset {
+        return mset(state, args, reply, cost);
+    }
+    let key = next(&mut args)?;
+    if op == Op::JsonDel {
+        let deleted = del(state, key, &last_path(args, op, cost)?, cost)?;
+        reply.count(deleted);
+        return Ok(());
+    }
+    let path = cost.parse_path(next(&mut args)?)?;
+    match op {
+        Op::JsonNumincrby => numincrby(state, (key, &path), next(&mut args)?, reply, cost),
+        Op::JsonArrappend => arrappend(state, (key, &path), args, reply, cost),
+        _ => set(state, op, (key, &path), args, reply, cost),
+    }
+}
+
+/// How `JSON.SET` or `JSON.MERGE` puts a value at a path.
+#[derive(Clone, Copy, PartialEq)]
+enum Mode {
+    Always,
+    IfAbsent,
+    IfPresent,
+    Merge,
+}
+
+/// The length of an argument's text, and the work of copying its value.
+#[derive(Clone, Copy)]
+struct Size {
+    bytes: usize,
+    work: usize,
+}
+
+fn argument(state: &State, arg: &[u8], cost: &mut Cost) -> Result<(Json, Size), CommandError> {
+    let value = Value::of(arg, state.level);
+    check_size(value.len())?;
+    let text = joined(&state.table, value);
+    let size = Size { bytes: value.len(), work: cost.add_argument(&text) };
+    Ok((Json::parse(&text)?, size))
+}
+
+fn check_size(bytes: usize) -> Outcome {
+    if bytes <= DOCUMENT_BYTES_MAX {
+        return Ok(());
+    }
+    Err(CommandError::text(format!(
+        "ERR the JSON document would have at least {bytes} bytes, above the limit of {DOCUMENT_BYTES_MAX}; split it over several keys"
+    )))
+}
+
+/// JSON.SET key path value [NX | XX], JSON.MERGE key path patch.
+fn set(
+    state: &mut State,
+    op: Op,
+    (key, path): (&[u8], &Path),
+    mut args: Args<'_>,
+    reply: &mut Reply<'_>,
+    cost: &mut Cost,
+) -> Outcome {
+    let value = argument(state, next(&mut args)?, cost)?;
+    let mode = match (args.next(), args.next()) {
+        (None, _) if op == Op::JsonMerge => Mode::Merge,
+        (None, _) => Mode::Always,
+        (Some(option), None) if option.eq_ignore_ascii_case(b"NX") => Mode::IfAbsent,
+        (Some(option), None) if option.eq_ignore_ascii_case(b"XX") => Mode::IfPresent,
+        _ => return Err(CommandError::Syntax),
+    };
+    let mut document = load_for(state, key, path, mode, cost)?;
+    if put(&mut document, path, value, mode, cost)?
+        && let Some(document) = document
+    {
+        store(state, key, document, if mode == Mode::Merge { "json.merge" } else { "json.set" })?;
+        reply.ok();
+    } else {
+        reply.null();
+    }
+    Ok(())
+}
+
+/// Like `load`, but a document that can only be replaced whole is not parsed.
+fn load_for(
+    state: &State,
+    key: &[u8],
+    path: &Path,
+    mode: Mode,
+    cost: &mut Cost,
+) -> Result<Option<Json>, CommandError> {
+    if path.is_root() && mode != Mode::Merge {
+        return Ok(stored(state, key)?.map(|_| Json::Null));
+    }
+    load(state, key, cost)
+}
+
+/// A document of `JSON.MSET`. It is parsed only from its first change to its last.
+#[derive(Default)]
+struct Rewrite {
+    changes_left: usize,
+    /// The stored text and the arguments.
+    input_bytes: usize,
+    parsed: Option<Json>,
+    /// The stored document, if the paths are resolved in it instead of in `parsed`.
+    original: Option<Json>,
+    is_changed: bool,
+    has_skipped: bool,
+    unmeasured_bytes: usize,
+    text: Vec<u8>,
+}
+
+/// JSON.MSET (key path value)...
+fn mset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut Cost) -> Outcome {
+    if !args.clone().count().is_multiple_of(3) {
+        return Err(CommandError::Arity("json.mset".into()));
+    }
+    let (keys, dialect) = (args.clone().step_by(3), Dialect::at(state.level));
+    let (mut rewrites, mut changes) = (IndexMap::<&[u8], Rewrite>::new(), Vec::new());
+    while let (Some(key), Some(path), Some(value)) = (args.next(), args.next(), args.next()) {
+        let entry = rewrites.entry(key);
+        changes.push((entry.index(), changes.len(), [key, path, value]));
+        let input_bytes = stored(state, key).ok().flatten().map_or(0, Value::len);
+        let rewrite = entry.or_insert(Rewrite { input_bytes, ..Rewrite::default() });
+        rewrite.changes_left += 1;
+        rewrite.input_bytes += Value::of(value, state.level).len();
+    }
+    // Key by key, only one document is parsed at a time. But the order decides which error comes first, so level 3 keeps it if memory allows.
+    let repeated =
+        rewrites.values().filter(|rewrite| 1 < rewrite.changes_left).map(|rewrite| rewrite.input_bytes);
+    if dialect != Dialect::Level3 || DOCUMENT_BYTES_MAX < repeated.sum() {
+        changes.sort_by_key(|(index, ..)| *index);
+    }
+    let mut applied = vec![false; changes.len()];
+    for of_key in changes.chunk_by(|a, b| a.0 == b.0) {
+        let (index, _, [key, ..]) = of_key[0];
+        if dialect != Dialect::Level3 && 1 < of_key.len() {
+            rewrites[index].keep_original(state, key, of_key.iter().map(|(.., [_, path, _])| *path), cost)?;
+        }
+        for (_, position, change) in of_key {
+            cost.admit_next()?;
+            applied[*position] = rewrites[index].change(state, *change, cost)?;
+        }
+    }
+    let is_complete = rewrites.values().all(|rewrite| !rewrite.has_skipped);
+    let changed = rewrites.into_iter().filter(|(_, rewrite)| rewrite.is_changed);
+    let texts = changed.map(|(key, rewrite)| (key, rewrite.text)).collect();
+    let notify = |state: &mut State, key: &[u8]| state.notify(Class::Module, "json.mset", key);
+    if dialect == Dialect::Level3 {
+        store_all(state, texts, notify)?;
+    } else {
+        store_all(state, texts, |_, _| ())?;
+        keys.zip(applied).filter(|(_, is_applied)| *is_applied).for_each(|(key, _)| notify(state, key));
+    }
+    if is_complete {
+        reply.ok();
+    } else {
+        reply.null();
+    }
+    Ok(())
+}
+
+impl Rewrite {
+    /// RedisJSON resolves all paths before the first change. If it would refuse one, each path sees the earlier changes instead.
+    fn keep_original<'a>(
+        &mut self,
+        state: &State,
+        key: &[u8],
+        paths: impl Iterator<Item = &'a [u8]>,
+        cost: &mut Cost,
+    ) -> Outcome {
+        for path in paths {
+            cost.admit_next()?;
+            let path = cost.parse_path(path)?;
+            if path.is_root() {
+                continue;
+            }
+            if self.parsed.is_none() {
+                self.parsed = load(state, key, cost)?;
+            }
+            let Some(root) = &self.parsed else { return Ok(()) };
+            if new_member(&path).is_none()
+                && locate(&path.segments, path.dialect, root, cost)?.iter().next().is_none()
+            {
+                return Ok(());
+            }
+        }
+        self.original = self.parsed.as_ref().map(|root| cost.copy(root));
+        Ok(())
+    }
+
+    /// Returns whether it has put the value anywhere.
+    fn change(
+        &mut self,
+        state: &State,
+        [key, path, value]: [&[u8]; 3],
+        cost: &mut Cost,
+    ) -> Result<bool, CommandError> {
+        let path = cost.parse_path(path)?;
+        // Without this, the values of many changes could pile up in one document before its size is checked.
+        if let Some(document) = &self.parsed
+            && !path.is_root()
+            && UNMEASURED_BYTES_MAX < self.unmeasured_bytes
+        {
+            self.unmeasured_bytes = 0;
+            if DOCUMENT_BYTES_MAX < 2 * document.item_count() {
+                check_size(bracketed(document).len() - 2)?;
+            }
+        }
+        let value = argument(state, value, cost)?;
+        if self.parsed.is_none() {
+            self.parsed = load_for(state, key, &path, Mode::Always, cost)?;
+        }
+        let (set, wanted) =
+            if let (Some(original), Some(root), false) = (&self.original, &mut self.parsed, path.is_root()) {
+                put_resolved(original, root, &path, value, cost)?
+            } else if put(&mut self.parsed, &path, value, Mode::Always, cost)? {
+                (1, 1)
+            } else {
+                return Err(no_path(&path, ""));
+            };
+        self.is_changed |= 0 < set;
+        self.has_skipped |= set < wanted;
+        self.unmeasured_bytes += std::mem::take(&mut cost.added_bytes);
+        self.changes_left -= 1;
+        if let Some(document) = self.parsed.take_if(|_| self.changes_left == 0) {
+            self.original = None;
+            self.text = bracketed(&document);
+            self.text.shrink_to_fit();
+        }
+        Ok(0 < set)
+    }
+}
+
+/// The path to an object and the name of its member, if the path can add one.
+fn new_member(path: &Path) -> Option<(&[Segment], &str)> {
+    let (last, parents) = path.segments.split_last().filter(|_| path.is_static())?;
+    if let [Selector::Name(name)] = &*last.selectors { Some((parents, name)) } else { None }
+}
+
+/// Sets the places of `root` that the path selects in `original`. Returns how many it has set, and how many it should have.
+fn put_resolved(
+    original: &Json,
+    root: &mut Json,
+    path: &Path,
+    (value, size): (Json, Size),
+    cost: &mut Cost,
+) -> Result<(usize, usize), CommandError> {
+    cost.added_bytes += size.bytes;
+    let mut found = locate(&path.segments, path.dialect, original, cost)?;
+    let member = new_member(path).filter(|_| found.iter().next().is_none());
+    if let Some((parents, _)) = member {
+        found = locate(parents, path.dialect, original, cost)?;
+    }
+    let (locations, mut set) = (outermost(found.iter().collect()), 0);
+    check_copies(&locations, value.depth() + usize::from(member.is_some()), size, cost)?;
+    for (location, value) in locations.iter().zip(repeat_n(value, locations.len())) {
+        match (follow(location, original, root, &mut cost.visits)?, member) {
+            (Some(target), None) => *target = value,
+            (Some(Json::Object(members)), Some((_, name))) if members.position(name).is_none() => {
+                *members.entry(name.into()) = value
+            }
+            _ => continue,
+        }
+        set += 1;
+    }
+    Ok((set, locations.len().max(1)))
+}
+
+/// Sorts the locations, and drops those that lie within another.
+fn outermost(mut locations: Vec<&[u32]>) -> Vec<&[u32]> {
+    locations.sort_unstable();
+    locations.dedup_by(|later, earlier| later.starts_with(earlier));
+    locations
+}
+
+/// Returns whether it has put the value anywhere.
+fn put(
+    document: &mut Option<Json>,
+    path: &Path,
+    (value, size): (Json, Size),
+    mode: Mode,
+    cost: &mut Cost,
+) -> Result<bool, CommandError> {
+    cost.added_bytes += size.bytes;
+    if path.is_root() {
+        match (document.as_mut(), mode) {
+            (Some(_), Mode::IfAbsent) | (None, Mode::IfPresent) => return Ok(false),
+            (Some(root), Mode::Merge) => _ = root.merge(value),
+            _ => *document = Some(value),
+        }
+        return Ok(true);
+    }
+    let root = document.as_mut().ok_or(CommandError::text("ERR new objects must be created at the root"))?;
+    let locations = locate(&path.segments, path.dialect, root, cost)?;
+    let mut locations: Vec<&[u32]> = locations.iter().collect();
+    let is_level_3 = path.dialect == Dialect::Level3;
+    match mode {
+        Mode::IfPresent if locations.is_empty() => return Ok(false),
+        Mode::Merge if is_level_3 && value == Json::Null => _ = remove(root, locations),
+        _ if locations.is_empty() => return add(root, path, value, cost),
+        Mode::IfAbsent if is_level_3 || path.is_static() => return Ok(false),
+        Mode::IfAbsent => return Err(not_static()),
+        Mode::Merge if !is_level_3 && outermost(locations.clone()).len() < locations.len() => {
+            check_copies(&locations, value.depth(), size, cost)?;
+            // An outer patch comes first, and may move or remove the inner matches.
+            let original = cost.copy(root);
+            for location in locations {
+                if let Some(target) = follow(location, &original, root, &mut cost.visits)? {
+                    // The patches can pass over the same members again and again.
+                    count(&mut cost.visits, target.merge(value.clone()) / 4)?;
+                }
+            }
+        }
+        _ => {
+            // Descendants come first: once their ancestor has changed, their locations mean something else.
+            locations.sort_unstable_by(|a, b| b.cmp(a));
+            locations.dedup();
+            check_copies(&locations, value.depth(), size, cost)?;
+            for (location, value) in locations.iter().zip(repeat_n(value, locations.len())) {
+                match root.descend(location) {
+                    Some(target) if mode == Mode::Merge => _ = target.merge(value),
+                    Some(target) => *target = value,
+                    None => {}
+                }
+            }
+        }
+    }
+    Ok(true)
+}
+
+fn not_static() -> CommandError {
+    CommandError::text("ERR wrong static path: only names and indexes can lead to a new member")
+}
+
+/// Adds the member that the last segment of the path names.
+fn add(root: &mut Json, path: &Path, value: Json, cost: &mut Cost) -> Result<bool, CommandError> {
+    let (last, parents) = path.segments.split_last().filter(|_| path.is_static()).ok_or_else(not_static)?;
+    let (locations, is_index) =
+        (locate(parents, path.dialect, root, cost)?, matches!(*last.selectors, [Selector::Index(_)]));
+    let out_of_range = || CommandError::text("ERR array index out of range");
+    let Some(location) = locations.iter().next() else {
+        return if is_index && path.dialect == Dialect::Redis { Err(out_of_range()) } else { Ok(false) };
+    };
+    if DEPTH_MAX < location.len() + 1 + value.depth() {
+        return Err(too_deep());
+    }
+    match (&*last.selectors, root.descend(location)) {
+        ([Selector::Name(name)], Some(Json::Object(members))) => {
+            *members.entry(name.as_str().into()) = value;
+            Ok(true)
+        }
+        _ if is_index => Err(out_of_range()),
+        _ => Ok(false),
+    }
+}
+
+fn locate(
+    segments: &[Segment],
+    dialect: Dialect,
+    root: &Json,
+    cost: &mut Cost,
+) -> Result<Locations, CommandError> {
+    Ok(Selection::of(segments, dialect, root, &mut cost.visits)?.locations(&mut cost.visits)?)
+}
+
+/// Checks the limits before a value of this depth and size is copied to each location.
+fn check_copies(locations: &[&[u32]], depth: usize, size: Size, cost: &mut Cost) -> Outcome {
+    if locations.iter().any(|location| DEPTH_MAX < location.len() + depth) {
+        return Err(too_deep());
+    }
+    check_size(size.bytes * locations.len())?;
+    // The argument itself has been counted.
+    let copies = locations.len().saturating_sub(1);
+    cost.visits += size.bytes * copies / 8;
+    cost.added_bytes += size.bytes * copies;
+    cost.add(size.work * copies);
+    Ok(())
+}
+
+/// JSON.DEL key [path].
+fn del(state: &mut State, key: &[u8], path: &Path, cost: &mut Cost) -> Result<usize, CommandError> {
+    let Some(mut document) = load_for(state, key, path, Mode::Always, cost)? else { return Ok(0) };
+    let removed = if path.is_root() {
+        1
+    } else {
+        let locations = locate(&path.segments, path.dialect, &document, cost)?;
+        remove(&mut document, locations.iter().collect())
+    };
+    let is_emptied = 0 < removed && document.child_count() == Some(0);
+    if path.is_root() || (is_emptied && path.dialect == Dialect::Redis) {
+        state.remove(key);
+        state.notify(Class::Module, "json.del", key);
+    } else if 0 < removed {
+        store(state, key, document, "json.del")?;
+    }
+    Ok(removed)
+}
+
+/// Returns the number of removed values, without those that lie within another.
+fn remove(root: &mut Json, locations: Vec<&[u32]>) -> usize {
+    let mut removals: Vec<(&[u32], u32)> = outermost(locations)
+        .into_iter()
+        .filter_map(|location| location.split_last())
+        .map(|(at, parent)| (parent, *at))
+        .collect();
+    removals.sort_unstable();
+    // In reverse, a container loses its children before any ancestor shifts its position.
+    for siblings in removals.chunk_by(|a, b| a.0 == b.0).rev() {
+        if let Some(parent) = root.descend(siblings[0].0) {
+            parent.remove_children(siblings.iter().map(|(_, at)| *at as usize));
+        }
+    }
+    removals.len()
+}
+
+/// JSON.NUMINCRBY key path number.
+fn numincrby(
+    state: &mut State,
+    (key, path): (&[u8], &Path),
+    by: &[u8],
+    reply: &mut Reply<'_>,
+    cost: &mut Cost,
+) -> Outcome {
+    cost.add_argument(by);
+    let by = Json::parse(by).ok().filter(|by| by.as_f64().is_some());
+    let by = by.ok_or(CommandError::text("ERR the increment is not a JSON number"))?;
+    let mut document = load(state, key, cost)?.ok_or_else(no_key)?;
+    let (mut sums, mut integer_arrays) = (Vec::new(), BTreeMap::new());
+    let locations = locate(&path.segments, path.dialect, &document, cost)?;
+    for location in locations.iter() {
+        // RedisJSON takes an integer above `i64::MAX` for a float, except in an array of integers.
+        let is_large =
+            matches!(by, Json::Unsigned(_)) || matches!(document.descend(location), Some(Json::Unsigned(_)));
+        let is_exact = !is_large
+            || path.dialect == Dialect::Level3
+            || location.split_last().is_some_and(|(_, parent)| {
+                *integer_arrays
+                    .entry(parent)
+                    .or_insert_with(|| is_integer_array(document.descend(parent).as_deref()))
+            });
+        let target = document.descend(location).filter(|target| target.as_f64().is_some());
+        sums.push(match target {
+            Some(target) => {
+                *target = sum(target, &by, is_exact)?;
+                target.clone()
+            }
+            None => Json::Null,
+        });
+    }
+    if sums.iter().any(|sum| *sum != Json::Null) {
+        store(state, key, document, "json.numincrby")?;
+    }
+    if reply.is_resp3() {
+        reply.array(sums.len());
+        for sum in &sums {
+            match (sum, sum.as_f64()) {
+                (Json::Integer(number), _) => reply.integer(*number),
+                (_, Some(number)) => reply.double(number),
+                (_, None) => reply.null(),
+            }
+        }
+    } else {
+        reply.bulk(sums_text(path, sums)?.as_bytes());
+    }
+    Ok(())
+}
+
+/// The reply to `JSON.NUMINCRBY` in RESP2.
+pub(crate) fn sums_text(path: &Path, sums: Vec<Json>) -> Result<String, CommandError> {
+    if !path.is_legacy() {
+        return Ok(Json::Array(sums).to_text());
+    }
+    let last = sums.iter().rfind(|sum| **sum != Json::Null);
+    last.map(Json::to_text).ok_or_else(|| no_path(path, " or does not contain a number"))
+}
+
+fn is_integer_array(value: Option<&Json>) -> bool {
+    value
+        .and_then(Json::as_array)
+        .is_some_and(|elements| elements.iter().all(|element| element.as_integer().is_some()))
+}
+
+fn sum(left: &Json, right: &Json, is_exact: bool) -> Result<Json, CommandError> {
+    if is_exact && let (Some(left), Some(right)) = (left.as_integer(), right.as_integer()) {
+        return Json::of_integer(left + right).ok_or(CommandError::IncrementOverflow);
+    }
+    let sum = left.as_f64().zip(right.as_f64()).map(|(left, right)| left + right);
+    sum.filter(|sum| sum.is_finite()).map(Json::Float).ok_or(CommandError::FloatOverflow)
+}
+
+/// JSON.ARRAPPEND key path value...
+fn arrappend(
+    state: &mut State,
+    (key, path): (&[u8], &Path),
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+    cost: &mut Cost,
+) -> Outcome {
+    let mut size =
+        Size { bytes: args.clone().map(|arg| Value::of(arg, state.level).len() + 1).sum(), work: 0 };
+    check_size(size.bytes)?;
+    let mut values = Vec::new();
+    for arg in args {
+        let (value, Size { work, .. }) = argument(state, arg, cost)?;
+        values.push(value);
+        size.work += work;
+    }
+    let mut document = load(state, key, cost)?.ok_or_else(no_key)?;
+    let locations = locate(&path.segments, path.dialect, &document, cost)?;
+    let is_array = |location: &&[u32]| matches!(document.descend(location), Some(Json::Array(_)));
+    let arrays: Vec<&[u32]> = locations.iter().filter(is_array).collect();
+    check_copies(&arrays, 1 + values.iter().map(Json::depth).max().unwrap_or(0), size, cost)?;
+    let mut copies = repeat_n(values, arrays.len());
+    let append = |location: &[u32]| {
+        let Some(Json::Array(elements)) = document.descend(location) else { return None };
+        let copy = copies.next()?;
+        // Doubling would double the memory of the whole document.
+        if elements.capacity() < elements.len() + copy.len() {
+            elements.reserve_exact(copy.len() + elements.len() / 8);
+        }
+        elements.extend(copy);
+        Some(elements.len())
+    };
+    let lengths: Vec<Option<usize>> = locations.iter().map(append).collect();
+    if !arrays.is_empty() {
+        store(state, key, document, "json.arrappend")?;
+    }
+    if path.is_legacy() {
+        reply.count(lengths.into_iter().flatten().last().ok_or_else(|| no_path(path, " or not an array"))?);
+        return Ok(());
+    }
+    reply.array(lengths.len());
+    for length in lengths {
+        match length {
+            Some(length) => reply.count(length),
+            None => reply.null(),
+        }
+    }
+    Ok(())
+}
+
+/// The text to store. It is incomplete if it is too long.
+fn bracketed(document: &Json) -> Vec<u8> {
+    let mut text = Text::new(Style::default(), DOCUMENT_BYTES_MAX + 2);
+    text.array([document]);
+    text.bytes
+}
+
+fn store(state: &mut State, key: &[u8], document: Json, event: &'static str) -> Outcome {
+    let text = bracketed(&document);
+    drop(document);
+    store_all(state, vec![(key, text)], |state, key| state.notify(Class::Module, event, key))
+}
+
+/// The bytes that replacing a stored text frees. Chunks that `COPY` has shared stay.
+fn freed_by(state: &State, text: Value<'_>) -> usize {
+    match text {
+        Value::Large(reference) if Dialect::at(state.level) != Dialect::Level3 => reference
+            .parts()
+            .filter(|part| !state.table.blobs().is_shared(part.chunk))
+            .map(|part| part.len)
+            .sum(),
+        _ => text.len(),
+    }
+}
+
+/// Stores all texts or none, and calls `notify` after each. A key keeps its expiry.
+fn store_all(state: &mut State, texts: Vec<(&[u8], Vec<u8>)>, notify: impl Fn(&mut State, &[u8])) -> Outcome {
+    let (mut added, mut freed) = (0, 0);
+    for (key, text) in &texts {
+        check_size(text.len() - 2)?;
+        added += text.len();
+        freed += stored(state, key)?.map_or(0, |old| freed_by(state, old));
+    }
+    // A path can put one argument in many places, so the length of the command is no bound.
+    if state.memory_max != 0 && state.is_full_by(added.saturating_sub(freed) as u64) {
+        return Err(CommandError::OutOfMemory);
+    }
+    search::admit_json(state, &texts, added.saturating_sub(freed) as u64)?;
+    for (key, text) in texts {
+        let mut builder = Builder::default();
+        builder.push(state, &text);
+        let value = builder.finish(state);
+        state.put_object_field(key, Kind::Json, FIELD, &value);
+        notify(state, key);
+    }
+    Ok(())
+}

@@ -1,0 +1,243 @@
+//! Aggregates closed rounds in steps: runs the rule, stores the aggregate and the next parameters, and frees what is no longer retained.
+//!
+//! No command runs between the steps of a [`Job`], so the model cannot change under it.
+
+use super::access::Round;
+use super::push::now;
+use super::vectors::{self, CHUNK_VALUES, Vector};
+use crate::commands::channels::Class;
+use crate::commands::state::State;
+use crate::commands::types::blob::{Builder, collect};
+use crate::table::model::{Model, Settings};
+use quorate_learn::aggregate::{Aggregation, BLOCK, Outcome};
+use quorate_learn::descent::Descent;
+use quorate_learn::detect::{self, Queue, WorkerSample};
+use quorate_learn::encoding::bytes_of;
+use std::mem::take;
+
+/// The work of one step. Each coordinate costs about the square of the number of vectors.
+const STEP_WORK: usize = 8 << 20;
+/// Rounds are aggregated within their commands until an entry has done this much work (`State::work`).
+const INLINE_WORK_MAX: u64 = 8 << 20;
+/// The selection among the vectors costs as much as this many coordinates, and storing a coordinate as much as this many pairs.
+const SELECTION_COORDINATES: u64 = 2048;
+const STORING_PAIRS: u64 = 64;
+const PAIRS_PER_WORK: u64 = 64;
+const PUBLISHED_KEY_BYTES_MAX: usize = 256;
+
+/// The aggregations of one replica. No part of the state.
+#[derive(Default)]
+pub(crate) struct Progress {
+    job: Option<Box<Job>>,
+    pub(crate) rounds: Option<Queue<detect::Round>>,
+}
+
+impl Progress {
+    fn publish(&self, key: &[u8], members: &[usize], outcome: &Outcome) {
+        let Some(rounds) = self.rounds.as_ref().filter(|rounds| rounds.is_consumed()) else { return };
+        let sample = |(at, worker): (usize, &usize)| WorkerSample {
+            worker: *worker as u16,
+            distance: outcome.distances[at],
+            weight: outcome.weights[at],
+        };
+        let model = key[..key.len().min(PUBLISHED_KEY_BYTES_MAX)].escape_ascii().to_string();
+        rounds.push(detect::Round { model, workers: members.iter().enumerate().map(sample).collect() });
+    }
+    /// A snapshot has replaced the state.
+    pub fn restart(&mut self) {
+        self.job = None;
+    }
+}
+
+/// The aggregation of the round `model.aggregated`.
+struct Job {
+    key: Vec<u8>,
+    model: Model,
+    round: Round,
+    members: Vec<usize>,
+    phase: Phase,
+}
+
+enum Phase {
+    Aggregate(Box<Aggregation>),
+    Store(Box<Storing>),
+    Free(Vec<Vector>),
+}
+
+#[derive(Default)]
+struct Storing {
+    outcome: Outcome,
+    /// The chunks before it are stored and hashed.
+    next: usize,
+    hasher: blake3::Hasher,
+    aggregate: Builder,
+    parameters: Builder,
+    velocity: Builder,
+}
+
+/// A job keeps its model's timer due until its last step.
+#[inline]
+pub(crate) fn has_work(state: &State) -> bool {
+    state.table.timers().first().is_some_and(|(due, _)| due <= now(state))
+}
+
+pub(crate) fn work_step(state: &mut State) {
+    let job = state.models.job.take().or_else(|| begin_due(state));
+    state.models.job = job.and_then(|mut job| (!job.step(state)).then_some(job));
+    // No record refers yet to the chunks that are being stored.
+    if state.models.job.as_ref().is_none_or(|job| matches!(job.phase, Phase::Free(_))) {
+        collect::step(state);
+    }
+}
+
+fn begin_due(state: &mut State) -> Option<Box<Job>> {
+    let key = state.table.timers().first().filter(|(due, _)| *due <= now(state))?.1.to_vec();
+    let job = Model::load(state, &key).ok().and_then(|mut model| {
+        model.close_rounds(state, &key);
+        Job::new(state, &key, model)
+    });
+    // Only an expired or corrupt model is due without a round to aggregate. Its timer must not stay.
+    if job.is_none() {
+        state.table.remove(state.table.place(&key), &key);
+    }
+    job.map(Box::new)
+}
+
+fn round_pairs(settings: &Settings, coordinates: usize) -> u64 {
+    ((settings.workers as u64).pow(2) + STORING_PAIRS) * (coordinates as u64 + SELECTION_COORDINATES)
+}
+
+/// Charges the running command for rounds that may be aggregated after its entry.
+pub(super) fn measure_rounds(state: &State, settings: &Settings, rounds: u64, coordinates: usize) {
+    state.measure(rounds.saturating_mul(round_pairs(settings, coordinates) / PAIRS_PER_WORK));
+}
+
+/// Aggregates the closed rounds of a model at once if that is quick, so that the next command of the batch sees the result.
+pub(super) fn aggregate_if_small(state: &mut State, key: &[u8], model: &Model) {
+    let work = round_pairs(&model.settings, model.settings.dimension);
+    for _ in model.aggregated..model.open {
+        if INLINE_WORK_MAX < state.work + work {
+            return;
+        }
+        state.work += work;
+        let Some(mut job) = Model::load(state, key).ok().and_then(|model| Job::new(state, key, model)) else {
+            return;
+        };
+        while !job.step(state) {}
+    }
+}
+
+impl Job {
+    fn new(state: &State, key: &[u8], model: Model) -> Option<Job> {
+        let round = (model.aggregated < model.open).then(|| model.round(state, key, model.aggregated))?;
+        let members = round.members();
+        let aggregation =
+            Aggregation::new(model.settings.method, members.len(), model.settings.dimension).ok()?;
+        Some(Job { key: key.to_vec(), model, round, members, phase: Phase::Aggregate(Box::new(aggregation)) })
+    }
+
+    /// Returns true after the last step.
+    fn step(&mut self, state: &mut State) -> bool {
+        let Job { key, model, round, members, phase } = self;
+        let number = model.aggregated;
+        match phase {
+            Phase::Aggregate(aggregation) => {
+                if let Some(outcome) = aggregate_window(state, key, model, members, aggregation) {
+                    *phase = Phase::Store(Box::new(Storing { outcome, ..Storing::default() }));
+                }
+            }
+            Phase::Store(storing) => {
+                if !storing.step(state, key, model) {
+                    storing.finish(state, key, model);
+                    round.digest = storing.hasher.finalize().into();
+                    for (at, worker) in members.iter().enumerate() {
+                        let (worker, outcome) = (&mut round.workers[*worker], &storing.outcome);
+                        (worker.distance, worker.weight) = (outcome.distances[at], outcome.weights[at]);
+                    }
+                    round.save(state, key, number);
+                    state.models.publish(key, members, &storing.outcome);
+                    let inputs =
+                        members.iter().map(|worker| Vector::Input { round: number, worker: *worker });
+                    *phase = Phase::Free(inputs.chain(retire(state, key, model)).collect());
+                }
+            }
+            Phase::Free(unused) => match unused.pop() {
+                Some(vector) => vectors::remove(state, key, vector),
+                None => {
+                    model.close_rounds(state, key);
+                    state.notify(Class::Round, "round", key);
+                    return true;
+                }
+            },
+        }
+        false
+    }
+}
+
+fn aggregate_window(
+    state: &State,
+    key: &[u8],
+    model: &Model,
+    members: &[usize],
+    aggregation: &mut Aggregation,
+) -> Option<Outcome> {
+    let (round, start) = (model.aggregated, aggregation.position());
+    let (chunk, offset) = (start / CHUNK_VALUES, start % CHUNK_VALUES);
+    let length = CHUNK_VALUES.min(model.settings.dimension - chunk * CHUNK_VALUES);
+    let end = length.min(offset + (STEP_WORK / members.len().pow(2)).next_multiple_of(BLOCK));
+    let read = vectors::chunks_at(state, key, chunk, length);
+    let window = |vector| &read(vector)[4 * offset..4 * end];
+    let inputs: Vec<&[u8]> =
+        members.iter().map(|worker| window(Vector::Input { round, worker: *worker })).collect();
+    aggregation.step_window(&inputs, round.checked_sub(1).map(|previous| window(Vector::Aggregate(previous))))
+}
+
+impl Storing {
+    /// Stores the next chunk of the aggregate and of the vectors that follow from it. Returns false after the last.
+    fn step(&mut self, state: &mut State, key: &[u8], model: &Model) -> bool {
+        let Some(values) = self.outcome.vector.chunks(CHUNK_VALUES).nth(self.next) else { return false };
+        let (round, bytes) = (model.aggregated, bytes_of(values));
+        self.hasher.update(bytes);
+        self.aggregate.push(state, bytes);
+        if let Some(rate) = model.settings.rate {
+            let copy = |vector| vectors::chunks_at(state, key, self.next, values.len())(vector).to_vec();
+            let (mut parameters, mut velocity) =
+                (copy(Vector::Parameters(round)), copy(Vector::Velocity(round)));
+            Descent { rate, momentum: model.settings.momentum.unwrap_or(0.0) }.apply(
+                bytes,
+                &mut velocity,
+                &mut parameters,
+            );
+            self.parameters.push(state, &parameters);
+            if model.settings.momentum.is_some() {
+                self.velocity.push(state, &velocity);
+            }
+        }
+        self.next += 1;
+        true
+    }
+
+    /// Adds the stored vectors to the model.
+    fn finish(&mut self, state: &mut State, key: &[u8], model: &Model) {
+        let (round, settings) = (model.aggregated, &model.settings);
+        vectors::put_built(state, key, Vector::Aggregate(round), take(&mut self.aggregate));
+        if settings.rate.is_some() {
+            vectors::put_built(state, key, Vector::Parameters(round + 1), take(&mut self.parameters));
+        }
+        if settings.momentum.is_some() {
+            vectors::put_built(state, key, Vector::Velocity(round + 1), take(&mut self.velocity));
+        }
+    }
+}
+
+/// Counts the round as aggregated, drops the round that leaves the retained ones, and returns the vectors that are no longer needed.
+fn retire(state: &mut State, key: &[u8], model: &mut Model) -> Vec<Vector> {
+    let (mut unused, oldest) = (vec![Vector::Velocity(model.aggregated)], model.oldest());
+    model.aggregated += 1;
+    if oldest < model.oldest() {
+        Round::remove(state, key, oldest);
+        unused.push(Vector::Aggregate(oldest));
+        unused.extend(model.settings.rate.map(|_| Vector::Parameters(oldest)));
+    }
+    unused
+}

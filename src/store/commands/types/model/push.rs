@@ -1,0 +1,102 @@
+//! `MODEL.PUSH`, and the closing of rounds.
+
+use super::error::ModelError;
+use super::vectors::{self, Vector};
+use super::{job, memory, number};
+use crate::commands::state::State;
+use crate::commands::types::strings::next;
+use crate::error::Outcome;
+use crate::table::model::{Model, NUMBER_MAX};
+use quorate_core::base::{GROUP_ONE, NodeId, Stamp};
+use quorate_core::limits::is_client;
+use quorate_resp::batch::Args;
+
+/// The timer of a model with a closed round that is not yet aggregated.
+const AT_ONCE: Stamp = Stamp(1);
+
+/// The log's time. It is never zero, which stands for no time.
+#[inline]
+pub(super) fn now(state: &State) -> Stamp {
+    state.now.max(AT_ONCE)
+}
+
+/// The native client that sent the entry. In other groups than the first, a client's id stands for a node that is not a member.
+pub(super) fn native_client(state: &State) -> Option<NodeId> {
+    Some(state.origin.node).filter(|node| state.group == GROUP_ONE && is_client(*node))
+}
+
+pub(super) fn push(state: &mut State, key: &[u8], mut args: Args<'_>) -> Outcome {
+    let mut model = Model::load(state, key)?;
+    let (settings, open) = (model.settings, model.open);
+    let round = number("the round", next(&mut args)?, 0..=NUMBER_MAX)?;
+    let worker = number("the worker", next(&mut args)?, 0..=settings.workers as u64 - 1)? as usize;
+    model.bind(worker, native_client(state))?;
+    let staleness = settings.staleness;
+    if open + staleness < round {
+        return Err(ModelError::Early { round, open, staleness }.into());
+    }
+    let vector = vectors::check(state, next(&mut args)?, settings.dimension)?;
+    let (mut named, fingerprint) = (model.round(state, key, round), vector.fingerprint);
+    match named.workers[worker].fingerprint.replace(fingerprint) {
+        Some(first) if first == fingerprint => return Ok(()),
+        Some(_) => return Err(ModelError::Conflict { worker, round }.into()),
+        None if round + staleness < open => return Err(ModelError::Closed { round, open, staleness }.into()),
+        None => {}
+    }
+    let target = round.max(open);
+    let lag = (target - round) as u8;
+    let mut counted = if lag == 0 { named.clone() } else { model.round(state, key, target) };
+    if counted.workers[worker].lag.replace(lag).is_some_and(|other| other <= lag) {
+        return Err(ModelError::Superseded { worker, round, open }.into());
+    }
+    memory::admit_vector(state, &settings, open < round)?;
+    if counted.first_at == Stamp::ZERO {
+        counted.first_at = now(state);
+    }
+    if lag != 0 {
+        named.save(state, key, round);
+    }
+    counted.save(state, key, target);
+    vectors::put(state, key, Vector::Input { round: target, worker }, vector);
+    model.close_rounds(state, key);
+    // The bytes of the vectors pay for their coordinates, but not for the selection among them.
+    job::measure_rounds(state, &settings, model.open - open, 0);
+    job::aggregate_if_small(state, key, &model);
+    Ok(())
+}
+
+impl Model {
+    /// Fails unless `sender` may push for `worker`. A native client is then bound to it.
+    fn bind(&mut self, worker: usize, sender: Option<NodeId>) -> Result<(), ModelError> {
+        let client = sender.map_or(0, |sender| sender.0);
+        match self.clients[worker] {
+            0 if client == 0 && self.settings.is_native_only => Err(ModelError::Anonymous),
+            owner if owner == client => Ok(()),
+            0 => match self.clients.iter().position(|owner| *owner == client) {
+                Some(worker) => Err(ModelError::ClientBound { worker, client }),
+                None => {
+                    self.clients[worker] = client;
+                    Ok(())
+                }
+            },
+            client => Err(ModelError::WorkerBound { worker, client }),
+        }
+    }
+
+    /// Closes the rounds that are complete or overdue, sets the timer, and saves the model.
+    pub(super) fn close_rounds(&mut self, state: &mut State, key: &[u8]) {
+        let deadline = loop {
+            let round = self.round(state, key, self.open);
+            let count = round.members().len();
+            let deadline_ms = self.settings.deadline_ms.filter(|_| self.settings.quorum() <= count);
+            let deadline =
+                deadline_ms.map(|ms| Stamp(round.first_at.max(self.opened_at).0.saturating_add(ms.into())));
+            if count < self.settings.workers && deadline.is_none_or(|deadline| now(state) < deadline) {
+                break deadline;
+            }
+            (self.open, self.opened_at) = (self.open + 1, now(state));
+        };
+        self.timer = if self.aggregated < self.open { AT_ONCE } else { deadline.unwrap_or(Stamp::ZERO) };
+        self.save(state, key);
+    }
+}

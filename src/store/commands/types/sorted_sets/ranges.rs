@@ -1,0 +1,226 @@
+//! Commands on a range of a sorted set. Every range, whether by rank, score or name, is first turned into ranks.
+
+use super::{SCORES, combine, read, remove_ranks, score, write_member};
+use crate::commands::reply::Reply;
+use crate::commands::state::State;
+use crate::commands::types::collection::args::{self, is};
+use crate::commands::types::collection::editor::Editor;
+use crate::commands::types::collection::random::begin_pairs;
+use crate::commands::types::sets::algebra::owned;
+use crate::commands::types::strings::next;
+use crate::commands::work;
+use crate::error::{CommandError, Outcome};
+use crate::numbers::integer;
+use crate::table::collection::{Key, Tree, Type};
+use quorate_resp::Op;
+use quorate_resp::batch::Args;
+use std::ops::Range;
+
+/// The logical bytes of a member, beside the two copies of its name.
+const MEMBER_BYTES: u64 = 40;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum By {
+    Rank,
+    Score,
+    Name,
+}
+
+impl By {
+    /// `None` if an option decides.
+    fn of(op: Op) -> Option<By> {
+        match op {
+            Op::Zrevrange | Op::Zremrangebyrank => Some(By::Rank),
+            Op::Zcount | Op::Zrangebyscore | Op::Zrevrangebyscore | Op::Zremrangebyscore => Some(By::Score),
+            Op::Zlexcount | Op::Zrangebylex | Op::Zrevrangebylex | Op::Zremrangebylex => Some(By::Name),
+            _ => None,
+        }
+    }
+}
+
+/// A position between members.
+#[derive(Clone, Copy)]
+enum Cut<'a> {
+    Start,
+    End,
+    /// Before the scores of this order.
+    Score(u64),
+    BeforeName(&'a [u8]),
+    AfterName(&'a [u8]),
+}
+
+impl<'a> Cut<'a> {
+    fn parse(by: By, text: &'a [u8], is_max: bool) -> Result<Cut<'a>, CommandError> {
+        let (is_exclusive, rest) = text.strip_prefix(b"(").map_or((false, text), |rest| (true, rest));
+        let is_after = is_exclusive != is_max;
+        match text {
+            _ if by == By::Score => match score::parse_bound(rest) {
+                Some(score) => Ok(Cut::Score(score::order(score) + u64::from(is_after))),
+                None => Err(CommandError::text("ERR min or max is not a float")),
+            },
+            b"-" => Ok(Cut::Start),
+            b"+" => Ok(Cut::End),
+            [b'(' | b'[', name @ ..] if is_after => Ok(Cut::AfterName(name)),
+            [b'(' | b'[', name @ ..] => Ok(Cut::BeforeName(name)),
+            _ => Err(CommandError::text("ERR min or max not valid string range item")),
+        }
+    }
+
+    /// The number of members before it.
+    fn rank(self, tree: Tree<'_>) -> usize {
+        match self {
+            Cut::Start => 0,
+            Cut::End => tree.len(),
+            Cut::Score(order) => tree.rank(Key::new(order, &[])),
+            Cut::BeforeName(bound) => partition_point(tree, |name| name < bound),
+            Cut::AfterName(bound) => partition_point(tree, |name| name <= bound),
+        }
+    }
+}
+
+/// A binary search that ignores the scores. As in Redis, it needs only that the names ascend, not that the scores are equal.
+fn partition_point(tree: Tree<'_>, is_before: impl Fn(&[u8]) -> bool) -> usize {
+    let (mut low, mut high) = (0, tree.len());
+    while low < high {
+        let middle = low.midpoint(high);
+        if tree.at(middle).is_some_and(|entry| is_before(entry.key.name)) {
+            low = middle + 1;
+        } else {
+            high = middle;
+        }
+    }
+    low
+}
+
+enum Bounds<'a> {
+    Indices(i64, i64),
+    Cuts(Cut<'a>, Cut<'a>),
+}
+
+impl<'a> Bounds<'a> {
+    /// A reversed range names its highest member first.
+    fn parse(by: By, [first, second]: [&'a [u8]; 2], is_reversed: bool) -> Result<Self, CommandError> {
+        if by == By::Rank {
+            return Ok(Bounds::Indices(integer(first)?, integer(second)?));
+        }
+        let (min, max) = if is_reversed { (second, first) } else { (first, second) };
+        Ok(Bounds::Cuts(Cut::parse(by, min, false)?, Cut::parse(by, max, true)?))
+    }
+
+    fn ranks(&self, tree: Tree<'_>, is_reversed: bool) -> Range<usize> {
+        match *self {
+            Bounds::Indices(start, stop) => {
+                within(0..tree.len(), args::ranks((start, stop), tree.len()), is_reversed)
+            }
+            Bounds::Cuts(min, max) => {
+                let end = max.rank(tree);
+                min.rank(tree).min(end)..end
+            }
+        }
+    }
+}
+
+/// The `part` of `ranks`, counted from their end if `is_reversed`.
+fn within(ranks: Range<usize>, part: Range<usize>, is_reversed: bool) -> Range<usize> {
+    let (start, end) = (part.start.min(ranks.len()), part.end.min(ranks.len()));
+    if is_reversed { ranks.end - end..ranks.end - start } else { ranks.start + start..ranks.start + end }
+}
+
+/// `key min max` of a command that has no options.
+fn parse_plain<'a>(op: Op, mut args: Args<'a>) -> Result<(&'a [u8], Bounds<'a>), CommandError> {
+    let (key, bounds) = (next(&mut args)?, [next(&mut args)?, next(&mut args)?]);
+    Ok((key, Bounds::parse(By::of(op).unwrap_or(By::Rank), bounds, false)?))
+}
+
+/// ZCOUNT or ZLEXCOUNT key min max
+pub(super) fn count(state: &State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (key, bounds) = parse_plain(op, args)?;
+    reply.count(bounds.ranks(read(state, key)?.tree(SCORES), false).len());
+    Ok(())
+}
+
+/// ZREMRANGEBYRANK, ZREMRANGEBYSCORE or ZREMRANGEBYLEX key min max
+pub(super) fn remove(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (key, bounds) = parse_plain(op, args)?;
+    let set = Editor::open(state, key, Type::SortedSet)?;
+    let ranks = bounds.ranks(set.read().tree(SCORES), false);
+    reply.looked_at(ranks.len());
+    reply.count(ranks.len());
+    let event = match op {
+        Op::Zremrangebyrank => "zremrangebyrank",
+        Op::Zremrangebyscore => "zremrangebyscore",
+        _ => "zremrangebylex",
+    };
+    if !ranks.is_empty() {
+        remove_ranks(set, ranks, event);
+    }
+    Ok(())
+}
+
+/// The options of `ZRANGE` and its older forms.
+struct Options {
+    by: By,
+    is_reversed: bool,
+    has_scores: bool,
+    /// The part of the range that `LIMIT` selects.
+    part: Range<usize>,
+}
+
+impl Options {
+    fn parse(op: Op, mut args: Args<'_>) -> Result<Options, CommandError> {
+        let mut by = By::of(op);
+        let mut is_reversed =
+            by.map(|_| matches!(op, Op::Zrevrange | Op::Zrevrangebyscore | Op::Zrevrangebylex));
+        let (mut has_scores, mut offset, mut count) = (false, 0, -1);
+        while let Some(option) = args.next() {
+            match () {
+                _ if is(option, "WITHSCORES") && op != Op::Zrangestore => has_scores = true,
+                _ if is(option, "LIMIT") => {
+                    let texts = (next(&mut args)?, next(&mut args)?);
+                    (offset, count) = (integer(texts.0)?, integer(texts.1)?);
+                }
+                _ if is(option, "REV") && is_reversed.is_none() => is_reversed = Some(true),
+                _ if is(option, "BYSCORE") && by.is_none() => by = Some(By::Score),
+                _ if is(option, "BYLEX") && by.is_none() => by = Some(By::Name),
+                _ => return Err(CommandError::Syntax),
+            }
+        }
+        let by = by.unwrap_or(By::Rank);
+        if count != -1 && by == By::Rank {
+            return Err(CommandError::text(
+                "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
+            ));
+        }
+        if has_scores && by == By::Name {
+            return Err(CommandError::text(
+                "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
+            ));
+        }
+        // A negative offset selects nothing, and a negative count everything.
+        let [offset, count] = [offset, count].map(|number| usize::try_from(number).unwrap_or(usize::MAX));
+        let part = if by == By::Rank { 0..usize::MAX } else { offset..offset.saturating_add(count) };
+        Ok(Options { by, is_reversed: is_reversed == Some(true), has_scores, part })
+    }
+}
+
+/// ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES], its older forms, and ZRANGESTORE destination ...
+pub(super) fn select(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let destination = if op == Op::Zrangestore { args.next() } else { None };
+    let (key, bounds) = (next(&mut args)?, [next(&mut args)?, next(&mut args)?]);
+    let Options { by, is_reversed, has_scores, part } = Options::parse(op, args)?;
+    let bounds = Bounds::parse(by, bounds, is_reversed)?;
+    let tree = read(state, key)?.tree(SCORES);
+    let ranks = within(bounds.ranks(tree, is_reversed), part, is_reversed);
+    reply.looked_at(ranks.len());
+    let members =
+        tree.directed(ranks, is_reversed).map(|entry| (entry.key, score::of_order(entry.key.order)));
+    let Some(destination) = destination else {
+        begin_pairs(reply, members.len(), has_scores);
+        members.for_each(|(key, score)| write_member(reply, key.name, score, has_scores));
+        return Ok(());
+    };
+    work::admit_metered(state)?;
+    let members = owned(members);
+    state.work += members.iter().map(|(name, _)| 2 * name.len() as u64 + MEMBER_BYTES).sum::<u64>();
+    combine::store(state, destination, "zrangestore", &members, reply)
+}

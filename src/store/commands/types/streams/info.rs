@@ -1,0 +1,160 @@
+//! `XINFO`: describes a stream, its groups and their consumers.
+
+use super::entries::NODE_ENTRIES;
+use super::id::Id;
+use super::layout::{Consumer, Group, Stream};
+use super::{Subcommand, is, no_group, subcommand, subcommand_syntax};
+use crate::commands::reply::Reply;
+use crate::commands::state::State;
+use crate::commands::types::strings::next;
+use crate::error::{CommandError, Outcome};
+use crate::numbers::integer;
+use quorate_resp::Op;
+use quorate_resp::batch::Args;
+
+const SUBCOMMANDS: [Subcommand; 3] = [
+    ("CONSUMERS", "<key> <group>", (2, 2), "Describe the consumers of a group."),
+    ("GROUPS", "<key>", (1, 1), "Describe the groups of a stream."),
+    ("STREAM", "<key> [FULL [COUNT <count>]]", (1, usize::MAX), "Describe a stream."),
+];
+
+const ALL: (Id, Id) = (Id::MIN, Id::MAX);
+/// How many entries `FULL` lists without `COUNT`.
+const LISTED: usize = 10;
+
+pub(super) fn run(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let Some(subject) = subcommand(Op::Xinfo, &SUBCOMMANDS, &mut args, reply)? else { return Ok(()) };
+    let key = next(&mut args)?;
+    let stream = Stream::read(state, key)?.ok_or(CommandError::NoSuchKey)?;
+    match (subject, &args.collect::<Vec<_>>()[..]) {
+        ("CONSUMERS", &[name]) => {
+            let group = stream.group(name).ok_or_else(|| no_group(key, name))?;
+            write_consumers(stream, group, state.now.0, reply);
+        }
+        ("GROUPS", _) => write_groups(stream, reply),
+        (_, []) => write_stream(stream, reply),
+        (_, &[full]) if is(full, "FULL") => write_full(stream, LISTED, reply),
+        (_, &[full, option, count]) if is(full, "FULL") && is(option, "COUNT") => {
+            let count = match integer(count)? {
+                ..0 => LISTED,
+                0 => usize::MAX,
+                count => count as usize,
+            };
+            write_full(stream, count, reply);
+        }
+        _ => return Err(subcommand_syntax(Op::Xinfo, subject)),
+    }
+    Ok(())
+}
+
+/// Writes the name of a map's next field. The caller writes its value.
+fn field<'r, 'a>(reply: &'r mut Reply<'a>, name: &str) -> &'r mut Reply<'a> {
+    reply.bulk(name.as_bytes());
+    reply
+}
+
+fn write_consumers(stream: Stream<'_>, group: Group, now: u64, reply: &mut Reply<'_>) {
+    let since = |at: u64| now.saturating_sub(at) as i64;
+    reply.array(stream.consumers(group).len());
+    reply.each(stream.consumers(group), |reply, consumer| {
+        reply.map(4);
+        field(reply, "name").bulk(consumer.name);
+        field(reply, "pending").count(stream.owned(group, consumer, ALL).len());
+        field(reply, "idle").integer(since(consumer.seen_at));
+        field(reply, "inactive").integer(consumer.active_at.map_or(-1, since));
+    });
+}
+
+fn write_groups(stream: Stream<'_>, reply: &mut Reply<'_>) {
+    reply.array(stream.groups().len());
+    reply.each(stream.groups(), |reply, (name, group)| {
+        reply.map(6);
+        field(reply, "name").bulk(name);
+        field(reply, "consumers").count(stream.consumers(group).len());
+        field(reply, "pending").count(stream.pending(group, ALL).len());
+        write_progress(stream, group, reply);
+    });
+}
+
+/// Three fields.
+fn write_progress(stream: Stream<'_>, group: Group, reply: &mut Reply<'_>) {
+    group.last.write(field(reply, "last-delivered-id"));
+    for (name, value) in [("entries-read", group.read.map(|read| read as i64)), ("lag", stream.lag(group))] {
+        match value {
+            Some(value) => field(reply, name).integer(value),
+            None => field(reply, name).null(),
+        }
+    }
+}
+
+/// Seven fields. Clients expect the two about Redis's radix tree, so they are estimated from the length.
+fn write_counters(stream: Stream<'_>, reply: &mut Reply<'_>) {
+    let nodes = stream.len().div_ceil(NODE_ENTRIES);
+    field(reply, "length").count(stream.len());
+    field(reply, "radix-tree-keys").count(nodes);
+    field(reply, "radix-tree-nodes").count(nodes + 1);
+    stream.meta.last.write(field(reply, "last-generated-id"));
+    stream.meta.deleted_max.write(field(reply, "max-deleted-entry-id"));
+    field(reply, "entries-added").integer(stream.meta.added as i64);
+    stream.first_id().write(field(reply, "recorded-first-entry-id"));
+}
+
+fn write_stream(stream: Stream<'_>, reply: &mut Reply<'_>) {
+    reply.map(10);
+    write_counters(stream, reply);
+    field(reply, "groups").count(stream.groups().len());
+    for (name, rank) in [("first-entry", 0), ("last-entry", stream.len().saturating_sub(1))] {
+        match stream.entries().at(rank) {
+            Some(entry) => stream.write_entry(entry, field(reply, name)),
+            None => field(reply, name).null(),
+        }
+    }
+}
+
+/// Each list of entries has at most `count` of them.
+fn write_full(stream: Stream<'_>, count: usize, reply: &mut Reply<'_>) {
+    reply.map(9);
+    write_counters(stream, reply);
+    stream.write_entries(stream.entries().iter().take(count), field(reply, "entries"));
+    field(reply, "groups").array(stream.groups().len());
+    reply.each(stream.groups(), |reply, (name, group)| {
+        reply.map(7);
+        field(reply, "name").bulk(name);
+        write_progress(stream, group, reply);
+        let all = stream.pending(group, ALL);
+        field(reply, "pel-count").count(all.len());
+        field(reply, "pending").array(all.len().min(count));
+        reply.each(all.take(count), |reply, pending| {
+            reply.array(4);
+            pending.id.write(reply);
+            reply.bulk(stream.owner(pending));
+            reply.integer(pending.delivered_at as i64);
+            reply.integer(pending.deliveries as i64);
+        });
+        field(reply, "consumers").array(stream.consumers(group).len());
+        reply.each(stream.consumers(group), |reply, consumer| {
+            write_full_consumer(stream, (group, consumer), count, reply);
+        });
+    });
+}
+
+fn write_full_consumer(
+    stream: Stream<'_>,
+    (group, consumer): (Group, Consumer<'_>),
+    count: usize,
+    reply: &mut Reply<'_>,
+) {
+    reply.map(5);
+    field(reply, "name").bulk(consumer.name);
+    field(reply, "seen-time").integer(consumer.seen_at as i64);
+    field(reply, "active-time").integer(consumer.active_at.map_or(-1, |at| at as i64));
+    let owned = stream.owned(group, consumer, ALL);
+    field(reply, "pel-count").count(owned.len());
+    field(reply, "pending").array(owned.len().min(count));
+    reply.each(owned.take(count).filter_map(|id| stream.pending_entry(group, id)), |reply, pending| {
+        reply.array(3);
+        pending.id.write(reply);
+        reply.integer(pending.delivered_at as i64);
+        reply.integer(pending.deliveries as i64);
+    });
+}

@@ -1,0 +1,460 @@
+//! How a stream lies in a collection. [`Stream`] reads one, and [`Writer`] changes one. All numbers are big endian.
+//!
+//! ```text
+//! meta          last id u128 · greatest deleted id u128 · entries added u64 · next number u64
+//! tree          order           name                           value
+//! 0 entries     ms              sequence u64                   0 u8 · (length u32 · field or value)..., or 1 u8 if they are in tree 1
+//! 1 items       ms              sequence u64 · index u32       a field or value of a long entry; it may be a large value
+//! 2 groups      0               name                           number u64 · last delivered id u128 · entries read i64, or -1
+//! 3 consumers   group number    name                           number u64 · seen at u64 · active at i64, or -1
+//! 4 pending     group number    id u128                        delivered at u64 · deliveries u64 · consumer number u64
+//! 5 owned       group number    consumer number u64 · id u128  nothing
+//! 6 names       consumer number its name                       nothing
+//! ```
+//! Groups and consumers get their numbers from one counter, so that their names are not repeated in keys.
+
+use super::id::Id;
+use crate::commands::channels::Class;
+use crate::commands::reply::Reply;
+use crate::commands::state::State;
+use crate::commands::types::collection::editor::Editor;
+use crate::commands::work;
+use crate::error::CommandError;
+use crate::table::collection::{Entry, Key, Reader, Tree, Type};
+use quorate_resp::batch::Args;
+use quorate_resp::blob::is_reference;
+use std::ops::Range;
+
+const ENTRIES: usize = 0;
+const ITEMS: usize = 1;
+const GROUPS: usize = 2;
+const CONSUMERS: usize = 3;
+const PENDING: usize = 4;
+const OWNED: usize = 5;
+const NAMES: usize = 6;
+
+/// The logical bytes of a consumer beside its name, and of a pending entry.
+const CONSUMER_BYTES: u64 = 56;
+pub(super) const PENDING_BYTES: u64 = 96;
+
+/// An entry of at most this many bytes is one value of its tree.
+const PACKED_BYTES_MAX: usize = 64 << 10;
+const PACKED: u8 = 0;
+const SPREAD: u8 = 1;
+
+/// Takes the next `N` bytes. Only a forged snapshot has too few, and they then read as zeros.
+fn take<const N: usize>(bytes: &mut &[u8]) -> [u8; N] {
+    let (head, rest) = bytes.split_first_chunk().map_or(([0; N], &[][..]), |(head, rest)| (*head, rest));
+    *bytes = rest;
+    head
+}
+fn take_u64(bytes: &mut &[u8]) -> u64 {
+    u64::from_be_bytes(take(bytes))
+}
+fn take_id(bytes: &mut &[u8]) -> Id {
+    Id(u128::from_be_bytes(take(bytes)))
+}
+fn take_optional(bytes: &mut &[u8]) -> Option<u64> {
+    Some(take_u64(bytes)).filter(|number| *number != u64::MAX)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct Meta {
+    pub last: Id,
+    /// The greatest id that `XDEL` has removed.
+    pub deleted_max: Id,
+    pub added: u64,
+    next_number: u64,
+}
+
+impl Meta {
+    fn decode(mut bytes: &[u8]) -> Meta {
+        let (last, deleted_max) = (take_id(&mut bytes), take_id(&mut bytes));
+        Meta { last, deleted_max, added: take_u64(&mut bytes), next_number: take_u64(&mut bytes) }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Group {
+    number: u64,
+    pub last: Id,
+    /// How many entries the stream had up to `last`, if that is known.
+    pub read: Option<u64>,
+}
+
+impl Group {
+    fn decode(mut bytes: &[u8]) -> Group {
+        Group { number: take_u64(&mut bytes), last: take_id(&mut bytes), read: take_optional(&mut bytes) }
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Consumer<'a> {
+    pub name: &'a [u8],
+    number: u64,
+    /// When it last asked for entries, and when it last got one.
+    pub seen_at: u64,
+    pub active_at: Option<u64>,
+}
+
+impl<'a> Consumer<'a> {
+    fn decode(name: &'a [u8], mut bytes: &[u8]) -> Consumer<'a> {
+        let (number, seen_at) = (take_u64(&mut bytes), take_u64(&mut bytes));
+        Consumer { name, number, seen_at, active_at: take_optional(&mut bytes) }
+    }
+}
+
+/// An entry that was delivered and is not acknowledged.
+#[derive(Clone, Copy)]
+pub(super) struct Pending {
+    pub id: Id,
+    pub delivered_at: u64,
+    pub deliveries: u64,
+    owner: u64,
+}
+
+impl Pending {
+    fn decode(id: Id, mut bytes: &[u8]) -> Pending {
+        let [delivered_at, deliveries, owner] = [(); 3].map(|()| take_u64(&mut bytes));
+        Pending { id, delivered_at, deliveries, owner }
+    }
+}
+
+pub(super) fn id_of(entry: Entry<'_>) -> Id {
+    Id::new(entry.key.order, take_u64(&mut { entry.key.name }))
+}
+
+fn owned_name(consumer: u64, id: Id) -> [u8; 24] {
+    let mut name = [0; 24];
+    name[..8].copy_from_slice(&consumer.to_be_bytes());
+    name[8..].copy_from_slice(&id.0.to_be_bytes());
+    name
+}
+
+/// The ranks of the ids from `first` to `last`. `below` counts the keys below an id, and `end` is the rank after the greatest id.
+fn ranks(first: Id, last: Id, below: impl Fn(Id) -> usize, end: impl Fn() -> usize) -> Range<usize> {
+    let start = below(first);
+    start..last.next().map_or_else(end, below).max(start)
+}
+
+/// The ranks of the entries or items with the ids from `first` to `last`.
+fn id_ranks(tree: Tree<'_>, first: Id, last: Id) -> Range<usize> {
+    ranks(first, last, |id| tree.rank(Key::new(id.ms(), &id.sequence().to_be_bytes())), || tree.len())
+}
+
+/// The ranks of all that a group has in a tree.
+fn group_ranks(tree: Tree<'_>, group: Group) -> Range<usize> {
+    tree.rank(Key::new(group.number, &[]))..tree.rank(Key::new(group.number.saturating_add(1), &[]))
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Stream<'s> {
+    reader: Reader<'s>,
+    pub meta: Meta,
+}
+
+impl<'s> Stream<'s> {
+    pub fn read(state: &'s State, key: &[u8]) -> Result<Option<Stream<'s>>, CommandError> {
+        let reader = crate::commands::types::collection::read(state, key, Type::Stream)?;
+        Ok(reader.map(|reader| Stream { reader, meta: Meta::decode(reader.meta()) }))
+    }
+
+    pub fn entries(self) -> Tree<'s> {
+        self.reader.tree(ENTRIES)
+    }
+    pub fn len(self) -> usize {
+        self.entries().len()
+    }
+    /// The ranks of the entries from `first` to `last`.
+    pub fn between(self, first: Id, last: Id) -> Range<usize> {
+        id_ranks(self.entries(), first, last)
+    }
+    /// The ranks of at most `count` entries after `id`.
+    pub fn after(self, id: Id, count: usize) -> Range<usize> {
+        let start = self.between(Id::MIN, id).end;
+        start..self.len().min(start.saturating_add(count))
+    }
+    pub fn entry(self, id: Id) -> Option<Entry<'s>> {
+        self.entries().range(self.between(id, id)).next()
+    }
+    /// The id of the oldest entry, or 0-0 without one.
+    pub fn first_id(self) -> Id {
+        self.entries().at(0).map_or(Id::MIN, id_of)
+    }
+    /// The bytes that an entry is stored in.
+    pub fn weight(self, entry: Entry<'s>) -> usize {
+        entry.value.len() + self.items(entry).map(<[u8]>::len).sum::<usize>()
+    }
+    /// The work of reading an entry.
+    pub fn work(self, entry: Entry<'s>) -> u64 {
+        crate::table::work::LOOKUP
+            + crate::table::work::of_bytes(entry.value.len())
+            + work::VISIT * self.items(entry).len() as u64
+    }
+    /// The logical bytes that a command adds if it has to create this consumer.
+    pub fn consumer_growth(self, group: Group, name: &[u8]) -> u64 {
+        if self.consumer(group, name).is_some() { 0 } else { 2 * name.len() as u64 + CONSUMER_BYTES }
+    }
+    /// The fields and values of an entry that is not packed.
+    fn items(self, entry: Entry<'s>) -> impl ExactSizeIterator<Item = &'s [u8]> {
+        let (tree, id) = (self.reader.tree(ITEMS), id_of(entry));
+        let ranks = if entry.value.first() == Some(&SPREAD) { id_ranks(tree, id, id) } else { 0..0 };
+        tree.range(ranks).map(|item| item.value)
+    }
+
+    /// Writes an entry's id, and its fields and values.
+    pub fn write_entry(self, entry: Entry<'s>, reply: &mut Reply<'_>) {
+        reply.array(2);
+        id_of(entry).write(reply);
+        if !reply.is_wanted() || reply.is_too_long() {
+            return;
+        }
+        let Some((&PACKED, mut packed)) = entry.value.split_first() else {
+            let items = self.items(entry);
+            reply.array(items.len());
+            return reply.each(items, Reply::value);
+        };
+        let items = std::iter::from_fn(move || {
+            let (len, rest) = packed.split_first_chunk()?;
+            let (item, rest) = rest.split_at_checked(u32::from_be_bytes(*len) as usize)?;
+            packed = rest;
+            Some(item)
+        });
+        reply.array(items.clone().count());
+        reply.each(items, Reply::bulk);
+    }
+    pub fn write_entries(self, entries: impl ExactSizeIterator<Item = Entry<'s>>, reply: &mut Reply<'_>) {
+        reply.array(entries.len());
+        reply.each(entries, |reply, entry| self.write_entry(entry, reply));
+    }
+
+    pub fn group(self, name: &[u8]) -> Option<Group> {
+        self.reader.tree(GROUPS).get(Key::new(0, name)).map(Group::decode)
+    }
+    pub fn groups(self) -> impl ExactSizeIterator<Item = (&'s [u8], Group)> {
+        self.reader.tree(GROUPS).iter().map(|entry| (entry.key.name, Group::decode(entry.value)))
+    }
+    pub fn consumer<'a>(self, group: Group, name: &'a [u8]) -> Option<Consumer<'a>> {
+        let value = self.reader.tree(CONSUMERS).get(Key::new(group.number, name))?;
+        Some(Consumer::decode(name, value))
+    }
+    pub fn consumers(self, group: Group) -> impl ExactSizeIterator<Item = Consumer<'s>> {
+        let tree = self.reader.tree(CONSUMERS);
+        tree.range(group_ranks(tree, group)).map(|entry| Consumer::decode(entry.key.name, entry.value))
+    }
+
+    pub fn pending_entry(self, group: Group, id: Id) -> Option<Pending> {
+        let value = self.reader.tree(PENDING).get(Key::new(group.number, &id.0.to_be_bytes()))?;
+        Some(Pending::decode(id, value))
+    }
+    /// A group's pending entries from `first` to `last`.
+    pub fn pending(
+        self,
+        group: Group,
+        (first, last): (Id, Id),
+    ) -> impl ExactSizeIterator<Item = Pending> + DoubleEndedIterator {
+        let tree = self.reader.tree(PENDING);
+        let below = |id: Id| tree.rank(Key::new(group.number, &id.0.to_be_bytes()));
+        let entries = tree.range(ranks(first, last, below, || group_ranks(tree, group).end));
+        entries.map(|entry| Pending::decode(take_id(&mut { entry.key.name }), entry.value))
+    }
+    /// The name of the consumer that has the entry.
+    pub fn owner(self, pending: Pending) -> &'s [u8] {
+        let names = self.reader.tree(NAMES);
+        names.at(names.rank(Key::new(pending.owner, &[]))).map_or(&[], |entry| entry.key.name)
+    }
+    /// The ids of a consumer's pending entries from `first` to `last`.
+    pub fn owned(
+        self,
+        group: Group,
+        consumer: Consumer<'_>,
+        (first, last): (Id, Id),
+    ) -> impl ExactSizeIterator<Item = Id> + use<'s> {
+        let (tree, number) = (self.reader.tree(OWNED), consumer.number);
+        let below = |number, id| tree.rank(Key::new(group.number, &owned_name(number, id)));
+        let ranks = ranks(first, last, |id| below(number, id), || below(number.saturating_add(1), Id::MIN));
+        tree.range(ranks).map(|entry| take_id(&mut entry.key.name.get(8..).unwrap_or_default()))
+    }
+
+    /// Whether `XDEL` may have removed an entry from `id` on.
+    fn has_gap_from(self, id: Id) -> bool {
+        0 < self.len() && self.meta.deleted_max != Id::MIN && id <= self.meta.deleted_max
+    }
+    /// How many entries the stream ever had up to `id`, where its counters tell.
+    fn added_up_to(self, id: Id) -> Option<u64> {
+        let (Meta { last, deleted_max, added, .. }, first) = (self.meta, self.first_id());
+        if added == 0 || self.len() == 0 && id <= last {
+            return Some(added);
+        }
+        if id != Id::MIN && id < deleted_max || last < id {
+            return None;
+        }
+        if id == last {
+            return Some(added);
+        }
+        let is_known = (deleted_max == Id::MIN || deleted_max < first) && id <= first;
+        is_known.then(|| added.saturating_sub(self.len() as u64) + u64::from(id == first))
+    }
+    /// The group after it has been delivered its next entry, `id`.
+    pub fn advanced(self, group: Group, id: Id) -> Group {
+        let read = match group.read {
+            Some(read) if self.first_id() <= group.last && !self.has_gap_from(group.last) => Some(read + 1),
+            _ => self.added_up_to(id),
+        };
+        Group { last: id, read, ..group }
+    }
+    /// How many entries the group has yet to be delivered, if that is known.
+    pub fn lag(self, group: Group) -> Option<i64> {
+        let first = self.first_id();
+        if self.len() == 0 || group.last < first && self.meta.deleted_max < first {
+            return Some(self.len() as i64);
+        }
+        let read = group.read.filter(|_| !self.has_gap_from(group.last));
+        Some(self.meta.added.wrapping_sub(read.or_else(|| self.added_up_to(group.last))?) as i64)
+    }
+}
+
+/// A stream that is being changed. The first change creates the key.
+pub(super) struct Writer<'s> {
+    editor: Editor<'s>,
+    meta: Meta,
+}
+
+impl<'s> Writer<'s> {
+    pub fn open(state: &'s mut State, key: &'s [u8]) -> Result<Writer<'s>, CommandError> {
+        let editor = Editor::open(state, key, Type::Stream)?;
+        Ok(Writer { meta: Meta::decode(editor.read().meta()), editor })
+    }
+    pub fn exists(&self) -> bool {
+        self.editor.exists()
+    }
+    pub fn read(&self) -> Stream<'_> {
+        Stream { reader: self.editor.read(), meta: self.meta }
+    }
+    pub fn now(&self) -> u64 {
+        self.editor.state.now.0
+    }
+    pub fn measure(&self, work: u64) {
+        self.editor.state.measure(work);
+    }
+    pub fn notify(&mut self, event: &'static str, key: &[u8]) {
+        self.editor.state.notify(Class::Stream, event, key);
+    }
+
+    pub fn change_meta(&mut self, change: impl FnOnce(&mut Meta)) {
+        change(&mut self.meta);
+        let Meta { last, deleted_max, added, next_number } = self.meta;
+        let counters = u128::from(added) << 64 | u128::from(next_number);
+        self.editor.set_meta([last.0, deleted_max.0, counters].map(u128::to_be_bytes).as_flattened());
+    }
+    fn next_number(&mut self) -> u64 {
+        self.change_meta(|meta| meta.next_number = meta.next_number.wrapping_add(1));
+        self.meta.next_number
+    }
+
+    /// Adds an entry whose id is above all earlier ones.
+    pub fn append(&mut self, id: Id, items: Args<'_>) {
+        self.change_meta(|meta| (meta.last, meta.added) = (id, meta.added.saturating_add(1)));
+        let sequence = id.sequence().to_be_bytes();
+        let bytes = 1 + items.clone().map(|item| 4 + item.len()).sum::<usize>();
+        if bytes <= PACKED_BYTES_MAX && !items.clone().any(is_reference) {
+            let mut packed = Vec::with_capacity(bytes);
+            packed.push(PACKED);
+            for item in items {
+                packed.extend_from_slice(&(item.len() as u32).to_be_bytes());
+                packed.extend_from_slice(item);
+            }
+            self.editor.put(ENTRIES, Key::new(id.ms(), &sequence), &packed);
+            return;
+        }
+        self.editor.put(ENTRIES, Key::new(id.ms(), &sequence), &[SPREAD]);
+        for (index, item) in (0u32..).zip(items) {
+            let name = [&sequence[..], &index.to_be_bytes()].concat();
+            self.editor.put(ITEMS, Key::new(id.ms(), &name), item);
+        }
+    }
+    /// Removes the entries from `first` to `last`, and returns how many there were.
+    pub fn remove_entries(&mut self, first: Id, last: Id) -> usize {
+        let [entries, items] =
+            [ENTRIES, ITEMS].map(|tree| id_ranks(self.editor.read().tree(tree), first, last));
+        let count = entries.len();
+        self.editor.remove_range(ENTRIES, entries);
+        self.editor.remove_range(ITEMS, items);
+        count
+    }
+
+    pub fn create_group(&mut self, name: &[u8], last: Id, read: Option<u64>) {
+        let number = self.next_number();
+        self.put_group(name, Group { number, last, read });
+    }
+    pub fn put_group(&mut self, name: &[u8], Group { number, last, read }: Group) {
+        let value = [number, last.ms(), last.sequence(), read.unwrap_or(u64::MAX)].map(u64::to_be_bytes);
+        self.editor.put(GROUPS, Key::new(0, name), value.as_flattened());
+    }
+    pub fn remove_group(&mut self, name: &[u8], group: Group) {
+        let numbers: Vec<u64> = self.read().consumers(group).map(|consumer| consumer.number).collect();
+        numbers.into_iter().for_each(|number| self.remove_name(number));
+        for tree in [CONSUMERS, PENDING, OWNED] {
+            let ranks = group_ranks(self.editor.read().tree(tree), group);
+            self.editor.remove_range(tree, ranks);
+        }
+        self.editor.remove(GROUPS, Key::new(0, name));
+    }
+
+    /// The consumer of this name, seen now. A new one exists only after `put_consumer`.
+    pub fn see_consumer<'a>(&mut self, key: &[u8], group: Group, name: &'a [u8]) -> Consumer<'a> {
+        let seen_at = self.now();
+        if let Some(consumer) = self.read().consumer(group, name) {
+            return Consumer { seen_at, ..consumer };
+        }
+        self.notify("xgroup-createconsumer", key);
+        Consumer { name, number: self.next_number(), seen_at, active_at: None }
+    }
+    pub fn put_consumer(&mut self, group: Group, consumer: Consumer<'_>) {
+        let Consumer { name, number, seen_at, active_at } = consumer;
+        let value = [number, seen_at, active_at.unwrap_or(u64::MAX)].map(u64::to_be_bytes);
+        if self.editor.put(CONSUMERS, Key::new(group.number, name), value.as_flattened()) {
+            self.editor.put(NAMES, Key::new(number, name), &[]);
+        }
+    }
+    fn remove_name(&mut self, consumer: u64) {
+        let rank = self.editor.read().tree(NAMES).rank(Key::new(consumer, &[]));
+        self.editor.remove_range(NAMES, rank..rank + 1);
+    }
+    /// Also removes its pending entries, and returns how many there were.
+    pub fn remove_consumer(&mut self, group: Group, consumer: Consumer<'_>) -> usize {
+        let ids: Vec<Id> = self.read().owned(group, consumer, (Id::MIN, Id::MAX)).collect();
+        for id in &ids {
+            self.remove_pending(group, *id);
+        }
+        self.editor.remove(CONSUMERS, Key::new(group.number, consumer.name));
+        self.remove_name(consumer.number);
+        ids.len()
+    }
+
+    /// Makes an entry pending for `consumer`, whoever had it before.
+    pub fn put_pending(
+        &mut self,
+        group: Group,
+        consumer: Consumer<'_>,
+        id: Id,
+        (at, deliveries): (u64, u64),
+    ) {
+        self.measure(2 * work::EDIT);
+        let previous = self.read().pending_entry(group, id).map(|pending| pending.owner);
+        if let Some(owner) = previous.filter(|owner| *owner != consumer.number) {
+            self.editor.remove(OWNED, Key::new(group.number, &owned_name(owner, id)));
+        }
+        self.editor.add(OWNED, Key::new(group.number, &owned_name(consumer.number, id)), &[]);
+        let value = [at, deliveries, consumer.number].map(u64::to_be_bytes);
+        self.editor.put(PENDING, Key::new(group.number, &id.0.to_be_bytes()), value.as_flattened());
+    }
+    /// Returns whether the entry was pending.
+    pub fn remove_pending(&mut self, group: Group, id: Id) -> bool {
+        let Some(owner) = self.read().pending_entry(group, id).map(|pending| pending.owner) else {
+            return false;
+        };
+        self.editor.remove(OWNED, Key::new(group.number, &owned_name(owner, id)));
+        self.editor.remove(PENDING, Key::new(group.number, &id.0.to_be_bytes()))
+    }
+}

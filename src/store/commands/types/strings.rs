@@ -1,0 +1,392 @@
+//! Commands on strings.
+
+use super::blob::{self, Builder, CHUNK_BYTES, Value};
+use super::floats::Float;
+use crate::commands::channels::Class;
+use crate::commands::expiry::Unit;
+use crate::commands::reply::Reply;
+use crate::commands::state::{State, as_string};
+use crate::commands::work;
+use crate::error::{CommandError, Outcome};
+use crate::numbers::{DIGITS_MAX, decimal, integer, parse_i64};
+use crate::table::record::Record;
+use quorate_core::base::{Stamp, level};
+use quorate_core::limits::{BULK_BYTES_MAX, LARGE_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
+use quorate_resp::Op;
+use quorate_resp::batch::Args;
+use quorate_resp::blob::{MAGIC_BYTES, is_reference};
+use std::ops::Range;
+
+/// The next argument. Arity is checked before, so that only damage makes it fail.
+pub(crate) fn next<'a>(args: &mut Args<'a>) -> Result<&'a [u8], CommandError> {
+    args.next().ok_or(CommandError::Syntax)
+}
+
+/// GET key.
+pub(crate) fn get(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    reply.value_or_null(state.look_string(next(&mut args)?)?);
+    Ok(())
+}
+
+/// Options of SET.
+#[derive(Default)]
+struct SetOptions<'a> {
+    only_if_absent: bool,
+    only_if_present: bool,
+    only_if_equal: Option<&'a [u8]>,
+    get: bool,
+    keep_deadline: bool,
+    deadline: Option<(Unit, &'a [u8])>,
+}
+
+impl<'a> SetOptions<'a> {
+    /// From feature level 2 on, as in Redis, an option may be repeated (the last counts), and NX or XX may follow IFEQ.
+    fn parse(mut args: Args<'a>, level: u64) -> Result<SetOptions<'a>, CommandError> {
+        let (mut options, is_strict) = (SetOptions::default(), level < level::TRANSACTIONS);
+        while let Some(option) = args.next() {
+            let conditional = options.only_if_absent
+                || options.only_if_present
+                || is_strict && options.only_if_equal.is_some();
+            match () {
+                _ if option.eq_ignore_ascii_case(b"NX") && (options.only_if_absent || !conditional) => {
+                    options.only_if_absent = true;
+                }
+                _ if option.eq_ignore_ascii_case(b"XX") && (options.only_if_present || !conditional) => {
+                    options.only_if_present = true;
+                }
+                _ if option.eq_ignore_ascii_case(b"IFEQ") && !conditional => {
+                    options.only_if_equal = Some(next(&mut args)?);
+                }
+                _ if option.eq_ignore_ascii_case(b"GET") => options.get = true,
+                _ if option.eq_ignore_ascii_case(b"KEEPTTL") && options.deadline.is_none() => {
+                    options.keep_deadline = true;
+                }
+                _ => {
+                    let fits =
+                        |unit: &Unit| !options.keep_deadline && unit.may_follow(options.deadline, level);
+                    let unit = Unit::named(option).filter(fits).ok_or(CommandError::Syntax)?;
+                    options.deadline = Some((unit, next(&mut args)?));
+                }
+            }
+        }
+        Ok(options)
+    }
+    fn allow(&self, state: &State, current: Option<&[u8]>) -> bool {
+        let equals =
+            |wanted| current.is_some_and(|value| Value::of(value, state.level).equals(&state.table, wanted));
+        !(self.only_if_absent && current.is_some()
+            || self.only_if_present && current.is_none()
+            || self.only_if_equal.is_some_and(|wanted| !equals(wanted)))
+    }
+}
+
+/// SET key value [NX | XX | IFEQ value] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL].
+pub(crate) fn set(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (key, value) = (next(&mut args)?, next(&mut args)?);
+    if args.clone().next().is_none() {
+        // What most clients send: no look at what was there.
+        let place = state.table.place(key);
+        state.put_string(place, key, value, Stamp::ZERO);
+        state.notify(Class::String, "set", key);
+        reply.ok();
+        return Ok(());
+    }
+    let options = SetOptions::parse(args, state.level)?;
+    let deadline = match options.deadline {
+        Some((unit, number)) => unit.deadline(number, state.now, state.level, "set")?,
+        None => Stamp::ZERO,
+    };
+    let place = state.settle(key).0;
+    let found = state.table.find(place, key);
+    // NX and XX ask for any type; GET and IFEQ for a string.
+    let current = match found.map(as_string).transpose() {
+        Ok(current) => current,
+        Err(_) if !options.get && options.only_if_equal.is_none() => Some(&[][..]),
+        Err(wrong_type) => return Err(wrong_type),
+    };
+    let kept = found.filter(|_| options.keep_deadline).map_or(Stamp::ZERO, |r| r.deadline);
+    let allowed = options.allow(state, current);
+    if options.get {
+        reply.value_or_null(current);
+    } else if allowed {
+        reply.ok();
+    } else {
+        reply.null();
+    }
+    if allowed {
+        state.put_string(place, key, value, if options.keep_deadline { kept } else { deadline });
+        state.notify(Class::String, "set", key);
+        if options.deadline.is_some() {
+            state.notify(Class::Generic, "expire", key);
+        }
+    }
+    Ok(())
+}
+
+/// SETEX key seconds value, PSETEX key milliseconds value.
+pub(crate) fn setex(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (key, number, value) = (next(&mut args)?, next(&mut args)?, next(&mut args)?);
+    let (unit, name) = if op == Op::Setex { (Unit::EX, "setex") } else { (Unit::PX, "psetex") };
+    let deadline = unit.deadline(number, state.now, state.level, name)?;
+    state.put_string(state.table.place(key), key, value, deadline);
+    state.notify(Class::String, "set", key);
+    state.notify(Class::Generic, "expire", key);
+    reply.ok();
+    Ok(())
+}
+
+/// GETSET key value.
+pub(crate) fn getset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (key, value) = (next(&mut args)?, next(&mut args)?);
+    let (place, found) = state.settle(key);
+    reply.value_or_null(found.map(as_string).transpose()?);
+    state.put_string(place, key, value, Stamp::ZERO);
+    state.notify(Class::String, "set", key);
+    Ok(())
+}
+
+/// GETDEL key.
+pub(crate) fn getdel(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let key = next(&mut args)?;
+    let (place, found) = state.settle(key);
+    let value = found.map(as_string).transpose()?;
+    reply.value_or_null(value);
+    if value.is_some() {
+        state.table.remove(place, key);
+        state.notify(Class::Generic, "del", key);
+    }
+    Ok(())
+}
+
+/// GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST].
+pub(crate) fn getex(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let key = next(&mut args)?;
+    let (mut persist, mut unit) = (false, None);
+    while let Some(option) = args.next() {
+        if option.eq_ignore_ascii_case(b"PERSIST") && unit.is_none() {
+            persist = true;
+        } else {
+            let fits = |named: &Unit| !persist && named.may_follow(unit, state.level);
+            let named = Unit::named(option).filter(fits).ok_or(CommandError::Syntax)?;
+            unit = Some((named, next(&mut args)?));
+        }
+    }
+    let (now, level) = (state.now, state.level);
+    let (place, found) = state.settle(key);
+    let expires = found.is_some_and(|record| record.deadline != Stamp::ZERO);
+    let Some(value) = found.map(as_string).transpose()? else {
+        reply.null();
+        return Ok(());
+    };
+    let deadline = unit.map(|(unit, number)| unit.deadline(number, now, level, "getex")).transpose()?;
+    reply.value(value);
+    match deadline {
+        Some(deadline) if deadline <= now => {
+            state.table.remove(place, key);
+            state.notify(Class::Generic, "del", key);
+        }
+        Some(deadline) => {
+            state.put_deadline(place, key, deadline);
+            state.notify(Class::Generic, "expire", key);
+        }
+        None if persist && expires => {
+            state.put_deadline(place, key, Stamp::ZERO);
+            state.notify(Class::Generic, "persist", key);
+        }
+        None => {}
+    }
+    Ok(())
+}
+
+/// STRLEN key.
+pub(crate) fn strlen(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    reply.count(state.look_string(next(&mut args)?)?.map_or(0, |value| Value::of(value, state.level).len()));
+    Ok(())
+}
+
+/// APPEND key value.
+pub(crate) fn append(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (key, tail) = (next(&mut args)?, next(&mut args)?);
+    reply.count(overwrite(state, key, None, tail)?);
+    state.notify(Class::String, "append", key);
+    Ok(())
+}
+
+/// GETRANGE key start end: both ends are in it, and count from the end when negative.
+pub(crate) fn getrange(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    /// A range of a large value up to this length is copied into the reply, which saves the front end a fetch.
+    const COPIED_BYTES_MAX: usize = 4 << 10;
+    let key = next(&mut args)?;
+    let (start, end) = (integer(next(&mut args)?)?, integer(next(&mut args)?)?);
+    let value = Value::of(state.look_string(key)?.unwrap_or_default(), state.level);
+    let range = range(value.len(), start, end);
+    match value {
+        Value::Inline(bytes) => reply.bulk(&bytes[range]),
+        Value::Large(reference) => match reference.whole().slice(range.start, range.len()) {
+            window if COPIED_BYTES_MAX < window.len => reply.large(window),
+            window => reply.joined('$', &blob::pieces(&state.table, window).ok_or(CommandError::ValueGone)?),
+        },
+    }
+    Ok(())
+}
+
+fn range(len: usize, start: i64, end: i64) -> Range<usize> {
+    if start < 0 && end < 0 && end < start {
+        return 0..0;
+    }
+    let len = len as i64;
+    let from_start = |place: i64| if place < 0 { place.saturating_add(len).max(0) } else { place };
+    let (start, end) = (from_start(start), from_start(end).min(len - 1));
+    if len == 0 || end < start { 0..0 } else { start as usize..end as usize + 1 }
+}
+
+/// SETRANGE key offset value: what lies between the old end and the offset becomes zero bytes.
+pub(crate) fn setrange(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (key, offset, patch) = (next(&mut args)?, integer(next(&mut args)?)?, next(&mut args)?);
+    let offset = usize::try_from(offset).map_err(|_| CommandError::Offset)?;
+    reply.count(overwrite(state, key, Some(offset), patch)?);
+    if !patch.is_empty() {
+        state.notify(Class::String, "setrange", key);
+    }
+    Ok(())
+}
+
+/// Writes `patch` into a string at `offset`, or else at its end. Returns the new length.
+fn overwrite(
+    state: &mut State,
+    key: &[u8],
+    offset: Option<usize>,
+    patch: &[u8],
+) -> Result<usize, CommandError> {
+    let level = state.level;
+    let (place, found) = state.settle(key);
+    let (stored, deadline) = (found.map(as_string).transpose()?, found.map_or(Stamp::ZERO, |r| r.deadline));
+    let (old, new) = (Value::of(stored.unwrap_or_default(), level), Value::of(patch, level));
+    let len = old.len();
+    if patch.is_empty() && offset.is_some() {
+        return Ok(len);
+    }
+    let start = offset.unwrap_or(len);
+    let end = start.saturating_add(new.len());
+    if level < level::GROUPS && VALUE_BYTES_MAX < end {
+        return Err(CommandError::TooLong);
+    } else if LARGE_VALUE_BYTES_MAX < end {
+        return Err(CommandError::ValueTooLong { len: end as u64, limit: LARGE_VALUE_BYTES_MAX });
+    }
+    if let (Value::Inline(bytes), Value::Inline(_)) = (old, new)
+        && (level < level::GROUPS || end <= BULK_BYTES_MAX && !becomes_reference(bytes, start, patch))
+    {
+        if stored.is_none() {
+            state.table.insert(place, Record::string(place.mark, key, &[], Stamp::ZERO));
+        }
+        state.table.update(place, key, |record| {
+            if let Some((bytes, head)) = record.string_mut() {
+                bytes.resize(bytes.len().max(head + start), 0);
+                let (over, beyond) = patch.split_at(patch.len().min(bytes.len() - head - start));
+                bytes[head + start..][..over.len()].copy_from_slice(over);
+                bytes.extend_from_slice(beyond);
+            }
+        });
+        state.measure(2 * crate::table::work::of_bytes(start.saturating_sub(len)));
+        return Ok(len.max(end));
+    }
+    let stored = stored.unwrap_or_default().to_vec();
+    let (old, mut value) = (Value::of(&stored, level), Builder::default());
+    // A gap takes up to three new chunks, whatever its length. Each reference is visited, and the new ones are counted.
+    let gap = start.saturating_sub(len);
+    let [chunks, added] = [len, gap].map(|bytes| (bytes / CHUNK_BYTES) as u64);
+    let copied = if let Value::Inline(bytes) = old { bytes.len() } else { 0 };
+    state.measure(
+        (copied + gap.min(3 * CHUNK_BYTES)) as u64 / 4
+            + work::VISIT * chunks
+            + crate::table::work::LOOKUP * added,
+    );
+    value.push_range(state, old, 0, start.min(len));
+    value.push_zeros(state, start.saturating_sub(len));
+    value.push_range(state, new, 0, end - start);
+    value.push_range(state, old, end, len);
+    let value = value.finish(state);
+    state.put_string(place, key, &value, deadline);
+    Ok(len.max(end))
+}
+
+/// Whether a string would begin like a reference after `patch` is written at `start`. It is then stored in a chunk.
+fn becomes_reference(old: &[u8], start: usize, patch: &[u8]) -> bool {
+    let mut head = [0; MAGIC_BYTES];
+    if head.len() <= start {
+        return false;
+    }
+    head.iter_mut().zip(old).for_each(|(to, from)| *to = *from);
+    head[start..].iter_mut().zip(patch).for_each(|(to, from)| *to = *from);
+    is_reference(&head)
+}
+
+/// MGET key...: null for what is no string.
+pub(crate) fn mget(state: &State, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    reply.array(args.clone().count());
+    for key in args {
+        reply.value_or_null(state.look_string(key).unwrap_or(None));
+    }
+    Ok(())
+}
+
+/// MSET key value...
+pub(crate) fn mset(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    put_all(state, args);
+    reply.ok();
+    Ok(())
+}
+
+/// MSETNX key value..., SETNX key value: all or nothing.
+pub(crate) fn msetnx(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let free = args.clone().step_by(2).all(|key| state.look(key).is_none());
+    if free {
+        put_all(state, args);
+    }
+    reply.integer(i64::from(free));
+    Ok(())
+}
+
+fn put_all(state: &mut State, mut args: Args<'_>) {
+    while let (Some(key), Some(value)) = (args.next(), args.next()) {
+        let place = state.table.place(key);
+        state.put_string(place, key, value, Stamp::ZERO);
+        state.notify(Class::String, "set", key);
+    }
+}
+
+/// INCR key, DECR key, INCRBY key n, DECRBY key n.
+pub(crate) fn increment(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let key = next(&mut args)?;
+    let by = match op {
+        Op::Incr => 1,
+        Op::Decr => -1,
+        Op::Incrby => integer(next(&mut args)?)?,
+        _ => integer(next(&mut args)?)?.checked_neg().ok_or(CommandError::DecrementOverflow)?,
+    };
+    let (place, found) = state.settle(key);
+    let (value, deadline) = match found {
+        Some(record) => (parse_i64(as_string(record)?).ok_or(CommandError::NotInteger)?, record.deadline),
+        None => (0, Stamp::ZERO),
+    };
+    let sum = value.checked_add(by).ok_or(CommandError::IncrementOverflow)?;
+    state.put_string(place, key, decimal(sum, &mut [0; DIGITS_MAX]), deadline);
+    state.notify(Class::String, "incrby", key);
+    reply.integer(sum);
+    Ok(())
+}
+
+/// INCRBYFLOAT key number.
+pub(crate) fn incrbyfloat(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (key, by) = (next(&mut args)?, next(&mut args)?);
+    let (place, found) = state.settle(key);
+    let (value, deadline) = match found {
+        Some(record) => (Float::parse(as_string(record)?).ok_or(CommandError::NotFloat)?, record.deadline),
+        None => (Float::ZERO, Stamp::ZERO),
+    };
+    let sum = value.sum(Float::parse(by).ok_or(CommandError::NotFloat)?)?;
+    state.put_string(place, key, sum.as_bytes(), deadline);
+    state.notify(Class::String, "incrbyfloat", key);
+    reply.bulk(sum.as_bytes());
+    Ok(())
+}

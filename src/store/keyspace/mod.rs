@@ -1,0 +1,331 @@
+//! The Redis keyspace as a state machine: [`Keyspace`] executes commands, and saves, restores and hashes its records and watches.
+
+pub(crate) mod hooks;
+pub mod transfer;
+
+use super::error::CommandError;
+use super::routing::Routing;
+use super::table::Table;
+use crate::commands::channels::Events;
+use crate::commands::execute::{execute, refuse};
+use crate::commands::scripts::Share;
+use crate::commands::search;
+use crate::commands::state::State;
+use crate::commands::system::catalog::{self, Authority, Internal};
+use crate::commands::system::{acl, audit};
+use crate::commands::types::blob::collect;
+use crate::commands::types::{crdt, model};
+use crate::error::Damage;
+use crate::options::Options;
+use crate::snapshot::digest::{head_digest, state_digest};
+use crate::snapshot::load::Loader;
+use crate::table::collection::pages;
+use crate::table::extents::Extent;
+use crate::table::format::{self, Header};
+use crate::table::prefetch::Commands;
+use crate::table::saving::Saving;
+use bytes::Bytes;
+use quorate_core::base::bounds::Bounds;
+use quorate_core::base::{Digest, Origin, Prng, Stamp, level};
+use quorate_core::catalog::{Catalog, Class};
+use quorate_core::machine::sessions::SectionLengths;
+use quorate_core::machine::{Context, Digestible, Replies, Sessions, StateMachine};
+use quorate_core::wire::hop::SnapshotId;
+use quorate_resp::Op;
+use quorate_resp::batch::Command;
+use std::sync::Arc;
+
+/// Expired keys that an entry frees, in addition to as many as its commands can create. The rest stay invisible until later entries.
+const PURGED_PER_ENTRY: usize = 64;
+/// An entry without commands has time for more.
+const PURGED_PER_EMPTY: usize = 4096;
+/// Creating a key that expires takes at least this many bytes of commands.
+const EXPIRING_BYTES_MIN: usize = 24;
+
+/// The keys of one group, with their values, deadlines and watches.
+pub struct Keyspace {
+    options: Options,
+    pub(super) state: State,
+    authority: Option<Authority>,
+    /// The digest of the sessions, watches and routing, for the digest in progress.
+    head_digest: Digest,
+}
+
+impl Keyspace {
+    /// An empty keyspace.
+    pub fn new(options: Options) -> Keyspace {
+        let state = State {
+            group: options.group,
+            table: Table::new(options.key, options.bucket_bits),
+            routing: Routing::default(),
+            share: None,
+            sandbox: None,
+            now: Stamp::ZERO,
+            prng: Prng::from_seed(0),
+            write_prng: Prng::from_seed(0),
+            memory_max: 0,
+            level: level::NEWEST,
+            origin: Origin::default(),
+            work: 0,
+            measured: Default::default(),
+            named_reply_bytes: 0,
+            staged: None,
+            upload: None,
+            events: Default::default(),
+            crdt: None,
+            models: Default::default(),
+            search: Default::default(),
+            access: Default::default(),
+        };
+        Keyspace { options, state, authority: None, head_digest: Digest::default() }
+    }
+    /// See [`Store::of_class`](super::Store::of_class).
+    pub(crate) fn join_class(&mut self, genesis: &Catalog, class: &Class) {
+        assert_eq!(genesis.version, 0, "replicas start at different later versions");
+        self.state.share = Share::of(class, self.options.group);
+        let is_byzantine = class.protocol.capabilities().is_byzantine();
+        self.state.search.is_compared = is_byzantine;
+        self.authority = Some(Authority { cluster: genesis.cluster, is_byzantine, operator: class.operator });
+        if class.protocol.capabilities().is_eventual() {
+            self.state.crdt = Some(crdt::Replica::load(&self.state));
+        } else if let Some(class) = genesis.class_of(self.options.group) {
+            self.state.routing = Routing::of(genesis, class);
+        }
+    }
+    /// Takes the fault model of a class whose protocol may differ from that of the class which the group has joined.
+    pub fn follow_protocol(&mut self, class: &Class) {
+        let is_byzantine = class.protocol.capabilities().is_byzantine();
+        self.state.search.is_compared = is_byzantine;
+        self.authority =
+            self.authority.map(|old| Authority { is_byzantine, operator: class.operator, ..old });
+    }
+    /// The newest committed catalog. Only group 1 holds one, from version 1 on. Compare its `version` to notice a change.
+    #[inline]
+    pub fn catalog(&self) -> Option<&Arc<Catalog>> {
+        self.state.routing.catalog()
+    }
+    /// The number of keys, including expired ones that are not yet purged.
+    pub fn keys(&self) -> usize {
+        self.state.keys()
+    }
+    /// The number of keys that expire. Keys with the same deadline and the same hash count once.
+    pub fn expiring(&self) -> usize {
+        let table = &self.state.table;
+        table.deadlines().len().saturating_sub(table.hidden().len() + table.blobs().expiring())
+    }
+    /// The sizes of the largest key, string and record, which bound the length of replies.
+    pub fn extent(&self) -> Extent {
+        self.state.table.extent()
+    }
+    /// Publishes the size bounds of each bucket in `to` from now on (`Options::bounds`).
+    pub fn publish_bounds(&mut self, to: Bounds) {
+        self.state.table.extents().publish(to);
+    }
+    /// The messages and changes of keys that the host has yet to pass to its front ends.
+    #[inline]
+    pub fn events(&mut self) -> &mut Events {
+        &mut self.state.events
+    }
+    /// Panics when an invariant does not hold.
+    pub(crate) fn check(&self) {
+        self.state.table.check();
+    }
+
+    /// The next command that the feature level allows. At level 1 any other ends the batch, as it does on replicas of release 0.1.0.
+    /// Above, it gets an error and the batch continues.
+    #[inline]
+    fn next_command<'a>(
+        &self,
+        commands: &mut Commands<'a>,
+        mut replies: Option<&mut Replies>,
+    ) -> Option<Command<'a>> {
+        loop {
+            let (frame, level) = (commands.next(&self.state.table)?, self.state.level);
+            let command = frame.command_at(level);
+            if command.is_some() || level == level::FIRST {
+                return command;
+            }
+            if let Some(replies) = &mut replies {
+                refuse(replies, &CommandError::UnknownOpcode { opcode: frame.opcode, level });
+            }
+        }
+    }
+}
+
+impl StateMachine for Keyspace {
+    type Restore = Loader;
+    type Error = Damage;
+
+    fn apply(&mut self, batch: &[u8], context: &Context, mut replies: Option<&mut Replies>) {
+        // Replicas compare their replies, so random choices must be a function of the log too.
+        self.state.prng = Prng::from_seed(context.slot.0);
+        self.state.write_prng = Prng::from_seed(!context.slot.0);
+        self.state.memory_max = context.size_bytes_max;
+        self.state.level = context.level;
+        self.state.origin = context.origin;
+        (self.state.work, self.state.named_reply_bytes) = (0, 0);
+        if self.state.crdt.is_some()
+            && crdt::apply_internal(&mut self.state, batch, true, replies.as_deref_mut())
+        {
+            return;
+        }
+        if let Some(frame) = catalog::only_in(batch, context.level) {
+            let in_force =
+                |first: Authority| Authority { operator: context.operator.or(first.operator), ..first };
+            let (group, authority) = (self.options.group, self.authority.map(in_force));
+            return Internal { frame, group, authority, may_write: true }.execute(&mut self.state, replies);
+        }
+        if let Some(frame) = audit::commands::only_in(batch, context.level) {
+            return audit::commands::execute(&mut self.state, frame, true, replies);
+        }
+        search::begin_entry(&mut self.state, batch);
+        let mut commands = Commands::of(batch, &self.state.table, replies.is_some());
+        let mut has_deferred = false;
+        while let Some(command) = self.next_command(&mut commands, replies.as_deref_mut()) {
+            if command.op == Op::Scope {
+                let next = self.next_command(&mut commands, replies.as_deref_mut());
+                acl::scope::run(&mut self.state, (&command, next), Some(batch), replies.as_deref_mut());
+            } else if replies.is_some() || !command.op.is_read() {
+                if command.op == Op::Deferred && !std::mem::replace(&mut has_deferred, true) {
+                    acl::scope::track_quotas(&mut self.state, batch);
+                }
+                execute(&mut self.state, &command, replies.as_deref_mut());
+            }
+            collect::after_command(&mut self.state);
+        }
+        crdt::end_entry(&mut self.state);
+        pages::step(&mut self.state.table);
+        collect::step(&mut self.state);
+    }
+    fn query(&mut self, batch: &[u8], level: u64, replies: &mut Replies) {
+        self.state.level = level;
+        if self.state.crdt.is_some() && crdt::apply_internal(&mut self.state, batch, false, Some(replies)) {
+            return;
+        }
+        if let Some(frame) = catalog::only_in(batch, level) {
+            let command =
+                Internal { frame, group: self.options.group, authority: self.authority, may_write: false };
+            return command.execute(&mut self.state, Some(replies));
+        }
+        if let Some(frame) = audit::commands::only_in(batch, level) {
+            return audit::commands::execute(&mut self.state, frame, false, Some(replies));
+        }
+        self.state.search.begin_read();
+        let mut reads = Commands::of(batch, &self.state.table, true);
+        while let Some(command) = self.next_command(&mut reads, Some(replies)) {
+            if command.op == Op::Scope {
+                let next = self.next_command(&mut reads, Some(replies));
+                acl::scope::run(&mut self.state, (&command, next), None, Some(replies));
+            } else if command.op.is_read() {
+                execute(&mut self.state, &command, Some(replies));
+            } else {
+                refuse(replies, &CommandError::WriteAmongReads(command.op.name()));
+            }
+        }
+    }
+    fn advance(&mut self, now: Stamp, entry_bytes: usize) {
+        self.state.now = now;
+        let count = match entry_bytes {
+            0 => PURGED_PER_EMPTY,
+            bytes => PURGED_PER_ENTRY + bytes / EXPIRING_BYTES_MIN,
+        };
+        self.state.purge(count);
+        if self.state.search.is_charged {
+            self.state.search.charge_changes(&mut self.state.table);
+        }
+        pages::step(&mut self.state.table);
+        collect::step(&mut self.state);
+        self.state.table.watches_mut().expire(now);
+    }
+    fn next_deadline(&self) -> Option<Stamp> {
+        if self.state.table.blobs().first_unused().is_some() || self.state.table.pages().has_orphans() {
+            return Some(self.state.now);
+        }
+        let table = &self.state.table;
+        // The host reads this once per entry, possibly before the entry's work has set the next timer. So a timer that is already due
+        // asks for one more entry.
+        let timer = table.timers().first().map(|(due, _)| due);
+        table.deadlines().first().map(|(deadline, _)| deadline).into_iter().chain(timer).min()
+    }
+    #[inline]
+    fn has_work(&self) -> bool {
+        self.state.search.has_work() || model::has_work(&self.state) || crdt::has_work(&self.state)
+    }
+    fn work_step(&mut self) {
+        if self.state.search.has_work() {
+            search::work_step(&mut self.state);
+        } else if crdt::has_work(&self.state) {
+            crdt::work_step(&mut self.state);
+        } else {
+            model::work_step(&mut self.state);
+        }
+    }
+    fn size_bytes(&self) -> u64 {
+        self.state.table.used_memory()
+    }
+    fn reclaim(&mut self, budget: usize) -> usize {
+        self.state.table.drop_step(budget)
+    }
+
+    fn begin_snapshot(&mut self, id: SnapshotId, sessions: &Sessions) {
+        let table = &self.state.table;
+        let SectionLengths { lanes, replies, members } = sessions.section_lengths();
+        let header = Header { id, bits: table.bits(), key_check: table.key_check(), lanes, replies, members };
+        let head = format::head(&header, sessions, table.watches(), &self.state.routing);
+        let saving = Saving::new(&head, table.bits(), table.len(), table.memory());
+        self.state.table.begin_saving(saving);
+    }
+    fn snapshot_step(&mut self, budget: usize) -> bool {
+        self.state.table.save_step(budget)
+    }
+    fn snapshot_chunk(&mut self) -> Option<Bytes> {
+        self.state.table.saving()?.next_chunk()
+    }
+    fn snapshot_ready_bytes(&self) -> usize {
+        self.state.table.saving_ready_bytes()
+    }
+    fn snapshot_remaining(&self) -> u64 {
+        self.state.table.saving_lacking()
+    }
+    fn end_snapshot(&mut self) {
+        self.state.table.abandon_saving();
+    }
+
+    fn begin_restore(&self, id: SnapshotId) -> Loader {
+        Loader::new(id, self.options.key, self.options.bucket_bits)
+    }
+    fn restore_chunk(loader: &mut Loader, chunk: &[u8]) -> Result<(), Damage> {
+        loader.feed(chunk)
+    }
+    fn finish_restore(&self, loader: &mut Loader) -> Result<Sessions, Damage> {
+        loader.finish()
+    }
+    fn install(&mut self, mut loader: Loader) {
+        self.state.now = loader.id().stamp;
+        self.state.models.restart();
+        self.state.routing = loader.take_routing();
+        let mut old = std::mem::replace(&mut self.state.table, loader.into_table());
+        self.state.table.extents().succeed(old.extents());
+        self.state.table.inherit(old);
+        crdt::reload(&mut self.state);
+        search::reload(&mut self.state);
+        acl::publish(&self.state);
+    }
+    fn discard(&mut self, loader: Loader) {
+        self.state.table.inherit(loader.into_table());
+    }
+}
+
+impl Digestible for Keyspace {
+    fn begin_digest(&mut self, sessions: Digest) {
+        self.head_digest = head_digest(sessions, self.state.table.watches(), &self.state.routing);
+        self.state.table.begin_digest();
+    }
+    fn digest_step(&mut self, budget: usize) -> Option<Digest> {
+        let records = self.state.table.digest_step(budget)?;
+        Some(state_digest(self.head_digest, records))
+    }
+    fn digest_remaining(&self) -> usize {
+        self.state.table.digest_lacking()
+    }
+}

@@ -1,0 +1,55 @@
+//! State transfer for the keyspace: its ranges are the buckets, and its manifest is an [`Outline`].
+
+use super::Keyspace;
+use crate::error::Damage;
+use crate::snapshot::ranges::{Assembly, BUCKET_BYTES, Index, Outline};
+use crate::table::watches;
+use crate::{Options, routing};
+use quorate_core::base::Digest;
+use quorate_core::machine::Ranged;
+use quorate_core::machine::sessions::SECTIONS_BYTES_MAX;
+use quorate_core::machine::transfer::Transfer;
+pub use quorate_core::machine::transfer::{Next, Then, Took};
+use quorate_core::wire::hop::SnapshotId;
+
+/// The transfer of a certified keyspace from other replicas.
+pub type Gathering = Transfer<Keyspace>;
+
+impl Ranged for Keyspace {
+    type Layout = Options;
+    type Index = Index;
+    type Assembly = Assembly;
+
+    fn manifest_bytes_max(options: &Options) -> u64 {
+        let head = SECTIONS_BYTES_MAX + watches::ENCODED_BYTES_MAX + routing::ENCODED_BYTES_MAX + 1024;
+        (1u64 << options.bucket_bits) * BUCKET_BYTES as u64 + head as u64
+    }
+    fn begin_assembly(
+        manifest: &[u8],
+        id: &SnapshotId,
+        options: &Options,
+        digest: Digest,
+    ) -> Result<(Assembly, Vec<u8>), Damage> {
+        let outline = Outline::decode(manifest)?;
+        outline.check(id, options, digest)?;
+        Assembly::begin(outline)
+    }
+    fn ranges(assembly: &Assembly) -> Vec<u32> {
+        assembly.outline().numbers().collect()
+    }
+    fn range_bytes(assembly: &Assembly, range: u32) -> usize {
+        assembly.outline().bytes_of(range)
+    }
+    fn has_range(assembly: &Assembly, local: &Index, range: u32) -> bool {
+        local.outline().bucket(range) == assembly.outline().bucket(range)
+    }
+    fn add_range(assembly: &mut Assembly, range: u32, bytes: &[u8]) -> bool {
+        assembly.fits(range, bytes) && assembly.bucket(bytes).is_ok()
+    }
+    fn finish_assembly(assembly: Assembly) -> Result<Vec<u8>, Damage> {
+        assembly.finish()
+    }
+    fn missing_manifest() -> Damage {
+        Damage::Truncated { at: 0 }
+    }
+}

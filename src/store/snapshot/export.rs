@@ -1,0 +1,86 @@
+//! Exports a keyspace for a backup: a plain full snapshot that is written in steps, independently of the regular snapshots.
+
+use crate::routing::Routing;
+use crate::table::Table;
+use crate::table::format::{self, Header};
+use crate::table::saving::Saving;
+use bytes::Bytes;
+use quorate_core::machine::Sessions;
+use quorate_core::wire::hop::SnapshotId;
+
+/// The result of one step of an export.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ExportStep {
+    /// The next bytes of the snapshot.
+    Chunk(Bytes),
+    /// The step made progress, but no chunk is ready.
+    Pending,
+    /// All chunks were taken.
+    Done,
+    /// No export is in progress: it has ended, or a restored snapshot has replaced the state.
+    Abandoned,
+}
+
+pub(crate) fn begin(table: &mut Table, id: SnapshotId, sessions: &Sessions, routing: &Routing) {
+    let lengths = sessions.section_lengths();
+    let (lanes, replies, members) = (lengths.lanes, lengths.replies, lengths.members);
+    let header = Header { id, bits: table.bits(), key_check: table.key_check(), lanes, replies, members };
+    let head = format::head(&header, sessions, table.watches(), routing);
+    table.replace_export(Some(Saving::new(&head, table.bits(), table.len(), table.memory())));
+}
+
+pub(crate) fn step(table: &mut Table, budget: usize) -> ExportStep {
+    let Some((export, buckets)) = table.export() else { return ExportStep::Abandoned };
+    let is_complete = export.ready_bytes() == 0 && export.step(buckets, budget);
+    match export.next_chunk() {
+        Some(chunk) => ExportStep::Chunk(chunk),
+        None if is_complete => ExportStep::Done,
+        None => ExportStep::Pending,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::Keyspace;
+    use crate::snapshot::ranges::Indexing;
+    use crate::{HashKey, Options, Store};
+    use quorate_core::base::{Body, GROUP_ONE};
+    use quorate_core::machine::Applier;
+    use quorate_core::wire::{Entry, EntryKind};
+    use quorate_resp::{Op, batch};
+    use std::borrow::BorrowMut;
+
+    fn apply(store: &mut Store, op: Op, args: &[&[u8]]) {
+        let (mut body, slot) = (Vec::new(), store.applied().next());
+        batch::write(&mut body, op, 0, args.iter().copied());
+        let (kind, body) = (EntryKind::Batch, Body::new(body.into()));
+        store.apply(&Entry { slot, kind, sequence: slot.0, body, ..Entry::default() }, None);
+    }
+
+    fn keyspace(store: &mut Store) -> &mut Keyspace {
+        BorrowMut::<Applier<Keyspace>>::borrow_mut(store).machine_mut()
+    }
+
+    #[test]
+    fn an_export_holds_its_first_state_despite_writes_a_flush_and_a_regular_snapshot() {
+        let mut store = Store::new(Options { group: GROUP_ONE, key: HashKey([3; 16]), bucket_bits: 6 });
+        (0..200u8).for_each(|key| apply(&mut store, Op::Set, &[&[key], &[key; 2000]]));
+        let (digest, sessions, id) = (store.digest(), store.sessions().clone(), store.begin_snapshot());
+        keyspace(&mut store).begin_export(id, &sessions);
+        let mut indexing = Indexing::begin();
+        for turn in 0..=u8::MAX {
+            apply(&mut store, Op::Set, &[&[turn], b"changed"]);
+            if turn == 10 {
+                apply(&mut store, Op::Flushall, &[]);
+                store.end_snapshot();
+            }
+            store.drop_step(usize::MAX);
+            if let ExportStep::Chunk(chunk) = keyspace(&mut store).export_step(1) {
+                indexing.feed(&chunk).unwrap();
+            }
+        }
+        assert_eq!(keyspace(&mut store).export_step(1), ExportStep::Done);
+        assert_eq!(indexing.finish().unwrap().outline().digest(), digest);
+    }
+}

@@ -1,0 +1,155 @@
+//! Converts a snapshot for a new cluster. [`Import`] reads it, and [`Imported`] writes the new one.
+//!
+//! A key's bucket depends on the cluster's id, so every record is placed anew. Sessions, cached replies, the membership, level votes,
+//! watches, fences and the catalog belong to the old cluster and are left out. Hidden records are keys, and stay.
+
+use super::digest::{head_digest, state_digest};
+use super::export::{self, ExportStep};
+use super::inspect::Counter;
+use super::load::{Parser, Sink};
+use crate::Options;
+use crate::error::Damage;
+use crate::routing::Routing;
+use crate::table::fields::Fields;
+use crate::table::format::Header;
+use crate::table::hidden::is_hidden;
+use crate::table::record::{Kind, Record};
+use crate::table::{Place, Table};
+use bytes::Bytes;
+use quorate_core::base::{Digest, GroupId, Slot, Stamp, Term};
+use quorate_core::catalog::Router;
+use quorate_core::machine::Sessions;
+use quorate_core::wire::hop::SnapshotId;
+
+const STEP_BYTES: usize = 1 << 20;
+
+/// A snapshot of another cluster that is being read.
+pub struct Import<'a> {
+    parser: Parser,
+    builder: Builder<'a>,
+}
+
+/// The state of one group of the new cluster.
+pub struct Imported {
+    group: GroupId,
+    table: Table,
+    routing: Routing,
+    stamp: Stamp,
+}
+
+struct Builder<'a> {
+    router: &'a Router,
+    state: Imported,
+    /// Counts the skipped records too, as the snapshot's trailer does.
+    counter: Counter,
+    /// The hash whose fields are being read, unless it is skipped.
+    hash: Option<super::load::PartialRecord>,
+}
+
+impl<'a> Import<'a> {
+    /// Begins the state of a store with these `options`, in the cluster whose first catalog `router` indexes.
+    ///
+    /// Keys that belong to another group are skipped. A group can hold such keys if a class was created or dropped between the moments
+    /// at which the two groups were saved.
+    pub fn new(options: Options, router: &'a Router) -> Import<'a> {
+        let (group, catalog) = (options.group, router.catalog());
+        let state = Imported {
+            group,
+            table: Table::new(options.key, options.bucket_bits),
+            routing: Routing::of(catalog, catalog.class_of(group).expect("the group is in the catalog")),
+            stamp: Stamp::ZERO,
+        };
+        Import {
+            parser: Parser::new(),
+            builder: Builder { router, state, counter: Counter::default(), hash: None },
+        }
+    }
+    /// Reads the next bytes, in chunks of any size.
+    pub fn feed(&mut self, chunk: &[u8]) -> Result<(), Damage> {
+        self.parser.feed(chunk, &mut self.builder)
+    }
+    /// Checks that the snapshot is complete.
+    pub fn finish(self) -> Result<Imported, Damage> {
+        self.parser.finish().map(|()| self.builder.state)
+    }
+}
+
+impl Imported {
+    /// The number of keys, including expired ones that are not yet purged.
+    pub fn keys(&self) -> usize {
+        self.table.keys()
+    }
+    /// Whether a group that starts without a snapshot has the same data.
+    pub fn is_empty(&self) -> bool {
+        self.table.len() == 0
+    }
+    /// The digest that a store has after it has loaded the snapshot.
+    pub fn digest(&mut self) -> Digest {
+        self.table.begin_digest();
+        let records = self.table.digest_step(usize::MAX).expect("the budget is unlimited");
+        let head = head_digest(Sessions::default().digest(self.stamp), self.table.watches(), &self.routing);
+        state_digest(head, records)
+    }
+    /// The state as a snapshot at `slot`, in chunks. It keeps the log's time, so expired keys stay expired.
+    pub fn snapshot(&mut self, slot: Slot, term: Term) -> (SnapshotId, impl Iterator<Item = Bytes>) {
+        let id = SnapshotId { group: self.group, slot, term, stamp: self.stamp };
+        export::begin(&mut self.table, id, &Sessions::default(), &self.routing);
+        let next = || loop {
+            match export::step(&mut self.table, STEP_BYTES) {
+                ExportStep::Chunk(chunk) => return Some(chunk),
+                ExportStep::Pending => {}
+                ExportStep::Done | ExportStep::Abandoned => return None,
+            }
+        };
+        (id, std::iter::from_fn(next))
+    }
+}
+
+impl Builder<'_> {
+    /// Where the key goes, or `None` if it is skipped.
+    fn place(&self, key: &[u8]) -> Result<Option<Place>, Damage> {
+        let place = self.state.table.place(key);
+        if self.state.table.find(place, key).is_some() {
+            return Err(Damage::Malformed { at: 0, what: "a key is stored in two buckets" });
+        }
+        Ok((is_hidden(key) || self.router.group_of(key) == self.state.group).then_some(place))
+    }
+}
+
+impl Sink for Builder<'_> {
+    fn header(&mut self, header: &Header, sessions: Sessions) -> Result<(), Damage> {
+        self.state.stamp = header.id.stamp;
+        self.counter.header(header, sessions)
+    }
+    fn bucket(&mut self, _number: u32) {}
+    fn string(&mut self, key: &[u8], value: &[u8], deadline: Stamp) -> Result<(), Damage> {
+        if let Some(place) = self.place(key)? {
+            self.state.table.insert(place, Record::string(place.mark, key, value, deadline));
+        }
+        self.counter.string(key, value, deadline)
+    }
+    fn hash(&mut self, key: &[u8], kind: Kind, deadline: Stamp) -> Result<(), Damage> {
+        self.hash = self.place(key)?.map(|place| (place, key.into(), kind, deadline, Fields::default()));
+        self.counter.hash(key, kind, deadline)
+    }
+    /// The pages of a skipped collection stay as orphans, which the first entries free.
+    fn record(&mut self, record: Record) -> Result<(), Damage> {
+        self.counter.count(&record);
+        if let Some(place) = self.place(record.key())? {
+            self.state.table.insert(place, record.placed(place.mark));
+        }
+        Ok(())
+    }
+    fn field(&mut self, name: &[u8], value: &[u8], last: bool) -> bool {
+        if let Some((.., fields)) = &mut self.hash {
+            fields.set(self.state.table.field_mark(name), name, value);
+        }
+        if let Some((place, key, kind, deadline, fields)) = self.hash.take_if(|_| last) {
+            self.state.table.insert(place, Record::with_fields(kind, place.mark, &key, fields, deadline));
+        }
+        self.counter.field(name, value, last)
+    }
+    fn totals(&self) -> (u64, u64) {
+        self.counter.totals()
+    }
+}

@@ -1,0 +1,93 @@
+//! Cuts a snapshot's bytes into the pieces that an incremental snapshot compares: the head, bucket headers, records and hash fields.
+//!
+//! A [`Splitter`] verifies nothing. Bytes that it does not understand come out as they are, so the pieces always add up to the input.
+
+use crate::table::format::{self, BUCKET, HEADER_BYTES, LENGTH_MAX, STRING};
+use crate::table::record::Kind;
+
+/// The bytes of a bucket's header: its tag, its number and its count of records.
+const BUCKET_HEADER_BYTES: usize = 9;
+/// The bytes of a record before its key: its type, its deadline and the key's length.
+const RECORD_HEADER_BYTES: usize = 13;
+
+#[derive(Clone, Copy, Default)]
+enum Expect {
+    #[default]
+    Head,
+    Section,
+    Record {
+        bucket: u32,
+        records: u32,
+    },
+    Field {
+        bucket: u32,
+        records: u32,
+        fields: u32,
+    },
+    /// The trailer, or another format.
+    Opaque,
+}
+
+/// Splits a snapshot that arrives in chunks of any size.
+#[derive(Default)]
+pub struct Splitter {
+    expect: Expect,
+    /// The start of an incomplete piece.
+    buffer: Vec<u8>,
+}
+
+impl Splitter {
+    /// Calls `piece` with each piece that is now complete, and the number of its bucket if it belongs to one.
+    pub fn feed(&mut self, chunk: &[u8], mut piece: impl FnMut(Option<u32>, &[u8])) {
+        self.buffer.extend_from_slice(chunk);
+        let mut rest = &self.buffer[..];
+        while !rest.is_empty()
+            && let Some((length, bucket, next)) = measure(self.expect, rest)
+            && let Some((bytes, after)) = rest.split_at_checked(length)
+        {
+            piece(bucket, bytes);
+            (rest, self.expect) = (after, next);
+        }
+        let used = self.buffer.len() - rest.len();
+        self.buffer.drain(..used);
+    }
+
+    /// Returns the bytes that form no whole piece. A valid snapshot has none.
+    pub fn finish(self) -> Vec<u8> {
+        self.buffer
+    }
+}
+
+/// The length and bucket of the piece that `bytes` begin with, and what follows it. `None` if that takes more bytes.
+fn measure(expect: Expect, bytes: &[u8]) -> Option<(usize, Option<u32>, Expect)> {
+    let number = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
+    let opaque = Some((bytes.len(), None, Expect::Opaque));
+    let (length, bucket, records, fields) = match expect {
+        Expect::Head if bytes.len() < HEADER_BYTES => return None,
+        Expect::Head if format::id_of(bytes).is_ok() => {
+            return Some((format::head_bytes(bytes)?, None, Expect::Section));
+        }
+        Expect::Section if bytes[0] == BUCKET => (BUCKET_HEADER_BYTES, number(1)?, number(5)?, 0),
+        Expect::Record { bucket, records } => {
+            let key_end = RECORD_HEADER_BYTES + number(RECORD_HEADER_BYTES - 4)? as usize;
+            match bytes[0] {
+                _ if 2 * LENGTH_MAX < key_end => return opaque,
+                kind if kind == STRING || format::is_encoded(kind) => {
+                    (key_end + 4 + number(key_end)? as usize, bucket, records - 1, 0)
+                }
+                kind if Kind::from_u8(kind).is_some() => (key_end + 4, bucket, records - 1, number(key_end)?),
+                _ => return opaque,
+            }
+        }
+        Expect::Field { bucket, records, fields } => {
+            (8 + number(0)? as usize + number(4)? as usize, bucket, records, fields - 1)
+        }
+        Expect::Head | Expect::Section | Expect::Opaque => return opaque,
+    };
+    let next = match (records, fields) {
+        (0, 0) => Expect::Section,
+        (_, 0) => Expect::Record { bucket, records },
+        _ => Expect::Field { bucket, records, fields },
+    };
+    Some((length, Some(bucket), next))
+}

@@ -1,0 +1,71 @@
+//! [`Changes`]: the keys that have changed since the indexes last read them. The table reports every change here.
+
+use super::collection::Type;
+use super::hidden::is_hidden;
+use super::record::{Kind, Record, View};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What has changed in a record. The greater includes the lesser.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Change {
+    Deadline,
+    #[default]
+    Value,
+}
+
+#[derive(Default)]
+pub(crate) struct Changes {
+    /// The prefixes of all indexes. Invariant: sorted, and none begins with another.
+    prefixes: Vec<Vec<u8>>,
+    pub(crate) keys: BTreeMap<Box<[u8]>, Change>,
+    /// The keys whose values have changed since the accounts last read them.
+    pub(crate) uncharged: BTreeSet<Box<[u8]>>,
+    /// What `note` reports.
+    pub kind: Change,
+}
+
+impl Changes {
+    /// The record was added, or is about to be changed or removed.
+    #[inline]
+    pub fn note(&mut self, record: &Record) {
+        if !self.prefixes.is_empty() {
+            self.note_if_covered(record);
+        }
+    }
+
+    #[inline(never)]
+    fn note_if_covered(&mut self, record: &Record) {
+        let key = record.key();
+        let is_document = match record.view() {
+            View::Collection(collection) => collection.kind() == Type::Hash,
+            view => matches!(view, View::Hash(_) | View::Object(Kind::Json, _)),
+        };
+        if !is_document || is_hidden(key) {
+            return;
+        }
+        let after = self.prefixes.partition_point(|prefix| &prefix[..] <= key);
+        if !self.prefixes[..after].last().is_some_and(|prefix| key.starts_with(prefix)) {
+            return;
+        }
+        if self.keys.get(key) < Some(&self.kind) {
+            self.keys.insert(key.into(), self.kind);
+        }
+        if self.kind == Change::Value && !self.uncharged.contains(key) {
+            self.uncharged.insert(key.into());
+        }
+    }
+
+    pub(crate) fn follow(&mut self, prefixes: Vec<Vec<u8>>) {
+        if prefixes.is_empty() {
+            *self = Changes::default();
+        }
+        self.prefixes = shortest(prefixes);
+    }
+}
+
+/// Sorts prefixes, and removes those that begin with another.
+pub(crate) fn shortest(mut prefixes: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+    prefixes.sort_unstable();
+    prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
+    prefixes
+}

@@ -1,0 +1,289 @@
+//! [`Index`]: counts the references to each chunk. It is a function of the records, and is not stored.
+
+use super::packed::Packed;
+use super::{CHUNK, HOLD, PREFIX, UPLOAD, reference_in};
+use crate::table::fields::Fields;
+use crate::table::record::{Kind, Record, View};
+use quorate_core::base::Stamp;
+use quorate_resp::blob::Reference;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Who refers to a chunk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum User {
+    Key,
+    Upload,
+    Hold,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+struct Usage {
+    /// The weight of the chunk's record; 0 if there is none.
+    weight: u64,
+    /// The bytes that were taken out of the record for the rest of the entry (`packed`).
+    packed: u64,
+    /// References by keys and uploads.
+    owners: i64,
+    holds: i64,
+}
+
+/// The chunks, uploads and holds of a table.
+#[derive(PartialEq, Eq, Debug, Default)]
+pub(crate) struct Index {
+    /// Whether the counter exists. Below feature level 3 it cannot, and records that look like chunks are then a client's.
+    is_active: bool,
+    /// Invariant: no entry is all zeros.
+    chunks: BTreeMap<u64, Usage>,
+    /// The chunks without any reference, and their weight.
+    unused: BTreeSet<u64>,
+    unused_bytes: u64,
+    /// The weight of the chunks that only holds refer to.
+    held_bytes: u64,
+    /// The packed bytes of those chunks.
+    held_packed_bytes: u64,
+    /// The bytes that uploads refer to.
+    staged_bytes: u64,
+    /// The keys of the holds, by deadline.
+    holds: BTreeSet<(Stamp, Box<[u8]>)>,
+    /// The number of records under `PREFIX`, and of those that expire.
+    records: usize,
+    expiring: usize,
+    recent: Recent,
+}
+
+/// What has happened since the last collection. Every entry ends with one, so no snapshot needs this.
+#[derive(PartialEq, Eq, Debug, Default)]
+pub(crate) struct Recent {
+    /// The chunks that a key has stopped referring to.
+    pub released: Vec<u64>,
+    /// The number of new chunks.
+    pub created: usize,
+    /// The calls of `put_chunk` since the last collection or packing.
+    pub unchecked: usize,
+    /// The chunks that `put_chunk` has added, unless they are packed.
+    pub fresh: BTreeSet<u64>,
+    /// Earlier contents of `released`.
+    pub released_before: BTreeSet<u64>,
+    pub packed: Packed,
+}
+
+/// What [`Index::before_change`] remembers of a record.
+#[derive(Default)]
+pub(crate) struct Before(Vec<u8>);
+
+impl Index {
+    pub fn records(&self) -> usize {
+        self.records
+    }
+    pub fn expiring(&self) -> usize {
+        self.expiring
+    }
+    pub fn staged_bytes(&self) -> u64 {
+        self.staged_bytes
+    }
+    pub fn held_bytes(&self) -> u64 {
+        self.held_bytes + self.held_packed_bytes
+    }
+    /// The weight of the chunks that are no longer part of any value.
+    #[inline]
+    pub fn retired_bytes(&self) -> u64 {
+        if self.is_active { self.held_bytes + self.unused_bytes } else { 0 }
+    }
+    pub fn first_unused(&self) -> Option<u64> {
+        self.unused.first().copied().filter(|_| self.is_active)
+    }
+    /// The key of the hold that expires first.
+    pub fn first_hold(&self) -> Option<&[u8]> {
+        self.holds.first().map(|(_, key)| &**key)
+    }
+    /// Whether the chunk exists and neither a key nor an upload refers to it.
+    pub fn is_retired(&self, chunk: u64) -> bool {
+        self.chunks.get(&chunk).is_some_and(|usage| usage.owners == 0 && 0 < usage.weight)
+    }
+    /// Whether keys and uploads refer to the chunk more than once.
+    pub fn is_shared(&self, chunk: u64) -> bool {
+        self.chunks.get(&chunk).is_some_and(|usage| 1 < usage.owners)
+    }
+    #[inline]
+    pub fn is_active(&self) -> bool {
+        self.is_active
+    }
+    /// The last `count` chunks that were released have no readers, so they need no hold.
+    pub fn forget_released(&mut self, count: usize) {
+        self.recent.released.truncate(self.recent.released.len().saturating_sub(count));
+    }
+    pub fn is_unused(&self, chunk: u64) -> bool {
+        self.unused.contains(&chunk)
+    }
+    /// It lasts until the chunk's record changes.
+    pub fn set_packed_bytes(&mut self, chunk: u64, bytes: u64) {
+        self.change(chunk, |usage| usage.packed = bytes);
+    }
+    #[inline]
+    pub fn recent_mut(&mut self) -> &mut Recent {
+        &mut self.recent
+    }
+    pub fn take_recent(&mut self) -> Recent {
+        std::mem::take(&mut self.recent)
+    }
+
+    /// The table has gained this record.
+    #[inline]
+    pub fn add(&mut self, record: &Record) {
+        self.count_record(record, 1);
+    }
+    /// The table has lost this record.
+    #[inline]
+    pub fn remove(&mut self, record: &Record) {
+        self.count_record(record, -1);
+    }
+    /// A string has replaced the value of this record.
+    pub fn remove_values(&mut self, record: &Record) {
+        self.count_references(record, -1);
+    }
+    /// A key has gained (1) or lost (-1) values with these references.
+    #[inline]
+    pub fn count_values<'r>(&mut self, references: impl Iterator<Item = Reference<'r>>, change: i64) {
+        references.for_each(|reference| self.count(User::Key, reference, change));
+    }
+
+    /// Call it before a record changes in place, and `after_change` afterwards. The cost follows the change, not the record's size.
+    #[inline]
+    pub fn before_change(&mut self, record: &mut Record) -> Before {
+        if let Some(fields) = record.fields_mut() {
+            fields.take_changes();
+        }
+        self.count_hidden(record, -1);
+        match record.view() {
+            View::String(bytes) if Reference::parse(bytes).is_some() => Before(bytes.to_vec()),
+            _ => Before::default(),
+        }
+    }
+    #[inline]
+    pub fn after_change(&mut self, Before(before): Before, record: &mut Record) {
+        self.count_hidden(record, 1);
+        let [old, new] = [Reference::parse(&before), reference_in(record)];
+        if (old.is_some() || new.is_some())
+            && let Some(user) = user_of(record)
+        {
+            let [old, new] = old.unwrap_or_default().difference(new.unwrap_or_default());
+            self.count(user, new, 1);
+            self.count(user, old, -1);
+        }
+        for (reference, change) in record.fields_mut().map(Fields::take_changes).unwrap_or_default() {
+            self.count(User::Key, Reference::parse(&reference).unwrap_or_default(), change);
+        }
+    }
+
+    #[inline]
+    fn count_record(&mut self, record: &Record, change: i64) {
+        self.count_hidden(record, change);
+        self.count_references(record, change);
+    }
+
+    #[inline]
+    fn count_references(&mut self, record: &Record, change: i64) {
+        match record.view() {
+            View::String(bytes) => {
+                if let Some(reference) = Reference::parse(bytes)
+                    && let Some(user) = user_of(record)
+                {
+                    self.count(user, reference, change);
+                }
+            }
+            View::Hash(fields) | View::Object(_, fields) => self.count_values(fields.references(), change),
+            View::Collection(collection) => self.count_values(collection.references(), change),
+            View::Page(page) => self.count_values(page.node.references(), change),
+        }
+    }
+
+    /// Counts a record of this module, without the references in it.
+    #[inline]
+    fn count_hidden(&mut self, record: &Record, change: i64) {
+        if let Some(name) = record.key().strip_prefix(PREFIX) {
+            self.count_named(name, record, change);
+        }
+    }
+
+    #[cold]
+    fn count_named(&mut self, name: &[u8], record: &Record, change: i64) {
+        let is_added = 0 < change;
+        self.records = self.records.wrapping_add_signed(change as isize);
+        if record.deadline != Stamp::ZERO {
+            self.expiring = self.expiring.wrapping_add_signed(change as isize);
+        }
+        match name {
+            [] if matches!(record.view(), View::Object(Kind::Counter, _)) => self.is_active = is_added,
+            [HOLD, ..] if is_added => _ = self.holds.insert((record.deadline, record.key().into())),
+            [HOLD, ..] => _ = self.holds.remove(&(record.deadline, record.key().into())),
+            [CHUNK, id @ ..] => {
+                let Ok(id) = id.try_into().map(u64::from_le_bytes) else { return };
+                self.recent.created += usize::from(is_added && self.is_active);
+                self.change(id, |usage| {
+                    (usage.weight, usage.packed) = (if is_added { record.weight() } else { 0 }, 0)
+                });
+            }
+            _ => {}
+        }
+    }
+
+    fn count(&mut self, user: User, reference: Reference<'_>, change: i64) {
+        let mut parts = reference.parts().peekable();
+        while let Some(part) = parts.next() {
+            // A run of zeros repeats one chunk thousands of times.
+            let repeats = 1 + std::iter::from_fn(|| parts.next_if_eq(&part)).count();
+            let change = change * repeats as i64;
+            self.change(part.chunk, |usage| {
+                *if user == User::Hold { &mut usage.holds } else { &mut usage.owners } += change;
+            });
+            match user {
+                User::Key if change < 0 && self.is_active => {
+                    self.recent.released.extend(std::iter::repeat_n(part.chunk, repeats));
+                }
+                User::Upload => {
+                    self.staged_bytes = self.staged_bytes.wrapping_add_signed(change * part.len as i64);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn change(&mut self, id: u64, change: impl FnOnce(&mut Usage)) {
+        let usage = self.chunks.entry(id).or_default();
+        let before = *usage;
+        change(usage);
+        let after = *usage;
+        if after == Usage::default() {
+            self.chunks.remove(&id);
+        }
+        let held = |usage: Usage| if usage.owners == 0 && usage.holds != 0 { usage.weight } else { 0 };
+        let unused = |usage: Usage| if usage.owners == 0 && usage.holds == 0 { usage.weight } else { 0 };
+        self.held_bytes = self.held_bytes - held(before) + held(after);
+        let packed = |usage: Usage| if 0 < held(usage) { usage.packed } else { 0 };
+        self.held_packed_bytes = self.held_packed_bytes - packed(before) + packed(after);
+        self.unused_bytes = self.unused_bytes - unused(before) + unused(after);
+        match (unused(before), unused(after)) {
+            (0, 1..) => _ = self.unused.insert(id),
+            (1.., 0) => _ = self.unused.remove(&id),
+            _ => {}
+        }
+    }
+
+    /// Panics unless it describes these records.
+    pub fn check<'r>(&self, records: impl Iterator<Item = &'r Record>) {
+        let mut expected = Index::default();
+        records.for_each(|record| expected.add(record));
+        expected.recent = Recent { created: self.recent.created, ..Recent::default() };
+        assert_eq!(*self, expected);
+    }
+}
+
+/// As whom a string refers to chunks. The bytes of a chunk are a client's, and may look like anything.
+fn user_of(record: &Record) -> Option<User> {
+    match record.key().strip_prefix(PREFIX) {
+        None => Some(User::Key),
+        Some([UPLOAD, ..]) => Some(User::Upload),
+        Some([HOLD, ..]) => Some(User::Hold),
+        Some(_) => None,
+    }
+}

@@ -1,0 +1,40 @@
+//! The hidden records that hold the chunks of large values.
+
+pub(crate) mod index;
+pub(crate) mod packed;
+
+use super::Table;
+use super::record::{Record, View};
+use quorate_resp::blob::Reference;
+
+/// Not UTF-8, so that no class prefix matches it.
+pub(crate) const PREFIX: &[u8; 16] = b"\xffblob\xff\x31\xc7\x8a\x4e\xd0\x6b\x95\x22\xf8\x5d";
+
+const CHUNK: u8 = b'c';
+
+pub(crate) const UPLOAD: u8 = b'u';
+
+pub(crate) const HOLD: u8 = b'h';
+
+pub(crate) fn chunk_key(id: u64) -> [u8; PREFIX.len() + 9] {
+    let mut key = [CHUNK; PREFIX.len() + 9];
+    key[..PREFIX.len()].copy_from_slice(PREFIX);
+    key[PREFIX.len() + 1..].copy_from_slice(&id.to_le_bytes());
+    key
+}
+
+pub(crate) fn chunk(table: &Table, id: u64) -> Option<&[u8]> {
+    let key = chunk_key(id);
+    match table.find(table.place(&key), &key)?.view() {
+        View::String(bytes) => Some(bytes),
+        _ => None,
+    }
+}
+
+/// The reference that a record holds as its string.
+fn reference_in(record: &Record) -> Option<Reference<'_>> {
+    match record.view() {
+        View::String(bytes) => Reference::parse(bytes),
+        _ => None,
+    }
+}

@@ -1,0 +1,316 @@
+//! [`Node`]: one node of a collection's tree. Leaves and branches have the same layout.
+
+use super::pages::NUMBER_MAX;
+use bytes::{Buf, BufMut};
+use quorate_resp::blob::Reference;
+use siphasher::sip::SipHasher13;
+use std::ops::Range;
+
+/// A node with more entries or more bytes is split.
+pub(crate) const ENTRIES_MAX: usize = 128;
+const BYTES_MAX: usize = 8 << 10;
+/// The bytes of an encoded node before its entries, and of an encoded entry before its name.
+const HEADER_BYTES: usize = 5;
+const ENTRY_BYTES: usize = 16;
+/// The length of a value, which precedes each entry in `Node::data`.
+const LENGTH_BYTES: usize = 4;
+/// The value of a branch's entry.
+const CHILD_BYTES: usize = 16;
+
+pub(crate) static EMPTY: Node = Node::new(0);
+
+/// Entries are sorted by `order`, then by `name`. Comparing `order` reads no other memory.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) struct Key<'a> {
+    pub order: u64,
+    pub name: &'a [u8],
+}
+
+impl<'a> Key<'a> {
+    /// The bits of the order of [`Key::hashed`]. A cursor that holds them survives a conversion to a double.
+    pub const HASH_BITS: u32 = 48;
+
+    pub fn new(order: u64, name: &'a [u8]) -> Key<'a> {
+        Key { order, name }
+    }
+    /// The key of a member or a field, whose order is a scan cursor. The hash has a fixed key, so that a backup can be restored into
+    /// another cluster. Collisions only cost a comparison of names.
+    pub fn hashed(name: &'a [u8]) -> Key<'a> {
+        Key { order: SipHasher13::new().hash(name) >> (64 - Key::HASH_BITS), name }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Entry<'a> {
+    pub key: Key<'a>,
+    pub value: &'a [u8],
+}
+
+/// What a branch knows of a child: its page, and the number of leaf entries below it.
+#[derive(Clone, Copy)]
+pub(crate) struct Child {
+    pub page: u64,
+    pub count: usize,
+}
+
+impl Child {
+    fn decode(value: &[u8]) -> Child {
+        let number = |at: usize| u64::from_le_bytes(*value[at..].first_chunk().expect("it has two numbers"));
+        Child { page: number(0), count: number(8) as usize }
+    }
+    pub fn encode(self) -> [u8; CHILD_BYTES] {
+        (u128::from(self.page) | (self.count as u128) << 64).to_le_bytes()
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Slot {
+    order: u64,
+    /// Where the name begins in `Node::data`.
+    at: u32,
+    name_len: u32,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Node {
+    /// 0 for a leaf.
+    height: u8,
+    /// Invariant: the number of leaf entries in it or below it.
+    total: usize,
+    /// Invariant: the encoded bytes of its entries.
+    bytes: usize,
+    /// In the order of the entries. The key of a branch's first entry has no meaning.
+    slots: Vec<Slot>,
+    /// Value length, name and value of each entry, in the order of their arrival. Removed entries stay until `compact`.
+    data: Vec<u8>,
+}
+
+impl Node {
+    pub(crate) const fn new(height: u8) -> Node {
+        Node { height, total: 0, bytes: 0, slots: Vec::new(), data: Vec::new() }
+    }
+    pub(crate) fn height(&self) -> u8 {
+        self.height
+    }
+    pub(crate) fn is_leaf(&self) -> bool {
+        self.height == 0
+    }
+    pub(crate) fn len(&self) -> usize {
+        self.slots.len()
+    }
+    pub(crate) fn total(&self) -> usize {
+        self.total
+    }
+    pub(crate) fn entry(&self, index: usize) -> Entry<'_> {
+        let slot = self.slots[index];
+        Entry { key: Key::new(slot.order, self.name(slot)), value: &self.data[self.value_range(slot)] }
+    }
+    pub(crate) fn child(&self, index: usize) -> Child {
+        Child::decode(&self.data[self.value_range(self.slots[index])])
+    }
+    fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
+        (0..self.len()).map(|index| self.entry(index))
+    }
+    /// The values that are references to large values.
+    pub fn references(&self) -> impl Iterator<Item = Reference<'_>> {
+        let values = if self.is_leaf() { self.len() } else { 0 };
+        self.entries().take(values).filter_map(|entry| Reference::parse(entry.value))
+    }
+    /// The work of copying it or moving it to another page. An ordinary node is paid for by the changes that filled or emptied it.
+    pub(crate) fn moving_work(&self) -> u64 {
+        if self.is_leaf() {
+            crate::table::work::of_references(self.references())
+        } else {
+            crate::table::work::of_bytes(self.bytes.saturating_sub(2 * BYTES_MAX))
+        }
+    }
+    fn name(&self, slot: Slot) -> &[u8] {
+        &self.data[slot.at as usize..][..slot.name_len as usize]
+    }
+    fn value_range(&self, slot: Slot) -> Range<usize> {
+        let len = self.data[..slot.at as usize].last_chunk().expect("a length precedes the name");
+        let start = slot.at as usize + slot.name_len as usize;
+        start..start + u32::from_le_bytes(*len) as usize
+    }
+
+    /// Where the key is in a leaf, or where it belongs.
+    pub(crate) fn search(&self, key: Key<'_>) -> Result<usize, usize> {
+        self.search_among(&self.slots, key)
+    }
+    /// The child of a branch that covers the key.
+    pub(crate) fn child_of_key(&self, key: Key<'_>) -> usize {
+        self.search_among(&self.slots[1..], key).map_or_else(|after| after, |at| at + 1)
+    }
+    fn search_among(&self, slots: &[Slot], key: Key<'_>) -> Result<usize, usize> {
+        slots.binary_search_by(|slot| slot.order.cmp(&key.order).then_with(|| self.name(*slot).cmp(key.name)))
+    }
+    /// The child of a branch that holds the rank, and the rank within it. The rank after the last entry belongs to the last child.
+    pub(crate) fn child_of_rank(&self, rank: usize) -> (usize, usize) {
+        if rank < self.total / 2 {
+            let (mut index, mut left) = (0, rank);
+            while let Some(rest) = left.checked_sub(self.child(index).count) {
+                (index, left) = (index + 1, rest);
+            }
+            return (index, left);
+        }
+        let (mut index, mut start) = (self.len(), self.total);
+        loop {
+            index -= 1;
+            start -= self.child(index).count;
+            if start <= rank {
+                return (index, rank - start);
+            }
+        }
+    }
+
+    pub(crate) fn insert(&mut self, index: usize, Entry { key, value }: Entry<'_>) {
+        self.data.reserve(LENGTH_BYTES + key.name.len() + value.len());
+        self.data.extend_from_slice(&(value.len() as u32).to_le_bytes());
+        let slot = Slot { order: key.order, at: self.data.len() as u32, name_len: key.name.len() as u32 };
+        self.data.extend_from_slice(key.name);
+        self.data.extend_from_slice(value);
+        self.slots.insert(index, slot);
+        self.bytes += ENTRY_BYTES + key.name.len() + value.len();
+        self.total += self.count_of(value);
+    }
+    pub(crate) fn remove(&mut self, indices: Range<usize>) {
+        for index in indices.clone() {
+            let Entry { key, value } = self.entry(index);
+            let (bytes, count) = (ENTRY_BYTES + key.name.len() + value.len(), self.count_of(value));
+            self.bytes -= bytes;
+            self.total -= count;
+        }
+        self.slots.drain(indices);
+        if 2 * self.bytes + 256 < self.data.len() {
+            self.compact();
+        }
+    }
+    /// Replaces an entry with one that has the same key.
+    pub(crate) fn replace(&mut self, index: usize, entry: Entry<'_>) {
+        let value = self.value_range(self.slots[index]);
+        if value.len() == entry.value.len() {
+            self.data[value].copy_from_slice(entry.value);
+        } else {
+            self.remove(index..index + 1);
+            self.insert(index, entry);
+        }
+    }
+    pub(crate) fn set_count(&mut self, index: usize, count: usize) {
+        let (child, value) = (self.child(index), self.value_range(self.slots[index]));
+        self.total = self.total - child.count + count;
+        self.data[value].copy_from_slice(&Child { count, ..child }.encode());
+    }
+    /// Moves the entries from `index` on into a new node.
+    pub(crate) fn split_off(&mut self, index: usize) -> Node {
+        // A long entry stays in place, or each short one that is inserted beside it would copy it.
+        let is_short = |part: Range<usize>| {
+            let lengths = part.map(|at| self.entry(at)).map(|entry| entry.key.name.len() + entry.value.len());
+            2 * BYTES_MAX < self.bytes && lengths.sum::<usize>() < self.bytes / 16
+        };
+        if let Some(part) = [0..index, index..self.len()].into_iter().find(|part| is_short(part.clone())) {
+            let (short, is_left) = (self.copy(part.clone()), part.start == 0);
+            self.remove(part);
+            return if is_left { std::mem::replace(self, short) } else { short };
+        }
+        let right = self.copy(index..self.len());
+        *self = self.copy(0..index);
+        right
+    }
+    /// Appends the entries of its right sibling, whose lower bound is `separator`.
+    pub(crate) fn append(&mut self, right: &Node, separator: Key<'_>) {
+        for (index, entry) in right.entries().enumerate() {
+            let key = if index == 0 && !right.is_leaf() { separator } else { entry.key };
+            self.insert(self.len(), Entry { key, ..entry });
+        }
+    }
+    fn count_of(&self, value: &[u8]) -> usize {
+        if self.is_leaf() { 1 } else { Child::decode(value).count }
+    }
+    fn compact(&mut self) {
+        *self = self.copy(0..self.len());
+    }
+    fn copy(&self, indices: Range<usize>) -> Node {
+        let entries = indices.map(|index| self.entry(index));
+        let bytes = entries.clone().map(|entry| LENGTH_BYTES + entry.key.name.len() + entry.value.len());
+        let (slots, data) = (Vec::with_capacity(entries.len()), Vec::with_capacity(bytes.sum()));
+        let mut node = Node { slots, data, ..Node::new(self.height) };
+        entries.for_each(|entry| node.insert(node.len(), entry));
+        node
+    }
+
+    /// Where to split the node, if the entry at `index` has made it too large. Growth at either end usually continues there, so such a
+    /// split leaves the other part almost full.
+    pub(crate) fn split_point(&self, index: usize) -> Option<usize> {
+        let part_min = if self.is_leaf() { 1 } else { 2 };
+        if (self.len() <= ENTRIES_MAX && self.bytes <= BYTES_MAX) || self.len() < 2 * part_min {
+            return None;
+        }
+        let eighths = match index {
+            _ if 2 * BYTES_MAX < self.bytes => 4,
+            _ if index + 1 == self.len() => 7,
+            _ if index < part_min => 1,
+            _ => 4,
+        };
+        let mut bytes = 0;
+        let left = self.entries().take_while(|entry| {
+            bytes += ENTRY_BYTES + entry.key.name.len() + entry.value.len();
+            bytes <= self.bytes * eighths / 8
+        });
+        Some(left.count().clamp(part_min, self.len() - part_min))
+    }
+    /// The shortest key that is above all keys before `index` and not above the key at `index`.
+    pub(crate) fn separator(&self, index: usize) -> Key<'_> {
+        let (left, right) = (self.entry(index - 1).key, self.entry(index).key);
+        let len = match () {
+            _ if !self.is_leaf() => right.name.len(),
+            _ if left.order != right.order => 0,
+            _ => 1 + left.name.iter().zip(right.name).take_while(|(a, b)| a == b).count(),
+        };
+        Key::new(right.order, &right.name[..len.min(right.name.len())])
+    }
+    /// Whether it should be merged with a sibling. A root with one child must be replaced by it, however long that child's key is.
+    pub(crate) fn is_sparse(&self) -> bool {
+        let has_one_child = !self.is_leaf() && self.len() == 1;
+        has_one_child || (self.len() <= ENTRIES_MAX / 4 && self.bytes <= BYTES_MAX / 4)
+    }
+    /// Whether both fit one node with space to spare, so that the next insertion does not split it again.
+    pub(crate) fn can_merge(&self, other: &Node) -> bool {
+        self.len() + other.len() <= ENTRIES_MAX * 3 / 4 && self.bytes + other.bytes <= BYTES_MAX * 3 / 4
+    }
+
+    pub fn encoded_len(&self) -> usize {
+        HEADER_BYTES + self.bytes
+    }
+    pub fn encode(&self, out: &mut impl BufMut) {
+        out.put_u8(self.height);
+        out.put_u32_le(self.len() as u32);
+        for slot in &self.slots {
+            let value = self.value_range(*slot);
+            let lengths = u64::from(slot.name_len) | (value.len() as u64) << 32;
+            out.put_u128_le(u128::from(slot.order) | u128::from(lengths) << 64);
+            out.put_slice(&self.data[slot.at as usize..value.end]);
+        }
+    }
+    /// Reads a node from the beginning of `bytes`. `None` for bytes that `encode` cannot have written.
+    pub(super) fn decode(bytes: &mut &[u8]) -> Option<Node> {
+        let mut header = bytes.split_off(..HEADER_BYTES)?;
+        let (mut node, len) = (Node::new(header.get_u8()), header.get_u32_le() as usize);
+        if ENTRIES_MAX < len || (len == 0 && !node.is_leaf()) {
+            return None;
+        }
+        for index in 0..len {
+            let mut header = bytes.split_off(..ENTRY_BYTES)?;
+            let (order, name, value) = (header.get_u64_le(), header.get_u32_le(), header.get_u32_le());
+            let (name, value) = (bytes.split_off(..name as usize)?, bytes.split_off(..value as usize)?);
+            let is_child = || {
+                value.len() == CHILD_BYTES && (1..=NUMBER_MAX).contains(&(Child::decode(value).count as u64))
+            };
+            if !node.is_leaf() && !is_child() {
+                return None;
+            }
+            node.insert(index, Entry { key: Key::new(order, name), value });
+        }
+        node.data.shrink_to_fit();
+        Some(node)
+    }
+}

@@ -1,0 +1,217 @@
+//! The pages of collections: hidden records that hold one node each.
+//!
+//! ```text
+//! blob::PREFIX · p · collection id u64 · page number u64
+//! ```
+//! A key's record names its pages by the collection id, so `RENAME` moves none of them. When the record is deleted, replaced or expired,
+//! its pages become *orphans*. They stop counting against the memory limit at once, and [`step`] frees them in bounded steps as entries
+//! are applied, so all replicas free the same ones. An id is used again only when no page has it.
+
+use super::node::Node;
+use super::tree::Reader;
+use super::{Collection, TREES_MAX};
+use crate::table::chunks::PREFIX;
+use crate::table::record::{RECORD_OVERHEAD, Record, View};
+use crate::table::{Place, Table};
+use bytes::Buf;
+use std::collections::BTreeSet;
+
+/// The first byte of a page's record in snapshots.
+pub(crate) const KIND: u8 = 7;
+/// The largest id, page number, count or size that a snapshot may have. Sums of such numbers do not overflow.
+pub(super) const NUMBER_MAX: u64 = 1 << 48;
+const TAG: u8 = b'p';
+const KEY_BYTES: usize = PREFIX.len() + 17;
+/// The pages that one step frees, in addition to as many as were created since the last. Changing it needs a new feature level.
+const FREED_PER_STEP: usize = 256;
+
+#[derive(Clone)]
+pub(crate) struct Page {
+    key: [u8; KEY_BYTES],
+    pub node: Node,
+}
+
+impl Page {
+    pub fn key(&self) -> &[u8] {
+        &self.key
+    }
+    /// The collection id and the page number.
+    fn numbers(&self) -> (u64, u64) {
+        let mut numbers = &self.key[PREFIX.len() + 1..];
+        (numbers.get_u64_le(), numbers.get_u64_le())
+    }
+    /// `None` for a key or bytes that no page can have.
+    pub fn decode(key: &[u8], mut bytes: &[u8]) -> Option<Page> {
+        let page = Page { key: key.try_into().ok()?, node: Node::decode(&mut bytes)? };
+        let (id, number) = page.numbers();
+        let is_valid = bytes.is_empty() && id.max(number) <= NUMBER_MAX && page.key == key_of(id, number);
+        is_valid.then_some(page)
+    }
+}
+
+fn key_of(id: u64, number: u64) -> [u8; KEY_BYTES] {
+    let mut key = [TAG; KEY_BYTES];
+    key[..PREFIX.len()].copy_from_slice(PREFIX);
+    key[KEY_BYTES - 16..KEY_BYTES - 8].copy_from_slice(&id.to_le_bytes());
+    key[KEY_BYTES - 8..].copy_from_slice(&number.to_le_bytes());
+    key
+}
+
+/// The logical bytes of the page that holds this node.
+pub(crate) fn weight(node: &Node) -> u64 {
+    (KEY_BYTES + node.encoded_len()) as u64 + RECORD_OVERHEAD
+}
+
+/// Where a page is in the table.
+#[derive(Clone, Copy)]
+pub(crate) struct Address {
+    pub place: Place,
+    pub key: [u8; KEY_BYTES],
+}
+
+impl Address {
+    pub fn new(table: &Table, id: u64, number: u64) -> Address {
+        let key = key_of(id, number);
+        Address { place: table.place(&key), key }
+    }
+    pub fn node<'t>(&self, table: &'t Table) -> &'t Node {
+        match table.find(self.place, &self.key).map(Record::view) {
+            Some(View::Page(page)) => &page.node,
+            _ => unreachable!("a branch lists only pages that exist"),
+        }
+    }
+    pub fn insert(&self, table: &mut Table, node: Node) {
+        // Below feature level 3 a client could write any key.
+        table.remove(self.place, &self.key);
+        table.insert(self.place, Record::page(self.place.mark, Page { key: self.key, node }));
+    }
+}
+
+/// The pages of a table and their owners. It is a function of the records, and is not stored.
+#[derive(Default, PartialEq, Eq, Debug)]
+pub(crate) struct Index {
+    /// The collection id and the number of each page.
+    pages: BTreeSet<(u64, u64)>,
+    /// The ids that the records of keys have.
+    owners: BTreeSet<u64>,
+    /// Invariant: the ids that pages have and no owner has.
+    orphans: BTreeSet<u64>,
+    /// The weight of all pages, less that of the pages that have an owner. It is negative while a snapshot is partly loaded.
+    orphan_bytes: i64,
+    /// The pages that were created since the last step. Every entry ends with one, so no snapshot needs this.
+    created: usize,
+}
+
+impl Index {
+    pub fn orphan_bytes(&self) -> u64 {
+        self.orphan_bytes.max(0) as u64
+    }
+    pub fn has_orphans(&self) -> bool {
+        !self.orphans.is_empty()
+    }
+    pub fn take_created(&mut self) -> usize {
+        std::mem::take(&mut self.created)
+    }
+
+    /// The table has gained this record.
+    #[inline]
+    pub fn add(&mut self, record: &Record) {
+        match record.view() {
+            View::Collection(collection) if collection.id != 0 => self.count_owner(collection, 1),
+            View::Page(page) => self.count_page(page, 1),
+            _ => {}
+        }
+    }
+    /// The table has lost this record.
+    #[inline]
+    pub fn remove(&mut self, record: &Record) {
+        match record.view() {
+            View::Collection(collection) if collection.id != 0 => self.count_owner(collection, -1),
+            View::Page(page) => self.count_page(page, -1),
+            _ => {}
+        }
+    }
+    fn count_owner(&mut self, collection: &Collection, change: i64) {
+        let id = collection.id;
+        _ = if 0 < change { self.owners.insert(id) } else { self.owners.remove(&id) };
+        self.add_bytes(-change * collection.page_bytes as i64);
+        self.classify(id);
+    }
+    fn count_page(&mut self, page: &Page, change: i64) {
+        let numbers = page.numbers();
+        _ = if 0 < change { self.pages.insert(numbers) } else { self.pages.remove(&numbers) };
+        self.created += usize::from(0 < change);
+        self.add_bytes(change * weight(&page.node) as i64);
+        self.classify(numbers.0);
+    }
+    fn classify(&mut self, id: u64) {
+        let is_orphan = !self.owners.contains(&id) && self.numbers(id).next().is_some();
+        _ = if is_orphan { self.orphans.insert(id) } else { self.orphans.remove(&id) };
+    }
+    /// Pages have grown by `bytes`, or an owner's pages have shrunk by them.
+    pub fn add_bytes(&mut self, bytes: i64) {
+        self.orphan_bytes = self.orphan_bytes.wrapping_add(bytes);
+    }
+
+    fn numbers(&self, id: u64) -> impl DoubleEndedIterator<Item = u64> {
+        self.pages.range((id, 0)..=(id, u64::MAX)).map(|(_, number)| *number)
+    }
+    fn unused_id(&self) -> u64 {
+        1 + self.pages.last().map_or(0, |(id, _)| *id).max(self.owners.last().copied().unwrap_or(0))
+    }
+    /// An id for a collection that is in the table and has none.
+    pub(crate) fn add_owner(&mut self) -> u64 {
+        let id = self.unused_id();
+        self.owners.insert(id);
+        id
+    }
+    pub(crate) fn unused_number(&self, id: u64) -> u64 {
+        self.numbers(id).next_back().map_or(0, |last| last + 1)
+    }
+}
+
+/// Frees some orphans. Call it whenever an entry has stopped changing records, before `blob::collect::step`.
+#[inline]
+pub(crate) fn step(table: &mut Table) {
+    let created = table.pages_mut().take_created();
+    if table.pages().has_orphans() {
+        free(table, FREED_PER_STEP + created);
+    }
+}
+
+#[inline(never)]
+fn free(table: &mut Table, count: usize) {
+    for _ in 0..count {
+        let Some(&id) = table.pages().orphans.first() else { return };
+        let number = table.pages().numbers(id).next().expect("an orphan has a page");
+        let address = Address::new(table, id, number);
+        table.remove(address.place, &address.key);
+    }
+}
+
+/// Gives the clone of a record its own copy of the pages. The caller must put the record into the table.
+pub(crate) fn copy(table: &mut Table, record: &mut Record) {
+    let Some(collection) = record.collection_mut().filter(|collection| collection.id != 0) else { return };
+    let (from, to) = (collection.id, table.pages().unused_id());
+    for number in table.pages().numbers(from).collect::<Vec<_>>() {
+        let node = Address::new(table, from, number).node(table).clone();
+        Address::new(table, to, number).insert(table, node);
+    }
+    collection.id = to;
+}
+
+/// Panics unless the index describes the records, and each collection has exactly the pages that its trees list.
+pub(crate) fn check<'r>(table: &Table, records: impl Iterator<Item = &'r Record>) {
+    let mut expected = Index::default();
+    for record in records {
+        expected.add(record);
+        if let View::Collection(collection) = record.view() {
+            let (reader, id) = (Reader::new(table, collection), collection.id);
+            let listed: u64 = (0..TREES_MAX).map(|tree| reader.tree(tree).check()).sum();
+            let stored = table.pages().numbers(id).map(|n| weight(Address::new(table, id, n).node(table)));
+            assert_eq!((listed, stored.sum()), (collection.page_bytes, collection.page_bytes));
+        }
+    }
+    expected.created = table.pages().created;
+    assert_eq!(*table.pages(), expected);
+}

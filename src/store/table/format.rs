@@ -1,0 +1,185 @@
+//! The bytes of a snapshot, and of a bucket wherever it is hashed. Little endian, no padding.
+//!
+//! ```text
+//! header    magic 8 · group u32 · slot u64 · term u64 · stamp u64 · bucket bits u32 · hash key check u64 · lanes u32 · length u32
+//!           · length u32 of the members, if the magic is that of a group whose members were ever changed
+//!           · length u32 of the members and length u32 of the watches, if the magic is that of a state with watches
+//!           · those two lengths and length u32 of the routing, if the magic is that of a state with fences or a catalog
+//! lane      node u8 · lane u8 · boot u64 · last u64                                         (strictly rising)
+//! client    node u8 · lane u8 · replies u8 · boot u64                                       (strictly rising; of that length together)
+//! reply     sequence u64 · 1 u8 · length u32 · replies, or sequence u64 · 0 u8 · 32 u32 · their digest
+//! members   as in `wire::members`, of that length
+//! watches   as in `watches`, of that length
+//! routing   as in `routing`, of that length
+//! bucket    1 u8 · number u32 · records u32                                                 (any order, no empty ones)
+//! string    0 u8 · deadline u64 · key length u32 · key · value length u32 · value           (records strictly rising by key)
+//! hash      1 u8 · deadline u64 · key length u32 · key · fields u32
+//! object    kind u8 (`record::Kind`), then as a hash                                        (feature level 3)
+//! collection  type u8 (`collection::Type`), then as a string whose value is as in `collection`  (feature level 3)
+//! page      7 u8, then as a string whose value is a node as in `collection`                 (feature level 3)
+//! field     name length u32 · value length u32 · name · value                               (in the hash's order)
+//! trailer   2 u8 · records u64 · logical bytes u64 · BLAKE3 of everything before it
+//! ```
+//! A bucket's bytes are canonical: equal buckets have equal bytes, whatever their history. The last 32 bytes of a snapshot are the
+//! BLAKE3 of all bytes before them, so whoever keeps it can check it without knowing the rest.
+
+use super::bucket::Bucket;
+use super::collection::{Type, pages};
+use super::record::{Kind, View};
+use super::watches::Watches;
+use crate::error::Damage;
+use crate::routing::Routing;
+use bytes::BufMut;
+use quorate_core::base::canary::{self, Canary};
+use quorate_core::base::{GroupId, Slot, Stamp, Term};
+use quorate_core::machine::sessions::{LANE_BYTES, Sessions};
+use quorate_core::wire::hop::SnapshotId;
+
+/// Names the format and its version.
+pub(crate) const MAGIC: &[u8; 8] = b"QUOSNAP2";
+/// The same of a state that knows members.
+pub(crate) const MAGIC_OF_MEMBERS: &[u8; 8] = b"QUOSNAP3";
+/// The same of a state with watches, which only feature level 2 and above can have.
+pub(crate) const MAGIC_OF_WATCHES: &[u8; 8] = b"QUOSNAP4";
+/// The same of a state with fences or a catalog, which only feature level 3 and above can have.
+pub(crate) const MAGIC_OF_ROUTING: &[u8; 8] = b"QUOSNAP5";
+/// Oldest first. Each has one more length in its header than the one before it.
+pub(crate) const MAGICS: [&[u8; 8]; 4] = [MAGIC, MAGIC_OF_MEMBERS, MAGIC_OF_WATCHES, MAGIC_OF_ROUTING];
+/// A section with the records of a bucket.
+pub(crate) const BUCKET: u8 = 1;
+/// The last section.
+pub(crate) const TRAILER: u8 = 2;
+/// A record that is a string.
+pub(crate) const STRING: u8 = 0;
+/// Whether a record of this type is a collection or a page, and so has the layout of a string.
+pub(crate) fn is_encoded(kind: u8) -> bool {
+    kind == pages::KIND || Type::from_u8(kind).is_some()
+}
+/// Longest key, value or name that a snapshot may have, in bytes; more is damage.
+pub(crate) const LENGTH_MAX: usize = 64 << 20;
+
+/// What a snapshot begins with, beside its sessions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Header {
+    /// Identifies the state that the snapshot holds.
+    pub id: SnapshotId,
+    /// The store has 2^bits buckets.
+    pub bits: u32,
+    /// Differs when the cluster's hash key differs.
+    pub key_check: u64,
+    /// Number of lanes in the sessions.
+    pub lanes: u32,
+    /// Bytes of the last replies to native clients.
+    pub replies: u32,
+    /// Bytes of what is known of members.
+    pub members: u32,
+}
+
+impl Header {
+    /// Whether it is the header of `id`, written by a store with as many buckets and the same hash key.
+    pub(crate) fn check(&self, id: &SnapshotId, bits: u32, key_check: u64) -> Result<(), Damage> {
+        if self.id != *id {
+            return Err(Damage::WrongId { found: Box::new(self.id), wanted: Box::new(*id) });
+        }
+        if (self.bits, self.key_check) == (bits, key_check) { Ok(()) } else { Err(Damage::WrongKey) }
+    }
+}
+
+/// Bytes of magic and id.
+pub(crate) const ID_BYTES: usize = 8 + 4 + 8 + 8 + 8;
+/// Bytes of a header; four more where it knows of members, eight more with watches, twelve more with routing.
+pub(crate) const HEADER_BYTES: usize = ID_BYTES + 4 + 8 + 4 + 4;
+
+/// Which state a snapshot is of that begins so. Sessions and last replies follow, and may be long.
+pub fn id_of(beginning: &[u8]) -> Result<SnapshotId, Damage> {
+    if !MAGICS.iter().any(|magic| beginning.starts_with(*magic)) {
+        return Err(Damage::Magic);
+    }
+    let cut = Damage::Malformed { at: beginning.len() as u64, what: "the header is truncated" };
+    let Some(bytes) = beginning.get(MAGIC.len()..ID_BYTES) else { return Err(cut) };
+    let number = |at: usize| u64::from_le_bytes(*bytes[at..].first_chunk().expect("a header is longer"));
+    let group = GroupId(u32::from_le_bytes(*bytes.first_chunk().expect("a header is longer")));
+    Ok(SnapshotId { group, slot: Slot(number(4)), term: Term(number(12)), stamp: Stamp(number(20)) })
+}
+
+/// How long a header is and how much follows it before the first bucket, as far as its bytes have come.
+pub(crate) fn head_bytes(bytes: &[u8]) -> Option<usize> {
+    let number = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize);
+    let (lanes, replies) = (number(HEADER_BYTES - 8)?, number(HEADER_BYTES - 4)?);
+    let more = match bytes.first_chunk()? {
+        MAGIC_OF_MEMBERS => 4 + number(HEADER_BYTES)?,
+        MAGIC_OF_WATCHES => 8 + number(HEADER_BYTES)? + number(HEADER_BYTES + 4)?,
+        MAGIC_OF_ROUTING => {
+            12 + number(HEADER_BYTES)? + number(HEADER_BYTES + 4)? + number(HEADER_BYTES + 8)?
+        }
+        _ => 0,
+    };
+    Some((HEADER_BYTES + replies + more).saturating_add(lanes.saturating_mul(LANE_BYTES)))
+}
+
+/// Everything before the first bucket, in the oldest format that can hold it.
+pub(crate) fn head(header: &Header, sessions: &Sessions, watches: &Watches, routing: &Routing) -> Vec<u8> {
+    let routing = routing.encode();
+    let lengths = [header.members, watches.encoded_len() as u32, routing.len() as u32];
+    let format = lengths.iter().rposition(|length| *length != 0).map_or(0, |last| last + 1);
+    let mut out = MAGICS[format].to_vec();
+    out.put_u32_le(header.id.group.0);
+    out.put_u64_le(header.id.slot.0);
+    out.put_u64_le(header.id.term.0);
+    out.put_u64_le(header.id.stamp.0);
+    out.put_u32_le(header.bits);
+    out.put_u64_le(header.key_check);
+    out.put_u32_le(header.lanes);
+    out.put_u32_le(header.replies);
+    lengths[..format].iter().for_each(|length| out.put_u32_le(*length));
+    sessions.encode_sections(&mut out);
+    watches.encode(&mut out);
+    out.put_slice(&routing);
+    out
+}
+
+/// Appends a bucket.
+pub(crate) fn bucket(out: &mut impl BufMut, number: u32, bucket: &Bucket) {
+    let mut records: Vec<_> = bucket.iter().collect();
+    if !canary::on(Canary::UnorderedBucket) {
+        records.sort_unstable_by_key(|r| r.key());
+    }
+    out.put_u8(BUCKET);
+    out.put_u32_le(number);
+    out.put_u32_le(records.len() as u32);
+    for record in records {
+        out.put_u8(match record.view() {
+            View::String(_) => STRING,
+            View::Hash(_) => Kind::Hash as u8,
+            View::Object(kind, _) => kind as u8,
+            View::Collection(collection) => collection.kind() as u8,
+            View::Page(_) => pages::KIND,
+        });
+        out.put_u64_le(record.deadline.0);
+        out.put_u32_le(record.key().len() as u32);
+        out.put_slice(record.key());
+        match record.view() {
+            View::String(value) => {
+                out.put_u32_le(value.len() as u32);
+                out.put_slice(value);
+            }
+            View::Collection(collection) => {
+                out.put_u32_le(collection.encoded_len() as u32);
+                collection.encode(out);
+            }
+            View::Page(page) => {
+                out.put_u32_le(page.node.encoded_len() as u32);
+                page.node.encode(out);
+            }
+            View::Hash(fields) | View::Object(_, fields) => {
+                out.put_u32_le(fields.len() as u32);
+                for field in fields.items() {
+                    out.put_u32_le(field.name().len() as u32);
+                    out.put_u32_le(field.value().len() as u32);
+                    out.put_slice(field.name());
+                    out.put_slice(field.value());
+                }
+            }
+        }
+    }
+}

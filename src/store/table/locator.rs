@@ -1,0 +1,42 @@
+//! [`Locator`]: finds one key's record many times within a command, without comparing a long key each time.
+
+use super::record::Record;
+use crate::table::{Place, Table};
+
+/// Above the length of any hidden key, so no page that the command creates can be mistaken for the record.
+const COMPARED_BYTES_MAX: usize = 1024;
+
+/// It is valid until another key of a client is written.
+#[derive(Clone, Copy)]
+pub(crate) struct Locator<'k> {
+    pub key: &'k [u8],
+    pub place: Place,
+    /// The key is long, and no other key with its hash has its length. Search indexes have then been told of the change in advance.
+    is_known_by_length: bool,
+}
+
+impl<'k> Locator<'k> {
+    #[inline]
+    pub fn new(table: &mut Table, place: Place, key: &'k [u8]) -> Locator<'k> {
+        let is_known_by_length = COMPARED_BYTES_MAX < key.len()
+            && table.search(place).all(|record| record.key().len() != key.len() || record.key() == key);
+        if is_known_by_length {
+            table.note_change(place, key);
+        }
+        Locator { key, place, is_known_by_length }
+    }
+    #[inline]
+    pub fn find<'t>(&self, table: &'t Table) -> Option<&'t Record> {
+        table.search(self.place).find(|record| self.matches(record))
+    }
+    /// Like `Table::update`.
+    #[inline]
+    pub fn update<R>(&self, table: &mut Table, change: impl FnOnce(&mut Record) -> R) -> Option<R> {
+        table.update_where(self.place, |record| self.matches(record), self.is_known_by_length, change)
+    }
+    #[inline]
+    fn matches(&self, record: &Record) -> bool {
+        let key = record.key();
+        key.len() == self.key.len() && (self.is_known_by_length || key == self.key)
+    }
+}

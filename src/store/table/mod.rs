@@ -1,0 +1,695 @@
+//! All records, cut into buckets by a keyed hash of their keys.
+//!
+//! A key never moves to another bucket, so a bucket's number is a cursor that SCAN can hand out, a leaf that the digest can name, and
+//! a piece that a snapshot can save. Every change of a record goes through [`Table`], which keeps what depends on the records in step:
+//! counts, deadlines, watches, and the digest and the snapshot in the making, which take in a bucket before its first change.
+
+pub(crate) mod audit;
+pub(crate) mod bits;
+pub(crate) mod bucket;
+pub(crate) mod changes;
+pub(crate) mod chunks;
+pub(crate) mod collection;
+pub(crate) mod deadlines;
+pub(crate) mod digest;
+pub(crate) mod extents;
+pub(crate) mod fields;
+pub(crate) mod format;
+pub(crate) mod hidden;
+pub(crate) mod lazy_free;
+pub(crate) mod locator;
+pub(crate) mod merkle;
+pub(crate) mod model;
+pub(crate) mod prefetch;
+pub(crate) mod record;
+pub(crate) mod saving;
+pub(crate) mod timers;
+pub(crate) mod usage;
+pub(crate) mod watches;
+pub(crate) mod work;
+
+use bits::Bits;
+use bucket::Bucket;
+use changes::{Change, Changes};
+use chunks::index::Index;
+use collection::{Node, pages};
+use deadlines::Deadlines;
+use digest::Digesting;
+use extents::{Extent, Extents, lengths};
+use hidden::Hidden;
+use lazy_free::Graveyard;
+use quorate_core::base::bounds::Bounds;
+use quorate_core::base::{Digest, Stamp};
+use record::Record;
+use saving::Saving;
+use siphasher::sip::SipHasher13;
+use std::sync::Arc;
+use timers::Timers;
+use usage::Usage;
+use watches::Watches;
+
+/// Whoever saves or hashes the state must look at what goes before it goes. If these are more logical bytes, they are handed over whole
+/// instead: once, for then nobody waits for them any more.
+const CLEARED_EACH_BYTES: u64 = 1 << 20;
+/// A purge ends after so many logical bytes, for the same reason, but not before as many records.
+const PURGED_BYTES: u64 = 8 << 20;
+const PURGED_MIN: usize = 64;
+
+/// A bucket of a table whose buckets may not be allocated yet.
+#[inline]
+pub(super) fn bucket_at(buckets: &[Bucket], at: usize) -> &Bucket {
+    static EMPTY: Bucket = Bucket::new();
+    buckets.get(at).unwrap_or(&EMPTY)
+}
+
+/// The records of a bucket. Their order in it tells of its past, in which replicas with equal states may differ; their replies must not.
+pub(super) fn in_order(bucket: &Bucket) -> Vec<&Record> {
+    let mut records: Vec<&Record> = bucket.iter().collect();
+    records.sort_unstable_by_key(|record| record.key());
+    records
+}
+
+/// What keys are hashed with: the same on all replicas, and hard to guess for clients, who could otherwise fill one bucket.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct HashKey(pub [u8; 16]);
+
+impl HashKey {
+    /// The key that belongs to a secret or an id of the cluster.
+    pub fn derive(cluster: &[u8]) -> HashKey {
+        let derived = blake3::derive_key("quorate 2026-11 store bucket hash", cluster);
+        HashKey(*derived.first_chunk().expect("32 bytes begin with 16"))
+    }
+    pub(super) fn hasher(&self) -> SipHasher13 {
+        SipHasher13::new_with_key(&self.0)
+    }
+}
+
+/// Something that differs when the hash key differs.
+pub(super) fn key_check(hasher: &SipHasher13) -> u64 {
+    hasher.hash(b"quorate hash key check")
+}
+
+/// Where a key's record is, if there is one: the two halves of its hash that are used.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Place {
+    pub bucket: u32,
+    pub mark: u32,
+}
+
+/// The records of a state.
+pub(super) struct Table {
+    hasher: SipHasher13,
+    /// By how much a hash is shifted to give its bucket.
+    shift: u32,
+    /// Allocated by the first insertion. Invariant: none or `bucket_count()`; a record is in the bucket of its place.
+    buckets: Vec<Bucket>,
+    /// Invariant: number of records.
+    len: usize,
+    /// Invariant: sum of the records' weights.
+    memory: u64,
+    /// Invariant: covers all records.
+    extents: Extents,
+    /// Invariant: the deadlines of all records that have one.
+    deadlines: Deadlines,
+    digesting: Digesting,
+    saving: Option<Box<Saving>>,
+    /// A second snapshot in progress, for a backup.
+    export: Option<Box<Saving>>,
+    graveyard: Graveyard,
+    /// Invariant: every bucket that has records. FLUSHALL looks at these, so that it costs no more than what it takes out cost.
+    used: Bits,
+    /// Invariant: no key of a watch has changed since it was added.
+    watches: Watches,
+    /// The keys that search indexes have yet to read again.
+    changes: Changes,
+    /// Invariant: the sum of the search indexes' accounts.
+    pub index_bytes: u64,
+    /// It has held a record with fields.
+    has_fields: bool,
+    /// Invariant: each sum covers exactly the records with its prefix.
+    usage: Usage,
+    /// Invariant: lists exactly the records of named commands.
+    hidden: Hidden,
+    /// Invariant: counts exactly the references in the records.
+    blobs: Index,
+    /// Invariant: lists exactly the records that have a timer.
+    timers: Timers,
+    /// Invariant: lists exactly the pages of collections and their owners.
+    pages: pages::Index,
+}
+
+impl Table {
+    /// Without records, of `2^bits` buckets.
+    pub fn new(key: HashKey, bits: u32) -> Table {
+        assert!((1..=24).contains(&bits), "between 2 and 2^24 buckets");
+        Table {
+            hasher: key.hasher(),
+            shift: 64 - bits,
+            buckets: Vec::new(),
+            len: 0,
+            memory: 0,
+            extents: Extents::new(Bounds::new(key.hasher(), bits)),
+            deadlines: Deadlines::default(),
+            digesting: Digesting::new(1 << bits),
+            saving: None,
+            export: None,
+            graveyard: Graveyard::default(),
+            used: Bits::new(1 << bits),
+            watches: Watches::default(),
+            changes: Changes::default(),
+            index_bytes: 0,
+            has_fields: false,
+            usage: Usage::default(),
+            hidden: Hidden::default(),
+            blobs: Index::default(),
+            timers: Timers::default(),
+            pages: pages::Index::default(),
+        }
+    }
+
+    /// Hashes `key` to its bucket and its mark within the bucket.
+    pub fn place(&self, key: &[u8]) -> Place {
+        let hash = self.hasher.hash(key);
+        Place { bucket: (hash >> self.shift) as u32, mark: hash as u32 }
+    }
+    /// The mark of a hash's field.
+    pub fn field_mark(&self, name: &[u8]) -> u32 {
+        self.hasher.hash(name) as u32
+    }
+    /// Something that differs when the hash key differs.
+    pub fn key_check(&self) -> u64 {
+        key_check(&self.hasher)
+    }
+    pub fn bits(&self) -> u32 {
+        64 - self.shift
+    }
+    pub fn len(&self) -> usize {
+        self.len
+    }
+    /// Logical bytes.
+    pub fn memory(&self) -> u64 {
+        self.memory
+    }
+    pub fn extents(&mut self) -> &mut Extents {
+        &mut self.extents
+    }
+    pub fn extent(&self) -> Extent {
+        self.extents.all()
+    }
+    /// All buckets, or none while they are not allocated. Replicas with equal states can differ in that, and their replies must not.
+    pub fn buckets(&self) -> &[Bucket] {
+        &self.buckets
+    }
+    pub fn bucket_count(&self) -> usize {
+        1 << self.bits()
+    }
+    pub fn bucket(&self, at: usize) -> &Bucket {
+        bucket_at(&self.buckets, at)
+    }
+    /// All buckets with records, in order, and some without.
+    pub fn used(&self) -> impl Iterator<Item = &Bucket> {
+        self.used.iter().map(|at| &self.buckets[at])
+    }
+    pub fn deadlines(&self) -> &Deadlines {
+        &self.deadlines
+    }
+    pub fn hidden(&self) -> &Hidden {
+        &self.hidden
+    }
+    pub fn timers(&self) -> &Timers {
+        &self.timers
+    }
+    pub fn blobs(&self) -> &Index {
+        &self.blobs
+    }
+    pub fn blobs_mut(&mut self) -> &mut Index {
+        &mut self.blobs
+    }
+    pub fn pages(&self) -> &pages::Index {
+        &self.pages
+    }
+    pub fn pages_mut(&mut self) -> &mut pages::Index {
+        &mut self.pages
+    }
+    /// The number of records that clients have stored.
+    pub fn keys(&self) -> usize {
+        self.len - self.hidden.len() - self.hidden.audit.keys.len() - self.blobs.records()
+    }
+    /// The logical bytes that count against the memory limit.
+    pub fn used_memory(&self) -> u64 {
+        self.memory + self.index_bytes
+            - self.hidden.audit.bytes
+            - self.blobs.retired_bytes()
+            - self.pages.orphan_bytes()
+    }
+    /// A hint, which differs between replicas: reading all documents could take long.
+    #[inline]
+    pub fn may_have_many_documents(&self) -> bool {
+        self.has_fields && (1 << 20) < self.memory
+    }
+    #[inline]
+    pub fn changes_mut(&mut self) -> &mut Changes {
+        &mut self.changes
+    }
+    pub fn usage(&self) -> &Usage {
+        &self.usage
+    }
+    /// Makes `usage` know these prefixes.
+    pub fn track_usage(&mut self, prefixes: &[Vec<u8>]) {
+        self.usage.track(prefixes, self.buckets.iter().flatten());
+    }
+    /// Makes `usage` sum up these prefixes.
+    pub fn select_usage(&mut self, prefixes: &[Vec<u8>]) {
+        self.track_usage(prefixes);
+        self.usage.select(prefixes);
+    }
+    pub fn watches(&self) -> &Watches {
+        &self.watches
+    }
+    pub fn watches_mut(&mut self) -> &mut Watches {
+        &mut self.watches
+    }
+
+    /// The record of `key`, expired or not.
+    pub fn find(&self, place: Place, key: &[u8]) -> Option<&Record> {
+        self.buckets.get(place.bucket as usize)?.find(place.mark, key)
+    }
+
+    /// The records whose keys hash to this place.
+    pub fn search(&self, place: Place) -> impl Iterator<Item = &Record> {
+        self.bucket(place.bucket as usize).with_mark(place.mark).iter()
+    }
+
+    /// The bucket of a place, if all of it has to be hashed before it changes.
+    pub fn unhashed(&self, place: Place) -> Option<&Bucket> {
+        let at = place.bucket as usize;
+        self.digesting.lacks(at).then(|| self.bucket(at))
+    }
+    /// Starts loading that bucket's last digest into the cache.
+    pub fn prefetch_digest(&self, place: Place) {
+        self.digesting.prefetch(place.bucket as usize);
+    }
+
+    /// Changes the record of `key`, if there is one. `change` leaves its key as it is.
+    pub fn update<R>(
+        &mut self,
+        place: Place,
+        key: &[u8],
+        change: impl FnOnce(&mut Record) -> R,
+    ) -> Option<R> {
+        self.update_where(place, |record| record.key() == key, false, change)
+    }
+    /// Tells search indexes that the record of `key` is going to change.
+    pub fn note_change(&mut self, place: Place, key: &[u8]) {
+        if let Some(record) = bucket_at(&self.buckets, place.bucket as usize).find(place.mark, key) {
+            self.changes.note(record);
+        }
+    }
+    /// Changes the record that `which` accepts. `is_noted` says that the command has called `note_change`.
+    #[inline(always)]
+    pub fn update_where<R>(
+        &mut self,
+        place: Place,
+        which: impl Fn(&Record) -> bool,
+        is_noted: bool,
+        change: impl FnOnce(&mut Record) -> R,
+    ) -> Option<R> {
+        self.touch(place.bucket as usize);
+        let bucket = self.buckets.get_mut(place.bucket as usize)?;
+        let record = bucket.find_mut(place.mark, which)?;
+        let (before, weight, deadline) = (lengths(record), record.weight(), record.deadline);
+        self.hidden.remove(record);
+        self.timers.remove(record);
+        let references = self.blobs.before_change(record);
+        if !is_noted {
+            self.changes.note(record);
+        }
+        self.usage.count(record, -1);
+        let result = change(record);
+        self.usage.count(record, 1);
+        self.blobs.after_change(references, record);
+        self.timers.add(record);
+        self.hidden.add(record);
+        self.watches.changed(place);
+        let after = lengths(record);
+        self.memory = self.memory - weight + record.weight();
+        self.deadlines.change(place, deadline, record.deadline);
+        self.extents.change(place.bucket, before, after, bucket);
+        Some(result)
+    }
+
+    /// Like `update` for a change of only the deadline, so that indexes need not read the record again.
+    pub fn update_deadline<R>(
+        &mut self,
+        place: Place,
+        key: &[u8],
+        change: impl FnOnce(&mut Record) -> R,
+    ) -> Option<R> {
+        self.changes.kind = Change::Deadline;
+        let result = self.update(place, key, change);
+        self.changes.kind = Change::Value;
+        result
+    }
+
+    /// Changes a page, and returns how much it has grown. Nothing else depends on a page's contents but the count of references, which
+    /// is the caller's duty.
+    pub fn update_page<R>(
+        &mut self,
+        place: Place,
+        key: &[u8],
+        change: impl FnOnce(&mut Node) -> R,
+    ) -> (R, i64) {
+        self.touch(place.bucket as usize);
+        let record = self.buckets[place.bucket as usize].find_mut(place.mark, |record| record.key() == key);
+        let node = record.and_then(Record::node_mut).expect("a branch lists only pages that exist");
+        let before = node.encoded_len();
+        let result = change(node);
+        let growth = node.encoded_len() as i64 - before as i64;
+        self.memory = self.memory.wrapping_add_signed(growth);
+        self.pages.add_bytes(growth);
+        (result, growth)
+    }
+
+    /// Puts a record where there is none of its key.
+    pub fn insert(&mut self, place: Place, mut record: Record) {
+        debug_assert!(self.find(place, record.key()).is_none());
+        if self.buckets.is_empty() {
+            self.allocate();
+        }
+        self.touch(place.bucket as usize);
+        let lengths = lengths(&record);
+        self.watches.changed(place);
+        self.changes.note(&record);
+        self.hidden.add(&record);
+        self.usage.count(&record, 1);
+        if let Some(fields) = record.fields_mut() {
+            fields.take_changes();
+            self.has_fields = true;
+        }
+        self.blobs.add(&record);
+        self.timers.add(&record);
+        self.len += 1;
+        self.pages.add(&record);
+        self.memory += record.weight();
+        self.extents.key(&record);
+        self.used.insert(place.bucket as usize);
+        self.deadlines.change(place, Stamp::ZERO, record.deadline);
+        let bucket = &mut self.buckets[place.bucket as usize];
+        debug_assert_eq!(record.mark(), place.mark);
+        bucket.insert(record);
+        self.extents.change(place.bucket, (0, 0), lengths, bucket);
+    }
+
+    /// Takes the record of `key` out; whether there was one.
+    pub fn remove(&mut self, place: Place, key: &[u8]) -> bool {
+        self.remove_where(place, |r| r.key() == key)
+    }
+
+    /// Removes the record of `key` and returns it.
+    pub fn take(&mut self, place: Place, key: &[u8]) -> Option<Record> {
+        self.take_where(place, |r| r.key() == key)
+    }
+
+    /// Takes out up to `count` of the records that are expired at `now`, the earliest first; how many. `expired` gets each key.
+    pub fn purge(&mut self, now: Stamp, count: usize, mut expired: impl FnMut(&[u8])) -> usize {
+        let before = self.memory;
+        for done in 0..count {
+            if PURGED_MIN <= done && PURGED_BYTES <= before - self.memory {
+                return done;
+            }
+            let Some((deadline, place)) = self.deadlines.first().filter(|(deadline, _)| *deadline <= now)
+            else {
+                return done;
+            };
+            let is_due = |r: &Record| r.deadline == deadline;
+            let mut due = self.search(place).filter(|r| is_due(r)).map(Record::key);
+            let first = due.next().expect("every deadline is a record's");
+            // Where hashes are equal too, keys decide: which record a bucket shows first tells of its past.
+            match due.min() {
+                Some(other) => {
+                    let key = first.min(other).to_vec();
+                    expired(&key);
+                    self.remove(place, &key);
+                }
+                None => {
+                    expired(first);
+                    self.remove_where(place, is_due);
+                }
+            }
+        }
+        count
+    }
+
+    /// Takes all records out. They are dropped in later steps. New buckets take more memory than few records: whoever clears again and again
+    /// must not be ahead of the dropping.
+    pub fn clear(&mut self) {
+        let waits = self.digesting.waits() || self.saving.as_ref().is_some_and(|saving| saving.waits());
+        let waits = waits || self.export.as_ref().is_some_and(|export| export.waits());
+        // To drop much at once keeps everybody waiting as well; but what is to be dropped later must not gather.
+        let is_dear = (waits || self.graveyard.is_empty()) && CLEARED_EACH_BYTES < self.memory;
+        if self.len < self.bucket_count() / 2 && !is_dear {
+            self.clear_each();
+        } else {
+            self.clear_at_once();
+        }
+        self.graveyard.bury_deadlines(std::mem::take(&mut self.deadlines));
+        self.extents.clear();
+        self.watches.flushed();
+        self.hidden = Hidden::default();
+        self.usage.clear();
+        self.blobs = Index::default();
+        self.timers = Timers::default();
+        self.pages = pages::Index::default();
+        (self.len, self.memory) = (0, 0);
+    }
+    fn clear_each(&mut self) {
+        while let Some(at) = self.used.first() {
+            self.used.remove(at);
+            if !self.buckets[at].is_empty() {
+                self.touch(at);
+                let bucket = std::mem::take(&mut self.buckets[at]);
+                bucket.into_iter().for_each(|record| self.graveyard.bury_record(record));
+            }
+        }
+    }
+    fn clear_at_once(&mut self) {
+        self.used = Bits::new(self.bucket_count());
+        let buckets = Arc::new(std::mem::take(&mut self.buckets));
+        if let Some(saving) = &mut self.saving {
+            saving.freeze(&buckets);
+        }
+        self.digesting.freeze(&buckets);
+        self.export.iter_mut().for_each(|export| export.freeze(&buckets));
+        self.graveyard.bury_buckets(buckets);
+    }
+
+    /// Drops a record that a string has replaced, in later steps.
+    pub fn bury(&mut self, record: Record) {
+        self.blobs.remove_values(&record);
+        self.pages.remove(&record);
+        self.graveyard.bury_record(record);
+    }
+    /// Takes over what an abandoned table still has to drop, and its records.
+    pub fn inherit(&mut self, mut other: Table) {
+        other.replace_export(None);
+        other.abandon_saving();
+        other.clear();
+        if let Some(buckets) = other.digesting.thaw() {
+            other.graveyard.bury_buckets(buckets);
+        }
+        self.graveyard.join(other.graveyard);
+    }
+    /// Drops about `count` things that are no longer part of the state; how many.
+    pub fn drop_step(&mut self, count: usize) -> usize {
+        if self.graveyard.is_empty() { 0 } else { self.graveyard.step(count) }
+    }
+
+    /// Begins a digest of the present records. The last has been made or abandoned.
+    pub fn begin_digest(&mut self) {
+        self.digesting.begin();
+    }
+    /// What the digest in the making lacks, in nodes of its tree.
+    pub fn digest_lacking(&self) -> usize {
+        self.digesting.lacking()
+    }
+    /// Hashes about `budget` bytes of what the digest in the making lacks. The digest, when it is made.
+    pub fn digest_step(&mut self, budget: usize) -> Option<Digest> {
+        let digest = self.digesting.step(&self.buckets, budget)?;
+        if let Some(buckets) = self.digesting.thaw() {
+            self.graveyard.bury_buckets(buckets);
+        }
+        Some(digest)
+    }
+
+    /// Begins a snapshot of the present records.
+    pub fn begin_saving(&mut self, saving: Saving) {
+        assert!(self.saving.is_none(), "one snapshot at a time");
+        self.saving = Some(Box::new(saving));
+    }
+    /// The snapshot in the making.
+    pub fn saving(&mut self) -> Option<&mut Saving> {
+        self.saving.as_deref_mut()
+    }
+    /// How many logical bytes of the snapshot in the making nobody has taken.
+    pub fn saving_lacking(&self) -> u64 {
+        self.saving.as_deref().map_or(0, Saving::lacking)
+    }
+    /// The bytes of snapshot chunks that are ready and not yet taken.
+    pub fn saving_ready_bytes(&self) -> usize {
+        self.saving.as_deref().map_or(0, Saving::ready_bytes)
+    }
+    /// Saves about `budget` bytes of buckets; true when the snapshot is complete.
+    pub fn save_step(&mut self, budget: usize) -> bool {
+        self.saving.as_mut().is_some_and(|saving| saving.step(&self.buckets, budget))
+    }
+    /// Ends the snapshot in the making.
+    pub fn abandon_saving(&mut self) {
+        if let Some(buckets) = self.saving.take().and_then(|saving| saving.into_frozen()) {
+            self.graveyard.bury_buckets(buckets);
+        }
+    }
+
+    /// The export in progress, and the buckets for its next step.
+    pub fn export(&mut self) -> Option<(&mut Saving, &[Bucket])> {
+        Some((self.export.as_deref_mut()?, &self.buckets))
+    }
+    /// Ends the export in progress, and begins `next`.
+    pub fn replace_export(&mut self, next: Option<Saving>) {
+        let previous = std::mem::replace(&mut self.export, next.map(Box::new));
+        if let Some(buckets) = previous.and_then(|export| export.into_frozen()) {
+            self.graveyard.bury_buckets(buckets);
+        }
+    }
+
+    /// Panics when an invariant does not hold.
+    pub fn check(&self) {
+        let records = || self.buckets.iter().enumerate().flat_map(|(at, b)| b.iter().map(move |r| (at, r)));
+        assert_eq!(self.len, records().count());
+        assert_eq!(self.memory, records().map(|(_, r)| r.weight()).sum::<u64>());
+        for (at, record) in records() {
+            let place = self.place(record.key());
+            assert_eq!((at as u32, record.mark()), (place.bucket, place.mark));
+        }
+        assert!(
+            self.buckets.iter().enumerate().all(|(at, bucket)| bucket.is_empty() || self.used.contains(at))
+        );
+        self.extents.check(&self.buckets);
+        let mut hidden = Hidden::default();
+        records().for_each(|(_, record)| hidden.add(record));
+        assert_eq!(self.hidden, hidden);
+        self.usage.check(records().map(|(_, record)| record));
+        self.blobs.check(records().map(|(_, record)| record));
+        pages::check(self, records().map(|(_, record)| record));
+        let mut timers = Timers::default();
+        records().for_each(|(_, record)| timers.add(record));
+        assert_eq!(self.timers, timers);
+        let mut expected: Vec<_> = records()
+            .filter(|(_, r)| r.deadline != Stamp::ZERO)
+            .map(|(at, r)| (r.deadline, Place { bucket: at as u32, mark: r.mark() }))
+            .collect();
+        expected.sort_unstable();
+        assert_eq!(self.deadlines.first(), expected.first().copied());
+        expected.dedup();
+        assert_eq!(self.deadlines.len(), expected.len());
+    }
+
+    #[cold]
+    fn allocate(&mut self) {
+        self.buckets = (0..self.bucket_count()).map(|_| Bucket::new()).collect();
+    }
+
+    /// A bucket is going to change.
+    fn touch(&mut self, at: usize) {
+        let Some(bucket) = self.buckets.get(at) else { return };
+        let written = self.digesting.before_change(at, bucket);
+        if let Some(export) = &mut self.export {
+            export.before_change(at, bucket, written);
+        }
+        if let Some(saving) = &mut self.saving {
+            saving.before_change(at, bucket, written);
+        }
+    }
+
+    fn remove_where(&mut self, place: Place, which: impl FnMut(&Record) -> bool) -> bool {
+        self.take_where(place, which).map(|record| self.graveyard.bury_record(record)).is_some()
+    }
+
+    fn take_where(&mut self, place: Place, which: impl FnMut(&Record) -> bool) -> Option<Record> {
+        self.touch(place.bucket as usize);
+        let bucket = self.buckets.get_mut(place.bucket as usize)?;
+        let record = bucket.remove(place.mark, which)?;
+        self.watches.changed(place);
+        self.changes.note(&record);
+        let lengths = lengths(&record);
+        self.hidden.remove(&record);
+        self.usage.count(&record, -1);
+        self.blobs.remove(&record);
+        self.timers.remove(&record);
+        self.len -= 1;
+        self.pages.remove(&record);
+        self.memory -= record.weight();
+        self.extents.change(place.bucket, lengths, (0, 0), bucket);
+        self.deadlines.change(place, record.deadline, Stamp::ZERO);
+        Some(record)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::HashMap;
+
+    fn table(keys: &[&str]) -> Table {
+        let mut table = Table::new(HashKey([7; 16]), 8);
+        for key in keys {
+            let place = table.place(key.as_bytes());
+            table.insert(place, Record::string(place.mark, key.as_bytes(), b"v", Stamp(5)));
+        }
+        table.check();
+        table
+    }
+
+    /// Whoever knows the hash key finds such two: replicas would come to differ by which of them is gone.
+    #[test]
+    fn of_two_that_expire_at_once_and_have_equal_hashes_the_smaller_key_goes_first() {
+        let (empty, mut seen) = (table(&[]), HashMap::new());
+        let mut pairs = (0..).filter_map(|n: u32| {
+            let place = empty.place(n.to_string().as_bytes());
+            seen.insert(place.mark, (place.bucket, n))
+                .filter(|(b, _)| *b == place.bucket)
+                .map(|(_, m)| (m, n))
+        });
+        let (one, other) = pairs.next().expect("there are enough");
+        let (one, other) = (one.to_string(), other.to_string());
+        for keys in [[&*one, &other], [&other, &one]] {
+            let mut table = table(&keys);
+            assert_eq!(table.purge(Stamp(9), 1, |_| ()), 1);
+            table.check();
+            let left = keys.map(|key| table.find(table.place(key.as_bytes()), key.as_bytes()).is_some());
+            assert_eq!(left, keys.map(|key| key == one.as_str().max(&other)));
+        }
+    }
+
+    #[test]
+    fn only_an_insertion_allocates_the_buckets() {
+        let mut table = table(&[]);
+        let place = table.place(b"a");
+        assert!(table.update(place, b"a", |_| ()).is_none() && !table.remove(place, b"a"));
+        table.clear();
+        table.begin_digest();
+        assert_eq!(table.digest_step(usize::MAX), Some(Digest::default()));
+        assert_eq!((table.buckets.capacity(), table.bucket_count()), (0, 256));
+    }
+
+    #[test]
+    fn clearing_a_small_table_again_and_again_leaves_nothing_to_be_dropped() {
+        let (mut table, long) = (table(&["a", "b"]), vec![b'v'; 2 << 20]);
+        for value in [&b"v"[..], &long, &long, &long, &long, b"v"] {
+            table.clear();
+            table.check();
+            let place = table.place(b"c");
+            table.insert(place, Record::string(place.mark, b"c", value, Stamp::ZERO));
+        }
+        assert_eq!((table.len(), table.graveyard.step(1 << 20) < 2 * 256), (1, true));
+    }
+}

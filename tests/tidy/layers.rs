@@ -1,0 +1,110 @@
+//! No import runs upward between the top-level modules of a crate. The table in ARCHITECTURE.md gives their order. Modules that share
+//! a row, or whose crate has a single row, form no cycle.
+
+use super::source::{File, tree};
+use std::collections::{BTreeMap, BTreeSet};
+
+const TABLE: &str = "docs/internals/ARCHITECTURE.md";
+
+/// For each module, the modules that it imports.
+type Imports = BTreeMap<String, BTreeSet<String>>;
+
+fn imports(files: &[File], package: &str) -> Imports {
+    let folder = format!("src/{package}/");
+    let root = files.iter().find(|file| file.path == format!("{folder}lib.rs")).unwrap();
+    let exported = root.paths();
+    let mut imports = Imports::new();
+    for file in files.iter().filter(|file| file.room().is_some()) {
+        let Some(path) = file.path.strip_prefix(&folder).and_then(|path| path.strip_suffix(".rs")) else {
+            continue;
+        };
+        let own: Vec<_> = path.trim_end_matches("/mod").split('/').collect();
+        if !root.code.contains(&format!("mod {};", own[0])) {
+            continue;
+        }
+        let to_root = "super::".repeat(own.len());
+        let used = imports.entry(own[0].into()).or_default();
+        for path in file.paths() {
+            let Some(path) = path.strip_prefix("crate::").or(path.strip_prefix(&to_root)) else { continue };
+            let name = first(path);
+            let export = exported.iter().find(|export| export.ends_with(&format!("::{name}")));
+            let is_module = root.code.contains(&format!("mod {name};"));
+            used.insert(export.filter(|_| !is_module).map_or(name, |export| first(export)).into());
+        }
+        used.retain(|name| name != own[0] && !name.starts_with("quorate_"));
+    }
+    imports
+}
+
+fn first(path: &str) -> &str {
+    path.split("::").next().unwrap()
+}
+
+/// The row of each module of a crate.
+fn rows<'a>(table: &'a str, package: &str) -> BTreeMap<&'a str, usize> {
+    let rest = &table[table.find(&format!("| `src/{package}` |")).expect(package)..];
+    let lines = rest.lines().enumerate().take_while(|(row, line)| *row == 0 || line.starts_with("| |"));
+    let names = |line: &'a str| line.split('|').nth(2).unwrap().split('`').skip(1).step_by(2);
+    lines.flat_map(|(row, line)| names(line).map(move |name| (name, row))).collect()
+}
+
+fn violations(files: &[File], package: &str) -> Vec<String> {
+    let mut imports = imports(files, package);
+    let rows = rows(&files.iter().find(|file| file.path == TABLE).unwrap().text, package);
+    if !rows.is_empty() && !rows.keys().eq(imports.keys()) {
+        return vec![format!(
+            "{package} has the modules {:?}, but {TABLE} lists {:?}",
+            imports.keys(),
+            rows.keys()
+        )];
+    }
+    let mut wrong = Vec::new();
+    for (module, used) in &imports {
+        // What is not a module is defined in the crate's root, which is above all of them.
+        let is_upward = |name: &&String| {
+            !imports.contains_key(*name) || rows.get(module.as_str()) < rows.get(name.as_str())
+        };
+        wrong.extend(
+            used.iter()
+                .filter(is_upward)
+                .map(|name| format!("{package}::{module} imports {name}, which is above it")),
+        );
+    }
+    while let Some((end, _)) = imports.iter().find(|(module, used)| {
+        !used.iter().any(|name| imports.contains_key(name))
+            || !imports.values().any(|other| other.contains(*module))
+    }) {
+        imports.remove(&end.clone());
+    }
+    wrong.extend((!imports.is_empty()).then(|| format!("{package} has a cycle among {:?}", imports.keys())));
+    wrong
+}
+
+#[test]
+fn no_import_runs_upward() {
+    let files = tree();
+    let packages = files.iter().filter_map(|file| file.path.strip_prefix("src/")?.strip_suffix("/lib.rs"));
+    let wrong: Vec<_> = packages.flat_map(|package| violations(&files, package)).collect();
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn upward_imports_cycles_and_unlisted_modules_are_found() {
+    let count = |rows: &str, low: &str, high: &str| {
+        let files = [
+            File::new(TABLE, &format!("| `src/x` | {rows} |")),
+            File::new("src/x/lib.rs", "mod low; mod high; pub use high::Item; fn run() {}"),
+            File::new("src/x/low/part.rs", low),
+            File::new("src/x/high.rs", high),
+        ];
+        violations(&files, "x").len()
+    };
+    let ordered = "`low` |\n| | `high`";
+    assert_eq!(count(ordered, "use super::high;", "use super::low;"), 0);
+    for upward in ["use crate::{high::Item};", "use crate::Item;", "super::super::high::f()", "crate::run()"]
+    {
+        assert_eq!(count(ordered, upward, ""), 1, "{upward}");
+    }
+    assert_eq!(count("", "use crate::high;", "use crate::low;"), 1);
+    assert_eq!(count("`low`", "", ""), 1);
+}
