@@ -274,17 +274,6 @@ impl Pipeline {
         Ok(position)
     }
 
-    /// Defines a key or a result of `GROUPBY`.
-    fn define_grouped(&mut self, name: &[u8]) -> Parsed<usize> {
-        if !self.is_legacy && self.find(name).is_some() {
-            return Err(error(format_args!(
-                "Property {} specified more than once; use another name",
-                quoted(name)
-            )));
-        }
-        self.define(name, Origin::Stage)
-    }
-
     fn expression(&mut self, text: &[u8], schema: &Schema, query: &Query) -> Parsed<Expression> {
         let expression =
             Expression::parse(text, self.is_legacy, &mut |name| self.resolve(name, schema, query))?;
@@ -329,12 +318,12 @@ impl Pipeline {
                 let keys = sources
                     .into_iter()
                     .zip(keys)
-                    .map(|(from, key)| Ok((from, self.define_grouped(without_at(key))?)));
+                    .map(|(from, key)| Ok((from, self.define(without_at(key), Origin::Stage)?)));
                 let keys = keys.collect::<Parsed<_>>()?;
                 let reducers = reducers.iter().zip(arguments);
                 let reducers = reducers.map(|((reducer, _, name), from)| {
                     let name = if self.is_legacy { without_at(name) } else { name };
-                    Ok((*reducer, from, self.define_grouped(name)?))
+                    Ok((*reducer, from, self.define(name, Origin::Stage)?))
                 });
                 let reducers = reducers.collect::<Parsed<_>>()?;
                 self.stages.push(Stage::Group { keys, reducers });

@@ -87,7 +87,7 @@ pub(super) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>, meter: 
     }
     let root = parser.union(Scope { fields: &fields, is_named: false })?;
     if parser.take("=>") {
-        parser.knn(!root.is_stopword && !matches!(root.node, Node::All))?;
+        parser.knn()?;
     }
     if parser.peek().is_some() {
         return Err(parser.expected("the end of the query"));
@@ -109,7 +109,7 @@ struct Parser<'a> {
     options: &'a Options<'a>,
     meter: &'a Meter,
     is_legacy: bool,
-    /// The index was created below `level::METERING`. Its documents may be found only by a stop word or a single letter.
+    /// The index was created below `level::METERING`.
     is_old_index: bool,
     query: Query,
     clauses: usize,
@@ -510,15 +510,8 @@ impl Parser<'_> {
         let fields = self.text_fields(&names, scope.fields)?;
         let is_enclosed = self.peek() == Some(b'(');
         let mut clause = self.operand(Scope { fields: &fields, is_named: true })?;
-        clause.is_stopword &= !self.is_old_index;
         // LangGraph deletes what `@prefix:will @key:{k}` finds. Redis drops the first clause, and so finds the key in every namespace.
-        if clause.is_stopword && !is_enclosed && self.peek() == Some(b'@') {
-            return Err(error(format_args!(
-                "the clause on {} is a stop word, and would not narrow the search; \
-                 create the index with STOPWORDS 0, or put the word in parentheses to have it ignored",
-                quoted(&names[0])
-            )));
-        }
+        clause.is_stopword &= is_enclosed && !self.is_old_index;
         let is_followed = self.peek().is_some_and(|byte| is_word_byte(byte) || b"|\"".contains(&byte));
         self.require_dialect_2(is_followed && !is_enclosed)?;
         self.last_fields = Some((self.rest.len(), fields));
@@ -549,13 +542,7 @@ impl Parser<'_> {
                 (b"WEIGHT", _) => weight = Some(parse_factor("$WEIGHT", &value)?),
                 (b"YIELD_DISTANCE_AS", Node::Near { probe }) => self.name_probe(*probe, value)?,
                 // Range queries are exact.
-                (b"EPSILON", Node::Near { probe }) => {
-                    let is_positive = 0.0 < parse_factor("$EPSILON", &value)?;
-                    self.require(
-                        is_positive && self.vector_options(*probe).is_hnsw,
-                        "$EPSILON needs an HNSW field and a value above 0; leave it out",
-                    )?;
-                }
+                (b"EPSILON", Node::Near { .. }) => _ = parse_factor("$EPSILON", &value)?,
                 _ => {
                     let known = "$WEIGHT, or after a vector range $YIELD_DISTANCE_AS and $EPSILON";
                     return Err(unsupported("the attribute", &name, known));
@@ -640,7 +627,7 @@ impl Parser<'_> {
 
     /// Whether the stop words of documents are invisible, as in Redis.
     fn hides_stopwords(&self, scope: Scope<'_>) -> bool {
-        !(self.is_legacy || (self.is_old_index && scope.is_named))
+        !(self.is_legacy || scope.is_named)
     }
 
     fn word(&mut self, scope: Scope<'_>, word: Vec<u8>, is_parameter: bool) -> Parsed<Clause> {
@@ -691,7 +678,11 @@ impl Parser<'_> {
             (is_dialect_2 || keeps_stopwords) && texts.iter().any(|word| self.schema.is_stopword(word));
         let has_control = is_dialect_2 && text.iter().any(is_control);
         let node = self.phrase(scope, texts)?;
-        Ok(if !self.is_old_index && (has_stopword || has_control) { NOTHING } else { node })
+        Ok(if !self.is_old_index && ((has_stopword && !scope.is_named) || has_control) {
+            NOTHING
+        } else {
+            node
+        })
     }
 
     fn phrase(&mut self, scope: Scope<'_>, mut texts: Vec<Vec<u8>>) -> Parsed<Node> {
@@ -727,9 +718,6 @@ impl Parser<'_> {
 
     fn pattern(&mut self, scope: Scope<'_>, pattern: Pattern, bytes: usize) -> Parsed<Clause> {
         self.count_pattern()?;
-        if pattern.is_too_short() && !self.is_old_index {
-            return Ok(NOTHING.into());
-        }
         let skips_stopwords = match &pattern {
             Pattern::Prefix(word) if word.is_empty() && scope.is_named => false,
             Pattern::Prefix(word) | Pattern::Suffix(word) if self.schema.is_stopword(word) => {
@@ -746,7 +734,6 @@ impl Parser<'_> {
         loop {
             match self.tag(field)? {
                 Tag::Exact(tag) => tags.push(tag),
-                Tag::Pattern(pattern) if pattern.is_too_short() && !self.is_old_index => {}
                 Tag::Pattern(pattern) => {
                     self.count_pattern()?;
                     nodes.push(Node::Pattern { field, pattern, skips_stopwords: false });
@@ -906,14 +893,14 @@ impl Parser<'_> {
         Ok(())
     }
 
-    fn knn(&mut self, has_filter: bool) -> Parsed<()> {
+    fn knn(&mut self) -> Parsed<()> {
         self.expect("[")?;
         self.expect("KNN")?;
         let k = parse_count("the K of KNN", self.value("the number of neighbours")?, 0, RESULTS_MAX)?;
         self.expect("@")?;
         let field = self.name("a field")?;
         let probe = self.probe(&field, f64::INFINITY)?;
-        let VectorOptions { is_hnsw, mut ef_runtime, .. } = self.vector_options(probe);
+        let mut ef_runtime = self.vector_options(probe).ef_runtime;
         let mut options = Vec::new();
         while !self.take("]") {
             let name = self.name("an option or ']'")?.to_ascii_uppercase();
@@ -939,17 +926,7 @@ impl Parser<'_> {
                 _ => return Err(unsupported("the KNN option", &name, "AS, EF_RUNTIME")),
             }
         }
-        let has = |option: &str| given.contains(option.as_bytes());
-        self.require(is_hnsw || !has("EF_RUNTIME"), "EF_RUNTIME needs an HNSW field; leave it out")?;
-        self.require(
-            has_filter || !(has("HYBRID_POLICY") || has("BATCH_SIZE")),
-            "HYBRID_POLICY and BATCH_SIZE need a filter; leave them out",
-        )?;
         if is_exhaustive {
-            self.require(
-                !has("EF_RUNTIME") && !has("BATCH_SIZE"),
-                "ADHOC_BF takes neither EF_RUNTIME nor BATCH_SIZE",
-            )?;
             ef_runtime = usize::MAX;
         }
         self.query.knn = Some(Knn { probe, k, ef_runtime });

@@ -102,12 +102,6 @@ impl Schema {
         while !args.take("SCHEMA") {
             schema.parse_option(&mut args)?;
         }
-        if level::METERING <= level && 1.0 < schema.score {
-            return Err(error(format_args!("Invalid score {}: SCORE must be from 0 to 1", schema.score)));
-        }
-        if schema.has("MAXTEXTFIELDS") && schema.has("NOFIELDS") {
-            return Err(error("MAXTEXTFIELDS cannot be used with NOFIELDS"));
-        }
         if schema.prefixes.is_empty() {
             schema.prefixes.push(Vec::new());
         }
@@ -242,7 +236,7 @@ impl Field {
         }
     }
 
-    /// Refuses what Redis refuses, and adds the flags that it implies.
+    /// Refuses what cannot work, and adds the flags that Redis implies.
     fn checked(mut self) -> Parsed<Field> {
         let name = quoted(&self.attribute.name);
         if self.attribute.name.is_empty() {
@@ -250,9 +244,6 @@ impl Field {
         }
         if self.has("NOINDEX") && self.has("INDEXMISSING") {
             return Err(error(format_args!("the field {name} cannot have both NOINDEX and INDEXMISSING")));
-        }
-        if self.has("UNF") && !self.has("SORTABLE") {
-            return Err(error(format_args!("the field {name} has UNF, which needs SORTABLE")));
         }
         let keeps_case = self.attribute.path.is_some()
             || self.has("CASESENSITIVE")

@@ -191,11 +191,6 @@ impl Pattern {
         Pattern::Wildcard(Arc::new(Wildcard::new(&String::from_utf8_lossy(text))))
     }
 
-    /// Whether Redis's default `MINPREFIX` of two bytes makes it match nothing. Redis refuses a bare `*` after a field.
-    pub fn is_too_short(&self) -> bool {
-        matches!(self, Pattern::Prefix(text) | Pattern::Suffix(text) | Pattern::Infix(text) if text.len() == 1)
-    }
-
     /// About how many nanoseconds `matches` takes for a word of this length.
     pub fn cost(&self, len: usize) -> usize {
         match self {

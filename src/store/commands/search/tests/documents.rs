@@ -69,11 +69,8 @@ fn patterns_match_as_their_definitions_say() {
 fn a_definition_that_level_4_refuses_still_loads() {
     let vector = "TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2";
     for definition in [
-        "SCORE 2 SCHEMA t TEXT",
-        "MAXTEXTFIELDS NOFIELDS SCHEMA t TEXT",
         "SCHEMA t TEXT CASESENSITIVE",
         "SCHEMA t TAG NOSTEM",
-        "SCHEMA t TAG UNF",
         "SCHEMA t NUMERIC INDEXEMPTY",
         "SCHEMA t TAG INDEXMISSING NOINDEX",
         r#"SCHEMA "" TAG"#,

@@ -23,12 +23,16 @@ fn stop_words_short_patterns_control_characters_and_empty_values() {
         r#"HSET c t "" g "" h """#,
     ]);
     for (query, dialect, expected) in [
-        ("@t:of", 2, ["", "a"]),
+        ("of", 2, ["", ""]),
+        ("@t:of", 2, ["a", "a"]),
+        ("@t:of*", 2, ["a", "a"]),
+        ("@t:of @g:{red}", 2, ["a", "a"]),
+        ("@t:'king of spain'", 2, ["a", "a"]),
         ("@t:(of) @g:{red}", 2, ["ab", "a"]),
         ("'king of spain'", 2, ["", "a"]),
         (r#"\"king of spain\""#, 1, ["a", "a"]),
         (r#"\"old king in spain\""#, 1, ["a", ""]),
-        ("k* | *g | *i* | @g:{r*}", 2, ["", "ab"]),
+        ("k* | *g | *i* | @g:{r*}", 2, ["ab", "ab"]),
         ("ki*", 2, ["a", "a"]),
         ("@t:*", 2, ["abc", "abc"]),
         ("one | two | four", 2, ["", "b"]),
@@ -47,9 +51,15 @@ fn stop_words_short_patterns_control_characters_and_empty_values() {
             "{query}"
         );
     }
-    for (query, cure) in [("@t:of @g:{red}", "STOPWORDS 0"), ("@g:{old king of spain}", "DIALECT 2")] {
-        let [new, old] = stores.each_mut().map(|store| ask(store, &format!(r#"FT.SEARCH i "{query}""#)));
-        assert!(new.contains(cure) && old.starts_with('['), "{new} {old}");
+    let [new, old] = stores.each_mut().map(|store| ask(store, r#"FT.SEARCH i "@g:{old king of spain}""#));
+    assert!(new.contains("DIALECT 2") && old.starts_with('['), "{new} {old}");
+}
+
+#[test]
+fn definitions_that_only_redis_refuses_work_at_both_levels() {
+    let create = "FT.CREATE i SCORE 2 MAXTEXTFIELDS NOFIELDS SCHEMA t TEXT UNF";
+    for store in &mut both(&[create, "HSET a t x", "HSET b t Y"]) {
+        assert_eq!(ask(store, "FT.SEARCH i * NOCONTENT SORTBY t"), r#"[:2 "b" "a"]"#);
     }
 }
 
