@@ -80,6 +80,17 @@ fn whole_nodes_of_pbft_keep_every_promise_under_random_faults_and_lies() {
     );
 }
 
+/// These settings have a window of four slots, and a state is hundreds of slots old by the time that it is installed.
+#[test]
+fn a_pbft_straggler_behind_slow_snapshots_catches_up_under_load() {
+    let options = Options { protocol: ProtocolName::Pbft, level: Level::Two, ..Options::of(6_000) };
+    let swarm = Swarm::of(50, &options);
+    assert!(swarm.sizes.pbft.unwrap().window == 4 && 100 <= swarm.keeper_delay.as_millis());
+    let (_, found) =
+        sweep(1..setting("QUORATE_FULL_SEEDS", 20), |seed| World::run_swarm(seed, swarm.clone(), 6_000));
+    assert!(found.is_empty(), "{}", describe(&found));
+}
+
 /// A device that acknowledges syncs and does not do them takes every promise away but one: nobody panics.
 #[test]
 fn nodes_on_lying_devices_may_forget_but_do_not_panic() {

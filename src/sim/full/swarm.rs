@@ -192,15 +192,6 @@ impl Swarm {
         self.pbft = Some(pbft);
     }
 
-    /// A think time at which the log grows slowly enough for a PBFT straggler: about one window of requests per 100 ms.
-    ///
-    /// Peers send a straggler at most one window per 5 ms and cache ten, and a state can be 400 ms old once it is installed. A seed
-    /// shrinks the window up to a thousandfold but not the load, which can then outrun both ways of catching up.
-    pub(super) fn paced_think_us(&self, clients: u64) -> u64 {
-        let sizes = self.sizes.pbft.filter(|_| self.protocol == ProtocolName::Pbft);
-        sizes.map_or(0, |sizes| 2 * 100_000 * clients / sizes.window).max(self.think_us)
-    }
-
     /// Raises the limits that are too small for PBFT.
     fn fit(&mut self, pbft: &Pbft) {
         self.sizes.pbft = Some(pbft.sizes);

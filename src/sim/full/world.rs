@@ -29,8 +29,6 @@ use std::collections::BinaryHeap;
 pub(super) const MS: u64 = 1_000_000;
 /// How long a healed cluster may take to make progress and become equal.
 const HEALING_MAX: u64 = 120_000 * MS;
-/// A straggler faces the full load for this long, and then that of `Swarm::paced_think_us`.
-const FULL_LOAD_MAX: u64 = 5_000 * MS;
 /// How long a cluster without a live majority is watched.
 const WATCHED: u64 = 3_000 * MS;
 /// Who has lost nothing that was durable starts: "damage" that is none would take nodes away (hazard S7).
@@ -615,7 +613,7 @@ impl World {
     /// equal. Gives back whether there was a quorum.
     fn heal(&mut self) -> bool {
         self.calm();
-        let (begun, think_us) = (self.now, self.swarm.think_us);
+        let begun = self.now;
         let written: Vec<u64> = self.outside.iter().map(|o| o.written).collect();
         loop {
             self.tick();
@@ -633,10 +631,6 @@ impl World {
                 .iter()
                 .find(|node| self.groups.is_none() && self.outside[**node].written == written[**node]);
             self.wanted = behind.copied().filter(|_| self.phase == Phase::Work);
-            self.swarm.think_us = think_us;
-            if self.wanted.is_some() && FULL_LOAD_MAX < passed {
-                self.swarm.think_us = self.swarm.paced_think_us(self.clients.len() as u64);
-            }
             let is_settled = behind.is_none() && self.members.as_ref().is_none_or(|run| run.goal().is_none());
             let has_worked = self.phase == Phase::Work && is_settled && self.heal_groups(&live);
             // Keys of a group without a quorum cannot be audited.

@@ -177,7 +177,9 @@ impl Pbft {
         }
         // Under load everybody is a slot behind somebody: among twenty the answers were a seventh of all messages.
         let lacks_nothing = word.moves && word.view == self.view;
-        if !lacks_nothing && self.peers.may_answer(now, from) {
+        if !lacks_nothing
+            && (self.peers.may_answer(now, from) || self.peers.asks_for_rest(from, word.executed))
+        {
             self.answer(now, from, word, if bodies { Asked::Bodies } else { Asked::Status }, out);
             if word.active {
                 self.warn(now, from, word.view, out);
@@ -267,6 +269,10 @@ impl Pbft {
         }
         if let Some(last) = entries.last() {
             self.peers.values.told(now, to, last.slot);
+        }
+        let last = entries.last().map(|entry| entry.slot).max(votes.last().map(|vote| vote.slot));
+        if let Some(last) = last.filter(|last| *last < self.executed) {
+            self.peers.cut_short(to, last);
         }
         if self.past.first().is_some() {
             self.say(Target::One(to), Message::Decided { entries, votes }, out);

@@ -16,6 +16,8 @@ use std::hash::{Hash, Hasher};
 /// Stable own states at slots of snapshots that are remembered. One may be long in the making, but the store applies no more than the bytes
 /// of four others meanwhile ([`Options::beside_snapshot_max`]).
 const KEPT_MAX: usize = 16;
+/// For a peer that lags, the log may begin this many snapshots before the newest stable one.
+const TRAILING_SNAPSHOTS: usize = 3;
 /// The log is not kept for a peer that has been silent for this many status intervals.
 const SILENCE_MAX: u32 = 16;
 
@@ -49,8 +51,8 @@ pub(super) struct Checkpoints {
     pub asked_snapshot: Slot,
     /// The log's compaction index.
     pub floor: Slot,
-    /// For a peer that lags, the log may begin this many snapshots before the newest stable one.
-    pub trailing_snapshots: usize,
+    /// The stable snapshots above the floor that this replica has written, oldest first.
+    trailing: Vec<Slot>,
 }
 
 impl Checkpoints {
@@ -71,13 +73,13 @@ impl Checkpoints {
             asked_snapshot: snapshot,
             // Only at a snapshot: others are told that they can be given this state.
             floor: if snapshot <= stable.slot { snapshot } else { floor },
-            trailing_snapshots: 0,
+            trailing: Vec::new(),
         }
     }
     /// Hashes this part of the abstract state that the model checker compares (`Pbft::outline`).
     pub fn outline(&self, to: &mut impl Hasher) {
         let vote = |vote: &Vote| (vote.slot, vote.digest);
-        (vote(&self.stable), vote(&self.low), self.snapshot, self.floor).hash(to);
+        (vote(&self.stable), vote(&self.low), self.snapshot, self.floor, &self.trailing).hash(to);
         self.own.iter().for_each(|(slot, (digest, _))| (slot, digest).hash(to));
         self.asked.keys().for_each(|slot| slot.hash(to));
         for (slot, tally) in &self.votes {
@@ -380,7 +382,7 @@ impl Pbft {
             .map(|(slot, (digest, _))| Vote { slot: *slot, digest: *digest });
         if let Some(vote) = newest.filter(|vote| self.checkpoints.stable.slot < vote.slot) {
             self.stabilize(vote, out);
-        } else if 0 < self.checkpoints.trailing_snapshots {
+        } else if !self.checkpoints.trailing.is_empty() {
             self.lower_log(out);
         }
     }
@@ -416,34 +418,34 @@ impl Pbft {
     /// What a stable snapshot holds may leave the log.
     fn lower_log(&mut self, out: &mut Outbox) {
         let Checkpoints { floor, snapshot, stable, .. } = self.checkpoints;
-        if floor < snapshot && snapshot <= stable.slot {
-            // A full disk stops execution, and with it the new snapshots that would end the wait for a peer.
-            let needed = self.needed_by_peers().filter(|_| self.room == Room::Enough);
-            let slot = needed.map_or(snapshot, |needed| needed.min(snapshot));
-            if floor < slot {
-                self.raise_floor(slot, Stamp::ZERO, out);
-            }
+        let slowest = self.slowest_peer();
+        let trailing = &mut self.checkpoints.trailing;
+        if *trailing.last().unwrap_or(&floor) < snapshot && snapshot <= stable.slot {
+            trailing.push(snapshot);
+        }
+        let unneeded = trailing.partition_point(|slot| slowest.is_none_or(|slowest| *slot <= slowest));
+        if let Some(&slot) =
+            trailing[..unneeded.max(trailing.len().saturating_sub(TRAILING_SNAPSHOTS))].last()
+        {
+            self.raise_floor(slot, Stamp::ZERO, out);
         }
     }
 
-    /// The snapshot above which the log is kept for the slowest peer. Without that log, a state that takes longer to fetch than the
+    /// The slot above which a peer that is catching up needs the log. Without that log, a state that takes longer to fetch than the
     /// next snapshot to make is too old when it arrives, and the peer fetches one state after another for as long as the load lasts.
-    fn needed_by_peers(&self) -> Option<Slot> {
-        let Checkpoints { kept, stable, trailing_snapshots: count @ 1.., .. } = &self.checkpoints else {
-            return None;
-        };
+    fn slowest_peer(&self) -> Option<Slot> {
         let silence_max = SILENCE_MAX * self.options.status_every;
-        let live =
-            self.peers.words().filter(|(_, word)| self.peers.executed_at.since(word.heard) < silence_max);
-        let slowest = live.map(|(_, word)| word.executed).min()?;
-        let mut newest_first = kept.range(..=stable.slot).rev().map(|(slot, _)| *slot).enumerate();
-        let needed = newest_first.find(|(age, slot)| *slot <= slowest || age == count);
-        Some(needed.map_or(Slot::ZERO, |(_, slot)| slot))
+        let words = self.peers.words().map(|(_, word)| word);
+        let lagging =
+            words.filter(|word| !word.moves && self.peers.executed_at.since(word.heard) < silence_max);
+        // A full disk stops execution, and with it the new snapshots that would end the wait for a peer.
+        lagging.map(|word| word.executed).min().filter(|_| self.room == Room::Enough)
     }
 
     /// The log may forget what lies at and below `slot`, but not which epoch this is.
     pub(super) fn raise_floor(&mut self, slot: Slot, stamp: Stamp, out: &mut Outbox) {
         self.checkpoints.floor = slot;
+        self.checkpoints.trailing.retain(|snapshot| slot < *snapshot);
         self.write_late(out);
         self.note_epoch_above(slot, out);
         out.append(Record::Floor { group: self.group, slot, term: Term::ZERO, stamp, reset: false });
@@ -451,7 +453,8 @@ impl Pbft {
 
     /// The newest own state that others can be given whole.
     pub(super) fn shippable(&self) -> Option<Slot> {
-        let slot = self.checkpoints.snapshot.min(self.checkpoints.floor);
+        let Checkpoints { snapshot, floor, trailing, .. } = &self.checkpoints;
+        let slot = *snapshot.min(trailing.last().unwrap_or(floor));
         (slot != Slot::ZERO).then_some(slot)
     }
 }

@@ -94,6 +94,8 @@ const BELIEVED_TIMES: u32 = 2;
 pub(super) struct Peers {
     words: BTreeMap<NodeId, Word>,
     answered: BTreeMap<NodeId, Instant>,
+    /// The last slot of the answer to each, if more was decided than fits an answer, and whether it has asked for the rest.
+    cut_short: BTreeMap<NodeId, (Slot, bool)>,
     /// When each was told something long last.
     told: BTreeMap<(NodeId, Long), Instant>,
     /// Decided values, by slot.
@@ -160,6 +162,7 @@ impl Peers {
             rotors: BTreeMap::new(),
             asked: NodeSet::default(),
             vain: BTreeMap::new(),
+            cut_short: BTreeMap::new(),
         }
     }
     /// Somebody says where it stands. Gives back the word, with the time since which it stands still.
@@ -334,6 +337,16 @@ impl Peers {
             self.answered.insert(to, now);
         }
         may
+    }
+    /// An answer to this peer has ended at `last`, although more is decided.
+    pub fn cut_short(&mut self, to: NodeId, last: Slot) {
+        let cut = self.cut_short.entry(to).or_default();
+        *cut = (last, false).max(*cut);
+    }
+    /// Whether a peer asks for the rest of such an answer. That needs no pause: a liar gets each slot only once in this way.
+    pub fn asks_for_rest(&mut self, from: NodeId, executed: Slot) -> bool {
+        let cut = self.cut_short.get_mut(&from).filter(|(last, _)| *last <= executed);
+        cut.is_some_and(|(_, has_asked)| !std::mem::replace(has_asked, true))
     }
     /// This one is told something long.
     pub fn tell(&mut self, now: Instant, to: NodeId, what: Long) {

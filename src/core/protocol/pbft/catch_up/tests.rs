@@ -67,6 +67,37 @@ fn votes_are_told_again_after_a_pause_or_where_a_link_was_lost_once() {
 }
 
 #[test]
+fn the_rest_of_a_long_answer_comes_without_a_pause_but_only_once() {
+    let (mut replica, mut out) = replica(2, 0);
+    for slot in (1..=600).map(Slot) {
+        for from in [1, 4].map(NodeId) {
+            let entries = vec![Entry { slot, stamp: Stamp(1), ..Entry::default() }];
+            replica.on_decided(Instant::ZERO, from, entries, Vec::new(), &mut out);
+        }
+    }
+    assert_eq!(replica.executed, Slot(600));
+    let answers = [0, 255, 256, 256, 0, 512, 512].map(|executed| {
+        let message = Message::Status(Status::at(View(0), Slot(executed)));
+        replica.step(Instant::ZERO, Input::Receive { from: LIAR, message }, &mut out);
+        count(&mut out, |message| matches!(message, Message::Decided { .. }))
+    });
+    assert_eq!(answers, [1, 0, 1, 0, 0, 1, 0]);
+}
+
+#[test]
+fn the_log_is_kept_for_a_lagging_peer_for_three_snapshots() {
+    let (mut replica, mut out) = replica(2, 0);
+    let floors = [(1, 0), (2, 0), (3, 0), (4, 0), (5, 0), (5, 3), (5, 5)].map(|(snapshot, executed)| {
+        replica.peers.hear(LIAR, Word { executed: Slot(executed), ..Word::default() });
+        replica.checkpoints.stable.slot = Slot(snapshot);
+        replica.snapshotted(Slot(snapshot), &mut out);
+        assert_eq!(replica.shippable(), Some(Slot(snapshot)));
+        replica.checkpoints.floor.0
+    });
+    assert_eq!(floors, [0, 0, 0, 1, 2, 3, 5]);
+}
+
+#[test]
 fn who_loses_its_link_again_and_again_is_not_told_all_that_is_open_each_time() {
     let is_proposal = |message: &Message| matches!(message, Message::PrePrepare { .. });
     let (mut replica, mut out) = replica(1, 3);

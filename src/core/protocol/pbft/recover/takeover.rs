@@ -6,9 +6,6 @@ use super::{EMPTY, Pbft, Replay, Setup};
 use crate::base::{Instant, Slot, Stamp};
 use crate::protocol::Hole;
 
-/// A state crosses the WAN slowly, so the log is kept for a region that fetches one.
-const TRAILING_SNAPSHOTS: usize = 3;
-
 impl Replay {
     /// Forgets all that a floor at this slot removes from a log, so that a replay can run for as long as the node does.
     pub(crate) fn compact(&mut self, floor: Slot) {
@@ -37,7 +34,7 @@ impl Pbft {
         }
         let floor = replay.floor;
         let mut pbft = Pbft::recover(setup, now, snapshot, replay)?;
-        (pbft.checkpoints.floor, pbft.checkpoints.trailing_snapshots) = (floor, TRAILING_SNAPSHOTS);
+        pbft.checkpoints.floor = floor;
         pbft.delivery.skipped = committed;
         Ok(pbft)
     }
