@@ -10,7 +10,6 @@ use quorate_core::crypto::threshold::{DEALING_BYTES_MAX, Dealing, Recipients};
 use quorate_core::limits::NODES_MAX;
 use quorate_runtime::config::text_file;
 use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
-use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Above one line of hexadecimal digits for each f.
@@ -42,7 +41,7 @@ pub(super) fn write(directory: &Path, node_ids: &[String]) -> Result<(), Error> 
         format!("{}\n", dealing.expect("the keys were checked when they were read"))
     };
     let text: String = (0..=(members.len() as u8 - 1) / 3).map(line).collect();
-    fs::write(&path, text).map_err(Error::io("write", &path))
+    quorate_runtime::fs::replace(&path, text, 0o666).map_err(Error::io("write", &path))
 }
 
 /// The dealing for these sorted initial members; `None` if the protocol needs none.

@@ -35,7 +35,7 @@ pub fn generate_keys(directory: &Path, node_ids: &[impl AsRef<str>]) -> Result<(
         let key = if secret.exists() { keys::read(&secret) } else { keys::make(&secret) };
         let key = key.map_err(Error::io("create", &secret))?;
         let text = format!("{} {}\n", key.public(), key.signing().public());
-        fs::write(&public, text).map_err(Error::io("write", &public))?;
+        quorate_runtime::fs::replace(&public, text, 0o666).map_err(Error::io("write", &public))?;
     }
     super::dealing::write(directory, &ids)
 }

@@ -157,7 +157,7 @@ pub fn beginning_of(config: &Resolved, path: &Path) -> Result<CertificateChain, 
 
 /// Writes charters, rising, a line each.
 pub fn write(charters: &[EpochCertificate], path: &Path) -> std::io::Result<()> {
-    std::fs::write(path, lines(charters))
+    write_with(charters, None, path)
 }
 
 /// The text of a charter file.
@@ -172,7 +172,12 @@ pub fn write_with(
     path: &Path,
 ) -> std::io::Result<()> {
     let catalog = catalog.map(|catalog| format!("{CATALOG_LINE}{}\n", to_hex(&catalog.encode())));
-    std::fs::write(path, lines(charters) + &catalog.unwrap_or_default())
+    let text = lines(charters) + &catalog.unwrap_or_default();
+    // The operator may name a pipe or a terminal.
+    if path.exists() && !path.is_file() {
+        return std::fs::write(path, text);
+    }
+    quorate_runtime::fs::update(path, text.as_bytes(), 0o666)
 }
 
 fn read_certificates(path: &Path) -> Result<Vec<EpochCertificate>, String> {
