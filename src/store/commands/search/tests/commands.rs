@@ -30,7 +30,7 @@ fn each_kind_of_clause_finds_its_documents() {
         (r#"\"were dogs\""#, ""),
         ("the", ""),
         ("the home", "1"),
-        ("@t:the", ""),
+        ("@t:the", "1"),
         ("hom* | *ories", "31"),
         ("%hone% *unni*", "1"),
         ("w'd?g'", "2"),
