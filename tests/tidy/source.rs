@@ -1,11 +1,12 @@
 //! What the rules look at: files without comments, strings and tests, and the paths that they name.
 
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 /// Directories of a crate that are modules with layering rules of their own. Every other file counts as its crate.
 const MODULES: &[&str] = &[
     "base", "crypto", "wire", "protocol", "machine", "config", "io", "meter", "log", "net", "auth", "http",
-    "replica", "apply",
+    "native", "replica", "apply",
 ];
 
 /// A file of the tree.
@@ -194,6 +195,11 @@ pub fn root() -> PathBuf {
 
 /// All files that people wrote.
 pub fn tree() -> Vec<File> {
+    static TREE: OnceLock<Vec<File>> = OnceLock::new();
+    TREE.get_or_init(read_tree).clone()
+}
+
+fn read_tree() -> Vec<File> {
     let mut files = Vec::new();
     let folders = ["src", "tests", "benches", "docs", "scripts", "tuning", ".ci"];
     for top in folders.into_iter().chain(["README.md", "CONTRIBUTING.md", "Cargo.toml"]) {
