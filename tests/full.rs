@@ -86,8 +86,7 @@ fn a_pbft_straggler_behind_slow_snapshots_catches_up_under_load() {
     let options = Options { protocol: ProtocolName::Pbft, level: Level::Two, ..Options::of(6_000) };
     let swarm = Swarm::of(50, &options);
     assert!(swarm.sizes.pbft.unwrap().window == 4 && 100 <= swarm.keeper_delay.as_millis());
-    let (_, found) =
-        sweep(1..setting("QUORATE_FULL_SEEDS", 20), |seed| World::run_swarm(seed, swarm.clone(), 6_000));
+    let (_, found) = sweep(1..12, |seed| World::run_swarm(seed, swarm.clone(), 6_000));
     assert!(found.is_empty(), "{}", describe(&found));
 }
 

@@ -18,6 +18,8 @@ use std::hash::{Hash, Hasher};
 const KEPT_MAX: usize = 16;
 /// For a peer that lags, the log may begin this many snapshots before the newest stable one.
 const TRAILING_SNAPSHOTS: usize = 3;
+/// Snapshots of short values follow each other quickly, so it may be `KEPT_MAX` if their values have at most this many bytes.
+const TRAILING_BYTES: u64 = 256 << 20;
 /// The log is not kept for a peer that has been silent for this many status intervals.
 const SILENCE_MAX: u32 = 16;
 
@@ -51,8 +53,10 @@ pub(super) struct Checkpoints {
     pub asked_snapshot: Slot,
     /// The log's compaction index.
     pub floor: Slot,
-    /// The stable snapshots above the floor that this replica has written, oldest first.
-    trailing: Vec<Slot>,
+    /// The stable snapshots above the floor that this replica has written, oldest first, with the bytes executed since the one before.
+    trailing: Vec<(Slot, u64)>,
+    /// Bytes executed since the last of those, without `bytes`.
+    earlier_bytes: u64,
 }
 
 impl Checkpoints {
@@ -74,6 +78,7 @@ impl Checkpoints {
             // Only at a snapshot: others are told that they can be given this state.
             floor: if snapshot <= stable.slot { snapshot } else { floor },
             trailing: Vec::new(),
+            earlier_bytes: 0,
         }
     }
     /// Hashes this part of the abstract state that the model checker compares (`Pbft::outline`).
@@ -122,9 +127,12 @@ impl Checkpoints {
             *state = Some(vote.digest);
         }
     }
+    fn stable_snapshot(&self) -> Slot {
+        self.trailing.last().map_or(self.floor, |(slot, _)| *slot)
+    }
     /// Everybody makes a snapshot at this slot.
     pub fn keep(&mut self, slot: Slot) {
-        self.bytes = 0;
+        self.earlier_bytes += std::mem::take(&mut self.bytes);
         let own = self.own(slot);
         self.kept.entry(slot).or_insert(own);
         while KEPT_MAX < self.kept.range(..=self.stable.slot).count() {
@@ -417,16 +425,19 @@ impl Pbft {
 
     /// What a stable snapshot holds may leave the log.
     fn lower_log(&mut self, out: &mut Outbox) {
-        let Checkpoints { floor, snapshot, stable, .. } = self.checkpoints;
-        let slowest = self.slowest_peer();
-        let trailing = &mut self.checkpoints.trailing;
-        if *trailing.last().unwrap_or(&floor) < snapshot && snapshot <= stable.slot {
-            trailing.push(snapshot);
+        let (slowest, newest) = (self.slowest_peer(), self.checkpoints.stable_snapshot());
+        let Checkpoints { snapshot, stable, trailing, earlier_bytes, .. } = &mut self.checkpoints;
+        if newest < *snapshot && *snapshot <= stable.slot {
+            trailing.push((*snapshot, std::mem::take(earlier_bytes)));
         }
-        let unneeded = trailing.partition_point(|slot| slowest.is_none_or(|slowest| *slot <= slowest));
-        if let Some(&slot) =
-            trailing[..unneeded.max(trailing.len().saturating_sub(TRAILING_SNAPSHOTS))].last()
-        {
+        let bytes: u64 = trailing.iter().map(|(_, bytes)| bytes).sum();
+        let excess = trailing.len().saturating_sub(if bytes <= TRAILING_BYTES {
+            KEPT_MAX
+        } else {
+            TRAILING_SNAPSHOTS
+        });
+        let unneeded = trailing.partition_point(|(slot, _)| slowest.is_none_or(|slowest| *slot <= slowest));
+        if let Some(&(slot, _)) = trailing[..unneeded.max(excess)].last() {
             self.raise_floor(slot, Stamp::ZERO, out);
         }
     }
@@ -445,7 +456,7 @@ impl Pbft {
     /// The log may forget what lies at and below `slot`, but not which epoch this is.
     pub(super) fn raise_floor(&mut self, slot: Slot, stamp: Stamp, out: &mut Outbox) {
         self.checkpoints.floor = slot;
-        self.checkpoints.trailing.retain(|snapshot| slot < *snapshot);
+        self.checkpoints.trailing.retain(|(snapshot, _)| slot < *snapshot);
         self.write_late(out);
         self.note_epoch_above(slot, out);
         out.append(Record::Floor { group: self.group, slot, term: Term::ZERO, stamp, reset: false });
@@ -453,8 +464,7 @@ impl Pbft {
 
     /// The newest own state that others can be given whole.
     pub(super) fn shippable(&self) -> Option<Slot> {
-        let Checkpoints { snapshot, floor, trailing, .. } = &self.checkpoints;
-        let slot = *snapshot.min(trailing.last().unwrap_or(floor));
+        let slot = self.checkpoints.snapshot.min(self.checkpoints.stable_snapshot());
         (slot != Slot::ZERO).then_some(slot)
     }
 }

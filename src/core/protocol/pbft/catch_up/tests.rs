@@ -85,16 +85,18 @@ fn the_rest_of_a_long_answer_comes_without_a_pause_but_only_once() {
 }
 
 #[test]
-fn the_log_is_kept_for_a_lagging_peer_for_three_snapshots() {
+fn the_log_is_kept_for_a_lagging_peer_within_limits() {
     let (mut replica, mut out) = replica(2, 0);
-    let floors = [(1, 0), (2, 0), (3, 0), (4, 0), (5, 0), (5, 3), (5, 5)].map(|(snapshot, executed)| {
+    let mut floor_after = |snapshot, bytes, executed| {
         replica.peers.hear(LIAR, Word { executed: Slot(executed), ..Word::default() });
-        replica.checkpoints.stable.slot = Slot(snapshot);
+        (replica.checkpoints.stable.slot, replica.checkpoints.bytes) = (Slot(snapshot), bytes);
+        replica.checkpoints.keep(Slot(snapshot));
         replica.snapshotted(Slot(snapshot), &mut out);
         assert_eq!(replica.shippable(), Some(Slot(snapshot)));
         replica.checkpoints.floor.0
-    });
-    assert_eq!(floors, [0, 0, 0, 1, 2, 3, 5]);
+    };
+    (1..=20).for_each(|snapshot| assert_eq!(floor_after(snapshot, 1, 0), snapshot.saturating_sub(16)));
+    assert_eq!([floor_after(21, 256 << 20, 0), floor_after(21, 0, 19), floor_after(21, 0, 21)], [18, 19, 21]);
 }
 
 #[test]
