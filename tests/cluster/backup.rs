@@ -1,6 +1,6 @@
 //! `ctl backup`, `restore` and `force-new-cluster` on running clusters.
 
-use super::harness::{Client, Cluster, Reply, await_some, http_get, quorate};
+use super::harness::{Client, Cluster, Reply, Run, Stop, await_some, await_true, quorate_in};
 use quorate_runtime::io::scratch::Scratch;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -15,80 +15,51 @@ use std::time::UNIX_EPOCH;
 const FIXTURE: &[u8] = include_bytes!("../../src/cli/backup/backup-1");
 const FAR_DEADLINE_MS: i64 = 4_000_000_000_123;
 
-/// Runs `quorate` in `dir`, and returns its exit code and everything it printed.
-fn run(dir: &Path, words: &str) -> (i32, String) {
-    let out = quorate().current_dir(dir).args(words.split(' ')).output().expect("quorate runs");
-    (out.status.code().expect("it exits"), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into())
-}
-
 #[track_caller]
 fn json(dir: &Path, words: &str) -> Value {
-    let (code, said) = run(dir, &format!("{words} -o json"));
-    assert_eq!(code, 0, "{words}: {said}");
+    let (code, said) = quorate_in(dir, format!("{words} -o json")).printed();
+    assert_eq!(code, Some(0), "{words}: {said}");
     serde_json::from_str(&said).expect("JSON")
 }
 
 #[track_caller]
 fn refused(dir: &Path, words: &str, exit: i32, expected: &str) {
-    let (code, said) = run(dir, words);
-    assert!(code == exit && said.contains(expected), "{words}: exit code {code}: {said}");
-}
-
-fn redis(cluster: &Cluster, node: usize, line: &str) -> Reply {
-    let words: Vec<&str> = line.split(' ').collect();
-    let ask = || cluster.client(node).command(&words).ok().filter(|reply| !reply.is_put_off());
-    await_some(ask, || format!("node {node} answers {line}"))
+    let (code, said) = quorate_in(dir, words).printed();
+    assert!(code == Some(exit) && said.contains(expected), "{words}: exit code {code:?}: {said}");
 }
 
 /// Increments a counter by a named command, so that a repetition has no effect.
 fn increment_once(cluster: &Cluster, prefix: &str) {
     static CREATED_MS: LazyLock<u128> = LazyLock::new(|| UNIX_EPOCH.elapsed().expect("a clock").as_millis());
-    assert_eq!(
-        redis(cluster, 1, &format!("ONCE {}-test 1 INCR {prefix}count", *CREATED_MS)),
-        Reply::Integer(1)
-    );
+    assert_eq!(cluster.ask(1, format!("ONCE {}-test 1 INCR {prefix}count", *CREATED_MS)), Reply::Integer(1));
 }
 
 /// Writes 43 keys with `prefix`: strings, a hash, a model with an open round, a key that expires and a counter.
 fn fill(cluster: &Cluster, prefix: &str) {
     increment_once(cluster, prefix);
     for index in 0..39 {
-        assert_eq!(redis(cluster, 1, &format!("SET {prefix}{index} value-{index}")), Reply::ok());
+        assert_eq!(cluster.ask(1, format!("SET {prefix}{index} value-{index}")), Reply::ok());
     }
-    redis(cluster, 1, &format!("HSET {prefix}hash z 1 a 2"));
-    redis(cluster, 1, &format!("MODEL.CREATE {prefix}model DIM 300 WORKERS 2 FAULTY 0 RULE mean"));
-    assert_eq!(
-        redis(cluster, 1, &format!("MODEL.PUSH {prefix}model 0 0 {}", "aaaa".repeat(300))),
-        Reply::ok()
-    );
-    assert_eq!(redis(cluster, 1, &format!("SET {prefix}ttl v PXAT {FAR_DEADLINE_MS}")), Reply::ok());
+    cluster.ask(1, format!("HSET {prefix}hash z 1 a 2"));
+    cluster.ask(1, format!("MODEL.CREATE {prefix}model DIM 300 WORKERS 2 FAULTY 0 RULE mean"));
+    assert_eq!(cluster.ask(1, format!("MODEL.PUSH {prefix}model 0 0 {}", "aaaa".repeat(300))), Reply::ok());
+    assert_eq!(cluster.ask(1, format!("SET {prefix}ttl v PXAT {FAR_DEADLINE_MS}")), Reply::ok());
 }
 
 fn check_filled(cluster: &Cluster, node: usize, prefix: &str) {
     increment_once(cluster, prefix);
     for index in 0..39 {
-        assert_eq!(
-            redis(cluster, node, &format!("GET {prefix}{index}")),
-            Reply::bulk(&format!("value-{index}"))
-        );
+        assert_eq!(cluster.ask(node, format!("GET {prefix}{index}")), Reply::bulk(&format!("value-{index}")));
     }
-    redis(cluster, node, &format!("MODEL.PUSH {prefix}model 0 1 {}", "caaa".repeat(300)));
+    cluster.ask(node, format!("MODEL.PUSH {prefix}model 0 1 {}", "caaa".repeat(300)));
     assert_eq!(
-        redis(cluster, node, &format!("MODEL.AGGREGATE {prefix}model 0")),
+        cluster.ask(node, format!("MODEL.AGGREGATE {prefix}model 0")),
         Reply::bulk(&"baaa".repeat(300))
     );
-    let fields = Reply::Array(["z", "1", "a", "2"].map(Reply::bulk).to_vec());
-    assert_eq!(redis(cluster, node, &format!("HGETALL {prefix}hash")), fields);
-    assert_eq!(redis(cluster, node, &format!("PEXPIRETIME {prefix}ttl")), Reply::Integer(FAR_DEADLINE_MS));
-    assert_eq!(redis(cluster, node, &format!("SET {prefix}later v")), Reply::ok());
-}
-
-/// Kills the nodes and moves their files to `scratch/old`. Returns the flags that put a new cluster in their place.
-fn retire(cluster: &mut Cluster, scratch: &Path) -> String {
-    cluster.running().into_iter().for_each(|node| cluster.kill(node));
-    fs::rename(&cluster.dir, scratch.join("old")).expect("both are in the temporary directory");
-    let port: u16 = cluster.clients[0].rsplit_once(':').expect("a port").1.parse().expect("a number");
-    format!("--dir {} --base-port {} --segment-bytes 4MiB", cluster.dir.display(), port - 1)
+    let fields = Reply::bulks(&["z", "1", "a", "2"]);
+    assert_eq!(cluster.ask(node, format!("HGETALL {prefix}hash")), fields);
+    assert_eq!(cluster.ask(node, format!("PEXPIRETIME {prefix}ttl")), Reply::Integer(FAR_DEADLINE_MS));
+    assert_eq!(cluster.ask(node, format!("SET {prefix}later v")), Reply::ok());
 }
 
 fn serve(mut cluster: Cluster, layout: &Value) -> Cluster {
@@ -112,25 +83,22 @@ fn beside_writes(cluster: &Cluster, work: impl FnOnce()) -> i64 {
             let mut client = Client::connect(address).expect("node 2 runs");
             for number in (1..).take_while(|_| !is_done.load(Ordering::SeqCst)) {
                 let text = number.to_string();
-                if client.command(&["MSET", "left", &text, "right", &text]).expect("a reply") == Reply::ok() {
+                if client.call(["MSET", "left", &text, "right", &text]) == Reply::ok() {
                     acknowledged.store(number, Ordering::SeqCst);
                 }
             }
         });
-        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            let read = || Some(acknowledged.load(Ordering::SeqCst)).filter(|number| 20 < *number);
-            let before = await_some(read, || "writes succeed".into());
-            work();
-            before
-        }));
-        is_done.store(true, Ordering::SeqCst);
-        outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        let _stop = Stop(&is_done);
+        let read = || Some(acknowledged.load(Ordering::SeqCst)).filter(|number| 20 < *number);
+        let before = await_some(read, || "writes succeed".into());
+        work();
+        before
     })
 }
 
 fn check_writes(cluster: &Cluster, acknowledged: i64) {
-    let Reply::Bulk(Some(left)) = redis(cluster, 1, "GET left") else { panic!("the key is lost") };
-    assert_eq!(redis(cluster, 1, "GET right"), Reply::Bulk(Some(left.clone())));
+    let Reply::Bulk(Some(left)) = cluster.ask(1, "GET left") else { panic!("the key is lost") };
+    assert_eq!(cluster.ask(1, "GET right"), Reply::Bulk(Some(left.clone())));
     assert!(acknowledged <= String::from_utf8(left).expect("text").parse().expect("a number"));
 }
 
@@ -142,11 +110,11 @@ fn a_raft_cluster_is_backed_up_beside_writes_and_restored_under_a_new_id() {
         (scratch.path(), format!("ctl backup --config {} --to b", cluster.config_path(1).display()));
     fill(&cluster, "k");
     for index in 0..6 {
-        redis(&cluster, 1, &format!("SETRANGE long{index} 400000 end{index}"));
+        cluster.ask(1, format!("SETRANGE long{index} 400000 end{index}"));
     }
     let large = "0123456789".repeat(300_000);
-    assert_eq!(redis(&cluster, 1, &format!("SET large {large}")), Reply::ok());
-    assert_eq!(redis(&cluster, 1, "ACL SETUSER kept on >secret"), Reply::ok());
+    assert_eq!(cluster.ask(1, format!("SET large {large}")), Reply::ok());
+    assert_eq!(cluster.ask(1, "ACL SETUSER kept on >secret"), Reply::ok());
     let acknowledged = beside_writes(&cluster, || assert_eq!(json(here, &backup)["groups"], 1));
     refused(here, &backup, 2, "pass --force");
     // The copy has the mode that a token file needs.
@@ -155,23 +123,20 @@ fn a_raft_cluster_is_backed_up_beside_writes_and_restored_under_a_new_id() {
     let before = files(here);
     refused(here, &format!("{backup} --force --token-file wrong"), 4, "wrong token");
     assert!(before == files(here), "a failed backup leaves no file and keeps the old one");
-    assert_eq!(http_get(&cluster.admins[0], "/backup/capture").expect("it answers").0, 405);
+    assert_eq!(cluster.http_get(1, "/backup/capture").expect("it answers").0, 405);
     refused(here, &format!("restore --from b --dir {}", cluster.dir.display()), 2, "is in use");
 
-    let flags = retire(&mut cluster, here);
+    let flags = cluster.retire(&here.join("old"));
     let layout = json(here, &format!("restore --from b {flags}"));
     assert_ne!(layout["cluster"], layout["old_cluster"]);
     let mut cluster = serve(cluster, &layout);
     check_filled(&cluster, 3, "k");
     check_writes(&cluster, acknowledged);
-    assert_eq!(redis(&cluster, 2, "AUTH kept secret"), Reply::ok());
-    assert_eq!(redis(&cluster, 2, "GETRANGE long5 400000 -1"), Reply::bulk("end5"));
-    assert!(redis(&cluster, 2, "GET large") == Reply::bulk(&large));
+    assert_eq!(cluster.ask(2, "AUTH kept secret"), Reply::ok());
+    assert_eq!(cluster.ask(2, "GETRANGE long5 400000 -1"), Reply::bulk("end5"));
+    assert!(cluster.ask(2, "GET large") == Reply::bulk(&large));
     (1..=3).for_each(|node| cluster.kill(node));
-    assert_eq!(
-        redis(&cluster.serving(), 1, "MGET k7 klater"),
-        Reply::Array(vec![Reply::bulk("value-7"), Reply::bulk("v")])
-    );
+    assert_eq!(cluster.serving().ask(1, "MGET k7 klater"), Reply::bulks(&["value-7", "v"]));
 }
 
 /// Relays an admin endpoint, but answers each capture after the first with the first one's bytes: a genuine state that is out of date.
@@ -211,7 +176,7 @@ fn one_faulty_node_cannot_forge_the_backup_of_a_pbft_cluster() {
         let warnings = json(here, &backup)["warnings"].to_string();
         assert!(warnings.contains("it may be faulty"), "{warnings}");
     });
-    let flags = retire(&mut cluster, here);
+    let flags = cluster.retire(&here.join("old"));
     let layout = json(here, &format!("restore --from b {flags}"));
     assert_eq!((&layout["f"], &layout["clients"][0]["id"]), (&1.into(), &64.into()));
     let mut cluster = serve(cluster, &layout);
@@ -219,10 +184,7 @@ fn one_faulty_node_cannot_forge_the_backup_of_a_pbft_cluster() {
     check_writes(&cluster, acknowledged);
     (1..=4).for_each(|node| cluster.kill(node));
     (2..=4).for_each(|node| cluster.start_node(node));
-    assert_eq!(
-        redis(&cluster, 2, "MGET k7 klater"),
-        Reply::Array(vec![Reply::bulk("value-7"), Reply::bulk("v")])
-    );
+    assert_eq!(cluster.ask(2, "MGET k7 klater"), Reply::bulks(&["value-7", "v"]));
 }
 
 /// Four nodes with two shards, a PBFT class, a class that node 1 is no member of, and the gap in the ids that a dropped class leaves.
@@ -254,7 +216,7 @@ fn every_class_partition_and_shard_is_backed_up_through_one_node_while_another_i
     assert_eq!((&inspected["checksum"], &inspected["keys"]), (&taken["checksum"], &(3 * 43 + 1).into()));
     refused(here, "restore --from b --dir small --nodes 3", 2, "pass --nodes 4");
 
-    let flags = retire(&mut cluster, here);
+    let flags = cluster.retire(&here.join("old"));
     let layout = json(here, &format!("restore --from b {flags}"));
     assert_eq!((&layout["shards"], &layout["groups"][2]["members"]), (&2.into(), &vec![2, 3, 4].into()));
     let cluster = serve(cluster, &layout);
@@ -280,25 +242,25 @@ fn a_damaged_backup_is_refused_before_anything_is_written_and_the_fixture_is_res
         assert!(!here.join("new").exists());
     }
     fs::write(here.join("b"), FIXTURE).expect("a file");
-    let flags = retire(&mut cluster, here);
+    let flags = cluster.retire(&here.join("old"));
     let layout = json(here, &format!("restore --from b --nodes 1 {flags}"));
     let cluster = serve(cluster, &layout);
-    assert_eq!(redis(&cluster, 1, "GET greeting"), Reply::bulk("hello"));
-    assert_eq!(redis(&cluster, 1, "HGET chat:1 from"), Reply::bulk("ada"));
-    assert_eq!(redis(&cluster, 1, "PEXPIRETIME ttl"), Reply::Integer(FAR_DEADLINE_MS));
+    assert_eq!(cluster.ask(1, "GET greeting"), Reply::bulk("hello"));
+    assert_eq!(cluster.ask(1, "HGET chat:1 from"), Reply::bulk("ada"));
+    assert_eq!(cluster.ask(1, "PEXPIRETIME ttl"), Reply::Integer(FAR_DEADLINE_MS));
 }
 
 #[test]
 fn a_cluster_is_forced_from_one_raft_survivor_refuses_old_members_and_grows() {
     let (scratch, cluster) = (Scratch::new("force-raft"), Cluster::init("force-raft", 3).patient());
-    (1..=3).for_each(|node| cluster.set(node, "raft", "snapshot_threshold", 25));
+    cluster.set_all("raft", "snapshot_threshold", 25);
     let (here, mut cluster) = (scratch.path(), cluster.serving());
     fill(&cluster, "k");
-    await_some(
-        || run(&cluster.dir, "inspect snapshot node-1").1.contains("intact").then_some(()),
+    await_true(
+        || quorate_in(&cluster.dir, "inspect snapshot node-1").printed().1.contains("intact"),
         || "a snapshot".into(),
     );
-    assert_eq!(redis(&cluster, 1, "SET last in-the-log"), Reply::ok());
+    assert_eq!(cluster.ask(1, "SET last in-the-log"), Reply::ok());
     refused(
         here,
         &format!("force-new-cluster --config {} --dir new --yes", cluster.config_path(1).display()),
@@ -306,7 +268,7 @@ fn a_cluster_is_forced_from_one_raft_survivor_refuses_old_members_and_grows() {
         "in use",
     );
     [2, 3].into_iter().for_each(|node| cluster.kill(node));
-    let command = format!("force-new-cluster --config old/node-1.toml {}", retire(&mut cluster, here));
+    let command = format!("force-new-cluster --config old/node-1.toml {}", cluster.retire(&here.join("old")));
     let before = files(&here.join("old"));
     refused(here, &command, 2, "writes that failed or timed out may appear");
     assert!(!cluster.dir.exists());
@@ -317,24 +279,19 @@ fn a_cluster_is_forced_from_one_raft_survivor_refuses_old_members_and_grows() {
     let mut old = cluster.command(2);
     old.current_dir(here.join("old"));
     cluster.nodes.push(Some(quorate_bench::launch::Process::spawn(old).expect("quorate runs")));
-    let is_refused =
-        || [1, 2].iter().any(|node| cluster.stderr(*node).contains("belongs to cluster")).then_some(());
-    await_some(is_refused, || format!("the old node is refused: {}{}", cluster.stderr(1), cluster.stderr(2)));
+    let is_refused = || [1, 2].iter().any(|node| cluster.stderr(*node).contains("belongs to cluster"));
+    await_true(is_refused, || format!("the old node is refused: {}{}", cluster.stderr(1), cluster.stderr(2)));
     check_filled(&cluster, 1, "k");
 
     cluster.kill(2);
     add(&mut cluster, 2, "voter");
-    assert_eq!(redis(&cluster, 2, "GET last"), Reply::bulk("in-the-log"));
+    assert_eq!(cluster.ask(2, "GET last"), Reply::bulk("in-the-log"));
 }
 
 fn add(cluster: &mut Cluster, node: usize, role: &str) {
-    cluster.join(node);
-    cluster.start_node(node);
-    let (code, said) = run(
-        &cluster.dir,
-        &format!("ctl --config node-1.toml members add --member node-{node}.toml --role {role}"),
-    );
-    assert_eq!(code, 0, "{said}");
+    cluster.start_new(node);
+    let add = format!("ctl --config node-1.toml members add --member node-{node}.toml --role {role}");
+    quorate_in(&cluster.dir, add).succeed();
 }
 
 #[test]
@@ -350,9 +307,9 @@ fn a_cluster_whose_members_changed_is_backed_up_through_its_witness_and_forced_f
         &format!("ctl backup --endpoints {} --token-file {} --to b", cluster.admins[2], token.display()),
     );
     assert_eq!(json(here, "inspect backup b")["keys"], 43 + 1);
-    assert_eq!(redis(&cluster, 2, "DBSIZE"), Reply::Integer(43 + 1));
+    assert_eq!(cluster.ask(2, "DBSIZE"), Reply::Integer(43 + 1));
 
-    let flags = retire(&mut cluster, here);
+    let flags = cluster.retire(&here.join("old"));
     refused(here, &format!("force-new-cluster --config old/node-3.toml {flags} --yes"), 2, "not a witness");
     let layout = json(here, &format!("force-new-cluster --config old/node-2.toml {flags} --yes"));
     check_filled(&serve(cluster, &layout), 1, "k");
@@ -363,8 +320,8 @@ fn a_cluster_with_several_groups_is_forced_from_survivors() {
     let (scratch, mut cluster) = (Scratch::new("force-groups"), with_groups("force-groups"));
     let here = scratch.path();
     // A read makes node 2 catch up in every group.
-    redis(&cluster, 2, "DBSIZE");
-    let flags = retire(&mut cluster, here);
+    cluster.ask(2, "DBSIZE");
+    let flags = cluster.retire(&here.join("old"));
     refused(
         here,
         &format!("force-new-cluster --config old/node-1.toml {flags}"),

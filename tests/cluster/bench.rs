@@ -2,15 +2,13 @@
 
 mod modes;
 
-use super::harness::{Cluster, Reply, has, quorate};
+use super::harness::{Cluster, Reply, Run, has, quorate, quorate_in};
 use std::path::Path;
 use std::process::Command;
 
 /// Runs `quorate` with these arguments to its end, in the cluster's directory: what it reports.
-fn bench(turn: &Cluster, args: &str) -> serde_json::Value {
-    let out = quorate().args(args.split(' ')).current_dir(&turn.dir).output().expect("quorate runs");
-    assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
-    serde_json::from_slice(&out.stdout).expect("one JSON value")
+pub(super) fn bench(turn: &Cluster, args: &str) -> serde_json::Value {
+    quorate_in(&turn.dir, args).json()
 }
 
 #[test]
@@ -28,10 +26,6 @@ fn a_bench_starts_its_own_cluster_and_reports() {
         "connections",
         "in_flight",
         "offered_per_s",
-    ] {
-        assert!(report.get(name).is_some(), "{name} is missing: {report}");
-    }
-    for name in [
         "limit_per_s",
         "share_of_limit",
         "cpu_us_per_op",
@@ -58,9 +52,8 @@ fn decode_elsewhere(results: &Path) {
         return crate::skip("python3 is not installed");
     }
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/hlog.py");
-    let out = Command::new("python3").arg(script).arg(results).output().expect("python3 runs");
-    let (said, wrong) = (String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
-    assert!(out.status.success() && said.contains("intervals"), "{said}{wrong}");
+    let said = Command::new("python3").arg(script).arg(results).succeed();
+    assert!(said.contains("intervals"), "{said}");
 }
 
 #[test]
@@ -74,8 +67,11 @@ fn a_verified_bench_with_reads_outlives_its_leader() {
     assert!(0 < count("keys") && count("keys") <= 5_000 && count("keys") < count("operations"), "{report}");
     assert!(report["recovery_ms"].as_f64().is_some_and(|ms| 0.0 < ms), "writes resume: {report}");
     let history = verified["history"].as_str().expect("it is kept beside the report");
-    let check = quorate().args(["check", "history", history]).current_dir(&turn.dir).output();
-    assert_eq!(check.expect("quorate runs").status.code(), Some(0), "the file says the same");
+    assert_eq!(
+        quorate_in(&turn.dir, ["check", "history", history]).run().0,
+        Some(0),
+        "the file says the same"
+    );
 }
 
 #[test]
@@ -97,7 +93,7 @@ fn a_bench_through_a_native_client_loses_and_doubts_nothing() {
 fn a_read_bench_preloads_missing_keys_and_keeps_existing_values() {
     let cluster = Cluster::start("bench-preload", 1);
     let (mut client, key) = (cluster.client(1), "key:000000000007");
-    assert_eq!(client.command(&["SET", key, "mine"]).unwrap(), Reply::ok());
+    assert_eq!(client.call(["SET", key, "mine"]), Reply::ok());
     let endpoint = cluster.member(1, "client");
     let args = format!(
         "bench --endpoints {endpoint} --reads 100 --keys 50 -c 2 -t 500ms --warm-up 0 --no-results -o json"
@@ -107,30 +103,23 @@ fn a_read_bench_preloads_missing_keys_and_keeps_existing_values() {
     let warm = bench(&cluster, &args);
     assert_eq!(warm["preload"], serde_json::json!({"written": 49, "existing": 1, "error": null}));
     assert_eq!(warm["hit_rate"], 1.0);
-    assert_eq!(client.command(&["GET", key]).unwrap(), Reply::bulk("mine"));
+    assert_eq!(client.call(["GET", key]), Reply::bulk("mine"));
 }
 
 #[test]
 fn a_bench_fails_when_most_commands_fail() {
     let cluster = Cluster::start("bench-fails", 1);
     // Two of the keys are hashes, so reading them fails.
-    assert_eq!(
-        cluster.client(1).command(&["HSET", "key:000000000000", "f", "v"]).unwrap(),
-        Reply::Integer(1)
-    );
-    assert_eq!(
-        cluster.client(1).command(&["HSET", "key:000000000001", "f", "v"]).unwrap(),
-        Reply::Integer(1)
-    );
+    assert_eq!(cluster.client(1).call(["HSET", "key:000000000000", "f", "v"]), Reply::Integer(1));
+    assert_eq!(cluster.client(1).call(["HSET", "key:000000000001", "f", "v"]), Reply::Integer(1));
     let code = |keys: u32| {
         let endpoint = cluster.member(1, "client");
         let args = format!(
             "bench --endpoints {endpoint} --reads 100 --keys {keys} -t 500ms --warm-up 0 --no-results"
         );
-        let out = quorate().args(args.split(' ')).output().expect("quorate runs");
-        (out.status.code(), String::from_utf8_lossy(&out.stderr).into_owned())
+        quorate().args(args.split(' ')).run()
     };
-    let (status, error) = code(3);
+    let (status, _, error) = code(3);
     assert!(
         status == Some(4) && error.contains("most commands failed") && error.contains("WRONGTYPE"),
         "{error}"
@@ -146,8 +135,7 @@ fn the_measure_script_passes_its_tests() {
     let turn = Cluster::init("bench-measure", 1);
     let mut tests = Command::new("python3");
     tests.arg("-B").arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/measure.py"));
-    let out = tests.current_dir(&turn.dir).env("QUORATE", env!("CARGO_BIN_EXE_quorate")).output().unwrap();
-    assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
+    tests.current_dir(&turn.dir).env("QUORATE", env!("CARGO_BIN_EXE_quorate")).succeed();
 }
 
 #[test]

@@ -3,7 +3,7 @@
 mod read_modes;
 mod transactions;
 
-use super::harness::{Cluster, has};
+use super::harness::{Cluster, Run, has};
 use std::process::Command;
 
 /// The smallest group of each protocol that bears a fault. They run one after another.
@@ -19,13 +19,6 @@ fn leader_and_follower(cluster: &Cluster) -> [(usize, String, String); 2] {
     })
 }
 
-fn run(program: &str, args: &[&str]) -> String {
-    let out = Command::new(program).args(args).output().expect("the program runs");
-    let said = String::from_utf8_lossy(&out.stdout).into_owned();
-    assert!(out.status.success(), "{program} {args:?}: {said}{}", String::from_utf8_lossy(&out.stderr));
-    said
-}
-
 #[test]
 fn redis_cli_and_redis_benchmark() {
     if !has("redis-cli") || !has("redis-benchmark") {
@@ -38,9 +31,8 @@ fn try_redis_cli(cluster: &Cluster) {
     for (node, host, port) in leader_and_follower(cluster) {
         for version in ["-2", "-3"] {
             let cli = |args: &[&str]| {
-                let all: Vec<&str> =
-                    ["-h", &host, "-p", &port, version].iter().chain(args).copied().collect();
-                run("redis-cli", &all).trim().to_string()
+                let mut cli = Command::new("redis-cli");
+                cli.args(["-h", &host, "-p", &port, version]).args(args).succeed().trim().to_string()
             };
             assert_eq!(cli(&["SET", "greeting", "hello"]), "OK");
             assert_eq!(cli(&["GET", "greeting"]), "hello");
@@ -50,24 +42,8 @@ fn try_redis_cli(cluster: &Cluster) {
             assert!(cli(&["INFO", "replication"]).contains("role:"));
             assert!(cli(&["--scan"]).contains("greeting"), "node {node}");
         }
-        let bench = run(
-            "redis-benchmark",
-            &[
-                "-h",
-                &host,
-                "-p",
-                &port,
-                "-n",
-                "20000",
-                "-c",
-                "20",
-                "-P",
-                "16",
-                "-t",
-                "set,get,incr,hset,mset",
-                "-q",
-            ],
-        );
+        let flags = format!("-h {host} -p {port} -n 20000 -c 20 -P 16 -t set,get,incr,hset,mset -q");
+        let bench = Command::new("redis-benchmark").args(flags.split(' ')).succeed();
         assert!(bench.contains("SET") && !bench.contains("rror"), "{bench}");
     }
 }
@@ -85,7 +61,7 @@ fn try_redis_py(cluster: &Cluster) {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/redis_py.py");
     for (node, host, port) in leader_and_follower(cluster) {
         transactions::await_level(&cluster.clients[node - 1]);
-        let said = run("python3", &[script, &host, &port]);
+        let said = Command::new("python3").args([script, &host, &port]).succeed();
         assert!(said.contains("all asserted"), "{said}");
         // What could not be asserted is said where whoever runs the tests sees it.
         said.lines().filter(|line| line.contains("is not tested")).for_each(|line| eprintln!("{line}"));

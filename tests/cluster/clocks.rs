@@ -1,6 +1,6 @@
 //! Wrong wall clocks: reads stay right, all nodes agree on every expiry, and time neither leaps nor stands still.
 
-use super::harness::{Cluster, Reply, await_some, http_get, quorate};
+use super::harness::{Cluster, Reply, Run, await_some, await_true};
 use super::load::Load;
 
 /// Writes after a fault that show that it is overcome.
@@ -8,8 +8,7 @@ const ENOUGH: usize = 200;
 
 fn ask(cluster: &Cluster, node: usize, words: &[&str]) -> Reply {
     // A refusal or an unknown outcome is asked again: what is asked here may happen twice.
-    let ask = || cluster.client(node).command(words).ok().filter(|reply| !matches!(reply, Reply::Error(_)));
-    await_some(ask, || format!("node {node} answers {words:?}"))
+    cluster.ask_until(node, words, |reply| !reply.is_error(""))
 }
 
 /// What all nodes say, which must be the same.
@@ -20,8 +19,8 @@ fn all_say(cluster: &Cluster, words: &[&str]) -> Reply {
 }
 
 fn await_gone(cluster: &Cluster, key: &str) {
-    let gone = || (ask(cluster, 1, &["GET", key]) == Reply::Bulk(None)).then_some(());
-    await_some(gone, || format!("{key} expires"));
+    let gone = || ask(cluster, 1, &["GET", key]) == Reply::Bulk(None);
+    await_true(gone, || format!("{key} expires"));
     // Once gone it is gone for everybody, whatever their clocks say.
     assert_eq!(all_say(cluster, &["EXISTS", key]), Reply::Integer(0));
 }
@@ -34,9 +33,7 @@ fn restart_with_skew(cluster: &mut Cluster, node: usize, skew: &str) {
 
 fn make_leader(cluster: &Cluster, node: usize) {
     let leads = || {
-        let mut transfer = quorate();
-        transfer.args(["ctl", "leader", "transfer", "--to", &node.to_string(), "--config"]);
-        transfer.arg(cluster.config_path(1)).output().expect("quorate runs");
+        cluster.configured(1, format!("ctl leader transfer --to {node}")).run();
         cluster.leader().filter(|leader| *leader == node)
     };
     await_some(leads, || format!("node {node} leads"));
@@ -44,24 +41,11 @@ fn make_leader(cluster: &Cluster, node: usize) {
 
 /// The node stays ready, and warns in `/readyz?verbose`, in its log and in `metric`.
 fn await_warning(cluster: &Cluster, node: usize, text: &str, metric: &str) {
-    let page = |path| {
-        http_get(&cluster.admins[node - 1], path).filter(|(status, _)| *status == 200).map(|(_, page)| page)
-    };
-    await_some(
-        || page("/readyz?verbose").filter(|page| page.contains(text)),
-        || format!("node {node} warns: {text}"),
-    );
-    await_some(|| cluster.stderr(node).contains(text).then_some(()), || format!("node {node} logs: {text}"));
-    let seconds = || {
-        page("/metrics")?
-            .lines()
-            .find(|line| line.starts_with(metric))?
-            .rsplit(' ')
-            .next()?
-            .parse::<f64>()
-            .ok()
-    };
-    await_some(|| seconds().filter(|seconds| 80_000.0 < seconds.abs()), || format!("{metric} shows a day"));
+    let warns = |(status, page): &(u16, String)| *status == 200 && page.contains(text);
+    let warning = || cluster.http_get(node, "/readyz?verbose").filter(warns);
+    await_some(warning, || format!("node {node} warns: {text}"));
+    cluster.await_log(node, text);
+    cluster.await_series(node, metric, |seconds| 80_000.0 < seconds.abs());
 }
 
 fn time_runs_and_does_not_leap(cluster: &Cluster) {
@@ -74,7 +58,7 @@ fn time_runs_and_does_not_leap(cluster: &Cluster) {
 fn a_raft_leader_whose_clock_is_wrong_by_a_day_uses_the_time_of_the_majority() {
     let mut cluster = Cluster::init("clocks", 3);
     // Healing would take the leadership away from the node with the wrong clock.
-    (1..=3).for_each(|node| cluster.set(node, "healing", "mode", "off"));
+    cluster.set_all("healing", "mode", "off");
     cluster = cluster.serving();
     let load = Load::start(&cluster);
     assert_eq!(ask(&cluster, 2, &["SET", "long", "v", "EX", "3600"]), Reply::ok());
@@ -84,7 +68,7 @@ fn a_raft_leader_whose_clock_is_wrong_by_a_day_uses_the_time_of_the_majority() {
         make_leader(&cluster, 1);
         fault.recovered(ENOUGH);
         time_runs_and_does_not_leap(&cluster);
-        await_warning(&cluster, 1, warning, "quorate_clock_skew_seconds");
+        await_warning(&cluster, 1, warning, "clock_skew_seconds");
     }
     load.finish(&cluster);
 }
@@ -99,18 +83,18 @@ fn pbft_refuses_the_timestamps_of_a_primary_whose_clock_is_a_day_ahead() {
     let primary = cluster.await_leader();
     restart_with_skew(&mut cluster, primary, "0s");
     time_runs_and_does_not_leap(&cluster);
-    await_warning(&cluster, next, "s ahead of the clocks", "quorate_clock_skew_seconds");
+    await_warning(&cluster, next, "s ahead of the clocks", "clock_skew_seconds");
 }
 
 fn time_runs_on_after_all_clocks_were_ahead(mut cluster: Cluster) {
     cluster.flags.fill(vec!["--clock-skew=86400s".to_string()]);
     cluster = cluster.serving();
     assert_eq!(ask(&cluster, 2, &["SET", "long", "v", "EX", "3600"]), Reply::ok());
-    cluster.running().into_iter().for_each(|node| cluster.kill(node));
+    cluster.kill_all();
     cluster.flags.fill(Vec::new());
     cluster = cluster.serving();
     time_runs_and_does_not_leap(&cluster);
-    await_warning(&cluster, 1, "the log's time is", "quorate_clock_behind_log_seconds");
+    await_warning(&cluster, 1, "the log's time is", "clock_behind_log_seconds");
 }
 
 #[test]

@@ -1,16 +1,15 @@
 //! Commands whose result depends on how a protocol carries the memory limit, on derived state or on the order of clients.
 
-use super::groups_admin::redis;
-use super::harness::{Cluster, Reply, await_some};
+use super::harness::{Cluster, Reply};
 
 const PROTOCOLS: [&str; 5] = ["raft", "multi-paxos", "paxos", "pbft", "honeybadger"];
 
 fn indexes_any_word(cluster: &Cluster, class: &str) {
     let create = format!("FT.CREATE {class}:i PREFIX 1 {class}:doc LANGUAGE greek SCHEMA t TEXT");
-    assert_eq!(redis(cluster, 1, &create), Reply::ok());
-    assert_eq!(redis(cluster, 2, &format!("HSET {class}:doc t ανεύρετε")), Reply::Integer(1));
+    assert_eq!(cluster.ask(1, &create), Reply::ok());
+    assert_eq!(cluster.ask(2, format!("HSET {class}:doc t ανεύρετε")), Reply::Integer(1));
     let found = Reply::Array(vec![Reply::Integer(1), Reply::bulk(&format!("{class}:doc"))]);
-    assert_eq!(redis(cluster, 3, &format!("FT.SEARCH {class}:i ανεύρετε NOCONTENT")), found);
+    assert_eq!(cluster.ask(3, format!("FT.SEARCH {class}:i ανεύρετε NOCONTENT")), found);
 }
 
 fn serves_the_waiting_client_first(cluster: &Cluster, class: &str) {
@@ -19,12 +18,9 @@ fn serves_the_waiting_client_first(cluster: &Cluster, class: &str) {
         let (mut waiter, mut holder) = (cluster.client(node), cluster.client(1));
         waiter.send(&["BLPOP", &key, "0"]).unwrap();
         let is_blocked = |info: &Reply| matches!(info, Reply::Bulk(Some(text)) if String::from_utf8_lossy(text).contains("blocked_clients:1"));
-        await_some(
-            || Some(redis(cluster, node, "INFO clients")).filter(is_blocked),
-            || "a client blocks".into(),
-        );
+        cluster.ask_until(node, "INFO clients", is_blocked);
         // After this read, the holder's node has applied the waiter's first try.
-        assert_eq!(holder.command(&["LLEN", &key]).unwrap(), Reply::Integer(0));
+        assert_eq!(holder.call(["LLEN", &key]), Reply::Integer(0));
         holder.raw(format!("RPUSH {key} first second\r\nBLPOP {key} 0\r\n").as_bytes()).unwrap();
         let popped = |element| Reply::Array(vec![Reply::bulk(&key), Reply::bulk(element)]);
         assert_eq!(waiter.reply().unwrap(), popped("first"), "{class}, node {node}");
@@ -34,24 +30,22 @@ fn serves_the_waiting_client_first(cluster: &Cluster, class: &str) {
 
 fn bounds_a_script_and_lets_one_free_memory(cluster: &Cluster, class: &str) {
     let (key, mut client) = (format!("{class}:list"), cluster.client(2));
-    let mut eval = |script| client.command(&["EVAL", script, "1", &key]).unwrap();
+    let mut eval = |script| client.call(["EVAL", script, "1", &key]);
     let filled = eval("while true do redis.call('RPUSH', KEYS[1], string.rep('x', 10000)) end");
-    assert!(matches!(&filled, Reply::Error(text) if text.contains("OOM")), "{class}: {filled:?}");
+    assert!(filled.is_error_with("OOM"), "{class}: {filled:?}");
     // The limit of 2 MiB, and the eighth by which scripts may pass it.
-    assert!(matches!(redis(cluster, 3, &format!("LLEN {key}")), Reply::Integer(200..=236)), "{class}");
-    assert!(redis(cluster, 3, &format!("SET {class}:k v")).is_error("OOM"), "{class}");
+    assert!(matches!(cluster.ask(3, format!("LLEN {key}")), Reply::Integer(200..=236)), "{class}");
+    assert!(cluster.ask(3, format!("SET {class}:k v")).is_error("OOM"), "{class}");
     assert_eq!(eval("return redis.call('DEL', KEYS[1])"), Reply::Integer(1));
     let model = format!("MODEL.CREATE {class}:m DIM 60000 WORKERS 4 FAULTY 1 RULE median LR 0.1");
-    assert!(redis(cluster, 2, &model).is_error("OOM"), "{class}");
+    assert!(cluster.ask(2, &model).is_error("OOM"), "{class}");
 }
 
 #[test]
 fn every_protocol_gives_the_same_answers() {
     let classes = PROTOCOLS.map(|name| format!("--group={name}:{name}:{name}:"));
     let flags: Vec<&str> = classes.iter().map(String::as_str).chain(["--shards", "2"]).collect();
-    let cluster = Cluster::init_flags("commands", 4, &flags);
-    (1..=4).for_each(|node| cluster.set(node, "store", "maxmemory", "2MiB"));
-    let cluster = cluster.serving();
+    let cluster = Cluster::init_flags("commands", 4, &flags).with("store", "maxmemory", "2MiB").serving();
     for class in PROTOCOLS {
         indexes_any_word(&cluster, class);
         serves_the_waiting_client_first(&cluster, class);
@@ -61,10 +55,11 @@ fn every_protocol_gives_the_same_answers() {
 
 #[test]
 fn a_restricted_user_gets_the_same_answers_over_tls() {
-    let cluster = Cluster::init_flags("commands-tls", 3, &["--tls"]);
-    (1..=3).for_each(|node| cluster.set(node, "store", "maxmemory", "2MiB"));
-    let cluster = cluster.serving().with_user("~app:*");
-    assert!(redis(&cluster, 2, "GET other").is_error("NOPERM"));
+    let cluster = Cluster::init_flags("commands-tls", 3, &["--tls"])
+        .with("store", "maxmemory", "2MiB")
+        .serving()
+        .with_user("~app:*");
+    assert!(cluster.ask(2, "GET other").is_error("NOPERM"));
     indexes_any_word(&cluster, "app");
     serves_the_waiting_client_first(&cluster, "app");
     bounds_a_script_and_lets_one_free_memory(&cluster, "app");

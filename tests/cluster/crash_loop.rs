@@ -1,24 +1,12 @@
 //! A canary command ends every replica at each start, and the operator follows the runbook.
 
-use super::harness::{Cluster, Reply, await_some, quorate};
+use super::harness::{Cluster, Reply, Run, await_some, await_true, quorate};
 use serde_json::Value;
 
 fn operate(cluster: &Cluster, node: usize, command: &[&str], more: &[&str]) -> Result<Value, String> {
-    let out =
-        quorate().args(["-o", "json"]).args(command).arg(cluster.data_dir(node)).args(more).output().unwrap();
-    match out.status.success() {
-        true => Ok(serde_json::from_slice(&out.stdout).unwrap()),
-        false => Err(String::from_utf8_lossy(&out.stderr).into()),
-    }
-}
-
-/// Repeats an idempotent command while its group elects or loads.
-fn ask(cluster: &Cluster, node: usize, line: &str) -> Reply {
-    let ask = || cluster.client(node).command(&line.split(' ').collect::<Vec<_>>()).ok();
-    await_some(
-        || ask().filter(|reply| !reply.is_put_off() && !reply.is_error("LOADING")),
-        || format!("{line}: {:?}\n{}", ask(), cluster.stderr(node)),
-    )
+    let (code, stdout, stderr) =
+        quorate().args(["-o", "json"]).args(command).arg(cluster.data_dir(node)).args(more).run();
+    if code == Some(0) { Ok(serde_json::from_str(&stdout).unwrap()) } else { Err(stderr) }
 }
 
 /// Restarts the nodes that end, as a supervisor does, until one reports the loop. Then stops all, and returns that node and its entry.
@@ -33,7 +21,7 @@ fn await_crash_loop(cluster: &mut Cluster) -> (usize, Value) {
         cluster.running().into_iter().find(|node| has_reported(cluster, *node))
     };
     let node = await_some(supervise, || "a node reports the crash loop".into());
-    cluster.running().into_iter().for_each(|node| cluster.kill(node));
+    cluster.kill_all();
     let entry = operate(cluster, node, &["inspect", "entry"], &[]).unwrap()["entries"][0].clone();
     let log = cluster.stderr(node);
     let place =
@@ -55,7 +43,7 @@ fn recovers(flags: &str, prefix: &str) {
         cluster = cluster.with_user(&format!("~{prefix}* memory=1000000"));
     }
     cluster.kill(4);
-    assert_eq!(ask(&cluster, 1, &format!("SET {prefix}before 1")), Reply::ok());
+    assert_eq!(cluster.served(1, format!("SET {prefix}before 1")), Reply::ok());
     let mut client = cluster.client(1);
     client
         .raw(format!("INCR {prefix}beside\r\nPERSIST {prefix}quorate-canary-panic\r\n").as_bytes())
@@ -71,11 +59,11 @@ fn recovers(flags: &str, prefix: &str) {
     }
     for round in ["first", "second"] {
         cluster = cluster.serving();
-        assert_eq!(ask(&cluster, 1, &format!("SET {prefix}after {round}")), Reply::ok());
-        let expected = Reply::Array(["1", "1", round].map(Reply::bulk).into());
+        assert_eq!(cluster.served(1, format!("SET {prefix}after {round}")), Reply::ok());
+        let expected = Reply::bulks(&["1", "1", round]);
         for node in 1..=4 {
-            let read = || ask(&cluster, node, &format!("MGET {prefix}before {prefix}beside {prefix}after"));
-            await_some(|| (read() == expected).then_some(()), || format!("node {node} has {:?}", read()));
+            let read = || cluster.served(node, format!("MGET {prefix}before {prefix}beside {prefix}after"));
+            await_true(|| read() == expected, || format!("node {node} has {:?}", read()));
         }
         (1..=4).for_each(|node| cluster.kill(node));
     }
@@ -108,7 +96,7 @@ fn a_failed_allocation_and_a_stack_overflow_are_found_and_a_named_retry_does_not
         let (_, entry) = await_crash_loop(&mut cluster);
         assert!(cluster.stderr(1).contains(cause), "{}", cluster.stderr(1));
         operate(&cluster, 1, &["skip-entry"], &[entry["id"].as_str().unwrap()]).unwrap();
-        let reply = ask(&cluster.serving(), 1, &line);
+        let reply = cluster.serving().served(1, &line);
         assert!(reply.is_error("ERR"), "{reply:?}");
     }
 }
@@ -116,18 +104,17 @@ fn a_failed_allocation_and_a_stack_overflow_are_found_and_a_named_retry_does_not
 #[test]
 fn an_endless_loop_is_found_although_the_node_is_killed() {
     let mut cluster = Cluster::start("crash-loop-endless", 1);
-    assert_eq!(ask(&cluster, 1, "SET k v"), Reply::ok());
+    assert_eq!(cluster.served(1, "SET k v"), Reply::ok());
     let mut client = cluster.client(1);
     client.send(&["PERSIST", "quorate-canary-loop"]).unwrap();
     for count in 1..=2 {
         let reports = || cluster.stderr(1).matches("has run for 10 s").count();
-        await_some(|| (reports() == count).then_some(()), || cluster.stderr(1));
-        cluster.kill(1);
-        cluster.start_node(1);
+        await_true(|| reports() == count, || cluster.stderr(1));
+        cluster.restart(1);
     }
     let (_, entry) = await_crash_loop(&mut cluster);
     let mistyped = format!("1-{}-00000000", entry["slot"]);
     assert!(operate(&cluster, 1, &["skip-entry"], &[&mistyped]).unwrap_err().contains("check the id"));
     operate(&cluster, 1, &["skip-entry"], &[entry["id"].as_str().unwrap()]).unwrap();
-    assert_eq!(ask(&cluster.serving(), 1, "GET k"), Reply::bulk("v"));
+    assert_eq!(cluster.serving().served(1, "GET k"), Reply::bulk("v"));
 }

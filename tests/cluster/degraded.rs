@@ -1,29 +1,23 @@
 //! What a node offers during a partition: the sides, degrading reads and queued writes.
 
-use super::harness::{Client, Cluster, Reply, await_some, http_get, quorate};
+use super::harness::{Client, Cluster, Reply, Run, await_some, await_true};
 use super::root::Network;
 use serde_json::{Value, json};
 
-fn ask(client: &mut Client, line: &str) -> Reply {
-    client.command(&line.split(' ').collect::<Vec<_>>()).expect("the node answers")
-}
-
 /// Repeats a command that may run twice until it has a result.
 fn insist(client: &mut Client, line: &str) -> Reply {
-    let has_result =
-        |reply: &Reply| !reply.is_put_off() && !reply.is_error("LOADING") && !reply.is_error("STALE");
-    await_some(|| Some(ask(client, line)).filter(has_result), || format!("{line} has a result"))
+    client.ask_until(line, |reply| reply.is_served() && !reply.is_error("STALE"))
 }
 
 fn deferring(cluster: &Cluster, node: usize) -> Client {
     let mut client = cluster.client(node);
-    assert_eq!(ask(&mut client, "CLIENT WRITEMODE DEFERRED"), Reply::ok());
+    assert_eq!(client.call("CLIENT WRITEMODE DEFERRED"), Reply::ok());
     client
 }
 
 /// Returns the receipt.
 fn defer(client: &mut Client, line: &str) -> String {
-    match ask(client, line) {
+    match client.call(line) {
         Reply::Simple(text) if text.starts_with("DEFERRED ") => text["DEFERRED ".len()..].to_string(),
         other => panic!("{line}: {other:?}"),
     }
@@ -35,21 +29,14 @@ fn pending() -> Reply {
 
 /// The status and the reply of a queued write, once it has them.
 fn outcome(client: &mut Client, receipt: &str) -> (String, Reply) {
-    let look = || Some(ask(client, &format!("RECEIPT {receipt}"))).filter(|reply| *reply != pending());
-    match await_some(look, || format!("receipt {receipt} has a result")) {
-        Reply::Array(parts) => (text(&parts[0]), parts[1].clone()),
+    match client.ask_until(format!("RECEIPT {receipt}"), |reply| *reply != pending()) {
+        Reply::Array(parts) => (parts[0].text(), parts[1].clone()),
         other => panic!("{receipt}: {other:?}"),
     }
 }
 
-fn text(reply: &Reply) -> String {
-    let Reply::Bulk(Some(bytes)) = reply else { panic!("{reply:?}") };
-    String::from_utf8_lossy(bytes).into_owned()
-}
-
 fn view(cluster: &Cluster, node: usize) -> Value {
-    let body = http_get(&cluster.admins[node - 1], "/partition").map(|(_, body)| body).unwrap_or_default();
-    serde_json::from_str(&body).unwrap_or_default()
+    cluster.poll(node, "/partition")
 }
 
 /// Waits until a node's view has these fields.
@@ -67,18 +54,12 @@ fn await_whole(cluster: &Cluster) {
 }
 
 fn ctl(cluster: &Cluster, words: &[&str]) -> String {
-    let out = quorate()
-        .args(["ctl", "--config"])
-        .arg(cluster.config_path(1))
-        .args(words)
-        .output()
-        .expect("it runs");
-    String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned()
+    cluster.configured(1, "ctl").args(words).printed().1
 }
 
 fn await_status(cluster: &Cluster, lines: &str) {
     let status = || ctl(cluster, &["status"]);
-    await_some(|| status().contains(lines).then_some(()), || format!("{lines} in {}", status()));
+    await_true(|| status().contains(lines), || format!("{lines} in {}", status()));
 }
 
 #[test]
@@ -100,10 +81,10 @@ fn cut_links_sides_and_dead_nodes_are_told_apart() {
     let sides = json!([{"nodes": [2, 3], "has_quorum": true}, {"nodes": [1], "has_quorum": false}]);
     let reported = || {
         ctl(&cluster, &["monitor", "--once", "--name", "outside"]);
-        (1..=3).all(|node| view(&cluster, node)["sides"] == sides).then_some(())
+        (1..=3).all(|node| view(&cluster, node)["sides"] == sides)
     };
-    await_some(reported, || ctl(&cluster, &["monitor", "--once"]));
-    let (_, overview) = http_get(&cluster.admins[0], "/overview").expect("the console's data");
+    await_true(reported, || ctl(&cluster, &["monitor", "--once"]));
+    let (_, overview) = cluster.http_get(1, "/overview").expect("the console's data");
     assert!(overview.contains(r#""monitors":["outside"]"#), "{overview}");
 
     network.mend();
@@ -128,20 +109,20 @@ fn a_minority_degrades_reads_and_queues_writes_in_every_consensus_class() {
     );
     let (mut majority, mut minority) = (cluster.client(1), deferring(&cluster, 4));
     await_whole(&cluster);
-    assert_eq!(ask(&mut minority, "CLIENT READMODE DEGRADE 3600000"), Reply::ok());
+    assert_eq!(minority.call("CLIENT READMODE DEGRADE 3600000"), Reply::ok());
     let versions = PREFIXES.map(|prefix| {
         assert_eq!(insist(&mut majority, &format!("MSET {prefix}a old {prefix}b old")), Reply::ok());
         let is_fresh = || {
             let value = insist(&mut minority, &format!("GET {prefix}a"));
-            (ask(&mut minority, "CLIENT STALENESS") == Reply::Integer(0)).then_some(value)
+            (minority.call("CLIENT STALENESS") == Reply::Integer(0)).then_some(value)
         };
         assert_eq!(await_some(is_fresh, || format!("a linearizable read of {prefix}")), Reply::bulk("old"));
-        ["a", "b"].map(|key| text(&ask(&mut minority, &format!("KEYVERSION {prefix}{key}"))))
+        ["a", "b"].map(|key| minority.call(format!("KEYVERSION {prefix}{key}")).text())
     });
 
     network.part(&[4], &[1, 2, 3]);
     await_view(&cluster, 4, &json!({"has_quorum": false}));
-    let (code, body) = http_get(&cluster.admins[3], "/readyz").expect("an answer");
+    let (code, body) = cluster.http_get(4, "/readyz").expect("an answer");
     assert!(code == 503 && body.contains("[-] quorum: this node is cut off from a quorum"), "{body}");
     let mut strict = PREFIXES.map(|prefix| {
         let mut client = cluster.client(4);
@@ -159,21 +140,19 @@ fn a_minority_degrades_reads_and_queues_writes_in_every_consensus_class() {
         ];
         receipts.push(writes.map(|line| defer(&mut minority, &line)));
     }
-    let values =
-        ask(&mut minority, &format!("MGET {}", PREFIXES.map(|prefix| format!("{prefix}a")).join(" ")));
+    let values = minority.call(format!("MGET {}", PREFIXES.map(|prefix| format!("{prefix}a")).join(" ")));
     assert_eq!(values, Reply::Array(vec![Reply::bulk("old"); PREFIXES.len()]));
-    assert!(matches!(ask(&mut minority, "CLIENT STALENESS"), Reply::Integer(1..=3_600_000)));
-    ask(&mut minority, "CLIENT READMODE DEGRADE 1");
-    assert!(ask(&mut minority, "GET raft:a").is_error("STALE"));
+    assert!(matches!(minority.call("CLIENT STALENESS"), Reply::Integer(1..=3_600_000)));
+    minority.call("CLIENT READMODE DEGRADE 1");
+    assert!(minority.call("GET raft:a").is_error("STALE"));
     for reply in strict.iter_mut().map(|client| client.reply().expect("the node answers")) {
-        assert!(matches!(&reply, Reply::Error(text) if text.contains("cut off from a quorum")), "{reply:?}");
+        assert!(reply.is_error_with("cut off from a quorum"), "{reply:?}");
     }
 
-    cluster.kill(4);
-    cluster.start_node(4);
+    cluster.restart(4);
     await_view(&cluster, 4, &json!({"has_quorum": false}));
     let mut minority = deferring(&cluster, 4);
-    assert_eq!(ask(&mut minority, &format!("RECEIPT {}", receipts[0][0])), pending());
+    assert_eq!(minority.call(format!("RECEIPT {}", receipts[0][0])), pending());
     let last = PREFIXES.map(|prefix| defer(&mut minority, &format!("RPUSH {prefix}list 3")));
     network.mend();
     for ((prefix, receipts), last) in PREFIXES.into_iter().zip(receipts).zip(last) {
@@ -186,9 +165,14 @@ fn a_minority_degrades_reads_and_queues_writes_in_every_consensus_class() {
             "{prefix}"
         );
         assert_eq!(outcome(&mut minority, &last), applied(Reply::Integer(3)));
-        let all = |values: &[&str]| Reply::Array(values.iter().map(|value| Reply::bulk(value)).collect());
-        assert_eq!(insist(&mut majority, &format!("LRANGE {prefix}list 0 -1")), all(&["1", "2", "3"]));
-        assert_eq!(insist(&mut majority, &format!("MGET {prefix}a {prefix}b")), all(&["new", "mine"]));
+        assert_eq!(
+            insist(&mut majority, &format!("LRANGE {prefix}list 0 -1")),
+            Reply::bulks(&["1", "2", "3"])
+        );
+        assert_eq!(
+            insist(&mut majority, &format!("MGET {prefix}a {prefix}b")),
+            Reply::bulks(&["new", "mine"])
+        );
     }
 }
 
@@ -207,17 +191,14 @@ fn a_full_queue_refuses_and_writes_run_once_although_their_results_were_lost() {
     lose_quorum(&mut cluster);
     let mut client = deferring(&cluster, 1);
     let receipts: Vec<String> = (0..50).map(|_| defer(&mut client, "INCR n")).collect();
-    let refusal = ask(&mut client, &format!("SET big {}", "v".repeat(10_000)));
-    assert!(
-        matches!(&refusal, Reply::Error(text) if text.contains("client.deferred_bytes_max")),
-        "{refusal:?}"
-    );
-    let transaction = ["MULTI", "INCR n", "EXEC"].map(|line| ask(&mut client, line));
+    let refusal = client.call(format!("SET big {}", "v".repeat(10_000)));
+    assert!(refusal.is_error_with("client.deferred_bytes_max"), "{refusal:?}");
+    let transaction = ["MULTI", "INCR n", "EXEC"].map(|line| client.call(line));
     assert!(
         transaction[1].is_error("CLUSTERDOWN") && transaction[2].is_error("EXECABORT"),
         "{transaction:?}"
     );
-    assert!(ask(&mut client, "RECEIPT 1-00000000-1").is_error("ERR this node has not given"));
+    assert!(client.call("RECEIPT 1-00000000-1").is_error("ERR this node has not given"));
     await_status(&cluster, "queued writes that wait for a quorum: 50");
 
     let path = cluster.data_dir(1).join("deferred.log");
@@ -234,7 +215,7 @@ fn a_full_queue_refuses_and_writes_run_once_although_their_results_were_lost() {
     }
     let mut other = cluster.client(2);
     assert_eq!(insist(&mut other, "MGET n big"), Reply::Array(vec![Reply::bulk("50"), Reply::Bulk(None)]));
-    assert!(ask(&mut other, &format!("RECEIPT {}", receipts[0])).is_error("ERR receipt"));
+    assert!(other.call(format!("RECEIPT {}", receipts[0])).is_error("ERR receipt"));
 }
 
 #[test]
@@ -246,12 +227,11 @@ fn queued_writes_obey_the_rules_at_queueing_and_at_submission() {
     assert_eq!(insist(&mut ann, "AUTH ann secret"), Reply::ok());
     lose_quorum(&mut cluster);
     for line in ["SET c:1 v", "IFVERSION 0 SET c:1 v"] {
-        assert!(ask(&mut ann, line).is_error("NOPERM"), "{line}");
+        assert!(ann.call(line).is_error("NOPERM"), "{line}");
     }
     let receipts = ["SET a:1 v", "SET b:1 v"].map(|line| defer(&mut ann, line));
     assert!(
-        ask(&mut cluster.client(1), &format!("RECEIPT {}", receipts[0]))
-            .is_error("ERR this node has not given")
+        cluster.client(1).call(format!("RECEIPT {}", receipts[0])).is_error("ERR this node has not given")
     );
 
     // Node 1 queues a write for the open user `default`, which has meanwhile got a password.
@@ -266,7 +246,7 @@ fn queued_writes_obey_the_rules_at_queueing_and_at_submission() {
     [2, 3].into_iter().for_each(|node| cluster.start_node(node));
     let log_in = |line| {
         let mut client = cluster.client(1);
-        await_some(|| (ask(&mut client, line) == Reply::ok()).then_some(()), || format!("{line} succeeds"));
+        client.ask_until(line, Reply::is_ok);
         client
     };
     let (mut ann, mut admin) = (log_in("AUTH ann secret"), log_in("AUTH default hidden"));

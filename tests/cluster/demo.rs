@@ -1,18 +1,16 @@
 //! `quorate demo`: a whole cluster to be tried and thrown away. What it says is taken at its word.
 
 use super::harness::{Client, Cluster, Reply, await_some, free_base, http_get, quorate};
+use quorate_bench::launch::Process;
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 
-/// Ends with the test, also with one that fails; its nodes end with it.
-struct Demo(Child);
-
-impl Drop for Demo {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// It ends with the test, also with one that fails; its nodes end with it.
+fn spawn(line: &str) -> Process {
+    let mut command = quorate();
+    command.args(line.split(' ')).stdin(Stdio::null()).stderr(Stdio::null());
+    Process::spawn(command).expect("quorate runs")
 }
 
 /// Types a line `redis-cli -p PORT COMMAND...` that the demonstration proposes.
@@ -31,13 +29,10 @@ fn type_in(line: &str) -> Reply {
 fn a_demonstration_of_pbft_does_what_it_says_and_leaves_nothing() {
     // Held so that few other nodes run meanwhile.
     let _turn = Cluster::init("demo", 1);
-    let port = free_base(4).to_string();
-    let mut command = quorate();
-    command.args(["demo", "--protocol", "pbft", "--nodes", "4", "--base-port", &port]);
-    command.args(["--group", "chat:raft:chat:"]);
-    let spawned = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-    let mut demo = Demo(spawned.expect("quorate runs"));
-    let mut said = BufReader::new(demo.0.stdout.take().expect("piped"));
+    let port = free_base(4);
+    let mut demo =
+        spawn(&format!("demo --protocol pbft --nodes 4 --base-port {port} --group chat:raft:chat:"));
+    let mut said = BufReader::new(demo.stdout.take().expect("piped"));
     let mut lines = Vec::new();
     while lines.last().is_none_or(|line: &String| line != "Press Ctrl-C to stop.") {
         let mut line = String::new();
@@ -62,10 +57,10 @@ fn a_demonstration_of_pbft_does_what_it_says_and_leaves_nothing() {
     assert!(files.join("node-4.toml").exists(), "{files:?}");
 
     // SAFETY: plain system call on a child of ours that has not been waited for.
-    assert_eq!(unsafe { libc::kill(demo.0.id() as i32, libc::SIGINT) }, 0);
+    assert_eq!(unsafe { libc::kill(demo.id() as i32, libc::SIGINT) }, 0);
     let mut rest = String::new();
     said.read_to_string(&mut rest).expect("its output");
-    assert_eq!(demo.0.wait().expect("it ends").code(), Some(0), "{rest}");
+    assert_eq!(demo.wait().expect("it ends").code(), Some(0), "{rest}");
     assert!(!files.exists(), "what lay in {files:?} is thrown away");
 }
 
@@ -73,30 +68,10 @@ fn a_demonstration_of_pbft_does_what_it_says_and_leaves_nothing() {
 fn chaos_injects_each_fault_under_load_and_stops_in_order_while_a_node_is_paused() {
     let _turn = Cluster::init("demo-chaos", 3);
     let base = free_base(3);
-    let run = |nodes: &str| {
-        let mut command = quorate();
-        command.args([
-            "-o",
-            "json",
-            "demo",
-            "--chaos=1s",
-            "--nodes",
-            nodes,
-            "--base-port",
-            &base.to_string(),
-        ]);
-        Demo(
-            command
-                .stdin(Stdio::null())
-                .stdout(Stdio::piped())
-                .stderr(Stdio::null())
-                .spawn()
-                .expect("quorate runs"),
-        )
-    };
-    assert_eq!(run("2").0.wait().expect("it ends").code(), Some(2), "two nodes tolerate no fault");
+    let run = |nodes: &str| spawn(&format!("-o json demo --chaos=1s --nodes {nodes} --base-port {base}"));
+    assert_eq!(run("2").wait().expect("it ends").code(), Some(2), "two nodes tolerate no fault");
     let mut demo = run("3");
-    let mut lines = BufReader::new(demo.0.stdout.take().expect("piped")).lines();
+    let mut lines = BufReader::new(demo.stdout.take().expect("piped")).lines();
     let mut await_fault = |fault: &str| {
         let is_it = |line: std::io::Result<String>| {
             line.expect("its output").contains(&format!("\"chaos\":\"{fault}\""))
@@ -112,6 +87,6 @@ fn chaos_injects_each_fault_under_load_and_stops_in_order_while_a_node_is_paused
     );
     await_fault("pause");
     // SAFETY: plain system call on a child of ours that has not been waited for.
-    assert_eq!(unsafe { libc::kill(demo.0.id() as i32, libc::SIGINT) }, 0);
-    assert_eq!(demo.0.wait().expect("it ends").code(), Some(0));
+    assert_eq!(unsafe { libc::kill(demo.id() as i32, libc::SIGINT) }, 0);
+    assert_eq!(demo.wait().expect("it ends").code(), Some(0));
 }

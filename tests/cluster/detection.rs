@@ -2,17 +2,13 @@
 //!
 //! A busy machine can make any node slow, so these tests wait for the right suspicion and tolerate others.
 
-use super::harness::{Cluster, Reply, await_some, http_get, quorate};
+use super::harness::{Cluster, Reply, Run, await_some, await_true, quorate};
 use super::load::Load;
-use super::members::ctl;
 use quorate_bench::proxy::{Shape, control};
-use quorate_bench::wan::{Site, Wan};
 use serde_json::{Value, json};
-use std::path::Path;
 
 fn view(cluster: &Cluster, node: usize) -> Value {
-    let page = http_get(&cluster.admins[node - 1], "/suspects");
-    page.and_then(|(_, body)| serde_json::from_str(&body).ok()).unwrap_or_default()
+    cluster.poll(node, "/suspects")
 }
 
 /// Waits until a node lists an entry with these fields, and returns it.
@@ -24,10 +20,7 @@ fn await_listed(cluster: &Cluster, node: usize, list: &str, fields: &Value) -> V
 
 fn await_cleared(cluster: &Cluster, node: usize, cause: &str) {
     let is_clear = |view: Value| view["active"] == true && !view.to_string().contains(cause);
-    await_some(
-        || is_clear(view(cluster, node)).then_some(()),
-        || format!("no {cause} in {}", view(cluster, node)),
-    );
+    await_true(|| is_clear(view(cluster, node)), || format!("no {cause} in {}", view(cluster, node)));
 }
 
 /// Waits until every node has measured each peer often enough to know its usual times.
@@ -35,7 +28,7 @@ fn await_baselines(cluster: &Cluster) {
     let nodes = cluster.running();
     for node in &nodes {
         let has_enough = || {
-            let (_, csv) = http_get(&cluster.admins[node - 1], "/features")?;
+            let (_, csv) = cluster.http_get(*node, "/features")?;
             let rows: Vec<Vec<&str>> = csv.lines().skip(1).map(|row| row.split(',').collect()).collect();
             let count = |peer: &usize| {
                 rows.iter().filter(|row| row[2] == peer.to_string() && !row[4].is_empty()).count()
@@ -48,8 +41,7 @@ fn await_baselines(cluster: &Cluster) {
 
 /// A cluster in which nothing reacts to a suspicion.
 fn observing(cluster: Cluster) -> Cluster {
-    (1..=cluster.nodes.len()).for_each(|node| cluster.set(node, "healing", "mode", "off"));
-    cluster
+    cluster.with("healing", "mode", "off")
 }
 
 #[test]
@@ -58,16 +50,12 @@ fn a_dead_node_and_a_wrong_clock_are_named_among_byzantine_tolerant_nodes() {
     cluster.kill(4);
     let dead = json!({"node": 4, "cause": "unreachable"});
     await_listed(&cluster, 1, "suspects", &dead);
-    let listed = || {
-        ctl(&cluster, &["suspects"]).1["suspects"].as_array()?.iter().find(|one| one["node"] == 4).cloned()
-    };
+    let listed =
+        || cluster.ctl(["suspects"]).1["suspects"].as_array()?.iter().find(|one| one["node"] == 4).cloned();
     let suspect = await_some(listed, || "ctl lists node 4".into());
     assert!(suspect["score"].as_f64() >= Some(0.5) && suspect["since"].as_u64() > Some(0), "{suspect}");
     assert!(suspect["explanation"].as_str().unwrap().contains("seen by nodes"), "{suspect}");
-    await_some(
-        || cluster.stderr(1).contains("probes have had no answer").then_some(()),
-        || "a log line".into(),
-    );
+    cluster.await_log(1, "probes have had no answer");
 
     cluster.flags[3] = vec!["--clock-skew=5s".into()];
     cluster.start_node(4);
@@ -80,10 +68,7 @@ fn a_slow_disk_is_named_and_then_cleared() {
     let cluster = observing(Cluster::init("detect-disk", 3)).serving();
     let (load, slow) = (Load::start(&cluster), cluster.others(cluster.await_leader())[0]);
     let delay = |to: &str| {
-        let token = quorate_runtime::http::token::Token::read(&cluster.dir.join("admin.token"))
-            .expect("init wrote it");
-        let wait = std::time::Duration::from_secs(30);
-        let client = quorate_node::status::Client::new(&cluster.admins[slow - 1], wait, Some(token));
+        let client = cluster.operator(slow, std::time::Duration::from_secs(30));
         client.post(&format!("/flush-delay?to={to}")).expect("the node accepts it");
     };
     delay("300ms");
@@ -96,13 +81,7 @@ fn a_slow_disk_is_named_and_then_cleared() {
 #[test]
 fn a_slow_link_is_told_from_a_slow_node() {
     let cluster = observing(Cluster::init("detect-link", 3));
-    let site = |node: usize| Site {
-        id: node as u8,
-        peer: cluster.member(node, "peer"),
-        config: cluster.config_path(node),
-    };
-    let proxy = Wan::start(Path::new(env!("CARGO_BIN_EXE_quorate")), &[1, 2, 3].map(site), &Shape::default())
-        .expect("the proxy starts");
+    let proxy = cluster.proxy(&Shape::default());
     let slow_down = |links: &str| {
         control::ask(proxy.control(), &format!("set {links} latency=400ms")).expect("it answers")
     };
@@ -120,12 +99,9 @@ fn a_poisoning_worker_and_a_password_guesser_are_named() {
     cluster.set(1, "client", "password", "secret");
     let mut cluster = cluster.patient();
     cluster.start_node(1);
-    await_some(|| (view(&cluster, 1)["active"] == true).then_some(()), || "detection runs".into());
+    await_true(|| view(&cluster, 1)["active"] == true, || "detection runs".into());
     let mut client = cluster.client(1);
-    let mut call = |line: &str| {
-        let words: Vec<&str> = line.split(' ').collect();
-        assert_eq!(client.command(&words).unwrap(), Reply::ok(), "{line}");
-    };
+    let mut call = |line: &str| assert_eq!(client.call(line), Reply::ok(), "{line}");
     call("AUTH secret");
     call("MODEL.CREATE m DIM 1 WORKERS 5 FAULTY 1 RULE median");
     // Each is the four bytes of one float. The last byte has the exponent.
@@ -140,24 +116,19 @@ fn a_poisoning_worker_and_a_password_guesser_are_named() {
 
     let mut guesser = cluster.client(1);
     let is_named = || {
-        (0..5).for_each(|_| assert!(guesser.command(&["AUTH", "guess"]).unwrap().is_error("WRONGPASS")));
-        (view(&cluster, 1)["clients"][0]["cause"] == "errors").then_some(())
+        (0..5).for_each(|_| assert!(guesser.call(["AUTH", "guess"]).is_error("WRONGPASS")));
+        view(&cluster, 1)["clients"][0]["cause"] == "errors"
     };
-    await_some(is_named, || format!("a client in {}", view(&cluster, 1)));
+    await_true(is_named, || format!("a client in {}", view(&cluster, 1)));
 }
 
 #[test]
 fn features_are_exported_and_posted_scores_count_as_an_observer() {
     let cluster = Cluster::init("detect-export", 2);
-    (1..=2).for_each(|node| cluster.set(node, "detection", "detector", "autoencoder"));
+    cluster.set_all("detection", "detector", "autoencoder");
     let cluster = observing(cluster).serving();
     await_baselines(&cluster);
-    let out = quorate()
-        .args(["ctl", "features", "export", "--config"])
-        .arg(cluster.config_path(1))
-        .output()
-        .unwrap();
-    let csv = String::from_utf8(out.stdout).unwrap();
+    let (_, csv, _) = cluster.configured(1, "ctl features export").run();
     assert!(csv.starts_with("time_ms,observer,peer,linked,rtt_ms,"), "{csv}");
     assert!(
         csv.lines().all(|row| row.split(',').count() == 13)
@@ -165,22 +136,19 @@ fn features_are_exported_and_posted_scores_count_as_an_observer() {
             && csv.contains(",2,1,1,")
     );
 
-    let (code, _, why) = ctl(&cluster, &["features", "score", "9=1"]);
+    let (code, _, why) = cluster.ctl(["features", "score", "9=1"]);
     assert!(code != Some(0) && why.contains("node 9 is not a member"), "{why}");
-    assert_eq!(ctl(&cluster, &["features", "score", "2=0.9"]).1["nodes"], 2);
+    assert_eq!(cluster.ctl(["features", "score", "2=0.9"]).1["nodes"], 2);
     // With two nodes f is 0, so one observer is a quorum.
     await_listed(&cluster, 1, "suspects", &json!({"node": 2, "cause": "external", "score": 0.9}));
-    ctl(&cluster, &["features", "score", "2=0.9", "--ttl", "1"]);
+    cluster.ctl(["features", "score", "2=0.9", "--ttl", "1"]);
     await_cleared(&cluster, 1, "external");
 }
 
 #[test]
 fn a_small_evaluation_finds_nearly_every_fault() {
-    let out = quorate()
-        .args(["-o", "json", "detect", "eval", "--runs", "1", "--clean-minutes", "1"])
-        .output()
-        .unwrap();
-    let report: Value = serde_json::from_slice(&out.stdout).expect("JSON");
+    let (_, report, _) = quorate().args("-o json detect eval --runs 1 --clean-minutes 1".split(' ')).run();
+    let report: Value = serde_json::from_str(&report).expect("JSON");
     assert!(report["precision"].as_f64() > Some(0.8) && report["recall"].as_f64() > Some(0.8), "{report}");
     assert_eq!(report["false_alarms_per_node_day"], 0.0);
     let kinds: Vec<usize> =

@@ -1,6 +1,6 @@
 //! Strangers that hold connections to the peer port, or handshakes that they never finish.
 
-use super::harness::{Cluster, Reply, await_some, http_get};
+use super::harness::{Cluster, Reply, await_true};
 use quorate_core::base::NodeId;
 use quorate_core::crypto::SecretKey;
 use quorate_runtime::config::Layers;
@@ -17,13 +17,6 @@ const FLOOD: usize = 150;
 
 /// The last byte of the source address of each connection.
 type HostOf = fn(usize) -> u8;
-
-/// The sum of a metric over its labels.
-pub(super) fn metric(cluster: &Cluster, node: usize, name: &str) -> u64 {
-    let (_, text) = http_get(&cluster.admins[node - 1], "/metrics").expect("the admin endpoint answers");
-    let lines = text.lines().filter(|line| line.starts_with(name));
-    lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap() as u64).sum()
-}
 
 fn peer_port(cluster: &Cluster) -> SocketAddrV4 {
     cluster.member(1, "peer").parse().unwrap()
@@ -136,9 +129,8 @@ fn a_flood_of_strangers_does_not_displace_a_members_slow_handshake() {
         };
         assert!(handshake().is_some(), "the member was displaced by a flood {name}");
     }
-    let were_evicted =
-        || (FLOOD as u64 <= metric(&cluster, 1, "quorate_peer_strangers_evicted_total")).then_some(());
-    await_some(were_evicted, || "the floods have overrun the node's places".into());
+    let were_evicted = || FLOOD as u64 <= cluster.count(1, "peer_strangers_evicted_total");
+    await_true(were_evicted, || "the floods have overrun the node's places".into());
 }
 
 #[test]
@@ -159,9 +151,9 @@ fn a_quorum_forms_while_strangers_keep_the_peer_port_full() {
             }
         }
     });
-    let is_full = || (0 < metric(&cluster, 1, "quorate_peer_strangers_evicted_total")).then_some(());
-    await_some(is_full, || "the strangers hold every place".into());
+    let is_full = || 0 < cluster.count(1, "peer_strangers_evicted_total");
+    await_true(is_full, || "the strangers hold every place".into());
     cluster.start_node(2);
     cluster.await_leader();
-    assert_eq!(cluster.client(1).command(&["SET", "k", "v"]).unwrap(), Reply::ok());
+    assert_eq!(cluster.client(1).call(["SET", "k", "v"]), Reply::ok());
 }

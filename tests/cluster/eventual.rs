@@ -1,17 +1,15 @@
 //! The eventual class in real processes: a node alone, restarts, non-members, and a partition in network namespaces.
 
-use super::harness::{Cluster, Reply, await_some, http_get, quorate};
-use super::members::ctl;
+use super::harness::{Cluster, Reply, Run, await_some, await_true};
 use super::root::Network;
 
 const CLASS: [&str; 2] = ["--group", "recs:eventual:recs:"];
 
 /// Sends a command once. It is repeated only if the node says that it has not run it.
 fn call(cluster: &Cluster, node: usize, command: &str) -> Reply {
-    let words: Vec<&str> = command.split(' ').collect();
     let has_run =
         |reply: &Reply| !["LOADING", "TRYAGAIN", "CLUSTERDOWN"].iter().any(|code| reply.is_error(code));
-    let send = || Some(cluster.client(node).command(&words).expect("the node answers")).filter(has_run);
+    let send = || Some(cluster.client(node).call(command)).filter(has_run);
     await_some(send, || format!("node {node} runs {command}"))
 }
 
@@ -24,45 +22,33 @@ fn write(cluster: &Cluster, node: usize, commands: &[&str]) {
 
 fn await_everywhere(cluster: &Cluster, command: &str, expected: &Reply) {
     for node in cluster.running() {
-        let is_there = || (call(cluster, node, command) == *expected).then_some(());
-        await_some(is_there, || {
+        let is_there = || call(cluster, node, command) == *expected;
+        await_true(is_there, || {
             format!("{command} at node {node} is {expected:?}: {:?}", call(cluster, node, command))
         });
     }
-}
-
-fn metric(cluster: &Cluster, node: usize, name: &str) -> Option<f64> {
-    let (_, text) = http_get(&cluster.admins[node - 1], "/metrics")?;
-    text.lines().find(|line| line.starts_with(&format!("{name}{{")))?.rsplit(' ').next()?.parse().ok()
-}
-
-fn await_metric(cluster: &Cluster, node: usize, name: &str, is_met: fn(f64) -> bool) {
-    let ask = || metric(cluster, node, name).filter(|value| is_met(*value));
-    await_some(ask, || format!("{name} at node {node}: {:?}", metric(cluster, node, name)));
 }
 
 #[test]
 fn a_node_writes_alone_and_after_a_restart_alone_and_the_others_catch_up() {
     let cluster = Cluster::init_flags("eventual-alone", 3, &[CLASS[0], CLASS[1], "--shards", "2"]).patient();
     // Low enough that the restart reads a snapshot as well as the log.
-    (1..=3).for_each(|node| cluster.set(node, "raft", "snapshot_threshold", 20));
+    cluster.set_all("raft", "snapshot_threshold", 20);
     let mut cluster = cluster.serving();
     write(&cluster, 2, &["SET recs:gone soon", "SADD recs:set a b"]);
     await_everywhere(&cluster, "SCARD recs:set", &Reply::Integer(2));
     [2, 3].into_iter().for_each(|node| cluster.kill(node));
     write(&cluster, 1, &["DEL recs:gone", "SREM recs:set a"]);
     write(&cluster, 1, &["INCR recs:count"; 60]);
-    cluster.kill(1);
-    cluster.start_node(1);
+    cluster.restart(1);
     assert_eq!(call(&cluster, 1, "INCR recs:count"), Reply::Integer(61));
-    await_metric(&cluster, 1, "quorate_eventual_tombstones", |count| count == 2.0);
+    cluster.await_series(1, "eventual_tombstones", |count| count == 2.0);
 
     [2, 3].into_iter().for_each(|node| cluster.start_node(node));
     await_everywhere(&cluster, "GET recs:count", &Reply::bulk("61"));
     await_everywhere(&cluster, "GET recs:gone", &Reply::Bulk(None));
-    await_everywhere(&cluster, "SMEMBERS recs:set", &Reply::Array(vec![Reply::bulk("b")]));
-    (1..=3)
-        .for_each(|node| await_metric(&cluster, node, "quorate_eventual_tombstones", |count| count == 0.0));
+    await_everywhere(&cluster, "SMEMBERS recs:set", &Reply::bulks(&["b"]));
+    (1..=3).for_each(|node| cluster.await_series(node, "eventual_tombstones", |count| count == 0.0));
     write(&cluster, 3, &["SET recs:brief v PX 100", "SET recs:last v"]);
     await_everywhere(
         &cluster,
@@ -75,21 +61,8 @@ fn a_node_writes_alone_and_after_a_restart_alone_and_the_others_catch_up() {
 fn a_class_that_is_created_later_serves_non_members_and_refuses_what_needs_consensus() {
     let cluster = Cluster::init("eventual-created", 3).patient().serving();
     let create = |name, protocol, prefix| {
-        ctl(
-            &cluster,
-            &[
-                "groups",
-                "create",
-                "--name",
-                name,
-                "--protocol",
-                protocol,
-                "--prefix",
-                prefix,
-                "--nodes",
-                "1,2",
-            ],
-        )
+        cluster
+            .ctl(format!("groups create --name {name} --protocol {protocol} --prefix {prefix} --nodes 1,2"))
     };
     let (code, _, why) = create("recs", "eventual", "recs:");
     assert_eq!(code, Some(0), "{why}");
@@ -100,38 +73,33 @@ fn a_class_that_is_created_later_serves_non_members_and_refuses_what_needs_conse
         ["SET recs:k v NX", "WATCH recs:k", "EVAL return 1 recs:k", "SPOP recs:k", "BLPOP recs:k 0"]
     {
         let reply = call(&cluster, 1, command);
-        assert!(
-            matches!(&reply, Reply::Error(text) if text.contains("needs consensus")),
-            "{command}: {reply:?}"
-        );
+        assert!(reply.is_error_with("needs consensus"), "{command}: {reply:?}");
     }
     let large = call(&cluster, 1, &format!("SET recs:k {}", "v".repeat(2 << 20)));
     assert!(large.is_error("ERR a value of 2097152 bytes is too large for an eventual class"), "{large:?}");
     assert!(call(&cluster, 1, "CONFLICT.LIST plain").is_error("ERR CONFLICT.LIST applies only"));
     let mut client = cluster.client(2);
     for words in [&["MULTI"][..], &["INCR", "recs:a"], &["SADD", "recs:b", "m"]] {
-        client.command(words).expect("the node answers");
+        client.call(words);
     }
     assert_eq!(client.command(&["EXEC"]).ok(), Some(Reply::Array(vec![Reply::Integer(1); 2])));
     await_everywhere(&cluster, "EXISTS recs:a recs:b recs:hash", &Reply::Integer(3));
 
     let (code, out, why) = create("inner", "raft", "recs:inner:");
     assert!(code != Some(0) && format!("{out}{why}").contains("within an eventual class"), "{out}{why}");
-    let (code, out, why) = ctl(&cluster, &["members", "add", "--group", "recs", "--id", "3"]);
+    let (code, out, why) = cluster.ctl(["members", "add", "--group", "recs", "--id", "3"]);
     assert!(code != Some(0) && format!("{out}{why}").contains("eventual"), "{out}{why}");
     write(&cluster, 1, &["FLUSHALL"]);
     await_everywhere(&cluster, "EXISTS recs:a recs:b recs:hash", &Reply::Integer(0));
-    assert_eq!(ctl(&cluster, &["groups", "drop", "--name", "recs"]).0, Some(0));
+    assert_eq!(cluster.ctl(["groups", "drop", "--name", "recs"]).0, Some(0));
 }
 
 #[test]
 fn the_default_class_cannot_be_eventual() {
     let dir = Cluster::init("eventual-default", 1);
     dir.set(1, "group", "protocol", "eventual");
-    let out =
-        quorate().args(["config", "check", "--config"]).arg(dir.config_path(1)).output().expect("it runs");
-    let text = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
-    assert!(!out.status.success() && text.contains("--group recs:eventual:recs:"), "{text}");
+    let (code, text) = dir.configured(1, "config check").printed();
+    assert!(code != Some(0) && text.contains("--group recs:eventual:recs:"), "{text}");
 }
 
 #[test]
@@ -154,36 +122,27 @@ fn both_sides_of_a_partition_write_and_merge_when_it_heals() {
     );
     write(&cluster, 3, &["INCRBY recs:count 5"]);
     assert_eq!(call(&cluster, 1, "GET recs:count"), Reply::bulk("11"));
-    assert!(cluster.client(1).command(&["SET", "plain", "v"]).expect("the node answers").is_put_off());
+    assert!(cluster.client(1).call(["SET", "plain", "v"]).is_put_off());
     // Once the links are down, TCP cannot deliver the updates late, and only a repair can bring them.
-    await_metric(&cluster, 1, "quorate_peer_up", |up| up == 0.0);
+    cluster.await_series(1, "peer_up", |up| up == 0.0);
     write(&cluster, 1, &["SET recs:late v"]);
     network.mend();
 
-    await_everywhere(
-        &cluster,
-        "MGET recs:count recs:late",
-        &Reply::Array(vec![Reply::bulk("16"), Reply::bulk("v")]),
-    );
-    await_everywhere(
-        &cluster,
-        "HMGET recs:hash a b",
-        &Reply::Array(vec![Reply::bulk("1"), Reply::bulk("2")]),
-    );
-    await_everywhere(&cluster, "SMEMBERS recs:set", &Reply::Array(vec![Reply::bulk("one")]));
+    await_everywhere(&cluster, "MGET recs:count recs:late", &Reply::bulks(&["16", "v"]));
+    await_everywhere(&cluster, "HMGET recs:hash a b", &Reply::bulks(&["1", "2"]));
+    await_everywhere(&cluster, "SMEMBERS recs:set", &Reply::bulks(&["one"]));
     await_everywhere(
         &cluster,
         "MGET recs:name recs:gone",
         &Reply::Array(vec![Reply::bulk("majority"), Reply::Bulk(None)]),
     );
-    await_metric(&cluster, 2, "quorate_eventual_repair_bytes_total", |bytes| 0.0 < bytes);
+    cluster.await_series(2, "eventual_repair_bytes_total", |bytes| 0.0 < bytes);
 
     let Reply::Array(listed) = call(&cluster, 3, "CONFLICT.LIST recs:name") else { panic!("no list") };
     let [Reply::Bulk(Some(token)), values] = &listed[..] else { panic!("{listed:?}") };
-    assert_eq!(*values, Reply::Array(vec![Reply::bulk("majority"), Reply::bulk("minority")]));
+    assert_eq!(*values, Reply::bulks(&["majority", "minority"]));
     let resolve = format!("CONFLICT.RESOLVE recs:name {} both", String::from_utf8_lossy(token));
     assert_eq!(call(&cluster, 3, &resolve), Reply::Integer(0));
     await_everywhere(&cluster, "GET recs:name", &Reply::bulk("both"));
-    (1..=3)
-        .for_each(|node| await_metric(&cluster, node, "quorate_eventual_tombstones", |count| count == 0.0));
+    (1..=3).for_each(|node| cluster.await_series(node, "eventual_tombstones", |count| count == 0.0));
 }

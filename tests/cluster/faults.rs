@@ -1,6 +1,7 @@
 //! Crashes, pauses and full disks under verified load: nothing acknowledged is lost, nothing stale is read, nothing counts twice.
 
-use super::harness::{Client, Cluster, Reply, await_some, http_get};
+use super::full_disk::move_data;
+use super::harness::{Client, Cluster, Reply, await_some, await_true};
 use super::identity::flip_in_a_value;
 use super::load::Load;
 use super::root::{Mounted, is_root};
@@ -39,11 +40,7 @@ fn kill_9_of_leader_follower_majority_and_all() {
     fault.majority_is_back();
     fault.recovered(ENOUGH);
 
-    let mut fault = load.fault("kill -9 of all five; started again");
-    (1..=5).for_each(|node| cluster.kill(node));
-    (1..=5).for_each(|node| cluster.start_node(node));
-    fault.majority_is_back();
-    fault.recovered(ENOUGH);
+    load.survive_restart(&mut cluster, "kill -9 of all five; started again", ENOUGH);
     load.finish(&cluster);
 }
 
@@ -71,12 +68,11 @@ fn sigstop_of_the_leader_under_load() {
 fn the_last_node_answers_what_is_pending_and_ends() {
     let mut cluster = Cluster::init("last", 3);
     // Whoever waited this out would make the test fail.
-    (1..=3).for_each(|node| cluster.set(node, "times", "drain_within", "10min"));
+    cluster.set_all("times", "drain_within", "10min");
     (1..=3).for_each(|node| cluster.start_node(node));
     let leader = cluster.await_leader();
     let mut clients: Vec<Client> = (0..3).map(|_| cluster.client(leader)).collect();
-    let others: Vec<usize> = cluster.running().into_iter().filter(|node| *node != leader).collect();
-    others.into_iter().for_each(|node| cluster.kill(node));
+    cluster.others(leader).into_iter().for_each(|node| cluster.kill(node));
     for (client, pipeline) in
         clients.iter_mut().zip(["SET k 1\r\nGET k\r\n", "GET k\r\nGET k\r\n", "GET k\r\nSET k 2\r\n"])
     {
@@ -98,13 +94,10 @@ fn a_paused_leader_serves_no_stale_read() {
     let cluster = Cluster::start("stale", 3);
     let leader = cluster.await_leader();
     let mut old = cluster.client(leader);
-    assert_eq!(old.command(&["SET", "k", "before"]).expect("the leader lives"), Reply::ok());
+    assert_eq!(old.call(["SET", "k", "before"]), Reply::ok());
     cluster.signal(leader, libc::SIGSTOP);
     let mut client = cluster.client(cluster.others(leader)[0]);
-    await_some(
-        || (client.command(&["SET", "k", "after"]).ok()? == Reply::ok()).then_some(()),
-        || "the other two elect a leader".to_string(),
-    );
+    client.ask_until("SET k after", Reply::is_ok);
     // Asked after the new value was acknowledged: the old one would be stale. The question waits in the paused leader's socket.
     old.send(&["GET", "k"]).expect("the kernel takes it");
     cluster.signal(leader, libc::SIGCONT);
@@ -113,7 +106,7 @@ fn a_paused_leader_serves_no_stale_read() {
     let value = || {
         let refuses = reply.is_put_off();
         if refuses {
-            reply = old.command(&["GET", "k"]).expect("the old leader lives");
+            reply = old.call(["GET", "k"]);
         }
         (!refuses).then(|| reply.clone())
     };
@@ -140,11 +133,10 @@ fn an_orderly_stop_hands_leadership_over_and_answers_what_is_pending() {
 #[test]
 fn the_only_node_of_a_cluster_leads_without_being_asked() {
     let mut cluster = Cluster::start("alone", 1);
-    assert_eq!(cluster.client(1).command(&["SET", "k", "v"]).expect("answered"), Reply::ok());
-    cluster.kill(1);
-    cluster.start_node(1);
+    assert_eq!(cluster.client(1).call(["SET", "k", "v"]), Reply::ok());
+    cluster.restart(1);
     cluster.await_leader();
-    assert_eq!(cluster.client(1).command(&["GET", "k"]).expect("answered"), Reply::bulk("v"));
+    assert_eq!(cluster.client(1).call(["GET", "k"]), Reply::bulk("v"));
 }
 
 #[test]
@@ -154,13 +146,10 @@ fn a_minority_answers_clusterdown_and_is_not_ready() {
     cluster.kill(3);
     let mut client = cluster.client(1);
     // The first write may sit in this node's log and so be indeterminate; soon nobody leads, and nothing is appended any more.
-    await_some(
-        || client.command(&["SET", "k", "v"]).ok().filter(|r| r.is_error("CLUSTERDOWN")),
-        || "the lone node gives up leading".to_string(),
-    );
-    let ready = http_get(&cluster.admins[0], "/readyz?verbose").expect("the service plane answers");
+    client.ask_until("SET k v", |reply| reply.is_error("CLUSTERDOWN"));
+    let ready = cluster.http_get(1, "/readyz?verbose").expect("the service plane answers");
     assert_eq!(ready.0, 503, "{}", ready.1);
-    let live = http_get(&cluster.admins[0], "/livez").expect("the service plane answers");
+    let live = cluster.http_get(1, "/livez").expect("the service plane answers");
     assert_eq!(live.0, 200, "{}", live.1);
 }
 
@@ -179,7 +168,7 @@ fn a_full_disk_of_a_backup_and_of_the_primary() {
         return crate::skip("a full disk needs root to mount a small file system");
     }
     let cluster = Cluster::init("full-pbft", 4);
-    (1..=4).for_each(|node| cluster.set(node, "group", "protocol", "pbft"));
+    cluster.set_all("group", "protocol", "pbft");
     let roles = ["PBFT: the disk of a backup of four", "PBFT: the disk of the primary of four"];
     fill_disks(cluster, SMALL_DISK_PBFT, roles);
 }
@@ -196,13 +185,13 @@ fn fill_disks(mut cluster: Cluster, bytes: u64, [of_another, of_the_leader]: [&s
         let fault = load.fault(&format!("{disk} is full"));
         let filler = mounts[node - 1].path().join("filler");
         assert!(std::fs::write(&filler, vec![1u8; bytes as usize]).is_err(), "it is larger than the disk");
-        await_some(|| is_full(&cluster, node).then_some(()), || format!("node {node} needs a segment"));
+        await_true(|| is_full(&cluster, node), || format!("node {node} needs a segment"));
         fault.recovered(ENOUGH);
         let leads = || cluster.leader().filter(|leader| *leader != node);
         await_some(leads, || format!("somebody else leads than node {node}, whose disk is full"));
         let fault = load.fault(&format!("{disk} has room again"));
         std::fs::remove_file(&filler).expect("it is ours");
-        await_some(|| (!is_full(&cluster, node)).then_some(()), || format!("node {node} goes on by itself"));
+        await_true(|| !is_full(&cluster, node), || format!("node {node} goes on by itself"));
         fault.recovered(ENOUGH);
     }
     load.finish(&cluster);
@@ -213,21 +202,14 @@ fn fill_disks(mut cluster: Cluster, bytes: u64, [of_another, of_the_leader]: [&s
 /// Puts the data of a node that does not run yet on a small file system.
 fn small_disk(cluster: &Cluster, node: usize, bytes: u64) -> Mounted {
     let small = cluster.dir.join(format!("small-{node}"));
-    let data = cluster.data_dir(node);
     std::fs::create_dir_all(&small).expect("a directory");
     let mount = Mounted::tmpfs(&small, bytes);
-    let moved = small.join("data");
-    let copied = std::process::Command::new("cp").arg("-a").arg(&data).arg(&moved).status().expect("cp runs");
-    assert!(copied.success());
-    std::fs::remove_dir_all(&data).expect("it was copied");
-    std::os::unix::fs::symlink(&moved, &data).expect("a link");
+    move_data(cluster, node, &small);
     mount
 }
 
 fn is_full(cluster: &Cluster, node: usize) -> bool {
-    let metrics = http_get(&cluster.admins[node - 1], "/metrics").map(|(_, text)| text).unwrap_or_default();
-    let mut lines = metrics.lines().filter(|line| line.starts_with("quorate_log_disk_full"));
-    lines.next().is_some_and(|line| line.ends_with(" 1"))
+    cluster.metric(node, "log_disk_full") == 1.0
 }
 
 #[test]
@@ -272,6 +254,6 @@ fn hostile_bytes_on_the_client_port_hurt_nobody() {
         let _ = client.raw(&bytes);
     }
     let mut client = cluster.client(1);
-    assert_eq!(client.command(&["PING"]).expect("the node lives"), Reply::Simple("PONG".to_string()));
-    assert_eq!(client.command(&["SET", "k", "v"]).expect("the node lives"), Reply::ok());
+    assert_eq!(client.call(["PING"]), Reply::Simple("PONG".to_string()));
+    assert_eq!(client.call(["SET", "k", "v"]), Reply::ok());
 }

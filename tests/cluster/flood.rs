@@ -1,7 +1,7 @@
 //! A native client that the operator has let in, and that sends requests without end: what nodes hold of it is bounded, and everybody
 //! else is served.
 
-use super::harness::{Cluster, await_some};
+use super::harness::{Cluster, await_true};
 use super::load::Load;
 use super::memory::peak_bytes;
 use crate::peers::{self, Node};
@@ -88,18 +88,16 @@ impl Flooder {
 }
 
 fn endure(name: &str, is_sound: bool) {
-    let mut cluster = Cluster::init_pbft(name, NODES.into(), 1);
-    (1..=NODES.into()).for_each(|node| cluster.start_node(node));
-    cluster.await_leader();
+    let cluster = Cluster::init_pbft(name, NODES.into(), 1).elected();
     let (load, mut flooder) = (Load::start(&cluster), Flooder::of(&cluster, is_sound));
     load.await_more(ENOUGH);
     let before: Vec<usize> = (1..=NODES.into()).map(|node| peak_bytes(&cluster, node)).collect();
     let goal = load.acknowledged() + ENOUGH;
     let is_over = || {
         (0..10).for_each(|_| flooder.ask());
-        (FLOOD_BYTES <= flooder.sent() && goal <= load.acknowledged()).then_some(())
+        FLOOD_BYTES <= flooder.sent() && goal <= load.acknowledged()
     };
-    await_some(is_over, || "others are served beside a flood".to_string());
+    await_true(is_over, || "others are served beside a flood".to_string());
     for (node, before) in (1..).zip(before) {
         let held = peak_bytes(&cluster, node) - before;
         assert!(held < HELD_MAX, "node {node} holds {held} bytes of a flood");

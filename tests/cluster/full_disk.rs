@@ -1,6 +1,6 @@
 //! What a node without space says to its clients, and one whose file system cannot write past the page cache. That nothing is lost under load when disks fill up is in `faults`.
 
-use super::harness::{Cluster, Reply, await_some, http_get};
+use super::harness::{Cluster, Reply, Run, await_some, await_true, copy_directory};
 use super::root::{Mounted, is_root};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -32,10 +32,9 @@ fn on_a_small_disk(name: &str, count: usize) -> Option<(Cluster, Mounted, PathBu
 }
 
 /// Moves a node's data there; they are found where they were.
-fn move_data(cluster: &Cluster, node: usize, place: &Path) {
+pub(super) fn move_data(cluster: &Cluster, node: usize, place: &Path) {
     let (data, moved) = (cluster.data_dir(node), place.join("data"));
-    let copied = std::process::Command::new("cp").arg("-a").arg(&data).arg(&moved).status().expect("cp runs");
-    assert!(copied.success());
+    copy_directory(&data, &moved);
     std::fs::remove_dir_all(&data).expect("it was copied");
     std::os::unix::fs::symlink(&moved, &data).expect("a link");
 }
@@ -46,7 +45,7 @@ fn fill(filler: &PathBuf) {
 }
 
 fn await_readiness(cluster: &Cluster, node: usize, what: &str) {
-    let page = || http_get(&cluster.admins[node - 1], "/readyz?verbose").map(|(_, body)| body);
+    let page = || cluster.http_get(node, "/readyz?verbose").map(|(_, body)| body);
     await_some(
         || page()?.contains(what).then_some(()),
         || format!("node {node} says {what:?}: {:?}", page()),
@@ -54,8 +53,7 @@ fn await_readiness(cluster: &Cluster, node: usize, what: &str) {
 }
 
 fn await_write(cluster: &Cluster, node: usize) {
-    let set = || (cluster.client(node).command(&["SET", "again", "1"]).ok()? == Reply::ok()).then_some(());
-    await_some(set, || format!("node {node} writes again"));
+    cluster.ask_until(node, "SET again 1", Reply::is_ok);
 }
 
 #[test]
@@ -72,23 +70,16 @@ fn without_direct_writes_the_log_is_buffered_says_so_and_is_read_back() {
     cluster.start_node(1);
     cluster.await_leader();
     for key in 0..100 {
-        let set = cluster.client(1).command(&["SET", &format!("k{key}"), "buffered"]).expect("it lives");
+        let set = cluster.client(1).call(["SET", &format!("k{key}"), "buffered"]);
         assert_eq!(set, Reply::ok());
     }
     let warned = "the log's file system refuses direct I/O";
     assert_eq!(cluster.stderr(1).matches(warned).count(), 1, "{}", cluster.stderr(1));
-    let metrics = || http_get(&cluster.admins[0], "/metrics").expect("it lives").1;
-    let buffered = || {
-        let page = metrics();
-        let line = page.lines().find(|line| line.starts_with("quorate_log_buffered{"))?;
-        line.ends_with(" 1").then_some(())
-    };
-    await_some(buffered, || "the log says that it is buffered".to_string());
-    cluster.kill(1);
-    cluster.start_node(1);
+    cluster.await_series(1, "log_buffered", |is_buffered| is_buffered == 1.0);
+    cluster.restart(1);
     cluster.await_leader();
     for key in 0..100 {
-        let read = cluster.client(1).command(&["GET", &format!("k{key}")]).expect("it lives");
+        let read = cluster.client(1).call(["GET", &format!("k{key}")]);
         assert_eq!(read, Reply::bulk("buffered"));
     }
     cluster.kill(1);
@@ -104,7 +95,7 @@ fn the_only_node_refuses_writes_and_answers_reads_until_there_is_space() {
     let mut acknowledged = 0;
     // What is prepared is used; then each write is refused, and none is in doubt.
     let refusal = loop {
-        match client.command(&["SET", &format!("k{acknowledged}"), &value]).expect("it lives") {
+        match client.call(["SET", &format!("k{acknowledged}"), &value]) {
             reply if reply == Reply::ok() => acknowledged += 1,
             reply => break reply,
         }
@@ -113,22 +104,20 @@ fn the_only_node_refuses_writes_and_answers_reads_until_there_is_space() {
     assert!(refusal.is_error("OVERLOADED the disk is full"), "{refusal:?}");
     assert!(0 < acknowledged, "a full disk is not an empty log");
     for key in 0..acknowledged {
-        let read = client.command(&["GET", &format!("k{key}")]).expect("it lives");
+        let read = client.call(["GET", &format!("k{key}")]);
         assert!(read == Reply::bulk(&value), "key {key} of {acknowledged}");
     }
-    let refused = client.command(&["GET", &format!("k{acknowledged}")]).expect("it lives");
+    let refused = client.call(["GET", &format!("k{acknowledged}")]);
     assert_eq!(refused, Reply::Bulk(None), "what was refused was not written");
     await_readiness(&cluster, 1, "disk: full");
-    let told = |kind: &str| cluster.stderr(1).contains(kind).then_some(());
-    await_some(|| told("disk_error"), || "a line says that the disk is full".to_string());
+    cluster.await_log(1, "disk_error");
     // It goes on by itself, and after a restart.
     std::fs::remove_file(&filler).expect("ours");
     await_write(&cluster, 1);
     await_readiness(&cluster, 1, "disk: no error");
-    cluster.kill(1);
-    cluster.start_node(1);
+    cluster.restart(1);
     await_write(&cluster, 1);
-    let read = cluster.client(1).command(&["GET", &format!("k{}", acknowledged - 1)]).expect("it lives");
+    let read = cluster.client(1).call(["GET", &format!("k{}", acknowledged - 1)]);
     assert!(read == Reply::bulk(&value));
     cluster.kill(1);
     drop(mount);
@@ -144,36 +133,28 @@ fn one_of_three_says_so_to_its_clients_and_disturbs_nobody() {
     let is_refused = || {
         written += 1;
         let key = format!("k{written}");
-        let set = || (cluster.client(1).command(&["SET", &key, &value]).ok()? == Reply::ok()).then_some(());
-        await_some(set, || format!("write {written}"));
-        let refused = cluster.client(3).command(&["SET", "k", "v"]).expect("it lives");
-        refused.is_error("OVERLOADED the disk is full").then_some(())
+        cluster.ask_until(1, ["SET", &key, &value], Reply::is_ok);
+        let refused = cluster.client(3).call(["SET", "k", "v"]);
+        refused.is_error("OVERLOADED the disk is full")
     };
-    await_some(is_refused, || "node 3 has no room left".to_string());
+    await_true(is_refused, || "node 3 has no room left".to_string());
     await_readiness(&cluster, 3, "disk: full");
     let leader = cluster.await_leader();
     assert_ne!(leader, 3, "leadership went to one that can write");
-    let term = || {
-        let Reply::Bulk(Some(info)) = cluster.client(leader).command(&["INFO"]).expect("it lives") else {
-            panic!("INFO is answered")
-        };
-        let info = String::from_utf8(info).expect("text");
-        info.lines().find(|line| line.starts_with("quorate_term:")).expect("a term is told").to_string()
-    };
-    let (before, begun) = (term(), Instant::now());
+    let (before, begun) = (cluster.term(leader), Instant::now());
     for turn in 0..200 {
-        let set = cluster.client(leader).command(&["SET", &format!("turn{turn}"), &value]).expect("it lives");
+        let set = cluster.client(leader).call(["SET", &format!("turn{turn}"), &value]);
         assert_eq!(set, Reply::ok());
     }
     // Whoever wants an election has had the time for it. Short writes: the full disk must hold them all in the end.
     while begun.elapsed() < ELECTION_MAX * 2 {
-        let set = cluster.client(leader).command(&["SET", "later", "1"]).expect("it lives");
+        let set = cluster.client(leader).call(["SET", "later", "1"]);
         assert_eq!(set, Reply::ok());
     }
-    assert_eq!(term(), before, "a full disk costs no election");
+    assert_eq!(cluster.term(leader), before, "a full disk costs no election");
     std::fs::remove_file(&filler).expect("ours");
     await_write(&cluster, 3);
-    let read = cluster.client(3).command(&["GET", "turn199"]).expect("it lives");
+    let read = cluster.client(3).call(["GET", "turn199"]);
     assert!(read == Reply::bulk(&value), "it has caught up");
     (1..=3).for_each(|node| cluster.kill(node));
     drop(mount);
@@ -193,25 +174,23 @@ fn fill_btrfs(name: &str, is_snapshotted: bool) {
     if is_snapshotted {
         // Blocks that a snapshot shares are copied on write, whatever the file's flags say.
         let mut command = std::process::Command::new("btrfs");
-        let made = command.args(["subvolume", "snapshot"]).arg(&small).arg(small.join("snapshot")).output();
-        assert!(made.expect("btrfs runs").status.success());
+        command.args(["subvolume", "snapshot"]).arg(&small).arg(small.join("snapshot")).succeed();
     }
     let filler = small.join("filler");
     fill(&filler);
     let (mut client, value) = (cluster.client(1), "v".repeat(64 << 10));
-    let mut set = |key: &usize| client.command(&["SET", &format!("k{key}"), &value]).expect("it lives");
+    let mut set = |key: &usize| client.call(["SET", &format!("k{key}"), &value]);
     let acknowledged = (0..).take_while(|key| set(key) == Reply::ok()).count();
     await_readiness(&cluster, 1, "disk: full");
-    let refused = cluster.client(1).command(&["SET", "refused", &value]).expect("it lives");
+    let refused = cluster.client(1).call(["SET", "refused", &value]);
     assert!(refused.is_error("OVERLOADED the disk is full"), "{refused:?}");
-    assert_eq!(cluster.client(1).command(&["GET", "again"]).expect("it lives"), Reply::bulk("1"));
+    assert_eq!(cluster.client(1).call(["GET", "again"]), Reply::bulk("1"));
     std::fs::remove_file(&filler).expect("ours");
     await_write(&cluster, 1);
-    cluster.kill(1);
-    cluster.start_node(1);
+    cluster.restart(1);
     await_write(&cluster, 1);
     for key in 0..acknowledged {
-        let read = cluster.client(1).command(&["GET", &format!("k{key}")]).expect("it lives");
+        let read = cluster.client(1).call(["GET", &format!("k{key}")]);
         assert!(read == Reply::bulk(&value), "key {key} of {acknowledged}");
     }
     cluster.kill(1);

@@ -1,8 +1,7 @@
 //! Several groups on several shards, in real processes: mixed protocols under faults, isolation, idle groups and the shared log.
 
-use super::harness::{Cluster, Reply, await_some, http_get, quorate};
+use super::harness::{Cluster, Reply, Run, await_some, await_true, quorate};
 use super::load::Load;
-use super::members::ctl;
 use quorate_core::catalog::{SLOTS, key_slot};
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -12,26 +11,14 @@ use std::time::{Duration, Instant};
 const ENOUGH: usize = 100;
 
 fn status(cluster: &Cluster, node: usize, query: &str) -> Value {
-    let ask =
-        || serde_json::from_str(&http_get(&cluster.admins[node - 1], &format!("/statusz{query}"))?.1).ok();
+    let ask = || serde_json::from_str(&cluster.http_get(node, &format!("/statusz{query}"))?.1).ok();
     await_some(ask, || format!("node {node} shows its status"))
 }
 
 /// The sum of a metric's series on one node.
 fn metric(cluster: &Cluster, node: usize, name: &str) -> f64 {
-    let ask = || {
-        let (_, text) = http_get(&cluster.admins[node - 1], "/metrics")?;
-        let series = text.lines().filter(|line| line.starts_with(&format!("{name}{{")));
-        series.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).reduce(|a, b| a + b)
-    };
+    let ask = || cluster.series(node, name, "")?.into_iter().reduce(|a, b| a + b);
     await_some(ask, || format!("node {node} exports {name}"))
-}
-
-/// Repeats a command until its reply is not one that asks for a retry.
-fn served(cluster: &Cluster, node: usize, words: &[&str]) -> Reply {
-    let ask = || cluster.client(node).command(words).ok();
-    let is_final = |reply: &Reply| !reply.is_put_off() && !reply.is_error("LOADING");
-    await_some(|| ask().filter(is_final), || format!("node {node} serves {words:?}: {:?}", ask()))
 }
 
 /// Writes each key through every running node, and reads it through the next.
@@ -40,8 +27,8 @@ fn all_serve(cluster: &Cluster, keys: &[impl AsRef<str>]) {
     for (writer, reader) in nodes.iter().zip(nodes.iter().cycle().skip(1)) {
         for key in keys.iter().map(AsRef::as_ref) {
             let value = format!("by {writer}");
-            assert_eq!(served(cluster, *writer, &["SET", key, &value]), Reply::ok(), "{key}");
-            assert_eq!(served(cluster, *reader, &["GET", key]), Reply::bulk(&value), "{key}");
+            assert_eq!(cluster.served(*writer, ["SET", key, &value]), Reply::ok(), "{key}");
+            assert_eq!(cluster.served(*reader, ["GET", key]), Reply::bulk(&value), "{key}");
         }
     }
 }
@@ -54,15 +41,15 @@ fn keys_of(prefix: &str, partitions: u32) -> Vec<String> {
 }
 
 fn leader(cluster: &Cluster, group: &str) -> usize {
-    let ask = || ctl(cluster, &["--group", group, "leader"]);
+    let ask = || cluster.ctl(["--group", group, "leader"]);
     await_some(|| ask().1["leader"].as_u64(), || format!("{group} has a leader: {:?}", ask())) as usize
 }
 
 /// Waits until `field` of each running node's group counts has this value.
 fn await_counts(cluster: &Cluster, field: &str, count: u64) {
     let counts = || cluster.running().into_iter().map(|node| status(cluster, node, "")["groups"].clone());
-    let is_met = || counts().all(|counts| counts[field] == count).then_some(());
-    await_some(is_met, || format!("{field} is {count} on every node: {:?}", counts().collect::<Vec<_>>()));
+    let is_met = || counts().all(|counts| counts[field] == count);
+    await_true(is_met, || format!("{field} is {count} on every node: {:?}", counts().collect::<Vec<_>>()));
 }
 
 #[test]
@@ -71,7 +58,7 @@ fn raft_and_pbft_groups_lose_nothing_when_one_node_and_then_all_are_killed() {
         .with_group("name = 'rules'\nprotocol = 'pbft'\nprefix = 'rules:'\nnodes = [1, 2, 3, 4]")
         .with_group("name = 'chat'\nprotocol = 'raft'\nprefix = 'chat:'\nnodes = [3, 4, 5]");
     // Low enough that the restarts read snapshots as well as the log.
-    (1..=5).for_each(|node| cluster.set(node, "raft", "snapshot_threshold", 50));
+    cluster.set_all("raft", "snapshot_threshold", 50);
     let mut cluster = cluster.serving();
     let probes = [keys_of("probe", 2), vec!["rules:probe".into(), "chat:probe".into()]].concat();
     all_serve(&cluster, &probes);
@@ -91,11 +78,7 @@ fn raft_and_pbft_groups_lose_nothing_when_one_node_and_then_all_are_killed() {
         cluster.start_node(victim);
         all_serve(&cluster, &probes);
     }
-    let mut fault = load.fault("kill -9 of all nodes, with four groups on two shards");
-    (1..=5).for_each(|node| cluster.kill(node));
-    (1..=5).for_each(|node| cluster.start_node(node));
-    fault.majority_is_back();
-    fault.recovered(ENOUGH);
+    load.survive_restart(&mut cluster, "kill -9 of all nodes, with four groups on two shards", ENOUGH);
     load.await_each(ENOUGH / 10);
     load.finish(&cluster);
 }
@@ -108,7 +91,7 @@ fn a_full_group_and_a_group_without_quorum_do_not_stop_the_others() {
         .serving();
     all_serve(&cluster, &["key", "small:key", "pair:key"]);
     let value = "v".repeat(100_000);
-    let set = |cluster: &Cluster, node, key: String| served(cluster, node, &["SET", &key, &value]);
+    let set = |cluster: &Cluster, node, key: String| cluster.served(node, ["SET", &key, &value]);
     let fitted = (0..20).take_while(|n| set(&cluster, 1, format!("small:{n}")) == Reply::ok()).count();
     assert!((5..20).contains(&fitted), "{fitted} values of 100 kB fit into 1 MiB");
     assert!(set(&cluster, 2, "small:more".into()).is_error("OOM"));
@@ -120,13 +103,13 @@ fn a_full_group_and_a_group_without_quorum_do_not_stop_the_others() {
         let mut stalled = cluster.client(node);
         (0..500).for_each(|_| stalled.send(&["INCR", "pair:stalled"]).expect("it reads"));
         all_serve(&cluster, &["key"]);
-        assert_eq!(served(&cluster, node, &["DEL", &format!("small:{node}")]), Reply::Integer(1));
+        assert_eq!(cluster.served(node, ["DEL", &format!("small:{node}")]), Reply::Integer(1));
         let reply = stalled.reply().expect("it answers");
         assert!(reply.is_put_off(), "{reply:?}");
     }
-    assert_eq!(ctl(&cluster, &["status"]).0, Some(0));
-    let unhealthy = || (ctl(&cluster, &["--group", "pair", "status"]).0 == Some(5)).then_some(());
-    await_some(unhealthy, || "the status of the stalled group is unhealthy".into());
+    assert_eq!(cluster.ctl(["status"]).0, Some(0));
+    let unhealthy = || cluster.ctl(["--group", "pair", "status"]).0 == Some(5);
+    await_true(unhealthy, || "the status of the stalled group is unhealthy".into());
     cluster.start_node(3);
     all_serve(&cluster, &["key", "small:key", "pair:key"]);
 }
@@ -136,9 +119,9 @@ fn idle_groups_are_silent_have_even_leaders_and_outlive_them() {
     const PARTITIONS: u32 = 24;
     let flags = ["--partitions", &PARTITIONS.to_string(), "--shards", "2"];
     let mut cluster = Cluster::init_flags("groups-idle", 4, &flags)
-        .with_group("name = 'rules'\nprotocol = 'pbft'\nprefix = 'rules:'\npartitions = 4");
-    (1..=4).for_each(|node| cluster.set(node, "detection", "detector", "off"));
-    cluster = cluster.serving();
+        .with_group("name = 'rules'\nprotocol = 'pbft'\nprefix = 'rules:'\npartitions = 4")
+        .with("detection", "detector", "off")
+        .serving();
     let keys = [keys_of("key", PARTITIONS), keys_of("rules:", 4)].concat();
     all_serve(&cluster, &keys);
     await_counts(&cluster, "led", 7);
@@ -147,15 +130,14 @@ fn idle_groups_are_silent_have_even_leaders_and_outlive_them() {
     // lag by up to a second. One Raft group that is awake would add 120 messages a second. The probes of fault detection would hide that,
     // so it is off.
     let per_second = f64::from(4 * 3 * (2 + 2));
-    let received =
-        || (1..=4).map(|node| metric(&cluster, node, "quorate_messages_received_total")).sum::<f64>();
+    let received = || (1..=4).map(|node| metric(&cluster, node, "messages_received_total")).sum::<f64>();
     let is_silent = || {
         let (start, before) = (Instant::now(), received());
         std::thread::sleep(Duration::from_millis(2500));
         let messages = received() - before;
-        (0.0 < messages && messages <= per_second * (start.elapsed().as_secs_f64() + 1.5)).then_some(())
+        0.0 < messages && messages <= per_second * (start.elapsed().as_secs_f64() + 1.5)
     };
-    await_some(is_silent, || "idle groups stop sending".into());
+    await_true(is_silent, || "idle groups stop sending".into());
 
     cluster.kill(2);
     all_serve(&cluster, &keys);
@@ -169,26 +151,25 @@ fn idle_groups_are_silent_have_even_leaders_and_outlive_them() {
 #[test]
 fn an_idle_group_does_not_pin_the_shared_log() {
     const WRITTEN_MIB: usize = 96;
-    let cluster = Cluster::init_flags("groups-wal", 3, &["--group", "idle:raft:idle:"]).patient();
-    for node in 1..=3 {
-        cluster.set(node, "raft", "snapshot_threshold_bytes", "2MiB");
-        cluster.set(node, "raft", "snapshot_keep", 1);
-    }
-    let mut cluster = cluster.serving();
-    assert_eq!(served(&cluster, 1, &["SET", "idle:key", "kept"]), Reply::ok());
+    let mut cluster = Cluster::init_flags("groups-wal", 3, &["--group", "idle:raft:idle:"])
+        .patient()
+        .with("raft", "snapshot_threshold_bytes", "2MiB")
+        .with("raft", "snapshot_keep", 1)
+        .serving();
+    assert_eq!(cluster.served(1, ["SET", "idle:key", "kept"]), Reply::ok());
     let value = "v".repeat(256 << 10);
-    (0..4 * WRITTEN_MIB).for_each(|_| assert_eq!(served(&cluster, 1, &["SET", "busy", &value]), Reply::ok()));
+    (0..4 * WRITTEN_MIB).for_each(|_| assert_eq!(cluster.served(1, ["SET", "busy", &value]), Reply::ok()));
     for node in 1..=3 {
         let bytes = || {
             let files = std::fs::read_dir(cluster.data_dir(node).join("wal")).expect("the log's directory");
             files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum::<u64>()
         };
-        let is_bounded = || (bytes() < (WRITTEN_MIB as u64 / 2) << 20).then_some(());
-        await_some(is_bounded, || format!("the log of node {node} shrinks from {} bytes", bytes()));
+        let is_bounded = || bytes() < (WRITTEN_MIB as u64 / 2) << 20;
+        await_true(is_bounded, || format!("the log of node {node} shrinks from {} bytes", bytes()));
     }
     (1..=3).for_each(|node| cluster.kill(node));
     let cluster = cluster.serving();
-    assert_eq!(served(&cluster, 2, &["GET", "idle:key"]), Reply::bulk("kept"));
+    assert_eq!(cluster.served(2, ["GET", "idle:key"]), Reply::bulk("kept"));
 }
 
 #[test]
@@ -197,21 +178,17 @@ fn ctl_addresses_a_group_by_name_partition_or_id() {
         .with_group("name = 'chat'\nprotocol = 'raft'\nprefix = 'chat:'\nnodes = [2, 3]\npartitions = 2")
         .serving();
     all_serve(&cluster, &keys_of("chat:", 2));
-    let succeeds = |words: &[&str]| {
-        let ask = || Some(ctl(&cluster, words)).filter(|(code, ..)| *code == Some(0));
-        await_some(ask, || format!("{words:?}: {:?}", ctl(&cluster, words))).1
-    };
     for (group, id) in [("default", 1), ("chat/0", 2), ("chat/1", 3), ("3", 3)] {
-        let shown = succeeds(&["status", "--group", group]);
+        let shown = cluster.await_ctl(["status", "--group", group]);
         assert_eq!((&shown["group"], &shown["nodes"][0]["status"]["group"]), (&json!(id), &json!(id)));
     }
-    let members = succeeds(&["members", "--group", "chat"]);
+    let members = cluster.await_ctl(["members", "--group", "chat"]);
     assert_eq!(members["members"].as_array().unwrap().iter().map(|m| &m["id"]).collect::<Vec<_>>(), [2, 3]);
 
     let term = || status(&cluster, 2, "?group=3")["term"].as_u64().unwrap();
     let (before, to) = (term(), (5 - leader(&cluster, "chat/1")).to_string());
-    succeeds(&["leader", "transfer", "--group", "chat/1", "--to", &to]);
-    await_some(|| (before < term()).then_some(()), || "the group has a new term".into());
+    cluster.await_ctl(["leader", "transfer", "--group", "chat/1", "--to", &to]);
+    await_true(|| before < term(), || "the group has a new term".into());
 
     for (words, cause) in [
         (&["status", "--group", "chat"][..], "chat/0 to chat/1"),
@@ -220,15 +197,11 @@ fn ctl_addresses_a_group_by_name_partition_or_id() {
         (&["status", "--group", "4"], "ctl groups list"),
         (&["feature-level", "--group", "chat"], "whole cluster"),
     ] {
-        let (code, _, error) = ctl(&cluster, words);
+        let (code, _, error) = cluster.ctl(words);
         assert!(code == Some(2) && error.contains(cause), "{words:?}: {code:?} {error}");
     }
-    let text = quorate().args(["ctl", "status", "--endpoints", &cluster.admins[0]]).output().unwrap().stdout;
-    assert!(
-        String::from_utf8_lossy(&text).contains("3 groups on 1 shard"),
-        "{}",
-        String::from_utf8_lossy(&text)
-    );
+    let (_, text, _) = quorate().args(["ctl", "status", "--endpoints", &cluster.admins[0]]).run();
+    assert!(text.contains("3 groups on 1 shard"), "{text}");
 }
 
 /// A Raft cluster as release 0.1.0 made it. With `QUORATE_OLD_BINARY`, that release also writes its data.
@@ -239,12 +212,9 @@ fn cluster_of_the_first_release(name: &str) -> Cluster {
     let cluster = Cluster::init(name, 4);
     std::fs::remove_file(cluster.dir.join("operator.key")).expect("init wrote it");
     for node in 1..=4 {
-        let mut config = cluster.config(node);
-        config["cluster"]
-            .as_table_mut()
-            .unwrap()
-            .retain(|key, _| !["operator", "initial_level"].contains(&key));
-        std::fs::write(cluster.config_path(node), config.to_string()).expect("the file is ours");
+        cluster.edit(node, "cluster", |table| {
+            table.retain(|key, _| !["operator", "initial_level"].contains(&key))
+        });
     }
     cluster
 }
@@ -252,10 +222,8 @@ fn cluster_of_the_first_release(name: &str) -> Cluster {
 #[test]
 fn a_cluster_of_the_first_release_gets_an_operator_key_and_more_groups() {
     let mut cluster = cluster_of_the_first_release("groups-upgrade").serving();
-    assert_eq!(served(&cluster, 1, &["SET", "old:key", "kept"]), Reply::ok());
-    let made =
-        quorate().args(["-o", "json", "keygen"]).arg(cluster.dir.join("operator.key")).output().unwrap();
-    let made: Value = serde_json::from_slice(&made.stdout).expect("keygen prints JSON");
+    assert_eq!(cluster.served(1, ["SET", "old:key", "kept"]), Reply::ok());
+    let made = quorate().args(["-o", "json", "keygen"]).arg(cluster.dir.join("operator.key")).json();
     for node in 1..=4 {
         assert_eq!(cluster.stop(node), Some(0));
         cluster.set(node, "cluster", "operator", made["operator"].as_str().expect("the public key"));
@@ -264,16 +232,16 @@ fn a_cluster_of_the_first_release_gets_an_operator_key_and_more_groups() {
         cluster.await_all();
     }
     for node in 1..=4 {
-        let is_ready = || (status(&cluster, node, "")["feature_level"].as_u64() >= Some(3)).then_some(());
-        await_some(is_ready, || format!("node {node} reaches the feature level of groups"));
+        let is_ready = || status(&cluster, node, "")["feature_level"].as_u64() >= Some(3);
+        await_true(is_ready, || format!("node {node} reaches the feature level of groups"));
     }
     let create = |name: &str, protocol: &str| {
         let prefix = format!("{name}:");
-        ctl(&cluster, &["groups", "create", "--name", name, "--protocol", protocol, "--prefix", &prefix])
+        cluster.ctl(["groups", "create", "--name", name, "--protocol", protocol, "--prefix", &prefix])
     };
     for (name, protocol) in [("chat", "raft"), ("rules", "pbft")] {
-        let is_created = || (create(name, protocol).0 == Some(0)).then_some(());
-        await_some(is_created, || format!("{name} is created: {:?}", create(name, protocol)));
+        let is_created = || create(name, protocol).0 == Some(0);
+        await_true(is_created, || format!("{name} is created: {:?}", create(name, protocol)));
     }
     let (code, _, error) = create("old", "raft");
     assert!(code != Some(0) && error.contains("old:key"), "{error}");
@@ -282,7 +250,7 @@ fn a_cluster_of_the_first_release_gets_an_operator_key_and_more_groups() {
     (1..=4).for_each(|node| cluster.kill(node));
     let cluster = cluster.serving();
     for (key, value) in [("old:key", "kept"), ("chat:key", "by 4"), ("rules:key", "by 4")] {
-        assert_eq!(served(&cluster, 3, &["GET", key]), Reply::bulk(value));
+        assert_eq!(cluster.served(3, ["GET", key]), Reply::bulk(value));
     }
     assert_eq!(status(&cluster, 1, "?group=3")["protocol"], "pbft");
 }

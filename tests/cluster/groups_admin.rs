@@ -1,18 +1,14 @@
 //! Creating, listing and dropping groups on running clusters, with `ctl groups` and over HTTP.
 
-use super::harness::{Cluster, Reply, await_some, http_get, quorate};
+use super::harness::{Cluster, Reply, Run, await_true, http_exchange, quorate};
 use quorate_core::base::hex::from_hex;
 use quorate_core::catalog::Catalog;
 use serde_json::{Value, json};
-use std::io::{Read, Write};
-use std::net::TcpStream;
 
 /// The exit code and the output of `ctl`.
 pub(super) fn ctl(cluster: &Cluster, words: &str) -> (i32, String) {
-    let mut command = quorate();
-    command.current_dir(&cluster.dir).args(["ctl", "--config"]).arg(cluster.config_path(1));
-    let out = command.args(words.split(' ')).output().expect("quorate runs");
-    (out.status.code().expect("it exits"), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into())
+    let (code, said) = cluster.ctl_command(words).printed();
+    (code.expect("it exits"), said)
 }
 
 #[track_caller]
@@ -29,12 +25,9 @@ pub(super) fn refused(cluster: &Cluster, words: &str, expected: &str) {
 }
 
 fn http_with(cluster: &Cluster, token: &str, request: &str, body: &[u8]) -> (u16, String) {
-    let mut stream = TcpStream::connect(&cluster.admins[0]).expect("node 1 runs");
     let fields = format!("Authorization: Bearer {token}\r\nContent-Length: {}", body.len());
     let head = format!("{request} HTTP/1.1\r\nHost: quorate\r\nConnection: close\r\n{fields}\r\n\r\n");
-    stream.write_all(&[head.as_bytes(), body].concat()).expect("it reads");
-    let mut text = String::new();
-    stream.read_to_string(&mut text).expect("it answers");
+    let text = http_exchange(&cluster.admins[0], [head.as_bytes(), body].concat()).expect("it answers");
     (text[9..12].parse().expect("a status"), text.split_once("\r\n\r\n").expect("a body").1.to_string())
 }
 
@@ -44,27 +37,14 @@ pub(super) fn http(cluster: &Cluster, request: &str, body: impl AsRef<[u8]>) -> 
     http_with(cluster, token.trim(), request, body.as_ref())
 }
 
-pub(super) fn redis(cluster: &Cluster, node: usize, line: &str) -> Reply {
-    let words: Vec<&str> = line.split(' ').collect();
-    let ask = || cluster.client(node).command(&words).ok().filter(|reply| !reply.is_put_off());
-    await_some(ask, || format!("node {node} answers {line}"))
-}
-
 fn names(cluster: &Cluster) -> Vec<String> {
     let list = ctl_json(cluster, "groups list");
     let name = |group: &Value| group["name"].as_str().expect("a name").to_string();
     list["groups"].as_array().expect("a list").iter().map(name).collect()
 }
 
-fn edit_cluster(cluster: &Cluster, node: usize, edit: impl FnOnce(&mut toml::Table)) {
-    let mut config = cluster.config(node);
-    edit(config["cluster"].as_table_mut().expect("a section"));
-    std::fs::write(cluster.config_path(node), config.to_string()).expect("the file is ours");
-}
-
 fn restart(cluster: &mut Cluster, node: usize) {
-    cluster.kill(node);
-    cluster.start_node(node);
+    cluster.restart(node);
     cluster.await_all();
 }
 
@@ -75,15 +55,14 @@ fn groups_are_created_listed_and_dropped_over_http() {
     let chat = chat.to_string();
     assert_eq!(http_with(&cluster, "wrong", "POST /groups", chat.as_bytes()).0, 401);
     assert_eq!(http(&cluster, "POST /groups", chat.replace("chat\"", "7\"")).0, 400);
-    assert_eq!(redis(&cluster, 1, "SET chat:old v"), Reply::ok());
+    assert_eq!(cluster.ask(1, "SET chat:old v"), Reply::ok());
     let (status, said) = http(&cluster, "POST /groups", &chat);
     assert!(status == 409 && said.contains("chat:old"), "{said}");
-    assert_eq!(redis(&cluster, 1, "DEL chat:old"), Reply::Integer(1));
+    assert_eq!(cluster.ask(1, "DEL chat:old"), Reply::Integer(1));
     assert_eq!([(); 2].map(|()| http(&cluster, "POST /groups", &chat).0), [201, 200]);
 
-    assert_eq!(redis(&cluster, 1, "SET chat:1 hello"), Reply::ok(), "node 1 is not a member");
-    let (_, listed) = http_get(&cluster.admins[0], "/groups?group=3").expect("it answers");
-    let listed: Value = serde_json::from_str(&listed).expect("JSON");
+    assert_eq!(cluster.ask(1, "SET chat:1 hello"), Reply::ok(), "node 1 is not a member");
+    let listed = cluster.json(1, "/groups?group=3");
     let expected = json!({"name": "chat", "id": 3, "protocol": "raft", "prefix": "chat:", "members": [2, 3], "partition": 1,
                           "slots": [8192, 16383], "state": "active", "maxmemory": 4 << 20, "keys": null});
     for (field, value) in expected.as_object().expect("an object") {
@@ -91,16 +70,16 @@ fn groups_are_created_listed_and_dropped_over_http() {
     }
     (1..=3).for_each(|node| cluster.kill(node));
     cluster = cluster.serving();
-    assert_eq!(redis(&cluster, 3, "GET chat:1"), Reply::bulk("hello"));
+    assert_eq!(cluster.ask(3, "GET chat:1"), Reply::bulk("hello"));
 
     assert_eq!(http_with(&cluster, "wrong", "DELETE /groups/chat", b"").0, 401);
     assert_eq!(
         ["chat", "chat", "default"].map(|name| http(&cluster, &format!("DELETE /groups/{name}"), "").0),
         [200, 404, 400]
     );
-    assert_eq!(redis(&cluster, 1, "GET chat:1"), Reply::Bulk(None));
-    assert_eq!(redis(&cluster, 1, "SET chat:1 again"), Reply::ok());
-    assert_eq!(http_get(&cluster.admins[0], "/groups?group=chat").expect("it answers").0, 404);
+    assert_eq!(cluster.ask(1, "GET chat:1"), Reply::Bulk(None));
+    assert_eq!(cluster.ask(1, "SET chat:1 again"), Reply::ok());
+    assert_eq!(cluster.http_get(1, "/groups?group=chat").expect("it answers").0, 404);
 }
 
 #[test]
@@ -113,10 +92,7 @@ fn a_class_without_quorum_is_dropped_and_its_child_stays() {
     );
     let list = ctl_json(&cluster, "groups list");
     assert_eq!((&list["groups"][1]["members"], &list["groups"][1]["leader"]), (&json!([3]), &json!(3)));
-    assert_eq!(
-        [redis(&cluster, 1, "SET a:1 v"), redis(&cluster, 1, "SET a:b:1 v")],
-        [Reply::ok(), Reply::ok()]
-    );
+    assert_eq!([cluster.ask(1, "SET a:1 v"), cluster.ask(1, "SET a:b:1 v")], [Reply::ok(), Reply::ok()]);
 
     cluster.kill(3);
     cluster.await_leader();
@@ -126,11 +102,10 @@ fn a_class_without_quorum_is_dropped_and_its_child_stays() {
     refused(&cluster, "groups drop --name a", "there is no group named \"a\"");
 
     cluster.start_node(3);
-    let has_dropped = || http_get(&cluster.admins[2], "/groups?group=a").filter(|(status, _)| *status == 404);
-    await_some(has_dropped, || "node 3 learns of the drop".into());
+    cluster.await_status(3, "/groups?group=a", 404);
     for node in 1..=3 {
-        assert_eq!(redis(&cluster, node, "GET a:1"), Reply::Bulk(None));
-        assert_eq!(redis(&cluster, node, "GET a:b:1"), Reply::bulk("v"));
+        assert_eq!(cluster.ask(node, "GET a:1"), Reply::Bulk(None));
+        assert_eq!(cluster.ask(node, "GET a:b:1"), Reply::bulk("v"));
     }
 }
 
@@ -139,7 +114,7 @@ fn a_raft_cluster_without_keys_gets_raft_groups_and_then_pbft_groups() {
     let mut cluster = Cluster::init("groups-keys", 4);
     let operator = cluster.config(1)["cluster"]["operator"].clone();
     for node in 1..=4 {
-        edit_cluster(&cluster, node, |section| {
+        cluster.edit(node, "cluster", |section| {
             section.retain(|key, _| !matches!(key, "operator" | "initial_level"));
             let members = section["members"].as_array_mut().expect("members").iter_mut();
             members.for_each(|member| _ = member.as_table_mut().expect("a table").remove("signing_key"));
@@ -153,7 +128,7 @@ fn a_raft_cluster_without_keys_gets_raft_groups_and_then_pbft_groups() {
     );
     refused(&cluster, chat, "needs feature level 3, but the cluster is at level 1");
     cluster.start_node(4);
-    await_some(|| (ctl(&cluster, chat).0 == 0).then_some(()), || "the level rises".into());
+    await_true(|| ctl(&cluster, chat).0 == 0, || "the level rises".into());
     refused(&cluster, rules, "quorate keygen");
 
     for node in 1..=4 {
@@ -164,9 +139,9 @@ fn a_raft_cluster_without_keys_gets_raft_groups_and_then_pbft_groups() {
         }
     }
     assert_eq!(ctl_json(&cluster, rules)["outcome"], "created");
-    assert_eq!(redis(&cluster, 2, "SET rules:1 v"), Reply::ok());
+    assert_eq!(cluster.ask(2, "SET rules:1 v"), Reply::ok());
     restart(&mut cluster, 1);
-    assert_eq!(redis(&cluster, 1, "GET rules:1"), Reply::bulk("v"));
+    assert_eq!(cluster.ask(1, "GET rules:1"), Reply::bulk("v"));
     assert_eq!(names(&cluster), ["default", "chat", "rules"]);
 }
 
@@ -186,7 +161,7 @@ fn the_first_pbft_class_serves_only_after_every_node_has_a_signed_catalog() {
     cluster.start_node(4);
     cluster.await_all();
     assert_eq!(ctl_json(&cluster, rules)["outcome"], "created");
-    assert_eq!(redis(&cluster, 4, "SET rules:1 v"), Reply::ok());
+    assert_eq!(cluster.ask(4, "SET rules:1 v"), Reply::ok());
     cluster.kill(4);
     cluster.await_leader();
     ctl_json(&cluster, "groups create --name more --protocol pbft --prefix more:");
@@ -195,7 +170,7 @@ fn the_first_pbft_class_serves_only_after_every_node_has_a_signed_catalog() {
 #[test]
 fn only_the_operator_changes_a_cluster_with_a_pbft_group() {
     let mut cluster = Cluster::init_flags("groups-signed", 4, &["--group", "rules:pbft:rules:"]).serving();
-    assert_eq!(redis(&cluster, 1, "SET rules:vip:1 v"), Reply::ok());
+    assert_eq!(cluster.ask(1, "SET rules:vip:1 v"), Reply::ok());
     let (status, said) = http(&cluster, "DELETE /groups/rules", "");
     assert!(status == 403 && said.contains("quorate ctl groups"), "{said}");
     let read: Value = serde_json::from_str(&http(&cluster, "GET /catalog", "").1).expect("JSON");
@@ -206,25 +181,17 @@ fn only_the_operator_changes_a_cluster_with_a_pbft_group() {
     for path in ["/catalog", "/catalog/adopt"] {
         assert_eq!(http(&cluster, &format!("POST {path}"), forged.encode()).0, 409);
     }
-    assert!(
-        quorate()
-            .arg("keygen")
-            .arg(cluster.dir.join("other.key"))
-            .output()
-            .expect("it runs")
-            .status
-            .success()
-    );
+    quorate().arg("keygen").arg(cluster.dir.join("other.key")).succeed();
     refused(&cluster, "groups drop --name rules --operator-key other.key", "pass the right file");
 
     let vip = "groups create --name vip --protocol raft --prefix rules:vip:";
     refused(&cluster, vip, "for example \"rules:vip:1\"");
-    assert_eq!(redis(&cluster, 1, "DEL rules:vip:1"), Reply::Integer(1));
+    assert_eq!(cluster.ask(1, "DEL rules:vip:1"), Reply::Integer(1));
     refused(&cluster, &format!("{vip} --endpoints {}", cluster.admins[0]), "2 nodes (f + 1)");
     cluster.kill(4);
     cluster.await_leader();
     assert_eq!(ctl_json(&cluster, vip)["unreached"][0]["admin"], cluster.admins[3].as_str());
-    assert_eq!(redis(&cluster, 3, "SET rules:vip:1 v"), Reply::ok());
+    assert_eq!(cluster.ask(3, "SET rules:vip:1 v"), Reply::ok());
     assert_eq!(ctl_json(&cluster, "groups drop --name rules")["outcome"], "dropped");
     assert_eq!(names(&cluster), ["default", "vip"]);
 }
@@ -238,10 +205,7 @@ fn the_operator_key_changes_only_while_there_is_one_group() {
     ctl_json(&cluster, "groups drop --name a");
     ctl_json(&cluster, "keys rotate-operator --to next.key");
     let with_next = format!("{create} --operator-key next.key");
-    await_some(
-        || (ctl(&cluster, &with_next).0 == 0).then_some(()),
-        || "every node is in the new epoch".into(),
-    );
-    assert_eq!(redis(&cluster, 2, "SET a:1 v"), Reply::ok());
+    await_true(|| ctl(&cluster, &with_next).0 == 0, || "every node is in the new epoch".into());
+    assert_eq!(cluster.ask(2, "SET a:1 v"), Reply::ok());
     refused(&cluster, "groups drop --name a", "pass the right file");
 }

@@ -1,6 +1,6 @@
 //! What Redis clients see of a cluster with several groups.
 
-use super::harness::{Client, Cluster, Reply, await_some, has};
+use super::harness::{Client, Cluster, Reply, Run, await_true, has};
 use std::collections::BTreeSet;
 use std::process::Command;
 
@@ -16,19 +16,13 @@ fn init(name: &str, shards: &str, members: &str) -> Cluster {
 /// Starts the nodes, and waits until every group serves and the leaders are spread.
 fn start(cluster: Cluster) -> Cluster {
     let cluster = cluster.serving();
-    assert_eq!(ask(&mut cluster.client(1), "DEL harness:probe"), Reply::Integer(1));
+    assert_eq!(cluster.client(1).call("DEL harness:probe"), Reply::Integer(1));
     for node in 1..=3 {
         let mut client = cluster.client(node);
-        let serves = || {
-            (ask(&mut client, "DBSIZE") == Reply::Integer(0) && masters(&mut client).len() == 3).then_some(())
-        };
-        await_some(serves, || format!("node {node} to reach every group, and to see each node lead"));
+        let serves = || client.call("DBSIZE") == Reply::Integer(0) && masters(&mut client).len() == 3;
+        await_true(serves, || format!("node {node} to reach every group, and to see each node lead"));
     }
     cluster
-}
-
-fn ask(client: &mut Client, command: &str) -> Reply {
-    client.command(&command.split(' ').collect::<Vec<_>>()).expect("the node answers")
 }
 
 fn items(reply: Reply) -> Vec<Reply> {
@@ -36,16 +30,11 @@ fn items(reply: Reply) -> Vec<Reply> {
     items
 }
 
-fn text(reply: Reply) -> String {
-    let Reply::Bulk(Some(bytes)) = reply else { panic!("not a string: {reply:?}") };
-    String::from_utf8(bytes).expect("text")
-}
-
 /// The names of the nodes that `CLUSTER SLOTS` shows as masters.
 fn masters(client: &mut Client) -> BTreeSet<String> {
-    let ranges = items(ask(client, "CLUSTER SLOTS"));
+    let ranges = items(client.call("CLUSTER SLOTS"));
     assert_eq!(ranges.len(), PARTITIONS);
-    ranges.into_iter().map(|range| text(items(items(range).remove(2)).remove(2))).collect()
+    ranges.into_iter().map(|range| items(items(range).remove(2)).remove(2).text()).collect()
 }
 
 fn keys() -> Vec<String> {
@@ -58,35 +47,35 @@ fn every_node_serves_every_key_and_commands_span_groups() {
     let (mut clients, keys) = ([1, 2, 3].map(|node| cluster.client(node)), keys());
     for (round, (client, order)) in clients.iter_mut().zip(["STRICT", "RELAXED", "RELAXED"]).enumerate() {
         let pipeline: String = keys.iter().map(|key| format!("INCR {key}\r\nGET {key}\r\n")).collect();
-        assert_eq!(ask(client, &format!("CLIENT ORDER {order}")), Reply::ok());
+        assert_eq!(client.call(format!("CLIENT ORDER {order}")), Reply::ok());
         client.raw(pipeline.as_bytes()).unwrap();
         for key in &keys {
             assert_eq!(client.reply().unwrap(), Reply::Integer(round as i64 + 1), "{key}");
-            assert_eq!(text(client.reply().unwrap()), (round + 1).to_string(), "{key}");
+            assert_eq!(client.reply().unwrap().text(), (round + 1).to_string(), "{key}");
         }
     }
     for client in &mut clients {
-        assert!(ask(client, "MSET k0 x a:2 x").is_error("CROSSSLOT"));
+        assert!(client.call("MSET k0 x a:2 x").is_error("CROSSSLOT"));
         assert_eq!(
-            items(ask(client, &format!("MGET {}", keys.join(" ")))),
+            items(client.call(format!("MGET {}", keys.join(" ")))),
             vec![Reply::bulk("3"); keys.len()]
         );
-        assert_eq!(ask(client, "EXISTS k0 none a:2 k1"), Reply::Integer(3));
-        assert_eq!(ask(client, "DBSIZE"), Reply::Integer(keys.len() as i64));
-        assert_eq!(items(ask(client, "KEYS a:*")).len(), keys.len() / 3);
+        assert_eq!(client.call("EXISTS k0 none a:2 k1"), Reply::Integer(3));
+        assert_eq!(client.call("DBSIZE"), Reply::Integer(keys.len() as i64));
+        assert_eq!(items(client.call("KEYS a:*")).len(), keys.len() / 3);
     }
     let (mut found, mut cursor) = (BTreeSet::new(), "0".to_string());
     for node in (0..3).cycle() {
-        let mut reply = items(ask(&mut clients[node], &format!("SCAN {cursor} COUNT 7")));
-        found.extend(items(reply.remove(1)).into_iter().map(text));
-        cursor = text(reply.remove(0));
+        let mut reply = items(clients[node].call(format!("SCAN {cursor} COUNT 7")));
+        found.extend(items(reply.remove(1)).iter().map(Reply::text));
+        cursor = reply.remove(0).text();
         if cursor == "0" {
             break;
         }
     }
     assert_eq!(found, keys.into_iter().collect(), "a cursor is valid on every node");
-    assert_eq!(ask(&mut clients[2], "FLUSHALL"), Reply::ok());
-    assert_eq!(ask(&mut clients[0], "DBSIZE"), Reply::Integer(0));
+    assert_eq!(clients[2].call("FLUSHALL"), Reply::ok());
+    assert_eq!(clients[0].call("DBSIZE"), Reply::Integer(0));
 }
 
 #[test]
@@ -95,19 +84,19 @@ fn connections_of_all_shards_have_their_own_ids_and_watches() {
     for node in [1, 3] {
         let mut clients: Vec<_> = (0..12).map(|_| cluster.client(node)).collect();
         let ids: BTreeSet<_> =
-            clients.iter_mut().map(|client| format!("{:?}", ask(client, "CLIENT ID"))).collect();
+            clients.iter_mut().map(|client| format!("{:?}", client.call("CLIENT ID"))).collect();
         assert_eq!(ids.len(), clients.len());
         for (index, client) in clients.iter_mut().enumerate() {
-            assert_eq!(ask(client, &format!("WATCH a:{node}-{index}")), Reply::ok());
+            assert_eq!(client.call(format!("WATCH a:{node}-{index}")), Reply::ok());
         }
-        assert_eq!(ask(&mut cluster.client(2), &format!("SET a:{node}-0 5")), Reply::ok());
+        assert_eq!(cluster.client(2).call(format!("SET a:{node}-0 5")), Reply::ok());
         for (index, client) in clients.iter_mut().enumerate() {
-            ask(client, "MULTI");
-            ask(client, &format!("INCR a:{node}-{index}"));
-            let has_run = ask(client, "EXEC") == Reply::Array(vec![Reply::Integer(1)]);
+            client.call("MULTI");
+            client.call(format!("INCR a:{node}-{index}"));
+            let has_run = client.call("EXEC") == Reply::Array(vec![Reply::Integer(1)]);
             assert_eq!(has_run, index != 0, "connection {index} of node {node}");
         }
-        assert_eq!(ask(&mut clients[0], &format!("GET a:{node}-0")), Reply::bulk("5"));
+        assert_eq!(clients[0].call(format!("GET a:{node}-0")), Reply::bulk("5"));
     }
 }
 
@@ -118,10 +107,9 @@ fn a_group_without_a_quorum_fails_only_the_commands_that_need_it() {
     let (mut stuck, mut other) = (cluster.client(1), cluster.client(1));
     stuck.send(&["SET", "a:1", "1"]).unwrap();
     for key in keys().iter().filter(|key| key.starts_with('k')) {
-        let set = || (ask(&mut other, &format!("SET {key} 1")) == Reply::ok()).then_some(());
-        await_some(set, || format!("the group of {key} to elect a leader"));
+        other.ask_until(format!("SET {key} 1"), Reply::is_ok);
     }
-    assert_eq!(items(ask(&mut other, "KEYS k*")).len(), 80);
+    assert_eq!(items(other.call("KEYS k*")).len(), 80);
     other.send(&["FLUSHALL"]).unwrap();
     assert!(stuck.reply().unwrap().is_put_off());
     assert!(other.reply().unwrap().is_error("INDETERMINATE FLUSHALL"));
@@ -131,10 +119,7 @@ fn a_group_without_a_quorum_fails_only_the_commands_that_need_it() {
 fn stock_cluster_clients_work_without_redirects() {
     let cluster = start(init("groups-stock", "1", "[1, 2]").patient());
     let (host, port) = cluster.clients[2].rsplit_once(':').expect("host and port");
-    let run = |program: &str, arguments: &[&str]| {
-        let out = Command::new(program).args(arguments).output().expect("it starts");
-        format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr))
-    };
+    let run = |program: &str, arguments: &[&str]| Command::new(program).args(arguments).printed().1;
     if has("python3") && run("python3", &["-c", "import redis"]).is_empty() {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/redis_py.py");
         let output = run("python3", &[script, host, port, "groups"]);

@@ -1,13 +1,22 @@
-//! A cluster of real processes on loopback, and a client of few lines that trusts nothing of the crate.
+//! A cluster of real processes on loopback.
+
+mod admin;
+mod program;
+mod resp;
+
+pub use admin::{http_exchange, http_get};
+pub use program::{Run, Words, copy_directory, quorate, quorate_in};
+pub use resp::{Client, Reply};
 
 use super::root::Network;
 use quorate_bench::launch::{self, Process};
+use quorate_bench::proxy::Shape;
+use quorate_bench::wan::{Site, Wan};
 use quorate_runtime::tls::{Connector, Trust};
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::ThreadId;
 use std::time::{Duration, Instant};
@@ -77,11 +86,6 @@ pub struct Cluster {
     has_user: bool,
 }
 
-/// The binary under test: this build's, or the one that `TEST_BINARY` names.
-pub fn quorate() -> Command {
-    Command::new(std::env::var_os("TEST_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_quorate").into()))
-}
-
 impl Cluster {
     /// `count` nodes, made by `quorate init` and not yet started.
     pub fn init(name: &str, count: usize) -> Cluster {
@@ -101,11 +105,13 @@ impl Cluster {
     /// Adds a `[[cluster.groups]]` table with these lines to every node, before the first start.
     pub fn with_group(self, lines: &str) -> Cluster {
         for node in 1..=self.nodes.len() {
-            let mut config = self.config(node);
-            let cluster = config["cluster"].as_table_mut().expect("a section");
-            let groups = cluster.entry("groups").or_insert_with(|| toml::Value::Array(Vec::new()));
-            groups.as_array_mut().expect("tables").push(lines.parse::<toml::Table>().expect("TOML").into());
-            std::fs::write(self.config_path(node), config.to_string()).expect("the file is ours");
+            self.edit(node, "cluster", |cluster| {
+                let groups = cluster.entry("groups").or_insert_with(|| toml::Value::Array(Vec::new()));
+                groups
+                    .as_array_mut()
+                    .expect("tables")
+                    .push(lines.parse::<toml::Table>().expect("TOML").into());
+            });
         }
         self
     }
@@ -118,23 +124,16 @@ impl Cluster {
         self
     }
 
-    /// The files of one more node, which is not a member yet.
-    pub fn join(&mut self, id: usize) {
+    /// The files of one more node, which is not a member yet. Returns the path of its configuration.
+    pub fn join(&mut self, id: usize) -> String {
         self.join_with(id, &[]);
+        self.config_path(id).display().to_string()
     }
     /// The same with more flags for `init`.
     pub fn join_with(&mut self, id: usize, flags: &[&str]) {
-        let (_, port) = self.clients[0].rsplit_once(':').expect("a port");
-        let base = port.parse::<u16>().expect("a number") - 1;
-        let out = quorate()
-            .args(["init", "--join"])
-            .arg(self.config_path(1))
-            .args(["--id", &id.to_string(), "--base-port", &base.to_string(), "--dir"])
-            .arg(&self.dir)
-            .args(flags)
-            .output()
-            .expect("quorate runs");
-        assert!(out.status.success(), "init --join: {}", String::from_utf8_lossy(&out.stderr));
+        let mut init = quorate();
+        init.args(["init", "--id", &id.to_string(), "--base-port", &self.base_port().to_string()]);
+        init.arg("--join").arg(self.config_path(1)).arg("--dir").arg(&self.dir).args(flags).succeed();
         // Numbers in between belong to nobody.
         self.nodes.resize_with(id, || None);
         self.clients.resize(id, String::new());
@@ -151,16 +150,12 @@ impl Cluster {
         let hosts: Vec<String> = (1..=count).map(|node| network.host(node)).collect();
         let mut cluster = Cluster::init_on(name, count, &hosts, more);
         for node in 1..=count {
-            let mut config = cluster.config(node);
-            config["client"].as_table_mut().expect("a section").remove("password_file");
-            std::fs::write(cluster.config_path(node), config.to_string()).expect("the file is ours");
+            cluster.edit(node, "client", |client| _ = client.remove("password_file"));
             cluster.set(node, "client", "insecure", true);
             cluster.set(node, "placement", "pin", false);
             cluster.spaces[node - 1] = Some(network.space(node));
         }
-        (1..=count).for_each(|node| cluster.start_node(node));
-        cluster.await_leader();
-        cluster
+        cluster.elected()
     }
 
     fn init_on(name: &str, count: usize, hosts: &[String], more: &[&str]) -> Cluster {
@@ -207,25 +202,32 @@ impl Cluster {
     pub fn start_pbft(name: &str, count: usize) -> Cluster {
         Cluster::init_pbft(name, count, 0).serving()
     }
-    /// All its nodes serve.
-    pub fn serving(mut self) -> Cluster {
+    /// All its nodes run, and one leads.
+    pub fn elected(mut self) -> Cluster {
         (1..=self.nodes.len()).for_each(|node| self.start_node(node));
         self.await_leader();
+        self
+    }
+    /// All its nodes serve.
+    pub fn serving(mut self) -> Cluster {
+        self = self.elected();
         self.await_all();
         self
     }
     /// Healing moves no group onto a new voter, for a test that places groups itself.
     pub fn without_rebalancing(self) -> Cluster {
-        (1..=self.nodes.len()).for_each(|node| self.set(node, "healing", "rebalance_after", "0s"));
-        self
+        self.with("healing", "rebalance_after", "0s")
     }
     /// Commands outwait any stall of a busy machine. Only for tests of what commands return: a test of availability keeps the defaults.
     pub fn patient(self) -> Cluster {
-        for node in 1..=self.nodes.len() {
-            self.set(node, "times", "write_wait", "30s");
-            self.set(node, "times", "answer_within", "30s");
-        }
-        self
+        self.with("times", "write_wait", "30s").with("times", "answer_within", "30s")
+    }
+    /// Routes the links between all nodes through a proxy, before the first start.
+    pub fn proxy(&self, shape: &Shape) -> Wan {
+        let site =
+            |node| Site { id: node as u8, peer: self.member(node, "peer"), config: self.config_path(node) };
+        let sites: Vec<Site> = (1..=self.nodes.len()).map(site).collect();
+        Wan::start(Path::new(env!("CARGO_BIN_EXE_quorate")), &sites, shape).expect("the proxy starts")
     }
 
     pub fn config(&self, node: usize) -> toml::Table {
@@ -237,14 +239,29 @@ impl Cluster {
     }
     /// Changes a setting of a node's configuration, from its next start on.
     pub fn set(&self, node: usize, section: &str, key: &str, value: impl Into<toml::Value>) {
+        self.edit(node, section, |table| _ = table.insert(key.to_string(), value.into()));
+    }
+    pub fn set_all(&self, section: &str, key: &str, value: impl Into<toml::Value> + Clone) {
+        (1..=self.nodes.len()).for_each(|node| self.set(node, section, key, value.clone()));
+    }
+    /// [`Cluster::set_all`], before the first start.
+    pub fn with(self, section: &str, key: &str, value: impl Into<toml::Value> + Clone) -> Cluster {
+        self.set_all(section, key, value);
+        self
+    }
+    pub fn edit(&self, node: usize, section: &str, edit: impl FnOnce(&mut toml::Table)) {
         let mut config = self.config(node);
         let table = config.entry(section).or_insert_with(|| toml::Table::new().into());
-        table.as_table_mut().expect("a section").insert(key.to_string(), value.into());
+        edit(table.as_table_mut().expect("a section"));
         std::fs::write(self.config_path(node), config.to_string()).expect("the file is ours");
     }
     /// An address of a node, as its own configuration says it.
     pub fn member(&self, node: usize, kind: &str) -> String {
         address_of(&self.config(node), node, kind)
+    }
+    /// The `--base-port` of `init`.
+    pub fn base_port(&self) -> u16 {
+        self.clients[0].rsplit_once(':').expect("a port").1.parse::<u16>().expect("a number") - 1
     }
     pub fn data_dir(&self, node: usize) -> PathBuf {
         self.path_of(&self.dir, node, "dir")
@@ -263,6 +280,10 @@ impl Cluster {
     pub fn stderr(&self, node: usize) -> String {
         std::fs::read_to_string(self.stderr_path(node)).unwrap_or_default()
     }
+    pub fn await_log(&self, node: usize, text: &str) {
+        let log = || self.stderr(node);
+        await_true(|| log().contains(text), || format!("node {node} logs {text:?}: {}", log()));
+    }
     fn stderr_path(&self, node: usize) -> PathBuf {
         self.dir.join(format!("node-{node}.stderr"))
     }
@@ -279,6 +300,12 @@ impl Cluster {
         let line = child.wait_ready().unwrap_or_default();
         assert!(line.contains("ready"), "node {node} said {line:?}, and {}", self.stderr(node));
         self.nodes[node - 1] = Some(child);
+    }
+    /// Makes the files of a node that is not a member yet, and starts it. Returns the path of its configuration.
+    pub fn start_new(&mut self, id: usize) -> String {
+        let config = self.join(id);
+        self.start_node(id);
+        config
     }
     /// Starts a node and waits for nothing.
     pub fn spawn_node(&self, node: usize) -> Process {
@@ -318,15 +345,12 @@ impl Cluster {
     }
     /// Where a native client listens: between the ports of clients and those of peers.
     fn client_address(&self, id: u8) -> String {
-        let (_, port) = self.clients[0].rsplit_once(':').expect("a port");
-        format!("127.0.0.1:{}", port.parse::<u16>().expect("a number") + 50 + u16::from(id - 64))
+        format!("127.0.0.1:{}", self.base_port() + 51 + u16::from(id - 64))
     }
     /// What starts a native client.
     pub fn client_command(&self, id: u8, flags: &[&str]) -> Command {
-        let mut command = quorate();
+        let mut command = self.configured(1, "client");
         command
-            .args(["client", "--config"])
-            .arg(self.config_path(1))
             .arg("--key-file")
             .arg(self.dir.join(format!("client-{id}.key")))
             .args(["--listen", &self.client_address(id)])
@@ -347,6 +371,31 @@ impl Cluster {
     /// `kill -9`.
     pub fn kill(&mut self, node: usize) {
         drop(self.nodes[node - 1].take().expect("it runs"));
+    }
+    pub fn kill_all(&mut self) {
+        self.running().into_iter().for_each(|node| self.kill(node));
+    }
+    /// Kills a node and starts it again.
+    pub fn restart(&mut self, node: usize) {
+        self.kill(node);
+        self.start_node(node);
+    }
+    /// Kills all running nodes, and then starts them again.
+    pub fn restart_all(&mut self) {
+        let nodes = self.running();
+        self.kill_all();
+        nodes.into_iter().for_each(|node| self.start_node(node));
+    }
+    /// Kills the nodes and moves their files to `old`. Returns the flags that put a new cluster in their place.
+    pub fn retire(&mut self, old: &Path) -> String {
+        self.kill_all();
+        std::fs::rename(&self.dir, old).expect("both are in the temporary directory");
+        format!("--dir {} --base-port {} --segment-bytes 4MiB", self.dir.display(), self.base_port())
+    }
+    /// Waits until a node stops by itself, and returns its exit code.
+    pub fn await_exit(&mut self, node: usize) -> Option<i32> {
+        let mut child = self.nodes[node - 1].take().expect("it ran");
+        await_some(|| child.try_wait().expect("it is ours"), || format!("node {node} stops")).code()
     }
     pub fn signal(&self, node: usize, signal: i32) {
         let child = self.nodes[node - 1].as_ref().expect("it runs");
@@ -375,7 +424,7 @@ impl Cluster {
             "AUTH app secret",
             "ACL SETUSER default off",
         ] {
-            assert_eq!(client.command(&line.split(' ').collect::<Vec<_>>()).unwrap(), Reply::ok(), "{line}");
+            assert_eq!(client.call(line), Reply::ok(), "{line}");
         }
         self.has_user = true;
         self
@@ -384,7 +433,7 @@ impl Cluster {
     /// Uses TLS if `init` has made a CA.
     fn connect(&self, node: usize, timeout: Duration) -> Option<Client> {
         let (address, ca_file) = (&self.clients[node - 1], self.dir.join("ca.crt"));
-        let mut stream = dial(address, timeout).ok()?;
+        let mut stream = resp::dial(address, timeout).ok()?;
         if ca_file.exists() {
             let connector = Connector::new(&Trust { ca_file: Some(ca_file), ..Trust::default() }).unwrap();
             stream = Box::new(connector.connect(address, stream).ok()?);
@@ -402,8 +451,7 @@ impl Cluster {
     }
     /// The term, or the view, that a node is in.
     pub fn term(&self, node: usize) -> u64 {
-        let Ok(Reply::Bulk(Some(text))) = self.client(node).command(&["INFO"]) else { panic!("no INFO") };
-        let text = String::from_utf8(text).expect("text");
+        let text = self.client(node).call("INFO").text();
         let term = text.lines().find_map(|line| line.strip_prefix("quorate_term:")).expect("it is told");
         term.parse().expect("a number")
     }
@@ -427,9 +475,7 @@ impl Cluster {
     /// Waits until every node that runs answers a read, which must be linearizable: all of them are one cluster again.
     pub fn await_all(&self) {
         for node in self.running() {
-            let read = || self.client(node).command(&["GET", "harness:probe"]).ok();
-            let serves = || read().filter(|reply| matches!(reply, Reply::Bulk(_)));
-            await_some(serves, || format!("node {node} serves: {:?}", read()));
+            self.ask_until(node, "GET harness:probe", |reply| matches!(reply, Reply::Bulk(_)));
         }
     }
 }
@@ -467,6 +513,19 @@ pub fn await_some<T>(mut ask: impl FnMut() -> Option<T>, what: impl Fn() -> Stri
     }
 }
 
+pub fn await_true(mut holds: impl FnMut() -> bool, what: impl Fn() -> String) {
+    await_some(|| holds().then_some(()), what);
+}
+
+/// Sets its flag when it is dropped, so that a failing test ends its threads.
+pub struct Stop<'a>(pub &'a AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::SeqCst);
+    }
+}
+
 fn address_of(config: &toml::Table, node: usize, kind: &str) -> String {
     let members = config["cluster"]["members"].as_array().expect("members");
     let joined = config["cluster"].get("joined").and_then(toml::Value::as_array);
@@ -487,100 +546,6 @@ pub fn free_base(count: u16) -> u16 {
             return base;
         }
     }
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub enum Reply {
-    Simple(String),
-    Error(String),
-    Integer(i64),
-    Bulk(Option<Vec<u8>>),
-    Array(Vec<Reply>),
-}
-
-impl Reply {
-    pub fn ok() -> Reply {
-        Reply::Simple("OK".to_string())
-    }
-    pub fn bulk(text: &str) -> Reply {
-        Reply::Bulk(Some(text.as_bytes().to_vec()))
-    }
-    pub fn is_error(&self, prefix: &str) -> bool {
-        matches!(self, Reply::Error(text) if text.starts_with(prefix))
-    }
-    /// Says that the node cannot tell now: nobody leads, it is behind, or the outcome is unknown.
-    pub fn is_put_off(&self) -> bool {
-        ["INDETERMINATE", "CLUSTERDOWN", "TRYAGAIN"].iter().any(|prefix| self.is_error(prefix))
-    }
-}
-
-trait Stream: Read + Write + Send {}
-impl<T: Read + Write + Send> Stream for T {}
-
-fn dial(address: &str, timeout: Duration) -> std::io::Result<Box<dyn Stream>> {
-    let stream = TcpStream::connect(address)?;
-    stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(timeout))?;
-    Ok(Box::new(stream))
-}
-
-pub struct Client {
-    stream: BufReader<Box<dyn Stream>>,
-}
-
-impl Client {
-    pub fn connect(address: &str) -> std::io::Result<Client> {
-        Ok(Client { stream: BufReader::new(dial(address, PATIENCE)?) })
-    }
-    pub fn command(&mut self, words: &[&str]) -> std::io::Result<Reply> {
-        self.send(words)?;
-        self.reply()
-    }
-    pub fn send(&mut self, words: &[&str]) -> std::io::Result<()> {
-        let mut out = format!("*{}\r\n", words.len()).into_bytes();
-        for word in words {
-            out.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
-        }
-        self.raw(&out)
-    }
-    pub fn raw(&mut self, bytes: &[u8]) -> std::io::Result<()> {
-        self.stream.get_mut().write_all(bytes)
-    }
-    pub fn reply(&mut self) -> std::io::Result<Reply> {
-        let mut line = String::new();
-        if self.stream.read_line(&mut line)? == 0 {
-            return Err(std::io::ErrorKind::UnexpectedEof.into());
-        }
-        let line = line.trim_end();
-        let (kind, rest) = line.split_at(1);
-        let number = || rest.parse::<i64>().expect("a number");
-        Ok(match kind {
-            "+" => Reply::Simple(rest.to_string()),
-            "-" => Reply::Error(rest.to_string()),
-            ":" => Reply::Integer(number()),
-            "$" if number() < 0 => Reply::Bulk(None),
-            "$" => {
-                let mut bytes = vec![0; number() as usize + 2];
-                self.stream.read_exact(&mut bytes)?;
-                bytes.truncate(bytes.len() - 2);
-                Reply::Bulk(Some(bytes))
-            }
-            "*" => Reply::Array((0..number()).map(|_| self.reply()).collect::<Result<_, _>>()?),
-            other => panic!("reply of kind {other:?} in RESP2"),
-        })
-    }
-}
-
-/// One request to the service plane: status code and body.
-pub fn http_get(address: &str, path: &str) -> Option<(u16, String)> {
-    let mut stream = TcpStream::connect(address).ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).ok()?;
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: quorate\r\nConnection: close\r\n\r\n").ok()?;
-    let mut text = String::new();
-    stream.read_to_string(&mut text).ok()?;
-    let code = text.split(' ').nth(1)?.parse().ok()?;
-    let body = text.split_once("\r\n\r\n")?.1.to_string();
-    Some((code, body))
 }
 
 /// Whether a program is there.

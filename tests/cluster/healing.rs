@@ -2,12 +2,9 @@
 //!
 //! A busy machine can make any node a suspect, so these tests wait for the entries that they expect and tolerate others.
 
-use super::harness::{Cluster, Reply, await_some, http_get, quorate};
-use super::members::ctl;
+use super::harness::{Cluster, Reply, await_some, await_true};
 use super::snapshots;
-use quorate_node::status::Client;
 use quorate_runtime::http::client::ClientError;
-use quorate_runtime::http::token::Token;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -17,42 +14,27 @@ use std::time::Duration;
 
 /// Sets `[healing]` on the initial nodes, with short times unless `settings` has others.
 fn with(cluster: Cluster, settings: &[(&str, &str)]) -> Cluster {
-    for node in 1..=cluster.nodes.len() {
-        for (key, value) in [("replace_after", "3s"), ("cooldown", "500ms")].iter().chain(settings) {
-            cluster.set(node, "healing", key, *value);
-        }
+    for (key, value) in [("replace_after", "3s"), ("cooldown", "500ms")].iter().chain(settings) {
+        cluster.set_all("healing", key, *value);
     }
     cluster.patient()
 }
 
-/// Repeats an idempotent command until it succeeds.
-fn done(cluster: &Cluster, words: &[&str]) -> Value {
-    let run = || Some(ctl(cluster, words)).filter(|(code, ..)| *code == Some(0)).map(|(_, answer, _)| answer);
-    await_some(run, || format!("{words:?}: {:?}", ctl(cluster, words)))
-}
-
-fn get(cluster: &Cluster, node: usize, path: &str) -> Value {
-    let answer = http_get(&cluster.admins[node - 1], path);
-    answer.and_then(|(_, text)| serde_json::from_str(&text).ok()).unwrap_or_default()
-}
-
 fn post(cluster: &Cluster, node: usize, path: &str, body: &Value) -> Result<String, ClientError> {
-    let token = Token::read(&cluster.dir.join("admin.token")).expect("init wrote it");
-    let client = Client::new(&cluster.admins[node - 1], Duration::from_secs(30), Some(token));
+    let client = cluster.operator(node, Duration::from_secs(30));
     client.post_body(path, body.to_string().as_bytes()).map(|reply| reply.body)
 }
 
 fn add_spare(cluster: &mut Cluster, id: usize) {
-    cluster.join(id);
+    let file = cluster.join(id);
     cluster.flags[id - 1] = vec!["--standby".into()];
     cluster.start_node(id);
-    let file = cluster.config_path(id).display().to_string();
-    assert_eq!(done(cluster, &["members", "add", "--role", "spare", "--member", &file])["spare"], id);
+    assert_eq!(cluster.await_ctl(["members", "add", "--role", "spare", "--member", &file])["spare"], id);
 }
 
 /// Waits for an entry of the trail whose text contains `text`.
 fn await_entry(cluster: &Cluster, kind: &str, name: &str, text: &str) {
-    let trail = || get(cluster, cluster.running()[0], "/audit?local");
+    let trail = || cluster.poll(cluster.running()[0], "/audit?local");
     let fits = |entry: &Value| {
         entry["kind"] == kind
             && entry["name"] == name
@@ -62,14 +44,8 @@ fn await_entry(cluster: &Cluster, kind: &str, name: &str, text: &str) {
     await_some(find, || format!("{kind} {name} {text:?} in {}", trail()));
 }
 
-fn command(cluster: &Cluster, node: usize, words: &[&str]) -> Reply {
-    let ask = || cluster.client(node).command(words).ok();
-    let is_final = |reply: &Reply| !reply.is_put_off() && !reply.is_error("LOADING");
-    await_some(|| ask().filter(is_final), || format!("{words:?}: {:?}", ask()))
-}
-
 fn member_ids(cluster: &Cluster) -> Vec<u64> {
-    let members = done(cluster, &["members"]);
+    let members = cluster.await_ctl(["members"]);
     members["members"].as_array().expect("a list").iter().filter_map(|member| member["id"].as_u64()).collect()
 }
 
@@ -101,40 +77,39 @@ fn a_dead_node_is_escalated_until_a_spare_replaces_it_in_every_group() {
     let cluster = Cluster::init_flags("heal-dead", 3, &["--partitions", "2", "--group", "chat:raft:chat:"]);
     let mut cluster = with(cluster, &[("webhook", &url)]).serving();
     for key in ["secret-key", "chat:1"] {
-        assert_eq!(command(&cluster, 1, &["SET", key, "secret-value"]), Reply::ok());
+        assert_eq!(cluster.served(1, ["SET", key, "secret-value"]), Reply::ok());
     }
     // Node 1 is the controller, so another must take over.
     cluster.kill(1);
     let is_escalation =
         |alert: &Value| alert["node"] == 1 && alert["text"].to_string().contains("there is no spare");
     let alert =
-        await_some(|| alerts.try_iter().find(is_escalation), || get(&cluster, 2, "/healing").to_string());
+        await_some(|| alerts.try_iter().find(is_escalation), || cluster.poll(2, "/healing").to_string());
     assert_eq!((&alert["kind"], &alert["name"]), (&json!("alert"), &json!("escalation")));
-    assert_eq!(done(&cluster, &["healing"])["mode"], "act");
+    assert_eq!(cluster.await_ctl(["healing"])["mode"], "act");
 
-    done(&cluster, &["healing", "mode", "advise"]);
-    cluster.join(4);
-    let file = cluster.config_path(4).display().to_string();
+    cluster.await_ctl(["healing", "mode", "advise"]);
+    let file = cluster.join(4);
     let notes =
-        done(&cluster, &["members", "add", "--role", "spare", "--member", &file])["notes"].to_string();
+        cluster.await_ctl(["members", "add", "--role", "spare", "--member", &file])["notes"].to_string();
     assert!(notes.contains("it does not run") && notes.contains("mode is advise"), "{notes}");
     cluster.start_node(4);
     assert_eq!(
-        (done(&cluster, &["members"])["spares"][0]["id"].clone(), member_ids(&cluster)),
+        (cluster.await_ctl(["members"])["spares"][0]["id"].clone(), member_ids(&cluster)),
         (json!(4), vec![1, 2, 3])
     );
-    done(&cluster, &["healing", "mode", "act"]);
+    cluster.await_ctl(["healing", "mode", "act"]);
     await_entry(&cluster, "outcome", "replace", "node 4 has replaced node 1");
     assert_eq!(member_ids(&cluster), [2, 3, 4]);
     await_entry(&cluster, "anomaly", "unreachable", "node 1");
     await_entry(&cluster, "command", "healing_mode", "to=act");
-    assert_eq!(done(&cluster, &["audit", "verify"])["ok"], true);
-    assert!(!done(&cluster, &["audit", "list"]).to_string().contains("secret"));
+    assert_eq!(cluster.await_ctl(["audit", "verify"])["ok"], true);
+    assert!(!cluster.await_ctl(["audit", "list"]).to_string().contains("secret"));
 
     // Every group needs the spare for its quorum now.
     cluster.kill(2);
     for key in ["secret-key", "chat:1"] {
-        assert_eq!(command(&cluster, 4, &["GET", key]), Reply::bulk("secret-value"));
+        assert_eq!(cluster.served(4, ["GET", key]), Reply::bulk("secret-value"));
     }
     cluster.kill(4);
     await_some(|| alerts.try_iter().find(|alert| alert["name"] == "no_quorum"), || cluster.stderr(3));
@@ -147,15 +122,15 @@ fn leadership_is_kept_off_a_suspect_until_it_recovers() {
     let mut cluster = cluster.serving();
     let lead = |cluster: &Cluster| {
         let leads = || {
-            ctl(cluster, &["leader", "transfer", "--to", "3"]);
-            (cluster.leader() == Some(3)).then_some(())
+            cluster.ctl(["leader", "transfer", "--to", "3"]);
+            cluster.leader() == Some(3)
         };
-        await_some(leads, || "node 3 leads".into());
+        await_true(leads, || "node 3 leads".into());
     };
     await_entry(&cluster, "alert", "escalation", "the advice is to keep leadership away from node 3");
     lead(&cluster);
-    assert_eq!(get(&cluster, 3, "/healing")["restrictions"], json!([]));
-    done(&cluster, &["healing", "mode", "act"]);
+    assert_eq!(cluster.poll(3, "/healing")["restrictions"], json!([]));
+    cluster.await_ctl(["healing", "mode", "act"]);
     await_entry(&cluster, "outcome", "move_leadership", "node 3 is contained");
     await_some(|| cluster.leader_of(&[1, 2]), || "another node leads".into());
     assert_eq!(member_ids(&cluster), [1, 2, 3]);
@@ -163,8 +138,8 @@ fn leadership_is_kept_off_a_suspect_until_it_recovers() {
     cluster.kill(3);
     cluster.flags[2].clear();
     cluster.start_node(3);
-    let is_free = || (get(&cluster, 1, "/healing")["isolated"] == json!([])).then_some(());
-    await_some(is_free, || get(&cluster, 1, "/healing").to_string());
+    let is_free = || cluster.poll(1, "/healing")["isolated"] == json!([]);
+    await_true(is_free, || cluster.poll(1, "/healing").to_string());
     lead(&cluster);
 }
 
@@ -174,17 +149,16 @@ fn restrictions_stop_reads_and_pace_clients_and_leave_a_drain_alone() {
     let observe = |steps: Value| {
         post(&cluster, 2, "/healing/observe", &json!({ "restrictions": steps })).expect("it answers")
     };
-    done(&cluster, &["drain", "--id", "2"]);
+    cluster.await_ctl(["drain", "--id", "2"]);
     observe(json!(["move_leadership", "stop_reads", "rate_limit"]));
     let mut client = cluster.client(2);
     let is_refused = |reply: &Reply| reply.is_error("TRYAGAIN this replica is being repaired or is isolated");
-    await_some(|| client.command(&["GET", "k"]).ok().filter(is_refused), || "reads are refused".into());
-    let (status, why) = http_get(&cluster.admins[1], "/readyz").expect("it lives");
+    client.ask_until(["GET", "k"], is_refused);
+    let (status, why) = cluster.http_get(2, "/readyz").expect("it lives");
     assert!(status == 503 && why.contains("isolated"), "{why}");
-    (0..20)
-        .for_each(|number| assert_eq!(command(&cluster, 2, &["SET", "k", &number.to_string()]), Reply::ok()));
+    (0..20).for_each(|number| assert_eq!(cluster.served(2, ["SET", "k", &number.to_string()]), Reply::ok()));
     assert!(observe(json!([])).contains(r#""is_drained": true"#));
-    assert_eq!(command(&cluster, 2, &["GET", "k"]), Reply::bulk("19"));
+    assert_eq!(cluster.served(2, ["GET", "k"]), Reply::bulk("19"));
 }
 
 #[test]
@@ -200,20 +174,20 @@ fn a_spare_joins_under_read_overload_and_gets_its_share_when_promoted() {
     let mut cluster = with(cluster, &settings).serving();
     add_spare(&mut cluster, 4);
     let joined = || {
-        (0..10).for_each(|_| drop(command(&cluster, 1, &["GET", "k"])));
-        (get(&cluster, 1, "/healing?local")["spares"][0]["role"] == "learner").then_some(())
+        (0..10).for_each(|_| drop(cluster.served(1, ["GET", "k"])));
+        cluster.poll(1, "/healing?local")["spares"][0]["role"] == "learner"
     };
-    await_some(joined, || get(&cluster, 1, "/audit").to_string());
+    await_true(joined, || cluster.poll(1, "/audit").to_string());
     await_entry(&cluster, "outcome", "add_read_replica", "node 4 is a learner");
-    assert_eq!(command(&cluster, 4, &["GET", "harness:probe"]), Reply::bulk("1"));
+    assert_eq!(cluster.served(4, ["GET", "harness:probe"]), Reply::bulk("1"));
 
-    done(&cluster, &["members", "promote", "--id", "4"]);
+    cluster.await_ctl(["members", "promote", "--id", "4"]);
     await_entry(&cluster, "outcome", "rebalance", "moved 2 classes");
     let has_its_share = || {
-        let groups = get(&cluster, 4, "/statusz")["groups"].clone();
-        (groups["hosted"] == 7 && groups["led"].as_u64() > Some(0)).then_some(())
+        let groups = cluster.poll(4, "/statusz")["groups"].clone();
+        groups["hosted"] == 7 && groups["led"].as_u64() > Some(0)
     };
-    await_some(has_its_share, || get(&cluster, 4, "/groups").to_string());
+    await_true(has_its_share, || cluster.poll(4, "/groups").to_string());
 }
 
 #[test]
@@ -226,7 +200,7 @@ fn a_byzantine_tolerant_cluster_replaces_a_dead_node_by_what_the_operator_has_pr
     cluster.kill(4);
     await_entry(&cluster, "outcome", "replace", "node 5 has replaced node 4");
     cluster.kill(3);
-    assert_eq!(command(&cluster, 5, &["GET", "harness:probe"]), Reply::bulk("1"));
+    assert_eq!(cluster.served(5, ["GET", "harness:probe"]), Reply::bulk("1"));
     await_entry(&cluster, "alert", "escalation", "node 3 needs attention");
 }
 
@@ -241,7 +215,7 @@ pub fn with_conviction(start: impl FnOnce(Vec<String>) -> Cluster) -> Cluster {
     let mut client = cluster.client(2);
     let convicted = || {
         (0..16).for_each(|_| drop(client.command(&["INCR", "n"])));
-        get(&cluster, 2, "/statusz")["convicted"][0]["node"].as_u64()
+        cluster.poll(2, "/statusz")["convicted"][0]["node"].as_u64()
     };
     assert_eq!(await_some(convicted, || "a conviction at the next checkpoint".into()), 1);
     cluster
@@ -257,31 +231,29 @@ fn a_convicted_node_is_replaced() {
         add_spare(&mut cluster, 5);
         cluster
     });
-    let is_replaced =
-        || get(&cluster, 2, "/audit?local").to_string().contains("node 5 has replaced node 1").then_some(());
-    await_some(is_replaced, || get(&cluster, 2, "/audit?local").to_string());
-    assert_eq!(command(&cluster, 5, &["GET", "harness:probe"]), Reply::bulk("1"));
+    let is_replaced = || cluster.poll(2, "/audit?local").to_string().contains("node 5 has replaced node 1");
+    await_true(is_replaced, || cluster.poll(2, "/audit?local").to_string());
+    assert_eq!(cluster.served(5, ["GET", "harness:probe"]), Reply::bulk("1"));
 }
 
 #[test]
 fn verify_finds_a_changed_export_and_a_changed_replica() {
     let mut cluster = snapshots::start(Cluster::init("heal-audit", 3), "0s");
-    let mut follower = quorate();
-    follower.args(["-o", "json", "ctl", "events", "-f", "--config"]).arg(cluster.config_path(1));
-    done(&cluster, &["healing", "mode", "off"]);
+    let mut follower = cluster.configured(1, "-o json ctl events -f");
+    cluster.await_ctl(["healing", "mode", "off"]);
     let mut follower = follower.stdout(Stdio::piped()).spawn().expect("quorate runs");
     let mut lines = BufReader::new(follower.stdout.take().expect("piped")).lines().map_while(Result::ok);
     assert!(lines.any(|line| line.contains("to=off")));
-    done(&cluster, &["drain", "--id", "3"]);
+    cluster.await_ctl(["drain", "--id", "3"]);
     assert!(lines.any(|line| line.contains("POST /drain")));
     follower.kill().and_then(|()| follower.wait()).expect("it is ours");
-    assert_eq!(command(&cluster, 1, &["FLUSHALL"]), Reply::ok());
-    assert_eq!(command(&cluster, 1, &["DBSIZE"]), Reply::Integer(0));
+    assert_eq!(cluster.served(1, ["FLUSHALL"]), Reply::ok());
+    assert_eq!(cluster.served(1, ["DBSIZE"]), Reply::Integer(0));
 
-    let (export, file) = (done(&cluster, &["audit", "list"]).to_string(), cluster.dir.join("audit.json"));
+    let (export, file) = (cluster.await_ctl(["audit", "list"]).to_string(), cluster.dir.join("audit.json"));
     let verify = |text: &str| {
         std::fs::write(&file, text).expect("the directory is ours");
-        ctl(&cluster, &["audit", "verify", "--file", &file.display().to_string()])
+        cluster.ctl(["audit", "verify", "--file", &file.display().to_string()])
     };
     assert_eq!(verify(&export).0, Some(0));
     let (code, _, why) = verify(&export.replace("to=off", "to=act"));
@@ -293,7 +265,7 @@ fn verify_finds_a_changed_export_and_a_changed_replica() {
     snapshots::take_snapshots(&cluster);
     cluster.kill(3);
     snapshots::start_altered(&mut cluster, 3, b"to=off");
-    let found = || Some(ctl(&cluster, &["audit", "verify"])).filter(|(code, ..)| *code == Some(7));
+    let found = || Some(cluster.ctl(["audit", "verify"])).filter(|(code, ..)| *code == Some(7));
     let (_, answer, _) = await_some(found, || "verify fails".into());
     let problems = answer["problems"].as_array().expect("a list");
     assert!(problems.len() == 1 && problems[0].to_string().contains(&cluster.admins[2]), "{answer}");

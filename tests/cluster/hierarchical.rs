@@ -1,7 +1,7 @@
 //! Hierarchical consensus in real processes: the loss of regional leaders, of a whole region and of all nodes, and a region that is cut off.
 
-use super::groups_admin::{ctl_json, redis, refused};
-use super::harness::{Cluster, Reply, await_some, quorate};
+use super::groups_admin::{ctl_json, refused};
+use super::harness::{Cluster, Reply, Run, quorate};
 use super::load::Load;
 use super::root::Network;
 
@@ -10,15 +10,11 @@ const ENOUGH: usize = 30;
 
 /// Writes a global key through each of these nodes, and reads it through the next.
 fn all_serve(cluster: &Cluster, nodes: &[usize]) {
-    let served = |node: usize, line: &str| {
-        let reply = || Some(redis(cluster, node, line)).filter(|reply| !reply.is_error("LOADING"));
-        await_some(reply, || format!("node {node} serves {line}"))
-    };
     for (writer, reader) in nodes.iter().zip(nodes.iter().cycle().skip(1)) {
         // A write with an unknown outcome may take effect later, so each has a key of its own.
         let value = format!("{:?}", std::time::Instant::now()).replace(' ', "");
-        assert_eq!(served(*writer, &format!("SET global:{value} {value}")), Reply::ok());
-        assert_eq!(served(*reader, &format!("GET global:{value}")), Reply::bulk(&value));
+        assert_eq!(cluster.served(*writer, format!("SET global:{value} {value}")), Reply::ok());
+        assert_eq!(cluster.served(*reader, format!("GET global:{value}")), Reply::bulk(&value));
     }
 }
 
@@ -47,7 +43,7 @@ fn global_keys_lose_nothing_when_leaders_a_region_and_all_nodes_are_killed() {
     fault.recovered(ENOUGH);
 
     let mut fault = load.fault("kill -9 of all nodes of all regions");
-    cluster.running().into_iter().for_each(|node| cluster.kill(node));
+    cluster.kill_all();
     (1..=12).for_each(|node| cluster.start_node(node));
     fault.majority_is_back();
     fault.recovered(ENOUGH);
@@ -60,21 +56,21 @@ fn a_region_that_is_cut_off_serves_its_own_keys_and_catches_up_on_the_global_one
     let Some(network) = Network::make(8) else { return };
     let cluster = Cluster::start_apart("hierarchical-parted", 8, &network, &["--regions", "4"]);
     all_serve(&cluster, &cluster.running());
-    assert_eq!(redis(&cluster, 3, "SET global:k before"), Reply::ok());
+    assert_eq!(cluster.ask(3, "SET global:k before"), Reply::ok());
 
     network.part(&[3, 4], &[1, 2, 5, 6, 7, 8]);
-    assert_eq!(redis(&cluster, 1, "SET global:k during"), Reply::ok());
-    assert_eq!(redis(&cluster, 7, "GET global:k"), Reply::bulk("during"));
+    assert_eq!(cluster.ask(1, "SET global:k during"), Reply::ok());
+    assert_eq!(cluster.ask(7, "GET global:k"), Reply::bulk("during"));
     let mut isolated = cluster.client(4);
     isolated.send(&["GET", "global:k"]).expect("it reads");
-    assert_eq!(redis(&cluster, 3, "SET r2:k alone"), Reply::ok());
-    assert_eq!(redis(&cluster, 4, "GET r2:k"), Reply::bulk("alone"));
+    assert_eq!(cluster.ask(3, "SET r2:k alone"), Reply::ok());
+    assert_eq!(cluster.ask(4, "GET r2:k"), Reply::bulk("alone"));
     let reply = isolated.reply().expect("it answers");
     assert!(reply.is_put_off(), "a region alone cannot know the value, but replies {reply:?}");
 
     network.mend();
-    assert_eq!(redis(&cluster, 4, "GET global:k"), Reply::bulk("during"));
-    assert_eq!(redis(&cluster, 1, "GET r2:k"), Reply::bulk("alone"));
+    assert_eq!(cluster.ask(4, "GET global:k"), Reply::bulk("during"));
+    assert_eq!(cluster.ask(1, "GET r2:k"), Reply::bulk("alone"));
     all_serve(&cluster, &cluster.running());
 }
 
@@ -85,13 +81,12 @@ fn a_class_created_later_serves_non_members_and_refuses_unfit_members() {
     refused(&cluster, &format!("{create} --regions r1,r2,r3"), "at least 4 regions");
     refused(&cluster, &format!("{create} --nodes 1,2,3,5,7"), "more evenly");
     ctl_json(&cluster, &format!("{create} --nodes 1,3,5,7"));
-    assert_eq!(redis(&cluster, 2, "SET facts:k 1"), Reply::ok());
-    assert_eq!(redis(&cluster, 5, "GET facts:k"), Reply::bulk("1"));
-    assert_eq!(redis(&cluster, 8, "GET facts:k"), Reply::bulk("1"));
+    assert_eq!(cluster.ask(2, "SET facts:k 1"), Reply::ok());
+    assert_eq!(cluster.ask(5, "GET facts:k"), Reply::bulk("1"));
+    assert_eq!(cluster.ask(8, "GET facts:k"), Reply::bulk("1"));
     refused(&cluster, "members remove --group facts --id 1", "facts");
 
     let init = ["init", "--protocol", "hierarchical", "--regions", "4", "--dir"];
-    let out = quorate().args(init).arg(cluster.dir.join("other")).output().expect("quorate runs");
-    let said = String::from_utf8_lossy(&out.stderr);
-    assert!(!out.status.success() && said.contains("default class"), "{said}");
+    let (code, _, said) = quorate().args(init).arg(cluster.dir.join("other")).run();
+    assert!(code != Some(0) && said.contains("default class"), "{said}");
 }

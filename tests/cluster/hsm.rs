@@ -1,8 +1,7 @@
 //! Operator and node keys in SoftHSM, in a token directory of the test's own.
 
-use super::groups_admin::redis;
-use super::harness::{Cluster, Reply, await_some, has};
-use super::rotation::{restart_all, under_load};
+use super::harness::{Cluster, Reply, Run, await_true, has};
+use super::rotation::under_load;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -28,7 +27,7 @@ impl Hsm {
         fs::write(hsm.path("pin"), "123456\n").expect("it is ours");
         let mut init = Command::new("softhsm2-util");
         init.args("--init-token --free --label test --pin 123456 --so-pin 654321".split(' '));
-        assert!(init.env("SOFTHSM2_CONF", &settings).output().expect("it runs").status.success());
+        init.env("SOFTHSM2_CONF", &settings).succeed();
         // A child writes the script. A file that this process has open for writing could not be executed while another test forks.
         let script = format!(
             "#!/bin/sh\nSOFTHSM2_CONF='{}' exec '{}' \"$@\"",
@@ -54,12 +53,7 @@ impl Hsm {
 
     /// The exit code and the output of `quorate`, run in `dir`.
     fn run(&self, dir: &Path, words: &str) -> (Option<i32>, String) {
-        let out = Command::new(self.path("quorate"))
-            .current_dir(dir)
-            .args(words.split(' '))
-            .output()
-            .expect("it runs");
-        (out.status.code(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into())
+        Command::new(self.path("quorate")).current_dir(dir).args(words.split(' ')).printed()
     }
 
     #[track_caller]
@@ -118,10 +112,10 @@ fn keys_in_a_token_sign_open_threshold_shares_and_rotate() {
     // Every quorum now needs node 2, and with collected votes also its pairwise MACs.
     cluster.kill(4);
     (1..=3).for_each(|node| cluster.set(node, "group", "collect_from", 4));
-    restart_all(&mut cluster);
+    cluster.restart_all();
     for key in ["k", "b:k"] {
-        assert_eq!(redis(&cluster, 2, &format!("SET {key} v")), Reply::ok());
-        assert_eq!(redis(&cluster, 3, &format!("GET {key}")), Reply::bulk("v"));
+        assert_eq!(cluster.ask(2, format!("SET {key} v")), Reply::ok());
+        assert_eq!(cluster.ask(3, format!("GET {key}")), Reply::bulk("v"));
     }
 }
 
@@ -134,25 +128,23 @@ fn a_node_waits_while_its_token_is_gone_and_can_still_be_stopped() {
         let (logged, mut client) = (cluster.stderr(3).len(), cluster.client(3));
         hsm.set_plugged(false);
         client.send(&["INCR", "waiting"]).expect("it is connected");
-        let waits =
-            || cluster.stderr(3)[logged..].contains("the node waits until the HSM works").then_some(());
-        await_some(waits, || format!("node 3 reports the outage: {}", cluster.stderr(3)));
+        let waits = || cluster.stderr(3)[logged..].contains("the node waits until the HSM works");
+        await_true(waits, || format!("node 3 reports the outage: {}", cluster.stderr(3)));
         client
     };
     let mut client = await_outage(&cluster);
-    assert_eq!(redis(&cluster, 2, "SET meanwhile v"), Reply::ok());
+    assert_eq!(cluster.ask(2, "SET meanwhile v"), Reply::ok());
     hsm.set_plugged(true);
     let reply = client.reply().expect("the node lives");
     assert!(reply == Reply::Integer(1) || reply.is_put_off(), "{reply:?}");
-    assert_eq!(redis(&cluster, 3, "GET meanwhile"), Reply::bulk("v"));
+    assert_eq!(cluster.ask(3, "GET meanwhile"), Reply::bulk("v"));
 
     let next = hsm.path("next.key");
     hsm.rotate(&cluster, &format!("rotate-operator --to {}", next.display()));
     assert!(text(next).starts_with("pkcs11:"));
 
     cluster.set(3, "times", "drain_within", "100ms");
-    cluster.kill(3);
-    cluster.start_node(3);
+    cluster.restart(3);
     cluster.await_all();
     let _client = await_outage(&cluster);
     assert_eq!(cluster.stop(3), Some(0), "{}", cluster.stderr(3));
@@ -171,7 +163,7 @@ fn post_quantum_keys_keep_their_ml_dsa_half_beside_the_token() {
         let key = text(cluster.dir.join(name));
         assert!(key.starts_with("pkcs11:") && key.contains("+ml-dsa-65:"), "{name}");
     }
-    assert_eq!(redis(&cluster, 1, "SET k v"), Reply::ok());
+    assert_eq!(cluster.ask(1, "SET k v"), Reply::ok());
 }
 
 #[test]

@@ -1,13 +1,12 @@
 //! A node is who its disk and its keys say, or it does not start, or it is not let in.
 
-use super::harness::{Cluster, Reply, await_some, quorate};
+use super::harness::{Cluster, Reply, Run, await_true, quorate};
 
 const EXIT_IO: Option<i32> = Some(6);
 
 fn start_and_end(cluster: &Cluster, node: usize) -> (Option<i32>, String) {
-    let out =
-        quorate().args(["start", "--config"]).arg(cluster.config_path(node)).output().expect("quorate runs");
-    (out.status.code(), String::from_utf8_lossy(&out.stderr).into_owned())
+    let (code, _, stderr) = cluster.configured(node, "start").run();
+    (code, stderr)
 }
 
 #[test]
@@ -40,10 +39,7 @@ fn damage_in_the_middle_of_the_log_is_refused_with_its_place() {
     let mut cluster = Cluster::init("damage", 3).patient().serving();
     let mut client = cluster.client(1);
     for i in 0..200 {
-        assert_eq!(
-            client.command(&["SET", &format!("k{i}"), &"v".repeat(500)]).expect("the node lives"),
-            Reply::ok()
-        );
+        assert_eq!(client.call(["SET", &format!("k{i}"), &"v".repeat(500)]), Reply::ok());
     }
     // Two are enough for a write: the third has it when it answers with it.
     assert!(matches!(cluster.client(3).command(&["GET", "k199"]), Ok(Reply::Bulk(Some(_)))));
@@ -53,7 +49,7 @@ fn damage_in_the_middle_of_the_log_is_refused_with_its_place() {
     assert_eq!(code, EXIT_IO, "{said}");
     let name = segment.file_name().expect("a file").to_string_lossy().into_owned();
     assert!(said.contains(&name), "it names {name}: {said}");
-    assert_eq!(client.command(&["GET", "k7"]).expect("the others serve"), Reply::bulk(&"v".repeat(500)));
+    assert_eq!(client.call(["GET", "k7"]), Reply::bulk(&"v".repeat(500)));
 }
 
 /// Changes a bit of the first value of so many equal letters in the log; the segment that has it. A segment's header is random bytes,
@@ -86,19 +82,18 @@ fn walk(dir: &std::path::Path) -> Vec<std::path::PathBuf> {
 fn a_node_with_a_wrong_key_is_not_let_in() {
     let mut cluster = Cluster::init("key", 3);
     // Node 3 gets a key that nobody knows: that of another cluster's node 3.
-    let other = quorate()
+    quorate()
         .args(["init", "--nodes", "3", "--base-port", "19000", "--dir"])
         .arg(cluster.dir.join("other"))
-        .output();
-    assert!(other.expect("quorate runs").status.success());
+        .succeed();
     let (mine, others) =
         (cluster.key_path(3, &cluster.dir.clone()), cluster.key_path(3, &cluster.dir.join("other")));
     std::fs::copy(others, mine).expect("keys are files");
     (1..=2).for_each(|node| cluster.start_node(node));
     let child = cluster.spawn_node(3);
     cluster.nodes[2] = Some(child);
-    await_some(
-        || [1, 2, 3].iter().any(|n| cluster.stderr(*n).contains("key")).then_some(()),
+    await_true(
+        || [1, 2, 3].iter().any(|n| cluster.stderr(*n).contains("key")),
         || format!("somebody says that the key is wrong: {} / {}", cluster.stderr(1), cluster.stderr(3)),
     );
     assert!((1..=2).contains(&cluster.await_leader()), "the others go on without it");
@@ -110,8 +105,7 @@ fn a_node_of_another_cluster_is_not_let_in() {
     // Nodes 1 and 2 keep their identity; a node 3 of another cluster, which has the same keys' names and ports, comes along.
     let other = cluster.dir.join("other");
     let base = cluster.clients[0].rsplit(':').next().expect("a port").to_string();
-    let out = quorate().args(["init", "--nodes", "3", "--base-port", &base, "--dir"]).arg(&other).output();
-    assert!(out.expect("quorate runs").status.success());
+    quorate().args(["init", "--nodes", "3", "--base-port", &base, "--dir"]).arg(&other).succeed();
     let (theirs, ours) = (cluster.config_at(&other, 3), cluster.config(3));
     let mut mixed = theirs.clone();
     for section in ["client", "admin", "peer"] {
@@ -131,8 +125,8 @@ fn a_node_of_another_cluster_is_not_let_in() {
         .stderr(std::fs::File::create(cluster.dir.join("node-3.stderr")).expect("a file"))
         .spawn()
         .expect("quorate runs");
-    await_some(
-        || [1, 2, 3].iter().any(|n| cluster.stderr(*n).contains("cluster")).then_some(()),
+    await_true(
+        || [1, 2, 3].iter().any(|n| cluster.stderr(*n).contains("cluster")),
         || format!("somebody names the foreign cluster: {} / {}", cluster.stderr(1), cluster.stderr(3)),
     );
     let _ = child.kill();

@@ -1,27 +1,18 @@
 //! Flags and files as people type and save them, and what `config check` finds.
 
-use super::harness::{Cluster, Reply, await_some, quorate};
+use super::harness::{Cluster, Reply, Run, await_some, quorate};
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::SystemTime;
 
-/// The exit code, and standard output followed by standard error.
-fn run(command: &mut Command) -> (Option<i32>, String) {
-    let out = command.output().expect("quorate runs");
-    (out.status.code(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
-}
-
 fn init(dir: &Path, flags: &[&str]) -> (Option<i32>, String) {
-    run(quorate().args(["-o", "json", "init", "--dir"]).arg(dir).args(flags))
+    quorate().args(["-o", "json", "init", "--dir"]).arg(dir).args(flags).printed()
 }
 
 fn check(cluster: &Cluster, node: usize, set: &[String]) -> (Option<i32>, String) {
-    let mut command = quorate();
-    command.args(["config", "check", "--config"]).arg(cluster.config_path(node));
-    run(command.args(set.iter().flat_map(|pair| ["--set", pair])))
+    cluster.configured(node, "config check").args(set.iter().flat_map(|pair| ["--set", pair])).printed()
 }
 
 #[test]
@@ -74,10 +65,10 @@ fn a_node_runs_from_files_saved_on_windows_and_is_reached_by_urls() {
     let (code, said) = check(&cluster, 1, &[]);
     assert_eq!(code, Some(0), "{said}");
     cluster.start_node(1);
-    assert_eq!(cluster.client(1).command(&["AUTH", "sesame"]).unwrap(), Reply::ok());
+    assert_eq!(cluster.client(1).call(["AUTH", "sesame"]), Reply::ok());
 
     let ctl =
-        |endpoints: &str| run(quorate().args(["ctl", "status", "-o", "json", "--endpoints", endpoints]));
+        |endpoints: &str| quorate().args(["ctl", "status", "-o", "json", "--endpoints", endpoints]).printed();
     let typed = format!("http://{0}/, redis://{0},", cluster.admins[0]);
     let (_, said) = await_some(|| Some(ctl(&typed)).filter(|(code, _)| *code == Some(0)), || ctl(&typed).1);
     let status: Value = serde_json::from_str(&said).expect("JSON");
@@ -140,7 +131,7 @@ fn config_check_passes_beside_a_running_node_and_finds_a_wiped_log() {
     let mut cluster = Cluster::start("check-running", 1);
     let (code, said) = check(&cluster, 1, &[]);
     assert!(code == Some(0) && said.starts_with("good: node 1 of 1"), "{said}");
-    assert_eq!(cluster.client(1).command(&["SET", "k", "v"]).unwrap(), Reply::ok());
+    assert_eq!(cluster.client(1).call(["SET", "k", "v"]), Reply::ok());
     assert_eq!(cluster.stop(1), Some(0));
     let before = listing(&cluster.dir);
     let (code, said) = check(&cluster, 1, &[]);

@@ -1,6 +1,6 @@
 //! Values and commands that do not fit a log entry, on real processes.
 
-use super::harness::{Client, Cluster, Reply, await_some, http_get};
+use super::harness::{Client, Cluster, Reply, await_some, await_true};
 
 const MIB: usize = 1 << 20;
 
@@ -12,28 +12,15 @@ fn value(seed: usize, len: usize) -> String {
     text
 }
 
-/// Repeats a command until its reply is not one that asks for a retry.
-fn served(client: &mut Client, words: &[&str]) -> Reply {
-    let is_final = |reply: &Reply| !reply.is_put_off() && !reply.is_error("LOADING");
-    await_some(|| Some(client.command(words).expect("it lives")).filter(is_final), || words[0].to_string())
-}
-
 /// Fails without printing megabytes.
 #[track_caller]
 fn expect(client: &mut Client, words: &[&str], expected: Reply) {
-    let reply = served(client, words);
+    let reply = client.served(words);
     assert!(reply == expected, "{} {}: {:.200}", words[0], words[1], format!("{reply:?}"));
 }
 
-fn metric(cluster: &Cluster, node: usize, name: &str) -> f64 {
-    let (_, page) = http_get(&cluster.admins[node - 1], "/metrics").unwrap_or_default();
-    let of_name = page.lines().filter(|line| line.starts_with(&format!("quorate_{name}{{")));
-    of_name.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
-}
-
 fn used_memory(client: &mut Client) -> usize {
-    let Reply::Bulk(Some(info)) = served(client, &["INFO", "memory"]) else { panic!("INFO is text") };
-    let info = String::from_utf8(info).expect("text");
+    let info = client.served("INFO memory").text();
     info.lines().find_map(|line| line.strip_prefix("used_memory:")?.trim().parse().ok()).expect("it is shown")
 }
 
@@ -44,13 +31,12 @@ fn survives_state_transfer_and_kill(mut cluster: Cluster, padding_mib: usize) {
     cluster.kill(last);
     let mut client = cluster.client(cluster.await_leader());
     expect(&mut client, &["SET", "string", &string], Reply::ok());
-    served(&mut client, &["HSET", "hash", "field", &field]);
-    let (written, padding) =
-        (metric(&cluster, cluster.await_leader(), "store_applied_slot"), "v".repeat(MIB));
+    client.served(["HSET", "hash", "field", &field]);
+    let (written, padding) = (cluster.metric(cluster.await_leader(), "store_applied_slot"), "v".repeat(MIB));
     (0..padding_mib).for_each(|_| expect(&mut client, &["SET", "padding", &padding], Reply::ok()));
     let has_snapshots = || {
         (0..32).for_each(|_| expect(&mut client, &["SET", "padding", "v"], Reply::ok()));
-        cluster.running().into_iter().all(|node| written < metric(&cluster, node, "snapshot_slot"))
+        cluster.running().into_iter().all(|node| written < cluster.metric(node, "snapshot_slot"))
     };
     assert!(std::iter::repeat_with(has_snapshots).take(500).any(|is_done| is_done), "no snapshot is taken");
     // These are only in the log.
@@ -62,21 +48,17 @@ fn survives_state_transfer_and_kill(mut cluster: Cluster, padding_mib: usize) {
         expect(&mut client, &["HVALS", "hash"], Reply::Array(vec![Reply::bulk(&field)]));
     };
     cluster.start_node(last);
-    let is_installed = || (1.0 <= metric(&cluster, last, "snapshots_installed_total")).then_some(());
-    await_some(is_installed, || format!("node {last} installs a snapshot: {}", cluster.stderr(last)));
+    cluster.await_metric(last, "snapshots_installed_total", 1.0);
     check(&cluster, last);
-    (1..=last).for_each(|node| cluster.kill(node));
-    (1..=last).for_each(|node| cluster.start_node(node));
+    cluster.restart_all();
     [1, last].into_iter().for_each(|node| check(&cluster, node));
 }
 
 #[test]
 fn a_large_value_survives_state_transfer_and_kill_in_raft() {
     let cluster = Cluster::init("large-raft", 3).patient();
-    for node in 1..=3 {
-        cluster.set(node, "raft", "snapshot_threshold", 50);
-        cluster.set(node, "raft", "snapshot_keep", 0);
-    }
+    cluster.set_all("raft", "snapshot_threshold", 50);
+    cluster.set_all("raft", "snapshot_keep", 0);
     survives_state_transfer_and_kill(cluster.serving(), 16);
 }
 
@@ -84,7 +66,7 @@ fn a_large_value_survives_state_transfer_and_kill_in_raft() {
 fn a_large_value_survives_state_transfer_and_kill_in_pbft() {
     // A snapshot follows the first checkpoint after 256 MiB, and there is a checkpoint every 512 slots.
     let cluster = Cluster::init_pbft("large-pbft", 4, 0).patient();
-    (1..=4).for_each(|node| cluster.set(node, "group", "request_timeout", "10s"));
+    cluster.set_all("group", "request_timeout", "10s");
     survives_state_transfer_and_kill(cluster.serving(), 232);
 }
 
@@ -96,22 +78,22 @@ fn the_upload_of_a_dead_node_is_collected_and_a_large_mset_is_atomic() {
     let big = value(1, 200 * MIB);
     let mut writer = cluster.client(follower);
     writer.send(&["SET", "big", &big]).unwrap();
-    await_some(|| (MIB < used_memory(&mut client)).then_some(()), || "chunks are staged".into());
+    await_true(|| MIB < used_memory(&mut client), || "chunks are staged".into());
     cluster.kill(follower);
     // On a fast machine the upload can win the race. Its value must then be whole.
-    let len = served(&mut client, &["STRLEN", "big"]);
+    let len = client.served(["STRLEN", "big"]);
     assert!([0, big.len()].map(|len| Reply::Integer(len as i64)).contains(&len), "{len:?}");
-    served(&mut client, &["DEL", "big"]);
-    await_some(|| (used_memory(&mut client) < MIB).then_some(()), || "the upload is collected".into());
+    client.served(["DEL", "big"]);
+    await_true(|| used_memory(&mut client) < MIB, || "the upload is collected".into());
 
-    let before = served(&mut client, &["DBSIZE"]);
+    let before = client.served(["DBSIZE"]);
     let Reply::Integer(before) = before else { panic!("{before:?}") };
     let pairs: Vec<String> = (0..100_000).flat_map(|n| [format!("key:{n}"), format!("value:{n}")]).collect();
     let words: Vec<&str> = ["MSET"].into_iter().chain(pairs.iter().map(String::as_str)).collect();
     let mut writer = cluster.client(leader);
     std::thread::scope(|scope| {
         scope.spawn(|| expect(&mut writer, &words, Reply::ok()));
-        let is_complete = || match served(&mut client, &["DBSIZE"]) {
+        let is_complete = || match client.served(["DBSIZE"]) {
             Reply::Integer(size) if size == before => None,
             size => Some(size),
         };
@@ -134,16 +116,14 @@ fn large_values_pass_through_shards_and_a_node_that_is_not_a_member() {
     }
     expect(&mut client, &["SET", "a:2", &values[0][..MIB]], Reply::ok());
     assert!(
-        served(&mut client, &["MGET", "a:2", "a:2"])
-            .is_error("ERR the command ran, but this node is not a member")
+        client.served(["MGET", "a:2", "a:2"]).is_error("ERR the command ran, but this node is not a member")
     );
 }
 
 #[test]
 fn large_values_are_verified_and_reach_a_native_client() {
-    let cluster = Cluster::init_pbft("large-verified", 4, 1).patient();
-    (1..=4).for_each(|node| cluster.set(node, "group", "verify", true));
-    let cluster = cluster.serving();
+    let cluster =
+        Cluster::init_pbft("large-verified", 4, 1).patient().with("group", "verify", true).serving();
     let (native, values) = (cluster.start_client(64), [1, 2].map(|seed| value(seed, 5 * MIB)));
     let mut clients = [cluster.client(2), native.client()];
     for (writer, value) in values.iter().enumerate() {

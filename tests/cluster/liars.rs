@@ -1,9 +1,9 @@
 //! PBFT groups of real processes of which as many nodes lie as the group bears (`start --byzantine`), while verified load runs through
 //! the others: what is acknowledged stays, histories are linearizable, work goes on, and where a lie leaves proof the liar is named.
 
-use super::harness::{Cluster, await_some, http_get, quorate};
+use super::harness::{Cluster, Run, await_some, await_true, quorate, quorate_in};
 use super::load::Load;
-use super::members::{change, ctl, native};
+use super::members::{change, native};
 use super::memory::peak_bytes;
 use quorate_core::protocol::pbft::Options;
 use quorate_core::protocol::pbft::attacks::Attack;
@@ -41,31 +41,18 @@ fn start_all(mut cluster: Cluster, liars: &[usize], attacks: &[Attack], seed: u6
             ["--byzantine", &names.join(","), "--byzantine-waits", "--byzantine-seed", &seed.to_string()];
         cluster.flags[liar - 1] = flags.map(str::to_string).to_vec();
     }
-    (1..=cluster.nodes.len()).for_each(|node| cluster.start_node(node));
-    cluster.await_leader();
-    cluster
-}
-
-/// What a node counts under a name, summed over labels.
-fn counted(cluster: &Cluster, node: usize, name: &str) -> u64 {
-    let (_, text) = http_get(&cluster.admins[node - 1], "/metrics").expect("the service plane answers");
-    let values =
-        text.lines().filter(|line| line.starts_with(name)).filter_map(|line| line.rsplit(' ').next());
-    values.map(|value| value.parse::<f64>().expect("a number") as u64).sum()
+    cluster.elected()
 }
 
 /// Whether a node accuses another of this misdeed.
 fn accuses(cluster: &Cluster, node: usize, of: usize, kind: &str) -> bool {
-    let (_, text) = http_get(&cluster.admins[node - 1], "/metrics").expect("the service plane answers");
-    let (peer, kind) = (format!("peer=\"{of}\""), format!("kind=\"{kind}\""));
-    let is_it =
-        |line: &str| line.starts_with("quorate_faults_total") && line.contains(&peer) && line.contains(&kind);
-    text.lines().filter(|line| !line.ends_with(" 0")).any(is_it)
+    let series = cluster.series(node, "faults_total", &format!("peer=\"{of}\",kind=\"{kind}\""));
+    series.expect("the node answers").iter().any(|count| 0.0 < *count)
 }
 
 /// Against whom a node holds proof.
 fn convicts(cluster: &Cluster, node: usize) -> BTreeSet<usize> {
-    let (_, text) = http_get(&cluster.admins[node - 1], "/metrics").expect("the service plane answers");
+    let (_, text) = cluster.http_get(node, "/metrics").expect("the service plane answers");
     let lines =
         text.lines().filter(|line| line.starts_with("quorate_evidence_total") && !line.ends_with(" 0"));
     let peers = lines.map(|line| line.split("peer=\"").nth(1).and_then(|rest| rest.split('"').next()));
@@ -88,7 +75,7 @@ impl Siege {
     }
 
     fn lies(&self) -> u64 {
-        self.liars.iter().map(|liar| counted(&self.cluster, *liar, "quorate_lies_total")).sum()
+        self.liars.iter().map(|liar| self.cluster.count(*liar, "lies_total")).sum()
     }
 
     /// The liars play their next attack until the others have overcome it, and are honest again. In the midst of it `meanwhile` happens.
@@ -98,8 +85,8 @@ impl Siege {
         self.liars.iter().for_each(|liar| self.cluster.signal(*liar, libc::SIGUSR1));
         meanwhile(&self.cluster);
         fault.recovered(ENOUGH);
-        let lied = || (before < self.lies()).then_some(());
-        await_some(lied, || format!("{} is played", attack.name()));
+        let lied = || before < self.lies();
+        await_true(lied, || format!("{} is played", attack.name()));
         // The others may have written all that before the first lie; and nobody's clients are left out.
         self.load.await_each(EACH);
         let fault = self.load.fault(&format!("{} by {} of {nodes} ends", attack.name(), self.liars.len()));
@@ -122,8 +109,8 @@ impl Siege {
     /// Every correct node holds proof against this liar.
     fn is_convicted(&self, liar: usize) {
         for node in self.correct() {
-            let known = || convicts(&self.cluster, node).contains(&liar).then_some(());
-            await_some(known, || format!("node {node} has proof that {liar} lies"));
+            let known = || convicts(&self.cluster, node).contains(&liar);
+            await_true(known, || format!("node {node} has proof that {liar} lies"));
         }
     }
 
@@ -141,11 +128,8 @@ impl Siege {
             assert!(peak < MEMORY_MAX, "node {node} took {peak} bytes");
         }
         let admins: Vec<String> = self.correct().map(|node| self.cluster.admins[node - 1].clone()).collect();
-        let mut command = quorate();
-        command.args(["ctl", "evidence", "--verify", "--endpoints", &admins.join(","), "--config"]);
-        let out = command.arg(self.cluster.config_path(self.correct().next().expect("somebody"))).output();
-        let out = out.expect("quorate runs");
-        assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
+        let verify = format!("ctl evidence --verify --endpoints {}", admins.join(","));
+        self.cluster.configured(self.correct().next().expect("somebody"), verify).succeed();
         self.load.finish(&self.cluster);
     }
 }
@@ -213,7 +197,7 @@ fn a_primary_whose_messages_are_a_little_wrong() {
 #[test]
 fn a_backup_of_four_that_spoils_collected_votes() {
     let cluster = Cluster::init_pbft("spoiling", 4, 0);
-    (1..=4).for_each(|node| cluster.set(node, "group", "collect_from", 4));
+    cluster.set_all("group", "collect_from", 4);
     let siege = Siege::begin(start_all(cluster, &[4], &[Attack::Spoiling], 1), &[4]);
     siege.endure(Attack::Spoiling, |_| ());
     siege.end();
@@ -238,12 +222,12 @@ fn until_other_views(liar: usize, done: impl Fn(&Cluster) -> bool) -> impl FnOnc
     move |cluster| {
         while !done(cluster) {
             let leader = cluster.await_leader();
-            let others: Vec<usize> = cluster.running().into_iter().filter(|node| *node != leader).collect();
-            let lies = || if leader == liar { 0 } else { counted(cluster, liar, "quorate_lies_total") };
+            let others = cluster.others(leader);
+            let lies = || if leader == liar { 0 } else { cluster.count(liar, "lies_total") };
             let before = lies();
             cluster.signal(leader, libc::SIGSTOP);
             let goes_on = || before < lies() || cluster.leader_of(&others).is_some();
-            await_some(|| goes_on().then_some(()), || format!("another view than that of node {leader}"));
+            await_true(goes_on, || format!("another view than that of node {leader}"));
             cluster.signal(leader, libc::SIGCONT);
         }
     }
@@ -265,10 +249,8 @@ fn a_new_primary_that_leaves_out_what_binds_it_is_convicted() {
 fn a_node_whose_view_changes_lie() {
     for nodes in SIZES {
         let siege = Siege::begin(start("changes", nodes, &[3], &[Attack::FalseChanges], 1), &[3]);
-        siege.endure(
-            Attack::FalseChanges,
-            until_other_views(3, |cluster| 0 < counted(cluster, 3, "quorate_lies_total")),
-        );
+        siege
+            .endure(Attack::FalseChanges, until_other_views(3, |cluster| 0 < cluster.count(3, "lies_total")));
         siege.end();
     }
 }
@@ -303,8 +285,8 @@ fn a_primary_of_sixteen_that_floods_is_barred_and_replaced() {
     // With this seed it floods very much.
     let siege = Siege::begin(start("barred", 16, &[1], &[Attack::Flooding], 2), &[1]);
     siege.endure(Attack::Flooding, |cluster| {
-        let is_barred = || siege.correct().any(|node| accuses(cluster, node, 1, "Floods")).then_some(());
-        await_some(is_barred, || "it is barred".to_string());
+        let is_barred = || siege.correct().any(|node| accuses(cluster, node, 1, "Floods"));
+        await_true(is_barred, || "it is barred".to_string());
         await_some(|| cluster.leader_of(&cluster.others(1)), || "another leads".to_string());
     });
     siege.end();
@@ -337,23 +319,22 @@ fn replace_the_last_beside_a_poisoner(nodes: usize) {
     let mut siege = Siege::begin(cluster, &[1]);
     // Who has all values since the beginning gives these, and no state.
     let cached = Options::default().cache_entries_max as u64;
-    let commit = || counted(&siege.cluster, 2, "quorate_commit_slot");
-    while (1..nodes).any(|node| counted(&siege.cluster, node, "quorate_log_floor_slot") <= cached) {
+    let commit = || siege.cluster.count(2, "commit_slot");
+    while (1..nodes).any(|node| siege.cluster.count(node, "log_floor_slot") <= cached) {
         // Step by step: sixteen need a minute for all of it.
         let slot = commit() + Options::default().checkpoint_every;
         assert!(slot < 16 * cached, "logs never begin after slot {cached}");
-        await_some(|| (slot <= commit()).then_some(()), || format!("slot {slot} is decided"));
+        await_true(|| slot <= commit(), || format!("slot {slot} is decided"));
     }
     siege.cluster.signal(1, libc::SIGUSR1);
     siege.cluster.kill(nodes);
-    siege.cluster.join(nodes + 1);
-    let newcomer = siege.cluster.config_path(nodes + 1).display().to_string();
+    let newcomer = siege.cluster.join(nodes + 1);
     let fault =
         siege.load.fault(&format!("poisoned-state by 1 of {nodes}, told to a node that replaces another"));
     change(&siege.cluster, &["members", "replace", "--id", &nodes.to_string(), "--member", &newcomer]);
     siege.cluster.start_node(nodes + 1);
-    let accused = || accuses(&siege.cluster, nodes + 1, 1, "PoisonedState").then_some(());
-    await_some(accused, || "the newcomer refuses a poisoned range".to_string());
+    let accused = || accuses(&siege.cluster, nodes + 1, 1, "PoisonedState");
+    await_true(accused, || "the newcomer refuses a poisoned range".to_string());
     siege.cluster.await_all();
     fault.recovered(ENOUGH);
     siege.end();
@@ -373,7 +354,7 @@ fn a_node_of_seven_or_sixteen_that_lies_about_replies_is_believed_by_nobody() {
 fn endure_false_replies(sizes: &[usize]) {
     for &nodes in sizes {
         let cluster = Cluster::init_pbft(&format!("false-replies-{nodes}"), nodes, 1);
-        (1..=nodes).for_each(|node| cluster.set(node, "group", "verify", true));
+        cluster.set_all("group", "verify", true);
         // With this seed the unfair one hears late of whoever asks it first, be it the native client or a node.
         let attacks = [Attack::FalseReplies, Attack::Unfair, Attack::Silent];
         let cluster = start_all(cluster, &[1], &attacks, 1);
@@ -409,11 +390,9 @@ fn a_primary_of_four_that_leaves_out_a_replica_on_whose_replies_clients_wait() {
 fn who_may_not_lie_does_not_start() {
     let cluster = Cluster::init("honest", 4);
     let refused = |more: &[&str]| {
-        let mut command = quorate();
-        command.args(["start", "--config"]).arg(cluster.config_path(1)).args(more);
-        let out = command.output().expect("quorate runs");
-        assert_eq!(out.status.code(), Some(2));
-        String::from_utf8(out.stderr).expect("text")
+        let (code, _, stderr) = cluster.configured(1, "start").args(more).run();
+        assert_eq!(code, Some(2));
+        stderr
     };
     assert!(refused(&["--byzantine", "silent"]).contains("group.protocol"));
     assert!(refused(&["--byzantine", "parting"]).contains("two-faced"));
@@ -427,9 +406,7 @@ fn a_bench_says_what_a_group_still_does_while_one_lies() {
     command.args(["bench", "-o", "json", "--no-results", "--attack", "equivocating", "--nodes", "4"]);
     // No disk that stands still for seconds is to take its part.
     command.args(["-c", "4", "-P", "4", "-t", "9s", "--warm-up", "500ms", "--durability", "none"]);
-    let out = command.output().expect("it runs");
-    assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
-    let report: serde_json::Value = serde_json::from_slice(&out.stdout).expect("JSON");
+    let report = command.json();
     let endured = &report["endured"];
     assert_eq!((endured["attack"].as_str(), endured["liars"].as_u64()), (Some("equivocating"), Some(1)));
     for figure in ["lies", "calm_per_s", "attacked_per_s"] {
@@ -440,23 +417,10 @@ fn a_bench_says_what_a_group_still_does_while_one_lies() {
 #[test]
 fn a_bench_of_several_attacks_verifies_what_clients_saw_during_each() {
     let turn = Cluster::init("bench-attacks", 4);
-    let mut command = quorate();
-    command.args([
-        "bench",
-        "-o",
-        "json",
-        "--attack",
-        "slow,mutating",
-        "--verify",
-        "--nodes",
-        "4",
-        "--keys",
-        "1000",
-    ]);
+    let mut command =
+        quorate_in(&turn.dir, "bench -o json --attack slow,mutating --verify --nodes 4 --keys 1000");
     command.args(["-c", "4", "-P", "4", "-t", "3s", "--warm-up", "100ms", "--durability", "none"]);
-    let out = command.current_dir(&turn.dir).output().expect("it runs");
-    assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
-    let report: serde_json::Value = serde_json::from_slice(&out.stdout).expect("JSON");
+    let report = command.json();
     let endured = report["endured"].as_array().expect("one each");
     let attacks: Vec<_> = endured.iter().map(|one| one["attack"].as_str().expect("a name")).collect();
     assert_eq!(attacks, ["slow", "mutating"]);
@@ -495,14 +459,12 @@ fn a_primary_that_lies_after_the_members_have_changed_is_convicted_by_what_follo
     let cluster = &siege.cluster;
     let from = cluster.data_dir(2).join("evidence").display().to_string();
     let offline = ["evidence", "--verify", "--from", &from];
-    let (code, _, why) = ctl(cluster, &offline);
+    let (code, _, why) = cluster.ctl(offline);
     assert_eq!(code, Some(8), "{why}");
     assert!(why.contains("the keys of node 1 are not known") && why.contains("beyond epoch 0"), "{why}");
     let charter = cluster.dir.join("members.charter").display().to_string();
-    let (code, _, why) = ctl(cluster, &["members", "charter", "--to", &charter]);
-    assert_eq!(code, Some(0), "{why}");
-    let (code, told, why) = ctl(cluster, &[&offline[..], &["--charter", &charter]].concat());
-    assert_eq!(code, Some(0), "{why}");
+    cluster.ctl_ok(["members", "charter", "--to", &charter]);
+    let told = cluster.ctl_ok([&offline[..], &["--charter", &charter]].concat().as_slice());
     let proofs = told["evidence"].as_array().expect("a list");
     assert!(proofs.iter().any(|one| one["convicts"] == true && one["epoch"] == 1), "{told}");
     siege.end();

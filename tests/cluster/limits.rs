@@ -1,6 +1,6 @@
 //! What the machine allows a node: locked memory, io_uring, addresses, signals. And what clients see of a node that is gone.
 
-use super::harness::{Cluster, Reply, await_some, quorate};
+use super::harness::{Cluster, Reply, Run, await_some, await_true, quorate};
 use super::root::is_root;
 use std::io;
 use std::os::unix::fs::chown;
@@ -13,16 +13,16 @@ const NOBODY: u32 = 65_534;
 /// What a user may lock by default.
 const LOCKED_BYTES: u64 = 8 << 20;
 
+fn os_result(is_done: bool) -> io::Result<()> {
+    if is_done { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
 /// Makes the process one of a user without rights, who may lock as much memory as users may.
 fn as_nobody(command: &mut Command) {
     let limit = || {
         let limit = libc::rlimit { rlim_cur: LOCKED_BYTES, rlim_max: LOCKED_BYTES };
         // SAFETY: plain system call with a valid pointer, between fork and exec.
-        if unsafe { libc::setrlimit(libc::RLIMIT_MEMLOCK, &limit) } == 0 {
-            Ok(())
-        } else {
-            Err(io::Error::last_os_error())
-        }
+        os_result(unsafe { libc::setrlimit(libc::RLIMIT_MEMLOCK, &limit) } == 0)
     };
     // SAFETY: the closure makes one system call and allocates nothing.
     unsafe { command.uid(NOBODY).gid(NOBODY).pre_exec(limit) };
@@ -46,21 +46,17 @@ fn twenty_nodes_of_one_user_fit_into_what_a_user_may_lock() {
     let mut cluster = Cluster::init("twenty", NODES).patient();
     // The build directory may be closed to other users. `cp` writes the copy, so that no child of ours inherits it open for writing.
     let program = cluster.dir.join("quorate");
-    assert!(
-        Command::new("cp").arg(quorate().get_program()).arg(&program).status().expect("cp runs").success()
-    );
+    Command::new("cp").arg(quorate().get_program()).arg(&program).succeed();
     cluster.programs.fill(Some(program));
-    for node in 1..=NODES {
-        // Twenty nodes share a few cores: none must be taken for dead because it waits for its turn.
-        cluster.set(node, "raft", "election_min", "2s");
-        cluster.set(node, "raft", "election_max", "4s");
-    }
+    // Twenty nodes share a few cores: none must be taken for dead because it waits for its turn.
+    cluster.set_all("raft", "election_min", "2s");
+    cluster.set_all("raft", "election_max", "4s");
     give_to_nobody(&cluster.dir.clone());
     (1..=NODES).for_each(|node| cluster.start_prepared(node, as_nobody));
     let leader = cluster.await_leader();
     for number in 0..50 {
         let mut client = cluster.client(1 + number % NODES);
-        let reply = client.command(&["INCR", "count"]).expect("it lives");
+        let reply = client.call(["INCR", "count"]);
         assert_eq!(reply, Reply::Integer(number as i64 + 1), "node {}", 1 + number % NODES);
     }
     let process = cluster.nodes[leader - 1].as_ref().expect("it runs").id();
@@ -88,18 +84,16 @@ fn without_io_uring() -> io::Result<()> {
         libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0
             && libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const filter) == 0
     };
-    if done { Ok(()) } else { Err(io::Error::last_os_error()) }
+    os_result(done)
 }
 
 #[test]
 fn where_a_filter_refuses_io_uring_a_node_says_so_and_how_to_lift_it() {
     let cluster = Cluster::init("filtered", 1);
-    let mut command = quorate();
-    command.args(["start", "--config"]).arg(cluster.config_path(1));
+    let mut command = cluster.configured(1, "start");
     // SAFETY: the closure makes two system calls and allocates nothing.
-    let out = unsafe { command.pre_exec(without_io_uring) }.output().expect("quorate runs");
-    let said = String::from_utf8_lossy(&out.stderr).into_owned();
-    assert_eq!(out.status.code(), Some(6), "{said}");
+    let (code, _, said) = unsafe { command.pre_exec(without_io_uring) }.run();
+    assert_eq!(code, Some(6), "{said}");
     assert!(
         said.contains("seccomp") && said.contains("io_uring_setup"),
         "it names the rule and the cure: {said}"
@@ -115,7 +109,7 @@ fn a_low_soft_limit_of_locked_memory_is_raised_to_the_hard_limit() {
             libc::getrlimit(libc::RLIMIT_MEMLOCK, &mut limit) == 0
                 && libc::setrlimit(libc::RLIMIT_MEMLOCK, &libc::rlimit { rlim_cur: 64 << 10, ..limit }) == 0
         };
-        if done { Ok(()) } else { Err(io::Error::last_os_error()) }
+        os_result(done)
     };
     let mut cluster = Cluster::init("soft-memlock", 1);
     cluster.start_prepared(1, |command| {
@@ -142,11 +136,7 @@ fn without_a_network_a_node_exits_with_a_code_that_the_systemd_unit_restarts() {
     // No lookup can leave an empty network namespace, so each fails as it does while a host boots.
     let isolate = || {
         // SAFETY: plain system call, between fork and exec.
-        if unsafe { libc::unshare(libc::CLONE_NEWNET) } == 0 {
-            Ok(())
-        } else {
-            Err(io::Error::last_os_error())
-        }
+        os_result(unsafe { libc::unshare(libc::CLONE_NEWNET) } == 0)
     };
     let cluster = Cluster::init("no-network", 1);
     cluster.set(1, "client", "insecure", true);
@@ -156,12 +146,10 @@ fn without_a_network_a_node_exits_with_a_code_that_the_systemd_unit_restarts() {
             let host = if section == named { "node.invalid" } else { "0.0.0.0" };
             cluster.set(1, section, "listen", format!("{host}:{port}"));
         }
-        let mut command = quorate();
-        command.args(["start", "--config"]).arg(cluster.config_path(1));
+        let mut command = cluster.configured(1, "start");
         // SAFETY: the closure makes one system call and allocates nothing.
-        let out = unsafe { command.pre_exec(isolate) }.output().expect("quorate runs");
-        let said = String::from_utf8_lossy(&out.stderr).into_owned();
-        assert_eq!(out.status.code(), Some(1), "{named}: {said}");
+        let (code, _, said) = unsafe { command.pre_exec(isolate) }.run();
+        assert_eq!(code, Some(1), "{named}: {said}");
         assert!(said.contains("node.invalid") && said.contains("DNS"), "{named}: {said}");
     }
 }
@@ -171,10 +159,9 @@ fn sighup_and_the_user_signals_are_logged_and_do_not_stop_a_node() {
     let mut cluster = Cluster::start("hangup", 1);
     for (signal, name) in [(libc::SIGHUP, "SIGHUP"), (libc::SIGUSR1, "SIGUSR1"), (libc::SIGUSR2, "SIGUSR2")] {
         cluster.signal(1, signal);
-        let logged = || cluster.stderr(1).contains(&format!("ignored {name}")).then_some(());
-        await_some(logged, || format!("{name} is logged"));
+        cluster.await_log(1, &format!("ignored {name}"));
     }
-    assert_eq!(cluster.client(1).command(&["PING"]).expect("it lives"), Reply::Simple("PONG".into()));
+    assert_eq!(cluster.client(1).call(["PING"]), Reply::Simple("PONG".into()));
     assert_eq!(cluster.stop(1), Some(0));
 }
 
@@ -196,8 +183,8 @@ fn a_node_serves_with_the_optional_io_uring_features_or_says_which_it_lacks() {
     cluster.set(1, "io", "zero_copy_bytes_min", "16KiB");
     let cluster = cluster.serving();
     let (mut client, value) = (cluster.client(1), "v".repeat(40_000));
-    client.command(&["SET", "k", &value]).expect("it lives");
-    assert_eq!(client.command(&["GET", "k"]).expect("it lives"), Reply::Bulk(Some(value.into_bytes())));
+    client.call(["SET", "k", &value]);
+    assert_eq!(client.call(["GET", "k"]), Reply::Bulk(Some(value.into_bytes())));
     for (on, refused) in
         [("SQPOLL", "io.sqpoll:"), ("NAPI", "io.busy_poll_us:"), ("zero-copy", "io.zero_copy_bytes_min:")]
     {
@@ -210,7 +197,7 @@ fn a_node_serves_with_the_optional_io_uring_features_or_says_which_it_lacks() {
 fn the_slow_log_and_the_latency_histogram_show_a_clients_commands() {
     let cluster = Cluster::init("slowlog", 1).serving();
     let mut client = cluster.client(1);
-    let mut ask = |words: &[&str]| format!("{:?}", client.command(words).expect("it lives"));
+    let mut ask = |words: &[&str]| format!("{:?}", client.call(words));
     ask(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]);
     ask(&["SLOWLOG", "RESET"]);
     ask(&["INCR", "visits"]);
@@ -226,11 +213,8 @@ fn the_slow_log_and_the_latency_histogram_show_a_clients_commands() {
 
 /// Waits until `observer` shows all nodes as connected, or all but `dead`.
 fn await_topology(cluster: &Cluster, observer: usize, dead: Option<usize>) {
-    let ask = |what| format!("{:?}", cluster.client(observer).command(&["CLUSTER", what]).expect("it lives"));
-    let nodes = || match cluster.client(observer).command(&["CLUSTER", "NODES"]).expect("it lives") {
-        Reply::Bulk(Some(text)) => String::from_utf8(text).expect("text"),
-        other => panic!("{other:?}"),
-    };
+    let ask = |what| format!("{:?}", cluster.client(observer).call(["CLUSTER", what]));
+    let nodes = || cluster.client(observer).call("CLUSTER NODES").text();
     let is_right = |line: &str| {
         let is_dead = dead.is_some_and(|dead| line.contains(&cluster.clients[dead - 1]));
         line.contains(",fail ") == is_dead
@@ -243,7 +227,7 @@ fn await_topology(cluster: &Cluster, observer: usize, dead: Option<usize>) {
             && count(ask("SHARDS"), Reply::bulk("fail")) == down
             && count(ask("SLOTS"), Reply::bulk("127.0.0.1")) == cluster.nodes.len() - down
     };
-    await_some(|| agrees().then_some(()), || format!("node {observer} with {dead:?} dead: {}", nodes()));
+    await_true(agrees, || format!("node {observer} with {dead:?} dead: {}", nodes()));
 }
 
 #[test]

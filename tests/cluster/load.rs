@@ -3,7 +3,7 @@
 //!
 //! The clients are those of the harness, and share nothing with the program but the checker.
 
-use super::harness::{Client, Cluster, Reply, await_some};
+use super::harness::{Client, Cluster, Reply, await_some, await_true};
 use quorate_core::base::Prng;
 use quorate_core::limits::NODES_MAX;
 use quorate_sim::history::{
@@ -131,8 +131,8 @@ impl Load {
     /// Waits until so many further writes are acknowledged.
     pub fn await_more(&self, more: usize) {
         let goal = self.acknowledged() + more;
-        await_some(
-            || (goal <= self.acknowledged()).then_some(()),
+        await_true(
+            || goal <= self.acknowledged(),
             || format!("{goal} writes are acknowledged, so far {}", self.acknowledged()),
         );
     }
@@ -147,8 +147,8 @@ impl Load {
             later.for_each(|write| served[write.client as usize] += 1);
             served.into_iter().min().expect("there are clients")
         };
-        await_some(
-            || (more <= fewest()).then_some(()),
+        await_true(
+            || more <= fewest(),
             || format!("each client has {more} writes acknowledged, so far {}", fewest()),
         );
     }
@@ -161,6 +161,12 @@ impl Load {
     /// A fault begins now.
     pub fn fault(&self, name: &str) -> Fault<'_> {
         Fault { load: self, name: name.to_string(), since: Instant::now() }
+    }
+
+    /// Kills and starts all running nodes, and waits until so many further writes are acknowledged.
+    pub fn survive_restart(&self, cluster: &mut Cluster, name: &str, writes: usize) {
+        cluster.restart_all();
+        self.fault(name).recovered(writes);
     }
 
     /// Ends the load, reads every key through everybody who took it and runs, and checks the history of all of it.

@@ -2,14 +2,13 @@
 
 mod raft;
 
-use super::harness::{Cluster, Outside, Reply, await_some, http_get, quorate};
+use super::harness::{Cluster, Outside, Reply, Run, await_some, await_true, quorate};
 use super::load::Load;
 use quorate_core::base::GROUP_ONE;
+use quorate_core::base::hex::from_hex;
 use quorate_core::crypto::{ClusterId, SigningKey};
 use quorate_core::wire::members::{Amendment, Membership, Signed};
-use quorate_node::status::Client as Plane;
 use quorate_runtime::http::client::ClientError;
-use quorate_runtime::http::token::Token;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -17,23 +16,9 @@ use std::time::Duration;
 const ENOUGH: usize = 200;
 const WAIT: Duration = Duration::from_secs(20);
 
-/// Runs `quorate ctl`, as whoever has a running node's configuration and the operator's key does.
-pub fn ctl(cluster: &Cluster, words: &[&str]) -> (Option<i32>, Value, String) {
-    let node = cluster.running().first().copied().unwrap_or(1);
-    let out = quorate()
-        .args(["-o", "json", "ctl", "--config"])
-        .arg(cluster.config_path(node))
-        .args(words)
-        .output()
-        .expect("quorate runs");
-    let text = String::from_utf8_lossy(&out.stderr).into_owned();
-    (out.status.code(), serde_json::from_slice(&out.stdout).unwrap_or_default(), text)
-}
-
 /// A change that comes into force: who is in the group then. `ctl` waits for enough of them, this for all that run.
 pub fn change(cluster: &Cluster, words: &[&str]) -> Vec<u64> {
-    let (code, told, why) = ctl(cluster, words);
-    assert_eq!(code, Some(0), "{words:?}: {why}");
+    let told = cluster.ctl_ok(words);
     let now: Vec<u64> =
         told["members"].as_array().expect("members").iter().filter_map(Value::as_u64).collect();
     let running = cluster.running().into_iter().filter(|node| now.contains(&(*node as u64)));
@@ -44,50 +29,42 @@ pub fn change(cluster: &Cluster, words: &[&str]) -> Vec<u64> {
 fn await_epoch(cluster: &Cluster, nodes: impl IntoIterator<Item = usize>, epoch: &Value) {
     for node in nodes {
         let found = || members(cluster, node)["epoch"].clone();
-        await_some(
-            || (found() == *epoch).then_some(()),
-            || format!("node {node} is in epoch {epoch}: {}", found()),
-        );
+        await_true(|| found() == *epoch, || format!("node {node} is in epoch {epoch}: {}", found()));
     }
 }
 
 /// Why a change does not come into force.
 fn refusal(cluster: &Cluster, words: &[&str]) -> String {
-    let (code, told, why) = ctl(cluster, words);
+    let (code, told, why) = cluster.ctl(words);
     assert!(code != Some(0), "{words:?}: {told}");
     why
 }
 
 fn members(cluster: &Cluster, node: usize) -> Value {
-    let (status, text) = http_get(&cluster.admins[node - 1], "/members").expect("it lives");
+    let (status, text) = cluster.http_get(node, "/members").expect("it lives");
     assert_eq!(status, 200);
     serde_json::from_str(&text).expect("JSON")
 }
 
-/// Whom a node has links to.
-fn linked(cluster: &Cluster, node: usize) -> Vec<u64> {
-    let (_, text) = http_get(&cluster.admins[node - 1], "/statusz").expect("it lives");
-    let standing: Value = serde_json::from_str(&text).expect("JSON");
-    let up = standing["peers"].as_array().expect("peers").iter().filter(|peer| peer["up"] == true);
-    up.filter_map(|peer| peer["node"].as_u64()).collect()
+/// Decodes an answer to `GET /members`.
+pub fn membership(answer: &Value) -> Membership {
+    let bytes = answer["membership"].as_str().and_then(from_hex).expect("digits");
+    Membership::take(&mut &bytes[..]).expect("a membership")
 }
 
-/// Makes a newcomer's files; gives back its configuration.
-fn join(cluster: &mut Cluster, id: usize) -> String {
-    cluster.join(id);
-    cluster.config_path(id).display().to_string()
+/// Whom a node has links to.
+fn linked(cluster: &Cluster, node: usize) -> Vec<u64> {
+    let standing = cluster.json(node, "/statusz");
+    let up = standing["peers"].as_array().expect("peers").iter().filter(|peer| peer["up"] == true);
+    up.filter_map(|peer| peer["node"].as_u64()).collect()
 }
 
 /// Who would have to run now are not those with whom the group began, whom a demonstration starts.
 fn is_no_demonstration(mut cluster: Cluster, members: [usize; 4]) {
     members.iter().for_each(|node| assert_eq!(cluster.stop(*node), Some(0)));
-    let demo = quorate().args(["demo", "--dir"]).arg(&cluster.dir).output().expect("quorate runs");
-    let why = String::from_utf8_lossy(&demo.stderr).into_owned();
+    let (code, _, why) = quorate().args(["demo", "--dir"]).arg(&cluster.dir).run();
     let members = members.map(|node| node.to_string()).join(", ");
-    assert!(
-        demo.status.code() == Some(2) && why.contains(&format!("now consists of nodes {members},")),
-        "{why}"
-    );
+    assert!(code == Some(2) && why.contains(&format!("now consists of nodes {members},")), "{why}");
 }
 
 #[test]
@@ -96,14 +73,14 @@ fn four_get_a_fifth_lose_one_replace_a_dead_one_and_change_a_key_under_load() {
     let load = Load::through(&cluster, vec![1, 2]);
     load.await_more(ENOUGH);
 
-    let fifth = join(&mut cluster, 5);
+    let fifth = cluster.join(5);
     let fault = load.fault("a fifth node is let in");
     assert_eq!(change(&cluster, &["members", "add", "--member", &fifth]), [1, 2, 3, 4, 5]);
     cluster.start_node(5);
     cluster.await_all();
     fault.recovered(ENOUGH);
-    await_some(
-        || (linked(&cluster, 5) == [1, 2, 3, 4]).then_some(()),
+    await_true(
+        || linked(&cluster, 5) == [1, 2, 3, 4],
         || format!("the fifth has links to {:?}", linked(&cluster, 5)),
     );
 
@@ -111,16 +88,16 @@ fn four_get_a_fifth_lose_one_replace_a_dead_one_and_change_a_key_under_load() {
     assert_eq!(change(&cluster, &["members", "remove", "--id", "4"]), [1, 2, 3, 5]);
     fault.recovered(ENOUGH);
     // It still runs, and is turned away.
-    await_some(
-        || [1, 2, 3, 5].iter().all(|node| !linked(&cluster, *node).contains(&4)).then_some(()),
+    await_true(
+        || [1, 2, 3, 5].iter().all(|node| !linked(&cluster, *node).contains(&4)),
         || "the removed node has no link".to_string(),
     );
-    await_some(|| linked(&cluster, 4).is_empty().then_some(()), || format!("{:?}", linked(&cluster, 4)));
+    await_true(|| linked(&cluster, 4).is_empty(), || format!("{:?}", linked(&cluster, 4)));
     assert_eq!(cluster.stop(4), Some(0));
 
     // The fifth counts: with the third dead, the group of four has no more than it needs.
     cluster.kill(3);
-    let sixth = join(&mut cluster, 6);
+    let sixth = cluster.join(6);
     let fault = load.fault("a dead node is replaced");
     assert_eq!(change(&cluster, &["members", "replace", "--id", "3", "--member", &sixth]), [1, 2, 5, 6]);
     cluster.start_node(6);
@@ -136,27 +113,23 @@ fn four_get_a_fifth_lose_one_replace_a_dead_one_and_change_a_key_under_load() {
     let all = [1, 2, 5, 6]
         .map(|node| (node, [1, 2, 5, 6].into_iter().filter(|n| *n != node).collect::<Vec<u64>>()));
     for (node, others) in all {
-        await_some(
-            || (linked(&cluster, node as usize) == others).then_some(()),
+        await_true(
+            || linked(&cluster, node as usize) == others,
             || format!("node {node} has links to {:?}", linked(&cluster, node as usize)),
         );
     }
 
     // Nobody's configuration says who is in the group now.
-    let mut fault = load.fault("kill -9 of all members; started again");
-    [1, 2, 5, 6].iter().for_each(|node| cluster.kill(*node));
-    [1, 2, 5, 6].iter().for_each(|node| cluster.start_node(*node));
-    fault.majority_is_back();
-    fault.recovered(ENOUGH);
+    load.survive_restart(&mut cluster, "kill -9 of all members; started again", ENOUGH);
     await_epoch(&cluster, [1, 2, 5, 6], &4.into());
     cluster.await_all();
     let stands = || {
-        let (code, told, _) = ctl(&cluster, &["status"]);
+        let (code, told, _) = cluster.ctl(["status"]);
         let all = told["nodes"].as_array()?.iter().map(|one| &one["status"]);
         let said: Vec<_> = all.map(|one| (one["node"].as_u64(), one["epoch"].as_u64())).collect();
         (code == Some(0) && said == [1, 2, 5, 6].map(|node| (Some(node), Some(4)))).then_some(())
     };
-    await_some(stands, || format!("`ctl status` finds all four: {:?}", ctl(&cluster, &["status"])));
+    await_some(stands, || format!("`ctl status` finds all four: {:?}", cluster.ctl(["status"])));
     load.finish(&cluster);
     is_no_demonstration(cluster, [1, 2, 5, 6]);
 }
@@ -171,10 +144,7 @@ fn a_node_that_shows_a_key_of_an_earlier_epoch_is_refused() {
     let aside = next.with_extension("aside");
     std::fs::rename(&next, &aside).expect("the next key lies there");
     cluster.start_node(3);
-    await_some(
-        || cluster.stderr(1).contains("presented a key with hash").then_some(()),
-        || format!("node 1 refuses: {}", cluster.stderr(1)),
-    );
+    cluster.await_log(1, "presented a key with hash");
     assert!(linked(&cluster, 3).is_empty());
     cluster.kill(3);
     std::fs::rename(&aside, &next).expect("it is ours");
@@ -204,10 +174,10 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
     let out_of_turn = || {
         let leader = cluster.await_leader();
         let after = |steps: usize| (leader - 1 + steps) % 4 + 1;
-        let (_, _, why) = ctl(&cluster, &["leader", "transfer", "--to", &after(2).to_string()]);
-        why.contains(&format!("only node {}, the next primary", after(1))).then_some(())
+        let (_, _, why) = cluster.ctl(["leader", "transfer", "--to", &after(2).to_string()]);
+        why.contains(&format!("only node {}, the next primary", after(1)))
     };
-    await_some(out_of_turn, || "only the next in turn can take over".to_string());
+    await_true(out_of_turn, || "only the next in turn can take over".to_string());
     let foreign = cluster.dir.join("foreign.key");
     let key_of = |seed: u8| SigningKey::from_entropy([seed; 32]);
     std::fs::write(&foreign, key_of(7).to_hex().as_str()).expect("the directory is ours");
@@ -223,9 +193,7 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
     // What the tool refuses to make, somebody who has the token may make by hand: the nodes look for themselves.
     change(&cluster, &["keys", "rotate", "--id", "1"]);
     let now = members(&cluster, 1);
-    let bytes =
-        quorate_core::base::hex::from_hex(now["membership"].as_str().expect("digits")).expect("digits");
-    let now_in = Membership::take(&mut &bytes[..]).expect("a membership");
+    let now_in = membership(&now);
     let text = std::fs::read_to_string(cluster.dir.join("operator.key")).expect("init wrote it");
     let operator = SigningKey::parse(text.trim()).expect("digits");
     let cluster_id = ClusterId::parse(now["cluster"].as_str().expect("digits")).expect("digits");
@@ -236,8 +204,7 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
         checkpoint_every: number("checkpoint_every"),
         membership: Membership { epoch, ..now_in.clone() },
     };
-    let token = Token::read(&cluster.dir.join("admin.token")).expect("init wrote it");
-    let plane = Plane::new(&cluster.admins[1], WAIT, Some(token));
+    let plane = cluster.operator(2, WAIT);
     let hand_in = |amendment: &Amendment, number: u64, key: &SigningKey| {
         plane.post_body("/members", &Signed::new(amendment, number, GROUP_ONE, key).bytes())
     };
@@ -259,9 +226,9 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
         if let Err(why) = hand_in(&amendment(2, cluster_id), 1, &operator) {
             assert!(why.to_string().contains("no answer within"), "{why}");
         }
-        (members(&cluster, 2)["epoch"] == 2).then_some(())
+        members(&cluster, 2)["epoch"] == 2
     };
-    await_some(again, || "node 2 is in epoch 2".to_string());
+    await_true(again, || "node 2 is in epoch 2".to_string());
     await_epoch(&cluster, 1..=4, &2.into());
     cluster.await_all();
 
@@ -275,9 +242,8 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
     await_epoch(&cluster, 1..=4, &3.into());
     let faulty: Vec<Value> = (1..=4).map(|node| members(&cluster, node)["f"].clone()).collect();
     assert!(faulty.iter().all(|f| *f == faulty[0]), "{faulty:?}");
-    let newcomer = join(&mut cluster, 5);
-    let early = quorate().args(["start", "--config", &newcomer]).output().expect("quorate runs");
-    let early = String::from_utf8_lossy(&early.stderr).into_owned();
+    let newcomer = cluster.join(5);
+    let (_, _, early) = quorate().args(["start", "--config", &newcomer]).run();
     assert!(early.contains("`quorate ctl members add` writes"), "{early}");
 }
 
@@ -291,14 +257,12 @@ pub fn native(cluster: &Cluster, ids: &[u8]) -> (Vec<Outside>, Vec<(usize, Strin
 
 #[test]
 fn native_clients_go_on_while_the_first_members_are_replaced_to_the_last() {
-    let mut cluster = Cluster::init_pbft("members-native", 4, 2);
-    (1..=4).for_each(|node| cluster.start_node(node));
-    cluster.await_leader();
+    let mut cluster = Cluster::init_pbft("members-native", 4, 2).elected();
     let (clients, places) = native(&cluster, &[64, 65]);
     let load = Load::at(places);
     load.await_more(ENOUGH);
     for (leaves, comes) in [(1, 5), (2, 6), (3, 7), (4, 8)] {
-        let newcomer = join(&mut cluster, comes);
+        let newcomer = cluster.join(comes);
         let fault = load.fault(&format!("native clients: first member {leaves} is replaced by {comes}"));
         let words = ["members", "replace", "--id", &leaves.to_string(), "--member", &newcomer];
         let now = change(&cluster, &words);
@@ -320,7 +284,7 @@ fn native_clients_go_on_while_the_first_members_are_replaced_to_the_last() {
 
     // Nobody is left whom a configuration names. Those who came later have handed on how they came about, and it needs no trust.
     let charter = cluster.dir.join("members.charter").display().to_string();
-    let (code, told, why) = ctl(&cluster, &["members", "charter", "--to", &charter]);
+    let (code, told, why) = cluster.ctl(["members", "charter", "--to", &charter]);
     assert_eq!((code, &told["epoch"]), (Some(0), &5.into()), "{why}");
     let later = cluster.start_client_with(64, &["--charter", &charter]);
     let written = || later.client().command(&["SET", "key", "value"]).ok().filter(|r| *r == Reply::ok());
@@ -334,34 +298,27 @@ fn native_clients_go_on_while_the_first_members_are_replaced_to_the_last() {
     let written = || guest.client().command(&["SET", "key", "value"]).ok().filter(|r| *r == Reply::ok());
     await_some(written, || "a client that was let in".to_string());
     change(&cluster, &["members", "remove-client", "--id", "64"]);
-    let is_gone = || cluster.stderr(5).contains("node 64 is not a member since epoch 7").then_some(());
-    await_some(is_gone, || cluster.stderr(5));
+    cluster.await_log(5, "node 64 is not a member since epoch 7");
     await_some(written, || "the other one stays".to_string());
     let text = std::fs::read_to_string(&charter).expect("it was written");
     std::fs::write(&charter, text.lines().skip(1).collect::<Vec<_>>().join("\n")).expect("it is ours");
-    let refused = cluster.client_command(65, &["--charter", &charter]).output().expect("quorate runs");
-    let refused = String::from_utf8_lossy(&refused.stderr).into_owned();
+    let (_, _, refused) = cluster.client_command(65, &["--charter", &charter]).run();
     assert!(refused.contains("not signed by the members of the previous epoch"), "{refused}");
 }
 
 #[test]
 fn verified_answers_and_fast_reads_follow_how_many_may_lie() {
-    let mut cluster = Cluster::init_pbft("members-verify", 4, 1);
-    for node in 1..=4 {
-        for (key, value) in
-            [("verify", true.into()), ("fast_reads", true.into()), ("client_auth", "mac".into())]
-        {
-            cluster.set(node, "group", key, toml::Value::clone(&value));
-        }
-    }
-    (1..=4).for_each(|node| cluster.start_node(node));
-    cluster.await_leader();
+    let mut cluster = Cluster::init_pbft("members-verify", 4, 1)
+        .with("group", "verify", true)
+        .with("group", "fast_reads", true)
+        .with("group", "client_auth", "mac")
+        .elected();
     let (_clients, mut places) = native(&cluster, &[64]);
     places.extend([1, 2].map(|node| (node, cluster.clients[node - 1].clone())));
     let load = Load::at(places);
     load.await_more(ENOUGH);
     for id in 5..=7 {
-        let newcomer = join(&mut cluster, id);
+        let newcomer = cluster.join(id);
         let faulty = if id == 7 { "2" } else { "1" };
         let fault = load.fault(&format!("verified: node {id} is let in, {faulty} may lie"));
         change(&cluster, &["members", "add", "--member", &newcomer, "--f", faulty]);
@@ -391,12 +348,11 @@ fn verified_answers_and_fast_reads_follow_how_many_may_lie() {
 fn a_node_with_a_wide_id_takes_the_position_of_a_former_member() {
     let mut cluster = Cluster::start_pbft("wide-ids", 4);
     let write = |cluster: &Cluster, node: usize, count: &str| {
-        let set = || (cluster.client(node).command(&["SET", "k", count]).ok()? == Reply::ok()).then_some(());
-        await_some(set, || format!("node {node} writes"));
-        assert_eq!(cluster.client(1).command(&["GET", "k"]).expect("a reply"), Reply::bulk(count));
+        cluster.ask_until(node, ["SET", "k", count], Reply::is_ok);
+        assert_eq!(cluster.client(1).call(["GET", "k"]), Reply::bulk(count));
     };
     write(&cluster, 4, "1");
-    let (fifth, wide) = (join(&mut cluster, 5), join(&mut cluster, 67));
+    let (fifth, wide) = (cluster.join(5), cluster.join(67));
     let why = refusal(&cluster, &["members", "replace", "--id", "4", "--member", &wide]);
     assert!(why.contains("needs position 4, which node 4 holds") && why.contains("--id 5"), "{why}");
     assert_eq!(change(&cluster, &["members", "replace", "--id", "4", "--member", &fifth]), [1, 2, 3, 5]);

@@ -1,6 +1,6 @@
 //! What clients can make a node hold.
 
-use super::harness::{Client, Cluster, Reply, await_some};
+use super::harness::{Client, Cluster, Reply, await_true};
 
 const VALUE_BYTES: usize = 1 << 20;
 
@@ -26,7 +26,7 @@ fn pipelines_of_long_replies_take_bounded_memory_and_are_answered_whole() {
 #[test]
 fn so_they_do_in_a_pbft_group_that_verifies_them() {
     let cluster = Cluster::init_pbft("long-verified", 4, 0);
-    (1..=4).for_each(|node| cluster.set(node, "group", "verify", true));
+    cluster.set_all("group", "verify", true);
     ask_for_long_replies(cluster);
 }
 
@@ -37,7 +37,7 @@ fn ask_for_long_replies(cluster: Cluster) {
     let cluster = cluster.patient().serving();
     let leader = cluster.await_leader();
     let mut other = cluster.client(leader);
-    assert_eq!(other.command(&["SET", "k", &"v".repeat(VALUE_BYTES)]).expect("it lives"), Reply::ok());
+    assert_eq!(other.call(["SET", "k", &"v".repeat(VALUE_BYTES)]), Reply::ok());
     let before = peak_bytes(&cluster, leader);
     let pipelines = [("", "GET k\r\n"), ("SET x 1\r\n", "GET k\r\n"), ("", "GETEX k\r\n")];
     let mut clients: Vec<Client> = pipelines
@@ -49,7 +49,7 @@ fn ask_for_long_replies(cluster: Cluster) {
         })
         .collect();
     for turn in 0..200 {
-        let reply = other.command(&["INCR", "turns"]).expect("it lives");
+        let reply = other.call(["INCR", "turns"]);
         assert_eq!(reply, Reply::Integer(turn + 1), "others are served while three do not read");
     }
     let held = peak_bytes(&cluster, leader) - before;
@@ -83,19 +83,19 @@ fn memory_returns_to_the_system_after_deletion() {
     let (kept, deleted): (Vec<usize>, Vec<usize>) = (0..3000).partition(|number| number % 50 == 49);
     deleted.iter().for_each(|number| client.send(&["DEL", &key(*number)]).expect("it lives"));
     deleted.iter().for_each(|_| assert_eq!(client.reply().expect("it lives"), Reply::Integer(1)));
-    await_some(
-        || (resident() < empty.midpoint(full)).then_some(()),
+    await_true(
+        || resident() < empty.midpoint(full),
         || format!("{empty} bytes when empty, {full} when full, {} now", resident()),
     );
     for number in kept {
-        assert!(client.command(&["GET", &key(number)]).expect("it lives") == Reply::bulk(&value));
+        assert!(client.call(["GET", &key(number)]) == Reply::bulk(&value));
     }
 }
 
 /// Writes `count` GETs of 300-byte values before it reads anything, as redis-py's pipeline does, and returns the replies.
 fn pipeline_before_reading(cluster: &Cluster, count: usize) -> Vec<Reply> {
     let (mut client, key) = (cluster.client(1), "k".repeat(200));
-    assert_eq!(client.command(&["SET", &key, &"v".repeat(300)]).expect("it lives"), Reply::ok());
+    assert_eq!(client.call(["SET", &key, &"v".repeat(300)]), Reply::ok());
     let get = format!("*2\r\n$3\r\nGET\r\n$200\r\n{key}\r\n");
     client.raw(get.repeat(count).as_bytes()).expect("the node reads the whole pipeline");
     (0..count).map(|_| client.reply().expect("each command gets a reply")).collect()
@@ -117,11 +117,7 @@ fn a_pipeline_beyond_the_limit_gets_errors_that_name_the_setting() {
     let replies = pipeline_before_reading(&cluster, 300_000);
     let answered = replies.iter().take_while(|reply| matches!(reply, Reply::Bulk(_))).count();
     let limit = "client.input_bytes_max (1MiB)";
-    assert!(
-        matches!(&replies[answered], Reply::Error(text) if text.contains(limit)),
-        "{:?}",
-        replies[answered]
-    );
+    assert!(replies[answered].is_error_with(limit), "{:?}", replies[answered]);
     assert!(replies[answered..].iter().all(|reply| reply.is_error("OVERLOADED pipeline too long")));
-    await_some(|| cluster.stderr(1).contains(limit).then_some(()), || "the limit is logged".to_string());
+    cluster.await_log(1, limit);
 }

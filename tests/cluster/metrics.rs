@@ -4,7 +4,7 @@ mod console;
 mod prometheus;
 mod safety;
 
-use super::harness::{Cluster, Reply, await_some, http_get, quorate};
+use super::harness::{Cluster, Reply, Run, await_some, http_get, quorate};
 use super::load::Load;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -116,7 +116,7 @@ fn every_stage_of_a_write_is_timed_and_prometheus_can_read_it() {
     let text = await_some(
         || {
             // The load may be another node's; the leader's own clients make its front and its replies work.
-            client.command(&["INCR", "metrics"]).expect("it lives");
+            client.call(["INCR", "metrics"]);
             let (status, text) = http_get(service, "/metrics")?;
             assert_eq!(status, 200);
             assert_is_prometheus(&text);
@@ -153,8 +153,7 @@ fn counters_of_faults_and_evidence_start_at_zero() {
         (Cluster::start_pbft, &["quorate_faults_total", "quorate_evidence_total"]),
     ] {
         let cluster = cluster("metrics-zero", 4);
-        let published =
-            || http_get(&cluster.admins[0], "/metrics").filter(|(_, text)| text.contains("quorate_term"));
+        let published = || cluster.http_get(1, "/metrics").filter(|(_, text)| text.contains("quorate_term"));
         let (_, text) = await_some(published, || "the replica publishes its metrics".to_string());
         assert_is_prometheus(&text);
         for (family, peer) in families.iter().flat_map(|family| (1..=4).map(move |peer| (family, peer))) {
@@ -176,20 +175,11 @@ fn inspect_log_shows_the_log_tail_of_raft_and_pbft() {
         let leader = cluster.await_leader();
         let mut client = cluster.client(leader);
         for _ in 0..WRITES {
-            let write =
-                || client.command(&["SET", "key", "value"]).ok().filter(|reply| *reply == Reply::ok());
-            await_some(write, || "a write succeeds".to_string());
+            client.ask_until("SET key value", Reply::is_ok);
         }
         assert_eq!(cluster.stop(leader), Some(0));
-        let inspect = |output| {
-            let out = quorate()
-                .args(["inspect", "log", "-o", output])
-                .arg(cluster.data_dir(leader))
-                .output()
-                .unwrap();
-            assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
-            String::from_utf8(out.stdout).unwrap()
-        };
+        let inspect =
+            |output| quorate().args(["inspect", "log", "-o", output]).arg(cluster.data_dir(leader)).succeed();
         let report: serde_json::Value = serde_json::from_str(&inspect("json")).unwrap();
         let number = |name: &str| report["groups"][0][name].as_u64().unwrap();
         assert!(number("first") == 1 && WRITES <= number("last"), "{report}");

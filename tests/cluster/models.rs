@@ -1,6 +1,6 @@
 //! Models on real processes: attackers, deadlines, `BLOCK`, native clients, crashes and state transfer.
 
-use super::harness::{Client, Cluster, Reply, await_some, http_get};
+use super::harness::{Client, Cluster, Reply, await_some, await_true};
 use quorate_core::base::Prng;
 use quorate_learn::aggregate::{Method, Rule, aggregate};
 use quorate_learn::encoding::bytes_of;
@@ -10,19 +10,14 @@ const NNM_TRIMMED_MEAN: Method = Method { rule: Rule::TrimmedMean, faulty: 2, nn
 
 fn send(client: &mut Client, line: &str, vector: Option<&[f32]>) {
     let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).chain(vector.map(bytes_of)).collect();
-    let mut out = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        out.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
-    }
-    client.raw(&out).expect("the node runs");
+    client.send(&words).expect("the node runs");
 }
 
 /// Repeats a command until it has a result. A repeated push is harmless.
 fn call(client: &mut Client, line: &str, vector: Option<&[f32]>) -> Reply {
     let attempt = || {
         send(client, line, vector);
-        Some(client.reply().expect("the node answers"))
-            .filter(|reply| !reply.is_put_off() && !reply.is_error("LOADING"))
+        Some(client.reply().expect("the node answers")).filter(Reply::is_served)
     };
     await_some(attempt, || format!("a result of {line}"))
 }
@@ -83,18 +78,12 @@ fn check_parameters(cluster: &Cluster, node: usize, version: u64, parameters: &[
     assert!(call(&mut cluster.client(node), "MODEL.PARAMS m", None) == expected, "node {node}");
 }
 
-fn metric(cluster: &Cluster, node: usize, name: &str) -> f64 {
-    let (_, page) = http_get(&cluster.admins[node - 1], "/metrics").unwrap_or_default();
-    let of_name = page.lines().filter(|line| line.starts_with(&format!("quorate_{name}{{")));
-    of_name.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
-}
-
 /// Replicas compare their digests once the writes have stopped.
 fn await_equal_digests(cluster: &Cluster) {
     for node in cluster.running() {
-        let of = |name| metric(cluster, node, name);
-        let is_compared = || (of("state_compared_slot") == of("store_applied_slot")).then_some(());
-        await_some(is_compared, || format!("a comparison at node {node}: {}", cluster.stderr(node)));
+        let of = |name| cluster.metric(node, name);
+        let is_compared = || of("state_compared_slot") == of("store_applied_slot");
+        await_true(is_compared, || format!("a comparison at node {node}: {}", cluster.stderr(node)));
         assert_eq!(["state_diverged", "state_disputed", "state_repairs_total"].map(of), [0.0; 3]);
     }
 }
@@ -103,11 +92,9 @@ fn await_equal_digests(cluster: &Cluster) {
 fn converges_despite_attackers_and_crashes(cluster: Cluster, force_snapshot: fn(&Cluster)) {
     const ROUNDS: u64 = 10;
     let behind = cluster.nodes.len();
-    for node in 1..=behind {
-        cluster.set(node, "raft", "snapshot_threshold", 20);
-        cluster.set(node, "raft", "snapshot_keep", 0);
-        cluster.set(node, "store", "compare_interval", "1s");
-    }
+    cluster.set_all("raft", "snapshot_threshold", 20);
+    cluster.set_all("raft", "snapshot_keep", 0);
+    cluster.set_all("store", "compare_interval", "1s");
     // A vector has two chunks.
     let (mut cluster, mut parameters) = (cluster.patient().serving(), vec![0.0; 17_000]);
     create(&mut cluster.client(1), parameters.len(), "");
@@ -118,12 +105,11 @@ fn converges_despite_attackers_and_crashes(cluster: Cluster, force_snapshot: fn(
     push(&mut cluster.client(1), ROUNDS, 3, &gradients(&parameters, ROUNDS)[3]);
     force_snapshot(&cluster);
     for node in cluster.running() {
-        await_some(|| (0.0 < metric(&cluster, node, "snapshot_slot")).then_some(()), || "a snapshot".into());
+        cluster.await_metric(node, "snapshot_slot", 1.0);
     }
-    cluster.running().into_iter().for_each(|node| cluster.kill(node));
+    cluster.kill_all();
     (1..=behind).for_each(|node| cluster.start_node(node));
-    let is_installed = || (0.0 < metric(&cluster, behind, "snapshots_installed_total")).then_some(());
-    await_some(is_installed, || format!("a state transfer: {}", cluster.stderr(behind)));
+    cluster.await_metric(behind, "snapshots_installed_total", 1.0);
     cluster.await_all();
     let reply = call(&mut cluster.client(behind), &format!("MODEL.PUSH m {ROUNDS} 3"), Some(&parameters));
     assert!(reply.is_error("CONFLICT"), "{reply:?}");

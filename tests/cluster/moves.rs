@@ -1,7 +1,7 @@
 //! Moving groups between nodes with `ctl members`, on running clusters with several classes, partitions and shards.
 
-use super::groups_admin::{ctl, ctl_json, http, redis};
-use super::harness::{Cluster, Reply, await_some, http_get, quorate};
+use super::groups_admin::{ctl, ctl_json, http};
+use super::harness::{Cluster, Reply, await_some, await_true};
 use super::load::Load;
 use serde_json::{Value, json};
 use std::cell::RefCell;
@@ -19,15 +19,14 @@ fn refused(cluster: &Cluster, words: &str, reason: &str) {
         let (code, said) = ctl(cluster, words);
         assert_ne!(code, 0, "{words}: {said}");
         last.replace(said);
-        last.borrow().contains(reason).then_some(())
+        last.borrow().contains(reason)
     };
-    await_some(attempt, || format!("{words} is refused with {reason:?}: {}", last.borrow()));
+    await_true(attempt, || format!("{words} is refused with {reason:?}: {}", last.borrow()));
 }
 
 /// A node's view of the groups of a class.
 fn groups(cluster: &Cluster, node: usize, class: &str) -> Vec<Value> {
-    let (_, text) = http_get(&cluster.admins[node - 1], &format!("/groups?group={class}")).expect("it runs");
-    let answer: Value = serde_json::from_str(&text).expect("JSON");
+    let answer = cluster.json(node, &format!("/groups?group={class}"));
     answer["groups"].as_array().cloned().unwrap_or_default()
 }
 
@@ -52,12 +51,7 @@ fn has_snapshot(cluster: &Cluster, node: usize, group: u32) -> bool {
 
 /// Runs `ctl`, and kills it after the line of progress that begins with `stage`.
 fn interrupt(cluster: &Cluster, words: &str, stage: &str) {
-    let mut command = quorate();
-    command
-        .current_dir(&cluster.dir)
-        .args(["ctl", "--config"])
-        .arg(cluster.config_path(1))
-        .args(words.split(' '));
+    let mut command = cluster.ctl_command(words);
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("quorate runs");
     let mut lines = BufReader::new(child.stderr.take().expect("it is piped")).lines().map_while(Result::ok);
     let said: Vec<String> = lines.by_ref().take_while(|line| !line.starts_with(stage)).collect();
@@ -65,13 +59,6 @@ fn interrupt(cluster: &Cluster, words: &str, stage: &str) {
     std::thread::sleep(std::time::Duration::from_millis(30));
     assert!(child.try_wait().expect("it was started").is_none(), "{words} has ended: {said:?}");
     child.kill().and_then(|()| child.wait()).expect("it is ours");
-}
-
-fn restart_all(cluster: &mut Cluster) {
-    let nodes = cluster.running();
-    nodes.iter().for_each(|node| cluster.kill(*node));
-    nodes.iter().for_each(|node| cluster.start_node(*node));
-    cluster.await_all();
 }
 
 #[test]
@@ -84,22 +71,18 @@ fn one_replace_moves_all_groups_of_a_dead_node_under_load_and_continues_after_an
     ctl_json(&cluster, "groups create --name few --protocol raft --prefix few: --nodes 2,3,4");
     let load = Load::with_prefixes(&cluster, PREFIXES);
     load.await_more(ENOUGH);
-    PREFIXES
-        .iter()
-        .for_each(|prefix| assert_eq!(redis(&cluster, 4, &format!("SET {prefix}old v")), Reply::ok()));
+    PREFIXES.iter().for_each(|prefix| assert_eq!(cluster.ask(4, format!("SET {prefix}old v")), Reply::ok()));
 
     cluster.kill(4);
     cluster.await_leader();
     refused(&cluster, "members remove --id 4", "would have 3 members, but needs 4");
-    cluster.join(5);
-    cluster.start_node(5);
+    cluster.start_new(5);
     let replace = "members replace --id 4 --member node-5.toml";
     let fault = load.fault("a dead node is replaced in all groups");
     interrupt(&cluster, replace, "moved 0 of");
     assert_eq!(groups(&cluster, 1, "few")[0]["moving_to"], json!([2, 3, 5]));
     refused(&cluster, "groups create --name late --protocol raft --prefix late:", "node 4 is leaving");
-    cluster.kill(5);
-    cluster.start_node(5);
+    cluster.restart(5);
     ctl_json(&cluster, replace);
     fault.recovered(ENOUGH);
     for node in cluster.running() {
@@ -114,13 +97,14 @@ fn one_replace_moves_all_groups_of_a_dead_node_under_load_and_continues_after_an
     // Every quorum now needs node 5, and node 1 must find it in `few`.
     let mut fault = load.fault("another node dies, and the rest restart");
     cluster.kill(3);
-    restart_all(&mut cluster);
+    cluster.restart_all();
+    cluster.await_all();
     fault.majority_is_back();
     fault.recovered(ENOUGH);
     for (node, prefix) in
         [1, 5].into_iter().flat_map(|node| PREFIXES.iter().map(move |prefix| (node, prefix)))
     {
-        assert_eq!(redis(&cluster, node, &format!("GET {prefix}old")), Reply::bulk("v"), "node {node}");
+        assert_eq!(cluster.ask(node, format!("GET {prefix}old")), Reply::bulk("v"), "node {node}");
     }
     load.finish(&cluster);
 }
@@ -132,8 +116,8 @@ fn nodes_join_and_leave_single_classes_under_load_and_can_return() {
     ctl_json(&cluster, "groups create --name rules --protocol pbft --prefix rules: --nodes 1,2,3,4");
     let load = Load::with_prefixes(&cluster, &["chat:", "rules:"]);
     load.await_more(ENOUGH);
-    assert_eq!(redis(&cluster, 1, "SET chat:old v"), Reply::ok());
-    assert_eq!(redis(&cluster, 1, "SET rules:old v"), Reply::ok());
+    assert_eq!(cluster.ask(1, "SET chat:old v"), Reply::ok());
+    assert_eq!(cluster.ask(1, "SET rules:old v"), Reply::ok());
 
     refused(&cluster, "members add --group rules --id 5 --role learner", "has no learners");
     refused(&cluster, "members promote --group chat --id 3", "not a member");
@@ -141,13 +125,13 @@ fn nodes_join_and_leave_single_classes_under_load_and_can_return() {
     assert_eq!(ctl_json(&cluster, "members add --group chat --id 3 --role learner")["learners"], json!([3]));
     assert_eq!(ctl_json(&cluster, "members promote --group chat --id 3")["learners"], json!([]));
     assert_eq!(ctl_json(&cluster, "members add --group chat --id 4 --role witness")["witnesses"], json!([4]));
-    assert_eq!(redis(&cluster, 4, "GET chat:old"), Reply::bulk("v"), "a witness forwards");
+    assert_eq!(cluster.ask(4, "GET chat:old"), Reply::bulk("v"), "a witness forwards");
     assert_eq!(ctl_json(&cluster, "members remove --group chat --id 1")["members"], json!([2, 3, 4]));
     assert_eq!(ctl_json(&cluster, "members add --group rules --id 5")["members"], json!([1, 2, 3, 4, 5]));
     assert!(has_snapshot(&cluster, 1, 4), "an epoch begins with a snapshot");
     assert_eq!(ctl_json(&cluster, "members remove --group rules --id 1")["members"], json!([2, 3, 4, 5]));
     await_members(&cluster, 1, "chat", &[2, 3, 4]);
-    await_some(|| (!has_snapshot(&cluster, 1, 4)).then_some(()), || "node 1 deletes its snapshots".into());
+    await_true(|| !has_snapshot(&cluster, 1, 4), || "node 1 deletes its snapshots".into());
     load.await_each(10);
 
     ctl_json(&cluster, "members add --group chat --id 1");
@@ -155,11 +139,12 @@ fn nodes_join_and_leave_single_classes_under_load_and_can_return() {
     ctl_json(&cluster, "members remove --group rules --id 2");
     load.await_each(10);
     cluster.kill(3);
-    restart_all(&mut cluster);
+    cluster.restart_all();
+    cluster.await_all();
     refused(&cluster, "members add --group chat --id 3 --role learner", "is a voter of the group");
     load.await_more(ENOUGH);
     for (node, key) in [(1, "chat:old"), (5, "chat:old"), (1, "rules:old"), (2, "rules:old")] {
-        assert_eq!(redis(&cluster, node, &format!("GET {key}")), Reply::bulk("v"), "node {node}");
+        assert_eq!(cluster.ask(node, format!("GET {key}")), Reply::bulk("v"), "node {node}");
     }
     load.finish(&cluster);
 }
@@ -168,7 +153,7 @@ fn nodes_join_and_leave_single_classes_under_load_and_can_return() {
 fn a_pbft_cluster_with_several_groups_adds_a_node_and_rotates_a_key() {
     let flags = ["--protocol", "pbft", "--partitions", "2", "--group", "rules:pbft:rules:"];
     let mut cluster = Cluster::init_flags("moves-pbft", 4, &flags).without_rebalancing().serving();
-    assert_eq!(redis(&cluster, 1, "SET rules:old v"), Reply::ok());
+    assert_eq!(cluster.ask(1, "SET rules:old v"), Reply::ok());
     cluster.join(5);
     // A node of a PBFT cluster can start only after it has been added, so the command waits for it.
     interrupt(&cluster, "members add --member node-5.toml", "waiting for node 5");
@@ -176,15 +161,16 @@ fn a_pbft_cluster_with_several_groups_adds_a_node_and_rotates_a_key() {
     ctl_json(&cluster, "members add --member node-5.toml");
     await_members(&cluster, 5, "default", &[1, 2, 3, 4, 5]);
     await_members(&cluster, 5, "rules", &[1, 2, 3, 4]);
-    assert_eq!(redis(&cluster, 5, "GET rules:old"), Reply::bulk("v"), "the class knows the new node's key");
+    assert_eq!(cluster.ask(5, "GET rules:old"), Reply::bulk("v"), "the class knows the new node's key");
 
     // The second rotation deletes the key that the classes began with.
     for node in [5, 5] {
         ctl_json(&cluster, &format!("keys rotate --id {node}"));
     }
     cluster.kill(3);
-    restart_all(&mut cluster);
+    cluster.restart_all();
+    cluster.await_all();
     for node in [1, 5] {
-        assert_eq!(redis(&cluster, node, &format!("SET rules:new {node}")), Reply::ok());
+        assert_eq!(cluster.ask(node, format!("SET rules:new {node}")), Reply::ok());
     }
 }

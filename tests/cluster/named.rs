@@ -1,18 +1,7 @@
 //! `ONCE`: a retry through any node returns the first result.
 
-use super::harness::{Client, Cluster, Reply, await_some};
+use super::harness::{Cluster, Reply, await_some};
 use std::time::SystemTime;
-
-fn ask(client: &mut Client, command: &str) -> Reply {
-    client.command(&command.split(' ').collect::<Vec<_>>()).expect("the node answers")
-}
-
-/// Repeats a named command until it has a result.
-fn settle(client: &mut Client, command: &str) -> Reply {
-    let attempt =
-        || Some(ask(client, command)).filter(|reply| !reply.is_put_off() && !reply.is_error("LOADING"));
-    await_some(attempt, || format!("a result of {command}"))
-}
 
 fn client_id() -> String {
     format!("{}-test", SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis())
@@ -25,21 +14,21 @@ fn commands_in_flight_when_the_leader_is_killed_run_once_and_a_restarted_node_re
     let commands: Vec<String> = (1..=100).map(|sequence| format!("ONCE {id} {sequence} INCR n")).collect();
     let mut first = cluster.client(leader);
     for (count, command) in (1..).zip(&commands[..10]) {
-        assert_eq!(settle(&mut first, command), Reply::Integer(count));
+        assert_eq!(first.served(command), Reply::Integer(count));
     }
     first.raw((commands[10..60].join("\r\n") + "\r\n").as_bytes()).unwrap();
     cluster.kill(leader);
     let others = cluster.others(leader);
     let mut clients = [others[0], others[1]].map(|node| cluster.client(node));
     for (count, command) in (1..).zip(&commands) {
-        assert_eq!(settle(&mut clients[count as usize % 2], command), Reply::Integer(count));
+        assert_eq!(clients[count as usize % 2].served(command), Reply::Integer(count));
     }
     cluster.start_node(leader);
     cluster.await_all();
     let mut restarted = cluster.client(leader);
-    assert_eq!(settle(&mut restarted, &commands[39]), Reply::Integer(40));
-    assert_eq!(settle(&mut restarted, "GET n"), Reply::bulk("100"));
-    assert!(settle(&mut restarted, "ONCE 1-old 1 INCR n").is_error("EXPIRED"));
+    assert_eq!(restarted.served(&commands[39]), Reply::Integer(40));
+    assert_eq!(restarted.served("GET n"), Reply::bulk("100"));
+    assert!(restarted.served("ONCE 1-old 1 INCR n").is_error("EXPIRED"));
 }
 
 #[test]
@@ -48,11 +37,11 @@ fn pbft_replicas_agree_on_the_replies_to_named_transactions() {
     for (node, end) in [(1, "EXEC"), (2, "EXEC"), (3, "DISCARD")] {
         let mut client = cluster.client(node);
         let attempt = || {
-            ["MULTI", "INCR n", "GET no"].into_iter().for_each(|command| _ = ask(&mut client, command));
-            Some(ask(&mut client, &format!("ONCE {id} 1 {end}"))).filter(|reply| !reply.is_put_off())
+            ["MULTI", "INCR n", "GET no"].into_iter().for_each(|command| _ = client.call(command));
+            Some(client.call(format!("ONCE {id} 1 {end}"))).filter(|reply| !reply.is_put_off())
         };
         let reply = await_some(attempt, || format!("node {node} to answer"));
         assert_eq!(reply, Reply::Array(vec![Reply::Integer(1), Reply::Bulk(None)]));
     }
-    assert_eq!(settle(&mut cluster.client(4), "GET n"), Reply::bulk("1"));
+    assert_eq!(cluster.client(4).served("GET n"), Reply::bulk("1"));
 }

@@ -1,23 +1,19 @@
 //! Native clients of a PBFT group: real processes that ask every replica.
 
-use super::harness::{Client, Cluster, Reply, await_some, quorate};
+use super::harness::{Client, Cluster, Reply, Run, await_some};
 use quorate_core::crypto::SecretKey;
 
 fn start(name: &str, settings: &[(&str, toml::Value)]) -> Cluster {
-    let mut cluster = Cluster::init_pbft(name, 4, 2);
-    for node in 1..=4 {
-        settings.iter().for_each(|(key, value)| cluster.set(node, "group", key, value.clone()));
-    }
-    (1..=4).for_each(|node| cluster.start_node(node));
-    cluster.await_leader();
-    cluster
+    let cluster = Cluster::init_pbft(name, 4, 2);
+    settings.iter().for_each(|(key, value)| cluster.set_all("group", key, value.clone()));
+    cluster.elected()
 }
 
 /// Counts up until `goal` increments are answered. A number that comes twice, or goes missing without a word, breaks exactly once.
 fn count_up(client: &mut Client, key: &str, last: &mut i64, goal: i64) {
     let mut unknown = 0;
     for _ in 0..goal {
-        match client.command(&["INCR", key]).expect("the native client lives") {
+        match client.call(["INCR", key]) {
             Reply::Integer(now) => {
                 assert!(*last < now && now <= *last + 1 + unknown, "{now} after {last}, {unknown} unknown");
                 (*last, unknown) = (now, 0);
@@ -45,19 +41,19 @@ fn a_native_client_that_signs_nothing_at_first_is_served_as_well() {
 fn outlives_the_primary(mut cluster: Cluster) {
     let outside = cluster.start_client(64);
     let mut client = outside.client();
-    assert_eq!(ask(&mut client, &["SET", "key", "value"]), Reply::ok());
-    assert_eq!(ask(&mut client, &["GET", "key"]), Reply::bulk("value"));
+    assert_eq!(client.ask(["SET", "key", "value"]), Reply::ok());
+    assert_eq!(client.ask(["GET", "key"]), Reply::bulk("value"));
     let long = "x".repeat(100_000);
-    assert_eq!(ask(&mut client, &["SET", "long", &long]), Reply::ok());
-    assert_eq!(ask(&mut client, &["GET", "long"]), Reply::bulk(&long), "which one replica sends whole");
+    assert_eq!(client.ask(["SET", "long", &long]), Reply::ok());
+    assert_eq!(client.ask(["GET", "long"]), Reply::bulk(&long), "which one replica sends whole");
     let longest = "y".repeat(1 << 20);
-    assert_eq!(ask(&mut client, &["SET", "longest", &longest]), Reply::ok());
+    assert_eq!(client.ask(["SET", "longest", &longest]), Reply::ok());
     let three = Reply::Array(vec![Reply::bulk(&longest); 3]);
     assert!(
-        ask(&mut client, &["MGET", "longest", "longest", "longest"]) == three,
+        client.ask(["MGET", "longest", "longest", "longest"]) == three,
         "longer than nodes tell each other"
     );
-    assert_eq!(ask(&mut cluster.client(3), &["GET", "key"]), Reply::bulk("value"));
+    assert_eq!(cluster.client(3).ask(["GET", "key"]), Reply::bulk("value"));
     let mut last = 0;
     count_up(&mut client, "count", &mut last, 50);
     let primary = cluster.await_leader();
@@ -66,7 +62,7 @@ fn outlives_the_primary(mut cluster: Cluster) {
     cluster.start_node(primary);
     count_up(&mut client, "count", &mut last, 50);
     let other = cluster.start_client(65);
-    assert_eq!(ask(&mut other.client(), &["GET", "count"]), Reply::bulk(&last.to_string()));
+    assert_eq!(other.client().ask(["GET", "count"]), Reply::bulk(&last.to_string()));
     // Two clients are two origins: neither takes the other's place.
     count_up(&mut other.client(), "count", &mut last, 10);
     count_up(&mut client, "count", &mut last, 10);
@@ -80,11 +76,9 @@ fn a_client_whom_no_operator_has_let_in_is_told_so() {
     let cluster = start("stranger", &[]);
     let key = cluster.dir.join("stranger.key");
     std::fs::write(&key, format!("{}\n", "5a".repeat(32))).unwrap();
-    let mut command = quorate();
-    command.args(["client", "--config"]).arg(cluster.config_path(1)).arg("--key-file").arg(&key);
-    let out = command.args(["--listen", "127.0.0.1:0"]).output().unwrap();
-    let said = String::from_utf8_lossy(&out.stderr);
-    assert!(!out.status.success() && said.contains("[[cluster.clients]]"), "{said}");
+    let (code, _, said) =
+        cluster.configured(1, "client --listen 127.0.0.1:0").arg("--key-file").arg(&key).run();
+    assert!(code != Some(0) && said.contains("[[cluster.clients]]"), "{said}");
     // A key of its own making, and a configuration of its own making: the nodes know neither.
     let (config, text) = (cluster.config_path(1), std::fs::read_to_string(cluster.config_path(1)).unwrap());
     let known = cluster.config(1)["cluster"]["clients"][0]["key"].as_str().unwrap().to_string();
@@ -108,39 +102,26 @@ fn fast_reads_see_what_was_acknowledged_anywhere_and_go_on_without_f_replicas() 
         }
         let text = round.to_string();
         let writer = if round % 2 == 0 { &mut native } else { &mut redis };
-        let write = || writer.command(&["SET", "key", &text]).ok().filter(|reply| *reply == Reply::ok());
-        await_some(write, || format!("round {round} is written"));
+        writer.ask_until(["SET", "key", &text], Reply::is_ok);
         // Asked after the write was acknowledged, to this client or to a node's.
-        let read = || native.command(&["GET", "key"]).ok().filter(|reply| !reply.is_put_off());
-        assert_eq!(await_some(read, || format!("round {round} is read")), Reply::bulk(&text));
+        assert_eq!(native.ask("GET key"), Reply::bulk(&text));
     }
-}
-
-/// Says it again as long as the outcome is unknown, or nobody leads: what is asked here may happen twice.
-fn ask(client: &mut Client, words: &[&str]) -> Reply {
-    let known = || client.command(words).ok().filter(|reply| !reply.is_put_off());
-    await_some(known, || format!("{} is answered", words[0]))
 }
 
 #[test]
 fn a_native_client_fills_no_node_beyond_maxmemory_and_one_restart_after_another_raises_it() {
-    let mut cluster = Cluster::init_pbft("native-memory", 4, 1);
-    for node in 1..=4 {
-        cluster.set(node, "store", "maxmemory", "1MiB");
-        cluster.start_node(node);
-    }
-    cluster.await_leader();
+    let mut cluster = Cluster::init_pbft("native-memory", 4, 1).with("store", "maxmemory", "1MiB").elected();
     let (outside, value) = (cluster.start_client(64), "v".repeat(100_000));
     let mut client = outside.client();
-    let write = |client: &mut Client, key: usize| ask(client, &["SET", &format!("key:{key}"), &value]);
+    let write = |client: &mut Client, key: usize| client.ask(["SET", &format!("key:{key}"), &value]);
     (0..10).for_each(|key| assert_eq!(write(&mut client, key), Reply::ok()));
     (10..20).for_each(|key| assert!(write(&mut client, key).is_error("OOM"), "key {key}"));
-    assert_eq!(ask(&mut client, &["GET", "key:3"]), Reply::bulk(&value));
-    assert!(matches!(ask(&mut client, &["DEL", "key:3"]), Reply::Integer(_)));
+    assert_eq!(client.ask(["GET", "key:3"]), Reply::bulk(&value));
+    assert!(matches!(client.ask(["DEL", "key:3"]), Reply::Integer(_)));
     assert_eq!(write(&mut client, 10), Reply::ok(), "there is room again");
     for node in 1..=4 {
         let mut redis = cluster.client(node);
-        assert_eq!(ask(&mut redis, &["DBSIZE"]), Reply::Integer(11), "beside the harness's own");
+        assert_eq!(redis.ask(["DBSIZE"]), Reply::Integer(11), "beside the harness's own");
         assert!(write(&mut redis, 30).is_error("OOM"), "a node says the same");
     }
     drop(outside);
@@ -154,6 +135,6 @@ fn a_native_client_fills_no_node_beyond_maxmemory_and_one_restart_after_another_
     (20..30).for_each(|key| assert_eq!(write(&mut outside.client(), key), Reply::ok()));
     // What was refused before is refused again by whoever reads it back.
     for node in 1..=4 {
-        assert_eq!(ask(&mut cluster.client(node), &["DBSIZE"]), Reply::Integer(21));
+        assert_eq!(cluster.client(node).ask(["DBSIZE"]), Reply::Integer(21));
     }
 }

@@ -1,6 +1,6 @@
 //! The packages of `scripts/package`, and the node's readiness message to systemd.
 
-use super::harness::{Client, Cluster, await_some, quorate};
+use super::harness::{Client, Cluster, Run, await_some};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt;
@@ -8,12 +8,6 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 const NOBODY: u32 = 65534;
-
-fn output_of(command: &mut Command) -> String {
-    let out = command.output().expect("it runs");
-    assert!(out.status.success(), "{command:?}: {}", String::from_utf8_lossy(&out.stderr));
-    String::from_utf8(out.stdout).expect("text")
-}
 
 fn assert_is_complete(installed: &Path, prefix: &str) {
     let unit =
@@ -29,7 +23,7 @@ fn assert_is_complete(installed: &Path, prefix: &str) {
             .contains(&format!("ExecStart={prefix}/bin/quorate ctl keys rotate --all"))
     );
     assert!(read("quorate-rotate@.timer").contains("\nOnCalendar="));
-    let page = output_of(Command::new("zcat").arg(installed.join("share/man/man1/quorate-tune-apply.1.gz")));
+    let page = Command::new("zcat").arg(installed.join("share/man/man1/quorate-tune-apply.1.gz")).succeed();
     assert!(page.contains(r"dry\-run"), "{page}");
     for file in ["share/bash-completion/completions/quorate", "share/doc/quorate/tuning/profiles/cloud.toml"]
     {
@@ -49,26 +43,20 @@ fn an_unprivileged_user_runs_the_bench_from_an_installed_package() {
         std::fs::set_permissions(directory, PermissionsExt::from_mode(0o777)).expect("it is ours");
     }
     let mut package = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/package"));
-    let built =
-        output_of(package.args(["--binary", env!("CARGO_BIN_EXE_quorate"), "--out"]).arg(work.path()));
+    let built = package.args(["--binary", env!("CARGO_BIN_EXE_quorate"), "--out"]).arg(work.path()).succeed();
     let (tarball, deb) = built.trim().split_once('\n').expect("two files");
-    output_of(Command::new("tar").args(["--strip-components=1", "-xf", tarball, "-C"]).arg(&from_tar));
-    output_of(Command::new("dpkg-deb").args(["--extract", deb]).arg(&from_deb));
+    Command::new("tar").args(["--strip-components=1", "-xf", tarball, "-C"]).arg(&from_tar).succeed();
+    Command::new("dpkg-deb").args(["--extract", deb]).arg(&from_deb).succeed();
     assert_is_complete(&from_tar, "/usr/local");
     assert_is_complete(&from_deb.join("usr"), "/usr");
-    assert!(
-        output_of(Command::new("dpkg-deb").args(["--field", deb, "Depends"])).starts_with("libc6 (>= 2.")
-    );
+    assert!(Command::new("dpkg-deb").args(["--field", deb, "Depends"]).succeed().starts_with("libc6 (>= 2."));
 
     let mut bench = Command::new(from_deb.join("usr/bin/quorate"));
     bench.env_clear().env("TMPDIR", &home).current_dir(&home);
-    // SAFETY: this system call takes no argument and cannot fail.
-    if unsafe { libc::geteuid() } == 0 {
+    if super::root::is_root() {
         bench.uid(NOBODY).gid(NOBODY);
     }
-    let report =
-        output_of(bench.args("-o json bench --nodes 3 --duration 1s --rate 200 --verify".split(' ')));
-    let report: serde_json::Value = serde_json::from_str(&report).expect("JSON");
+    let report = bench.args("-o json bench --nodes 3 --duration 1s --rate 200 --verify".split(' ')).json();
     assert!(Some(0.0) < report["achieved_per_s"].as_f64(), "{report}");
 }
 
@@ -79,11 +67,8 @@ fn a_node_tells_systemd_when_it_listens() {
     let path = directory.path().join("notify");
     let socket = UnixDatagram::bind(&path).expect("it is ours");
     socket.set_nonblocking(true).expect("it is ours");
-    let mut start = quorate();
-    start
-        .args(["start", "--stop-with-stdin", "--config"])
-        .arg(cluster.config_path(1))
-        .env("NOTIFY_SOCKET", &path);
+    let mut start = cluster.configured(1, "start --stop-with-stdin");
+    start.env("NOTIFY_SOCKET", &path);
     let mut node =
         start.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it runs");
     let mut message = [0; 512];

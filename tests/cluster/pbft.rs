@@ -1,6 +1,6 @@
 //! PBFT groups of real processes: as many crashes as a group bears liars, and all at once, under load whose every answer is checked.
 
-use super::harness::{Cluster, http_get};
+use super::harness::Cluster;
 use super::load::Load;
 
 /// Writes after a fault that show that it is overcome.
@@ -10,20 +10,15 @@ fn start(name: &str, nodes: usize) -> Cluster {
     started(Cluster::init(name, nodes))
 }
 
-fn started(mut cluster: Cluster) -> Cluster {
-    for node in 1..=cluster.nodes.len() {
-        cluster.set(node, "group", "protocol", "pbft");
-        cluster.start_node(node);
-    }
-    cluster.await_leader();
-    cluster
+fn started(cluster: Cluster) -> Cluster {
+    cluster.with("group", "protocol", "pbft").elected()
 }
 
 /// The primary of four is among them, whoever that is by then.
 #[test]
 fn four_that_bear_a_liar_outlive_crashes_orderly_ends_and_the_end_of_all() {
     let mut cluster = start("pbft", 4);
-    let (status, standing) = http_get(&cluster.admins[0], "/statusz").expect("it lives");
+    let (status, standing) = cluster.http_get(1, "/statusz").expect("it lives");
     assert!(status == 200 && standing.contains("\"protocol\": \"pbft\""), "{standing}");
     let load = Load::start(&cluster);
     load.await_more(ENOUGH);
@@ -43,11 +38,7 @@ fn four_that_bear_a_liar_outlive_crashes_orderly_ends_and_the_end_of_all() {
         cluster.start_node(primary);
         cluster.await_all();
     }
-    let mut fault = load.fault("kill -9 of all four that bear a liar; started again");
-    (1..=4).for_each(|node| cluster.kill(node));
-    (1..=4).for_each(|node| cluster.start_node(node));
-    fault.majority_is_back();
-    fault.recovered(ENOUGH);
+    load.survive_restart(&mut cluster, "kill -9 of all four that bear a liar; started again", ENOUGH);
     load.finish(&cluster);
 }
 

@@ -1,10 +1,17 @@
 //! Nodes whose roles are spread over several threads: the same agents, other rings between them.
 
-use super::harness::{Cluster, await_some, http_get};
+use super::harness::{Cluster, await_true};
 use super::load::Load;
 
 /// Writes with nothing wrong, and after a fault.
 const ENOUGH: usize = 300;
+
+pub(super) fn core_threads(cluster: &Cluster, node: usize) -> usize {
+    let process = cluster.nodes[node - 1].as_ref().expect("it runs").id();
+    let tasks = std::fs::read_dir(format!("/proc/{process}/task")).expect("it runs").flatten();
+    let names = tasks.filter_map(|thread| std::fs::read_to_string(thread.path().join("comm")).ok());
+    names.filter(|name| name.starts_with("core-")).count()
+}
 
 #[test]
 fn roles_on_several_threads_keep_every_promise_under_load() {
@@ -21,11 +28,7 @@ fn roles_on_several_threads_keep_every_promise_under_load() {
             cluster.start_node(node);
         }
         let leader = cluster.await_leader();
-        let process = cluster.nodes[leader - 1].as_ref().expect("it runs").id();
-        let tasks =
-            std::fs::read_dir(format!("/proc/{process}/task")).expect("it runs").filter_map(Result::ok);
-        let names = tasks.filter_map(|thread| std::fs::read_to_string(thread.path().join("comm")).ok());
-        assert_eq!(names.filter(|name| name.starts_with("core-")).count(), threads);
+        assert_eq!(core_threads(&cluster, leader), threads);
         let load = Load::start(&cluster);
         load.await_more(ENOUGH);
         let fault = load.fault(&format!("kill -9 of the leader, {threads} threads a node"));
@@ -35,18 +38,13 @@ fn roles_on_several_threads_keep_every_promise_under_load() {
         load.await_more(ENOUGH);
         cluster.await_all();
         for node in 1..=nodes {
-            let live = http_get(&cluster.admins[node - 1], "/livez").expect("the service plane answers");
+            let live = cluster.http_get(node, "/livez").expect("the service plane answers");
             assert_eq!(live.0, 200, "all {threads} threads of node {node} turn: {}", live.1);
         }
-        let judges = |admin: &String| {
-            let is_some = |line: &str| {
-                line.starts_with("quorate_signatures_checked_ahead_total") && !line.ends_with(" 0")
-            };
-            http_get(admin, "/metrics").is_some_and(|(_, metrics)| metrics.lines().any(is_some))
-        };
+        let judges = |node| 0.0 < cluster.metric(node, "signatures_checked_ahead_total");
         if protocol == "pbft" {
-            let judged = || cluster.admins.iter().any(judges).then_some(());
-            await_some(judged, || "signatures are checked before the replica sees them".to_string());
+            let judged = || (1..=nodes).any(judges);
+            await_true(judged, || "signatures are checked before the replica sees them".to_string());
         }
         load.finish(&cluster);
     }

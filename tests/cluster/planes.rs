@@ -1,7 +1,7 @@
 //! What an operator's commands make of the service plane of one liar among four.
 
 use super::harness::{Cluster, await_some, http_get};
-use super::members::{change, ctl};
+use super::members::change;
 use quorate_core::base::hex::{from_hex, to_hex};
 use quorate_core::crypto::PublicKey;
 use quorate_core::wire::members::Membership;
@@ -72,8 +72,7 @@ fn one_liar_neither_chooses_what_the_operator_signs_nor_keeps_its_place() {
         assert_eq!(change(&cluster, &["keys", "rotate", "--id", "3"]), [1, 2, 3, 4]);
         assert_eq!(keys(), before);
     }
-    cluster.join(5);
-    let fifth = cluster.config_path(5).display().to_string();
+    let fifth = cluster.join(5);
     assert_eq!(change(&cluster, &["members", "replace", "--id", "4", "--member", &fifth]), [1, 2, 3, 5]);
     cluster.start_node(5);
     cluster.await_all();
@@ -91,14 +90,13 @@ fn who_talks_nonsense_is_named_and_keeps_nobody_from_hearing_the_others() {
         _ => told(&real, path),
     });
     for command in ["evidence", "members"] {
-        let (code, told, why) = ctl(&cluster, &[command]);
-        assert_eq!(code, Some(0), "{why}");
+        let told = cluster.ctl_ok([command]);
         assert!(told["failed"][0].as_str().is_some_and(|why| why.contains(&its_own)), "{told}");
         assert_eq!(told["epoch"].as_u64().unwrap_or_default(), 0);
     }
     assert_eq!(change(&cluster, &["keys", "rotate", "--id", "3"]), [1, 2, 3, 4]);
     // With another one down nothing could be written, so no key is made either.
     cluster.kill(4);
-    assert_ne!(ctl(&cluster, &["keys", "rotate", "--id", "2"]).0, Some(0));
+    assert_ne!(cluster.ctl(["keys", "rotate", "--id", "2"]).0, Some(0));
     assert!(!cluster.key_path(2, &cluster.dir).with_extension("key.next").exists());
 }

@@ -1,26 +1,18 @@
 //! Clusters with the post-quantum option, and the renewal of link keys.
 
-use super::eclipse::metric;
-use super::groups_admin::{ctl_json, redis};
-use super::harness::{Cluster, Reply, await_some, quorate};
+use super::groups_admin::ctl_json;
+use super::harness::{Cluster, Reply, Run, await_some, await_true};
 use quorate_core::crypto::SecretKey;
 
 fn init(name: &str, nodes: usize, flags: &[&str]) -> Cluster {
     let cluster = Cluster::init_flags(name, nodes, &[&["--post-quantum"], flags].concat()).patient();
     // Without optimisation, the signatures of a view change can take longer than the default timeout.
-    (1..=nodes).for_each(|node| cluster.set(node, "group", "request_timeout", "5s"));
+    cluster.set_all("group", "request_timeout", "5s");
     cluster
 }
 
 fn write(cluster: &Cluster, node: usize, key: &str) {
-    let written = || (redis(cluster, node, &format!("SET {key} v")) == Reply::ok()).then_some(());
-    await_some(written, || format!("node {node} writes {key}: {}", cluster.stderr(node)));
-}
-
-fn restart_all(cluster: &mut Cluster) {
-    let running = cluster.running();
-    running.iter().for_each(|node| cluster.kill(*node));
-    running.iter().for_each(|node| cluster.start_node(*node));
+    cluster.ask_until(node, ["SET", key, "v"], Reply::is_ok);
 }
 
 #[test]
@@ -33,7 +25,7 @@ fn post_quantum_pbft_changes_its_view_and_keys_and_serves_a_native_client() {
     cluster.kill(primary);
     let survivor = cluster.running()[0];
     write(&cluster, survivor, "after-view-change");
-    restart_all(&mut cluster);
+    cluster.restart_all();
     write(&cluster, survivor, "after-restart");
     // The client starts from the initial members, so it must verify the certificate of the rotation.
     let outside = cluster.start_client(64);
@@ -48,8 +40,7 @@ fn post_quantum_raft_hosts_byzantine_groups_and_moves_them_to_a_new_node() {
     ctl_json(&cluster, "groups create --name new --protocol pbft --prefix new:");
     write(&cluster, 1, "new:k");
     write(&cluster, 1, "old:k");
-    cluster.join(5);
-    cluster.start_node(5);
+    cluster.start_new(5);
     ctl_json(&cluster, "members replace --id 4 --member node-5.toml --wait 120s");
     cluster.kill(4);
     // Both groups now need node 5 for a quorum.
@@ -62,10 +53,9 @@ fn post_quantum_raft_hosts_byzantine_groups_and_moves_them_to_a_new_node() {
 fn post_quantum_keys_and_the_setting_must_agree() {
     let check = |cluster: &Cluster, post_quantum: bool| {
         cluster.set(1, "cluster", "post_quantum", post_quantum);
-        let out =
-            quorate().args(["config", "check", "--config"]).arg(cluster.config_path(1)).output().unwrap();
-        assert!(!out.status.success());
-        String::from_utf8_lossy(&out.stderr).into_owned()
+        let (code, _, stderr) = cluster.configured(1, "config check").run();
+        assert_ne!(code, Some(0));
+        stderr
     };
     let why = check(&init("pq-off", 1, &[]), false);
     assert!(why.contains("the key of node 1 is post-quantum"), "{why}");
@@ -75,22 +65,18 @@ fn post_quantum_keys_and_the_setting_must_agree() {
 
 #[test]
 fn link_keys_are_renewed_under_load_without_a_failed_command() {
-    let cluster = Cluster::init("rekey", 3).alone();
-    for node in 1..=3 {
-        cluster.set(node, "peer", "encrypt", true);
-        cluster.set(node, "peer", "rekey_bytes", "64KiB");
-    }
-    let cluster = cluster.serving();
+    let cluster = Cluster::init("rekey", 3)
+        .alone()
+        .with("peer", "encrypt", true)
+        .with("peer", "rekey_bytes", "64KiB")
+        .serving();
     let (mut client, value) = (cluster.client(1), "v".repeat(16 << 10));
     for round in 1..=100 {
         client.send(&["SET", "k", &value]).unwrap();
         client.send(&["INCR", "count"]).unwrap();
         assert_eq!([client.reply().unwrap(), client.reply().unwrap()], [Reply::ok(), Reply::Integer(round)]);
     }
-    let total = |name| (1..=3).map(|node| metric(&cluster, node, name)).sum::<u64>();
-    await_some(
-        || (20 <= total("quorate_peer_key_renewals_total")).then_some(()),
-        || "keys are renewed".into(),
-    );
-    assert_eq!(total("quorate_peer_frames_refused_total"), 0);
+    let total = |name| (1..=3).map(|node| cluster.count(node, name)).sum::<u64>();
+    await_true(|| 20 <= total("peer_key_renewals_total"), || "keys are renewed".into());
+    assert_eq!(total("peer_frames_refused_total"), 0);
 }

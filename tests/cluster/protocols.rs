@@ -1,7 +1,7 @@
 //! Paxos, Multi-Paxos and HoneyBadger in real processes. Each scenario is a function of the protocol's name.
 
-use super::groups_admin::{ctl_json, redis, refused};
-use super::harness::{Cluster, Reply, await_some, http_get, quorate};
+use super::groups_admin::{ctl_json, refused};
+use super::harness::{Cluster, Reply, Run, await_true, quorate, quorate_in};
 use super::load::Load;
 use quorate_core::protocol::{Capabilities, ProtocolKind};
 use quorate_runtime::io::scratch::Scratch;
@@ -43,61 +43,34 @@ fn init(test: &str, protocol: &str, flags: &[&str]) -> Cluster {
     Cluster::init_flags(&format!("{test}-{protocol}"), size(protocol), &flags)
 }
 
-fn set_all(cluster: &Cluster, section: &str, key: &str, value: impl Into<toml::Value> + Copy) {
-    (1..=cluster.nodes.len()).for_each(|node| cluster.set(node, section, key, value));
-}
-
-fn metric(cluster: &Cluster, node: usize, name: &str) -> f64 {
-    let (_, page) = http_get(&cluster.admins[node - 1], "/metrics").unwrap_or_default();
-    let samples = page.lines().filter(|line| line.starts_with(&format!("quorate_{name}{{")));
-    samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
-}
-
-fn await_metric(cluster: &Cluster, node: usize, name: &str, holds: impl Fn(f64) -> bool) {
-    let value = || metric(cluster, node, name);
-    await_some(|| holds(value()).then_some(()), || format!("{name} of node {node}, which is {}", value()));
-}
-
 /// Runs `quorate` in the cluster's directory, and returns its JSON output.
 #[track_caller]
 fn run(cluster: &Cluster, words: &str) -> Value {
-    let mut command = quorate();
-    let out = command.current_dir(&cluster.dir).args(words.split(' ')).args(["-o", "json"]).output().unwrap();
-    assert!(out.status.success(), "{words}: {}", String::from_utf8_lossy(&out.stderr));
-    serde_json::from_slice(&out.stdout).expect("JSON")
-}
-
-fn restart_all(cluster: &mut Cluster) {
-    let nodes = cluster.running();
-    nodes.iter().for_each(|node| cluster.kill(*node));
-    nodes.iter().for_each(|node| cluster.start_node(*node));
+    quorate_in(&cluster.dir, words).args(["-o", "json"]).json()
 }
 
 fn every_node_serves_and_keys_expire(protocol: &str) {
     let mut cluster = init("serve", protocol, &[]).patient().serving();
     let is_leaderless = capabilities(protocol).is_leaderless();
     for node in cluster.running() {
-        assert_eq!(redis(&cluster, node, "INCR count"), Reply::Integer(node as i64));
-        assert_eq!(redis(&cluster, node % 3 + 1, "GET count"), Reply::bulk(&node.to_string()));
-        let is_ready = || http_get(&cluster.admins[node - 1], "/readyz").filter(|(status, _)| *status == 200);
-        await_some(is_ready, || format!("node {node} is ready"));
-        let Reply::Bulk(Some(info)) = redis(&cluster, node, "CLUSTER INFO") else { panic!("no text") };
+        assert_eq!(cluster.ask(node, "INCR count"), Reply::Integer(node as i64));
+        assert_eq!(cluster.ask(node % 3 + 1, "GET count"), Reply::bulk(&node.to_string()));
+        cluster.await_status(node, "/readyz", 200);
+        let Reply::Bulk(Some(info)) = cluster.ask(node, "CLUSTER INFO") else { panic!("no text") };
         assert!(!is_leaderless || info.starts_with(b"cluster_state:ok"));
     }
     let long = "x".repeat(1 << 20);
-    assert_eq!(redis(&cluster, 1, &format!("SET long {long}")), Reply::ok());
-    assert!(redis(&cluster, 2, "GET long") == Reply::bulk(&long));
+    assert_eq!(cluster.ask(1, format!("SET long {long}")), Reply::ok());
+    assert!(cluster.ask(2, "GET long") == Reply::bulk(&long));
 
     // No command follows, so only an entry that a node proposes by itself can remove the key.
-    assert_eq!(redis(&cluster, 2, "SET brief v PX 300"), Reply::ok());
-    assert_eq!(redis(&cluster, 3, "SET lasting v EX 1000"), Reply::ok());
+    assert_eq!(cluster.ask(2, "SET brief v PX 300"), Reply::ok());
+    assert_eq!(cluster.ask(3, "SET lasting v EX 1000"), Reply::ok());
     for node in cluster.running() {
         let mut client = cluster.client(node);
-        assert_eq!(client.command(&["CLIENT", "READMODE", "LOCAL"]).unwrap(), Reply::ok());
+        assert_eq!(client.call(["CLIENT", "READMODE", "LOCAL"]), Reply::ok());
         let expected = Reply::Array(vec![Reply::Bulk(None), Reply::bulk("v")]);
-        let has_expired =
-            || client.command(&["MGET", "brief", "lasting"]).ok().filter(|reply| *reply == expected);
-        await_some(has_expired, || format!("the key expires on node {node}"));
+        client.ask_until("MGET brief lasting", |reply| *reply == expected);
     }
     if is_leaderless {
         assert_eq!(ctl_json(&cluster, "status")["leader"], Value::Null);
@@ -125,17 +98,12 @@ fn kills_lose_no_acknowledged_write(protocol: &str) {
     fault.recovered(ENOUGH);
     cluster.start_node(other);
 
-    let mut fault = load.fault(&format!("{protocol}: kill -9 of all nodes"));
-    restart_all(&mut cluster);
-    fault.majority_is_back();
-    fault.recovered(ENOUGH);
+    load.survive_restart(&mut cluster, &format!("{protocol}: kill -9 of all nodes"), ENOUGH);
     load.finish(&cluster);
 }
 
 fn with_short_log(cluster: Cluster) -> Cluster {
-    set_all(&cluster, "raft", "snapshot_threshold", 50);
-    set_all(&cluster, "raft", "snapshot_keep", 5);
-    cluster
+    cluster.with("raft", "snapshot_threshold", 50).with("raft", "snapshot_keep", 5)
 }
 
 fn a_lagging_replica_gets_a_snapshot(protocol: &str) {
@@ -145,19 +113,19 @@ fn a_lagging_replica_gets_a_snapshot(protocol: &str) {
     let is_compacted = || {
         for _ in 0..20 {
             count += 1;
-            assert_eq!(redis(&cluster, 1, &format!("SET key:{count} {count}")), Reply::ok());
+            assert_eq!(cluster.ask(1, format!("SET key:{count} {count}")), Reply::ok());
         }
-        [1, 2].iter().all(|node| 60.0 < metric(&cluster, *node, "snapshot_slot")).then_some(())
+        [1, 2].iter().all(|node| 60.0 < cluster.metric(*node, "snapshot_slot"))
     };
-    await_some(is_compacted, || "both nodes take snapshots".into());
+    await_true(is_compacted, || "both nodes take snapshots".into());
     // A restart makes them forget the entries that they hold in memory.
-    restart_all(&mut cluster);
+    cluster.restart_all();
     cluster.start_node(3);
-    assert_eq!(redis(&cluster, 3, "GET key:1"), Reply::bulk("1"));
-    await_metric(&cluster, 3, "snapshots_installed_total", |installed| 1.0 <= installed);
+    assert_eq!(cluster.ask(3, "GET key:1"), Reply::bulk("1"));
+    cluster.await_metric(3, "snapshots_installed_total", 1.0);
     cluster.kill(1);
-    restart_all(&mut cluster);
-    assert_eq!(redis(&cluster, 3, &format!("GET key:{count}")), Reply::bulk(&count.to_string()));
+    cluster.restart_all();
+    assert_eq!(cluster.ask(3, format!("GET key:{count}")), Reply::bulk(&count.to_string()));
 }
 
 fn a_member_is_replaced(protocol: &str) {
@@ -166,8 +134,7 @@ fn a_member_is_replaced(protocol: &str) {
     let load = Load::with_prefixes(&cluster, &["", "chat:"]);
     load.await_more(4 * ENOUGH);
     cluster.kill(3);
-    cluster.join(4);
-    cluster.start_node(4);
+    cluster.start_new(4);
     refused(&cluster, "members add --role witness --member node-4.toml", "witnesses need Raft");
     let fault = load.fault(&format!("{protocol}: node 4 replaces the dead node 3"));
     assert_eq!(
@@ -177,16 +144,11 @@ fn a_member_is_replaced(protocol: &str) {
     fault.recovered(ENOUGH);
 
     assert_eq!(ctl_json(&cluster, "members remove --id 2")["members"], json!([1, 4]));
-    let removed = cluster.nodes[1].as_mut().expect("it ran");
-    assert!(await_some(|| removed.try_wait().unwrap(), || "node 2 stops by itself".into()).success());
-    cluster.nodes[1] = None;
+    assert_eq!(cluster.await_exit(2), Some(0));
 
     // Every quorum of both groups now needs node 4.
-    let mut fault = load.fault(&format!("{protocol}: the remaining members restart"));
-    restart_all(&mut cluster);
-    fault.majority_is_back();
-    fault.recovered(ENOUGH);
-    assert_eq!(redis(&cluster, 4, "SET chat:last v"), Reply::ok());
+    load.survive_restart(&mut cluster, &format!("{protocol}: the remaining members restart"), ENOUGH);
+    assert_eq!(cluster.ask(4, "SET chat:last v"), Reply::ok());
     load.finish(&cluster);
 }
 
@@ -194,21 +156,15 @@ fn a_backup_is_restored(protocol: &str) {
     let scratch = Scratch::new(&format!("backup-{protocol}"));
     let mut cluster = init("backup", protocol, &[]).patient().serving();
     let (file, old) = (scratch.path().join("backup"), scratch.path().join("old"));
-    assert_eq!(redis(&cluster, 1, "MSET a 1 b 2"), Reply::ok());
+    assert_eq!(cluster.ask(1, "MSET a 1 b 2"), Reply::ok());
     ctl_json(&cluster, &format!("backup --to {}", file.display()));
-    cluster.running().into_iter().for_each(|node| cluster.kill(node));
-    std::fs::rename(&cluster.dir, old).unwrap();
-
-    let port: u16 = cluster.clients[0].rsplit_once(':').unwrap().1.parse().unwrap();
-    let mut restore = quorate();
-    restore.args(["restore", "--segment-bytes", "4MiB", "--base-port", &(port - 1).to_string()]);
-    let out = restore.arg("--from").arg(file).arg("--dir").arg(&cluster.dir).output().unwrap();
-    assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
+    let place = cluster.retire(&old);
+    quorate().args(["restore", "--from"]).arg(file).args(place.split(' ')).succeed();
     let mut cluster = cluster.patient().serving();
     assert_eq!(cluster.config(1)["group"]["protocol"].as_str(), Some(protocol));
-    assert_eq!(redis(&cluster, 2, "INCR b"), Reply::Integer(3));
-    restart_all(&mut cluster);
-    assert_eq!(redis(&cluster, 3, "MGET a b"), Reply::Array(vec![Reply::bulk("1"), Reply::bulk("3")]));
+    assert_eq!(cluster.ask(2, "INCR b"), Reply::Integer(3));
+    cluster.restart_all();
+    assert_eq!(cluster.ask(3, "MGET a b"), Reply::bulks(&["1", "3"]));
 }
 
 fn a_verified_bench_outlives_a_node(protocol: &str) {
@@ -237,12 +193,12 @@ fn groups_of_all_protocols_share_a_cluster_and_serve_through_other_nodes() {
     load.await_each(5);
     let mut fault = load.fault("kill -9 of a member of all groups; the other nodes restart");
     cluster.kill(2);
-    restart_all(&mut cluster);
+    cluster.restart_all();
     fault.majority_is_back();
     fault.recovered(ENOUGH);
     for prefix in PREFIXES {
-        assert_eq!(redis(&cluster, 5, &format!("SET {prefix}last v")), Reply::ok());
-        assert_eq!(redis(&cluster, 1, &format!("GET {prefix}last")), Reply::bulk("v"));
+        assert_eq!(cluster.ask(5, format!("SET {prefix}last v")), Reply::ok());
+        assert_eq!(cluster.ask(1, format!("GET {prefix}last")), Reply::bulk("v"));
     }
     load.finish(&cluster);
 }
@@ -251,18 +207,18 @@ fn groups_of_all_protocols_share_a_cluster_and_serve_through_other_nodes() {
 #[test]
 fn honeybadger_serves_a_native_client_and_verified_replies_without_one_node() {
     let cluster = init("native", "honeybadger", &["--clients", "1"]);
-    set_all(&cluster, "group", "verify", true);
-    set_all(&cluster, "placement", "cores", "2");
-    set_all(&cluster, "placement", "pin", false);
+    cluster.set_all("group", "verify", true);
+    cluster.set_all("placement", "cores", "2");
+    cluster.set_all("placement", "pin", false);
     let mut cluster = cluster.serving();
     let native = cluster.start_client(64);
     let load = Load::at(vec![(64, native.address.clone()), (2, cluster.clients[1].clone())]);
     load.await_each(5);
-    await_metric(&cluster, 2, "tasks_offloaded_total", |tasks| 0.0 < tasks);
+    cluster.await_metric(2, "tasks_offloaded_total", 1.0);
     // Client 64 sends its batches to this node first.
     cluster.kill(1);
     load.await_each(5);
-    assert_eq!(metric(&cluster, 2, "store_reads_total"), 0.0, "no read is answered by one store alone");
+    assert_eq!(cluster.metric(2, "store_reads_total"), 0.0, "no read is answered by one store alone");
     load.finish(&cluster);
 }
 

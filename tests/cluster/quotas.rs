@@ -33,10 +33,7 @@ fn a_user_over_a_quota_gets_its_name_and_others_go_on() {
     fails(&mut third, "AUTH few pw", "connections=2");
     ok(&mut second, "AUTH few pw");
     drop(first);
-    await_some(
-        || (call(&mut third, "AUTH few pw") == Reply::ok()).then_some(()),
-        || "a place is free".into(),
-    );
+    third.ask_until("AUTH few pw", Reply::is_ok);
     fails(&mut admin, "ACL SETUSER few memory=1M", "write 1MiB");
     fails(&mut admin, "ACL SETUSER few connections=-1", "negative");
 }

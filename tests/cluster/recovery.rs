@@ -1,6 +1,6 @@
 //! Starts: a log that is longer than what a node may keep of it in memory, and one that nobody waited for.
 
-use super::harness::{Client, Cluster, Reply, await_some, http_get};
+use super::harness::{Client, Cluster, Reply, await_some, await_true};
 use super::memory::peak_bytes;
 use quorate_bench::launch::Process;
 use std::path::PathBuf;
@@ -29,27 +29,20 @@ fn fill(cluster: &Cluster, leader: usize) {
     }
 }
 
-fn await_ready(cluster: &Cluster, node: usize) {
-    let ready = || http_get(&cluster.admins[node - 1], "/readyz").filter(|(code, _)| *code == 200);
-    await_some(ready, || {
-        format!("node {node} is ready: {:?}", http_get(&cluster.admins[node - 1], "/readyz"))
-    });
-}
-
 /// Until the node answers reads: before, it says why not, and goes on answering what needs no data.
 fn await_loaded(cluster: &Cluster, node: usize) {
     let mut client = cluster.client(node);
     let last = WRITES - 1;
     let read = || {
-        let read = client.command(&["GET", &key(last)]).expect("it lives");
+        let read = client.call(["GET", &key(last)]);
         if read.is_error("LOADING") {
-            assert!(matches!(client.command(&["INFO"]).expect("it lives"), Reply::Bulk(Some(_))));
+            assert!(matches!(client.call(["INFO"]), Reply::Bulk(Some(_))));
         }
         let later = ["LOADING", "CLUSTERDOWN", "TRYAGAIN"].iter().any(|prefix| read.is_error(prefix));
         assert!(later || read == Reply::bulk(&value(last)), "never anything older: {read:?}");
-        (!later).then_some(())
+        !later
     };
-    await_some(read, || format!("node {node} has loaded its data"));
+    await_true(read, || format!("node {node} has loaded its data"));
 }
 
 #[test]
@@ -69,15 +62,15 @@ fn a_start_reads_a_long_log_in_little_memory() {
     let follower = leader % 3 + 1;
     for victims in [vec![follower], vec![1, 2, 3]] {
         // The service plane closes its connections first, which must not keep the next life from listening.
-        victims.iter().for_each(|node| await_ready(&cluster, *node));
+        victims.iter().for_each(|node| cluster.await_status(*node, "/readyz", 200));
         victims.iter().for_each(|node| cluster.kill(*node));
         victims.iter().for_each(|node| cluster.start_node(*node));
         for &node in &victims {
             await_loaded(&cluster, node);
-            await_ready(&cluster, node);
+            cluster.await_status(node, "/readyz", 200);
             let mut client = cluster.client(node);
             for write in WRITES - KEYS..WRITES {
-                let read = client.command(&["GET", &key(write)]).expect("it lives");
+                let read = client.call(["GET", &key(write)]);
                 assert!(read == Reply::bulk(&value(write)), "write {write} at node {node}");
             }
             let peak = peak_bytes(&cluster, node);
@@ -99,17 +92,12 @@ fn with_snapshot(name: &str) -> (Cluster, PathBuf) {
         names.filter(|path| path.extension().is_some_and(|suffix| suffix == "qs")).max()
     };
     let mut client = cluster.client(1);
-    let mut set =
-        || assert_eq!(client.command(&["SET", "greeting", "hello"]).expect("it lives"), Reply::ok());
-    let is_cut = |metrics: &str| {
-        let mut lines = metrics.lines().filter(|line| line.starts_with("quorate_log_floor_slot"));
-        lines.any(|line| !line.ends_with(" 0"))
-    };
+    let mut set = || assert_eq!(client.call(["SET", "greeting", "hello"]), Reply::ok());
     let cut = || {
         set();
-        http_get(&cluster.admins[0], "/metrics").filter(|(_, metrics)| is_cut(metrics))
+        0.0 < cluster.metric(1, "log_floor_slot")
     };
-    await_some(cut, || "the log is cut for a snapshot".to_string());
+    await_true(cut, || "the log is cut for a snapshot".to_string());
     // What is acknowledged now lies behind the cut on the disk.
     set();
     cluster.kill(1);
@@ -138,7 +126,7 @@ fn a_damaged_snapshot_is_refused_with_its_place_and_its_cure_where_nothing_else_
     std::fs::write(&newer, &whole[..whole.len() / 2]).expect("a file");
     cluster.start_node(1);
     cluster.await_leader();
-    let value = cluster.client(1).command(&["GET", "greeting"]).expect("it lives");
+    let value = cluster.client(1).call(["GET", "greeting"]);
     assert_eq!(value, Reply::bulk("hello"));
     let said = cluster.stderr(1);
     assert!(said.contains(&name(&newer)) && said.contains("no data is lost"), "{said}");
@@ -164,7 +152,7 @@ fn who_comes_before_the_log_is_read_back_is_told_so_and_served_later_on_the_same
     let (mut cluster, snapshot) = with_snapshot("early");
     let (node, bytes, mut client) = held_at_its_snapshot(&cluster, &snapshot);
     cluster.nodes[0] = Some(node);
-    let mut ask = |words: &[&str]| client.command(words).expect("the port is open");
+    let mut ask = |words: &[&str]| client.call(words);
     // PING among them, as with Redis: it asks whether the server can be used.
     assert!(ask(&["PING"]).is_error("LOADING "));
     assert!(ask(&["GET", "greeting"]).is_error("LOADING "));
@@ -191,7 +179,7 @@ fn a_node_that_still_reads_its_log_back_ends_in_order_when_asked() {
     let (mut cluster, snapshot) = with_snapshot("early-end");
     let (node, _, mut client) = held_at_its_snapshot(&cluster, &snapshot);
     cluster.nodes[0] = Some(node);
-    assert!(client.command(&["GET", "greeting"]).expect("the port is open").is_error("LOADING "));
+    assert!(client.call(["GET", "greeting"]).is_error("LOADING "));
     assert_eq!(cluster.stop(1), Some(0));
     assert_eq!(client.reply().map_err(|error| error.kind()), Err(std::io::ErrorKind::UnexpectedEof));
 }
@@ -207,9 +195,9 @@ fn a_node_that_syncs_nothing_loses_nothing_when_it_ends_in_order() {
         let mut client = cluster.client(1);
         let (mine, before) = (life.to_string(), (life - 1).to_string());
         if 1 < life {
-            assert_eq!(client.command(&["GET", "life"]).expect("it lives"), Reply::bulk(&before));
+            assert_eq!(client.call(["GET", "life"]), Reply::bulk(&before));
         }
-        assert_eq!(client.command(&["SET", "life", &mine]).expect("it lives"), Reply::ok());
+        assert_eq!(client.call(["SET", "life", &mine]), Reply::ok());
         assert_eq!(cluster.stop(1), Some(0));
     }
 }

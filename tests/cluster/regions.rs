@@ -1,59 +1,53 @@
 //! Clusters that span regions: confined classes, a witness in a third region, pinned leaders, and slow links between regions only.
 
-use super::groups_admin::{ctl_json, http, redis, refused};
-use super::harness::{Cluster, Reply, await_some, http_get, quorate};
-use serde_json::{Value, json};
-
-/// A class as one node sees it.
-fn class(cluster: &Cluster, node: usize, name: &str) -> Value {
-    let body = http_get(&cluster.admins[node - 1], &format!("/groups?group={name}")).unwrap_or_default().1;
-    serde_json::from_str::<Value>(&body).unwrap_or_default()["groups"][0].clone()
-}
+use super::groups_admin::{ctl_json, http, refused};
+use super::harness::{Cluster, Reply, await_some, await_true};
+use serde_json::json;
 
 fn await_leader_among(cluster: &Cluster, node: usize, name: &str, nodes: [u64; 2]) {
-    let leader = || class(cluster, node, name)["leader"].as_u64().filter(|id| nodes.contains(id));
-    await_some(leader, || format!("one of {nodes:?} leads: {}", class(cluster, node, name)));
+    let leader = || cluster.group(node, name)["leader"].as_u64().filter(|id| nodes.contains(id));
+    await_some(leader, || format!("one of {nodes:?} leads: {}", cluster.group(node, name)));
 }
 
 #[test]
 fn a_class_with_a_witness_outlives_its_leader_region_and_returns_to_it() {
     let mut cluster = Cluster::init_flags("regions-witness", 6, &["--regions", "eu,us,ap"]).serving();
-    assert_eq!(class(&cluster, 1, "us")["members"], json!([3, 4]));
+    assert_eq!(cluster.group(1, "us")["members"], json!([3, 4]));
     let create =
         "groups create --name orders --protocol raft --prefix o: --regions eu,us --witness-region ap";
     refused(&cluster, &format!("{create} --leader-region ap"), "no member with data");
     for outcome in ["created", "exists"] {
         assert_eq!(ctl_json(&cluster, &format!("{create} --leader-region us"))["outcome"], outcome);
     }
-    let orders = class(&cluster, 1, "orders");
+    let orders = cluster.group(1, "orders");
     assert_eq!((&orders["members"], &orders["witnesses"]), (&json!([1, 2, 3, 4, 5]), &json!([5])));
     await_leader_among(&cluster, 1, "orders", [3, 4]);
-    assert_eq!(redis(&cluster, 5, "SET o:1 before"), Reply::ok());
+    assert_eq!(cluster.ask(5, "SET o:1 before"), Reply::ok());
 
     [3, 4, 5].into_iter().for_each(|node| cluster.kill(node));
     cluster.start_node(5);
     await_leader_among(&cluster, 1, "orders", [1, 2]);
-    assert_eq!(redis(&cluster, 1, "GET o:1"), Reply::bulk("before"));
-    assert_eq!(redis(&cluster, 1, "SET o:2 during"), Reply::ok());
-    assert_eq!(class(&cluster, 5, "orders")["keys"], 0, "the witness holds no data");
+    assert_eq!(cluster.ask(1, "GET o:1"), Reply::bulk("before"));
+    assert_eq!(cluster.ask(1, "SET o:2 during"), Reply::ok());
+    assert_eq!(cluster.group(5, "orders")["keys"], 0, "the witness holds no data");
 
     [3, 4].into_iter().for_each(|node| cluster.start_node(node));
     await_leader_among(&cluster, 1, "orders", [3, 4]);
-    assert_eq!(redis(&cluster, 3, "GET o:2"), Reply::bulk("during"));
+    assert_eq!(cluster.ask(3, "GET o:2"), Reply::bulk("during"));
 
     ctl_json(&cluster, "members replace --group orders --id 5 --with 6");
-    assert_eq!(class(&cluster, 1, "orders")["witnesses"], json!([6]));
+    assert_eq!(cluster.group(1, "orders")["witnesses"], json!([6]));
 
     // A region's own keys need no other region.
-    assert_eq!(redis(&cluster, 1, "SET eu:1 x"), Reply::ok());
+    assert_eq!(cluster.ask(1, "SET eu:1 x"), Reply::ok());
     (3..=6).for_each(|node| cluster.kill(node));
-    assert_eq!(redis(&cluster, 2, "SET eu:1 alone"), Reply::ok());
+    assert_eq!(cluster.ask(2, "SET eu:1 alone"), Reply::ok());
 }
 
 #[test]
 fn a_confined_class_takes_only_members_from_its_region() {
     let mut cluster = Cluster::init_flags("regions-members", 4, &["--regions", "2"]).serving();
-    assert_eq!(redis(&cluster, 3, "SET r1:k kept"), Reply::ok());
+    assert_eq!(cluster.ask(3, "SET r1:k kept"), Reply::ok());
     refused(&cluster, "members add --group r1 --id 3", "only in r1");
     let (status, body) =
         http(&cluster, "POST /groups", r#"{"name":"x","protocol":"raft","prefix":"x:","regions":["r9"]}"#);
@@ -62,10 +56,10 @@ fn a_confined_class_takes_only_members_from_its_region() {
     cluster.join_with(5, &["--region", "r1"]);
     cluster.start_node(5);
     ctl_json(&cluster, "members replace --id 2 --member node-5.toml");
-    let keys = || (class(&cluster, 5, "r1")["keys"] == 1).then_some(());
-    await_some(keys, || format!("node 5 holds the key: {}", class(&cluster, 5, "r1")));
+    let keys = || cluster.group(5, "r1")["keys"] == 1;
+    await_true(keys, || format!("node 5 holds the key: {}", cluster.group(5, "r1")));
     ctl_json(&cluster, "groups create --name more --protocol raft --prefix m: --regions r1");
-    assert_eq!(class(&cluster, 1, "more")["members"], json!([1, 5]));
+    assert_eq!(cluster.group(1, "more")["members"], json!([1, 5]));
 }
 
 #[test]
@@ -75,9 +69,7 @@ fn a_bench_slows_only_the_links_between_regions() {
         let args = format!(
             "bench --regions 2 --nodes 2 --wan world -c 1 -P 1 -t 1s --warm-up 0s --no-results -o json{flags}"
         );
-        let out = quorate().args(args.split(' ')).current_dir(&turn.dir).output().expect("quorate runs");
-        assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
-        let report: Value = serde_json::from_slice(&out.stdout).expect("JSON");
+        let report = super::bench::bench(&turn, &args);
         assert_eq!((&report["nodes"], &report["errors"]), (&json!(4), &json!(0)));
         report["latency_us"]["p50"].as_f64().expect("a latency")
     };

@@ -1,8 +1,7 @@
 //! A data directory that goes back in time, and a log that loses its end.
 
-use super::harness::{Cluster, Reply, await_some, http_get};
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use super::harness::{Cluster, Reply, await_some, copy_directory};
+use std::path::PathBuf;
 
 fn copy_of(cluster: &Cluster, node: usize) -> PathBuf {
     let copy = cluster.dir.join("copy");
@@ -10,16 +9,11 @@ fn copy_of(cluster: &Cluster, node: usize) -> PathBuf {
     copy
 }
 
-fn copy_directory(from: &Path, to: &Path) {
-    let _ = std::fs::remove_dir_all(to);
-    assert!(Command::new("cp").arg("-a").arg(from).arg(to).status().expect("cp runs").success());
-}
-
 /// Writes through `node`, one log batch at a time, so that the node holds all of it.
 fn write(cluster: &Cluster, node: usize, count: usize) {
     let mut client = cluster.client(node);
     for i in 0..count {
-        assert_eq!(client.command(&["SET", "k", &i.to_string()]).expect("the node lives"), Reply::ok());
+        assert_eq!(client.call(["SET", "k", &i.to_string()]), Reply::ok());
     }
 }
 
@@ -49,8 +43,7 @@ fn a_copy_from_before_the_last_start_is_refused(mut cluster: Cluster) {
     cluster.await_all();
     write(&cluster, node, 5);
     let others = cluster.others(node);
-    let has_links =
-        || http_get(&cluster.admins[node - 1], "/statusz").filter(|(_, s)| !s.contains("\"up\":false"));
+    let has_links = || cluster.http_get(node, "/statusz").filter(|(_, s)| !s.contains("\"up\":false"));
     await_some(has_links, || "every peer has seen the new start".to_string());
     cluster.stop(node);
     let current = cluster.dir.join("current");
@@ -110,19 +103,17 @@ fn a_disk_snapshot_of_a_running_node_is_refused_and_the_operator_can_accept_the_
     (1..=4).for_each(|node| _ = std::fs::remove_file(cluster.data_dir(node).join("peers")));
     std::fs::remove_file(cluster.data_dir(4).join("rolled-back")).expect("the refusal is a file");
     let cluster = cluster.serving();
-    assert_eq!(cluster.client(4).command(&["GET", "k"]).expect("it serves"), Reply::bulk("199"));
+    assert_eq!(cluster.client(4).call(["GET", "k"]), Reply::bulk("199"));
     write(&cluster, 4, 1);
 }
 
 #[test]
 fn a_raft_follower_without_durability_that_lost_the_end_of_its_log_catches_up() {
     let cluster = Cluster::init("short-log", 3).patient();
-    for node in 1..=3 {
-        cluster.set(node, "log", "durability", "none");
-        // The leader must stay, because a new one would not remember the follower's log.
-        cluster.set(node, "raft", "election_min", "1s");
-        cluster.set(node, "raft", "election_max", "2s");
-    }
+    cluster.set_all("log", "durability", "none");
+    // The leader must stay, because a new one would not remember the follower's log.
+    cluster.set_all("raft", "election_min", "1s");
+    cluster.set_all("raft", "election_max", "2s");
     let mut cluster = cluster.serving();
     let leader = cluster.await_leader();
     let [follower, other] = cluster.others(leader)[..] else { panic!("two followers") };
@@ -134,7 +125,7 @@ fn a_raft_follower_without_durability_that_lost_the_end_of_its_log_catches_up() 
     copy_directory(&copy, &cluster.data_dir(follower));
     cluster.start_node(follower);
     cluster.await_all();
-    assert_eq!(cluster.client(follower).command(&["GET", "k"]).expect("it serves"), Reply::bulk("49"));
+    assert_eq!(cluster.client(follower).call(["GET", "k"]), Reply::bulk("49"));
     cluster.kill(other);
     write(&cluster, cluster.await_leader(), 1);
 }

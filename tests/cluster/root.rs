@@ -1,7 +1,7 @@
 //! What only root may make: small file systems, and networks of network namespaces. All of it goes when its value is dropped, also
 //! after a panic; what a killed run left behind goes when the next one begins.
 
-use super::harness::has;
+use super::harness::{Run, has};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -32,8 +32,7 @@ impl Mounted {
         is_mounted.then(|| Mounted(at.to_path_buf()))
     }
     fn of(kind: &str, options: &str, at: &Path) -> Mounted {
-        let done = Command::new("mount").args(["-t", kind, "-o", options, kind]).arg(at).status();
-        assert!(done.expect("mount runs").success());
+        Command::new("mount").args(["-t", kind, "-o", options, kind]).arg(at).succeed();
         Mounted(at.to_path_buf())
     }
     pub fn path(&self) -> &Path {
@@ -68,8 +67,7 @@ fn run(program: &str, words: &str) -> Output {
 }
 
 fn must(program: &str, words: &str) {
-    let out = run(program, words);
-    assert!(out.status.success(), "{program} {words}: {}", String::from_utf8_lossy(&out.stderr));
+    Command::new(program).args(words.split_whitespace()).succeed();
 }
 
 impl Network {

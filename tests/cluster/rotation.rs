@@ -1,23 +1,13 @@
 //! `quorate ctl keys rotate` with every protocol, while clients expect every command to succeed.
 
-use super::groups_admin::{ctl, ctl_json, redis, refused};
-use super::harness::{Client, Cluster, Reply, await_some, has, http_get, quorate};
+use super::groups_admin::{ctl, ctl_json, refused};
+use super::harness::{Client, Cluster, Reply, Run, Stop, await_true, has};
 use quorate_core::base::hex::from_hex;
 use quorate_core::catalog::Catalog;
-use serde_json::Value;
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-
-/// Ends the load, also when the test fails.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
 
 /// Runs `work` while one connection to each node increments and reads a counter under each prefix. No command may fail or count twice.
 pub(super) fn under_load(cluster: &Cluster, prefixes: &[&str], work: impl FnOnce()) {
@@ -26,11 +16,8 @@ pub(super) fn under_load(cluster: &Cluster, prefixes: &[&str], work: impl FnOnce
         for round in 1.. {
             let is_last = is_over.load(Ordering::Relaxed);
             for key in &keys {
-                assert_eq!(client.command(&["INCR", key]).expect("it is connected"), Reply::Integer(round));
-                assert_eq!(
-                    client.command(&["GET", key]).expect("it is connected"),
-                    Reply::bulk(&round.to_string())
-                );
+                assert_eq!(client.call(["INCR", key]), Reply::Integer(round));
+                assert_eq!(client.call(["GET", key]), Reply::bulk(&round.to_string()));
             }
             if is_last {
                 break;
@@ -42,8 +29,7 @@ pub(super) fn under_load(cluster: &Cluster, prefixes: &[&str], work: impl FnOnce
         let _stop = Stop(&is_over);
         for node in cluster.running() {
             let keys: Vec<String> = prefixes.iter().map(|prefix| format!("{prefix}count-{node}")).collect();
-            keys.iter()
-                .for_each(|key| assert_eq!(redis(cluster, node, &format!("SET {key} 0")), Reply::ok()));
+            keys.iter().for_each(|key| assert_eq!(cluster.ask(node, format!("SET {key} 0")), Reply::ok()));
             let client = cluster.client(node);
             scope.spawn(move || count(client, keys));
         }
@@ -51,29 +37,10 @@ pub(super) fn under_load(cluster: &Cluster, prefixes: &[&str], work: impl FnOnce
     });
 }
 
-fn get(cluster: &Cluster, node: usize, path: &str) -> Value {
-    serde_json::from_str(&http_get(&cluster.admins[node - 1], path).expect("it runs").1).expect("JSON")
-}
-
 /// The link keys and signing keys that a node accepts.
 fn listed_keys(cluster: &Cluster, node: usize) -> BTreeSet<String> {
-    let members = get(cluster, node, "/members")["members"].as_array().cloned().expect("a list");
+    let members = cluster.json(node, "/members")["members"].as_array().cloned().expect("a list");
     members.iter().flat_map(|member| [member["key"].to_string(), member["signing_key"].to_string()]).collect()
-}
-
-pub(super) fn restart_all(cluster: &mut Cluster) {
-    let nodes = cluster.running();
-    nodes.iter().for_each(|node| cluster.kill(*node));
-    nodes.iter().for_each(|node| cluster.start_node(*node));
-}
-
-fn check_config(cluster: &Cluster, node: usize) -> (Option<i32>, String) {
-    let out = quorate()
-        .args(["config", "check", "--config"])
-        .arg(cluster.config_path(node))
-        .output()
-        .expect("it runs");
-    (out.status.code(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into())
 }
 
 /// After two rounds, no file has a key of the configuration.
@@ -88,14 +55,14 @@ fn rotate_all(name: &str, nodes: usize, flags: &str, prefixes: &[&str], rounds: 
         }
     });
     let rotated = listed_keys(&cluster, 1);
-    restart_all(&mut cluster);
+    cluster.restart_all();
     for node in 1..=nodes {
         assert_eq!(listed_keys(&cluster, node), rotated);
         prefixes
             .iter()
-            .for_each(|prefix| assert_eq!(redis(&cluster, node, &format!("SET {prefix}k v")), Reply::ok()));
+            .for_each(|prefix| assert_eq!(cluster.ask(node, format!("SET {prefix}k v")), Reply::ok()));
     }
-    let (code, said) = check_config(&cluster, 1);
+    let (code, said) = cluster.configured(1, "config check").printed();
     assert_eq!(code, Some(0), "{said}");
 }
 
@@ -132,7 +99,7 @@ fn several_classes_rotate_every_key_and_no_command_fails() {
 
 /// The era of the class `global`, once its switch has ended and the node has a state of it.
 fn global_era(cluster: &Cluster, node: usize) -> Option<u64> {
-    let list = get(cluster, node, "/groups");
+    let list = cluster.json(node, "/groups");
     let row = list["groups"].as_array()?.iter().find(|row| row["name"] == "global")?;
     row["era"].as_u64().filter(|_| row["switched"] == true && row["switching_from"].is_null())
 }
@@ -142,14 +109,14 @@ fn a_hierarchical_class_rotates_every_key_and_no_command_fails() {
     let mut cluster = Cluster::init_flags("rotate-hierarchical", 8, &["--regions", "4"]).alone().serving();
     let await_era = |cluster: &Cluster, era| {
         for node in cluster.running() {
-            let has_entered = || (global_era(cluster, node) == Some(era)).then_some(());
-            await_some(has_entered, || format!("node {node} runs era {era}"));
+            let has_entered = || global_era(cluster, node) == Some(era);
+            await_true(has_entered, || format!("node {node} runs era {era}"));
         }
     };
     let before = listed_keys(&cluster, 1);
     under_load(&cluster, &["global:"], || drop(ctl_json(&cluster, "keys rotate --all --wait 5m")));
     await_era(&cluster, 8);
-    let catalog = get(&cluster, 1, "/catalog")["catalog"].as_str().and_then(from_hex).expect("hex");
+    let catalog = cluster.json(1, "/catalog")["catalog"].as_str().and_then(from_hex).expect("hex");
     let keys = Catalog::decode(&catalog).expect("a catalog").named("global").expect("a class").keys.clone();
     let keys: BTreeSet<String> = keys.iter().map(|(_, key)| format!("\"{key}\"")).collect();
     assert!(listed_keys(&cluster, 1).is_superset(&keys) && before.is_disjoint(&keys) && keys.len() == 8);
@@ -157,21 +124,21 @@ fn a_hierarchical_class_rotates_every_key_and_no_command_fails() {
     // The last region misses an era, and then all nodes restart.
     [7, 8].into_iter().for_each(|node| cluster.kill(node));
     under_load(&cluster, &["global:"], || drop(ctl_json(&cluster, "keys rotate --id 3 --wait 5m")));
-    assert_eq!(redis(&cluster, 3, "SET global:k v"), Reply::ok());
+    assert_eq!(cluster.ask(3, "SET global:k v"), Reply::ok());
     cluster.kill(6);
     refused(&cluster, "keys rotate --id 3", "needs 6 of the 8 members");
-    restart_all(&mut cluster);
+    cluster.restart_all();
     (6..=8).for_each(|node| cluster.start_node(node));
     await_era(&cluster, 9);
-    (1..=8).for_each(|node| assert_eq!(redis(&cluster, node, "GET global:k"), Reply::bulk("v")));
+    (1..=8).for_each(|node| assert_eq!(cluster.ask(node, "GET global:k"), Reply::bulk("v")));
 }
 
 #[test]
 fn a_revoked_key_loses_its_links_and_is_refused_after_a_restart() {
     let mut cluster = Cluster::start("rotate-revoked", 3);
     let await_log = |cluster: &Cluster, node, from: usize, text: &str| {
-        let has_it = || cluster.stderr(node)[from..].contains(text).then_some(());
-        await_some(has_it, || format!("node {node} logs {text:?}: {}", cluster.stderr(node)));
+        let has_it = || cluster.stderr(node)[from..].contains(text);
+        await_true(has_it, || format!("node {node} logs {text:?}: {}", cluster.stderr(node)));
     };
     ctl_json(&cluster, "keys rotate --id 3");
     await_log(&cluster, 1, 0, "node 3 has new keys since epoch 1");
@@ -179,20 +146,19 @@ fn a_revoked_key_loses_its_links_and_is_refused_after_a_restart() {
     // Node 1 runs without a quorum, so only its own files can tell it that the key is revoked.
     (1..=3).for_each(|node| cluster.kill(node));
     std::fs::remove_file(cluster.dir.join("node-3.key.next")).expect("the new key is there");
-    let (code, said) = check_config(&cluster, 3);
+    let (code, said) = cluster.configured(3, "config check").printed();
     assert!(code != Some(0) && said.contains("the keys of node 3 were rotated"), "{said}");
     let logged = cluster.stderr(1).len();
     [1, 3].into_iter().for_each(|node| cluster.start_node(node));
     await_log(&cluster, 1, logged, "node 3 presented a key");
-    let (_, metrics) = http_get(&cluster.admins[0], "/metrics").expect("it runs");
+    let (_, metrics) = cluster.http_get(1, "/metrics").expect("it runs");
     assert!(metrics.lines().any(|line| line.starts_with("quorate_peer_links_total") && line.ends_with(" 0")));
 }
 
 #[test]
 fn nodes_that_know_only_revoked_keys_are_brought_up_to_date() {
     let mut cluster = Cluster::start("rotate-missed", 3);
-    cluster.join(4);
-    cluster.start_node(4);
+    cluster.start_new(4);
     cluster.kill(3);
     refused(
         &cluster,
@@ -209,7 +175,7 @@ fn nodes_that_know_only_revoked_keys_are_brought_up_to_date() {
     ctl_json(&cluster, "keys rotate --id 3");
     // A spare's charter file is on its own host, where this command cannot update it.
     ctl_json(&cluster, "members add --member node-4.toml --charter elsewhere");
-    assert_eq!(redis(&cluster, 4, "SET k v"), Reply::ok());
+    assert_eq!(cluster.ask(4, "SET k v"), Reply::ok());
 }
 
 #[test]
@@ -223,10 +189,9 @@ fn certificates_are_renewed_with_the_keys_while_a_client_writes() {
         let (host, port) = cluster.clients[0].rsplit_once(':').expect("a port");
         let mut client = Command::new("redis-cli");
         client.current_dir(&cluster.dir).args(["--tls", "--cacert", "ca.crt", "-h", host, "-p", port]);
-        let out = client.args(words).output().expect("it runs");
-        String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).trim().to_owned()
+        client.args(words).printed().1.trim().to_owned()
     };
-    await_some(|| (ask(&["SET", "count", "0"]) == "OK").then_some(()), || ask(&["PING"]));
+    await_true(|| ask(&["SET", "count", "0"]) == "OK", || ask(&["PING"]));
     let names = ["node-1.crt", "node-1.tls.key", "node-3.crt", "node-3.tls.key"];
     let files = || names.map(|name| std::fs::read(cluster.dir.join(name)).expect("it exists"));
     let before = files();

@@ -1,6 +1,6 @@
 //! Lua scripts and JSON documents in clusters with several groups, through the loss of a leader.
 
-use super::harness::{Client, Cluster, Reply, await_some};
+use super::harness::{Client, Cluster, Reply};
 use std::time::SystemTime;
 
 /// Its writes depend on time, chance and the order of a table, so they show whether replicas run it alike.
@@ -13,27 +13,15 @@ const TURN: &str = "
 const RUNAWAY: &str = "while true do redis.call('INCR', KEYS[1]) pcall(string.rep, 'x', 1e6) end";
 const READ: &str = "return {redis.sha1hex(redis.call('JSON.GET', KEYS[1])), redis.call('GET', KEYS[2])}";
 
-/// Repeats a command that is safe to repeat until it has a result.
-fn settle(client: &mut Client, words: &[&str]) -> Reply {
-    let attempt =
-        || client.command(words).ok().filter(|reply| !reply.is_put_off() && !reply.is_error("LOADING"));
-    await_some(attempt, || format!("a result of {}", words[0]))
-}
-
-fn text(reply: Reply) -> String {
-    let Reply::Bulk(Some(bytes)) = reply else { panic!("{reply:?}") };
-    String::from_utf8(bytes).unwrap()
-}
-
 fn survive_the_leader(mut cluster: Cluster) {
     let id = format!("{}-test", SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis());
     let leader = cluster.await_leader();
     let mut client = cluster.client(leader);
-    let sha = text(settle(&mut client, &["SCRIPT", "LOAD", TURN]));
+    let sha = client.served(["SCRIPT", "LOAD", TURN]).text();
     // `{a}` and `{b}` are in different groups. The second turn is staged, and makes a document of many chunks.
     let turn = |client: &mut Client, number: i64, key: &str| {
         let (sequence, text) = (number.to_string(), "x".repeat(if number == 2 { 1_200_000 } else { 9 }));
-        let reply = settle(client, &["ONCE", &id, &sequence, "EVALSHA", &sha, "1", key, &text]);
+        let reply = client.served(["ONCE", &id, &sequence, "EVALSHA", &sha, "1", key, &text]);
         let Reply::Array(parts) = &reply else { panic!("{reply:?}") };
         assert_eq!(parts[0], Reply::Integer(number));
         parts[1].clone()
@@ -42,17 +30,14 @@ fn survive_the_leader(mut cluster: Cluster) {
     turn(&mut client, 1, "{b}chat");
     turn(&mut client, 2, "{b}chat");
     assert!(
-        settle(&mut client, &["ONCE", &id, "9", "EVAL", RUNAWAY, "1", "{b}n"])
-            .is_error("ERR the script exceeded")
+        client.served(["ONCE", &id, "9", "EVAL", RUNAWAY, "1", "{b}n"]).is_error("ERR the script exceeded")
     );
-    let stopped_at = settle(&mut client, &["GET", "{b}n"]);
-    assert!(settle(&mut client, &["EVALSHA", &sha, "2", "{a}chat", "{b}chat"]).is_error("CROSSSLOT"));
-    assert!(
-        settle(&mut client, &["EVAL", "return redis.call('GET', '{a}x')", "1", "{b}n"]).is_error("CROSSSLOT")
-    );
+    let stopped_at = client.served(["GET", "{b}n"]);
+    assert!(client.served(["EVALSHA", &sha, "2", "{a}chat", "{b}chat"]).is_error("CROSSSLOT"));
+    assert!(client.served(["EVAL", "return redis.call('GET', '{a}x')", "1", "{b}n"]).is_error("CROSSSLOT"));
     // EVAL has loaded it into one group only.
-    let only_in_one = text(settle(&mut client, &["EVAL_RO", "return redis.sha1hex(ARGV[1])", "0", RUNAWAY]));
-    let exists = settle(&mut client, &["SCRIPT", "EXISTS", &sha, &only_in_one]);
+    let only_in_one = client.served(["EVAL_RO", "return redis.sha1hex(ARGV[1])", "0", RUNAWAY]).text();
+    let exists = client.served(["SCRIPT", "EXISTS", &sha, &only_in_one]);
     assert_eq!(exists, Reply::Array(vec![Reply::Integer(1), Reply::Integer(0)]));
 
     cluster.kill(leader);
@@ -63,9 +48,9 @@ fn survive_the_leader(mut cluster: Cluster) {
     cluster.await_all();
     for node in cluster.running() {
         let mut client = cluster.client(node);
-        assert_eq!(settle(&mut client, &["EVAL_RO", READ, "2", "{b}chat", "{b}n"]), expected, "node {node}");
+        assert_eq!(client.served(["EVAL_RO", READ, "2", "{b}chat", "{b}n"]), expected, "node {node}");
         let document: serde_json::Value =
-            serde_json::from_str(&text(settle(&mut client, &["JSON.GET", "{b}chat", "$"]))).unwrap();
+            serde_json::from_str(&client.served(["JSON.GET", "{b}chat", "$"]).text()).unwrap();
         assert_eq!(document[0]["turns"][1]["text"].as_str().map(str::len), Some(1_200_000));
     }
 }

@@ -1,29 +1,14 @@
 //! Search indexes in clusters with several groups, through the loss of a leader and restarts from snapshots.
 
-use super::harness::{Client, Cluster, Reply, await_some};
+use super::harness::{Client, Cluster, Reply};
 
 const SCHEMA: &str = "SCHEMA parity TAG v VECTOR HNSW 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
-
-/// Repeats a command until it has a result.
-fn settle(client: &mut Client, words: &[&str]) -> Reply {
-    let attempt =
-        || client.command(words).ok().filter(|reply| !reply.is_put_off() && !reply.is_error("LOADING"));
-    await_some(attempt, || format!("a result of {}", words[0]))
-}
-
-fn ask(client: &mut Client, line: &str) -> Reply {
-    settle(client, &line.split(' ').collect::<Vec<_>>())
-}
-
-fn bulk(text: &str) -> Reply {
-    Reply::Bulk(Some(text.into()))
-}
 
 /// A document's vector is the one byte of its number.
 fn write(client: &mut Client, numbers: std::ops::Range<u8>) {
     for number in numbers {
         let (key, parity) = (format!("{{b}}doc:{number}"), (number % 2).to_string());
-        let reply = settle(client, &["HSET", &key, "parity", &parity, "v", &char::from(number).to_string()]);
+        let reply = client.served(["HSET", &key, "parity", &parity, "v", &char::from(number).to_string()]);
         assert!(matches!(reply, Reply::Integer(_)), "{reply:?}");
     }
 }
@@ -31,8 +16,8 @@ fn write(client: &mut Client, numbers: std::ops::Range<u8>) {
 /// The query's vector is 126.
 fn assert_nearest_even(client: &mut Client, numbers: [u8; 2]) {
     let reply =
-        ask(client, "FT.SEARCH {b}idx @parity:{0}=>[KNN\t2\t@v\t$q] NOCONTENT PARAMS 2 q ~ DIALECT 2");
-    let [first, second] = numbers.map(|number| bulk(&format!("{{b}}doc:{number}")));
+        client.served("FT.SEARCH {b}idx @parity:{0}=>[KNN\t2\t@v\t$q] NOCONTENT PARAMS 2 q ~ DIALECT 2");
+    let [first, second] = numbers.map(|number| Reply::bulk(&format!("{{b}}doc:{number}")));
     assert_eq!(reply, Reply::Array(vec![Reply::Integer(2), first, second]));
 }
 
@@ -42,10 +27,10 @@ fn survive_the_leader(mut cluster: Cluster) {
     write(&mut client, 1..11);
     // `{a}` and `{b}` are in different groups.
     for definition in ["idx PREFIX 1 doc:", "{a}idx PREFIX 1 {b}doc:", "{b}idx"] {
-        assert!(ask(&mut client, &format!("FT.CREATE {definition} {SCHEMA}")).is_error("CROSSSLOT"));
+        assert!(client.served(format!("FT.CREATE {definition} {SCHEMA}")).is_error("CROSSSLOT"));
     }
     for tag in ["{a}", "{b}"] {
-        let reply = ask(&mut client, &format!("FT.CREATE {tag}idx PREFIX 1 {tag}doc: {SCHEMA}"));
+        let reply = client.served(format!("FT.CREATE {tag}idx PREFIX 1 {tag}doc: {SCHEMA}"));
         assert!(reply == Reply::ok() || reply.is_error("ERR Index already exists"), "{reply:?}");
     }
     write(&mut client, 11..41);
@@ -56,30 +41,27 @@ fn survive_the_leader(mut cluster: Cluster) {
     let mut client = cluster.client(survivor);
     assert_nearest_even(&mut client, [40, 38]);
     write(&mut client, 41..101);
-    ask(&mut client, "DEL {b}doc:98");
+    client.served("DEL {b}doc:98");
     cluster.start_node(leader);
     cluster.await_all();
-    cluster.kill(survivor);
-    cluster.start_node(survivor);
+    cluster.restart(survivor);
     cluster.await_all();
     for node in cluster.running() {
         let mut client = cluster.client(node);
         assert_nearest_even(&mut client, [100, 96]);
-        assert_eq!(ask(&mut client, "FT.SEARCH {b}idx * LIMIT 0 0"), Reply::Array(vec![Reply::Integer(99)]));
-        assert_eq!(ask(&mut client, "FT._LIST"), Reply::Array(vec![bulk("{b}idx"), bulk("{a}idx")]));
+        assert_eq!(client.served("FT.SEARCH {b}idx * LIMIT 0 0"), Reply::Array(vec![Reply::Integer(99)]));
+        assert_eq!(client.served("FT._LIST"), Reply::bulks(&["{b}idx", "{a}idx"]));
     }
     let mut client = cluster.client(leader);
-    ask(&mut client, "FT.DROPINDEX {b}idx DD");
-    assert_eq!(ask(&mut client, "KEYS *doc:*"), Reply::Array(Vec::new()));
+    client.served("FT.DROPINDEX {b}idx DD");
+    assert_eq!(client.served("KEYS *doc:*"), Reply::Array(Vec::new()));
 }
 
 #[test]
 fn an_index_survives_the_raft_leader_and_is_rebuilt_from_a_snapshot() {
     let cluster = Cluster::init_flags("search-raft", 3, &["--partitions", "2"]).patient();
-    for node in 1..=3 {
-        cluster.set(node, "raft", "snapshot_threshold", 20);
-        cluster.set(node, "raft", "snapshot_keep", 0);
-    }
+    cluster.set_all("raft", "snapshot_threshold", 20);
+    cluster.set_all("raft", "snapshot_keep", 0);
     survive_the_leader(cluster.serving());
 }
 

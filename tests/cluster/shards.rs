@@ -1,11 +1,9 @@
 //! Nodes with several shards, each with its own threads, log, listener and links.
 
-use super::harness::{Cluster, Reply, await_some, http_get};
+use super::harness::{Cluster, Reply, await_some, await_true, copy_directory, http_get};
 use super::load::Load;
 use quorate_node::status::Facts;
 use std::collections::BTreeSet;
-use std::path::Path;
-use std::process::Command;
 
 const ENOUGH: usize = 200;
 
@@ -15,7 +13,7 @@ fn sharded(name: &str, nodes: usize) -> Cluster {
 }
 
 fn status(cluster: &Cluster, node: usize, query: &str) -> Facts {
-    let (code, body) = http_get(&cluster.admins[node - 1], &format!("/statusz{query}")).expect("it runs");
+    let (code, body) = cluster.http_get(node, &format!("/statusz{query}")).expect("it runs");
     assert_eq!(code, 200, "{body}");
     serde_json::from_str(&body).expect("the status is JSON")
 }
@@ -23,7 +21,7 @@ fn status(cluster: &Cluster, node: usize, query: &str) -> Facts {
 /// Waits until the node has all its links, and a leader for each group.
 fn await_groups(cluster: &Cluster, node: usize) {
     let is_whole = |facts: &Facts| facts.groups.leaderless == 0 && facts.peers.iter().all(|peer| peer.up);
-    let ready = || http_get(&cluster.admins[node - 1], "/readyz").filter(|(code, _)| *code == 200);
+    let ready = || cluster.http_get(node, "/readyz").filter(|(code, _)| *code == 200);
     await_some(
         || ready().filter(|_| is_whole(&status(cluster, node, ""))),
         || format!("node {node} has links and leaders: {:?}", status(cluster, node, "")),
@@ -38,18 +36,10 @@ fn write(cluster: &Cluster, node: usize, keys: std::ops::Range<usize>) {
     }
 }
 
-fn copy_directory(from: &Path, to: &Path) {
-    let _ = std::fs::remove_dir_all(to);
-    assert!(Command::new("cp").arg("-a").arg(from).arg(to).status().expect("cp runs").success());
-}
-
 /// Starts a node that must stop with exit code 6, and returns its last line.
 fn refusal(cluster: &mut Cluster, node: usize) -> String {
     cluster.nodes[node - 1] = Some(cluster.spawn_node(node));
-    let child = cluster.nodes[node - 1].as_mut().expect("it was started");
-    let ended = await_some(|| child.try_wait().expect("it is ours"), || format!("node {node} stops"));
-    cluster.nodes[node - 1] = None;
-    assert_eq!(ended.code(), Some(6));
+    assert_eq!(cluster.await_exit(node), Some(6));
     cluster.stderr(node).lines().last().unwrap_or_default().to_string()
 }
 
@@ -58,10 +48,7 @@ fn shards_stay_linearizable_through_the_loss_of_one_node_and_then_of_all() {
     let mut cluster = sharded("shards-load", 3);
     cluster.set(2, "placement", "cores", "3");
     cluster = cluster.serving();
-    let process = cluster.nodes[1].as_ref().expect("it runs").id();
-    let tasks = std::fs::read_dir(format!("/proc/{process}/task")).expect("it runs").flatten();
-    let names = tasks.filter_map(|thread| std::fs::read_to_string(thread.path().join("comm")).ok());
-    assert_eq!(names.filter(|name| name.starts_with("core-")).count(), 6);
+    assert_eq!(super::placement::core_threads(&cluster, 2), 6);
     let load = Load::start(&cluster);
     load.await_more(ENOUGH);
     let fault = load.fault("kill -9 of a node with two shards");
@@ -69,8 +56,7 @@ fn shards_stay_linearizable_through_the_loss_of_one_node_and_then_of_all() {
     fault.recovered(ENOUGH);
     cluster.start_node(1);
     load.await_more(ENOUGH);
-    (1..=3).for_each(|node| cluster.kill(node));
-    (1..=3).for_each(|node| cluster.start_node(node));
+    cluster.restart_all();
     (1..=3).for_each(|node| await_groups(&cluster, node));
     load.await_each(5);
     load.finish(&cluster);
@@ -102,13 +88,9 @@ fn status_metrics_and_leader_transfer_know_groups_and_shards() {
     let (mut seen, samples) = (BTreeSet::new(), metrics.lines().filter(|line| !line.starts_with('#')));
     samples.for_each(|line| assert!(seen.insert(line.rsplit_once(' ').expect("a sample").0), "{line}"));
 
-    let token = cluster.config(1)["admin"]["token_file"].as_str().map(|file| cluster.dir.join(file));
-    let token = token.expect("init names a token");
     let transfer = || {
         let leader = usize::from(status(&cluster, 1, "?group=2").leader?);
-        let (to, token) = (leader % 3 + 1, quorate_runtime::http::token::Token::read(&token).ok());
-        let wait = std::time::Duration::from_secs(10);
-        let client = quorate_node::status::Client::new(&cluster.admins[leader - 1], wait, token);
+        let (to, client) = (leader % 3 + 1, cluster.operator(leader, std::time::Duration::from_secs(10)));
         let reply = client.post(&format!("/leader/transfer?group=2&to={to}")).ok()?;
         Some((to, reply.body))
     };
@@ -120,8 +102,8 @@ fn status_metrics_and_leader_transfer_know_groups_and_shards() {
         },
         || format!("the leader of group 2 hands over: {:?}", transfer()),
     );
-    let is_later = || (term < status(&cluster, 1, "?group=2").term).then_some(());
-    await_some(is_later, || "group 2 is in a later term".to_string());
+    let is_later = || term < status(&cluster, 1, "?group=2").term;
+    await_true(is_later, || "group 2 is in a later term".to_string());
 }
 
 #[test]
@@ -137,7 +119,7 @@ fn a_node_does_not_start_without_the_log_of_a_shard() {
     copy_directory(&kept, &wal);
     let cluster = cluster.serving();
     await_groups(&cluster, 1);
-    assert_eq!(cluster.client(1).command(&["GET", "key-7"]).expect("it runs"), Reply::bulk("v"));
+    assert_eq!(cluster.client(1).call(["GET", "key-7"]), Reply::bulk("v"));
 }
 
 #[test]
@@ -155,8 +137,8 @@ fn an_older_copy_of_one_shards_log_is_refused_and_a_restart_is_not() {
         await_groups(&cluster, 3);
         let before = seen(&cluster, 1).max(seen(&cluster, 2));
         write(&cluster, 3, 100 * round..100 * (round + 1));
-        let has_reported = || [1, 2].iter().all(|node| before + 20 < seen(&cluster, *node)).then_some(());
-        await_some(has_reported, || "both peers know the position of shard 1".to_string());
+        let has_reported = || [1, 2].iter().all(|node| before + 20 < seen(&cluster, *node));
+        await_true(has_reported, || "both peers know the position of shard 1".to_string());
         cluster.kill(3);
     }
     copy_directory(&copy, &wal);
@@ -166,22 +148,18 @@ fn an_older_copy_of_one_shards_log_is_refused_and_a_restart_is_not() {
 
 #[test]
 fn a_byzantine_group_on_another_shard_has_its_signatures_checked_on_a_dedicated_core() {
-    let mut cluster =
-        Cluster::init_flags("shards-mixed", 4, &["--shards", "2", "--group", "rules:pbft:rules:"]);
-    (1..=4).for_each(|node| cluster.set(node, "placement", "cores", "2"));
-    cluster = cluster.patient().serving();
+    let cluster = Cluster::init_flags("shards-mixed", 4, &["--shards", "2", "--group", "rules:pbft:rules:"])
+        .with("placement", "cores", "2")
+        .patient()
+        .serving();
     (1..=4).for_each(|node| await_groups(&cluster, node));
     for (node, count) in (1..=4).cycle().zip(1..=20) {
-        let reply = cluster.client(node).command(&["INCR", "rules:hits"]).expect("the node runs");
+        let reply = cluster.client(node).call(["INCR", "rules:hits"]);
         assert_eq!(reply, Reply::Integer(count));
     }
     let facts = status(&cluster, 1, "?group=2");
     assert_eq!((facts.protocol.as_str(), facts.shard), ("pbft", 1));
-    let is_checked = |line: &str| {
-        let series = "quorate_signatures_checked_ahead_total{node=\"1\",shard=\"1\"} ";
-        line.strip_prefix(series).is_some_and(|count| count != "0")
-    };
-    let checked =
-        || http_get(&cluster.admins[0], "/metrics").filter(|(_, text)| text.lines().any(is_checked));
-    await_some(checked, || "shard 1 checks signatures before its replica sees them".to_string());
+    let labels = r#"{node="1",shard="1"}"#;
+    let checked = || 0.0 < cluster.metric_with(1, "signatures_checked_ahead_total", labels);
+    await_true(checked, || "shard 1 checks signatures before its replica sees them".to_string());
 }

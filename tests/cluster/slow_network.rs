@@ -3,8 +3,7 @@
 use super::harness::{Client, Cluster, Reply};
 use super::load::Load;
 use quorate_bench::proxy::{Shape, control};
-use quorate_bench::wan::{self, Site, Wan};
-use std::path::Path;
+use quorate_bench::wan::{self, Wan};
 
 /// Writes after a fault that show that it is overcome.
 const ENOUGH: usize = 100;
@@ -20,14 +19,7 @@ fn set(proxy: &Wan, links: &str, shape: &str) {
 #[test]
 fn late_stalled_cut_and_flipped_links() {
     let mut cluster = Cluster::init("proxy", 5);
-    let site = |node: usize| Site {
-        id: node as u8,
-        peer: cluster.member(node, "peer"),
-        config: cluster.config_path(node),
-    };
-    let sites: Vec<Site> = (1..=5).map(site).collect();
-    let proxy = Wan::start(Path::new(env!("CARGO_BIN_EXE_quorate")), &sites, &Shape::default())
-        .expect("the proxy starts");
+    let proxy = cluster.proxy(&Shape::default());
     // As an operator would set them up for the worst that comes.
     for node in 1..=5 {
         for (key, value) in wan::settings(&Shape::parse(LATE).expect("a shape")) {
@@ -71,19 +63,10 @@ fn late_stalled_cut_and_flipped_links() {
 #[test]
 fn a_thousand_in_flight_over_slow_links_keep_their_leader() {
     let mut cluster = Cluster::init("slow-links", 3).alone();
-    for node in 1..=3 {
-        // Longer than a busy machine stands still, and several times shorter than what a link's queue takes.
-        cluster.set(node, "raft", "election_min", "600ms");
-        cluster.set(node, "raft", "election_max", "1200ms");
-    }
-    let site = |node: usize| Site {
-        id: node as u8,
-        peer: cluster.member(node, "peer"),
-        config: cluster.config_path(node),
-    };
-    let sites: Vec<Site> = (1..=3).map(site).collect();
-    let proxy = Wan::start(Path::new(env!("CARGO_BIN_EXE_quorate")), &sites, &Shape::default())
-        .expect("the proxy starts");
+    // Longer than a busy machine stands still, and several times shorter than what a link's queue takes.
+    cluster.set_all("raft", "election_min", "600ms");
+    cluster.set_all("raft", "election_max", "1200ms");
+    let proxy = cluster.proxy(&Shape::default());
     (1..=3).for_each(|node| cluster.start_node(node));
     let reign = || {
         let leader = cluster.await_leader();

@@ -1,6 +1,6 @@
 //! Chains of compressed snapshots, and replicas whose state differs from the others'.
 
-use super::harness::{Client, Cluster, Reply, await_some, http_get, quorate};
+use super::harness::{Client, Cluster, Reply, Run, Stop, await_true, quorate};
 use quorate_core::base::GROUP_ONE;
 use quorate_node::snapshot_files;
 use quorate_node::snapshot_files::format::Reader;
@@ -14,23 +14,13 @@ fn value(key: usize) -> String {
     format!("value of {key:04};").repeat(40)
 }
 
-fn metric(cluster: &Cluster, node: usize, name: &str) -> f64 {
-    let (_, page) = http_get(&cluster.admins[node - 1], "/metrics").unwrap_or_default();
-    let of_name = page.lines().filter(|line| line.starts_with(&format!("quorate_{name}{{")));
-    of_name.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
-}
-
 /// Repeats `work` until the metric is at least `least`.
-pub fn await_metric(cluster: &Cluster, node: usize, name: &str, least: f64, mut work: impl FnMut()) {
+fn work_until(cluster: &Cluster, node: usize, name: &str, least: f64, mut work: impl FnMut()) {
     let reached = || {
         work();
-        (least <= metric(cluster, node, name)).then_some(())
+        least <= cluster.metric(node, name)
     };
-    await_some(reached, || format!("{name} of node {node} reaches {least}: {}", cluster.stderr(node)));
-}
-
-fn command(client: &mut Client, words: &[&str]) -> Reply {
-    await_some(|| client.command(words).ok().filter(|reply| !reply.is_put_off()), || words[0].to_string())
+    await_true(reached, || format!("{name} of node {node} reaches {least}: {}", cluster.stderr(node)));
 }
 
 fn fill(client: &mut Client) {
@@ -38,7 +28,7 @@ fn fill(client: &mut Client) {
         let pairs: Vec<String> =
             (first..first + 100).flat_map(|key| [format!("key:{key}"), value(key)]).collect();
         let words: Vec<&str> = ["MSET"].into_iter().chain(pairs.iter().map(String::as_str)).collect();
-        assert_eq!(command(client, &words), Reply::ok());
+        assert_eq!(client.ask(&words[..]), Reply::ok());
     }
 }
 
@@ -60,11 +50,11 @@ fn start_node(cluster: &mut Cluster, node: usize, interval: &str) {
 pub fn take_snapshots(cluster: &Cluster) {
     let mut client = cluster.client(cluster.await_leader());
     let (padding, applied) =
-        ("p".repeat(4 << 10), metric(cluster, cluster.await_leader(), "store_applied_slot"));
+        ("p".repeat(4 << 10), cluster.metric(cluster.await_leader(), "store_applied_slot"));
     for node in cluster.running() {
-        await_metric(cluster, node, "snapshot_slot", applied + 20.0, || {
+        work_until(cluster, node, "snapshot_slot", applied + 20.0, || {
             for _ in 0..10 {
-                command(&mut client, &["SET", "padding", &padding]);
+                client.ask(["SET", "padding", &padding]);
             }
         });
     }
@@ -102,13 +92,11 @@ pub(super) fn start_altered(cluster: &mut Cluster, node: usize, text: &[u8]) {
 
 /// Waits for the repair, and checks that it fetched little and gave the right state.
 fn await_repair(cluster: &Cluster, node: usize) {
-    await_metric(cluster, node, "state_repairs_total", 1.0, || ());
-    let (fetched, had) = (
-        metric(cluster, node, "ranges_fetched_bytes_total"),
-        metric(cluster, node, "ranges_had_bytes_total"),
-    );
+    cluster.await_metric(node, "state_repairs_total", 1.0);
+    let (fetched, had) =
+        (cluster.metric(node, "ranges_fetched_bytes_total"), cluster.metric(node, "ranges_had_bytes_total"));
     assert!(0.0 < fetched && fetched < had / 4.0, "{fetched} fetched, {had} reused");
-    assert_eq!(command(&mut cluster.client(node), &["GET", "key:7"]), Reply::bulk(&value(7)));
+    assert_eq!(cluster.client(node).ask(["GET", "key:7"]), Reply::bulk(&value(7)));
     let said = cluster.stderr(node);
     assert!(
         ["state_diverged", "state_repaired", "state_agreed"].iter().all(|event| said.contains(event)),
@@ -119,18 +107,12 @@ fn await_repair(cluster: &Cluster, node: usize) {
 
 /// Increments a counter at `node` during `meanwhile`. Returns the acknowledged increments and those with an unknown outcome.
 fn under_load(mut client: Client, meanwhile: impl FnOnce()) -> (i64, i64) {
-    struct Stop<'a>(&'a AtomicBool);
-    impl Drop for Stop<'_> {
-        fn drop(&mut self) {
-            self.0.store(true, Ordering::Relaxed);
-        }
-    }
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let load = scope.spawn(|| {
             let (mut acknowledged, mut unknown) = (0, 0);
             while !is_done.load(Ordering::Relaxed) {
-                let reply = client.command(&["INCR", "counter"]).expect("the node lives");
+                let reply = client.call(["INCR", "counter"]);
                 *(if reply.is_put_off() { &mut unknown } else { &mut acknowledged }) += 1;
                 std::thread::sleep(std::time::Duration::from_millis(5));
             }
@@ -152,35 +134,26 @@ fn a_chain_of_deltas_is_inspected_loaded_at_a_start_and_sent_to_a_follower() {
     fill(&mut cluster.client(leader));
     take_snapshots(&cluster);
     let (full, written) = (
-        metric(&cluster, leader, "snapshot_disk_bytes"),
-        metric(&cluster, leader, "snapshot_written_bytes_total"),
+        cluster.metric(leader, "snapshot_disk_bytes"),
+        cluster.metric(leader, "snapshot_written_bytes_total"),
     );
-    assert!(0.0 < full && full <= written && full < metric(&cluster, leader, "snapshot_bytes") / 4.0);
+    assert!(0.0 < full && full <= written && full < cluster.metric(leader, "snapshot_bytes") / 4.0);
     take_snapshots(&cluster);
-    await_metric(&cluster, leader, "snapshot_files", 2.0, || take_snapshots(&cluster));
+    work_until(&cluster, leader, "snapshot_files", 2.0, || take_snapshots(&cluster));
     cluster.start_node(behind);
-    await_metric(&cluster, behind, "snapshots_installed_total", 1.0, || ());
-    assert_eq!(command(&mut cluster.client(behind), &["GET", "key:999"]), Reply::bulk(&value(999)));
+    cluster.await_metric(behind, "snapshots_installed_total", 1.0);
+    assert_eq!(cluster.client(behind).ask(["GET", "key:999"]), Reply::bulk(&value(999)));
 
     cluster.kill(leader);
-    let out = quorate()
-        .args(["inspect", "snapshot", "-o", "json"])
-        .arg(cluster.data_dir(leader))
-        .output()
-        .expect("it runs");
-    let listed: serde_json::Value = serde_json::from_slice(&out.stdout).expect("JSON");
-    assert!(
-        out.status.success()
-            && listed[0]["compressed"] == true
-            && KEYS as u64 <= listed[0]["strings"].as_u64().unwrap()
-    );
+    let listed = quorate().args(["inspect", "snapshot", "-o", "json"]).arg(cluster.data_dir(leader)).json();
+    assert!(listed[0]["compressed"] == true && KEYS as u64 <= listed[0]["strings"].as_u64().unwrap());
     assert!(
         listed[0]["bases"][0].is_string() && listed[0]["file_bytes"].as_f64() < Some(full / 10.0),
         "{listed}"
     );
     for _ in 0..2 {
         cluster.start_node(leader);
-        assert_eq!(command(&mut cluster.client(leader), &["GET", "key:999"]), Reply::bulk(&value(999)));
+        assert_eq!(cluster.client(leader).ask(["GET", "key:999"]), Reply::bulk(&value(999)));
         cluster.kill(leader);
     }
     assert!(!cluster.stderr(leader).contains("damaged"), "{}", cluster.stderr(leader));
@@ -195,22 +168,14 @@ fn a_raft_replica_that_differs_is_repaired_while_idle_and_under_load() {
     let node = cluster.others(leader)[0];
     corrupt(&mut cluster, node);
     await_repair(&cluster, node);
-    cluster.kill(node);
-    cluster.start_node(node);
-    assert_eq!(
-        command(&mut cluster.client(node), &["GET", "key:7"]),
-        Reply::bulk(&value(7)),
-        "the repair is durable"
-    );
+    cluster.restart(node);
+    assert_eq!(cluster.client(node).ask(["GET", "key:7"]), Reply::bulk(&value(7)), "the repair is durable");
 
     let (acknowledged, unknown) = under_load(cluster.client(leader), || {
         corrupt(&mut cluster, node);
         await_repair(&cluster, node);
     });
-    let Reply::Bulk(Some(count)) = command(&mut cluster.client(node), &["GET", "counter"]) else {
-        panic!("no counter")
-    };
-    let count: i64 = String::from_utf8_lossy(&count).parse().expect("a number");
+    let count: i64 = cluster.client(node).ask("GET counter").text().parse().expect("a number");
     assert!(
         (acknowledged..=acknowledged + unknown).contains(&count),
         "{count} after {acknowledged} and {unknown}"
@@ -229,17 +194,12 @@ fn a_replica_that_differs_refuses_reads_and_two_alone_only_alert() {
     cluster.kill(3);
     start_corrupted(&mut cluster, 2);
     for node in [1, 2] {
-        await_metric(&cluster, node, "state_disputed", 1.0, || ());
-        let (_, status) = http_get(&cluster.admins[node - 1], "/statusz").expect("it lives");
-        let facts: serde_json::Value = serde_json::from_str(&status).expect("JSON");
+        cluster.await_metric(node, "state_disputed", 1.0);
+        let facts = cluster.json(node, "/statusz");
         assert_eq!((&facts["disputed_groups"][0], facts["diverged_groups"].get(0)), (&1.into(), None));
         assert!(cluster.stderr(node).contains("state_disputed"));
     }
-    assert_ne!(
-        command(&mut cluster.client(2), &["GET", "key:7"]),
-        Reply::bulk(&value(7)),
-        "the divergence is real"
-    );
+    assert_ne!(cluster.client(2).ask(["GET", "key:7"]), Reply::bulk(&value(7)), "the divergence is real");
 
     // The rate limit stretches the repair, during which reads are refused.
     cluster.kill(2);
@@ -248,21 +208,18 @@ fn a_replica_that_differs_refuses_reads_and_two_alone_only_alert() {
     cluster.start_node(3);
     let mut client = cluster.client(2);
     let is_refused = |reply: &Reply| reply.is_error("TRYAGAIN this replica is being repaired");
-    await_some(|| client.command(&["GET", "key:7"]).ok().filter(is_refused), || cluster.stderr(2));
+    client.ask_until(["GET", "key:7"], is_refused);
     await_repair(&cluster, 2);
-    await_some(|| cluster.stderr(1).contains("state_agreed").then_some(()), || cluster.stderr(1));
+    cluster.await_log(1, "state_agreed");
 }
 
 #[test]
 fn a_learner_is_repaired_from_two_data_nodes_and_their_witness_takes_no_part() {
     let mut cluster = start(Cluster::init("repair-learner", 2), "1s");
     let add = |cluster: &mut Cluster, node: usize, role: &str| {
-        cluster.join(node);
+        let file = cluster.join(node);
         start_node(cluster, node, "1s");
-        let file = cluster.config_path(node).display().to_string();
-        let (code, _, why) =
-            super::members::ctl(cluster, &["members", "add", "--role", role, "--member", &file]);
-        assert_eq!(code, Some(0), "{why}");
+        cluster.ctl_ok(["members", "add", "--role", role, "--member", &file]);
     };
     add(&mut cluster, 3, "learner");
     fill(&mut cluster.client(1));
@@ -270,8 +227,8 @@ fn a_learner_is_repaired_from_two_data_nodes_and_their_witness_takes_no_part() {
     add(&mut cluster, 4, "witness");
     corrupt(&mut cluster, 3);
     await_repair(&cluster, 3);
-    assert!(0.0 < metric(&cluster, 1, "state_comparisons_total"));
-    assert_eq!(metric(&cluster, 4, "state_comparisons_total"), 0.0);
+    assert!(0.0 < cluster.metric(1, "state_comparisons_total"));
+    assert_eq!(cluster.metric(4, "state_comparisons_total"), 0.0);
 }
 
 #[test]
@@ -284,7 +241,7 @@ fn a_pbft_replica_that_differs_is_repaired() {
     // PBFT takes few snapshots, but one at the start of each epoch.
     super::members::change(&cluster, &["keys", "rotate", "--id", "4"]);
     let node = cluster.others(primary)[0];
-    await_metric(&cluster, node, "snapshot_slot", 1.0, || ());
+    cluster.await_metric(node, "snapshot_slot", 1.0);
     corrupt(&mut cluster, node);
     await_repair(&cluster, node);
     under_load(client, || {

@@ -1,6 +1,6 @@
 //! Blocking pops, consumer groups and subscriptions on real processes: through a leader kill, and across groups and shards.
 
-use super::harness::{Client, Cluster, Reply, await_some};
+use super::harness::{Client, Cluster, Reply, await_true};
 use quorate_core::protocol::ProtocolKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,20 +8,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 const ELEMENTS: usize = 10;
 
-/// Repeats a command until it has a result, so it must be harmless to repeat.
-fn call(client: &mut Client, line: &str) -> Reply {
-    let words: Vec<&str> = line.split(' ').collect();
-    let is_final = |reply: &Reply| !reply.is_put_off() && !reply.is_error("LOADING");
-    await_some(|| Some(client.command(&words).expect("the node answers")).filter(is_final), || line.into())
-}
-
 /// The strings of a reply, with spaces between them.
 fn text(reply: &Reply) -> String {
-    match reply {
-        Reply::Array(items) => items.iter().map(text).collect::<Vec<_>>().join(" "),
-        Reply::Bulk(Some(bytes)) => String::from_utf8_lossy(bytes).into_owned(),
-        other => format!("{other:?}"),
-    }
+    reply.texts().join(" ")
 }
 
 /// The number that a reply ends with.
@@ -34,7 +23,7 @@ fn number(reply: &Reply) -> usize {
 fn consume(mut client: Client, line: &str, is_complete: impl Fn() -> bool) -> Vec<usize> {
     let mut taken = Vec::new();
     loop {
-        let (was_complete, reply) = (is_complete(), call(&mut client, line));
+        let (was_complete, reply) = (is_complete(), client.served(line));
         match reply {
             Reply::Array(items) if items.is_empty() && !was_complete => {}
             reply if reply != Reply::Array(Vec::new()) && number(&reply) < ELEMENTS => {
@@ -47,13 +36,13 @@ fn consume(mut client: Client, line: &str, is_complete: impl Fn() -> bool) -> Ve
 
 fn subscribe(cluster: &Cluster, node: usize, line: &str) -> Client {
     let mut client = cluster.client(node);
-    assert!(text(&call(&mut client, line)).ends_with("Integer(1)"));
+    assert!(text(&client.served(line)).ends_with("Integer(1)"));
     client
 }
 
 fn await_blocked(cluster: &Cluster, node: usize, count: usize) {
     let (mut client, line) = (cluster.client(node), format!("blocked_clients:{count}\r"));
-    await_some(|| text(&call(&mut client, "INFO clients")).contains(&line).then_some(()), || line.clone());
+    await_true(|| text(&client.served("INFO clients")).contains(&line), || line.clone());
 }
 
 /// Pushes, adds and publishes each number exactly once.
@@ -61,8 +50,7 @@ fn produce(mut client: Client, count: usize, produced: &AtomicUsize) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is past 1970").as_millis();
     for element in 0..count {
         for (index, command) in ["RPUSH q", "XADD s * n", "PUBLISH c"].into_iter().enumerate() {
-            let reply =
-                call(&mut client, &format!("ONCE {now}-test {} {command} {element}", 3 * element + index));
+            let reply = client.served(format!("ONCE {now}-test {} {command} {element}", 3 * element + index));
             assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
         }
         produced.store(element + 1, Ordering::Relaxed);
@@ -76,7 +64,7 @@ fn a_leader_kill_loses_no_element_and_no_message(protocol: &str) {
         Cluster::init_flags(&format!("streams-{protocol}"), nodes, &["--protocol", protocol]).serving();
     let victim = if capabilities.is_leaderless() { 1 } else { cluster.await_leader() };
     let survivors = cluster.others(victim);
-    let created = call(&mut cluster.client(victim), "XGROUP CREATE s g $ MKSTREAM");
+    let created = cluster.client(victim).served("XGROUP CREATE s g $ MKSTREAM");
     assert!(created == Reply::ok() || created.is_error("BUSYGROUP"), "{created:?}");
     let subscribers: Vec<Client> =
         survivors.iter().map(|node| subscribe(&cluster, *node, "SUBSCRIBE c")).collect();
@@ -92,7 +80,7 @@ fn a_leader_kill_loses_no_element_and_no_message(protocol: &str) {
     let producer = cluster.client(survivors[0]);
     std::thread::scope(|scope| {
         scope.spawn(|| produce(producer, total, &produced));
-        await_some(|| (2 <= produced.load(Ordering::Relaxed)).then_some(()), || "some elements".into());
+        await_true(|| 2 <= produced.load(Ordering::Relaxed), || "some elements".into());
         cluster.kill(victim);
     });
     let expected: Vec<usize> = (0..ELEMENTS).collect();
@@ -135,11 +123,12 @@ fn a_kill_loses_nothing_under_honeybadger() {
 #[test]
 fn every_shard_of_every_node_gets_the_messages_and_elements_of_every_group() {
     let class = "name = 'a'\nprotocol = 'raft'\nprefix = 'a:'\nnodes = [1, 2]";
-    let cluster =
-        Cluster::init_flags("streams-groups", 3, &["--partitions", "3", "--shards", "2"]).with_group(class);
-    (1..=3).for_each(|node| cluster.set(node, "client", "notify_keyspace_events", "E$x"));
-    let cluster = cluster.patient().serving();
-    (1..=3).for_each(|node| _ = call(&mut cluster.client(node), "DBSIZE"));
+    let cluster = Cluster::init_flags("streams-groups", 3, &["--partitions", "3", "--shards", "2"])
+        .with_group(class)
+        .with("client", "notify_keyspace_events", "E$x")
+        .patient()
+        .serving();
+    (1..=3).for_each(|node| _ = cluster.client(node).served("DBSIZE"));
     let mut subscribers = [1, 1, 3, 3].map(|node| subscribe(&cluster, node, "PSUBSCRIBE *"));
     let mut expect = |messages: &[&str]| {
         for subscriber in &mut subscribers {
@@ -154,9 +143,9 @@ fn every_shard_of_every_node_gets_the_messages_and_elements_of_every_group() {
     let mut client = cluster.client(3);
     for key in ["a:k", "k0", "k1", "k2"] {
         for line in ["MULTI", "PUBLISH c first", &format!("SET {key} v PX 1"), "PUBLISH c last"] {
-            call(&mut client, line);
+            client.served(line);
         }
-        assert_eq!(text(&call(&mut client, "EXEC")), "Integer(2) Simple(\"OK\") Integer(2)");
+        assert_eq!(text(&client.served("EXEC")), "Integer(2) Simple(\"OK\") Integer(2)");
         expect(&[
             "c first",
             &format!("__keyevent@0__:set {key}"),
@@ -165,14 +154,14 @@ fn every_shard_of_every_node_gets_the_messages_and_elements_of_every_group() {
         ]);
     }
     let large = "x".repeat(3 << 20);
-    assert_eq!(call(&mut cluster.client(2), &format!("PUBLISH c {large}")), Reply::Integer(0));
+    assert_eq!(cluster.client(2).served(format!("PUBLISH c {large}")), Reply::Integer(0));
     expect(&[&format!("c {large}")]);
 
     for (node, key) in [(3, "a:q"), (1, "a:q"), (3, "q0"), (3, "q1")] {
         let mut blocked = cluster.client(node);
         blocked.send(&["BLPOP", key, "0"]).unwrap();
         await_blocked(&cluster, node, 1);
-        call(&mut cluster.client(2), &format!("RPUSH {key} {large}"));
+        cluster.client(2).served(format!("RPUSH {key} {large}"));
         assert!(text(&blocked.reply().unwrap()) == format!("{key} {large}"), "{key} at node {node}");
         await_blocked(&cluster, node, 0);
     }

@@ -1,7 +1,7 @@
 //! `ctl groups set-protocol` on running clusters.
 
-use super::groups_admin::{ctl_json, redis, refused};
-use super::harness::{Cluster, Reply, await_some, http_get, quorate};
+use super::groups_admin::{ctl_json, refused};
+use super::harness::{Cluster, Reply, await_some};
 use super::load::Load;
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
@@ -11,8 +11,7 @@ use std::process::Stdio;
 const ENOUGH: usize = 20;
 
 fn groups(cluster: &Cluster, node: usize) -> Vec<Value> {
-    let text = http_get(&cluster.admins[node - 1], "/groups?group=chat").unwrap_or_default().1;
-    serde_json::from_str::<Value>(&text).unwrap_or_default()["groups"].as_array().cloned().unwrap_or_default()
+    cluster.poll(node, "/groups?group=chat")["groups"].as_array().cloned().unwrap_or_default()
 }
 
 /// Waits until a member runs every group of the class with this protocol.
@@ -33,7 +32,7 @@ fn a_class_goes_through_every_protocol_under_the_load_of_members_and_a_non_membe
         &cluster,
         "groups create --name chat --protocol raft --prefix chat: --nodes 1,2,3,4 --partitions 2",
     );
-    assert_eq!(redis(&cluster, 5, "SET chat:old v"), Reply::ok());
+    assert_eq!(cluster.ask(5, "SET chat:old v"), Reply::ok());
     let load = Load::with_prefixes(&cluster, &["chat:"]);
     load.await_more(ENOUGH);
     let mut from = "raft";
@@ -47,10 +46,9 @@ fn a_class_goes_through_every_protocol_under_the_load_of_members_and_a_non_membe
     }
     assert_eq!(switch(&cluster, "raft")["outcome"], "unchanged");
     load.finish(&cluster);
-    (1..=5).for_each(|node| cluster.kill(node));
-    (1..=5).for_each(|node| cluster.start_node(node));
+    cluster.restart_all();
     cluster.await_all();
-    assert_eq!(redis(&cluster, 5, "GET chat:old"), Reply::bulk("v"));
+    assert_eq!(cluster.ask(5, "GET chat:old"), Reply::bulk("v"));
 }
 
 #[test]
@@ -58,28 +56,25 @@ fn a_switch_completes_without_its_command_and_a_member_that_missed_it_catches_up
     let mut cluster = Cluster::init_flags("switch-crash", 4, &["--group", "chat:pbft:chat:"]).serving();
     refused(&cluster, "groups set-protocol --name default --to paxos", "the default group cannot switch");
     refused(&cluster, "groups set-protocol --name other --to paxos", "no group named \"other\"");
-    assert_eq!(redis(&cluster, 1, "INCR chat:n"), Reply::Integer(1));
+    assert_eq!(cluster.ask(1, "INCR chat:n"), Reply::Integer(1));
     cluster.kill(4);
     cluster.await_leader();
-    assert_eq!(redis(&cluster, 1, "SET chat:missed v"), Reply::ok());
+    assert_eq!(cluster.ask(1, "SET chat:missed v"), Reply::ok());
 
-    let mut command = quorate();
-    command.current_dir(&cluster.dir).args(["ctl", "--config"]).arg(cluster.config_path(1));
-    command.args(["groups", "set-protocol", "--name", "chat", "--to", "multi-paxos"]);
+    let mut command = cluster.ctl_command("groups set-protocol --name chat --to multi-paxos");
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("quorate runs");
     let mut lines = BufReader::new(child.stderr.take().expect("it is piped")).lines().map_while(Result::ok);
     assert!(lines.any(|line| line.starts_with("switched ")), "the command has failed");
     child.kill().and_then(|()| child.wait()).expect("it is ours");
-    (1..=3).for_each(|node| cluster.kill(node));
-    (1..=3).for_each(|node| cluster.start_node(node));
+    cluster.restart_all();
     (1..=3).for_each(|node| await_protocol(&cluster, node, "multi-paxos"));
-    assert_eq!(redis(&cluster, 2, "GET chat:n"), Reply::bulk("1"));
+    assert_eq!(cluster.ask(2, "GET chat:n"), Reply::bulk("1"));
 
     cluster.await_leader();
     switch(&cluster, "raft");
     cluster.start_node(4);
     await_protocol(&cluster, 4, "raft");
-    assert_eq!(redis(&cluster, 4, "GET chat:missed"), Reply::bulk("v"));
+    assert_eq!(cluster.ask(4, "GET chat:missed"), Reply::bulk("v"));
 
     // The members of a class that has switched can change, and a class whose members have changed can switch.
     ctl_json(&cluster, "members remove --group chat --id 4");
@@ -88,6 +83,6 @@ fn a_switch_completes_without_its_command_and_a_member_that_missed_it_catches_up
     for protocol in ["paxos", "raft", "pbft"] {
         switch(&cluster, protocol);
         await_protocol(&cluster, 4, protocol);
-        assert_eq!(redis(&cluster, 4, "GET chat:missed"), Reply::bulk("v"));
+        assert_eq!(cluster.ask(4, "GET chat:missed"), Reply::bulk("v"));
     }
 }

@@ -1,6 +1,6 @@
 //! TLS on the client and admin ports, its certificates, and strangers who hold connections.
 
-use super::harness::{Client, Cluster, Reply, await_some, has, http_get, quorate};
+use super::harness::{Client, Cluster, Reply, Run, await_some, await_true, has, http_get, quorate};
 use quorate_runtime::config::Layers;
 use quorate_runtime::http::client as admin;
 use quorate_runtime::http::client::Access;
@@ -15,8 +15,8 @@ const WAIT: Duration = Duration::from_secs(60);
 
 /// Whether a command succeeds, and what it prints. It runs in the cluster's directory.
 fn run(cluster: &Cluster, mut program: Command, words: &str) -> (bool, String) {
-    let out = program.current_dir(&cluster.dir).args(words.split(' ')).output().expect("it runs");
-    (out.status.success(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
+    let (code, said) = program.current_dir(&cluster.dir).args(words.split(' ')).printed();
+    (code == Some(0), said)
 }
 
 fn ok(cluster: &Cluster, words: &str) -> String {
@@ -80,9 +80,7 @@ fn every_client_and_tool_works_over_tls_and_none_without() {
     let mut rest = String::new();
     stream.read_to_string(&mut rest).expect("the node ends with close_notify");
     assert!(rest == value + "\r\n+OK\r\n");
-    assert!(
-        Client::connect(&client).unwrap().command(&["PING"]).unwrap().is_error("ERR this port requires TLS")
-    );
+    assert!(Client::connect(&client).unwrap().call(["PING"]).is_error("ERR this port requires TLS"));
     assert!(
         http_get(&endpoint, "/livez")
             .is_some_and(|(status, body)| status == 400 && body.contains("https://"))
@@ -114,8 +112,7 @@ fn every_client_and_tool_works_over_tls_and_none_without() {
         crate::skip("redis-cli with TLS is not installed");
     }
 
-    cluster.join(4);
-    cluster.start_node(4);
+    cluster.start_new(4);
     ok(&cluster, "ctl members add -c node-1.toml --member node-4.toml");
     let mut newcomer = open(&connector(&cluster, None), &cluster.clients[3]).unwrap();
     await_some(|| ask(&mut newcomer, "EXISTS k").ok().filter(|reply| reply == ":1"), || cluster.stderr(4));
@@ -201,25 +198,22 @@ fn certificates_are_required_renewed_and_revoked_without_a_restart() {
     let mut kept = open(&alice, address).unwrap();
     assert_eq!(ask(&mut kept, "AUTH secret").unwrap(), "+OK");
     assert_eq!(ask(&mut kept, "ACL SETUSER alice on ~a:* +set").unwrap(), "+OK");
-    await_some(
-        || (answer(&alice, "SET a:1 1") == "+OK").then_some(()),
-        || "the certificate logs alice in".into(),
-    );
+    await_true(|| answer(&alice, "SET a:1 1") == "+OK", || "the certificate logs alice in".into());
     assert!(answer(&alice, "SET b:1 1").starts_with("-NOPERM"));
 
     let served = || reader(&cluster, 1, None).certificate().unwrap().unwrap();
     let first = served();
     ok(&cluster, "tls renew -c node-1.toml --days 3");
     let second = await_some(|| Some(served()).filter(|now| *now != first), || cluster.stderr(1));
-    await_some(|| cluster.stderr(1).contains("certificate expires on").then_some(()), || cluster.stderr(1));
+    cluster.await_log(1, "certificate expires on");
     ok(&cluster, "ctl keys rotate -c node-1.toml --id 1");
     let third = served();
     assert!(second.expires < third.expires && third.hosts == first.hosts);
 
     ok(&cluster, "tls revoke --dir . --cert user-alice.crt");
-    await_some(|| answer(&alice, "PING").is_empty().then_some(()), || "the certificate is refused".into());
+    await_true(|| answer(&alice, "PING").is_empty(), || "the certificate is refused".into());
     std::fs::write(cluster.dir.join("node-1.crt"), "garbage").unwrap();
-    await_some(|| cluster.stderr(1).contains("previous TLS files stay").then_some(()), || cluster.stderr(1));
+    cluster.await_log(1, "previous TLS files stay");
     assert_eq!((served(), ask(&mut kept, "PING").unwrap()), (third, "+PONG".into()));
 }
 
@@ -229,11 +223,9 @@ fn a_post_quantum_cluster_with_mutual_tls_alerts_an_https_webhook() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let settings = Layers::from_file(&cluster.config_path(1)).unwrap().resolve().unwrap().tls.unwrap();
     let credentials = Credentials::load(&settings, false).unwrap();
-    for node in 1..=3 {
-        cluster.set(node, "healing", "webhook", format!("https://{}/hook", listener.local_addr().unwrap()));
-        cluster.set(node, "healing", "replace_after", "1s");
-        cluster.set(node, "tls", "admin_certs", "required");
-    }
+    cluster.set_all("healing", "webhook", format!("https://{}/hook", listener.local_addr().unwrap()));
+    cluster.set_all("healing", "replace_after", "1s");
+    cluster.set_all("tls", "admin_certs", "required");
     let mut cluster = cluster;
     (1..=3).for_each(|node| cluster.start_node(node));
     eventually(&cluster, "ctl status -c node-1.toml");
@@ -283,13 +275,11 @@ fn only_authenticated_clients_fill_a_plaintext_port() {
     cluster.start_node(1);
     let hold = |password| {
         let mut client = cluster.client(1);
-        let reply = client.command(&["AUTH", password]).unwrap();
+        let reply = client.call(["AUTH", password]);
         (client, reply)
     };
     let mut strangers = [(); 4].map(|()| cluster.client(1));
-    strangers
-        .iter_mut()
-        .for_each(|stranger| assert!(stranger.command(&["PING"]).unwrap().is_error("NOAUTH")));
+    strangers.iter_mut().for_each(|stranger| assert!(stranger.call(["PING"]).is_error("NOAUTH")));
     let clients = ["secret"; 4].map(hold);
     assert!(clients.iter().all(|(_, reply)| *reply == Reply::ok()));
     assert!(strangers.iter_mut().all(|stranger| stranger.reply().is_err()));

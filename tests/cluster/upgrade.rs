@@ -1,8 +1,7 @@
 //! The feature level of real clusters. The rolling upgrades need binaries of the releases in `QUORATE_OLD_BINARY` and
 //! `QUORATE_SECOND_BINARY`, which `scripts/check full` builds.
 
-use super::groups_admin::redis;
-use super::harness::{Cluster, Reply, await_some, http_get, quorate};
+use super::harness::{Cluster, Reply, Run, await_some, await_true};
 use super::load::Load;
 use quorate_core::base::level::NEWEST;
 use std::path::PathBuf;
@@ -15,8 +14,7 @@ fn level(cluster: &Cluster, node: usize) -> Option<u64> {
 }
 
 fn level_at(cluster: &Cluster, node: usize, path: &str) -> Option<u64> {
-    let (_, status) = http_get(&cluster.admins[node - 1], path)?;
-    serde_json::from_str::<serde_json::Value>(&status).ok()?["feature_level"].as_u64()
+    cluster.poll(node, path)["feature_level"].as_u64()
 }
 
 /// Waits until every running node is at the newest level and runs a command that level 1 lacks.
@@ -26,31 +24,22 @@ fn await_newest_level(cluster: &Cluster) {
             || level(cluster, node).filter(|level| *level == NEWEST),
             || format!("node {node} is at level {NEWEST}"),
         );
-        let set =
-            || cluster.client(node).command(&["SETEX", "new", "100", "v"]).ok().filter(|r| *r == Reply::ok());
-        await_some(set, || format!("node {node} runs SETEX"));
+        cluster.ask_until(node, "SETEX new 100 v", Reply::is_ok);
     }
 }
 
 fn refuses_new_commands(cluster: &Cluster, node: usize) {
-    let reply = cluster.client(node).command(&["SETEX", "new", "100", "v"]).expect("it answers");
-    assert!(matches!(&reply, Reply::Error(text) if text.contains("feature level")), "{reply:?}");
+    let reply = cluster.client(node).call(["SETEX", "new", "100", "v"]);
+    assert!(reply.is_error_with("feature level"), "{reply:?}");
 }
 
 fn ctl(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String) {
-    let out = quorate()
-        .args(["ctl", "--config"])
-        .arg(cluster.config_path(1))
-        .arg("feature-level")
-        .args(args)
-        .output();
-    let out = out.expect("quorate runs");
-    (out.status.code(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
+    cluster.configured(1, "ctl").arg("feature-level").args(args).printed()
 }
 
 fn the_level_waits_for_a_dead_member_until_it_is_excused(mut cluster: Cluster) {
     let dead = cluster.nodes.len();
-    (1..=dead).for_each(|node| cluster.set(node, "cluster", "initial_level", 1));
+    cluster.set_all("cluster", "initial_level", 1);
     (1..dead).for_each(|node| cluster.start_node(node));
     cluster.await_leader();
     cluster.await_all();
@@ -81,15 +70,15 @@ fn pbft_waits_for_a_dead_member_until_it_is_excused() {
 
 fn all_groups_follow_with_a_node_down(name: &str, flags: &str, groups: u32) {
     let mut cluster = Cluster::init_flags(name, 4, &flags.split_whitespace().collect::<Vec<_>>());
-    (1..=4).for_each(|node| cluster.set(node, "cluster", "initial_level", 3));
+    cluster.set_all("cluster", "initial_level", 3);
     (1..=3).for_each(|node| cluster.start_node(node));
     cluster.await_leader();
     let await_groups = |cluster: &Cluster, expected: u64| {
         for node in cluster.running() {
             let levels =
                 || (1..=groups).map(|group| level_at(cluster, node, &format!("/statusz?group={group}")));
-            await_some(
-                || levels().all(|level| level == Some(expected)).then_some(()),
+            await_true(
+                || levels().all(|level| level == Some(expected)),
                 || {
                     format!(
                         "node {node} has all groups at level {expected}: {:?}",
@@ -121,15 +110,9 @@ fn the_level_rises_in_regional_and_hierarchical_classes() {
 
 #[test]
 fn a_witness_learns_that_the_level_has_risen() {
-    let mut cluster = Cluster::init("level-witness", 2);
-    (1..=2).for_each(|node| cluster.set(node, "cluster", "initial_level", 3));
-    cluster = cluster.serving();
-    cluster.join(3);
-    cluster.start_node(3);
-    let file = cluster.config_path(3).display().to_string();
-    let (code, _, why) =
-        super::members::ctl(&cluster, &["members", "add", "--role", "witness", "--member", &file]);
-    assert_eq!(code, Some(0), "{why}");
+    let mut cluster = Cluster::init("level-witness", 2).with("cluster", "initial_level", 3).serving();
+    let file = cluster.start_new(3);
+    cluster.ctl_ok(["members", "add", "--role", "witness", "--member", &file]);
     await_some(|| level(&cluster, 3).filter(|level| *level == NEWEST), || "the witness has the level".into());
 }
 
@@ -137,9 +120,8 @@ fn rolls_from_the_first_release(name: &str, count: usize, flags: &[&str]) {
     let Some(old) = std::env::var_os("QUORATE_OLD_BINARY").map(PathBuf::from) else {
         return crate::skip("QUORATE_OLD_BINARY names no binary of release 0.1.0");
     };
-    let mut cluster = Cluster::init_by(&old, name, count, flags);
-    (1..=count).for_each(|node| cluster.set(node, "raft", "snapshot_threshold", 300));
-    cluster = cluster.serving();
+    let mut cluster =
+        Cluster::init_by(&old, name, count, flags).with("raft", "snapshot_threshold", 300).serving();
     let load = Load::start(&cluster);
     load.await_more(ENOUGH);
     let restart = |cluster: &mut Cluster, node: usize, program: Option<&PathBuf>| {
@@ -185,14 +167,13 @@ fn pbft_rolls_from_the_first_release_under_verified_load() {
 fn write_what_the_level_decides(cluster: &Cluster, node: usize, prefix: &str) -> [Reply; 2] {
     let order = "local t, s = {}, '' for i = 1, 9 do t[string.rep('k', 70) .. i .. 'k'] = i end \
                  for _, i in pairs(t) do s = s .. i end redis.call('SET', KEYS[1], s) return s";
-    assert_eq!(redis(cluster, node, &format!("JSON.SET {prefix}doc $ [1]")), Reply::ok());
-    assert_eq!(redis(cluster, node, &format!("JSON.DEL {prefix}doc $[0]")), Reply::Integer(1));
-    let order =
-        cluster.client(node).command(&["EVAL", order, "1", &format!("{prefix}order")]).expect("it answers");
-    let stored = [order, redis(cluster, node, &format!("JSON.GET {prefix}doc"))];
+    assert_eq!(cluster.ask(node, format!("JSON.SET {prefix}doc $ [1]")), Reply::ok());
+    assert_eq!(cluster.ask(node, format!("JSON.DEL {prefix}doc $[0]")), Reply::Integer(1));
+    let order = cluster.client(node).call(["EVAL", order, "1", &format!("{prefix}order")]);
+    let stored = [order, cluster.ask(node, format!("JSON.GET {prefix}doc"))];
     for node in cluster.running() {
         let lines = [format!("GET {prefix}order"), format!("JSON.GET {prefix}doc")];
-        assert_eq!(lines.map(|line| redis(cluster, node, &line)), stored, "node {node}");
+        assert_eq!(lines.map(|line| cluster.ask(node, &line)), stored, "node {node}");
     }
     stored
 }

@@ -1,6 +1,6 @@
 //! Users and their access rules.
 
-use super::harness::{Client, Cluster, Reply, await_some};
+use super::harness::{Client, Cluster, Reply, await_true};
 use crate::store::{Connection, Redis};
 use std::net::TcpStream;
 
@@ -18,7 +18,7 @@ pub fn ok(client: &mut Client, line: &str) {
 #[track_caller]
 pub fn fails(client: &mut Client, line: &str, error: &str) {
     let reply = call(client, line);
-    assert!(matches!(&reply, Reply::Error(text) if text.contains(error)), "{line:.200}: {reply:?}");
+    assert!(reply.is_error_with(error), "{line:.200}: {reply:?}");
 }
 
 /// A connection of a user whose password is `pw`.
@@ -29,18 +29,10 @@ pub fn log_in(cluster: &Cluster, node: usize, user: &str) -> Client {
     client
 }
 
-fn texts(reply: Reply) -> Vec<String> {
-    match reply {
-        Reply::Array(items) => items.into_iter().flat_map(texts).collect(),
-        Reply::Bulk(Some(bytes)) => vec![String::from_utf8_lossy(&bytes).into_owned()],
-        other => vec![format!("{other:?}")],
-    }
-}
-
 fn scan(client: &mut Client) -> Vec<String> {
     let (mut cursor, mut keys) = ("0".to_string(), Vec::new());
     loop {
-        let mut found = texts(call(client, &format!("SCAN {cursor} COUNT 100")));
+        let mut found = call(client, &format!("SCAN {cursor} COUNT 100")).texts();
         cursor = found.remove(0);
         keys.append(&mut found);
         if cursor == "0" {
@@ -117,14 +109,14 @@ fn rules_hold_in_every_group_and_inside_other_commands() {
         assert_eq!(call(&mut admin, &format!("HSET {key} f secret")), Reply::Integer(1));
     }
     assert_eq!(scan(app), ["a:1", "far:a:1"]);
-    assert_eq!(texts(call(app, "KEYS *")), ["a:1", "far:a:1"]);
-    (0..20).for_each(|_| assert!(texts(call(app, "RANDOMKEY"))[0].ends_with("a:1")));
+    assert_eq!(call(app, "KEYS *").texts(), ["a:1", "far:a:1"]);
+    (0..20).for_each(|_| assert!(call(app, "RANDOMKEY").texts()[0].ends_with("a:1")));
     fails(app, "FLUSHALL", "NOPERM");
     fails(app, "MGET a:1 far:b:1", "NOPERM");
     fails(app, "BLPOP b:2 0", "NOPERM");
 
     let (script, large) = ("EVAL return\\sredis.call('hget',ARGV[1],'f') 1", "v".repeat(2 << 20));
-    let once = format!("ONCE {}000-a", texts(call(app, "TIME"))[0]);
+    let once = format!("ONCE {}000-a", call(app, "TIME").texts()[0]);
     assert_eq!(call(app, &format!("{script} far:a:1 far:a:1 {large}")), Reply::bulk("secret"));
     fails(app, &format!("{script} far:a:1 far:b:1"), "ACL failure in script");
     fails(app, &format!("{once} 1 {script} a:1 b:1 {large}"), "ACL failure in script");
@@ -134,7 +126,7 @@ fn rules_hold_in_every_group_and_inside_other_commands() {
     fails(app, &format!("{once} 3 {script} a:1 b:1"), "has named a different command");
     ok(app, "MULTI");
     call(app, &format!("{script} a:1 b:1"));
-    assert!(texts(call(app, "EXEC"))[0].contains("ACL failure in script"));
+    assert!(call(app, "EXEC").texts()[0].contains("ACL failure in script"));
 
     ok(&mut admin, "FT.CREATE theirs PREFIX 2 a: b: SCHEMA f TEXT");
     ok(app, "FT.CREATE mine PREFIX 1 a: SCHEMA f TEXT");
@@ -147,14 +139,14 @@ fn rules_hold_in_every_group_and_inside_other_commands() {
     ] {
         fails(app, &format!("FT.{line}"), "NOPERM");
     }
-    assert_eq!(texts(call(app, "FT._LIST")), ["mine"]);
-    assert_eq!(texts(call(app, "FT.SEARCH mine * NOCONTENT"))[1..], ["a:1"]);
+    assert_eq!(call(app, "FT._LIST").texts(), ["mine"]);
+    assert_eq!(call(app, "FT.SEARCH mine * NOCONTENT").texts()[1..], ["a:1"]);
 
     ok(app, "MODEL.CREATE a:m DIM 1 WORKERS 3 FAULTY 0 RULE median");
     fails(app, "MODEL.PUSH a:m 0 2 aaaa", "may not push as worker 2");
     fails(app, &format!("{once} 4 MODEL.PUSH a:m 0 0 aaaa"), "may not push as worker 0");
     ok(app, "MODEL.PUSH a:m 0 1 aaaa");
-    let log = texts(call(&mut cluster.client(2), "ACL LOG 99"));
+    let log = call(&mut cluster.client(2), "ACL LOG 99").texts();
     assert!(["worker", "lua", "far:b:1"].iter().all(|word| log.contains(&word.to_string())), "{log:?}");
 }
 
@@ -168,8 +160,8 @@ fn connections_follow_changes_of_their_user_and_no_password_is_recorded() {
     let [mut subscriber, mut queued, mut blocked] = [(); 3].map(|()| log_in(&cluster, 2, "app"));
     call(&mut subscriber, "PSUBSCRIBE __key*");
     ok(&mut admin, "MSET b:1 1 a:1 1");
-    assert_eq!(texts(subscriber.reply().expect("a message"))[2], "__keyspace@0__:a:1");
-    assert_eq!(texts(subscriber.reply().expect("a message"))[3], "a:1");
+    assert_eq!(subscriber.reply().expect("a message").texts()[2], "__keyspace@0__:a:1");
+    assert_eq!(subscriber.reply().expect("a message").texts()[3], "a:1");
     ok(&mut queued, "MULTI");
     call(&mut queued, "SET a:1 2");
     blocked.send(&["BLPOP", "a:list", "0"]).expect("it is open");
@@ -182,7 +174,7 @@ fn connections_follow_changes_of_their_user_and_no_password_is_recorded() {
     fails(&mut admin, "AUTH app hunter2", "WRONGPASS");
     assert!(queued.reply().is_err(), "its user is deleted");
 
-    let shown = [texts(call(&mut admin, "SLOWLOG GET -1")), texts(call(&mut admin, "ACL LOG"))].concat();
+    let shown = [call(&mut admin, "SLOWLOG GET -1").texts(), call(&mut admin, "ACL LOG").texts()].concat();
     assert!(shown.contains(&"MSET".to_string()) && !shown.concat().contains("hunter2"), "{shown:?}");
     let has = |word: &str| {
         let mut grep = std::process::Command::new("grep");
@@ -193,9 +185,8 @@ fn connections_follow_changes_of_their_user_and_no_password_is_recorded() {
 
 #[test]
 fn a_node_that_restarts_or_has_missed_a_change_lets_nobody_in() {
-    let mut cluster = Cluster::init("users-restart", 3);
-    (1..=3).for_each(|node| cluster.set(node, "raft", "snapshot_threshold", 1000));
-    cluster = cluster.patient().serving();
+    let mut cluster =
+        Cluster::init("users-restart", 3).with("raft", "snapshot_threshold", 1000).patient().serving();
     cluster.kill(3);
     let mut admin = cluster.client(cluster.await_leader());
     ok(&mut admin, "ACL SETUSER root on >pw ~* &* +@all");
@@ -205,21 +196,16 @@ fn a_node_that_restarts_or_has_missed_a_change_lets_nobody_in() {
         let is_refused = || {
             let reply = call(&mut cluster.client(node), "GET a");
             assert!(matches!(reply, Reply::Error(_)), "{reply:?}");
-            reply.is_error("NOAUTH").then_some(())
+            reply.is_error("NOAUTH")
         };
-        await_some(is_refused, || format!("node {node} asks for a password"));
+        await_true(is_refused, || format!("node {node} asks for a password"));
     };
     cluster.start_node(3);
     refuses(&cluster, 3);
-    (1..=3).for_each(|node| cluster.kill(node));
-    (1..=3).for_each(|node| cluster.start_node(node));
+    cluster.restart_all();
     for node in 1..=3 {
         refuses(&cluster, node);
-        let mut root = cluster.client(node);
-        await_some(
-            || (call(&mut root, "AUTH root pw") == Reply::ok()).then_some(()),
-            || "root logs in".into(),
-        );
+        cluster.client(node).ask_until("AUTH root pw", Reply::is_ok);
     }
 }
 
@@ -237,19 +223,18 @@ fn a_native_client_applies_the_users_of_its_group_and_cannot_change_them() {
     assert_eq!(scan(app), ["a:1"]);
     fails(app, "ACL SETUSER app allkeys", "a native client cannot change users");
     ok(&mut admin, "ACL SETUSER app -get");
-    await_some(|| call(app, "GET a:1").is_error("NOPERM").then_some(()), || "the change arrives".into());
+    await_true(|| call(app, "GET a:1").is_error("NOPERM"), || "the change arrives".into());
 }
 
 #[test]
 fn the_last_administrator_stays_and_the_admin_token_restores_a_lost_password() {
     let cluster = Cluster::start_pbft("users-reset", 4);
     let mut client = cluster.client(1);
-    assert!(client.command(&["ACL", "SETUSER", "default", "off"]).unwrap().is_error("ERR"));
-    assert_eq!(client.command(&["ACL", "SETUSER", "default", ">lost", "resetkeys"]).unwrap(), Reply::ok());
-    let (code, answer, why) = super::members::ctl(&cluster, &["reset-default-user"]);
-    assert_eq!(code, Some(0), "{why}");
+    assert!(client.call(["ACL", "SETUSER", "default", "off"]).is_error("ERR"));
+    assert_eq!(client.call(["ACL", "SETUSER", "default", ">lost", "resetkeys"]), Reply::ok());
+    let answer = cluster.ctl_ok(["reset-default-user"]);
     let mut client = cluster.client(2);
-    assert!(client.command(&["AUTH", "lost"]).unwrap().is_error("WRONGPASS"));
-    assert_eq!(client.command(&["AUTH", answer["password"].as_str().unwrap()]).unwrap(), Reply::ok());
-    assert_eq!(client.command(&["SET", "k", "v"]).unwrap(), Reply::ok());
+    assert!(client.call(["AUTH", "lost"]).is_error("WRONGPASS"));
+    assert_eq!(client.call(["AUTH", answer["password"].as_str().unwrap()]), Reply::ok());
+    assert_eq!(client.call(["SET", "k", "v"]), Reply::ok());
 }

@@ -1,6 +1,6 @@
 //! Real nodes of which one is Byzantine: the bench's attacks, and the evidence that an operator sees.
 
-use crate::cluster::harness::{Cluster, await_some, http_get, quorate};
+use crate::cluster::harness::{Cluster, Run, await_some, http_get, quorate};
 use crate::cluster::load::Load;
 use serde_json::Value;
 
@@ -11,10 +11,8 @@ fn a_bench_verifies_its_history_while_a_node_sends_bad_shards() {
     let mut command = quorate();
     command.args(["bench", "-o", "json", "--no-results", "--protocol", "honeybadger", "--nodes", "4"]);
     command.args(["--attack", "bad-shards", "--verify", "--keys", "1000", "-c", "3", "-P", "2"]);
-    let out =
-        command.args(["-t", "6s", "--warm-up", "500ms", "--durability", "none"]).output().expect("it runs");
-    assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
-    let endured = &serde_json::from_slice::<Value>(&out.stdout).expect("JSON")["endured"];
+    command.args(["-t", "6s", "--warm-up", "500ms", "--durability", "none"]);
+    let endured = &command.json()["endured"];
     assert_eq!(endured["attack"], "bad-shards");
     assert!(endured["lies"].as_u64() > Some(0), "{endured}");
 }
@@ -43,12 +41,10 @@ fn an_invalid_share_is_counted_kept_across_a_restart_and_shown_as_unsigned() {
     [4, 1].into_iter().for_each(|node| cluster.kill(node));
     cluster.start_node(1);
     await_count("quorate_evidence_total", "bad-decryption-share");
-    let mut command = quorate();
-    command.args(["ctl", "evidence", "--verify", "-o", "json", "--endpoints", &admin, "--config"]);
-    let out = command.arg(cluster.config_path(1)).output().expect("it runs");
-    assert_eq!(out.status.code(), Some(8), "{}", String::from_utf8_lossy(&out.stderr));
-    let shown =
-        serde_json::Deserializer::from_slice(&out.stdout).into_iter::<Value>().next().unwrap().unwrap();
+    let (code, stdout, stderr) =
+        cluster.configured(1, format!("ctl evidence --verify -o json --endpoints {admin}")).run();
+    assert_eq!(code, Some(8), "{stderr}");
+    let shown = serde_json::Deserializer::from_str(&stdout).into_iter::<Value>().next().unwrap().unwrap();
     let reports = shown["evidence"].as_array().expect("a list");
     let is_checked =
         |report: &Value| report["accused"] == 4 && report["epoch"] == 0 && report["convicts"].is_null();

@@ -45,6 +45,13 @@ pub struct Report {
 }
 
 impl Report {
+    pub fn print(&self, bounds: impl std::fmt::Debug) {
+        let Report { steps, states, depth, took, reached, .. } = self;
+        println!(
+            "{bounds:?}: {states} states by {steps} steps, at most {depth} deep, in {took:?}; {reached:?}"
+        );
+    }
+
     /// Panics when a property was broken, or when something was not met with that should have been.
     pub fn assert_safe(&self, meets_with: &[&str]) {
         if let Some((property, way)) = &self.broken {

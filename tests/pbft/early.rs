@@ -1,7 +1,7 @@
 //! Early pre-prepares, told at a table: backups write while the primary's disk is still busy, and what it forgets makes no liar of it.
 
 use crate::pbft::fast::{executed, fast};
-use crate::pbft::stories::{everybody, options, order};
+use crate::pbft::stories::{everybody, options, order, without};
 use quorate_core::base::{Slot, View};
 use quorate_core::protocol::Input;
 use quorate_core::protocol::pbft::Options;
@@ -41,10 +41,6 @@ fn finish_writes(table: &mut Table) {
     table.seats[PRIMARY].finish_writes(table.now);
 }
 
-fn without_last(from: usize, to: usize) -> bool {
-    from != LAST && to != LAST
-}
-
 #[test]
 fn the_first_assignment_of_a_view_waits_for_the_disk() {
     let mut table = Table::of(NODES, &early());
@@ -71,10 +67,10 @@ fn backups_write_beside_the_primary_and_its_prepare_decides() {
 #[test]
 pub fn an_early_pre_prepare_is_no_vote() {
     let mut table = with_slow_primary(&Options { fast_path: false, ..early() });
-    let letters = ask(&mut table, 2, without_last);
+    let letters = ask(&mut table, 2, without(LAST));
     assert!(!letters.iter().any(|letter| matches!(letter.message, Message::Commit { .. })));
     finish_writes(&mut table);
-    table.run(without_last);
+    table.run(without(LAST));
     assert_eq!(executed(&table, 0..NODES), [2, 2, 2, 1]);
 }
 
@@ -119,13 +115,13 @@ fn a_primary_that_has_assigned_nothing_keeps_its_view_over_a_restart() {
 fn a_backup_that_restarts_is_told_the_primarys_prepare_again() {
     let request_timeout = Duration::from_millis(1_600);
     let mut table = with_slow_primary(&Options { fast_path: false, request_timeout, ..early() });
-    ask(&mut table, 2, without_last);
+    ask(&mut table, 2, without(LAST));
     table.seats[1].restart(table.now);
-    table.pass_for(request_timeout / 8, without_last);
+    table.pass_for(request_timeout / 8, without(LAST));
     assert_eq!(executed(&table, 0..LAST), [1; LAST]);
     finish_writes(&mut table);
     table.burn();
-    table.pass_for(request_timeout / 8, without_last);
+    table.pass_for(request_timeout / 8, without(LAST));
     assert_eq!(executed(&table, 0..LAST), [2; LAST]);
     assert!(table.seats[..LAST].iter().all(|seat| seat.core.view() == View(0)));
 }

@@ -1,7 +1,7 @@
 //! The fast path, told at a table: what all have accepted needs no commits, whoever is silent costs one wait, and what was decided in this
 //! way outlives the view.
 
-use crate::pbft::stories::{everybody, options};
+use crate::pbft::stories::{everybody, options, without};
 use quorate_core::base::{NodeId, Slot, Stamp, View};
 use quorate_core::protocol::Input;
 use quorate_core::protocol::pbft::{LEISURE, Options};
@@ -17,9 +17,6 @@ const LAST: usize = 3;
 
 fn table() -> Table {
     Table::of(NODES, &Options { fast_path: true, ..options() })
-}
-fn without_last(from: usize, to: usize) -> bool {
-    from != LAST && to != LAST
 }
 pub fn fast(table: &Table) -> Vec<u64> {
     table.seats.iter().map(|seat| seat.core.standing().fast).collect()
@@ -205,7 +202,7 @@ pub fn what_was_decided_on_the_fast_path_outlives_the_view() {
     while table.seats[..LAST].iter().any(|seat| seat.core.executed() < Slot(2)) {
         assert!(table.seats[0].core.view() < View(8), "no view brings it back");
         table.pass();
-        table.run_with(without_last, |_, letter| {
+        table.run_with(without(LAST), |_, letter| {
             let is_lost = matches!(letter.message, Message::Prepare { view: View(0), .. });
             (!is_lost).then_some(letter)
         });

@@ -18,12 +18,8 @@ pub mod stories;
 mod tags;
 mod twins;
 
+use crate::setting;
 use quorate_sim::{Fault, Faults, Options, ProtocolName};
-
-fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name)
-        .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
-}
 
 /// Every fault of network and power; who lies is tried alone, and who comes and goes as well.
 fn options(nodes: usize, events: u64) -> Options {

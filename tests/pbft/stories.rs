@@ -38,7 +38,7 @@ pub fn everybody(_: usize, _: usize) -> bool {
 }
 
 /// Everybody but this one.
-fn without(seat: usize) -> impl Fn(usize, usize) -> bool {
+pub fn without(seat: usize) -> impl Fn(usize, usize) -> bool {
     move |from, to| from != seat && to != seat
 }
 
@@ -484,16 +484,7 @@ pub fn a_new_view_of_forged_view_changes_does_not_begin() {
     order(&mut table, 1);
     let (view, liar) = (View(1), NodeId(2));
     // As if nobody had accepted anything yet.
-    let forged = |node: u8| Change {
-        view,
-        node: NodeId(node),
-        stable: Slot::ZERO,
-        checkpoints: vec![Vote { slot: Slot::ZERO, digest: NULL }],
-        prepared: Vec::new(),
-        accepted: Vec::new(),
-        signature: Signature([node; 64]),
-        cosignature: Default::default(),
-    };
+    let forged = |node: u8| Change { signature: Signature([node; 64]), ..empty_change(view, node) };
     let new_view = NewView {
         view,
         changes: [1, 2, 4].map(forged).into(),
@@ -560,6 +551,20 @@ fn a_forged_new_view_convicts_its_primary_although_the_view_has_begun() {
     assert_eq!(hear(few), [primary]);
 }
 
+/// The unsigned view-change of a replica that has accepted nothing.
+fn empty_change(view: View, node: u8) -> Change {
+    Change {
+        view,
+        node: NodeId(node),
+        stable: Slot::ZERO,
+        checkpoints: vec![Vote { slot: Slot::ZERO, digest: NULL }],
+        prepared: Vec::new(),
+        accepted: Vec::new(),
+        signature: Signature::NONE,
+        cosignature: Default::default(),
+    }
+}
+
 /// A view-change as its replica signs it.
 fn signed(change: Change) -> Change {
     match sign(&keys(change.node, NODES), Message::ViewChange(change)) {
@@ -585,14 +590,9 @@ fn what_a_later_view_has_decided_is_not_accepted_in_one_that_began_otherwise() {
     let vote = Vote { slot: Slot(2), digest: Digest([1; 32]) };
     let change = |node: u8| {
         signed(Change {
-            view,
-            node: NodeId(node),
-            stable: Slot::ZERO,
-            checkpoints: vec![Vote { slot: Slot::ZERO, digest: NULL }],
             prepared: vec![Prepared { vote, view: View(0) }],
             accepted: vec![Accepted { vote, view: View(0) }],
-            signature: Signature::NONE,
-            cosignature: Default::default(),
+            ..empty_change(view, node)
         })
     };
     let new_view = NewView {
@@ -614,14 +614,9 @@ fn a_long_view_change_is_left_out_of_a_new_view_that_would_not_fit() {
     let mut table = Table::of(NODES, &Options { new_view_bytes_max: 1_000, ..options() });
     let (view, vote) = (View(1), |slot, value| Vote { slot: Slot(slot), digest: Digest([value; 32]) });
     let change = |node: u8, slots: u64| Change {
-        view,
-        node: NodeId(node),
-        stable: Slot::ZERO,
-        checkpoints: vec![Vote { slot: Slot::ZERO, digest: NULL }],
         prepared: (1..=slots).map(|slot| Prepared { vote: vote(slot, 1), view: View(0) }).collect(),
         accepted: (1..=slots).map(|slot| Accepted { vote: vote(slot, 1), view: View(0) }).collect(),
-        signature: Signature::NONE,
-        cosignature: Default::default(),
+        ..empty_change(view, node)
     };
     let long = change(4, options().window);
     assert_eq!(long.bytes() / 100, 9, "too long for a new-view with two others");

@@ -1,7 +1,7 @@
 //! Clients that vouch for their batches by tags, one for each replica (`group.client_auth = "mac"`), and what they may try.
 
-use super::clients::{CLIENT, Group, LONG, REPLICAS, batch, key};
-use quorate_core::base::{Body, GROUP_ONE, NodeId, Origin, Prng, Stamp, View};
+use super::clients::{CLIENT, Group, LONG, REPLICAS, batch, batch_of, key};
+use quorate_core::base::{Body, GROUP_ONE, NodeId, Prng, Stamp, View};
 use quorate_core::crypto::{Keyring, Signature};
 use quorate_core::protocol::{FaultKind, Input, RefusalKind, pbft};
 use quorate_core::wire::Batch;
@@ -25,15 +25,6 @@ fn with_tags(mut batch: Batch, to: impl IntoIterator<Item = u8>) -> Batch {
     let replicas: Vec<NodeId> = to.into_iter().map(NodeId).collect();
     let keys = Keyring::new(key(CLIENT), replicas.iter().map(|replica| (*replica, key(*replica).public())));
     batch.macs = keys.authenticator(&replicas, &signed_batch(GROUP_ONE, &batch));
-    batch
-}
-
-/// A batch of a node's clients: signed in any case.
-fn of_node(node: NodeId, sequence: u64) -> Batch {
-    let origin = Origin { node, lane: 0, boot: 1 };
-    let body = Body::new(b"commands".to_vec().into());
-    let mut batch = Batch { origin, sequence, floor: sequence, body, ..Batch::default() };
-    batch.signature = key(node).sign(&signed_batch(GROUP_ONE, &batch));
     batch
 }
 
@@ -95,7 +86,7 @@ fn a_client_that_begins_with_the_last_number_of_all_harms_only_itself() {
         group.run();
         group.all_have(&[(CLIENT, u64::MAX)]);
     }
-    group.hear(1..=REPLICAS, &of_node(NodeId(3), 1));
+    group.hear(1..=REPLICAS, &batch_of(NodeId(3), 1));
     group.run();
     group.all_have(&[(CLIENT, u64::MAX), (NodeId(3), 1)]);
 }
@@ -129,7 +120,7 @@ fn views_of_a_big_mac_client() -> u64 {
     for sequence in 1..=8 {
         group.propose_now(&unsigned(sequence));
         // Others want something as well, so all see that the group stands still.
-        let honest = of_node(NodeId(3), sequence);
+        let honest = batch_of(NodeId(3), sequence);
         group.hear(1..=REPLICAS, &honest);
         group.run();
         // Patience doubles with each view that is lost so soon.
@@ -168,7 +159,7 @@ fn a_client_whose_tags_hold_others_up_must_sign_before_a_view_is_lost() {
     let mut group = group();
     assert_eq!(group.propose_now(&unsigned(1)), None);
     group.run();
-    group.hear(1..=REPLICAS, &of_node(NodeId(3), 1));
+    group.hear(1..=REPLICAS, &batch_of(NodeId(3), 1));
     group.run();
     group.wait(Duration::from_millis(150));
     group.all_have(&[]);
@@ -248,7 +239,7 @@ fn what_some_hear_and_others_do_not_is_executed_by_all_or_by_none() {
                 group.propose_now(&tagged(sequence, to));
             }
             if prng.chance(1, 3) {
-                group.hear(1..=REPLICAS, &of_node(NodeId(1 + prng.below(4) as u8), sequence));
+                group.hear(1..=REPLICAS, &batch_of(NodeId(1 + prng.below(4) as u8), sequence));
             }
             group.run_losing(|| lost.chance(1, 20));
             if prng.chance(1, 4) {

@@ -1,5 +1,6 @@
 //! Copies of `/sys` and `/proc` for `quorate tune --root`.
 
+use crate::cluster::harness::{Run, quorate};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -78,15 +79,10 @@ impl Tree {
 
     /// The exit code, the result and the error of `quorate tune` on this tree.
     pub fn tune(&self, line: &str) -> (i32, Value, String) {
-        let mut command = crate::cluster::harness::quorate();
+        let mut command = quorate();
         command.args(["-o", "json", "tune"]).args(line.split(' ')).arg("--root").arg(self.0.path());
-        let out = command.current_dir(self.0.path()).output().expect("it runs");
-        let result = serde_json::from_slice(&out.stdout).unwrap_or_default();
-        (
-            out.status.code().expect("it ends by itself"),
-            result,
-            String::from_utf8_lossy(&out.stderr).into_owned(),
-        )
+        let (code, stdout, stderr) = command.current_dir(self.0.path()).run();
+        (code.expect("it ends by itself"), serde_json::from_str(&stdout).unwrap_or_default(), stderr)
     }
     pub fn ok(&self, line: &str) -> Value {
         let (code, result, error) = self.tune(line);

@@ -1,19 +1,17 @@
 //! Workloads, ladders, checks, scheduled faults and comparisons of `quorate bench`, in their smallest forms.
 
 use super::bench;
-use crate::cluster::harness::{Cluster, await_some, has, http_get, quorate};
+use crate::cluster::harness::{Cluster, Run, has, quorate_in};
 use quorate_node::status::Client;
 use quorate_runtime::http::client::PATIENCE;
-use quorate_runtime::http::token::Token;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;
 
 /// The exit code and the report of a bench that may miss its target.
 fn judged(turn: &Cluster, args: &str) -> (Option<i32>, Value) {
-    let out = quorate().args(args.split(' ')).current_dir(&turn.dir).output().expect("quorate runs");
-    let report = serde_json::from_slice(&out.stdout);
-    (out.status.code(), report.unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&out.stderr))))
+    let (code, stdout, stderr) = quorate_in(&turn.dir, args).run();
+    (code, serde_json::from_str(&stdout).unwrap_or_else(|_| panic!("{stderr}")))
 }
 
 fn kinds(report: &Value) -> Vec<&str> {
@@ -22,12 +20,6 @@ fn kinds(report: &Value) -> Vec<&str> {
 
 fn page(turn: &Cluster) -> String {
     std::fs::read_to_string(turn.dir.join("bench-results/report.html")).expect("the page")
-}
-
-fn metric(cluster: &Cluster, series: &str) -> f64 {
-    let (_, text) = http_get(&cluster.member(1, "admin"), "/metrics").expect("metrics");
-    let lines = text.lines().filter(|line| line.starts_with(series));
-    lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
 }
 
 #[test]
@@ -143,17 +135,14 @@ fn batching_can_be_turned_off_and_the_flush_delay_changed_on_a_running_node() {
     let mut client = cluster.client(1);
     client.raw(&b"SET a b\r\n".repeat(500)).unwrap();
     (0..500).for_each(|_| drop(client.reply().unwrap()));
-    let wait_for = |series: &str, least: f64| {
-        await_some(|| (least <= metric(&cluster, series)).then_some(()), || format!("{series} stays low"));
-    };
-    wait_for("quorate_batches_total", 500.0);
-    let admin = |token| Client::new(&cluster.member(1, "admin"), PATIENCE, token);
-    let operator = admin(Some(Token::read(&cluster.dir.join("admin.token")).unwrap()));
-    assert!(admin(None).post("/flush-delay?to=50ms").unwrap_err().to_string().contains("401"));
+    cluster.await_metric(1, "batches_total", 500.0);
+    let stranger = Client::new(&cluster.admins[0], PATIENCE, None);
+    let operator = cluster.operator(1, PATIENCE);
+    assert!(stranger.post("/flush-delay?to=50ms").unwrap_err().to_string().contains("401"));
     assert!(operator.post("/flush-delay?to=11s").unwrap_err().to_string().contains("from 0s to 10s"));
     operator.post("/flush-delay?to=50ms").unwrap();
-    assert!(admin(None).get("/flush-delay").unwrap().body.contains("50ms"));
-    wait_for("quorate_log_flush_delay_seconds", 0.05);
+    assert!(stranger.get("/flush-delay").unwrap().body.contains("50ms"));
+    cluster.await_metric(1, "log_flush_delay_seconds", 0.05);
 }
 
 #[test]

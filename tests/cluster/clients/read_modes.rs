@@ -1,38 +1,17 @@
 //! Read modes on real processes: under a partition, a pause, a wrong clock and the loss of the quorum.
 
-use crate::cluster::harness::{Client, Cluster, Reply, await_some, http_get};
+use crate::cluster::harness::{Client, Cluster, Reply, await_some, await_true};
 use crate::cluster::members::change;
 use crate::cluster::root::Network;
 
-fn ask(client: &mut Client, command: &str) -> Reply {
-    client.command(&command.split(' ').collect::<Vec<_>>()).expect("the node answers")
-}
-
 fn connect(cluster: &Cluster, node: usize, mode: &str) -> Client {
     let mut client = cluster.client(node);
-    assert_eq!(ask(&mut client, &format!("CLIENT READMODE {mode}")), Reply::ok());
+    assert_eq!(client.call(format!("CLIENT READMODE {mode}")), Reply::ok());
     client
 }
 
 fn await_reply(client: &mut Client, command: &str, expected: &Reply) {
-    await_some(
-        || (ask(client, command) == *expected).then_some(()),
-        || format!("{command} gives {expected:?}"),
-    );
-}
-
-fn await_error(client: &mut Client, command: &str, prefix: &str) {
-    await_some(
-        || ask(client, command).is_error(prefix).then_some(()),
-        || format!("{command} gives {prefix}"),
-    );
-}
-
-/// The sum of the series of a metric whose lines contain `label`.
-fn metric(cluster: &Cluster, node: usize, name: &str, label: &str) -> f64 {
-    let page = http_get(&cluster.admins[node - 1], "/metrics").map_or(String::new(), |(_, page)| page);
-    let lines = page.lines().filter(|line| line.starts_with(name) && line.contains(label));
-    lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+    client.ask_until(command, |reply| reply == expected);
 }
 
 /// Reads until the leader has served a read under its lease. Returns the leader, and a connection to it.
@@ -40,8 +19,8 @@ fn await_lease(cluster: &Cluster) -> (usize, Client) {
     let leased = || {
         let leader = cluster.await_leader();
         let mut client = connect(cluster, leader, "LEASE");
-        (0..20).for_each(|_| drop(ask(&mut client, "GET k")));
-        (0.0 < metric(cluster, leader, "quorate_lease_requests_total", "by=\"lease\""))
+        (0..20).for_each(|_| drop(client.call("GET k")));
+        (0.0 < cluster.metric_with(leader, "lease_requests_total", "by=\"lease\""))
             .then_some((leader, client))
     };
     await_some(leased, || "a read is served under a lease".to_string())
@@ -59,19 +38,19 @@ fn the_minority_side_serves_stale_reads_within_their_bound_and_no_lease_read() {
     network.part(&[alone], &others);
     await_reply(&mut cluster.client(others[0]), "SET k new", &Reply::ok());
 
-    assert!(ask(&mut lease, "GET k").is_error("CLUSTERDOWN"));
-    assert_eq!(ask(&mut connect(&cluster, alone, "LOCAL"), "GET k"), old);
-    assert_eq!(ask(&mut connect(&cluster, alone, "BOUNDED 3600000"), "GET k"), old);
+    assert!(lease.call("GET k").is_error("CLUSTERDOWN"));
+    assert_eq!(connect(&cluster, alone, "LOCAL").call("GET k"), old);
+    assert_eq!(connect(&cluster, alone, "BOUNDED 3600000").call("GET k"), old);
     // The lease read has waited for longer than this since the write.
     let mut tight = connect(&cluster, alone, "BOUNDED 500");
-    assert!(ask(&mut tight, "GET k").is_error("STALE"));
+    assert!(tight.call("GET k").is_error("STALE"));
     await_reply(&mut connect(&cluster, others[1], "BOUNDED 500"), "GET k", &new);
 
     network.mend();
     await_reply(&mut tight, "GET k", &new);
-    let counted = || metric(&cluster, alone, "quorate_read_mode_commands_total", "mode=\"local\"") == 1.0;
-    await_some(|| counted().then_some(()), || "the local read is counted".to_string());
-    assert!(0.0 < metric(&cluster, alone, "quorate_stale_batches_refused_total", ""));
+    let counted = || cluster.metric_with(alone, "read_mode_commands_total", "mode=\"local\"") == 1.0;
+    await_true(counted, || "the local read is counted".to_string());
+    assert!(0.0 < cluster.metric(alone, "stale_batches_refused_total"));
 }
 
 #[test]
@@ -94,12 +73,11 @@ fn a_paused_leader_serves_no_old_lease_read_and_a_wrong_clock_turns_leases_off()
     let mut lease = connect(&cluster, other, "LEASE");
     let is_confirmed = || {
         await_reply(&mut lease, "GET k", &Reply::bulk("new"));
-        let is_skewed = 0.0 < metric(&cluster, other, "quorate_clock_skew_seconds", "");
-        (is_skewed && 0.0 < metric(&cluster, other, "quorate_lease_requests_total", "heartbeats"))
-            .then_some(())
+        let is_skewed = 0.0 < cluster.metric(other, "clock_skew_seconds");
+        is_skewed && 0.0 < cluster.metric_with(other, "lease_requests_total", "heartbeats")
     };
-    await_some(is_confirmed, || "lease reads fall back to heartbeats".to_string());
-    assert_eq!(metric(&cluster, other, "quorate_leases_enabled", ""), 0.0);
+    await_true(is_confirmed, || "lease reads fall back to heartbeats".to_string());
+    assert_eq!(cluster.metric(other, "leases_enabled"), 0.0);
 }
 
 #[test]
@@ -118,20 +96,18 @@ fn the_last_node_serves_stale_reads_of_every_group_that_it_is_a_member_of() {
     (2..=4).for_each(|node| cluster.kill(node));
     let own = format!("MGET {}", keys[..7].join(" "));
     for mode in ["BOUNDED 3600000", "LOCAL"] {
-        assert_eq!(ask(&mut connect(&cluster, 1, mode), &own), values(7), "{mode}");
+        assert_eq!(connect(&cluster, 1, mode).call(&own), values(7), "{mode}");
     }
-    await_error(&mut connect(&cluster, 1, "BOUNDED 1"), "GET b:k", "STALE");
+    connect(&cluster, 1, "BOUNDED 1").ask_until("GET b:k", |reply| reply.is_error("STALE"));
     let mut local = connect(&cluster, 1, "LOCAL");
-    assert!(ask(&mut local, "GET far:k").is_put_off());
+    assert!(local.call("GET far:k").is_put_off());
     await_reply(&mut local, "EXISTS k1", &Reply::Integer(1));
-    let has_ttl = || matches!(ask(&mut local, "TTL k1"), Reply::Integer(3000..=3600)).then_some(());
-    await_some(has_ttl, || "TTL is answered without a leader".to_string());
+    local.ask_until("TTL k1", |reply| matches!(reply, Reply::Integer(3000..=3600)));
 
     // The commit index is not stored, so the restarted replica must not pass off its empty store as its data.
-    cluster.kill(1);
-    cluster.start_node(1);
+    cluster.restart(1);
     let mut local = connect(&cluster, 1, "LOCAL");
-    assert!(ask(&mut local, "GET k1").is_error("LOADING"));
+    assert!(local.call("GET k1").is_error("LOADING"));
     (2..=4).for_each(|node| cluster.start_node(node));
     await_reply(&mut local, &own, &values(7));
 }
@@ -140,16 +116,14 @@ fn the_last_node_serves_stale_reads_of_every_group_that_it_is_a_member_of() {
 fn a_learner_serves_every_mode_and_the_stale_ones_without_any_voter() {
     let mut cluster = Cluster::start("read-modes-learner", 1);
     await_reply(&mut cluster.client(1), "SET k v", &Reply::ok());
-    cluster.join(2);
-    cluster.start_node(2);
-    let file = cluster.config_path(2).display().to_string();
+    let file = cluster.start_new(2);
     change(&cluster, &["members", "add", "--role", "learner", "--member", &file]);
     for mode in ["LINEARIZABLE", "LEASE", "BOUNDED 3600000", "LOCAL"] {
         await_reply(&mut connect(&cluster, 2, mode), "GET k", &Reply::bulk("v"));
     }
     cluster.kill(1);
     for mode in ["BOUNDED 3600000", "LOCAL"] {
-        assert_eq!(ask(&mut connect(&cluster, 2, mode), "GET k"), Reply::bulk("v"), "{mode}");
+        assert_eq!(connect(&cluster, 2, mode).call("GET k"), Reply::bulk("v"), "{mode}");
     }
-    assert!(ask(&mut connect(&cluster, 2, "LEASE"), "GET k").is_put_off());
+    assert!(connect(&cluster, 2, "LEASE").call("GET k").is_put_off());
 }

@@ -1,6 +1,6 @@
 //! MULTI, EXEC and WATCH against real nodes: Redis's replies on every path to the store, and atomicity while the leader fails.
 
-use crate::cluster::harness::{Client, Cluster, Reply, await_some};
+use crate::cluster::harness::{Client, Cluster, Reply, Stop, await_some, await_true};
 use crate::store::{Connection, Redis};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
@@ -45,12 +45,11 @@ fn every_raft_node_answers_as_redis_does() {
 
 #[test]
 fn a_verifying_pbft_node_and_a_native_client_answer_as_redis_does() {
-    let cluster = Cluster::init_pbft("multi-pbft", 4, 1).patient();
-    for node in 1..=4 {
-        cluster.set(node, "group", "verify", true);
-        cluster.set(node, "group", "fast_reads", true);
-    }
-    let cluster = cluster.serving();
+    let cluster = Cluster::init_pbft("multi-pbft", 4, 1)
+        .patient()
+        .with("group", "verify", true)
+        .with("group", "fast_reads", true)
+        .serving();
     converse(&cluster.clients[2]);
     converse(&cluster.start_client(64).address);
 }
@@ -75,15 +74,6 @@ fn increment(client: &mut Client) -> Option<Reply> {
     (0..4).map(|_| client.reply().unwrap()).last()
 }
 
-/// Sets its flag when it is dropped, so that a failing test ends its threads.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, SeqCst);
-    }
-}
-
 fn no_increment_is_lost_while_the_leader_fails(mut cluster: Cluster) {
     cluster.clients.iter().for_each(|address| await_level(address));
     let leader = cluster.await_leader();
@@ -92,10 +82,7 @@ fn no_increment_is_lost_while_the_leader_fails(mut cluster: Cluster) {
     assert_eq!(read(&cluster, leader), 0);
     let (done, unknown, stop) = (AtomicI64::new(0), AtomicI64::new(0), AtomicBool::new(false));
     let mut idle = cluster.client(cluster.others(leader)[0]);
-    await_some(
-        || (idle.command(&["WATCH", "quiet"]).unwrap() == Reply::ok()).then_some(()),
-        || "a watch".into(),
-    );
+    idle.ask_until("WATCH quiet", Reply::is_ok);
     std::thread::scope(|scope| {
         let _stop = Stop(&stop);
         for node in cluster.others(leader) {
@@ -112,7 +99,7 @@ fn no_increment_is_lost_while_the_leader_fails(mut cluster: Cluster) {
         }
         let progress = || {
             let goal = done.load(SeqCst) + 20;
-            await_some(|| (goal <= done.load(SeqCst)).then_some(()), || "transactions commit".into());
+            await_true(|| goal <= done.load(SeqCst), || "transactions commit".into());
         };
         progress();
         cluster.kill(leader);
@@ -141,11 +128,9 @@ fn pbft_loses_no_increment_while_the_primary_fails() {
 #[test]
 fn a_native_client_of_a_group_at_level_1_gets_errors_and_loses_no_other_command() {
     let mut cluster = Cluster::init_pbft("native-level", 4, 1).patient();
-    for node in 1..=4 {
-        cluster.set(node, "cluster", "initial_level", 1);
-        cluster.set(node, "group", "verify", true);
-        cluster.set(node, "group", "fast_reads", true);
-    }
+    cluster.set_all("cluster", "initial_level", 1);
+    cluster.set_all("group", "verify", true);
+    cluster.set_all("group", "fast_reads", true);
     // The level cannot rise without the vote of node 4.
     (1..=3).for_each(|node| cluster.start_node(node));
     cluster.await_leader();
@@ -160,6 +145,6 @@ fn a_native_client_of_a_group_at_level_1_gets_errors_and_loses_no_other_command(
         assert!(replies[at].is_error(&needs(name)), "{replies:?}");
     }
     assert_eq!([1, 3, 7].map(|at| replies[at].clone()), [1, 2, 3].map(Reply::Integer));
-    assert!(client.command(&["TOUCH", "n"]).unwrap().is_error(&needs("touch")), "a read of its own");
-    assert!(cluster.client(2).command(&["MULTI"]).unwrap().is_error(&needs("multi")));
+    assert!(client.call(["TOUCH", "n"]).is_error(&needs("touch")), "a read of its own");
+    assert!(cluster.client(2).call(["MULTI"]).is_error(&needs("multi")));
 }

@@ -1,7 +1,6 @@
 //! A Raft cluster whose nodes an operator adds, promotes, removes, replaces and drains while clients write.
 
-use super::ctl;
-use crate::cluster::harness::{Cluster, Reply, await_some, http_get};
+use crate::cluster::harness::{Cluster, Reply, await_true};
 use crate::cluster::load::Load;
 use serde_json::{Value, json};
 
@@ -13,7 +12,7 @@ fn run(cluster: &Cluster, line: &str) -> (Option<i32>, Value, String) {
     let file = |id: &str| cluster.config_path(id.parse().expect("an id")).display().to_string();
     let words: Vec<String> =
         line.split(' ').map(|word| word.strip_prefix('@').map_or(word.into(), file)).collect();
-    ctl(cluster, &words.iter().map(String::as_str).collect::<Vec<_>>())
+    cluster.ctl(words.iter().map(String::as_str).collect::<Vec<_>>().as_slice())
 }
 
 #[track_caller]
@@ -29,63 +28,41 @@ fn refused(cluster: &Cluster, line: &str, expected: &str) {
     assert!(code != Some(0) && why.contains(expected), "{line}: exit code {code:?}: {why}");
 }
 
-fn get(cluster: &Cluster, node: usize, path: &str) -> Value {
-    let answer = http_get(&cluster.admins[node - 1], path);
-    answer.and_then(|(_, text)| serde_json::from_str(&text).ok()).unwrap_or_default()
-}
-
 /// Waits until every running node lists these members, as in "1 voter, 2 learner".
 fn await_roles(cluster: &Cluster, expected: &str) {
     let roles = |node| {
-        let answer = get(cluster, node, "/members");
+        let answer = cluster.poll(node, "/members");
         let members = answer["members"].as_array().into_iter().flatten();
         let roles: Vec<String> =
             members.map(|m| format!("{} {}", m["id"], m["role"].as_str().unwrap_or("?"))).collect();
         roles.join(", ") + if answer["joint"] == true { " (joint)" } else { "" }
     };
     for node in cluster.running() {
-        await_some(
-            || (roles(node) == expected).then_some(()),
+        await_true(
+            || roles(node) == expected,
             || format!("node {node} lists {expected}, not {}", roles(node)),
         );
     }
 }
 
 fn await_removed(cluster: &mut Cluster, node: usize) {
-    let child = cluster.nodes[node - 1].as_mut().expect("it ran");
-    let status = await_some(|| child.try_wait().expect("it is ours"), || format!("node {node} stops"));
-    cluster.nodes[node - 1] = None;
+    let code = cluster.await_exit(node);
     let log = cluster.stderr(node);
-    assert!(status.success() && log.contains("this node was removed from the cluster"), "{status}: {log}");
-}
-
-fn start_new(cluster: &mut Cluster, id: usize) {
-    cluster.join(id);
-    cluster.start_node(id);
-}
-
-/// Repeats an idempotent command until its reply is not a request to retry.
-fn ask(cluster: &Cluster, node: usize, words: &[&str]) -> Reply {
-    let ask = || cluster.client(node).command(words).ok();
-    await_some(
-        || ask().filter(|reply| !reply.is_put_off() && !reply.is_error("LOADING")),
-        || format!("{words:?}: {:?}", ask()),
-    )
+    assert!(code == Some(0) && log.contains("this node was removed from the cluster"), "{code:?}: {log}");
 }
 
 /// The load of the nodes 1 to `count`, also of those that do not exist yet.
 fn load_of(cluster: &Cluster, count: usize) -> Load {
-    let (_, port) = cluster.clients[0].rsplit_once(':').expect("a port");
-    let base = port.parse::<usize>().expect("a number") - 1;
+    let base = usize::from(cluster.base_port());
     Load::at((1..=count).map(|node| (node, format!("127.0.0.1:{}", base + node))).collect())
 }
 
 #[test]
 fn all_five_nodes_are_replaced_one_after_another_under_load() {
-    let cluster = Cluster::init("replace-all", 5);
-    (1..=5).for_each(|node| cluster.set(node, "raft", "snapshot_threshold", 200));
-    (1..=5).for_each(|node| cluster.set(node, "raft", "snapshot_keep", 10));
-    let mut cluster = cluster.serving();
+    let mut cluster = Cluster::init("replace-all", 5)
+        .with("raft", "snapshot_threshold", 200)
+        .with("raft", "snapshot_keep", 10)
+        .serving();
     let load = load_of(&cluster, 10);
     load.await_more(10 * ENOUGH);
     for new in 6..=10 {
@@ -98,7 +75,7 @@ fn all_five_nodes_are_replaced_one_after_another_under_load() {
             std::fs::remove_dir_all(cluster.data_dir(old)).expect("it is ours");
         }
         let fault = load.fault(&format!("node {new} replaces node {old}"));
-        start_new(&mut cluster, new);
+        cluster.start_new(new);
         done(&cluster, &format!("members replace --id {old} --member @{new}"));
         if new != 7 {
             await_removed(&mut cluster, old);
@@ -108,11 +85,7 @@ fn all_five_nodes_are_replaced_one_after_another_under_load() {
     let roles = "6 voter, 7 voter, 8 voter, 9 voter, 10 voter";
     await_roles(&cluster, roles);
 
-    let mut fault = load.fault("kill -9 of all members; started again");
-    (6..=10).for_each(|node| cluster.kill(node));
-    (6..=10).for_each(|node| cluster.start_node(node));
-    fault.majority_is_back();
-    fault.recovered(ENOUGH);
+    load.survive_restart(&mut cluster, "kill -9 of all members; started again", ENOUGH);
     await_roles(&cluster, roles);
     assert_eq!(done(&cluster, "status")["nodes"].as_array().map(Vec::len), Some(5));
     load.finish(&cluster);
@@ -123,18 +96,14 @@ fn all_five_nodes_are_replaced_one_after_another_under_load() {
 #[test]
 fn two_data_nodes_and_a_witness_lose_no_acknowledged_write() {
     let mut cluster = Cluster::start("witness", 2);
-    start_new(&mut cluster, 3);
+    cluster.start_new(3);
     assert_eq!(done(&cluster, "members add --role witness --member @3")["witnesses"], json!([3]));
     await_roles(&cluster, "1 voter, 2 voter, 3 witness");
-    assert!(matches!(ask(&cluster, 3, &["GET", "k"]), Reply::Error(text) if text.contains("is a witness")));
-    let Reply::Bulk(Some(listed)) = ask(&cluster, 1, &["CLUSTER", "NODES"]) else { panic!("no list") };
+    assert!(matches!(cluster.served(3, ["GET", "k"]), Reply::Error(text) if text.contains("is a witness")));
+    let Reply::Bulk(Some(listed)) = cluster.served(1, ["CLUSTER", "NODES"]) else { panic!("no list") };
     assert_eq!(String::from_utf8_lossy(&listed).lines().count(), 2);
-    let ready = |path| http_get(&cluster.admins[2], path).map(|(status, _)| status);
-    await_some(
-        || ready("/readyz?exclude=role").filter(|status| *status == 200),
-        || "the witness is healthy".into(),
-    );
-    assert_eq!(ready("/readyz"), Some(503));
+    cluster.await_status(3, "/readyz?exclude=role", 200);
+    assert_eq!(cluster.http_get(3, "/readyz").map(|(status, _)| status), Some(503));
     refused(&cluster, "leader transfer --to 3", "node 3 is a witness");
 
     let load = Load::through(&cluster, vec![1, 2]);
@@ -142,25 +111,25 @@ fn two_data_nodes_and_a_witness_lose_no_acknowledged_write() {
         load.await_more(ENOUGH);
         cluster.kill(first);
         let key = format!("without-{first}");
-        assert_eq!(ask(&cluster, second, &["SET", &key, "v"]), Reply::ok());
+        assert_eq!(cluster.served(second, ["SET", &key, "v"]), Reply::ok());
         load.await_more(ENOUGH);
         // Only the witness has these writes now, and only on its disk.
         [second, 3].iter().for_each(|node| cluster.kill(*node));
         [3, first].iter().for_each(|node| cluster.start_node(*node));
-        assert_eq!(ask(&cluster, first, &["GET", &key]), Reply::bulk("v"));
+        assert_eq!(cluster.served(first, ["GET", &key]), Reply::bulk("v"));
         load.await_more(ENOUGH);
         cluster.start_node(second);
-        assert_eq!(ask(&cluster, second, &["GET", &key]), Reply::bulk("v"));
+        assert_eq!(cluster.served(second, ["GET", &key]), Reply::bulk("v"));
     }
     load.finish(&cluster);
-    let status = get(&cluster, 3, "/statusz");
+    let status = cluster.poll(3, "/statusz");
     assert_eq!((&status["role"], &status["applied"]), (&json!("witness"), &json!(0)));
 }
 
 #[test]
 fn a_node_that_missed_the_changes_catches_up_and_unsafe_changes_are_refused() {
     let mut cluster = Cluster::start("learners", 3);
-    assert_eq!(ask(&cluster, 1, &["SET", "k", "v"]), Reply::ok());
+    assert_eq!(cluster.served(1, ["SET", "k", "v"]), Reply::ok());
     cluster.kill(3);
     cluster.await_leader();
     let numbers = "1 of 2 voters would be reachable, and 2 are needed";
@@ -174,17 +143,17 @@ fn a_node_that_missed_the_changes_catches_up_and_unsafe_changes_are_refused() {
     assert_eq!(done(&cluster, "members add --member @4")["learners"], json!([4]));
     cluster.start_node(4);
     await_roles(&cluster, "1 voter, 2 voter, 3 voter, 4 voter");
-    start_new(&mut cluster, 5);
+    cluster.start_new(5);
     done(&cluster, "members add --role learner --member @5");
-    assert_eq!(ask(&cluster, 5, &["GET", "k"]), Reply::bulk("v"));
+    assert_eq!(cluster.served(5, ["GET", "k"]), Reply::bulk("v"));
     await_roles(&cluster, "1 voter, 2 voter, 3 voter, 4 voter, 5 learner");
     assert_eq!(done(&cluster, "members promote --id 5")["learners"], json!([]));
 
     // Node 3 has never heard of this leader.
-    let leads = || run(&cluster, "leader transfer --to 5").2.contains("node 5 leads already").then_some(());
-    await_some(leads, || "node 5 leads".into());
+    let leads = || run(&cluster, "leader transfer --to 5").2.contains("node 5 leads already");
+    await_true(leads, || "node 5 leads".into());
     cluster.start_node(3);
-    assert_eq!(ask(&cluster, 3, &["GET", "k"]), Reply::bulk("v"));
+    assert_eq!(cluster.served(3, ["GET", "k"]), Reply::bulk("v"));
     assert_eq!(done(&cluster, "members remove --id 5")["members"], json!([1, 2, 3, 4]));
     await_removed(&mut cluster, 5);
     done(&cluster, "members remove --id 5");
@@ -212,12 +181,12 @@ fn a_cluster_without_an_operator_key_changes_its_members_from_feature_level_3() 
     }
     (1..=2).for_each(|node| cluster.start_node(node));
     cluster.await_leader();
-    start_new(&mut cluster, 4);
+    cluster.start_new(4);
     refused(&cluster, "members replace --id 3 --member @4", "feature level 3, but the cluster is at level 1");
     done(&cluster, "feature-level --excuse 3");
     done(&cluster, "members replace --id 3 --member @4");
     cluster.kill(1);
-    assert_eq!(ask(&cluster, 4, &["SETEX", "new", "100", "v"]), Reply::ok());
+    assert_eq!(cluster.served(4, ["SETEX", "new", "100", "v"]), Reply::ok());
 }
 
 #[test]
@@ -225,38 +194,33 @@ fn beside_a_pbft_group_the_members_change_only_with_the_operators_signature() {
     let mut cluster = Cluster::start("members-signed", 3);
     let (key, aside) = (cluster.dir.join("operator.key"), cluster.dir.join("operator.aside"));
     std::fs::rename(&key, &aside).expect("init wrote it");
-    start_new(&mut cluster, 4);
+    cluster.start_new(4);
     done(&cluster, "members add --member @4");
     await_roles(&cluster, "1 voter, 2 voter, 3 voter, 4 voter");
     let signed = format!("--operator-key {}", aside.display());
     done(&cluster, &format!("groups create --name rules --protocol pbft --prefix rules: {signed}"));
-    assert_eq!(ask(&cluster, 1, &["SET", "rules:k", "v"]), Reply::ok());
+    assert_eq!(cluster.served(1, ["SET", "rules:k", "v"]), Reply::ok());
 
-    start_new(&mut cluster, 5);
-    assert_eq!(get(&cluster, 5, "/members")["needs_signature"], true, "it starts from the signed catalog");
+    cluster.start_new(5);
+    assert_eq!(cluster.poll(5, "/members")["needs_signature"], true, "it starts from the signed catalog");
     refused(&cluster, "members replace --id 4 --member @5", "cannot read the operator key");
     refuses_an_unsigned_request(&cluster);
     done(&cluster, &format!("members replace --id 4 --member @5 {signed}"));
     await_removed(&mut cluster, 4);
     cluster.kill(3);
-    assert_eq!(ask(&cluster, 5, &["GET", "rules:k"]), Reply::bulk("v"));
+    assert_eq!(cluster.served(5, ["GET", "rules:k"]), Reply::bulk("v"));
 }
 
 /// The admin token alone does not suffice at the nodes either.
 fn refuses_an_unsigned_request(cluster: &Cluster) {
-    use quorate_core::wire::members::{Amendment, Membership, Signed};
-    use quorate_node::status::Client;
-    use quorate_runtime::http::token::Token;
+    use quorate_core::wire::members::{Amendment, Signed};
     let leader = cluster.await_leader();
-    let answer = get(cluster, leader, "/members");
-    let bytes =
-        quorate_core::base::hex::from_hex(answer["membership"].as_str().expect("digits")).expect("digits");
-    let now = Membership::take(&mut &bytes[..]).expect("a membership");
+    let answer = cluster.poll(leader, "/members");
+    let now = super::membership(&answer);
     let id =
         quorate_core::crypto::ClusterId::parse(answer["cluster"].as_str().expect("digits")).expect("an id");
     let request = Signed::unsigned(&Amendment::immediate(id, now.change_to(now.clone())), 1).bytes();
-    let token = Token::read(&cluster.dir.join("admin.token")).expect("init wrote it");
-    let client = Client::new(&cluster.admins[leader - 1], std::time::Duration::from_secs(20), Some(token));
+    let client = cluster.operator(leader, std::time::Duration::from_secs(20));
     let why = client.post_body("/members", &request).expect_err("it is refused").to_string();
     assert!(why.contains("needs the signature"), "{why}");
 }
@@ -265,8 +229,8 @@ fn refuses_an_unsigned_request(cluster: &Cluster) {
 fn a_drained_node_leads_no_group_on_any_shard_until_that_is_undone() {
     let flags = ["--partitions", "8", "--shards", "2", "--group", "rules:pbft:rules:"];
     let cluster = Cluster::init_flags("drain", 4, &flags).serving();
-    let led = |node| get(&cluster, node, "/statusz")["groups"]["led"].as_u64().unwrap_or_default();
-    await_some(|| (2 <= led(1)).then_some(()), || "node 1 leads its share".into());
+    let led = |node| cluster.poll(node, "/statusz")["groups"]["led"].as_u64().unwrap_or_default();
+    await_true(|| 2 <= led(1), || "node 1 leads its share".into());
     let load = Load::with_prefixes(&cluster, &["", "rules:"]);
     load.await_more(ENOUGH);
     assert_eq!(done(&cluster, "drain --id 1")["drained"], true);
@@ -275,28 +239,27 @@ fn a_drained_node_leads_no_group_on_any_shard_until_that_is_undone() {
     let raft_leaders = || {
         leaders().into_iter().filter(|group| group["protocol"] == "raft").map(|group| group["leader"].clone())
     };
-    await_some(
-        || raft_leaders().all(|leader| leader.is_u64() && leader != 1).then_some(()),
+    await_true(
+        || raft_leaders().all(|leader| leader.is_u64() && leader != 1),
         || format!("others lead: {:?}", leaders()),
     );
     refused(&cluster, "drain --id 9", "node 9 does not answer");
     done(&cluster, "drain --undo");
     load.finish(&cluster);
-    await_some(|| (1 <= led(1)).then_some(()), || "node 1 leads again".into());
+    await_true(|| 1 <= led(1), || "node 1 leads again".into());
 }
 
 #[test]
 fn five_crash_tolerant_nodes_shrink_to_two() {
     for protocol in ["raft", "multi-paxos", "paxos"] {
         let mut cluster = Cluster::init_flags("shrink", 5, &["--protocol", protocol]).serving();
-        assert_eq!(ask(&cluster, 5, &["SET", "k", protocol]), Reply::ok());
+        assert_eq!(cluster.served(5, ["SET", "k", protocol]), Reply::ok());
         for node in [5, 4, 3] {
             done(&cluster, &format!("members remove --id {node}"));
             await_removed(&mut cluster, node);
         }
-        [1, 2].into_iter().for_each(|node| cluster.kill(node));
-        [1, 2].into_iter().for_each(|node| cluster.start_node(node));
+        cluster.restart_all();
         await_roles(&cluster, "1 voter, 2 voter");
-        assert_eq!(ask(&cluster, 2, &["GET", "k"]), Reply::bulk(protocol));
+        assert_eq!(cluster.served(2, ["GET", "k"]), Reply::bulk(protocol));
     }
 }

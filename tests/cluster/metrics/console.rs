@@ -1,11 +1,8 @@
 //! The console in headless Chromium, and the commands that show the same in a terminal.
 
-use crate::cluster::harness::{Cluster, await_some, has, http_get};
+use crate::cluster::harness::{Cluster, Run, await_some, await_true, has, http_exchange};
 use crate::cluster::load::Load;
-use crate::cluster::members::ctl;
 use serde_json::Value;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::process::Command;
 
 /// The page after its scripts have run for a few polls. Panics if the browser reports an error, such as a violation of the page's policy.
@@ -26,10 +23,9 @@ fn render(cluster: &Cluster, node: usize) -> String {
         "--dump-dom",
         &format!("http://{}/ui", cluster.admins[node - 1]),
     ]);
-    let out = chromium.output().expect("chromium runs");
-    let log = String::from_utf8_lossy(&out.stderr);
-    assert!(out.status.success() && !log.contains(":CONSOLE"), "{log}");
-    String::from_utf8(out.stdout).expect("the page is UTF-8")
+    let (code, page, log) = chromium.run();
+    assert!(code == Some(0) && !log.contains(":CONSOLE"), "{log}");
+    page
 }
 
 fn await_page(cluster: &Cluster, node: usize, wanted: &[&str]) -> String {
@@ -38,10 +34,7 @@ fn await_page(cluster: &Cluster, node: usize, wanted: &[&str]) -> String {
 }
 
 fn exchange(address: &str, request_line: &str) -> String {
-    let (mut stream, mut reply) = (TcpStream::connect(address).unwrap(), String::new());
-    stream.write_all(format!("{request_line} HTTP/1.0\r\n\r\n").as_bytes()).unwrap();
-    stream.read_to_string(&mut reply).unwrap();
-    reply
+    http_exchange(address, format!("{request_line} HTTP/1.0\r\n\r\n")).expect("the node answers")
 }
 
 #[test]
@@ -56,10 +49,10 @@ fn the_console_shows_every_node_and_a_fault_and_keeps_text_as_text() {
         );
     }
     let is_complete = || {
-        let overview: Value = serde_json::from_str(&http_get(&cluster.admins[0], "/overview")?.1).ok()?;
-        (0..3).all(|index| overview["members"][index]["summary"]["replicas"][1]["group"] == 2).then_some(())
+        let overview = cluster.poll(1, "/overview");
+        (0..3).all(|index| overview["members"][index]["summary"]["replicas"][1]["group"] == 2)
     };
-    await_some(is_complete, || format!("{:?}", http_get(&cluster.admins[0], "/overview")));
+    await_true(is_complete, || format!("{:?}", cluster.http_get(1, "/overview")));
     if !has("chromium") {
         return crate::skip("chromium is not installed");
     }
@@ -79,19 +72,19 @@ fn the_console_shows_every_node_and_a_fault_and_keeps_text_as_text() {
 fn top_shows_the_load_and_latency_names_a_slow_disk() {
     let mut cluster = Cluster::init("latency", 3).patient();
     cluster.set(3, "log", "flush_delay", "300ms");
-    (1..=3).for_each(|node| cluster.set(node, "healing", "mode", "off"));
+    cluster.set_all("healing", "mode", "off");
     (1..=2).for_each(|node| cluster.start_node(node));
     cluster.await_leader();
     cluster.start_node(3);
     let load = Load::through(&cluster, vec![1, 2]);
-    let latency = || ctl(&cluster, &["latency", "--window", "2s"]).1;
+    let latency = || cluster.ctl(["latency", "--window", "2s"]).1;
     let names_it = |report: &Value| {
         report["slowest_peer"]["node"] == 3
             && report["slowest_stage"]["node"] == 3
             && report["slowest_stage"]["stage"] == "sync"
     };
     await_some(|| Some(latency()).filter(names_it), || latency().to_string());
-    let top = || ctl(&cluster, &["top"]).1;
+    let top = || cluster.ctl(["top"]).1;
     let has_load =
         |top: &Value| Some(0.0) < top["writes_per_second"].as_f64() && top["nodes"][2]["role"].is_string();
     await_some(|| Some(top()).filter(has_load), || top().to_string());

@@ -1,15 +1,14 @@
 //! The alert rules and the dashboard under `tuning/`, against `promtool` and against a Prometheus that scrapes a live cluster.
 
-use crate::cluster::harness::{Cluster, await_some, free_base, has, http_get};
+use crate::cluster::harness::{Cluster, Run, await_some, free_base, has, http_exchange};
 use crate::cluster::load::Load;
+use quorate_bench::launch::Process;
 use quorate_node::status::Client;
 use quorate_runtime::http::client::{ClientError, PATIENCE};
 use quorate_runtime::http::token::Token;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tuning/prometheus");
 const RULES: &str = include_str!("../../../tuning/prometheus/alerts.yml");
@@ -27,13 +26,12 @@ fn every_alert_is_silent_when_all_is_well_and_fires_on_its_cause() {
         return crate::skip("promtool is not installed");
     }
     for words in [["test", "rules", "alerts.test.yml"], ["check", "config", "prometheus.yml"]] {
-        let out = Command::new("promtool").args(words).current_dir(DIRECTORY).output().unwrap();
-        assert!(out.status.success(), "{}", String::from_utf8_lossy(&[out.stdout, out.stderr].concat()));
+        Command::new("promtool").args(words).current_dir(DIRECTORY).succeed();
     }
 }
 
 struct Prometheus {
-    process: Child,
+    _process: Process,
     address: String,
 }
 
@@ -50,17 +48,15 @@ impl Prometheus {
             "--web.listen-address",
             &address,
         ]);
-        let process =
-            command.current_dir(&cluster.dir).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-        Prometheus { process, address }
+        command.current_dir(&cluster.dir).stderr(Stdio::null());
+        Prometheus { _process: Process::spawn(command).unwrap(), address }
     }
 
     /// HTTP/1.0, so that the reply is not chunked.
     fn query(&self, expression: &str) -> Option<Value> {
         let encoded: String = expression.bytes().map(|byte| format!("%{byte:02X}")).collect();
-        let (mut stream, mut reply) = (TcpStream::connect(&self.address).ok()?, String::new());
-        stream.write_all(format!("GET /api/v1/query?query={encoded} HTTP/1.0\r\n\r\n").as_bytes()).ok()?;
-        stream.read_to_string(&mut reply).ok()?;
+        let reply =
+            http_exchange(&self.address, format!("GET /api/v1/query?query={encoded} HTTP/1.0\r\n\r\n"))?;
         serde_json::from_str(reply.split_once("\r\n\r\n")?.1).ok()
     }
 
@@ -76,13 +72,6 @@ impl Prometheus {
                 .filter(|all| all.iter().any(is_finite))
         };
         await_some(series, || format!("{expression} has a value: {:?}", self.query(expression)))
-    }
-}
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 
@@ -105,7 +94,7 @@ fn every_expression_of_the_dashboard_and_every_metric_of_the_alerts_has_data() {
             .map(|(token, body)| report_quality(&cluster, token, body)),
         [401, 400, 200]
     );
-    let (_, page) = http_get(&cluster.admins[0], "/metrics").unwrap();
+    let (_, page) = cluster.http_get(1, "/metrics").unwrap();
     assert!(
         page.contains(r#"quorate_model_quality{node="1",model="a \"b\"\n",metric="accuracy"} 0.93"#),
         "{page}"

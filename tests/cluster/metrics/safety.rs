@@ -1,19 +1,10 @@
 //! The safety verifier in running nodes: it is silent while they are correct, and each check fires on its canary.
 
-use crate::cluster::harness::{Cluster, Reply, await_some, http_get};
+use crate::cluster::harness::{Cluster, Reply, await_true};
 use crate::cluster::load::Load;
 
-/// The sum of a metric's series whose labels contain `label`.
-fn metric(cluster: &Cluster, node: usize, name: &str, label: &str) -> f64 {
-    let (_, page) = http_get(&cluster.admins[node - 1], "/metrics").unwrap_or_default();
-    let series =
-        page.lines().filter(|line| line.starts_with(&format!("quorate_{name}{{")) && line.contains(label));
-    series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
-}
-
 fn comparing_often(cluster: Cluster) -> Cluster {
-    (1..=cluster.nodes.len()).for_each(|node| cluster.set(node, "store", "compare_interval", "1s"));
-    cluster
+    cluster.with("store", "compare_interval", "1s")
 }
 
 #[test]
@@ -36,17 +27,17 @@ fn no_protocol_violates_a_check_through_crashes_and_elections() {
     {
         let is_compared = || {
             let (compared, applied) = (
-                metric(&cluster, node, "state_compared_slot", &group),
-                metric(&cluster, node, "store_applied_slot", &group),
+                cluster.metric_with(node, "state_compared_slot", &group),
+                cluster.metric_with(node, "store_applied_slot", &group),
             );
-            (0.0 < applied && applied <= compared).then_some(())
+            0.0 < applied && applied <= compared
         };
-        await_some(is_compared, || format!("node {node} compares {group}: {}", cluster.stderr(node)));
+        await_true(is_compared, || format!("node {node} compares {group}: {}", cluster.stderr(node)));
     }
     for node in 1..=4 {
         assert!(!cluster.stderr(node).contains("consistency_violation"), "{}", cluster.stderr(node));
     }
-    assert_eq!(cluster.client(2).command(&["GET", "m:none"]).unwrap(), Reply::Bulk(None));
+    assert_eq!(cluster.client(2).call(["GET", "m:none"]), Reply::Bulk(None));
 }
 
 #[cfg(feature = "canaries")]
@@ -58,7 +49,7 @@ mod canaries {
     fn cluster_with(canary: &str) -> Cluster {
         let mut cluster = comparing_often(Cluster::init(&format!("safety-{canary}"), 3));
         cluster.flags[2] = vec!["--canary".into(), canary.into()];
-        (1..=3).for_each(|node| cluster.set(node, "healing", "mode", "advise"));
+        cluster.set_all("healing", "mode", "advise");
         cluster.set(3, "raft", "election_min", "30s");
         cluster.set(3, "raft", "election_max", "60s");
         (1..=2).for_each(|node| cluster.start_node(node));
@@ -71,15 +62,15 @@ mod canaries {
     fn await_violation(cluster: &Cluster, node: usize, check: &str, writes: usize) {
         let label = format!("check=\"{check}\"");
         let is_found = || {
-            if 0.0 < metric(cluster, node, "consistency_violations_total", &label) {
-                return Some(());
+            if 0.0 < cluster.metric_with(node, "consistency_violations_total", &label) {
+                return true;
             }
             let mut client = cluster.client(1);
             (0..writes).for_each(|_| drop(client.command(&["SET", "key", "value", "EX", "1000"])));
             std::thread::sleep(Duration::from_millis(2500));
-            None
+            false
         };
-        await_some(is_found, || {
+        await_true(is_found, || {
             format!("node {node} finds a violation of {check}: {}", cluster.stderr(node))
         });
     }
@@ -87,10 +78,7 @@ mod canaries {
     fn await_line(cluster: &Cluster, node: usize, words: [&str; 2]) {
         let has_line =
             || cluster.stderr(node).lines().any(|line| words.iter().all(|word| line.contains(word)));
-        await_some(
-            || has_line().then_some(()),
-            || format!("node {node} logs {words:?}: {}", cluster.stderr(node)),
-        );
+        await_true(has_line, || format!("node {node} logs {words:?}: {}", cluster.stderr(node)));
     }
 
     fn assert_only_node_3_was_fenced(cluster: &Cluster, check: &str) {
@@ -107,10 +95,9 @@ mod canaries {
         let cluster = cluster_with("second-leader");
         (1..=3).for_each(|node| await_violation(&cluster, node, "leader", 1));
         assert_only_node_3_was_fenced(&cluster, "leader");
-        let read = || cluster.client(3).command(&["GET", "key"]).ok();
-        await_some(|| read().filter(|reply| reply.is_error("TRYAGAIN")), || format!("{:?}", read()));
-        assert_eq!(metric(&cluster, 3, "replicas_fenced", ""), 1.0);
-        let (_, status, _) = crate::cluster::members::ctl(&cluster, &["status"]);
+        cluster.ask_until(3, "GET key", |reply| reply.is_error("TRYAGAIN"));
+        assert_eq!(cluster.metric(3, "replicas_fenced"), 1.0);
+        let (_, status, _) = cluster.ctl(["status"]);
         assert!(
             status["warnings"].to_string().contains("node 3: in group 1, the replica has failed"),
             "{status}"

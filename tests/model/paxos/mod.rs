@@ -8,7 +8,7 @@ mod cluster;
 mod node;
 pub mod scenarios;
 
-use super::explore::{self, Report};
+use super::explore;
 use cluster::{Bounds, Budget, Cluster};
 use node::Core;
 use quorate_core::protocol::paxos::{MultiPaxos, Paxos};
@@ -25,8 +25,7 @@ fn duel(budget: Budget) -> Bounds {
 
 fn is_safe<C: Core>(bounds: Bounds, meets_with: &[&str]) {
     let report = explore::explore(&Cluster::<C>(bounds, PhantomData));
-    let Report { steps, states, depth, took, reached, .. } = &report;
-    println!("{bounds:?}: {states} states by {steps} steps, at most {depth} deep, in {took:?}; {reached:?}");
+    report.print(bounds);
     report.assert_safe(meets_with);
 }
 

@@ -19,11 +19,7 @@ use quorate_core::base::canary::Canary;
 fn explore(bounds: Bounds, canary: Option<Canary>) -> Report {
     let group = Group::new(bounds, canary);
     let report = explore::explore(&group);
-    let Report { steps, states, depth, took, .. } = &report;
-    println!(
-        "{bounds:?}: {states} states by {steps} steps, at most {depth} deep, in {took:?}; {:?}",
-        report.reached
-    );
+    report.print(bounds);
     let (replicas, letters, steps) = group.counts();
     println!("replicas in {replicas} states, {letters} letters, {steps} steps of replicas");
     report

@@ -14,11 +14,7 @@ use quorate_core::base::canary::Canary;
 
 fn explore(bounds: Bounds, canary: Option<Canary>) -> Report {
     let report = explore::explore(&Cluster { bounds, canary });
-    let Report { steps, states, depth, took, .. } = &report;
-    println!(
-        "{bounds:?}: {states} states by {steps} steps, at most {depth} deep, in {took:?}; {:?}",
-        report.reached
-    );
+    report.print(bounds);
     report
 }
 
