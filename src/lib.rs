@@ -2,6 +2,7 @@
 //!
 //! - [`engine`] runs a node inside your program, and replicates your own state machine.
 //! - [`client`] is the native client, which believes a Byzantine-tolerant group only when enough of its members agree.
+//! - [`types`] has what their signatures name.
 //!
 //! To use a cluster as a store, any Redis client will do.
 
@@ -19,4 +20,16 @@ pub mod client {
     pub use quorate_front::native::{
         Auth, ClientAgent, Core, Ports, Settings, WINDOW, reply_ends, shorten_replies,
     };
+}
+
+/// The types that a state machine or a native client is given and returns.
+pub mod types {
+    pub use quorate_core::base::{Body, GroupId, Instant, NodeId, Origin, Slot, Stamp};
+    pub use quorate_core::crypto::{SigningKey, VerifyingKey};
+    pub use quorate_core::machine::{Replies, Sessions};
+    pub use quorate_core::protocol::ProtocolKind;
+    pub use quorate_core::protocol::bft::CertificateChain;
+    pub use quorate_core::wire::bft::EpochCertificate;
+    pub use quorate_core::wire::forward::Message;
+    pub use quorate_core::wire::hop::{Answer, Demand, Failure, Outgoing, SnapshotId};
 }
