@@ -420,7 +420,10 @@ pub mod node {
         pub mod change {
             pub use quorate_node::control::members::{ClassChange, Driver, Failure, Kind, Mover, Progress};
             pub mod catalog { pub use quorate_node::control::members::catalog::Driver; }
-            pub mod dealer { pub use quorate_node::control::members::dealer::{deal_catalog, deal_membership, seed}; }
+            pub mod dealer {
+                pub use quorate_node::control::members::dealer::{deal_catalog, deal_membership};
+                pub use quorate_runtime::io::entropy::random_bytes as seed;
+            }
             pub mod joint { pub use quorate_node::control::members::joint::{Newcomer, change, mover, sign_present, write_charter}; }
             pub mod nodes { pub use quorate_node::control::members::nodes::{Nodes, admins, ask, ask_all, region}; }
             pub mod permit { pub use quorate_node::control::members::permit::{permit, plan, revoke}; }

@@ -11,6 +11,10 @@ use std::collections::VecDeque;
 /// Lets the commands of one connection overtake each other if they go to different groups.
 pub(super) const RELAXED_ORDER: &[u8] = b"*3\r\n$6\r\nCLIENT\r\n$5\r\nORDER\r\n$7\r\nRELAXED\r\n";
 
+pub(super) fn auth_command(password: &str) -> String {
+    format!("*2\r\n$4\r\nAUTH\r\n${}\r\n{password}\r\n", password.len())
+}
+
 /// The state of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum State {
@@ -129,9 +133,7 @@ impl Connection {
     pub(super) fn prepare(&mut self, password: Option<&str>, relaxed_order: bool, read_mode: ReadMode) {
         self.state = match (self.state, password) {
             (State::Down, Some(password)) => {
-                self.out.put_slice(
-                    format!("*2\r\n$4\r\nAUTH\r\n${}\r\n{password}\r\n", password.len()).as_bytes(),
-                );
+                self.out.put_slice(auth_command(password).as_bytes());
                 State::Authenticating
             }
             (State::Down | State::Authenticating, _) if relaxed_order => {

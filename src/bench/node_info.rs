@@ -53,7 +53,7 @@ fn connect_plain(endpoint: &str, timeout: Duration) -> io::Result<Box<dyn Stream
 pub fn info(endpoint: &str, password: Option<&str>) -> io::Result<String> {
     let mut stream = connect_with(endpoint, PATIENCE)?;
     if let Some(password) = password {
-        write!(stream, "*2\r\n$4\r\nAUTH\r\n${}\r\n{password}\r\n", password.len())?;
+        stream.write_all(super::connection::auth_command(password).as_bytes())?;
     }
     stream.write_all(b"*1\r\n$4\r\nINFO\r\n")?;
     let mut reader = BufReader::new(stream);

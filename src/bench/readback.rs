@@ -1,6 +1,6 @@
 //! After a load every key that it touched is read once more: a write that was acknowledged and lost shows here at the latest.
 
-use super::connection::RELAXED_ORDER;
+use super::connection::{RELAXED_ORDER, auth_command};
 use super::error::LoadError;
 use super::generator::Setup;
 use super::plan::Plan;
@@ -86,9 +86,7 @@ impl Reader<'_> {
         let mut stream = node_info::connect_with(endpoint, self.timeout)?;
         let mut out = BytesMut::new();
         if let Some(password) = password {
-            out.extend_from_slice(
-                format!("*2\r\n$4\r\nAUTH\r\n${}\r\n{password}\r\n", password.len()).as_bytes(),
-            );
+            out.extend_from_slice(auth_command(password).as_bytes());
         }
         if self.relaxed_order {
             out.extend_from_slice(RELAXED_ORDER);

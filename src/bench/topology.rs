@@ -91,14 +91,9 @@ impl Topology {
 
     /// The classes besides the default class, which is the first busy one.
     pub fn definitions(self, protocol: ProtocolKind) -> Vec<Definition> {
-        let class = |name, prefix, partitions| Definition {
-            name,
-            protocol,
-            prefix,
-            nodes: None,
+        let class = |name: String, prefix: String, partitions| Definition {
             partitions,
-            memory_max: None,
-            locality: Default::default(),
+            ..Definition::new(name, protocol, prefix)
         };
         if self.regions.is_some() && self.across.is_none() {
             let load = class(LOAD_CLASS.into(), KEY_PREFIX.to_string(), 1);
@@ -168,28 +163,12 @@ fn hash_tags(partitions: u32) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_core::base::{GROUP_ONE, NodeSet};
-    use quorate_core::catalog::{Catalog, Class, ClassState, Router};
+    use quorate_core::base::NodeSet;
+    use quorate_core::catalog::{Catalog, Class, Router};
     use std::sync::Arc;
 
     fn catalog(topology: Topology) -> Catalog {
-        let default = Class {
-            name: "default".into(),
-            protocol: ProtocolKind::DEFAULT,
-            prefix: String::new(),
-            first_group: GROUP_ONE,
-            partitions: topology.partitions,
-            members: NodeSet(0b1110),
-            faulty: 0,
-            memory_max: None,
-            level: 3,
-            keys: Vec::new(),
-            operator: None,
-            dealing: None,
-            era: Default::default(),
-            state: ClassState::Active,
-            locality: Default::default(),
-        };
+        let default = Class::new_default(ProtocolKind::DEFAULT, topology.partitions, NodeSet(0b1110), 3);
         Catalog::genesis(Default::default(), default, &topology.definitions(ProtocolKind::DEFAULT))
     }
 

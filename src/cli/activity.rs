@@ -34,7 +34,7 @@ pub(crate) struct Sampler(pub Vec<String>);
 
 impl Sampler {
     pub fn sample(&mut self) -> Result<Sample, Failure> {
-        let mut failure = Failure::new(Exit::Usage, "no nodes to query; pass --endpoints HOST:PORT");
+        let mut failure = Failure::usage("no nodes to query; pass --endpoints HOST:PORT");
         for _ in 0..self.0.len() {
             match ask(&self.0[0]) {
                 Ok(sample) => return Ok(sample),

@@ -192,7 +192,7 @@ fn read_export(path: &Path) -> Result<Page, Failure> {
     let text = text_file::read(path, FILE_BYTES_MAX).map_err(|error| Failure::io(path, "read it", &error))?;
     let invalid =
         |error| format!("{}: {error}; pass the output of `quorate ctl audit list -o json`", path.display());
-    serde_json::from_str(&text).map_err(|error| Failure::new(Exit::Usage, invalid(error)))
+    serde_json::from_str(&text).map_err(|error| Failure::usage(invalid(error)))
 }
 
 fn verify(addresses: &[String], file: Option<&Path>, output: Output) -> Result<(), Failure> {

@@ -37,7 +37,7 @@ pub fn read(
             "{}: {why}; export the epoch certificate chain again with `quorate ctl members charter`",
             path.display()
         );
-        Failure::new(Exit::Usage, message)
+        Failure::usage(message)
     })
 }
 
@@ -75,10 +75,7 @@ pub fn write(
     output: Output,
 ) -> Result<(), Failure> {
     let config = config.ok_or_else(|| {
-        Failure::new(
-            Exit::Usage,
-            "the certificate chain is verified against the initial members; pass --config FILE",
-        )
+        Failure::usage("the certificate chain is verified against the initial members; pass --config FILE")
     })?;
     let lineage = shown(config, nodes);
     if lineage.charters().is_empty() {

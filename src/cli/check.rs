@@ -1,16 +1,16 @@
 //! `quorate check`: does what was recorded hold?
 
 use super::exit::{Exit, Failure};
-use super::output::{Output, columns};
+use super::output::{Output, columns, progress_bar};
 use clap::{Args, Subcommand};
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::ProgressBar;
 use quorate_runtime::config::units;
 use quorate_sim::history::{
     self, Format, FormatError, History, Limits, Model, Offence, Report, Verdict, formats, timeline,
 };
 use serde_json::{Value, json};
 use std::fs::File;
-use std::io::{BufReader, IsTerminal, Read};
+use std::io::{BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -133,7 +133,7 @@ pub(super) fn read_at_most(
     }
     // A pipe has no size, and a file may still grow.
     let mut file = file.take(bytes_max.saturating_add(1));
-    let bar = bar(bytes, "reading {wide_bar} {bytes}/{total_bytes}");
+    let bar = progress_bar(bytes, "reading {wide_bar} {bytes}/{total_bytes}");
     let read = formats::read(BufReader::with_capacity(1 << 20, &mut file), format, &mut |done| {
         bar.set_position(done);
     });
@@ -145,16 +145,6 @@ pub(super) fn read_at_most(
         FormatError::Read(error) => Failure::io(path, "read it", &error),
         other => Failure::new(Exit::Error, format!("{}: {other}", path.display())),
     })
-}
-
-fn bar(length: u64, template: &str) -> ProgressBar {
-    let target = if std::io::stderr().is_terminal() {
-        ProgressDrawTarget::stderr()
-    } else {
-        ProgressDrawTarget::hidden()
-    };
-    let style = ProgressStyle::with_template(template).expect("the template is a constant");
-    ProgressBar::with_draw_target(Some(length), target).with_style(style)
 }
 
 /// The limits of the check: the time, the memory; and the bar that shows how it goes.
@@ -172,7 +162,7 @@ impl Watch {
         Watch {
             until: started + within,
             memory: usize::try_from(megabytes << 20).unwrap_or(usize::MAX),
-            bar: bar(operations as u64, template),
+            bar: progress_bar(operations as u64, template),
             steps: 0,
         }
     }

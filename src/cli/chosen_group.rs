@@ -1,6 +1,6 @@
 //! `ctl --group`: finds the groups that a name, a partition or an id means in a running cluster.
 
-use super::exit::{Exit, Failure};
+use super::exit::Failure;
 use quorate_core::base::GroupId;
 use quorate_core::catalog::DEFAULT_CLASS;
 use quorate_core::catalog::change::check_name;
@@ -43,12 +43,9 @@ impl ChosenGroup {
         let (name, partition) =
             typed.split_once('/').map_or((typed, None), |(name, rest)| (name, Some(rest)));
         let is_id = typed.parse::<u32>().is_ok();
-        let mut failure = Failure::new(
-            Exit::Usage,
-            format!(
-                "--group is {typed:?}, but there is no such group; `quorate ctl groups list` shows the names and ids"
-            ),
-        );
+        let mut failure = Failure::usage(format!(
+            "--group is {typed:?}, but there is no such group; `quorate ctl groups list` shows the names and ids"
+        ));
         // Other text would not be safe in a URL.
         if !is_id && name != DEFAULT_CLASS && check_name(name).is_err() {
             return Err(failure);
@@ -108,5 +105,5 @@ fn which_partition(Listed { name, partitions, .. }: &Listed, typed: &str) -> Fai
             partitions - 1
         ),
     };
-    Failure::new(Exit::Usage, message)
+    Failure::usage(message)
 }

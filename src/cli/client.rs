@@ -1,6 +1,6 @@
 //! `quorate client`: a native client of a PBFT group, for Redis clients beside it.
 
-use super::exit::{Exit, Failure};
+use super::exit::Failure;
 use super::output::Output;
 use super::settings::Settings;
 use super::start::stop_with_stdin;
@@ -45,10 +45,7 @@ pub struct ClientArgs {
 pub fn run(args: &ClientArgs, output: Output) -> Result<(), Failure> {
     let mut config = args.settings.resolve()?;
     if args.tls && config.tls.is_none() {
-        return Err(Failure::new(
-            Exit::Usage,
-            "--tls needs a certificate; set tls.cert_file and tls.key_file",
-        ));
+        return Err(Failure::usage("--tls needs a certificate; set tls.cert_file and tls.key_file"));
     }
     config.tls.take_if(|_| !args.tls && quorate_runtime::config::is_local(&args.listen));
     let needs_certificate = config.tls.as_ref().is_some_and(|tls| tls.client_certs == ClientCerts::Required);
@@ -57,7 +54,7 @@ pub fn run(args: &ClientArgs, output: Output) -> Result<(), Failure> {
             "cluster.partitions is {}, but a native client reaches only group 1; connect Redis clients to the nodes instead",
             config.cluster.partitions
         );
-        return Err(Failure::new(Exit::Usage, message));
+        return Err(Failure::usage(message));
     }
     let secret = read_key(&args.key_file)?;
     if config.client.password.is_none()
@@ -69,7 +66,7 @@ pub fn run(args: &ClientArgs, output: Output) -> Result<(), Failure> {
             "--listen is {}, but a non-loopback address needs a password; set client.password_file, or pass --insecure",
             args.listen
         );
-        return Err(Failure::new(Exit::Usage, message));
+        return Err(Failure::usage(message));
     }
     let lineage = certificate_chain::read(&config, args.charter.as_deref(), members::beginning_of)?;
     process::share_memory();
@@ -99,7 +96,7 @@ fn next_life(key_file: &Path) -> u64 {
 
 pub(super) fn read_key(path: &Path) -> Result<SecretKey, Failure> {
     keys::read(path).map_err(|error| match error.kind() {
-        ErrorKind::InvalidData => Failure::new(Exit::Usage, format!("{}: {error}", path.display())),
+        ErrorKind::InvalidData => Failure::usage(format!("{}: {error}", path.display())),
         _ => Failure::io(path, "read it", &error),
     })
 }

@@ -237,7 +237,7 @@ impl Nodes {
         }
         if addresses.is_empty() && !is_offline {
             let message = "no nodes to query; pass --endpoints HOST:PORT or --config FILE";
-            return Err(Failure::new(Exit::Usage, message));
+            return Err(Failure::usage(message));
         }
         let token_file = config.as_ref().map(|config| config.admin.token_file.clone());
         let group = args.group.as_ref().map(|typed| ChosenGroup::find(&addresses, typed)).transpose()?;
@@ -251,7 +251,7 @@ impl Nodes {
     /// The admin token in `file`, or in the file that the configuration names.
     fn token(&self, file: Option<&PathBuf>) -> Result<Token, Failure> {
         let message = "this command needs the admin token; pass --token-file FILE or --config FILE";
-        let path = file.or(self.token_file.as_ref()).ok_or_else(|| Failure::new(Exit::Usage, message))?;
+        let path = file.or(self.token_file.as_ref()).ok_or_else(|| Failure::usage(message))?;
         Token::read(path).map_err(|error| Failure::new(Exit::Io, error.to_string()))
     }
 
@@ -323,7 +323,7 @@ impl CtlArgs {
             },
             _ => "this command applies to the whole cluster; leave out --group",
         };
-        Err(Failure::new(Exit::Usage, why))
+        Err(Failure::usage(why))
     }
 }
 
@@ -346,18 +346,17 @@ fn of_members(mut answers: Vec<Answered>, members: &[u8]) -> Result<Vec<Answered
         let message = format!(
             "no queried node is a member of this group; query the nodes {members:?}, or pass --config FILE"
         );
-        return Err(Failure::new(Exit::Usage, message));
+        return Err(Failure::usage(message));
     }
     Ok(answers)
 }
 
 /// The admin endpoints that `--endpoints` names, each once: a node that is named twice must not count twice towards a majority.
 fn admin_endpoints(typed: &[String]) -> Result<Vec<String>, Failure> {
-    let usage = |message| Failure::new(Exit::Usage, message);
     let mut found = Vec::new();
-    for endpoint in address::endpoints("--endpoints", typed).map_err(usage)? {
+    for endpoint in address::endpoints("--endpoints", typed).map_err(Failure::usage)? {
         if endpoint.contains('/') {
-            return Err(usage(format!(
+            return Err(Failure::usage(format!(
                 "--endpoints: `{endpoint}` is not an admin endpoint; write host:port, like 127.0.0.1:7201"
             )));
         }
@@ -454,10 +453,7 @@ fn is_leaderless(answers: &[Answered]) -> bool {
 
 fn no_leader(answers: &[Answered]) -> Failure {
     if is_leaderless(answers) {
-        return Failure::new(
-            Exit::Usage,
-            "this cluster's protocol has no leader; every node accepts requests",
-        );
+        return Failure::usage("this cluster's protocol has no leader; every node accepts requests");
     }
     let silent = answers.iter().filter(|(_, a)| a.is_err()).count();
     if silent == answers.len() {
@@ -702,7 +698,7 @@ fn transfer(nodes: &Nodes, to: Option<u8>, token: Token, output: Output) -> Resu
         let message = format!(
             "node {leader} is the leader, but was not queried; add its admin endpoint to --endpoints"
         );
-        Failure::new(Exit::Usage, message)
+        Failure::usage(message)
     })?;
     let group = nodes.group_id()?.map(|group| format!("group={}", group.0));
     let query: Vec<String> = to.map(|to| format!("to={to}")).into_iter().chain(group).collect();

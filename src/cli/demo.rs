@@ -133,20 +133,11 @@ fn slow_down(program: &Path, layout: &mut Layout, config: &Resolved, shape: &Sha
 /// Makes a new cluster, or finds the one that an earlier demonstration left in `dir`.
 fn layout(args: &DemoArgs, dir: PathBuf) -> Result<Layout, Failure> {
     let wanted = InitArgs {
-        dir,
-        nodes: args.nodes.unwrap_or(5),
         base_port: args.base_port.unwrap_or(7000),
-        hosts: Vec::new(),
         protocol: args.protocol.clone().unwrap_or_else(|| ProtocolKind::DEFAULT.name().into()),
         faulty: args.faulty,
-        clients: 0,
-        join: None,
-        member_id: None,
-        id: None,
-        ca_key: None,
-        operator_key: None,
         security: args.security,
-        segment_bytes: "4MiB".into(),
+        ..InitArgs::of(&dir, args.nodes.unwrap_or(5))
     };
     let wanted = match &args.topology.regions {
         Some(regions) => regions.with_all_nodes(&wanted, args.nodes)?,
@@ -197,7 +188,7 @@ fn same(args: &DemoArgs, found: Layout) -> Result<Layout, Failure> {
             let message = format!(
                 "{flag} is {typed}, but the cluster in {dir} was created with {is}; leave {flag} out, or use another --dir"
             );
-            return Err(Failure::new(Exit::Usage, message));
+            return Err(Failure::usage(message));
         }
     }
     Ok(found)
@@ -219,7 +210,7 @@ fn refuse_changed(layout: &Layout, config: &Resolved) -> Result<(), Failure> {
         layout.dir.display(),
         ids.join(", ")
     );
-    Err(Failure::new(Exit::Usage, message))
+    Err(Failure::usage(message))
 }
 
 /// Waits for a signal, telling of each node that dies meanwhile; returns how many did.

@@ -137,17 +137,13 @@ fn read(body: &str, config: &Resolved) -> Result<(NodeId, EpochCertificate), Str
 mod tests {
     use super::*;
     use quorate_core::base::GROUP_ONE;
-    use quorate_core::crypto::{PublicKey, VerifyingKey};
+    use quorate_core::crypto::VerifyingKey;
     use quorate_core::wire::members::Member;
 
     fn charter(epoch: u64, ids: &[u8], faulty: u8) -> EpochCertificate {
         let member = |id: &u8| Member {
-            id: NodeId(*id),
-            key: PublicKey([*id; 32]),
-            signing_key: VerifyingKey([*id; 32]),
-            peer: String::new(),
-            client: String::new(),
             admin: format!("h:{id}"),
+            ..Member::modelled(NodeId(*id), VerifyingKey([*id; 32]))
         };
         let members = ids.iter().map(member).collect();
         let membership = Membership { epoch, faulty, members, ..Membership::default() };

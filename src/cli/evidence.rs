@@ -70,7 +70,7 @@ pub(super) fn run_for(
 ) -> Result<(), Failure> {
     if args.verify && config.is_none() {
         let message = "--verify needs the members' keys; pass --config FILE";
-        return Err(Failure::new(Exit::Usage, message));
+        return Err(Failure::usage(message));
     }
     let mut all: BTreeMap<Bytes, Vec<String>> = BTreeMap::new();
     let failed = if args.is_offline() {

@@ -75,6 +75,10 @@ impl Failure {
     pub fn new(exit: Exit, message: impl Into<String>) -> Failure {
         Failure { exit, message: message.into() }
     }
+    /// The command line or the configuration is invalid.
+    pub(crate) fn usage(message: impl Into<String>) -> Failure {
+        Failure::new(Exit::Usage, message)
+    }
     /// The file system refused something at `path`.
     pub fn io(path: &std::path::Path, what: &str, error: &std::io::Error) -> Failure {
         Failure::new(

@@ -70,7 +70,7 @@ pub(super) fn show(args: &ShowArgs, output: Output) -> Result<(), Failure> {
 
 pub(super) fn skip(args: &SkipArgs, output: Output) -> Result<(), Failure> {
     let SkipArgs { dir, id, commands, dry_run } = args;
-    let refuse = |why: String| Err(Failure::new(Exit::Usage, why));
+    let refuse = |why: String| Err(Failure::usage(why));
     // A node that was down has no copy, and must skip the entry all the same.
     for (known, lines) in
         read(dir, 0)?.iter().filter(|(known, _)| (known.group, known.slot) == (id.group, id.slot))

@@ -87,10 +87,7 @@ pub(super) fn run(
 
 fn export(addresses: &[String], path: &str, out: Option<&PathBuf>, output: Output) -> Result<(), Failure> {
     if output == Output::Json && out.is_none() {
-        return Err(Failure::new(
-            Exit::Usage,
-            "the features are CSV; leave out `-o json`, or add --out FILE",
-        ));
+        return Err(Failure::usage("the features are CSV; leave out `-o json`, or add --out FILE"));
     }
     let (replies, errors) = ask_all(addresses, |address| Client::new(address, PATIENCE, None).get(path))?;
     let mut rows: Vec<&str> = replies.iter().flat_map(|reply| reply.body.lines().skip(1)).collect();

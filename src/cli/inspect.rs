@@ -4,9 +4,9 @@ mod log;
 
 use super::backup::verify::{self, VerifyArgs};
 use super::exit::{Exit, Failure};
-use super::output::{Output, put};
+use super::output::{Output, progress_bar, put};
 use clap::{Args, Subcommand};
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_core::catalog::{Catalog, DEFAULT_CLASS};
 use quorate_node::snapshot_files::format::{Part, Reader};
@@ -14,7 +14,7 @@ use quorate_node::snapshot_files::{self, Found};
 use quorate_runtime::log::{LogError, SuperblockError, inspect};
 use quorate_store::snapshot::inspect::{Inspection, Summary};
 use serde_json::{Value, json};
-use std::io::{ErrorKind, IsTerminal};
+use std::io::ErrorKind;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
@@ -85,7 +85,7 @@ impl Selection {
             None => {
                 let why =
                     format!("the node's log knows no group named `{name}`; `inspect log` lists its groups");
-                Err(Failure::new(Exit::Usage, why))
+                Err(Failure::usage(why))
             }
         }
     }
@@ -294,10 +294,7 @@ fn snapshot_json(group: GroupId, found: &Found, intact: &Intact) -> Value {
 
 /// A bar on a terminal; nothing elsewhere.
 fn bar(what: &'static str) -> ProgressBar {
-    let bar = if std::io::stderr().is_terminal() { ProgressBar::new(0) } else { ProgressBar::hidden() };
-    let style = ProgressStyle::with_template("{msg:>18} [{bar:40}] {binary_bytes} of {binary_total_bytes}");
-    bar.set_style(style.expect("the template is a constant"));
-    bar.with_message(what)
+    progress_bar(0, "{msg:>18} [{bar:40}] {binary_bytes} of {binary_total_bytes}").with_message(what)
 }
 
 #[cfg(test)]

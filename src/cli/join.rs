@@ -18,7 +18,7 @@ use quorate_node::identity::members::{has_learners, plan};
 use quorate_runtime::config::knobs::Knob;
 use quorate_runtime::config::{self, Layers, ProtocolKind, Resolved, groups, units};
 use quorate_runtime::http::token::Token;
-use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
+use quorate_runtime::io::entropy::random_bytes;
 use quorate_runtime::log::{Identity, superblock};
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -60,36 +60,35 @@ pub fn create(args: &InitArgs, of: &Path) -> Result<NodeLayout, Failure> {
 }
 
 fn create_in(region: Option<&str>, args: &InitArgs, of: &Path) -> Result<NodeLayout, Failure> {
-    let usage = |message: String| Failure::new(Exit::Usage, message);
     let group = super::settings::read(of)?;
     check_can_change(&group, of)?;
     args.security.check_joins(&group)?;
     tls::install_for(&group)?;
-    let region = check_region(&group, region).map_err(usage)?;
+    let region = check_region(&group, region).map_err(Failure::usage)?;
     let number = args.member_id.or(args.id.map(u32::from));
-    let number = number.ok_or_else(|| usage("--join needs the id of the new node; pass --id N".into()))?;
+    let number = number.ok_or_else(|| Failure::usage("--join needs the id of the new node; pass --id N"))?;
     let is_initial = |id: &MemberId| id.generation() == 0 && group.cluster.nodes().contains(id.position());
     let member_id = MemberId::new(number).filter(|id| !is_initial(id) && *id != group.member_id()).ok_or_else(|| {
-        usage(format!("--id is {number}, but it must be at least 1 and unused; `quorate ctl members` shows the next free id"))
+        Failure::usage(format!("--id is {number}, but it must be at least 1 and unused; `quorate ctl members` shows the next free id"))
     })?;
     // Ports follow from the position, which no other running node has.
     let id = member_id.position().0;
     if 65_535 < usize::from(args.base_port) + 200 + usize::from(id) {
-        return Err(usage(format!(
+        return Err(Failure::usage(format!(
             "--base-port is {}, but ports end at 65535; choose a lower one",
             args.base_port
         )));
     }
     let hosts = hosts::names(args, id)?;
     if 1 < hosts.len() {
-        return Err(usage(format!(
+        return Err(Failure::usage(format!(
             "--hosts names {} hosts, but --join adds one node; name its host only",
             hosts.len()
         )));
     }
     let far = group.cluster.members.iter().find(|member| !config::is_local(&member.peer));
     if let Some(member) = far.filter(|_| args.hosts.is_empty()) {
-        return Err(usage(format!(
+        return Err(Failure::usage(format!(
             "node {} is at {} and could not reach a new node on loopback; pass the new node's host with --hosts HOST",
             member.id, member.peer
         )));
@@ -100,7 +99,10 @@ fn create_in(region: Option<&str>, args: &InitArgs, of: &Path) -> Result<NodeLay
     let node = NodeLayout { config: dir.join(format!("node-{member_id}.toml")), ..node };
     let shared_sections = shared_sections(&super::settings::file_and_environment(of)?);
     let present = has_learners(&group).then(|| Nodes::find(&group, &[]));
-    present.iter().try_for_each(|nodes| plan::check_free(member_id, &nodes.membership)).map_err(usage)?;
+    present
+        .iter()
+        .try_for_each(|nodes| plan::check_free(member_id, &nodes.membership))
+        .map_err(Failure::usage)?;
     let catalog = present.as_ref().and_then(|nodes| nodes.signed_catalog(&group));
     let newcomer = Newcomer {
         id: member_id,
@@ -142,7 +144,7 @@ fn check_can_change(config: &Resolved, file: &Path) -> Result<(), Failure> {
             protocol.title()
         ),
     };
-    Err(Failure::new(Exit::Usage, message))
+    Err(Failure::usage(message))
 }
 
 /// `[group]` with the values of an existing node, and what that node sets under `[healing]` and `[adapt]`, apart from secrets.
@@ -178,9 +180,7 @@ struct Newcomer {
 
 impl Newcomer {
     fn write(self, ca_key: Option<&Path>) -> Result<NodeLayout, Failure> {
-        let mut entropy = [0; 32];
-        SystemEntropy.fill(&mut entropy);
-        let key = SecretKey::generate(entropy, self.group.cluster.post_quantum);
+        let key = SecretKey::generate(random_bytes(), self.group.cluster.post_quantum);
         let text = self.toml(&key);
         let mut layers = config::Layers::from_text(&text, &self.node.config)?;
         layers.add_flag("(a password will be there)", "client.insecure", "true")?;
@@ -193,7 +193,7 @@ impl Newcomer {
                 "{} exists, and init never overwrites keys or data; choose another --dir or remove it",
                 file.display()
             );
-            return Err(Failure::new(Exit::Usage, message));
+            return Err(Failure::usage(message));
         }
         make_dir(&self.dir)?;
         self.joining().write(self.id.get(), ca_key)?;

@@ -33,10 +33,10 @@ pub(super) fn run(
     let path = std::path::absolute(file).map_err(|e| Failure::io(file, "resolve the path", &e))?;
     if path.exists() {
         let message = format!("{} exists, and keygen never overwrites; choose another file", file.display());
-        return Err(Failure::new(Exit::Usage, message));
+        return Err(Failure::usage(message));
     }
     let token = pkcs11.as_deref().map(Uri::parse).transpose();
-    let token = token.map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
+    let token = token.map_err(|error| Failure::usage(error.to_string()))?;
     // Checked first, so that no key is left in the token without a file.
     path.parent().map_or(Ok(()), sync_dir)?;
     let text =

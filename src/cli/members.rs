@@ -114,9 +114,9 @@ impl Role {
             Role::Voter => Ok(MemberRole::Voter),
             Role::Learner => Ok(MemberRole::Learner),
             Role::Witness => Ok(MemberRole::Witness),
-            Role::Spare => {
-                Err(usage("a spare serves the whole cluster; leave out --group, and pass --member FILE"))
-            }
+            Role::Spare => Err(Failure::usage(
+                "a spare serves the whole cluster; leave out --group, and pass --member FILE",
+            )),
         }
     }
 }
@@ -202,16 +202,14 @@ impl HowArgs {
     }
 }
 
-fn usage(message: impl Into<String>) -> Failure {
-    Failure::new(Exit::Usage, message)
-}
-
 /// The configuration and its path, which every change needs.
 fn located<'a>(
     config: Option<&'a Resolved>,
     file: Option<&'a Path>,
 ) -> Result<(&'a Resolved, &'a Path), Failure> {
-    config.zip(file).ok_or_else(|| usage("this change needs a node's configuration; pass --config FILE"))
+    config
+        .zip(file)
+        .ok_or_else(|| Failure::usage("this change needs a node's configuration; pass --config FILE"))
 }
 
 /// What is to be different.
@@ -243,7 +241,7 @@ pub fn change(
     };
     let only_voters = || {
         let titles = ProtocolKind::titles_with(Capabilities::has_learners);
-        usage(format!("every member of this cluster votes; learners need {titles}"))
+        Failure::usage(format!("every member of this cluster votes; learners need {titles}"))
     };
     check_witness(ask, config)?;
     let newcomer = match ask {
@@ -256,7 +254,7 @@ pub fn change(
     match ask {
         MembersAsk::List => unreachable!("the caller lists"),
         MembersAsk::Charter(_) if has_learners => {
-            Err(usage("only a Byzantine-tolerant cluster has an epoch certificate chain"))
+            Err(Failure::usage("only a Byzantine-tolerant cluster has an epoch certificate chain"))
         }
         MembersAsk::Charter(args) => certificate_chain::write(args, nodes, config, output),
         MembersAsk::Add(AddArgs { node, role: Role::Spare, .. }) => {
@@ -302,7 +300,7 @@ fn check_witness(ask: &MembersAsk, config: Option<&Resolved>) -> Result<(), Fail
     let has_witnesses = config.is_none_or(|config| config.group.protocol.capabilities().has_witnesses());
     if matches!(ask, MembersAsk::Add(AddArgs { role: Role::Witness, .. })) && !has_witnesses {
         let titles = ProtocolKind::titles_with(Capabilities::has_witnesses);
-        return Err(usage(format!("witnesses need {titles}; add the node as a voter")));
+        return Err(Failure::usage(format!("witnesses need {titles}; add the node as a voter")));
     }
     Ok(())
 }
@@ -330,7 +328,7 @@ fn client_key(path: &Path, post_quantum: bool) -> Result<SecretKey, Failure> {
         written.map_err(|error| Failure::io(path, "write it", &error))?;
     }
     let key = client::read_key(path)?;
-    check_kind(path, key.is_post_quantum(), post_quantum).map_err(usage)?;
+    check_kind(path, key.is_post_quantum(), post_quantum).map_err(Failure::usage)?;
     Ok(key)
 }
 
@@ -363,19 +361,21 @@ struct Newcomer {
 impl Newcomer {
     fn read(args: &NewNodeArgs, cluster: &Resolved) -> Result<Newcomer, Failure> {
         let missing = || {
-            usage("pass the new node's configuration with --member FILE; `quorate init --join` creates it")
+            Failure::usage(
+                "pass the new node's configuration with --member FILE; `quorate init --join` creates it",
+            )
         };
         let file = args.member.clone().ok_or_else(missing)?;
         let config = super::settings::read(&file)?;
         let member = joining(&config).ok_or_else(|| {
-            usage(format!(
+            Failure::usage(format!(
                 "{} is the configuration of initial member {}; create one for a new node with `quorate init --join`",
                 file.display(),
                 config.node.id
             ))
         })?;
         if config.cluster.id != cluster.cluster.id {
-            return Err(usage(format!(
+            return Err(Failure::usage(format!(
                 "{} belongs to cluster {}, not to {}; create the node with `quorate init --join` from this cluster's configuration",
                 file.display(),
                 config.cluster.id,
@@ -411,14 +411,14 @@ impl<'a> Group<'a> {
         let (config, file) = located(config, file)?;
         let is_signed = |protocol: Capabilities| protocol.reconfiguration == Reconfiguration::OperatorSigned;
         if !is_signed(config.group.protocol.capabilities()) {
-            return Err(usage(format!(
+            return Err(Failure::usage(format!(
                 "this command needs a {} cluster, and this one runs {}",
                 ProtocolKind::titles_with(is_signed),
                 config.group.protocol.title()
             )));
         }
         if config.cluster.operator.is_none() {
-            return Err(usage(
+            return Err(Failure::usage(
                 "`cluster.operator` is not set; only a cluster that was created with an operator key can be reconfigured",
             ));
         }
@@ -434,7 +434,7 @@ impl<'a> Group<'a> {
         let is_there = now.membership.members.contains(member);
         let has_one_group = self.has_one_group();
         if charter.exists() && (!is_there || has_one_group) {
-            return Err(usage(format!(
+            return Err(Failure::usage(format!(
                 "{} exists, so the node was probably added already; remove the file or choose another --charter",
                 charter.display()
             )));
@@ -445,7 +445,7 @@ impl<'a> Group<'a> {
             None => Change::Add(*id, member.clone()),
         };
         if let Some(old) = old.filter(|old| !is_there || !plan::has_left(*old, &now.membership)) {
-            plan::position_of(old, &now.membership).map_err(usage)?;
+            plan::position_of(old, &now.membership).map_err(Failure::usage)?;
         }
         let (mut membership, charters) =
             if is_there { (now.membership, now.charters) } else { self.amend(|_| Ok(change))? };
@@ -570,7 +570,7 @@ impl<'a> Group<'a> {
             self.key_file.display(),
             self.key.public()
         );
-        Err(Failure::new(Exit::Usage, message))
+        Err(Failure::usage(message))
     }
 
     fn standing(&self) -> Result<Standing, Failure> {
@@ -649,13 +649,15 @@ fn next(now: &Membership, change: &Change, faulty: Option<u8>) -> Result<Members
     next.epoch += 1;
     next.faulty = faulty.unwrap_or(now.faulty);
     if let Change::Remove(id) | Change::Replace(id, _) | Change::Rekey(id, ..) = change {
-        plan::position_of(*id, now).map_err(usage)?;
+        plan::position_of(*id, now).map_err(Failure::usage)?;
     }
     if let Change::Remove(id) | Change::Replace(id, _) = change {
         next.retire(id.position());
     }
     if let Change::Add(id, member) | Change::Replace(_, (id, member)) = change {
-        plan::check_free(*id, now).and_then(|()| plan::check_new(*id, member, &next)).map_err(usage)?;
+        plan::check_free(*id, now)
+            .and_then(|()| plan::check_new(*id, member, &next))
+            .map_err(Failure::usage)?;
         next.admit(*id, member.clone());
     }
     if let Change::Rekey(id, key, signing_key) = change {
@@ -665,7 +667,7 @@ fn next(now: &Membership, change: &Change, faulty: Option<u8>) -> Result<Members
     }
     if let Change::Operator(key) = change {
         if *key == now.operator {
-            return Err(usage("that is already the operator key; pass another file with --to"));
+            return Err(Failure::usage("that is already the operator key; pass another file with --to"));
         }
         next.operator = *key;
     }
@@ -677,20 +679,20 @@ fn next(now: &Membership, change: &Change, faulty: Option<u8>) -> Result<Members
         next.clients.sort_by_key(|client| client.id);
     }
     if next.clients == now.clients && matches!(change, Change::AddClient(_) | Change::RemoveClient(_)) {
-        return Err(usage(
+        return Err(Failure::usage(
             "this would change nothing; `quorate ctl members` lists the native clients, and `quorate ctl members charter` exports the epoch certificate chain",
         ));
     }
     let (count, f) = (next.members.len(), next.faulty);
     let most = count.saturating_sub(1) / 3;
     if most < f.into() {
-        return Err(usage(format!(
+        return Err(Failure::usage(format!(
             "{count} members tolerate at most {most} Byzantine nodes, but f is {f}; add another node first, or pass --f {most}"
         )));
     }
     let stay = next.members.iter().filter(|member| now.nodes().contains(member.id)).count();
     if stay <= f.into() {
-        return Err(usage(format!(
+        return Err(Failure::usage(format!(
             "only {stay} current members would remain, but more than f = {f} must, so that a correct one holds the state; change fewer at once"
         )));
     }
@@ -720,15 +722,7 @@ mod tests {
         MemberId::new(id).unwrap()
     }
     fn member(id: u8) -> Member {
-        let (key, signing_key) = (PublicKey([id; 32]), VerifyingKey([id; 32]));
-        Member {
-            id: NodeId(id),
-            key,
-            signing_key,
-            peer: String::new(),
-            client: String::new(),
-            admin: format!("h:{id}"),
-        }
+        Member { admin: format!("h:{id}"), ..Member::modelled(NodeId(id), VerifyingKey([id; 32])) }
     }
     fn guest(id: u8, key: u8) -> NativeClient {
         NativeClient { id: NodeId(id), key: PublicKey([key; 32]), signing_key: VerifyingKey([key; 32]) }

@@ -1,6 +1,7 @@
 //! What commands print: for people as aligned columns, for programs as JSON (`-o json`).
 
 use crate::exit::Failure;
+use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 use std::io::Write;
 
@@ -54,6 +55,12 @@ pub fn columns(rows: &[Vec<String>]) -> String {
         cells.collect::<Vec<_>>().join("  ").trim_end().to_owned() + "\n"
     };
     rows.iter().map(line).collect()
+}
+
+/// A bar on standard error, hidden unless that is a terminal.
+pub(crate) fn progress_bar(length: u64, template: &str) -> ProgressBar {
+    ProgressBar::new(length)
+        .with_style(ProgressStyle::with_template(template).expect("the template is a constant"))
 }
 
 pub(crate) fn report(output: Output, failure: &Failure) {

@@ -6,7 +6,7 @@ use super::output::Output;
 use clap::Args;
 use quorate_node::observations::{Connectivity, Observation};
 use quorate_node::status::{Client, Facts};
-use quorate_runtime::http::client::ClientError;
+use quorate_runtime::http::client::{ClientError, in_parallel};
 use quorate_runtime::http::token::Token;
 use serde_json::json;
 use std::path::PathBuf;
@@ -53,15 +53,6 @@ pub(super) fn warnings(facts: &Facts) -> impl Iterator<Item = String> {
         .chain(queued.map(|count| format!("node {node}: queued writes that wait for a quorum: {count}")))
 }
 
-/// Asks all nodes at once, so that silent ones cost one timeout together.
-fn ask_all<T: Send>(addresses: &[&String], ask: impl Fn(&str) -> T + Sync) -> Vec<T> {
-    let ask = &ask;
-    std::thread::scope(|scope| {
-        let threads: Vec<_> = addresses.iter().map(|address| scope.spawn(move || ask(address))).collect();
-        threads.into_iter().map(|thread| thread.join().expect("a request does not panic")).collect()
-    })
-}
-
 /// Tells each node what the others observe, until it is interrupted. Prints each change.
 pub(super) fn monitor(
     args: &MonitorArgs,
@@ -72,12 +63,12 @@ pub(super) fn monitor(
     if INTERVAL_MAX < args.interval {
         let message =
             format!("--interval is {:?}, but nodes keep a report for 10s; use 5s or less", args.interval);
-        return Err(Failure::new(Exit::Usage, message));
+        return Err(Failure::usage(message));
     }
     let (addresses, mut shown): (Vec<&String>, _) = (addresses.iter().collect(), None);
     loop {
         let began = Instant::now();
-        let answers = ask_all(&addresses, |address| Client::new(address, ANSWER_WITHIN, None).status());
+        let answers = in_parallel(&addresses, |address| Client::new(address, ANSWER_WITHIN, None).status());
         let reached: Vec<_> = addresses
             .iter()
             .zip(&answers)
@@ -90,7 +81,7 @@ pub(super) fn monitor(
             Client::new(address, ANSWER_WITHIN, Some(token.clone()))
                 .post_body("/partition/reports", body.as_bytes())
         };
-        let posted = ask_all(&reached.iter().map(|(address, _)| *address).collect::<Vec<_>>(), post);
+        let posted = in_parallel(&reached.iter().map(|(address, _)| *address).collect::<Vec<_>>(), post);
         let is_refusal =
             |error: &ClientError| !matches!(error, ClientError::Connect { .. } | ClientError::Unknown { .. });
         if !posted.iter().any(Result::is_ok)

@@ -80,10 +80,10 @@ pub fn run(command: &ProxyCommand, output: Output) -> Result<(), Failure> {
         ProxyCommand::Set(args) => {
             let answer = answer_of(&args.control, &format!("set {} {}", args.links, args.shape))?;
             if answer["changed"] == json!(0) {
-                return Err(Failure::new(
-                    Exit::Usage,
-                    format!("the proxy has no link {}; see `proxy show`", args.links),
-                ));
+                return Err(Failure::usage(format!(
+                    "the proxy has no link {}; see `proxy show`",
+                    args.links
+                )));
             }
             output.print(|| format!("set {} links to {}", answer["changed"], args.shape), || answer.clone());
             Ok(())
@@ -107,10 +107,7 @@ fn table(answer: &Value) -> String {
 
 fn answer_of(control: &str, line: &str) -> Result<Value, Failure> {
     if line.contains('\n') || LINE_MAX <= line.len() {
-        return Err(Failure::new(
-            Exit::Usage,
-            format!("a request must be one line of less than {LINE_MAX} bytes"),
-        ));
+        return Err(Failure::usage(format!("a request must be one line of less than {LINE_MAX} bytes")));
     }
     let answer = ask(control, line).map_err(|error| {
         Failure::new(
@@ -119,7 +116,7 @@ fn answer_of(control: &str, line: &str) -> Result<Value, Failure> {
         )
     })?;
     match answer["error"].as_str() {
-        Some(error) => Err(Failure::new(Exit::Usage, error)),
+        Some(error) => Err(Failure::usage(error)),
         None => Ok(answer),
     }
 }

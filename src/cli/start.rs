@@ -55,7 +55,7 @@ fn parse_attack(name: &str) -> Result<Attack, String> {
 
 /// Whether this node lies, and may: in a group that endures it, and a binary that is made for it.
 fn lies(args: &StartArgs, config: &Resolved) -> Result<Option<Lies>, Failure> {
-    let refuse = |why: &str| Err(Failure::new(Exit::Usage, format!("--byzantine: {why}")));
+    let refuse = |why: &str| Err(Failure::usage(format!("--byzantine: {why}")));
     match &config.group {
         _ if args.byzantine.is_empty() => Ok(None),
         _ if !cfg!(feature = "byzantine") => refuse(

@@ -4,7 +4,7 @@ use super::exit::{Exit, Failure};
 use super::output::{Output, columns};
 use clap::Args;
 use quorate_node::status::Client;
-use quorate_runtime::http::client::ClientError;
+use quorate_runtime::http::client::{ClientError, in_parallel};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -24,16 +24,13 @@ pub(super) fn ask_all<T: Send>(
     addresses: &[String],
     ask: impl Fn(&str) -> Result<T, ClientError> + Sync,
 ) -> Result<(Vec<T>, Vec<ClientError>), Failure> {
-    let (mut answers, mut errors, ask) = (Vec::new(), Vec::new(), &ask);
-    std::thread::scope(|scope| {
-        let threads: Vec<_> = addresses.iter().map(|address| scope.spawn(move || ask(address))).collect();
-        for thread in threads {
-            match thread.join().expect("a request does not panic") {
-                Ok(answer) => answers.push(answer),
-                Err(error) => errors.push(error),
-            }
+    let (mut answers, mut errors) = (Vec::new(), Vec::new());
+    for answer in in_parallel(addresses, ask) {
+        match answer {
+            Ok(answer) => answers.push(answer),
+            Err(error) => errors.push(error),
         }
-    });
+    }
     if answers.is_empty() && !errors.is_empty() {
         // A refusal says more than a node that is down.
         let refusal = errors.iter().position(|error| matches!(error, ClientError::Refused { .. }));

@@ -124,7 +124,7 @@ pub(crate) fn run(command: &TlsCommand, output: Output) -> Result<(), Failure> {
             )
         }
         TlsCommand::Issue { ca, user, node, hosts, lifetime: Lifetime { days } } => {
-            let hosts = address::hosts("--hosts", hosts).map_err(|why| Failure::new(Exit::Usage, why))?;
+            let hosts = address::hosts("--hosts", hosts).map_err(Failure::usage)?;
             let id = node.unwrap_or_default();
             let (stem, subject) = match user {
                 Some(name) => {
@@ -185,9 +185,7 @@ fn authority_of(tls: &Tls, ca_key: Option<&Path>) -> Result<Option<Authority>, F
     match (&tls.ca_file, ca_key.or(beside.as_deref())) {
         (_, None) => Ok(None),
         (Some(ca_file), Some(key)) => Ok(Some(Authority::open(ca_file, key)?)),
-        (None, Some(_)) => {
-            Err(Failure::new(Exit::Usage, "--ca-key needs the CA's certificate; set tls.ca_file"))
-        }
+        (None, Some(_)) => Err(Failure::usage("--ca-key needs the CA's certificate; set tls.ca_file")),
     }
 }
 
@@ -198,12 +196,14 @@ fn successor(current: Certificate, days: u32) -> Subject {
 
 /// Renews a certificate in its files, which also works once it has expired. Returns the new expiry.
 fn renew_files(config: &Resolved, ca_key: Option<&Path>, days: u32) -> Result<String, Failure> {
-    let usage = |message: &str| Failure::new(Exit::Usage, message);
-    let tls =
-        config.tls.as_ref().ok_or_else(|| usage("this node does not use TLS: tls.cert_file is not set"))?;
+    let tls = config
+        .tls
+        .as_ref()
+        .ok_or_else(|| Failure::usage("this node does not use TLS: tls.cert_file is not set"))?;
     let authority = authority_of(tls, ca_key)?;
-    let authority = authority
-        .ok_or_else(|| usage("there is no ca.key beside tls.ca_file; pass the CA's key with --ca-key"))?;
+    let authority = authority.ok_or_else(|| {
+        Failure::usage("there is no ca.key beside tls.ca_file; pass the CA's key with --ca-key")
+    })?;
     let credentials = Credentials::load(tls, config.cluster.post_quantum)?;
     let subject = successor(credentials.certificate(), days);
     credentials.finish_renewal(&authority.certify(&subject, &credentials.begin_renewal()?)?)?;
@@ -274,5 +274,5 @@ fn refuse_to_overwrite(files: impl IntoIterator<Item = PathBuf>) -> Result<(), F
         "{} exists, and keys are never overwritten; choose another --dir or remove it",
         file.display()
     );
-    Err(Failure::new(Exit::Usage, message))
+    Err(Failure::usage(message))
 }

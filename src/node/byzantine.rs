@@ -12,7 +12,7 @@ use super::agent::NodeAgent;
 use super::sizes::Sizes;
 use crate::identity::members::genesis;
 use quorate_core::base::ring::{Consumer, Producer, ring};
-use quorate_core::base::{GROUP_ONE, Instant, NodeId, NodeSet, Number, Prng};
+use quorate_core::base::{GROUP_ONE, Instant, NodeId, NodeSet, Number, Prng, lock};
 use quorate_core::crypto::{Keyring, SecretKey};
 use quorate_core::protocol::honeybadger::attacks::{Attackers, Target};
 use quorate_core::protocol::pbft;
@@ -25,7 +25,7 @@ use quorate_runtime::meter::{Metered, Report};
 use signal_hook::consts::{SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// What a node is to do to its group.
@@ -132,7 +132,7 @@ impl Gang {
         Gang(Arc::new(Mutex::new(Mind { liars, errands: Vec::new() })))
     }
     fn mind(&self) -> MutexGuard<'_, Mind> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

@@ -55,6 +55,13 @@ pub fn write<'a>(out: &mut Vec<u8>, op: Op, flags: u8, args: impl Iterator<Item 
     write_frame(out, op as u8, flags, args);
 }
 
+/// A batch of one command without flags.
+pub fn encode(op: Op, args: &[&[u8]]) -> Vec<u8> {
+    let mut body = Vec::new();
+    write(&mut body, op, 0, args.iter().copied());
+    body
+}
+
 /// Appends a command with any opcode.
 #[inline]
 pub fn write_frame<'a>(out: &mut Vec<u8>, opcode: u8, flags: u8, args: impl Iterator<Item = &'a [u8]>) {

@@ -10,7 +10,7 @@ use quorate_core::base::ring::{Consumer, ring};
 use quorate_core::base::{
     Body, Digest, GROUP_ONE, Instant, NodeId, NodeSet, Number, Origin, Prng, Slot, Stamp, Term, View,
 };
-use quorate_core::crypto::{ClusterId, PublicKey, SigningKey};
+use quorate_core::crypto::{ClusterId, SigningKey};
 use quorate_core::protocol::bft::{CertificateChain, Quorum, quorum_of};
 use quorate_core::wire::forward::{Message, Reply};
 use quorate_core::wire::hop::{Answer, Demand, Outgoing};
@@ -125,8 +125,7 @@ fn key(id: NodeId) -> SigningKey {
 }
 
 fn member(id: NodeId) -> Member {
-    let (peer, client, admin) = (String::new(), String::new(), String::new());
-    Member { id, key: PublicKey([id.0; 32]), signing_key: key(id).public(), peer, client, admin }
+    Member::modelled(id, key(id).public())
 }
 
 fn replica(id: NodeId, first: NodeSet, prng: &mut Prng) -> Replica {
@@ -137,8 +136,7 @@ fn replica(id: NodeId, first: NodeSet, prng: &mut Prng) -> Replica {
 }
 
 fn commands(op: Op) -> Body {
-    let mut bytes = Vec::new();
-    batch::write(&mut bytes, op, 0, [&b"count"[..]].into_iter());
+    let bytes = batch::encode(op, &[b"count"]);
     Body::new(bytes.into())
 }
 

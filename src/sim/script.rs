@@ -32,11 +32,11 @@ use crate::host::ranges::Brought;
 use bytes::Bytes;
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Slot, Stamp};
 use quorate_core::protocol::raft::{Options, Role};
-use quorate_core::protocol::{Engine, Protocol, pbft};
+use quorate_core::protocol::{Engine, Protocol};
 use quorate_core::wire::Message;
 use quorate_core::wire::hop::{Demand, Keep, Opened, Outgoing};
 use quorate_core::wire::members::{Member, MemberId, Membership};
-use quorate_node::replica::{Effects, group, reads, route};
+use quorate_node::replica::{Effects, reads, route};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
@@ -121,15 +121,7 @@ impl Script {
             ..route::Options::default()
         };
         let reads = reads::Options { wait: patient, retry_after: patient, ..reads::Options::default() };
-        let common = Common {
-            pbft: pbft::Options::default(),
-            nodes: voters,
-            protocol: ProtocolName::Raft,
-            raft,
-            route,
-            reads,
-            guards: group::Guards::default(),
-        };
+        let common = Common { raft, route, reads, ..Common::new(voters, ProtocolName::Raft) };
         let hosts = (0..nodes).map(|n| Host::new(n, &common, Instant::ZERO, n as u64 + 1)).collect();
         let checks = Checks::of(&common);
         let mut script = Script {

@@ -3,12 +3,10 @@
 use crate::ProtocolName;
 use crate::host::{Common, Host};
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Slot, Stamp};
-use quorate_core::protocol::{Lead, pbft, raft};
+use quorate_core::protocol::{Lead, pbft};
 use quorate_core::wire::hop::{Decided, Demand, Opened, Outgoing};
 use quorate_core::wire::{Message, forward};
-use quorate_node::replica::group::Guards;
 use quorate_node::replica::shard::Effects;
-use quorate_node::replica::{reads, route};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -25,17 +23,12 @@ struct Group {
 impl Group {
     fn new() -> Group {
         let common = Common {
-            nodes: 4,
-            protocol: ProtocolName::Pbft,
-            raft: raft::Options::default(),
             pbft: pbft::Options {
                 fast_path: false,
                 note_pause: Duration::from_millis(20),
                 ..pbft::Options::default()
             },
-            route: route::Options::default(),
-            reads: reads::Options::default(),
-            guards: Guards::default(),
+            ..Common::new(4, ProtocolName::Pbft)
         };
         let hosts = (0..common.nodes).map(|at| Host::new(at, &common, Instant::ZERO, 1)).collect();
         Group { common, now: Instant::ZERO, hosts, mail: VecDeque::new() }

@@ -166,15 +166,7 @@ impl Swarm {
         let reads = reads::Options { demands_max: often(&[1, 16]) as usize, ..reads::Options::default() };
         let unapplied_bytes_max = often(&[16, 100, 256 << 20]) as usize;
         let guards = group::Guards { unapplied_bytes_max, ..group::Guards::default() };
-        let mut common = Common {
-            nodes,
-            protocol: options.protocol,
-            raft,
-            pbft: pbft::Options::default(),
-            route,
-            reads,
-            guards,
-        };
+        let mut common = Common { raft, route, reads, guards, ..Common::new(nodes, options.protocol) };
         if options.protocol.capabilities().is_byzantine() {
             Swarm::of_pbft(&mut common, prng, options);
         }

@@ -141,7 +141,7 @@ impl Reader {
                 "{} is not a regular file; name a file that `quorate ctl backup` wrote",
                 path.display()
             );
-            return Err(Failure::new(Exit::Usage, message));
+            return Err(Failure::usage(message));
         }
         let file = BufReader::new(File::open(path).map_err(io)?);
         let mut frames = Frames { file, path: path.to_owned(), at: Position::START };

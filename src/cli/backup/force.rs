@@ -3,7 +3,7 @@
 use super::progress::Progress;
 use super::target::{BYZANTINE_NODES_MIN, GroupIds, Target, TargetArgs};
 use super::{count, table};
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::output::Output;
 use crate::settings::read;
 use clap::Args;
@@ -78,7 +78,7 @@ pub(crate) fn run(args: &ForceArgs, output: Output) -> Result<(), Failure> {
             "nothing was written; add --yes to make a new cluster of {}",
             count(target.nodes(), "node")
         );
-        return Err(Failure::new(Exit::Usage, message));
+        return Err(Failure::usage(message));
     }
     let layout = target.write(output, |cluster, ids| report.install(&survivors, cluster, ids, output))?;
     target.print(
@@ -99,7 +99,7 @@ fn open(files: &[PathBuf], output: Output) -> Result<Vec<(u32, Survivor)>, Failu
             let (first, other) = (files[0].display(), file.display());
             let message =
                 format!("{first} and {other} belong to different clusters; name the survivors of one");
-            return Err(Failure::new(Exit::Usage, message));
+            return Err(Failure::usage(message));
         }
         let id = config.member_id().get();
         if survivors.iter().all(|(other, _)| *other != id) {
@@ -137,10 +137,7 @@ impl Report {
             progress.step();
         }
         if report.groups.iter().all(|group| group.source.is_none()) {
-            return Err(Failure::new(
-                Exit::Usage,
-                "no named node holds data; name a survivor that is not a witness",
-            ));
+            return Err(Failure::usage("no named node holds data; name a survivor that is not a witness"));
         }
         Ok(report)
     }

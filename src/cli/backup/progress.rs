@@ -1,7 +1,7 @@
 //! [`Progress`]: a bar on a terminal, and otherwise an occasional line on standard error.
 
-use crate::output::Output;
-use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
+use crate::output::{Output, progress_bar};
+use indicatif::{HumanBytes, ProgressBar};
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
@@ -18,11 +18,7 @@ pub(super) struct Progress {
 impl Progress {
     pub fn new(what: &'static str, steps: usize, output: Output) -> Progress {
         let is_terminal = std::io::stderr().is_terminal();
-        let bar = if is_terminal { ProgressBar::new(0) } else { ProgressBar::hidden() };
-        let style = ProgressStyle::with_template("{prefix} [{bar:30}] {pos} of {len} {msg}");
-        bar.set_style(style.expect("the template is a constant"));
-        bar.set_prefix(what);
-        bar.set_length(steps as u64);
+        let bar = progress_bar(steps as u64, "{prefix} [{bar:30}] {pos} of {len} {msg}").with_prefix(what);
         let line_at = (!is_terminal && output == Output::Text).then(|| Instant::now() + LINE_EVERY);
         Progress { bar, bytes: 0, line_at }
     }

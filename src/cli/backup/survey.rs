@@ -5,7 +5,7 @@ use quorate_node::control::backup::Manifest;
 use quorate_node::control::backup::protocol::{SURVEY_PATH, Survey};
 use quorate_node::status::Client;
 use quorate_runtime::config::Resolved;
-use quorate_runtime::http::client::ClientError;
+use quorate_runtime::http::client::{ClientError, in_parallel};
 use quorate_runtime::http::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::ToSocketAddrs;
@@ -47,7 +47,7 @@ pub(super) fn survey(given: &[String], config: Option<&Resolved>, token: &Token)
         let message = format!(
             "the nodes belong to cluster {theirs}, but the configuration is of {ours}; check --endpoints"
         );
-        return Err(Failure::new(Exit::Usage, message));
+        return Err(Failure::usage(message));
     }
     if answers.asked < needed {
         warnings.push(format!(
@@ -105,16 +105,13 @@ impl Answers {
         };
         let addresses: Vec<&String> = addresses.iter().filter(is_new).collect();
         let mut answers = Answers { asked: addresses.len(), surveys: Vec::new(), errors: Vec::new() };
-        std::thread::scope(|scope| {
-            let threads: Vec<_> =
-                addresses.iter().map(|address| scope.spawn(|| ask(address, token))).collect();
-            for (address, thread) in addresses.iter().zip(threads) {
-                match thread.join().expect("asking does not panic") {
-                    Ok(survey) => answers.surveys.push((address.to_string(), survey)),
-                    Err(error) => answers.errors.push(error),
-                }
+        for (address, answer) in addresses.iter().zip(in_parallel(&addresses, |address| ask(address, token)))
+        {
+            match answer {
+                Ok(survey) => answers.surveys.push((address.to_string(), survey)),
+                Err(error) => answers.errors.push(error),
             }
-        });
+        }
         answers
     }
 

@@ -157,7 +157,7 @@ impl BackupArgs {
             let message = format!(
                 "--to is {typed}, but a backup goes to a regular file; name one, like quorate.backup"
             );
-            return Err(Failure::new(Exit::Usage, message));
+            return Err(Failure::usage(message));
         }
         if found.is_some() && !self.force {
             return Err(self.exists());
@@ -195,6 +195,6 @@ impl BackupArgs {
     fn exists(&self) -> Failure {
         let message =
             format!("{} exists; choose another name, or pass --force to replace it", self.to.display());
-        Failure::new(Exit::Usage, message)
+        Failure::usage(message)
     }
 }

@@ -4,7 +4,7 @@
 
 use super::count;
 use super::progress::Progress;
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::files::sync_dir;
 use crate::init::topology::{self, Topology};
 use crate::init::{self, InitArgs, Layout, hosts};
@@ -91,10 +91,7 @@ impl TargetArgs {
             PARTIAL => "another command is writing it or was interrupted; remove it if none is running",
             _ => "keys and data are never overwritten; choose another --dir",
         };
-        Err(Failure::new(
-            Exit::Usage,
-            format!("{} is in use: it holds {name}, and {cure}", self.dir.display()),
-        ))
+        Err(Failure::usage(format!("{} is in use: it holds {name}, and {cure}", self.dir.display())))
     }
 }
 
@@ -106,20 +103,14 @@ impl<'a> Target<'a> {
     ) -> Result<Target<'a>, Failure> {
         let default_class = &manifest.classes[0];
         let mut init = InitArgs {
-            dir: args.dir.clone(),
-            nodes: args.nodes.unwrap_or(default_nodes),
             base_port: args.base_port,
             hosts: args.hosts.clone(),
             protocol: default_class.protocol.clone(),
             faulty: args.faulty,
             clients: manifest.clients,
-            join: None,
-            member_id: None,
-            id: None,
-            ca_key: None,
-            operator_key: None,
             security: args.security,
             segment_bytes: args.segment_bytes.clone(),
+            ..InitArgs::of(&args.dir, args.nodes.unwrap_or(default_nodes))
         };
         if args.nodes.is_some() {
             hosts::check_count(&init)?;
@@ -211,7 +202,7 @@ fn definition(class: &ClassShape, old_nodes: &[u8], nodes: usize) -> Result<Defi
         let message = format!(
             "the {protocol} group {name} cannot run on {nodes}; pass --nodes {BYZANTINE_NODES_MIN} or more"
         );
-        return Err(Failure::new(Exit::Usage, message));
+        return Err(Failure::usage(message));
     }
     let nodes = nodes.clamp(1, NODES_MAX);
     let mut ranks: Vec<usize> =

@@ -122,7 +122,7 @@ pub fn main() -> std::process::ExitCode {
         Err(error) if error.use_stderr() && wants_json(std::env::args_os()) => {
             let text = error.render().to_string();
             let what = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");
-            report(Output::Json, &Failure::new(Exit::Usage, what.replace('\n', " ")));
+            report(Output::Json, &Failure::usage(what.replace('\n', " ")));
             return Exit::Usage.into();
         }
         Err(error) => {
@@ -205,13 +205,12 @@ impl Cli {
 }
 
 fn with_plain_endpoints(args: &BenchArgs) -> Result<BenchArgs, Failure> {
-    let usage = |message| Failure::new(Exit::Usage, message);
     let mut plain = args.clone();
-    plain.endpoints = address::endpoints("--endpoints", &args.endpoints).map_err(usage)?;
+    plain.endpoints = address::endpoints("--endpoints", &args.endpoints).map_err(Failure::usage)?;
     // Without endpoints the bench would start a cluster of its own and report that one's figures.
     if plain.endpoints.is_empty() && !args.endpoints.is_empty() {
-        return Err(usage(
-            "--endpoints is empty; name a server, or leave the flag out to start a local cluster".into(),
+        return Err(Failure::usage(
+            "--endpoints is empty; name a server, or leave the flag out to start a local cluster",
         ));
     }
     Ok(plain)

@@ -41,7 +41,7 @@ pub(super) fn parse_period(text: &str) -> Result<Duration, String> {
 pub(super) fn check(layout: &Layout) -> Result<(), Failure> {
     if layout.nodes.len() < 3 || layout.faulty == Some(0) {
         let why = "--chaos needs a cluster that tolerates a fault; use at least 3 nodes, or 4 with a Byzantine-tolerant protocol";
-        return Err(Failure::new(Exit::Usage, why));
+        return Err(Failure::usage(why));
     }
     Ok(())
 }

@@ -50,19 +50,20 @@ pub(super) fn connect(
 }
 
 fn operator_key(target: &Target<'_>, access: &AccessArgs, survey: &Survey) -> Result<SigningKey, Failure> {
-    let usage = |message: &str| Failure::new(Exit::Usage, message);
     let expected = survey.cluster.operator.ok_or_else(|| {
-        usage("this change needs the operator's signature, but `cluster.operator` is not set; only a cluster with an operator key can change its groups")
+        Failure::usage("this change needs the operator's signature, but `cluster.operator` is not set; only a cluster with an operator key can change its groups")
     })?;
     let beside = target.config_file.map(|file| file.with_file_name("operator.key"));
     let file = access.operator_key.clone().or(beside).ok_or_else(|| {
-        usage("this change needs the operator's signature; pass --operator-key FILE or --config FILE")
+        Failure::usage(
+            "this change needs the operator's signature; pass --operator-key FILE or --config FILE",
+        )
     })?;
     let key = read_key(&file)?;
     if key.public() == expected {
         return Ok(key);
     }
-    Err(usage(&format!(
+    Err(Failure::usage(format!(
         "{} has the public key {}, but the cluster's operator key is {expected}; pass the right file with --operator-key",
         file.display(),
         key.public()

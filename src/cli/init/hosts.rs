@@ -1,19 +1,18 @@
 //! `quorate init --hosts`: which host each node runs on, and what is doubtful about that.
 
 use super::InitArgs;
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use quorate_runtime::config::{address, is_local};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// One host name per node, for the nodes from `first_id` on. Empty without `--hosts`.
 pub(crate) fn names(args: &InitArgs, first_id: u8) -> Result<Vec<String>, Failure> {
-    let usage = |message| Failure::new(Exit::Usage, message);
-    let hosts = address::hosts("--hosts", &args.hosts).map_err(usage)?;
+    let hosts = address::hosts("--hosts", &args.hosts).map_err(Failure::usage)?;
     let name = |(id, host): (usize, address::Host)| {
         let client = usize::from(args.base_port) + id;
         match host.port {
-            Some(port) if usize::from(port) != client => Err(usage(format!(
+            Some(port) if usize::from(port) != client => Err(Failure::usage(format!(
                 "--hosts gives {} the port {port}, but a node needs three ports, which follow from --base-port: node {id} \
                  gets {client} (clients), {} (peers) and {} (admin); leave out the port and use --base-port, or edit the \
                  addresses in the configuration files afterwards",
@@ -38,7 +37,7 @@ pub(crate) fn check_count(args: &InitArgs) -> Result<(), Failure> {
          nodes on it)",
         args.nodes
     );
-    Err(Failure::new(Exit::Usage, message))
+    Err(Failure::usage(message))
 }
 
 /// Placements that can work, but are more often a mistake.

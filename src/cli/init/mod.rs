@@ -17,10 +17,9 @@ use quorate_core::crypto::threshold::Dealing;
 use quorate_core::crypto::{ClusterId, SecretKey, SigningKey};
 use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
 use quorate_core::protocol::Capabilities;
-use quorate_node::control::members::dealer;
 use quorate_runtime::config::{self, ProtocolKind, units};
 use quorate_runtime::http::token::Token;
-use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
+use quorate_runtime::io::entropy::{Entropy, SystemEntropy, random_bytes};
 use quorate_runtime::log::{Identity, superblock};
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -260,7 +259,7 @@ fn faulty(protocol: ProtocolKind, requested: Option<usize>, count: usize) -> Res
 
 impl Plan {
     fn new(args: &InitArgs, topology: Topology) -> Result<Plan, Failure> {
-        let usage = |message: String| Err(Failure::new(Exit::Usage, message));
+        let usage = |message: String| Err(Failure::usage(message));
         let count = if args.hosts.is_empty() { args.nodes } else { args.hosts.len() };
         if !(1..=NODES_MAX).contains(&count) {
             return usage(format!(
@@ -282,7 +281,7 @@ impl Plan {
             Err(why) => return usage(format!("--segment-bytes is {}, but {why}", args.segment_bytes)),
         };
         let protocol = ProtocolKind::named(&args.protocol).unwrap_or(ProtocolKind::DEFAULT);
-        let faulty = faulty(protocol, args.faulty, count).map_err(|why| Failure::new(Exit::Usage, why))?;
+        let faulty = faulty(protocol, args.faulty, count).map_err(Failure::usage)?;
         let mut entropy = SystemEntropy;
         let mut cluster = ClusterId::default();
         entropy.fill(&mut cluster.0);
@@ -318,7 +317,7 @@ impl Plan {
             security: args.security,
             layout,
         };
-        plan.dealings = plan.layers(0)?.deal(&dealer::seed()).map_err(Topology::blame)?;
+        plan.dealings = plan.layers(0)?.deal(&random_bytes()).map_err(Topology::blame)?;
         plan.check()?;
         Ok(plan)
     }
@@ -347,13 +346,10 @@ impl Plan {
         let files = files.chain(self.security.files(&self.layout.dir, &self.layout.nodes));
         match files.chain([self.layout.token_file.clone(), self.password_file()]).find(|f| f.exists()) {
             None => Ok(()),
-            Some(file) => Err(Failure::new(
-                Exit::Usage,
-                format!(
-                    "{} exists, and init never overwrites keys or data; choose another --dir or remove it",
-                    file.display()
-                ),
-            )),
+            Some(file) => Err(Failure::usage(format!(
+                "{} exists, and init never overwrites keys or data; choose another --dir or remove it",
+                file.display()
+            ))),
         }
     }
 
@@ -450,7 +446,7 @@ fn operator_key(args: &InitArgs, entropy: [u8; 32]) -> Result<SigningKey, Failur
     };
     let key = crate::operator_key::read_key(file)?;
     let checked = quorate_node::identity::keys::check_kind(file, key.is_post_quantum(), post_quantum);
-    checked.map(|()| key).map_err(|why| Failure::new(Exit::Usage, why))
+    checked.map(|()| key).map_err(Failure::usage)
 }
 
 /// Where the operator's key is written.
@@ -468,11 +464,11 @@ impl ClientLayout {
     }
 }
 
-#[cfg(test)]
 impl InitArgs {
-    /// A Raft cluster of so many nodes, all on this machine.
+    /// A cluster of so many nodes, all on this machine, with the default protocol and small segments.
     pub(super) fn of(dir: &Path, nodes: usize) -> InitArgs {
-        let (dir, protocol, segment_bytes) = (dir.to_owned(), "raft".into(), "4MiB".into());
+        let (dir, protocol, segment_bytes) =
+            (dir.to_owned(), ProtocolKind::DEFAULT.name().into(), "4MiB".into());
         InitArgs {
             dir,
             nodes,

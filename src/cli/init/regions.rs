@@ -1,7 +1,7 @@
 //! `--regions` of `init` and `demo`: the region of each node, and the classes that such a cluster begins with.
 
 use super::InitArgs;
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use quorate_core::base::NodeId;
 use quorate_core::catalog::Definition;
 use quorate_core::catalog::regions::{Locality, Regions};
@@ -48,7 +48,7 @@ impl RegionNames {
                  region by region",
                 per_region.map_or("equally many".into(), |nodes| nodes.to_string())
             );
-            return Err(Failure::new(Exit::Usage, message));
+            return Err(Failure::usage(message));
         }
         Ok(InitArgs { nodes, ..args.clone() })
     }
@@ -61,13 +61,8 @@ impl RegionNames {
     /// One class for each region, which never leaves it, and the global class if it can tolerate a faulty region.
     pub fn classes(&self) -> Vec<Definition> {
         let regional = |region: &String| Definition {
-            name: region.clone(),
-            protocol: ProtocolKind::DEFAULT,
-            prefix: format!("{region}:"),
-            nodes: None,
-            partitions: 1,
-            memory_max: None,
             locality: Locality::within(region),
+            ..Definition::new(region, ProtocolKind::DEFAULT, format!("{region}:"))
         };
         let global = ProtocolKind::ALL.into_iter().find(|protocol| protocol.capabilities().needs_regions());
         let global = global.filter(|_| GLOBAL_REGIONS_MIN <= self.0.len()).map(|protocol| Definition {

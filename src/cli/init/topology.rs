@@ -1,7 +1,7 @@
 //! The groups and shards of a new cluster: the flags that `init` and `demo` share, and how both show the result.
 
 use super::regions::{self, RegionNames};
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::output::columns;
 use clap::Args;
 use quorate_core::catalog::{Catalog, Class, Definition};
@@ -56,12 +56,11 @@ impl Topology {
     pub fn blame(error: ConfigError) -> Failure {
         match error {
             ConfigError::BadValue(bad) if bad.key.starts_with(GROUPS_KEY) => {
-                Failure::new(Exit::Usage, format!("--group {}: {}; {}", bad.value, bad.limit, bad.cure))
+                Failure::usage(format!("--group {}: {}; {}", bad.value, bad.limit, bad.cure))
             }
-            ConfigError::BadValue(bad) if bad.key == "cluster.partitions" => Failure::new(
-                Exit::Usage,
-                format!("--partitions is {}, but {}; {}", bad.value, bad.limit, bad.cure),
-            ),
+            ConfigError::BadValue(bad) if bad.key == "cluster.partitions" => {
+                Failure::usage(format!("--partitions is {}, but {}; {}", bad.value, bad.limit, bad.cure))
+            }
             error => error.into(),
         }
     }
@@ -100,15 +99,7 @@ pub(crate) fn definition(text: &str) -> Result<Definition, String> {
     if prefix.split([',', ' ', ';']).skip(1).any(is_definition) {
         return Err("it holds several groups; repeat --group for each".into());
     }
-    Ok(Definition {
-        name: name.trim().to_owned(),
-        protocol: groups::protocol(protocol).map_err(|why| why.to_string())?,
-        prefix: prefix.to_owned(),
-        nodes: None,
-        partitions: 1,
-        memory_max: None,
-        locality: Default::default(),
-    })
+    Ok(Definition::new(name.trim(), groups::protocol(protocol).map_err(|why| why.to_string())?, prefix))
 }
 
 /// A table of the classes and a line on the shards, each after an empty line. Empty for one group on one shard.

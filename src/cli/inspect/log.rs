@@ -1,7 +1,7 @@
 //! `quorate inspect log`: verifies the write-ahead log of every shard and summarizes its groups.
 
 use super::{LogArgs, bar};
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::output::Output;
 use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_core::catalog::{Catalog, DEFAULT_CLASS};
@@ -43,7 +43,7 @@ pub(super) fn run(args: &LogArgs, output: Output) -> Result<(), Failure> {
             "{} holds no record of group {group}; leave out --group to list its groups",
             dir.display()
         );
-        return Err(Failure::new(Exit::Usage, why));
+        return Err(Failure::usage(why));
     }
     let total = groups.len();
     groups.truncate(selection.limit);
@@ -185,9 +185,10 @@ fn summary_text(log: &LogReport) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::exit::Exit;
     use crate::inspect::Selection;
     use quorate_core::base::{Body, NodeId, Term, Ticket};
-    use quorate_core::catalog::{Class, ClassState, Definition, shard_of};
+    use quorate_core::catalog::{Class, Definition, shard_of};
     use quorate_core::protocol::ProtocolKind;
     use quorate_core::wire::Record;
     use quorate_runtime::io::Driver;
@@ -199,34 +200,9 @@ mod tests {
 
     /// Group 1, and the class `chat` with all other groups.
     fn catalog() -> Catalog {
-        let (protocol, memory_max) = (ProtocolKind::DEFAULT, None);
-        let default = Class {
-            name: DEFAULT_CLASS.into(),
-            protocol,
-            prefix: String::new(),
-            first_group: GROUP_ONE,
-            partitions: 1,
-            members: [NodeId(1)].into_iter().collect(),
-            faulty: 0,
-            memory_max,
-            level: 3,
-            keys: Vec::new(),
-            operator: None,
-            dealing: None,
-            era: Default::default(),
-            state: ClassState::Active,
-            locality: Default::default(),
-        };
-        let (name, prefix, partitions) = ("chat".into(), "chat:".into(), GROUPS - 1);
-        let chat = Definition {
-            name,
-            protocol,
-            prefix,
-            nodes: None,
-            partitions,
-            memory_max,
-            locality: Default::default(),
-        };
+        let protocol = ProtocolKind::DEFAULT;
+        let default = Class::new_default(protocol, 1, [NodeId(1)].into_iter().collect(), 3);
+        let chat = Definition { partitions: GROUPS - 1, ..Definition::new("chat", protocol, "chat:") };
         Catalog::genesis(Default::default(), default, &[chat])
     }
 

@@ -1,6 +1,6 @@
 //! `quorate ctl members add`, `promote`, `remove` and `replace` with `--group`: changes which of the cluster's nodes hold one class.
 
-use super::{AddArgs, Group, MembersAsk, ReplaceArgs, joint, located, usage};
+use super::{AddArgs, Group, MembersAsk, ReplaceArgs, joint, located};
 use crate::exit::Failure;
 use crate::output::Output;
 use quorate_core::catalog::moves::MoveError;
@@ -23,7 +23,7 @@ pub(crate) fn change(
     let how = match ask {
         MembersAsk::Add(AddArgs { node, .. }) | MembersAsk::Replace(ReplaceArgs { node, .. }) => &node.how,
         MembersAsk::Promote(args) | MembersAsk::Remove(args) => &args.how,
-        _ => return Err(usage("this command applies to the whole cluster; leave out --group")),
+        _ => return Err(Failure::usage("this command applies to the whole cluster; leave out --group")),
     };
     let work = |mover: &Mover| {
         let (token, operator) = (mover.token.clone(), mover.operator.clone());
@@ -72,7 +72,7 @@ fn print(name: &str, catalog: &Catalog, output: Output) -> Result<(), Failure> {
 }
 
 fn wanted(ask: &MembersAsk, nodes: &Membership) -> Result<ClassChange, Failure> {
-    let position = |id: &MemberId| plan::position_of(*id, nodes).map_err(usage);
+    let position = |id: &MemberId| plan::position_of(*id, nodes).map_err(Failure::usage);
     Ok(match ask {
         MembersAsk::Add(AddArgs { id: Some(id), role, .. }) => {
             ClassChange::Add(position(id)?, role.of_member()?)
@@ -83,7 +83,7 @@ fn wanted(ask: &MembersAsk, nodes: &Membership) -> Result<ClassChange, Failure> 
             ClassChange::Replace(position(id)?, position(with)?)
         }
         _ => {
-            return Err(usage(
+            return Err(Failure::usage(
                 "with --group, name a node of the cluster: `add --id N`, or `replace --id N --with N`",
             ));
         }

@@ -85,7 +85,7 @@ fn find(id: Option<u32>, addresses: &[String]) -> Result<(u32, String), Failure>
     };
     match (id, addresses) {
         (None, [only]) => Ok((id_at(only)?, only.clone())),
-        (None, _) => Err(Failure::new(Exit::Usage, "name the node to drain with --id N")),
+        (None, _) => Err(Failure::usage("name the node to drain with --id N")),
         (Some(id), _) => {
             let found = addresses.iter().find(|address| id_at(address).is_ok_and(|found| found == id));
             let message = format!(

@@ -1,7 +1,7 @@
 //! `quorate ctl members add`, `promote`, `remove` and `replace` where group 1 has learners.
 
 use super::{HowArgs, Newcomer};
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::operator_key::read_key;
 use crate::output::Output;
 use quorate_core::crypto::SigningKey;
@@ -25,7 +25,7 @@ pub(super) fn check_flags(how: &HowArgs, config: &Resolved) -> Result<(), Failur
         }
         _ => return Ok(()),
     };
-    Err(Failure::new(Exit::Usage, message))
+    Err(Failure::usage(message))
 }
 
 /// Connects to the cluster.
@@ -53,7 +53,7 @@ fn operator_key(config: &Resolved, file: &Path) -> Result<SigningKey, Failure> {
         ),
         None => "this change needs the operator's signature, but `cluster.operator` is not set in this configuration".into(),
     };
-    Err(Failure::new(Exit::Usage, message))
+    Err(Failure::usage(message))
 }
 
 /// Reaches the goal, and prints the result.

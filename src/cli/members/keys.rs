@@ -1,6 +1,6 @@
 //! `quorate ctl keys`: rotates the keys of nodes, and the operator key.
 
-use super::{Change, Group, HowArgs, joint, located, member_id, tell, usage};
+use super::{Change, Group, HowArgs, joint, located, member_id, tell};
 use crate::exit::{Exit, Failure};
 use crate::healing;
 use crate::operator_key::read_key;
@@ -65,7 +65,7 @@ pub fn change_keys(
     let (config, file) = located(config, file)?;
     match ask {
         KeysAsk::Rotate(args) => Rotation { endpoints: nodes, config, file, args, output }.run(),
-        KeysAsk::RotateOperator(_) if has_learners(config) => Err(usage(format!(
+        KeysAsk::RotateOperator(_) if has_learners(config) => Err(Failure::usage(format!(
             "the operator key of a {} cluster is the setting `cluster.operator`; until the cluster gets a Byzantine-tolerant group, \
              change it with `quorate keygen` and a restart of each node",
             config.group.protocol.title()
@@ -80,7 +80,8 @@ pub fn change_keys(
                         .map_err(|error| Failure::io(to, "create it", &error))?;
                 }
                 let key = read_key(to)?;
-                keys::check_kind(to, key.is_post_quantum(), group.key.is_post_quantum()).map_err(usage)?;
+                keys::check_kind(to, key.is_post_quantum(), group.key.is_post_quantum())
+                    .map_err(Failure::usage)?;
                 Ok(Change::Operator(key.public()))
             })?;
             let what = format!("the operator key is now {}; the old key is revoked", to.display());

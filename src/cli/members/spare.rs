@@ -1,6 +1,6 @@
 //! `quorate ctl members add --role spare`, and `remove` of a spare.
 
-use super::{Change, Group, HowArgs, Newcomer, joint, next, usage};
+use super::{Change, Group, HowArgs, Newcomer, joint, next};
 use crate::audit::from_any;
 use crate::exit::{Exit, Failure};
 use crate::healing;
@@ -9,11 +9,12 @@ use quorate_core::protocol::bft::Quorum;
 use quorate_core::wire::members::MemberId;
 use quorate_node::control::healing::policy::Spare;
 use quorate_node::control::healing::policy::presigned::{Presigned, Replacement};
-use quorate_node::control::members::{dealer, nodes};
+use quorate_node::control::members::nodes;
 use quorate_node::identity::members::has_learners;
 use quorate_node::status::Client;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::http::client::PATIENCE;
+use quorate_runtime::io::entropy::random_bytes;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -69,7 +70,7 @@ fn presign(group: &Group, new: &Newcomer) -> Result<Vec<String>, Failure> {
     }
     let threshold = Quorum::new(now.members.len(), now.faulty.into()).map_or(usize::MAX, Quorum::strong);
     if now.members.len() <= threshold {
-        return Err(usage(
+        return Err(Failure::usage(
             "this cluster has no quorum without any one of its members, so no spare could replace one; add members first",
         ));
     }
@@ -81,7 +82,7 @@ fn presign(group: &Group, new: &Newcomer) -> Result<Vec<String>, Failure> {
             Replacement { epoch: now.epoch + 1, node: now.id_at(old).get(), spare: new.id.get() };
         let holders = now.nodes().without([old].into_iter().collect());
         let parts =
-            Presigned::split(replacement, &request, (holders, threshold), &group.key, &dealer::seed());
+            Presigned::split(replacement, &request, (holders, threshold), &group.key, &random_bytes());
         for (member, (_, part)) in now.members.iter().filter(|member| member.id != old).zip(parts) {
             let (client, id) =
                 (Client::new(&member.admin, PATIENCE, Some(group.token.clone())), now.id_at(member.id));

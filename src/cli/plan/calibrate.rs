@@ -1,6 +1,6 @@
 //! `quorate plan calibrate`: times the disk, runs a few short benchmarks, and saves the costs that explain them.
 
-use super::{report, usage};
+use super::report;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, columns};
 use clap::Args;
@@ -51,15 +51,20 @@ pub(super) fn load(named: Option<&Path>) -> Result<Model, Failure> {
         return Ok(Model { calibration: Calibration::default(), file: None });
     };
     let text = std::fs::read_to_string(&file).map_err(|error| Failure::io(&file, "read it", &error))?;
-    let invalid =
-        |why| usage(format!("{} is not a calibration: {why}; run `quorate plan calibrate`", file.display()));
+    let invalid = |why| {
+        Failure::usage(format!(
+            "{} is not a calibration: {why}; run `quorate plan calibrate`",
+            file.display()
+        ))
+    };
     Ok(Model { calibration: Calibration::parse(&text).map_err(invalid)?, file: Some(file) })
 }
 
 pub(super) fn run(args: &CalibrateArgs, output: Output) -> Result<(), Failure> {
     let file = args.calibration.clone().or_else(usual_file);
-    let file = file
-        .ok_or_else(|| usage("there is no home directory to save the result in; pass --calibration FILE"))?;
+    let file = file.ok_or_else(|| {
+        Failure::usage("there is no home directory to save the result in; pass --calibration FILE")
+    })?;
     let parent = file.parent().unwrap_or(Path::new(""));
     std::fs::create_dir_all(parent).map_err(|error| Failure::io(parent, "create it", &error))?;
     output.progress()("timing the disk");

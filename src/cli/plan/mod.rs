@@ -8,7 +8,7 @@ mod calibrate;
 mod report;
 mod target;
 
-use super::exit::{Exit, Failure};
+use super::exit::Failure;
 use super::output::Output;
 use clap::{Args, Subcommand, ValueEnum};
 use quorate_bench::cli::{Rate, parse_rate};
@@ -109,10 +109,6 @@ fn parse_time(text: &str) -> Result<Duration, String> {
     units::parse_duration(text).ok_or_else(|| "write a time with its unit, such as 200us or 2ms".into())
 }
 
-fn usage(message: impl Into<String>) -> Failure {
-    Failure::new(Exit::Usage, message.into())
-}
-
 /// Runs the command.
 pub(super) fn run(args: &PlanArgs, output: Output) -> Result<(), Failure> {
     if let Some(Tool::Calibrate(args)) = &args.tool {
@@ -176,7 +172,7 @@ impl PlanArgs {
             keys: self.keys,
         };
         let slowest = wan.map(|shape| shape.latency).max(self.disk_latency).unwrap_or_default();
-        Err(usage(match setup.connections.saturating_mul(setup.in_flight) {
+        Err(Failure::usage(match setup.connections.saturating_mul(setup.in_flight) {
             _ if !Setup::supports(protocol) => format!(
                 "the planner has no model of {}; measure it with `quorate bench`",
                 protocol.kind().name()

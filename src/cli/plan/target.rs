@@ -1,7 +1,7 @@
 //! The configurations that meet a target: for each protocol that tolerates the faults, the smallest hosts that carry the rate.
 
 use super::calibrate::Model;
-use super::{PlanArgs, WINDOW_MAX, report, usage};
+use super::{PlanArgs, WINDOW_MAX, report};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, columns};
 use quorate_bench::Objective;
@@ -23,7 +23,7 @@ struct Candidate {
 
 pub(super) fn run(args: &PlanArgs, model: &Model, output: Output) -> Result<(), Failure> {
     let Rate::PerSecond(rate) = args.rate else {
-        return Err(usage("a target needs a rate; add --rate N"));
+        return Err(Failure::usage("a target needs a rate; add --rate N"));
     };
     let slo = args.slo.clone().unwrap_or_default();
     let mut protocols = args.protocols();
@@ -32,7 +32,7 @@ pub(super) fn run(args: &PlanArgs, model: &Model, output: Output) -> Result<(), 
             .retain(|protocol| protocol.capabilities().is_byzantine() == args.tolerate_byzantine.is_some());
     }
     if protocols.is_empty() {
-        return Err(usage(
+        return Err(Failure::usage(
             "this protocol tolerates no Byzantine node; leave out --protocol or --tolerate-byzantine",
         ));
     }

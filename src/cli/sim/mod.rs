@@ -3,9 +3,9 @@
 pub(crate) mod runs;
 
 use super::exit::{Exit, Failure};
-use super::output::{Output, columns, put};
+use super::output::{Output, columns, progress_bar, put};
 use clap::Args;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::ProgressBar;
 use quorate_core::base::canary::Canary;
 use quorate_runtime::config::units;
 use quorate_sim as sim;
@@ -13,7 +13,6 @@ use quorate_sim::sweep::{self, Finding, Run, Sweep, Tally};
 use quorate_sim::{Fault, Faults, Level, Options, ProtocolName, Reached, Violation, shrink, violation};
 use runs::Runs;
 use serde_json::{Value, json};
-use std::io::IsTerminal;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -125,16 +124,16 @@ pub fn run(args: &SimArgs, output: Output) -> Result<(), Failure> {
     may_run(args.canary, cfg!(feature = "canaries"))?;
     if args.twins && (args.protocol != ProtocolName::Pbft || args.level != Level::One || args.trace) {
         let why = "--twins needs --protocol pbft and --level 1, and cannot be combined with --trace";
-        return Err(Failure::new(Exit::Usage, why));
+        return Err(Failure::usage(why));
     }
     if args.members
         && (!args.protocol.capabilities().has_learners() || (args.groups && args.level != Level::One))
     {
         let why = "--members needs --protocol raft, paxos or multi-paxos, and with --groups also --level 1; the other protocols change members without it";
-        return Err(Failure::new(Exit::Usage, why));
+        return Err(Failure::usage(why));
     }
     if args.switch && args.level == Level::One {
-        return Err(Failure::new(Exit::Usage, "--switch needs --level 2, which runs whole nodes"));
+        return Err(Failure::usage("--switch needs --level 2, which runs whole nodes"));
     }
     happens(args)?;
     if args.trace { trace(args, output) } else { sweep(args, output) }
@@ -148,7 +147,7 @@ fn happens(args: &SimArgs) -> Result<(), Failure> {
         let (name, known) = (fault.name(), Fault::ALL.iter().filter(|f| f.happens_at(args.level)));
         let known = known.map(|fault| fault.name()).collect::<Vec<_>>().join(", ");
         let message = format!("--faults: {name} is not available at this level; choose from {known}");
-        Err(Failure::new(Exit::Usage, message))
+        Err(Failure::usage(message))
     })
 }
 
@@ -157,7 +156,7 @@ pub(super) fn may_run(canary: Option<Canary>, has_canaries: bool) -> Result<(), 
     match canary {
         Some(bug) if !has_canaries => {
             let cure = "build with `--features canaries` to run one";
-            Err(Failure::new(Exit::Usage, format!("{}: this build has no canaries; {cure}", bug.name())))
+            Err(Failure::usage(format!("{}: this build has no canaries; {cure}", bug.name())))
         }
         _ => Ok(()),
     }
@@ -244,13 +243,7 @@ fn smaller(finding: &Finding, run: Run<'_>) -> Finding {
 }
 
 pub(super) fn bar(length: u64) -> ProgressBar {
-    let target = if std::io::stderr().is_terminal() {
-        ProgressDrawTarget::stderr()
-    } else {
-        ProgressDrawTarget::hidden()
-    };
-    let style = ProgressStyle::with_template("{wide_bar} {pos}/{len}  {msg}  {elapsed}");
-    ProgressBar::with_draw_target(Some(length), target).with_style(style.expect("the template is a constant"))
+    progress_bar(length, "{wide_bar} {pos}/{len}  {msg}  {elapsed}")
 }
 
 /// A finding for people: what does not hold, and how to see it again.

@@ -7,14 +7,14 @@ use super::SimArgs;
 use crate::exit::{Exit, Failure};
 use crate::output::put;
 use clap::Parser;
-use quorate_core::base::NodeSet;
+use quorate_core::base::{NodeSet, lock};
 use quorate_sim as sim;
 use quorate_sim::{Coverage, Options, Outcome, Reached, Violation, violation};
 use serde_json::{Value, json};
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::PathBuf;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// The property of a run that ended its process and left no word: killed, or out of memory.
@@ -36,8 +36,7 @@ pub fn work() -> Result<(), Failure> {
     for line in io::stdin().lock().lines() {
         let line = line.map_err(|error| Failure::new(Exit::Io, format!("standard input: {error}")))?;
         let words = line.split_whitespace().skip_while(|word| *word != "sim");
-        let Line { args } =
-            Line::try_parse_from(words).map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
+        let Line { args } = Line::try_parse_from(words).map_err(|error| Failure::usage(error.to_string()))?;
         put(&written(&sim::run(args.range().start, &args.options())).to_string());
     }
     Ok(())
@@ -68,7 +67,7 @@ impl Runs {
     /// One run, in another process.
     pub fn run(&self, seed: u64, options: &Options) -> Result<Outcome, Violation> {
         let ended = |why: String| Violation { property: ENDED.into(), message: why, events: 0 };
-        let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let idle = lock(&self.idle).pop();
         let mut runner = match idle {
             Some(runner) => runner,
             None => Runner::start(&self.program)
@@ -77,7 +76,7 @@ impl Runs {
         match runner.ask(&options.command(seed)) {
             Ok(result) => {
                 if result.is_ok() {
-                    self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(runner);
+                    lock(&self.idle).push(runner);
                 }
                 result
             }

@@ -33,7 +33,7 @@ impl ConnectArgs {
     /// Makes all later connections of this process follow the flags, and else `config`. `wants_tls` is what the endpoints or flags imply.
     pub fn install(&self, config: Option<&Resolved>, wants_tls: bool) -> Result<(), Failure> {
         if self.key.is_some() && self.cert.is_none() {
-            return Err(Failure::new(Exit::Usage, "--key needs its certificate; pass --cert FILE"));
+            return Err(Failure::usage("--key needs its certificate; pass --cert FILE"));
         }
         let configured =
             config.and_then(|config| Some(Trust::of(config.tls.as_ref()?, config.cluster.post_quantum)));

@@ -9,7 +9,7 @@ use crate::files::{NodeLayout, write_new};
 use clap::Args;
 use quorate_runtime::config::{ClientCerts, Resolved, is_local};
 use quorate_runtime::http::token::Token;
-use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
+use quorate_runtime::io::entropy::random_bytes;
 use quorate_runtime::tls::Authority;
 use std::path::{Path, PathBuf};
 
@@ -61,10 +61,9 @@ impl Security {
             ("--post-quantum", self.post_quantum && !cluster.post_quantum),
         ];
         let Some((flag, _)) = lacking.into_iter().find(|(_, is_lacking)| *is_lacking) else { return Ok(()) };
-        Err(Failure::new(
-            Exit::Usage,
-            format!("the cluster does not use {flag}, and a new node must match it; leave {flag} out"),
-        ))
+        Err(Failure::usage(format!(
+            "the cluster does not use {flag}, and a new node must match it; leave {flag} out"
+        )))
     }
 
     /// The last lines of `[admin]`, and `[tls]`.
@@ -94,9 +93,7 @@ impl Security {
         if !self.tls {
             return Ok(());
         }
-        let mut random = [0; 32];
-        SystemEntropy.fill(&mut random);
-        Token::create(&dir.join(READ_TOKEN), random)
+        Token::create(&dir.join(READ_TOKEN), random_bytes())
             .map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
         let authority = create_authority(dir)?;
         nodes.iter().try_for_each(|node| issue(&authority, dir, node.id.0.into(), node))
@@ -181,7 +178,7 @@ impl Joining<'_> {
             if mode != 0o600 && std::fs::read_to_string(&copy).is_ok_and(|there| there != text) {
                 let message =
                     format!("{} differs from {}; choose another --dir", copy.display(), path.display());
-                return Err(Failure::new(Exit::Usage, message));
+                return Err(Failure::usage(message));
             }
             Ok((copy, text, mode))
         };

@@ -1,6 +1,6 @@
 //! The knobs and profiles of `tuning/`. The two links in this folder keep those files inside the published crate.
 
-use crate::{Exit, Failure};
+use crate::Failure;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -135,16 +135,15 @@ impl Profile {
         if let Some(profile) = Profile::built_in().find(|profile| profile.name.eq_ignore_ascii_case(name)) {
             return Ok(profile);
         }
-        let usage = |message| Failure::new(Exit::Usage, message);
         if !Path::new(name).exists() {
-            return Err(usage(format!(
+            return Err(Failure::usage(format!(
                 "there is no profile '{name}'; use latency, throughput, cloud or a file"
             )));
         }
         let bytes = std::fs::read(name).map_err(|error| Failure::io(Path::new(name), "read", &error))?;
-        let text =
-            String::from_utf8(bytes).map_err(|_| usage(format!("{name} is not UTF-8; save it as UTF-8")))?;
-        Profile::parse(name, &text).map_err(|why| usage(format!("{name}: {why}")))
+        let text = String::from_utf8(bytes)
+            .map_err(|_| Failure::usage(format!("{name} is not UTF-8; save it as UTF-8")))?;
+        Profile::parse(name, &text).map_err(|why| Failure::usage(format!("{name}: {why}")))
     }
 
     fn parse(name: &str, text: &str) -> Result<Profile, String> {

@@ -137,7 +137,7 @@ impl RootArgs {
             let root = root.0.display();
             let message =
                 format!("{root} has no sys/devices/system/cpu/online; --root needs a copy of /sys and /proc");
-            return Err(Failure::new(Exit::Usage, message));
+            return Err(Failure::usage(message));
         }
         Ok(root)
     }
@@ -149,7 +149,7 @@ impl HostArgs {
         let interfaces = root.list("sys/class/net");
         if let Some(unknown) = self.nic.iter().find(|nic| !interfaces.contains(nic)) {
             let message = format!("there is no interface '{unknown}'; --nic takes {}", interfaces.join(", "));
-            return Err(Failure::new(Exit::Usage, message));
+            return Err(Failure::usage(message));
         }
         let nics = if self.nic.is_empty() { root.nics() } else { self.nic.clone() };
         let measured = root.is_this_machine().then(|| nearest_existing(&self.dir));
@@ -162,10 +162,7 @@ impl HostArgs {
         let knobs = catalog::knobs();
         let is_unknown = |name: &&String| knobs.iter().all(|knob| knob.name != **name);
         if let Some(name) = self.only.iter().chain(&self.skip).find(is_unknown) {
-            return Err(Failure::new(
-                Exit::Usage,
-                format!("there is no knob '{name}'; `quorate tune list` shows them"),
-            ));
+            return Err(Failure::usage(format!("there is no knob '{name}'; `quorate tune list` shows them")));
         }
         let is_chosen = |knob: &Knob| {
             (self.only.is_empty() || self.only.contains(&knob.name)) && !self.skip.contains(&knob.name)

@@ -1,8 +1,8 @@
 //! [`Latest`]: a shared value that rarely changes. Its single writer replaces it whole, and readers fetch it
 //! again when a version counter changes.
 
-use super::Number;
-use std::sync::{Arc, Mutex, PoisonError};
+use super::{Number, lock};
+use std::sync::{Arc, Mutex};
 
 /// A shared value with a version counter. All clones see the same value.
 #[derive(Debug)]
@@ -26,12 +26,12 @@ impl<T> Latest<T> {
     /// Another one from now on.
     pub fn put(&self, value: T) {
         // No code runs under the lock that could panic half-way.
-        *self.value.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(value);
+        *lock(&self.value) = Arc::new(value);
         self.changes.add(1);
     }
     /// Returns the most recently published value. Takes a lock.
     pub fn latest(&self) -> Arc<T> {
-        self.value.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.value).clone()
     }
     /// The latest, if whoever has seen so many changes (0 at first) has not seen it yet.
     pub fn news(&self, seen: &mut u64) -> Option<Arc<T>> {

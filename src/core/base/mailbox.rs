@@ -1,6 +1,7 @@
 //! [`Mailbox`]: values that flow upstream between two agents. It never blocks, so it cannot close a cycle of full rings.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use super::lock;
+use std::sync::{Arc, Mutex};
 
 /// A shared list. Its users must bound it, by making only a few values for each one that flows downstream.
 #[derive(Clone)]
@@ -15,13 +16,10 @@ impl<T> Default for Mailbox<T> {
 impl<T> Mailbox<T> {
     /// Appends a value.
     pub fn push(&self, value: T) {
-        self.lock().push(value);
+        lock(&self.0).push(value);
     }
     /// Takes all values, in order.
     pub fn take(&self) -> Vec<T> {
-        std::mem::take(&mut self.lock())
-    }
-    fn lock(&self) -> MutexGuard<'_, Vec<T>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        std::mem::take(&mut lock(&self.0))
     }
 }

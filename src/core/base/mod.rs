@@ -33,6 +33,13 @@ pub use time::{Instant, Stamp};
 pub use tuning::Tuning;
 
 use std::fmt;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Locks a mutex even if it is poisoned. Use it only where no panic can leave the value half changed.
+#[inline]
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// A member of the cluster, from 1 to `limits::NODES_MAX`, or above that a native client. It names a configured identity, never an
 /// address.

@@ -16,7 +16,7 @@
 //! text      length u8 · UTF-8                 optional   0 u8, or 1 u8 and the value
 //! ```
 
-use super::regions::{Locality, Regions};
+use super::regions::Locality;
 use super::switch::{Era, GROUP_IDS_END};
 use super::{
     CATALOG_BYTES_MAX, Catalog, Class, ClassState, Configuration, GROUPS_MAX, Host, Placement, SLOTS,
@@ -58,18 +58,7 @@ impl Catalog {
         let next_group = GroupId(u32::from_le_bytes(array(bytes)?));
         let count = u16::from_le_bytes(array(bytes)?);
         let classes = (0..count).map(|_| Class::take(bytes, true)).collect::<Option<Vec<Class>>>()?;
-        let (placements, departed, signature) = Default::default();
-        let mut catalog = Catalog {
-            cluster,
-            version,
-            next_group,
-            classes,
-            placements,
-            departed,
-            nodes_changed: 0,
-            regions: Regions::default(),
-            signature,
-        };
+        let mut catalog = Catalog::new(cluster, version, next_group, classes);
         if magic != MAGIC {
             catalog.take_moves(bytes)?;
         }

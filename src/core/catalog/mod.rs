@@ -138,7 +138,35 @@ impl ClassState {
     }
 }
 
+impl Definition {
+    /// One group on all nodes, without a quota of its own.
+    pub fn new(name: impl Into<String>, protocol: ProtocolKind, prefix: impl Into<String>) -> Definition {
+        let (name, prefix, locality) = (name.into(), prefix.into(), Locality::default());
+        Definition { name, protocol, prefix, nodes: None, partitions: 1, memory_max: None, locality }
+    }
+}
+
 impl Class {
+    /// The default class of a new cluster. A Byzantine-tolerant one also needs `faulty`, `keys` and `operator`.
+    pub fn new_default(protocol: ProtocolKind, partitions: u32, members: NodeSet, level: u64) -> Class {
+        Class {
+            name: DEFAULT_CLASS.into(),
+            protocol,
+            prefix: String::new(),
+            first_group: GROUP_ONE,
+            partitions,
+            members,
+            faulty: 0,
+            memory_max: None,
+            level,
+            keys: Vec::new(),
+            operator: None,
+            dealing: None,
+            era: Era::default(),
+            state: ClassState::Active,
+            locality: Locality::default(),
+        }
+    }
     /// The ids of its groups.
     pub fn ids(&self) -> Range<u32> {
         self.first_group.0..self.first_group.0 + self.partitions
@@ -175,23 +203,28 @@ impl Catalog {
     /// Version 0: the default class, and the classes that the configuration lists. They take the level, keys and operator of `default`.
     pub fn genesis(cluster: ClusterId, default: Class, definitions: &[Definition]) -> Catalog {
         let next_group = GroupId(GROUP_ONE.0 + default.partitions);
-        let (classes, placements, departed, signature) = Default::default();
-        let mut catalog = Catalog {
-            cluster,
-            version: 0,
-            next_group,
-            classes,
-            placements,
-            departed,
-            nodes_changed: 0,
-            regions: Regions::default(),
-            signature,
-        };
+        let mut catalog = Catalog::new(cluster, 0, next_group, Vec::new());
         catalog.classes.push(Class { keys: keys_for(default.protocol, &default.keys), ..default.clone() });
         for definition in definitions {
             catalog.push(definition, &default, ClassState::Active);
         }
         catalog
+    }
+
+    /// An unsigned catalog without moves or regions.
+    fn new(cluster: ClusterId, version: u64, next_group: GroupId, classes: Vec<Class>) -> Catalog {
+        let (placements, departed, nodes_changed, regions, signature) = Default::default();
+        Catalog {
+            cluster,
+            version,
+            next_group,
+            classes,
+            placements,
+            departed,
+            nodes_changed,
+            regions,
+            signature,
+        }
     }
 
     /// Appends a class, without checking the definition. `cluster` supplies all nodes, their keys, the operator and the level.

@@ -8,6 +8,7 @@
 
 use crate::base::{Digest, NodeId, Origin};
 use crate::limits;
+use crate::wire::members::array;
 use bytes::{BufMut, Bytes};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -142,7 +143,7 @@ impl ReplyCache {
         let mut all = ReplyCache::default();
         while !bytes.is_empty() {
             let ([node, number, count], boot) =
-                (take::<3>(&mut bytes)?, u64::from_le_bytes(take(&mut bytes)?));
+                (array::<3>(&mut bytes)?, u64::from_le_bytes(array(&mut bytes)?));
             let (origin, mut lane) =
                 (Origin { node: NodeId(node), lane: number, boot }, Lane { boot, ..Lane::default() });
             let key = (origin.node, number);
@@ -166,16 +167,10 @@ impl ReplyCache {
     }
 }
 
-fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
-    let (first, rest) = bytes.split_first_chunk()?;
-    *bytes = rest;
-    Some(*first)
-}
-
 fn reply(bytes: &mut &[u8]) -> Option<(u64, CachedReply)> {
-    let sequence = u64::from_le_bytes(take(bytes)?);
-    let [is_whole] = take(bytes)?;
-    let length = u32::from_le_bytes(take(bytes)?) as usize;
+    let sequence = u64::from_le_bytes(array(bytes)?);
+    let [is_whole] = array(bytes)?;
+    let length = u32::from_le_bytes(array(bytes)?) as usize;
     let (replies, rest) = bytes.split_at_checked(length)?;
     *bytes = rest;
     let cached = match is_whole {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::base::{Body, GROUP_ONE, NodeId, NodeSet, Term};
-use crate::crypto::{ClusterId, PublicKey, VerifyingKey};
+use crate::crypto::{ClusterId, VerifyingKey};
 use crate::wire::level::Vote;
 use crate::wire::members::{Amendment, Member, Membership};
 use crate::wire::{Entry, EntryKind};
@@ -150,9 +150,7 @@ fn the_digest_covers_the_data_and_the_sessions() {
 
 #[test]
 fn a_membership_change_bypasses_the_machine_survives_a_snapshot_and_recounts_the_votes() {
-    let (key, signing_key) = (PublicKey([1; 32]), VerifyingKey([1; 32]));
-    let (peer, client, admin) = Default::default();
-    let members = vec![Member { id: NodeId(1), key, signing_key, peer, client, admin }];
+    let members = vec![Member::modelled(NodeId(1), VerifyingKey([1; 32]))];
     let membership = Membership { epoch: 1, members, ..Membership::default() };
     let request =
         Amendment { cluster: ClusterId([7; 16]), window: 2, checkpoint_every: 2, membership }.batch(1);

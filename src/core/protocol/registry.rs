@@ -209,6 +209,32 @@ pub(super) mod tests {
     use crate::protocol::{Lead, Protocol, StateTransfer};
     use crate::wire::members::{Member, Membership};
 
+    impl<'a> Startup<'a> {
+        /// The first start of an initial member of group 1.
+        pub(crate) fn first(
+            me: NodeId,
+            initial: Membership,
+            keys: Keyring,
+            seed: &'a mut dyn FnMut() -> u64,
+        ) -> Self {
+            Startup {
+                cluster: ClusterId::default(),
+                group: GROUP_ONE,
+                me,
+                generation: 0,
+                members: initial.nodes(),
+                boot: 1,
+                now: Instant::ZERO,
+                snapshot: Default::default(),
+                snapshot_members: Default::default(),
+                snapshot_sessions: Vec::new(),
+                certificates: vec![EpochCertificate::unsigned(Default::default(), initial)],
+                keys,
+                seed,
+            }
+        }
+    }
+
     pub fn settings() -> Settings {
         Settings {
             quorum: Quorum::most(1),
@@ -253,30 +279,10 @@ pub(super) mod tests {
     fn every_protocol_starts_from_an_empty_log() {
         for protocol in ProtocolKind::ALL {
             let (me, key) = (NodeId(1), SigningKey::from_entropy([1; 32]));
-            let member = Member {
-                id: me,
-                key: crate::crypto::PublicKey([1; 32]),
-                signing_key: key.public(),
-                peer: String::new(),
-                client: String::new(),
-                admin: String::new(),
-            };
+            let member = Member::modelled(me, key.public());
             let membership = Membership { members: vec![member], ..Membership::default() };
-            let startup = Startup {
-                cluster: ClusterId::default(),
-                group: GROUP_ONE,
-                me,
-                generation: 0,
-                members: membership.nodes(),
-                boot: 1,
-                now: Instant::ZERO,
-                snapshot: Default::default(),
-                snapshot_members: Default::default(),
-                snapshot_sessions: Vec::new(),
-                certificates: vec![EpochCertificate::unsigned(Default::default(), membership)],
-                keys: Keyring::new(key, []),
-                seed: &mut || 1,
-            };
+            let seed = &mut || 1;
+            let startup = Startup::first(me, membership, Keyring::new(key, []), seed);
             let engine = Recovery::new(protocol, settings()).finish(startup).expect("nothing is missing");
             engine.check();
             let capabilities = protocol.capabilities();

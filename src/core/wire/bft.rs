@@ -7,7 +7,7 @@
 //! ```
 
 use super::Batch;
-use super::members::Membership;
+use super::members::{Membership, array};
 use crate::base::{Body, Digest, GroupId, NodeId, Slot};
 use crate::crypto::{Cosignature, Signature, Signed};
 use bytes::BufMut;
@@ -72,12 +72,6 @@ pub struct EpochCertificate {
 
 pub(crate) const SUCCESSION_BYTES: usize = 8 + 40 + 32 + 64;
 
-fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
-    let (head, rest) = bytes.split_first_chunk::<N>()?;
-    *bytes = rest;
-    Some(*head)
-}
-
 impl Succession {
     fn content(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(SUCCESSION_BYTES);
@@ -102,10 +96,10 @@ impl Succession {
     }
     /// Reads it back.
     pub fn decode(mut bytes: &[u8]) -> Option<Succession> {
-        let epoch = u64::from_le_bytes(take(&mut bytes)?);
-        let slot = Slot(u64::from_le_bytes(take(&mut bytes)?));
-        let vote = Vote { slot, digest: Digest(take(&mut bytes)?) };
-        let (members, signature) = (Digest(take(&mut bytes)?), Signature(take(&mut bytes)?));
+        let epoch = u64::from_le_bytes(array(&mut bytes)?);
+        let slot = Slot(u64::from_le_bytes(array(&mut bytes)?));
+        let vote = Vote { slot, digest: Digest(array(&mut bytes)?) };
+        let (members, signature) = (Digest(array(&mut bytes)?), Signature(array(&mut bytes)?));
         bytes.is_empty().then_some(Succession { epoch, vote, members, signature })
     }
 }
@@ -136,10 +130,10 @@ impl EpochCertificate {
     }
     /// Reads it back. `None` when the bytes are not exactly what `body` gives.
     pub fn decode(mut bytes: &[u8]) -> Option<EpochCertificate> {
-        let slot = Slot(u64::from_le_bytes(take(&mut bytes)?));
-        let vote = Vote { slot, digest: Digest(take(&mut bytes)?) };
-        let [count] = take(&mut bytes)?;
-        let mut one = || Some((NodeId(take::<1>(&mut bytes)?[0]), Signature(take(&mut bytes)?)));
+        let slot = Slot(u64::from_le_bytes(array(&mut bytes)?));
+        let vote = Vote { slot, digest: Digest(array(&mut bytes)?) };
+        let [count] = array(&mut bytes)?;
+        let mut one = || Some((NodeId(array::<1>(&mut bytes)?[0]), Signature(array(&mut bytes)?)));
         let signatures = (0..count).map(|_| one()).collect::<Option<Vec<_>>>()?;
         let membership = Membership::take(&mut bytes)?;
         let cosignatures = Cosignature::list(bytes)?;
@@ -154,16 +148,14 @@ mod tests {
     use super::super::members::Member;
     use super::*;
     use crate::base::NodeSet;
-    use crate::crypto::{PublicKey, VerifyingKey};
+    use crate::crypto::VerifyingKey;
 
     fn certificate() -> EpochCertificate {
         let member = |id| Member {
-            id: NodeId(id),
-            key: PublicKey([id; 32]),
-            signing_key: VerifyingKey([id; 32]),
             peer: "host:1".into(),
             client: "host:2".into(),
             admin: "host:3".into(),
+            ..Member::modelled(NodeId(id), VerifyingKey([id; 32]))
         };
         let members = (1..=4).map(member).collect();
         let membership =

@@ -122,6 +122,10 @@ impl Member {
         let (peer, client, admin) = Default::default();
         Member { id, key: PublicKey([0; 32]), signing_key: VerifyingKey::default(), peer, client, admin }
     }
+    /// A member for simulations and tests: it has no addresses, and its link key only repeats its id.
+    pub fn modelled(id: NodeId, signing_key: VerifyingKey) -> Member {
+        Member { key: PublicKey([id.0; 32]), signing_key, ..Member::bare(id) }
+    }
     /// Its entries in a list of signing keys: the Ed25519 key and, in a post-quantum cluster, the fingerprint.
     pub fn listed_keys(&self) -> impl Iterator<Item = (NodeId, VerifyingKey)> + use<> {
         std::iter::once((self.id, self.signing_key)).chain(self.key.identity_entry(self.id))
@@ -558,12 +562,9 @@ mod tests {
 
     fn membership(epoch: u64, ids: impl IntoIterator<Item = u8>, retired: u64) -> Membership {
         let member = |id| Member {
-            id: NodeId(id),
-            key: PublicKey([id; 32]),
-            signing_key: VerifyingKey([id; 32]),
             peer: format!("10.0.0.{id}:7300"),
-            client: String::new(),
             admin: "a".repeat(usize::from(id)),
+            ..Member::modelled(NodeId(id), VerifyingKey([id; 32]))
         };
         let members = ids.into_iter().map(member).collect();
         let client = |id| NativeClient {

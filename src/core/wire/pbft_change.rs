@@ -96,9 +96,7 @@ struct Cursor<'a>(&'a [u8]);
 
 impl Cursor<'_> {
     fn bytes<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (head, rest) = self.0.split_first_chunk::<N>()?;
-        self.0 = rest;
-        Some(*head)
+        super::members::array(&mut self.0)
     }
     fn number(&mut self) -> Option<u64> {
         self.bytes().map(u64::from_le_bytes)
@@ -116,7 +114,7 @@ impl Cursor<'_> {
     }
 }
 
-fn put_vote(out: &mut Vec<u8>, vote: &Vote) {
+pub(super) fn put_vote(out: &mut Vec<u8>, vote: &Vote) {
     out.put_u64_le(vote.slot.0);
     out.put_slice(&vote.digest.0);
 }

@@ -17,6 +17,7 @@
 //! In a post-quantum cluster, a cosignature ends each part of two-proposals. Where a part has no place for one, a third part lists them.
 
 use super::pbft::{Begun, Change, NewView, Succession, Vote};
+use super::pbft_change::put_vote;
 use crate::base::{Digest, GroupId, NodeId, Slot, View};
 use crate::crypto::{COSIGNATURE_BYTES, Cosignature, Signature};
 use bytes::{BufMut, Bytes};
@@ -103,10 +104,6 @@ impl Words {
     }
 }
 
-fn put_vote(out: &mut Vec<u8>, vote: &Vote) {
-    out.put_u64_le(vote.slot.0);
-    out.put_slice(&vote.digest.0);
-}
 fn read_vote(bytes: &[u8; VOTE]) -> Vote {
     let (slot, digest) = bytes.split_at(8);
     let slot = u64::from_le_bytes(slot.try_into().expect("eight bytes"));

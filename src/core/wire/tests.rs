@@ -11,8 +11,9 @@ use super::pbft::{self, EpochCertificate, Note, Succession, Vote};
 use super::raft::{self, AppendOutcome};
 use super::sealer::{NotTaken, Sealed, Sealer};
 use super::{Batch, Entry, EntryKind, Message, Opened, Record, codec, forward};
+use crate::base::hex::to_hex;
 use crate::base::{Body, Digest, GroupId, NodeId, NodeSet, Origin, Slot, Stamp, Term, Ticket, View};
-use crate::crypto::{Authenticator, DirectionKeys, Mac, PublicKey, Signature, VerifyingKey};
+use crate::crypto::{Authenticator, DirectionKeys, Mac, Signature, VerifyingKey};
 use crate::limits::BATCH_BYTES_MAX;
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -359,12 +360,9 @@ fn succession() -> impl Strategy<Value = Succession> {
 
 fn membership(epoch: u64) -> Membership {
     let member = |id| Member {
-        id: NodeId(id),
-        key: PublicKey([id; 32]),
-        signing_key: VerifyingKey([id; 32]),
         peer: format!("node-{id}:7300"),
-        client: String::new(),
         admin: "host:3".into(),
+        ..Member::modelled(NodeId(id), VerifyingKey([id; 32]))
     };
     Membership { epoch, faulty: 1, members: (1..=4).map(member).collect(), ..Membership::default() }
 }
@@ -684,7 +682,7 @@ fn messages_of_quiescence_keep_their_encoding() {
     let line = |message: &Message| {
         let mut heads = codec::Heads::new();
         codec::encode(&mut heads, GroupId(7), message);
-        heads.iter().map(|byte| format!("{byte:02x}")).chain(["\n".to_string()]).collect::<String>()
+        to_hex(&heads) + "\n"
     };
     assert_eq!(signals.iter().chain(&idle).map(line).collect::<String>(), include_str!("quiescence.hex"));
 }
@@ -700,7 +698,7 @@ fn messages_of_leases_keep_their_encoding() {
             GroupId(7),
             &Message::Raft(raft::Message::Signal { term: Term(5), signal }),
         );
-        heads.iter().map(|byte| format!("{byte:02x}")).chain(["\n".to_string()]).collect::<String>()
+        to_hex(&heads) + "\n"
     };
     let signals = [Lease { asked }, Promise { asked, millis: 150 }, LeaseIndex { id: 9 }];
     assert_eq!(signals.map(line).concat(), include_str!("leases.hex"));

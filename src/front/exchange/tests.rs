@@ -3,14 +3,14 @@
 use super::collector::DROPPED_WAIT;
 use super::dispatcher::WAITING_MAX;
 use super::*;
+use crate::Fronts;
 use crate::outcome::Outcome;
 use crate::shared::caller::{CALLS_MAX, Replies};
 use crate::shared::routes::GroupView;
-use crate::{Extent, Fronts};
 use bytes::Bytes;
 use quorate_core::base::ring::Producer;
 use quorate_core::base::{Body, Digest, Instant, NodeId, NodeSet, Number, Prng};
-use quorate_core::catalog::{Catalog, Class, ClassState, Router};
+use quorate_core::catalog::{Catalog, Class, Router};
 use quorate_core::crypto::ClusterId;
 use quorate_core::protocol::ProtocolKind;
 use quorate_core::wire::grouped::Selection;
@@ -33,36 +33,10 @@ impl Doorbell for Bell {
 }
 
 fn routes(shards: u8, groups: u32) -> Routes {
-    let class = Class {
-        name: "default".into(),
-        protocol: ProtocolKind::Raft,
-        prefix: String::new(),
-        first_group: GroupId(1),
-        partitions: groups,
-        members: NodeSet(0b10),
-        faulty: 0,
-        memory_max: None,
-        level: 3,
-        keys: Vec::new(),
-        operator: None,
-        dealing: None,
-        era: Default::default(),
-        state: ClassState::Active,
-        locality: Default::default(),
-    };
+    let class = Class::new_default(ProtocolKind::Raft, groups, NodeSet(0b10), 3);
     let first = Voices { epoch: 0, nodes: NodeSet(0b11110), faulty: 1 };
     let view = |group| GroupView {
-        repairing: Default::default(),
-        availability: Default::default(),
-        tuning: None,
         is_member: true,
-        leader: Number::default(),
-        replicas: Number::default(),
-        extent: Extent::default(),
-        memory_max: 0,
-        level: Number::default(),
-        keys: Number::default(),
-        expiring: Number::default(),
         loaded: Number::new(1),
         verification: (group == VERIFIED).then_some(Verification {
             me: NodeId(1),
@@ -70,6 +44,7 @@ fn routes(shards: u8, groups: u32) -> Routes {
             fast_reads: false,
             within: WITHIN,
         }),
+        ..GroupView::default()
     };
     let groups = class.groups().map(|group| (group, Arc::new(view(group)))).collect();
     let router = Router::new(Arc::new(Catalog::genesis(ClusterId([1; 16]), class, &[])));

@@ -184,10 +184,7 @@ impl Groups {
             keys: facts.keys.clone(),
             expiring: facts.expiring.clone(),
             loaded: facts.loaded.clone(),
-            repairing: Default::default(),
-            availability: Default::default(),
-            tuning: None,
-            verification: None,
+            ..GroupView::default()
         };
         Groups::of(Group { reads_in_log: options.reads_in_log, ..Group::new(GROUP_ONE, Arc::new(only)) })
     }

@@ -1,13 +1,13 @@
 //! The latency histograms of commands, and the slow log.
 
-use quorate_core::base::Stamp;
+use quorate_core::base::{Stamp, lock};
 use quorate_resp::Op;
 use quorate_resp::batch::{Command, Reader};
 use quorate_resp::named::decimal;
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 /// Bucket `i` counts latencies of at most `2^i` microseconds. The last one, at about a minute, takes all longer ones too.
@@ -94,7 +94,7 @@ impl Latencies {
     }
 
     pub(crate) fn slow(&self) -> MutexGuard<'_, SlowLog> {
-        self.slow.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.slow)
     }
 
     /// For `CONFIG GET`.

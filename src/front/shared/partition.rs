@@ -4,11 +4,11 @@
 use super::routes::GroupView;
 use crate::Hub;
 use bytes::Bytes;
-use quorate_core::base::{GROUP_ONE, GroupId, NodeSet, Number};
+use quorate_core::base::{GROUP_ONE, GroupId, NodeSet, Number, lock};
 use quorate_resp::deferred::Outcome;
 use quorate_resp::reply::{Version, Writer};
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 /// What decides how a group is served during a partition.
 #[derive(Clone, Debug, Default)]
@@ -56,7 +56,7 @@ impl Partition {
     }
     /// Publishes the number of queued writes, and their groups.
     pub fn set_queued(&self, count: usize, groups: BTreeSet<GroupId>) {
-        *self.groups.lock().unwrap_or_else(PoisonError::into_inner) = groups;
+        *lock(&self.groups) = groups;
         self.queued.set(count as u64);
     }
     /// The number of queued writes.
@@ -80,7 +80,7 @@ impl Partition {
         }
     }
     pub(crate) fn has_queued(&self, group: GroupId) -> bool {
-        0 < self.queued() && self.groups.lock().unwrap_or_else(PoisonError::into_inner).contains(&group)
+        0 < self.queued() && lock(&self.groups).contains(&group)
     }
     pub(crate) fn queue(&self) -> Option<&Submit> {
         self.queue.get()

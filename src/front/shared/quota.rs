@@ -3,11 +3,11 @@
 //! A rate is a token bucket that holds one second's worth, kept as the time at which it is full again. A class shares its rate fairly:
 //! once its bucket is empty, it lends another second's worth, but only to clients that have stayed below an equal share.
 
-use quorate_core::base::Instant;
+use quorate_core::base::{Instant, lock};
 use quorate_resp::acl::Quota;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 const SECOND: u64 = 1_000_000_000;
 
@@ -130,7 +130,7 @@ impl Meter {
     fn rates(&self, quota: &Quota) -> Option<MutexGuard<'_, Rates>> {
         let limits =
             Some([quota.commands_per_second, quota.bytes_per_second]).filter(|limits| *limits != [0; 2])?;
-        let mut rates = self.rates.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rates = lock(&self.rates);
         if rates.limits != limits {
             *rates = Rates { limits, ..Rates::default() };
         }

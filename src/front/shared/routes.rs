@@ -21,7 +21,7 @@ pub struct Routes {
 }
 
 /// One group, as the front ends of a node see it. It is replaced when the group's placement changes.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct GroupView {
     /// Whether this node has a replica. Otherwise it forwards batches to the members, and `extent` is an estimate from past replies.
     pub is_member: bool,

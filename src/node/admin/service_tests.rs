@@ -90,6 +90,20 @@ impl KeyMaker for Maker {
     }
 }
 
+fn context(status: &Arc<Status>, board: &Arc<Board>, oracle: &Arc<Oracle>, token: Option<Token>) -> Context {
+    Context {
+        status: status.clone(),
+        board: board.clone(),
+        probe: oracle.clone(),
+        roster: roster(),
+        keys: Arc::new(Maker),
+        token,
+        applied_lag_max: 10,
+        probe_wait: Duration::from_millis(50),
+        own: Vec::new(),
+    }
+}
+
 fn house(limits: Limits) -> House {
     let scratch = Scratch::new("service");
     let path = scratch.path().join("token");
@@ -98,17 +112,7 @@ fn house(limits: Limits) -> House {
     let status = Arc::new(Status::new(1, Duration::from_secs(3600), facts()));
     let (board, oracle) = (Arc::new(Board::new(1)), Arc::new(Oracle::default()));
     *oracle.answer.lock().unwrap() = Some(Ok("answered at slot 100".into()));
-    let context = Context {
-        status: status.clone(),
-        board: board.clone(),
-        probe: oracle.clone(),
-        roster: roster(),
-        keys: Arc::new(Maker),
-        token: Some(Token::read(&path).unwrap()),
-        applied_lag_max: 10,
-        probe_wait: Duration::from_millis(50),
-        own: Vec::new(),
-    };
+    let context = context(&status, &board, &oracle, Some(Token::read(&path).unwrap()));
     let options = ServiceOptions { address: "127.0.0.1:0".parse().unwrap(), limits };
     let (events, _) = EventSink::new();
     let service = Service::start(options, context, None, events).unwrap();
@@ -351,17 +355,7 @@ fn members_are_shown_and_changed_by_whoever_has_the_token_and_an_amendment() {
 fn an_address_in_use_is_told() {
     let house = house(Limits::default());
     let address = house.service.address();
-    let context = Context {
-        status: house.status.clone(),
-        board: house.board.clone(),
-        probe: house.oracle.clone(),
-        roster: roster(),
-        keys: Arc::new(Maker),
-        token: None,
-        applied_lag_max: 10,
-        probe_wait: Duration::from_millis(50),
-        own: Vec::new(),
-    };
+    let context = context(&house.status, &house.board, &house.oracle, None);
     let options = ServiceOptions { address, limits: Limits::default() };
     let (events, _) = EventSink::new();
     let error = Service::start(options, context, None, events).err().unwrap();

@@ -2,7 +2,7 @@
 
 use super::intake::READS_MAX;
 use super::permits::PERMITS_MAX;
-use super::tests::{Mute, ORIGIN, command, entry};
+use super::tests::{ORIGIN, command, entry};
 use super::{Ports, ReplySender, StoreAgent};
 use crate::groups::Directory;
 use crate::identity::members;
@@ -17,6 +17,7 @@ use quorate_core::wire::members::client_position;
 use quorate_core::wire::{self, Entry, forward};
 use quorate_runtime::config::Layers;
 use quorate_runtime::io::Agent;
+use quorate_runtime::io::driver::NoDoorbell;
 use quorate_runtime::meter::{Figures, Metered};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -85,7 +86,7 @@ impl Shard {
             answers: to_reply,
             digests: ring(1024).0,
             keeps: to_keeper,
-            keeper: Arc::new(Mute),
+            keeper: Arc::new(NoDoorbell),
             vouching: Some(ReplySender::new(GROUP_ONE, out, Number::default(), who, [].into_iter())),
         };
         let peers = (2..=5).map(|id| (NodeId(id), PeerNumbers::default())).collect();
@@ -230,8 +231,7 @@ fn the_catalog_of_group_one_reaches_the_directory_and_a_rejection_is_reported_on
             catalog.signature = (!is_valid).then_some(quorate_core::crypto::Signature([0; 64]).into());
         });
         // The internal command that sets the catalog.
-        let mut body = Vec::new();
-        quorate_resp::batch::write(&mut body, quorate_resp::Op::Get, 0, [&catalog.encode()[..]].into_iter());
+        let mut body = quorate_resp::batch::encode(quorate_resp::Op::Get, &[&catalog.encode()]);
         body[0] = 241;
         shard.commit(1, Entry { body: Body::new(body.into()), ..entry(1, ORIGIN, 1, "GET k") });
         assert_eq!(shard.settle(), answers(&[(1, "+OK")]));

@@ -480,16 +480,9 @@ mod tests {
 
     #[test]
     fn who_sends_a_long_reply_whole_follows_the_members_and_each_reply_names_its_epoch() {
-        use quorate_core::crypto::{ClusterId, PublicKey, VerifyingKey};
+        use quorate_core::crypto::{ClusterId, VerifyingKey};
         use quorate_core::wire::members::{Amendment, Member, Membership};
-        let members = [2, 5, 6].map(|id| Member {
-            id: NodeId(id),
-            key: PublicKey([id; 32]),
-            signing_key: VerifyingKey([id; 32]),
-            peer: String::new(),
-            client: String::new(),
-            admin: String::new(),
-        });
+        let members = [2, 5, 6].map(|id| Member::modelled(NodeId(id), VerifyingKey([id; 32])));
         let membership = Membership {
             epoch: 1,
             retired: [1, 3, 4].map(NodeId).into_iter().collect(),

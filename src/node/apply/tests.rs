@@ -5,13 +5,13 @@ use crate::groups::status::StoreStatus;
 use crate::groups::triggers::Triggers;
 use quorate_core::base::ring::{Consumer, Producer, ring};
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp, Term};
-use quorate_core::crypto::{ClusterId, PublicKey, VerifyingKey};
+use quorate_core::crypto::{ClusterId, VerifyingKey};
 use quorate_core::machine::{Applier, Buffered, Context, SimpleMachine};
 use quorate_core::wire::hop::{Answer, Decided, Digested, Keep, Load, SnapshotId};
 use quorate_core::wire::members::{Amendment, Member, Membership, Voices};
 use quorate_core::wire::{Entry, EntryKind};
 use quorate_resp::{Op, batch};
-use quorate_runtime::io::driver::Doorbell;
+use quorate_runtime::io::driver::NoDoorbell;
 use quorate_store::snapshot::inspect;
 use quorate_store::{HashKey, Options, Store};
 use std::borrow::BorrowMut;
@@ -27,11 +27,6 @@ pub(super) fn command(line: &str) -> Vec<u8> {
     let op = *Op::ALL.iter().find(|op| op.name() == words[0]).expect("a known command");
     batch::write(&mut body, op, 0, words[1..].iter().map(|word| word.as_bytes()));
     body
-}
-
-pub(super) struct Mute;
-impl Doorbell for Mute {
-    fn ring(&self) {}
 }
 
 struct Bench<A = StoreAgent, Status = StoreStatus> {
@@ -70,7 +65,7 @@ where
         answers: to_reply,
         digests: to_replica,
         keeps: to_keeper,
-        keeper: Arc::new(Mute),
+        keeper: Arc::new(NoDoorbell),
         vouching: None,
     };
     let agent = ApplyAgent::new(state, ORIGIN, ports, status.clone(), triggers);
@@ -183,9 +178,7 @@ fn own_batches_are_answered_and_reads_wait_for_their_slot_and_for_those_before()
 
 /// An entry in slot 1, after which slot 4 is the last of its epoch, and the voices of the next.
 fn amendment() -> (Entry, Voices) {
-    let (key, signing_key) = (PublicKey([1; 32]), VerifyingKey([1; 32]));
-    let (peer, client, admin) = (String::new(), String::new(), String::new());
-    let members = vec![Member { id: ORIGIN.node, key, signing_key, peer, client, admin }];
+    let members = vec![Member::modelled(ORIGIN.node, VerifyingKey([1; 32]))];
     let membership = Membership { epoch: 1, faulty: 0, members, ..Membership::default() };
     let voices = membership.voices();
     let amendment = Amendment { cluster: ClusterId([7; 16]), window: 2, checkpoint_every: 2, membership };

@@ -9,18 +9,11 @@ use quorate_core::base::{Digest, NodeId};
 use quorate_core::crypto::threshold::{DEALING_BYTES_MAX, Dealing, Recipients};
 use quorate_core::limits::NODES_MAX;
 use quorate_runtime::config::text_file;
-use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
+use quorate_runtime::io::entropy::random_bytes;
 use std::path::{Path, PathBuf};
 
 /// Above one line of hexadecimal digits for each f.
 const FILE_BYTES_MAX: u64 = (NODES_MAX * DEALING_BYTES_MAX) as u64;
-
-/// The secret from which a dealing is made.
-pub(super) fn seed() -> [u8; 32] {
-    let mut seed = [0; 32];
-    SystemEntropy.fill(&mut seed);
-    seed
-}
 
 /// Deals for a cluster that begins with exactly these nodes, unless that has been done.
 pub(super) fn write(directory: &Path, node_ids: &[String]) -> Result<(), Error> {
@@ -31,7 +24,7 @@ pub(super) fn write(directory: &Path, node_ids: &[String]) -> Result<(), Error> 
         return Ok(());
     }
     let config = ConsensusConfig { key_dir: Some(directory.into()), ..ConsensusConfig::default() };
-    let (recipients, seed) = (recipients(&config, &members)?, seed());
+    let (recipients, seed) = (recipients(&config, &members)?, random_bytes());
     let path = path(directory, &recipients);
     if path.exists() {
         return Ok(());

@@ -9,11 +9,11 @@
 use super::status::seconds;
 use super::{LogEntry, batch};
 use bytes::Bytes;
-use quorate_core::base::{NodeId, Slot, Stamp, Term};
+use quorate_core::base::{NodeId, Slot, Stamp, Term, lock};
 use quorate_core::crypto::sign::OPERATOR;
 use quorate_core::wire::{Entry, EntryKind, Record};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// The most bytes of applied batches that are kept. Older ones leave the journal before a snapshot covers them.
 const APPLIED_BYTES_MAX: usize = 64 << 20;
@@ -64,7 +64,7 @@ pub(super) struct State {
 
 impl Journal {
     pub fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// The retained commands, and then the unapplied ones under the indexes that they will have if they all take effect.

@@ -15,6 +15,7 @@ use quorate_core::crypto::threshold::Dealing;
 use quorate_core::protocol::bft::{EpochCertificate, Quorum};
 use quorate_core::wire::members::{Amendment, Member, Membership, Signed};
 use quorate_core::wire::roster::Roll;
+use quorate_runtime::io::entropy::random_bytes;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
@@ -44,7 +45,7 @@ impl<'a> Change<'a> {
             return Err(Error::Unsupported(why.into()));
         }
         let number = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-        let change = Change { run, access, node_id, has_learners, number, seed: super::dealing::seed() };
+        let change = Change { run, access, node_id, has_learners, number, seed: random_bytes() };
         change.check_leader().map(|()| change)
     }
 

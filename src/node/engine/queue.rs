@@ -6,11 +6,11 @@
 use super::Error;
 use super::batch::{self, Writer};
 use bytes::Bytes;
-use quorate_core::base::Number;
+use quorate_core::base::{Number, lock};
 use quorate_runtime::io::driver::Doorbell;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll, Waker};
 
 /// The most bytes that wait in the queue. Further calls fail.
@@ -196,8 +196,4 @@ impl Queue {
             }
         }
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

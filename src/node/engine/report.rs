@@ -1,9 +1,9 @@
 //! Reads a node's state for the caller: its metrics and its snapshot.
 
 use super::run::Run;
-use super::{ByzantineNode, Error, Metrics, queue};
+use super::{ByzantineNode, Error, Metrics};
 use crossbeam::channel::{bounded, select};
-use quorate_core::base::{GROUP_ONE, NodeId, NodeSet, Slot};
+use quorate_core::base::{GROUP_ONE, NodeId, NodeSet, Slot, lock};
 use std::io::Read;
 
 impl Run {
@@ -31,7 +31,7 @@ pub(super) fn metrics(run: &Run) -> Metrics {
         ..Metrics::default()
     };
     drop(journal);
-    metrics.warnings = queue::lock(&run.warnings).iter().cloned().collect();
+    metrics.warnings = lock(&run.warnings).iter().cloned().collect();
     let Some(access) = run.access.get() else { return metrics };
     let (counters, facts, roll) =
         (&access.queue.counters, access.status.facts(), access.directory.roster().latest());

@@ -14,7 +14,6 @@ use quorate_core::protocol::Cause;
 use quorate_core::wire::hop::{LinkEvent, PeerNumbers};
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::roster::Roster;
-use quorate_front::View;
 use quorate_runtime::io::Driver;
 use quorate_runtime::log::Told as LogTold;
 use quorate_runtime::meter::turn::Turns;
@@ -214,7 +213,7 @@ impl ReplicaSight {
     pub fn new(
         me: NodeId,
         (told, store): (&Told, &StoreStatus),
-        view: &View,
+        front: &quorate_front::Facts,
         roster: Roster,
         log: LogTold,
     ) -> ReplicaSight {
@@ -223,8 +222,8 @@ impl ReplicaSight {
             told: told.clone(),
             applied: store.applied.clone(),
             memory: store.memory.clone(),
-            connections: view.facts.connections.clone(),
-            unlinked: view.facts.unlinked.clone(),
+            connections: front.connections.clone(),
+            unlinked: front.unlinked.clone(),
             roster,
             rolls: 0,
             log,
@@ -362,27 +361,9 @@ mod tests {
     use quorate_core::wire::roster::Roll;
 
     fn sight() -> ReplicaSight {
-        let membership = Membership::default();
-        let sight = ReplicaSight {
-            me: NodeId(1),
-            told: Told::default(),
-            applied: Number::default(),
-            memory: Number::default(),
-            connections: Number::default(),
-            unlinked: Number::default(),
-            roster: Roster::new(Roll::new(membership, Default::default(), 1, 1)),
-            rolls: 0,
-            log: LogTold::default(),
-            leader: 0,
-            term: 0,
-            elections: 0,
-            damaged: Number::default(),
-            is_damaged: false,
-            is_full: false,
-            level: Default::default(),
-            peers: BTreeMap::new(),
-            clock: ClockWarning::default(),
-        };
+        let roster = Roster::new(Roll::new(Membership::default(), Default::default(), 1, 1));
+        let (told, store, front, log) = Default::default();
+        let sight = ReplicaSight::new(NodeId(1), (&told, &store), &front, roster, log);
         sight.log.room.set(u64::MAX);
         sight
     }

@@ -1,10 +1,10 @@
 //! Requests to export a group's state for a backup. The apply agent serves them.
 
 use bytes::Bytes;
-use quorate_core::base::Digest;
+use quorate_core::base::{Digest, lock};
 use quorate_resp::{Op, batch};
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 /// The chunks, of 128 KiB each, that may wait for the reader of a capture.
 const CHUNKS_MAX: usize = 8;
@@ -88,7 +88,7 @@ impl Captures {
         Some(waiting.swap_remove(at))
     }
     fn waiting(&self) -> MutexGuard<'_, Vec<Waiting>> {
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = lock(&self.0);
         waiting.retain(Waiting::is_wanted);
         waiting
     }

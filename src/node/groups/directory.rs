@@ -5,7 +5,7 @@ use super::crash_loop::Tracker;
 use crate::identity::members;
 use crate::observations::Detection;
 use crate::sizes::Sizes;
-use quorate_core::base::{GROUP_ONE, GroupId, Latest, Number};
+use quorate_core::base::{GROUP_ONE, GroupId, Latest, Number, lock};
 use quorate_core::catalog::{Catalog, Router};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::protocol::bft::EpochCertificate;
@@ -15,7 +15,7 @@ use quorate_front::shared::routes::Routes;
 use quorate_runtime::config::Resolved;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 const GROUPS_WITH_METRICS: usize = 32;
 
@@ -180,7 +180,7 @@ impl Directory {
 
     /// Checks a catalog from group 1, a peer or the operator, and adopts it if it is newer. Returns whether it was.
     pub fn offer(&self, catalog: Catalog) -> Result<bool, Rejection> {
-        let _changing = self.0.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = lock(&self.0.changing);
         let current = self.latest();
         if catalog.version <= current.catalog.version {
             // No unsigned version follows a signed one, so this node's was forged. The operator must hear of that.
@@ -195,7 +195,7 @@ impl Directory {
 
     /// Adopts a catalog from the node's own log, where it was checked before, if it is newer.
     pub fn restore(&self, catalog: Catalog) {
-        let _changing = self.0.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = lock(&self.0.changing);
         let current = self.latest();
         if current.catalog.version < catalog.version {
             self.publish(Arc::new(catalog), &current, current.retiring.clone());
@@ -204,7 +204,7 @@ impl Directory {
 
     /// Records that the next shard builds its replicas from the returned groups. `stale` are its groups with records of an earlier replica.
     pub(crate) fn recover_shard(&self, stale: &BTreeSet<GroupId>) -> Arc<Groups> {
-        let _changing = self.0.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = lock(&self.0.changing);
         let current = self.latest();
         if stale.iter().any(|id| current.all.contains_key(id)) {
             self.publish(current.catalog.clone(), &current, &current.retiring | stale);
@@ -215,7 +215,7 @@ impl Directory {
 
     /// Records that the replicas of these groups are deleted.
     pub(crate) fn release(&self, deleted: &BTreeSet<GroupId>) {
-        let _changing = self.0.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = lock(&self.0.changing);
         let current = self.latest();
         self.publish(current.catalog.clone(), &current, &current.retiring - deleted);
     }

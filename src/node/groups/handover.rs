@@ -1,13 +1,13 @@
 //! [`Handover`]: what the agents of one replica tell each other when its group switches protocols.
 
-use quorate_core::base::{Origin, Slot};
+use quorate_core::base::{Origin, Slot, lock};
 use quorate_core::machine::era::EraState;
 use quorate_core::machine::{Applier, StateMachine};
 use quorate_core::protocol::Startup;
 use quorate_core::wire::hop::SnapshotId;
 use quorate_core::wire::members::Members;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// All clones share their values.
 #[derive(Clone, Default)]
@@ -57,45 +57,41 @@ impl Handover {
     /// The era of the state machine. The store sets it before it publishes the applied slot.
     #[inline]
     pub fn state(&self) -> EraState {
-        if self.0.is_used.load(Ordering::Acquire) { self.lock().state } else { EraState::default() }
+        if self.0.is_used.load(Ordering::Acquire) { lock(&self.0.values).state } else { EraState::default() }
     }
     pub(crate) fn set_state(&self, state: EraState) {
-        self.lock().state = state;
+        lock(&self.0.values).state = state;
         self.0.is_used.store(state != EraState::default(), Ordering::Release);
     }
 
     /// The era of the protocol core.
     pub fn core_era(&self) -> u32 {
-        self.lock().core_era
+        lock(&self.0.values).core_era
     }
     pub(crate) fn set_core_era(&self, number: u32) {
-        self.lock().core_era = number;
+        lock(&self.0.values).core_era = number;
     }
 
     /// Whether the replica runs the era `number`, and has a state of that era on its disk.
     pub fn has_entered(&self, number: u32) -> bool {
-        let values = self.lock();
+        let values = lock(&self.0.values);
         values.core_era == number && values.state.number == number
     }
 
     /// The slot of the newest durable snapshot.
     pub(crate) fn saved(&self) -> Slot {
-        self.lock().saved
+        lock(&self.0.values).saved
     }
     pub(crate) fn note_saved(&self, slot: Slot) {
-        let mut values = self.lock();
+        let mut values = lock(&self.0.values);
         values.saved = values.saved.max(slot);
     }
 
     pub(crate) fn set_start(&self, start: Start) {
-        self.lock().start = Some(Box::new(start));
+        lock(&self.0.values).start = Some(Box::new(start));
     }
     /// Takes the start of the era that begins at `base`, once the store has left it here.
     pub(crate) fn take_start(&self, base: Slot) -> Option<Start> {
-        self.lock().start.take_if(|start| start.id.slot == base).map(|start| *start)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Values> {
-        self.0.values.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.values).start.take_if(|start| start.id.slot == base).map(|start| *start)
     }
 }

@@ -2,12 +2,11 @@
 
 use super::captures::Captures;
 use quorate_core::base::bounds::Bounds;
-use quorate_core::base::{NodeId, Number};
+use quorate_core::base::{NodeId, Number, lock};
 use quorate_core::protocol::FollowerStanding;
 use quorate_core::wire::hop::FollowerNumbers;
 use quorate_front::Users;
 use quorate_learn::detect::Activity;
-use std::sync::PoisonError;
 use std::sync::{Arc, Mutex};
 
 /// The numbers that this agent publishes, for whoever shows them.
@@ -112,11 +111,11 @@ pub struct LeaderHistory(Arc<Mutex<Vec<(u64, NodeId)>>>);
 impl LeaderHistory {
     /// By rising term.
     pub(crate) fn get(&self) -> Vec<(u64, NodeId)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.0).clone()
     }
 
     pub(crate) fn push(&self, term: u64, leader: NodeId) {
-        let mut leaders = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leaders = lock(&self.0);
         leaders.retain(|(earlier, _)| *earlier < term);
         if TERMS_MAX <= leaders.len() {
             leaders.remove(0);

@@ -273,9 +273,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     fn roll(key: PublicKey) -> Roll {
-        let signing_key = VerifyingKey([0; 32]);
-        let (peer, client, admin) = Default::default();
-        let member = Member { id: NodeId(3), key, signing_key, peer, client, admin };
+        let member = Member { key, ..Member::bare(NodeId(3)) };
         let membership = Membership { epoch: 1, members: vec![member], ..Membership::default() };
         Roll::new(membership, Default::default(), 1, 1)
     }

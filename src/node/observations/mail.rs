@@ -3,9 +3,9 @@
 //! A message travels as `forward::Message::Admin`, whose body is one byte for the [`Topic`] and then the payload.
 
 use crate::sync::bell::Bell;
-use quorate_core::base::{Body, NodeId};
+use quorate_core::base::{Body, NodeId, lock};
 use quorate_runtime::io::driver::Doorbell;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 /// These messages share the priority queue with votes, so they must be small.
 const PAYLOAD_BYTES_MAX: usize = 16 << 10;
@@ -62,7 +62,7 @@ impl Mail {
     /// Removes the waiting messages of a topic, and returns them with their senders, oldest first.
     pub fn take(&self, topic: Topic) -> Vec<(NodeId, Vec<u8>)> {
         let inbox = &self.inboxes[topic as usize];
-        std::mem::take(&mut *inbox.waiting.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *lock(&inbox.waiting))
     }
 
     /// Rings when a message of this topic arrives. Only one task may wait for it.
@@ -73,7 +73,7 @@ impl Mail {
     /// Queues a message. If too many of its sender are waiting, the oldest of them is dropped.
     pub(crate) fn deliver(&self, from: NodeId, topic: Topic, payload: &[u8]) {
         let inbox = &self.inboxes[topic as usize];
-        let mut waiting = inbox.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = lock(&inbox.waiting);
         let mut own = waiting.iter().enumerate().filter(|(_, (sender, _))| *sender == from);
         if let Some((oldest, _)) = own.next()
             && WAITING_MAX <= 1 + own.count()

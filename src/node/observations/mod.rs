@@ -11,9 +11,9 @@ pub use sides::{Connectivity, CutLink, Observation, Side};
 
 use crate::sync::bell::Bell;
 use history::History;
-use quorate_core::base::{Latest, NodeId};
+use quorate_core::base::{Latest, NodeId, lock};
 use quorate_learn::detect::{Activity, Queue, Report, Window};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// One per node, in its `Directory`.
@@ -58,6 +58,6 @@ impl Detection {
 
     /// Only the admin thread takes this lock.
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.history)
     }
 }

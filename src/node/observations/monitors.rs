@@ -1,7 +1,7 @@
 //! [`Reports`]: what monitors outside the cluster have seen of its members.
 
 use super::{Connectivity, Observation};
-use crate::sync::lock;
+use quorate_core::base::lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};

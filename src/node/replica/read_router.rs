@@ -120,8 +120,7 @@ mod tests {
         let mut router = ReadRouter { tuning: Some(tuning.clone()), ..ReadRouter::default() };
         let ids = |reads: Vec<Read>| reads.iter().map(|read| read.id).collect::<Vec<_>>();
         let submit = |router: &mut ReadRouter, id| {
-            let mut body = Vec::new();
-            batch::write(&mut body, Op::Get, 0, [&b"k"[..]].into_iter());
+            let body = batch::encode(Op::Get, &[b"k"]);
             ids(router.submit(
                 Instant::ZERO,
                 Read { id, body: Body::new(body.into()), mode: ReadMode::Local },

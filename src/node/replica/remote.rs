@@ -407,8 +407,7 @@ mod tests {
         ))))
     }
     fn write(remote: &mut Remote, sequence: u64) {
-        let mut body = Vec::new();
-        batch::write(&mut body, Op::Incr, 0, [&b"k"[..]].into_iter());
+        let body = batch::encode(Op::Incr, &[b"k"]);
         let demand = Demand::Write { sequence, body: Body::new(body.into()), growth: 1, left: Instant::ZERO };
         remote.submit(Instant::ZERO, demand);
     }

@@ -2,10 +2,10 @@
 
 use super::compare::Check;
 use crate::groups::Directory;
-use quorate_core::base::{GROUP_ONE, GroupId};
+use quorate_core::base::{GROUP_ONE, GroupId, lock};
 use quorate_runtime::meter::{Metered, Report};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 /// The counters of a snapshot manager. Only the admin thread touches them, so the lock is always free.
 #[derive(Default)]
@@ -45,21 +45,18 @@ impl Counts {
         Counts { groups: Mutex::default(), shard: Some((directory, shard)) }
     }
     pub(super) fn of(&self, group: GroupId, count: impl FnOnce(&mut Tally)) {
-        count(self.lock().entry(group).or_default());
+        count(lock(&self.groups).entry(group).or_default());
     }
     /// Adds a dropped group's counters to those of id 0, which no group has.
     pub(super) fn retire(&self, group: GroupId) {
-        let Some(tally) = self.lock().remove(&group) else { return };
+        let Some(tally) = lock(&self.groups).remove(&group) else { return };
         self.of(GroupId(0), |sum| sum.add(&Tally { newest_bytes: 0, newest_disk_bytes: 0, ..tally }));
-    }
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Tally>> {
-        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Metered for Counts {
     fn report(&self, to: &mut dyn Report) {
-        let (tallies, zeros) = (self.lock(), Tally::default());
+        let (tallies, zeros) = (lock(&self.groups), Tally::default());
         let mut report = |group| tallies.get(&group).unwrap_or(&zeros).report(group, to);
         let Some((directory, shard)) = &self.shard else { return report(GROUP_ONE) };
         let groups = directory.latest();

@@ -194,27 +194,13 @@ impl Keeper {
 
     /// Works for ever. On the service thread's executor.
     pub async fn run(self) {
-        let Keeper {
-            options,
-            ports,
-            newest,
-            verify,
-            status,
-            events,
-            bell,
-            counts,
-            retry_pause,
-            limits,
-            directory,
-            shard,
-        } = self;
-        let Ports { from_store, from_replica, to_replica, to_store, data_plane } = ports;
+        let Ports { from_store, from_replica, to_replica, to_store, data_plane } = self.ports;
         let core = Rc::new(Core {
-            write_pace: limits.write,
-            read_pace: limits.read,
-            options,
-            directory,
-            shard,
+            write_pace: self.limits.write,
+            read_pace: self.limits.read,
+            options: self.options,
+            directory: self.directory,
+            shard: self.shard,
             readers: Rc::default(),
             waiters: Waiters::default(),
             comparisons: Comparisons::default(),
@@ -222,23 +208,23 @@ impl Keeper {
             shipping: RefCell::default(),
             inboxes: Inboxes::new(),
             installs: Installs::new(),
-            retry_pause,
+            retry_pause: self.retry_pause,
             loads_at: Cell::default(),
             publishing: Semaphore::new(1),
             to_replica: RefCell::new(to_replica),
             to_store: RefCell::new(to_store),
             data_plane,
-            verify,
-            status,
-            events,
-            counts,
+            verify: self.verify,
+            status: self.status,
+            events: self.events,
+            counts: self.counts,
         });
-        core.open(newest).await;
+        core.open(self.newest).await;
         let other = core.clone();
-        let replica_bell = bell.replica.clone();
+        let replica_bell = self.bell.replica.clone();
         let of_replica =
             glommio::spawn_local(async move { other.serve_replica(from_replica, replica_bell).await });
-        core.serve_store(from_store, bell.store.clone()).await;
+        core.serve_store(from_store, self.bell.store.clone()).await;
         of_replica.await;
     }
 }

@@ -1,6 +1,7 @@
 //! A rate limit on bytes, so that snapshots do not take the disk from the log.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use quorate_core::base::lock;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// How far spending may run ahead of the rate.
@@ -47,7 +48,7 @@ impl Pace {
         }
         let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
         // A pause earns nothing: after it the rate holds again from the first byte.
-        let mut shared = self.paid_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = lock(&self.paid_at);
         let paid_at = shared.map_or(now, |at| at.max(now)) + cost;
         *shared = Some(paid_at);
         let ahead = paid_at.saturating_duration_since(now);

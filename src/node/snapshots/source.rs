@@ -4,6 +4,7 @@ use super::rate_limit::Pace;
 use crate::snapshot_files::format::{self, Baseline, Part, Reader};
 use bytes::{Bytes, BytesMut};
 use glommio::io::BufferedFile;
+use quorate_core::base::lock;
 use quorate_core::wire::hop::SnapshotId;
 use quorate_store::Damage;
 use quorate_store::snapshot::ranges::{Index, Indexing, Segment};
@@ -12,7 +13,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 /// What is read at a time to find out where ranges lie.
@@ -177,7 +178,7 @@ impl Volume {
             false => packed.readers.close(&reader),
         }
         let cached = reader.try_lock().ok().and_then(|mut reader| reader.read_cached(offset, length));
-        let read = move || reader.lock().unwrap_or_else(PoisonError::into_inner).read_at(offset, length);
+        let read = move || lock(&reader).read_at(offset, length);
         let bytes = match cached {
             Some(bytes) => bytes,
             None => glommio::executor().spawn_blocking(read).await?,

@@ -4,13 +4,13 @@ use crate::agent::NodeAgent;
 use crate::error::{MORE_PROCESSES, RunError, machine};
 use crate::events::{Event, EventSink};
 use crossbeam::channel::{RecvTimeoutError, Sender, bounded};
-use quorate_core::base::Instant;
+use quorate_core::base::{Instant, lock};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::http::client::Access;
 use quorate_runtime::io::{Agent, Completion, Driver, clock};
 use quorate_runtime::meter::{Metered, Report};
 use quorate_runtime::tls::{Credentials, Layer, TlsError};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const RELOAD_EVERY: Duration = Duration::from_secs(1);
@@ -135,10 +135,6 @@ struct Secured {
     slot: u8,
     /// Whether this agent accepts the connections. It then gets the completions of the layer's own operations, and runs the layer.
     listens: bool,
-}
-
-fn lock(layer: &Mutex<Layer>) -> MutexGuard<'_, Layer> {
-    layer.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn deliver(layer: &mut Layer, slot: u8, agent: &mut dyn NodeAgent, driver: &mut dyn Driver) -> usize {

@@ -3,10 +3,9 @@
 use super::{Facts, FollowerFacts, GroupCounts, SnapshotFacts, Status};
 use crate::groups::status::Told;
 use crate::groups::{Group, Groups};
-use quorate_core::base::{GROUP_ONE, NodeId, Reign, level};
+use quorate_core::base::{GROUP_ONE, NodeId, Reign, level, lock};
 use quorate_core::protocol::FollowerStanding;
 use quorate_core::wire::members::{MemberRole, Membership};
-use std::sync::PoisonError;
 
 /// The role of a node in a group of which it is not a member.
 const NO_ROLE: &str = "none";
@@ -61,7 +60,7 @@ pub(crate) fn fill_replica(facts: &mut Facts, told: &Told) {
     facts.commit = told.commit.get();
     facts.last = told.last.get();
     facts.elections = told.elections.get();
-    let followers = told.followers.lock().unwrap_or_else(PoisonError::into_inner);
+    let followers = lock(&told.followers);
     let follower = |f: &FollowerStanding| FollowerFacts {
         node: f.id.0,
         matched: f.matched.0,

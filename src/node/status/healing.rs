@@ -3,8 +3,7 @@
 use crate::groups::Directory;
 use crate::probe::Probe;
 use crate::replica::agent::Question;
-use crate::sync::lock;
-use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::base::{NodeId, NodeSet, lock};
 use quorate_runtime::meter::{Metered, Report};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

@@ -14,11 +14,11 @@ use bytes::Bytes;
 use crossbeam::utils::CachePadded;
 use model_quality::ModelQuality;
 use overview::Summaries;
-use quorate_core::base::{GROUP_ONE, GroupId, Reign};
+use quorate_core::base::{GROUP_ONE, GroupId, Reign, lock};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Talks to the admin endpoint of one node.
@@ -369,11 +369,6 @@ impl Status {
     pub fn uptime(&self) -> Duration {
         self.started.elapsed()
     }
-}
-
-/// A change of facts cannot leave them unreadable, so a poisoned lock is no reason to stop telling.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
 //! The figures of models that applications have reported.
 
+use quorate_core::base::lock;
 use quorate_runtime::meter::{Metered, Report};
 use serde::Deserialize;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 pub(crate) const SERIES_MAX: usize = 256;
@@ -37,7 +38,7 @@ impl ModelQuality {
                 return Err((400, format!("`{field}` has {} bytes; use 1 to {NAME_BYTES_MAX}", name.len())));
             }
         }
-        let (key, mut series) = ([model, metric], self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let (key, mut series) = ([model, metric], lock(&self.0));
         series.retain(|_, (_, at)| now < *at + KEPT_FOR);
         if SERIES_MAX <= series.len() && !series.contains_key(&key) {
             let cure = "reuse a name, or wait until one has not been reported for an hour";
@@ -53,8 +54,7 @@ impl ModelQuality {
 
 impl Metered for ModelQuality {
     fn report(&self, to: &mut dyn Report) {
-        let (series, help) =
-            (self.0.lock().unwrap_or_else(PoisonError::into_inner), "Reported by applications.");
+        let (series, help) = (lock(&self.0), "Reported by applications.");
         for ([model, metric], (value, _)) in series.iter().filter(|(_, (_, at))| at.elapsed() < KEPT_FOR) {
             to.gauge("quorate_model_quality", help, &[("model", model), ("metric", metric)], *value);
         }

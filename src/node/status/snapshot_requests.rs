@@ -2,11 +2,11 @@
 
 use crate::snapshot_files::format::Reader;
 use crate::sync::bell::Bell;
-use quorate_core::base::GroupId;
+use quorate_core::base::{GroupId, lock};
 use quorate_core::catalog::shard_of;
 use quorate_runtime::io::driver::Doorbell;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 /// The requests that may be queued for one shard, and that may wait for one group.
 pub(crate) const REQUESTS_MAX: usize = 256;
@@ -30,7 +30,7 @@ pub(crate) fn too_many() -> String {
 impl Requests {
     /// Gets a snapshot that includes everything this node has applied to the group so far. `done` is dropped if the node stops first.
     pub fn request(&self, group: GroupId, done: Callback) {
-        let mut queues = self.lock();
+        let mut queues = lock(&self.0);
         let shards = queues.len() as u8;
         let queue = (0 < shards && 0 < group.0).then(|| shard_of(group, shards));
         let refusal = match queue.and_then(|shard| queues.get_mut(&shard)) {
@@ -45,13 +45,10 @@ impl Requests {
         done(Err(refusal));
     }
     pub(crate) fn register(&self, shard: u8, bell: KeeperBell) {
-        self.lock().insert(shard, Queue { bell, requests: Vec::new() });
+        lock(&self.0).insert(shard, Queue { bell, requests: Vec::new() });
     }
     pub(crate) fn take(&self, shard: u8) -> Vec<(GroupId, Callback)> {
-        self.lock().get_mut(&shard).map(|queue| std::mem::take(&mut queue.requests)).unwrap_or_default()
-    }
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u8, Queue>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0).get_mut(&shard).map(|queue| std::mem::take(&mut queue.requests)).unwrap_or_default()
     }
 }
 

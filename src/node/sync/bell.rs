@@ -1,10 +1,11 @@
 //! How other threads wake a task of the service thread: a [`Bell`] for "there is something", a pair of [`once`] for one value.
 
+use quorate_core::base::lock;
 use quorate_runtime::io::driver::Doorbell;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
 /// Wakes one waiting task. A ring before the wait is not lost; several rings are one.
@@ -128,11 +129,6 @@ impl<T> Future for Take<T> {
         slot.waiting = Some(context.waker().clone());
         Poll::Pending
     }
-}
-
-/// No code runs under these locks that can panic half-way, so a poisoned one is whole.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

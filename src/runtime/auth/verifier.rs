@@ -116,12 +116,8 @@ pub(super) mod tests {
     /// Members 1 and 2, whose keys have these numbers.
     fn roll(epoch: u64, keys: [u8; 2]) -> Roll {
         let member = |(id, key_number): (NodeId, u8)| Member {
-            id,
-            key: PublicKey([0; 32]),
             signing_key: key(key_number).public(),
-            peer: String::new(),
-            client: String::new(),
-            admin: String::new(),
+            ..Member::bare(id)
         };
         let members = [PRIMARY, ORIGIN].into_iter().zip(keys).map(member).collect();
         let client = NativeClient { id: CLIENT, key: PublicKey([1; 32]), signing_key: key(3).public() };

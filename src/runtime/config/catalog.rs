@@ -1,8 +1,7 @@
 //! The groups with which a cluster begins.
 
 use super::process::Resolved;
-use quorate_core::base::GROUP_ONE;
-use quorate_core::catalog::{Catalog, Class, ClassState, DEFAULT_CLASS};
+use quorate_core::catalog::{Catalog, Class};
 
 impl Resolved {
     /// Version 0 of the catalog. It is equal on all nodes.
@@ -22,19 +21,11 @@ impl Resolved {
     pub(super) fn default_class(&self) -> Class {
         let cluster = &self.cluster;
         Class {
-            name: DEFAULT_CLASS.into(),
-            protocol: self.group.protocol,
-            prefix: String::new(),
-            first_group: GROUP_ONE,
-            partitions: cluster.partitions,
-            members: cluster.nodes(),
             faulty: if self.group.protocol.capabilities().is_byzantine() {
                 self.group.faulty as u8
             } else {
                 0
             },
-            memory_max: None,
-            level: cluster.initial_level,
             keys: cluster
                 .members
                 .iter()
@@ -42,10 +33,12 @@ impl Resolved {
                 .chain(cluster.members.iter().filter_map(|member| member.key.identity_entry(member.id)))
                 .collect(),
             operator: cluster.operator,
-            dealing: None,
-            era: Default::default(),
-            state: ClassState::Active,
-            locality: Default::default(),
+            ..Class::new_default(
+                self.group.protocol,
+                cluster.partitions,
+                cluster.nodes(),
+                cluster.initial_level,
+            )
         }
     }
 }

@@ -5,10 +5,11 @@ use super::connection::Connection;
 use super::message::HEAD_BYTES_MAX;
 use super::token::Token;
 use crate::tls::{self, Certificate, Connector};
+use quorate_core::base::lock;
 use serde::de::DeserializeOwned;
 use std::io::{self, Read};
 use std::marker::PhantomData;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 use ureq::Body;
 use ureq::http::{Request, Response, Uri, Version};
@@ -34,11 +35,11 @@ static ACCESS: Mutex<Access> = Mutex::new(Access { tls: None, read_token: None }
 impl Access {
     /// Makes this the access of every [`Client`] that the process creates from now on.
     pub fn install(self) {
-        *ACCESS.lock().unwrap_or_else(PoisonError::into_inner) = self;
+        *lock(&ACCESS) = self;
     }
     /// The one that was installed last.
     pub fn current() -> Access {
-        ACCESS.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&ACCESS).clone()
     }
 }
 
@@ -265,6 +266,14 @@ impl<S: DeserializeOwned> ClientOf<S> {
     fn foreign(&self, why: String) -> ClientError {
         ClientError::Foreign { address: self.address.clone(), why }
     }
+}
+
+/// Asks all nodes at once, so that dead hosts cost one timeout together. The answers are in the order of the addresses.
+pub fn in_parallel<T: Send>(addresses: &[impl AsRef<str> + Sync], ask: impl Fn(&str) -> T + Sync) -> Vec<T> {
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = addresses.iter().map(|address| scope.spawn(|| ask(address.as_ref()))).collect();
+        threads.into_iter().map(|thread| thread.join().expect("a request does not panic")).collect()
+    })
 }
 
 #[cfg(test)]

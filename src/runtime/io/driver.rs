@@ -207,6 +207,13 @@ pub trait Doorbell: Send + Sync {
     fn ring(&self);
 }
 
+/// The doorbell of a receiver that needs no wake-up.
+pub struct NoDoorbell;
+
+impl Doorbell for NoDoorbell {
+    fn ring(&self) {}
+}
+
 /// Starts listening for `whom` on `address`; an error says so.
 pub fn listen_for(whom: &str, address: &str, driver: &mut dyn Driver) -> io::Result<Fd> {
     driver.listen(address).map_err(|error| cannot_listen(whom, address, &error))

@@ -20,6 +20,13 @@ pub trait Entropy: Send {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemEntropy;
 
+/// 256 bits from the kernel's generator, for a key, a token or a nonce.
+pub fn random_bytes() -> [u8; 32] {
+    let mut bytes = [0; 32];
+    SystemEntropy.fill(&mut bytes);
+    bytes
+}
+
 impl Entropy for SystemEntropy {
     /// Panics when the kernel refuses: a node without randomness must not make keys.
     fn fill(&mut self, bytes: &mut [u8]) {

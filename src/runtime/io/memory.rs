@@ -6,7 +6,7 @@
 //! write may or may not survive. A killed process loses only what it had not submitted. The driver supports
 //! only files and refuses socket operations.
 
-use super::driver::{ALIGN, Buffer, BufferId, Doorbell, OpenOptions};
+use super::driver::{ALIGN, Buffer, BufferId, Doorbell, NoDoorbell, OpenOptions};
 use super::{Completion, Driver, Fd, FileId, Op, Outcome, Token};
 use quorate_core::base::{Instant, Prng, Stamp};
 use std::cell::RefCell;
@@ -442,13 +442,8 @@ impl Driver for MemoryDriver {
     }
     fn recycle(&mut self, _: BufferId) {}
     fn doorbell(&self) -> Arc<dyn Doorbell> {
-        Arc::new(Silent)
+        Arc::new(NoDoorbell)
     }
-}
-
-struct Silent;
-impl Doorbell for Silent {
-    fn ring(&self) {}
 }
 
 #[cfg(test)]

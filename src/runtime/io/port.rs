@@ -6,8 +6,9 @@
 use super::driver::{Detached, Doorbell, cannot_listen};
 use super::{Driver, Fd, Op, Token};
 use crossbeam::channel::{Receiver, Sender, bounded};
+use quorate_core::base::lock;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// The number of connections that may wait for one shard, like a listener's backlog. Further ones are closed.
 const WAITING_MAX: usize = 1024;
@@ -64,7 +65,7 @@ impl SharedPort {
             self.is_alone = true;
             return (self.shard == 0).then(|| driver.listen(address).map_err(explain)).transpose();
         }
-        let mut bound = self.shared.bound.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut bound = lock(&self.shared.bound);
         let listener = match &*bound {
             Some(first) => driver.listen_beside(first),
             None => driver.listen_first(address).map(|(listener, address)| {

@@ -7,10 +7,11 @@
 
 use super::Report;
 use hdrhistogram::Histogram;
+use quorate_core::base::lock;
 use serde_json::{Map, Value as Json, json};
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 /// Upper bounds of the exported buckets: nanoseconds, and the same in seconds as text. A fixed ladder, so that nodes add up.
 const LADDER: [(u64, &str); 22] = [
@@ -415,11 +416,6 @@ impl Board {
         }
         all
     }
-}
-
-/// Figures are whole after every call, so a thread that died with the lock has left nothing half-done.
-fn lock(place: &Mutex<Figures>) -> std::sync::MutexGuard<'_, Figures> {
-    place.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use super::files::{self, Certificate};
 use super::{Connector, TlsError, Trust, provider, versions};
 use crate::config::{ClientCerts, Tls};
 use crate::meter::{Metered, Report};
-use quorate_core::base::{Latest, Number};
+use quorate_core::base::{Latest, Number, lock};
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -13,7 +13,7 @@ use rustls::sign::SingleCertAndKey;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use zeroize::Zeroizing;
 
 /// rustls has no words for this error, which every certificate of a plain `openssl req -x509` gets.
@@ -88,7 +88,7 @@ impl Credentials {
     }
 
     fn lock(&self) -> MutexGuard<'_, ()> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.files)
     }
 
     /// The first step of a renewal: adds a new key to the key file, and returns its public half as PEM.

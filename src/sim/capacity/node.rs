@@ -76,13 +76,11 @@ pub(super) fn settings(setup: &Setup, sync: Duration) -> Common {
     let (mut route, reads) = group::waits(PATIENCE, PATIENCE);
     route.retry_after = PATIENCE;
     let mut common = Common {
-        nodes: setup.nodes,
-        protocol: setup.protocol,
         raft,
         pbft: pbft::Options { collect_from: COLLECT_FROM, ..pbft::Options::default() },
         route,
         reads,
-        guards: group::Guards::default(),
+        ..Common::new(setup.nodes, setup.protocol)
     };
     let mut settings = common.settings(None);
     (settings.pbft.sizes, settings.is_durable) = (None, setup.is_durable);

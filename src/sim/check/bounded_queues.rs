@@ -61,7 +61,8 @@ pub fn check_raft(host: &Replica, core: &Raft, common: &Common) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::testing::{Leader, common, hosts};
+    use crate::check::testing::{Leader, hosts};
+    use crate::host::Common;
     use crate::options::ProtocolName;
     use crate::violation::violates;
     use quorate_core::base::{Body, Instant};
@@ -75,7 +76,7 @@ mod tests {
         assert_eq!((leader.core.durable(), leader.core.applied()), (leader.core.last(), leader.core.last()));
         assert_eq!(leader.core.tail().len(), 5);
         let host = hosts(ProtocolName::Raft, 1).remove(0);
-        let mut common = common(ProtocolName::Raft, 1);
+        let mut common = Common::new(1, ProtocolName::Raft);
         common.raft.cache_entries_max = 5;
         check_raft(&host, &leader.core, &common);
         common.raft.cache_entries_max = 4;
@@ -88,7 +89,7 @@ mod tests {
             let mut host = hosts(protocol, 4).remove(0);
             let (body, left) = (Body::new(vec![1; 16].into()), Instant::ZERO);
             host.shard.demand(left, GROUP_ONE, Demand::Write { sequence: 1, body, growth: 1, left });
-            let mut common = common(protocol, 4);
+            let mut common = Common::new(4, protocol);
             check(&host, &common, 1);
             common.route.batches_max = 0;
             violates("bounded-queues", || check(&host, &common, 1));

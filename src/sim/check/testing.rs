@@ -5,26 +5,12 @@ use crate::options::ProtocolName;
 use bytes::Bytes;
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Term};
 use quorate_core::protocol::raft::{Options, Raft, Replay, Setup};
-use quorate_core::protocol::{Input, Outbox, Protocol, pbft};
+use quorate_core::protocol::{Input, Outbox, Protocol};
 use quorate_core::wire::{Batch, Entry, EntryKind, Record};
-use quorate_node::replica::{group, reads, route};
 
 /// So many nodes that have just been made.
 pub fn hosts(protocol: ProtocolName, nodes: usize) -> Vec<Host> {
-    (0..nodes).map(|index| Host::new(index, &common(protocol, nodes), Instant::ZERO, 1)).collect()
-}
-
-/// What they have in common.
-pub fn common(protocol: ProtocolName, nodes: usize) -> Common {
-    Common {
-        nodes,
-        protocol,
-        raft: Options::default(),
-        pbft: pbft::Options::default(),
-        route: route::Options::default(),
-        reads: reads::Options::default(),
-        guards: group::Guards::default(),
-    }
+    (0..nodes).map(|index| Host::new(index, &Common::new(nodes, protocol), Instant::ZERO, 1)).collect()
 }
 
 /// A batch as it stands in the log: the first of the clients of node 1.

@@ -8,11 +8,11 @@ use quorate_core::base::{Body, GroupId, Instant, NodeId, NodeSet, Origin, Prng, 
 use quorate_core::crypto::{ClusterId, Keyring, SigningKey};
 use quorate_core::machine::Applier;
 use quorate_core::protocol::registry::{Recovery, Settings};
-use quorate_core::protocol::{Engine, ProtocolKind, Startup, pbft, raft};
+use quorate_core::protocol::{Engine, ProtocolKind, Startup};
 use quorate_core::wire::crdt::Packets;
 use quorate_core::wire::hop::{Decided, Demand, LogFetch, Opened, Outgoing};
 use quorate_core::wire::{Entry, Message};
-use quorate_node::replica::{Effects, Shard, group, reads, route, shard};
+use quorate_node::replica::{Effects, Shard, shard};
 use quorate_resp::{Op, batch};
 use quorate_store::commands::types::crdt::Statistics;
 use quorate_store::{Admission, HashKey, Keyspace, Options, Replies, Store};
@@ -106,15 +106,7 @@ pub(super) fn read(store: &mut Store, command: &str) -> String {
 impl Cluster {
     /// `chunk_bytes` bounds the answers of a repair.
     pub fn new(size: usize, seed: u64, bucket_bits: u32, chunk_bytes: usize) -> Cluster {
-        let common = Common {
-            nodes: size,
-            protocol: ProtocolName::Raft,
-            raft: raft::Options::default(),
-            pbft: pbft::Options::default(),
-            route: route::Options::default(),
-            reads: reads::Options::default(),
-            guards: group::Guards::default(),
-        };
+        let common = Common::new(size, ProtocolName::Raft);
         let mut cluster = Cluster {
             prng: Prng::from_seed(seed),
             faults: Faults::default(),

@@ -7,6 +7,7 @@
 use super::event::{Outcome, Verb};
 use super::formats::jsonl;
 use super::models::Model;
+use quorate_core::base::lock;
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -133,7 +134,7 @@ impl Pen {
 
     /// Brings what is buffered to the file.
     pub fn flush(&mut self) {
-        let mut sink: MutexGuard<'_, Sink> = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sink: MutexGuard<'_, Sink> = lock(&self.shared);
         if sink.error.is_none() {
             sink.error = sink.out.write_all(&self.buffer).err();
             sink.records += self.records;

@@ -44,6 +44,12 @@ pub struct Common {
 }
 
 impl Common {
+    /// With the default options.
+    pub(crate) fn new(nodes: usize, protocol: ProtocolName) -> Common {
+        let (raft, pbft, route, reads, guards) = Default::default();
+        Common { nodes, protocol, raft, pbft, route, reads, guards }
+    }
+
     /// How many messages a peer sends before it waits for an answer.
     pub(crate) fn window(&self) -> usize {
         match self.protocol.capabilities().fault_model {
@@ -260,9 +266,7 @@ pub fn signed_by(key: VerifyingKey, batch: Batch) -> Batch {
 
 /// A simulated member with its key of that number.
 pub fn member(id: NodeId, generation: u8) -> Member {
-    let signing_key = modelled_key(id, generation);
-    let (peer, client, admin) = Default::default();
-    Member { id, key: PublicKey([id.0; 32]), signing_key, peer, client, admin }
+    Member::modelled(id, modelled_key(id, generation))
 }
 
 /// The native client with its key of that number.

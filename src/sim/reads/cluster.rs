@@ -6,10 +6,10 @@ use crate::host::{Common, Effect, Host};
 use crate::options::ProtocolName;
 use bytes::Bytes;
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, ReadMode, Slot, Stamp};
-use quorate_core::protocol::{Lead, pbft, raft};
+use quorate_core::protocol::{Lead, raft};
 use quorate_core::wire::Message;
 use quorate_core::wire::hop::{Answer, Demand, Failure, LogFetch, Opened, Outgoing};
-use quorate_node::replica::{Effects, group, reads, route};
+use quorate_node::replica::Effects;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -64,15 +64,7 @@ impl Cluster {
     pub fn running(protocol: ProtocolName, size: usize, seed: u64) -> Cluster {
         // A narrow range lets the next leader appear as early as the promises allow.
         let raft = raft::Options { election_max: Duration::from_millis(180), ..raft::Options::default() };
-        let common = Common {
-            nodes: size,
-            protocol,
-            raft,
-            pbft: pbft::Options::default(),
-            route: route::Options::default(),
-            reads: reads::Options::default(),
-            guards: group::Guards::default(),
-        };
+        let common = Common { raft, ..Common::new(size, protocol) };
         let host = |node| Host::new(node, &common, Instant::ZERO, seed * 64 + node as u64);
         let mut cluster = Cluster {
             now: Instant::ZERO,

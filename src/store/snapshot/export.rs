@@ -42,24 +42,18 @@ pub(crate) fn step(table: &mut Table, budget: usize) -> ExportStep {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keyspace::Keyspace;
     use crate::snapshot::ranges::Indexing;
+    use crate::tests::support::keyspace;
     use crate::{HashKey, Options, Store};
     use quorate_core::base::{Body, GROUP_ONE};
-    use quorate_core::machine::Applier;
     use quorate_core::wire::{Entry, EntryKind};
     use quorate_resp::{Op, batch};
-    use std::borrow::BorrowMut;
 
     fn apply(store: &mut Store, op: Op, args: &[&[u8]]) {
         let (mut body, slot) = (Vec::new(), store.applied().next());
         batch::write(&mut body, op, 0, args.iter().copied());
         let (kind, body) = (EntryKind::Batch, Body::new(body.into()));
         store.apply(&Entry { slot, kind, sequence: slot.0, body, ..Entry::default() }, None);
-    }
-
-    fn keyspace(store: &mut Store) -> &mut Keyspace {
-        BorrowMut::<Applier<Keyspace>>::borrow_mut(store).machine_mut()
     }
 
     #[test]

@@ -1,28 +1,22 @@
 //! Large values in the store: editing, sharing, collection and uploads.
 
-use super::support::{OPTIONS, entry_after, tick};
+use super::support::{OPTIONS, apply_batch, entry_after, store_at, tick};
 use super::transactions::{restore, snapshot};
 use crate::commands::upload::LEASE_MS;
 use crate::snapshot::inspect;
 use crate::{Replies, Store};
-use quorate_core::base::{NodeSet, Prng, Stamp, level};
+use quorate_core::base::hex::to_hex;
+use quorate_core::base::{Prng, Stamp, level};
 use quorate_core::limits::{LARGE_VALUE_BYTES_MAX, MIB};
-use quorate_core::wire::Entry;
+use quorate_resp::Op;
+use quorate_resp::batch::encode;
 use quorate_resp::blob::{CHUNK_BYTES, GRACE_MS, HOLD_MS, Part, Reference, Window};
-use quorate_resp::{Op, batch};
 
 /// What remains of large values in an empty store: the counter.
 const COUNTER_BYTES: u64 = 140;
 
-fn encode(op: Op, args: &[&[u8]]) -> Vec<u8> {
-    let mut body = Vec::new();
-    batch::write(&mut body, op, 0, args.iter().copied());
-    body
-}
-
 fn raw(store: &mut Store, memory_mib_max: u32, body: Vec<u8>) -> Vec<u8> {
-    let mut replies = Replies::default();
-    store.apply(&Entry { memory_mib_max, ..entry_after(store, store.stamp(), body) }, Some(&mut replies));
+    let replies = apply_batch(store, store.stamp(), memory_mib_max, body);
     assert_eq!(replies.ends, [replies.bytes.len() as u32]);
     replies.bytes
 }
@@ -207,7 +201,7 @@ fn an_upload_that_lacks_a_chunk_or_memory_has_no_effect() {
     let (mut store, entries) = (Store::new(OPTIONS), upload(Op::Set, &[b"k"], &vec![7; 2 * MIB]));
     let mut replies = run(&mut store, 1, entries.clone());
     assert!(replies.pop().unwrap().starts_with("-OOM") && replies.iter().all(|reply| reply == "+OK"));
-    let mut old = Store::new(OPTIONS).starting_at(level::GROUPS, Default::default());
+    let mut old = store_at(level::GROUPS);
     let replies = run(&mut old, 1, entries.clone());
     assert!(
         replies[15].starts_with("-OOM") && replies.last().unwrap().starts_with("-TRYAGAIN"),
@@ -231,7 +225,7 @@ fn a_client_cannot_make_a_reference() {
     assert_eq!(ask(&mut store, Op::Set, &[b"k", b"v", b"IFEQ", &forged]), "+OK");
     store.check();
 
-    let mut old = Store::new(OPTIONS).starting_at(level::TRANSACTIONS, NodeSet::default());
+    let mut old = store_at(level::TRANSACTIONS);
     assert_eq!(ask(&mut old, Op::Set, &[b"k", &forged]), "+OK");
     assert_eq!(payload(&raw(&mut old, 0, encode(Op::Get, &[b"k"]))), forged);
     assert!(ask(&mut old, Op::Setrange, &[b"k", b"2097152", b"x"]).ends_with("(proto-max-bulk-len)"));
@@ -278,8 +272,7 @@ fn the_formats_are_stable() {
     let hold = encode(Op::Hold, &[&Reference::encode([Part { chunk: 0, len: 3 }])]);
     let entries = [upload(Op::Set, &[b"k"], b"abc"), vec![hold, stage(0, b"unfinished")]].concat();
     assert!(run(&mut store, 0, entries.clone()).iter().all(|reply| reply == "+OK"));
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let found = format!("{}\n{}\n", hex(&entries.concat()), hex(&snapshot(&mut store)));
+    let found = format!("{}\n{}\n", to_hex(&entries.concat()), to_hex(&snapshot(&mut store)));
     assert_eq!(found, include_str!("blobs.hex"));
 }
 

@@ -1,7 +1,7 @@
 //! Collections against plain Rust collections, and the life of their pages. `tests/store/collections.rs` compares replies with Redis.
 
 use super::fences::{default_class, definition};
-use super::support::{OPTIONS, call, entry_after, tick};
+use super::support::{OPTIONS, apply_batch, ask, call, entry_after, store_at, tick};
 use super::transactions::{apply, batch_of, restore, runs, snapshot, transferred, watch};
 use crate::snapshot::import::Import;
 use crate::snapshot::inspect::{self, Summary};
@@ -10,17 +10,13 @@ use crate::table::format;
 use crate::table::record::Record;
 use crate::transcript::words;
 use crate::{HashKey, Options, Replies, Store};
-use quorate_core::base::{NodeSet, Prng, Slot, Stamp, Term, level};
+use quorate_core::base::hex::to_hex;
+use quorate_core::base::{Prng, Slot, Stamp, Term, level};
 use quorate_core::catalog::{Catalog, Router};
 use quorate_core::crypto::ClusterId;
-use quorate_core::wire::Entry;
 use quorate_resp::batch::FLAG_RESP3;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-
-fn ask(store: &mut Store, line: &str) -> String {
-    call(store, store.stamp(), 0, &words(line))
-}
 
 /// The strings of a reply, whatever their nesting.
 fn strings(reply: &str) -> Vec<String> {
@@ -247,7 +243,7 @@ fn a_copy_is_independent_and_a_renamed_collection_keeps_its_pages() {
 
 #[test]
 fn a_large_hash_of_an_older_level_opens_whole_and_its_next_write_pages_it() {
-    let mut old = Store::new(OPTIONS).starting_at(level::TRANSACTIONS, NodeSet::default());
+    let mut old = store_at(level::TRANSACTIONS);
     fill(&mut old, "HSET h", "f# #", 0..1000);
     ask(&mut old, "PEXPIRE h 5000");
     assert_eq!(summary(&mut old).pages, 0, "older replicas could not read pages");
@@ -317,8 +313,7 @@ fn a_watch_sees_a_change_in_a_page_and_no_command_that_changes_nothing() {
 fn collections_count_against_the_memory_limit() {
     let (mut store, long) = (Store::new(OPTIONS), "v".repeat(20_000));
     let limited = |store: &mut Store, line: &str| {
-        let (entry, mut replies) = (entry_after(store, Stamp(1), batch_of(&[line])), Replies::default());
-        store.apply(&Entry { memory_mib_max: 1, ..entry }, Some(&mut replies));
+        let replies = apply_batch(store, Stamp(1), 1, batch_of(&[line]));
         assert!(store.memory() <= 1 << 20, "{line:.20}");
         !replies.bytes.starts_with(b"-OOM")
     };
@@ -345,7 +340,7 @@ fn a_union_cannot_repeat_its_keys_without_limit() {
     let mut store = filled(1000);
     assert_eq!(ask(&mut store, "ZUNIONSTORE u 3 z z s"), ":1000");
     assert_eq!(ask(&mut store, &format!("SUNIONSTORE u{}", " s".repeat(5000))), ":1000");
-    let mut old = Store::new(OPTIONS).starting_at(level::GROUPS, NodeSet::default());
+    let mut old = store_at(level::GROUPS);
     fill(&mut old, "SADD s", "e#", 0..1000);
     for (mut store, command) in [(old, "SUNIONSTORE u"), (store, "ZUNION 5000")] {
         let reply = ask(&mut store, &format!("{command}{}", " s".repeat(5000)));
@@ -358,8 +353,7 @@ fn stored_ranges_count_against_the_work_of_their_entry() {
     let mut store = Store::new(OPTIONS);
     fill(&mut store, "ZADD z", &format!("# #{}", "v".repeat(100_000)), 0..10);
     for (line, is_refused) in [("ZRANGESTORE r z 0 0", false), ("ZRANGESTORE r z 0 -1", true)] {
-        let (entry, mut replies) = (entry_after(&store, Stamp(1), batch_of(&[line; 40])), Replies::default());
-        store.apply(&entry, Some(&mut replies));
+        let replies = apply_batch(&mut store, Stamp(1), 0, batch_of(&[line; 40]));
         assert_eq!(String::from_utf8_lossy(&replies.bytes).contains("-TRYAGAIN"), is_refused, "{line}");
     }
 }
@@ -416,8 +410,7 @@ fn the_formats_are_stable() {
     let lines = [&*push, "LPOP l", "SADD s a b c", "SPOP s", "ZADD z -1.5 a inf b", "PEXPIREAT z 9999"];
     let mut store = Store::new(OPTIONS);
     apply(&mut store, batch_of(&lines));
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let digest = hex(&filled(300).digest().0);
-    let found = format!("{}\n{}\n{digest}\n", hex(&batch_of(&lines)), hex(&snapshot(&mut store)));
+    let digest = to_hex(&filled(300).digest().0);
+    let found = format!("{}\n{}\n{digest}\n", to_hex(&batch_of(&lines)), to_hex(&snapshot(&mut store)));
     assert_eq!(found, include_str!("collections.hex"));
 }

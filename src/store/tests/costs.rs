@@ -1,19 +1,17 @@
 //! The work of an entry, and what a full store runs. Every entry also runs on a replica that owes no reply.
 
-use super::support::{OPTIONS, entry_after};
+use super::support::{OPTIONS, entry_after, keyspace, store_at};
 use super::transactions::{batch_of, exec, replies_to, restore, snapshot};
 use crate::commands::execute::execute;
 use crate::commands::state::State;
 use crate::commands::types::crdt;
 use crate::commands::work::{MEASURED_MAX, VISIT};
 use crate::transcript::render;
-use crate::{Keyspace, Replies, Store};
-use quorate_core::base::{NodeSet, Prng, Stamp, level};
-use quorate_core::machine::Applier;
+use crate::{Replies, Store};
+use quorate_core::base::{Prng, Stamp, level};
 use quorate_core::wire::Entry;
 use quorate_resp::acl::encode_list;
 use quorate_resp::{Op, batch};
-use std::borrow::BorrowMut;
 use std::collections::BTreeMap;
 
 const LEVELS: [u64; 2] = [level::GROUPS, level::METERING];
@@ -28,12 +26,12 @@ struct Pair {
 }
 
 fn state(store: &mut Store) -> &mut State {
-    &mut BorrowMut::<Applier<Keyspace>>::borrow_mut(store).machine_mut().state
+    &mut keyspace(store).state
 }
 
 impl Pair {
     fn at(level: u64) -> Pair {
-        let [store, silent] = [(); 2].map(|()| Store::new(OPTIONS).starting_at(level, NodeSet::default()));
+        let [store, silent] = [(); 2].map(|()| store_at(level));
         Pair { store, silent, memory_mib_max: 0, scope: Vec::new() }
     }
     /// One with a memory limit of 1 MiB, and one with such a quota.

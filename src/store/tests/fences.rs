@@ -1,14 +1,14 @@
 //! The catalog and the fences as replicated state.
 
-use super::support::{OPTIONS, call, command, entry_after};
+use super::support::{OPTIONS, call, command, entry_after, store_at};
 use super::transactions::{apply, batch_of, exec, restore, runs, snapshot, transferred, watch};
 use crate::routing::procedure::batch;
 use crate::routing::{FENCE, FIND, GET, SET};
 use crate::snapshot::inspect;
 use crate::transcript::words;
 use crate::{Options, Replies, Store};
-use quorate_core::base::{Body, GROUP_ONE, GroupId, NodeId, NodeSet, Origin, Stamp, level};
-use quorate_core::catalog::{Catalog, Class, ClassState, DEFAULT_CLASS, Definition};
+use quorate_core::base::{Body, GroupId, NodeId, Origin, Stamp, level};
+use quorate_core::catalog::{Catalog, Class, Definition};
 use quorate_core::crypto::sign::OPERATOR;
 use quorate_core::crypto::{ClusterId, PublicKey, SigningKey};
 use quorate_core::protocol::ProtocolKind;
@@ -28,34 +28,19 @@ pub(super) fn operator() -> SigningKey {
 pub(super) fn definition(text: &str) -> Definition {
     let [name, protocol, prefix] = text.splitn(3, ':').collect::<Vec<_>>()[..] else { panic!("{text}") };
     let protocol = ProtocolKind::named(protocol).unwrap();
-    Definition {
-        name: name.into(),
-        protocol,
-        prefix: prefix.into(),
-        nodes: None,
-        partitions: 1,
-        memory_max: None,
-        locality: Default::default(),
-    }
+    Definition::new(name, protocol, prefix)
 }
 
 pub(super) fn default_class(protocol: &str, partitions: u32) -> Class {
     Class {
-        name: DEFAULT_CLASS.into(),
-        protocol: ProtocolKind::named(protocol).unwrap(),
-        prefix: String::new(),
-        first_group: GROUP_ONE,
-        partitions,
-        members: (1..=4).map(NodeId).collect(),
-        faulty: 0,
-        memory_max: None,
-        level: level::GROUPS,
         keys: (1..=4).map(|id| (NodeId(id), key(id).public())).collect(),
         operator: Some(operator().public()),
-        dealing: None,
-        era: Default::default(),
-        state: ClassState::Active,
-        locality: Default::default(),
+        ..Class::new_default(
+            ProtocolKind::named(protocol).unwrap(),
+            partitions,
+            (1..=4).map(NodeId).collect(),
+            level::GROUPS,
+        )
     }
 }
 
@@ -217,7 +202,7 @@ fn internal_commands_work_only_alone_in_the_log_at_level_three() {
         }
     }
     assert_eq!(apply(&mut store, batch(GET, &[]).to_vec()), "nil");
-    let mut older = Store::new(OPTIONS).starting_at(level::TRANSACTIONS, NodeSet::default());
+    let mut older = store_at(level::TRANSACTIONS);
     assert!(apply(&mut older, set).starts_with("-ERR unknown command (opcode 241) at feature level 2"));
 }
 

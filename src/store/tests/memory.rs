@@ -1,22 +1,20 @@
 //! The bound on memory, as an entry says it.
 
-use super::support::{OPTIONS, command, entry_after};
+use super::support::{OPTIONS, apply_batch, command, entry_after};
+use super::transactions::batch_of;
+use crate::Store;
 use crate::transcript::words;
-use crate::{Replies, Store};
 use quorate_core::base::{Prng, Stamp};
-use quorate_core::wire::Entry;
 use quorate_resp::batch::Reader;
 
 const BOUND: u64 = 1 << 20;
 
 /// The reply to one command under the bound, which it checks.
 fn call(store: &mut Store, line: &str) -> String {
-    let (mut body, mut replies) = (Vec::new(), Replies::default());
-    command(&mut body, 0, &words(line));
+    let body = batch_of(&[line]);
     let growth = Reader::new(&body).map(|command| command.growth()).sum::<u64>();
-    let entry = Entry { memory_mib_max: 1, ..entry_after(store, Stamp(1), body) };
     let before = store.memory();
-    store.apply(&entry, Some(&mut replies));
+    let replies = apply_batch(store, Stamp(1), 1, body);
     assert!(store.memory() <= before + growth, "{line:.40}: from {before} to {}", store.memory());
     assert!(store.memory() <= BOUND.max(before), "{line:.40}");
     String::from_utf8(replies.bytes).expect("text")

@@ -1,11 +1,12 @@
 //! The `MODEL.*` commands as the log carries them. In a command, `[1,2]` stands for the bytes of that vector.
 
-use super::support::{OPTIONS, command, entry_after, tick};
+use super::support::{OPTIONS, command, entry_after, load, store_at, tick};
 use super::transactions::{restore, snapshot, transferred};
 use crate::snapshot::inspect;
 use crate::transcript::{render, words};
 use crate::{Keyspace, Replies, Store};
-use quorate_core::base::{NodeId, NodeSet, Origin, Prng, Stamp, level};
+use quorate_core::base::hex::to_hex;
+use quorate_core::base::{NodeId, Origin, Prng, Stamp, level};
 use quorate_core::machine::{Applier, StateMachine};
 use quorate_core::wire::Entry;
 use quorate_learn::aggregate::{Method, Rule, aggregate};
@@ -86,22 +87,15 @@ fn vector(store: &mut Store, line: &str) -> Vec<f32> {
         reply.get(end + 1..reply.len() - 2).expect("it is not nil").to_vec()
     };
     if let Some((_, window)) = Window::split_reply(&content(&reply)) {
-        let mut fetch = Vec::new();
-        batch::write(&mut fetch, Op::Fetch, 0, [window].into_iter());
-        reply = run(store, &next_entry(store, fetch));
+        reply = run(store, &next_entry(store, batch::encode(Op::Fetch, &[window])));
     }
     content(&reply).as_chunks().0.iter().map(|value| f32::from_le_bytes(*value)).collect()
 }
 
 fn push_entry(store: &Store, round: u64, worker: usize, vector: &[f32]) -> Entry {
-    let (mut body, round, worker) = (Vec::new(), round.to_string(), worker.to_string());
-    batch::write(
-        &mut body,
-        Op::ModelPush,
-        0,
-        [b"m", round.as_bytes(), worker.as_bytes(), bytes_of(vector)].into_iter(),
-    );
-    next_entry(store, body)
+    let (round, worker) = (round.to_string(), worker.to_string());
+    let args = [b"m", round.as_bytes(), worker.as_bytes(), bytes_of(vector)];
+    next_entry(store, batch::encode(Op::ModelPush, &args))
 }
 
 fn random_vectors(seed: u64, count: usize, dimension: usize) -> Vec<Vec<f32>> {
@@ -180,7 +174,7 @@ fn invalid_options_are_refused_with_the_value_and_the_limit() {
         expect(&mut store, &[(&format!("MODEL.CREATE m {options}"), &format!("-ERR {error}"))]);
     }
     assert_eq!(store.memory(), 0);
-    let mut old = Store::new(OPTIONS).starting_at(level::TRANSACTIONS, NodeSet::default());
+    let mut old = store_at(level::TRANSACTIONS);
     assert!(ask(&mut old, MEDIAN).contains("at feature level 2"));
 }
 
@@ -440,16 +434,12 @@ fn the_format_is_stable() {
         created(&format!("{WITH_DEADLINE} NNM CLIP 50 LR 0.1 MOMENTUM 0.5 STALENESS 2 INIT [1] META x"));
     push_all(&mut store, 0, &[1.0, 2.5, -4.0, 100.0]);
     push_all(&mut store, 1, &[1.0, 2.0, 3.0]);
-    let found: String = snapshot(&mut store).iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(found, include_str!("model.hex").trim_end());
+    assert_eq!(to_hex(&snapshot(&mut store)), include_str!("model.hex").trim_end());
 }
 
 impl Store {
     fn clone_state(&mut self) -> Store {
-        let (bytes, mut store) = (snapshot(self), Store::new(OPTIONS));
-        let mut loading = store.loading(crate::id_of(&bytes).unwrap());
-        loading.feed(&bytes).unwrap();
-        assert_eq!(store.replace(loading), Ok(true));
-        store
+        let bytes = snapshot(self);
+        load(crate::id_of(&bytes).unwrap(), [bytes])
     }
 }

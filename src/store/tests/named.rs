@@ -1,16 +1,16 @@
 //! `ONCE` as the log carries it.
 
-use super::support::{OPTIONS, call, entry_after, tick};
+use super::support::{OPTIONS, apply_batch, call, entry_after, store_at, tick};
 use super::transactions::{batch_of, restore, snapshot, transferred, watch};
 use crate::commands::system::named::records::{RETENTION_MS, WINDOW};
 use crate::table::hidden::PREFIX;
 use crate::transcript::{render, words};
 use crate::{Replies, Store};
-use quorate_core::base::{NodeSet, Stamp, level};
+use quorate_core::base::hex::to_hex;
+use quorate_core::base::{Stamp, level};
 use quorate_resp::Op;
 use quorate_resp::batch::{self, FLAG_RESP3, Reader};
 use quorate_resp::named::{ClientId, Name};
-use quorate_resp::transaction::Ticket;
 
 const NOW: Stamp = Stamp(1000);
 pub(crate) const CLIENT: &str = "1000-a";
@@ -34,14 +34,11 @@ pub(crate) fn wrap(name: Name, flags: u8, body: &[u8]) -> Vec<u8> {
 }
 
 pub(crate) fn exec(token: u64, steps: &[&str]) -> Vec<u8> {
-    let (mut body, ticket) = (Vec::new(), Ticket { connection: 1, token }.encode());
-    batch::write(&mut body, Op::Exec, 0, [&ticket[..], &batch_of(steps)].into_iter());
-    body
+    super::transactions::exec(1, token, &batch_of(steps))
 }
 
 fn raw(store: &mut Store, body: Vec<u8>) -> Vec<u8> {
-    let mut replies = Replies::default();
-    store.apply(&entry_after(store, NOW, body), Some(&mut replies));
+    let replies = apply_batch(store, NOW, 0, body);
     assert_eq!(replies.ends.last(), Some(&(replies.bytes.len() as u32)));
     replies.bytes
 }
@@ -61,7 +58,7 @@ fn plain(store: &mut Store, line: &str) -> String {
 #[test]
 fn a_publish_can_be_retried_through_a_node_with_other_receivers_from_level_4_on() {
     for (level, retry) in [(level::GROUPS, "-ERR sequence"), (level::METERING, "[:2]")] {
-        let mut store = Store::new(OPTIONS).starting_at(level, NodeSet::default());
+        let mut store = store_at(level);
         let mut publish = |line| ask(&mut store, wrap(name(CLIENT, 1), 0, &exec(0, &[line])));
         assert_eq!(publish("PUBLISH c m 2"), "[:2]");
         assert!(publish("PUBLISH c m 0").starts_with(retry));
@@ -88,7 +85,7 @@ fn a_retry_returns_the_first_reply_and_another_command_under_the_name_is_refused
 
 #[test]
 fn a_record_that_a_client_wrote_below_level_3_cannot_overflow_a_deadline() {
-    let mut old = Store::new(OPTIONS).starting_at(level::TRANSACTIONS, NodeSet::default());
+    let mut old = store_at(level::TRANSACTIONS);
     let client = format!("{}-a", u64::MAX);
     let key: String = PREFIX.iter().chain(client.as_bytes()).map(|byte| format!("\\x{byte:02x}")).collect();
     assert_eq!(plain(&mut old, &format!(r#"HSET "{key}" f v"#)), ":1");
@@ -269,7 +266,7 @@ fn malformed_names_and_levels_below_3_get_errors() {
         assert!(ask(&mut store, body).contains("syntax error"));
     }
     assert_eq!(plain(&mut store, "ONCE x y"), "-ERR syntax error");
-    let mut old = Store::new(OPTIONS).starting_at(level::TRANSACTIONS, NodeSet::default());
+    let mut old = store_at(level::TRANSACTIONS);
     assert!(ask(&mut old, body).contains("at feature level 2"));
     assert_eq!((store.len(), old.memory()), (0, 0));
 }
@@ -281,7 +278,6 @@ fn the_formats_are_stable() {
     let body = wrap(Name { quota: 2048, ..name("1001-b", 7) }, 0, &batch_of(&["INCR n"]));
     once(&mut store, name(CLIENT, 1), "INCR n");
     assert_eq!(ask(&mut store, body.clone()), ":2");
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let found = format!("{}\n{}\n", hex(&body), hex(&snapshot(&mut store)));
+    let found = format!("{}\n{}\n", to_hex(&body), to_hex(&snapshot(&mut store)));
     assert_eq!(found, include_str!("named.hex"));
 }

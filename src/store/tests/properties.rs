@@ -1,6 +1,6 @@
 //! What must hold whatever is asked: equal logs make equal states, through snapshots and without; damage is refused.
 
-use super::support::{OPTIONS, ORIGIN, call, command, entry_after, tick};
+use super::support::{OPTIONS, ORIGIN, call, command, entry_after, load, tick};
 use crate::snapshot::inspect;
 use crate::transcript::{render, words};
 use crate::{Admission, Damage, Replies, Store};
@@ -78,10 +78,7 @@ fn snapshot_of(store: &mut Store) -> (SnapshotId, Vec<Bytes>) {
 }
 
 fn restored(id: SnapshotId, chunks: &[Bytes]) -> Store {
-    let mut store = Store::new(OPTIONS);
-    let mut loading = store.loading(id);
-    chunks.iter().for_each(|c| loading.feed(c).expect("undamaged"));
-    assert_eq!(store.replace(loading), Ok(true));
+    let store = load(id, chunks);
     store.check();
     store
 }

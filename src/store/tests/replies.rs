@@ -1,6 +1,7 @@
 //! Replies that are long.
 
 use super::support::{OPTIONS, call, command, entry_after};
+use crate::transcript::words;
 use crate::{Extent, Replies, Store};
 use quorate_core::base::Stamp;
 use quorate_core::base::bounds::SMALL_MAX;
@@ -21,10 +22,6 @@ fn store() -> Store {
     let entry = entry_after(&store, Stamp(1), body);
     store.apply(&entry, None);
     store
-}
-
-fn words(line: &str) -> Vec<Vec<u8>> {
-    line.split(' ').map(|word| word.as_bytes().to_vec()).collect()
 }
 
 /// The replies to a batch, by the beginning of each.

@@ -1,23 +1,17 @@
 //! What the comparison with redis-server cannot show of streams: the log's time, long entries, snapshots, `ONCE`, and events.
 
-use super::support::{OPTIONS, call, tick};
+use super::support::{OPTIONS, call, keyspace, tick};
 use super::transactions::{restore, snapshot, transferred};
+use crate::Store;
 use crate::table::collection::Type;
-use crate::{Keyspace, Store};
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::{Number, Stamp};
-use quorate_core::machine::Applier;
 use quorate_resp::Op;
 use quorate_resp::named::{ClientId, NAME_BYTES_MAX, Name};
-use std::borrow::BorrowMut;
 
 fn say_at(store: &mut Store, now: u64, line: &str) -> String {
     tick(store, Stamp(now));
     call(store, Stamp(now), 0, &line.split(' ').map(Vec::from).collect::<Vec<_>>())
-}
-
-fn keyspace(store: &mut Store) -> &mut Keyspace {
-    BorrowMut::<Applier<Keyspace>>::borrow_mut(store).machine_mut()
 }
 
 fn say(store: &mut Store, line: &str) -> String {

@@ -1,10 +1,13 @@
 //! A store that is talked to in words.
 
-use crate::transcript::render;
-use crate::{HashKey, Options, Replies, Store};
+use crate::transcript::{render, words};
+use crate::{HashKey, Keyspace, Options, Replies, Store};
 use quorate_core::base::{Body, GROUP_ONE, NodeId, Origin, Stamp, Term};
+use quorate_core::machine::Applier;
+use quorate_core::wire::hop::SnapshotId;
 use quorate_core::wire::{Entry, EntryKind};
 use quorate_resp::{Op, batch};
+use std::borrow::BorrowMut;
 
 pub const OPTIONS: Options = Options { group: GROUP_ONE, key: HashKey([7; 16]), bucket_bits: 8 };
 pub const ORIGIN: Origin = Origin { node: NodeId(1), lane: 0, boot: 1 };
@@ -52,4 +55,34 @@ pub fn call(store: &mut Store, stamp: Stamp, flags: u8, words: &[Vec<u8>]) -> St
 pub fn tick(store: &mut Store, stamp: Stamp) {
     let entry = Entry { term: Term(1), slot: store.applied().next(), stamp, ..Entry::default() };
     store.apply(&entry, None);
+}
+
+/// An empty store at this feature level.
+pub fn store_at(level: u64) -> Store {
+    Store::new(OPTIONS).starting_at(level, Default::default())
+}
+
+pub fn keyspace(store: &mut Store) -> &mut Keyspace {
+    BorrowMut::<Applier<Keyspace>>::borrow_mut(store).machine_mut()
+}
+
+/// Sends one command at the store's own time.
+pub fn ask(store: &mut Store, line: &str) -> String {
+    call(store, store.stamp(), 0, &words(line))
+}
+
+/// Applies a batch under a memory limit, 0 for none.
+pub fn apply_batch(store: &mut Store, stamp: Stamp, memory_mib_max: u32, body: Vec<u8>) -> Replies {
+    let mut replies = Replies::default();
+    store.apply(&Entry { memory_mib_max, ..entry_after(store, stamp, body) }, Some(&mut replies));
+    replies
+}
+
+/// A store with the snapshot that arrives in these chunks.
+pub fn load(id: SnapshotId, chunks: impl IntoIterator<Item: AsRef<[u8]>>) -> Store {
+    let mut store = Store::new(OPTIONS);
+    let mut loading = store.loading(id);
+    chunks.into_iter().for_each(|chunk| loading.feed(chunk.as_ref()).expect("undamaged"));
+    assert_eq!(store.replace(loading), Ok(true));
+    store
 }

@@ -1,13 +1,14 @@
 //! WATCH and EXEC as the log carries them, and what the feature level allows.
 
-use super::support::{OPTIONS, ORIGIN, call, command, entry_after, tick};
+use super::support::{OPTIONS, ORIGIN, apply_batch, call, command, entry_after, load, store_at, tick};
 use crate::commands::work::{SLOW_FLOAT_WORK, WORK_MAX};
 use crate::snapshot::inspect;
 use crate::snapshot::ranges::{Assembly, Indexing, Outline};
 use crate::table::watches::{AGE_MS_MAX, KEYS_MAX, TOTAL_KEYS_MAX};
 use crate::transcript::{render, words};
 use crate::{Replies, Store, id_of};
-use quorate_core::base::{NodeId, NodeSet, Origin, Stamp, level};
+use quorate_core::base::hex::from_hex;
+use quorate_core::base::{NodeId, Origin, Stamp, level};
 use quorate_core::limits::REPLY_BYTES_MAX;
 use quorate_core::wire::Entry;
 use quorate_resp::transaction::{TIME, Ticket};
@@ -15,7 +16,7 @@ use quorate_resp::{Op, batch};
 
 const NOW: Stamp = Stamp(1000);
 
-pub(super) fn batch_of(lines: &[&str]) -> Vec<u8> {
+pub(crate) fn batch_of(lines: &[&str]) -> Vec<u8> {
     let mut body = Vec::new();
     lines.iter().for_each(|line| _ = command(&mut body, 0, &words(line)));
     body
@@ -33,9 +34,7 @@ pub(super) fn watch(connection: u32, token: u64, previous: u64, keys: &str) -> V
 }
 
 pub(super) fn exec(connection: u32, token: u64, steps: &[u8]) -> Vec<u8> {
-    let mut body = Vec::new();
-    batch::write(&mut body, Op::Exec, 0, [&Ticket { connection, token }.encode()[..], steps].into_iter());
-    body
+    batch::encode(Op::Exec, &[&Ticket { connection, token }.encode(), steps])
 }
 
 pub(super) fn replies_to(store: &mut Store, entry: &Entry) -> String {
@@ -71,11 +70,7 @@ pub(crate) fn snapshot(store: &mut Store) -> Vec<u8> {
 }
 
 pub(crate) fn restore(bytes: &[u8]) -> Store {
-    let mut store = Store::new(OPTIONS);
-    let mut loading = store.loading(id_of(bytes).unwrap());
-    bytes.chunks(5).for_each(|chunk| loading.feed(chunk).unwrap());
-    assert_eq!(store.replace(loading), Ok(true));
-    store
+    load(id_of(bytes).unwrap(), bytes.chunks(5))
 }
 
 /// The snapshot as PBFT's state transfer rebuilds it from an outline and buckets.
@@ -129,8 +124,7 @@ fn watches_survive_snapshots_and_state_transfer_and_are_in_the_digest() {
 #[test]
 fn a_stored_snapshot_with_watches_opens() {
     let hex: String = include_str!("snapshot_with_watches.hex").split_whitespace().collect();
-    let bytes: Vec<u8> =
-        (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect();
+    let bytes = from_hex(&hex).unwrap();
     assert!(bytes.starts_with(b"QUOSNAP4"));
     decides_as_watched(restore(&bytes));
     for at in 0..bytes.len() {
@@ -222,8 +216,7 @@ fn the_reply_to_a_transaction_is_bounded_and_its_writes_still_happen() {
     let mut store = Store::new(OPTIONS);
     apply(&mut store, batch_of(&[&format!("SET long {}", "x".repeat(1_000_000))]));
     let steps = batch_of(&[&["GET long"; 40][..], &["GETDEL long", "INCR n"]].concat());
-    let mut replies = Replies::default();
-    store.apply(&entry_after(&store, NOW, exec(1, 0, &steps)), Some(&mut replies));
+    let replies = apply_batch(&mut store, NOW, 0, exec(1, 0, &steps));
     assert!(replies.ends.len() == 1 && replies.bytes.len() < REPLY_BYTES_MAX);
     let end = String::from_utf8_lossy(&replies.bytes[replies.bytes.len() - 700..]);
     assert!(end.contains("-ERR the reply exceeds") && end.contains("-INDETERMINATE the command took effect"));
@@ -348,7 +341,7 @@ fn from_level_2_on_an_unknown_opcode_gets_an_error_and_the_batch_continues() {
 
 #[test]
 fn level_1_executes_exactly_what_release_0_1_0_does() {
-    let at_level_1 = || Store::new(OPTIONS).starting_at(level::FIRST, NodeSet::default());
+    let at_level_1 = || store_at(level::FIRST);
     let known = |opcode: &u8| matches!(opcode, 1..=15 | 20..=33 | 40..=51);
     for opcode in (0..=u8::MAX).filter(|opcode| !known(opcode)) {
         let (mut store, mut replies) = (at_level_1(), Replies::default());

@@ -3,6 +3,7 @@
 use super::support::{OPTIONS, call};
 use super::transactions::{restore, snapshot, transferred};
 use crate::Store;
+use quorate_core::base::hex::to_hex;
 use quorate_core::base::{Prng, Stamp};
 use std::collections::BTreeSet;
 
@@ -120,6 +121,5 @@ fn vectors_order_random_histories_as_their_ancestry_does() {
 
 #[test]
 fn the_format_is_stable() {
-    let found: String = snapshot(&mut forked()).iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(found, include_str!("versions.hex").trim_end());
+    assert_eq!(to_hex(&snapshot(&mut forked())), include_str!("versions.hex").trim_end());
 }

@@ -3,8 +3,8 @@
 use super::*;
 use crate::base::hex::{from_hex, to_hex};
 use crate::base::{Slot, level};
+use crate::catalog::Definition;
 use crate::catalog::change::{Change, ChangeError, Cluster, Finding, Nodes, Request};
-use crate::catalog::{DEFAULT_CLASS, Definition};
 use crate::crypto::{ClusterId, SigningKey};
 use crate::protocol::ProtocolKind;
 use crate::wire::members::{Amendment, Members, client_position};
@@ -20,15 +20,7 @@ fn key(node: u32) -> (NodeId, VerifyingKey) {
 }
 fn definition(name: &str, protocol: &str, nodes: Option<&[u8]>) -> Definition {
     let (protocol, prefix) = (ProtocolKind::named(protocol).unwrap(), format!("{name}:"));
-    Definition {
-        name: name.into(),
-        protocol,
-        prefix,
-        nodes: nodes.map(set),
-        partitions: 1,
-        memory_max: None,
-        locality: Default::default(),
-    }
+    Definition { nodes: nodes.map(set), ..Definition::new(name, protocol, prefix) }
 }
 fn cluster() -> Cluster {
     let (nodes, keys) = (set(&[1, 2, 3, 4, 5]), (1..=5).map(key).collect());
@@ -37,26 +29,8 @@ fn cluster() -> Cluster {
 
 /// Five nodes. `default` has two partitions, `chat` runs on nodes 2 and 3, and `rules` on nodes 1 to 4.
 fn genesis_with(more: &[Definition]) -> Catalog {
-    let Cluster { nodes: members, keys, operator, level, memory_max } = cluster();
-    let (name, prefix, state) = (DEFAULT_CLASS.into(), String::new(), ClassState::Active);
-    let (protocol, first_group) = (ProtocolKind::DEFAULT, GROUP_ONE);
-    let default = Class {
-        name,
-        protocol,
-        prefix,
-        first_group,
-        partitions: 2,
-        members,
-        faulty: 0,
-        memory_max,
-        level,
-        keys,
-        operator,
-        dealing: None,
-        era: Default::default(),
-        state,
-        locality: Default::default(),
-    };
+    let Cluster { nodes: members, keys, operator, level, .. } = cluster();
+    let default = Class { keys, operator, ..Class::new_default(ProtocolKind::DEFAULT, 2, members, level) };
     let classes =
         [definition("chat", "raft", Some(&[2, 3])), definition("rules", "pbft", Some(&[1, 2, 3, 4]))];
     Catalog::genesis(ClusterId([7; 16]), default, &[&classes, more].concat())

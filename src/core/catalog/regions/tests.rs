@@ -1,10 +1,9 @@
 //! Placing classes by region, keeping them there, and the bytes of both.
 
 use super::*;
-use crate::base::GROUP_ONE;
 use crate::base::hex::to_hex;
+use crate::catalog::Class;
 use crate::catalog::moves::{Move, MoveError};
-use crate::catalog::{Class, ClassState};
 use crate::protocol::ProtocolKind;
 
 fn set(nodes: &[u8]) -> NodeSet {
@@ -23,8 +22,7 @@ fn definition(regions: &[&str], witness: Option<&str>, leader: Option<&str>) -> 
         leader_region: leader.map(String::from),
         witnesses: NodeSet::default(),
     };
-    let (name, prefix, protocol) = ("x".into(), "x:".into(), ProtocolKind::Raft);
-    Definition { name, protocol, prefix, nodes: None, partitions: 1, memory_max: None, locality }
+    Definition { locality, ..Definition::new("x", ProtocolKind::Raft, "x:") }
 }
 
 fn place(definition: Definition) -> Result<Definition, RegionError> {
@@ -32,23 +30,7 @@ fn place(definition: Definition) -> Result<Definition, RegionError> {
 }
 
 fn catalog() -> Catalog {
-    let default = Class {
-        name: "default".into(),
-        protocol: ProtocolKind::Raft,
-        prefix: String::new(),
-        first_group: GROUP_ONE,
-        partitions: 1,
-        members: set(&[1, 2, 3, 4, 5, 6]),
-        faulty: 0,
-        memory_max: None,
-        level: 3,
-        keys: Vec::new(),
-        operator: None,
-        dealing: None,
-        era: Default::default(),
-        state: ClassState::Active,
-        locality: Locality::default(),
-    };
+    let default = Class::new_default(ProtocolKind::Raft, 1, set(&[1, 2, 3, 4, 5, 6]), 3);
     let spread = place(definition(&["a", "b"], Some("c"), Some("b"))).unwrap();
     Catalog { regions: regions(), ..Catalog::genesis(Default::default(), default, &[spread]) }
 }

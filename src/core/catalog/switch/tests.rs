@@ -3,31 +3,13 @@
 use super::*;
 use crate::base::NodeId;
 use crate::base::hex::to_hex;
+use crate::catalog::Definition;
 use crate::catalog::moves::{Move, MoveError};
-use crate::catalog::{ClassState, Definition};
 use crate::crypto::SigningKey;
 
 fn catalog() -> Catalog {
-    let default = Class {
-        name: "default".into(),
-        protocol: ProtocolKind::Raft,
-        prefix: String::new(),
-        first_group: GROUP_ONE,
-        partitions: 1,
-        members: (1..=3).map(NodeId).collect(),
-        faulty: 0,
-        memory_max: None,
-        level: level::GROUPS,
-        keys: Vec::new(),
-        operator: None,
-        dealing: None,
-        state: ClassState::Active,
-        locality: Default::default(),
-        era: Era::default(),
-    };
-    let (name, prefix, protocol) = ("x".into(), "x:".into(), ProtocolKind::Raft);
-    let locality = Default::default();
-    let class = Definition { name, protocol, prefix, nodes: None, partitions: 2, memory_max: None, locality };
+    let default = Class::new_default(ProtocolKind::Raft, 1, (1..=3).map(NodeId).collect(), level::GROUPS);
+    let class = Definition { partitions: 2, ..Definition::new("x", ProtocolKind::Raft, "x:") };
     Catalog::genesis(Default::default(), default, &[class])
 }
 

@@ -101,7 +101,7 @@ pub(crate) fn is_signed(
 mod tests {
     use super::*;
     use crate::base::{Digest, GROUP_ONE, NodeId};
-    use crate::crypto::{PublicKey, Signature, SigningKey};
+    use crate::crypto::{Signature, SigningKey};
     use crate::wire::bft::Vote;
     use crate::wire::members::Member;
 
@@ -109,14 +109,7 @@ mod tests {
         SigningKey::from_entropy([id; 32])
     }
     fn membership(epoch: u64, ids: &[u8], faulty: u8) -> Membership {
-        let member = |id: &u8| Member {
-            id: NodeId(*id),
-            key: PublicKey([*id; 32]),
-            signing_key: key(*id).public(),
-            peer: String::new(),
-            client: String::new(),
-            admin: String::new(),
-        };
+        let member = |id: &u8| Member::modelled(NodeId(*id), key(*id).public());
         Membership { epoch, faulty, members: ids.iter().map(member).collect(), ..Membership::default() }
     }
     fn certificate(membership: &Membership, slot: u64, signers: &[u8]) -> EpochCertificate {

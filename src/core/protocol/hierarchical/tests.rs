@@ -3,7 +3,7 @@
 use super::*;
 use crate::base::Digest;
 use crate::crypto::SigningKey;
-use crate::protocol::bft::{EpochCertificate, Quorum};
+use crate::protocol::bft::Quorum;
 use crate::protocol::registered::{Registered, Startup};
 use crate::protocol::registry::{self, Settings};
 use crate::wire::hop::SnapshotId;
@@ -24,20 +24,12 @@ fn representative(out: &mut Outbox) -> Hierarchical {
     let membership = Membership { epoch: 1, members: (1..=5).map(member).collect(), ..Membership::default() };
     let regions = [0b10, 0b1100, 0b1_0000, 0b10_0000].map(NodeSet).into();
     let settings = Settings { quorum: Quorum::most(5), regions, ..registry::tests::settings() };
+    let seed = &mut || 1;
     let startup = Startup {
-        cluster: ClusterId::default(),
         group: GROUP,
-        me: NodeId(1),
-        generation: 0,
-        members: membership.nodes(),
-        boot: 1,
-        now: Instant::ZERO,
         snapshot: SnapshotId { group: GROUP, slot: BASE.slot, ..SnapshotId::default() },
         snapshot_members: Members::at(BASE.slot, membership.clone()),
-        snapshot_sessions: Vec::new(),
-        certificates: vec![EpochCertificate::unsigned(Vote::default(), membership)],
-        keys: Keyring::new(key(1, 0), []),
-        seed: &mut || 1,
+        ..Startup::first(NodeId(1), membership, Keyring::new(key(1, 0), []), seed)
     };
     let mut core = Hierarchical::restore(Hierarchical::begin_replay(&settings), &settings, startup).unwrap();
     out.enter(GROUP);

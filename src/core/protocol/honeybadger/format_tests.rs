@@ -1,6 +1,7 @@
 //! The encodings of messages, records, steps and proposals, against a fixture.
 
 use super::{Bits, Content, Message, Proposal, Shard, Vote};
+use crate::base::hex::to_hex;
 use crate::base::{Body, Digest, GroupId, NodeId, NodeSet, Origin, Slot, Stamp, Term, Ticket};
 use crate::crypto::Signature;
 use crate::crypto::threshold::Share;
@@ -102,7 +103,7 @@ fn the_encodings_match_the_fixture() {
     }
     all.extend(steps().iter().map(|step| step.encode().bytes().to_vec()));
     all.push(proposal().encode().to_vec());
-    let line = |bytes: &Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>() + "\n";
+    let line = |bytes: &Vec<u8>| to_hex(bytes) + "\n";
     assert_eq!(all.iter().map(line).collect::<String>(), include_str!("formats.hex"));
 }
 

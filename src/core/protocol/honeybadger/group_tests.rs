@@ -3,8 +3,8 @@
 use super::{HoneyBadger, WINDOW};
 use crate::base::{Body, GROUP_ONE, Instant, NodeId, NodeSet, Origin, Prng, Slot, Stamp, Term, Ticket};
 use crate::crypto::threshold::{Dealing, with_stand_in};
-use crate::crypto::{ClusterId, Keyring, PublicKey, Signature};
-use crate::protocol::bft::{EpochCertificate, signed_batch};
+use crate::crypto::{Keyring, Signature};
+use crate::protocol::bft::signed_batch;
 use crate::protocol::registered::Registered;
 use crate::protocol::registry::{Settings, logged_entry, tests::settings};
 use crate::protocol::{
@@ -47,14 +47,7 @@ fn ring(id: NodeId, n: usize) -> Keyring {
 }
 
 fn start(me: NodeId, n: usize, log: &[Record], now: Instant) -> HoneyBadger {
-    let member = |id| Member {
-        id: NodeId(id),
-        key: PublicKey([id; 32]),
-        signing_key: ring(me, n).listed(NodeId(id)).unwrap(),
-        peer: String::new(),
-        client: String::new(),
-        admin: String::new(),
-    };
+    let member = |id| Member::modelled(NodeId(id), ring(me, n).listed(NodeId(id)).unwrap());
     let (faulty, members) = ((n as u8 - 1) / 3, (1..=n as u8).map(member).collect());
     let mut membership = Membership { faulty, members, ..Membership::default() };
     membership.dealing = Some(Dealing::modelled(&membership, &[1; 32]));
@@ -64,21 +57,8 @@ fn start(me: NodeId, n: usize, log: &[Record], now: Instant) -> HoneyBadger {
         let stored = record.clone().store(Ticket(1));
         <HoneyBadger as Registered>::replay(&mut replay, Record::load(&stored).unwrap()).unwrap();
     }
-    let startup = Startup {
-        cluster: ClusterId::default(),
-        group: GROUP_ONE,
-        me,
-        generation: 0,
-        members: membership.nodes(),
-        boot: now.0,
-        now,
-        snapshot: Default::default(),
-        snapshot_members: Default::default(),
-        snapshot_sessions: Vec::new(),
-        certificates: vec![EpochCertificate::unsigned(Default::default(), membership)],
-        keys: ring(me, n),
-        seed: &mut || now.0 + u64::from(me.0),
-    };
+    let seed = &mut || now.0 + u64::from(me.0);
+    let startup = Startup { boot: now.0, now, ..Startup::first(me, membership, ring(me, n), seed) };
     HoneyBadger::restore(replay, &settings, startup).unwrap()
 }
 

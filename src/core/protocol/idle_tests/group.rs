@@ -2,10 +2,10 @@
 
 use crate::base::{Body, Digest, GroupId, Instant, NodeId, NodeSet, Origin, Prng, Stamp};
 use crate::crypto::{Keyring, PublicKey};
-use crate::protocol::bft::{EpochCertificate, Quorum};
+use crate::protocol::bft::Quorum;
 use crate::protocol::registry::{self, Recovery, Settings};
 use crate::protocol::{
-    Engine, Fetch, Fetched, Input, Lead, Outbox, Protocol, ProtocolKind, Room, Startup, Target, pbft, raft,
+    Engine, Fetch, Fetched, Input, Lead, Outbox, Protocol, ProtocolKind, Room, Startup, Target, pbft,
 };
 use crate::wire::members::{Member, Membership};
 use crate::wire::{Batch, Message, Record};
@@ -53,29 +53,13 @@ pub struct Group {
 impl Group {
     /// A group whose nodes are all down.
     pub fn stopped(protocol: ProtocolKind, ids: &[u8], leader_offset: Option<usize>, seed: u64) -> Group {
-        let pbft = pbft::Settings {
-            sign_pre_prepares: true,
-            collect_from: 64,
-            fast_path: true,
-            request_timeout: Duration::from_millis(400),
-            new_view_bytes_max: crate::limits::NEW_VIEW_BYTES_MAX,
-            post_quantum: false,
-            sizes: None,
-        };
+        let usual = registry::tests::settings();
         let settings = Settings {
             quorum: Quorum::most(ids.len()),
-            is_durable: true,
-            memory_mib_max: 0,
             clock_skew_max: Duration::from_secs(10),
-            snapshot_chunk_bytes: 4096,
-            verify: false,
-            fast_reads: false,
-            client_macs: false,
-            regions: Vec::new(),
-            paxos_alpha: None,
             leader_offset,
-            raft: raft::Options::default(),
-            pbft,
+            pbft: pbft::Settings { request_timeout: Duration::from_millis(400), ..usual.pbft },
+            ..usual
         };
         Group {
             protocol,
@@ -277,14 +261,7 @@ impl Group {
         let (me, members) = (NodeId(id), self.members());
         let keys = Keyring::modelled(me, members).with_modelled(CLIENT);
         let key = |id| keys.listed(id).expect("it is listed");
-        let member = |id| Member {
-            id,
-            key: PublicKey([id.0; 32]),
-            signing_key: key(id),
-            peer: String::new(),
-            client: String::new(),
-            admin: String::new(),
-        };
+        let member = |id| Member::modelled(id, key(id));
         let membership = Membership {
             faulty: self.settings.quorum.f() as u8,
             members: members.iter().map(member).collect(),
@@ -299,20 +276,12 @@ impl Group {
         (node.boot, node.sequence) = (node.boot + 1, 0);
         let mut recovery = Recovery::new(self.protocol, self.settings.clone());
         node.disk.iter().for_each(|record| recovery.record(record.clone()).expect("it wrote this log"));
+        let seed = &mut || self.prng.next_u64();
         let startup = Startup {
-            generation: 0,
-            cluster: Default::default(),
             group: GROUP,
-            me,
-            members,
             boot: node.boot,
             now: self.now,
-            snapshot: Default::default(),
-            snapshot_members: Default::default(),
-            snapshot_sessions: Vec::new(),
-            certificates: vec![EpochCertificate::unsigned(Default::default(), membership)],
-            keys,
-            seed: &mut || self.prng.next_u64(),
+            ..Startup::first(me, membership, keys, seed)
         };
         recovery.finish(startup).expect("it wrote this log")
     }

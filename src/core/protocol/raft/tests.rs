@@ -39,8 +39,7 @@ impl Bed {
     /// Like `leader`, in a group of `nodes` replicas.
     fn leader_of(nodes: u8, options: Options) -> Bed {
         let mut bed = Bed::of(nodes, options);
-        bed.now = bed.raft.deadline().unwrap();
-        bed.input(Input::Timeout);
+        bed.time_out();
         let voters = || (2..=1 + nodes / 2).map(NodeId);
         voters()
             .for_each(|from| bed.hear(from, Message::VoteReply { term: Term(1), granted: true, pre: true }));
@@ -62,6 +61,10 @@ impl Bed {
         self.raft.settle(self.now, &mut self.out);
         self.raft.check();
     }
+    fn time_out(&mut self) {
+        self.now = self.raft.deadline().unwrap();
+        self.input(Input::Timeout);
+    }
     fn hear(&mut self, from: NodeId, message: Message) {
         self.input(Input::Receive { from, message });
     }
@@ -78,15 +81,7 @@ impl Bed {
     }
     fn append(&mut self, term: u64, prev: (u64, u64), commit: u64, terms: &[u64]) {
         let entries = (prev.0 + 1..).zip(terms).map(|(slot, term)| entry(*term, slot)).collect();
-        let message = Message::Append {
-            term: Term(term),
-            prev_slot: Slot(prev.0),
-            prev_term: Term(prev.1),
-            commit: Slot(commit),
-            entries,
-            round: 0,
-        };
-        self.hear(B, message);
+        self.hear(B, append_message(term, prev, commit, entries));
     }
     /// What was sent since, with the ticket that it waits for.
     fn sent(&mut self) -> Vec<(Option<Ticket>, NodeId, Message)> {
@@ -115,6 +110,15 @@ fn batch(sequence: u64) -> Batch {
 fn entry(term: u64, slot: u64) -> Entry {
     Entry { term: Term(term), slot: Slot(slot), stamp: Stamp(slot), ..Entry::default() }
 }
+fn append_message(term: u64, prev: (u64, u64), commit: u64, entries: Vec<Entry>) -> Message {
+    let (prev_slot, prev_term) = (Slot(prev.0), Term(prev.1));
+    Message::Append { term: Term(term), prev_slot, prev_term, commit: Slot(commit), entries, round: 0 }
+}
+/// A piece of the snapshot at slot 3 of term 2.
+fn snapshot_piece(offset: u64, total: u64, body: &'static [u8]) -> Message {
+    let body = Body::new(Bytes::from_static(body));
+    Message::Piece { term: Term(2), slot: Slot(3), slot_term: Term(2), stamp: Stamp(3), offset, total, body }
+}
 fn reply(term: u64, slot: u64) -> Message {
     Message::AppendReply { term: Term(term), outcome: AppendOutcome::Matched { slot: Slot(slot) }, round: 0 }
 }
@@ -142,8 +146,7 @@ fn an_entry_of_an_older_term_does_not_commit_by_being_counted() {
     let mut bed = Bed::follower();
     bed.append(1, (0, 0), 0, &[1]);
     bed.durable();
-    bed.now = bed.raft.deadline().unwrap();
-    bed.input(Input::Timeout);
+    bed.time_out();
     bed.hear(C, Message::VoteReply { term: Term(2), granted: true, pre: true });
     bed.durable();
     bed.hear(C, Message::VoteReply { term: Term(2), granted: true, pre: false });
@@ -239,8 +242,7 @@ fn a_window_bounds_what_is_on_its_way_and_heartbeats_pass_it() {
     };
     // The no-op is on its way already.
     assert_eq!(to_b(bed.sent()), [2]);
-    bed.now = bed.raft.deadline().unwrap();
-    bed.input(Input::Timeout);
+    bed.time_out();
     let sent: Vec<_> = bed.sent().into_iter().filter(|s| s.1 == B).map(|s| s.2).collect();
     // The heartbeat passes all that waits; the question whether that has come goes behind it.
     assert!(matches!(sent[0], Message::Heartbeat { term: Term(1), commit: Slot(0), round: 0 }), "{sent:?}");
@@ -267,14 +269,7 @@ fn a_heartbeat_ahead_of_data_cuts_nothing_and_commits_only_what_is_known_to_agre
     assert_eq!((bed.raft.commit(), bed.raft.last(), bed.committed()), (Slot(0), Slot(3), vec![]));
     bed.durable();
     let beat = |commit| Message::Heartbeat { term: Term(2), commit: Slot(commit), round: 4 };
-    let append = |prev: (u64, u64), entries: Vec<Entry>| Message::Append {
-        term: Term(2),
-        prev_slot: Slot(prev.0),
-        prev_term: Term(prev.1),
-        commit: Slot(0),
-        entries,
-        round: 0,
-    };
+    let append = |prev, entries| append_message(2, prev, 0, entries);
     bed.clear();
     bed.hear(C, append((1, 1), vec![entry(2, 2)]));
     bed.hear(C, beat(2));
@@ -312,8 +307,7 @@ fn a_leader_that_hears_no_majority_steps_down_and_refuses_its_reads() {
     bed.acknowledge(B, 1, 0);
     bed.input(Input::Read { id: 7 });
     while bed.raft.is_leader() {
-        bed.now = bed.raft.deadline().unwrap();
-        bed.input(Input::Timeout);
+        bed.time_out();
     }
     assert!(Duration::from_millis(300) <= bed.now.since(Instant::ZERO));
     assert!(bed.out.refuse.iter().any(|r| r.what == Refused::Reads { id: 7 }) && bed.out.reads.is_empty());
@@ -419,15 +413,7 @@ fn a_snapshot_replaces_a_log_that_disagrees_and_spares_one_that_agrees() {
     for (terms, reset) in [(vec![1, 1, 1, 1], true), (vec![1, 1, 2, 2], false)] {
         let mut bed = Bed::follower();
         bed.append(2, (0, 0), 1, &terms);
-        let piece = |offset: u64, body: &'static [u8]| Message::Piece {
-            term: Term(2),
-            slot: Slot(3),
-            slot_term: Term(2),
-            stamp: Stamp(3),
-            offset,
-            total: 4,
-            body: Body::new(Bytes::from_static(body)),
-        };
+        let piece = |offset, body: &'static [u8]| snapshot_piece(offset, 4, body);
         bed.hear(B, piece(0, b"ab"));
         bed.hear(B, piece(0, b"ab"));
         bed.hear(B, piece(2, b"cd"));
@@ -450,15 +436,7 @@ fn a_snapshot_replaces_a_log_that_disagrees_and_spares_one_that_agrees() {
 #[test]
 fn pieces_that_did_not_come_to_the_disk_are_asked_for_again() {
     let mut bed = Bed::follower();
-    let piece = |offset: u64| Message::Piece {
-        term: Term(2),
-        slot: Slot(3),
-        slot_term: Term(2),
-        stamp: Stamp(3),
-        offset,
-        total: 6,
-        body: Body::new(Bytes::from_static(b"ab")),
-    };
+    let piece = |offset| snapshot_piece(offset, 6, b"ab");
     [0, 2, 4].into_iter().for_each(|offset| bed.hear(B, piece(offset)));
     bed.clear();
     for next in [2, 0] {
@@ -717,8 +695,7 @@ fn operators_are_told_why_there_is_no_leader() {
     bed.now = bed.raft.deadline().unwrap();
     bed.hear(C, vote(3, false));
     assert_eq!(cause(&bed), Cause::LaterTerm);
-    bed.now = bed.raft.deadline().unwrap();
-    bed.input(Input::Timeout);
+    bed.time_out();
     assert_eq!(cause(&bed), Cause::Silence);
 
     let mut target = Bed::follower();
@@ -755,8 +732,7 @@ fn a_follower_that_lost_acknowledged_entries_reports_it_and_abstains_until_it_ha
         assert!(bed.sent().contains(&(None, B, loss(held as u64, 1))) && bed.raft.has_lost_entries());
 
         let would_vote = |bed: &mut Bed, last| {
-            bed.now = bed.raft.deadline().unwrap();
-            bed.input(Input::Timeout);
+            bed.time_out();
             let stands = bed.raft.role() == Role::PreCandidate;
             let (last_slot, last_term) = (Slot(last), Term(2));
             bed.hear(C, Message::Vote { term: Term(3), last_slot, last_term, pre: true, transfer: false });

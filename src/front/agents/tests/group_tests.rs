@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::shared::routes::{GroupView, Routes};
-use crate::{Extent, Fronts, Verification};
+use crate::{Fronts, Verification};
 use quorate_core::base::Body;
 use quorate_core::base::{GroupId, Latest, NodeId, NodeSet, Number, Origin, Prng, Term, level};
-use quorate_core::catalog::{self, Catalog, ClassState, Definition, Router};
+use quorate_core::catalog::{self, Catalog, Definition, Router};
 use quorate_core::crypto::ClusterId;
 use quorate_core::protocol::ProtocolKind;
 use quorate_core::wire::members::Voices;
@@ -31,51 +31,19 @@ const NODES: NodeSet = NodeSet(0b1110);
 
 /// A default class with `partitions` groups, followed by one group for each prefix.
 pub(super) fn catalog(partitions: u32, prefixes: &[&str]) -> Catalog {
-    let default = catalog::Class {
-        name: "default".into(),
-        protocol: ProtocolKind::Raft,
-        prefix: String::new(),
-        first_group: GroupId(1),
-        partitions,
-        members: NODES,
-        faulty: 0,
-        memory_max: None,
-        level: level::NEWEST,
-        keys: Vec::new(),
-        operator: None,
-        dealing: None,
-        era: Default::default(),
-        state: ClassState::Active,
-        locality: Default::default(),
-    };
-    let define = |prefix: &&str| Definition {
-        name: prefix.to_string(),
-        protocol: ProtocolKind::Raft,
-        prefix: prefix.to_string(),
-        nodes: None,
-        partitions: 1,
-        memory_max: None,
-        locality: Default::default(),
-    };
+    let default = catalog::Class::new_default(ProtocolKind::Raft, partitions, NODES, level::NEWEST);
+    let define = |prefix: &&str| Definition::new(*prefix, ProtocolKind::Raft, *prefix);
     Catalog::genesis(ClusterId([1; 16]), default, &prefixes.iter().map(define).collect::<Vec<_>>())
 }
 
 /// The routes of a catalog. They keep the groups of `earlier`.
 pub(super) fn routes(catalog: Catalog, earlier: Option<&Routes>) -> Routes {
     let new = || GroupView {
-        repairing: Default::default(),
-        availability: Default::default(),
-        tuning: None,
         is_member: true,
         leader: Number::new(1),
-        replicas: Number::default(),
-        extent: Extent::default(),
-        memory_max: 0,
         level: Number::new(level::NEWEST),
-        keys: Number::default(),
-        expiring: Number::default(),
         loaded: Number::new(1),
-        verification: None,
+        ..GroupView::default()
     };
     let view =
         |id| earlier.and_then(|routes| routes.groups.get(&id).cloned()).unwrap_or_else(|| Arc::new(new()));

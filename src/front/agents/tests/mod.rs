@@ -20,7 +20,7 @@ use quorate_core::base::{GROUP_ONE, Instant, Slot, Stamp};
 use quorate_core::wire::hop::{Answer, Demand, Failure};
 use quorate_resp::batch::Reader;
 use quorate_resp::events;
-use quorate_runtime::io::driver::{Buffer, BufferId, Doorbell, OpenOptions};
+use quorate_runtime::io::driver::{Buffer, BufferId, Doorbell, NoDoorbell, OpenOptions};
 use quorate_runtime::io::{Agent, Completion, Driver, Fd, FileId, Op, Outcome, Token};
 use siphasher::sip::SipHasher13;
 use std::collections::BTreeMap;
@@ -183,13 +183,8 @@ impl Driver for Sockets {
         self.lent -= 1;
     }
     fn doorbell(&self) -> Arc<dyn Doorbell> {
-        Arc::new(Silent)
+        Arc::new(NoDoorbell)
     }
-}
-
-struct Silent;
-impl Doorbell for Silent {
-    fn ring(&self) {}
 }
 
 /// A front, and the rings around it.
@@ -237,7 +232,7 @@ impl Front {
     /// A front on a node with a replica. The test answers for the store.
     fn with_replica(options: Options) -> Front {
         let front = Front { prompt: false, ..Front::new(options) };
-        front.take.hub().connect(&[Arc::new(Silent) as Arc<dyn Doorbell>], None);
+        front.take.hub().connect(&[Arc::new(NoDoorbell) as Arc<dyn Doorbell>], None);
         front
     }
     /// Passes an event of the store to the front.

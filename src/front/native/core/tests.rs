@@ -2,7 +2,6 @@
 
 use super::*;
 use quorate_core::base::Slot;
-use quorate_core::crypto::PublicKey;
 use quorate_core::wire::members::{Member, Membership};
 use quorate_core::wire::pbft::{self, Vote};
 use quorate_resp::{Op, batch};
@@ -16,14 +15,7 @@ fn key(id: u8) -> SigningKey {
     SigningKey::from_entropy([id; 32])
 }
 fn membership(epoch: u64, ids: impl IntoIterator<Item = u8>) -> Membership {
-    let member = |id: u8| Member {
-        id: NodeId(id),
-        key: PublicKey([id; 32]),
-        signing_key: key(id).public(),
-        peer: String::new(),
-        client: String::new(),
-        admin: String::new(),
-    };
+    let member = |id: u8| Member::modelled(NodeId(id), key(id).public());
     let members: Vec<Member> = ids.into_iter().map(member).collect();
     let faulty = Quorum::most(members.len()).f() as u8;
     Membership { epoch, faulty, members, ..Membership::default() }
@@ -53,9 +45,7 @@ fn core(auth: Auth, fast_reads: bool) -> Core {
     core
 }
 fn commands(count: usize) -> Bytes {
-    let mut bytes = Vec::new();
-    (0..count).for_each(|_| batch::write(&mut bytes, Op::Get, 0, [&b"key"[..]].into_iter()));
-    bytes.into()
+    batch::encode(Op::Get, &[b"key"]).repeat(count).into()
 }
 fn write(core: &mut Core, now: Instant, sequence: u64) {
     core.demand(now, Demand::Write { sequence, body: Body::new(commands(1)), growth: 10, left: now });

@@ -6,9 +6,8 @@ use crate::session::groups::FIRST;
 use crate::session::local::command::Entry;
 use crate::session::local::{compose, integer, other_subcommand};
 use crate::session::{Burst, Desk, Refusal, Session, Taken, wrong_number};
-use crate::shared::users::lock;
 use quorate_core::base::hex::to_hex;
-use quorate_core::base::{Stamp, level};
+use quorate_core::base::{Stamp, level, lock};
 use quorate_resp::acl::{
     DEFAULT, DELETE_USERS, LOGINS, Logins, PasswordHash, Quota, SET_GROUP, SET_USER, Selector, User,
     categories, hash_password, rule_error,

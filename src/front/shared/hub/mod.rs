@@ -14,7 +14,7 @@ pub(crate) use queues::{GRACE, QueueId, Queues, Turn};
 
 use super::caller::Caller;
 use bytes::Bytes;
-use quorate_core::base::{GroupId, Number, Slot, Stamp};
+use quorate_core::base::{GroupId, Number, Slot, Stamp, lock};
 use quorate_resp::events::{Class, Event, Events, RelayHead};
 use quorate_resp::glob::Pattern;
 use quorate_resp::waiting::{CONSUMERS, LIST, NOTICE_HEAD, Notice, SORTED_SET, hash};
@@ -23,7 +23,7 @@ use relay::Relay;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 /// An inbox takes no further message once it holds this many bytes.
 const INBOX_BYTES_MAX: usize = 128 << 20;
@@ -155,10 +155,6 @@ impl std::fmt::Debug for Hub {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Hub")
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The locked queues. Dropping it wakes the connections that they have called.

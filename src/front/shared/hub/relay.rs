@@ -2,10 +2,10 @@
 //!
 //! Every replica relays, so that the loss of one loses no message. A receiver keeps the newest position of each group, and drops repeats.
 
-use super::{Message, Source, Topic, lock};
+use super::{Message, Source, Topic};
 use crate::shared::caller::Caller;
 use bytes::{BufMut, Bytes};
-use quorate_core::base::{GROUP_ONE, GroupId, Slot};
+use quorate_core::base::{GROUP_ONE, GroupId, Slot, lock};
 use quorate_core::wire::hop::Failure;
 use quorate_resp::events::RelayHead;
 use quorate_resp::{Op, batch};

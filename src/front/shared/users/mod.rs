@@ -8,7 +8,7 @@ pub(crate) mod log;
 pub(crate) mod throttle;
 
 use super::quota::{Meter, Subject};
-use quorate_core::base::{Instant, Latest};
+use quorate_core::base::{Instant, Latest, lock};
 use quorate_core::wire::Entry;
 use quorate_resp::Op;
 use quorate_resp::acl::{Listener, Quota, Table};
@@ -16,7 +16,7 @@ use quorate_resp::batch::Frames;
 use quorate_resp::command::Command;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// Where a front end gets its users from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -60,10 +60,6 @@ impl Default for Shared {
             meters,
         }
     }
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Listener for Shared {

@@ -7,10 +7,10 @@ use crate::context::Context;
 use crate::groups::Directory;
 use crate::observations::Topic;
 use crate::status::overview::{State, Summary};
-use quorate_core::base::{NodeId, NodeSet, level};
+use quorate_core::base::{NodeId, NodeSet, level, lock};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
 
 const REQUEST: u8 = 0;
@@ -25,7 +25,7 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 const AGE_MAX: Duration = Duration::from_secs(3);
 
 fn state(context: &Context) -> MutexGuard<'_, State> {
-    context.status.summaries.0.lock().unwrap_or_else(PoisonError::into_inner)
+    lock(&context.status.summaries.0)
 }
 
 /// The summaries of this node and of the members that answer.

@@ -1,5 +1,6 @@
 //! `POST /model-quality`: applications report figures such as a model's accuracy, and the node exports them beside its own metrics.
 
+use crate::admin::routes::error;
 use crate::context::Context;
 use quorate_runtime::http::message::{Request, Response};
 use serde_json::json;
@@ -8,7 +9,7 @@ use std::time::Instant;
 pub(in crate::admin) fn record_quality(context: &Context, request: &Request) -> Response {
     match context.status.model_quality.set(&request.body, Instant::now()) {
         Ok(()) => Response::json(200, &json!({ "outcome": "recorded" })),
-        Err((status, error)) => Response::json(status, &json!({ "error": error })),
+        Err((status, why)) => error(status, why),
     }
 }
 

@@ -1,21 +1,17 @@
 //! `GET /adapt` and `POST /adapt/permit`. A permit is the file `permits/VERSION.json` in the data directory.
 
+use super::error;
 use crate::context::Context;
 use crate::control::adapt::permit_file::write_permit;
 use crate::control::adapt::{timeouts, tuned};
 use crate::groups::Directory;
 use crate::groups::permit::Permit;
-use crate::sync::lock;
-use quorate_core::base::NodeId;
+use quorate_core::base::{NodeId, lock};
 use quorate_core::catalog::Class;
 use quorate_learn::adapt::batching::SETTINGS;
 use quorate_runtime::http::message::{Method, Request, Response};
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering::Relaxed;
-
-fn error(status: u16, why: impl ToString) -> Response {
-    Response::json(status, &json!({ "error": why.to_string() }))
-}
 
 pub(super) async fn answer(context: &Context, request: &Request) -> Response {
     let Some(access) = context.probe.groups() else { return error(503, "this node does not adapt") };

@@ -1,5 +1,6 @@
 //! `GET /audit`, and the JSON form of an entry.
 
+use super::error;
 use crate::context::Context;
 use crate::control::audit::trail::Trail;
 use crate::status::audit::event_to_json;
@@ -11,7 +12,6 @@ use serde_json::{Value, json};
 
 /// `?after=SEQ&limit=N` selects a page, by default the newest. `?local` reads this node's replica without asking a quorum.
 pub(in crate::admin) async fn list(context: &Context, request: &Request) -> Response {
-    let error = |status, why: String| Response::json(status, &json!({ "error": why }));
     let number = |name: &str| {
         let parse = |text: &str| {
             text.parse::<u64>().map_err(|_| format!("`{name}` is {text:?}; give a whole number"))
@@ -23,7 +23,7 @@ pub(in crate::admin) async fn list(context: &Context, request: &Request) -> Resp
         (Err(why), _) | (_, Err(why)) => return error(400, why),
     };
     let Some(access) = context.probe.groups() else {
-        return error(503, "this node has no audit trail".into());
+        return error(503, "this node has no audit trail");
     };
     let read =
         Trail(access).read(audit::Request::List { after, limit }, request.parameter("local").is_some());

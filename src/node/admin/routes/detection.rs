@@ -1,5 +1,6 @@
 //! `GET /suspects`, `POST /suspects/scores` and `GET /features`.
 
+use super::error;
 use crate::context::Context;
 use crate::control::detection::id_of;
 use crate::groups::Directory;
@@ -36,10 +37,6 @@ pub(in crate::admin) fn answer(context: &Context, request: &Request) -> Response
         "/suspects/scores" => post(directory, &request.body),
         _ => Response::json(200, &suspects(directory)),
     }
-}
-
-fn error(status: u16, why: &str) -> Response {
-    Response::json(status, &json!({ "error": why }))
 }
 
 /// Three decimals, without the noise of an `f32`.
@@ -90,18 +87,18 @@ fn features(directory: &Directory, request: &Request) -> Response {
     let (kind, since) =
         (request.parameter("kind").unwrap_or("peers"), request.parameter("since").unwrap_or("0"));
     let Ok(since_ms) = since.parse() else {
-        return error(400, &format!("`since` must be milliseconds since the Unix epoch, not {since:?}"));
+        return error(400, format!("`since` must be milliseconds since the Unix epoch, not {since:?}"));
     };
     match directory.detection().history().csv(kind, directory.config().member_id().get(), since_ms) {
         Some(body) => Response { status: 200, content_type: "text/csv; charset=utf-8", body },
-        None => error(400, &format!("`kind` must be peers, workers or clients, not {kind:?}")),
+        None => error(400, format!("`kind` must be peers, workers or clients, not {kind:?}")),
     }
 }
 
 fn post(directory: &Directory, body: &[u8]) -> Response {
     let (scores, ttl_seconds) = match parse(directory, body) {
         Ok(parsed) => parsed,
-        Err(why) => return error(400, &why),
+        Err(why) => return error(400, why),
     };
     if !directory.detection().report().is_active {
         return error(

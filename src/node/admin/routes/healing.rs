@@ -1,5 +1,6 @@
 //! The routes under `/healing`. The operator shows the state, sets the mode and registers spares. The controller uses the others.
 
+use super::error;
 use crate::context::Context;
 use crate::control::audit::trail::Trail;
 use crate::control::healing::policy::Spare;
@@ -27,10 +28,6 @@ const ATTEMPTS_MAX: usize = 8;
 const SLOW_AFTER: Duration = Duration::from_millis(500);
 
 type Answer = Result<Value, Response>;
-
-fn error(status: u16, why: impl ToString) -> Response {
-    Response::json(status, &json!({ "error": why.to_string() }))
-}
 
 pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Response {
     let Some(access) = context.probe.groups() else { return error(503, "this node does not heal") };

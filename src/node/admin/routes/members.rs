@@ -1,6 +1,7 @@
 //! The routes that show and change the cluster's nodes. They only decode a request. The replica validates it, including the operator's
 //! signature where one is needed.
 
+use super::error;
 use crate::context::Context;
 use crate::groups::Directory;
 use crate::probe::Ask;
@@ -86,7 +87,7 @@ pub(in crate::admin) async fn amend(context: &Context, request: &Request) -> Res
     }
     match context.ask(Ask::Amend { batch }).await {
         Ok(fact) => Response::json(202, &json!({ "outcome": fact })),
-        Err(why) => Response::json(409, &json!({ "error": why })),
+        Err(why) => error(409, why),
     }
 }
 
@@ -189,16 +190,12 @@ async fn query<T>(
     answer.ok().flatten().ok_or_else(|| error(503, "the data plane did not answer in time; try again"))
 }
 
-fn error(status: u16, why: &str) -> Response {
-    Response::json(status, &json!({ "error": why }))
-}
-
 /// Makes this node's next keys, and tells their public halves.
 pub(in crate::admin) fn make_keys(context: &Context) -> Response {
     match context.keys.next() {
         Ok((key, signing)) => {
             Response::json(200, &json!({ "key": key.to_string(), "signing_key": signing.to_string() }))
         }
-        Err(why) => Response::json(409, &json!({ "error": why })),
+        Err(why) => error(409, why),
     }
 }

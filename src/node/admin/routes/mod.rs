@@ -12,3 +12,9 @@ pub(super) mod node;
 pub(crate) mod partition;
 pub(super) mod table;
 pub(crate) mod users;
+
+use quorate_runtime::http::message::Response;
+
+pub(super) fn error(status: u16, why: impl ToString) -> Response {
+    Response::json(status, &serde_json::json!({ "error": why.to_string() }))
+}

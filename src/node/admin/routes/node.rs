@@ -1,5 +1,6 @@
 //! The routes of the node itself: metrics, health, status, evidence, leadership and the feature level.
 
+use super::error;
 use crate::context::Context;
 use crate::groups::{Group, Groups};
 use crate::probe::{Answer, Ask};
@@ -132,8 +133,8 @@ pub(super) fn chosen_group(context: &Context, request: &Request) -> Result<Optio
     let groups = context.probe.groups().map(|access| access.directory.latest());
     match groups.and_then(|groups| Some((groups.clone(), groups.all.get(&id)?.clone()))) {
         None if id != GROUP_ONE => {
-            let error = format!("this node knows no group {id}; `quorate ctl groups list` lists them");
-            Err(Response::json(404, &json!({ "error": error })))
+            let why = format!("this node knows no group {id}; `quorate ctl groups list` lists them");
+            Err(error(404, why))
         }
         found => Ok(found),
     }
@@ -189,6 +190,6 @@ pub(super) async fn excuse(context: &Context, request: &Request) -> Response {
 pub(super) fn outcome(answer: Answer) -> Response {
     match answer {
         Ok(fact) => Response::json(202, &json!({ "outcome": fact })),
-        Err(why) => Response::json(409, &json!({ "error": why })),
+        Err(why) => error(409, why),
     }
 }

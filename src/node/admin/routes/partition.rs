@@ -1,5 +1,6 @@
 //! `GET /partition`, and `POST /partition/reports` for outside monitors.
 
+use super::error;
 use crate::context::Context;
 use crate::observations::Observation;
 use quorate_core::limits::NODES_MAX;
@@ -20,14 +21,14 @@ struct MonitorReport {
 pub(super) fn show(context: &Context) -> Response {
     match context.status.facts().partition {
         Some(view) => Response::json(200, &json!(view)),
-        None => Response::json(503, &json!({ "error": "this node has just started; try again in a moment" })),
+        None => error(503, "this node has just started; try again in a moment"),
     }
 }
 
 pub(super) fn record(context: &Context, request: &Request) -> Response {
     match report(context, request) {
         Ok(()) => Response::json(200, &json!({ "outcome": "recorded" })),
-        Err((status, error)) => Response::json(status, &json!({ "error": error })),
+        Err((status, why)) => error(status, why),
     }
 }
 

@@ -1,5 +1,6 @@
 //! `POST /users/reset-default`: the way back in when nobody can log in to change users.
 
+use super::error;
 use crate::context::Context;
 use crate::sync::bell::once;
 use quorate_core::base::{GROUP_ONE, level};
@@ -9,7 +10,6 @@ use serde_json::json;
 
 /// The body is the new password. The caller chooses it, so a retry at another node has the same effect.
 pub(in crate::admin) async fn reset_default(context: &Context, request: &Request) -> Response {
-    let error = |status, why: &str| Response::json(status, &json!({ "error": why }));
     if request.body.is_empty() {
         return error(400, "the body is empty; send the new password in it");
     }
@@ -29,7 +29,7 @@ pub(in crate::admin) async fn reset_default(context: &Context, request: &Request
             error(409, String::from_utf8_lossy(&replies.bytes).trim_matches(['-', '\r', '\n']))
         }
         Some(Err(why)) => {
-            error(503, &format!("group 1 did not answer ({why:?}); check that a quorum is running"))
+            error(503, format!("group 1 did not answer ({why:?}); check that a quorum is running"))
         }
         None => error(503, "this node is shutting down"),
     }

@@ -6,8 +6,7 @@
 use super::Tick;
 use crate::groups::permit::Permit;
 use crate::status::Client;
-use crate::sync::lock;
-use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::base::{NodeId, NodeSet, lock};
 use quorate_learn::adapt::policy::{Evidence, Trigger};
 use quorate_learn::detect::{Cause, THRESHOLD};
 use quorate_runtime::http::client::PATIENCE;

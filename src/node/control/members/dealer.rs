@@ -5,27 +5,20 @@ use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog};
 use quorate_core::crypto::threshold::Dealing;
 use quorate_core::protocol::ProtocolKind;
 use quorate_core::wire::members::Membership;
-use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
-
-/// The secret from which a dealing is made.
-pub fn seed() -> [u8; 32] {
-    let mut seed = [0; 32];
-    SystemEntropy.fill(&mut seed);
-    seed
-}
+use quorate_runtime::io::entropy::random_bytes;
 
 /// Gives the next membership of group 1 new threshold keys, if its protocol needs them.
 pub fn deal_membership(protocol: ProtocolKind, next: Membership) -> Result<Membership, Failure> {
     if !protocol.capabilities().dealt_keys {
         return Ok(next);
     }
-    let dealing = Dealing::deal(&next, &seed()).ok_or_else(|| invalid_key("the cluster"))?;
+    let dealing = Dealing::deal(&next, &random_bytes()).ok_or_else(|| invalid_key("the cluster"))?;
     Ok(Membership { dealing: Some(dealing), ..next })
 }
 
 /// Gives the new classes and the new targets of a catalog the threshold keys that they need.
 pub fn deal_catalog(mut next: Catalog) -> Result<Catalog, Failure> {
-    next.deal(&seed()).map_err(|class| invalid_key(&format!("the group {class:?}")))?;
+    next.deal(&random_bytes()).map_err(|class| invalid_key(&format!("the group {class:?}")))?;
     let bytes = next.signed_len();
     if CATALOG_BYTES_MAX < bytes {
         let message = format!(

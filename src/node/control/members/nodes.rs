@@ -11,6 +11,7 @@ use quorate_core::limits::NODES_MAX;
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::roster::Notice;
 use quorate_runtime::config::Resolved;
+use quorate_runtime::http::client::in_parallel;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -151,15 +152,6 @@ pub fn region(address: &str, config: &Resolved) -> Option<String> {
 
 /// Asks all nodes at once, so that dead hosts cost one timeout together.
 pub fn ask_all(addresses: &[String], path: &str, config: &Resolved) -> Vec<(String, Value)> {
-    std::thread::scope(|scope| {
-        let spawn = |address| scope.spawn(move || ask(address, path, config));
-        let threads: Vec<_> = addresses.iter().map(String::as_str).map(spawn).collect();
-        let answers = threads.into_iter().map(|thread| thread.join().ok().flatten());
-        addresses
-            .iter()
-            .cloned()
-            .zip(answers)
-            .filter_map(|(address, answer)| Some((address, answer?)))
-            .collect()
-    })
+    let answers = in_parallel(addresses, |address| Some((address.to_owned(), ask(address, path, config)?)));
+    answers.into_iter().flatten().collect()
 }

@@ -1,7 +1,7 @@
 //! Signs and hands out the permits of `quorate ctl adapt permit`, and makes them void.
 
 use super::catalog::Driver;
-use super::dealer::{deal_catalog, seed};
+use super::dealer::deal_catalog;
 use super::poll::{object, poll};
 use super::survey::Survey;
 use super::{Failure, Kind};
@@ -12,6 +12,7 @@ use quorate_core::catalog::Catalog;
 use quorate_core::catalog::change::ChangeError;
 use quorate_core::protocol::ProtocolKind;
 use quorate_learn::adapt::policy::Trigger;
+use quorate_runtime::io::entropy::random_bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -73,9 +74,9 @@ pub fn permit(
     for (protocol, when) in switches {
         let begun = catalog.begin_switch(name, *protocol, &survey.cluster)?.ok_or(ChangeError::Contended)?;
         let mut begun = deal_catalog(begun)?;
-        parts.extend(Permit::split(&catalog, &mut begun, (name, *when), key, &seed()));
+        parts.extend(Permit::split(&catalog, &mut begun, (name, *when), key, &random_bytes()));
         catalog = begun.end_switch(begun.named(name).expect("a switch keeps its class"));
-        parts.extend(Permit::split(&begun, &mut catalog, (name, Trigger::Switched), key, &seed()));
+        parts.extend(Permit::split(&begun, &mut catalog, (name, Trigger::Switched), key, &random_bytes()));
     }
     driver.progress(&format!("handing {} shares to the members of {name}", parts.len()));
     // The first step goes last, so an interrupted command leaves no switch that could begin and not end.

@@ -3,11 +3,10 @@
 use super::ReplicaAgent;
 use crate::replica::fault_metrics;
 use crate::replica::group::Seat;
-use quorate_core::base::{GROUP_ONE, GroupId, NodeSet, Reign};
+use quorate_core::base::{GROUP_ONE, GroupId, NodeSet, Reign, lock};
 use quorate_core::protocol::Lead;
 use quorate_runtime::meter::stages::Stage;
 use quorate_runtime::meter::{Metered, Report};
-use std::sync::PoisonError;
 
 #[derive(Default)]
 pub(super) struct Counts {
@@ -84,7 +83,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 continue;
             };
             // The list is replaced whole, so a poisoned lock does no harm.
-            *progress.told.followers.lock().unwrap_or_else(PoisonError::into_inner) = seat.engine.followers();
+            *lock(&progress.told.followers) = seat.engine.followers();
             timings
                 .iter_mut()
                 .filter(|_| group != GROUP_ONE)

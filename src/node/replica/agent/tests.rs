@@ -9,12 +9,8 @@ use quorate_core::protocol::raft::{self, Raft, Setup};
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::pbft::Vote;
 use quorate_core::wire::roster::Roll;
+use quorate_runtime::io::driver::NoDoorbell;
 use quorate_runtime::io::memory::{Disk, MemoryDriver};
-
-struct Silent;
-impl Doorbell for Silent {
-    fn ring(&self) {}
-}
 
 fn shard(nodes: u8) -> Shard<Engine> {
     let members: NodeSet = (1..=nodes).map(NodeId).collect();
@@ -48,7 +44,7 @@ fn ports(kept: Consumer<Kept>, keeps: Producer<Keep>) -> Ports {
         fetches: ring(4).0,
         decided: ring(64).0,
         keeps,
-        keeper: Arc::new(Silent),
+        keeper: Arc::new(NoDoorbell),
         answers: ring(4).0,
         roster: Roster::new(Roll::new(membership, Vote::default(), 1, 1)),
     }

@@ -18,7 +18,7 @@ use quorate_front::shared::routes::GroupView;
 use quorate_front::{Facts, Member, Reply, Take, TakePorts, View, exchange};
 use quorate_resp::parse::Limits;
 use quorate_runtime::config::Resolved;
-use quorate_runtime::io::driver::Doorbell;
+use quorate_runtime::io::driver::{Doorbell, NoDoorbell};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -62,12 +62,6 @@ impl Begun {
         self.front = FrontEnds { demands: demands.1, answers: answers.0, refusals: refusals.0 };
         ClientEnds { demands: demands.0, answers: answers.1, refusals: refusals.1 }
     }
-}
-
-struct NoDoorbell;
-
-impl Doorbell for NoDoorbell {
-    fn ring(&self) {}
 }
 
 /// Begins a node with one shard. A call through its `Caller` does not wake the shard.

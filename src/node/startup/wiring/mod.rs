@@ -181,7 +181,8 @@ pub(crate) fn wire_embedded(
     let (open, offload) = make_open(Open::new(ends.open.0, ends.open.1, numbers.clone()), &directory, judges);
     let seal = make_seal(config, config.node.id, ends.seal.0, ends.seal.1, ends.seal.2, &numbers);
     let tx = Tx::new(SEND_STALL_MAX, ends.tx.0, ends.tx.1, numbers);
-    let mut sight = ReplicaSight::new(config.node.id, (&told, &store_told), &view, roster.clone(), log_told);
+    let mut sight =
+        ReplicaSight::new(config.node.id, (&told, &store_told), &view.facts, roster.clone(), log_told);
     sight.peers = peers.clone();
     let (core, stores) = make_shard(&directory, origin, rest.replicas, offload);
     let (me, nodes) = (config.node.id, config.cluster.nodes());

@@ -1,8 +1,7 @@
 //! Records the requests that change something. Those without the token are left out, so that strangers cannot fill the trail.
 
 use super::{Audit, Kind};
-use crate::sync::lock;
-use quorate_core::base::NodeSet;
+use quorate_core::base::{NodeSet, lock};
 use quorate_core::catalog::Catalog;
 use quorate_core::wire::members::{Amendment, Signed};
 use quorate_runtime::http::message::{Method, Request};

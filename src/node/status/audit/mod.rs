@@ -7,8 +7,8 @@ pub use quorate_store::commands::system::audit::Kind;
 
 use crate::events::log_lines::rfc3339;
 use crate::events::{self, EventSink};
-use crate::sync::lock;
 use crossbeam::channel::{Receiver, Sender, bounded};
+use quorate_core::base::lock;
 use quorate_runtime::meter::{Metered, Report};
 use quorate_store::commands::system::audit::Event;
 use serde_json::{Value, json};

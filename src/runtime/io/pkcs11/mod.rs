@@ -11,10 +11,10 @@ mod uri;
 
 pub use uri::Uri;
 
-use quorate_core::base::NodeId;
+use quorate_core::base::{NodeId, lock};
 use quorate_core::crypto::{Keyring, Signature, Signer, SigningKey, VerifyingKey};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use zeroize::Zeroizing;
 
@@ -177,9 +177,4 @@ impl Signer for TokenKey {
     fn reference(&self) -> String {
         self.uri.to_string()
     }
-}
-
-/// These locks guard caches, which are valid after any panic.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

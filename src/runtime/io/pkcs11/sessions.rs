@@ -3,7 +3,7 @@
 //! After an error the module is initialised again, because many modules find a token that has returned only then. No other call may run
 //! at that time, so one lock covers all calls.
 
-use super::{Error, Uri, lock};
+use super::{Error, Uri};
 use crate::config::text_file;
 use cryptoki::context::{CInitializeArgs, CInitializeFlags, Pkcs11};
 use cryptoki::error::{Error as Failed, RvError};
@@ -11,6 +11,7 @@ use cryptoki::object::ObjectHandle;
 use cryptoki::session::{Session, UserType};
 use cryptoki::slot::Slot;
 use cryptoki::types::AuthPin;
+use quorate_core::base::lock;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::path::PathBuf;

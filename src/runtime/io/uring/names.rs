@@ -2,11 +2,12 @@
 //! node that waited for it would send no heartbeats, so one host that disappeared along with its DNS name
 //! could stall the others.
 
+use quorate_core::base::lock;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::mpsc::sync_channel;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 type Lookup = fn(&str) -> io::Result<Vec<SocketAddr>>;
@@ -61,7 +62,7 @@ impl Names {
             (name.to_owned(), name.to_owned(), self.lookup, self.known.clone());
         let look = move || {
             let found = lookup(&name);
-            let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut known = lock(&known);
             let entry = known.entry(name).or_default();
             entry.is_asked = false;
             if let Some(addresses) = found.as_ref().ok().filter(|addresses| !addresses.is_empty()) {
@@ -81,7 +82,7 @@ impl Names {
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<String, Known>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.known)
     }
 }
 

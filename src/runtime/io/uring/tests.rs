@@ -62,6 +62,13 @@ fn next(bench: &mut Bench, wanted: Token) -> Completion {
     }
 }
 
+fn listening(options: UringOptions) -> (Bench, Fd, String) {
+    let mut driver = Bench::new(options);
+    let listener = driver.listen("127.0.0.1:0").unwrap();
+    let address = driver.local_address(listener).unwrap();
+    (driver, listener, address)
+}
+
 fn accepted(driver: &mut Bench) -> Fd {
     match next(driver, LISTEN).outcome {
         Outcome::Accepted(fd) => fd,
@@ -143,9 +150,7 @@ fn chat(mut writer: impl Write + Send, mut reader: impl Read, shut: impl FnOnce(
 
 #[test]
 fn bytes_come_back_over_tcp() {
-    let mut driver = Bench::new(small());
-    let listener = driver.listen("127.0.0.1:0").unwrap();
-    let address = driver.local_address(listener).unwrap();
+    let (driver, listener, address) = listening(small());
     let client = std::thread::spawn(move || {
         let stream = TcpStream::connect(address).unwrap();
         chat(&stream, &stream, || stream.shutdown(Shutdown::Write).unwrap(), &pattern(300_000, 3));
@@ -172,9 +177,7 @@ fn bytes_come_back_over_a_path() {
 
 #[test]
 fn more_sockets_than_buffers_starve_none() {
-    let mut driver = Bench::new(small());
-    let listener = driver.listen("127.0.0.1:0").unwrap();
-    let address = driver.local_address(listener).unwrap();
+    let (driver, listener, address) = listening(small());
     let clients: Vec<_> = (0..24)
         .map(|seed| {
             let address = address.clone();
@@ -190,9 +193,7 @@ fn more_sockets_than_buffers_starve_none() {
 
 #[test]
 fn a_socket_whose_bytes_never_end_starves_no_other() {
-    let mut driver = Bench::new(small());
-    let listener = driver.listen("127.0.0.1:0").unwrap();
-    let address = driver.local_address(listener).unwrap();
+    let (mut driver, listener, address) = listening(small());
     driver.submit(Op::Accept { listener }, LISTEN);
     let [mut endless, mut other] = [1, 2].map(|name| {
         let client = TcpStream::connect(&address).unwrap();
@@ -214,9 +215,7 @@ fn a_socket_whose_bytes_never_end_starves_no_other() {
 
 /// A listening driver, one accepted connection, and its other side.
 fn connected(options: UringOptions) -> (Bench, Fd, TcpStream) {
-    let mut driver = Bench::new(options);
-    let listener = driver.listen("127.0.0.1:0").unwrap();
-    let address = driver.local_address(listener).unwrap();
+    let (mut driver, listener, address) = listening(options);
     driver.submit(Op::Accept { listener }, LISTEN);
     let client = TcpStream::connect(address).unwrap();
     let fd = accepted(&mut driver);
@@ -390,9 +389,7 @@ fn closing_ends_what_is_outstanding_and_voids_the_name() {
 
 #[test]
 fn what_came_for_a_closed_socket_reaches_nobody() {
-    let mut driver = Bench::new(small());
-    let listener = driver.listen("127.0.0.1:0").unwrap();
-    let address = driver.local_address(listener).unwrap();
+    let (mut driver, listener, address) = listening(small());
     driver.submit(Op::Accept { listener }, LISTEN);
     let mut names = Vec::new();
     for round in 0..50u64 {
@@ -422,9 +419,7 @@ fn what_came_for_a_closed_socket_reaches_nobody() {
 
 #[test]
 fn a_listener_can_be_closed() {
-    let mut driver = Bench::new(small());
-    let listener = driver.listen("127.0.0.1:0").unwrap();
-    let address = driver.local_address(listener).unwrap();
+    let (mut driver, listener, address) = listening(small());
     driver.submit(Op::Accept { listener }, LISTEN);
     driver.submit(Op::Close { fd: listener }, token(0));
     let end = next(&mut driver, LISTEN);
@@ -434,9 +429,7 @@ fn a_listener_can_be_closed() {
 
 #[test]
 fn a_refused_connection_and_a_bad_address_fail() {
-    let mut driver = Bench::new(small());
-    let listener = driver.listen("127.0.0.1:0").unwrap();
-    let address = driver.local_address(listener).unwrap();
+    let (mut driver, listener, address) = listening(small());
     driver.submit(Op::Connect { address: address.clone() }, token(1));
     assert!(matches!(next(&mut driver, token(1)).outcome, Outcome::Connected(_)));
     driver.submit(Op::Close { fd: listener }, token(0));

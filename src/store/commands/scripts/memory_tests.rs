@@ -1,16 +1,15 @@
 //! Scripts in a full store, and the chunks that an entry abandons.
 
 use super::sha1;
-use super::tests::{NOW, batch, store_at};
+use super::tests::{NOW, batch};
 use crate::commands::execute;
-use crate::tests::support::{OPTIONS, entry_after};
+use crate::tests::support::{OPTIONS, apply_batch, store_at};
 use crate::transcript::{render, words};
-use crate::{Keyspace, Replies, Store};
+use crate::{Keyspace, Store};
 use quorate_core::base::level::{GROUPS, METERING};
-use quorate_core::wire::Entry;
 use quorate_resp::Op;
 use quorate_resp::acl::encode_list;
-use quorate_resp::batch::{Reader, write};
+use quorate_resp::batch::{Reader, encode};
 use quorate_resp::named::{ClientId, Name};
 use quorate_resp::transaction::Ticket;
 
@@ -21,18 +20,12 @@ const GROW: &str =
 
 type Wrap = fn(Vec<u8>) -> Vec<u8>;
 
-fn frame(op: Op, args: &[&[u8]]) -> Vec<u8> {
-    let mut body = Vec::new();
-    write(&mut body, op, 0, args.iter().copied());
-    body
-}
-
 fn alone(body: Vec<u8>) -> Vec<u8> {
     body
 }
 
 fn in_transaction(body: Vec<u8>) -> Vec<u8> {
-    frame(Op::Exec, &[&Ticket { connection: 1, token: 0 }.encode(), &body])
+    encode(Op::Exec, &[&Ticket { connection: 1, token: 0 }.encode(), &body])
 }
 
 fn named(body: Vec<u8>) -> Vec<u8> {
@@ -40,17 +33,16 @@ fn named(body: Vec<u8>) -> Vec<u8> {
     let id = format!("{}-{}", NOW.0, sha1(&body));
     let client = ClientId::parse(id.as_bytes()).unwrap();
     let name = Name { op: command.op, is_full: false, sequence: 1, quota: 0, client }.encode(&mut buffer);
-    frame(Op::Once, &[name].into_iter().chain(command.args()).collect::<Vec<_>>())
+    encode(Op::Once, &[name].into_iter().chain(command.args()).collect::<Vec<_>>())
 }
 
 fn with_quota(body: Vec<u8>) -> Vec<u8> {
-    [frame(Op::Scope, &[&encode_list(&words("u ~* +@all memory=1048576"))]), body].concat()
+    [encode(Op::Scope, &[&encode_list(&words("u ~* +@all memory=1048576"))]), body].concat()
 }
 
 /// The last reply.
 fn apply(store: &mut Store, memory_mib_max: u32, body: Vec<u8>) -> String {
-    let mut replies = Replies::default();
-    store.apply(&Entry { memory_mib_max, ..entry_after(store, NOW, body) }, Some(&mut replies));
+    let replies = apply_batch(store, NOW, memory_mib_max, body);
     let start = replies.ends.iter().nth_back(1).map_or(0, |end| *end as usize);
     render(&replies.bytes[start..]).unwrap().0.trim_matches(['[', ']']).to_string()
 }

@@ -3,11 +3,12 @@
 use super::cache::SCRIPTS_MAX;
 use super::sha1;
 use crate::tests::fences::{catalog, store_of};
-use crate::tests::support::{OPTIONS, call, command, entry_after};
+use crate::tests::support::{OPTIONS, call, command, entry_after, store_at};
 use crate::tests::transactions::{restore, snapshot};
 use crate::{Replies, Store};
+use quorate_core::base::Stamp;
+use quorate_core::base::hex::to_hex;
 use quorate_core::base::level::{GROUPS, METERING};
-use quorate_core::base::{NodeSet, Stamp};
 
 pub(super) const NOW: Stamp = Stamp(1_795_000_000_123);
 
@@ -25,10 +26,6 @@ fn eval(script: &str) -> String {
 
 fn eval_at(level: u64, script: &str) -> String {
     ask(&mut store_at(level), &["EVAL", script, "0"])
-}
-
-pub(super) fn store_at(level: u64) -> Store {
-    Store::new(OPTIONS).starting_at(level, NodeSet::default())
 }
 
 pub(super) fn batch(commands: &[&[&str]]) -> Vec<u8> {
@@ -350,9 +347,8 @@ fn the_formats_of_scripts_and_documents_are_stable() {
         &["EVAL", "redis.call('JSON.SET', 'd', '$', '{\"b\": [1.50], \"a\": 2}')", "0"],
     ]);
     store.apply(&entry_after(&store, NOW, body.clone()), None);
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     assert_eq!(
-        format!("{}\n{}\n", hex(&body), hex(&snapshot(&mut store))),
+        format!("{}\n{}\n", to_hex(&body), to_hex(&snapshot(&mut store))),
         include_str!("../../tests/scripts.hex")
     );
 }

@@ -5,7 +5,7 @@ use super::*;
 use crate::base::hex::to_hex;
 use crate::base::{Digest, GROUP_ONE, NodeSet, Ticket};
 use crate::crypto::threshold::Dealing;
-use crate::crypto::{Keyring, PublicKey, Signature, SigningKey};
+use crate::crypto::{Keyring, Signature, SigningKey};
 use crate::protocol::bft::{EpochCertificate, Piece, PieceRequest, Vote};
 use crate::protocol::{Fetch, Fetched, Hole, Startup, Unfit, pbft, registry};
 use crate::wire::bft::Succession;
@@ -22,7 +22,7 @@ fn key(id: u8) -> SigningKey {
     SigningKey::from_entropy([id; 32])
 }
 fn member(id: u8) -> Member {
-    Member { key: PublicKey([id; 32]), signing_key: key(id).public(), ..Member::bare(NodeId(id)) }
+    Member::modelled(NodeId(id), key(id).public())
 }
 fn dealt(membership: Membership) -> Membership {
     Membership { dealing: Dealing::deal(&membership, &[membership.epoch as u8; 32]), ..membership }
@@ -88,21 +88,11 @@ impl Replica {
     fn start(id: u8, disk: Disk) -> Result<Replica, Hole> {
         let (mut replay, mut out) = (Replay::default(), Outbox::default());
         disk.log.iter().for_each(|record| replay.record(record));
-        let first = EpochCertificate::unsigned(Vote::default(), first_members());
+        let seed = &mut || 1;
         let startup = Startup {
-            cluster: ClusterId::default(),
-            group: GROUP_ONE,
-            me: NodeId(id),
-            generation: 0,
-            members: first.membership.nodes(),
-            boot: 1,
-            now: Instant::ZERO,
             snapshot: disk.snapshot.0,
             snapshot_members: disk.snapshot.1.clone(),
-            snapshot_sessions: Vec::new(),
-            certificates: vec![first],
-            keys: Keyring::new(key(id), []),
-            seed: &mut || 1,
+            ..Startup::first(NodeId(id), first_members(), Keyring::new(key(id), []), seed)
         };
         let (core, applied) = (Checkpointer::restore(replay, &settings(), startup)?, disk.snapshot.clone());
         out.enter(GROUP_ONE);

@@ -105,8 +105,7 @@ fn a_returning_position_is_not_taken_for_its_predecessor() {
     );
     bed.hear(B, Message::Signal { term: Term(2), signal: Signal::Welcome { generation: 1 } });
     bed.hear(B, append(2, (0, 0), 0, vec![configuration(2, 1, &joint)]));
-    bed.now = bed.raft.deadline().unwrap();
-    bed.input(Input::Timeout);
+    bed.time_out();
     assert_eq!(bed.raft.role(), Role::Follower);
     assert!(!grants(&mut bed, 3));
     bed.hear(
@@ -137,8 +136,7 @@ fn an_ineligible_leader_asks_each_member_once_and_then_serves() {
     bed.append(1, (0, 0), 0, &[1]);
     bed.hear(B, Message::TimeoutNow { term: Term(1) });
     assert_eq!(bed.raft.role(), Role::Follower);
-    bed.now = bed.raft.deadline().unwrap();
-    bed.input(Input::Timeout);
+    bed.time_out();
     assert_eq!(bed.raft.role(), Role::PreCandidate, "it may be the only one that can win");
 }
 

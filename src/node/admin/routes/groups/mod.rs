@@ -12,6 +12,7 @@ mod list;
 mod moves;
 mod steps;
 
+use super::error;
 use crate::context::Context;
 use crate::probe::GroupAccess;
 use quorate_core::base::{GROUP_ONE, level};
@@ -21,7 +22,6 @@ use quorate_core::crypto::VerifyingKey;
 use quorate_core::wire::members::{Amendment, Signed};
 use quorate_runtime::http::message::{Method, Request, Response};
 use quorate_store::routing::ProcedureError;
-use serde_json::json;
 use std::sync::Arc;
 
 /// A response, or the one that says why there is none.
@@ -138,10 +138,6 @@ impl GroupAccess {
         );
         Err(error(409, why))
     }
-}
-
-fn error(status: u16, why: impl ToString) -> Response {
-    Response::json(status, &json!({ "error": why.to_string() }))
 }
 
 fn refusal(why: &ProcedureError) -> Response {

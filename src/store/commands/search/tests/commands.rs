@@ -7,6 +7,7 @@ use crate::tests::support::{call, tick};
 use crate::tests::transactions::{restore, snapshot};
 use crate::transcript::words;
 use quorate_core::base::Stamp;
+use quorate_core::base::hex::{from_hex, to_hex};
 use quorate_resp::batch::FLAG_RESP3;
 
 fn hashes() -> Store {
@@ -133,10 +134,8 @@ fn what_is_not_supported_is_an_error() {
 #[test]
 fn a_stored_snapshot_with_an_index_opens() {
     let hex = include_str!("../../../tests/indexes.hex").trim();
-    let bytes: Vec<u8> =
-        (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect();
+    let bytes = from_hex(hex).unwrap();
     let mut store = super::old_store_with(&["FT.CREATE i PREFIX 1 d: SCHEMA g TAG", "HSET d:1 g x"]);
-    let written: String = snapshot(&mut store).iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(written, hex);
+    assert_eq!(to_hex(&snapshot(&mut store)), hex);
     assert_eq!(ask(&mut restore(&bytes), "FT.SEARCH i @g:{x}"), r#"[:1 "d:1" ["g" "x"]]"#);
 }

@@ -1,9 +1,9 @@
 //! Panics while indexing and searching.
 
-use super::steps::{batch, filled};
+use super::steps::filled;
 use super::{ask, blob, keys, keyspace, store_with};
 use crate::commands::search::BatchKind;
-use crate::tests::transactions::{restore, snapshot};
+use crate::tests::transactions::{batch_of, restore, snapshot};
 use quorate_core::base::Prng;
 use std::cell::Cell;
 
@@ -64,7 +64,7 @@ fn a_panic_while_searching_fails_that_search() {
     let (mut store, search) = (store_with(LINES), "FT.SEARCH i cat NOCONTENT");
     let before = ask(&mut store, "FT.INFO i");
     FAULT.set(("search", ""));
-    while !keyspace(&mut store).prepare(&batch(&[search]), BatchKind::Read).is_ready {}
+    while !keyspace(&mut store).prepare(&batch_of(&[search]), BatchKind::Read).is_ready {}
     assert!(ask(&mut store, search).starts_with("-ERR the search failed with an internal error"));
     FAULT.take();
     assert_eq!(ask(&mut store, search), r#"[:1 "bad"]"#);

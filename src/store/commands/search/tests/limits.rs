@@ -1,25 +1,22 @@
 //! The memory and the work of indexes.
 
-use super::steps::batch;
 use super::{ask, keyspace, old_store_with, store_with};
+use crate::Store;
 use crate::commands::search::BatchKind;
-use crate::tests::support::entry_after;
-use crate::tests::transactions::{restore, snapshot};
+use crate::tests::support::apply_batch;
+use crate::tests::transactions::{batch_of, restore, snapshot};
 use crate::transcript::render;
-use crate::{Replies, Store};
-use quorate_core::wire::Entry;
 use quorate_resp::Op;
 use quorate_resp::batch::write;
 use quorate_resp::transaction::Ticket;
 
 /// The replies to one entry under a limit in MiB.
 fn apply(store: &mut Store, memory_mib_max: u32, lines: &[&str]) -> Vec<String> {
-    apply_body(store, memory_mib_max, batch(lines))
+    apply_body(store, memory_mib_max, batch_of(lines))
 }
 
 fn apply_body(store: &mut Store, memory_mib_max: u32, body: Vec<u8>) -> Vec<String> {
-    let (entry, mut replies) = (entry_after(store, store.stamp(), body), Replies::default());
-    store.apply(&Entry { memory_mib_max, ..entry }, Some(&mut replies));
+    let replies = apply_batch(store, store.stamp(), memory_mib_max, body);
     std::iter::successors(render(&replies.bytes), |(_, rest)| render(rest)).map(|(text, _)| text).collect()
 }
 
@@ -77,7 +74,7 @@ fn an_account_that_was_begun_in_steps_gives_the_same_result() {
             let (lines, mut steps) =
                 (["DEL 1 2 3", "HSET 4 t x", "HSET new t y", "FT.CREATE i SCHEMA t TEXT"], 0);
             let kind = BatchKind::Entry { has_replies: true };
-            while prepares && !keyspace(&mut store).prepare(&batch(&lines), kind).is_ready {
+            while prepares && !keyspace(&mut store).prepare(&batch_of(&lines), kind).is_ready {
                 steps += 1;
             }
             assert_eq!(0 < steps, prepares);
@@ -105,7 +102,7 @@ fn the_indexing_work_of_a_write_and_of_an_entry_is_limited() {
 fn the_steps_of_a_transaction_may_use_the_margin_but_no_more() {
     let mut store = store_with(&["FT.CREATE i SCHEMA t TEXT"]);
     let lines = ["a", "b"].map(|key| format!("HSET {key} t {}", text(450_000)));
-    let (mut body, steps) = (Vec::new(), batch(&[&lines[0], &lines[1]]));
+    let (mut body, steps) = (Vec::new(), batch_of(&[&lines[0], &lines[1]]));
     write(&mut body, Op::Exec, 0, [&Ticket { connection: 0, token: 0 }.encode()[..], &steps].into_iter());
     let reply = apply_body(&mut store, 1, body).concat();
     assert!(reply.starts_with("[:1 -OOM"), "{reply}");

@@ -13,21 +13,9 @@ mod scores;
 mod steps;
 mod wrappers;
 
-use crate::tests::support::{OPTIONS, call};
-use crate::transcript::words;
-use crate::{Keyspace, Store};
+use crate::Store;
+use crate::tests::support::{OPTIONS, ask, keyspace, store_at};
 use quorate_core::base::level;
-use quorate_core::machine::Applier;
-use std::borrow::BorrowMut;
-
-fn ask(store: &mut Store, line: &str) -> String {
-    let now = store.stamp();
-    call(store, now, 0, &words(line))
-}
-
-fn store_at(level: u64) -> Store {
-    Store::new(OPTIONS).starting_at(level, Default::default())
-}
 
 fn store_with(lines: &[&str]) -> Store {
     run_all(Store::new(OPTIONS), lines)
@@ -44,10 +32,6 @@ fn run_all(mut store: Store, lines: &[&str]) -> Store {
         assert!(!reply.starts_with('-'), "{line}: {reply}");
     }
     store
-}
-
-fn keyspace(store: &mut Store) -> &mut Keyspace {
-    BorrowMut::<Applier<Keyspace>>::borrow_mut(store).machine_mut()
 }
 
 /// A vector of FLOAT32 as one word of a line.

@@ -3,20 +3,13 @@
 use super::{ask, blob, keys, keyspace, store_with};
 use crate::Store;
 use crate::commands::search::BatchKind;
-use crate::tests::support::{command, entry_after};
-use crate::tests::transactions::{restore, snapshot};
-use crate::transcript::words;
+use crate::tests::support::entry_after;
+use crate::tests::transactions::{batch_of, restore, snapshot};
 use quorate_core::base::{Prng, Stamp};
 use quorate_core::machine::{Applier, StateMachine};
 use std::borrow::BorrowMut;
 
 const COUNT: u64 = 1200;
-
-pub(super) fn batch(lines: &[&str]) -> Vec<u8> {
-    let mut body = Vec::new();
-    lines.iter().for_each(|line| _ = command(&mut body, 0, &words(line)));
-    body
-}
 
 fn point(prng: &mut Prng) -> String {
     blob(&[(); 4].map(|()| prng.below(2000) as f32 / 100.0 - 10.0))
@@ -47,7 +40,7 @@ fn a_search_in_steps_sees_the_writes_between_them() {
     ] {
         for deleted in [3, 90] {
             let best = keys(&ask(&mut store, &format!("{search} LIMIT 0 {deleted}"))).1;
-            let (body, mut steps) = (batch(&[&search]), 0);
+            let (body, mut steps) = (batch_of(&[&search]), 0);
             while !keyspace(&mut store).prepare(&body, BatchKind::Read).is_ready {
                 let key = prng.below(COUNT + 50);
                 write(&mut store, prng, key);
@@ -73,7 +66,7 @@ fn a_graph_finds_most_neighbours_and_every_new_vector() {
         };
         for _ in 0..20 {
             let search = knn("*", &point(prng));
-            while !keyspace(&mut store).prepare(&batch(&[&search]), BatchKind::Read).is_ready {}
+            while !keyspace(&mut store).prepare(&batch_of(&[&search]), BatchKind::Read).is_ready {}
             assert!(keyspace(&mut store).state.search.read_uses_graph());
             let truth = keys(&ask(&mut exact, &search)).1;
             found += keys(&ask(&mut store, &search)).1.iter().filter(|key| truth.contains(key)).count();
@@ -96,7 +89,7 @@ fn documents_are_deleted_in_steps_unless_a_command_follows() {
         [(&["FT.DROPINDEX i DD"][..], true, 0), (&["FT.DROPINDEX i DD", "HSET k1 a b"], false, 1)]
     {
         let mut store = filled("L2", &mut Prng::from_seed(5));
-        let entry = entry_after(&store, Stamp(0), batch(commands));
+        let entry = entry_after(&store, Stamp(0), batch_of(commands));
         let applier: &mut Applier<crate::Keyspace> = store.borrow_mut();
         applier.apply(&entry, None);
         assert_eq!(keyspace(&mut store).has_work(), has_work);

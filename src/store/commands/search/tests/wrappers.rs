@@ -1,39 +1,33 @@
 //! Searches inside `ONCE`, transactions and staged commands.
 
-use super::steps::{batch, filled};
+use super::steps::filled;
 use super::{keyspace, old_store_with, store_with};
+use crate::Store;
 use crate::commands::search::BatchKind;
 use crate::tests::named::{CLIENT, exec, name, wrap};
-use crate::tests::support::entry_after;
-use crate::{Replies, Store};
+use crate::tests::support::apply_batch;
+use crate::tests::transactions::batch_of;
 use quorate_core::base::{Prng, Stamp};
 use quorate_resp::Op;
-use quorate_resp::batch::{self, Frames};
+use quorate_resp::batch::{Frames, encode};
 use quorate_resp::blob::{Part, Reference};
 
 fn apply(store: &mut Store, body: Vec<u8>) -> String {
-    let mut replies = Replies::default();
-    store.apply(&entry_after(store, Stamp(0), body), Some(&mut replies));
+    let replies = apply_batch(store, Stamp(0), 0, body);
     String::from_utf8(replies.bytes).unwrap()
-}
-
-fn frame(op: Op, args: &[&[u8]]) -> Vec<u8> {
-    let mut body = Vec::new();
-    batch::write(&mut body, op, 0, args.iter().copied());
-    body
 }
 
 #[test]
 fn a_wrapped_search_is_prepared_in_steps() {
     let (store, search) = (&mut filled("L2", &mut Prng::from_seed(1)), "FT.SEARCH i dog|*at NOCONTENT");
-    let (plain, named) = (batch(&[search]), wrap(name(CLIENT, 1), 0, &exec(0, &[search])));
+    let (plain, named) = (batch_of(&[search]), wrap(name(CLIENT, 1), 0, &exec(0, &[search])));
     apply(store, plain.clone());
-    apply(store, frame(Op::Stage, &[&[1; 24], &[0; 4], &named]));
+    apply(store, encode(Op::Stage, &[&[1; 24], &[0; 4], &named]));
     // The entry before the staged command can be from any node.
     keyspace(store).state.origin.node.0 ^= 1;
     let staged =
-        frame(Op::Staged, &[&[1; 24], &Reference::encode([Part { chunk: 0, len: named.len() }]), &[0; 8]]);
-    let scoped = [frame(Op::Scope, &[b""]), named.clone()].concat();
+        encode(Op::Staged, &[&[1; 24], &Reference::encode([Part { chunk: 0, len: named.len() }]), &[0; 8]]);
+    let scoped = [encode(Op::Scope, &[b""]), named.clone()].concat();
     for body in [wrap(name(CLIENT, 1), 0, &plain), named, scoped, staged] {
         let (keyspace, kind) = (keyspace(store), BatchKind::Entry { has_replies: false });
         let steps = (0..1000).take_while(|_| !keyspace.prepare(&body, kind).is_ready).count();
@@ -62,7 +56,7 @@ fn a_named_command_has_its_usual_shape_in_resp2() {
         "JSON.NUMINCRBY j [0] 0",
         "JSON.NUMINCRBY j [2] 0",
     ];
-    let (store, bodies) = (&mut store_with(&lines), commands.map(|command| batch(&[command])));
+    let (store, bodies) = (&mut store_with(&lines), commands.map(|command| batch_of(&[command])));
     for (sequence, body) in (1..).zip(bodies.iter().chain([&exec(0, &commands)])) {
         assert_eq!(apply(store, wrap(name(CLIENT, sequence), 0, body)), apply(store, body.clone()));
     }

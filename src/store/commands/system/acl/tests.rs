@@ -1,7 +1,7 @@
 //! Users in a store: their stored form, and scopes on replicas that reply and on those that do not.
 
 use crate::keyspace::Keyspace;
-use crate::tests::support::{OPTIONS, command, entry_after};
+use crate::tests::support::{OPTIONS, apply_batch, command, entry_after};
 use crate::{Replies, Store};
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::{NodeSet, Prng, Stamp, level};
@@ -25,8 +25,7 @@ fn batch_of(rules: &str, line: &str) -> Vec<u8> {
 
 /// The reply to the command.
 fn run(store: &mut Store, rules: &str, line: &str) -> Vec<u8> {
-    let mut replies = Replies::default();
-    store.apply(&entry_after(store, Stamp(1000), batch_of(rules, line)), Some(&mut replies));
+    let mut replies = apply_batch(store, Stamp(1000), 0, batch_of(rules, line));
     assert_eq!(replies.ends.last(), Some(&(replies.bytes.len() as u32)));
     replies.bytes.split_off(if rules.is_empty() { 0 } else { replies.ends[0] as usize })
 }
