@@ -170,7 +170,9 @@ impl Pbft {
         if [word.view.0, word.stable.0, word.executed.0].iter().any(|number| NUMBER_MAX <= *number) {
             return;
         }
-        let word = self.peers.hear(from, word);
+        let is_far = word.executed.0 + self.options.window < self.executed.0;
+        let lags = is_far || (!word.moves && word.executed < self.checkpoints.stable_snapshot());
+        let word = self.peers.hear(from, Word { lags, ..word });
         self.follow_checkpoints(out);
         if word.complains {
             self.consider_complaints(now, out);
@@ -178,7 +180,7 @@ impl Pbft {
         // Under load everybody is a slot behind somebody: among twenty the answers were a seventh of all messages.
         let lacks_nothing = word.moves && word.view == self.view;
         if !lacks_nothing
-            && (self.peers.may_answer(now, from) || self.peers.asks_for_rest(from, word.executed))
+            && (self.peers.may_answer(now, from) || (lags && self.peers.asks_for_rest(from, word.executed)))
         {
             self.answer(now, from, word, if bodies { Asked::Bodies } else { Asked::Status }, out);
             if word.active {

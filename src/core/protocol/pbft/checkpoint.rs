@@ -127,7 +127,7 @@ impl Checkpoints {
             *state = Some(vote.digest);
         }
     }
-    fn stable_snapshot(&self) -> Slot {
+    pub fn stable_snapshot(&self) -> Slot {
         self.trailing.last().map_or(self.floor, |(slot, _)| *slot)
     }
     /// Everybody makes a snapshot at this slot.
@@ -448,7 +448,7 @@ impl Pbft {
         let silence_max = SILENCE_MAX * self.options.status_every;
         let words = self.peers.words().map(|(_, word)| word);
         let lagging =
-            words.filter(|word| !word.moves && self.peers.executed_at.since(word.heard) < silence_max);
+            words.filter(|word| word.lags && self.peers.executed_at.since(word.heard) < silence_max);
         // A full disk stops execution, and with it the new snapshots that would end the wait for a peer.
         lagging.map(|word| word.executed).min().filter(|_| self.room == Room::Enough)
     }

@@ -30,6 +30,8 @@ pub(super) struct Word {
     pub moves: bool,
     /// Whose votes do not convince it, as this view's primary passed them on.
     pub spoilt: NodeSet,
+    /// It was more than a window behind this replica then, or behind its stable snapshot.
+    pub lags: bool,
     /// When this status was received.
     pub heard: Instant,
     /// Since when it is known not to have executed more.
@@ -40,7 +42,19 @@ impl Word {
     /// What was heard just now.
     pub fn of(status: Status, now: Instant) -> Word {
         let Status { view, active, stable, executed, complains, directly, moves, spoilt, .. } = status;
-        Word { view, active, stable, executed, complains, directly, moves, spoilt, heard: now, since: now }
+        Word {
+            view,
+            active,
+            stable,
+            executed,
+            complains,
+            directly,
+            moves,
+            spoilt,
+            lags: false,
+            heard: now,
+            since: now,
+        }
     }
 }
 

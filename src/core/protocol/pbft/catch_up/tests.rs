@@ -76,6 +76,7 @@ fn the_rest_of_a_long_answer_comes_without_a_pause_but_only_once() {
         }
     }
     assert_eq!(replica.executed, Slot(600));
+    replica.checkpoints.floor = Slot(600);
     let answers = [0, 255, 256, 256, 0, 512, 512].map(|executed| {
         let message = Message::Status(Status::at(View(0), Slot(executed)));
         replica.step(Instant::ZERO, Input::Receive { from: LIAR, message }, &mut out);
@@ -88,7 +89,7 @@ fn the_rest_of_a_long_answer_comes_without_a_pause_but_only_once() {
 fn the_log_is_kept_for_a_lagging_peer_within_limits() {
     let (mut replica, mut out) = replica(2, 0);
     let mut floor_after = |snapshot, bytes, executed| {
-        replica.peers.hear(LIAR, Word { executed: Slot(executed), ..Word::default() });
+        replica.peers.hear(LIAR, Word { executed: Slot(executed), lags: true, ..Word::default() });
         (replica.checkpoints.stable.slot, replica.checkpoints.bytes) = (Slot(snapshot), bytes);
         replica.checkpoints.keep(Slot(snapshot));
         replica.snapshotted(Slot(snapshot), &mut out);
