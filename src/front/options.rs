@@ -42,7 +42,7 @@ pub struct Options {
     pub subscriber_bytes_max: u64,
     /// The first value of `notify-keyspace-events`.
     pub notify_keyspace_events: String,
-    /// Reads go the way of writes, so that every replica answers them. With [`Take::routing`], each group decides this itself.
+    /// Reads go the way of writes, so that every replica answers them. With `Take::routing`, each group decides this itself.
     pub reads_in_log: bool,
 }
 

@@ -328,7 +328,7 @@ pub fn shard_of(group: GroupId, shards: u8) -> u8 {
     (group.0.wrapping_sub(GROUP_ONE.0) % u32::from(shards)) as u8
 }
 
-/// The inverse of [`client_position`].
+/// The inverse of `client_position`.
 pub fn node_at(client: NodeId) -> NodeId {
     NodeId(client.0 - NODES_MAX as u8)
 }

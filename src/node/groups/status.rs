@@ -60,7 +60,7 @@ impl Told {
     }
 }
 
-/// The numbers that a [`StoreAgent`] publishes: those of [`Progress`], then the keyspace's own.
+/// The numbers that a `StoreAgent` publishes: those of `Progress`, then the keyspace's own.
 #[derive(Clone, Default)]
 pub struct StoreStatus {
     /// The last applied slot. Numbers that describe a slot are set before this one.

@@ -128,7 +128,7 @@ impl User {
         rules.all(|rule| user.apply(rule, false).is_ok()).then_some(user)
     }
 
-    /// Applies a rule whose passwords are hashed and whose sizes are plain numbers. See [`Selector::apply`] for `checks_names`.
+    /// Applies a rule whose passwords are hashed and whose sizes are plain numbers. See `Selector::apply` for `checks_names`.
     pub fn apply(&mut self, rule: &[u8], checks_names: bool) -> Result<(), &'static str> {
         let lowercase = rule.to_ascii_lowercase();
         match (&lowercase[..], rule) {
