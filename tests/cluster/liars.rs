@@ -4,7 +4,7 @@
 use super::harness::{Cluster, Run, await_some, await_true, quorate, quorate_in};
 use super::load::Load;
 use super::members::{change, native};
-use super::memory::{peak_bytes, status_bytes};
+use super::memory::peak_data_bytes;
 use quorate_core::protocol::pbft::Options;
 use quorate_core::protocol::pbft::attacks::Attack;
 use quorate_runtime::io::process::terminate;
@@ -20,7 +20,7 @@ const EACH: usize = 5;
 /// Nothing that these say is false, and yet they cost a primary its place.
 const REPLACED: [Attack; 3] = [Attack::Silent, Attack::Slow, Attack::Unfair];
 
-/// The most memory that a correct node ever needs here, whatever liars say. It excludes the program's code, whose size depends on the build.
+/// The most memory that a correct node ever needs here, whatever liars say.
 const MEMORY_MAX: usize = 52 << 20;
 
 /// So many nodes take load at most: more clients would take the time of a small machine from sixteen nodes.
@@ -124,7 +124,7 @@ impl Siege {
             let mut accused = convicts(&self.cluster, node);
             accused.retain(|accused| !self.liars.contains(accused));
             assert!(accused.is_empty(), "node {node} holds proof against the correct {accused:?}");
-            let peak = peak_bytes(&self.cluster, node) - status_bytes(&self.cluster, node, "RssFile:");
+            let peak = peak_data_bytes(&self.cluster, node);
             assert!(peak < MEMORY_MAX, "node {node} took {peak} bytes");
         }
         let admins: Vec<String> = self.correct().map(|node| self.cluster.admins[node - 1].clone()).collect();

@@ -9,7 +9,12 @@ pub fn peak_bytes(cluster: &Cluster, node: usize) -> usize {
     status_bytes(cluster, node, "VmHWM:")
 }
 
-pub fn status_bytes(cluster: &Cluster, node: usize, field: &str) -> usize {
+/// The same without the program's code, whose size depends on the build.
+pub fn peak_data_bytes(cluster: &Cluster, node: usize) -> usize {
+    peak_bytes(cluster, node) - status_bytes(cluster, node, "RssFile:")
+}
+
+fn status_bytes(cluster: &Cluster, node: usize, field: &str) -> usize {
     let process = cluster.nodes[node - 1].as_ref().expect("it runs").id();
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).expect("it runs");
     let line = status.lines().find(|line| line.starts_with(field)).expect("Linux tells it");

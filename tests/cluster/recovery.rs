@@ -1,7 +1,7 @@
 //! Starts: a log that is longer than what a node may keep of it in memory, and one that nobody waited for.
 
 use super::harness::{Client, Cluster, Reply, await_some, await_true};
-use super::memory::peak_bytes;
+use super::memory::peak_data_bytes;
 use quorate_bench::launch::Process;
 use std::path::PathBuf;
 use std::process::Command;
@@ -73,8 +73,8 @@ fn a_start_reads_a_long_log_in_little_memory() {
                 let read = client.call(["GET", &key(write)]);
                 assert!(read == Reply::bulk(&value(write)), "write {write} at node {node}");
             }
-            let peak = peak_bytes(&cluster, node);
-            assert!(peak < 110 << 20, "{peak} bytes to read {logged} of log back");
+            let peak = peak_data_bytes(&cluster, node);
+            assert!(peak < 98 << 20, "{peak} bytes to read {logged} of log back");
         }
     }
 }
