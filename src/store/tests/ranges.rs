@@ -1,6 +1,6 @@
 //! Snapshots in ranges: what differs is all that travels, and nothing but what was certified becomes the state.
 
-use super::support::{call, load, tick};
+use super::support::{call, tick};
 use crate::keyspace::transfer::{Gathering, Next, Then, Took};
 use crate::snapshot::ranges::{Assembly, Index, Indexing, Outline};
 use crate::{HashKey, Options, Store};
@@ -18,8 +18,14 @@ fn put(store: &mut Store, number: usize, value: u8) {
     call(store, Stamp(5), 0, &words);
 }
 fn file(store: &mut Store) -> (SnapshotId, Vec<u8>) {
-    let bytes = super::transactions::snapshot(store);
-    (crate::id_of(&bytes).unwrap(), bytes)
+    let id = store.begin_snapshot();
+    assert!(store.snapshot_step(usize::MAX));
+    let mut bytes = Vec::new();
+    while let Some(chunk) = store.snapshot_chunk() {
+        bytes.extend_from_slice(&chunk);
+    }
+    store.end_snapshot();
+    (id, bytes)
 }
 fn index(bytes: &[u8]) -> Index {
     let mut indexing = Indexing::begin();
@@ -92,7 +98,11 @@ fn one_percent_of_difference_costs_a_few_percent_of_the_bytes() {
         built.extend_from_slice(bytes);
     }
     built.extend_from_slice(&assembly.finish().expect("all have come"));
-    assert_eq!(load(id, [built]).digest(), digest);
+    let mut store = Store::new(OPTIONS);
+    let mut loading = store.loading(id);
+    loading.feed(&built).expect("a whole snapshot");
+    assert_eq!(store.replace(loading), Ok(true));
+    assert_eq!(store.digest(), digest);
 }
 
 #[test]
