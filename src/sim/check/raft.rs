@@ -16,7 +16,8 @@ use std::collections::BTreeMap;
 #[derive(Default)]
 pub struct RaftChecks {
     election_safety: election_safety::ElectionSafety,
-    one_vote: one_vote::OneVote,
+    /// By generation: a member that takes over a position is not bound by the votes of its predecessor.
+    one_vote: BTreeMap<u32, one_vote::OneVote>,
     leader_append_only: leader_append_only::LeaderAppendOnly,
     log_matching: log_matching::LogMatching,
     leader_completeness: leader_completeness::LeaderCompleteness,
@@ -29,7 +30,7 @@ impl RaftChecks {
     /// A burst of a node has ended.
     pub fn burst(&mut self, host: &Replica, core: &Raft, effects: &Effects, coverage: &mut Coverage) {
         self.monotonic.observe(host, core);
-        self.one_vote.holds(host, core);
+        self.one_vote.entry(host.generation).or_default().holds(host, core);
         if core.is_leader() && self.election_safety.leads(core.term(), host.id()) {
             self.leader_completeness.elected(core);
         }
@@ -51,7 +52,7 @@ impl RaftChecks {
             promises::check(host, core, sent.to, message);
             match message {
                 raft::Message::VoteReply { term, granted: true, pre: false } => {
-                    self.one_vote.granted(*term, host.id(), sent.to);
+                    self.one_vote.entry(host.generation).or_default().granted(*term, host.id(), sent.to);
                     coverage.saw_times(Reached::GenerationVotes, (0 < host.generation).into());
                 }
                 raft::Message::AppendReply { outcome: raft::AppendOutcome::Conflict { .. }, .. } => {
