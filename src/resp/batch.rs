@@ -174,6 +174,7 @@ pub struct Args<'a> {
 }
 impl<'a> Iterator for Args<'a> {
     type Item = &'a [u8];
+    #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
         let (length, rest) = self.rest.split_first_chunk::<4>()?;
         let (arg, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
@@ -199,6 +200,7 @@ impl<'a> Reader<'a> {
 }
 impl<'a> Iterator for Reader<'a> {
     type Item = Command<'a>;
+    #[inline]
     fn next(&mut self) -> Option<Command<'a>> {
         let mut frames = Frames::new(self.rest);
         let command = frames.next()?.command()?;
