@@ -74,7 +74,8 @@ impl Verifier {
         voices: Option<Voices>,
     ) -> Option<Outcome> {
         let Verification { me, first, fast_reads, .. } = self.settings;
-        let Voices { epoch, nodes: voices, faulty } = voices.unwrap_or(first);
+        // A state without members is in epoch 0, even if `first` comes from a catalog that has begun a switch of protocol.
+        let Voices { epoch, nodes: voices, faulty } = voices.unwrap_or(Voices { epoch: 0, ..first });
         let quorum = Quorum::new(voices.len(), faulty.into()).expect("a membership bears its liars");
         let (word, enough) = ((epoch, Digest::of(&replies)), replies_needed(quorum, fast_reads));
         let batch = self.open.entry(number).or_default();
@@ -159,6 +160,13 @@ mod tests {
     }
     fn is_answered(outcome: Option<Outcome>) -> bool {
         matches!(outcome, Some(Outcome::Replies(replies, _)) if replies == b"+OK\r\n"[..])
+    }
+
+    #[test]
+    fn a_reply_from_before_a_switch_is_confirmed_although_the_catalog_is_ahead() {
+        let mut verifier = verifier_of(voices(1, 4, 1), false);
+        assert!(reply(&mut verifier, 1).is_none());
+        assert!(is_answered(verifier.vouched(1, NodeId(4), right())));
     }
 
     #[test]
