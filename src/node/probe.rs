@@ -1,4 +1,4 @@
-//! What the service plane asks the data plane. The room of composition implements it; here are only the questions.
+//! Requests from the admin thread to the data plane. `startup::probe` delivers them.
 
 use crate::groups::Directory;
 use crate::replica::agent::{MoveRequest, Question};
@@ -32,7 +32,7 @@ pub enum Ask {
 /// What came of it: a sentence for the operator either way.
 pub type Answer = Result<String, String>;
 
-/// The way to the data plane. Never blocks; an answer that does not come is the service plane's time-out.
+/// Sends requests to the data plane without blocking. The caller times out if no answer comes.
 pub trait Probe: Send + Sync {
     /// Hands the question over. Dropping `answer` says that the data plane could not take it.
     fn ask(&self, ask: Ask, answer: Give<Answer>);

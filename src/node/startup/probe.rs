@@ -1,4 +1,4 @@
-//! The service plane's way to ask the data plane.
+//! Delivers the admin thread's requests to the data plane.
 
 use crate::probe::{Answer, Ask, GroupAccess, Probe};
 use crate::replica::agent::{MoveRequest, Question};

@@ -1,5 +1,5 @@
 //! What a seed stands for of a PBFT group of whole nodes: its times and tiny windows, and which of its nodes lie. A node that lies runs all
-//! that others run; between its replica and store and the rings to its peers stand the attacks ([`quorate_node::byzantine`]). All liars of a group
+//! that others run; between its replica and store and the rings to its peers stand the attacks ([`quorate_node::byzantine`]). All Byzantine nodes of a group
 //! are of one mind, with the keys of each, and know, as at level 1, what correct nodes tell each other.
 
 use crate::options::{Fault, Options};
@@ -38,7 +38,7 @@ pub struct Pbft {
     pub attacks: Vec<Attack>,
 }
 
-/// The turns of a liar (`node::byzantine::watch`): as the seed has it, and when everything else is healed.
+/// When a Byzantine node attacks (`node::byzantine::watch`): as the seed has it, and when everything else is healed.
 const LIES: u64 = 1;
 const LIES_CALMLY: u64 = 2;
 

@@ -357,7 +357,7 @@ impl Peers {
         let cut = self.cut_short.entry(to).or_default();
         *cut = (last, false).max(*cut);
     }
-    /// Whether a peer asks for the rest of such an answer. That needs no pause: a liar gets each slot only once in this way.
+    /// Whether a peer asks for the rest of such an answer. That needs no pause: a Byzantine replica gets each slot only once this way.
     pub fn asks_for_rest(&mut self, from: NodeId, executed: Slot) -> bool {
         let cut = self.cut_short.get_mut(&from).filter(|(last, _)| *last <= executed);
         cut.is_some_and(|(_, has_asked)| !std::mem::replace(has_asked, true))
