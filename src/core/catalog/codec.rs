@@ -5,6 +5,7 @@
 //!           · in a post-quantum cluster, its cosignature
 //!           "QUOCAT02" has `moves` before the signature. It is written only if `moves` holds anything
 //!           "QUOCAT03" has `moves`, then the nodes' regions and each class's locality (see `regions`). It is written only with regions
+//!           "QUOCAT04" has all that, then `sections`. It is written only if there is one
 //! moves     nodes changed u64 · ids (departed) · placements u16 · (placement · classes u16 · first group u32...)...
 //! placement hosts u8 · (node id u32 · member id u32)... · members (current) · 0 u8, or 1 u8 and members (target)
 //! members   epoch u64 · faulty u8 · members u64 · learners u64 · witnesses u64 · retired u64 · ids (wide) · keys · dealing
@@ -17,6 +18,7 @@
 //! ```
 
 use super::regions::Locality;
+use super::sections::Sections;
 use super::switch::{Era, GROUP_IDS_END};
 use super::{
     CATALOG_BYTES_MAX, Catalog, Class, ClassState, Configuration, GROUPS_MAX, Host, Placement, SLOTS,
@@ -33,6 +35,7 @@ use std::sync::Arc;
 const MAGIC: [u8; 8] = *b"QUOCAT01";
 const MAGIC_WITH_MOVES: [u8; 8] = *b"QUOCAT02";
 const MAGIC_WITH_REGIONS: [u8; 8] = *b"QUOCAT03";
+const MAGIC_WITH_SECTIONS: [u8; 8] = *b"QUOCAT04";
 /// The bit of the encoded state that announces an era.
 const HAS_ERA: u8 = 0x80;
 const STATES: [ClassState; 3] = [ClassState::Creating, ClassState::Active, ClassState::Dropping];
@@ -50,8 +53,7 @@ impl Catalog {
     pub fn decode(mut bytes: &[u8]) -> Option<Catalog> {
         let (whole, bytes) = (bytes, &mut bytes);
         let magic = array(bytes)?;
-        if CATALOG_BYTES_MAX < whole.len() || ![MAGIC, MAGIC_WITH_MOVES, MAGIC_WITH_REGIONS].contains(&magic)
-        {
+        if CATALOG_BYTES_MAX < whole.len() || !(MAGIC..=MAGIC_WITH_SECTIONS).contains(&magic) {
             return None;
         }
         let (cluster, version) = (ClusterId(array(bytes)?), u64::from_le_bytes(array(bytes)?));
@@ -62,8 +64,11 @@ impl Catalog {
         if magic != MAGIC {
             catalog.take_moves(bytes)?;
         }
-        if magic == MAGIC_WITH_REGIONS {
+        if MAGIC_WITH_REGIONS <= magic {
             catalog.take_regions(bytes)?;
+        }
+        if magic == MAGIC_WITH_SECTIONS {
+            *catalog.sections_mut() = Sections::take(bytes)?;
         }
         if let Some(classical) = take_optional(bytes)?.map(Signature) {
             let cosignature = Cosignature::from_bytes(std::mem::take(bytes))?;
@@ -94,6 +99,7 @@ impl Catalog {
     fn content(&self) -> Vec<u8> {
         let has_moves = self.nodes_changed != 0 || !self.departed.is_empty() || !self.placements.is_empty();
         let magic = match () {
+            _ if *self.sections() != Sections::default() => MAGIC_WITH_SECTIONS,
             _ if self.has_regions() => MAGIC_WITH_REGIONS,
             _ if has_moves => MAGIC_WITH_MOVES,
             _ => MAGIC,
@@ -107,8 +113,11 @@ impl Catalog {
         if magic != MAGIC {
             self.put_moves(&mut out);
         }
-        if magic == MAGIC_WITH_REGIONS {
+        if MAGIC_WITH_REGIONS <= magic {
             self.put_regions(&mut out);
+        }
+        if magic == MAGIC_WITH_SECTIONS {
+            self.sections().put(&mut out);
         }
         out
     }
@@ -324,7 +333,7 @@ fn put_ids(out: &mut Vec<u8>, ids: &[MemberId]) {
     ids.iter().for_each(|id| out.put_u32_le(id.get()));
 }
 
-fn take_id(bytes: &mut &[u8]) -> Option<MemberId> {
+pub(super) fn take_id(bytes: &mut &[u8]) -> Option<MemberId> {
     MemberId::new(u32::from_le_bytes(array(bytes)?))
 }
 
@@ -346,12 +355,12 @@ fn take_keys(bytes: &mut &[u8]) -> Option<Vec<(NodeId, VerifyingKey)>> {
     (0..count).map(|_| Some((NodeId(array::<1>(bytes)?[0]), VerifyingKey(array(bytes)?)))).collect()
 }
 
-fn put_optional<const N: usize>(out: &mut Vec<u8>, value: Option<[u8; N]>) {
+pub(super) fn put_optional<const N: usize>(out: &mut Vec<u8>, value: Option<[u8; N]>) {
     out.put_u8(value.is_some().into());
     out.extend(value.into_iter().flatten());
 }
 
-fn take_optional<const N: usize>(bytes: &mut &[u8]) -> Option<Option<[u8; N]>> {
+pub(super) fn take_optional<const N: usize>(bytes: &mut &[u8]) -> Option<Option<[u8; N]>> {
     match array(bytes)? {
         [0] => Some(None),
         [1] => Some(Some(array(bytes)?)),

@@ -7,11 +7,14 @@ pub mod change;
 mod codec;
 mod dealings;
 pub mod moves;
+pub mod operation;
 mod placement;
 pub mod regions;
 mod router;
+pub mod sections;
 mod slot;
 pub mod switch;
+pub mod tolerance;
 
 pub use placement::{Configuration, Host, Placement};
 pub use router::Router;

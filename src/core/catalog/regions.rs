@@ -13,7 +13,11 @@ pub const REGION_BYTES_MAX: usize = 32;
 
 /// The region of each node, by position. Empty in a cluster without regions.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Regions(BTreeMap<NodeId, String>);
+pub struct Regions(
+    BTreeMap<NodeId, String>,
+    /// See [`Catalog::sections`]. They are kept here because programs may construct a `Catalog`, which therefore cannot get a new field.
+    pub(super) super::sections::Sections,
+);
 
 /// The regions of a class. The default allows everything.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -130,7 +134,10 @@ impl Regions {
             let node = MemberId::at(NodeId(array::<1>(bytes)?[0]), 0)?.position();
             Some((node, take_name(bytes)??))
         };
-        (0..count).map(|_| entry(bytes)).collect::<Option<_>>().map(Regions)
+        (0..count)
+            .map(|_| entry(bytes))
+            .collect::<Option<_>>()
+            .map(|nodes| Regions(nodes, Default::default()))
     }
 
     /// Checks the members of a class that tolerates Byzantine regions. Without regions, each node counts as one.
