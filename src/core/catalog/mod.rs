@@ -20,7 +20,7 @@ pub use placement::{Configuration, Host, Placement};
 pub use router::Router;
 pub use slot::{SLOTS, key_slot};
 
-use crate::base::{GROUP_ONE, GroupId, NodeId, NodeSet};
+use crate::base::{GROUP_ONE, GroupId, NodeId, NodeSet, level};
 use crate::crypto::threshold::Dealing;
 use crate::crypto::{ClusterId, HybridSignature, VerifyingKey};
 use crate::limits::NODES_MAX;
@@ -286,6 +286,12 @@ impl Catalog {
     /// The number of groups that serve keys.
     pub fn group_count(&self) -> u32 {
         self.active().map(|class| class.partitions).sum()
+    }
+
+    /// The feature level from which every node understands this version.
+    pub fn level_needed(&self) -> u64 {
+        let moves_by_era = self.moving().any(|(class, _)| class.is_switching());
+        if moves_by_era { level::METERING } else { level::GROUPS }
     }
 
     /// Whether this catalog can be a later version of `earlier`: it keeps, switches or drops each class, and revives no group.

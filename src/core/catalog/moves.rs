@@ -6,6 +6,8 @@
 //!
 //! Each step follows from the committed catalog and the groups' members, so a repeated command continues an interrupted one.
 
+mod eras;
+
 use super::change::list;
 use super::placement::{Configuration, Host, Placement};
 use super::{CATALOG_BYTES_MAX, Catalog, Class, ClassState};
@@ -140,13 +142,26 @@ impl Catalog {
     /// The next version, unsigned, in which the moves of the classes in `reached` have ended. `reached` has each class's first group and
     /// the target that all its groups have reached. A class that has got another target since is left as it is.
     pub fn end_moves(&self, reached: &[(GroupId, Configuration)]) -> Catalog {
-        let mut next = self.successor();
+        let (mut next, mut left) = (self.successor(), Vec::new());
         for (class, target) in reached {
             let Some(placement) = next.placements.get_mut(class) else { continue };
             if placement.target.as_ref() == Some(target) {
                 let placement = Arc::make_mut(placement);
-                placement.hosts.retain(|host| target.members.contains(host.node.position()));
+                left.extend(
+                    placement.hosts.extract_if(.., |host| !target.members.contains(host.node.position())),
+                );
                 (placement.current, placement.target) = (target.clone(), None);
+                next.classes
+                    .iter_mut()
+                    .filter(|it| it.first_group == *class)
+                    .for_each(|it| it.era.previous = None);
+            }
+        }
+        for position in
+            left.iter().filter(|host| self.has_departed(host.node)).map(|host| host.node.position())
+        {
+            if self.relies_on_region(position) && !next.relies_on_region(position) {
+                next.regions.set(position, None);
             }
         }
         next
@@ -187,7 +202,7 @@ impl Move {
     pub fn waits_for(&self, catalog: &Catalog) -> Result<Vec<GroupId>, MoveError> {
         let next = self.begin(catalog)?;
         let is_changed = |(class, placement): &(&Class, &Placement)| {
-            class.is_changed_by_signature() && next.placement(class).target != placement.target
+            class.protocol.capabilities().is_byzantine() && next.placement(class).target != placement.target
         };
         Ok(catalog.moving().filter(is_changed).map(|(class, _)| class.first_group).collect())
     }
@@ -205,9 +220,13 @@ impl Move {
                 next.departed.retain(|last| last.position() != node.position());
                 next.departed.push(node);
                 next.departed.sort_by_key(|last| last.position());
-                next.regions.set(node.position(), None);
+                if !catalog.relies_on_region(node.position()) {
+                    next.regions.set(node.position(), None);
+                }
             }
-            if let Some(((node, _), region)) = self.to.zip(self.region.clone()) {
+            if let Some(((node, _), region)) = self.to.zip(self.region.clone())
+                && !catalog.relies_on_region(node.position())
+            {
                 next.regions.set(node.position(), Some(region));
             }
         }
@@ -216,6 +235,13 @@ impl Move {
             let after = self.place(class, &before, next.version)?;
             check_regions(&next, class, &before, &after)?;
             if after != *before {
+                if class.protocol.capabilities().changes_keys_by_era() {
+                    eras::check_spread(&next.regions, class, &before, &after)?;
+                    // During an earlier move the target then differs from the era, so no node accepts this version.
+                    if before.target.is_none() {
+                        next.replace_class(class.moved(&after));
+                    }
+                }
                 next.placements.insert(class.first_group, Arc::new(after));
             }
         }
@@ -224,8 +250,12 @@ impl Move {
     }
 
     /// The next version, unsigned, in which one more class with fixed members begins an era with the key of this move. `None` once all such
-    /// classes have that key, which they must before [`Move::begin`]. [`Catalog::end_switch`] ends the switch.
+    /// classes have that key. [`Catalog::end_switch`] ends the switch. This is how keys rotate at feature level 3, so it is
+    /// `None` for a change of members, whose era [`Move::begin`] begins.
     pub fn begin_era(&self, catalog: &Catalog) -> Result<Option<Catalog>, MoveError> {
+        if self.from.is_some() || self.to.is_some() {
+            return Ok(None);
+        }
         for class in self.classes(catalog)? {
             let before = catalog.placement(class);
             let mut goal = before.current.clone();
@@ -316,7 +346,10 @@ impl Move {
             return Err(not_member(node));
         }
         if class.protocol.capabilities().is_byzantine() {
-            goal.faulty = self.faulty.filter(|_| is_chosen).unwrap_or(goal.faulty);
+            goal.faulty = match class.protocol.capabilities().needs_regions() {
+                true => (goal.members.len().saturating_sub(1) / 3).max(1) as u8,
+                false => self.faulty.filter(|_| is_chosen).unwrap_or(goal.faulty),
+            };
             self.set_keys(&mut goal);
         }
         if goal == *before.goal() {
@@ -325,6 +358,9 @@ impl Move {
         goal.keys.retain(|(node, _)| self.nodes.or(goal.members).contains(slot_owner(*node)));
         goal.epoch = before.current.epoch + 1;
         goal.dealing = None;
+        if class.is_switching() && before.target.is_none() {
+            return Err(MoveError::Switching { class: class.name.clone(), protocol: class.protocol.name() });
+        }
         goal.check(class)?;
         hosts.sort_by_key(|host| host.node.position());
         Ok(Placement { hosts, current: before.current.clone(), target: Some(goal) })
@@ -342,7 +378,7 @@ fn check_regions(
         let role = after.goal().role_of(node.position()).unwrap_or(MemberRole::Voter);
         let (allowed, region) = (class.locality.allowed(role), next.regions.of(node.position()));
         if !allowed.is_empty() && !region.is_some_and(|region| allowed.contains(&region)) {
-            let found = region.map_or("no known region".into(), |region| format!("the region {region}"));
+            let found = next.regions.describe(node.position());
             let (class, allowed) = (class.name.clone(), allowed.join(" or "));
             return Err(MoveError::Region { class, node: *node, found, allowed });
         }
@@ -402,9 +438,7 @@ impl Configuration {
     fn check(&self, class: &Class) -> Result<(), MoveError> {
         let (name, capabilities) = (class.name.clone(), class.protocol.capabilities());
         let (data, witnesses) = (self.voters().without(self.witnesses).len(), self.witnesses.len());
-        if class.is_switching() {
-            Err(MoveError::Switching { class: name, protocol: class.protocol.name() })
-        } else if !capabilities.is_reconfigurable() {
+        if !capabilities.is_reconfigurable() && !capabilities.changes_keys_by_era() {
             Err(MoveError::Fixed { class: name, protocol: class.protocol.name() })
         } else if data == 0 {
             Err(MoveError::NoVoter(name))

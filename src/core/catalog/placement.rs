@@ -101,6 +101,10 @@ impl Placement {
             && self.hosts.iter().all(|host| host.node.position() == host.member.position())
             && is_hosted(&self.current)
             && self.target.iter().all(is_hosted)
+            && self.target.iter().all(|target| match class.protocol.capabilities().changes_keys_by_era() {
+                true => class.is_switching() && *target == Configuration::initial(class),
+                false => !class.is_switching(),
+            })
     }
 }
 

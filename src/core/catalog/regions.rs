@@ -141,25 +141,36 @@ impl Regions {
     }
 
     /// Checks the members of a class that tolerates Byzantine regions. Without regions, each node counts as one.
-    fn check_spread(&self, protocol: &'static str, members: NodeSet) -> Result<(), RegionError> {
+    pub(super) fn check_spread(&self, protocol: &'static str, members: NodeSet) -> Result<(), RegionError> {
         if self.is_empty() {
             return Ok(());
         }
         if let Some(node) = members.iter().find(|node| self.of(*node).is_none()) {
             return Err(RegionError::NoRegion(node));
         }
-        let mut sizes: Vec<usize> = self.split(members).into_iter().map(NodeSet::len).collect();
-        sizes.sort_unstable();
-        let faulty = sizes.len().saturating_sub(1) / 3;
+        let count = self.split(members).len();
+        let faulty = count.saturating_sub(1) / 3;
         // Outside the core, replies and digests are believed when more than a third of the members agree.
-        let (held, members) = (sizes.iter().rev().take(faulty).sum(), members.len());
+        let (held, members) = (self.exposed(members), members.len());
         if faulty == 0 {
-            Err(RegionError::TooFewRegions { protocol, count: sizes.len() })
+            Err(RegionError::TooFewRegions { protocol, count })
         } else if members <= 3 * held {
             Err(RegionError::Uneven { faulty, held, members })
         } else {
             Ok(())
         }
+    }
+
+    /// The most members that the tolerated number of faulty regions can hold. That number counts as at least one.
+    pub(super) fn exposed(&self, members: NodeSet) -> usize {
+        let mut sizes: Vec<usize> = self.split(members).into_iter().map(NodeSet::len).collect();
+        sizes.sort_unstable();
+        sizes.iter().rev().take((sizes.len().saturating_sub(1) / 3).max(1)).sum()
+    }
+
+    /// Where a node is, for an error.
+    pub(super) fn describe(&self, node: NodeId) -> String {
+        self.of(node).map_or("no known region".into(), |region| format!("the region {region}"))
     }
 
     fn among(&self, region: &str, nodes: NodeSet) -> Result<NodeSet, RegionError> {

@@ -3,7 +3,7 @@
 //! 1. [`Catalog::begin_switch`] gives the class its new protocol and the next [`Era`]. The nodes then switch each group by themselves.
 //! 2. [`Catalog::end_switch`] forgets the previous protocol, once a quorum of every group has the state of the new era.
 //!
-//! A class with fixed members gets new signing keys by a switch to the protocol that it has ([`Move::begin_era`](super::moves::Move::begin_era)).
+//! A class with fixed members gets other members or keys by a switch to the protocol that it has, as part of a [`Move`](super::moves::Move).
 
 use super::change::{ChangeError, Cluster, check_keys};
 use super::placement::{Configuration, Placement};
@@ -79,6 +79,12 @@ pub fn tagged(group: GroupId, era: u32) -> GroupId {
     GroupId(group.0 | (tag * GROUP_IDS_END))
 }
 
+/// The id under which a replica logs that it is ready to enter `era`. No log of the group has that id then, because at most two
+/// consecutive eras have one.
+pub fn ready_marker(group: GroupId, era: u32) -> GroupId {
+    tagged(group, era % 255 + 128)
+}
+
 /// The group of a [`tagged`] id.
 #[inline]
 pub fn untagged(id: GroupId) -> GroupId {
@@ -103,6 +109,16 @@ impl Class {
             0 => self.members.len() / 2 + 1,
             faulty => self.members.len() - faulty,
         }
+    }
+
+    /// The class whose members, [`Class::switch_quorum`] and [`Class::switch_faulty`] decide when this era may begin. If the era has
+    /// other members, that is the previous one, because only its members can reach the seal.
+    pub fn sealed_by(&self) -> &Class {
+        self.era
+            .previous
+            .as_deref()
+            .filter(|_| self.protocol.capabilities().changes_keys_by_era())
+            .unwrap_or(self)
     }
 
     /// Whether this class can be what `earlier` has become by switches.
@@ -197,7 +213,10 @@ impl Catalog {
     /// The next version, unsigned, in which the switch of `class` has ended. A replica that is still in the previous era then gives up
     /// its log, so publish it only when [`Class::switch_quorum`] members of every group have the state of the new era.
     pub fn end_switch(&self, class: &Class) -> Catalog {
-        self.with_replaced(class.settled())
+        match self.placement(class).target.clone() {
+            Some(target) => self.end_moves(&[(class.first_group, target)]),
+            None => self.with_replaced(class.settled()),
+        }
     }
 
     /// The next version, in which `class` begins its era on the hosts in `before`.
@@ -210,10 +229,14 @@ impl Catalog {
 
     fn with_replaced(&self, class: Class) -> Catalog {
         let mut next = self.successor();
-        if let Some(old) = next.classes.iter_mut().find(|old| old.first_group == class.first_group) {
+        next.replace_class(class);
+        next
+    }
+
+    pub(super) fn replace_class(&mut self, class: Class) {
+        if let Some(old) = self.classes.iter_mut().find(|old| old.first_group == class.first_group) {
             *old = class;
         }
-        next
     }
 }
 

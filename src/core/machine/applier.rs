@@ -4,7 +4,7 @@ use super::era::{self, EraState};
 use super::level::Genesis;
 use super::{Admission, Context, Digestible, Replies, Sessions, StateMachine, reply_cache};
 use crate::base::canary::{self, Canary};
-use crate::base::{Digest, GROUP_ONE, GroupId, NodeSet, Slot, Stamp, Term};
+use crate::base::{Digest, GROUP_ONE, GroupId, NodeSet, Slot, Stamp, Term, level};
 use crate::crypto::sign::OPERATOR;
 use crate::wire::hop::SnapshotId;
 use crate::wire::members::{Members, Membership};
@@ -160,6 +160,9 @@ impl<M: StateMachine> Applier<M> {
         assert!(self.era.seal.is_some() && self.digesting.is_none());
         self.finish_work();
         (self.applied, self.term) = (base, term);
+        if level::METERING <= self.level {
+            self.sessions.forget_without_key(&membership);
+        }
         *self.sessions.members_mut() = Members::at(base, membership);
         self.era = EraState { number: self.era.number + 1, base, seal: None }.record(&mut self.sessions);
     }

@@ -5,7 +5,7 @@
 
 use super::reply_cache::{self, CachedReply, ReplyCache};
 use crate::base::{Digest, NodeId, NodeSet, Origin, Stamp};
-use crate::wire::members::{Members, STATE_BYTES_MAX};
+use crate::wire::members::{Members, Membership, STATE_BYTES_MAX};
 use crate::wire::sequence::{Verdict, judge};
 
 /// The outcome of a committed batch.
@@ -105,9 +105,20 @@ impl Sessions {
     pub(super) fn forget(&mut self, positions: NodeSet) {
         if !positions.is_empty() {
             let origins: Vec<NodeId> = self.members.origins_at(positions).collect();
-            self.lanes.retain(|lane| !origins.contains(&lane.origin.node));
-            self.last_replies.forget(&origins);
+            self.forget_origins(&origins);
         }
+    }
+    /// The same at the start of an era, for the nodes that cannot sign in it. Only a Byzantine-tolerant group lists clients.
+    pub(super) fn forget_without_key(&mut self, membership: &Membership) {
+        if !membership.clients.is_empty() {
+            let signers: Vec<NodeId> = membership.signing_keys().map(|(node, _)| node).collect();
+            let origins = self.lanes.iter().map(|lane| lane.origin.node);
+            self.forget_origins(&origins.filter(|node| !signers.contains(node)).collect::<Vec<_>>());
+        }
+    }
+    fn forget_origins(&mut self, origins: &[NodeId]) {
+        self.lanes.retain(|lane| !origins.contains(&lane.origin.node));
+        self.last_replies.forget(origins);
     }
 
     /// The sequence number of the last applied batch of this origin, or 0.

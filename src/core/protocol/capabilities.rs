@@ -53,7 +53,7 @@ impl Capabilities {
     pub const fn has_witnesses(self) -> bool {
         matches!(self.reconfiguration, Reconfiguration::Joint)
     }
-    /// Whether its members are fixed and have signing keys. A new key then comes into force with a new era of the class.
+    /// Whether its core has fixed members with signing keys. Other members or keys then come into force with a new era of the class.
     pub const fn changes_keys_by_era(self) -> bool {
         self.is_byzantine() && !self.is_reconfigurable()
     }

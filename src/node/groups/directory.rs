@@ -2,6 +2,7 @@
 
 use super::Group;
 use super::crash_loop::Tracker;
+use super::group::layout;
 use crate::identity::members;
 use crate::observations::Detection;
 use crate::sizes::Sizes;
@@ -281,12 +282,10 @@ fn build(
                         (config.clone(), sizes),
                     );
                     group.store.activity = fronts.activity.clone();
-                    if class.protocol.capabilities().needs_regions() {
-                        group.regions = catalog.regions.split(class.members);
-                    }
+                    group.regions = layout(&class, &catalog.regions);
                     group.store.users = Some(fronts.users().clone());
                     let view = group.view();
-                    (Arc::new(group.with_previous()), Arc::new(view))
+                    (Arc::new(group.with_previous(&catalog.regions)), Arc::new(view))
                 }
             };
             all.insert(id, group);

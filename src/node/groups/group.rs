@@ -5,7 +5,8 @@ use super::status::{StoreStatus, Told};
 use super::triggers::Triggers;
 use crate::identity::members;
 use crate::sizes::Sizes;
-use quorate_core::base::{GROUP_ONE, GroupId, NodeId, Number, Slot, Term, Tuning};
+use quorate_core::base::{GROUP_ONE, GroupId, NodeId, NodeSet, Number, Slot, Term, Tuning};
+use quorate_core::catalog::regions::Regions;
 use quorate_core::catalog::{Class, Configuration, Placement, shard_of};
 use quorate_core::crypto::ClusterId;
 use quorate_core::limits::is_client;
@@ -59,7 +60,7 @@ pub struct Group {
     /// How far that replica has come.
     pub handover: Handover,
     /// Its members by region, if its protocol needs that.
-    pub(super) regions: Vec<quorate_core::base::NodeSet>,
+    pub(super) regions: Vec<NodeSet>,
     config: Arc<Resolved>,
     sizes: Sizes,
 }
@@ -128,10 +129,21 @@ impl Group {
         group
     }
 
-    /// Adds the group of the previous protocol, if the class is switching.
-    pub(super) fn with_previous(self) -> Group {
-        let previous = self.class.era.previous.clone().map(|class| Arc::new(Group { class, ..self.clone() }));
+    /// Adds the group of the previous era, if the class is switching. A replica that joins with the new era has none.
+    pub(super) fn with_previous(self, regions: &Regions) -> Group {
+        let is_joining = self.is_member && !self.class.sealed_by().members.contains(self.config.node.id);
+        let earlier =
+            |class: Arc<Class>| Arc::new(Group { regions: layout(&class, regions), class, ..self.clone() });
+        let previous = self.class.era.previous.clone().filter(|_| !is_joining).map(earlier);
         Group { previous, ..self }
+    }
+    /// Whether this node's replica helps to seal the previous era, and is no member of this one.
+    pub(crate) fn leaves_with_era(&self) -> bool {
+        self.is_member && self.class.is_switching() && !self.class.members.contains(self.config.node.id)
+    }
+    /// The members that a client addresses. It always speaks in the newest era.
+    fn addressed(&self) -> &Configuration {
+        if self.class.is_switching() { self.placement.goal() } else { &self.placement.current }
     }
     /// The group in the oldest era that a replica may still run.
     pub(crate) fn earliest(&self) -> &Group {
@@ -169,7 +181,7 @@ impl Group {
 
     /// A chain that begins with the members that the catalog names.
     pub(crate) fn certificate_chain(&self) -> CertificateChain {
-        CertificateChain::new(self.id, self.placement.current.membership(&self.class))
+        CertificateChain::new(self.id, self.addressed().membership(&self.class))
     }
 
     /// The number of its partition within its class.
@@ -249,7 +261,7 @@ impl Group {
     }
     /// The member that leads when all members are up.
     pub fn preferred_leader(&self) -> Option<NodeId> {
-        let members = self.placement.current.voters().without(self.placement.current.witnesses);
+        let members = self.addressed().voters().without(self.addressed().witnesses);
         members.iter().nth(self.leader_offset()?.checked_rem(members.len())?)
     }
 
@@ -343,6 +355,11 @@ impl Group {
             ..view
         }
     }
+}
+
+/// The members of a class by region, if its protocol needs that.
+pub(super) fn layout(class: &Class, regions: &Regions) -> Vec<NodeSet> {
+    if class.protocol.capabilities().needs_regions() { regions.split(class.members) } else { Vec::new() }
 }
 
 /// The request that the operator signs to give the groups of `class` these members.

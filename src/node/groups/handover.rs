@@ -26,6 +26,7 @@ struct Values {
     start: Option<Box<Start>>,
     saved: Slot,
     core_era: u32,
+    ready_for: u32,
 }
 
 /// What a core must know of the snapshot that it starts from.
@@ -70,6 +71,14 @@ impl Handover {
     }
     pub(crate) fn set_core_era(&self, number: u32) {
         lock(&self.0.values).core_era = number;
+    }
+
+    /// The era that the replica was ready to enter before its restart; 0 for none.
+    pub(crate) fn ready_for(&self) -> u32 {
+        lock(&self.0.values).ready_for
+    }
+    pub(crate) fn set_ready_for(&self, number: u32) {
+        lock(&self.0.values).ready_for = number;
     }
 
     /// Whether the replica runs the era `number`, and has a state of that era on its disk.

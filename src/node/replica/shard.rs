@@ -850,6 +850,7 @@ impl<E: Lead> Shard<E> {
             effects.decided.push(Decided::Commit { group, entry, at: now, is_answered });
         }
         effects.decided.extend(digests.map(|d| Decided::Digest { group, slot: d.slot, keep: d.keep }));
+        seat.hold_reads_at_seal(&mut output.reads);
         for read in output.reads.drain(..) {
             seat.read_granted(now, read.id, read.slot);
         }

@@ -3,6 +3,9 @@
 //! A replica that leaves stops helping others to reach the seal, and one that has not reached it starts the next era without a state. So
 //! none may leave before a quorum can get the sealed state from their own disks, and once one has left, all must. That is Bracha's
 //! reliable broadcast ("Asynchronous Byzantine Agreement Protocols", 1987), in which [`Stage::Sealed`] is the echo.
+//!
+//! A replica logs that it is ready before it says so. Otherwise one could leave on the word of a member that then restarts, and of another
+//! that is lost, and the rest would be too few either to follow it or to reach the seal.
 
 use quorate_core::base::{Body, Instant, NodeId, NodeSet};
 use std::time::Duration;
@@ -36,7 +39,7 @@ impl Stage {
     }
 }
 
-/// One replica's view of one switch. It starts empty after a restart, and the members repeat their stages.
+/// One replica's view of one switch. After a restart it knows only its own stage, and the members repeat theirs.
 pub(super) struct Agreement {
     me: NodeId,
     members: NodeSet,
@@ -71,15 +74,16 @@ impl Agreement {
         self.reached[stage as usize]
     }
 
-    /// This replica's stage, after all reports so far.
-    pub fn advance(&mut self, now: Instant, linked: NodeSet) -> Stage {
+    /// This replica's stage, after all reports so far. `log_ready` makes [`Stage::Ready`] durable, and returns whether it is.
+    pub fn advance(&mut self, now: Instant, linked: NodeSet, log_ready: impl FnOnce() -> bool) -> Stage {
         let sealed = self.at(Stage::Sealed);
         let has_waited = self.quorum <= sealed.len() && {
             let since = *self.quorum_at.get_or_insert(now);
             let is_missed = |node| !sealed.contains(node) && (node == self.me || linked.contains(node));
             self.grace <= now.since(since) || !self.members.iter().any(is_missed)
         };
-        if has_waited || self.faulty < self.at(Stage::Ready).len() {
+        // Without Byzantine members, the one that has left is enough to make all others follow.
+        if (has_waited || self.faulty < self.at(Stage::Ready).len()) && (self.faulty == 0 || log_ready()) {
             self.report(self.me, Stage::Ready);
         }
         Stage::ALL.into_iter().rfind(|stage| self.at(*stage).contains(self.me)).unwrap_or(Stage::Open)
@@ -111,25 +115,38 @@ mod tests {
     #[test]
     fn one_byzantine_member_and_a_stranger_move_nobody() {
         let mut agreement = after(&[(1, Stage::Sealed), (2, Stage::Entered), (9, Stage::Entered)]);
-        assert_eq!(agreement.advance(Instant::ZERO.after(GRACE), NodeSet::default()), Stage::Sealed);
+        assert_eq!(agreement.advance(Instant::ZERO.after(GRACE), NodeSet::default(), || true), Stage::Sealed);
         assert!(!agreement.may_leave());
     }
 
     #[test]
     fn a_quorum_waits_for_a_linked_member_but_not_for_long() {
         let sealed = [1, 2, 3].map(|node| (node, Stage::Sealed));
-        assert_eq!(after(&sealed).advance(Instant::ZERO, NodeSet(0b01100)), Stage::Ready);
+        assert_eq!(after(&sealed).advance(Instant::ZERO, NodeSet(0b01100), || true), Stage::Ready);
         let mut agreement = after(&sealed);
-        assert_eq!(agreement.advance(Instant::ZERO, FOUR), Stage::Sealed);
-        assert_eq!(agreement.advance(Instant::ZERO.after(GRACE), FOUR), Stage::Ready);
+        assert_eq!(agreement.advance(Instant::ZERO, FOUR, || true), Stage::Sealed);
+        assert_eq!(agreement.advance(Instant::ZERO.after(GRACE), FOUR, || true), Stage::Ready);
         assert!(!agreement.may_leave(), "the others may never learn of the quorum");
     }
 
     #[test]
     fn a_replica_without_the_seal_follows_more_than_f_members() {
         let mut agreement = after(&[(2, Stage::Ready), (3, Stage::Entered)]);
-        assert_eq!(agreement.advance(Instant::ZERO, FOUR), Stage::Ready);
+        assert_eq!(agreement.advance(Instant::ZERO, FOUR, || true), Stage::Ready);
         assert!(agreement.may_leave());
+    }
+
+    #[test]
+    fn a_replica_neither_reports_nor_counts_its_readiness_before_that_is_durable() {
+        let mut agreement = after(&[(1, Stage::Sealed), (2, Stage::Ready), (3, Stage::Ready)]);
+        assert_eq!(
+            (agreement.advance(Instant::ZERO, FOUR, || false), agreement.may_leave()),
+            (Stage::Sealed, false)
+        );
+        assert_eq!(
+            (agreement.advance(Instant::ZERO, FOUR, || true), agreement.may_leave()),
+            (Stage::Ready, true)
+        );
     }
 
     #[test]

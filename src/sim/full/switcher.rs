@@ -66,8 +66,15 @@ impl Seals {
         if state.number < era {
             self.left_behind.insert((id, era, node));
         }
-        if 0 < era && self.begun.insert((id, era)) && group.class.era.number == era && !is_lenient {
-            self.check_quorum((id, era), group.class.switch_quorum());
+        // A replica that joins with an era waits in it from the start.
+        let has_joined = group.class.is_switching() && group.previous.is_none();
+        if 0 < era
+            && !has_joined
+            && self.begun.insert((id, era))
+            && group.class.era.number == era
+            && !is_lenient
+        {
+            self.check_quorum((id, era), group.class.sealed_by().switch_quorum());
         }
     }
 

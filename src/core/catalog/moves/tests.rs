@@ -262,3 +262,74 @@ fn a_class_with_threshold_keys_is_valid_only_when_dealt_and_each_move_deals_anew
     let rotated = dealt(rotate.begin(&ended(&begun)).unwrap(), 4);
     assert!(goal(&rotated, "one").is_dealt() && goal(&rotated, "one").dealing != goal(&begun, "one").dealing);
 }
+
+/// Four regions of `size` nodes each, with the hierarchical class `global`.
+fn in_regions(size: u8) -> Catalog {
+    let (members, keys) =
+        ((1..=4 * size).map(NodeId).collect(), (1..=4 * u32::from(size)).map(key).collect());
+    let default = Class {
+        keys,
+        operator: cluster().operator,
+        ..Class::new_default(ProtocolKind::DEFAULT, 1, members, level::NEWEST)
+    };
+    let mut catalog =
+        Catalog::genesis(ClusterId([7; 16]), default, &[definition("global", "hierarchical", None)]);
+    (1..=4 * size)
+        .for_each(|node| catalog.regions.set(NodeId(node), Some(format!("r{}", node.div_ceil(size)))));
+    catalog
+}
+fn replacing(from: u32, to: u32, region: &str) -> Move {
+    Move { region: Some(region.into()), ..change(None, Some(from), Some(to)) }
+}
+
+#[test]
+fn a_hierarchical_class_moves_in_one_era_and_keeps_the_old_layout_until_that_has_begun() {
+    let (before, replace) = (in_regions(1), replacing(2, 5, "r2"));
+    let begun = replace.begin(&before).unwrap();
+    let class = &begun.classes[1];
+    assert_eq!((class.sealed_by().members, class.members), (set(&[1, 2, 3, 4]), set(&[1, 3, 4, 5])));
+    assert_eq!((begun.regions.nodes("r2"), begun.level_needed()), (set(&[2, 5]), level::METERING));
+    assert_eq!(
+        (&replace.begin(&begun).unwrap().classes, replace.waits_for(&begun)),
+        (&begun.classes, Ok(vec![]))
+    );
+
+    let second = replacing(5, 6, "r2");
+    assert_eq!(second.waits_for(&begun), Ok(vec![class.first_group]));
+    assert_eq!(Catalog::decode(&second.begin(&begun).unwrap().encode()), None);
+
+    let done = after(&before, &replace);
+    assert!(begun.continues(&before) && done.continues(&begun) && !done.classes[1].is_switching());
+    assert_eq!((done.regions.nodes("r2"), &begun.end_switch(class)), (set(&[5]), &done));
+    assert_eq!(after(&done, &second).classes[1].era.number, 2);
+}
+
+#[test]
+fn a_hierarchical_class_must_still_tolerate_a_faulty_region() {
+    let why = |request: Move, catalog: &Catalog| request.begin(catalog).unwrap_err().to_string();
+    assert!(why(replacing(2, 5, "r1"), &in_regions(1)).contains("only in r2 or a new region"));
+    assert!(why(change(None, Some(2), Some(5)), &in_regions(1)).contains("no known region"));
+    assert!(why(change(None, Some(2), None), &in_regions(1)).contains("3 members, but needs 4"));
+    let seven = after(&in_regions(2), &change(None, Some(2), None));
+    assert!(why(change(None, Some(4), None), &seven).contains("6 members, but needs 7"));
+
+    let joined = after(&in_regions(3), &Move { region: Some("r1".into()), ..change(None, None, Some(13)) });
+    assert_eq!((joined.classes[1].members.len(), joined.classes[1].keys.len()), (12, 13));
+    assert_eq!(after(&joined, &change(Some("global"), None, Some(13))).classes[1].faulty, 4);
+}
+
+#[test]
+fn an_era_needs_a_quorum_of_members_and_of_regions_before_and_after() {
+    let begun = change(None, Some(2), None).begin(&in_regions(2)).unwrap();
+    let without = |down: &[u8]| begun.era_shortage(&begun.classes[1], NodeSet(!1).without(set(down)));
+    assert_eq!((without(&[2]), without(&[3, 4])), (None, None));
+    assert!(without(&[2, 3, 4]).unwrap().contains("6 of its 8 present members"));
+    assert!(without(&[2, 3]).unwrap().contains("in 3 regions, but has one in 2"));
+    let begun = change(None, Some(1), None).begin(&in_regions(3)).unwrap();
+    assert!(
+        begun
+            .era_shortage(&begun.classes[1], NodeSet(!1).without(set(&[2, 4, 5])))
+            .unwrap()
+            .contains("next members")
+    );
+}

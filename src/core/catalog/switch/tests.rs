@@ -58,7 +58,7 @@ fn a_class_with_fixed_members_gets_a_new_key_in_an_era_of_its_own() {
     let (protocol, operator) = (ProtocolKind::Hierarchical, Some(key(20)));
     before.classes[1] = Class { protocol, members, faulty: 1, keys, operator, ..before.classes[1].clone() };
     let rekey = |byte| Move { key: Some((NodeId(2), key(byte))), nodes: members, ..Move::default() };
-    assert!(matches!(rekey(9).begin(&before), Err(MoveError::Fixed { .. })));
+    assert_eq!(rekey(9).begin(&before).unwrap().level_needed(), level::METERING);
     assert!(matches!(rekey(3).begin_era(&before), Err(MoveError::Key { .. })), "node 3 has that key");
 
     let begun = rekey(9).begin_era(&before).unwrap().unwrap();
@@ -78,6 +78,7 @@ fn the_tag_of_an_era_differs_from_its_neighbours_and_from_none() {
     let group = GroupId(GROUP_IDS_END - 1);
     assert_eq!(tagged(group, 0), group);
     for era in 1..600 {
+        assert!((era - 1..era + 3).all(|near| tagged(group, near) != ready_marker(group, era)));
         assert!(![group, tagged(group, era + 1)].contains(&tagged(group, era)));
         assert_eq!(untagged(tagged(group, era)), group);
     }

@@ -223,6 +223,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             group.handover.set_core_era(group.class.era.number);
             if newest.class.is_switching() {
                 self.switches.queue(id);
+                self.shard.wake(now, id);
             }
         }
     }

@@ -168,6 +168,14 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     ) -> Option<MoveReport> {
         let group = self.find(now, id).filter(|_| id != GROUP_ONE)?;
         let (target, me) = group.placement.target.as_ref().zip(group.replica)?;
+        // The replicas go through an era by themselves.
+        if group.class.is_switching() {
+            return Some(MoveReport {
+                group: id,
+                is_done: group.handover.has_entered(group.class.era.number),
+                note: None,
+            });
+        }
         // A leader that is to leave hands over first, so that its own batches are answered before it is removed.
         if !target.members.contains(me.position()) && self.hosting.as_mut()?.transitions.withdrawn.insert(id)
         {

@@ -6,6 +6,9 @@
 //! 4. A replica with the sealed state saves it as the first snapshot of the new era, and starts the new core from that. Any other starts
 //!    the new core without a state, and gets one by that protocol's state transfer.
 //!
+//! If the era has other members, the old ones take steps 1 to 3. One that leaves runs the old core until the move has ended, and one that
+//! joins begins at step 4.
+//!
 //! Messages and log records carry the tag of their era in the group id, so no core sees those of another.
 
 use super::ReplicaAgent;
@@ -13,11 +16,13 @@ use crate::groups::{Group, Groups, Start};
 use crate::replica::shard::Shard;
 use crate::replica::switch::{Agreement, Stage};
 use quorate_core::base::{Digest, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Slot, Stamp, Ticket};
-use quorate_core::catalog::switch::{tagged, untagged};
+use quorate_core::catalog::switch::{ready_marker, tagged, untagged};
 use quorate_core::limits::is_client;
 use quorate_core::protocol::Lead;
+use quorate_core::protocol::offline::empty_log;
 use quorate_core::wire::hop::{Decided, Digested, Opened, Outgoing};
-use quorate_core::wire::{Message, codec, forward};
+use quorate_core::wire::members::client_position;
+use quorate_core::wire::{Message, Record, codec, forward};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,6 +67,10 @@ struct Switch {
     snapshot_at: Instant,
     /// The ticket from which on the log reaches the seal.
     decisions: Option<Ticket>,
+    /// The ticket from which on the log says that the replica is ready.
+    ready: Option<Ticket>,
+    /// When the replica took its first step.
+    begun: Option<Instant>,
     /// Since when the replica may leave.
     free_since: Option<Instant>,
     /// When the next wait ends, be it the agreement's or `SEAL_WAIT`.
@@ -115,13 +124,19 @@ impl Switches {
 
 impl Switch {
     fn new(next: Arc<Group>, me: NodeId) -> Switch {
-        let class = &next.class;
+        let class = next.class.sealed_by();
         let mut agreement = Agreement::new(me, class.members, class.switch_quorum(), class.switch_faulty());
         if class.protocol.capabilities().needs_regions() {
             // A distant region learns of the seal late. If it is left behind, its clients lose the replies to their last writes.
             agreement.extend_grace(next.waits().1 / 4);
         }
+        let was_ready = next.handover.ready_for() == next.class.era.number;
+        if was_ready {
+            agreement.report(me, Stage::Ready);
+        }
         Switch {
+            ready: was_ready.then_some(Ticket::ZERO),
+            begun: None,
             agreement,
             next,
             reported: (None, Instant::ZERO),
@@ -140,6 +155,10 @@ impl Switch {
     /// Whether the catalog has ended the switch, which proves that a quorum has entered the era.
     fn has_ended(&self) -> bool {
         !self.next.class.is_switching()
+    }
+    /// The record that removes the marker of readiness, if there is one.
+    fn unmark(&self) -> Option<Record> {
+        self.ready.map(|_| Record::Drop { group: ready_marker(self.next.id, self.era()) })
     }
     /// The seal that the store has reached, if the next era follows it.
     fn seal(&self) -> Option<Slot> {
@@ -195,10 +214,26 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         if self.switches.has_eras {
             let mut outgoing = std::mem::take(&mut self.effects.outgoing);
             for sent in outgoing.iter_mut().filter(|sent| has_era(&sent.message)) {
-                sent.group = tagged(sent.group, self.era_of(sent.group));
+                let era = self.era_of_leaving_client(sent).unwrap_or_else(|| self.era_of(sent.group));
+                sent.group = tagged(sent.group, era);
             }
             self.effects.outgoing = outgoing;
         }
+    }
+
+    /// A node that leaves is a client of the next era, while its replica stays in the previous one.
+    fn era_of_leaving_client(&self, sent: &Outgoing) -> Option<u32> {
+        let Message::Forward(forward::Message::Batch { batch, .. }) = &sent.message else { return None };
+        let hosting = self
+            .hosting
+            .as_ref()
+            .filter(|_| batch.origin.node == client_position(self.shard.origin().node))?;
+        hosting
+            .groups
+            .all
+            .get(&sent.group)
+            .filter(|group| group.leaves_with_era())
+            .map(|group| group.class.era.number)
     }
 
     /// Takes a message about a group other than group 1. Returns it without its tag if it is for the present era.
@@ -260,6 +295,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             shard.forget_dropped_eras();
             switches.active.retain(|id, switch| {
                 let next = next_era(*id, groups, shard).filter(|next| next.class.era.number == switch.era());
+                shard.log(switch.unmark().filter(|_| next.is_none()));
                 next.map(|next| switch.next = next.clone()).is_some()
             });
             let is_queued =
@@ -292,27 +328,39 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     /// Returns whether it has done anything.
     fn advance_switch(&mut self, now: Instant, switch: &mut Switch) -> bool {
         let (id, me, seal) = (switch.next.id, self.shard.origin().node, switch.seal());
+        let is_draining = seal.is_none() && self.is_leaver_draining(now, switch);
+        if is_draining && switch.next.leaves_with_era() {
+            switch.reported.1 = now.after(REPORT_EVERY);
+            return false;
+        }
         let mut has_acted = match (switch.base, seal) {
             (Some(base), _) => switch.request_snapshot(now, base, &mut self.effects.decided),
             (None, _) if switch.has_ended() => false,
             (None, Some(seal)) => self.keep_seal(now, switch, seal),
-            (None, None) if switch.votes.1 <= now => {
+            (None, None) if switch.votes.1 <= now && !is_draining => {
                 switch.votes = (switch.votes.0 + 1, now.after(VOTE_EVERY));
                 self.shard.vote_for_era(now, id, switch.votes.0);
                 true
             }
             (None, None) => false,
         };
-        let stage = switch.agreement.advance(now, self.linked);
+        let (marker, was_marked) = (ready_marker(id, switch.era()), switch.ready.is_some());
+        let stage = switch.agreement.advance(now, self.linked, || {
+            let ticket = *switch.ready.get_or_insert_with(|| self.shard.log([empty_log(marker)]));
+            self.shard.is_durable(ticket)
+        });
+        has_acted |= was_marked != switch.ready.is_some();
         if switch.reported.0 != Some(stage) || switch.reported.1 <= now {
             switch.reported = (Some(stage), now.after(REPORT_EVERY));
-            let others = switch.next.class.members.and(self.linked).without([me].into_iter().collect());
+            let others =
+                switch.next.class.sealed_by().members.and(self.linked).without([me].into_iter().collect());
             self.effects.outgoing.extend(report(id, switch.era(), stage, others));
             has_acted = true;
         }
         // A restart must find the era of each snapshot and record in the catalog.
         let is_logged = self.hosting.as_ref().is_some_and(|hosting| hosting.is_catalog_durable());
-        if is_logged && (switch.has_ended() || switch.agreement.may_leave()) {
+        if is_logged && !switch.next.leaves_with_era() && (switch.has_ended() || switch.agreement.may_leave())
+        {
             switch.free_since.get_or_insert(now);
             if let Some(seal) = seal.filter(|_| switch.base.is_none()) {
                 let base = switch.next.era_start(seal).0;
@@ -326,6 +374,18 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         switch.expiry =
             switch.agreement.grace_end().into_iter().chain(seal_wait).filter(|at| now < *at).min();
         has_acted
+    }
+
+    /// Whether the seal still waits for a member that leaves. No core would take over its outstanding batches, so it reports its first
+    /// stage only when it has none.
+    fn is_leaver_draining(&self, now: Instant, switch: &mut Switch) -> bool {
+        let (next, begun) = (&switch.next, *switch.begun.get_or_insert(now));
+        let leaving = next.class.sealed_by().members.without(next.class.members);
+        now.since(begun) < next.waits().1 / 4
+            && match next.leaves_with_era() {
+                true => self.shard.seat(next.id).is_some_and(|seat| seat.waiting() != (0, 0)),
+                false => !leaving.and(self.linked).without(switch.agreement.at(Stage::Open)).is_empty(),
+            }
     }
 
     /// Makes sure that the replica would reach the seal again without its peers. Returns whether it has done anything.
@@ -367,7 +427,12 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let (next, id, era) = (&switch.next, switch.next.id, switch.era());
         let (engine, records) = hosting.replicas.start_era(next, now, start);
         self.shard.follow_store(id, next.handover.state(), next.store.settled.get());
-        self.shard.replace_core(id, ((hosting.into_core)(engine), records), next.memory_max());
+        self.shard.replace_core(
+            id,
+            ((hosting.into_core)(engine), records),
+            (next.class.members, next.memory_max()),
+        );
+        self.shard.log(switch.unmark());
         self.shard.set_era(id, era, next.handover.state());
         next.handover.set_core_era(era);
         if let Some(progress) = self.progress.get_mut(&id) {

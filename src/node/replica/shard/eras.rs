@@ -6,7 +6,7 @@ use crate::replica::route::Dispatch;
 use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Slot, Ticket};
 use quorate_core::catalog::switch::tagged;
 use quorate_core::machine::era::{self, EraState};
-use quorate_core::protocol::{Input, Lead};
+use quorate_core::protocol::{Input, Lead, ReadAt};
 use quorate_core::wire::{Entry, Record};
 use std::ops::Range;
 
@@ -29,6 +29,8 @@ pub(in crate::replica) struct SeatEra {
     has_voted: bool,
     /// The members that are known to run this era.
     entered: NodeSet,
+    /// Read indexes that may lie behind the seal, until the store has reached them.
+    reads: Vec<ReadAt>,
 }
 
 impl SeatEra {
@@ -45,6 +47,7 @@ impl SeatEra {
             vote: None,
             has_voted: false,
             entered: NodeSet::default(),
+            reads: Vec::new(),
         }
     }
 
@@ -90,6 +93,17 @@ impl<E: Lead> Seat<E> {
     #[inline]
     pub(super) fn note_backlog(&mut self) {
         self.era.has_backlog = self.era.delivered.max(self.applied) < self.engine.commit();
+    }
+
+    /// Keeps only the read indexes that are known to lie before the seal. The next core answers the others. If it has other members,
+    /// the quorums of the two eras need not share a correct one, so this core could miss its writes.
+    #[inline]
+    pub(super) fn hold_reads_at_seal(&mut self, granted: &mut Vec<ReadAt>) {
+        if self.era.is_closing && self.capabilities.changes_keys_by_era() {
+            self.era.reads.append(granted);
+            let reached = self.era.reads.extract_if(.., |read| read.slot <= self.applied);
+            granted.extend(reached.filter(|_| !self.era.is_sealed));
+        }
     }
 
     /// This node's vote for the next era, once there is a node to send it to.
@@ -153,9 +167,10 @@ impl<E: Lead> Shard<E> {
     pub(in crate::replica) fn is_durable(&self, ticket: Ticket) -> bool {
         ticket <= self.durable
     }
-    /// Logs records that no core has written.
-    pub(in crate::replica) fn log(&mut self, records: impl IntoIterator<Item = Record>) {
+    /// Logs records that no core has written, and returns the ticket at which they are durable.
+    pub(in crate::replica) fn log(&mut self, records: impl IntoIterator<Item = Record>) -> Ticket {
         records.into_iter().for_each(|record| _ = self.out.append(record));
+        self.out.last_ticket()
     }
 
     /// The store is about to begin the next era at `base`, which the present core must not hear of.
@@ -171,7 +186,7 @@ impl<E: Lead> Shard<E> {
         &mut self,
         group: GroupId,
         (engine, records): (E, Vec<Record>),
-        memory_max: u64,
+        (members, memory_max): (NodeSet, u64),
     ) {
         let Some(mut old) = self.seats.remove(&group) else { return };
         old.fold_timings(&mut self.past);
@@ -179,7 +194,7 @@ impl<E: Lead> Shard<E> {
         self.offload.iter_mut().for_each(|offload| offload.forget(group));
         // The new log exists before the old one goes, so a restart never runs the old era without its records.
         self.log(records.into_iter().chain([Record::Drop { group: self.log_id(group) }]));
-        self.add_with(group, engine, old.members(), memory_max);
+        self.add_with(group, engine, members, memory_max);
         self.seats.get_mut(&group).expect("it was just added").take_requests_of(old);
     }
 

@@ -9,7 +9,7 @@ use crate::replica::agent::Logged;
 use crate::snapshot_files::{Found, KEEP_NONE};
 use quorate_core::base::incarnation::History;
 use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, Origin, Slot};
-use quorate_core::catalog::switch::{tagged, untagged};
+use quorate_core::catalog::switch::{ready_marker, tagged, untagged};
 use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog, shard_of};
 use quorate_core::machine::Applier;
 use quorate_core::machine::era::EraState;
@@ -103,6 +103,7 @@ pub fn boot_shard(
         let (first, found) = (loader.snapshots.len(), found.remove(&group.id).unwrap_or_default());
         let replica = loader.finish(group, &mut replay.recoveries, found);
         recovered.push(replica.map_err(|error| in_group(group.id, error))?);
+        replay.restore_ready(group);
         keep.insert(group.id, loader.snapshots.get(first).map(|(id, _)| id.slot));
     }
     let Loader { snapshots, passed_over, mut logged, .. } = loader;
@@ -202,6 +203,15 @@ fn replay_log<'a>(
 const _: () = assert!(CATALOG_BYTES_MAX <= crate::sizes::Sizes::NODE.body_max, "a catalog fits a record");
 
 impl Replay<'_> {
+    /// Keeps the marker of a replica that was ready for the next era, and has not entered it.
+    fn restore_ready(&mut self, group: &Group) {
+        let era = group.class.era.number;
+        let is_waiting = group.class.is_switching() && group.handover.core_era() < era;
+        if is_waiting && self.passed.remove(&ready_marker(group.id, era)) {
+            group.handover.set_ready_for(era);
+        }
+    }
+
     fn record(&mut self, stored: &Stored) -> Result<(), RunError> {
         let (id, unreadable) = (stored.group, |why: String| RunError::Record { slot: stored.place, why });
         match Record::load(stored).map_err(|error| unreadable(error.to_string()))? {
