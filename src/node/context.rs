@@ -6,6 +6,7 @@ use crate::identity::keys::KeyMaker;
 use crate::observations::Topic;
 use crate::replica::agent::Question;
 use crate::sync::bell::{Give, once};
+use crate::sync::env;
 use quorate_core::base::NodeSet;
 use quorate_core::wire::roster::Roster;
 use quorate_runtime::http::token::Token;
@@ -50,10 +51,10 @@ impl Context {
     pub(crate) async fn wait_for(&self, send: impl FnOnce(Give<Answer>)) -> Answer {
         let (give, take) = once();
         send(give);
-        match glommio::timer::timeout(self.probe_wait, async move { Ok(take.await) }).await {
-            Ok(Some(answer)) => answer,
-            Ok(None) => Err("the data plane is not accepting requests".to_string()),
-            Err(_) => Err(format!("no answer within {} ms", self.probe_wait.as_millis())),
+        match env::timeout(self.probe_wait, take).await {
+            Some(Some(answer)) => answer,
+            Some(None) => Err("the data plane is not accepting requests".to_string()),
+            None => Err(format!("no answer within {} ms", self.probe_wait.as_millis())),
         }
     }
 }

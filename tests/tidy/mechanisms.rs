@@ -5,10 +5,9 @@ use super::{hold, tells_apart};
 
 /// Text that gives a job away, the ends of the paths that may contain it, and what to use elsewhere.
 const JOBS: &[(&[&str], &[&str], &str)] = &[
-    // The snapshot writer is asynchronous, and recycles its files.
     (
-        &["fs::rename(", "io::rename(", ".persist(", ".persist_noclobber("],
-        &["runtime/fs.rs", "/writer.rs"],
+        &["std::fs::rename(", "io::rename(", ".persist(", ".persist_noclobber("],
+        &["runtime/fs.rs"],
         "quorate_runtime::fs",
     ),
     (&["ureq::", r" HTTP/1.1\r\n"], &["/client.rs", "/connection.rs", "/webhook.rs"], "the admin client"),
@@ -32,7 +31,8 @@ fn one_mechanism_per_job(file: &File) -> Vec<String> {
 
 #[test]
 fn files_http_and_replies_have_one_mechanism_each() {
-    for bad in ["fs::rename(a, b)", r#"write!(out, "GET / HTTP/1.1\r\n")"#, r#"reply.strip_suffix(b"\r\n")"#]
+    for bad in
+        ["std::fs::rename(a, b)", r#"write!(out, "GET / HTTP/1.1\r\n")"#, r#"reply.strip_suffix(b"\r\n")"#]
     {
         tells_apart(one_mechanism_per_job, "src/cli/x.rs", bad, &format!("// {bad}"));
     }

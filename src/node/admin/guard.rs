@@ -2,6 +2,7 @@
 
 use super::routes::table::{self, Handler, Right};
 use crate::context::Context;
+use crate::sync::env;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::http::message::{Request, Response};
 use quorate_runtime::http::token::Token;
@@ -84,7 +85,7 @@ impl Guard {
             credentials.finish_renewal(&pem)?;
             Ok(json!({ "expires": credentials.certificate().expiry_date() }))
         };
-        match glommio::executor().spawn_blocking(step).await {
+        match env::unblock(step).await {
             Ok(value) => Response::json(200, &value),
             Err(error) => Response::text(409, format!("{error}\n")),
         }

@@ -5,11 +5,10 @@ use super::routes::backup::Captured;
 use super::routes::table::Handler;
 use crate::context::Context;
 use crate::sync::bell::Bell;
+use crate::sync::env::{sleep, timeout, within};
 use futures_lite::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, future};
 use futures_rustls::TlsAcceptor;
-use glommio::GlommioError;
 use glommio::net::{TcpListener, TcpStream};
-use glommio::timer::{sleep, timeout};
 use quorate_core::catalog::CATALOG_BYTES_MAX;
 use quorate_runtime::http::message::{self, HEAD_BYTES_MAX, Malformed, Method, Request, Response};
 use quorate_runtime::io::driver::Doorbell;
@@ -245,11 +244,7 @@ async fn take_request(stream: &mut dyn Stream, bytes: &mut Vec<u8>, limits: Limi
         return Ok(Taken::End);
     }
     // One deadline for the whole request: bytes that trickle do not prolong it.
-    let whole = async { Ok::<_, GlommioError<()>>(read_whole(stream, bytes).await) };
-    match timeout(limits.transfer_wait, whole).await {
-        Ok(taken) => taken,
-        Err(_) => Ok(Taken::Late),
-    }
+    timeout(limits.transfer_wait, read_whole(stream, bytes)).await.unwrap_or(Ok(Taken::Late))
 }
 
 async fn read_whole(stream: &mut dyn Stream, bytes: &mut Vec<u8>) -> io::Result<Taken> {
@@ -291,11 +286,7 @@ async fn read_some(
     bytes: &mut Vec<u8>,
     wait: Duration,
 ) -> io::Result<Option<usize>> {
-    let read = async { Ok::<_, GlommioError<()>>(read_more(stream, bytes).await) };
-    match timeout(wait, read).await {
-        Ok(outcome) => outcome.map(Some),
-        Err(_) => Ok(None),
-    }
+    timeout(wait, read_more(stream, bytes)).await.transpose()
 }
 
 pub(super) async fn send(stream: &mut dyn Stream, bytes: &[u8], wait: Duration) -> io::Result<()> {
@@ -304,11 +295,6 @@ pub(super) async fn send(stream: &mut dyn Stream, bytes: &[u8], wait: Duration) 
         stream.flush().await
     };
     within(wait, write).await
-}
-
-async fn within<T>(wait: Duration, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let step = async { Ok::<_, GlommioError<()>>(step.await) };
-    timeout(wait, step).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
 /// Sends a last response, then reads what is still under way for a moment: closing on unread bytes resets the connection, and the

@@ -9,7 +9,7 @@ use crate::events::{Event, EventSink};
 use crate::snapshots::Keeper;
 use crate::status::snapshot_requests::KeeperBell;
 use crate::sync::bell::Bell;
-use crate::sync::tasks;
+use crate::sync::env;
 use glommio::{GlommioError, LocalExecutorBuilder, Placement, PoolPlacement};
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::listener::listen;
@@ -190,15 +190,15 @@ fn run(
         let bells = keepers.iter().map(Keeper::bell).collect();
         for keeper in keepers {
             context.own.push(keeper.counts());
-            tasks::detach(keeper.run());
+            env::detach(keeper.run());
         }
         // An embedded node has no endpoint to show its suspicions.
         let detection = endpoint.as_ref().and_then(|_| detection::Driver::new(&mut context, &events));
         let context = Rc::new(context);
         detection.into_iter().for_each(|driver| driver.start(context.clone()));
-        tasks::detach(super::console::serve_peers(context.clone()));
-        tasks::detach(leader_regions::run(context.clone()));
-        tasks::detach(watch(context.clone(), bells, events));
+        env::detach(super::console::serve_peers(context.clone()));
+        env::detach(leader_regions::run(context.clone()));
+        env::detach(watch(context.clone(), bells, events));
         let is_embedded = endpoint.is_none();
         if let Some((listener, limits, guard)) = endpoint {
             glommio::spawn_local(serve_guarded(listener, context, counts, limits, guard)).detach();
@@ -212,7 +212,7 @@ fn run(
         }
         // Otherwise the process is about to end.
         if is_embedded {
-            tasks::cancel_all().await;
+            env::tasks::cancel_all().await;
         }
     });
 }
@@ -221,7 +221,7 @@ fn run(
 async fn watch(context: Rc<Context>, keepers: Vec<KeeperBell>, events: EventSink) {
     let mut known = Vec::new();
     loop {
-        glommio::timer::sleep(WATCH_PAUSE).await;
+        env::sleep(WATCH_PAUSE).await;
         let stalled = context.status.stalled();
         for (core, still) in &stalled {
             if !known.contains(core) {

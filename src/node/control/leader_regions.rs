@@ -3,6 +3,7 @@
 
 use crate::context::Context;
 use crate::sync::bell;
+use crate::sync::env;
 use quorate_core::base::{GroupId, NodeId, NodeSet};
 use quorate_core::catalog::regions::can_pin_leaders;
 use std::collections::BTreeMap;
@@ -18,7 +19,7 @@ pub(crate) async fn run(context: Rc<Context>) {
     // The ticks for which each group has been led from here although it could move.
     let mut waiting: BTreeMap<GroupId, u32> = BTreeMap::new();
     loop {
-        glommio::timer::sleep(TICK).await;
+        env::sleep(TICK).await;
         let before = std::mem::take(&mut waiting);
         for (group, candidates) in misplaced(&context) {
             let ticks = before.get(&group).map_or(1, |ticks| ticks.saturating_add(1));

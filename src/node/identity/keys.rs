@@ -4,6 +4,7 @@
 //! A key file holds the key, or the PKCS#11 URI of a key in an HSM.
 
 use crate::error::{RunError, machine};
+use crate::sync::env;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use quorate_core::base::NodeId;
 use quorate_core::crypto::hybrid::split_secret;
@@ -12,7 +13,6 @@ use quorate_core::wire::roster::Roster;
 use quorate_runtime::config::{Resolved, text_file};
 use quorate_runtime::fs as durable;
 use quorate_runtime::io::pkcs11::{self, OnFailure, Purpose, Uri};
-use quorate_runtime::io::{Entropy, SystemEntropy};
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -105,9 +105,7 @@ fn invalid(error: impl Display) -> io::Error {
 }
 
 fn entropy() -> Zeroizing<[u8; 32]> {
-    let mut entropy = Zeroizing::new([0; 32]);
-    SystemEntropy.fill(&mut *entropy);
-    entropy
+    Zeroizing::new(env::random_bytes())
 }
 
 /// Creates a key, in `token` if there is one, and returns the text of its key file. An ML-DSA seed is always in that text.

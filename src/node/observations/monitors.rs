@@ -1,6 +1,7 @@
 //! [`Reports`]: what monitors outside the cluster have seen of its members.
 
 use super::{Connectivity, Observation};
+use crate::sync::env;
 use quorate_core::base::lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -22,13 +23,13 @@ impl Reports {
                 "{MONITORS_MAX} monitors report to this node, which is the limit; reuse a name, or stop one"
             ));
         }
-        reports.insert(monitor, (Instant::now(), observations));
+        reports.insert(monitor, (env::now(), observations));
         Ok(())
     }
 
     pub fn add_to(&self, view: &mut Connectivity) {
         let mut reports = lock(&self.0);
-        reports.retain(|_, (at, _)| at.elapsed() < REPORT_LASTS);
+        reports.retain(|_, (at, _)| env::since(*at) < REPORT_LASTS);
         view.monitors = reports.keys().cloned().collect();
         let mut newest: Vec<_> = reports.values().collect();
         newest.sort_by_key(|(at, _)| std::cmp::Reverse(*at));

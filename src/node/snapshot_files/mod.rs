@@ -1,13 +1,12 @@
-//! Where snapshots lie: names, and what is found at start. Blocking, for start-up; the running keeper uses glommio's files.
+//! Where snapshots lie: names, and what is found at start. Blocking, for start-up.
 
 pub mod format;
 pub mod proofs;
 
 use format::Reader;
 use quorate_core::base::{GROUP_ONE, GroupId, Slot};
-use quorate_runtime::fs as durable;
+use quorate_runtime::fs;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -67,14 +66,9 @@ pub fn survey(directory: &Path, group: GroupId) -> io::Result<Vec<Found>> {
 /// The same for all groups, from one listing of the directory.
 pub fn survey_all(directory: &Path) -> io::Result<BTreeMap<GroupId, Vec<Found>>> {
     let mut all: BTreeMap<GroupId, Vec<Found>> = BTreeMap::new();
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        let Some((group, slot)) = entry.file_name().to_str().and_then(parse) else { continue };
-        all.entry(group).or_default().push(Found {
-            path: entry.path(),
-            slot,
-            bytes: entry.metadata()?.len(),
-        });
+    for path in fs::list(directory)? {
+        let Some((group, slot)) = name_of(&path).and_then(parse) else { continue };
+        all.entry(group).or_default().push(Found { bytes: fs::size(&path)?, path, slot });
     }
     all.values_mut().for_each(|found| found.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.slot)));
     Ok(all)
@@ -94,29 +88,27 @@ pub fn sweep(directory: &Path, group: GroupId, keep: Option<Slot>) -> io::Result
 /// The same for all groups, from one listing of the directory. No snapshot manager may be running.
 pub fn sweep_all(directory: &Path, keep: &dyn Fn(GroupId) -> Option<Slot>) -> io::Result<usize> {
     let (mut removed, bases) = (0, needed_bases(directory, keep)?);
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        let name = entry.file_name();
-        let Some(name) = name.to_str() else { continue };
+    for path in fs::list(directory)? {
+        let Some(name) = name_of(&path) else { continue };
         let is_live = |group: &GroupId| keep(*group) != Some(KEEP_NONE);
         if parse_left(name).filter(is_live).is_some() {
             continue;
         }
         // Where another one is left, this one has nothing yet that was not copied from there.
         let left = parse_gathered(name).filter(is_live).map(|group| left_path(directory, group));
-        if let Some(left) = left.filter(|left| !left.exists()) {
-            durable::rename(&entry.path(), &left)?;
+        if let Some(left) = left.filter(|left| !fs::exists(left)) {
+            fs::rename(&path, &left)?;
             continue;
         }
         let is_unfinished = name.starts_with("snapshot-") && name.ends_with(TEMPORARY);
         let is_older = parse(name).is_some_and(|(group, slot)| keep(group).is_some_and(|keep| slot < keep));
-        if is_unfinished || (is_older && !bases.contains(&entry.path())) {
-            fs::remove_file(entry.path())?;
+        if is_unfinished || (is_older && !bases.contains(&path)) {
+            fs::remove(&path)?;
             removed += 1;
         }
     }
     if 0 < removed {
-        durable::sync_directory(directory)?;
+        fs::sync_directory(directory)?;
     }
     Ok(removed)
 }
@@ -140,6 +132,10 @@ fn needed_bases(directory: &Path, keep: &dyn Fn(GroupId) -> Option<Slot>) -> io:
         }
     }
     Ok(bases)
+}
+
+fn name_of(path: &Path) -> Option<&str> {
+    path.file_name()?.to_str()
 }
 
 /// The group and slot of a snapshot's name, if it is one exactly as `path_of` writes it.
@@ -169,6 +165,7 @@ mod tests {
     use super::*;
     use quorate_core::base::GROUP_ONE;
     use quorate_runtime::io::scratch::Scratch;
+    use std::fs;
 
     #[test]
     fn the_newest_is_found_and_the_rest_swept() {

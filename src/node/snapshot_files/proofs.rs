@@ -1,10 +1,10 @@
 //! Proof that replicas lie, on disk: one file a replica and kind, so a handful at most, each written once.
 
+use crate::sync::env;
 use bytes::Bytes;
 use quorate_core::base::{GROUP_ONE, GroupId, NodeId};
-use quorate_runtime::fs as durable;
+use quorate_runtime::fs;
 use std::collections::BTreeMap;
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -24,25 +24,23 @@ pub fn path_of(directory: &Path, accused: NodeId, kind: &str) -> PathBuf {
 /// All that lie in `directory`, by name. Blocking, for start-up and for commands.
 pub fn survey(directory: &Path) -> io::Result<Vec<(PathBuf, Bytes)>> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(directory)? {
-        let path = entry?.path();
+    for path in fs::list(directory)? {
         if path.to_str().is_some_and(|name| name.ends_with(SUFFIX)) {
             let bytes = fs::read(&path)?;
             found.push((path, bytes.into()));
         }
     }
-    found.sort();
     Ok(found)
 }
 
 /// The proofs of every group that has any, including dropped groups. Blocking.
 pub fn survey_all(evidence: &Path) -> io::Result<BTreeMap<GroupId, Vec<(PathBuf, Bytes)>>> {
     let mut all = BTreeMap::from([(GROUP_ONE, survey(evidence)?)]);
-    for entry in fs::read_dir(evidence)? {
-        let path = entry?.path();
+    for path in fs::list(evidence)? {
         let group = path.file_name().and_then(|name| name.to_str()?.strip_prefix(GROUP_PREFIX)?.parse().ok());
-        if let Some(group) =
-            group.map(GroupId).filter(|group| path == directory_of(evidence, *group) && path.is_dir())
+        if let Some(group) = group
+            .map(GroupId)
+            .filter(|group| path == directory_of(evidence, *group) && fs::is_directory(&path))
         {
             all.insert(group, survey(&path)?);
         }
@@ -55,9 +53,9 @@ pub fn survey_all(evidence: &Path) -> io::Result<BTreeMap<GroupId, Vec<(PathBuf,
 pub(crate) async fn write(group: GroupId, path: PathBuf, proof: Bytes) -> io::Result<()> {
     let write = move || {
         if group != GROUP_ONE {
-            durable::create_directory(durable::parent(&path))?;
+            fs::create_directory(fs::parent(&path))?;
         }
-        durable::replace(&path, proof, 0o644)
+        fs::replace(&path, proof, 0o644)
     };
-    glommio::executor().spawn_blocking(write).await
+    env::unblock(write).await
 }

@@ -9,13 +9,13 @@ use super::source::{PIECE_BYTES_MAX, Volume};
 use super::writer::Writer;
 use super::{Core, open};
 use crate::snapshot_files::{GATHERED, left_path};
+use crate::sync::env;
 use bytes::Bytes;
 use quorate_core::base::{Body, Digest, GroupId, Slot};
 use quorate_core::wire::hop::{Certified, Kept, SnapshotId};
 use quorate_store::keyspace::transfer::{Gathering, Next, Then, Took};
 use quorate_store::snapshot::ranges::Index;
 use std::rc::Rc;
-use std::time::Instant;
 
 /// A certified state, as far as it has come.
 pub(super) struct Gathered {
@@ -83,7 +83,7 @@ impl Core {
         known.writer = Some(created.map_err(|error| error.to_string())?);
         self.write_ranges(known, head).await?;
         let newest =
-            self.shelves.borrow_mut().get_mut(&id.group).and_then(|shelf| shelf.ask(None, Instant::now()));
+            self.shelves.borrow_mut().get_mut(&id.group).and_then(|shelf| shelf.ask(None, env::now()));
         if let Some(volume) = newest {
             match volume.index(&self.read_pace).await {
                 Ok(index) => self.copy_had(known, &volume, &index).await?,
@@ -109,7 +109,7 @@ impl Core {
         index: &Index,
     ) -> Result<(), String> {
         for number in known.gathering.had(index) {
-            glommio::yield_if_needed().await;
+            env::yield_if_needed().await;
             let Ok(range) = volume.range(index, number).await else { continue };
             self.read_pace.spend(range.len()).await;
             if known.gathering.adopt(number, &range) {
@@ -175,7 +175,7 @@ impl Core {
 
     /// Removes what has come of an earlier state, if there is any.
     pub(super) async fn remove_left(&self, group: GroupId) {
-        let _ = glommio::io::remove(left_path(&self.options.directory, group)).await;
+        let _ = env::file::remove(left_path(&self.options.directory, group)).await;
     }
 
     /// Gives up a state that the own snapshots have passed.
@@ -194,7 +194,7 @@ impl Core {
         offset: u64,
         bytes: usize,
     ) -> Piece {
-        let volume = self.shelves.borrow_mut().get_mut(&group)?.ask(Some(slot), Instant::now())?;
+        let volume = self.shelves.borrow_mut().get_mut(&group)?.ask(Some(slot), env::now())?;
         self.read_pace.spend(bytes.min(PIECE_BYTES_MAX)).await;
         match volume.answer(&self.read_pace, ranges, offset, bytes).await {
             Ok(answer) => {

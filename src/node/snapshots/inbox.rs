@@ -7,7 +7,7 @@ use super::Core;
 use super::gather::Gathered;
 use super::install::Staged;
 use crate::sync::bell::Bell;
-use crate::sync::tasks;
+use crate::sync::env;
 use glommio::sync::Semaphore;
 use quorate_core::base::GroupId;
 use quorate_core::base::ring::Consumer;
@@ -17,7 +17,7 @@ use quorate_core::wire::hop::{Keep, Kept};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The requests that are processed at one time. Each opens at most three files.
 const RUNNING_MAX: u64 = 8;
@@ -110,17 +110,17 @@ impl Inboxes {
 impl Core {
     /// Processes the replica's ring, for ever.
     pub(super) async fn serve_replica(self: Rc<Self>, mut ring: Consumer<Keep>, bell: Bell) {
-        let (mut selection, mut tended) = (Selection::default(), Instant::now());
+        let (mut selection, mut tended) = (Selection::default(), env::now());
         loop {
             if let Some((selected, request)) = selection.pop(&mut ring) {
                 self.sort(selected, request).await;
-                glommio::yield_if_needed().await;
+                env::yield_if_needed().await;
                 continue;
             }
             self.close_idle();
-            if self.inboxes.len() <= 1 || TEND_EVERY <= tended.elapsed() {
+            if self.inboxes.len() <= 1 || TEND_EVERY <= env::since(tended) {
                 self.tend_transfers().await;
-                tended = Instant::now();
+                tended = env::now();
             }
             bell.rung().await;
         }
@@ -149,7 +149,7 @@ impl Core {
         if self.directory.as_ref().is_none_or(|directory| directory.latest().all.len() == 1) {
             task.await;
         } else {
-            tasks::detach(task);
+            env::detach(task);
         }
     }
 

@@ -7,7 +7,7 @@ use super::source::Volume;
 use super::writer::Writer;
 use super::{Check, Core, FULL_PAUSE};
 use crate::events::Event;
-use crate::sync::tasks;
+use crate::sync::env;
 use glommio::sync::Semaphore;
 use quorate_core::base::{Body, GroupId};
 use quorate_core::wire::hop::{Kept, Load, SnapshotId, StateHead};
@@ -121,7 +121,7 @@ impl Core {
             };
         }
         self.counts.of(id.group, |tally| tally.taken_bytes += body.len() as u64);
-        found.moved = Instant::now();
+        found.moved = env::now();
         let outcome = self.append(&mut found.writer, total, body).await;
         if outcome == Ok(false) {
             return;
@@ -154,7 +154,7 @@ impl Core {
     /// Looks after a snapshot whose pieces have ceased to come.
     pub(super) async fn tend(&self, staged: &mut Option<Staged>) {
         let Some(found) = staged else { return };
-        let (id, next, still) = (found.writer.id, found.writer.len(), found.moved.elapsed());
+        let (id, next, still) = (found.writer.id, found.writer.len(), env::since(found.moved));
         if GIVE_UP <= still {
             if let Some(given_up) = staged.take() {
                 given_up.writer.discard().await;
@@ -166,7 +166,7 @@ impl Core {
 
     /// Asks for what follows `next`, unless that was asked a moment ago.
     pub(super) async fn ask_again(&self, id: SnapshotId, next: u64) {
-        let (now, asked) = (Instant::now(), self.installs.asked.borrow().get(&id.group).copied());
+        let (now, asked) = (env::now(), self.installs.asked.borrow().get(&id.group).copied());
         let is_echo = |(its, from, at): (SnapshotId, u64, Instant)| {
             (its, from) == (id, next) && now.duration_since(at) < ASK_PAUSE
         };
@@ -180,8 +180,8 @@ impl Core {
     fn retry_later(self: &Rc<Self>, id: SnapshotId) {
         self.installs.retrying.borrow_mut().insert(id.group, id);
         let core = self.clone();
-        tasks::detach(async move {
-            glommio::timer::sleep(core.retry_pause).await;
+        env::detach(async move {
+            env::sleep(core.retry_pause).await;
             if core.installs.is_retrying(id) {
                 core.installs.retrying.borrow_mut().remove(&id.group);
             }
@@ -193,7 +193,7 @@ impl Core {
     /// brought to the store again. If it still cannot be read it counts no more, so that the leader's takes its place.
     pub(super) fn load_again(self: &Rc<Self>, sent: SnapshotId) {
         let newest =
-            self.shelves.borrow_mut().get_mut(&sent.group).and_then(|shelf| shelf.ask(None, Instant::now()));
+            self.shelves.borrow_mut().get_mut(&sent.group).and_then(|shelf| shelf.ask(None, env::now()));
         let Some(volume) = newest.filter(|_| self.installs.count(sent.group) == 0) else { return };
         self.spawn(sent, move |core| async move {
             let brought = core.bring(&volume).await;
@@ -219,7 +219,7 @@ impl Core {
     {
         let group_turn = self.installs.add(id);
         let core = self.clone();
-        tasks::detach(async move {
+        env::detach(async move {
             let turn = (group_turn.acquire_permit(1).await, core.installs.turns.acquire_permit(1).await);
             let outcome = Box::pin(work(core.clone())).await;
             drop(turn);
@@ -253,7 +253,7 @@ impl Core {
             return false;
         }
         match Writer::create(&self.options.directory, id, "received", Some(total)).await {
-            Ok(writer) => *staged = Some(Staged { writer, moved: Instant::now() }),
+            Ok(writer) => *staged = Some(Staged { writer, moved: env::now() }),
             Err(error) => self.failed(id, &error.to_string()),
         }
         staged.is_some()
@@ -331,7 +331,7 @@ impl Core {
             }
             // A selector may have filled the ring.
             self.wake_data_plane();
-            glommio::timer::sleep(FULL_PAUSE).await;
+            env::sleep(FULL_PAUSE).await;
         }
     }
 

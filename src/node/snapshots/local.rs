@@ -4,6 +4,7 @@ use super::Core;
 use super::writer::Writer;
 use crate::events::Event;
 use crate::sync::bell::Bell;
+use crate::sync::env;
 use quorate_core::base::ring::Consumer;
 use quorate_core::base::{GroupId, level};
 use quorate_core::wire::grouped::Selection;
@@ -42,7 +43,7 @@ impl Core {
                 }
             }
             // A delta writes so little that nothing else may have waited.
-            glommio::yield_if_needed().await;
+            env::yield_if_needed().await;
         }
     }
 
@@ -119,7 +120,7 @@ impl Core {
                 self.counts.of(id.group, |tally| tally.snapshots += 1);
                 self.succeeded(
                     id.group,
-                    Event::Snapshotted { slot: id.slot.0, bytes, took: began.elapsed() },
+                    Event::Snapshotted { slot: id.slot.0, bytes, took: env::since(began) },
                 );
                 self.tell(Kept::Snapshotted { id, bytes }).await;
             }

@@ -38,9 +38,10 @@ use super::status::{Convicted, Status};
 use crate::groups::{Directory, Group};
 use crate::snapshot_files::proofs;
 use crate::status::snapshot_requests::KeeperBell;
+use crate::sync::env;
+use crate::sync::env::file::{File, Open};
 use bytes::Bytes;
 use compare::Comparisons;
-use glommio::io::BufferedFile;
 use glommio::sync::Semaphore;
 use inbox::Inboxes;
 use install::Installs;
@@ -60,7 +61,7 @@ use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use writer::Writer;
 
 /// How long to wait before a full ring is tried again. Only while there is something to hand over.
@@ -222,8 +223,7 @@ impl Keeper {
         core.open(self.newest).await;
         let other = core.clone();
         let replica_bell = self.bell.replica.clone();
-        let of_replica =
-            glommio::spawn_local(async move { other.serve_replica(from_replica, replica_bell).await });
+        let of_replica = env::spawn(async move { other.serve_replica(from_replica, replica_bell).await });
         core.serve_store(from_store, self.bell.store.clone()).await;
         of_replica.await;
     }
@@ -301,7 +301,7 @@ impl Core {
             crate::snapshot_files::left_path(directory, group),
         ];
         for path in shelf.iter().flat_map(Shelf::paths).chain(extras) {
-            let removed = glommio::io::remove(path).await.map_err(io::Error::from);
+            let removed = env::file::remove(path).await;
             if let Some(error) = removed.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
                 self.disk_error(group, "removing a snapshot of a dropped group", &error);
             }
@@ -339,7 +339,7 @@ impl Core {
         if self.is_diverged(group) {
             return None;
         }
-        let volume = self.shelves.borrow_mut().get_mut(&group)?.ask(slot, Instant::now())?;
+        let volume = self.shelves.borrow_mut().get_mut(&group)?.ask(slot, env::now())?;
         self.read_pace.spend(bytes.min(PIECE_BYTES_MAX)).await;
         match volume.piece(offset, bytes).await {
             Ok(piece) => {
@@ -397,7 +397,7 @@ impl Core {
             let may_ship =
                 shipping.len() < SHIPPING_GROUPS_MAX || shipping.contains(&id.group) || id.group == GROUP_ONE;
             let shelf = shelves.entry(id.group).or_default();
-            let replaced = shelf.place(volume.clone(), keep_previous, may_ship, Instant::now());
+            let replaced = shelf.place(volume.clone(), keep_previous, may_ship, env::now());
             shipping.extend(shelf.has_older().then_some(id.group));
             replaced
         };
@@ -425,7 +425,7 @@ impl Core {
 
     /// Closes the replaced snapshots that no follower reads any more.
     fn close_idle(&self) {
-        let (now, mut shelves) = (Instant::now(), self.shelves.borrow_mut());
+        let (now, mut shelves) = (env::now(), self.shelves.borrow_mut());
         self.readers.close_idle(now);
         self.shipping.borrow_mut().retain(|group| {
             shelves.get_mut(group).is_some_and(|shelf| {
@@ -444,7 +444,7 @@ impl Core {
                 Ok(()) => return self.wake_data_plane(),
                 Err(back) => kept = back,
             }
-            glommio::timer::sleep(FULL_PAUSE).await;
+            env::sleep(FULL_PAUSE).await;
         }
     }
 
@@ -491,8 +491,8 @@ impl Core {
     }
 }
 
-async fn open(path: &std::path::Path) -> io::Result<(BufferedFile, u64)> {
-    let file = BufferedFile::open(path).await?;
-    let bytes = file.file_size().await?;
+async fn open(path: &std::path::Path) -> io::Result<(File, u64)> {
+    let file = File::open(path, Open::Read).await?;
+    let bytes = file.size().await?;
     Ok((file, bytes))
 }

@@ -1,5 +1,6 @@
 //! A rate limit on bytes, so that snapshots do not take the disk from the log.
 
+use crate::sync::env;
 use quorate_core::base::lock;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -36,9 +37,9 @@ impl Pace {
 
     /// Spends `bytes`, and waits while spending is too far ahead.
     pub(super) async fn spend(&self, bytes: usize) {
-        let wait = self.wait(bytes, Instant::now());
+        let wait = self.wait(bytes, env::now());
         if !wait.is_zero() {
-            glommio::timer::sleep(wait).await;
+            env::sleep(wait).await;
         }
     }
 

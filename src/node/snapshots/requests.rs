@@ -6,6 +6,7 @@
 use super::Core;
 use super::source::Volume;
 use crate::status::snapshot_requests::{Callback, REQUESTS_MAX, too_many};
+use crate::sync::env;
 use quorate_core::base::{GroupId, Slot};
 use quorate_core::wire::compare::Command;
 use quorate_core::wire::hop::Load;
@@ -94,7 +95,7 @@ impl Core {
 
     pub(super) async fn keep_export(&self, volume: Volume) {
         let volume = Rc::new(volume);
-        self.waiters.exports.borrow_mut().insert(volume.id.group, (volume.clone(), Instant::now()));
+        self.waiters.exports.borrow_mut().insert(volume.id.group, (volume.clone(), env::now()));
         self.answer_waiters(&volume).await;
     }
 
@@ -102,7 +103,7 @@ impl Core {
     pub(super) fn export(&self, group: GroupId) -> Option<Rc<Volume>> {
         let mut exports = self.waiters.exports.borrow_mut();
         let (volume, used) = exports.get_mut(&group)?;
-        *used = Instant::now();
+        *used = env::now();
         Some(volume.clone())
     }
 
@@ -112,14 +113,14 @@ impl Core {
         if 1 < Rc::strong_count(&volume) {
             let _ = volume.keep_open().await;
         }
-        let _ = glommio::io::remove(volume.path()).await;
+        let _ = env::file::remove(volume.path()).await;
     }
 
     pub(super) async fn delete_idle_exports(&self) {
         let stalest = || {
             let exports = self.waiters.exports.borrow();
             let (group, (_, used)) = exports.iter().min_by_key(|(_, (_, used))| *used)?;
-            (EXPORTS_MAX < exports.len() || EXPORT_IDLE_MAX < used.elapsed()).then_some(*group)
+            (EXPORTS_MAX < exports.len() || EXPORT_IDLE_MAX < env::since(*used)).then_some(*group)
         };
         while let Some(group) = stalest() {
             self.delete_export(group).await;

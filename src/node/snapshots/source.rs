@@ -2,8 +2,9 @@
 
 use super::rate_limit::Pace;
 use crate::snapshot_files::format::{self, Baseline, Part, Reader};
+use crate::sync::env;
+use crate::sync::env::file::{File, Open};
 use bytes::{Bytes, BytesMut};
-use glommio::io::BufferedFile;
 use quorate_core::base::lock;
 use quorate_core::wire::hop::SnapshotId;
 use quorate_store::Damage;
@@ -34,7 +35,7 @@ impl Readers {
     fn keep(&self, reader: &SharedReader) {
         self.close(reader);
         let mut readers = self.0.borrow_mut();
-        readers.push_front((reader.clone(), Instant::now()));
+        readers.push_front((reader.clone(), env::now()));
         readers.truncate(READERS_MAX);
     }
     fn close(&self, reader: &SharedReader) {
@@ -59,7 +60,7 @@ pub(super) struct Volume {
 }
 
 enum Form {
-    Plain(RefCell<Option<Rc<BufferedFile>>>),
+    Plain(RefCell<Option<Rc<File>>>),
     Packed(Packed),
 }
 
@@ -72,7 +73,7 @@ struct Packed {
 
 impl Volume {
     /// A plain file.
-    pub(super) fn new(id: SnapshotId, bytes: u64, path: PathBuf, file: BufferedFile) -> Volume {
+    pub(super) fn new(id: SnapshotId, bytes: u64, path: PathBuf, file: File) -> Volume {
         let (parts, form) =
             (vec![Part { path, slot: id.slot, bytes }], Form::Plain(Some(Rc::new(file)).into()));
         Volume { id, bytes, parts, baseline: RefCell::default(), form, index: RefCell::default() }
@@ -90,11 +91,11 @@ impl Volume {
             let reader = format::is_packed(&own)?.then(|| Reader::open(&own)).transpose()?;
             Ok(reader.map(|reader| (reader.size(), reader.parts().to_vec())))
         };
-        if let Some((bytes, parts)) = glommio::executor().spawn_blocking(describe).await? {
+        if let Some((bytes, parts)) = env::unblock(describe).await? {
             return Ok(Volume::packed(id, bytes, parts, readers.clone()));
         }
-        let file = BufferedFile::open(&path).await?;
-        Ok(Volume::new(id, file.file_size().await?, path, file))
+        let file = File::open(&path, Open::Read).await?;
+        Ok(Volume::new(id, file.size().await?, path, file))
     }
 
     pub(super) fn path(&self) -> &PathBuf {
@@ -109,14 +110,14 @@ impl Volume {
     /// Whether all its files are still there, with their size.
     pub(super) async fn is_whole(&self) -> bool {
         let parts = self.parts.clone();
-        let is_there = |part: &Part| part.path.metadata().is_ok_and(|file| file.len() == part.bytes);
-        glommio::executor().spawn_blocking(move || parts.iter().all(is_there)).await
+        let is_there = |part: &Part| env::fs::size(&part.path).is_ok_and(|bytes| bytes == part.bytes);
+        env::unblock(move || parts.iter().all(is_there)).await
     }
 
     /// Opens its files anew, for a caller on another thread.
     pub(super) async fn reader(&self) -> io::Result<Reader> {
         let path = self.path().clone();
-        glommio::executor().spawn_blocking(move || Reader::open(&path)).await
+        env::unblock(move || Reader::open(&path)).await
     }
 
     pub(super) async fn close(&self) {
@@ -136,15 +137,15 @@ impl Volume {
         Ok(())
     }
 
-    async fn open_plain(&self, file: &RefCell<Option<Rc<BufferedFile>>>) -> io::Result<Rc<BufferedFile>> {
+    async fn open_plain(&self, file: &RefCell<Option<Rc<File>>>) -> io::Result<Rc<File>> {
         let kept = || file.borrow().clone();
         if let Some(file) = kept() {
             return Ok(file);
         }
-        match BufferedFile::open(self.path()).await {
+        match File::open(self.path(), Open::Read).await {
             Ok(file) => Ok(Rc::new(file)),
             // It may have been replaced during the call.
-            Err(error) => kept().ok_or(error.into()),
+            Err(error) => kept().ok_or(error),
         }
     }
 
@@ -181,7 +182,7 @@ impl Volume {
         let read = move || lock(&reader).read_at(offset, length);
         let bytes = match cached {
             Some(bytes) => bytes,
-            None => glommio::executor().spawn_blocking(read).await?,
+            None => env::unblock(read).await?,
         };
         if bytes.len() == length { Ok(bytes.into()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
@@ -267,7 +268,7 @@ impl Volume {
     }
 }
 
-async fn release(file: Rc<BufferedFile>) {
+async fn release(file: Rc<File>) {
     if let Some(file) = Rc::into_inner(file) {
         let _ = file.close().await;
     }
@@ -278,11 +279,10 @@ fn bad(damage: Damage) -> io::Error {
 }
 
 /// Reads `want` bytes; fewer are an error, because the file is known to hold them.
-pub(super) async fn read_exactly(file: &BufferedFile, offset: u64, want: usize) -> io::Result<Bytes> {
+pub(super) async fn read_exactly(file: &File, offset: u64, want: usize) -> io::Result<Bytes> {
     let mut bytes = Vec::with_capacity(want);
     while bytes.len() < want {
-        let read = file.read_at(offset + bytes.len() as u64, want - bytes.len()).await?;
-        if read.is_empty() {
+        if file.read_at(offset + bytes.len() as u64, want - bytes.len(), &mut bytes).await? == 0 {
             let text = format!(
                 "the file ends at {} instead of {}",
                 offset + bytes.len() as u64,
@@ -290,7 +290,6 @@ pub(super) async fn read_exactly(file: &BufferedFile, offset: u64, want: usize) 
             );
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, text));
         }
-        bytes.extend_from_slice(&read);
     }
     Ok(bytes.into())
 }

@@ -11,15 +11,13 @@ use super::rate_limit::Pace;
 use super::source::{Readers, Volume, read_exactly};
 use crate::snapshot_files::format::{Baseline, Encoder, Part};
 use crate::snapshot_files::{path_of, spare_path, temporary_path_of};
+use crate::sync::env;
+use crate::sync::env::file::{File, Open};
 use bytes::Bytes;
-use glommio::io::{BufferedFile, Directory, OpenOptions};
 use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_core::wire::hop::SnapshotId;
-use quorate_runtime::io::page_cache;
-use std::fs::{self, File, Metadata};
+use quorate_runtime::fs;
 use std::io;
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::rc::{Rc, Weak};
 use std::time::Instant;
@@ -37,7 +35,7 @@ pub(super) struct Writer {
     pub(super) id: SnapshotId,
     pub(super) began: Instant,
     /// `None` while the writer is parked.
-    file: Option<BufferedFile>,
+    file: Option<File>,
     path: PathBuf,
     buffer: Vec<u8>,
     /// Bytes handed to the kernel.
@@ -64,7 +62,7 @@ struct Packing {
 impl Writer {
     /// Begins a snapshot of the own store, in the spare file if there is one.
     pub(super) async fn recycle(directory: &Path, id: SnapshotId) -> io::Result<Writer> {
-        Writer::open(directory, id, "own", true, OpenOptions::new().truncate(false)).await
+        Writer::open(directory, id, "own", true, Open::Create).await
     }
 
     /// Begins a compressed snapshot of the own store, which may become a delta on `base`.
@@ -76,8 +74,7 @@ impl Writer {
     ) -> io::Result<Writer> {
         let baseline = base.and_then(|base| base.baseline.borrow().clone());
         let base = base.filter(|_| baseline.is_some()).map(|base| (Rc::downgrade(base), base.parts.clone()));
-        let writer =
-            Writer::open(directory, id, "own", base.is_none(), OpenOptions::new().truncate(false)).await?;
+        let writer = Writer::open(directory, id, "own", base.is_none(), Open::Create).await?;
         let spare = base.is_some().then(|| spare_path(directory, id.group));
         let packing = Packing { base, spare, ..Packing::new(id, baseline, readers) };
         Ok(Writer { packing: Some(Box::new(packing)), ..writer })
@@ -89,7 +86,7 @@ impl Writer {
         id: SnapshotId,
         readers: &Rc<Readers>,
     ) -> io::Result<Writer> {
-        let writer = Writer::open(directory, id, "export", false, OpenOptions::new().truncate(true)).await?;
+        let writer = Writer::open(directory, id, "export", false, Open::Truncate).await?;
         Ok(Writer { packing: Some(Box::new(Packing::new(id, None, readers))), ..writer })
     }
 
@@ -100,16 +97,14 @@ impl Writer {
         what: &str,
         total: Option<u64>,
     ) -> io::Result<Writer> {
-        let mut writer = Writer::open(directory, id, what, true, OpenOptions::new().truncate(true)).await?;
+        let mut writer = Writer::open(directory, id, what, true, Open::Truncate).await?;
         if let Some(total) = total.filter(|total| 0 < *total)
-            && let Err(error) = writer.file().await?.pre_allocate(total, true).await
+            && let Err(error) = writer.file().await?.reserve(total).await
+// A file system that cannot reserve space fills as it goes.
+&& error.kind() == io::ErrorKind::StorageFull
         {
-            let error = io::Error::from(error);
-            if error.raw_os_error() == Some(libc::ENOSPC) {
-                writer.discard().await;
-                return Err(error);
-            }
-            // A file system that cannot set space aside fills as it goes.
+            writer.discard().await;
+            return Err(error);
         }
         Ok(writer)
     }
@@ -119,21 +114,21 @@ impl Writer {
         id: SnapshotId,
         what: &str,
         takes_spare: bool,
-        how: &mut OpenOptions,
+        how: Open,
     ) -> io::Result<Writer> {
         let path = temporary_path_of(directory, id.group, id.slot, what);
         if takes_spare {
             // Without a spare file a new one is made.
-            let _ = glommio::io::rename(spare_path(directory, id.group), &path).await;
+            let _ = env::file::rename(spare_path(directory, id.group), &path).await;
         }
-        let opened = how.read(true).write(true).create(true).buffered_open(&path).await;
+        let opened = File::open(&path, how).await;
         if opened.is_err() {
-            let _ = glommio::io::remove(&path).await;
+            let _ = env::file::remove(&path).await;
         }
         let file = Some(opened?);
         Ok(Writer {
             id,
-            began: Instant::now(),
+            began: env::now(),
             file,
             path,
             buffer: Vec::new(),
@@ -144,10 +139,10 @@ impl Writer {
     }
 
     /// The file, which is opened again if the writer is parked.
-    async fn file(&mut self) -> io::Result<&mut BufferedFile> {
+    async fn file(&mut self) -> io::Result<&mut File> {
         let file = match self.file.take() {
             Some(file) => file,
-            None => OpenOptions::new().read(true).write(true).buffered_open(&self.path).await?,
+            None => File::open(&self.path, Open::Existing).await?,
         };
         Ok(self.file.insert(file))
     }
@@ -159,10 +154,10 @@ impl Writer {
         }
         let Some(file) = self.file.take() else { return Ok(()) };
         if self.synced < self.written {
-            file.fdatasync().await?;
+            file.sync().await?;
             self.synced = self.written;
         }
-        Ok(file.close().await?)
+        file.close().await
     }
 
     /// The length of the file so far.
@@ -187,7 +182,7 @@ impl Writer {
         let Some(is_delta) = packing.encoder.as_ref().and_then(Encoder::is_delta) else { return };
         let Some(spare) = packing.spare.take().filter(|_| !is_delta) else { return };
         packing.base = None;
-        if glommio::io::rename(spare, &self.path).await.is_ok()
+        if env::file::rename(spare, &self.path).await.is_ok()
             && let Some(file) = self.file.take()
         {
             let _ = file.close().await;
@@ -241,17 +236,11 @@ impl Writer {
         }
         self.written += len as u64;
         if SYNC_BYTES <= self.written - self.synced {
-            self.file().await?.fdatasync().await?;
+            self.file().await?.sync().await?;
             self.synced = self.written;
         }
-        self.release().await;
+        self.file().await?.release_pages().await;
         Ok(())
-    }
-
-    /// Not on the service thread, which must answer while the disk does not.
-    async fn release(&self) {
-        let Some(file) = self.file.as_ref().map(AsRawFd::as_raw_fd) else { return };
-        glommio::executor().spawn_blocking(move || page_cache::release(file)).await;
     }
 
     /// Writes and syncs what is left. The file is whole and durable, but not yet named.
@@ -261,12 +250,12 @@ impl Writer {
             self.flush(pace).await?;
         }
         let (written, file) = (self.written, self.file().await?);
-        if written < file.file_size().await? {
+        if written < file.size().await? {
             file.truncate(written).await?;
         }
-        file.fdatasync().await?;
+        file.sync().await?;
         self.synced = written;
-        self.release().await;
+        self.file().await?.release_pages().await;
         Ok(())
     }
 
@@ -279,10 +268,9 @@ impl Writer {
     pub(super) async fn publish(mut self, directory: &Path) -> io::Result<Volume> {
         let name = path_of(directory, self.id.group, self.id.slot);
         let named = async {
-            self.file().await?.rename(&name).await?;
-            let entries = Directory::open(directory).await?;
-            entries.sync().await?;
-            io::Result::Ok(entries.close().await?)
+            self.file().await?;
+            env::file::rename(&self.path, &name).await?;
+            env::file::sync_directory(directory).await
         };
         if let Err(error) = named.await {
             self.discard().await;
@@ -309,7 +297,7 @@ impl Writer {
     /// Ends before the file is whole, and leaves it at `path`.
     pub(super) async fn leave(mut self, path: &Path, pace: &Pace) -> io::Result<()> {
         let left = match self.complete(pace).await {
-            Ok(()) => glommio::io::rename(&self.path, path).await.map_err(io::Error::from),
+            Ok(()) => env::file::rename(&self.path, path).await,
             Err(error) => Err(error),
         };
         match left {
@@ -343,23 +331,24 @@ pub(super) async fn retire(
     is_reusable: bool,
 ) -> io::Result<()> {
     let spare = spare_path(directory, group);
-    let is_ours = |file: Metadata| file.is_file() && file.nlink() == 1 && !file.permissions().readonly();
-    let is_large = move |file: &Metadata| group == GROUP_ONE || SPARE_BYTES_MIN <= file.len();
+    let is_large = move |bytes| group == GROUP_ONE || SPARE_BYTES_MIN <= bytes;
     // One blocking call, because a reader that waits for the lock occupies the same thread.
     let retire = move || {
-        let is_spare =
-            is_reusable && path.symlink_metadata().is_ok_and(|file| is_large(&file) && is_ours(file));
-        let locked =
-            is_spare.then(|| File::open(&path).ok()).flatten().filter(|file| file.try_lock().is_ok());
-        if locked.is_some() && fs::rename(&path, spare).is_ok() { Ok(()) } else { fs::remove_file(&path) }
+        let is_spare = is_reusable && fs::size(&path).is_ok_and(is_large);
+        let locked = is_spare.then(|| fs::File::claim(&path)).flatten();
+        if locked.is_some() && fs::rename_unsynced(&path, &spare).is_ok() {
+            Ok(())
+        } else {
+            fs::remove(&path)
+        }
     };
-    glommio::executor().spawn_blocking(retire).await
+    env::unblock(retire).await
 }
 
 /// What cannot be removed now goes at the next start (`files::sweep`).
-async fn discard(file: Option<BufferedFile>, path: &Path) {
+async fn discard(file: Option<File>, path: &Path) {
     if let Some(file) = file {
         let _ = file.close().await;
     }
-    let _ = glommio::io::remove(path).await;
+    let _ = env::file::remove(path).await;
 }

@@ -3,6 +3,7 @@
 use crate::groups::Directory;
 use crate::probe::Probe;
 use crate::replica::agent::Question;
+use crate::sync::env;
 use quorate_core::base::{NodeId, NodeSet, lock};
 use quorate_runtime::meter::{Metered, Report};
 use serde::{Deserialize, Serialize};
@@ -120,7 +121,7 @@ impl Local {
     /// Replaces the restrictions, and renews their lease.
     pub(crate) fn restrict(&self, mut steps: BTreeSet<Step>, probe: &dyn Probe, directory: &Directory) {
         let (mut inner, groups, config) = (self.lock(), directory.latest(), directory.config());
-        let has_reason = inner.suspected.is_some_and(|at| at.elapsed() < REASON_LASTS);
+        let has_reason = inner.suspected.is_some_and(|at| env::since(at) < REASON_LASTS);
         if !has_reason && groups.catalog.has_byzantine_group() {
             steps.clear();
         }
@@ -130,7 +131,7 @@ impl Local {
             .fronts
             .restrict(steps.contains(&Step::StopReads), steps.contains(&Step::RateLimit));
         let could_lead = inner.may_lead();
-        (inner.renewed, inner.restrictions) = ((!steps.is_empty()).then(Instant::now), steps);
+        (inner.renewed, inner.restrictions) = ((!steps.is_empty()).then(env::now), steps);
         let is_eligible = inner.may_lead();
         // A Byzantine-tolerant group declines a transfer now and then, and its leadership rotates back.
         let still_leads =
@@ -143,7 +144,7 @@ impl Local {
     }
 
     pub(crate) fn end_expired_lease(&self, probe: &dyn Probe, directory: &Directory) {
-        let has_expired = self.lock().renewed.is_some_and(|at| LEASE <= at.elapsed());
+        let has_expired = self.lock().renewed.is_some_and(|at| LEASE <= env::since(at));
         if has_expired {
             self.restrict(BTreeSet::new(), probe, directory);
         }

@@ -10,11 +10,13 @@ pub mod overview;
 pub mod snapshot_requests;
 
 use crate::observations::{Connectivity, Reports};
+use crate::sync::env;
 use bytes::Bytes;
 use crossbeam::utils::CachePadded;
 use model_quality::ModelQuality;
 use overview::Summaries;
 use quorate_core::base::{GROUP_ONE, GroupId, Reign, lock};
+use quorate_runtime::http::client::ClientError;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -23,6 +25,17 @@ use std::time::{Duration, Instant};
 
 /// Talks to the admin endpoint of one node.
 pub type Client = quorate_runtime::http::client::ClientOf<Facts>;
+
+impl env::Client {
+    /// Fetches the node's status.
+    pub async fn status(&self) -> Result<Facts, ClientError> {
+        let foreign = |error| ClientError::Foreign {
+            address: self.address().into(),
+            why: format!("/statusz: {error}"),
+        };
+        serde_json::from_str(&self.get("/statusz").await?.body).map_err(foreign)
+    }
+}
 
 /// What `/statusz` prints, and `quorate ctl` reads.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -265,7 +278,7 @@ struct Watched {
 impl Status {
     /// For `cores` core threads. One that has not beaten for `stall_after` counts as stalled; cores beat at least once a second.
     pub fn new(cores: usize, stall_after: Duration, facts: Facts) -> Status {
-        let started = Instant::now();
+        let started = env::now();
         Status {
             snapshots: Default::default(),
             audit: Default::default(),
@@ -346,7 +359,7 @@ impl Status {
     /// Looks at the heartbeats, and tells which cores have been still for too long and for how long. The service thread calls it
     /// once a second, so that a request later judges by what was seen and not by its own first look.
     pub fn stalled(&self) -> Vec<(usize, Duration)> {
-        self.stalled_at(Instant::now())
+        self.stalled_at(env::now())
     }
 
     fn stalled_at(&self, now: Instant) -> Vec<(usize, Duration)> {
@@ -367,7 +380,7 @@ impl Status {
 
     /// Returns the time since the node started.
     pub fn uptime(&self) -> Duration {
-        self.started.elapsed()
+        env::since(self.started)
     }
 }
 

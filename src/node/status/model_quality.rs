@@ -1,5 +1,6 @@
 //! The figures of models that applications have reported.
 
+use crate::sync::env;
 use quorate_core::base::lock;
 use quorate_runtime::meter::{Metered, Report};
 use serde::Deserialize;
@@ -55,7 +56,7 @@ impl ModelQuality {
 impl Metered for ModelQuality {
     fn report(&self, to: &mut dyn Report) {
         let (series, help) = (lock(&self.0), "Reported by applications.");
-        for ([model, metric], (value, _)) in series.iter().filter(|(_, (_, at))| at.elapsed() < KEPT_FOR) {
+        for ([model, metric], (value, _)) in series.iter().filter(|(_, (_, at))| env::since(*at) < KEPT_FOR) {
             to.gauge("quorate_model_quality", help, &[("model", model), ("metric", metric)], *value);
         }
     }

@@ -119,6 +119,12 @@ impl<T> Drop for Give<T> {
     }
 }
 
+impl<T> Take<T> {
+    pub(super) fn is_closed(&self) -> bool {
+        lock(&self.slot).closed
+    }
+}
+
 impl<T> Future for Take<T> {
     type Output = Option<T>;
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<T>> {

@@ -1,4 +1,4 @@
-//! Coordination with the admin thread, off the hot path.
+//! Wake-ups between threads, and the environment of control code. Neither is on the hot path.
 
 pub mod bell;
-pub(crate) mod tasks;
+pub mod env;

@@ -1,7 +1,7 @@
 //! Reads the small text files that people edit: configurations, keys, tokens and passwords.
 
 use super::units::show_size;
-use std::fs::File;
+use crate::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 use zeroize::Zeroizing;

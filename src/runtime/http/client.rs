@@ -120,8 +120,13 @@ pub enum ClientError {
 impl<S: DeserializeOwned> ClientOf<S> {
     /// For `host:port`, with or without `http://` before it. A request may take `wait`.
     pub fn new(address: &str, wait: Duration, token: Option<Token>) -> Self {
-        let address = address.strip_prefix("http://").unwrap_or(address).trim_end_matches('/');
-        Self { status: PhantomData, access: Access::current(), address: address.to_string(), wait, token }
+        Self {
+            status: PhantomData,
+            access: Access::current(),
+            address: authority(address).into(),
+            wait,
+            token,
+        }
     }
 
     /// Replaces the process's access, for a program that talks to several clusters.
@@ -142,7 +147,7 @@ impl<S: DeserializeOwned> ClientOf<S> {
 
     /// `GET path`: its reply, if that is a success.
     pub fn get(&self, path: &str) -> Result<Reply, ClientError> {
-        self.accept(self.exchange("GET", path, &[])?)
+        accept(&self.address, self.exchange("GET", path, &[])?)
     }
 
     /// `GET path`, whatever the status: `/readyz` says why with 503.
@@ -157,11 +162,7 @@ impl<S: DeserializeOwned> ClientOf<S> {
 
     /// `POST path` with the token and that body. When the answer is lost, it may have been done.
     pub fn post_body(&self, path: &str, body: &[u8]) -> Result<Reply, ClientError> {
-        let reply = self.exchange("POST", path, body).map_err(|error| match error {
-            ClientError::Broken { address, error } => ClientError::Unknown { address, error },
-            other => other,
-        });
-        self.accept(reply?)
+        accept(&self.address, self.exchange("POST", path, body).map_err(of_change)?)
     }
 
     /// `POST path` with the token, for a response whose body ends with the connection. Each read of the body may take `wait`.
@@ -170,19 +171,11 @@ impl<S: DeserializeOwned> ClientOf<S> {
         let each_read = connection.each_read.clone();
         let response = self.send(connection, "POST", path, body, self.token.as_ref())?;
         if response.status() != 200 {
-            self.accept(self.reply(response)?)?;
+            accept(&self.address, self.reply(response)?)?;
             return Err(self.foreign("its reply is not a stream".into()));
         }
         each_read.get_or_init(|| self.wait);
         Ok(response.into_body().into_reader())
-    }
-
-    fn accept(&self, reply: Reply) -> Result<Reply, ClientError> {
-        if (200..300).contains(&reply.status) {
-            return Ok(reply);
-        }
-        let body = reply.body.trim_end().to_string();
-        Err(ClientError::Refused { address: self.address.clone(), status: reply.status, body })
     }
 
     fn exchange(&self, method: &str, path: &str, body: &[u8]) -> Result<Reply, ClientError> {
@@ -214,12 +207,7 @@ impl<S: DeserializeOwned> ClientOf<S> {
         body: &[u8],
         token: Option<&Token>,
     ) -> Result<Response<Body>, ClientError> {
-        // A path may hold a name that the operator typed.
-        let escape = |byte: u8| match byte.is_ascii_graphic() && !b"\"#<>`".contains(&byte) {
-            true => char::from(byte).to_string(),
-            false => format!("%{byte:02X}"),
-        };
-        let path: String = path.bytes().map(escape).collect();
+        let path = escape(path);
         // The connection is already open when ureq sees this URI, so its host is never used.
         let uri = Uri::builder().scheme("http").authority("admin.invalid").path_and_query(path).build();
         let mut request =
@@ -265,6 +253,37 @@ impl<S: DeserializeOwned> ClientOf<S> {
 
     fn foreign(&self, why: String) -> ClientError {
         ClientError::Foreign { address: self.address.clone(), why }
+    }
+}
+
+/// The `host:port` of an address that an operator typed.
+pub fn authority(address: &str) -> &str {
+    address.strip_prefix("http://").unwrap_or(address).trim_end_matches('/')
+}
+
+/// Percent-encodes a path, which may hold a name that an operator typed.
+pub fn escape(path: &str) -> String {
+    let escape = |byte: u8| match byte.is_ascii_graphic() && !b"\"#<>`".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    path.bytes().map(escape).collect()
+}
+
+/// Turns a reply that is not a success into an error.
+pub fn accept(address: &str, reply: Reply) -> Result<Reply, ClientError> {
+    if (200..300).contains(&reply.status) {
+        return Ok(reply);
+    }
+    let body = reply.body.trim_end().to_string();
+    Err(ClientError::Refused { address: address.into(), status: reply.status, body })
+}
+
+/// The error of a request that changes something: without a reply, its outcome is unknown.
+pub fn of_change(error: ClientError) -> ClientError {
+    match error {
+        ClientError::Broken { address, error } => ClientError::Unknown { address, error },
+        other => other,
     }
 }
 

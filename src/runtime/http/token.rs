@@ -47,10 +47,15 @@ pub enum TokenError {
     },
 }
 
+/// The token for 32 random bytes.
+pub fn from_entropy(random: [u8; 32]) -> Token {
+    Token { text: Zeroizing::new(to_hex(&random)) }
+}
+
 impl Token {
     /// Writes a token made of 32 random bytes into a new file of mode 0600.
     pub fn create(path: &Path, random: [u8; 32]) -> Result<Token, TokenError> {
-        let text = Zeroizing::new(to_hex(&random));
+        let Token { text } = from_entropy(random);
         let failed = |error| TokenError::Io { path: path.to_path_buf(), error };
         let mut file =
             OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;

@@ -7,11 +7,12 @@ use crate::context::Context;
 use crate::groups::Directory;
 use crate::observations::Topic;
 use crate::status::overview::{State, Summary};
+use crate::sync::env;
 use quorate_core::base::{NodeId, NodeSet, level, lock};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::MutexGuard;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const REQUEST: u8 = 0;
 const REPLY: u8 = 1;
@@ -35,9 +36,9 @@ pub(super) async fn summaries(context: &Context, directory: &Directory) -> BTree
         |supported: Option<u64>| level::GROUPS <= supported.unwrap_or(0).min(facts.feature_level);
     let peers = facts.peers.iter().filter(|peer| peer.up && can_answer(peer.feature_level_supported));
     let peers: NodeSet = peers.map(|peer| NodeId(peer.node)).collect();
-    let recent = state(context).asked_at.filter(|at| at.elapsed() < ASK_EVERY);
+    let recent = state(context).asked_at.filter(|at| env::since(*at) < ASK_EVERY);
     let asked_at = recent.unwrap_or_else(|| {
-        let now = Instant::now();
+        let now = env::now();
         context.send_to_peers(peers, Topic::Console, &[REQUEST]);
         // The own summary is as old as the others, or the peers would seem to lag.
         let (own, mut state) = (collect::summary(context, &directory.latest()), state(context));
@@ -45,8 +46,8 @@ pub(super) async fn summaries(context: &Context, directory: &Directory) -> BTree
         *state.asked_at.insert(now)
     });
     let has_replied = |peer| state(context).received.get(&peer).is_some_and(|(at, _)| asked_at <= *at);
-    while asked_at.elapsed() < WAIT_MAX && !peers.iter().all(has_replied) {
-        glommio::timer::sleep(POLL_EVERY).await;
+    while env::since(asked_at) < WAIT_MAX && !peers.iter().all(has_replied) {
+        env::sleep(POLL_EVERY).await;
     }
     let state = state(context);
     let fresh =
@@ -59,7 +60,7 @@ pub(crate) async fn serve_peers(context: Rc<Context>) {
     let Some(access) = context.probe.groups() else { return };
     let mail = &access.directory.detection().mail;
     loop {
-        let (now, mut askers) = (Instant::now(), NodeSet::default());
+        let (now, mut askers) = (env::now(), NodeSet::default());
         for (from, bytes) in mail.take(Topic::Console) {
             let mut state = state(&context);
             if let Some(summary) = decode_reply(&bytes) {

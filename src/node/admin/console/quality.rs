@@ -2,12 +2,12 @@
 
 use crate::admin::routes::error;
 use crate::context::Context;
+use crate::sync::env;
 use quorate_runtime::http::message::{Request, Response};
 use serde_json::json;
-use std::time::Instant;
 
 pub(in crate::admin) fn record_quality(context: &Context, request: &Request) -> Response {
-    match context.status.model_quality.set(&request.body, Instant::now()) {
+    match context.status.model_quality.set(&request.body, env::now()) {
         Ok(()) => Response::json(200, &json!({ "outcome": "recorded" })),
         Err((status, why)) => error(status, why),
     }
@@ -20,7 +20,7 @@ mod tests {
 
     #[test]
     fn bad_samples_are_rejected_and_old_series_make_space() {
-        let (quality, now) = (ModelQuality::default(), Instant::now());
+        let (quality, now) = (ModelQuality::default(), env::now());
         let set = |model: &str, value: &str, at| {
             let body = format!(r#"{{"model":"{model}","metric":"loss","value":{value}}}"#);
             quality.set(body.as_bytes(), at).map_err(|(status, _)| status)

@@ -6,6 +6,7 @@ use crate::control::adapt::permit_file::write_permit;
 use crate::control::adapt::{timeouts, tuned};
 use crate::groups::Directory;
 use crate::groups::permit::Permit;
+use crate::sync::env;
 use quorate_core::base::{NodeId, lock};
 use quorate_core::catalog::Class;
 use quorate_learn::adapt::batching::SETTINGS;
@@ -66,7 +67,7 @@ async fn store(context: &Context, directory: &Directory, body: &[u8]) -> Result<
         ));
     }
     let data = config.node.dir.clone();
-    let written = glommio::executor().spawn_blocking(move || write_permit(&data, &permit, current)).await;
+    let written = env::unblock(move || write_permit(&data, &permit, current)).await;
     written.map_err(|why| error(500, format!("cannot store the permit: {why}; check the data directory")))?;
     context.status.adapt.has_new_permit.store(true, Relaxed);
     Ok(Response::json(200, &json!({})))

@@ -10,7 +10,7 @@ use crate::groups::Group;
 use crate::groups::captures::{Capture, Captures, Marker, Piece};
 use crate::probe::GroupAccess;
 use crate::sync::bell::once;
-use glommio::timer::{sleep, timeout};
+use crate::sync::env;
 use quorate_core::base::{Digest, GROUP_ONE, GroupId, Number};
 use quorate_core::wire::hop::Failure;
 use quorate_front::shared::caller::Caller;
@@ -69,7 +69,7 @@ pub(in crate::admin) struct Captured {
     /// The requested groups of which this node has no replica, or one that is known to differ from the others.
     missing: Vec<GroupId>,
     is_source: bool,
-    _submissions: Vec<glommio::Task<()>>,
+    _submissions: Vec<env::Task<()>>,
 }
 
 impl Captured {
@@ -103,7 +103,7 @@ impl Captured {
             captures.push((id, group.store.captures.arm(hash, is_ordered), group.told.repairing.clone()));
             if let Some(marker) = marker {
                 let task = trigger(caller.clone(), group.store.captures.clone(), id, marker, is_ordered);
-                submissions.push(glommio::spawn_local(task));
+                submissions.push(env::spawn(task));
             }
         }
         Ok(Captured { captures, missing, is_source: marker.is_some(), _submissions: submissions })
@@ -112,7 +112,7 @@ impl Captured {
     /// Writes the whole response.
     pub(in crate::admin) async fn stream(mut self, stream: &mut dyn Stream) -> io::Result<()> {
         send(stream, RESPONSE_HEAD, STALL_MAX).await?;
-        let mut out = Output { stream, last_sent: Instant::now() };
+        let mut out = Output { stream, last_sent: env::now() };
         out.send(Frame::Alive).await?;
         for group in std::mem::take(&mut self.missing) {
             out.send(Frame::Failed(
@@ -121,8 +121,8 @@ impl Captured {
             ))
             .await?;
         }
-        let mut waiting_since = Instant::now();
-        while !self.captures.is_empty() && waiting_since.elapsed() < STALL_MAX {
+        let mut waiting_since = env::now();
+        while !self.captures.is_empty() && env::since(waiting_since) < STALL_MAX {
             let begun = self
                 .captures
                 .iter()
@@ -134,7 +134,7 @@ impl Captured {
             };
             let (group, capture, repairing) = self.captures.remove(at);
             out.group(group, first, &capture, &repairing, self.is_source).await?;
-            waiting_since = Instant::now();
+            waiting_since = env::now();
         }
         Ok(())
     }
@@ -180,21 +180,21 @@ impl Output<'_> {
                 },
             }
             // The thread also writes snapshots and answers health checks.
-            glommio::executor().yield_task_queue_now().await;
+            env::yield_now().await;
         };
         self.send(last).await
     }
 
     async fn send(&mut self, frame: Frame) -> io::Result<()> {
-        self.last_sent = Instant::now();
+        self.last_sent = env::now();
         send(self.stream, &frame.encode(), STALL_MAX).await
     }
     /// This is also how the node notices that the client has left.
     async fn keep_alive(&mut self) -> io::Result<()> {
-        if self.last_sent.elapsed() < ALIVE_EVERY { Ok(()) } else { self.send(Frame::Alive).await }
+        if env::since(self.last_sent) < ALIVE_EVERY { Ok(()) } else { self.send(Frame::Alive).await }
     }
     async fn pause(&mut self) -> io::Result<()> {
-        sleep(POLL_PAUSE).await;
+        env::sleep(POLL_PAUSE).await;
         self.keep_alive().await
     }
 }
@@ -213,25 +213,25 @@ async fn submit(
     marker: Marker,
     is_ordered: bool,
 ) -> Result<(), &'static str> {
-    let until = Instant::now() + SUBMIT_FOR;
+    let until = env::now() + SUBMIT_FOR;
     loop {
         let (give, take) = once();
         caller.call(group, marker.batch(), is_ordered, move |result| give.give(result));
-        let left = until.saturating_duration_since(Instant::now()).max(RETRY_PAUSE);
-        let why = match timeout(left, async move { Ok(take.await) }).await {
-            Ok(Some(Ok(_))) => return Ok(()),
-            Ok(None | Some(Err(Failure::Draining))) => return Err("is shutting down on this node"),
-            Ok(Some(Err(Failure::Witness))) => return Err("has only a witness on this node"),
-            Ok(Some(Err(Failure::Repairing))) => return Err(REPAIRING),
-            Ok(Some(Err(Failure::NoGroup))) => "does not exist on this node",
-            Ok(Some(Err(Failure::DiskFull))) => "has a full disk",
-            Ok(Some(Err(Failure::Overloaded))) => "is overloaded",
-            Ok(Some(Err(Failure::Behind))) => "is behind on this node",
-            Ok(Some(Err(_))) | Err(_) => "has no leader or no quorum",
+        let left = until.saturating_duration_since(env::now()).max(RETRY_PAUSE);
+        let why = match env::timeout(left, take).await {
+            Some(Some(Ok(_))) => return Ok(()),
+            Some(None | Some(Err(Failure::Draining))) => return Err("is shutting down on this node"),
+            Some(Some(Err(Failure::Witness))) => return Err("has only a witness on this node"),
+            Some(Some(Err(Failure::Repairing))) => return Err(REPAIRING),
+            Some(Some(Err(Failure::NoGroup))) => "does not exist on this node",
+            Some(Some(Err(Failure::DiskFull))) => "has a full disk",
+            Some(Some(Err(Failure::Overloaded))) => "is overloaded",
+            Some(Some(Err(Failure::Behind))) => "is behind on this node",
+            Some(Some(Err(_))) | None => "has no leader or no quorum",
         };
-        if until <= Instant::now() {
+        if until <= env::now() {
             return Err(why);
         }
-        sleep(RETRY_PAUSE).await;
+        env::sleep(RETRY_PAUSE).await;
     }
 }

@@ -12,6 +12,7 @@ use crate::probe::{Ask, GroupAccess};
 use crate::status::audit::now_ms;
 use crate::status::groups;
 use crate::status::healing::{Instruction, Observation};
+use crate::sync::env;
 use quorate_core::base::{NodeId, ReadMode};
 use quorate_core::wire::members::MemberId;
 use quorate_runtime::config::HealingMode;
@@ -167,8 +168,7 @@ async fn remove_spare(context: &Context, access: &GroupAccess, request: &Request
     };
     update(context, access, change).await?;
     let data = access.directory.config().node.dir.clone();
-    let deleted =
-        glommio::executor().spawn_blocking(move || shares::delete(&data, |other| other.spare == id)).await;
+    let deleted = env::unblock(move || shares::delete(&data, |other| other.spare == id)).await;
     deleted.map_err(|why| {
         error(500, format!("cannot delete the presigned replacements: {why}; check the data directory"))
     })?;
@@ -192,7 +192,7 @@ async fn store_part(access: &GroupAccess, request: &Request) -> Answer {
         ));
     }
     let data = config.node.dir.clone();
-    let written = glommio::executor().spawn_blocking(move || shares::write(&data, &part)).await;
+    let written = env::unblock(move || shares::write(&data, &part)).await;
     written.map_err(|why| {
         error(500, format!("cannot store the presigned replacement: {why}; check the data directory"))
     })?;
@@ -216,7 +216,7 @@ async fn release_share(context: &Context, access: &GroupAccess, request: &Reques
         ));
     }
     let data = config.node.dir.clone();
-    let part = glommio::executor().spawn_blocking(move || shares::read(&data, replacement)).await;
+    let part = env::unblock(move || shares::read(&data, replacement)).await;
     let part = part.ok_or_else(|| error(409, "this node has no share of that replacement"))?;
     Ok(json!({ "share": part.share }))
 }
@@ -236,9 +236,8 @@ async fn observe(context: &Context, access: &GroupAccess, request: &Request) -> 
     let is_probed = wants_probe
         && !directory.is_witness()
         && !directory.config().group.protocol.capabilities().is_asynchronous();
-    let read = async { Ok(context.ask(Ask::LinearizableRead).await) };
-    let is_slow =
-        is_probed && !glommio::timer::timeout(SLOW_AFTER, read).await.is_ok_and(|answer| answer.is_ok());
+    let read = context.ask(Ask::LinearizableRead);
+    let is_slow = is_probed && !env::timeout(SLOW_AFTER, read).await.is_some_and(|answer| answer.is_ok());
     let groups = directory.latest();
     let leads = wants_probe && 0 < groups::facts(&context.status, &groups, groups.first()).groups.led;
     let reads = wants_reads.then(|| {

@@ -7,6 +7,7 @@ use crate::groups::Directory;
 use crate::probe::Ask;
 use crate::replica::agent::Question;
 use crate::sync::bell::{Give, once};
+use crate::sync::env;
 use quorate_core::base::NodeId;
 use quorate_core::base::hex::to_hex;
 use quorate_core::protocol::FollowerStanding;
@@ -186,8 +187,8 @@ async fn query<T>(
 ) -> Result<T, Response> {
     let (give, take) = once();
     context.probe.question(shard, question(give));
-    let answer = glommio::timer::timeout(context.probe_wait, async move { Ok(take.await) }).await;
-    answer.ok().flatten().ok_or_else(|| error(503, "the data plane did not answer in time; try again"))
+    let answer = env::timeout(context.probe_wait, take).await;
+    answer.flatten().ok_or_else(|| error(503, "the data plane did not answer in time; try again"))
 }
 
 /// Makes this node's next keys, and tells their public halves.

@@ -1,9 +1,9 @@
 //! The file with this node's share of a permitted switch.
 
 use crate::groups::permit::Permit;
-use quorate_runtime::fs as durable;
+use quorate_runtime::fs;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 fn path(data: &Path, version: u64) -> PathBuf {
     data.join(format!("permits/{version}.json"))
@@ -11,19 +11,18 @@ fn path(data: &Path, version: u64) -> PathBuf {
 
 /// `None` if the file is missing or damaged.
 pub(crate) fn read_permit(data: &Path, version: u64) -> Option<Permit> {
-    serde_json::from_slice(&fs::read(path(data, version)).ok()?).ok()
+    serde_json::from_slice(&fs::read(&path(data, version)).ok()?).ok()
 }
 
 /// Stores a permit durably, and deletes those for versions up to `current`.
 pub(crate) fn write_permit(data: &Path, permit: &Permit, current: u64) -> io::Result<()> {
     let (directory, path) = (data.join("permits"), path(data, permit.step.version));
-    durable::create_directory(&directory)?;
-    for file in fs::read_dir(&directory)? {
-        let file = file?.path();
+    fs::create_directory(&directory)?;
+    for file in fs::list(&directory)? {
         let version = file.file_name().and_then(|name| name.to_str()?.split('.').next()?.parse::<u64>().ok());
         if version.is_some_and(|version| version <= current) {
-            fs::remove_file(file)?;
+            fs::remove(&file)?;
         }
     }
-    durable::replace(&path, serde_json::to_vec(permit)?, 0o600)
+    fs::replace(&path, serde_json::to_vec(permit)?, 0o600)
 }

@@ -5,6 +5,7 @@ use crate::events::EventSink;
 use crate::probe::GroupAccess;
 use crate::status::Status;
 use crate::sync::bell::{Take, once};
+use crate::sync::env;
 use crossbeam::channel::{Receiver, RecvTimeoutError, select};
 use futures_lite::future::block_on;
 use quorate_core::base::{GROUP_ONE, ReadMode, level};
@@ -56,9 +57,9 @@ impl Trail<'_> {
     /// A read for the admin thread: linearizable unless `is_local`, or no quorum answers in time.
     pub async fn read(self, request: Request<'_>, is_local: bool) -> Result<Vec<u8>, String> {
         let within = |wait, mode| async move {
-            let call = async { Ok(self.call(request, mode).await) };
+            let call = self.call(request, mode);
             let late = "group 1 did not answer in time; check that a quorum is running";
-            glommio::timer::timeout(wait, call).await.unwrap_or_else(|_| Err(late.into()))
+            env::timeout(wait, call).await.unwrap_or_else(|| Err(late.into()))
         };
         if !is_local && let Ok(payload) = within(QUORUM_WAIT, ReadMode::Linearizable).await {
             return Ok(payload);

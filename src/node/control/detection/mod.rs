@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::events::{Event, EventSink};
 use crate::groups::Directory;
 use crate::observations::Topic;
-use crate::sync::tasks;
+use crate::sync::env;
 use metrics::Metrics;
 use quorate_core::base::{NodeId, NodeSet};
 use quorate_core::catalog::Class;
@@ -50,7 +50,7 @@ impl Driver {
     }
 
     pub fn start(mut self, context: Rc<Context>) {
-        tasks::detach(async move {
+        env::detach(async move {
             loop {
                 // The first call also makes the replica agent begin to probe.
                 for window in self.directory.detection().windows.take() {

@@ -18,6 +18,7 @@ use quorate_core::protocol::bft::{CertificateChain, EpochCertificate, Vote};
 use quorate_core::wire::members::{Member, Membership};
 use quorate_core::wire::roster::Roll;
 use quorate_runtime::config::{self, Resolved, text_file};
+use quorate_runtime::fs;
 use std::path::Path;
 
 /// Far above the longest certificate chain of the largest group.
@@ -112,7 +113,7 @@ pub fn charters(config: &Resolved) -> Result<Vec<EpochCertificate>, RunError> {
 /// The membership from which a node joins by joint consensus. It need not list the node, which may start before it is added.
 fn anchor(config: &Resolved, path: &Path) -> Result<EpochCertificate, String> {
     let id = config.member_id();
-    let written = if path.exists() { read_certificates(path)?.pop() } else { None };
+    let written = if fs::exists(path) { read_certificates(path)?.pop() } else { None };
     let anchor = written.unwrap_or_else(|| first(config));
     // In an older membership, the node would take itself for an earlier holder of its position.
     let knows_position = id.generation() == 0 || anchor.membership.retired.contains(id.position());
@@ -174,10 +175,10 @@ pub fn write_with(
     let catalog = catalog.map(|catalog| format!("{CATALOG_LINE}{}\n", to_hex(&catalog.encode())));
     let text = lines(charters) + &catalog.unwrap_or_default();
     // The operator may name a pipe or a terminal.
-    if path.exists() && !path.is_file() {
+    if fs::exists(path) && !fs::is_file(path) {
         return std::fs::write(path, text);
     }
-    quorate_runtime::fs::update(path, text.as_bytes(), 0o666)
+    fs::update(path, text.as_bytes(), 0o666)
 }
 
 fn read_certificates(path: &Path) -> Result<Vec<EpochCertificate>, String> {
@@ -188,7 +189,7 @@ fn read_certificates(path: &Path) -> Result<Vec<EpochCertificate>, String> {
 }
 
 pub(crate) fn read_catalog(path: &Path) -> Result<Option<Catalog>, String> {
-    if !path.exists() {
+    if !fs::exists(path) {
         return Ok(None);
     }
     let text = text_file::read(path, CHARTER_FILE_BYTES_MAX).map_err(|error| error.to_string())?;

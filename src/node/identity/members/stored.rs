@@ -8,7 +8,6 @@ use quorate_core::base::Digest;
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::roster::Notice;
 use quorate_runtime::fs as durable;
-use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
@@ -23,7 +22,7 @@ pub fn path(data: &Path) -> PathBuf {
 /// `None` if the file is missing or damaged. The node then starts from its log.
 pub fn read(data: &Path) -> Option<Membership> {
     let mut bytes = Vec::new();
-    File::open(path(data)).ok()?.take(BYTES_MAX).read_to_end(&mut bytes).ok()?;
+    durable::File::open(&path(data)).ok()?.take(BYTES_MAX).read_to_end(&mut bytes).ok()?;
     let (digest, notice) = bytes.split_first_chunk()?;
     Notice::decode(notice).filter(|_| Digest::of(notice).0 == *digest).map(|notice| notice.0)
 }

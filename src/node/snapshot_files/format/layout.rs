@@ -16,7 +16,7 @@ use super::{ID_BYTES, id_of};
 use bytes::{Buf, BufMut};
 use quorate_core::base::{Digest, Slot};
 use quorate_core::wire::hop::SnapshotId;
-use std::fs::File;
+use quorate_runtime::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 

@@ -5,11 +5,11 @@ use super::{CHAIN_FILES_MAX, ID_BYTES, id_of};
 use crate::snapshot_files::path_of;
 use quorate_core::base::Slot;
 use quorate_core::wire::hop::SnapshotId;
+use quorate_runtime::fs::{self, File};
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
-use std::fs::File;
 use std::io::{self, Read};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 /// The decompressed blocks that a reader keeps, 8 MiB. Under load buckets are saved out of order, so a delta jumps around in its base.
@@ -54,7 +54,9 @@ struct Cache {
 
 /// Whether the file is a packed snapshot.
 pub(crate) fn is_packed(path: &Path) -> io::Result<bool> {
-    Ok(path.metadata()?.is_file() && has_magic(&File::open(path)?)?)
+    // A missing file is an error.
+    fs::size(path)?;
+    Ok(fs::is_file(path) && has_magic(&File::open(path)?)?)
 }
 
 fn has_magic(file: &File) -> io::Result<bool> {
@@ -67,15 +69,8 @@ fn has_magic(file: &File) -> io::Result<bool> {
 
 /// Also returns the file's size.
 fn open_locked(path: &Path) -> io::Result<(File, u64)> {
-    let file = File::open(path)?;
-    // Where a file system has no locks, the node reuses no file (`writer::retire`).
-    let _ = file.lock_shared();
-    let opened = file.metadata()?;
-    // The node may have taken the file for reuse just before the lock.
-    if path.metadata()?.ino() != opened.ino() {
-        return Err(io::ErrorKind::NotFound.into());
-    }
-    Ok((file, opened.len()))
+    let file = File::open_locked(path)?;
+    file.size().map(|bytes| (file, bytes))
 }
 
 impl Reader {

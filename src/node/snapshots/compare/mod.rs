@@ -19,6 +19,7 @@ use super::Core;
 use crate::events::Event;
 use crate::groups::Group;
 use crate::status::audit::Kind;
+use crate::sync::env;
 pub(super) use checks::Check;
 use checks::{Checks, Violation, listed};
 use message::{History, Message};
@@ -94,7 +95,7 @@ impl Core {
 
     /// Announces the digests that are due, and repeats those that lack a verdict.
     pub(super) async fn tend_comparisons(self: &Rc<Self>) {
-        let now = Instant::now();
+        let now = env::now();
         let due = || self.comparisons.timers.borrow().first().copied().filter(|(at, _)| *at <= now);
         while let Some((_, group)) = due() {
             self.step(group, Rounds::tick).await;
@@ -191,7 +192,7 @@ impl Core {
     }
 
     async fn step(self: &Rc<Self>, group: GroupId, input: impl FnOnce(&mut Rounds, &mut Turn)) {
-        let mut turn = Turn { now: Instant::now(), interval: self.interval(), effects: Vec::new() };
+        let mut turn = Turn { now: env::now(), interval: self.interval(), effects: Vec::new() };
         {
             let (mut groups, mut timers) =
                 (self.comparisons.groups.borrow_mut(), self.comparisons.timers.borrow_mut());

@@ -15,7 +15,7 @@ use crate::snapshots::gather::Gathered;
 use crate::snapshots::source::Volume;
 use crate::snapshots::writer::Writer;
 use crate::sync::bell::Bell;
-use crate::sync::tasks;
+use crate::sync::env;
 use bytes::Bytes;
 use glommio::sync::Semaphore;
 use quorate_core::base::{Body, Digest, GroupId, NodeId, NodeSet, Slot, Stamp};
@@ -114,7 +114,7 @@ impl Core {
         if !running.contains_key(&group) {
             let inputs = running.entry(group).or_default().clone();
             drop(running);
-            tasks::detach(self.clone().repair(group, inputs));
+            env::detach(self.clone().repair(group, inputs));
         }
     }
 
@@ -136,7 +136,7 @@ impl Core {
                     format!("the repair of the state failed, and is retried in {} s: {why}", pause.as_secs());
                 self.emit(group, Event::Warning { what });
             }
-            glommio::timer::sleep(pause).await;
+            env::sleep(pause).await;
             number += 1;
         }
         self.comparisons.repairs.running.borrow_mut().remove(&group);
@@ -176,12 +176,12 @@ impl Core {
     /// A peer asks for help with its repair. That costs a digest and perhaps a snapshot, so a peer that keeps asking gets it ever more rarely.
     pub(super) async fn assist(&self, group: GroupId, peer: NodeId, at: Stamp, is_source: bool) {
         let last = self.comparisons.repairs.assisted.borrow().get(&(group, peer)).copied();
-        let count = match last.map(|(at, count)| (at.elapsed(), count)) {
+        let count = match last.map(|(at, count)| (env::since(at), count)) {
             Some((since, count)) if since < pause_after(count) / 2 => return,
             Some((since, count)) if since < ATTEMPTS_KEPT_FOR => PAUSE_DOUBLINGS_MAX.min(count + 1),
             _ => 0,
         };
-        self.comparisons.repairs.assisted.borrow_mut().insert((group, peer), (Instant::now(), count));
+        self.comparisons.repairs.assisted.borrow_mut().insert((group, peer), (env::now(), count));
         let is_source = is_source && !self.is_diverged(group);
         self.hand_over(group, Load::Command(Command::Assist { peer, at, is_source })).await;
     }
@@ -208,7 +208,7 @@ impl Core {
         }
         let (core, directory) = (self.clone(), self.directory.as_ref().expect("only groups are compared"));
         let most = directory.config().raft.snapshot_piece_bytes;
-        tasks::detach(async move {
+        env::detach(async move {
             core.read_pace.spend(most).await;
             let answer = export.answer(&core.read_pace, &ranges, offset, most).await;
             core.comparisons.repairs.serving.borrow_mut().remove(&(group, to));
@@ -267,7 +267,7 @@ impl Attempt<'_> {
                 .wait(HANDOVER_TIMEOUT, "", || leader().filter(|new| ![me, Some(0)].contains(&Some(*new))))
                 .await;
             // The new leader's first entry would come between the replicas' rendezvous.
-            glommio::timer::sleep(LEAD_MIN).await;
+            env::sleep(LEAD_MIN).await;
         }
     }
 
@@ -294,12 +294,12 @@ impl Attempt<'_> {
         what: &str,
         ready: impl Fn() -> Option<T>,
     ) -> Result<T, String> {
-        let began = Instant::now();
-        while self.core.is_diverged(self.group) && began.elapsed() < within {
+        let began = env::now();
+        while self.core.is_diverged(self.group) && env::since(began) < within {
             if let Some(value) = ready() {
                 return Ok(value);
             }
-            futures_lite::future::or(self.inputs.bell.rung(), glommio::timer::sleep(POLL_EVERY)).await;
+            futures_lite::future::or(self.inputs.bell.rung(), env::sleep(POLL_EVERY)).await;
         }
         Err(what.to_string())
     }
@@ -335,9 +335,9 @@ impl Attempt<'_> {
 
     /// Writes the manifest's head, the ranges that `own` has, and those from `source`. Returns the bytes that were fetched.
     async fn fetch(&self, gathered: &mut Gathered, own: &Volume, source: NodeId) -> Result<u64, String> {
-        let (core, began) = (self.core, Instant::now());
+        let (core, began) = (self.core, env::now());
         let (mut ranges, mut offset, mut fetched) = (Body::EMPTY, 0, 0);
-        while began.elapsed() < self.timeout * TRANSFER_STEPS_MAX {
+        while env::since(began) < self.timeout * TRANSFER_STEPS_MAX {
             let (total, bytes) = self.request(source, own.id.slot, offset, &ranges).await?;
             core.counts.of(self.group, |tally| tally.ranges_fetched_bytes += bytes.len() as u64);
             let took = gathered.gathering.take(offset, total, &bytes, &ranges);
@@ -376,12 +376,12 @@ impl Attempt<'_> {
         offset: u64,
         ranges: &Body,
     ) -> Result<(u64, Bytes), String> {
-        let (requests, began) = (&self.core.comparisons.repairs.requests, Instant::now());
+        let (requests, began) = (&self.core.comparisons.repairs.requests, env::now());
         let request = requests.replace(requests.get() + 1);
         self.inputs.request.set(Some((request, source)));
         self.inputs.piece.set(None);
         let message = Message::Fetch { request, slot, offset, ranges: ranges.bytes().clone() };
-        while self.core.is_diverged(self.group) && began.elapsed() < self.timeout {
+        while self.core.is_diverged(self.group) && env::since(began) < self.timeout {
             self.core.send(self.group, only(source), &message).await;
             if let Ok(piece) = self.wait(REQUEST_AGAIN_AFTER, "", || self.inputs.piece.take()).await {
                 return Ok(piece);
@@ -397,7 +397,7 @@ impl Attempt<'_> {
             let volume = writer.into_volume().await;
             let loaded = core.load(Load::Repair(id), &volume).await;
             volume.close().await;
-            let _ = glommio::io::remove(volume.path()).await;
+            let _ = env::file::remove(volume.path()).await;
             return loaded.map(drop);
         }
         // A snapshot of this very slot holds the divergent state.

@@ -7,6 +7,7 @@ use crate::snapshot_files::{self, Found, proofs};
 use bytes::Bytes;
 use quorate_core::base::{GROUP_ONE, GroupId, Slot};
 use quorate_core::wire::hop::SnapshotId;
+use quorate_runtime::fs;
 use quorate_store as store;
 use quorate_store::Store;
 use std::collections::BTreeMap;
@@ -53,34 +54,40 @@ impl SnapshotFiles {
     }
 }
 
+/// Creates a directory, and makes it and its names durable. A killed process may have named a snapshot without a sync, and the log is
+/// about to be trimmed to that snapshot.
+fn settle(directory: &Path) -> io::Result<()> {
+    fs::create_directory(directory).and_then(|()| fs::sync_directory(directory))
+}
+
 impl Snapshots for SnapshotFiles {
     fn place(&self) -> PathBuf {
         self.directory.clone()
     }
     fn survey(&mut self) -> io::Result<Vec<Found>> {
-        std::fs::create_dir_all(&self.directory)?;
+        settle(&self.directory)?;
         snapshot_files::survey(&self.directory, GROUP_ONE)
     }
     fn proofs(&mut self) -> io::Result<Vec<Bytes>> {
-        std::fs::create_dir_all(&self.evidence)?;
+        settle(&self.evidence)?;
         Ok(proofs::survey(&self.evidence)?.into_iter().map(|(_, proof)| proof).collect())
     }
     fn open(&mut self, path: &Path) -> io::Result<Box<dyn Read + '_>> {
         Ok(if format::is_packed(path)? {
             Box::new(Reader::open(path)?)
         } else {
-            Box::new(std::fs::File::open(path)?)
+            Box::new(fs::File::open(path)?)
         })
     }
     fn sweep(&mut self, keep: Option<Slot>) -> io::Result<()> {
         snapshot_files::sweep(&self.directory, GROUP_ONE, keep).map(drop)
     }
     fn survey_groups(&mut self) -> io::Result<BTreeMap<GroupId, Vec<Found>>> {
-        std::fs::create_dir_all(&self.directory)?;
+        settle(&self.directory)?;
         snapshot_files::survey_all(&self.directory)
     }
     fn proofs_of_groups(&mut self) -> io::Result<Vec<(GroupId, Bytes)>> {
-        std::fs::create_dir_all(&self.evidence)?;
+        settle(&self.evidence)?;
         let groups = proofs::survey_all(&self.evidence)?.into_iter();
         Ok(groups
             .flat_map(|(group, proofs)| proofs.into_iter().map(move |(_, proof)| (group, proof)))

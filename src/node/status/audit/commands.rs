@@ -1,6 +1,7 @@
 //! Records the requests that change something. Those without the token are left out, so that strangers cannot fill the trail.
 
 use super::{Audit, Kind};
+use crate::sync::env;
 use quorate_core::base::{NodeSet, lock};
 use quorate_core::catalog::Catalog;
 use quorate_core::wire::members::{Amendment, Signed};
@@ -83,7 +84,7 @@ impl Audit {
         let query = if request.query.is_empty() { String::new() } else { format!("?{}", request.query) };
         let detail = describe(request).map_or(String::new(), |detail| format!(" ({detail})"));
         let text = format!("{method} {}{query}{detail} answered {status}", request.path);
-        if let Some(text) = lock(&self.commands).admit(Instant::now(), &name, text) {
+        if let Some(text) = lock(&self.commands).admit(env::now(), &name, text) {
             self.record(Kind::Command, &name, None, text);
         }
     }

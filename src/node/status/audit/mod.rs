@@ -7,6 +7,7 @@ pub use quorate_store::commands::system::audit::Kind;
 
 use crate::events::log_lines::rfc3339;
 use crate::events::{self, EventSink};
+use crate::sync::env;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use quorate_core::base::lock;
 use quorate_runtime::meter::{Metered, Report};
@@ -15,7 +16,7 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 /// The events that may wait for a quorum. Further ones are dropped and counted.
 const QUEUED_MAX: usize = 1024;
@@ -130,5 +131,5 @@ pub(crate) fn event_to_json(Event { time_ms, kind, name, node, text }: &Event) -
 
 /// The wall clock, in milliseconds since 1970.
 pub(crate) fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+    env::unix_time().as_millis() as u64
 }

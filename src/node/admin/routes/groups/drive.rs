@@ -4,8 +4,8 @@ use super::{error, refusal};
 use crate::groups::Rejection;
 use crate::probe::GroupAccess;
 use crate::sync::bell::once;
+use crate::sync::env;
 use bytes::Bytes;
-use glommio::timer::{sleep, timeout};
 use quorate_core::catalog::{Catalog, Class};
 use quorate_core::wire::hop::Failure;
 use quorate_front::shared::caller::Caller;
@@ -13,7 +13,7 @@ use quorate_runtime::http::message::Response;
 use quorate_store::routing::{Call, Outcome, Procedure};
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// A failed call is sent again for this long, which covers an election and the start of a new group.
 const RETRY_FOR: Duration = Duration::from_secs(3);
@@ -83,7 +83,7 @@ impl GroupAccess {
         let mut open = VecDeque::new();
         loop {
             while let Some(call) = procedure.next_call() {
-                open.push_back((call.group, glommio::spawn_local(send(self.caller.clone(), call, wait))));
+                open.push_back((call.group, env::spawn(send(self.caller.clone(), call, wait))));
             }
             let Some((group, task)) = open.pop_front() else { break };
             procedure.reply(group, task.await.as_deref().map_err(|failure| *failure));
@@ -94,19 +94,19 @@ impl GroupAccess {
 }
 
 async fn send(caller: Caller, call: Call, wait: Duration) -> Result<Bytes, Failure> {
-    let until = Instant::now() + RETRY_FOR;
+    let until = env::now() + RETRY_FOR;
     loop {
         let (give, take) = once();
         caller.call(call.group, call.batch.clone(), call.is_write, move |result| give.give(result));
-        let failure = match timeout(wait, async move { Ok(take.await) }).await {
-            Ok(Some(Ok(replies))) => return Ok(replies.bytes),
-            Ok(Some(Err(failure))) => failure,
-            Ok(None) => Failure::Draining,
-            Err(_) => Failure::Indeterminate,
+        let failure = match env::timeout(wait, take).await {
+            Some(Some(Ok(replies))) => return Ok(replies.bytes),
+            Some(Some(Err(failure))) => failure,
+            Some(None) => Failure::Draining,
+            None => Failure::Indeterminate,
         };
-        if until <= Instant::now() || failure == Failure::Draining {
+        if until <= env::now() || failure == Failure::Draining {
             return Err(failure);
         }
-        sleep(RETRY_PAUSE).await;
+        env::sleep(RETRY_PAUSE).await;
     }
 }

@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::probe::GroupAccess;
 use crate::replica::agent::{MoveReport, MoveRequest};
 use crate::sync::bell::once;
-use glommio::timer::timeout;
+use crate::sync::env;
 use quorate_core::base::GroupId;
 use quorate_core::base::hex::{from_hex, to_hex};
 use quorate_core::catalog::shard_of;
@@ -59,9 +59,7 @@ pub(super) async fn advance(context: &Context, access: &GroupAccess, body: &[u8]
     let mut reports: Vec<MoveReport> = Vec::new();
     for take in by_shard.into_iter().map(ask).collect::<Vec<_>>() {
         // A shard that does not answer reports nothing, and the next round asks it again.
-        reports.extend(
-            timeout(context.probe_wait, async { Ok(take.await) }).await.ok().flatten().unwrap_or_default(),
-        );
+        reports.extend(env::timeout(context.probe_wait, take).await.flatten().unwrap_or_default());
     }
     let done: Vec<u32> =
         reports.iter().filter(|report| report.is_done).map(|report| report.group.0).collect();

@@ -16,7 +16,7 @@ thread_local! {
 }
 
 /// Runs a task that nobody waits for.
-pub(crate) fn detach(task: impl Future<Output = ()> + 'static) {
+pub(super) fn detach(task: impl Future<Output = ()> + 'static) {
     let running = Rc::new(());
     let is_running = Rc::downgrade(&running);
     let handle = glommio::spawn_local(async move {
