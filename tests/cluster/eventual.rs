@@ -1,4 +1,4 @@
-//! The eventual class in real processes: a node alone, restarts, non-members, and a partition in network namespaces.
+//! The eventual class in real processes: a node alone, restarts, non-members, changes of members, and a partition in network namespaces.
 
 use super::harness::{Cluster, Reply, Run, await_some, await_true};
 use super::root::Network;
@@ -44,7 +44,14 @@ fn a_node_writes_alone_and_after_a_restart_alone_and_the_others_catch_up() {
     assert_eq!(call(&cluster, 1, "INCR recs:count"), Reply::Integer(61));
     cluster.await_series(1, "eventual_tombstones", |count| count == 2.0);
 
+    let mut client = cluster.client(1);
+    assert!(client.call("SET recs:awaited v").is_ok());
+    assert_eq!(client.call("WAIT 1 50"), Reply::Integer(0));
+    client.send(&["WAIT", "2", "0"]).unwrap();
+
     [2, 3].into_iter().for_each(|node| cluster.start_node(node));
+    assert_eq!(client.reply().unwrap(), Reply::Integer(2));
+    assert_eq!(call(&cluster, 3, "GET recs:awaited"), Reply::bulk("v"));
     await_everywhere(&cluster, "GET recs:count", &Reply::bulk("61"));
     await_everywhere(&cluster, "GET recs:gone", &Reply::Bulk(None));
     await_everywhere(&cluster, "SMEMBERS recs:set", &Reply::bulks(&["b"]));
@@ -58,8 +65,8 @@ fn a_node_writes_alone_and_after_a_restart_alone_and_the_others_catch_up() {
 }
 
 #[test]
-fn a_class_that_is_created_later_serves_non_members_and_refuses_what_needs_consensus() {
-    let cluster = Cluster::init("eventual-created", 3).patient().serving();
+fn a_class_that_is_created_later_serves_non_members_refuses_what_needs_consensus_and_moves() {
+    let mut cluster = Cluster::init("eventual-created", 3).patient().serving();
     let create = |name, protocol, prefix| {
         cluster
             .ctl(format!("groups create --name {name} --protocol {protocol} --prefix {prefix} --nodes 1,2"))
@@ -79,6 +86,10 @@ fn a_class_that_is_created_later_serves_non_members_and_refuses_what_needs_conse
     assert!(large.is_error("ERR a value of 2097152 bytes is too large for an eventual class"), "{large:?}");
     assert!(call(&cluster, 1, "CONFLICT.LIST plain").is_error("ERR CONFLICT.LIST applies only"));
     let mut client = cluster.client(2);
+    for (read, staleness) in [("GET recs:k", Reply::Bulk(None)), ("GET plain", Reply::Integer(0))] {
+        client.served(read);
+        assert_eq!(client.call("CLIENT STALENESS"), staleness);
+    }
     for words in [&["MULTI"][..], &["INCR", "recs:a"], &["SADD", "recs:b", "m"]] {
         client.call(words);
     }
@@ -87,11 +98,30 @@ fn a_class_that_is_created_later_serves_non_members_and_refuses_what_needs_conse
 
     let (code, out, why) = create("inner", "raft", "recs:inner:");
     assert!(code != Some(0) && format!("{out}{why}").contains("within an eventual class"), "{out}{why}");
-    let (code, out, why) = cluster.ctl(["members", "add", "--group", "recs", "--id", "3"]);
-    assert!(code != Some(0) && format!("{out}{why}").contains("eventual"), "{out}{why}");
+    move_members(&mut cluster);
     write(&cluster, 1, &["FLUSHALL"]);
     await_everywhere(&cluster, "EXISTS recs:a recs:b recs:hash", &Reply::Integer(0));
     assert_eq!(cluster.ctl(["groups", "drop", "--name", "recs"]).0, Some(0));
+}
+
+/// Takes the class from nodes 1 and 2 to node 3 alone, and back. Every increment must count once.
+fn move_members(cluster: &mut Cluster) {
+    let mut count = 0;
+    let mut change = |cluster: &Cluster, words: &str| {
+        cluster.await_ctl(format!("members {words} --group recs"));
+        for node in cluster.running() {
+            write(cluster, node, &["INCR recs:count"]);
+            count += 1;
+        }
+        await_everywhere(cluster, "MGET recs:a recs:count", &Reply::bulks(&["1", &count.to_string()]));
+    };
+    cluster.kill(2);
+    for words in ["add --id 3", "remove --id 2", "remove --id 1", "add --id 1"] {
+        change(cluster, words);
+    }
+    cluster.start_node(2);
+    change(cluster, "add --id 2");
+    await_true(|| cluster.group(2, "recs")["unshared_writes"] == 0, || "node 2 has shared its writes".into());
 }
 
 #[test]

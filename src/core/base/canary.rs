@@ -311,6 +311,8 @@ canaries! {
     TombstoneCollectedEarly = "tombstone-collected-early", "Demers and others, PODC 1987: death certificates";
     /// An update is delivered before the updates of other replicas that it depends on.
     DeliveryNotCausal = "delivery-not-causal", "Birman, Schiper and Stephenson, TOCS 1991";
+    /// A replica whose clock reaches a key's deadline deletes the key for everyone, although another may have renewed it.
+    ExpiryReplicated = "expiry-replicated", "an earlier release of Quorate";
 
     // HoneyBadgerBFT.
     /// H1: binary agreement has no CONF step.

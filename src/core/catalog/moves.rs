@@ -438,7 +438,10 @@ impl Configuration {
     fn check(&self, class: &Class) -> Result<(), MoveError> {
         let (name, capabilities) = (class.name.clone(), class.protocol.capabilities());
         let (data, witnesses) = (self.voters().without(self.witnesses).len(), self.witnesses.len());
-        if !capabilities.is_reconfigurable() && !capabilities.changes_keys_by_era() {
+        if !(capabilities.is_reconfigurable()
+            || capabilities.changes_keys_by_era()
+            || capabilities.is_eventual())
+        {
             Err(MoveError::Fixed { class: name, protocol: class.protocol.name() })
         } else if data == 0 {
             Err(MoveError::NoVoter(name))

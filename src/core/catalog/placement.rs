@@ -10,6 +10,7 @@ use crate::base::{NodeId, NodeSet};
 use crate::crypto::hybrid::{identity_slot, slot_owner};
 use crate::crypto::threshold::Dealing;
 use crate::crypto::{PublicKey, VerifyingKey};
+use crate::protocol::merging::Hosts;
 use crate::wire::members::{Member, MemberId, MemberRole, Membership, NativeClient, client_position};
 use std::sync::Arc;
 
@@ -89,6 +90,17 @@ impl Placement {
     /// The members once the move in progress, if any, has ended.
     pub fn goal(&self) -> &Configuration {
         self.target.as_ref().unwrap_or(&self.current)
+    }
+
+    /// The same for the replicas of an eventual class.
+    pub fn merging_hosts(&self) -> Hosts {
+        let (all, current, goal) = (self.positions(), self.current.members, self.goal().members);
+        // All targets of one move have the same epoch, but each adds a host or makes one leave.
+        let changes = all.without(current).len() + all.without(goal).len();
+        let replicas =
+            self.hosts.iter().map(|host| (host.member.position(), host.member.generation())).collect();
+        let epoch = (self.current.epoch << 8) + changes as u64;
+        Hosts { epoch, replicas, current, goal, retired: self.current.retired }
     }
 
     pub(super) fn is_valid(&self, class: &Class) -> bool {

@@ -25,7 +25,7 @@ pub struct Applier<M> {
     era: EraState,
     applied: Slot,
     term: Term,
-    /// The highest timestamp of an applied entry.
+    /// The log's time at the last applied entry.
     now: Stamp,
     /// The slot whose digest is being computed.
     digesting: Option<Slot>,
@@ -124,7 +124,8 @@ impl<M: StateMachine> Applier<M> {
             (self.applied, self.term) = (entry.slot, entry.term);
             return Admission::Gap;
         }
-        (self.applied, self.term, self.now) = (entry.slot, entry.term, self.now.max(entry.stamp));
+        (self.applied, self.term) = (entry.slot, entry.term);
+        self.now = self.machine.entry_time(self.now, entry.stamp, self.level);
         self.machine.advance(self.now, entry.body.len());
         let admission = if entry.kind == EntryKind::Empty {
             Admission::Applied

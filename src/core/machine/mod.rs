@@ -87,6 +87,13 @@ pub trait StateMachine {
     /// Only some replicas see a query, so it must not change replicated state. Answer a write with an error reply.
     fn query(&mut self, batch: &[u8], level: u64, replies: &mut Replies);
 
+    /// The log's time at an entry with this timestamp, if it was `previous` before. It may go back only where no other replica shares the log.
+    #[doc(hidden)]
+    #[inline]
+    fn entry_time(&mut self, previous: Stamp, stamp: Stamp, _level: u64) -> Stamp {
+        previous.max(stamp)
+    }
+
     /// Advances the log's time to `now`. It is called first for every entry, also for those that never reach `apply`.
     ///
     /// `entry_bytes` is the size of the entry's body, by which a machine can scale its expiry work.

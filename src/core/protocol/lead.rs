@@ -10,6 +10,7 @@
 
 use super::bft::{EpochCertificate, Vote};
 use super::engine::dispatch;
+use super::merging::{Hosts, Obstacle, Replication, Service};
 use super::registered::Registered;
 use super::registry::with_protocols;
 use super::{
@@ -145,6 +146,18 @@ capabilities! {
         fn charters(&self) -> Vec<EpochCertificate> { Vec::new() };
         /// Holds another key, to sign with from the epoch on whose members list it.
         fn hold(&mut self, _key: SigningKey) {};
+    }
+
+    /// Replicas merge their writes, and follow the hosts that the catalog names.
+    trait Merging {
+        /// Call it before the first step, and after logging each catalog.
+        fn set_hosts(&mut self, _hosts: Hosts) = ();
+        /// Who answers the node's clients.
+        fn service(&self) -> Service = Service::Local;
+        /// What this replica waits for before the move in progress may end.
+        fn move_obstacle(&self) -> Option<Obstacle> = None;
+        /// How far its writes have spread.
+        fn replication(&self) -> Replication = Replication::default();
     }
 
     /// Batches carry their origin's signature.

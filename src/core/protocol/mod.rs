@@ -22,6 +22,7 @@ pub mod honeybadger;
 mod lead;
 mod leadership;
 mod leases;
+pub mod merging;
 pub mod offline;
 pub mod outbox;
 pub mod paxos;
@@ -81,7 +82,7 @@ pub enum Input<M> {
         /// The commands, and whose they are.
         batch: Batch,
     },
-    /// This node's wall clock, for a core that judges the stamps of others.
+    /// This node's wall clock, for a core that judges the stamps of others or keeps a log of its own.
     Clock {
         /// The current wall-clock time.
         clock: Stamp,

@@ -24,7 +24,7 @@ macro_rules! with_protocols {
             /// HoneyBadgerBFT: Byzantine faults, no leader and no time-outs.
             HoneyBadger(crate::protocol::honeybadger::HoneyBadger): [Status, Reconfigurable, Signing, Evidence, Offloading],
             /// Eventual consistency: crash faults, no quorum, and replicas that merge their writes.
-            Eventual(crate::protocol::eventual::Eventual): [Status, Control],
+            Eventual(crate::protocol::eventual::Eventual): [Status, Control, Merging],
             /// Hierarchical consensus: Raft within each region, and PBFT among the regions.
             Hierarchical(crate::protocol::hierarchical::Hierarchical): [Status, Control, Signing],
         }

@@ -361,6 +361,7 @@ pub(super) struct Session {
     /// Their sum, and that of the present run.
     promised: u64,
     pub sequence: Sequence,
+    pub written: local::wait::Written,
     pub read_mode: ReadMode,
     /// The last command for a group before `read_mode` was set.
     pub read_mode_after: u64,
@@ -439,6 +440,7 @@ impl Session {
             promises: VecDeque::new(),
             promised: 0,
             sequence: Sequence::new(),
+            written: Default::default(),
             read_mode: ReadMode::default(),
             read_mode_after: 0,
             partition: Fallback::default(),
@@ -620,6 +622,7 @@ impl Session {
             _ if self.transaction.is_some() && !ends_transaction(command) => {
                 return self.queue(desk, command, FIRST, args);
             }
+            Kind::Local(Local::Wait) => return local::wait::take(self, desk, args, burst),
             Kind::Local(Local::Acl) => return self.take_acl(desk, args, burst),
             Kind::Local(what @ (Local::Auth | Local::Hello)) => {
                 return local::log_in(what, self, desk, args, burst);
@@ -650,7 +653,10 @@ impl Session {
     ) -> Taken {
         let handle = match self.route(desk, op, args) {
             Target::Group(handle) => handle,
-            Target::Several => return self.begin_span(desk, (command, op), args, burst),
+            Target::Several => {
+                self.partition.last_read.is_eventual &= !op.is_read();
+                return self.begin_span(desk, (command, op), args, burst);
+            }
             Target::Refused(error) => return self.refuse(desk, command, error),
         };
         if let Some(error) = desk.refusal(handle, command, op) {
@@ -723,6 +729,7 @@ impl Session {
             return Err(Refusal::Error("OVERLOADED too many commands are in flight; try again later".into()));
         }
         let (group, newest) = (&desk.groups[handle], &mut self.sequence.newest);
+        self.partition.last_read.note_class(group, is_read, is_part);
         if group.is_full_by(cost.growth) {
             desk.counters.refused_memory += 1;
             return Err(Refusal::Error(OUT_OF_MEMORY.into()));
@@ -746,6 +753,7 @@ impl Session {
             desk.make_space((handle, Road::Write), bytes, reply)?;
             desk.groups[handle].largest.note(bytes, op, args.clone());
             newest.write = self.planned + 1;
+            self.written.note(&desk.groups[handle], op);
             desk.counters.writes += u64::from(!is_read);
             desk.counters.reads_in_log += u64::from(is_read);
             Road::Write

@@ -3,9 +3,11 @@
 use super::latencies::Latencies;
 use super::partition::Partition;
 use crate::{Hub, Users};
-use quorate_core::base::Number;
+use quorate_core::base::{GroupId, Number, lock};
+use quorate_core::protocol::merging::Replication;
 use quorate_learn::detect::Activity;
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
 
 /// The node-wide state of all front ends. All clones are the same state.
 #[derive(Clone, Debug)]
@@ -28,6 +30,8 @@ pub struct Fronts {
     users: Users,
     latencies: Arc<Latencies>,
     partition: Arc<Partition>,
+    /// What the replicas of eventual groups publish.
+    replications: Arc<Mutex<BTreeMap<GroupId, Weak<Mutex<Replication>>>>>,
 }
 
 #[derive(Debug, Default)]
@@ -52,7 +56,25 @@ impl Fronts {
             users: Users::default(),
             latencies: Arc::default(),
             partition: Arc::default(),
+            replications: Arc::default(),
         }
+    }
+
+    /// Where a new replica of an eventual group publishes how far its writes have spread, until it drops the value.
+    #[doc(hidden)]
+    pub fn add_replication(&self, group: GroupId) -> Arc<Mutex<Replication>> {
+        let (shared, mut all) = (Arc::default(), lock(&self.replications));
+        if all.len().is_power_of_two() {
+            all.retain(|_, other| 0 < other.strong_count());
+        }
+        all.insert(group, Arc::downgrade(&shared));
+        shared
+    }
+    /// `None` unless the group is eventual and has a replica on this node.
+    #[doc(hidden)]
+    pub fn replication(&self, group: GroupId) -> Option<Replication> {
+        let shared = lock(&self.replications).get(&group)?.upgrade()?;
+        Some(lock(&shared).clone())
     }
 
     /// Sets whether the front ends refuse the reads of clients, and whether they pause between batches.

@@ -284,6 +284,7 @@ impl Forwarder {
     fn set_members(&mut self, members: NodeSet) {
         self.members = members;
         if !members.contains(self.target) {
+            self.leave_target();
             (self.target, self.is_confirmed) = (members.iter().next().expect("a class has hosts"), false);
         }
     }
@@ -335,6 +336,15 @@ impl Forwarder {
         }
     }
 
+    /// A member with another log would apply a second time what the target may have applied.
+    fn leave_target(&mut self) {
+        if !self.may_retry_elsewhere {
+            let mut failed = Vec::new();
+            self.route.give_up_sent(&mut failed);
+            failed.into_iter().for_each(|(sequence, why)| self.fail(sequence, why));
+        }
+    }
+
     fn fail(&mut self, sequence: u64, why: Failure) {
         self.answers.extend(self.open.remove(&sequence).map(|_| Answer::WriteFailed { sequence, why }));
     }
@@ -356,10 +366,8 @@ impl Forwarder {
             let mut others =
                 self.members.iter().chain(self.members.iter()).skip_while(|id| *id != self.target).skip(1);
             let next = others.find(|id| linked.contains(*id)).unwrap_or(self.target);
-            if next != self.target && !self.may_retry_elsewhere {
-                let mut failed = Vec::new();
-                self.route.give_up_sent(&mut failed);
-                failed.into_iter().for_each(|(sequence, why)| self.fail(sequence, why));
+            if next != self.target {
+                self.leave_target();
             }
             (self.target, self.is_confirmed, self.waiting_since) = (next, false, now);
         }
@@ -474,6 +482,10 @@ mod tests {
         write(&mut remote, 8);
         let failed = Answer::WriteFailed { sequence: 7, why: Failure::Indeterminate };
         assert_eq!(settle(&mut remote, 1, NodeSet(0b1010)), (vec![(3, 2, 1)], vec![failed]));
+        let Link::Trusting(forwarder) = &mut remote.link else { unreachable!() };
+        forwarder.set_members(NodeSet(0b0110));
+        let failed = Answer::WriteFailed { sequence: 8, why: Failure::Indeterminate };
+        assert_eq!(settle(&mut remote, 2, ALL), (vec![], vec![failed]), "node 3 has left the class");
     }
 
     #[test]

@@ -19,6 +19,7 @@ use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{
     Body, GROUP_ONE, GroupId, Instant, JobId, NodeId, NodeSet, Origin, Slot, Stamp, Ticket, place,
 };
+use quorate_core::catalog::Placement;
 use quorate_core::crypto::SigningKey;
 use quorate_core::protocol::bft::Conviction;
 use quorate_core::protocol::outbox::Refused;
@@ -228,6 +229,14 @@ impl<E: Lead> Shard<E> {
         self.writing.remove(&group);
         self.deadlines.set(group, None);
         self.out.append(Record::Drop { group: self.log_id(group) })
+    }
+    /// Gives an eventual group the hosts of the catalog that was logged last.
+    pub(super) fn set_hosts(&mut self, group: GroupId, placement: &Placement) {
+        if let Some(seat) = self.seats.get_mut(&group).filter(|seat| seat.capabilities.is_eventual()) {
+            seat.initial_members = placement.positions();
+            seat.engine.set_hosts(placement.merging_hosts());
+            self.touched.push(group);
+        }
     }
     /// Logs a new version of the catalog. Call it before adding the groups that are new in it.
     pub fn log_catalog(&mut self, body: Body) -> Ticket {
@@ -597,11 +606,12 @@ impl<E: Lead> Shard<E> {
         }
     }
 
-    /// A core that judges stamps is told the clock.
+    /// Tells the clock to a core that judges stamps, or has a log of its own. A store's packets come without a time.
     fn tell_clock(&mut self, now: Instant, clock: Stamp, group: GroupId) {
-        if let Some(seat) = self.seats.get_mut(&group).filter(|seat| seat.capabilities.is_byzantine()) {
+        let Some(seat) = self.seats.get_mut(&group) else { return };
+        if seat.capabilities.is_byzantine() || (seat.capabilities.is_eventual() && clock != Stamp::ZERO) {
             self.out.enter(group);
-            seat.step(now, Input::Clock { clock }, &mut self.out);
+            seat.step(now, Input::Clock { clock: seat.clock(clock, self.corrected) }, &mut self.out);
         }
     }
 
@@ -772,6 +782,9 @@ impl<E: Lead> Shard<E> {
         if let Some(linked) = self.linked.filter(|_| !std::mem::replace(&mut seat.knows_links, true)) {
             seat.step(now, Input::Links { linked }, &mut self.out);
         }
+        if seat.capabilities.is_eventual() {
+            seat.step(now, Input::Clock { clock: seat.clock(clock, self.corrected) }, &mut self.out);
+        }
         let may_lease = self.read_policy.may_lease;
         self.read_policy.may_lease &= seat.era.allows_leases();
         seat.ask_for_reads(now, &mut self.read_policy, fresh, &mut self.out);
@@ -835,7 +848,10 @@ impl<E: Lead> Shard<E> {
                 seat.note_client_entry(&entry);
             }
             seat.modes.has_written |= entry.kind == EntryKind::Batch;
-            seat.time.committed(now, entry.stamp);
+            // The time of an eventual log goes back with the clock.
+            if !seat.capabilities.is_eventual() {
+                seat.time.committed(now, entry.stamp);
+            }
             if entry.origin.node == own.node {
                 seat.voted = Vote::of(entry.origin, entry.sequence).or(seat.voted);
             }

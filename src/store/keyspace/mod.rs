@@ -223,6 +223,13 @@ impl StateMachine for Keyspace {
             }
         }
     }
+    #[inline]
+    fn entry_time(&mut self, previous: Stamp, stamp: Stamp, level: u64) -> Stamp {
+        match self.state.crdt {
+            Some(_) => crdt::entry_time(&mut self.state, previous, stamp, level),
+            None => previous.max(stamp),
+        }
+    }
     fn advance(&mut self, now: Stamp, entry_bytes: usize) {
         self.state.now = now;
         let count = match entry_bytes {

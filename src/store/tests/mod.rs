@@ -4,6 +4,7 @@ mod blobs;
 mod collections;
 mod conversations;
 mod costs;
+mod eventual;
 pub(crate) mod fences;
 mod memory;
 mod models;

@@ -333,3 +333,17 @@ fn an_era_needs_a_quorum_of_members_and_of_regions_before_and_after() {
             .contains("next members")
     );
 }
+
+#[test]
+fn each_placement_of_an_eventual_class_has_a_higher_epoch() {
+    let first = genesis_with(&[definition("recs", "eventual", Some(&[1, 2]))]);
+    let begin = |catalog, from, to| change(Some("recs"), from, to).begin(catalog).unwrap();
+    let replacing = begin(&first, Some(1), Some(3));
+    let abandoned = begin(&replacing, Some(3), None);
+    let done = ended(&abandoned);
+    let returning = begin(&done, None, Some(3));
+    let all =
+        [&first, &replacing, &abandoned, &done, &returning].map(|it| placement(it, "recs").merging_hosts());
+    assert!(all[0].epoch == 0 && all.is_sorted_by(|a, b| a.epoch < b.epoch), "{all:?}");
+    assert_eq!((all[4].current, all[4].goal, all[4].retired), (set(&[2]), set(&[2, 3]), set(&[1, 3])));
+}

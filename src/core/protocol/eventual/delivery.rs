@@ -63,6 +63,11 @@ impl Delivery {
         self.queues.retain(|_, queue| !queue.updates.is_empty());
     }
 
+    /// The hosts have changed, and nothing more may come from a former one.
+    pub fn drop_held(&mut self) {
+        self.queues.clear();
+    }
+
     /// The next update that may enter the log.
     pub fn next(&mut self) -> Option<Packet> {
         let (vector, mut found) = (&self.vector, None);

@@ -5,7 +5,7 @@ use crate::limits::MIB;
 use crate::protocol::{Fetch, Fetched, Hole, Outbox};
 use crate::wire::crdt::{LANE, Packet};
 use crate::wire::hop::SnapshotId;
-use crate::wire::{Batch, Entry, EntryKind, Record};
+use crate::wire::{Batch, Entry, EntryKind, Record, level};
 use std::collections::VecDeque;
 
 /// The term of all entries. A restored backup begins in it too.
@@ -16,6 +16,8 @@ const CONGESTED: (usize, usize) = (1024, 32 * MIB);
 const FULL: (usize, usize) = (4096, 128 * MIB);
 /// The entries and bytes of one read during the replay.
 const FETCHED: (usize, usize) = (256, MIB);
+/// The log's time waits for a clock that is at most this far behind it, and otherwise goes back.
+const CLOCK_JITTER_MS: u64 = 1000;
 
 /// What the records of a log add up to.
 #[derive(Default)]
@@ -52,14 +54,17 @@ pub(super) struct Log {
     /// The last slot of earlier incarnations.
     recovered: Slot,
     last: Slot,
+    /// The timestamp of the next entry.
     stamp: Stamp,
+    /// The entry with which the time last went back.
+    rewound: Slot,
     commit: Slot,
     applied: Slot,
     durable: Ticket,
     /// The entries above `recovered` that are not committed.
     uncommitted: VecDeque<(Ticket, Entry)>,
-    /// The slot and size of the entries above `recovered` that are not applied, and the sum of the sizes.
-    unapplied: VecDeque<(Slot, usize)>,
+    /// The slot, size and timestamp of the entries above `recovered` that are not applied, and the sum of the sizes.
+    unapplied: VecDeque<(Slot, usize, Stamp)>,
     unapplied_bytes: usize,
     /// The first slot of the last read, which is also its job's id.
     fetch_from: Slot,
@@ -93,7 +98,8 @@ impl Log {
             floor: replay.floor,
             recovered: last,
             last,
-            stamp: replay.stamp.max(snapshot.stamp),
+            stamp: if snapshot.slot < replay.last { replay.stamp } else { snapshot.stamp },
+            rewound: Slot::ZERO,
             commit: snapshot.slot,
             applied: snapshot.slot,
             durable: Ticket::ZERO,
@@ -117,7 +123,17 @@ impl Log {
     }
     /// Every write that this replica has acknowledged or shown is at or below this slot.
     pub fn read_index(&self) -> Slot {
-        self.commit.max(self.recovered)
+        self.commit.max(self.recovered).max(self.rewound)
+    }
+    pub fn stamp(&self) -> Stamp {
+        self.stamp
+    }
+    pub fn last_applied(&self) -> Slot {
+        self.applied
+    }
+    /// The store has applied all entries before this time.
+    pub fn applied_until(&self) -> Stamp {
+        self.unapplied.front().map_or(self.stamp, |(_, _, stamp)| self.stamp.min(*stamp))
     }
     pub fn is_applied(&self, slot: Slot) -> bool {
         slot <= self.applied
@@ -135,12 +151,30 @@ impl Log {
         entries <= self.unapplied.len() || bytes <= self.unapplied_bytes
     }
 
+    /// A time that is wrong must not outlast the wrong clock, or keys would expire early ever after.
+    pub fn set_clock(&mut self, clock: Stamp, out: &mut Outbox) {
+        if clock.0.saturating_add(CLOCK_JITTER_MS) < self.stamp.0 {
+            self.stamp = clock;
+            self.append_empty(out);
+            self.rewound = self.last;
+        }
+        self.stamp = self.stamp.max(clock);
+    }
+
+    fn append_empty(&mut self, out: &mut Outbox) {
+        self.append(Entry { kind: EntryKind::Empty, ..Entry::default() }, out);
+    }
+
     pub fn append_batch(&mut self, batch: Batch, clock: Stamp, out: &mut Outbox) {
         let Batch { origin, sequence, floor, body, .. } = batch;
         let kind = if sequence == 0 && body.is_empty() { EntryKind::Empty } else { EntryKind::Batch };
-        self.stamp = self.stamp.max(clock);
+        self.set_clock(clock, out);
         let memory_mib_max = self.memory_mib_max;
         self.append(Entry { kind, origin, sequence, floor, memory_mib_max, body, ..Entry::default() }, out);
+        // The store sees a new feature level only with the next entry.
+        if origin.lane == level::LANE {
+            self.append_empty(out);
+        }
     }
 
     /// The slot serves as the sequence number, so the session table admits every packet.
@@ -154,7 +188,7 @@ impl Log {
     fn append(&mut self, entry: Entry, out: &mut Outbox) {
         self.last = self.last.next();
         let entry = Entry { term: TERM, slot: self.last, stamp: self.stamp, ..entry };
-        self.unapplied.push_back((entry.slot, entry.body.len()));
+        self.unapplied.push_back((entry.slot, entry.body.len(), entry.stamp));
         self.unapplied_bytes += entry.body.len();
         let ticket = out.append(Record::Entry { group: out.group(), entry: entry.clone() });
         self.uncommitted.push_back((ticket, entry));
@@ -166,7 +200,7 @@ impl Log {
 
     pub fn applied(&mut self, slot: Slot) {
         self.applied = self.applied.max(slot);
-        while let Some(&(_, bytes)) = self.unapplied.front().filter(|(first, _)| *first <= slot) {
+        while let Some(&(_, bytes, _)) = self.unapplied.front().filter(|(first, ..)| *first <= slot) {
             self.unapplied_bytes -= bytes;
             self.unapplied.pop_front();
         }
@@ -229,7 +263,7 @@ impl Log {
 
     pub fn check(&self) {
         assert!(self.applied <= self.commit);
-        assert_eq!(self.read_index().0 + self.uncommitted.len() as u64, self.last.0);
-        assert_eq!(self.unapplied_bytes, self.unapplied.iter().map(|(_, bytes)| bytes).sum::<usize>());
+        assert_eq!(self.commit.max(self.recovered).0 + self.uncommitted.len() as u64, self.last.0);
+        assert_eq!(self.unapplied_bytes, self.unapplied.iter().map(|(_, bytes, _)| bytes).sum::<usize>());
     }
 }

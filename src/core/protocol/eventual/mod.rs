@@ -6,19 +6,27 @@
 //! - `delivery`: the updates of peers enter the log in causal order.
 //! - `peers`: replicas exchange version vectors, which show who lags and which writes are stable.
 //! - `repair`: a replica that lags fetches the difference from a peer.
+//! - `collection`: tombstones and expired keys are deleted once no host needs them.
+//! - `members`: replicas join and leave.
 
+mod collection;
 mod delivery;
 mod log;
+mod members;
 mod peers;
 mod registered;
 mod repair;
 
+use super::merging::Hosts;
 use super::{FaultKind, Input, Outbox, Protocol, RefusalKind, Refused, Room, Target};
-use crate::base::{Instant, NodeId, NodeSet, Slot};
-use crate::wire::crdt::{Message, Packet, Report, VersionVector};
+use crate::base::{Instant, NodeId};
+use crate::wire::crdt::control::{Control, Stage, Status, StoreReport};
+use crate::wire::crdt::{Message, Packet, Report};
+use collection::Collection;
 use delivery::Delivery;
 use log::Log;
-use peers::Peers;
+use members::Transition;
+use peers::{Awaited, Peers};
 use repair::Repair;
 use std::time::Duration;
 
@@ -29,19 +37,23 @@ const TICK: Duration = Duration::from_millis(100);
 pub struct Eventual {
     me: NodeId,
     boot: u64,
-    members: NodeSet,
+    /// 0 for an initial member.
+    generation: u32,
+    hosts: Hosts,
+    transition: Transition,
     log: Log,
     has_started: bool,
     /// The store's last report; `None` until it has applied the log of earlier incarnations.
     store: Option<Report>,
+    /// The rest of it; `None` below feature level 4.
+    report: Option<StoreReport>,
     delivery: Delivery,
     peers: Peers,
     repair: Option<Box<Repair>>,
     answer_bytes_max: usize,
     /// The number of the last request of a repair.
     request: u64,
-    /// The stable writes of the last collection, and its slot.
-    collected: (VersionVector, Slot),
+    collection: Collection,
     has_room: bool,
     tick: Option<Instant>,
 }
@@ -55,12 +67,14 @@ impl Protocol for Eventual {
             Input::Propose { batch, .. } if self.log.is_full() => {
                 out.refuse(Refused::Batch(batch), RefusalKind::Overloaded);
             }
+            // Votes and timestamps have no commands, and every replica needs them.
+            Input::Propose { batch, .. } if !batch.body.is_empty() && !self.accepts_batches() => {
+                out.refuse(Refused::Batch(batch), RefusalKind::Draining);
+            }
+            Input::Clock { clock } if self.has_room => self.log.set_clock(clock, out),
             Input::Propose { batch, clock } => self.log.append_batch(batch, clock, out),
             Input::Read { id } => out.read_at(id, self.log.read_index()),
             Input::Receive { from, message } if from == self.me => self.receive_from_store(message, out),
-            Input::Receive { from, .. } if !self.members.contains(from) => {
-                out.fault(from, FaultKind::NotMember)
-            }
             Input::Receive { from, message } => self.receive(from, &message, out),
             Input::Durable { ticket } => self.log.durable(ticket),
             Input::Applied { slot } => self.log.applied(slot),
@@ -78,8 +92,10 @@ impl Protocol for Eventual {
 
     fn settle(&mut self, now: Instant, out: &mut Outbox) {
         self.start(out);
+        self.advance_transition(out);
         if let Some(store) = &self.store {
             while self.has_room
+                && self.has_state()
                 && !self.log.is_congested()
                 && let Some(update) = self.delivery.next()
             {
@@ -88,6 +104,9 @@ impl Protocol for Eventual {
             self.peers.confirm(&store.vector);
             if store.is_collecting {
                 self.collect(out);
+            }
+            if self.is_reclaiming() {
+                self.reclaim(now, out);
             }
             self.continue_repair(now, out);
         }
@@ -112,8 +131,8 @@ impl Eventual {
     fn start(&mut self, out: &mut Outbox) {
         if !std::mem::replace(&mut self.has_started, true) {
             self.log.start(out);
-            self.reset_store(out);
         }
+        self.enter_epoch(out);
     }
 
     fn reset_store(&mut self, out: &mut Outbox) {
@@ -121,6 +140,10 @@ impl Eventual {
     }
 
     fn receive_from_store(&mut self, packet: Packet, out: &mut Outbox) {
+        if let Some(Control::Report(report)) = Control::decode(packet.0.bytes()) {
+            self.report = Some(report);
+            return;
+        }
         let to = match Message::decode(packet.0.bytes()) {
             Some(Message::Report(report)) if report.boot == self.boot => {
                 self.delivery.include(&report.vector);
@@ -141,10 +164,21 @@ impl Eventual {
     }
 
     fn receive(&mut self, from: NodeId, packet: &Packet, out: &mut Outbox) {
+        if let Some(Control::Status(status)) = Control::decode(packet.0.bytes()) {
+            return self.peers.receive_status(from, status, self.log.stamp());
+        }
         match Message::decode(packet.0.bytes()) {
             Some(Message::Status { vector, acknowledged, wants_reply }) => {
-                self.peers.receive_status(from, &vector, acknowledged, wants_reply);
+                let initial =
+                    Status { stage: Stage::Ready, acknowledged_stage: Stage::Ready, ..Status::default() };
+                self.peers.receive_status(
+                    from,
+                    Status { vector, acknowledged, wants_reply, ..initial },
+                    self.log.stamp(),
+                );
             }
+            // That is no fault: one of the two nodes lacks the newest catalog.
+            Some(_) if !self.peers.is_recognized(from) => {}
             Some(Message::Update(update)) if update.last.node == from => {
                 self.delivery.hold(update, packet.clone());
             }
@@ -166,37 +200,34 @@ impl Eventual {
 
     fn on_tick(&mut self, now: Instant, out: &mut Outbox) {
         self.log.retry_fetch();
-        let Some(store) = &self.store else { return };
-        self.peers.send_statuses(now, &store.vector, out);
-        let source = self.peers.source(now, self.delivery.vector());
+        let stage = self.stage();
+        let Some(store) = self.store.as_ref().filter(|_| stage != Stage::Unknown) else { return };
+        let (epoch, generation, time) = (self.hosts.epoch, self.generation.into(), self.log.applied_until());
+        let own =
+            Status { epoch, generation, stage, vector: store.vector.clone(), time, ..Status::default() };
+        self.peers.send_statuses(now, &own, self.awaited(store), self.report.is_some() || 0 < epoch, out);
+        if !self.has_state() && self.report.is_none() {
+            return;
+        }
+        let source = self.peers.source(now, self.delivery.vector(), self.has_state());
         match source.filter(|_| self.repair.is_none() && self.has_room && !self.log.is_congested()) {
             Some(source) => self.begin_repair(source),
             None => self.retry_repair(now, out),
         }
         self.collect(out);
+        self.reclaim(now, out);
     }
 
-    /// The stable writes, if the store may be able to collect tombstones with them.
-    fn collectable(&self) -> Option<VersionVector> {
-        let store = self.store.as_ref().filter(|store| 0 < store.tombstones && self.has_room)?;
-        let stable = self.peers.stable(&store.vector);
-        (store.is_collecting || stable != self.collected.0).then_some(stable)
-    }
-
-    fn collect(&mut self, out: &mut Outbox) {
-        if self.log.is_applied(self.collected.1)
-            && let Some(stable) = self.collectable()
-        {
-            let slot = self.log.append_packet(Message::Collect(stable.clone()).packet(), out);
-            self.collected = (stable, slot);
-        }
+    fn awaited(&self, store: &Report) -> Awaited {
+        Awaited { total: store.vector.total(), stage: self.stage(), deadline: self.awaited_deadline() }
     }
 
     fn has_background_work(&self) -> bool {
         let Some(store) = &self.store else { return self.log.is_replaying() };
         self.repair.is_some()
-            || self.peers.have_work(&store.vector, self.delivery.vector())
+            || self.peers.have_work(self.awaited(store), self.delivery.vector())
             || self.collectable().is_some()
+            || self.awaited_deadline().is_some()
     }
 
     fn set_room(&mut self, room: Room) {

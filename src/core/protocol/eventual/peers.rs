@@ -1,12 +1,14 @@
-//! [`Peers`]: what a replica knows of the other members' version vectors.
+//! [`Peers`]: what a replica knows of the other hosts' version vectors.
 //!
 //! A replica sends its vector to a peer at each tick until the peer has acknowledged it, so an idle group sends nothing.
 
 use super::TICK;
 use crate::base::canary::{self, Canary};
-use crate::base::{Instant, NodeId, NodeSet};
+use crate::base::{Instant, NodeId, NodeSet, Stamp};
+use crate::protocol::merging::Hosts;
 use crate::protocol::{Outbox, Target};
-use crate::wire::crdt::{Message, VersionVector};
+use crate::wire::crdt::control::{Control, Stage, Status};
+use crate::wire::crdt::{Dot, Message, VersionVector};
 use std::time::Duration;
 
 /// A write that a peer has reported is given this long to arrive as an update. Then a repair fetches it.
@@ -16,18 +18,37 @@ const FAILED_SOURCE_PAUSE: Duration = Duration::from_secs(1);
 /// The pause between statuses to a silent peer grows to this many ticks.
 const SILENT_TICKS_MAX: u32 = 10;
 
-pub(super) struct Peers(Vec<Peer>);
+#[derive(Default)]
+pub(super) struct Peers {
+    all: Vec<Peer>,
+    epoch: u64,
+    /// The positions whose holder has made all their writes.
+    initial: NodeSet,
+    unlinked: NodeSet,
+}
 
 #[derive(Default)]
-struct Peer {
-    id: NodeId,
-    is_unlinked: bool,
+pub(super) struct Peer {
+    pub id: NodeId,
+    generation: u32,
+    /// Whether the replica at this position is the one with that generation. A node that has left and returned runs its old replica until
+    /// it has the catalog.
+    is_recognized: bool,
+    /// Its newest epoch.
+    epoch: u64,
     /// The writes that it has reported as durable.
-    vector: VersionVector,
-    /// The newest of its vectors whose own writes this replica has. Its later writes depend on all of these.
+    pub vector: VersionVector,
+    /// `vector` includes its writes before this time.
+    time: Stamp,
+    /// Its stage, and its first vector, in this replica's epoch.
+    pub stage: Stage,
+    first: Option<VersionVector>,
+    /// The newest of its vectors whose own writes this replica has, and its time. Its later writes depend on all of these.
     confirmed: VersionVector,
-    /// The total of this replica's vector, as far as the peer knows it; `None` until its first status.
-    acknowledged: Option<u64>,
+    confirmed_time: Stamp,
+    /// The total of this replica's vector and its stage, as far as the peer knows them.
+    acknowledged: u64,
+    acknowledged_stage: Stage,
     wants_reply: bool,
     /// The statuses that were sent since its last one, and when the next may be.
     unanswered: u32,
@@ -36,25 +57,69 @@ struct Peer {
     lag: Option<(VersionVector, Instant)>,
 }
 
+/// What this replica needs each peer to confirm.
+#[derive(Clone, Copy)]
+pub(super) struct Awaited {
+    /// The total of the own vector, and the own stage.
+    pub total: u64,
+    pub stage: Stage,
+    /// A time that the peer is to pass.
+    pub deadline: Option<Stamp>,
+}
+
 impl Peer {
-    fn needs_status(&self, own: &VersionVector) -> bool {
-        self.wants_reply || self.acknowledged < Some(own.total())
+    fn owes_status(&self, awaited: Awaited) -> bool {
+        self.acknowledged < awaited.total
+            || self.acknowledged_stage < awaited.stage
+            || Some(self.time) < awaited.deadline
+    }
+    /// Whether `own` includes all that the peer had when it entered the epoch.
+    pub fn was_covered_by(&self, own: &VersionVector) -> bool {
+        self.first.as_ref().is_some_and(|first| own.covers(first))
     }
 }
 
 impl Peers {
-    pub fn new(me: NodeId, members: NodeSet) -> Peers {
-        Peers(members.iter().filter(|id| *id != me).map(|id| Peer { id, ..Peer::default() }).collect())
+    /// Begins an epoch, in which the peers must confirm everything again.
+    pub fn follow(&mut self, me: NodeId, hosts: &Hosts) {
+        let peer = |&(id, generation): &(NodeId, u32)| {
+            let new = Peer { id, generation, is_recognized: generation == 0, ..Peer::default() };
+            match self.iter().find(|old| (old.id, old.generation) == (id, generation)) {
+                Some(old) => Peer {
+                    is_recognized: old.is_recognized,
+                    epoch: old.epoch,
+                    vector: old.vector.clone(),
+                    ..new
+                },
+                None => new,
+            }
+        };
+        self.all = hosts.replicas.iter().filter(|(id, _)| *id != me).map(peer).collect();
+        self.epoch = hosts.epoch;
+        self.initial =
+            hosts.replicas.iter().filter(|(_, generation)| *generation == 0).map(|(id, _)| *id).collect();
     }
 
     fn get(&mut self, id: NodeId) -> Option<&mut Peer> {
-        self.0.iter_mut().find(|peer| peer.id == id)
+        self.all.iter_mut().find(|peer| peer.id == id)
+    }
+    pub fn iter(&self) -> impl Iterator<Item = &Peer> {
+        self.all.iter()
+    }
+    pub fn linked(&self) -> impl Iterator<Item = &Peer> {
+        self.iter().filter(|peer| self.is_linked(peer.id))
     }
     pub fn is_linked(&self, id: NodeId) -> bool {
-        self.0.iter().any(|peer| peer.id == id && !peer.is_unlinked)
+        !self.unlinked.contains(id)
+    }
+    pub fn are_all_linked(&self) -> bool {
+        self.iter().all(|peer| self.is_linked(peer.id))
+    }
+    pub fn is_recognized(&self, id: NodeId) -> bool {
+        self.iter().any(|peer| peer.id == id && peer.is_recognized)
     }
     pub fn set_links(&mut self, linked: NodeSet) {
-        self.0.iter_mut().for_each(|peer| peer.is_unlinked = !linked.contains(peer.id));
+        self.unlinked = NodeSet(!linked.0);
     }
     /// The link is new, so the peer may answer again.
     pub fn lost(&mut self, id: NodeId) {
@@ -63,27 +128,48 @@ impl Peers {
         }
     }
 
-    pub fn receive_status(
-        &mut self,
-        from: NodeId,
-        vector: &VersionVector,
-        acknowledged: u64,
-        wants_reply: bool,
-    ) {
+    pub fn receive_status(&mut self, from: NodeId, status: Status, clock: Stamp) {
         self.lost(from);
+        let epoch = self.epoch;
         let Some(peer) = self.get(from) else { return };
-        peer.vector.merge(vector);
-        peer.acknowledged = peer.acknowledged.max(Some(acknowledged));
-        peer.wants_reply |= wants_reply;
+        if status.generation != u64::from(peer.generation) {
+            peer.is_recognized &= status.generation < u64::from(peer.generation);
+            return;
+        }
+        (peer.is_recognized, peer.epoch) = (true, peer.epoch.max(status.epoch));
+        peer.vector.merge(&status.vector);
+        peer.wants_reply |= status.wants_reply;
+        if status.epoch == epoch {
+            // A clock that is ahead can be corrected, and its replica then accepts renewals again.
+            peer.time = peer.time.max(status.time.min(clock));
+            peer.stage = peer.stage.max(status.stage);
+            peer.acknowledged = peer.acknowledged.max(status.acknowledged);
+            peer.acknowledged_stage = peer.acknowledged_stage.max(status.acknowledged_stage);
+            peer.first.get_or_insert(status.vector);
+        }
     }
 
-    pub fn send_statuses(&mut self, now: Instant, own: &VersionVector, out: &mut Outbox) {
-        let is_due =
-            |peer: &&mut Peer| !peer.is_unlinked && peer.next_status <= now && peer.needs_status(own);
-        for peer in self.0.iter_mut().filter(is_due) {
-            let (acknowledged, wants_reply) = (peer.vector.total(), peer.acknowledged < Some(own.total()));
-            let status = Message::Status { vector: own.clone(), acknowledged, wants_reply };
-            out.send(Target::One(peer.id), status.packet());
+    /// Completes `own` for each peer that needs it. Unless `is_level_4`, a peer may know only `Message::Status`.
+    pub fn send_statuses(
+        &mut self,
+        now: Instant,
+        own: &Status,
+        awaited: Awaited,
+        is_level_4: bool,
+        out: &mut Outbox,
+    ) {
+        for peer in &mut self.all {
+            let (acknowledged, wants_reply) = (peer.vector.total(), peer.owes_status(awaited));
+            if self.unlinked.contains(peer.id) || now < peer.next_status || !(wants_reply || peer.wants_reply)
+            {
+                continue;
+            }
+            let status = Status { acknowledged, acknowledged_stage: peer.stage, wants_reply, ..own.clone() };
+            let packet = match is_level_4 {
+                true => Control::Status(status).packet(),
+                false => Message::Status { vector: status.vector, acknowledged, wants_reply }.packet(),
+            };
+            out.send(Target::One(peer.id), packet);
             peer.wants_reply = false;
             peer.unanswered = SILENT_TICKS_MAX.min(peer.unanswered + 1);
             peer.next_status = now.after(TICK * peer.unanswered);
@@ -91,30 +177,43 @@ impl Peers {
     }
 
     /// Call it after `own` or a peer's vector has changed.
+    ///
+    /// A peer in another epoch may exchange writes with a replica that this one does not count. And a former host reports nothing, so its
+    /// writes count as those of each peer that has them. They may bear the position of a host that has joined since.
     pub fn confirm(&mut self, own: &VersionVector) {
-        for peer in self.0.iter_mut().filter(|peer| peer.vector.get(peer.id) <= own.get(peer.id)) {
-            peer.confirmed.clone_from(&peer.vector);
+        for peer in self.all.iter_mut().filter(|peer| peer.epoch == self.epoch) {
+            let is_its_own = |dot: &Dot| dot.node == peer.id || !self.initial.contains(dot.node);
+            if peer.vector.iter().filter(is_its_own).all(|dot| own.contains(dot)) {
+                peer.confirmed.clone_from(&peer.vector);
+                peer.confirmed_time = peer.time;
+            }
         }
+    }
+
+    /// The time that every host has passed, and before which no write is still to arrive.
+    pub fn horizon(&self, own: Stamp) -> Stamp {
+        self.iter().map(|peer| peer.confirmed_time).fold(own, Stamp::min)
     }
 
     /// The writes that every member has, and with which no write that is still to arrive is concurrent (causal stability).
     pub fn stable(&self, own: &VersionVector) -> VersionVector {
         let mut stable = own.clone();
         if !canary::on(Canary::TombstoneCollectedEarly) {
-            self.0.iter().for_each(|peer| stable.intersect(&peer.confirmed));
+            self.iter().for_each(|peer| stable.intersect(&peer.confirmed));
         }
         stable
     }
 
-    /// The peer that this replica has lagged behind for longest, if that is long enough for a repair.
-    pub fn source(&mut self, now: Instant, delivered: &VersionVector) -> Option<NodeId> {
-        for peer in &mut self.0 {
+    /// The peer that this replica has lagged behind for longest, if that is long enough for a repair. A first state comes only
+    /// from a peer in this epoch, which keeps its tombstones for this replica.
+    pub fn source(&mut self, now: Instant, delivered: &VersionVector, has_state: bool) -> Option<NodeId> {
+        for peer in &mut self.all {
             peer.lag.take_if(|(missing, _)| delivered.covers(missing));
             if peer.lag.is_none() && !delivered.covers(&peer.vector) {
                 peer.lag = Some((peer.vector.clone(), now.after(REPAIR_AFTER)));
             }
         }
-        let linked = self.0.iter().filter(|peer| !peer.is_unlinked);
+        let linked = self.linked().filter(|peer| has_state || Stage::Empty < peer.stage);
         let first = linked.filter_map(|peer| Some((peer.lag.as_ref()?.1, peer.id))).min();
         first.filter(|(due, _)| *due <= now).map(|(_, id)| id)
     }
@@ -125,9 +224,8 @@ impl Peers {
         }
     }
 
-    pub fn have_work(&self, own: &VersionVector, delivered: &VersionVector) -> bool {
-        self.0
-            .iter()
-            .any(|peer| !peer.is_unlinked && (peer.needs_status(own) || !delivered.covers(&peer.vector)))
+    pub fn have_work(&self, awaited: Awaited, delivered: &VersionVector) -> bool {
+        self.linked()
+            .any(|peer| peer.wants_reply || peer.owes_status(awaited) || !delivered.covers(&peer.vector))
     }
 }

@@ -4,17 +4,19 @@
 #![deny(unconditional_recursion)]
 
 use super::Eventual;
+use super::collection::Collection;
 use super::delivery::Delivery;
 use super::log::{Log, Replay};
 use super::peers::Peers;
 use crate::base::Slot;
+use crate::protocol::merging::{Hosts, Obstacle, Replication, Service};
 use crate::protocol::registered::{Registered, Startup};
 use crate::protocol::registry::Settings;
 use crate::protocol::{
     Capabilities, Communication, FaultModel, Hole, ReadOrdering, Reconfiguration, Room, Standing,
     StateTransfer, Submission, lead,
 };
-use crate::wire::crdt::Packet;
+use crate::wire::crdt::{Dot, Packet};
 use crate::wire::{Entry, Message, Record};
 
 impl Registered for Eventual {
@@ -25,6 +27,7 @@ impl Registered for Eventual {
         submission: Submission::Local,
         reads: ReadOrdering::Local,
         state_transfer: StateTransfer::Merged,
+        // No log orders a change of members. The replicas follow the catalog instead.
         reconfiguration: Reconfiguration::Fixed,
         communication: Communication::Star,
         native_clients: false,
@@ -42,21 +45,26 @@ impl Registered for Eventual {
         replay.record(record)
     }
     fn restore(replay: Replay, settings: &Settings, startup: Startup) -> Result<Eventual, Hole> {
-        let Startup { me, boot, members, snapshot, seed, .. } = startup;
+        let Startup { me, boot, generation, members, now, snapshot, seed, .. } = startup;
+        let (hosts, mut peers) = (Hosts::initial(members), Peers::default());
+        peers.follow(me, &hosts);
         Ok(Eventual {
             me,
             boot,
-            members,
+            generation,
+            hosts,
+            transition: Default::default(),
             log: Log::recover(&replay, snapshot, me, settings.memory_mib_max)?,
             has_started: false,
             store: None,
+            report: None,
             delivery: Delivery::default(),
-            peers: Peers::new(me, members),
+            peers,
             repair: None,
             // Only one answer is in flight, where a snapshot has several chunks.
             answer_bytes_max: 4 * settings.snapshot_chunk_bytes,
             request: seed(),
-            collected: Default::default(),
+            collection: Collection::new(now),
             has_room: true,
             tick: None,
         })
@@ -84,5 +92,32 @@ impl lead::Status for Eventual {
 impl lead::Control for Eventual {
     fn set_room(&mut self, room: Room) {
         self.set_room(room);
+    }
+}
+
+impl lead::Merging for Eventual {
+    fn set_hosts(&mut self, hosts: Hosts) {
+        self.follow_hosts(hosts);
+    }
+    fn service(&self) -> Service {
+        self.current_service()
+    }
+    fn move_obstacle(&self) -> Option<Obstacle> {
+        self.obstacle()
+    }
+    fn replication(&self) -> Replication {
+        let (last, service) = (self.log.last(), self.current_service());
+        let Some(store) = &self.store else { return Replication { last, service, ..Replication::default() } };
+        let shared = |dot: Dot| self.peers.iter().map(|peer| peer.vector.get(dot.node)).max().unwrap_or(0);
+        let ahead = self.peers.iter().filter(|peer| !self.delivery.vector().covers(&peer.vector));
+        Replication {
+            last,
+            applied: self.log.last_applied(),
+            written: store.vector.get(self.me),
+            copied: self.peers.iter().map(|peer| peer.vector.get(self.me)).collect(),
+            unshared: store.vector.iter().map(|dot| dot.counter.saturating_sub(shared(dot))).sum(),
+            missing_from: ahead.map(|peer| peer.id).collect(),
+            service,
+        }
     }
 }

@@ -3,6 +3,7 @@
 //! A packet travels between two cores, from a core to its store as the body of a log entry in [`LANE`], and from a store to its core. Most
 //! take two of these steps unchanged. The changes in a packet are opaque here; `quorate_store::crdt` defines them.
 
+pub mod control;
 mod vector;
 
 pub use vector::{Dot, VersionVector};
@@ -29,7 +30,7 @@ const DIFFERENCES: u8 = 10;
 const LISTED_NODES_MAX: usize = 4096;
 const BITMAP_BYTES: usize = (u16::MAX as usize + 1) / 8;
 
-/// The packets that a store has for its core: at most four for each entry. The host takes them before it tells the core of an applied slot.
+/// The packets that a store has for its core: at most six for each entry. The host takes them before it tells the core of an applied slot.
 pub type Packets = crate::base::mailbox::Mailbox<Packet>;
 
 /// An encoded [`Message`].

@@ -9,6 +9,7 @@ pub(crate) mod latency;
 pub(crate) mod pubsub;
 pub(crate) mod read_mode;
 pub(crate) mod staleness;
+pub(crate) mod wait;
 
 use super::{Burst, Desk, Replies, Session, Taken, wrong_number};
 use crate::arguments::Args;
@@ -51,7 +52,7 @@ pub(crate) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: 
         | Local::Sunsubscribe
         | Local::Pubsub => pubsub::answer(what, session, desk, args),
         Local::Time => time(session, desk),
-        Local::Wait => wait(session, desk, args),
+        Local::Wait => wait::answer(session, desk, args),
         Local::Multi => session.multi(desk),
         Local::Discard => session.discard(desk),
         Local::Unwatch => {
@@ -257,20 +258,6 @@ fn select(session: &mut Session, desk: &mut Desk, args: Args) {
 fn time(session: &mut Session, desk: &mut Desk) {
     let millis = desk.clock.0;
     session.reply(desk, |out| out.time(millis));
-}
-
-/// The connection's earlier writes are answered before this reply leaves, and an answer says that a majority has stored them: nothing
-/// is left to wait for, and no time-out can make the number larger.
-fn wait(session: &mut Session, desk: &mut Desk, args: Args) {
-    match (integer(args.at(1)), integer(args.at(2))) {
-        (Some(_), Some(timeout)) if timeout < 0 => session.error(desk, "ERR timeout is negative"),
-        (Some(_), Some(_)) => {
-            let copies = desk.view.replicas_of_a_write();
-            session.reply(desk, |out| out.integer(copies));
-        }
-        (_, None) => session.error(desk, "ERR timeout is not an integer or out of range"),
-        (None, _) => session.error(desk, NOT_AN_INTEGER),
-    }
 }
 
 fn module(session: &mut Session, desk: &mut Desk, args: Args) {

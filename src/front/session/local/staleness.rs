@@ -13,6 +13,8 @@ pub(crate) struct LastRead {
     began: Instant,
     /// At most one for each group.
     parts: Vec<Part>,
+    /// A part went to an eventual group, which knows no bound in any mode.
+    pub is_eventual: bool,
 }
 
 #[derive(Debug)]
@@ -30,6 +32,14 @@ impl LastRead {
         self.parts.clear();
     }
 
+    /// A command, or a part of one, goes to `group`.
+    #[inline]
+    pub fn note_class(&mut self, group: &Group, is_read: bool, is_part: bool) {
+        if is_read {
+            self.is_eventual = group.view.availability.is_eventual || (is_part && self.is_eventual);
+        }
+    }
+
     /// The read goes to the replica of `group`, in a mode that allows stale answers.
     pub fn note(&mut self, group: &Group, mode: ReadMode) {
         if self.parts.last().is_some_and(|part| part.group == group.id) {
@@ -41,13 +51,12 @@ impl LastRead {
         let age =
             confirmed.map(|at| (self.began.since(at).as_micros() * 100).div_ceil(1000 * slowest_rate) as u64);
         let staleness_ms = match mode {
-            _ if availability.is_eventual => None,
             ReadMode::Bounded(bound) | ReadMode::Degrade(bound) => {
                 Some(age.unwrap_or(u64::MAX).min(bound.as_millis() as u64))
             }
             _ => age,
         };
-        let is_degrading = matches!(mode, ReadMode::Degrade(_)) && !availability.is_eventual;
+        let is_degrading = matches!(mode, ReadMode::Degrade(_));
         let degraded = is_degrading.then(|| availability.degraded.get());
         self.parts.push(Part { group: group.id, staleness_ms, degraded });
     }
@@ -67,6 +76,7 @@ pub(crate) fn staleness(session: &mut Session, desk: &mut Desk) {
     };
     let staleness =
         session.partition.last_read.parts.iter().try_fold(0, |most, part| Some(of_part(part)?.max(most)));
+    let staleness = staleness.filter(|_| !session.partition.last_read.is_eventual);
     session.reply(desk, |out| match staleness {
         Some(ms) => out.integer(ms as i64),
         None => out.null(),

@@ -192,13 +192,15 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         hosting.starting.clear();
         for group in groups.all.values().filter(|group| group.shard == hosting.shard) {
             group.forwarded.is_ready.set(1);
+            self.shard.set_hosts(group.id, &group.placement);
             match self.shard.seat(group.id) {
                 _ if !group.is_member => group.told.loaded.set(1),
                 Some(_) if self.progress.contains_key(&group.id) => {
                     self.progress.entry(group.id).and_modify(|it| it.tuning.clone_from(&group.tuning));
                 }
                 Some(seat) => {
-                    self.progress.insert(group.id, Progress::of(group, seat.engine.last()));
+                    self.progress
+                        .insert(group.id, Progress::of(group, &hosting.directory, seat.engine.last()));
                     self.applying.insert(group.id);
                 }
                 None => drop(hosting.starting.insert(group.id)),
@@ -217,8 +219,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         if hosting.starting.remove(&id) {
             let (newest, group) = (&hosting.groups.all[&id], hosting.groups.all[&id].earliest());
             let core = (hosting.into_core)(hosting.replicas.start(group, now));
-            self.progress.insert(id, Progress::of(group, core.last()));
+            self.progress.insert(id, Progress::of(group, &hosting.directory, core.last()));
             self.shard.add_with(id, core, group.class.members, group.memory_max());
+            self.shard.set_hosts(id, &group.placement);
             self.shard.set_era(id, group.class.era.number, EraState::default());
             group.handover.set_core_era(group.class.era.number);
             if newest.class.is_switching() {

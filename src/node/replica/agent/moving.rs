@@ -12,6 +12,7 @@ use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, Stamp};
 use quorate_core::catalog::Configuration;
 use quorate_core::crypto::{HybridSignature, SigningKey};
 use quorate_core::protocol::Lead;
+use quorate_core::protocol::merging::Service;
 use quorate_core::wire::hop::{Opened, Outgoing};
 use quorate_core::wire::members::{Amendment, MemberRole, Membership};
 use quorate_core::wire::{Batch, Message, forward};
@@ -74,7 +75,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     #[inline]
     pub(super) fn choose_path(&mut self, now: Instant, id: GroupId) -> Path<'_> {
         let is_steady = self.hosting.as_ref().is_none_or(|hosting| !hosting.is_in_transition(id));
-        if is_steady && self.shard.seat(id).is_some() {
+        if is_steady && self.shard.seat(id).is_some_and(|seat| seat.engine.service() == Service::Local) {
             return Path::Replica;
         }
         // The shard refuses the batches of a group that does not exist.
@@ -89,6 +90,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                     Path::Replica
                 }
             }
+            Some(seat) if seat.engine.service() == Service::Undecided => Path::Wait,
             Some(seat) if seat.waiting() != (0, 0) || !seat.modes.is_empty() => Path::Wait,
             _ => match hosting.remotes.client(&group, hosting.replicas.keys()) {
                 remote if remote.has_room() => Path::Client(remote),
@@ -176,6 +178,11 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 note: None,
             });
         }
+        if group.class.protocol.capabilities().is_eventual() {
+            let node = self.hosting.as_ref()?.directory.config().member_id();
+            let note = self.shard.seat(id)?.engine.move_obstacle().map(|why| format!("node {node} {why}"));
+            return Some(MoveReport { group: id, is_done: note.is_none(), note });
+        }
         // A leader that is to leave hands over first, so that its own batches are answered before it is removed.
         if !target.members.contains(me.position()) && self.hosting.as_mut()?.transitions.withdrawn.insert(id)
         {
@@ -199,6 +206,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
 fn can_serve<E: Lead>(group: &Group, seat: &Seat<E>) -> bool {
     let Some(me) = group.replica else { return false };
     match group.placement.goal().role_of(me.position()) {
+        _ if seat.capabilities.is_eventual() => seat.engine.service() == Service::Local,
         Some(MemberRole::Witness) => false,
         Some(_) if group.is_settled_member() => true,
         // A client cannot reach the replica on its own node, so a leader always serves.

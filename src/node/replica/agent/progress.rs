@@ -2,16 +2,17 @@
 
 use super::{Heard, ReplicaAgent};
 use crate::groups::status::Told;
-use crate::groups::{Group, Handover};
+use crate::groups::{Directory, Group, Handover};
 use crate::replica::catch_up::CatchUp;
 use crate::replica::invariants::{self, Observer};
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, Number, Slot, Stamp, Tuning};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, Number, Slot, Stamp, Tuning, lock};
+use quorate_core::protocol::merging::Replication;
 use quorate_core::protocol::{Lead, Standing};
 use quorate_core::wire::crdt::Packets;
 use quorate_core::wire::grouped::append_selected;
 use quorate_core::wire::hop::{Keep, Opened, SnapshotId, StateHead};
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// How often a leader publishes its followers' progress: about as often as they reply.
@@ -29,6 +30,7 @@ pub(super) struct Progress {
     settled: Number,
     /// What the store has for the core, if the group is eventual.
     packets: Option<Packets>,
+    replication: Option<Arc<Mutex<Replication>>>,
     /// The last applied slot that the core knows of.
     pub applied_seen: Slot,
     catch_up: CatchUp,
@@ -42,12 +44,17 @@ impl Progress {
     pub fn of_first(heard: &Heard, told: Told, last: Slot) -> Progress {
         Progress::new(told, [&heard.applied, &heard.memory, &heard.due, &heard.settled], last)
     }
-    pub fn of(Group { told, store, handover, class, tuning, .. }: &Group, last: Slot) -> Progress {
+    pub fn of(
+        Group { id, told, store, handover, class, tuning, .. }: &Group,
+        directory: &Directory,
+        last: Slot,
+    ) -> Progress {
         let packets = class.protocol.capabilities().is_eventual().then(|| store.packets.clone());
         let numbers = [&store.applied, &store.memory, &store.due, &store.settled];
         Progress {
             handover: handover.clone(),
             tuning: tuning.clone(),
+            replication: packets.is_some().then(|| directory.routes().latest().fronts.add_replication(*id)),
             packets,
             ..Progress::new(told.clone(), numbers, last)
         }
@@ -68,6 +75,7 @@ impl Progress {
             due,
             settled,
             packets: None,
+            replication: None,
             applied_seen: Slot::ZERO,
             catch_up,
             observer,
@@ -172,6 +180,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         told.cause.set(standing.cause as u64);
         told.confirmed.set(seat.modes.stale.confirmed_at().map_or(0, |at| at.0));
         told.quiescent.set(seat.engine.is_quiescent().into());
+        if let Some(shared) = &progress.replication {
+            *lock(shared) = seat.engine.replication();
+        }
         let can_serve = standing.leader.is_some() || seat.capabilities.is_leaderless();
         // A witness has nothing to apply.
         let is_witness = seat.engine.is_witness();

@@ -50,6 +50,10 @@ struct Row<'a> {
     commit: Option<u64>,
     applied: Option<u64>,
     quiescent: Option<bool>,
+    /// In an eventual group: the writes that no other replica is known to have.
+    unshared_writes: Option<u64>,
+    /// In an eventual group: the peers that have reported writes which this replica lacks.
+    missing_from: Option<Vec<u8>>,
 }
 
 /// `?group=` selects a class by name or a group by id. `?after=ID&limit=N` selects a page.
@@ -111,6 +115,7 @@ fn row<'a>(directory: &Directory, groups: &Groups, class: &'a Class, id: GroupId
     let positions = |nodes: NodeSet| nodes.iter().map(|node| node.0).collect();
     let replica = group.filter(|group| group.is_member);
     let number = |of: fn(&crate::groups::Group) -> &Number| replica.map(|group| of(group).get());
+    let replication = directory.routes().latest().fronts.replication(id);
     let slots = class.slots(id);
     Row {
         name: &class.name,
@@ -144,5 +149,7 @@ fn row<'a>(directory: &Directory, groups: &Groups, class: &'a Class, id: GroupId
         commit: number(|group| &group.told.commit),
         applied: number(|group| &group.store.applied),
         quiescent: number(|group| &group.told.quiescent).map(|flag| flag != 0),
+        unshared_writes: replication.as_ref().map(|it| it.unshared),
+        missing_from: replication.map(|it| positions(it.missing_from)),
     }
 }

@@ -3,7 +3,7 @@
 
 use super::item::{Content, Count, Item, Kind, Name, Version};
 use super::items::{self, ITEMS};
-use super::{Replica, view, with_replica};
+use super::{Replica, expiry, view, with_replica};
 use crate::commands::channels::Class;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
@@ -25,8 +25,8 @@ use quorate_resp::{Op, named};
 pub(super) const NAME_BYTES_MAX: usize = 16 << 10;
 /// The most concurrent values that `CONFLICT.RESOLVE` leaves.
 const UNRESOLVED_MAX: usize = 16;
-/// The time of a deletion that loses against every concurrent write.
-const WEAKEST: u64 = 0;
+/// The time of a write that loses against every concurrent one.
+pub(super) const WEAKEST: u64 = 0;
 
 /// Executes a command as in any other group.
 pub(crate) type Execute = fn(&mut State, &Command<'_>, &mut Reply<'_>) -> Outcome;
@@ -63,11 +63,17 @@ pub(crate) fn run(
     let run = |replica: &mut Replica, state: &mut State| {
         replica.clock = replica.clock.saturating_add(1).max(state.now.0 << 16);
         command.keys().for_each(|key| replica.expire_if_due(state, key));
-        match command.op {
+        let outcome = match command.op {
             Op::Flushall | Op::Flushdb => replica.flush_all(state, command.args(), reply),
             Op::ConflictResolve => replica.resolve(state, command.args(), reply),
             op => execute(state, command, reply).and_then(|()| replica.record(state, op, command.args())),
+        };
+        for key in command.keys() {
+            if replica.hidden.contains(key) {
+                replica.hidden.update(state, key);
+            }
         }
+        outcome
     };
     with_replica(state, run).expect("the group is eventual")
 }
@@ -156,6 +162,20 @@ impl Replica {
         use Op::*;
         let key = next(&mut args)?;
         let element = |kind, element| Name { key, kind, element };
+        if self.is_hidden(state, key) {
+            match op {
+                Expire | Pexpire | Expireat | Pexpireat | Persist => return Ok(()),
+                Hdel | Srem => {
+                    let kind = if op == Hdel { Kind::Field } else { Kind::Member };
+                    args.for_each(|name| self.delete(state, element(kind, name), self.clock));
+                    return Ok(());
+                }
+                Incr | Decr | Incrby | Decrby | Hincrby | Hset | Hmset | Sadd => {
+                    self.clear_hidden(state, key)
+                }
+                _ => {}
+            }
+        }
         match op {
             Set => self.set(state, key, next(&mut args)?),
             Setex | Psetex => self.set(state, key, args.nth(1).unwrap_or_default()),
@@ -218,7 +238,7 @@ impl Replica {
     /// A member that is added concurrently stays. For anything else, the later write wins.
     fn delete(&mut self, state: &mut State, name: Name<'_>, time: u64) {
         let old = items::get(state, name);
-        if !old.is_deleted() {
+        if !old.is_finally_deleted() {
             let time = if name.kind == Kind::Member { WEAKEST } else { time };
             self.write(state, (name, &old), (Content::Deleted, time), |_| false);
         }
@@ -230,7 +250,7 @@ impl Replica {
             return kinds.for_each(|kind| self.delete(state, Name::of(key, kind), time));
         }
         let live = items::of_key(state, key, Kind::String)
-            .filter(|(name, item)| is_chosen(name.kind) && !item.is_deleted());
+            .filter(|(name, item)| is_chosen(name.kind) && !item.is_finally_deleted());
         let live: Vec<(Kind, Vec<u8>)> = live.map(|(name, _)| (name.kind, name.element.to_vec())).collect();
         for (kind, element) in &live {
             self.delete(state, Name { key, kind: *kind, element }, time);
@@ -246,6 +266,8 @@ impl Replica {
     fn record_deadline(&mut self, state: &mut State, key: &[u8]) {
         let name = Name::of(key, Kind::Deadline);
         match state.table.find(state.table.place(key), key).map_or(Stamp::ZERO, |record| record.deadline) {
+            // The tombstone of an expired deadline stays, because a newer one would defeat a concurrent renewal.
+            Stamp::ZERO if items::get(state, name).is_deleted() => {}
             Stamp::ZERO => self.delete(state, name, self.clock),
             deadline if deadline != view::deadline(state, key) => {
                 self.assign(state, name, &deadline.0.to_le_bytes())
@@ -254,15 +276,24 @@ impl Replica {
         }
     }
 
-    /// The key's record has expired. That must not defeat a concurrent write, however late this replica notices.
+    /// Deletes an expired key for everyone. That must not defeat a concurrent write, however late this replica notices.
     pub(super) fn expire(&mut self, state: &mut State, key: &[u8]) {
         self.delete_items(state, key, WEAKEST, |_| true);
+    }
+
+    /// The key's record has expired, and is gone.
+    pub(super) fn note_expired(&mut self, state: &mut State, key: &[u8]) {
+        if expiry::is_local(state) { self.hidden.update(state, key) } else { self.expire(state, key) }
+    }
+
+    fn is_hidden(&self, state: &State, key: &[u8]) -> bool {
+        self.hidden.contains(key) && expiry::is_local(state)
     }
 
     fn expire_if_due(&mut self, state: &mut State, key: &[u8]) {
         if state.table.find(state.table.place(key), key).is_some_and(|record| record.is_expired(state.now)) {
             state.settle(key);
-            self.expire(state, key);
+            self.note_expired(state, key);
         }
     }
 
@@ -280,6 +311,7 @@ impl Replica {
                 self.delete(state, name, self.clock);
             }
         }
+        self.hidden = Default::default();
         reply.ok();
         Ok(())
     }
@@ -297,6 +329,9 @@ impl Replica {
             ));
         }
         state.look_string(key)?;
+        if self.is_hidden(state, key) {
+            self.expire(state, key);
+        }
         let name = Name::of(key, Kind::String);
         let old = items::get(state, name);
         let unseen: Vec<_> =

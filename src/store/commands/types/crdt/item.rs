@@ -3,7 +3,8 @@
 //!
 //! ```text
 //! name      key length u16 (big endian) · key · kind u8 · field or member
-//! version   dot · time u64 · resets u8 · (dot · run u64 · total i64)... · 0 | 1 length u32 value | 2 run u64 total i64
+//! version   dot · time u64 · resets u8 · (dot · run u64 · total i64)... · content
+//! content   0 | 1 length u32 value | 2 run u64 total i64 | 3 time u64 length u32 value
 //! change    name length u32 · name · versions u16 · dot... · version
 //! ```
 
@@ -50,7 +51,7 @@ impl<'a> Name<'a> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Version {
     pub dot: Dot,
-    /// The hybrid logical clock of the write; 0 for a deletion that loses against every concurrent write.
+    /// The hybrid logical clock of the write; 0 for one that loses against every concurrent write.
     pub time: u64,
     /// The increments that this write has overwritten: for each replica, the last one that it knew of.
     pub resets: Vec<(Dot, Count)>,
@@ -63,6 +64,11 @@ pub(super) enum Content {
     Deleted,
     Value(Vec<u8>),
     Count(Count),
+    /// A tombstone that is wrong if the key's deadline was changed after the time `set_at`. It needs feature level 4.
+    Expired {
+        set_at: u64,
+        value: Vec<u8>,
+    },
 }
 
 /// The sum of one replica's increments since it last saw the item overwritten.
@@ -95,11 +101,16 @@ impl Version {
         if let Content::Count(count) = self.content { Some(count) } else { None }
     }
     pub fn is_tombstone(&self) -> bool {
-        self.content == Content::Deleted
+        matches!(self.content, Content::Deleted | Content::Expired { .. })
+    }
+    pub fn is_expired(&self) -> bool {
+        matches!(self.content, Content::Expired { .. })
     }
     /// Whether this is a deletion that has won against the concurrent value `other`.
     pub fn shadows(&self, other: &Version) -> bool {
-        self.is_tombstone() && other.value().is_some() && other.priority() < self.priority()
+        self.content == Content::Deleted
+            && other.value().is_some()
+            && (other.priority() < self.priority() || other.time == 0)
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
@@ -114,6 +125,11 @@ impl Version {
             Content::Deleted => out.put_u8(0),
             Content::Value(value) => {
                 out.put_u8(1);
+                put_bytes(out, value);
+            }
+            Content::Expired { set_at, value } => {
+                out.put_u8(3);
+                out.put_u64_le(*set_at);
                 put_bytes(out, value);
             }
             Content::Count(count) => {
@@ -131,6 +147,9 @@ impl Version {
             0 => Content::Deleted,
             1 => Content::Value(take_bytes(bytes)?.to_vec()),
             2 => Content::Count(Count::decode(bytes)?),
+            3 => {
+                Content::Expired { set_at: bytes.try_get_u64_le().ok()?, value: take_bytes(bytes)?.to_vec() }
+            }
             _ => return None,
         };
         Some(Version { dot, time, resets, content })
@@ -163,7 +182,10 @@ impl Item {
     pub fn dots(&self) -> impl Iterator<Item = Dot> {
         self.0.iter().map(|version| version.dot)
     }
-    /// Whether a deletion would change nothing.
+    /// Whether a deletion would change nothing. An expired value may yet be restored.
+    pub fn is_finally_deleted(&self) -> bool {
+        self.0.iter().all(|version| version.content == Content::Deleted)
+    }
     pub fn is_deleted(&self) -> bool {
         self.0.iter().all(Version::is_tombstone)
     }

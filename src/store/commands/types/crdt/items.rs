@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! key      blob::PREFIX · e
-//! meta     replica u8 · clock u64 · version vector
+//! meta     replica u8 · clock u64 · version vector · is admitted u8, if it has joined later
 //! tree 0   (hash of the key, name) -> versions     so a key's items, and a Merkle leaf's, are consecutive
 //! tree 1   the answers that a repair has staged
 //! ```
@@ -75,6 +75,7 @@ impl Replica {
         self.clock = meta.try_get_u64_le().unwrap_or(0);
         self.stored_clock = self.clock;
         self.vector = VersionVector::decode(&mut meta).unwrap_or_default();
+        self.is_admitted = meta.first().map(|flag| *flag != 0);
         let before = self.vector.total().saturating_sub(1);
         for entry in reader.tree(ITEMS).iter() {
             let item = Item::decode(entry.value);
@@ -82,6 +83,9 @@ impl Replica {
             self.tombstones.extend(item.tombstones().map(|version| (version.dot, entry.key.name.into())));
             if let Some(name) = Name::decode(entry.key.name) {
                 self.count_element(entry.key.order, name.kind, &Item::default(), &item);
+                if name.kind == Kind::Deadline {
+                    self.hidden.update(state, name.key);
+                }
             }
         }
     }
@@ -106,6 +110,7 @@ impl Replica {
         let mut meta = vec![self.me.0];
         meta.put_u64_le(self.clock);
         self.vector.encode(&mut meta);
+        meta.extend(self.is_admitted.map(u8::from));
         editor(state).set_meta(&meta);
     }
 
@@ -138,6 +143,17 @@ impl Replica {
     ) {
         let resets = if matches!(content, Content::Count(_)) { Vec::new() } else { old.resets() };
         let version = Version { dot: self.next_dot(), time, resets, content };
+        self.write_version(state, (name, old), version, is_kept);
+    }
+
+    /// Like `write`, for a version with the next dot. Returns the new item.
+    pub(super) fn write_version(
+        &mut self,
+        state: &mut State,
+        (name, old): (Name<'_>, &Item),
+        version: Version,
+        is_kept: impl Fn(&Version) -> bool,
+    ) -> Item {
         let (dot, mut new) = (version.dot, Item(old.0.iter().filter(|one| is_kept(one)).cloned().collect()));
         new.insert(version);
         self.put(state, name, old, &new);
@@ -148,5 +164,6 @@ impl Replica {
             Change::encode(changes, &name.encode(), &new, version);
         }
         self.vector.insert(dot);
+        new
     }
 }

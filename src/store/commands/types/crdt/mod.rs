@@ -6,9 +6,11 @@
 //!
 //! - `commands`: runs a client's write on the view, then records it in the items and in an update for the other replicas.
 //! - `packets`: merges the updates of other replicas, and collects tombstones.
+//! - `expiry`: hides expired keys, and deletes them once no replica can renew them.
 //! - `repair`, `merkle`: finds and merges what updates did not bring.
 
 mod commands;
+mod expiry;
 mod item;
 mod items;
 mod merkle;
@@ -24,8 +26,9 @@ use crate::commands::state::State;
 use crate::table::collection::pages;
 use crate::table::hidden::is_hidden;
 use merkle::MerkleTree;
-use quorate_core::base::NodeId;
+use quorate_core::base::{NodeId, Stamp, level};
 use quorate_core::limits::BULK_BYTES_MAX;
+use quorate_core::wire::crdt::control::{Control, StoreReport};
 use quorate_core::wire::crdt::{Dot, Message, Packets, Report, Update, VersionVector};
 use std::collections::BTreeMap;
 
@@ -58,11 +61,17 @@ pub(crate) struct Replica {
     pub(crate) tombstones: BTreeMap<Dot, Box<[u8]>>,
     /// Invariant: for each hash of a key, the number of its fields and members that are not deleted, if there are any.
     elements: BTreeMap<u64, usize>,
+    hidden: expiry::HiddenKeys,
+    /// During a merge: the names of the items to restore, each with the dot of its tombstone.
+    wrongly_expired: Vec<(Vec<u8>, Dot)>,
+    /// The last `Control::Admit`.
+    is_admitted: Option<bool>,
     /// The vector before the own writes that are not yet sent, and their changes.
     unsent: Option<(VersionVector, Vec<u8>)>,
     job: Option<repair::Job>,
     /// The last report, and what the next one says apart from the state.
     reported: Report,
+    reported_control: Option<StoreReport>,
     boot: u64,
     is_collecting: bool,
     /// Without it, nobody listens.
@@ -81,9 +90,13 @@ impl Replica {
             tree: MerkleTree::new(state.table.key_check(), state.table.bits()),
             tombstones: BTreeMap::new(),
             elements: BTreeMap::new(),
+            hidden: Default::default(),
+            wrongly_expired: Vec::new(),
+            is_admitted: None,
             unsent: None,
             job: None,
             reported: Report::default(),
+            reported_control: None,
             boot: 0,
             is_collecting: false,
             packets: None,
@@ -99,6 +112,16 @@ impl Replica {
         }
     }
 
+    fn report_control(&mut self, state: &State) {
+        let report = StoreReport { is_admitted: self.is_admitted, first_expired: self.hidden.first() };
+        if level::METERING <= state.level
+            && let Some(packets) = &self.packets
+            && self.reported_control.replace(report) != Some(report)
+        {
+            packets.push(Control::Report(report).packet());
+        }
+    }
+
     /// Sends the own writes, and stores and reports the vector if it has changed.
     fn flush(&mut self, state: &mut State) {
         if let Some((context, changes)) = self.unsent.take().filter(|(_, all)| all.len() <= UPDATE_BYTES_MAX)
@@ -106,6 +129,7 @@ impl Replica {
             let last = Dot { node: self.me, counter: self.vector.get(self.me) };
             self.send(&Message::Update(Update { context, last, changes: &changes }));
         }
+        self.report_control(state);
         let (vector, tombstones) = (self.vector.clone(), self.tombstones.len() as u64);
         let report = Report { boot: self.boot, vector, tombstones, is_collecting: self.is_collecting };
         if report != self.reported || self.clock != self.stored_clock {
@@ -134,7 +158,21 @@ pub(crate) fn end_entry(state: &mut State) {
     }
 }
 
-/// Like `State::purge`. The expiry of a key is a deletion by this replica.
+/// See `StateMachine::entry_time`. From feature level 4 on the time follows the node's clock, also backwards.
+#[inline(never)]
+pub(crate) fn entry_time(state: &mut State, previous: Stamp, stamp: Stamp, level: u64) -> Stamp {
+    state.level = level;
+    state.now = if expiry::is_local(state) { stamp } else { previous.max(stamp) };
+    with_replica(state, |replica, state| {
+        if state.now < previous {
+            replica.show_unexpired(state);
+        }
+        replica.report_control(state);
+    });
+    state.now
+}
+
+/// Like `State::purge`.
 #[cold]
 pub(crate) fn purge(state: &mut State, count: usize) {
     let mut expired = Vec::new();
@@ -143,7 +181,7 @@ pub(crate) fn purge(state: &mut State, count: usize) {
         with_replica(state, |replica, state| {
             for key in &expired {
                 state.notify(Class::Expired, "expired", key);
-                replica.expire(state, key);
+                replica.note_expired(state, key);
             }
             replica.flush(state);
         });

@@ -7,8 +7,8 @@ use crate::commands::state::State;
 use crate::commands::system::catalog;
 use crate::error::CommandError;
 use crate::table::collection::pages;
-use quorate_core::base::Stamp;
 use quorate_core::machine::Replies;
+use quorate_core::wire::crdt::control::Control;
 use quorate_core::wire::crdt::{Dot, LANE, Message, Update, VersionVector};
 use quorate_resp::batch::Frame;
 use quorate_resp::reply::{Version, Writer};
@@ -65,7 +65,14 @@ impl Replica {
                 self.statistics.repair_bytes += packet.len() as u64;
                 self.receive_repair(state, message, packet);
             }
-            None => {}
+            None => match Control::decode(packet) {
+                Some(Control::Admit(is_admitted)) => {
+                    self.is_admitted = Some(is_admitted);
+                    self.write_meta(state);
+                }
+                Some(Control::Reclaim { horizon, stable }) => self.reclaim(state, horizon, &stable),
+                _ => {}
+            },
         }
         self.flush(state);
     }
@@ -81,6 +88,7 @@ impl Replica {
             self.merge(state, change, &context);
         }
         self.vector.insert(last);
+        self.restore_wrongly_expired(state);
         self.statistics.updates += 1;
     }
 
@@ -88,13 +96,12 @@ impl Replica {
     pub(super) fn merge(&mut self, state: &mut State, change: Change<'_>, context: &VersionVector) {
         self.clock = self.clock.max(change.version.time);
         let (name, old) = (change.name, items::get(state, change.name));
+        self.check_expiry(state, name, &old, &change.version);
         let mut new = old.clone();
         new.merge(change, context, &self.vector);
         if !new.dots().eq(old.dots()) {
             self.put(state, name, &old, &new);
-            let now = std::mem::replace(&mut state.now, Stamp::ZERO);
             view::update(self, state, name, &old, &new);
-            state.now = now;
         }
     }
 

@@ -191,6 +191,7 @@ impl Replica {
         let first = items::reader(state).tree(STAGED).at(0).and_then(|entry| Message::decode(entry.value));
         let Some(Message::Changes(Changes { vector, changes, .. })) = first else {
             self.vector.merge(&merge.vector);
+            self.restore_wrongly_expired(state);
             self.statistics.repairs += 1;
             return false;
         };

@@ -1,7 +1,7 @@
 //! Keeps a key's ordinary record equal to what its items say, after a merge.
 
 use super::item::{Item, Kind, Name, Version};
-use super::{Replica, items};
+use super::{Replica, expiry, items};
 use crate::commands::channels::Class;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
@@ -9,6 +9,7 @@ use crate::commands::types::{hashes, sets};
 use crate::table::collection::Type;
 use crate::table::record::View;
 use quorate_core::base::Stamp;
+use quorate_core::wire::crdt::Dot;
 use quorate_resp::Op;
 use quorate_resp::batch::{self, Reader};
 
@@ -21,8 +22,35 @@ fn shown(state: &State, key: &[u8]) -> Option<Kind> {
     })
 }
 
-/// An item has changed. No record may count as expired meanwhile, or it would vanish without its items.
-pub(super) fn update(replica: &Replica, state: &mut State, name: Name<'_>, old: &Item, new: &Item) {
+/// An item has changed.
+pub(super) fn update(replica: &mut Replica, state: &mut State, name: Name<'_>, old: &Item, new: &Item) {
+    if expiry::is_local(state) && replica.hidden.contains(name.key) {
+        rebuild(replica, state, name.key);
+    } else {
+        // No record may count as expired meanwhile, or it would lose its other elements.
+        let now = std::mem::replace(&mut state.now, Stamp::ZERO);
+        update_record(replica, state, name, old, new);
+        state.now = now;
+    }
+    replica.hidden.update(state, name.key);
+}
+
+/// Gives a hidden key its record back, unless its deadline has passed.
+pub(super) fn rebuild(replica: &Replica, state: &mut State, key: &[u8]) {
+    let (deadline, name) = (deadline(state, key), Name::of(key, Kind::String));
+    if deadline != Stamp::ZERO && deadline <= state.now {
+        return;
+    }
+    match items::get(state, name).visible() {
+        Some(value) => show(state, name, &value),
+        None => reveal(replica, state, key),
+    }
+    if state.look(key).is_some() {
+        state.put_deadline(state.table.place(key), key, deadline);
+    }
+}
+
+fn update_record(replica: &Replica, state: &mut State, name: Name<'_>, old: &Item, new: &Item) {
     let (key, value) = (name.key, new.visible());
     if name.kind != Kind::Deadline && old.visible() != value {
         match (value, shown(state, key)) {
@@ -64,16 +92,19 @@ pub(super) fn reveal(replica: &Replica, state: &mut State, key: &[u8]) {
 
 /// The key's deadline. It does not apply to a string that was set later.
 pub(super) fn deadline(state: &State, key: &[u8]) -> Stamp {
+    deadline_and_dot(state, key).map_or(Stamp::ZERO, |(deadline, _)| deadline)
+}
+
+/// The same, with the write that has set it.
+pub(super) fn deadline_and_dot(state: &State, key: &[u8]) -> Option<(Stamp, Dot)> {
     let item = items::get(state, Name::of(key, Kind::Deadline));
-    let Some(last) = item.values().into_iter().next() else { return Stamp::ZERO };
+    let last = item.values().into_iter().next()?;
     let string = items::get(state, Name::of(key, Kind::String));
     let command = |version: &Version| (version.time, version.dot.node);
     if string.values().first().is_some_and(|value| command(last) < command(value)) {
-        return Stamp::ZERO;
+        return None;
     }
-    last.value()
-        .and_then(|bytes| bytes.try_into().ok())
-        .map_or(Stamp::ZERO, |at| Stamp(u64::from_le_bytes(at)))
+    Some((Stamp(u64::from_le_bytes(last.value()?.try_into().ok()?)), last.dot))
 }
 
 fn show(state: &mut State, Name { key, kind, element }: Name<'_>, value: &[u8]) {

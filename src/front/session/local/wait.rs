@@ -1,0 +1,133 @@
+//! `WAIT`: how many other nodes have made the connection's earlier writes durable.
+//!
+//! Under consensus the reply to a write proves a majority of its group, and no timeout can make that number larger. An eventual group
+//! replies earlier, so the connection waits for the reports of the other members.
+
+use super::{NOT_AN_INTEGER, integer};
+use crate::arguments::Args;
+use crate::session::groups::Group;
+use crate::session::{Burst, Desk, Session, Stop, Taken};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, Slot};
+use quorate_core::protocol::merging::{Replication, Service};
+use quorate_resp::Op;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const POLL: Duration = Duration::from_millis(10);
+
+/// The groups that a connection has written to.
+#[derive(Debug, Default)]
+pub(crate) struct Written {
+    /// The group of the last write, unless a `WAIT` has followed.
+    last: Option<GroupId>,
+    has_first: bool,
+    /// The fewest copies that an acknowledgement of another group has proved.
+    fewest: Option<usize>,
+    /// The eventual groups.
+    open: BTreeMap<GroupId, LastWrite>,
+    /// When the current `WAIT` began.
+    since: Option<Instant>,
+}
+
+/// What is known of a connection's last write in an eventual group.
+#[derive(Clone, Copy, Debug)]
+enum LastWrite {
+    /// Another node has taken it, so this one cannot follow it.
+    Forwarded,
+    Submitted,
+    /// It is at or before this slot of the local log.
+    Logged(Slot),
+    /// It has at most this counter.
+    Numbered(u64),
+}
+
+impl LastWrite {
+    /// The peers that have it. Call it only after the write was answered.
+    fn copies(&mut self, replica: &Replication) -> usize {
+        *self = match *self {
+            _ if replica.service == Service::Forwarded => LastWrite::Forwarded,
+            LastWrite::Submitted => LastWrite::Logged(replica.last),
+            other => other,
+        };
+        if matches!(*self, LastWrite::Logged(slot) if slot <= replica.applied) {
+            *self = LastWrite::Numbered(replica.written);
+        }
+        let LastWrite::Numbered(counter) = *self else { return 0 };
+        replica.copied.iter().filter(|copied| counter <= **copied).count()
+    }
+}
+
+impl Written {
+    #[inline]
+    pub fn note(&mut self, group: &Group, op: Op) {
+        if self.last != Some(group.id) && !op.is_read() {
+            self.add(group, op);
+        }
+    }
+
+    #[inline(never)]
+    fn add(&mut self, Group { id, view, .. }: &Group, op: Op) {
+        match view.availability.is_eventual {
+            // It goes to every group, and writes no key.
+            _ if op == Op::Script => return,
+            _ if *id == GROUP_ONE => self.has_first = true,
+            true if view.is_member => _ = self.open.insert(*id, LastWrite::Submitted),
+            true => _ = self.open.insert(*id, LastWrite::Forwarded),
+            false => self.fewest = self.fewest.into_iter().chain([view.availability.voters.len() / 2]).min(),
+        }
+        self.last = Some(*id);
+    }
+
+    /// The number of other nodes that have all writes, and the most that waiting could bring.
+    fn copies(&mut self, desk: &Desk) -> (usize, usize) {
+        self.last = None;
+        self.open.retain(|id, _| desk.groups.routes().is_none_or(|routes| routes.groups.contains_key(id)));
+        let counts_first = self.has_first || (self.fewest.is_none() && self.open.is_empty());
+        let first = counts_first.then(|| desk.view.replicas_of_a_write() as usize);
+        let proved = first.into_iter().chain(self.fewest).min().unwrap_or(usize::MAX);
+        self.open.iter_mut().fold((proved, proved), |(copies, most), (id, write)| {
+            let Some(replica) = desk.fronts.replication(*id) else { return (0, 0) };
+            let copies = copies.min(write.copies(&replica));
+            (copies, if matches!(write, LastWrite::Forwarded) { 0 } else { most.min(replica.copied.len()) })
+        })
+    }
+}
+
+/// The number of replicas, and the timeout in milliseconds.
+fn parse(args: Args) -> Result<(i64, u64), &'static str> {
+    let timeout = integer(args.at(2)).ok_or("ERR timeout is not an integer or out of range")?;
+    let wanted = integer(args.at(1)).ok_or(NOT_AN_INTEGER)?;
+    Ok((wanted, timeout.try_into().map_err(|_| "ERR timeout is negative")?))
+}
+
+/// Answers at once, as Redis does in a transaction.
+pub(super) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
+    if let Err(error) = parse(args) {
+        return session.error(desk, error);
+    }
+    let is_unanswered = !session.written.open.is_empty() && session.flow.answered() < session.sequence.last();
+    // A queued write is on this node alone.
+    let is_queued = session.partition.is_on && 0 < desk.fronts.partition().queued();
+    let copies = if is_unanswered || is_queued { 0 } else { session.written.copies(desk).0 };
+    session.reply(desk, |out| out.integer(copies as i64));
+}
+
+/// Takes a `WAIT` outside a transaction.
+pub(crate) fn take(session: &mut Session, desk: &mut Desk, args: Args, burst: &Burst) -> Taken {
+    if let Ok((wanted, timeout_ms)) = parse(args)
+        && !session.written.open.is_empty()
+    {
+        if burst.answered < session.sequence.last() {
+            return Taken::Not(Stop::Waiting);
+        }
+        let waited = desk.now.since(*session.written.since.get_or_insert(desk.now));
+        let is_late = timeout_ms != 0 && Duration::from_millis(timeout_ms) <= waited;
+        let (copies, most) = session.written.copies(desk);
+        if (copies as i64) < wanted && copies < most && !is_late && !session.is_ending && !desk.draining {
+            return Taken::Not(session.park(desk, desk.now.after(POLL)));
+        }
+    }
+    session.written.since = None;
+    answer(session, desk, args);
+    Taken::Yes
+}

@@ -1,0 +1,187 @@
+//! Replicas join and leave.
+
+use super::*;
+use quorate_core::base::Prng;
+use quorate_core::protocol::merging::Obstacle;
+
+impl Group {
+    /// Begins a move.
+    pub(super) fn change(&mut self, leaving: &[u8], joining: &[u8]) {
+        let hosts = &mut self.hosts;
+        (hosts.epoch, hosts.goal) = (hosts.epoch + 1, hosts.goal.without(set(leaving)).or(set(joining)));
+        hosts.replicas.extend(joining.iter().map(|id| (NodeId(*id), hosts.epoch as u32)));
+    }
+
+    /// Gives a node the newest hosts, which may delete its replica or start one.
+    fn tell(&mut self, id: u8) {
+        let own = |hosts: &Hosts| hosts.replicas.iter().copied().find(|(position, _)| position.0 == id);
+        self.nodes.retain(|other, node| *other != id || own(&node.hosts) == own(&self.hosts));
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.hosts = self.hosts.clone();
+            node.core.set_hosts(self.hosts.clone());
+        } else if own(&self.hosts).is_some() {
+            self.start(id);
+        }
+    }
+    /// The nodes on the operator's side.
+    fn reachable(&self) -> NodeSet {
+        (1..8).filter(|id| self.sides[usize::from(*id)] == 0).map(NodeId).collect()
+    }
+    fn tell_reachable(&mut self) {
+        self.reachable().iter().for_each(|id| self.tell(id.0));
+    }
+
+    /// Ends the move if the joiners, the reachable hosts and those in `awaited` are done.
+    fn try_to_end_move(&mut self, awaited: NodeSet) -> bool {
+        let Hosts { epoch, current, goal, retired, .. } = self.hosts;
+        let all = self.hosts.positions();
+        let is_done = |id: NodeId| {
+            self.nodes
+                .get(&id.0)
+                .is_some_and(|node| node.hosts.epoch == epoch && node.core.move_obstacle().is_none())
+        };
+        let has_ended = all.and(self.reachable()).or(goal.without(current)).or(awaited).iter().all(is_done);
+        if has_ended {
+            let replicas = self.hosts.replicas.iter().copied().filter(|(id, _)| goal.contains(*id)).collect();
+            self.hosts = Hosts {
+                epoch: epoch + 1,
+                replicas,
+                current: goal,
+                goal,
+                retired: retired.or(all).without(goal),
+            };
+        }
+        has_ended
+    }
+    pub(super) fn finish_move(&mut self) {
+        self.tell_reachable();
+        let has_ended = |_| {
+            self.run(100);
+            self.try_to_end_move(set(&[]))
+        };
+        assert!((0..100).any(has_ended), "the move does not end");
+        self.tell_reachable();
+        self.run(500);
+    }
+}
+
+#[test]
+fn a_leaver_stops_writing_and_hands_over_while_the_others_write() {
+    let mut group = Group::new(3);
+    group.sides[3] = 1;
+    group.call(3, "SET only here");
+    group.change(&[3], &[]);
+    (1..=3).for_each(|id| group.tell(id));
+    group.run(500);
+    assert_eq!((group.serves(3), group.call(3, "SET late v")), (false, String::new()));
+    let core = &group.node(3).core;
+    assert_eq!((core.move_obstacle(), core.replication().unshared), (Some(Obstacle::NoSuccessor), 1));
+    group.sides[3] = 0;
+    assert!((0..100).any(|_| group.call(1, "SET load v") == "OK" && group.try_to_end_move(set(&[]))));
+    group.tell_reachable();
+    assert_eq!(group.agreed("MGET only late"), "here nil");
+}
+
+#[test]
+fn an_only_member_serves_until_its_successor_has_the_data() {
+    let mut group = Group::new(1);
+    group.isolate_all();
+    group.change(&[1], &[2]);
+    (1..=2).for_each(|id| group.tell(id));
+    group.run(1000);
+    assert_eq!((group.call(1, "SET k v"), group.serves(2)), ("OK".into(), false));
+    group.sides.fill(0);
+    group.finish_move();
+    assert_eq!((group.ids(), group.call(2, "GET k")), (vec![2], "v".into()));
+}
+
+#[test]
+fn a_reused_position_writes_only_after_every_member_has_reported() {
+    let mut group = Group::new(3);
+    group.call(3, "INCR count; SET gone v");
+    group.sides[2..4].fill(1);
+    group.call(3, "INCR count; SET shared v");
+    group.call(1, "DEL gone");
+    for (leaving, joining) in [(&[3][..], &[][..]), (&[], &[3])] {
+        group.change(leaving, joining);
+        group.finish_move();
+        group.sides[3] = 0;
+    }
+    assert!(!group.serves(3), "node 2 has writes of the former node 3");
+    group.tell(2);
+    group.converge();
+    group.isolate_all();
+    group.start(3);
+    group.run(100);
+    assert_eq!(group.call(3, "INCR count"), "3");
+    group.converge();
+    assert_eq!(group.agreed("MGET count shared gone"), "3 v nil");
+}
+
+/// One random step of an operator. A leaver in `awaited` hands over, and any other is removed even if it is cut off.
+fn operate(group: &mut Group, prng: &mut Prng, awaited: &mut NodeSet, may_lose: bool) {
+    let (Hosts { current, goal, .. }, all) = (group.hosts.clone(), group.hosts.positions());
+    let [from, to] = [(); 2].map(|()| 1 + prng.below(5) as u8);
+    if all != current.and(goal) && !prng.chance(1, 10) {
+        group.try_to_end_move(awaited.and(all).without(goal));
+        return;
+    }
+    let joining = Some(to).filter(|to| !all.contains(NodeId(*to)));
+    let leaving =
+        Some(from).filter(|from| goal.contains(NodeId(*from)) && (1 < goal.len() || joining.is_some()));
+    awaited.extend(leaving.filter(|_| !may_lose).map(NodeId));
+    group.change(leaving.as_slice(), joining.as_slice());
+}
+
+/// Each write is the only one of its key, and is counted in the same batch.
+fn random_moves(seed: u64) {
+    let (prng, mut group, may_lose) = (&mut Prng::from_seed(seed), Group::new(3), seed % 2 == 1);
+    let (mut awaited, mut written) = (set(&[]), 0);
+    for key in 0..400 {
+        let id = 1 + prng.below(5) as u8;
+        match prng.below(20) {
+            0 => group.sides[usize::from(id)] = prng.below(3) as u8,
+            1 => group.sides[usize::from(id)] = 0,
+            2 if prng.chance(1, 2) => group.sides.fill(0),
+            3 if group.nodes.contains_key(&id) => group.start(id),
+            4 => group.mail.retain(|_| prng.chance(1, 2)),
+            5..=9 => group.tell(id),
+            10..=12 => operate(&mut group, prng, &mut awaited, may_lose),
+            _ => {}
+        }
+        group.run(prng.below(120));
+        if group.serves(id) {
+            let (old, brief) = (key - prng.below(key.min(20) + 1), prng.below(3));
+            group.call(
+                id,
+                &format!(
+                    "SADD live {key}; SADD written {key}; INCR count; HINCRBY t {brief} 1; PEXPIRE t 300"
+                ),
+            );
+            written += 1;
+            if group.serves(id) && group.read(id, &format!("SISMEMBER live {old}")) == "1" {
+                group.call(id, &format!("SREM live {old}; SADD deleted {old}"));
+            }
+        }
+    }
+    group.sides.fill(0);
+    group.finish_move();
+    group.converge();
+    let [count, all, live, deleted] = ["GET count", "SCARD written", "SCARD live", "SCARD deleted"]
+        .map(|read| group.agreed(read).parse().unwrap_or(0));
+    assert_eq!((count, live + deleted, group.agreed("SINTER live deleted")), (all, all, String::new()));
+    assert!(may_lose || all == written, "{all} of {written} writes are left");
+    group.agreed("HMGET t 0 1 2");
+    assert!(group.ids().into_iter().all(|id| group.serves(id)));
+    group.call(group.ids()[0], "FLUSHALL");
+    group.assert_empty();
+}
+
+/// `QUORATE_EVENTUAL_SEEDS` sets the number of seeds.
+#[test]
+fn random_moves_lose_no_write_and_undo_no_deletion() {
+    for seed in 0..std::env::var("QUORATE_EVENTUAL_SEEDS").map_or(4, |text| text.parse().unwrap()) {
+        println!("seed {seed}");
+        random_moves(seed);
+    }
+}
