@@ -418,19 +418,19 @@ pub mod node {
             lineage_of, roll, write, write_with};
         pub mod approval { pub use quorate_node::identity::members::approval::{is_signed, sign}; }
         pub mod change {
-            pub use quorate_node::control::members::{ClassChange, Driver, Failure, Kind, Mover, Progress};
+            pub use quorate_node::control::members::{ClassChange, Failure, Kind, Progress, blocking::{Driver, Mover}};
             pub mod catalog { pub use quorate_node::control::members::catalog::Driver; }
             pub mod dealer {
                 pub use quorate_node::control::members::dealer::{deal_catalog, deal_membership};
                 pub use quorate_runtime::io::entropy::random_bytes as seed;
             }
-            pub mod joint { pub use quorate_node::control::members::joint::{Newcomer, change, mover, sign_present, write_charter}; }
-            pub mod nodes { pub use quorate_node::control::members::nodes::{Nodes, admins, ask, ask_all, region}; }
-            pub mod permit { pub use quorate_node::control::members::permit::{permit, plan, revoke}; }
-            pub mod poll { pub use quorate_node::control::members::poll::{Answers, object, poll}; }
-            pub mod rekey { pub use quorate_node::control::members::rekey::{await_links, await_members, member, rotate, with_next_keys}; }
+            pub mod joint { pub use quorate_node::control::members::blocking::{Newcomer, change, mover, sign_present, write_charter}; }
+            pub mod nodes { pub use quorate_node::control::members::{blocking::{ask, ask_all, region}, nodes::{Nodes, admins}}; }
+            pub mod permit { pub use quorate_node::control::members::{blocking::{permit, revoke}, permit::plan}; }
+            pub mod poll { pub use quorate_node::control::members::{blocking::poll, poll::{Answers, object}}; }
+            pub mod rekey { pub use quorate_node::control::members::{blocking::{await_links, await_members, rotate, with_next_keys}, rekey::member}; }
             pub mod survey { pub use quorate_node::control::members::survey::{Survey, Target}; }
-            pub mod switch { pub use quorate_node::control::members::switch::{Switched, set_protocol}; }
+            pub mod switch { pub use quorate_node::control::members::{blocking::set_protocol, switch::Switched}; }
         }
         pub mod plan {
             pub use quorate_node::identity::members::plan::{Action, Goal, Observed, Rejected, Step, check_free, check_new, has_joined, has_left,

@@ -4,14 +4,12 @@
 use super::exit::{Exit, Failure};
 use super::output::Output;
 use clap::Args;
-use quorate_core::base::hex::from_hex;
-use quorate_core::limits::NODES_MAX;
-use quorate_core::protocol::bft::{CertificateChain, EpochCertificate};
+use quorate_core::protocol::bft::CertificateChain;
+use quorate_node::control::members::signed;
 use quorate_node::identity::members;
-use quorate_node::status::Client;
+use quorate_node::sync::env::block_on;
 use quorate_runtime::config::Resolved;
-use quorate_runtime::http::client::PATIENCE;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::path::{Path, PathBuf};
 
 /// Where to write it.
@@ -21,9 +19,6 @@ pub struct CharterArgs {
     #[arg(long, value_name = "FILE")]
     to: PathBuf,
 }
-
-/// Most addresses that are asked: more than any two memberships have. Each that does not answer costs a time-out.
-const ASKED_MAX: usize = 2 * NODES_MAX;
 
 /// What a file says, as `believe` reads it; without one it is known only who was there from the first.
 pub fn read(
@@ -43,28 +38,7 @@ pub fn read(
 
 /// What nodes can show, those asked who turn out to be members too.
 pub fn shown(config: &Resolved, nodes: &[String]) -> CertificateChain {
-    let mut lineage = members::lineage(config);
-    let (mut addresses, mut charters) = (nodes.to_vec(), Vec::new());
-    let mut asked = 0;
-    while asked < addresses.len() {
-        charters.extend(ask(&addresses[asked]));
-        asked += 1;
-        if lineage.follow_all(charters.iter()) {
-            let admins = lineage.latest().members.iter().map(|member| member.admin.clone());
-            let new: Vec<String> =
-                admins.filter(|admin| !admin.is_empty() && !addresses.contains(admin)).collect();
-            addresses.extend(new.into_iter().take(ASKED_MAX.saturating_sub(asked)));
-        }
-    }
-    lineage
-}
-
-/// One node's; none where it does not answer.
-fn ask(address: &str) -> Vec<EpochCertificate> {
-    let Ok(reply) = Client::new(address, PATIENCE, None).get("/charters") else { return Vec::new() };
-    let answer: Value = serde_json::from_str(&reply.body).unwrap_or_default();
-    let charters = answer["charters"].as_array().into_iter().flatten();
-    charters.filter_map(|one| EpochCertificate::decode(&from_hex(one.as_str()?)?)).collect()
+    block_on(signed::chain(config, nodes))
 }
 
 /// Writes it for a native client that begins when the first members are gone, or for whoever judges proofs without asking nodes.

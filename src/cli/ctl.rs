@@ -11,7 +11,7 @@ use super::groups::{self, GroupsAsk, Target};
 use super::healing::{self, HealingAsk};
 use super::latency::{self, LatencyArgs};
 use super::members::drain::{self, DrainArgs};
-use super::members::{self, KeysAsk, MembersAsk};
+use super::members::{self, KeysAsk, MembersAsk, MembersCommand};
 use super::output::{Output, columns};
 use super::partition::{self, MonitorArgs};
 use super::settings::read;
@@ -58,7 +58,7 @@ enum Ask {
     /// List the members with their roles and links, or add, promote, remove or replace a node
     Members {
         #[command(subcommand)]
-        what: Option<MembersAsk>,
+        what: Option<MembersCommand>,
     },
     /// List, create or drop groups: keys with one prefix, replicated by a protocol of their own
     Groups {
@@ -147,20 +147,16 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
         Ask::Top(what) => top::run(what, &nodes.addresses, output),
         Ask::Latency(what) => latency::run(what, &nodes.addresses, output),
         Ask::Status => status(&nodes.ask()?, nodes.group_id()?, output),
-        Ask::Members { what: None | Some(MembersAsk::List) } => nodes.members(output),
+        Ask::Members { what: None | Some(MembersCommand::Change(MembersAsk::List)) } => nodes.members(output),
         Ask::Members { what: Some(what) } => {
             let (config, file) = (nodes.config.as_ref(), args.config.as_deref());
-            match &nodes.group {
-                Some(group) => {
-                    members::change_class(what, &group.first.name, &nodes.addresses, (config, file), output)
-                }
-                None => members::change(what, &nodes.addresses, config, file, output),
-            }
+            let class = nodes.group.as_ref().map(|group| group.first.name.as_str());
+            members::run(what, class, &nodes.addresses, (config, file), output)
         }
         Ask::Drain(what) => {
             let own = nodes.config.as_ref().filter(|_| args.endpoints.is_empty());
             let id = what.id.or(own.map(|config| config.member_id().get()));
-            drain::run(what, id, &nodes.addresses, nodes.token(what.token_file.as_ref())?, output)
+            drain::run(what, id, &nodes.target(args), nodes.token(what.token_file.as_ref())?, output)
         }
         Ask::Groups { what } => {
             groups::run(what.as_ref(), &nodes.target(args), |file| nodes.token(file), output)
@@ -304,15 +300,15 @@ impl CtlArgs {
                 "--group needs running nodes; leave it out, and pass the directory evidence/group-ID to --from"
             }
             Ask::Status | Ask::Leader { .. } | Ask::Evidence(_) => return Ok(()),
-            Ask::Members { what: None | Some(MembersAsk::List) } => return Ok(()),
+            Ask::Members { what: None | Some(MembersCommand::Change(MembersAsk::List)) } => return Ok(()),
             Ask::Members {
                 what:
-                    Some(
+                    Some(MembersCommand::Change(
                         MembersAsk::Add(_)
                         | MembersAsk::Promote(_)
                         | MembersAsk::Remove(_)
                         | MembersAsk::Replace(_),
-                    ),
+                    )),
             } => match self
                 .group
                 .as_ref()
@@ -490,10 +486,13 @@ fn status(answers: &[Answered], group: Option<GroupId>, output: Output) -> Resul
     };
     let view = partition::merged(answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()));
     let text = text + &partition::section(view.as_ref());
+    let unfinished =
+        members::report::unfinished(answers.iter().filter_map(|(at, it)| Some((at, it.as_ref().ok()?))));
+    let text = text + &members::report::unfinished_section(&unfinished);
     let nodes: Vec<Value> = answers.iter().map(as_json).collect();
     output.print(
         || warnings.iter().fold(text, |text, warning| format!("{text}warning: {warning}\n")),
-        || json!({"group": group.unwrap_or(GROUP_ONE).0, "leader": agreed(answers), "nodes": nodes, "partition": view, "warnings": warnings}),
+        || json!({"group": group.unwrap_or(GROUP_ONE).0, "leader": agreed(answers), "nodes": nodes, "partition": view, "unfinished": unfinished, "warnings": warnings}),
     );
     match answers.iter().find_map(|(_, facts)| facts.as_ref().ok().filter(|facts| facts.is_leaderless())) {
         Some(facts) => check_quorum(answers, &facts.protocol),

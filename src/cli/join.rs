@@ -12,7 +12,7 @@ use crate::tls::{self, Joining, Security};
 use quorate_core::crypto::SecretKey;
 use quorate_core::protocol::Capabilities;
 use quorate_core::wire::members::MemberId;
-use quorate_node::control::members::joint::write_charter;
+use quorate_node::control::members::blocking::write_charter;
 use quorate_node::control::members::nodes::Nodes;
 use quorate_node::identity::members::{has_learners, plan};
 use quorate_runtime::config::knobs::Knob;

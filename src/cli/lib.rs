@@ -18,7 +18,6 @@ pub mod configure;
 pub mod ctl;
 pub mod demo;
 mod detect;
-mod epoch;
 pub mod evidence;
 pub mod exit;
 mod fatal_entry;

@@ -2,6 +2,7 @@
 
 use crate::exit::{Exit, Failure};
 use quorate_core::crypto::SigningKey;
+use quorate_node::control::members::{self, Kind};
 use quorate_node::identity::keys::read_operator;
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
@@ -27,6 +28,11 @@ pub(crate) fn read_key(path: &Path) -> Result<SigningKey, Failure> {
         let verdict = if error.kind() == ErrorKind::InvalidData { "is invalid" } else { "cannot be used" };
         Failure::new(Exit::Io, format!("the operator key {} {verdict}: {error}", path.display()))
     })
+}
+
+/// The same for the control plane.
+pub(crate) fn load(path: &Path) -> Result<SigningKey, members::Failure> {
+    read_key(path).map_err(|why| members::Failure { kind: Kind::Io, message: why.message })
 }
 
 /// Ends the command when the operator's HSM has stopped signing. Every change can continue after an interruption.

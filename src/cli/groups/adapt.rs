@@ -7,7 +7,7 @@ use crate::exit::Failure;
 use crate::output::{Output, columns};
 use clap::{Args, Subcommand};
 use quorate_core::protocol::ProtocolKind;
-use quorate_node::control::members::permit;
+use quorate_node::control::members::{blocking, permit};
 use quorate_node::status::Client;
 use quorate_runtime::config::groups;
 use quorate_runtime::http::client::PATIENCE;
@@ -59,7 +59,7 @@ pub(crate) fn run(
             let survey = target.survey(true, access)?;
             let switches = permit::plan(&survey, name, *to, usize::from(*rounds))?;
             let driver = connect(&survey, target, access, token(access.token_file.as_ref())?, output)?;
-            permit::permit(&driver, &survey, name, &switches)?;
+            blocking::permit(&driver, &survey, name, &switches)?;
             let protocols: Vec<&str> = switches.iter().map(|(protocol, _)| protocol.name()).collect();
             let text = || format!("{name} may switch to {}", protocols.join(", then to "));
             output
@@ -69,7 +69,7 @@ pub(crate) fn run(
             let survey = target.survey(false, access)?;
             // A cluster that has never had a signed catalog has no permit.
             if survey.is_signed {
-                permit::revoke(
+                blocking::revoke(
                     &connect(&survey, target, access, token(access.token_file.as_ref())?, output)?,
                     &survey,
                 )?;

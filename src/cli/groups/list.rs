@@ -3,7 +3,8 @@
 use crate::exit::Failure;
 use crate::output::{Output, columns};
 use quorate_core::catalog::GROUPS_MAX;
-use quorate_node::control::members::poll::{Answers, object, poll};
+use quorate_node::control::members::blocking::poll;
+use quorate_node::control::members::poll::{Answers, object};
 use quorate_node::status::Client;
 use quorate_runtime::config::units::show_size;
 use quorate_runtime::http::client::{ClientError, PATIENCE};

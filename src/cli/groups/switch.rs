@@ -1,12 +1,13 @@
 //! `quorate ctl groups set-protocol`.
 
-use super::change::connect;
 use super::{AccessArgs, Target};
 use crate::exit::Failure;
+use crate::members::report::{print_plan, submit};
+use crate::operator_key::load;
 use crate::output::Output;
 use clap::Args;
 use quorate_core::protocol::ProtocolKind;
-use quorate_node::control::members::switch::{Switched, set_protocol};
+use quorate_node::control::members::{Control, Options, Request, Signer, Step};
 use quorate_runtime::config::groups;
 use quorate_runtime::http::token::Token;
 use serde_json::json;
@@ -20,6 +21,9 @@ pub(crate) struct SwitchArgs {
     /// Its new protocol: raft, paxos, multi-paxos, pbft or honeybadger
     #[arg(long, value_name = "PROTOCOL", value_parser = groups::protocol)]
     to: ProtocolKind,
+    /// Print the steps, and what the group tolerates before and after; change nothing
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     pub(super) access: AccessArgs,
 }
@@ -30,25 +34,31 @@ pub(super) fn run(
     token: Token,
     output: Output,
 ) -> Result<(), Failure> {
-    let SwitchArgs { name, to, access } = args;
-    let survey = target.survey(to.capabilities().is_byzantine(), access)?;
-    // What can be refused is refused before the operator's key is needed.
-    let class = survey.catalog.named(name);
-    if class.is_none_or(|class| !class.is_switching()) {
-        let begun = survey.catalog.begin_switch(name, *to, &survey.cluster);
-        begun.map_err(quorate_node::control::members::Failure::from)?;
+    let SwitchArgs { name, to, dry_run, access } = args;
+    let key_file =
+        access.operator_key.clone().or(target.config_file.map(|file| file.with_file_name("operator.key")));
+    let load = key_file.map(|file| move || load(&file));
+    let signer = load.as_ref().map_or(Signer::None, |load| Signer::Load(load));
+    let control = Control {
+        config: target.config,
+        signer,
+        progress: output.progress(),
+        ..Control::at(target.addresses, token, access.wait())
+    };
+    let outcome = submit(
+        &control,
+        &Request::Switch(name.clone(), *to),
+        &Options { dry_run: *dry_run, ..Options::default() },
+    )?;
+    if *dry_run {
+        print_plan(&outcome.plan, output);
+        return Ok(());
     }
-    let driver = connect(&survey, target, access, token, output)?;
-    let Switched { catalog, from } = set_protocol(&driver, &survey, name, *to)?;
-    let answers = driver.hand_out(&catalog, &format!("?group={name}"), driver.needed);
-    let missing = answers.missing(&survey.addresses);
+    let from =
+        if let Some(Step::Switch(_, from, _)) = outcome.plan.steps.last() { Some(*from) } else { None };
+    let missing = &outcome.unreached;
     let text = || {
-        let what = match from {
-            Some(from) => format!("switched from {} to {}", from.name(), to.name()),
-            None => format!("already runs {}", to.name()),
-        };
-        let unreached: String = missing.iter().map(|(_, why)| format!("\nnot reached: {why}")).collect();
-        format!("{name}: {what}{unreached}")
+        missing.iter().fold(outcome.summary.clone(), |text, (_, why)| format!("{text}\nnot reached: {why}"))
     };
     output.print(text, || {
         let unreached = missing.iter().map(|(address, why)| json!({ "admin": address, "error": why }));
@@ -57,7 +67,7 @@ pub(super) fn run(
             "name": name,
             "from": from.map(ProtocolKind::name),
             "protocol": to.name(),
-            "version": catalog.version,
+            "version": outcome.catalog.as_ref().map(|catalog| catalog.version),
             "unreached": unreached.collect::<Vec<_>>(),
         })
     });

@@ -1,15 +1,15 @@
 //! `quorate ctl keys`: rotates the keys of nodes, and the operator key.
 
-use super::{Change, Group, HowArgs, joint, located, member_id, tell};
+use super::{HowArgs, Session, located, member_id};
 use crate::exit::{Exit, Failure};
-use crate::healing;
 use crate::operator_key::read_key;
 use crate::output::Output;
 use clap::{ArgGroup, Args, Subcommand};
 use quorate_core::wire::members::{MemberId, Membership};
-use quorate_node::control::members::{Driver, rekey};
+use quorate_node::control::members::{Edit, Outcome, Request, rekey};
 use quorate_node::identity::keys;
 use quorate_node::identity::members::has_learners;
+use quorate_node::sync::env::block_on;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::io::pkcs11::Purpose;
 use std::path::{Path, PathBuf};
@@ -64,95 +64,87 @@ pub fn change_keys(
 ) -> Result<(), Failure> {
     let (config, file) = located(config, file)?;
     match ask {
-        KeysAsk::Rotate(args) => Rotation { endpoints: nodes, config, file, args, output }.run(),
+        KeysAsk::Rotate(args) => {
+            Rotation { session: Session::new(nodes, (config, file), &args.how, output)?, config, args }.run()
+        }
         KeysAsk::RotateOperator(_) if has_learners(config) => Err(Failure::usage(format!(
             "the operator key of a {} cluster is the setting `cluster.operator`; until the cluster gets a Byzantine-tolerant group, \
              change it with `quorate keygen` and a restart of each node",
             config.group.protocol.title()
         ))),
         KeysAsk::RotateOperator(OperatorArgs { to, how }) => {
-            let group = Group::new(nodes, Some(config), Some(file), how)?;
-            let (membership, _) = group.amend(|_| {
-                // A repeated command finds the key of its first attempt.
-                if !to.exists() {
-                    let made = keys::successor(&group.key.to_hex(), Purpose::Operator);
-                    made.and_then(|text| keys::write(to, &text))
-                        .map_err(|error| Failure::io(to, "create it", &error))?;
-                }
-                let key = read_key(to)?;
-                keys::check_kind(to, key.is_post_quantum(), group.key.is_post_quantum())
-                    .map_err(Failure::usage)?;
-                Ok(Change::Operator(key.public()))
-            })?;
-            let what = format!("the operator key is now {}; the old key is revoked", to.display());
-            tell(&membership, &what, output);
-            Ok(())
+            rotate_operator(&Session::new(nodes, (config, file), how, output)?, to)
         }
     }
 }
 
+fn rotate_operator(session: &Session<'_>, to: &Path) -> Result<(), Failure> {
+    let old = session.operator_key()?;
+    // A repeated command finds the key of its first attempt.
+    if !to.exists() && !session.how.dry_run {
+        let made = keys::successor(&old.to_hex(), Purpose::Operator);
+        made.and_then(|text| keys::write(to, &text)).map_err(|error| Failure::io(to, "create it", &error))?;
+    }
+    let new = to.exists().then(|| read_key(to)).transpose()?;
+    new.iter()
+        .try_for_each(|new| keys::check_kind(to, new.is_post_quantum(), old.is_post_quantum()))
+        .map_err(Failure::usage)?;
+    let outcome = session
+        .submit(&Request::Edit(Edit::Operator(new.map(|key| key.public()).unwrap_or_default())), None)?;
+    let summary = format!("the operator key is now {}; the old key is revoked", to.display());
+    session.print(&Outcome { summary, ..outcome });
+    Ok(())
+}
+
 struct Rotation<'a> {
-    endpoints: &'a [String],
+    session: Session<'a>,
     config: &'a Resolved,
-    file: &'a Path,
     args: &'a RotateArgs,
-    output: Output,
 }
 
 impl Rotation<'_> {
     fn run(&self) -> Result<(), Failure> {
-        let has_learners = has_learners(self.config);
-        if has_learners {
-            joint::check_flags(&self.args.how, self.config)?;
-        }
-        let (now, mut outcome) = match self.args.id {
-            Some(id) => self.rotate_one(id)?,
-            None => self.rotate_all()?,
-        };
-        if has_learners {
-            joint::print(&now, &outcome, self.output);
-            return Ok(());
-        }
-        if healing::state(self.endpoints).is_ok_and(|state| !healing::spares(&state).is_empty()) {
-            outcome += "\nnote: the approvals of spares are void now; repeat `quorate ctl members add --role spare` for each";
-        }
-        tell(&now, &outcome, self.output);
+        self.session.print(&self.args.id.map_or_else(|| self.rotate_all(), |id| self.rotate_one(id))?);
         Ok(())
     }
 
-    fn rotate_one(&self, id: MemberId) -> Result<(Membership, String), Failure> {
-        let now = self.rotate(id)?;
-        let mut outcome = format!("node {id} has new keys; its old ones are revoked");
-        outcome += &match self.renew_certificate(id, &now)? {
+    fn rotate_one(&self, id: MemberId) -> Result<Outcome, Failure> {
+        let mut outcome = self.session.submit(&Request::RotateKeys(id), None)?;
+        if self.args.how.dry_run {
+            return Ok(outcome);
+        }
+        outcome.summary += &match self.renew_certificate(id, &outcome.membership)? {
             Some(expiry) => format!("; its new certificate expires on {expiry}"),
             None => self.unrenewed().into(),
         };
-        for behind in self.lagging(&now, self.args.how.wait().min(LAG_MAX))? {
-            outcome += &format!(
+        for behind in self.lagging(&outcome.membership, self.args.how.wait().min(LAG_MAX)) {
+            outcome.summary += &format!(
                 "\nnote: node {behind} is down or behind, and accepts the old keys until it has caught up"
             );
         }
-        Ok((now, outcome))
+        Ok(outcome)
     }
 
-    fn rotate_all(&self) -> Result<(Membership, String), Failure> {
-        let mut now = match has_learners(self.config) {
-            true => self.driver()?.nodes.membership,
-            false => self.group()?.standing()?.membership,
-        };
+    fn rotate_all(&self) -> Result<Outcome, Failure> {
+        let (now, mut outcome, mut expiry) = (self.session.members()?, Outcome::default(), None);
         let ids: Vec<MemberId> = now.nodes().iter().map(|position| now.id_at(position)).collect();
         self.require_all(&now, 0)?;
-        let mut expiry = None;
-        for (index, id) in ids.iter().enumerate() {
-            now = self.rotate(*id)?;
-            expiry = self.renew_certificate(*id, &now)?;
-            self.require_all(&now, index + 1)?;
-            rekey::await_links(rekey::member(*id, &now)?, self.config);
-            self.output.progress()(&format!("node {id} has new keys ({} of {})", index + 1, ids.len()));
+        for (id, count) in ids.iter().zip(1..) {
+            let earlier = outcome.plan.steps;
+            outcome = self.session.submit(&Request::RotateKeys(*id), None)?;
+            outcome.plan.steps.splice(..0, earlier);
+            if !self.args.how.dry_run {
+                let now = &outcome.membership;
+                expiry = self.renew_certificate(*id, now)?;
+                self.require_all(now, count)?;
+                block_on(rekey::await_links(rekey::member(*id, now)?, self.config));
+                self.session.output.progress()(&format!("node {id} has new keys ({count} of {})", ids.len()));
+            }
         }
         let renewed = expiry
             .map_or(self.unrenewed().into(), |expiry| format!("; their new certificates expire on {expiry}"));
-        Ok((now, format!("all {} nodes have new keys; their old ones are revoked{renewed}", ids.len())))
+        let summary = format!("all {} nodes have new keys; their old ones are revoked{renewed}", ids.len());
+        Ok(Outcome { summary, ..outcome })
     }
 
     /// Returns the new expiry, or `None` without TLS or without the CA's key.
@@ -172,7 +164,7 @@ impl Rotation<'_> {
 
     /// A node that misses two rotations of all its peers knows none of their keys, and can link to nobody.
     fn require_all(&self, now: &Membership, rotated: usize) -> Result<(), Failure> {
-        let Some(id) = self.lagging(now, self.args.how.wait())?.into_iter().next() else { return Ok(()) };
+        let Some(id) = self.lagging(now, self.args.how.wait()).into_iter().next() else { return Ok(()) };
         let message = format!(
             "--all needs every node, but node {id} is down or has not reached epoch {}; {rotated} of {} nodes have new keys. \
              Start or replace that node and repeat the command, or rotate single nodes with --id",
@@ -182,34 +174,7 @@ impl Rotation<'_> {
         Err(Failure::new(Exit::Unhealthy, message))
     }
 
-    fn lagging(&self, now: &Membership, wait: Duration) -> Result<Vec<MemberId>, Failure> {
-        Ok(rekey::await_members(now, self.config, &self.args.how.token(self.config)?, wait))
-    }
-
-    /// Returns the membership that lists the node's new keys.
-    fn rotate(&self, id: MemberId) -> Result<Membership, Failure> {
-        if has_learners(self.config) {
-            return Ok(rekey::rotate(&self.driver()?, id)?);
-        }
-        let group = self.group()?;
-        let (now, _) = group.amend(|standing| {
-            let old = rekey::member(id, &standing.membership)?;
-            // No key is made for a change that could not come into force.
-            group.after(standing, &Change::Rekey(id, old.key, old.signing_key))?;
-            let new = rekey::with_next_keys(id, old, &group.token)?;
-            group.update_groups(&standing.membership, self.output, |mover| {
-                mover.rekey(new.id, (new.key, new.signing_key))
-            })?;
-            Ok(Change::Rekey(id, new.key, new.signing_key))
-        })?;
-        Ok(now)
-    }
-
-    fn driver(&self) -> Result<Driver<'_>, Failure> {
-        joint::driver(self.endpoints, (self.config, self.file), &self.args.how, self.output)
-    }
-
-    fn group(&self) -> Result<Group<'_>, Failure> {
-        Group::new(self.endpoints, Some(self.config), Some(self.file), &self.args.how)
+    fn lagging(&self, now: &Membership, wait: Duration) -> Vec<MemberId> {
+        block_on(rekey::await_members(now, self.config, &self.session.control.token, wait))
     }
 }

@@ -1,6 +1,6 @@
 //! `quorate ctl members add --role spare`, and `remove` of a spare.
 
-use super::{Change, Group, HowArgs, Newcomer, joint, next};
+use super::{HowArgs, Newcomer, Session};
 use crate::audit::from_any;
 use crate::exit::{Exit, Failure};
 use crate::healing;
@@ -9,7 +9,7 @@ use quorate_core::protocol::bft::Quorum;
 use quorate_core::wire::members::MemberId;
 use quorate_node::control::healing::policy::Spare;
 use quorate_node::control::healing::policy::presigned::{Presigned, Replacement};
-use quorate_node::control::members::nodes;
+use quorate_node::control::members::{Edit, blocking, nodes};
 use quorate_node::identity::members::has_learners;
 use quorate_node::status::Client;
 use quorate_runtime::config::Resolved;
@@ -26,21 +26,25 @@ pub(super) fn add(
     how: &HowArgs,
     output: Output,
 ) -> Result<(), Failure> {
+    if how.dry_run {
+        return Err(Failure::usage(
+            "a spare is in no group, so there is no plan to show; leave out --dry-run",
+        ));
+    }
     let (token, body) =
         (how.token(config)?, serde_json::to_vec(&Spare::new(new.id, &new.member)).expect("plain data"));
     let mut notes = Vec::new();
     if has_learners(config) {
-        joint::check_flags(how, config)?;
         if nodes::Nodes::find(config, addresses).needs_signature {
             notes.push(BY_HAND.into());
         }
     } else {
-        notes = presign(&Group::new(addresses, Some(config), Some(file), how)?, new)?;
+        notes = presign(&Session::new(addresses, (config, file), how, output)?, new)?;
     }
     from_any(addresses, |address| {
         Ok(Client::new(address, 2 * PATIENCE, Some(token.clone())).post_body("/healing/spares", &body)?)
     })?;
-    if nodes::ask(&new.member.admin, "/members", config).is_none() {
+    if blocking::ask(&new.member.admin, "/members", config).is_none() {
         notes.push(format!(
             "it does not run; start it with `quorate start --standby --config {}`",
             new.file.display()
@@ -62,10 +66,12 @@ pub(super) fn add(
 const BY_HAND: &str = "moving this cluster's groups needs the operator's key, so a lost node raises an alert and is not replaced automatically";
 
 /// Signs the replacement of each member by the spare, and splits each signature among the other members. Returns notes for the operator.
-fn presign(group: &Group, new: &Newcomer) -> Result<Vec<String>, Failure> {
-    let now = group.standing()?.membership;
-    group.may_sign(&now)?;
-    if !group.has_one_group() {
+fn presign(session: &Session, new: &Newcomer) -> Result<Vec<String>, Failure> {
+    let (now, key) = (session.members()?, session.operator_key()?);
+    if blocking::ask_all(session.control.endpoints, "/members", session.config)
+        .iter()
+        .any(|(_, it)| it["one_group"] == false)
+    {
         return Ok(vec![BY_HAND.into()]);
     }
     let threshold = Quorum::new(now.members.len(), now.faulty.into()).map_or(usize::MAX, Quorum::strong);
@@ -76,16 +82,16 @@ fn presign(group: &Group, new: &Newcomer) -> Result<Vec<String>, Failure> {
     }
     let mut failures = BTreeMap::new();
     for old in now.nodes().iter() {
-        let change = Change::Replace(now.id_at(old), (new.id, new.member.clone()));
-        let (_, request) = group.sign(next(&now, &change, None)?)?;
+        let request = Edit::Admit(new.joiner(), Some(now.id_at(old))).presign(session.config, &now, &key)?;
         let replacement =
             Replacement { epoch: now.epoch + 1, node: now.id_at(old).get(), spare: new.id.get() };
         let holders = now.nodes().without([old].into_iter().collect());
-        let parts =
-            Presigned::split(replacement, &request, (holders, threshold), &group.key, &random_bytes());
+        let parts = Presigned::split(replacement, &request, (holders, threshold), &key, &random_bytes());
         for (member, (_, part)) in now.members.iter().filter(|member| member.id != old).zip(parts) {
-            let (client, id) =
-                (Client::new(&member.admin, PATIENCE, Some(group.token.clone())), now.id_at(member.id));
+            let (client, id) = (
+                Client::new(&member.admin, PATIENCE, Some(session.control.token.clone())),
+                now.id_at(member.id),
+            );
             if !failures.contains_key(&id)
                 && let Err(error) =
                     client.post_body("/healing/presigned", &serde_json::to_vec(&part).expect("plain data"))
@@ -116,10 +122,15 @@ pub(super) fn remove(
         answer["members"].as_array().into_iter().flatten().any(|member| member["id"] == id.get())
     };
     let is_listed = |state| healing::spares(&state).iter().any(|spare| spare["id"] == id.get());
-    if nodes::ask_all(addresses, "/members", config).iter().any(lists_it)
+    if blocking::ask_all(addresses, "/members", config).iter().any(lists_it)
         || !healing::state(addresses).is_ok_and(is_listed)
     {
         return Ok(false);
+    }
+    if how.dry_run {
+        return Err(Failure::usage(
+            "a spare is in no group, so there is no plan to show; leave out --dry-run",
+        ));
     }
     let (token, path) = (how.token(config)?, format!("/healing/spares/remove?id={id}"));
     let post = |address: &String| Client::new(address, 2 * PATIENCE, Some(token.clone())).post(&path).err();

@@ -351,6 +351,8 @@ canaries! {
     RegionSendsBeforeCommit = "region-sends-before-commit", "hazard R3, with the regional log as the disk";
     /// A new regional leader recovers the overlay before its whole log is committed.
     RegionSpeaksBeforeReplay = "region-speaks-before-replay", "hazard R22; Raft thesis 6.4";
+    /// A change of nodes takes its first step before the classes are checked.
+    ChangeBeforeCheck = "change-before-check", "MEMBERS.md: a refusal changes nothing";
 }
 
 impl Canary {

@@ -10,10 +10,15 @@ use std::sync::Arc;
 impl Catalog {
     /// Deals the keys that are missing, from 32 secret random bytes. The error is the name of a class with an invalid signing key.
     pub fn deal(&mut self, seed: &[u8; 32]) -> Result<(), String> {
+        self.deal_with(|recipients| Dealing::deal(recipients, seed))
+    }
+
+    /// The same with the dealings that `deal` makes, one for each set of recipients.
+    pub fn deal_with(&mut self, deal: impl Fn(Recipients) -> Option<Dealing>) -> Result<(), String> {
         let mut dealt: Vec<Dealing> = Vec::new();
         self.supply_dealings(|recipients| {
             if !dealt.iter().any(|dealing| dealing.is_for(recipients.clone())) {
-                dealt.push(Dealing::deal(recipients.clone(), seed)?);
+                dealt.push(deal(recipients.clone())?);
             }
             dealt.iter().find(|dealing| dealing.is_for(recipients.clone())).cloned()
         })

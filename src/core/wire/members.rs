@@ -398,8 +398,11 @@ impl Amendment {
 impl Signed {
     /// Signs an amendment for a group of the cluster that it names.
     pub fn new(amendment: &Amendment, number: u64, group: GroupId, key: &SigningKey) -> Signed {
-        let signature = key.sign_hybrid(&signed_batch(group, &amendment.batch(number)));
-        let batch = amendment.batch_with(number, &signature);
+        Signed::with(amendment, number, &key.sign_hybrid(&signed_batch(group, &amendment.batch(number))))
+    }
+    /// An amendment with the operator's signature of its batch.
+    pub fn with(amendment: &Amendment, number: u64, signature: &HybridSignature) -> Signed {
+        let batch = amendment.batch_with(number, signature);
         Signed { number, signature: batch.signature, amendment: batch.body.bytes().to_vec() }
     }
     /// A request without a signature, for a protocol that needs none.

@@ -1,23 +1,27 @@
-//! [`Change`]: adds or removes one member. Each step follows from the committed membership, so a repeated call resumes an interrupted one.
+//! [`Change`]: adds or removes one member. `control::members` plans the steps and takes them, through this node's own replica.
 
 use super::Error;
 use super::join::{self, Candidate, Greeting, Invitation};
 use super::keys::Keys;
 use super::node::Access;
 use super::run::{POLL, Run};
+use crate::control::members::edit::Rules;
+use crate::control::members::editor::{Editor, Group, Pending, View};
+use crate::control::members::planner::{self, Observed};
+use crate::control::members::{Failure, Joiner, Kind, Operator, Options, Request, Step};
 use crate::identity::members;
-use crate::identity::members::plan::{self, Rejected};
+use crate::identity::members::plan::Rejected;
 use crate::replica::agent::Question;
+use crate::sync::env;
 use crossbeam::channel::bounded;
+use quorate_core::base::NodeId;
 use quorate_core::base::hex::to_hex;
-use quorate_core::base::{GROUP_ONE, NodeId};
-use quorate_core::crypto::threshold::Dealing;
-use quorate_core::protocol::bft::{EpochCertificate, Quorum};
-use quorate_core::wire::members::{Amendment, Member, Membership, Signed};
+use quorate_core::protocol::bft::EpochCertificate;
+use quorate_core::wire::members::{Member, MemberId, MemberRole, Membership, Signed};
 use quorate_core::wire::roster::Roll;
-use quorate_runtime::io::entropy::random_bytes;
+use std::cell::Cell;
 use std::sync::Arc;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 /// Its methods block.
 pub(super) struct Change<'a> {
@@ -27,10 +31,8 @@ pub(super) struct Change<'a> {
     node_id: &'a str,
     /// Whether members join as learners. Otherwise any member submits a request that the operator has signed.
     has_learners: bool,
-    /// The number of a signed request. Of two for one epoch, the later has the higher one.
-    number: u64,
-    /// The secret for the next threshold keys. It is kept, so that a repeated request is the same one.
-    seed: [u8; 32],
+    /// Whether the replica may have taken the current request.
+    is_submitted: Cell<bool>,
 }
 
 impl<'a> Change<'a> {
@@ -44,8 +46,7 @@ impl<'a> Change<'a> {
             let why = "members change only over the engine's own links; turn trusted_transport off";
             return Err(Error::Unsupported(why.into()));
         }
-        let number = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-        let change = Change { run, access, node_id, has_learners, number, seed: random_bytes() };
+        let change = Change { run, access, node_id, has_learners, is_submitted: Cell::new(false) };
         change.check_leader().map(|()| change)
     }
 
@@ -75,11 +76,7 @@ impl<'a> Change<'a> {
     }
 
     pub fn remove(&self) -> Result<bool, Error> {
-        self.change(|next| {
-            let node = self.position_in(next);
-            node.inspect(|node| next.retire(*node));
-            Ok(node.is_some())
-        })
+        self.change(|now| Ok(self.position_in(now).map(|node| Request::Remove(now.id_at(node)))))
     }
 
     /// Makes the node a member: a learner if the protocol has them, and a voter otherwise.
@@ -89,30 +86,27 @@ impl<'a> Change<'a> {
         let (key, signing_key) = keys.public(self.node_id)?;
         // A member that does not run would only weaken the quorum.
         drop(self.await_candidate()?);
-        let admit = |next: &mut Membership| {
-            if self.position_in(next).is_some() {
-                return Ok(false);
-            }
+        let admit = |now: &Membership| {
             let full = || {
                 Error::Membership("the cluster has 63 members, which is the limit; remove one first".into())
             };
-            let id = next.next_id().ok_or_else(full)?;
-            next.admit(
-                id,
-                Member { key, signing_key, peer: self.node_id.into(), ..Member::bare(id.position()) },
-            );
-            next.learners.extend(self.has_learners.then_some(id.position()));
-            Ok(true)
+            let id = now.next_id().ok_or_else(full)?;
+            let member =
+                Member { key, signing_key, peer: self.node_id.into(), ..Member::bare(id.position()) };
+            // It can catch up only after its invitation.
+            let role = if self.has_learners { MemberRole::Learner } else { MemberRole::Voter };
+            Ok(self
+                .position_in(now)
+                .is_none()
+                .then_some(Request::Add(Joiner { id, member, region: None }, role)))
         };
         self.change(admit).map(drop)
     }
 
     fn promote(&self) -> Result<(), Error> {
-        let promote = |next: &mut Membership| {
-            let node = self.position_in(next).ok_or_else(|| self.removed_meanwhile())?;
-            let is_learner = next.learners.contains(node);
-            next.learners.remove(node);
-            Ok(is_learner)
+        let promote = |now: &Membership| {
+            let node = self.position_in(now).ok_or_else(|| self.removed_meanwhile())?;
+            Ok(Some(Request::Promote(now.id_at(node))))
         };
         self.change(promote).map(drop).map_err(|error| match error {
             Error::Membership(why) => Error::Membership(format!(
@@ -123,103 +117,43 @@ impl<'a> Change<'a> {
         })
     }
 
-    /// Commits the membership that `edit` makes of the current one, unless it returns false. Returns whether that was needed.
-    fn change(&self, edit: impl Fn(&mut Membership) -> Result<bool, Error>) -> Result<bool, Error> {
-        let (mut until, mut progress, mut is_submitted) = (self.deadline(), self.progress(), false);
-        loop {
-            // Read first: a leader that has removed itself stops.
-            let (has_ended, roll) = (self.run.end.get().is_some(), self.roll());
-            let mut target = roll.membership.target();
-            if !edit(&mut target)? && !roll.membership.is_joint() {
-                return Ok(is_submitted);
+    /// Carries out the request that follows from the current members. Returns whether there was one.
+    fn change(&self, request: impl Fn(&Membership) -> Result<Option<Request>, Error>) -> Result<bool, Error> {
+        let (config, roll) = (self.access.directory.config(), self.roll());
+        let rules =
+            Rules { schedule: (roll.window, roll.checkpoint_every), is_embedded: true, ..Rules::of(config) };
+        let editor = Editor {
+            group: self,
+            rules,
+            operator: None,
+            wait: self.run.config.request_timeout(),
+            progress: |_| {},
+        };
+        self.is_submitted.set(false);
+        let View { membership, up, .. } = env::block_on(editor.settled()).map_err(|why| self.error(why))?;
+        let Some(request) = request(&membership)? else { return Ok(false) };
+        // An engine has one group and writes no catalog, so only the steps of group 1 apply.
+        let observed = Observed::new(rules, membership, config.catalog(), 0, up);
+        let plan = planner::plan(&observed, &request, &Options::default()).map_err(|why| self.error(why))?;
+        let key =
+            (!self.has_learners).then(|| Keys(&self.run.config).authority(&self.run.node_id)).transpose()?;
+        let editor = Editor { operator: key.as_ref().map(|key| key as &dyn Operator), ..editor };
+        for step in &plan.steps {
+            if let Step::Members(edit, _) = step {
+                env::block_on(editor.commit(edit)).map_err(|why| self.error(why))?;
             }
-            if std::mem::replace(&mut progress, self.progress()) != progress {
-                until = self.deadline();
-            }
-            let is_late = until <= Instant::now();
-            if is_submitted && (is_late || has_ended) {
-                return Err(Error::Indeterminate(format!(
-                    "the change of {} is not committed within request_timeout_ms, and may still be; repeat the call on the leader",
-                    self.node_id
-                )));
-            }
-            if !is_submitted {
-                self.check_leader()?;
-            }
-            // A leader drops a change if a voter does not confirm it, so the change is submitted until it is committed or refused.
-            if is_submitted && !self.has_learners {
-                // A view change may have lost it. A refusal proves nothing now, because another replica may hold the request.
-                let _ = self.submit(&roll, target);
-            } else if !is_submitted || self.takes_changes() {
-                match self.submit(&roll, target)? {
-                    Ok(()) if is_submitted => {}
-                    Ok(()) => (is_submitted, until) = (true, self.deadline()),
-                    Err(Rejected { is_transient: true, .. }) if !is_late => {}
-                    Err(Rejected { why, .. }) => return Err(Error::Membership(self.with_names(&why))),
-                }
-            }
-            std::thread::sleep(4 * POLL);
         }
+        Ok(true)
     }
 
-    /// Gives the change to the replica. The inner error is its refusal.
-    fn submit(&self, roll: &Roll, mut target: Membership) -> Result<Result<(), Rejected>, Error> {
-        let (cluster, (give, answer)) = (self.access.directory.config().cluster.id, bounded(1));
-        if roll.membership.is_joint() || (!self.has_learners && roll.boundary.is_some()) {
-            return Ok(Err(Rejected {
-                why: "another membership change is in progress".into(),
-                is_transient: true,
-            }));
+    fn error(&self, failure: Failure) -> Error {
+        if self.is_submitted.get() && failure.kind == Kind::Unknown {
+            return Error::Indeterminate(format!(
+                "the change of {} is not committed within request_timeout_ms, and may still be; repeat the call on the leader",
+                self.node_id
+            ));
         }
-        let question = if self.has_learners {
-            let batch = plan::request(cluster, roll.membership.change_to(target));
-            Question::Reconfigure {
-                batch,
-                is_dry_run: false,
-                answer: Box::new(move |verdict| drop(give.send(verdict))),
-            }
-        } else {
-            target.epoch += 1;
-            self.check_quorum(&target)?;
-            if self.run.config.protocol.capabilities().dealt_keys {
-                target.dealing = Dealing::deal(&target, &self.seed);
-            }
-            let (window, checkpoint_every) = (roll.window, roll.checkpoint_every);
-            let amendment = Amendment { cluster, window, checkpoint_every, membership: target };
-            let key = Keys(&self.run.config).authority(&self.run.node_id)?;
-            let batch = Signed::decode(&Signed::new(&amendment, self.number, GROUP_ONE, &key).bytes())
-                .ok_or_else(|| {
-                    Error::Membership(format!("{} has the key of another member", self.node_id))
-                })?;
-            let answer = move |verdict: Result<String, String>| {
-                drop(give.send(verdict.map(drop).map_err(|why| Rejected { why, is_transient: false })));
-            };
-            Question::Amend { batch, answer: Box::new(answer) }
-        };
-        self.access.probe.send(question);
-        let verdict = self.run.wait_until(self.deadline(), || answer.try_recv().ok())?;
-        verdict.ok_or_else(|| Error::Indeterminate("the replica does not answer; check its disk".into()))
-    }
-
-    /// A Byzantine-tolerant core takes whatever the operator signs, so the engine checks that the next members could go on.
-    fn check_quorum(&self, next: &Membership) -> Result<(), Error> {
-        let (count, faulty) = (next.members.len(), usize::from(next.faulty));
-        let Some(quorum) = Quorum::new(count, faulty) else {
-            return Err(Error::Membership(format!(
-                "{count} members would remain, but max_byzantine_nodes = {faulty} needs {}; add another node first",
-                3 * faulty + 1
-            )));
-        };
-        let (facts, me) = (self.access.status.facts(), self.access.directory.config().node.id);
-        let is_up =
-            |node: &NodeId| *node == me || facts.peers.iter().any(|peer| peer.node == node.0 && peer.up);
-        let (reachable, needed) = (next.nodes().iter().filter(is_up).count(), quorum.strong());
-        match needed <= reachable {
-            true => Ok(()),
-            false => Err(Error::Membership(format!(
-                "the change would lose the quorum: {reachable} of {count} members would be reachable, and {needed} are needed; start or remove the unreachable members first"
-            ))),
-        }
+        self.check_leader().err().unwrap_or_else(|| Error::Membership(self.with_names(&failure.message)))
     }
 
     fn await_candidate(&self) -> Result<Candidate, Error> {
@@ -339,4 +273,68 @@ impl<'a> Change<'a> {
     fn deadline(&self) -> Instant {
         Instant::now() + self.run.config.request_timeout()
     }
+}
+
+impl Group for Change<'_> {
+    async fn view(&self, _: Option<MemberId>) -> Result<View, Pending> {
+        // Read first: a leader that has removed itself stops.
+        let (has_ended, roll) = (self.run.end.get().is_some(), self.roll());
+        let is_changing = roll.membership.is_joint() || (!self.has_learners && roll.boundary.is_some());
+        if has_ended && is_changing {
+            return Err(stopped("the node has stopped"));
+        }
+        let (facts, me) = (self.access.status.facts(), self.access.directory.config().node.id);
+        let linked = facts.peers.iter().filter(|peer| peer.up).map(|peer| NodeId(peer.node)).chain([me]);
+        // A leader knows better who answers it, and refuses by itself.
+        let up = if self.has_learners { roll.membership.nodes() } else { linked.collect() };
+        Ok(View {
+            membership: roll.membership.clone(),
+            is_changing,
+            up,
+            progress: self.progress(),
+            ..View::default()
+        })
+    }
+
+    async fn submit(&self, request: &[u8], is_dry_run: bool) -> Result<(), Pending> {
+        match self.check_leader() {
+            Ok(()) => (),
+            Err(error @ Error::NotLeader { .. }) if self.is_submitted.get() => {
+                return Err(Pending::Waiting(error.to_string()));
+            }
+            // The next view shows whether it has stopped because the change is committed.
+            Err(error) if self.is_submitted.get() => {
+                return Err(Pending::Refused(Failure::new(Kind::Unknown, error.to_string())));
+            }
+            Err(error) => return Err(stopped(&error.to_string())),
+        }
+        let (batch, (give, answer)) = (Signed::decode(request), bounded(1));
+        let batch =
+            batch.ok_or_else(|| stopped(&format!("{} has the key of another member", self.node_id)))?;
+        self.access.probe.send(if self.has_learners {
+            Question::Reconfigure {
+                batch,
+                is_dry_run,
+                answer: Box::new(move |verdict| drop(give.send(verdict))),
+            }
+        } else {
+            let answer = move |verdict: Result<String, String>| {
+                drop(give.send(verdict.map(drop).map_err(|why| Rejected { why, is_transient: false })));
+            };
+            Question::Amend { batch, answer: Box::new(answer) }
+        });
+        match self.run.wait_until(self.deadline(), || answer.try_recv().ok()) {
+            Ok(Some(Err(Rejected { why, is_transient: true }))) => Err(Pending::Waiting(why)),
+            Ok(Some(Err(Rejected { why, .. }))) => Err(Pending::Refused(Failure::new(Kind::Unhealthy, why))),
+            // Without an answer, the replica may have taken it too.
+            _ => {
+                self.is_submitted.set(true);
+                Ok(())
+            }
+        }
+    }
+}
+
+fn stopped(why: &str) -> Pending {
+    Pending::Failed(Failure::new(Kind::Unknown, why))
 }

@@ -4,9 +4,9 @@ use super::policy::Spare;
 use super::policy::balance::{self, Class};
 use super::policy::presigned::Replacement;
 use super::{Host, shares};
-use crate::control::members::joint::{self, Newcomer};
+use crate::control::members::ClassChange;
+use crate::control::members::blocking::{self as joint, Driver, Newcomer};
 use crate::control::members::nodes::Nodes;
-use crate::control::members::{ClassChange, Driver};
 use crate::identity::members::has_learners;
 use crate::identity::members::plan::{self, Goal};
 use crate::status::healing::Action;
@@ -65,7 +65,11 @@ fn driver(host: &Host, lost: Option<MemberId>) -> Result<Driver<'_>, String> {
     let roll = host.directory().roster().latest();
     let lost =
         roll.membership.members.iter().find(|member| lost.is_some_and(|id| id.position() == member.id));
-    let nodes = Nodes::find_without(host.config(), &[], lost.map(|member| member.admin.clone()));
+    let nodes = crate::sync::env::block_on(Nodes::discover(
+        host.config(),
+        &[],
+        lost.map(|member| member.admin.clone()),
+    ));
     nodes.check_answered().map_err(|failure| failure.message)?;
     Ok(Driver { config: host.config(), nodes, token, key: None, wait: WAIT, progress: |_| {} })
 }

@@ -5,7 +5,7 @@ use super::policy::presigned::Replacement;
 use super::policy::state::{Fault, State};
 use super::policy::view::{Finding, Node, View};
 use super::{Host, shares};
-use crate::control::members::nodes;
+use crate::control::members::blocking as nodes;
 use crate::identity::members::{genesis, has_learners, plan};
 use crate::status::audit::now_ms;
 use crate::status::healing::{Instruction, Observation};

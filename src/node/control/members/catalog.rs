@@ -3,11 +3,12 @@
 //! In a cluster with a Byzantine-tolerant class, no step relies on one node. More than f nodes must report the same catalog and the same
 //! result of each scan, and a signed catalog must verify with the operator's own key.
 
-use super::dealer::deal_catalog;
+use super::dealer::{deal_catalog, deal_with};
+use super::operator::{Operator, missing_key, sign_catalog};
 use super::poll::{Answers, object, poll};
 use super::survey::{Survey, catalog_in, require_all};
 use super::{Failure, Kind, Progress};
-use crate::status::Client;
+use crate::sync::env::{self, Client};
 use quorate_core::base::NodeSet;
 use quorate_core::base::hex::from_hex;
 use quorate_core::catalog::Catalog;
@@ -16,24 +17,26 @@ use quorate_core::crypto::SigningKey;
 use quorate_runtime::http::client::ClientError;
 use quorate_runtime::http::token::Token;
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// Correct nodes differ while another change commits or a client writes, so a step is tried this often.
 const ATTEMPTS_MAX: usize = 3;
 /// Once enough nodes serve the result, the others get this long.
 const GRACE: Duration = Duration::from_secs(10);
+const ANNOUNCE_WITHIN: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Reads and publishes versions of the catalog through the nodes.
 pub struct Driver {
-    addresses: Vec<String>,
-    nodes: NodeSet,
+    pub(super) addresses: Vec<String>,
+    pub(super) nodes: NodeSet,
     /// See [`Survey::needed`].
     pub needed: usize,
     pub(super) token: Token,
-    pub(super) operator: Option<SigningKey>,
+    pub(super) operator: Option<Arc<dyn Operator>>,
     pub(super) wait: Duration,
-    progress: Progress,
+    pub(super) progress: Progress,
 }
 
 impl Driver {
@@ -46,64 +49,64 @@ impl Driver {
         progress: Progress,
     ) -> Driver {
         let (addresses, nodes, needed) = (survey.addresses.clone(), survey.cluster.nodes, survey.needed);
+        let operator = operator.map(|key| Arc::new(key) as Arc<dyn Operator>);
         Driver { addresses, nodes, needed, token, operator, wait, progress }
     }
 
     /// Signs `next` if it needs that, and commits it unless another version has followed `current`. Returns the committed catalog, and
     /// whether that is `next`.
-    pub fn publish(&self, current: &Catalog, mut next: Catalog) -> Result<(Catalog, bool), Failure> {
+    pub async fn commit(&self, current: &Catalog, mut next: Catalog) -> Result<(Catalog, bool), Failure> {
         if current.needs_signature(&next) {
-            let message = "another command has created a Byzantine-tolerant group meanwhile; repeat this one";
-            next.sign(self.operator.as_ref().ok_or_else(|| Failure::new(Kind::ServerError, message))?);
+            sign_catalog(self.operator.as_deref().ok_or_else(missing_key)?, &mut next)?;
         }
-        let committed = self.newer(current, &self.step("/catalog", next.encode(), &["catalog"])?)?;
+        let committed = self.newer(current, &self.step("/catalog", next.encode(), &["catalog"]).await?)?;
         let has_won = committed == next;
         Ok((committed, has_won))
     }
 
     /// Commits a signed version without a change, unless another has followed `current`. Returns the committed catalog.
-    pub(super) fn publish_signed(&self, current: &Catalog) -> Result<Catalog, Failure> {
+    pub(super) async fn publish_signed(&self, current: &Catalog) -> Result<Catalog, Failure> {
         let mut next = Catalog { version: current.version + 1, ..current.clone() };
-        next.sign(self.operator.as_ref().expect("a change that adds a Byzantine-tolerant class has the key"));
-        Ok(self.publish(current, next)?.0)
+        sign_catalog(self.operator.as_deref().ok_or_else(missing_key)?, &mut next)?;
+        Ok(self.commit(current, next).await?.0)
     }
 
     /// The committed catalog, which is `current` or a later one.
-    pub fn reread(&self, current: &Catalog) -> Result<Catalog, Failure> {
+    pub async fn refresh(&self, current: &Catalog) -> Result<Catalog, Failure> {
         // This compare-and-set loses, and its answer has the catalog.
-        self.believe(catalog_in(&self.step("/catalog", current.encode(), &["catalog"])?)?)
+        self.believe(catalog_in(&self.step("/catalog", current.encode(), &["catalog"]).await?)?)
     }
 
     /// Publishes versions until the change is complete, and returns the last.
-    pub fn carry_out(&self, change: &mut Change, mut current: Catalog) -> Result<Catalog, Failure> {
+    pub async fn apply(&self, change: &mut Change, mut current: Catalog) -> Result<Catalog, Failure> {
         while let Some(preparation) = change.prepare(&current)? {
-            let (newest, finding) = self.prepare(&current, &preparation)?;
+            let (newest, finding) = self.prepare(&current, &preparation).await?;
             let Some(finding) = finding else {
                 current = newest;
                 continue;
             };
             let next = deal_catalog(change.next_version(&current, finding)?)?;
             if next.has_byzantine_group() && !current.has_byzantine_group() {
-                self.store_everywhere(&current)?;
+                self.store_everywhere(&current).await?;
             }
             let name = change.request().name();
             let state = next.named(name).map_or("removed", |class| class.state.name());
             self.progress(&format!("publishing version {} of the catalog: {name} is {state}", next.version));
-            current = self.publish(&current, next)?.0;
+            current = self.commit(&current, next).await?.0;
         }
         Ok(current)
     }
 
     /// Makes every node store a signed version before the first Byzantine-tolerant class serves. A node that had only unsigned
     /// versions would accept a forged one from a faulty leader of group 1, and route the keys of that class elsewhere.
-    pub(super) fn store_everywhere(&self, signed: &Catalog) -> Result<(), Failure> {
+    pub(super) async fn store_everywhere(&self, signed: &Catalog) -> Result<(), Failure> {
         self.progress(&format!("waiting until every node has stored the signed version {}", signed.version));
-        let answers = self.hand_out(signed, "?durable", self.addresses.len());
+        let answers = self.distribute(signed, "?durable", self.addresses.len()).await;
         require_all(self.nodes, &self.addresses, &answers)
     }
 
     /// The newest catalog, and the finding if that is still `current`.
-    fn prepare(
+    async fn prepare(
         &self,
         current: &Catalog,
         preparation: &Preparation,
@@ -121,7 +124,7 @@ impl Driver {
             (true, false) => self.progress(&format!("returning the prefix {prefix:?} to {parent}")),
         }
         let body = json!({ "version": current.version, "prefix": prefix, "fence": fence, "scan": scan });
-        let answer = self.step("/catalog/prepare", body.to_string().into(), &["catalog", "finding"])?;
+        let answer = self.step("/catalog/prepare", body.to_string().into(), &["catalog", "finding"]).await?;
         let finding = match answer["finding"].as_str() {
             Some("clear") => Finding::Clear,
             Some("key") => Finding::Key(answer["key"].as_str().and_then(from_hex).unwrap_or_default()),
@@ -132,15 +135,12 @@ impl Driver {
     }
 
     /// Posts to as many nodes as it takes to get `needed` answers with equal `fields`.
-    fn step(&self, path: &'static str, body: Vec<u8>, fields: &[&str]) -> Result<Value, Failure> {
+    async fn step(&self, path: &'static str, body: Vec<u8>, fields: &[&str]) -> Result<Value, Failure> {
         let mut attempts = 0;
         loop {
-            let (body, token, wait) = (body.clone(), self.token.clone(), self.wait);
-            let ask = move |address: &str| {
-                object(address, &Client::new(address, wait, Some(token.clone())).post_body(path, &body)?)
-            };
+            let ask = |address| self.post(address, path, &body, self.wait);
             let is_enough = |answers: &Answers| answers.agreed(self.needed, fields).is_some();
-            let answers = poll(&self.addresses, self.needed, Duration::ZERO, ask, is_enough);
+            let answers = poll(&self.addresses, self.needed, Duration::ZERO, ask, is_enough).await;
             attempts += 1;
             match answers.agreed(self.needed, fields) {
                 Some(answer) => return Ok(answer.clone()),
@@ -181,18 +181,46 @@ impl Driver {
     }
 
     /// Makes every node adopt a committed catalog, and waits until `needed` have.
-    pub fn hand_out(&self, catalog: &Catalog, query: &str, needed: usize) -> Answers {
-        let (path, body) = (format!("/catalog/adopt{query}"), catalog.encode());
-        let (token, wait, begun) = (self.token.clone(), self.wait, Instant::now());
-        let ask = move |address: &str| loop {
-            match Client::new(address, wait, Some(token.clone())).post_body(&path, &body) {
-                Err(ClientError::Refused { status: 503, .. }) if begun.elapsed() < wait => {
-                    std::thread::sleep(PAUSE)
+    pub async fn distribute(&self, catalog: &Catalog, query: &str, needed: usize) -> Answers {
+        let (path, body, begun) = (&format!("/catalog/adopt{query}"), &catalog.encode(), env::now());
+        let ask = |address| async move {
+            loop {
+                match self.post(address, path, body, self.wait).await {
+                    Err(ClientError::Refused { status: 503, .. }) if env::since(begun) < self.wait => {
+                        env::sleep(PAUSE).await
+                    }
+                    answer => return answer,
                 }
-                reply => return object(address, &reply?),
             }
         };
-        poll(&self.addresses, usize::MAX, GRACE, ask, |answers| needed <= answers.values.len())
+        poll(&self.addresses, usize::MAX, GRACE, ask, |answers| needed <= answers.values.len()).await
+    }
+
+    /// Offers a committed catalog to every node once. Those that miss it get it from their peers.
+    pub(super) async fn announce(&self, catalog: &Catalog) {
+        let body = catalog.encode();
+        env::join_all(
+            self.addresses.iter().map(|address| self.post(address, "/catalog/adopt", &body, ANNOUNCE_WITHIN)),
+        )
+        .await;
+    }
+
+    /// Adds the threshold keys that a version lacks.
+    pub(super) fn deal(&self, next: Catalog) -> Result<Catalog, Failure> {
+        match &self.operator {
+            Some(operator) => deal_with(next, |recipients| operator.deal(recipients)),
+            None => deal_catalog(next),
+        }
+    }
+
+    pub(super) async fn post(
+        &self,
+        address: &str,
+        path: &str,
+        body: &[u8],
+        wait: Duration,
+    ) -> Result<Value, ClientError> {
+        object(address, &Client::new(address, wait, Some(self.token.clone())).post_body(path, body).await?)
     }
 
     pub(super) fn progress(&self, line: &str) {

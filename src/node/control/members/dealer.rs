@@ -1,11 +1,11 @@
 //! The operator's commands as the trusted dealer of threshold keys. Each dealing has a fresh seed, which is never stored.
 
 use super::{Failure, Kind};
+use crate::sync::env::random_bytes;
 use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog};
-use quorate_core::crypto::threshold::Dealing;
+use quorate_core::crypto::threshold::{Dealing, Recipients};
 use quorate_core::protocol::ProtocolKind;
 use quorate_core::wire::members::Membership;
-use quorate_runtime::io::entropy::random_bytes;
 
 /// Gives the next membership of group 1 new threshold keys, if its protocol needs them.
 pub fn deal_membership(protocol: ProtocolKind, next: Membership) -> Result<Membership, Failure> {
@@ -17,19 +17,27 @@ pub fn deal_membership(protocol: ProtocolKind, next: Membership) -> Result<Membe
 }
 
 /// Gives the new classes and the new targets of a catalog the threshold keys that they need.
-pub fn deal_catalog(mut next: Catalog) -> Result<Catalog, Failure> {
-    next.deal(&random_bytes()).map_err(|class| invalid_key(&format!("the group {class:?}")))?;
+pub fn deal_catalog(next: Catalog) -> Result<Catalog, Failure> {
+    deal_with(next, |recipients| Dealing::deal(recipients, &random_bytes()))
+}
+
+/// The same with the dealings that `deal` makes.
+pub(super) fn deal_with(
+    mut next: Catalog,
+    deal: impl Fn(Recipients) -> Option<Dealing>,
+) -> Result<Catalog, Failure> {
+    next.deal_with(deal).map_err(|class| invalid_key(&format!("the group {class:?}")))?;
     let bytes = next.signed_len();
     if CATALOG_BYTES_MAX < bytes {
         let message = format!(
-            "with its threshold keys, the catalog would have {bytes} bytes, above the limit of {CATALOG_BYTES_MAX}; drop a group first"
+            "the catalog would have {bytes} bytes, above the limit of {CATALOG_BYTES_MAX}; drop a group first"
         );
         return Err(Failure::new(Kind::ServerError, message));
     }
     Ok(next)
 }
 
-fn invalid_key(whose: &str) -> Failure {
+pub(super) fn invalid_key(whose: &str) -> Failure {
     let message = format!(
         "threshold keys cannot be dealt, because a member of {whose} has an invalid signing key; replace that node"
     );

@@ -1,30 +1,56 @@
-//! Carries out a change of members or groups through the nodes' admin endpoints. `quorate ctl` and a healing node run the same code.
-//! It blocks, and keeps no state of its own, so a repeated change continues where an interrupted one stopped.
+//! Changes the members, keys and protocols of a cluster. `quorate ctl`, healing and the simulator give a [`Request`] to [`Control::submit`]:
 //!
-//! - [`nodes`] finds the current members. `steps` submits the steps of [`plan`](crate::identity::members::plan), and [`joint`] is the whole change.
-//! - [`Mover`] moves the groups other than group 1, in `rounds`.
-//! - [`catalog`] publishes versions of the catalog, [`survey`] finds out what a change starts from, and [`dealer`] adds threshold keys.
-//! - [`rekey`] rotates the keys of a node.
-//! - [`switch`] changes the protocol of a class, and [`permit`] lets the nodes do so later.
-//! - [`poll`] asks many nodes at once.
+//! 1. `observe` asks the nodes.
+//! 2. `planner` plays the whole change through without I/O, and returns its steps or a refusal.
+//! 3. `executor` records the change in the catalog, and takes the steps. Each can be repeated, so anyone can continue it.
+//!
+//! | what changes | decided by | carried out by |
+//! |---|---|---|
+//! | group 1 | `edit` | `editor`, through `remote` or an embedded engine's replica |
+//! | the other groups | `stages`, `rules` | `mover`, `rounds` |
+//! | a protocol | [`switch`], [`permit`] | the nodes |
+//!
+//! [`nodes`] and [`signed`] find the members, [`survey`] and [`catalog`] read and write the catalog, and [`poll`] asks many nodes at once.
 
+pub mod blocking;
 pub mod catalog;
 pub mod dealer;
-pub mod joint;
+mod drain;
+pub(crate) mod edit;
+pub(crate) mod editor;
+mod executor;
 mod mover;
 pub mod nodes;
+mod observe;
+mod operator;
 pub mod permit;
+pub(crate) mod planner;
 pub mod poll;
 pub mod rekey;
+mod remote;
+mod request;
 mod rounds;
-mod steps;
+mod rules;
+pub mod signed;
+mod stages;
+mod submit;
 pub mod survey;
 pub mod switch;
 
-pub use mover::{ClassChange, Mover};
-pub use steps::Driver;
+pub use edit::Edit;
+pub use operator::{Operator, Signer, Signing};
+pub use planner::{Plan, Step, rehearse};
+pub use quorate_core::catalog::operation::Joiner;
+pub use request::{ClassChange, Options, Outcome, Request, Stopped};
+pub use submit::{Admitted, Control};
 
+use crate::sync::env;
 use quorate_runtime::http::client::ClientError;
+use std::time::Duration;
+
+const PAUSE: Duration = Duration::from_millis(50);
+/// How long nodes may refuse a step because they have not seen the previous one.
+const LAG_MAX: Duration = Duration::from_secs(3);
 
 /// Receives the lines that report a change's progress.
 pub type Progress = fn(&str);
@@ -59,9 +85,39 @@ pub struct Failure {
 }
 
 impl Failure {
-    fn new(kind: Kind, message: impl Into<String>) -> Failure {
+    pub(crate) fn new(kind: Kind, message: impl Into<String>) -> Failure {
         Failure { kind, message: message.into() }
     }
+    fn usage(message: impl Into<String>) -> Failure {
+        Failure::new(Kind::Usage, message)
+    }
+}
+
+/// Repeats a step while group 1 does not serve. It is often between two leaders when a node has just joined or died.
+async fn patiently<T, F>(wait: Duration, step: impl Fn() -> F) -> Result<T, Failure>
+where
+    F: Future<Output = Result<T, Failure>>,
+{
+    let begun = env::now();
+    loop {
+        let result = step().await;
+        let limit = match result.as_ref().map_err(|why| why.kind) {
+            Err(Kind::Unhealthy | Kind::Unknown) => wait,
+            Err(Kind::ServerError | Kind::NoConnection) => wait.min(LAG_MAX),
+            _ => Duration::ZERO,
+        };
+        if limit <= env::since(begun) {
+            return result;
+        }
+        env::sleep(4 * PAUSE).await;
+    }
+}
+
+fn contended() -> Failure {
+    Failure::new(
+        Kind::ServerError,
+        "other commands keep changing the catalog; repeat this one when they have ended",
+    )
 }
 
 impl From<ClientError> for Failure {

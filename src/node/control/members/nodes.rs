@@ -1,9 +1,10 @@
 //! Finds the current nodes of a cluster whose members change by joint consensus. A configuration lists only the initial ones, so the
 //! search starts from the node's own files and follows the newest membership that any node reports.
 
+use super::edit::Rules;
 use super::{Failure, Kind};
-use crate::identity::members::{self, approval, stored};
-use crate::status::Client;
+use crate::identity::members::{self, stored};
+use crate::sync::env::{self, Client};
 use quorate_core::base::hex::from_hex;
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::regions::region_name;
@@ -11,7 +12,6 @@ use quorate_core::limits::NODES_MAX;
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::roster::Notice;
 use quorate_runtime::config::Resolved;
-use quorate_runtime::http::client::in_parallel;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -29,25 +29,29 @@ pub struct Nodes {
     /// The answers to `GET /members`, each with its admin address.
     pub answers: Vec<(String, Value)>,
     /// The admin address of a node that is known to be lost. A change never asks it, because each request could cost a timeout.
-    lost: Option<String>,
+    pub(super) lost: Option<String>,
+    /// They have the key that verifies memberships.
+    pub(super) rules: Rules,
     /// The newest membership in the node's files.
     own: Membership,
 }
 
 impl Nodes {
     /// Asks `seeds`, the members in the files of the node that `config` describes, and the members that they report.
-    pub fn find(config: &Resolved, seeds: &[String]) -> Nodes {
-        Nodes::find_without(config, seeds, None)
-    }
-
-    /// The same, but neither the search nor a change that starts from it asks the node at `lost`.
-    pub(crate) fn find_without(config: &Resolved, seeds: &[String], lost: Option<String>) -> Nodes {
+    /// It never asks the admin address `lost`.
+    pub async fn discover(config: &Resolved, seeds: &[String], lost: Option<String>) -> Nodes {
         let charter = members::charters(config).ok().and_then(|mut charters| charters.pop());
         let known =
             charter.map(|charter| charter.membership).into_iter().chain(stored::read(&config.node.dir));
         let own = known.max_by_key(|known| known.epoch).unwrap_or_else(|| members::genesis(config));
-        let mut nodes =
-            Nodes { membership: own.clone(), needs_signature: false, answers: Vec::new(), lost, own };
+        let mut nodes = Nodes {
+            membership: own.clone(),
+            needs_signature: false,
+            answers: Vec::new(),
+            lost,
+            rules: Rules::of(config),
+            own,
+        };
         let (mut asked, mut next) = (Vec::new(), seeds.to_vec());
         next.extend(config.own_member().admin.clone());
         loop {
@@ -59,20 +63,21 @@ impl Nodes {
             if next.is_empty() {
                 return nodes;
             }
-            nodes.answers.extend(ask_all(&next, "/members", config));
+            nodes.answers.extend(ask_all(&next, "/members", config).await);
             asked.append(&mut next);
             nodes.choose(config);
         }
     }
 
-    pub(super) fn is_lost(&self, address: &str) -> bool {
+    fn is_lost(&self, address: &str) -> bool {
         self.lost.as_deref() == Some(address)
     }
 
     fn choose(&mut self, config: &Resolved) {
         self.needs_signature = self.answers.iter().any(|(_, answer)| answer["needs_signature"] == true);
         let reported = self.answers.iter().filter_map(|(_, answer)| membership_in(answer, config));
-        let trusted = reported.filter(|membership| !self.needs_signature || is_signed(membership, config));
+        let trusted =
+            reported.filter(|membership| !self.needs_signature || self.rules.is_approved(membership));
         let newest = trusted.chain([self.own.clone()]).max_by_key(|membership| membership.epoch);
         self.membership = newest.expect("the node's own is among them");
     }
@@ -107,11 +112,11 @@ impl Nodes {
     }
 
     /// The newest catalog that the operator has signed, if any.
-    pub fn signed_catalog(&self, config: &Resolved) -> Option<Catalog> {
-        let operator = config.cluster.operator.filter(|_| self.needs_signature)?;
+    pub async fn fetch_signed_catalog(&self, config: &Resolved) -> Option<Catalog> {
+        let operator = self.rules.operator.filter(|_| self.needs_signature)?;
         let addresses: Vec<String> = self.answers.iter().map(|(address, _)| address.clone()).collect();
         let decode = |(_, answer): (String, Value)| Catalog::decode(&from_hex(answer["catalog"].as_str()?)?);
-        let catalogs = ask_all(&addresses, "/members?catalog", config).into_iter().filter_map(decode);
+        let catalogs = ask_all(&addresses, "/members?catalog", config).await.into_iter().filter_map(decode);
         let is_valid =
             |catalog: &Catalog| catalog.cluster == config.cluster.id && catalog.is_signed_by(operator);
         catalogs.filter(is_valid).max_by_key(|catalog| catalog.version)
@@ -123,13 +128,6 @@ pub fn admins(membership: &Membership) -> impl Iterator<Item = String> {
     membership.members.iter().map(|member| member.admin.clone()).filter(|admin| !admin.is_empty())
 }
 
-/// Whether the membership is the configured one, or the operator has signed it.
-pub(super) fn is_signed(membership: &Membership, config: &Resolved) -> bool {
-    let cluster = &config.cluster;
-    membership.epoch == 0
-        || cluster.operator.is_some_and(|key| approval::is_signed(membership, cluster.id, key))
-}
-
 pub(super) fn membership_in(answer: &Value, config: &Resolved) -> Option<Membership> {
     match answer["epoch"].as_u64()? {
         0 => Some(members::genesis(config)),
@@ -138,20 +136,20 @@ pub(super) fn membership_in(answer: &Value, config: &Resolved) -> Option<Members
 }
 
 /// The answer of one node, if it belongs to this cluster.
-pub fn ask(address: &str, path: &str, config: &Resolved) -> Option<Value> {
-    let reply = Client::new(address, ANSWER_WITHIN, None).get(path).ok()?;
+pub async fn ask(address: &str, path: &str, config: &Resolved) -> Option<Value> {
+    let reply = Client::new(address, ANSWER_WITHIN, None).get(path).await.ok()?;
     let answer: Value = serde_json::from_str(&reply.body).ok()?;
     (answer["cluster"] == config.cluster.id.to_string()).then_some(answer)
 }
 
 /// The region of a node; `None` if it has none or does not answer.
-pub fn region(address: &str, config: &Resolved) -> Option<String> {
+pub async fn region(address: &str, config: &Resolved) -> Option<String> {
     config.region()?;
-    region_name(ask(address, "/statusz", config)?["region"].as_str()?).ok()
+    region_name(ask(address, "/statusz", config).await?["region"].as_str()?).ok()
 }
 
 /// Asks all nodes at once, so that dead hosts cost one timeout together.
-pub fn ask_all(addresses: &[String], path: &str, config: &Resolved) -> Vec<(String, Value)> {
-    let answers = in_parallel(addresses, |address| Some((address.to_owned(), ask(address, path, config)?)));
-    answers.into_iter().flatten().collect()
+pub async fn ask_all(addresses: &[String], path: &str, config: &Resolved) -> Vec<(String, Value)> {
+    let answers = env::join_all(addresses.iter().map(|address| ask(address, path, config))).await;
+    addresses.iter().zip(answers).filter_map(|(address, answer)| Some((address.clone(), answer?))).collect()
 }

@@ -2,17 +2,17 @@
 
 use super::catalog::Driver;
 use super::dealer::deal_catalog;
-use super::poll::{object, poll};
+use super::operator::missing_key;
+use super::poll::{get, poll};
 use super::survey::Survey;
 use super::{Failure, Kind};
 use crate::groups::permit::Permit;
-use crate::status::Client;
+use crate::sync::env::{Client, random_bytes};
 use quorate_core::base::NodeSet;
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::change::ChangeError;
 use quorate_core::protocol::ProtocolKind;
 use quorate_learn::adapt::policy::Trigger;
-use quorate_runtime::io::entropy::random_bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -50,27 +50,28 @@ pub fn plan(
 }
 
 /// Makes all earlier permits void, by publishing a signed version without a change.
-pub fn revoke(driver: &Driver, survey: &Survey) -> Result<Catalog, Failure> {
-    let catalog = driver.publish_signed(&driver.believe(survey.catalog.clone())?)?;
-    driver.hand_out(&catalog, "", driver.needed);
+pub async fn revoke(driver: &Driver, survey: &Survey) -> Result<Catalog, Failure> {
+    let catalog = driver.publish_signed(&driver.believe(survey.catalog.clone())?).await?;
+    driver.distribute(&catalog, "", driver.needed).await;
     Ok(catalog)
 }
 
 /// Replaces all earlier permits with these switches of the class `name`.
-pub fn permit(
+pub async fn permit(
     driver: &Driver,
     survey: &Survey,
     name: &str,
     switches: &[(ProtocolKind, Trigger)],
 ) -> Result<(), Failure> {
-    let addresses = identify(survey, driver.wait)?;
-    let mut catalog = revoke(driver, survey)?;
+    let addresses = identify(survey, driver.wait).await?;
+    let mut catalog = revoke(driver, survey).await?;
     if survey.nodes.version < catalog.nodes_changed {
         return Err(ChangeError::NodesChanged.into());
     } else if !catalog.has_byzantine_group() {
-        driver.store_everywhere(&catalog)?;
+        driver.store_everywhere(&catalog).await?;
     }
-    let (key, mut parts) = (driver.operator.as_ref().expect("`revoke` has used it"), Vec::new());
+    let (key, mut parts) =
+        (driver.operator.as_ref().and_then(|it| it.key()).ok_or_else(missing_key)?, Vec::new());
     for (protocol, when) in switches {
         let begun = catalog.begin_switch(name, *protocol, &survey.cluster)?.ok_or(ChangeError::Contended)?;
         let mut begun = deal_catalog(begun)?;
@@ -83,15 +84,15 @@ pub fn permit(
     for (holder, part) in parts.iter().rev() {
         let address = addresses.get(holder).ok_or(ChangeError::NodesChanged)?;
         let client = Client::new(address, driver.wait, Some(driver.token.clone()));
-        client.post_body("/adapt/permit", &serde_json::to_vec(part).expect("plain data"))?;
+        client.post_body("/adapt/permit", &serde_json::to_vec(part).expect("plain data")).await?;
     }
     Ok(())
 }
 
 /// The admin address of each node. A faulty node could pose as one that is down and get its share, so all must answer.
-fn identify(survey: &Survey, wait: Duration) -> Result<BTreeMap<u8, String>, Failure> {
-    let ask = move |address: &str| object(address, &Client::new(address, wait, None).get("/catalog")?);
-    let answers = poll(&survey.addresses, usize::MAX, Duration::ZERO, ask, |_| false);
+async fn identify(survey: &Survey, wait: Duration) -> Result<BTreeMap<u8, String>, Failure> {
+    let ask = |address| get(address, "/catalog", wait);
+    let answers = poll(&survey.addresses, usize::MAX, Duration::ZERO, ask, |_| false).await;
     let named = answers
         .values
         .iter()

@@ -1,10 +1,11 @@
 //! Sends one request to many nodes, so that a slow or faulty one does not hold up the command.
 
 use super::{Failure, Kind};
+use crate::sync::env;
 use quorate_runtime::http::client::{ClientError, Reply};
 use serde_json::Value;
-use std::sync::Arc;
-use std::sync::mpsc::channel;
+use std::future::poll_fn;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 /// One more node is asked after this long without an answer.
@@ -20,46 +21,57 @@ pub struct Answers {
 }
 
 /// Asks the first `at_once` addresses, and the others as needed, until `is_enough`. Then it waits `grace` for those that were asked.
-pub fn poll(
-    addresses: &[String],
+pub async fn poll<'a, F: Future<Output = Result<Value, ClientError>>>(
+    addresses: &'a [String],
     at_once: usize,
     grace: Duration,
-    ask: impl Fn(&str) -> Result<Value, ClientError> + Send + Sync + 'static,
+    ask: impl Fn(&'a str) -> F,
     is_enough: impl Fn(&Answers) -> bool,
 ) -> Answers {
-    let (ask, (sender, receiver)) = (Arc::new(ask), channel());
+    let mut open = Vec::new();
     let (mut answers, mut asked, mut wanted) = (Answers::default(), 0, at_once);
     let mut until: Option<Instant> = None;
     loop {
-        for address in addresses.iter().take(wanted).skip(asked).cloned() {
-            let (ask, sender) = (ask.clone(), sender.clone());
-            // The thread is not joined. Its request has a time limit, and a late answer is not needed.
-            std::thread::spawn(move || sender.send((ask(&address), address)).is_ok());
+        for address in addresses.iter().take(wanted).skip(asked) {
+            open.push((address, Box::pin(ask(address))));
             asked += 1;
         }
         if answers.values.len() + answers.errors.len() == asked {
             return answers;
         }
-        let wait = until.map_or(STAGGER, |until| until.saturating_duration_since(Instant::now()));
-        let is_value = match receiver.recv_timeout(wait) {
-            Ok((Ok(value), address)) => {
+        let wait = until.map_or(STAGGER, |until| until.saturating_duration_since(env::now()));
+        let next = poll_fn(|context| {
+            for at in 0..open.len() {
+                if let Poll::Ready(answer) = open[at].1.as_mut().poll(context) {
+                    return Poll::Ready((answer, open.remove(at).0.clone()));
+                }
+            }
+            Poll::Pending
+        });
+        let is_value = match env::timeout(wait, next).await {
+            Some((Ok(value), address)) => {
                 answers.values.push((address, value));
                 true
             }
-            Ok((Err(error), address)) => {
+            Some((Err(error), address)) => {
                 answers.errors.push((address, error));
                 false
             }
-            Err(_) if until.is_some() => return answers,
-            Err(_) => false,
+            None if until.is_some() => return answers,
+            None => false,
         };
         if until.is_none() && is_enough(&answers) {
-            until = Some(Instant::now() + grace);
+            until = Some(env::now() + grace);
         }
         if until.is_none() && (!is_value || answers.values.len() + answers.errors.len() == asked) {
             wanted = asked + 1;
         }
     }
+}
+
+/// The JSON object with which a node answers `GET path`.
+pub(super) async fn get(address: &str, path: &str, wait: Duration) -> Result<Value, ClientError> {
+    object(address, &env::Client::new(address, wait, None).get(path).await?)
 }
 
 /// The JSON object in a reply.
@@ -95,11 +107,12 @@ impl Answers {
             ClientError::Refused { .. } | ClientError::Foreign { .. } => Kind::ServerError,
             ClientError::Unknown { .. } => Kind::Unknown,
         };
-        // A node's own reason says more than a missing connection.
+        // A node's own reason says more than a missing connection. A witness always refuses, so a passing reason comes first.
         let reason = self.errors.iter().map(|(_, error)| error).min_by_key(|error| match kind(error) {
-            Kind::NoConnection => 2,
-            Kind::Unknown => 1,
-            _ => 0,
+            Kind::NoConnection => 3,
+            Kind::Unknown => 2,
+            Kind::Unhealthy => 0,
+            _ => 1,
         });
         let count = self.values.len();
         let too_few = format!(
@@ -135,6 +148,7 @@ fn explain(error: &ClientError) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::super::blocking::poll;
     use super::*;
     use serde_json::json;
 

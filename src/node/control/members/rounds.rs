@@ -4,16 +4,15 @@
 //! the operator's signed request, and reports which have reached their target.
 
 use super::catalog::Driver;
+use super::editor::RESUBMIT_AFTER;
 use super::mover::Mover;
-use super::poll::{object, poll};
-use super::{Failure, Kind};
-use crate::groups::amendment;
-use crate::sizes::Sizes;
-use crate::status::Client;
+use super::operator::sign_target;
+use super::poll::poll;
+use super::{Failure, Kind, rules};
+use crate::sync::env;
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::{GroupId, NodeId, NodeSet};
 use quorate_core::catalog::{Catalog, Class, Placement};
-use quorate_core::protocol::bft::{Quorum, signed_batch};
 use quorate_core::wire::members::MemberId;
 use quorate_runtime::http::client::ClientError;
 use serde_json::{Value, json};
@@ -29,8 +28,6 @@ const COSIGNED_WEIGHT: usize = 32;
 const ROUND_PAUSE: Duration = Duration::from_millis(40);
 /// How long a node may take for a round. One that does not answer in time is left out of the rounds for as long.
 const ANSWER_WITHIN: Duration = Duration::from_secs(4);
-/// A signed request is submitted again after this time, in case it was lost in a view change.
-const RESUBMIT_AFTER: Duration = Duration::from_secs(2);
 /// How often progress is shown, and how often while there is none.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 const OBSTACLE_EVERY: Duration = Duration::from_secs(5);
@@ -46,8 +43,6 @@ pub(super) enum Ended {
 pub(super) struct Rounds<'a> {
     mover: &'a Mover<'a>,
     driver: &'a Driver,
-    /// The node that the command removes. No group waits for it.
-    leaving: Option<MemberId>,
     /// The addresses that did not answer in time, and when.
     slow: BTreeMap<String, Instant>,
 }
@@ -73,34 +68,36 @@ impl Open<'_> {
 }
 
 impl<'a> Rounds<'a> {
-    pub fn new(mover: &'a Mover<'a>, driver: &'a Driver, leaving: Option<MemberId>) -> Rounds<'a> {
-        Rounds { mover, driver, leaving, slow: BTreeMap::new() }
+    pub fn new(mover: &'a Mover<'a>) -> Rounds<'a> {
+        Rounds { mover, driver: mover.driver, slow: BTreeMap::new() }
     }
 
     /// The nodes that answer, once `awaited` is among them.
-    pub fn answering(&mut self, awaited: Option<MemberId>) -> Result<NodeSet, Failure> {
-        let (begun, mut has_said) = (Instant::now(), false);
+    pub async fn answering(&mut self, awaited: Option<MemberId>) -> Result<NodeSet, Failure> {
+        let (begun, mut has_said) = (env::now(), false);
         loop {
-            let answering: NodeSet = self.ask("", &[]).into_keys().collect();
+            let answering: NodeSet = self.ask("", &[]).await.into_keys().collect();
             let Some(id) = awaited.filter(|id| !answering.contains(id.position())) else {
                 return Ok(answering);
             };
-            if self.mover.wait <= begun.elapsed() {
-                let why = format!(
-                    "node {id} is to host groups, but does not answer; start it, and repeat the command"
-                );
+            if self.driver.wait <= env::since(begun) {
+                let why = format!("node {id} is to host groups, but does not answer; start it");
                 return Err(Failure::new(Kind::Unhealthy, why));
             }
             if !std::mem::replace(&mut has_said, true) {
                 self.driver
                     .progress(&format!("waiting for node {id}, which is to host groups; start it now"));
             }
-            std::thread::sleep(5 * ROUND_PAUSE);
+            env::sleep(5 * ROUND_PAUSE).await;
         }
     }
 
     /// Brings all groups of these classes of `catalog` to their targets.
-    pub fn run(&mut self, catalog: &Catalog, classes: &[(&Class, &Placement)]) -> Result<Ended, Failure> {
+    pub async fn run(
+        &mut self,
+        catalog: &Catalog,
+        classes: &[(&Class, &Placement)],
+    ) -> Result<Ended, Failure> {
         let total: usize = classes.iter().map(|(class, _)| class.placed_ids().len()).sum();
         let mut waiting = classes.iter().flat_map(|&(class, placement)| {
             let open =
@@ -108,7 +105,7 @@ impl<'a> Rounds<'a> {
             class.placed_ids().map(move |id| (GroupId(id), open()))
         });
         let (mut open, mut moved, digest) = (BTreeMap::new(), 0, to_hex(&catalog.digest().0));
-        let [mut moved_at, mut shown_at] = [Instant::now(); 2];
+        let [mut moved_at, mut shown_at] = [env::now(); 2];
         self.driver.progress(&format!("moved 0 of {total} groups"));
         while moved < total {
             let mut weight: usize = open.values().map(Open::weight).sum();
@@ -118,45 +115,51 @@ impl<'a> Rounds<'a> {
                 weight += group.weight();
                 open.insert(id, group);
             }
-            if !self.round((catalog, &digest), &mut open) {
+            if !self.round((catalog, &digest), &mut open).await? {
                 return Ok(Ended::Outdated);
             }
             let before = open.len();
             open.retain(|_, group| !self.missing(group).is_empty());
             moved += before - open.len();
             if open.len() < before {
-                moved_at = Instant::now();
-            } else if self.mover.wait <= moved_at.elapsed() {
+                moved_at = env::now();
+            } else if self.driver.wait <= env::since(moved_at) {
                 let why = format!(
-                    "moved {moved} of {total} groups, and none in the last {} s{}; repeat the command to continue, if need be with a longer --wait",
-                    self.mover.wait.as_secs(),
+                    "moved {moved} of {total} groups, and none in the last {} s{}",
+                    self.driver.wait.as_secs(),
                     self.obstacle(&open)
                 );
                 return Err(Failure::new(Kind::Unknown, why));
             }
             let has_news = shown_at < moved_at;
             if moved == total
-                || (if has_news { PROGRESS_EVERY } else { OBSTACLE_EVERY }) <= shown_at.elapsed()
+                || (if has_news { PROGRESS_EVERY } else { OBSTACLE_EVERY }) <= env::since(shown_at)
             {
                 let obstacle = if has_news { String::new() } else { self.obstacle(&open) };
                 self.driver.progress(&format!("moved {moved} of {total} groups{obstacle}"));
-                shown_at = Instant::now();
+                shown_at = env::now();
             }
             if !open.is_empty() {
-                std::thread::sleep(ROUND_PAUSE);
+                env::sleep(ROUND_PAUSE).await;
             }
         }
         Ok(Ended::Reached)
     }
 
     /// Returns false if the catalog is outdated.
-    fn round(&mut self, (catalog, digest): (&Catalog, &str), open: &mut BTreeMap<GroupId, Open<'_>>) -> bool {
-        let groups: Vec<_> =
-            open.iter_mut().map(|(id, group)| (id.0, self.sign(catalog, *id, group))).collect();
-        let answers = self.ask(digest, &groups);
+    async fn round(
+        &mut self,
+        (catalog, digest): (&Catalog, &str),
+        open: &mut BTreeMap<GroupId, Open<'_>>,
+    ) -> Result<bool, Failure> {
+        let groups: Vec<_> = open
+            .iter_mut()
+            .map(|(id, group)| Ok((id.0, self.sign(catalog, *id, group)?)))
+            .collect::<Result<_, Failure>>()?;
+        let answers = self.ask(digest, &groups).await;
         let newer = answers.values().filter(|answer| Some(catalog.version) < answer["version"].as_u64());
         if self.driver.needed <= newer.count() {
-            return false;
+            return Ok(false);
         }
         for (node, answer) in &answers {
             let items = |field: &str| answer[field].as_array().into_iter().flatten();
@@ -169,37 +172,22 @@ impl<'a> Rounds<'a> {
                 open.entry(id).and_modify(|group| group.note = Some(printable));
             }
         }
-        true
+        Ok(true)
     }
 
     /// The operator's signature for a group, if it needs one in this round.
-    fn sign(&self, catalog: &Catalog, id: GroupId, group: &mut Open<'_>) -> Option<String> {
-        let is_due = group.submitted.is_none_or(|at| RESUBMIT_AFTER <= at.elapsed());
+    fn sign(&self, catalog: &Catalog, id: GroupId, group: &mut Open<'_>) -> Result<Option<String>, Failure> {
+        let is_due = group.submitted.is_none_or(|at| RESUBMIT_AFTER <= env::since(at));
         let operator =
-            self.driver.operator.as_ref().filter(|_| is_due && group.class.is_changed_by_signature())?;
-        group.submitted = Some(Instant::now());
-        let request = amendment(self.mover.config, &Sizes::NODE, group.class, group.placement.goal());
-        Some(to_hex(&operator.sign_hybrid(&signed_batch(id, &request.batch(catalog.version))).to_bytes()))
+            self.driver.operator.as_deref().filter(|_| is_due && group.class.is_changed_by_signature());
+        let Some(operator) = operator else { return Ok(None) };
+        group.submitted = Some(env::now());
+        Ok(Some(to_hex(&sign_target(operator, self.mover.config, (catalog, group.class), id)?.to_bytes())))
     }
 
     /// The members whose report a group still waits for. Empty once it has moved.
     fn missing(&self, group: &Open<'_>) -> NodeSet {
-        let (current, target) = (&group.placement.current, group.placement.goal());
-        let silent = target.members.without(group.done);
-        if !group.class.protocol.capabilities().is_byzantine() {
-            return if group.done.and(group.placement.positions()).is_empty() {
-                silent
-            } else {
-                NodeSet::default()
-            };
-        }
-        // A quorum includes f + 1 correct replicas with the state, so the nodes that leave may delete theirs.
-        let quorum = Quorum::new(target.members.len(), target.faulty.into()).expect("a target is validated");
-        if target.members.and(group.done).len() < quorum.strong() {
-            return silent;
-        }
-        let leaving = self.leaving.map(MemberId::position).into_iter().collect();
-        silent.without(current.members).without(leaving)
+        rules::missing(group.class, group.placement, group.done, self.mover.up)
     }
 
     /// What the first open group waits for, as the end of a sentence.
@@ -213,24 +201,20 @@ impl<'a> Rounds<'a> {
     }
 
     /// Posts one round to every node, and returns one answer for each that gave one.
-    fn ask(&mut self, digest: &str, groups: &[(u32, Option<String>)]) -> BTreeMap<NodeId, Value> {
-        self.slow.retain(|_, at| at.elapsed() < ANSWER_WITHIN);
+    async fn ask(&mut self, digest: &str, groups: &[(u32, Option<String>)]) -> BTreeMap<NodeId, Value> {
+        self.slow.retain(|_, at| env::since(*at) < ANSWER_WITHIN);
         let addresses: Vec<String> = self
-            .mover
+            .driver
             .addresses
             .iter()
             .filter(|address| !self.slow.contains_key(*address))
             .cloned()
             .collect();
-        let (body, token) =
-            (json!({ "catalog": digest, "groups": groups }).to_string(), self.mover.token.clone());
-        let ask = move |address: &str| {
-            let client = Client::new(address, ANSWER_WITHIN, Some(token.clone()));
-            object(address, &client.post_body("/catalog/move", body.as_bytes())?)
-        };
-        let begun = Instant::now();
-        let answers = poll(&addresses, usize::MAX, ANSWER_WITHIN, ask, |_| true);
-        if ANSWER_WITHIN / 2 <= begun.elapsed() {
+        let (body, driver) = (json!({ "catalog": digest, "groups": groups }).to_string(), self.driver);
+        let ask = |address| driver.post(address, "/catalog/move", body.as_bytes(), ANSWER_WITHIN);
+        let begun = env::now();
+        let answers = poll(&addresses, usize::MAX, ANSWER_WITHIN, ask, |_| true).await;
+        if ANSWER_WITHIN / 2 <= env::since(begun) {
             let is_quick = |address: &String| {
                 let is_refusal = |error: &ClientError| matches!(error, ClientError::Refused { .. });
                 answers.values.iter().any(|(other, _)| other == address)
@@ -240,7 +224,7 @@ impl<'a> Rounds<'a> {
                 addresses
                     .into_iter()
                     .filter(|address| !is_quick(address))
-                    .map(|address| (address, Instant::now())),
+                    .map(|address| (address, env::now())),
             );
         }
         answers
@@ -253,10 +237,9 @@ impl<'a> Rounds<'a> {
     /// The node that has answered. A node cannot speak for another whose listed address is among those that are asked.
     fn node_at(&self, address: &str, answer: &Value) -> Option<NodeId> {
         let members = &self.mover.nodes.members;
-        if let Some(member) = members.iter().find(|member| member.admin == address) {
-            return Some(member.id);
-        }
         let claimed = members.iter().find(|member| answer["node"] == member.id.0)?;
-        (!self.mover.addresses.contains(&claimed.admin)).then_some(claimed.id)
+        let is_unlisted = members.iter().all(|member| member.admin != address);
+        (claimed.admin == address || (is_unlisted && !self.driver.addresses.contains(&claimed.admin)))
+            .then_some(claimed.id)
     }
 }

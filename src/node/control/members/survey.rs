@@ -1,12 +1,11 @@
 //! [`Survey`]: the catalog and the cluster that a change starts from, as enough nodes report them.
 
-use super::poll::{Answers, object, poll};
+use super::poll::{Answers, get, poll};
 use super::{Failure, Kind};
-use crate::status::Client;
 use quorate_core::base::hex::from_hex;
 use quorate_core::base::{NodeId, NodeSet};
 use quorate_core::catalog::Catalog;
-use quorate_core::catalog::change::{Cluster, Nodes, Request};
+use quorate_core::catalog::change::{Cluster, Nodes};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::limits::NODES_MAX;
 use quorate_core::wire::members::MemberId;
@@ -45,21 +44,37 @@ pub struct Survey {
 }
 
 impl Survey {
-    /// `request` is `None` for a move.
-    pub fn ask(target: &Target<'_>, request: Option<&Request>, wait: Duration) -> Result<Survey, Failure> {
-        Survey::ask_before(target, is_byzantine(request), wait)
+    /// `adds_byzantine` says whether the change makes a class Byzantine-tolerant.
+    pub async fn take(target: &Target<'_>, adds_byzantine: bool, wait: Duration) -> Result<Survey, Failure> {
+        Survey::among(target, None, adds_byzantine, wait).await
     }
 
-    /// The same before any change. `adds_byzantine` says whether it makes a class Byzantine-tolerant.
-    pub fn ask_before(target: &Target<'_>, adds_byzantine: bool, wait: Duration) -> Result<Survey, Failure> {
-        let ask = move |address: &str| object(address, &Client::new(address, wait, None).get("/catalog")?);
-        let is_enough =
-            |answers: &Answers| answers.agreed(needed(target, adds_byzantine, answers).0, AGREED).is_some();
-        Survey::of(target, adds_byzantine, &poll(target.addresses, usize::MAX, GRACE, ask, is_enough))
+    /// The same for a caller that may have verified the number of nodes.
+    pub(super) async fn among(
+        target: &Target<'_>,
+        size: Option<usize>,
+        adds_byzantine: bool,
+        wait: Duration,
+    ) -> Result<Survey, Failure> {
+        let ask = |address| get(address, "/catalog", wait);
+        let is_enough = |answers: &Answers| {
+            answers.agreed(needed(target, size, adds_byzantine, answers).0, AGREED).is_some()
+        };
+        Survey::of(
+            target,
+            size,
+            adds_byzantine,
+            &poll(target.addresses, usize::MAX, GRACE, ask, is_enough).await,
+        )
     }
 
-    fn of(target: &Target<'_>, adds_byzantine: bool, answers: &Answers) -> Result<Survey, Failure> {
-        let (needed, is_signed) = needed(target, adds_byzantine, answers);
+    fn of(
+        target: &Target<'_>,
+        size: Option<usize>,
+        adds_byzantine: bool,
+        answers: &Answers,
+    ) -> Result<Survey, Failure> {
+        let (needed, is_signed) = needed(target, size, adds_byzantine, answers);
         let agreed = answers.agreed(needed, AGREED).ok_or_else(|| answers.failure(needed))?;
         let catalog = catalog_in(agreed)?;
         if let Some(config) = target.config.filter(|config| config.cluster.id != catalog.cluster) {
@@ -123,7 +138,12 @@ fn default_quota(answers: &Answers, needed: usize) -> Option<u64> {
 }
 
 /// The number of nodes that must agree, and whether the change is signed. A faulty node can only make both stricter.
-fn needed(target: &Target<'_>, adds_byzantine: bool, answers: &Answers) -> (usize, bool) {
+fn needed(
+    target: &Target<'_>,
+    size: Option<usize>,
+    adds_byzantine: bool,
+    answers: &Answers,
+) -> (usize, bool) {
     let needs_signature = |catalog: Catalog| catalog.needs_signature(&catalog);
     let is_signed = adds_byzantine
         || target.config.is_some_and(|config| needs_signature(config.catalog()))
@@ -137,12 +157,8 @@ fn needed(target: &Target<'_>, adds_byzantine: bool, answers: &Answers) -> (usiz
     let reported = sizes.get(sizes.len() / 2).copied().unwrap_or_default();
     // Without a configuration, one faulty node could pose as the whole cluster.
     let configured = target.config.map_or(BYZANTINE_NODES_MIN, |config| config.cluster.members.len());
-    let nodes = reported.max(configured).max(target.addresses.len());
+    let nodes = size.unwrap_or(reported.max(configured).max(target.addresses.len()));
     (nodes.saturating_sub(1) / 3 + 1, true)
-}
-
-fn is_byzantine(request: Option<&Request>) -> bool {
-    matches!(request, Some(Request::Create(new)) if new.protocol.capabilities().is_byzantine())
 }
 
 /// Fails unless each node has answered. A faulty node can pose as another, but then its own answer is missing.

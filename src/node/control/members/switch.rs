@@ -4,20 +4,21 @@
 //! resume also if it is interrupted.
 
 use super::catalog::Driver;
-use super::dealer::deal_catalog;
-use super::poll::{Answers, object, poll};
-use super::survey::Survey;
-use super::{Failure, Kind};
-use crate::status::Client;
-use quorate_core::base::NodeId;
+use super::dealer::{deal_catalog, deal_with};
+use super::poll::{Answers, get, poll};
+use super::survey::{Survey, Target};
+use super::{Control, Failure, Kind, Options, Outcome, PAUSE, Plan, Step, Stopped, rules};
+use crate::sync::env;
+use quorate_core::base::{NodeId, NodeSet};
 use quorate_core::catalog::change::ChangeError;
 use quorate_core::catalog::switch::SwitchError;
 use quorate_core::catalog::{Catalog, Class};
+use quorate_core::crypto::threshold::Dealing;
 use quorate_core::protocol::ProtocolKind;
+use quorate_core::wire::members::{Member, Membership};
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-const PAUSE: Duration = Duration::from_millis(50);
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// A switch needs at most five versions. The rest is for versions that it loses to other changes.
 const VERSIONS_MAX: usize = 32;
@@ -30,8 +31,66 @@ pub struct Switched {
     pub from: Option<ProtocolKind>,
 }
 
+impl Control<'_> {
+    pub(super) async fn switch(
+        &self,
+        name: &str,
+        to: ProtocolKind,
+        options: &Options,
+    ) -> Result<Outcome, Stopped> {
+        let target = Target { addresses: &self.addresses().await?, config: self.config };
+        let survey = Survey::take(&target, to.capabilities().is_byzantine(), self.wait).await?;
+        let class = survey.catalog.active().find(|class| class.name == name);
+        let class = class.ok_or_else(|| Failure::from(ChangeError::NoSuchClass(name.into())))?;
+        let hosts = Class { members: survey.catalog.placement(class).positions(), ..class.clone() };
+        let plan = plan(&survey, class, to, answering(&survey.addresses, &hosts, hosts.members.len()).await)?;
+        if options.dry_run {
+            return Ok(Outcome { plan, catalog: Some(survey.catalog), ..Outcome::default() });
+        }
+        // A failure of the countersignature may leave a new epoch, but the same members.
+        let driver = self.catalog_driver(&survey).await?;
+        let Switched { catalog, from } =
+            set_protocol(&driver, &survey, name, to).await.map_err(Stopped::midway)?;
+        let unreached = driver
+            .distribute(&catalog, &format!("?group={name}"), driver.needed)
+            .await
+            .missing(&survey.addresses);
+        let summary = match from {
+            Some(from) => format!("{name}: switched from {} to {}", from.name(), to.name()),
+            None => format!("{name}: already runs {}", to.name()),
+        };
+        Ok(Outcome { plan, catalog: Some(catalog), summary, unreached, ..Outcome::default() })
+    }
+}
+
+/// Plays the switch through, after the end of an interrupted one. The members in `up` answer.
+fn plan(survey: &Survey, class: &Class, to: ProtocolKind, up: NodeSet) -> Result<Plan, Failure> {
+    let (name, mut catalog, mut steps) = (&class.name, survey.catalog.clone(), Vec::new());
+    if let Some(previous) = &class.era.previous {
+        // An era that belongs to a move ends with that move.
+        if catalog.placement(class).target.is_some() {
+            return Err(SwitchError::Moving(name.clone()).into());
+        }
+        steps.push(Step::Switch(name.clone(), previous.protocol, class.protocol));
+        catalog = catalog.end_switch(class);
+    }
+    if let Some(next) = catalog.begin_switch(name, to, &survey.cluster)? {
+        rules::check_switch(next.named(name).expect("a switch keeps its class"), up)?;
+        steps.push(Step::Switch(name.clone(), class.protocol, to));
+        // These keys only show that a dealing is possible and fits.
+        catalog = deal_with(next, |recipients| Dealing::deal(recipients, &[0; 32]))?;
+    }
+    let nodes = Membership {
+        members: survey.nodes.voters.iter().map(Member::bare).collect(),
+        ..Membership::default()
+    };
+    let [before, after] = [&survey.catalog, &catalog]
+        .map(|it| it.tolerances(&nodes, up).into_iter().filter(|one| one.class == *name).collect());
+    Ok(Plan { steps, warnings: Vec::new(), before, after, up })
+}
+
 /// Gives the class `name` this protocol. It first completes an interrupted switch.
-pub fn set_protocol(
+pub async fn set_protocol(
     driver: &Driver,
     survey: &Survey,
     name: &str,
@@ -42,9 +101,9 @@ pub fn set_protocol(
         let switching = catalog.active().find(|class| class.name == name && class.is_switching());
         if let Some(class) = switching {
             from = class.era.previous.as_ref().map(|previous| previous.protocol);
-            driver.hand_out(&catalog, "", driver.needed);
-            await_quorum(driver, &survey.addresses, class)?;
-            catalog = driver.publish(&catalog, catalog.end_switch(class))?.0;
+            driver.distribute(&catalog, "", driver.needed).await;
+            await_quorum(driver, &survey.addresses, class).await?;
+            catalog = driver.commit(&catalog, catalog.end_switch(class)).await?.0;
             continue;
         }
         let Some(next) = catalog.begin_switch(name, protocol, &survey.cluster)? else {
@@ -53,24 +112,25 @@ pub fn set_protocol(
         if survey.nodes.version < catalog.nodes_changed {
             return Err(ChangeError::NodesChanged.into());
         }
-        check_members(&survey.addresses, next.named(name).expect("a switch keeps its class"))?;
+        let class = next.named(name).expect("a switch keeps its class");
+        rules::check_switch(class, answering(&survey.addresses, class, class.switch_quorum()).await)?;
         if next.has_byzantine_group() && !catalog.has_byzantine_group() {
             if catalog.signature.is_none() {
-                catalog = driver.publish_signed(&catalog)?;
+                catalog = driver.publish_signed(&catalog).await?;
                 continue;
             }
-            driver.store_everywhere(&catalog)?;
+            driver.store_everywhere(&catalog).await?;
         }
         let line =
             format!("publishing version {} of the catalog: {name} runs {}", next.version, protocol.name());
         driver.progress(&line);
-        catalog = driver.publish(&catalog, deal_catalog(next)?)?.0;
+        catalog = driver.commit(&catalog, deal_catalog(next)?).await?.0;
     }
     Err(ChangeError::Contended.into())
 }
 
 /// For each member that answers, how many groups of the class it runs in the class's era.
-fn counts(answers: &Answers, class: &Class) -> Vec<u64> {
+fn counts(answers: &Answers, class: &Class) -> BTreeMap<NodeId, u64> {
     let mut counts = BTreeMap::new();
     for (_, answer) in &answers.values {
         let node = answer["node"].as_u64().and_then(|id| u8::try_from(id).ok()).map(NodeId);
@@ -80,49 +140,45 @@ fn counts(answers: &Answers, class: &Class) -> Vec<u64> {
             counts.entry(node).and_modify(|known: &mut u64| *known = count.max(*known)).or_insert(count);
         }
     }
-    counts.into_values().collect()
+    counts
 }
 
-fn ask(addresses: &[String], class: &Class, is_enough: impl Fn(&Answers) -> bool) -> Answers {
+async fn ask(addresses: &[String], class: &Class, is_enough: impl Fn(&Answers) -> bool) -> Answers {
     let path = format!("/catalog/switch?group={}", class.name);
-    let ask = move |address: &str| object(address, &Client::new(address, ANSWER_WITHIN, None).get(&path)?);
-    poll(addresses, usize::MAX, Duration::ZERO, ask, is_enough)
+    let ask = |address| get(address, &path, ANSWER_WITHIN);
+    poll(addresses, usize::MAX, Duration::ZERO, ask, is_enough).await
 }
 
-/// A log that is sealed without a quorum of the new protocol would stay so until that quorum is there.
-pub(super) fn check_members(addresses: &[String], class: &Class) -> Result<(), Failure> {
-    let needed = class.switch_quorum();
-    let count = counts(&ask(addresses, class, |answers| needed <= counts(answers, class).len()), class).len();
-    if needed <= count {
-        return Ok(());
-    }
-    let message = format!(
-        "the switch needs {needed} of the {} members of {:?}, but {count} answer; start or replace the others, or add them to --endpoints",
-        class.members.len(),
-        class.name
-    );
-    Err(Failure::new(Kind::Unhealthy, message))
+/// The members that answer. It stops asking at `enough`.
+async fn answering(addresses: &[String], class: &Class, enough: usize) -> NodeSet {
+    counts(&ask(addresses, class, |answers| enough <= counts(answers, class).len()).await, class)
+        .into_keys()
+        .collect()
 }
 
 /// Waits until a quorum of the members runs every group in the new era.
-pub(crate) fn await_quorum(driver: &Driver, addresses: &[String], class: &Class) -> Result<(), Failure> {
+pub(crate) async fn await_quorum(
+    driver: &Driver,
+    addresses: &[String],
+    class: &Class,
+) -> Result<(), Failure> {
     let (total, needed) = (u64::from(class.partitions), class.switch_quorum());
     let done = |answers: &Answers| {
-        let mut counts = counts(answers, class);
+        let mut counts: Vec<u64> = counts(answers, class).into_values().collect();
         counts.sort_unstable();
         counts.iter().rev().nth(needed - 1).map_or(0, |count| total.min(*count))
     };
-    let (mut shown, mut moved) = (None, Instant::now());
+    let (mut shown, mut moved) = (None, env::now());
     loop {
-        let count = done(&ask(addresses, class, |answers| done(answers) == total));
+        let count = done(&ask(addresses, class, |answers| done(answers) == total).await);
         if shown < Some(count) {
-            (shown, moved) = (Some(count), Instant::now());
+            (shown, moved) = (Some(count), env::now());
             driver.progress(&format!("switched {count} of {total} groups"));
         }
         if count == total {
             return Ok(());
         }
-        if driver.wait <= moved.elapsed() {
+        if driver.wait <= env::since(moved) {
             let message = format!(
                 "{count} of the {total} groups of {:?} have switched to {} on the {needed} members that are needed; the nodes go on by \
                  themselves, so start the members that are down, and repeat the command",
@@ -131,7 +187,7 @@ pub(crate) fn await_quorum(driver: &Driver, addresses: &[String], class: &Class)
             );
             return Err(Failure::new(Kind::Unknown, message));
         }
-        std::thread::sleep(PAUSE);
+        env::sleep(PAUSE).await;
     }
 }
 

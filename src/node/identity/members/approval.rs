@@ -9,10 +9,21 @@ use quorate_core::wire::members::Membership;
 
 /// Signs a membership. A joint one also gets the signature of its target, because the leader copies `approval` into that.
 pub fn sign(membership: &mut Membership, cluster: ClusterId, key: &SigningKey) {
+    let Ok(()) =
+        sign_with(membership, cluster, |message| Ok::<_, std::convert::Infallible>(key.sign_hybrid(message)));
+}
+
+/// The same with a signer that may fail.
+pub(crate) fn sign_with<E>(
+    membership: &mut Membership,
+    cluster: ClusterId,
+    sign: impl Fn(&[u8]) -> Result<HybridSignature, E>,
+) -> Result<(), E> {
     let target = membership.is_joint().then(|| membership.target());
     let signed = std::iter::once(&*membership).chain(&target);
-    membership.approval =
-        signed.flat_map(|one| key.sign_hybrid(&digest(one, cluster).0).to_bytes()).collect();
+    let signatures: Vec<_> = signed.map(|one| sign(&digest(one, cluster).0)).collect::<Result<_, E>>()?;
+    membership.approval = signatures.iter().flat_map(|signature| signature.to_bytes()).collect();
+    Ok(())
 }
 
 /// Whether `operator` has signed exactly this membership.

@@ -1,42 +1,81 @@
-//! Where a PBFT group stands, for its operator, who signs what is to follow. The members' own signatures say it, from the first ones on,
-//! whom the configuration lists; so it does not matter who shows them. Only a later epoch that nobody can show so any more is believed
-//! when more nodes tell the same than may lie.
+//! Finds the members of a Byzantine-tolerant group 1.
 //!
-//! A voice is an address that was known before anybody was asked. Whatever a node says of itself or of others, it has one.
+//! The chain of epoch certificates is verified from the configured members on, so it does not matter who shows it. A later epoch, whose
+//! chain nobody has any more, counts when more than f addresses report it alike.
 
-use super::exit::{Exit, Failure};
-use crate::certificate_chain;
+use super::nodes::admins;
+use super::poll::get;
+use super::{Failure, Kind};
+use crate::identity::members::{genesis, lineage};
+use crate::sync::env;
 use quorate_core::base::hex::from_hex;
 use quorate_core::base::{Digest, NodeId, NodeSet, Slot};
 use quorate_core::limits::NODES_MAX;
 use quorate_core::protocol::bft::{CertificateChain, EpochCertificate, NULL, Vote};
 use quorate_core::wire::members::Membership;
-use quorate_node::identity::members::genesis;
-use quorate_node::status::Client;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::http::client::{ClientError, PATIENCE};
 use serde_json::Value;
 
-/// A PBFT group's current membership, as the operator has verified it.
+/// The most addresses that one search asks: more than any two memberships have.
+const ASKED_MAX: usize = 2 * NODES_MAX;
+
+/// The certificates that these nodes show, and the members that they lead to.
+pub async fn chain(config: &Resolved, nodes: &[String]) -> CertificateChain {
+    chain_without(config, nodes, None).await
+}
+
+/// The same without asking the address `lost`.
+pub(super) async fn chain_without(
+    config: &Resolved,
+    nodes: &[String],
+    lost: Option<&str>,
+) -> CertificateChain {
+    let (mut chain, mut charters, mut asked, mut next) =
+        (lineage(config), Vec::new(), Vec::new(), nodes.to_vec());
+    while !next.is_empty() {
+        for answer in env::join_all(next.iter().map(|address| get(address, "/charters", PATIENCE)))
+            .await
+            .into_iter()
+            .flatten()
+        {
+            let shown = answer["charters"].as_array().into_iter().flatten();
+            charters.extend(shown.filter_map(|one| EpochCertificate::decode(&from_hex(one.as_str()?)?)));
+        }
+        asked.append(&mut next);
+        if chain.follow_all(charters.iter()) {
+            let new = admins(chain.latest()).filter(|admin| !asked.contains(admin) && lost != Some(admin));
+            next.extend(new.take(ASKED_MAX.saturating_sub(asked.len())));
+        }
+    }
+    chain
+}
+
+/// Group 1's current membership, as the operator has verified it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Standing {
+pub(super) struct Standing {
     /// Who is in the group.
     pub membership: Membership,
     /// How that came about; where nobody can show it, the last one alone, unsigned.
     pub charters: Vec<EpochCertificate>,
     /// Who answers.
     pub answering: NodeSet,
-    /// Whether more of them have come to this epoch than may lie.
-    pub is_entered: bool,
+    /// Whether more than f are in this epoch, and at most f have ordered another.
+    pub is_settled: bool,
 }
 
 impl Standing {
-    /// Asks service planes, each of another node.
-    pub fn ask(addresses: &[String], config: &Resolved) -> Result<Standing, Failure> {
+    /// Asks admin endpoints, each of another node.
+    pub async fn ask(
+        addresses: &[String],
+        config: &Resolved,
+        lost: Option<&str>,
+    ) -> Result<Standing, Failure> {
         let mut answers = Answers::default();
-        addresses.iter().for_each(|address| answers.ask(address, config));
+        let replies = env::join_all(addresses.iter().map(|address| get(address, "/members", PATIENCE))).await;
+        addresses.iter().zip(replies).for_each(|(address, reply)| answers.add(address, reply, config));
         // Asked later, so that whoever told an epoch shows how it began.
-        answers.judge(&certificate_chain::shown(config, addresses))
+        answers.judge(&chain_without(config, addresses, lost).await)
     }
 }
 
@@ -45,15 +84,20 @@ impl Standing {
 struct Answers {
     /// Who an address says that it is, and in which epoch.
     found: Vec<(NodeId, EpochCertificate)>,
+    /// The epoch of each node that has ordered the next one.
+    ending: Vec<u64>,
     failed: Vec<String>,
     silent: usize,
 }
 
 impl Answers {
-    fn ask(&mut self, address: &str, config: &Resolved) {
-        match Client::new(address, PATIENCE, None).get("/members") {
-            Ok(reply) => match read(&reply.body, config) {
-                Ok(told) => self.found.push(told),
+    fn add(&mut self, address: &str, reply: Result<Value, ClientError>, config: &Resolved) {
+        match reply {
+            Ok(answer) => match read(&answer, config) {
+                Ok(told) => {
+                    self.ending.extend(answer["boundary"].is_u64().then_some(told.1.membership.epoch));
+                    self.found.push(told);
+                }
                 Err(why) => self.failed.push(format!("{address}: {why}")),
             },
             Err(error) => {
@@ -77,8 +121,9 @@ impl Answers {
         }
         .ok_or_else(|| self.failure())?;
         let answering = self.found.iter().map(|(node, _)| *node).collect();
-        let is_entered = is_told(membership.epoch);
-        Ok(Standing { membership, charters, answering, is_entered })
+        let ending = self.ending.iter().filter(|epoch| **epoch == membership.epoch).count();
+        let is_settled = is_told(membership.epoch) && ending <= membership.faulty.into();
+        Ok(Standing { membership, charters, answering, is_settled })
     }
     /// What most tell, to the letter, of an epoch after the known one, and more than may lie. Who has the state from others may not know
     /// what the epoch began with, and has no voice.
@@ -95,7 +140,7 @@ impl Answers {
         let asked = self.found.len() + self.failed.len();
         if self.silent == asked {
             return Failure::new(
-                Exit::NoConnection,
+                Kind::NoConnection,
                 format!("none of {asked} nodes answers; is the cluster running?"),
             );
         }
@@ -107,13 +152,12 @@ impl Answers {
             "too few of {asked} nodes agree on the membership: {}; start the missing nodes, or add more with --endpoints",
             told.join(", ")
         );
-        Failure::new(Exit::Unhealthy, message)
+        Failure::new(Kind::Unhealthy, message)
     }
 }
 
 /// What a node answered, if it is one of this cluster's: who it is, and how its epoch began, unsigned.
-fn read(body: &str, config: &Resolved) -> Result<(NodeId, EpochCertificate), String> {
-    let answer: Value = serde_json::from_str(body).map_err(|error| error.to_string())?;
+fn read(answer: &Value, config: &Resolved) -> Result<(NodeId, EpochCertificate), String> {
     let (number, text) = (|name: &str| answer[name].as_u64(), |name: &str| answer[name].as_str());
     if text("cluster") != Some(&config.cluster.id.to_string()) {
         return Err(format!("it does not belong to cluster {}", config.cluster.id));
@@ -162,7 +206,7 @@ mod tests {
         // A liar that claims that nobody lies is still one voice, where one is known to lie.
         let lie = charter(99, &[1, 2, 3, 9], 0);
         let stands = judged(&[(1, &first), (2, &first), (4, &lie)]).expect("it is known");
-        assert_eq!((stands.membership.epoch, stands.charters.len(), stands.is_entered), (0, 0, true));
+        assert_eq!((stands.membership.epoch, stands.charters.len(), stands.is_settled), (0, 0, true));
         assert_eq!(stands.answering, [1, 2, 4].map(NodeId).into_iter().collect());
         let stands = judged(&[(4, &lie), (1, &now), (2, &now), (3, &first)]).expect("two say the same");
         assert_eq!((&stands.membership, &stands.charters[..]), (&now.membership, &[now.clone()][..]));
@@ -171,7 +215,7 @@ mod tests {
             [&[(1, &first)][..], &[(1, &now), (4, &lie), (3, &first)], &[(1, &now), (2, &unknowing)]]
         {
             let why = judged(too_few).unwrap_err();
-            assert_eq!(why.exit, Exit::Unhealthy);
+            assert_eq!(why.kind, Kind::Unhealthy);
             assert!(why.message.contains("node 1 in epoch"), "{}", why.message);
         }
         assert!(judged(&[]).unwrap_err().message.contains("none of 0"));

@@ -1,0 +1,92 @@
+//! Makes one node hand over every leadership, in all groups and shards. That needs no quorum and no record: the node itself knows it.
+
+use super::remote::Remote;
+use super::{Control, Failure, Kind, Options, Outcome, PAUSE, Plan, Request, Step, Stopped};
+use crate::sync::env::{self, Client};
+use quorate_core::wire::members::MemberId;
+use quorate_runtime::http::client::PATIENCE;
+use serde_json::Value;
+use std::time::Duration;
+
+/// A Byzantine-tolerant group declines a transfer now and then, so the request is repeated this often.
+const REPEAT_AFTER: Duration = Duration::from_secs(2);
+
+impl Control<'_> {
+    pub(super) async fn drain(
+        &self,
+        id: Option<MemberId>,
+        undo: bool,
+        options: &Options,
+    ) -> Result<Outcome, Stopped> {
+        let (node, address) = find(id.map(MemberId::get), &self.addresses().await?).await?;
+        let client = Client::new(&address, PATIENCE, Some(self.token.clone()));
+        let led = client.status().await.map_err(Failure::from)?.groups.led;
+        let mut plan = Plan::default();
+        let summary = if options.dry_run {
+            if self.config.is_some() {
+                plan = self
+                    .plan(&Remote::connect(self).await?, &Request::Drain { node: id, undo }, options)
+                    .await?
+                    .2;
+            }
+            String::new()
+        } else if undo {
+            client.post("/drain?undo").await.map_err(|error| Stopped::midway(error.into()))?;
+            format!("node {node} can lead again")
+        } else {
+            self.hand_over_leaderships(node, &client).await.map_err(Stopped::midway)?;
+            format!(
+                "node {node} leads no group; it has handed over {led}, and stays drained until --undo or a restart"
+            )
+        };
+        plan.steps.push(Step::Drain { node, led, undo });
+        Ok(Outcome { plan, summary, ..Outcome::default() })
+    }
+
+    async fn hand_over_leaderships(&self, id: u32, client: &Client) -> Result<(), Failure> {
+        let (begun, mut asked) = (env::now(), env::now());
+        client.post("/drain").await?;
+        while let led @ 1.. = client.status().await?.groups.led {
+            if self.wait <= env::since(begun) {
+                let message = format!(
+                    "node {id} still leads {led} of its groups after {} s, because no other voter has taken over; start the nodes that \
+                     are down (`quorate ctl groups list` shows the leaders), or undo this with `quorate ctl drain --undo`",
+                    self.wait.as_secs()
+                );
+                return Err(Failure::new(Kind::Unhealthy, message));
+            }
+            if REPEAT_AFTER <= env::since(asked) {
+                (self.progress)(&format!("node {id} still leads {led} of its groups"));
+                asked = env::now();
+                client.post("/drain").await?;
+            }
+            env::sleep(2 * PAUSE).await;
+        }
+        Ok(())
+    }
+}
+
+/// The node's id and admin address.
+async fn find(id: Option<u32>, addresses: &[String]) -> Result<(u32, String), Failure> {
+    let id = match (id, addresses) {
+        (None, [only]) => return Ok((id_at(only).await?, only.clone())),
+        (None, _) => return Err(Failure::usage("name the node to drain with --id N")),
+        (Some(id), _) => id,
+    };
+    for address in addresses {
+        if id_at(address).await.is_ok_and(|found| found == id) {
+            return Ok((id, address.clone()));
+        }
+    }
+    let message = format!(
+        "node {id} does not answer at any of {}; `quorate ctl members` lists the nodes",
+        addresses.join(", ")
+    );
+    Err(Failure::new(Kind::NoConnection, message))
+}
+
+async fn id_at(address: &str) -> Result<u32, Failure> {
+    let reply = Client::new(address, PATIENCE, None).get("/members").await?;
+    let answer: Value = serde_json::from_str(&reply.body).unwrap_or_default();
+    Ok(answer["id"].as_u64().or(answer["node"].as_u64()).unwrap_or_default() as u32)
+}

@@ -1,0 +1,110 @@
+//! What a caller gives to [`Control::submit`](super::Control::submit), and what it gets back.
+
+use super::{Edit, Failure, Plan};
+use quorate_core::base::NodeId;
+use quorate_core::catalog::Catalog;
+use quorate_core::catalog::operation::Joiner;
+use quorate_core::protocol::ProtocolKind;
+use quorate_core::protocol::bft::EpochCertificate;
+use quorate_core::wire::members::{MemberId, MemberRole, Membership};
+
+/// A change of the cluster.
+#[derive(Clone, Debug)]
+pub enum Request {
+    /// A node joins in this role.
+    Add(Joiner, MemberRole),
+    /// A learner becomes a voter.
+    Promote(MemberId),
+    /// A node leaves.
+    Remove(MemberId),
+    /// A node leaves, and a new one takes its roles.
+    Replace(MemberId, Joiner),
+    /// The class with this name gets other members.
+    Class(String, ClassChange<MemberId>),
+    /// A running node gets new keys.
+    RotateKeys(MemberId),
+    /// A change that concerns only group 1.
+    Edit(Edit),
+    /// The class with this name gets another protocol.
+    Switch(String, ProtocolKind),
+    /// A node hands over every leadership.
+    Drain {
+        /// `None` for the node at the only endpoint.
+        node: Option<MemberId>,
+        /// Lets it lead again instead.
+        undo: bool,
+    },
+    /// Finishes everything that has begun.
+    Resume,
+    /// Takes back the newest change that has begun.
+    Cancel,
+}
+
+/// A change of one class. The nodes are members of group 1.
+#[derive(Clone, Copy, Debug)]
+pub enum ClassChange<Node = NodeId> {
+    /// The node joins in this role.
+    Add(Node, MemberRole),
+    /// The learner becomes a voter.
+    Promote(Node),
+    /// The node leaves.
+    Remove(Node),
+    /// The second node takes the role of the first.
+    Replace(Node, Node),
+}
+
+/// How a request is carried out.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// Only plan.
+    pub dry_run: bool,
+    /// Change a Byzantine-tolerant group 1 even if the nodes that are up would be no quorum afterwards.
+    pub force: bool,
+    /// The number of Byzantine members that the named class, or else the default class, is to tolerate.
+    pub faulty: Option<u8>,
+    /// Remove a node even if it alone holds acknowledged writes.
+    pub accept_data_loss: bool,
+    /// The request comes from healing.
+    pub by_healing: bool,
+    /// The advice for the case that the new node does not run.
+    pub how_to_start: Option<String>,
+}
+
+/// A change that is complete, or with `dry_run` planned.
+#[derive(Clone, Debug, Default)]
+pub struct Outcome {
+    /// Its plan.
+    pub plan: Plan,
+    /// The members of group 1. A switch and a drain do not report them.
+    pub membership: Membership,
+    /// The epoch certificates that lead to them, if group 1 is Byzantine-tolerant.
+    pub charters: Vec<EpochCertificate>,
+    /// The newest catalog, if the change has read one.
+    pub catalog: Option<Catalog>,
+    /// The result in a sentence.
+    pub summary: String,
+    /// After a switch, each admin address at which the class does not serve, and why.
+    pub unreached: Vec<(String, String)>,
+}
+
+/// A request that was refused or interrupted.
+#[derive(Debug, thiserror::Error)]
+#[error("{failure}")]
+pub struct Stopped {
+    /// The cause.
+    pub failure: Failure,
+    /// False if this call has certainly changed nothing.
+    pub has_begun: bool,
+}
+
+impl Stopped {
+    pub(super) fn midway(failure: Failure) -> Stopped {
+        Stopped { failure, has_begun: true }
+    }
+}
+
+impl From<Failure> for Stopped {
+    fn from(failure: Failure) -> Stopped {
+        Stopped { failure, has_begun: false }
+    }
+}
