@@ -146,7 +146,7 @@ impl Agent for Reply {
             self.act(seat, driver);
             done += 1;
         }
-        done += self.order.publish(&self.settled);
+        done += self.order.advance_delays(driver.now()) + self.order.publish(&self.settled);
         if !self.made.is_empty() {
             let handed = driver.fresh();
             let nanos = self.made.drain(..).map(|made| handed.since(made).as_nanos() as u64);
@@ -156,7 +156,7 @@ impl Agent for Reply {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        self.collector.deadline()
+        self.collector.deadline().into_iter().chain(self.order.deadline()).min()
     }
 }
 

@@ -3,8 +3,10 @@
 //! The joined replies are integers, arrays, and `+OK`, whose headers are the same in RESP2 and RESP3. Their elements are copied as each
 //! group wrote them. Other nodes write the replies of groups that this node is not a member of, so nothing here trusts their form.
 
+use super::order::failure_text;
 use super::scan::{self, Step};
 use quorate_core::limits::{MIB, REPLIES_MADE_MAX, REPLY_BYTES_MAX};
+use quorate_core::wire::hop::Failure;
 use quorate_resp::Op;
 use quorate_resp::read::{self, Kind};
 use quorate_resp::reply::{Version, Writer};
@@ -27,6 +29,8 @@ pub(crate) struct End {
 #[derive(Debug)]
 pub(crate) enum Layout {
     Plain,
+    /// Groups that are down were not asked.
+    Partial,
     /// For each key, in the order of the parts, its position in the command.
     Positions(Vec<u32>),
     Scan {
@@ -39,6 +43,10 @@ pub(crate) enum Layout {
 #[derive(Debug)]
 pub(crate) struct Merge {
     op: Op,
+    needs_every_group: bool,
+    has_answer: bool,
+    /// Why a group was left out.
+    missed: Option<Failure>,
     /// The elements of the arrays, or the reply to `RANDOMKEY`.
     bytes: Vec<u8>,
     /// The number of elements, or the sum of the integers.
@@ -56,9 +64,21 @@ pub(crate) struct Merge {
 }
 
 impl Merge {
-    pub fn new(op: Op) -> Merge {
+    pub fn new(op: Op, needs_every_group: bool) -> Merge {
         let bytes = Vec::new();
-        Merge { op, bytes, count: 0, done: 0, within: 0, error: None, is_uncertain: false, is_decided: false }
+        Merge {
+            op,
+            needs_every_group,
+            has_answer: false,
+            missed: None,
+            bytes,
+            count: 0,
+            done: 0,
+            within: 0,
+            error: None,
+            is_uncertain: false,
+            is_decided: false,
+        }
     }
     /// The number of bytes that it holds.
     pub fn len(&self) -> usize {
@@ -68,9 +88,19 @@ impl Merge {
         self.is_decided
     }
 
+    /// Leaves out the next part, if its group is unavailable and the command can do without it. Returns whether it did.
+    pub fn skip(&mut self, why: Failure) -> bool {
+        use Failure::{Behind, DiskFull, Indeterminate, NoGroup, NoLeader, Recovering, Stale};
+        let skips = !self.needs_every_group
+            && matches!(why, NoLeader | Indeterminate | DiskFull | NoGroup | Behind | Recovering | Stale);
+        self.missed = self.missed.or(skips.then_some(why));
+        skips
+    }
+
     /// Takes the reply to the next part. `others` is the number of bytes that the other merges of this shard hold.
     pub fn add(&mut self, reply: &[u8], is_uncertain: bool, others: usize) {
         self.is_uncertain |= is_uncertain;
+        self.has_answer = true;
         if reply.starts_with(b"-") {
             if !std::mem::replace(&mut self.is_decided, true) {
                 self.error = Some(reply.to_vec());
@@ -139,6 +169,11 @@ impl Merge {
     pub fn finish(mut self, end: &End) -> Vec<u8> {
         if let Some(error) = &end.error {
             self.fail(error);
+        }
+        let missed = self.missed.or(matches!(end.layout, Layout::Partial).then_some(Failure::NoLeader));
+        // Nil from `RANDOMKEY` would say that all groups are empty. A key has decided the merge already.
+        if let Some(why) = missed.filter(|_| !self.has_answer || self.op == Op::Randomkey) {
+            self.fail(failure_text(why)[1..].trim_end());
         }
         match self.error.take() {
             Some(cause)
@@ -211,7 +246,7 @@ mod tests {
     use super::*;
 
     fn merged(op: Op, layout: Layout, replies: &[&[u8]], others: usize) -> String {
-        let mut merge = Merge::new(op);
+        let mut merge = Merge::new(op, true);
         replies.iter().for_each(|reply| merge.add(reply, false, others));
         String::from_utf8(merge.finish(&End { layout, error: None, is_silent: false })).unwrap()
     }

@@ -79,12 +79,17 @@ pub struct SpanPlan(pub(crate) Boundary);
 
 #[derive(Debug)]
 pub(crate) enum Boundary {
-    Begin(Op),
+    Begin {
+        op: Op,
+        needs_every_group: bool,
+    },
     End(Box<End>),
     /// The next range is one command of `blocking`. Only an attempt's reply can reach the client.
     Probe {
         is_attempt: bool,
     },
+    /// The next range changes users, in the write batch with this number. Its reply waits until all leases on the old users have ended.
+    Delay(u64),
 }
 
 /// The outcome of a probe that the client does not get.
@@ -95,8 +100,8 @@ pub(crate) enum Dropped {
 }
 
 impl SpanPlan {
-    pub(crate) fn begin(op: Op) -> SpanPlan {
-        SpanPlan(Boundary::Begin(op))
+    pub(crate) fn begin(op: Op, needs_every_group: bool) -> SpanPlan {
+        SpanPlan(Boundary::Begin { op, needs_every_group })
     }
     pub(crate) fn end(end: End) -> SpanPlan {
         SpanPlan(Boundary::End(Box::new(end)))

@@ -11,6 +11,7 @@ use crate::arguments::Args;
 use crate::shared::routes::Routes;
 use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_core::catalog::{Class, ClassState};
+use quorate_resp::Op;
 use quorate_resp::glob::literal_prefix;
 
 /// The number of groups that one call of `SCAN` visits.
@@ -33,6 +34,20 @@ pub(crate) fn is_for_group_one(routes: &Routes, cursor: &[u8], is_queued: bool) 
     match parse_cursor(cursor) {
         None => is_single || !is_queued,
         Some(cursor) => is_single && (cursor >> 32 == 0 || is_queued || routes.router.catalog().version == 0),
+    }
+}
+
+/// An option of `SCAN` as the store reads them: in pairs, of which the last of a name counts.
+fn option<'a>(args: Args<'a>, name: &str) -> Option<&'a [u8]> {
+    (2..args.len() - 1).step_by(2).rfind(|at| args.is(*at, name)).map(|at| args.at(at + 1))
+}
+
+/// What all keys begin with that a command on every group can concern.
+pub(crate) fn prefix(op: Op, args: Args) -> Vec<u8> {
+    match op {
+        Op::Keys => literal_prefix(args.at(1)),
+        Op::Scan => option(args, "MATCH").map(literal_prefix).unwrap_or_default(),
+        _ => Vec::new(),
     }
 }
 
@@ -68,11 +83,8 @@ impl Step {
     pub fn new(routes: &Routes, args: Args) -> Step {
         let sent = parse_cursor(args.at(1)).unwrap_or(0);
         let from = GroupId(((sent >> 32) as u32).saturating_add(GROUP_ONE.0));
-        // As the store reads them: in pairs, of which the last of a name counts.
-        let option =
-            |name| (2..args.len() - 1).step_by(2).rfind(|at| args.is(*at, name)).map(|at| args.at(at + 1));
-        let prefix = option("MATCH").map(literal_prefix).unwrap_or_default();
-        let mut wanted = option("COUNT").and_then(parse_cursor).unwrap_or(COUNT_DEFAULT).max(1);
+        let prefix = prefix(Op::Scan, args);
+        let mut wanted = option(args, "COUNT").and_then(parse_cursor).unwrap_or(COUNT_DEFAULT).max(1);
         let (mut groups, mut after, mut skips) = (Vec::new(), 0, false);
         'classes: for class in classes(routes, &prefix).filter(|class| from.0 < class.ids().end) {
             if class.state != ClassState::Active {

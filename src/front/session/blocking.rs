@@ -371,6 +371,11 @@ impl Session {
             let is_notified = has_replica && !blocked.is_polling && blocked.failing.is_none();
             blocked.retry_at = now.after(if is_notified { RECHECK } else { blocked.pause });
         }
+        // Stale reads succeed during an outage, so they would find nothing for ever.
+        let is_idle = has_learned && blocked.has_waited && blocked.failing.is_none() && !blocked.has_seen;
+        if is_idle && self.read_mode.allows_stale() && desk.is_down(desk.groups[handle].id) {
+            return Err(blocked.error(Failure::NoLeader));
+        }
         // Elements that an attempt has taken are worth more than a punctual timeout.
         let until = blocked.until.filter(|_| !blocked.is_uncertain);
         // No event tells a consumer that its stream was flushed or replaced, so it looks once more before it times out.

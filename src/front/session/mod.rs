@@ -11,6 +11,7 @@ pub(crate) mod fetch;
 pub(crate) mod groups;
 pub(crate) mod local;
 pub(crate) mod named;
+mod outages;
 pub(crate) mod route;
 pub(crate) mod span;
 pub(crate) mod subscribers;
@@ -26,6 +27,7 @@ use crate::batching::sequence::Sequence;
 use crate::options::Options;
 use crate::outcome::Kind as Road;
 use crate::replies::plan::{Flow, InternalPlan, Plan, Purpose, Range, Settled};
+use crate::shared::outages::Outages;
 use crate::shared::routes::Routes;
 use crate::shared::users::Access;
 use acl::login::Login;
@@ -122,6 +124,9 @@ pub(super) struct Desk {
     /// Whether the node is loading its data. Commands for the store go by their own group instead.
     pub loading: bool,
     pub draining: bool,
+    pub is_removed: bool,
+    /// The newest outages, and their version.
+    outages: (Arc<Outages>, u64),
     /// Bytes that are made and unsent, of all connections.
     pub unsent: u64,
     /// How many plans and demands the rings take.
@@ -171,6 +176,8 @@ impl Desk {
             started: Instant::ZERO,
             loading: false,
             draining: false,
+            is_removed: false,
+            outages: Default::default(),
             unsent: 0,
             plans_room: 0,
             demands_room: 0,
@@ -194,6 +201,7 @@ impl Desk {
     pub fn refusal(&self, handle: Handle, command: &Command, op: Op) -> Option<Cow<'static, str>> {
         let group = &self.groups[handle];
         match op {
+            _ if self.is_removed => Some(REMOVED.into()),
             _ if group.is_loading && !command.flags.has(Flags::LOADING) => Some(LOADING.into()),
             _ if self.draining => Some(DRAINING.into()),
             _ if group.is_repairing && op.is_read() => Some(REPAIRING.into()),
@@ -292,6 +300,10 @@ impl Desk {
         self.unsent = settled.unsent.get();
         settled.cut_off.set(self.fronts.partition().is_node_cut_off().into());
         self.loading = self.view.facts.loaded.get() == 0;
+        self.is_removed = self.fronts.is_removed();
+        if let Some(outages) = self.fronts.outages().news(&mut self.outages.1) {
+            self.follow_outages(outages);
+        }
     }
 }
 
@@ -861,6 +873,8 @@ const WEB: &str = "ERR this port speaks the Redis protocol, not HTTP; closing th
 const NO_AUTH: &str = "NOAUTH Authentication required.";
 pub(super) const LOADING: &str = "LOADING this node is loading the dataset; the command was not executed";
 const REPAIRING: &str = "TRYAGAIN this replica is being repaired or is isolated; read from another node";
+const REMOVED: &str =
+    "CLUSTERDOWN this node was removed from the cluster, so use another; the command was not executed";
 const DRAINING: &str = "CLUSTERDOWN this node is shutting down; the command was not executed";
 
 #[inline]

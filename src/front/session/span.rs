@@ -18,7 +18,6 @@ use quorate_core::base::{GROUP_ONE, GroupId, Prng};
 use quorate_core::catalog::ClassState;
 use quorate_resp::Op;
 use quorate_resp::command::Command;
-use quorate_resp::glob::literal_prefix;
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::iter::{empty, once};
@@ -40,6 +39,7 @@ pub(crate) struct Span {
     /// The routes by which `work` was planned.
     routes: Arc<Routes>,
     is_silent: bool,
+    has_skipped: bool,
     /// The connection's `planned` before the first part.
     start: u64,
     /// The command cannot go on before this many of the connection's commands are answered.
@@ -74,7 +74,7 @@ impl Work {
 
     /// The groups of `routes` that the command concerns and that `visited` lacks.
     fn groups(routes: &Routes, visited: Option<&Routes>, op: Op, args: Args) -> Work {
-        let prefix = if op == Op::Keys { literal_prefix(args.at(1)) } else { Vec::new() };
+        let prefix = scan::prefix(op, args);
         let is_visited = |group| visited.is_some_and(|routes| routes.groups.contains_key(&group));
         let classes = scan::classes(routes, &prefix);
         let new = classes.filter(|class| class.state == ClassState::Active && !is_visited(class.first_group));
@@ -102,6 +102,15 @@ impl Work {
             Work::Scan { step, .. } if step.confirms => step.confirms = false,
             Work::Scan { next, .. } => *next += 1,
         }
+    }
+}
+
+/// The others leave out unavailable groups. Libraries send them before they use one key or index, whose own group reports its outage.
+pub(crate) fn needs_every_group(op: Op, args: Args) -> bool {
+    match op {
+        Op::Script => args.is(1, "FLUSH"),
+        Op::FtList | Op::Randomkey => false,
+        _ => true,
     }
 }
 
@@ -141,9 +150,9 @@ impl Session {
         let routes = desk.groups.routes().expect("only routes name several groups").clone();
         let work = Work::new(&routes, op, args, &mut desk.random);
         desk.flush_replies();
-        desk.plans.push(Plan::Span(SpanPlan::begin(op)));
+        desk.plans.push(Plan::Span(SpanPlan::begin(op, needs_every_group(op, args))));
         let (is_silent, start) = (self.is_silent(), self.planned);
-        let span = Span { command, op, work, routes, is_silent, start, resume_at: 0 };
+        let span = Span { command, op, work, routes, is_silent, has_skipped: false, start, resume_at: 0 };
         self.continue_span(desk, Box::new(span), args, burst)
     }
 
@@ -173,6 +182,7 @@ impl Session {
         let layout = match span.work {
             Work::Keys { keys, .. } => Layout::Positions(keys.into_iter().map(|(_, index)| index).collect()),
             Work::Scan { step, .. } => Layout::Scan { step, has_new_routes },
+            _ if span.has_skipped => Layout::Partial,
             Work::Groups(_) | Work::Draw(_) => Layout::Plain,
         };
         desk.plans.push(Plan::Span(SpanPlan::end(End { layout, error, is_silent: span.is_silent })));
@@ -200,6 +210,10 @@ impl Session {
                 (Some(_), _) if PARTS_MAX <= unanswered => {
                     span.resume_at = self.planned - PARTS_MAX / 2;
                     return Err(Refusal::Wait(Stop::Waiting));
+                }
+                (Some(group), _) if desk.is_down(group) && !needs_every_group(span.op, args) => {
+                    span.work.advance(group);
+                    span.has_skipped = true;
                 }
                 (Some(group), _) if routes.groups.contains_key(&group) => {
                     self.submit_part(desk, span, group, args, burst)?;

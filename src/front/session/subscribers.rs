@@ -156,6 +156,14 @@ impl Subscribers {
         self.failed.extend(self.by_seat.keys().map(|seat| (*seat, why.to_string())));
     }
 
+    /// Gives up the subscribers of the names that `is_affected` selects.
+    pub fn fail_if(&mut self, is_affected: impl Fn(Topic, &[u8]) -> bool, why: &str) {
+        for topic in [Topic::Channel, Topic::Pattern, Topic::ShardChannel] {
+            let affected = self.by_name[topic as usize].iter().filter(|(name, _)| is_affected(topic, name));
+            self.failed.extend(affected.flat_map(|(_, seats)| seats).map(|seat| (*seat, why.to_string())));
+        }
+    }
+
     /// Hands a turn's share of `messages` to their subscribers. Returns how many messages it has worked on.
     pub fn deliver(&mut self, directory: &[Option<Identity>], options: &Options, unsent: u64) -> usize {
         let Subscribers { by_seat, by_name, messages, progress, ready, failed, .. } = self;

@@ -1,9 +1,10 @@
 //! [`Fronts`]: the few numbers that the front ends of a node's shards share.
 
 use super::latencies::Latencies;
+use super::outages::Outages;
 use super::partition::Partition;
 use crate::{Hub, Users};
-use quorate_core::base::{GroupId, Number, lock};
+use quorate_core::base::{GroupId, Latest, Number, lock};
 use quorate_core::protocol::merging::Replication;
 use quorate_learn::detect::Activity;
 use std::collections::BTreeMap;
@@ -19,6 +20,10 @@ pub struct Fronts {
     refused: Number,
     /// How many shards have answered and closed all their connections after the node began to drain.
     drained: Number,
+    /// 1 once the client port is closed, and once the node knows that it was removed from the cluster.
+    closed: Number,
+    removed: Number,
+    outages: Latest<Outages>,
     /// 1 while healing has stopped the reads of clients, and while it limits their rate.
     reads_stopped: Number,
     rate_limited: Number,
@@ -48,6 +53,9 @@ impl Fronts {
             last_id: Number::default(),
             refused: Number::default(),
             drained: Number::default(),
+            closed: Number::default(),
+            removed: Number::default(),
+            outages: Latest::new(Outages::default()),
             reads_stopped: Number::default(),
             rate_limited: Number::default(),
             traffic: (0..shards).map(|_| Traffic::default()).collect(),
@@ -88,6 +96,27 @@ impl Fronts {
     }
     pub(crate) fn is_rate_limited(&self) -> bool {
         self.rate_limited.get() != 0
+    }
+
+    /// Whether the client port is closed. It stays so until the node restarts.
+    pub fn is_closed(&self) -> bool {
+        self.closed.get() != 0
+    }
+    pub(crate) fn set_closed(&self) {
+        self.closed.set(1);
+    }
+    /// Whether the node was removed from the cluster.
+    #[inline]
+    pub fn is_removed(&self) -> bool {
+        self.removed.get() != 0
+    }
+    /// From now on the front ends refuse all commands on data, because no other node would learn of a write.
+    pub fn set_removed(&self) {
+        self.removed.set(1);
+        (0..self.shards()).for_each(|shard| self.hub.ring(shard as u8));
+    }
+    pub(crate) fn outages(&self) -> &Latest<Outages> {
+        &self.outages
     }
 
     /// Which groups this node is cut off from, and the way to its queue of writes.

@@ -4,6 +4,7 @@ pub mod caller;
 pub(crate) mod fronts;
 pub(crate) mod hub;
 pub(crate) mod latencies;
+pub mod outages;
 pub mod partition;
 pub(crate) mod quota;
 pub mod routes;

@@ -72,11 +72,18 @@ impl Partition {
     pub(crate) fn is_node_cut_off(&self) -> bool {
         self.cut_off.get() != 0
     }
+    pub(crate) fn apart(&self) -> NodeSet {
+        NodeSet(self.apart.get())
+    }
+    /// Whether a link to the other side is up. Sides follow from heartbeats, so they show that later.
+    pub(crate) fn is_mending(&self, unlinked: NodeSet) -> bool {
+        !self.apart().without(unlinked).is_empty()
+    }
     pub(crate) fn is_cut_off(&self, group: GroupId, view: &GroupView) -> bool {
         let Availability { voters, quorum, .. } = view.availability;
         match group {
             GROUP_ONE => self.is_node_cut_off(),
-            _ => voters.without(NodeSet(self.apart.get())).len() < quorum,
+            _ => voters.without(self.apart()).len() < quorum,
         }
     }
     pub(crate) fn has_queued(&self, group: GroupId) -> bool {

@@ -530,6 +530,7 @@ impl Take {
     /// Nothing more is accepted or read; what has come is answered.
     fn begin_drain(&mut self, driver: &mut dyn Driver) {
         self.desk.draining = true;
+        self.desk.fronts.set_closed();
         let token = Token { agent: self.slot, value: REFUSAL };
         if let Some(fd) = self.listener.take() {
             driver.submit(Op::Close { fd }, token);

@@ -8,7 +8,9 @@ use super::outbox::Outbox;
 use super::plan::{Boundary, Dropped, Flow, InternalPlan, Plan, Purpose, Range, Settled, SpanPlan};
 use super::stream;
 use crate::outcome::{ChunkError, Kind, Outcome};
+use crate::shared::users::lease::CHANGE_DELAY;
 use bytes::Bytes;
+use quorate_core::base::Instant;
 use quorate_core::wire::hop::Failure;
 use quorate_resp::blob::UPLOAD_LOST;
 use quorate_runtime::io::Fd;
@@ -150,6 +152,7 @@ impl Outcome {
                     let start = if index == 0 { 0 } else { ends[index - 1] as usize };
                     &replies[start..ends[index] as usize]
                 }
+                Outcome::Failed(why) if merge.skip(*why) => continue,
                 Outcome::Failed(why) => failure_text(*why).as_bytes(),
             };
             merge.add(reply, self.is_uncertain(), others);
@@ -268,7 +271,9 @@ impl Line {
     #[inline]
     fn pop_plan(&mut self) {
         match self.waiting.pop_front() {
-            Some(Plan::Span(SpanPlan(Boundary::Begin(op)))) => self.merge = Some(Box::new(Merge::new(op))),
+            Some(Plan::Span(SpanPlan(Boundary::Begin { op, needs_every_group }))) => {
+                self.merge = Some(Box::new(Merge::new(op, needs_every_group)));
+            }
             Some(Plan::Span(SpanPlan(Boundary::Probe { is_attempt }))) => self.probe = Some(is_attempt),
             Some(Plan::Local { bytes, count: 0 }) => self.flow.remove_queued(bytes.len() as u64),
             Some(Plan::Close | Plan::Abandon) => self.ending = true,
@@ -310,6 +315,8 @@ pub(crate) struct Order {
     /// How many fetches have been answered since then.
     fetched: usize,
     is_cut_off: bool,
+    /// The seats that have a `Boundary::Delay`, of which a connection has at most one. Its end is set once its batch is answered.
+    delayed: Vec<(u32, Option<Instant>)>,
 }
 
 impl Order {
@@ -329,6 +336,7 @@ impl Order {
             peeked: Vec::new(),
             fetched: 0,
             is_cut_off: false,
+            delayed: Vec::new(),
         }
     }
 
@@ -367,6 +375,7 @@ impl Order {
                 }
             }
             Plan::Abandon => self.break_off(seat),
+            Plan::Span(SpanPlan(Boundary::Delay(_))) => self.delayed.push((seat, None)),
             Plan::Local { .. } | Plan::Close | Plan::Span(_) => {}
         }
         let line = self.lines[seat as usize].as_mut().expect("plans are of open connections");
@@ -418,6 +427,33 @@ impl Order {
             self.early.push((kind, number));
         }
         seats.into_iter().for_each(|seat| self.list(seat));
+    }
+
+    /// Starts and ends delays. Returns how many have ended.
+    #[inline]
+    pub fn advance_delays(&mut self, now: Instant) -> usize {
+        if self.delayed.is_empty() {
+            return 0;
+        }
+        let mut ended = 0;
+        for (seat, mut until) in std::mem::take(&mut self.delayed) {
+            let line = self.lines[seat as usize].as_mut().expect("a line stays while it has plans");
+            if let Some(Plan::Span(SpanPlan(Boundary::Delay(batch)))) = line.waiting.front()
+                && self.writes.batches.get(batch).is_some_and(|batch| batch.outcome.is_some())
+                && *until.get_or_insert(now.after(CHANGE_DELAY)) <= now
+            {
+                line.pop_plan();
+                self.list(seat);
+                ended += 1;
+            } else {
+                self.delayed.push((seat, until));
+            }
+        }
+        ended
+    }
+    /// When the next delay ends.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.delayed.iter().filter_map(|(_, until)| *until).min()
     }
 
     /// Something may be done for a seat.
@@ -555,6 +591,7 @@ impl Order {
                     }
                     1
                 }
+                Plan::Span(SpanPlan(Boundary::Delay(_))) => break,
                 _ => 0,
             };
             line.answered += u64::from(count);

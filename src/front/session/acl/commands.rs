@@ -2,6 +2,7 @@
 
 use super::guard::{checked_outer, named};
 use crate::arguments::Args;
+use crate::replies::plan::{Boundary, Plan, SpanPlan};
 use crate::session::groups::FIRST;
 use crate::session::local::command::Entry;
 use crate::session::local::{compose, integer, other_subcommand};
@@ -94,6 +95,15 @@ impl Session {
         let words =
             [LOGINS, &logins].into_iter().filter(|_| is_checked).chain(words.iter().map(Vec::as_slice));
         self.submit(desk, desk.submission(FIRST, Op::SetAcl, words.clone()), words, burst)?;
+        if desk
+            .groups
+            .routes()
+            .is_some_and(|routes| desk.fronts.users().change_delay(routes, desk.now).is_some())
+            && name != "setgroup"
+            && let Some(&Plan::Write(range)) = desk.plans.last()
+        {
+            desk.plans.insert(desk.plans.len() - 1, Plan::Span(SpanPlan(Boundary::Delay(range.batch))));
+        }
         // The next command goes by the new table. The change does not log out the connection that makes it.
         (self.login.resume_at, self.login.is_guarded, self.login.at) = (self.planned, true, Stamp::ZERO);
         Ok(())

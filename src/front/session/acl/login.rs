@@ -93,9 +93,12 @@ impl Session {
         }
         self.login.resume_at = 0;
         self.finish_probe(desk);
+        let is_leased = desk.take_leased_users();
         self.follow_users(desk);
         if self.login.is_pending && !self.closing {
-            self.sync(desk, burst)?;
+            if !is_leased {
+                self.sync(desk, burst)?;
+            }
             self.login.is_pending = false;
         }
         Ok(())
@@ -211,6 +214,9 @@ impl Session {
         self.login.paused_until = lock(&desk.fronts.users().0.throttle).closed_until(&key, desk.now);
         if self.login.paused_until.is_some() {
             return Err(Stop::Waiting);
+        }
+        if desk.take_leased_users() {
+            return Ok(());
         }
         // A cluster that has no users pays no read for its one password.
         let (access, credential) = (&desk.access, Credential::Password(hash_password(password)));

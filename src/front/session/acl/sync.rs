@@ -10,9 +10,11 @@
 use crate::arguments::Args;
 use crate::replies::order::failure_text;
 use crate::replies::plan::{Boundary, Dropped, Plan, SpanPlan};
+use crate::replies::scan;
 use crate::session::groups::{FIRST, Handle};
 use crate::session::route::owner;
-use crate::session::{Burst, Desk, LOADING, Refusal, Session, Stop, Submission};
+use crate::session::span::needs_every_group;
+use crate::session::{Burst, Desk, LOADING, REMOVED, Refusal, Session, Stop, Submission};
 use crate::shared::users::UserSource;
 use quorate_core::base::{GROUP_ONE, ReadMode, level};
 use quorate_core::wire::hop::Failure;
@@ -50,6 +52,15 @@ fn refusal(why: Failure) -> Refusal {
     Refusal::Error(failure_text(why)[1..].trim_end().into())
 }
 
+impl Desk {
+    /// Whether a lease makes the table as good as one that a read of group 1 would bring.
+    pub(super) fn take_leased_users(&mut self) -> bool {
+        let is_leased = self.fronts.users().is_leased(self.now);
+        self.access.refresh(self.fronts.users());
+        is_leased
+    }
+}
+
 impl Session {
     /// Fails unless the table may decide about this command, whose arguments begin at `first`.
     #[inline]
@@ -67,6 +78,9 @@ impl Session {
         if access.is_confirmed && is_recent || !needs_users(command, args) {
             return Ok(());
         }
+        if desk.is_removed {
+            return Err(Refusal::Error(REMOVED.into()));
+        }
         if desk.draining {
             return Err(refusal(Failure::Draining));
         }
@@ -80,7 +94,7 @@ impl Session {
                     desk.now < access.asked_at.after(REFETCH_AFTER) || burst.answered < self.sequence.last();
                 can_wait && access.fetched_at.is_some_and(|at| desk.now < at.after(FETCHED_AGE_MAX))
             }
-            _ if self.needs_leader(desk, command, args.from(first))
+            _ if self.needs_leader(desk, command, args, first)
                 || !desk.fronts.users().is_as_logged(desk.view.facts.applied.get()) =>
             {
                 false
@@ -104,16 +118,23 @@ impl Session {
     }
 
     /// Whether the command would wait for a quorum of group 1 anyway. It could then run after changes that the table lacks.
-    fn needs_leader<'a>(
-        &self,
-        desk: &Desk,
-        command: &Command,
-        args: impl Iterator<Item = &'a [u8]> + Clone,
-    ) -> bool {
+    fn needs_leader(&self, desk: &Desk, command: &Command, args: Args, first: usize) -> bool {
         let Kind::Data(op) = command.kind else { return false };
-        let group = desk.groups.routes().and_then(|routes| owner(&routes.router, op, args));
+        let routes = desk.groups.routes().filter(|_| !desk.groups.is_single());
+        let is_for_first =
+            routes.is_none_or(|routes| match (op, owner(&routes.router, op, args.from(first))) {
+                (_, Some(group)) => group == GROUP_ONE,
+                _ if first != 1 => true,
+                (Op::Mget | Op::Exists | Op::Touch, _) => {
+                    args.from(1).any(|key| routes.router.group_of(key) == GROUP_ONE)
+                }
+                (Op::Keys | Op::Scan, _) => {
+                    routes.router.class_of(&scan::prefix(op, args)).first_group == GROUP_ONE
+                }
+                _ => needs_every_group(op, args),
+            });
         let may_be_stale = op.is_read() && self.read_mode.allows_stale() && self.transaction.is_none();
-        group.is_none_or(|group| group == GROUP_ONE) && !may_be_stale
+        is_for_first && !may_be_stale
     }
 
     /// Waits for the newest table, if group 1 can provide it.
@@ -130,7 +151,7 @@ impl Session {
 
     /// Whether group 1 is loading or has no leader. A node that has just started first waits a moment for that to end.
     fn is_without_leader(&mut self, desk: &mut Desk) -> Result<bool, Stop> {
-        let is_without = desk.loading || desk.groups[FIRST].view.leader.get() == 0;
+        let is_without = desk.loading || desk.groups[FIRST].view.leader.get() == 0 || desk.is_down(GROUP_ONE);
         if is_without && !desk.access.is_confirmed {
             let grace = &mut desk.access.grace;
             grace.take_if(|(_, was_loading)| *was_loading != desk.loading);

@@ -6,7 +6,7 @@
 use super::groups::{FIRST, Handle};
 use super::local::staleness::LastRead;
 use super::route::{CROSS_KEYS, Target, owner};
-use super::{Burst, Desk, Session, Stop, Taken, wrong_number};
+use super::{Burst, Desk, REMOVED, Session, Stop, Taken, wrong_number};
 use crate::arguments::Args;
 use crate::batching::reply_size::batch_bytes;
 use crate::shared::partition::{Request, Responder, Response, Write};
@@ -219,7 +219,10 @@ impl Session {
                 "ERR the write has {bytes} bytes, and at most {WRITE_BYTES_MAX} can be queued; split it, or send it with a quorum"
             )
         };
-        let refusal = group.level_refusal("client|writemode", Op::Deferred.level());
+        let refusal = match desk.fronts.is_removed() {
+            true => Some(REMOVED.to_string()),
+            false => group.level_refusal("client|writemode", Op::Deferred.level()),
+        };
         if let Some(error) = refusal.or_else(|| (WRITE_BYTES_MAX < bytes).then(too_long)) {
             self.error(desk, &error);
             return Taken::Yes;

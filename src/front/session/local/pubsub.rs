@@ -114,6 +114,9 @@ pub(crate) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: 
     if adds && desk.view.roster.as_ref().is_some_and(is_witness) {
         return session.reply(desk, |out| out.raw(failure_text(Failure::Witness).as_bytes()));
     }
+    if adds && let Some(error) = args.from(1).find_map(|name| desk.subscription_refusal(topic, name)) {
+        return session.error(desk, error);
+    }
     if adds && !desk.subscribers.has_space(args.from(1)) {
         let error = format!(
             "OVERLOADED the subscriptions of this shard would exceed {SUBSCRIBED_BYTES_MAX} bytes; use patterns, or another node"

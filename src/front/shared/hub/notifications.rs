@@ -9,8 +9,8 @@ const KEYEVENT: u64 = 1 << 33;
 /// Keys are never evicted, so this class has no events.
 const EVICTED: u64 = 1 << 34;
 
-const KEYSPACE_PREFIX: &[u8] = b"__keyspace@0__:";
-const KEYEVENT_PREFIX: &[u8] = b"__keyevent@0__:";
+pub(crate) const KEYSPACE_PREFIX: &[u8] = b"__keyspace@0__:";
+pub(crate) const KEYEVENT_PREFIX: &[u8] = b"__keyevent@0__:";
 
 impl Message {
     /// The key that it is about, if it is a notification.

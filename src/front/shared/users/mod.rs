@@ -4,6 +4,7 @@
 //!
 //! A connection that no rule or quota restricts skips all of this with one branch.
 
+pub(crate) mod lease;
 pub(crate) mod log;
 pub(crate) mod throttle;
 
@@ -38,6 +39,8 @@ pub(crate) struct Shared {
     pub(crate) table: Latest<Table>,
     /// A linearizable read of group 1 has succeeded since the start, so `table` was up to date at some time since.
     pub(crate) is_confirmed: AtomicBool,
+    /// The end of the `lease`, as an `Instant`.
+    leased_until: AtomicU64,
     /// Whether the log had entries of group 1 at the start, and the slot of the last one that changes users.
     has_log: AtomicBool,
     last_change: AtomicU64,
@@ -53,6 +56,7 @@ impl Default for Shared {
         Shared {
             table: Latest::new(Table::default()),
             is_confirmed,
+            leased_until: AtomicU64::new(0),
             has_log,
             last_change,
             log,

@@ -1,0 +1,131 @@
+//! A node that cannot serve a group says so, and the users of other groups do not wait for it.
+
+use super::group_tests::{Node, catalog, routes};
+use super::*;
+use crate::UserSource;
+use crate::shared::outages::OutageWatch;
+use crate::shared::users::lease::CHANGE_DELAY;
+use quorate_core::base::NodeSet;
+use quorate_core::protocol::ProtocolKind;
+
+const OUTAGE_AFTER: Duration = Duration::from_secs(5);
+
+fn watched() -> (Node, OutageWatch) {
+    let node = Node::three();
+    node.front.take.hub().connect(&[Arc::new(NoDoorbell) as Arc<dyn Doorbell>], None);
+    (node, OutageWatch::new(OUTAGE_AFTER))
+}
+
+fn pass(node: &mut Node, watch: &mut OutageWatch, time: Duration) {
+    for time in [Duration::ZERO, time] {
+        node.front.driver.now = node.front.driver.now.after(time);
+        watch.step(node.front.driver.now, &node.routes.latest(), false);
+        node.settle();
+    }
+}
+
+fn ask_anew(node: &mut Node, commands: &str) -> (Fd, String) {
+    let fd = node.front.connect();
+    (fd, node.ask(fd, commands))
+}
+
+#[test]
+fn an_outage_closes_the_subscriptions_that_depend_on_its_group() {
+    for (down, command, is_closed, is_refused) in [
+        (1, "SUBSCRIBE news", true, true),
+        (1, "SSUBSCRIBE news", true, true),
+        (1, "PSUBSCRIBE __keyspace@0__:a:*", false, false),
+        (2, "PSUBSCRIBE n*", false, false),
+        (2, "SUBSCRIBE __keyspace@0__:a:1", true, true),
+        (2, "PSUBSCRIBE __keyspace@*__:a:*", true, true),
+        (2, "SUBSCRIBE __keyspace@0__:b:1", false, false),
+        (2, "SUBSCRIBE __keyevent@0__:expired", true, false),
+    ] {
+        let (mut node, mut watch) = watched();
+        let (old, _) = ask_anew(&mut node, command);
+        node.view(down).leader.set(0);
+        pass(&mut node, &mut watch, OUTAGE_AFTER / 2);
+        assert!(!node.front.driver.at(old).closed, "an election is no outage");
+        pass(&mut node, &mut watch, OUTAGE_AFTER / 2);
+        let (new, reply) = ask_anew(&mut node, command);
+        let outcome = (node.front.driver.at(old).closed, reply.starts_with("-CLUSTERDOWN"));
+        assert_eq!(outcome, (is_closed, is_refused), "{command}");
+        pass(&mut node, &mut watch, OUTAGE_AFTER);
+        assert!(!node.front.driver.at(new).closed, "{command}");
+        node.view(down).leader.set(2);
+        assert!(node.ask(new, command).starts_with("*3"), "{command}");
+    }
+}
+
+#[test]
+fn a_cut_off_node_that_still_names_a_leader_ends_subscriptions_and_stale_waits() {
+    let (mut node, mut watch) = watched();
+    let (subscriber, _) = ask_anew(&mut node, "SUBSCRIBE news");
+    let (reader, _) = ask_anew(&mut node, "CLIENT READMODE LOCAL; XREAD BLOCK 0 STREAMS s 0");
+    node.routes.latest().fronts.partition().set_side(NodeSet(0b1100), false);
+    node.front.view.facts.unlinked.set(0b1100);
+    pass(&mut node, &mut watch, OUTAGE_AFTER);
+    assert!(node.front.driver.at(subscriber).closed);
+    assert!(node.replies(reader).starts_with("-CLUSTERDOWN"));
+    node.front.view.facts.unlinked.set(0b1000);
+    assert!(node.ask(reader, "SUBSCRIBE news").starts_with("*3"), "a link is back");
+}
+
+#[test]
+fn commands_that_can_do_without_a_group_leave_it_out() {
+    const SHA: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
+    for down in [1, 2] {
+        let (mut node, mut watch) = watched();
+        let (fd, _) = ask_anew(&mut node, "SET b:1 v");
+        node.failing.insert(down, Failure::NoLeader);
+        node.view(down).leader.set(0);
+        for is_known in [false, true] {
+            node.asked.clear();
+            let commands = format!(
+                "SCRIPT LOAD 'return 1'; SCRIPT EXISTS {SHA} 0; EVALSHA {SHA} 1 b:1; RANDOMKEY; FT._LIST"
+            );
+            assert_eq!(node.ask(fd, &commands), format!("$40 {SHA} *2 :1 :0 :1 $3 b:1 *0"));
+            assert_eq!(node.asked.contains(&down), !is_known);
+            assert!(node.ask(fd, "SCRIPT LOAD (").starts_with("-ERR"));
+            assert!(node.ask(fd, "SCRIPT FLUSH").starts_with("-CLUSTERDOWN"));
+            pass(&mut node, &mut watch, OUTAGE_AFTER);
+        }
+        assert!(node.ask(fd, "DEL b:1; RANDOMKEY").starts_with(":1 -CLUSTERDOWN"));
+        node.failing.extend((1..=3).map(|group| (group, Failure::NoLeader)));
+        assert!(node.ask(fd, "SCRIPT LOAD 'return 1'").starts_with("-CLUSTERDOWN"));
+    }
+}
+
+#[test]
+fn a_removed_node_takes_no_command_on_data() {
+    let (mut node, _) = watched();
+    node.routes.latest().fronts.set_removed();
+    node.view(1).leader.set(0);
+    for command in ["SET a:1 v", "GET a:1", "DBSIZE", "SUBSCRIBE c", "CLIENT WRITEMODE DEFERRED; SET k v"] {
+        assert!(ask_anew(&mut node, command).1.contains("-CLUSTERDOWN this node was removed"), "{command}");
+    }
+    assert!(node.asked.is_empty());
+}
+
+#[test]
+fn a_lease_spares_logins_their_read_and_ends_before_a_change_is_acknowledged() {
+    let mut catalog = catalog(1, &["a:"]);
+    catalog.classes[1].protocol = ProtocolKind::Eventual;
+    let mut node = Node::new(routes(catalog, None));
+    node.front.take = node.front.take.with_users(UserSource::Replica);
+    let users = node.routes.latest().fronts.users().clone();
+    let version = [(&b"version"[..], &[1, 0, 0, 0, 0, 0, 0, 0][..])];
+    users.listener().changed(quorate_resp::acl::Table::of_fields(version.into_iter()));
+    users.extend_lease(node.front.driver.now, 10);
+    assert_eq!(ask_anew(&mut node, "AUTH default x; SET a:1 v").1, "+OK +OK");
+    assert_eq!(node.asked, [2]);
+
+    let (admin, reply) = ask_anew(&mut node, "ACL SETUSER app off; PING");
+    assert!(reply.is_empty() && node.front.reply.deadline().is_some());
+    node.front.driver.now = node.front.driver.now.after(CHANGE_DELAY * 9 / 10);
+    node.asked.clear();
+    assert_eq!(ask_anew(&mut node, "SET a:1 v").1, "+OK");
+    assert_eq!((node.replies(admin), &node.asked[..]), (String::new(), &[1, 2][..]));
+    node.front.driver.now = node.front.driver.now.after(CHANGE_DELAY / 10);
+    assert_eq!(node.replies(admin), "+OK +PONG");
+}

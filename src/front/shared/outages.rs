@@ -1,0 +1,76 @@
+//! Outages: the groups that this node has been unable to follow for longer than an election takes.
+//!
+//! A command finds that out by failing. A subscriber sends none, and a command that can do without a group should not wait for it.
+
+use super::partition::Partition;
+use super::routes::{GroupView, Routes};
+use quorate_core::base::{GroupId, Instant, NodeSet};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// What an [`OutageWatch`] has found.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Outages {
+    pub groups: BTreeSet<GroupId>,
+    /// The node cannot append to its log, so its replicas stand still.
+    is_log_stalled: bool,
+}
+
+impl Outages {
+    fn is_replica_stuck(&self, view: &GroupView) -> bool {
+        view.is_member && (self.is_log_stalled || view.leader.get() == 0 || view.repairing.get() != 0)
+    }
+
+    /// Whether the group is in an outage that shows no sign of having ended.
+    pub fn has(&self, routes: &Routes, group: GroupId, unlinked: NodeSet) -> bool {
+        let partition = routes.fronts.partition();
+        self.groups.contains(&group)
+            && routes.groups.get(&group).is_some_and(|view| {
+                self.is_replica_stuck(view)
+                    || lacks_quorum(partition, group, view) && !partition.is_mending(unlinked)
+            })
+    }
+}
+
+fn lacks_quorum(partition: &Partition, group: GroupId, view: &GroupView) -> bool {
+    match view.availability.is_eventual {
+        true => view.availability.voters.without(partition.apart()).is_empty(),
+        false => partition.is_cut_off(group, view),
+    }
+}
+
+/// Finds outages, and tells the front ends.
+pub struct OutageWatch {
+    duration_min: Duration,
+    failing_since: BTreeMap<GroupId, Instant>,
+    published: Outages,
+    /// Outages are published again then, for clients that have subscribed while one seemed to end.
+    repeat_at: Instant,
+}
+
+impl OutageWatch {
+    /// A failure is an outage once it has lasted for `duration_min`.
+    pub fn new(duration_min: Duration) -> OutageWatch {
+        let (failing_since, published) = Default::default();
+        OutageWatch { duration_min, failing_since, published, repeat_at: Instant::ZERO }
+    }
+
+    /// Call it a few times per second.
+    pub fn step(&mut self, now: Instant, routes: &Routes, is_log_stalled: bool) {
+        let partition = routes.fronts.partition();
+        let mut found = Outages { groups: BTreeSet::new(), is_log_stalled };
+        let before = std::mem::take(&mut self.failing_since);
+        for (group, view) in &routes.groups {
+            if found.is_replica_stuck(view) || lacks_quorum(partition, *group, view) {
+                let since = before.get(group).copied().unwrap_or(now);
+                self.failing_since.insert(*group, since);
+                found.groups.extend((self.duration_min <= now.since(since)).then_some(*group));
+            }
+        }
+        if found != self.published || !found.groups.is_empty() && self.repeat_at <= now {
+            routes.fronts.outages().put(found.clone());
+            (self.published, self.repeat_at) = (found, now.after(self.duration_min));
+            (0..routes.shards).for_each(|shard| routes.fronts.hub().ring(shard));
+        }
+    }
+}
