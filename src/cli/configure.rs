@@ -42,7 +42,7 @@ fn check(settings: &Settings, output: Output) -> Result<(), Failure> {
     })?;
     let Findings { problems, notes } = preflight::examine(&config);
     if !problems.is_empty() {
-        let message = format!("node {} cannot run with this configuration:", config.node.id);
+        let message = format!("node {} cannot run with this configuration:", config.member_id());
         return Err(Failure::new(Exit::CheckFailed, [vec![message], problems].concat().join("\n  - ")));
     }
     let fingerprint = config.fingerprint();
@@ -51,7 +51,7 @@ fn check(settings: &Settings, output: Output) -> Result<(), Failure> {
             let count = config.cluster.members.len();
             format!(
                 "good: node {} of {count}, cluster {}, fingerprint {fingerprint}",
-                config.node.id, config.cluster.id
+                config.member_id(), config.cluster.id
             ) + &notes.iter().map(|note| format!("\nnote: {note}")).collect::<String>()
         },
         || {

@@ -2,6 +2,8 @@
 //! others', and itself apart (`[[cluster.joined]]`). Its charter file holds the members that it starts from. `quorate ctl members add`
 //! writes that file. Under joint consensus this command writes a first one, so that the node can start before it is added.
 
+mod inherit;
+
 use super::exit::{Exit, Failure};
 use super::init::{InitArgs, member_toml, member_toml_with_id};
 use super::output::Output;
@@ -15,51 +17,61 @@ use quorate_core::wire::members::MemberId;
 use quorate_node::control::members::blocking::write_charter;
 use quorate_node::control::members::nodes::Nodes;
 use quorate_node::identity::members::{has_learners, plan};
-use quorate_runtime::config::knobs::Knob;
-use quorate_runtime::config::{self, Layers, ProtocolKind, Resolved, groups, units};
+use quorate_runtime::config::{self, Layers, ProtocolKind, Resolved};
 use quorate_runtime::http::token::Token;
 use quorate_runtime::io::entropy::random_bytes;
 use quorate_runtime::log::{Identity, superblock};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
+/// A program must fill in all of [`InitArgs`], so most fields say nothing about what it wants.
+const GIVEN_BY_PROGRAMS: &[&str] = &["base_port"];
+
 /// Makes a newcomer's files. Fails before the first write when anything is in the way.
 pub fn run(args: &InitArgs, of: &Path, output: Output) -> Result<(), Failure> {
-    run_in(None, args, of, output)
+    run_in(None, GIVEN_BY_PROGRAMS, args, of, output)
 }
 
+/// `typed` names the arguments that do not just have their default values.
 pub(super) fn run_in(
     region: Option<&str>,
+    typed: &[&str],
     args: &InitArgs,
     of: &Path,
     output: Output,
 ) -> Result<(), Failure> {
-    let node = create_in(region, args, of)?;
+    let node = create_in(region, typed, args, of)?;
     let (config, id) = (node.config.display(), args.member_id.unwrap_or(node.id.0.into()));
     let start = format!("quorate start --config {config}");
     let add = format!("quorate ctl members add --config {} --member {config}", of.display());
     let cluster = super::settings::read(of)?;
-    let warning = Joining { config: &cluster, node: &node, dir: &args.dir }.warning();
+    let mut warnings = inherit::warnings(&super::settings::file_and_environment(of)?, &cluster, args, typed);
+    warnings.extend(Joining { config: &cluster, node: &node, dir: &args.dir }.warning());
     let next = match has_learners(&cluster) {
         true => format!(
             "Start it, then add it to the cluster (or use `members replace --id OLD`):\n  {start}\n  {add}"
         ),
         false => format!("Add it to the cluster, then start it:\n  {add}\n  {start}"),
     };
-    let next = warning.iter().fold(next, |text, warning| format!("{text}\n\nWarning: {warning}."));
+    let next = warnings.iter().fold(next, |text, warning| format!("{text}\n\nWarning: {warning}."));
     output.print(
         || format!("created node {id} with the configuration {config}\n\n{next}"),
-        || json!({"id": id, "position": node.id.0, "config": node.config, "client": node.client, "peer": node.peer, "admin": node.admin, "warnings": warning.as_slice()}),
+        || json!({"id": id, "position": node.id.0, "config": node.config, "client": node.client, "peer": node.peer, "admin": node.admin, "warnings": warnings}),
     );
     Ok(())
 }
 
 /// As `run`, without a word.
 pub fn create(args: &InitArgs, of: &Path) -> Result<NodeLayout, Failure> {
-    create_in(None, args, of)
+    create_in(None, GIVEN_BY_PROGRAMS, args, of)
 }
 
-fn create_in(region: Option<&str>, args: &InitArgs, of: &Path) -> Result<NodeLayout, Failure> {
+fn create_in(
+    region: Option<&str>,
+    typed: &[&str],
+    args: &InitArgs,
+    of: &Path,
+) -> Result<NodeLayout, Failure> {
     let group = super::settings::read(of)?;
     check_can_change(&group, of)?;
     args.security.check_joins(&group)?;
@@ -71,6 +83,9 @@ fn create_in(region: Option<&str>, args: &InitArgs, of: &Path) -> Result<NodeLay
     let member_id = MemberId::new(number).filter(|id| !is_initial(id) && *id != group.member_id()).ok_or_else(|| {
         Failure::usage(format!("--id is {number}, but it must be at least 1 and unused; `quorate ctl members` shows the next free id"))
     })?;
+    let base_port =
+        if typed.contains(&"base_port") { args.base_port } else { inherit::base_port(&group, args)? };
+    let args = &InitArgs { base_port, ..args.clone() };
     // Ports follow from the position, which no other running node has.
     let id = member_id.position().0;
     if 65_535 < usize::from(args.base_port) + 200 + usize::from(id) {
@@ -97,25 +112,16 @@ fn create_in(region: Option<&str>, args: &InitArgs, of: &Path) -> Result<NodeLay
     let host = hosts.first().map_or("127.0.0.1", String::as_str).to_owned();
     let node = NodeLayout::new(&dir, id, &InitArgs { hosts: vec![host; id.into()], ..args.clone() });
     let node = NodeLayout { config: dir.join(format!("node-{member_id}.toml")), ..node };
-    let shared_sections = shared_sections(&super::settings::file_and_environment(of)?);
-    let present = has_learners(&group).then(|| Nodes::find(&group, &[]));
-    present
-        .iter()
-        .try_for_each(|nodes| plan::check_free(member_id, &nodes.membership))
-        .map_err(Failure::usage)?;
-    let catalog = present.as_ref().and_then(|nodes| nodes.signed_catalog(&group));
-    let newcomer = Newcomer {
-        id: member_id,
-        region,
-        group,
-        shared_sections,
-        node,
-        dir,
-        together: args.hosts.is_empty(),
-    };
-    let (charter, node) = (newcomer.charter_file(), newcomer.write(args.ca_key.as_deref())?);
-    present.iter().try_for_each(|nodes| write_charter(&nodes.membership, catalog.as_ref(), &charter))?;
-    Ok(node)
+    let mut layers = super::settings::file_and_environment(of)?;
+    if typed.contains(&"segment_bytes") {
+        layers.add_flag("--segment-bytes", "log.segment_bytes", &args.segment_bytes)?;
+    }
+    let host_of = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_ascii_lowercase());
+    let mut neighbours = group.cluster.members.iter().chain(&group.cluster.joined);
+    if args.hosts.is_empty() || neighbours.any(|member| host_of(&member.peer) == host_of(&node.peer)) {
+        layers.add_flag("--hosts", "placement.pin", "false")?;
+    }
+    Newcomer { id: member_id, region, group, layers, node, dir }.create(args.ca_key.as_deref())
 }
 
 fn check_region(config: &Resolved, region: Option<&str>) -> Result<Option<String>, String> {
@@ -147,38 +153,37 @@ fn check_can_change(config: &Resolved, file: &Path) -> Result<(), Failure> {
     Err(Failure::usage(message))
 }
 
-/// `[group]` with the values of an existing node, and what that node sets under `[healing]` and `[adapt]`, apart from secrets.
-fn shared_sections(layers: &Layers) -> String {
-    let copy = |name: &str| {
-        let is_set = |knob: &Knob| !knob.secret && layers.settings.contains_key(knob.key);
-        let lines = section(layers, &format!("{name}."), is_set);
-        if lines.is_empty() { lines } else { format!("[{name}]\n{lines}\n") }
-    };
-    format!("[group]\n{}\n{}{}", section(layers, "group.", |_| true), copy("healing"), copy("adapt"))
-}
-
-fn section(layers: &Layers, prefix: &str, is_copied: impl Fn(&Knob) -> bool) -> String {
-    let line = |(knob, value, _): (&Knob, Option<String>, _)| {
-        let (key, value) = (knob.key.strip_prefix(prefix).filter(|_| is_copied(knob))?, value?);
-        let value = value.trim();
-        let is_bare =
-            value.parse::<bool>().is_ok() || value.parse::<u32>().is_ok_and(|n| n.to_string() == value);
-        Some(format!("{key} = {}\n", if is_bare { value.to_owned() } else { groups::quoted(value) }))
-    };
-    layers.all().filter_map(line).collect()
-}
-
 struct Newcomer {
     id: MemberId,
     region: Option<String>,
     group: Resolved,
-    shared_sections: String,
+    layers: Layers,
     node: NodeLayout,
     dir: PathBuf,
-    together: bool,
 }
 
 impl Newcomer {
+    fn create(self, ca_key: Option<&Path>) -> Result<NodeLayout, Failure> {
+        if !has_learners(&self.group) {
+            return self.write(ca_key);
+        }
+        let nodes = Nodes::find(&self.group, &[]);
+        plan::check_free(self.id, &nodes.membership).map_err(Failure::usage)?;
+        // Only the running cluster knows whether a lower id has held the same position.
+        let is_wide = 0 < self.id.generation();
+        if is_wide && !nodes.membership.retired.contains(self.id.position()) {
+            nodes.check_answered()?;
+        }
+        let (catalog, charter) = (nodes.signed_catalog(&self.group), self.charter_file());
+        let node = self.write(ca_key)?;
+        write_charter(&nodes.membership, catalog.as_ref(), &charter)?;
+        if is_wide && !charter.exists() {
+            // An empty file says that the members are still the initial ones.
+            write_new(&charter, "", 0o644)?;
+        }
+        Ok(node)
+    }
+
     fn write(self, ca_key: Option<&Path>) -> Result<NodeLayout, Failure> {
         let key = SecretKey::generate(random_bytes(), self.group.cluster.post_quantum);
         let text = self.toml(&key);
@@ -231,26 +236,20 @@ impl Newcomer {
     }
 
     fn toml(&self, key: &SecretKey) -> String {
-        let (Resolved { cluster, log, store, client, .. }, node) = (&self.group, &self.node);
+        let (Resolved { cluster, client, .. }, node) = (&self.group, &self.node);
+        let mut sections = inherit::sections(&self.layers);
+        if client.password.is_some() {
+            *sections.entry("client").or_default() += "password_file = \"client.password\"\n";
+        }
         let mut text = format!(
             "# Written by `quorate init --join`. [[cluster.members]] lists the initial members, not the current ones.\n\n\
              [node]\nid = {id}\ndir = \"node-{id}\"\nkey_file = \"node-{id}.key\"\ncharter_file = \"node-{id}.charter\"\n\n\
-             [admin]\ntoken_file = \"admin.token\"\n{tls}\n\
-             [log]\nsegment_bytes = \"{segment}\"\n\n\
-             [store]\nmaxmemory = \"{memory}\"\n\n\
-             {shared}",
+             [admin]\ntoken_file = \"admin.token\"\n{admin}{tls}\n",
             id = self.id,
+            admin = sections.remove("admin").unwrap_or_default(),
             tls = self.joining().to_toml(),
-            segment = units::show_size(log.segment_bytes),
-            memory = units::show_size(store.maxmemory),
-            shared = self.shared_sections,
         );
-        if self.together {
-            text += "[placement]\npin = false\n\n";
-        }
-        if client.password.is_some() {
-            text += "[client]\npassword_file = \"client.password\"\n\n";
-        }
+        text.extend(sections.iter().map(|(name, lines)| format!("[{name}]\n{lines}\n")));
         text += &format!("[cluster]\nid = \"{}\"\ninitial_level = {}\n", cluster.id, cluster.initial_level);
         text += Security::of(&self.group).cluster_toml();
         if let Some(operator) = &cluster.operator {
@@ -327,6 +326,30 @@ mod tests {
             let again = create(&args(&dir, "raft", Some(5)), &first.nodes[0].config).unwrap_err();
             assert!(again.message.contains("never overwrites"), "{again}");
         }
+    }
+
+    #[test]
+    fn a_newcomer_inherits_ports_and_settings_and_the_rest_is_named() {
+        let scratch = Scratch::new("join-inherits");
+        let first =
+            init::create(&InitArgs { base_port: 9300, ..args(scratch.path(), "pbft", None) }).unwrap();
+        let of = &first.nodes[1].config;
+        let more = "[client]\nnotify_keyspace_events = 'Ex'\npassword = 'hunter2'\nlisten = '127.0.0.1:9399'\n\
+                    [raft]\nheartbeat = '7ms'\n[peer]\nencrypt = true\n[admin]\nopen_reads = false\n";
+        std::fs::write(of, std::fs::read_to_string(of).unwrap().replace("[admin]\n", more)).unwrap();
+        let args = InitArgs { segment_bytes: "8MiB".into(), ..args(scratch.path(), "raft", Some(101)) };
+        let typed = ["segment_bytes", "protocol"];
+        let node = create_in(None, &typed, &args, of).unwrap();
+        let layers = Layers::from_file(of).unwrap();
+        let (old, new) =
+            (layers.resolve().unwrap(), Layers::from_file(&node.config).unwrap().resolve().unwrap());
+        assert_eq!(new.client, config::Client { listen: "127.0.0.1:9338".into(), ..old.client.clone() });
+        assert!(new.raft == old.raft && new.peer.encrypt && !new.admin.open_reads);
+        assert_eq!(new.log.segment_bytes, 8 << 20);
+        assert!(!std::fs::read_to_string(&node.config).unwrap().contains("hunter2"));
+        let warnings = inherit::warnings(&layers, &old, &args, &typed);
+        let named: Vec<_> = warnings.iter().filter_map(|text| text.split(' ').next()).collect();
+        assert_eq!(named, ["client.listen", "--protocol"]);
     }
 
     #[test]

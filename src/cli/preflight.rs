@@ -3,6 +3,7 @@
 //! It changes nothing and binds none of the node's ports, so it is safe beside a running node.
 
 use quorate_core::crypto::SecretKey;
+use quorate_core::wire::members::MemberId;
 use quorate_node::admin::service;
 use quorate_node::identity::keys::Secrets;
 use quorate_node::identity::members::{self, plan};
@@ -43,6 +44,7 @@ pub(super) fn examine(config: &Resolved) -> Findings {
         crate::tls::check(config, &mut notes),
         members::charters(config).map(drop).map_err(|error| error.to_string()),
         data(config, &mut notes),
+        addresses(config, &mut notes),
         listener("client.listen", &config.client.listen),
         listener("peer.listen", &config.peer.listen),
         listener("admin.listen", &config.admin.listen),
@@ -55,8 +57,8 @@ pub(super) fn examine(config: &Resolved) -> Findings {
 fn key(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
     let Secrets { own, next } = Secrets::read(config).map_err(|error| error.to_string())?;
     let (id, file) = (config.node.id, config.node.key_file.display());
-    let stored =
-        members::stored::read(&config.node.dir).filter(|now| plan::is_member(config.member_id(), now));
+    let stored = members::stored::read(&config.node.dir)
+        .filter(|now| members::has_learners(config) && plan::is_member(config.member_id(), now));
     let stored = stored.and_then(|now| now.members.into_iter().find(|member| member.id == id));
     let listed = stored.map_or(config.own_member().key, |member| member.key);
     if own.public() == listed || next.as_ref().map(SecretKey::public) == Some(listed) {
@@ -86,6 +88,17 @@ fn key(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
          nodes would reject it; {cure}",
         own.public()
     ))
+}
+
+fn addresses(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
+    let Some(now) = members::stored::read(&config.node.dir) else { return Ok(()) };
+    let others = config.cluster.members.iter().filter(|member| member.id != config.node.id);
+    let differences =
+        others.filter_map(|member| members::address_differences(MemberId::at(member.id, 0)?, member, &now));
+    notes.extend(
+        differences.map(|text| format!("{text}; update this file, or run `quorate ctl members readdress`")),
+    );
+    members::check_addresses(config, &now)
 }
 
 fn data(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {

@@ -50,7 +50,7 @@ pub(crate) enum TlsCommand {
         #[command(flatten)]
         lifetime: Lifetime,
     },
-    /// Give a node a new key and certificate; a running node loads them within a second
+    /// Give a node a new key and a certificate that covers its addresses; a running node loads them within a second
     Renew {
         /// The node's configuration file
         #[arg(long, short, value_name = "FILE", env = "QUORATE_CONFIG")]
@@ -205,7 +205,15 @@ fn renew_files(config: &Resolved, ca_key: Option<&Path>, days: u32) -> Result<St
         Failure::usage("there is no ca.key beside tls.ca_file; pass the CA's key with --ca-key")
     })?;
     let credentials = Credentials::load(tls, config.cluster.post_quantum)?;
-    let subject = successor(credentials.certificate(), days);
+    let mut subject = successor(credentials.certificate(), days);
+    // The node may have moved.
+    let own = config.own_member();
+    let hosts = own.admin.iter().chain([&own.client]).filter(|address| !address.contains('/'));
+    for host in hosts.filter_map(|address| address.rsplit_once(':')).map(|(host, _)| host_name(host)) {
+        if !subject.hosts.contains(&host) {
+            subject.hosts.push(host);
+        }
+    }
     credentials.finish_renewal(&authority.certify(&subject, &credentials.begin_renewal()?)?)?;
     Ok(credentials.certificate().expiry_date())
 }
@@ -239,11 +247,15 @@ pub fn renew_node(
     ask(TLS_CERTIFICATE_PATH, &certificate, "expires").map(Some)
 }
 
+fn host_name(host: &str) -> String {
+    host.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase()
+}
+
 /// The name has spaces, which no user's has, so a node's certificate logs nobody in.
 fn node_subject<'a>(id: u32, hosts: impl IntoIterator<Item = &'a str>) -> Subject {
     let mut all: Vec<String> = Vec::new();
     for host in hosts.into_iter().chain(["localhost", "127.0.0.1", "::1"]) {
-        let host = host.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
+        let host = host_name(host);
         if !all.contains(&host) {
             all.push(host);
         }

@@ -1,5 +1,6 @@
 //! A PBFT group whose members and keys an operator changes while clients write, by the commands that an operator has.
 
+mod lifecycle;
 mod raft;
 
 use super::harness::{Cluster, Outside, Reply, Run, await_some, await_true, quorate};
@@ -93,7 +94,10 @@ fn four_get_a_fifth_lose_one_replace_a_dead_one_and_change_a_key_under_load() {
         || "the removed node has no link".to_string(),
     );
     await_true(|| linked(&cluster, 4).is_empty(), || format!("{:?}", linked(&cluster, 4)));
+    cluster.await_log(4, "this node was removed from the cluster");
+    super::users::fails(&mut cluster.client(4), "SET k v", "this node was removed");
     assert_eq!(cluster.stop(4), Some(0));
+    assert_eq!(cluster.spawn_node(4).wait().expect("it ends").code(), Some(6));
 
     // The fifth counts: with the third dead, the group of four has no more than it needs.
     cluster.kill(3);

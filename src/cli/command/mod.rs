@@ -24,9 +24,9 @@ pub struct Cli {
     output: Output,
     #[command(subcommand)]
     command: Command,
-    /// Whether `init --nodes` was typed, which its default value hides.
+    /// The arguments of `init` that were typed, which their default values hide.
     #[arg(skip)]
-    has_nodes_flag: bool,
+    typed: Vec<&'static str>,
 }
 
 // `InspectCommand` is released, so it cannot get another variant.
@@ -143,22 +143,22 @@ pub fn main() -> std::process::ExitCode {
 impl Cli {
     fn from_words(words: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, clap::Error> {
         let matches = choices::in_any_case(Cli::command()).try_get_matches_from(words)?;
-        let nodes = matches.subcommand_matches("init").and_then(|init| init.value_source("nodes"));
-        Ok(Cli {
-            has_nodes_flag: nodes == Some(ValueSource::CommandLine),
-            ..Cli::from_arg_matches(&matches)?
-        })
+        let source = |id: &str| matches.subcommand_matches("init").and_then(|init| init.value_source(id));
+        let mut typed = vec!["nodes", "base_port", "protocol", "faulty", "clients", "segment_bytes"];
+        typed.retain(|id| source(id) == Some(ValueSource::CommandLine));
+        Ok(Cli { typed, ..Cli::from_arg_matches(&matches)? })
     }
 
     fn run(&self) -> Result<(), Failure> {
         match &self.command {
             Command::Init { args, topology, region } => match (&args.join, &topology.regions) {
-                (Some(of), _) => join::run_in(region.as_deref(), args, of, self.output),
+                (Some(of), _) => join::run_in(region.as_deref(), &self.typed, args, of, self.output),
                 (None, Some(regions)) => {
-                    let args = regions.with_all_nodes(args, self.has_nodes_flag.then_some(args.nodes))?;
+                    let args =
+                        regions.with_all_nodes(args, self.typed.contains(&"nodes").then_some(args.nodes))?;
                     init::run_with(&args, topology, self.output)
                 }
-                _ if self.has_nodes_flag => {
+                _ if self.typed.contains(&"nodes") => {
                     init::hosts::check_count(args).and_then(|()| init::run_with(args, topology, self.output))
                 }
                 _ => init::run_with(args, topology, self.output),

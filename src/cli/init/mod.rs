@@ -34,7 +34,7 @@ pub struct InitArgs {
     /// Number of nodes, 1 to 63; with --hosts, the number of hosts
     #[arg(long, default_value_t = 5)]
     pub nodes: usize,
-    /// Node K listens on P+K (clients), P+100+K (peers) and P+200+K (admin endpoint)
+    /// Node K listens on P+K (clients), P+100+K (peers) and P+200+K (admin endpoint); with --join the default is the cluster's
     #[arg(long, value_name = "P", default_value_t = 7000)]
     pub base_port: u16,
     /// One host name or IP address per node, in id order, separated by commas or spaces [default: all on 127.0.0.1]

@@ -142,20 +142,14 @@ impl Joining<'_> {
         all.into_iter().filter_map(|(key, name, path)| Some((key, name, path.as_deref()?))).collect()
     }
 
-    /// The last lines of `[admin]`, `[peer]` where it is needed, and `[tls]`.
+    /// The last lines of `[admin]`, and `[tls]`.
     pub fn to_toml(&self) -> String {
-        let Resolved { admin, peer, tls, .. } = self.config;
+        let Resolved { admin, tls, .. } = self.config;
         let mut text = admin
             .read_token_file
             .iter()
             .map(|_| format!("read_token_file = \"{READ_TOKEN}\"\n"))
             .collect::<String>();
-        if admin.open_reads == tls.is_some() {
-            text += &format!("open_reads = {}\n", admin.open_reads);
-        }
-        if peer.encrypt && tls.is_none() {
-            text += "\n[peer]\nencrypt = true\n";
-        }
         let Some(tls) = tls else { return text };
         text += &format!("\n{}", identity_toml(self.node));
         text.extend(self.shared().into_iter().map(|(key, name, _)| format!("{key} = \"{name}\"\n")));

@@ -3,6 +3,7 @@
 use super::Group;
 use super::crash_loop::Tracker;
 use super::group::layout;
+use super::nodes::Unlogged;
 use crate::identity::members;
 use crate::observations::Detection;
 use crate::sizes::Sizes;
@@ -79,6 +80,7 @@ struct Shared {
     config: Arc<Resolved>,
     sizes: Sizes,
     roster: Roster,
+    unlogged: Unlogged,
     groups: Latest<Groups>,
     routes: Latest<Routes>,
     /// Held while a catalog is checked and published. Catalogs change rarely.
@@ -107,6 +109,7 @@ impl Directory {
             config,
             sizes,
             roster,
+            unlogged: Unlogged::default(),
             groups,
             routes,
             changing,
@@ -130,6 +133,9 @@ impl Directory {
     /// The members of group 1, who are the nodes of the cluster.
     pub fn roster(&self) -> &Roster {
         &self.0.roster
+    }
+    pub(crate) fn unlogged(&self) -> &Unlogged {
+        &self.0.unlogged
     }
     /// The node's suspicions, and its messages from the admin threads of other nodes.
     pub fn detection(&self) -> &Detection {

@@ -17,7 +17,8 @@ pub(crate) fn restore(directory: &Directory) -> Result<(), RunError> {
             directory.offer(catalog).map_err(|why| wrong(why.to_string()))?;
         }
     }
-    stored::read(&config.node.dir).into_iter().for_each(|membership| start_from(directory, membership));
+    let stored = stored::read(&config.node.dir).filter(|_| directory.has_learners());
+    stored.into_iter().for_each(|membership| start_from(directory, membership));
     Ok(())
 }
 

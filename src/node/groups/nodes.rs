@@ -2,7 +2,24 @@
 
 use super::Directory;
 use crate::identity::members::{self, approval};
+use quorate_core::base::Latest;
 use quorate_core::wire::members::{Member, Membership};
+use quorate_runtime::net::rx::Addresses;
+use std::sync::OnceLock;
+
+/// What a node learns about the nodes outside its log, because it may have no link over which the log could bring it.
+pub(crate) struct Unlogged {
+    /// The new peer addresses of nodes that have moved.
+    pub addresses: Latest<Addresses>,
+    /// A membership that shows that this node was removed.
+    pub removal: OnceLock<Membership>,
+}
+
+impl Default for Unlogged {
+    fn default() -> Unlogged {
+        Unlogged { addresses: Latest::new(Addresses::new()), removal: OnceLock::new() }
+    }
+}
 
 impl Directory {
     /// Whether the nodes change by joint consensus.

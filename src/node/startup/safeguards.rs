@@ -3,7 +3,7 @@
 //! - `peers` holds the last incarnation and log position seen of each peer (`net::continuity`). It is not synced: an old or torn copy
 //!   only holds less evidence. Each shard has its own log positions, so shard N has `peers-N`.
 //! - `rolled-back` holds the reason for which this node stopped after a rollback. The node does not start while it exists.
-//! - `members` holds the cluster's nodes, where they change by joint consensus (`members::stored`).
+//! - `members` holds the cluster's nodes (`members::stored`).
 //! - The superblock records the feature level, so that a release that lacks the level refuses the directory.
 
 use crate::error::{CoreError, MORE_PROCESSES, RunError, machine};
@@ -85,6 +85,11 @@ impl Safeguards {
         events: EventSink,
     ) -> Result<Safeguards, RunError> {
         membership::restore(directory)?;
+        if let Some(Err(what)) = members::stored::read(&directory.config().node.dir)
+            .map(|now| members::check_addresses(directory.config(), &now))
+        {
+            events.emit(Event::Warning { what });
+        }
         let (data, (removal, removed)) = (&directory.config().node.dir, bounded(1));
         let file = |(shard, peers)| {
             let path = data.join(if shard == 0 { PEERS.into() } else { format!("{PEERS}-{shard}") });
@@ -92,7 +97,7 @@ impl Safeguards {
             PeersFile { path, peers, written: Vec::new() }
         };
         let shards = shards.into_iter().enumerate().map(file).collect();
-        let members = MembersFile { directory: directory.clone(), epoch: 0, removal };
+        let members = MembersFile { directory: directory.clone(), epoch: directory.stored_epoch(), removal };
         let mut files = Files { data: data.to_path_buf(), superblock, shards, levels, members };
         let (stop, stopped) = bounded(0);
         let body = move || {
@@ -151,7 +156,7 @@ struct Files {
 
 struct MembersFile {
     directory: Directory,
-    /// The epoch that this process has written.
+    /// The epoch in the file.
     epoch: u64,
     removal: Sender<()>,
 }
@@ -165,9 +170,10 @@ struct PeersFile {
 
 impl Files {
     fn update(&mut self) -> io::Result<()> {
-        self.members.update()?;
+        self.members.update(self.levels.in_force.get())?;
         // A change of members needs this level, and a witness has no state that would show it.
-        let implied = if 0 < self.members.epoch { level::GROUPS } else { 0 };
+        let implied =
+            if 0 < self.members.epoch && self.members.directory.has_learners() { level::GROUPS } else { 0 };
         let level = self.levels.in_force.get().max(self.levels.wanted.get()).max(implied);
         if self.superblock.level < level {
             self.superblock.raise_level(&self.data, level)?;
@@ -178,17 +184,23 @@ impl Files {
 }
 
 impl MembersFile {
-    fn update(&mut self) -> io::Result<()> {
+    fn update(&mut self, level: u64) -> io::Result<()> {
         let (config, roll) = (self.directory.config(), self.directory.roster().latest());
-        if !members::has_learners(config) || roll.membership.epoch == self.epoch {
+        let membership = self.directory.unlogged().removal.get().unwrap_or(&roll.membership);
+        let (has_learners, is_removed) =
+            (members::has_learners(config), members::has_removed(config, membership));
+        // An older release would start from the file under every protocol.
+        let may_write = has_learners || is_removed || level::METERING <= level;
+        if !may_write || membership.epoch <= self.epoch {
             return Ok(());
         }
-        let written = members::stored::write(&config.node.dir, &roll.membership);
-        if members::has_removed(config, &roll.membership) {
+        let written = members::stored::write(&config.node.dir, membership);
+        // Otherwise the node runs on, because native clients may know nobody else who can show them the new members.
+        if is_removed && has_learners {
             // A full channel has said it already.
             let _ = self.removal.try_send(());
         }
-        written.map(|()| self.epoch = roll.membership.epoch)
+        written.map(|()| self.epoch = membership.epoch)
     }
 }
 

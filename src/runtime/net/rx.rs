@@ -9,6 +9,7 @@
 //! after `tx` has been told, so nothing is sent on a descriptor that has been reused. An agent that finds a
 //! link unusable reports it through a shared counter.
 
+mod addresses;
 mod closing;
 mod connections;
 mod handshakes;
@@ -17,6 +18,7 @@ mod shards;
 mod turn;
 mod unauthenticated;
 
+pub use addresses::Addresses;
 pub use roster::Following;
 
 use super::backoff::Backoff;
@@ -124,6 +126,7 @@ pub struct Rx {
     has_byzantine_group: Box<dyn Fn() -> bool + Send>,
     /// The address to dial in place of a peer's own.
     redirects: BTreeMap<String, String>,
+    alternatives: addresses::Alternatives,
     /// The feature level that all links were checked against.
     level_checked: u64,
     /// Peers that have shown that this node has lost durable state.
@@ -259,6 +262,7 @@ impl Rx {
             continuity: None,
             has_byzantine_group: Box::new(|| false),
             redirects: BTreeMap::new(),
+            alternatives: Default::default(),
             level_checked: 0,
             contradicted_by: NodeSet::default(),
             failure: None,

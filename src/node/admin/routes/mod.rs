@@ -1,6 +1,7 @@
 //! The routes of the admin endpoint. `table` lists them with their rights, and the server checks those before it calls a handler.
 
 pub(crate) mod adapt;
+mod addresses;
 pub mod audit;
 pub(crate) mod backup;
 pub(crate) mod detection;

@@ -79,6 +79,7 @@ pub(super) async fn ready(context: &Context, request: &Request) -> Response {
             Err("this node is isolated and serves no reads; see GET /healing".to_string()),
         ));
     }
+    checks.extend(client_port(context));
     let ready = checks.iter().all(|(_, outcome)| outcome.is_ok());
     // It explains a failed check. On its own it could be out of date.
     let cut_off = facts.partition.as_ref().and_then(|view| view.cut_off()).filter(|_| !ready);
@@ -99,6 +100,19 @@ pub(super) async fn ready(context: &Context, request: &Request) -> Response {
 }
 
 type Check = (&'static str, Result<String, String>);
+
+/// It is listed only when it fails.
+fn client_port(context: &Context) -> Option<Check> {
+    let fronts = &context.probe.groups()?.directory.routes().latest().fronts;
+    let why = match (fronts.is_removed(), fronts.is_closed()) {
+        (true, _) => "this node was removed from the cluster; stop it",
+        (_, true) => {
+            "the client port is closed, because the node is stopping or leaving; restart it if it is to stay"
+        }
+        _ => return None,
+    };
+    Some(("clients", Err(why.to_string())))
+}
 
 fn leader_known(facts: &Facts) -> Check {
     let outcome = match facts.leader {

@@ -1,6 +1,8 @@
 //! Every route of the admin endpoint, with the right that it needs.
 
-use super::{adapt, audit, backup, detection, flush_delay, groups, healing, members, node, partition, users};
+use super::{
+    adapt, addresses, audit, backup, detection, flush_delay, groups, healing, members, node, partition, users,
+};
 use crate::admin::console;
 use crate::context::Context;
 use Right::{Admin, Anyone, Reader};
@@ -77,6 +79,7 @@ static ROUTES: &[Route] = &[
     route(Reader, Get, "/features?kind=peers", DETECTION, "recent features of peers, workers or clients as CSV (&since=MS)"),
     route(Reader, Get, "/members", call!(|c, r| members::show(c, r)), "current membership and its first slot"),
     route(Reader, Get, "/members/progress", call!(|c, _| members::progress(c).await), "the members according to this node's replica, and at the leader their progress"),
+    route(Reader, Get, "/members/addresses", call!(|c, _| addresses::show(c)), "the addresses with which this node has started"),
     route(Reader, Get, "/charters", call!(|c, _| members::charters(c)), "epoch certificate chain"),
     route(Reader, Get, "/groups?group=NAME", GROUPS, "the groups, or those with one name or id"),
     route(Reader, Get, "/catalog", GROUPS, "the committed catalog of groups, encoded"),
@@ -89,6 +92,7 @@ static ROUTES: &[Route] = &[
     route(Admin, Post, "/leader/transfer?to=N", call!(|c, r| node::transfer(c, r).await), "transfer leadership (&group=ID for another group than 1)"),
     route(Admin, Post, "/members", call!(|c, r| members::amend(c, r).await), "submit a reconfiguration request"),
     route(Admin, Post, "/members/leave?id=N", call!(|c, r| members::leave(c, r)), "stop serving clients before a removal, for `quorate ctl members`"),
+    route(Admin, Post, "/members/addresses", call!(|c, r| addresses::announce(c, r)), "try new peer addresses, for `quorate ctl members readdress`"),
     route(Admin, Post, "/drain", call!(|c, r| members::drain(c, r).await), "hand over every leadership (?undo ends that)"),
     route(Admin, Post, "/feature-level?excuse=N", call!(|c, r| node::excuse(c, r).await), "raise the feature level without dead members"),
     route(Admin, Post, "/users/reset-default", call!(|c, r| users::reset_default(c, r).await), "give the user `default` all permissions and the password in the body"),

@@ -3,9 +3,11 @@
 use super::error;
 use crate::context::Context;
 use crate::sync::bell::once;
+use crate::sync::env;
 use quorate_core::base::{GROUP_ONE, level};
 use quorate_resp::acl::recovery_batch;
 use quorate_runtime::http::message::{Request, Response};
+use quorate_runtime::io::clock;
 use serde_json::json;
 
 /// The body is the new password. The caller chooses it, so a retry at another node has the same effect.
@@ -23,6 +25,10 @@ pub(in crate::admin) async fn reset_default(context: &Context, request: &Request
         .call(GROUP_ONE, recovery_batch(&request.body).into(), true, move |result| give.give(result));
     match take.await {
         Some(Ok(replies)) if replies.bytes.starts_with(b"+") => {
+            let routes = access.directory.routes().latest();
+            if let Some(delay) = routes.fronts.users().change_delay(&routes, clock::monotonic()) {
+                env::sleep(delay).await;
+            }
             Response::json(200, &json!({ "user": "default" }))
         }
         Some(Ok(replies)) => {

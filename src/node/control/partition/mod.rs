@@ -1,12 +1,14 @@
 //! A node during a partition.
 //!
 //! - `gossip` learns from heartbeats who reaches whom. `monitor` is the thread that sends them, and publishes a `detect::Connectivity`.
+//! - `removal` finds out whether links are missing because this node was removed.
 //! - `queue` holds the queued writes and their results, `journal` stores them, and `submitter` is the thread that submits them.
 
 mod gossip;
 mod journal;
 mod monitor;
 mod queue;
+mod removal;
 mod submitter;
 
 use crate::context::Context;
@@ -14,7 +16,7 @@ use crate::error::{MORE_PROCESSES, RunError, machine};
 use crate::events::EventSink;
 use crossbeam::channel::{Sender, bounded};
 
-/// Opens the queue and starts both threads. They end when the returned value is dropped.
+/// Opens the queue and starts the threads. They end when the returned value is dropped.
 pub(crate) fn start(context: &mut Context, events: &EventSink) -> Result<Sender<()>, RunError> {
     let (running, stop) = bounded(0);
     let access = context.probe.groups().expect("a node's probe reaches its groups").clone();
@@ -24,6 +26,7 @@ pub(crate) fn start(context: &mut Context, events: &EventSink) -> Result<Sender<
     let queue = queue::Queue::open(&path, config.client.deferred_bytes_max)
         .map_err(machine(format!("cannot read the queued writes in {}", path.display()), cure))?;
     let cannot_start = || machine("cannot start the threads for partitions", MORE_PROCESSES);
+    removal::start(&access.directory, &context.status, events, &stop).map_err(cannot_start())?;
     context.own.push(submitter::start(queue, &access, events, &stop).map_err(cannot_start())?);
     let metrics = monitor::start(context, &access.directory, events, &stop).map_err(cannot_start())?;
     context.own.push(metrics);

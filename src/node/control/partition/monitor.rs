@@ -1,6 +1,8 @@
 //! The thread that exchanges heartbeats, and publishes the node's [`Connectivity`] to its status, its front ends and its log.
+//! It also finds outages of groups, and renews the lease on the users.
 
 use super::gossip::{DATAGRAM_BYTES, Gossip, Row};
+use super::removal;
 use crate::context::Context;
 use crate::events::{Event, EventSink};
 use crate::groups::{Directory, group};
@@ -11,7 +13,8 @@ use crate::status::Status;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use quorate_core::base::{NodeId, NodeSet, level};
 use quorate_core::wire::members::Membership;
-use quorate_runtime::io::{Entropy, SystemEntropy, listener};
+use quorate_front::shared::outages::OutageWatch;
+use quorate_runtime::io::{Entropy, SystemEntropy, clock, listener};
 use quorate_runtime::meter::{Metered, Report};
 use std::io;
 use std::net::UdpSocket;
@@ -26,6 +29,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const DATAGRAMS_MAX: usize = 1024;
 /// A change is logged when it has lasted this long, so that starts and restarts log nothing.
 const LOG_AFTER: Duration = Duration::from_secs(3);
+/// A group that is unavailable for this long, and for two election timeouts, has an outage.
+const OUTAGE_MIN: Duration = Duration::from_secs(5);
 
 /// Datagrams, each with its address.
 type Round = Vec<(String, Vec<u8>)>;
@@ -36,6 +41,7 @@ struct Monitor {
     directory: Directory,
     events: EventSink,
     gossip: Gossip,
+    outages: OutageWatch,
     /// The socket, and the way to the thread that sends on it. That thread may wait for a name server.
     datagrams: Option<(UdpSocket, Sender<Round>)>,
     /// The description that was logged last, and the present one with its beginning.
@@ -66,6 +72,7 @@ pub(super) fn start(
         directory: directory.clone(),
         events: events.clone(),
         gossip: Gossip::new(config.node.id, context.status.facts().boot, key),
+        outages: OutageWatch::new(OUTAGE_MIN.max(2 * config.raft.election_max)),
         datagrams,
         logged: String::new(),
         present: (String::new(), Instant::now()),
@@ -129,6 +136,16 @@ impl Monitor {
             self.send_datagrams(membership, &rows[0]);
         }
         self.publish(now, self.analyse(membership, members, &rows), membership);
+        removal::follow(&self.directory, membership, &self.events);
+        let routes = self.directory.routes().latest();
+        self.outages.step(
+            clock::monotonic(),
+            &routes,
+            facts.disk_error.is_some() || routes.fronts.is_removed(),
+        );
+        if let Some(access) = self.probe.groups().filter(|_| !membership.witnesses.contains(me)) {
+            routes.fronts.users().renew_lease(&routes, &access.caller, clock::monotonic());
+        }
     }
 
     fn send_datagrams(&self, membership: &Membership, own: &Row) {

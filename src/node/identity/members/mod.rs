@@ -15,10 +15,11 @@ use quorate_core::catalog::Catalog;
 use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
 use quorate_core::protocol::ProtocolKind;
 use quorate_core::protocol::bft::{CertificateChain, EpochCertificate, Vote};
-use quorate_core::wire::members::{Member, Membership};
+use quorate_core::wire::members::{Member, MemberId, Membership};
 use quorate_core::wire::roster::Roll;
 use quorate_runtime::config::{self, Resolved, text_file};
 use quorate_runtime::fs;
+use std::net::SocketAddr;
 use std::path::Path;
 
 /// Far above the longest certificate chain of the largest group.
@@ -64,9 +65,9 @@ pub(crate) fn waiting_to_join(config: &Resolved, membership: &Membership) -> Opt
     joining(config).filter(|_| membership.is_free(config.member_id()))
 }
 
-/// Whether `membership` shows that this node was removed by joint consensus. Such a node stops, and does not start again.
+/// Whether `membership` shows that this node was removed. Such a node does not start again.
 pub(crate) fn has_removed(config: &Resolved, membership: &Membership) -> bool {
-    has_learners(config) && plan::has_left(config.member_id(), membership)
+    plan::has_left(config.member_id(), membership)
 }
 
 /// Fails if this node has stopped before because it was removed.
@@ -75,6 +76,41 @@ pub fn check_not_removed(config: &Resolved) -> Result<(), RunError> {
         Some(Membership { epoch, .. }) => Err(RunError::Removed { node: config.member_id().get(), epoch }),
         None => Ok(()),
     }
+}
+
+/// This node as its configuration describes it.
+pub fn configured(config: &Resolved) -> Member {
+    member(config.own_member())
+}
+
+/// Fails if the configuration gives this node other addresses than the membership does, by which everybody else goes.
+pub fn check_addresses(config: &Resolved, membership: &Membership) -> Result<(), String> {
+    let id = config.member_id();
+    let Some(differences) = address_differences(id, config.own_member(), membership) else { return Ok(()) };
+    Err(format!(
+        "{differences}; the new addresses apply in full once you have started the node and run `quorate ctl members readdress \
+         --member FILE` with its configuration"
+    ))
+}
+
+/// How the addresses of a member in a configuration differ from those in the membership.
+pub fn address_differences(
+    id: MemberId,
+    configured: &config::Member,
+    membership: &Membership,
+) -> Option<String> {
+    let listed = membership.members.iter().find(|listed| membership.id_at(listed.id) == id)?;
+    let Member { peer, client, admin, .. } = member(configured);
+    let kinds =
+        [("peer", peer, &listed.peer), ("client", client, &listed.client), ("admin", admin, &listed.admin)];
+    // Such an address only says where the node listens.
+    let is_wildcard = |address: &str| address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified());
+    let differing =
+        kinds.into_iter().filter(|(_, configured, listed)| configured != *listed && !is_wildcard(configured));
+    let texts = differing
+        .map(|(kind, configured, listed)| format!("the {kind} address {listed:?}, not {configured:?}"));
+    let texts = texts.reduce(|all, next| format!("{all}, and {next}"))?;
+    Some(format!("the cluster lists node {id} with {texts}"))
 }
 
 fn member(member: &config::Member) -> Member {
@@ -115,8 +151,8 @@ fn anchor(config: &Resolved, path: &Path) -> Result<EpochCertificate, String> {
     let id = config.member_id();
     let written = if fs::exists(path) { read_certificates(path)?.pop() } else { None };
     let anchor = written.unwrap_or_else(|| first(config));
-    // In an older membership, the node would take itself for an earlier holder of its position.
-    let knows_position = id.generation() == 0 || anchor.membership.retired.contains(id.position());
+    // In an older membership, the node would take itself for an earlier holder of its position. The file is from the running cluster.
+    let knows_position = id.generation() == 0 || fs::exists(path);
     match plan::is_member(id, &anchor.membership) || (anchor.membership.is_free(id) && knows_position) {
         true => Ok(anchor),
         false => Err(format!(

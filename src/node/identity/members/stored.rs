@@ -1,5 +1,5 @@
-//! The file `members` in the data directory: the newest membership of group 1 that the node has followed, where members change by
-//! joint consensus.
+//! The file `members` in the data directory: the newest membership of group 1 that the node has followed, or the one that shows its removal.
+//! The node starts from it where members change by joint consensus. Elsewhere it serves only the checks before a start.
 //!
 //! The log cannot replace it. The node may have learned the membership from a peer, and it may have rejected an unsigned one that is in
 //! the log. `quorate ctl` also finds the current nodes in it.

@@ -369,11 +369,11 @@ fn make_links(
     let mut seen = 0;
     let roll = roster.news(&mut seen).expect("nobody has looked before");
     let following = Following { roster: roster.clone(), numbers: numbers.clone(), keys, seen };
-    let directory = directory.clone();
+    let (moves, directory) = (directory.unlogged().addresses.clone(), directory.clone());
     let is_byzantine = |class: &Class| class.protocol.capabilities().is_byzantine();
     let has_byzantine_group = move || directory.latest().catalog.active().any(is_byzantine);
     let rx = make_rx(config, identified, numbers, rings, &roll);
-    (rx.following(following).distrusting(has_byzantine_group), maker)
+    (rx.following(following).following_moves(moves).distrusting(has_byzantine_group), maker)
 }
 
 /// A native client only dials, and knows members only.
@@ -408,5 +408,6 @@ pub(crate) fn make_rx(
     }
     let address = |(id, _, address)| (id, PeerAddress { address, numbers: numbers[&id].clone() });
     let addresses = others.into_iter().map(address).collect();
-    Rx::new(settings, identity, addresses, entropy, rings)
+    let configured = config.cluster.members.iter().map(|member| (member.id, member.peer.clone())).collect();
+    Rx::new(settings, identity, addresses, entropy, rings).also_dialling(&configured)
 }

@@ -52,7 +52,9 @@ impl Rx {
         peer.dialling = false;
         let why = format!("cannot connect to {}: {error}", peer.address);
         self.dial_later(to, now);
-        self.tell_refused(Some(to), why);
+        if !self.alternatives.was_last(to) {
+            self.tell_refused(Some(to), why);
+        }
     }
 
     pub(super) fn fresh_entropy(&mut self) -> [u8; 32] {

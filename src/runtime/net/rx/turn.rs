@@ -84,7 +84,8 @@ impl Rx {
             if peer.dial_at.is_some_and(|at| at <= now) {
                 (peer.dial_at, peer.dialling) = (None, true);
                 let token = Token { agent: slot, value: (Kind::Connect as u64) << 56 | u64::from(id.0) };
-                let address = self.redirects.get(&peer.address).unwrap_or(&peer.address).clone();
+                let address = self.alternatives.choose(*id, &peer.address);
+                let address = self.redirects.get(address).map_or(address, String::as_str).to_owned();
                 driver.submit(Op::Connect { address }, token);
                 self.counters.dialled += 1;
                 done += 1;
@@ -130,6 +131,7 @@ impl Rx {
         self.counters.links += 1;
         let state = self.peers.get_mut(&peer).expect("links are of peers");
         state.refused.clear();
+        self.alternatives.confirm(peer, &state.address);
         state.numbers.lost.add(1);
         let address = driver.peer_address(fd).unwrap_or_default();
         state.source = unauthenticated::source_of(&address);
