@@ -5,7 +5,7 @@ use super::routes::backup::Captured;
 use super::routes::table::Handler;
 use crate::context::Context;
 use crate::sync::bell::Bell;
-use crate::sync::env::{sleep, timeout, within};
+use crate::sync::env::{Sender, sleep, timeout, within};
 use futures_lite::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, future};
 use futures_rustls::TlsAcceptor;
 use glommio::net::{TcpListener, TcpStream};
@@ -17,9 +17,11 @@ use quorate_runtime::meter::{Metered, Report};
 use quorate_runtime::tls::HANDSHAKE_RECORD;
 use std::cell::RefCell;
 use std::io;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{self, Poll};
 use std::time::Duration;
 
 /// The server's limits.
@@ -139,6 +141,49 @@ pub(super) async fn serve_guarded(
             future::or(served, bell.rung()).await;
         })
         .detach();
+    }
+}
+
+/// The server without a listener, for the simulator.
+#[derive(Clone)]
+pub struct Endpoint(Rc<Server>);
+
+impl Endpoint {
+    pub(crate) fn new(context: Rc<Context>, counts: Arc<Counts>) -> Endpoint {
+        Endpoint(Rc::new(Server { context, counts, guard: Guard::default(), strangers: RefCell::default() }))
+    }
+
+    /// Serves a connection on which `request` has arrived.
+    pub async fn serve(self, request: Vec<u8>, response: Sender<Vec<u8>>) {
+        self.0.counts.connections.fetch_add(1, Ordering::Relaxed);
+        let (mut stream, place) =
+            (InMemory { request: io::Cursor::new(request), response }, Place { server: self.0, id: 0 });
+        // An error means that the client has gone.
+        let _ = converse(&mut stream, &place, Limits::default()).await;
+    }
+}
+
+struct InMemory {
+    request: io::Cursor<Vec<u8>>,
+    response: Sender<Vec<u8>>,
+}
+
+impl AsyncRead for InMemory {
+    fn poll_read(mut self: Pin<&mut Self>, _: &mut task::Context, out: &mut [u8]) -> Poll<io::Result<usize>> {
+        Poll::Ready(io::Read::read(&mut self.request, out))
+    }
+}
+
+impl AsyncWrite for InMemory {
+    fn poll_write(self: Pin<&mut Self>, task: &mut task::Context, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let sent = self.response.poll_send(task, &mut Some(bytes.to_vec()));
+        sent.map(|is_sent| is_sent.then_some(bytes.len()).ok_or(io::ErrorKind::BrokenPipe.into()))
+    }
+    fn poll_flush(self: Pin<&mut Self>, _: &mut task::Context) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+    fn poll_close(self: Pin<&mut Self>, _: &mut task::Context) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -158,7 +158,7 @@ impl Service {
 
 fn run(
     options: Option<(ServiceOptions, Guard)>,
-    mut context: Context,
+    context: Context,
     keepers: Vec<Keeper>,
     events: EventSink,
     stop: &Stop,
@@ -184,21 +184,7 @@ fn run(
             Err(error) => return drop(started.send(Err(error))),
         };
         let address = address.unwrap_or(SocketAddr::from(([127, 0, 0, 1], 0)));
-        let counts = Arc::new(Counts::default());
-        context.own.push(counts.clone());
-        context.own.push(Arc::new(EventCounts(events.clone())));
-        let bells = keepers.iter().map(Keeper::bell).collect();
-        for keeper in keepers {
-            context.own.push(keeper.counts());
-            env::detach(keeper.run());
-        }
-        // An embedded node has no endpoint to show its suspicions.
-        let detection = endpoint.as_ref().and_then(|_| detection::Driver::new(&mut context, &events));
-        let context = Rc::new(context);
-        detection.into_iter().for_each(|driver| driver.start(context.clone()));
-        env::detach(super::console::serve_peers(context.clone()));
-        env::detach(leader_regions::run(context.clone()));
-        env::detach(watch(context.clone(), bells, events));
+        let (context, counts) = start_tasks(context, keepers, events, endpoint.is_some());
         let is_embedded = endpoint.is_none();
         if let Some((listener, limits, guard)) = endpoint {
             glommio::spawn_local(serve_guarded(listener, context, counts, limits, guard)).detach();
@@ -215,6 +201,31 @@ fn run(
             env::tasks::cancel_all().await;
         }
     });
+}
+
+/// Starts every task of the admin thread but the listener.
+pub(crate) fn start_tasks(
+    mut context: Context,
+    keepers: Vec<Keeper>,
+    events: EventSink,
+    has_endpoint: bool,
+) -> (Rc<Context>, Arc<Counts>) {
+    let counts = Arc::new(Counts::default());
+    context.own.push(counts.clone());
+    context.own.push(Arc::new(EventCounts(events.clone())));
+    let bells = keepers.iter().map(Keeper::bell).collect();
+    for keeper in keepers {
+        context.own.push(keeper.counts());
+        env::detach(keeper.run());
+    }
+    // An embedded node has no endpoint to show its suspicions.
+    let detection = has_endpoint.then(|| detection::Driver::new(&mut context, &events)).flatten();
+    let context = Rc::new(context);
+    detection.into_iter().for_each(|driver| driver.start(context.clone()));
+    env::detach(super::console::serve_peers(context.clone()));
+    env::detach(leader_regions::run(context.clone()));
+    env::detach(watch(context.clone(), bells, events));
+    (context, counts)
 }
 
 /// Once a second: notes heartbeats, so that `/livez` judges by what was seen, and tells of cores that have become still.

@@ -309,7 +309,7 @@ impl ReplicaSight {
         fill_role(facts, &self.roster.latest().membership);
         facts.applied = self.applied.get();
         facts.memory.store_bytes = self.memory.get();
-        facts.memory.resident_bytes = quorate_runtime::io::process::resident_bytes();
+        facts.memory.resident_bytes = crate::sync::env::resident_bytes();
         facts.connections = self.connections.get();
         facts.log.segments = self.log.segments.get();
         facts.log.bytes = self.log.bytes.get();

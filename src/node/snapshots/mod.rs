@@ -324,7 +324,14 @@ impl Core {
                 "the snapshot that it is a delta on was replaced or cannot be read",
             ));
         }
-        let volume = writer.publish(&self.options.directory).await?;
+        let name = crate::snapshot_files::path_of(&self.options.directory, group, writer.id.slot);
+        let published = writer.publish(&self.options.directory).await;
+        if published.is_err()
+            && let Some(name) = env::unblock(|| env::fs::exists(&name).then_some(name)).await
+        {
+            self.shelves.borrow_mut().entry(group).or_default().abandon(name);
+        }
+        let volume = published?;
         self.counts.of(group, |tally| tally.written_bytes += written);
         self.remove_left(group).await;
         let volume = self.place(volume).await;

@@ -97,6 +97,11 @@ impl Shelf {
         newest.is_some()
     }
 
+    /// Has the next snapshot remove a file that has got its name, though not durably.
+    pub(super) fn abandon(&mut self, path: PathBuf) {
+        self.lost.push(path);
+    }
+
     /// The snapshot of `slot`, or the newest.
     pub(super) fn ask(&mut self, slot: Option<Slot>, now: Instant) -> Option<Rc<Volume>> {
         let mut all = self.newest.iter_mut().chain(&mut self.previous).chain(&mut self.older);

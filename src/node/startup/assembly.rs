@@ -149,12 +149,7 @@ impl Common<'_> {
         liars: Option<(Vec<Gang>, Number)>,
         embedding: Option<Embedding>,
     ) -> Wired {
-        for (group, engine) in booted.engines() {
-            for (node, kind, proof) in engine.evidence() {
-                let convicted = Convicted { node: node.0, kind: kind.into() };
-                self.status.convict_in(group, convicted, proof.bytes().clone());
-            }
-        }
+        restore_evidence(&self.status, &booted);
         let around = Surroundings {
             doorbells: &|role| self.threads.doorbell(shard, role),
             keeper: Arc::new(bell.clone()),
@@ -213,23 +208,7 @@ impl Common<'_> {
     ) -> Result<(Service, Vec<Sender<()>>), RunError> {
         let (options, token) = (!self.is_embedded).then(|| self.endpoint()).transpose()?.unzip();
         let Common { directory, status, board, events, tls, .. } = self;
-        let (times, capabilities) =
-            (&directory.config().times, directory.config().group.protocol.capabilities());
-        let mut context = Context {
-            status,
-            board,
-            probe: Arc::new(probe),
-            roster: directory.roster().clone(),
-            keys: Arc::new(keys),
-            token: token.flatten(),
-            applied_lag_max: APPLIED_LAG_MAX,
-            probe_wait: if capabilities.is_asynchronous() {
-                PROBE_WAIT.max(times.waits(capabilities).0)
-            } else {
-                PROBE_WAIT
-            },
-            own: Vec::new(),
-        };
+        let mut context = context(directory, status, board, probe, keys, token.flatten());
         context.own.extend(tls.map(|tls| Arc::new(tls) as _));
         let start = || healing::start(&context.status, context.probe.clone(), context.token.clone(), events);
         let healing = options.is_some().then(start).transpose();
@@ -267,8 +246,43 @@ impl Common<'_> {
     }
 }
 
+pub(super) fn restore_evidence(status: &Status, booted: &BootedShard) {
+    for (group, engine) in booted.engines() {
+        for (node, kind, proof) in engine.evidence() {
+            let convicted = Convicted { node: node.0, kind: kind.into() };
+            status.convict_in(group, convicted, proof.bytes().clone());
+        }
+    }
+}
+
+pub(super) fn context(
+    directory: &Directory,
+    status: Arc<Status>,
+    board: Arc<Board>,
+    probe: NodeProbe,
+    keys: Maker,
+    token: Option<Token>,
+) -> Context {
+    let (times, capabilities) = (&directory.config().times, directory.config().group.protocol.capabilities());
+    Context {
+        status,
+        board,
+        probe: Arc::new(probe),
+        roster: directory.roster().clone(),
+        keys: Arc::new(keys),
+        token,
+        applied_lag_max: APPLIED_LAG_MAX,
+        probe_wait: if capabilities.is_asynchronous() {
+            PROBE_WAIT.max(times.waits(capabilities).0)
+        } else {
+            PROBE_WAIT
+        },
+        own: Vec::new(),
+    }
+}
+
 /// What a shard shows operators, apart from its links and group 1's replica.
-fn sights(wired: &Wired, shard: u8, is_direct: bool) -> Sights {
+pub(super) fn sights(wired: &Wired, shard: u8, is_direct: bool) -> Sights {
     match shard {
         0 => Sights {
             unlinked: wired.sight.unlinked.clone(),
@@ -285,7 +299,7 @@ fn sights(wired: &Wired, shard: u8, is_direct: bool) -> Sights {
 }
 
 /// The facts that are known before the threads run. `first` is shard 0.
-fn facts(config: &Resolved, first: &BootedShard) -> Facts {
+pub(super) fn facts(config: &Resolved, first: &BootedShard) -> Facts {
     let others = config.cluster.members.iter().filter(|m| m.id != config.node.id);
     let peer = |m: &Member| PeerFacts { node: m.id.0, address: m.peer.clone(), ..PeerFacts::default() };
     let mut facts = Facts {

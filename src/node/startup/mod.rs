@@ -9,6 +9,7 @@ pub(crate) mod reclaim;
 pub mod recovery;
 pub mod safeguards;
 pub(crate) mod signals;
+pub mod simulated;
 pub(crate) mod snapshots;
 pub(crate) mod threads;
 pub(crate) mod tls;

@@ -10,6 +10,7 @@ use crate::error::{CoreError, MORE_PROCESSES, RunError, machine};
 use crate::events::{Event, EventSink};
 use crate::groups::{Directory, membership};
 use crate::identity::members;
+use crate::sync::env;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use quorate_core::base::level::{self, Levels};
 use quorate_core::base::{Digest, NodeId, incarnation};
@@ -84,21 +85,12 @@ impl Safeguards {
         (shards, levels): (Vec<Peers>, Levels),
         events: EventSink,
     ) -> Result<Safeguards, RunError> {
-        membership::restore(directory)?;
         if let Some(Err(what)) = members::stored::read(&directory.config().node.dir)
             .map(|now| members::check_addresses(directory.config(), &now))
         {
             events.emit(Event::Warning { what });
         }
-        let (data, (removal, removed)) = (&directory.config().node.dir, bounded(1));
-        let file = |(shard, peers)| {
-            let path = data.join(if shard == 0 { PEERS.into() } else { format!("{PEERS}-{shard}") });
-            restore(&path, &peers);
-            PeersFile { path, peers, written: Vec::new() }
-        };
-        let shards = shards.into_iter().enumerate().map(file).collect();
-        let members = MembersFile { directory: directory.clone(), epoch: directory.stored_epoch(), removal };
-        let mut files = Files { data: data.to_path_buf(), superblock, shards, levels, members };
+        let (mut files, removed) = Files::restore(directory, superblock, shards, levels)?;
         let (stop, stopped) = bounded(0);
         let body = move || {
             let (mut is_running, mut has_failed, mut outage) = (true, false, None);
@@ -131,6 +123,24 @@ impl Safeguards {
         // A panic has ended the process already.
         let _ = self.thread.join();
     }
+}
+
+/// The same as a task, and the signal of a removal. The simulator keeps `peers` and the superblock itself.
+pub(super) fn simulated(
+    directory: &Directory,
+    mut superblock: Superblock,
+    levels: Levels,
+) -> Result<(impl Future<Output = ()> + use<>, Receiver<()>), RunError> {
+    superblock.level = u64::MAX;
+    let (mut files, removed) = Files::restore(directory, superblock, Vec::new(), levels)?;
+    let task = async move {
+        loop {
+            env::sleep(PERIOD).await;
+            // The next period tries again.
+            let _ = files.update();
+        }
+    };
+    Ok((task, removed))
 }
 
 /// Logs that the data plane waits for an HSM, and that it has stopped waiting.
@@ -169,6 +179,25 @@ struct PeersFile {
 }
 
 impl Files {
+    fn restore(
+        directory: &Directory,
+        superblock: Superblock,
+        shards: Vec<Peers>,
+        levels: Levels,
+    ) -> Result<(Files, Receiver<()>), RunError> {
+        membership::restore(directory)?;
+        let (data, (removal, removed)) = (&directory.config().node.dir, bounded(1));
+        let file = |(shard, peers)| {
+            let path = data.join(if shard == 0 { PEERS.into() } else { format!("{PEERS}-{shard}") });
+            restore(&path, &peers);
+            PeersFile { path, peers, written: Vec::new() }
+        };
+        let shards = shards.into_iter().enumerate().map(file).collect();
+        let members = MembersFile { directory: directory.clone(), epoch: directory.stored_epoch(), removal };
+        let files = Files { data: data.to_path_buf(), superblock, shards, levels, members };
+        Ok((files, removed))
+    }
+
     fn update(&mut self) -> io::Result<()> {
         self.members.update(self.levels.in_force.get())?;
         // A change of members needs this level, and a witness has no state that would show it.

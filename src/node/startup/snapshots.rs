@@ -53,10 +53,26 @@ impl Verify for GroupCheck {
         // The snapshot of a dropped group is discarded whatever the check finds.
         let options =
             self.0.latest().all.get(&id.group).map_or_else(|| self.options(), |group| group.store_options());
-        Box::new(Checking(Inspection::of(id, &options)))
+        FixedCheck(options).begin(id)
     }
     fn options(&self) -> store::Options {
         self.0.latest().first().store_options()
+    }
+}
+
+/// Checks the snapshots of one group with fixed settings.
+pub fn check_of(options: store::Options) -> Arc<dyn Verify> {
+    Arc::new(FixedCheck(options))
+}
+
+struct FixedCheck(store::Options);
+
+impl Verify for FixedCheck {
+    fn begin(&self, id: SnapshotId) -> Box<dyn Check> {
+        Box::new(Checking(Inspection::of(id, &self.0)))
+    }
+    fn options(&self) -> store::Options {
+        self.0
     }
 }
 

@@ -24,8 +24,6 @@ use std::collections::BTreeMap;
 
 /// Operations on files that a shard has under way at most: batches in flight, reads, the preparation of a segment, rewriting.
 const OPERATIONS_MAX: usize = 4 + 4 + 1 + 1;
-/// Values that wait at the keeper for room in a ring.
-const KEPT_MAX: usize = 4096;
 /// Steps of the search for a history's order, after which it is left undecided.
 const STEPS_MAX: u64 = 4_000_000;
 /// Events between two looks at what agents count.
@@ -94,11 +92,8 @@ impl Checks {
     pub fn turn(&mut self, node: &mut Node, events: u64, coverage: &mut Coverage) {
         let (index, is_liar) = (node.index, self.liars.contains(node.id()));
         let life = node.life.as_mut().expect("it has just had a turn");
-        let (mut published, mut proven) = (Vec::new(), Vec::new());
-        for keeper in life.keepers_mut() {
-            published.append(&mut keeper.published);
-            proven.append(&mut keeper.proven);
-        }
+        let (published, proven) =
+            (std::mem::take(&mut life.keeper.published), std::mem::take(&mut life.keeper.proven));
         if is_liar {
             return;
         }
@@ -108,14 +103,12 @@ impl Checks {
         }
         let groups = life.directory.latest();
         groups.all.values().filter(|group| group.is_member).for_each(|group| self.replica(group, index));
-        let (operations, kept) =
-            (life.driver.outstanding(), life.keepers().map(|keeper| keeper.waiting()).sum::<usize>());
+        let operations = life.driver.outstanding();
         hold!(
             BOUNDED_MEMORY,
-            operations <= OPERATIONS_MAX * life.keepers().count(),
+            operations <= OPERATIONS_MAX * life.peers.len(),
             "{operations} operations on files"
         );
-        hold!(BOUNDED_MEMORY, kept <= KEPT_MAX, "{kept} values wait at the keeper");
         for (id, bytes) in published {
             if let Some(group) = groups.all.get(&id.group) {
                 self.snapshot(group, id, &bytes, index);

@@ -4,10 +4,15 @@
 //! sector is independently old or new after a loss of power; a killed process loses only what the kernel had not taken. Faults at rest
 //! (flipped bits, unreadable sectors) and faults of the device (errors, lies, a write in the wrong place) are asked for by the world.
 
+mod mounted;
+
+pub(super) use mounted::{Files, Mounted};
+
 use quorate_core::base::Prng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Weak;
 
 /// What a disk writes at once, in bytes.
 pub const SECTOR: usize = 512;
@@ -43,6 +48,9 @@ struct File {
     unreadable: BTreeSet<usize>,
     /// When each block of 4 KiB was last written, in milliseconds of the world.
     written_at: Vec<u64>,
+    /// Count its open handles and their locks, if the disk is mounted.
+    handles: Weak<()>,
+    locks: Weak<()>,
 }
 
 /// What has gone wrong so far.
@@ -81,6 +89,7 @@ pub struct Disk {
     files: Vec<File>,
     names: BTreeMap<PathBuf, Inode>,
     pending: Vec<Pending>,
+    directories: mounted::Directories,
     /// Bytes that all files together may hold.
     pub capacity: Option<usize>,
     /// So many of the next writes fail with EIO.
@@ -101,6 +110,7 @@ impl Disk {
     /// Replaces all files by those of an older copy.
     pub(super) fn go_back_to(&mut self, copy: Disk) {
         (self.files, self.names, self.pending) = (copy.files, copy.names, copy.pending);
+        self.directories = copy.directories;
     }
     /// The file of that name; made if `create`.
     pub fn open(&mut self, path: &Path, create: bool) -> io::Result<Inode> {
@@ -122,10 +132,6 @@ impl Disk {
     /// Names of a directory's files, in order.
     pub fn names_in<'a>(&'a self, directory: &'a Path) -> impl Iterator<Item = &'a Path> {
         self.names.keys().map(|path| path.as_path()).filter(move |path| path.parent() == Some(directory))
-    }
-    /// The names of all files, in order.
-    pub(super) fn names(&self) -> impl Iterator<Item = &Path> {
-        self.names.keys().map(|path| path.as_path())
     }
     /// The entries of a directory are durable.
     pub fn sync_directory(&mut self, directory: &Path) {
@@ -166,7 +172,7 @@ impl Disk {
 
     /// Bytes of all files.
     pub fn held(&self) -> usize {
-        self.files.iter().map(|f| f.content.len()).sum()
+        self.names.values().map(|inode| self.files[inode.0].content.len()).sum()
     }
 
     fn fallible(&mut self, grows: usize) -> io::Result<()> {
@@ -310,11 +316,13 @@ impl Disk {
             }
         }
         self.harms.lies += lies;
+        self.lose_unsynced_names(prng);
         let files = &mut self.files;
         self.names.retain(|_, inode| files[inode.0].named);
         for file in files {
             if file.content != file.stable {
                 file.content.clone_from(&file.stable);
+                file.written(0, 0, self.now_ms);
             }
         }
     }
@@ -339,9 +347,12 @@ impl Disk {
         is_new
     }
     fn old_place(&self, age_ms: u64, prng: &mut Prng) -> Option<(Inode, usize)> {
-        let files: Vec<Inode> =
-            self.names.values().copied().filter(|i| !self.files[i.0].content.is_empty()).collect();
-        let inode = *files.get(prng.below(files.len().max(1) as u64) as usize)?;
+        let files: Vec<_> = self.names.iter().filter(|(_, i)| !self.files[i.0].content.is_empty()).collect();
+        let (path, &inode) = *files.get(prng.below(files.len().max(1) as u64) as usize)?;
+        // A snapshot is often smaller than a block, and damage to it is never taken for a torn write.
+        if super::snapshots::is_snapshot(path) {
+            return Some((inode, prng.below(self.len(inode)) as usize));
+        }
         let blocks: Vec<usize> = self.old_blocks(inode, age_ms).collect();
         let block = *blocks.get(prng.below(blocks.len().max(1) as u64) as usize)?;
         Some((inode, block * BLOCK + prng.below(BLOCK as u64) as usize))

@@ -228,9 +228,8 @@ impl World {
                 &node.shelf,
                 &quorate_node::startup::recovery::snapshots(&super::node::data()),
             );
-            let counts = files.iter().map(|(group, found)| (*group, found.len()));
-            let excess =
-                excess_snapshot(counts, &life.directory.latest().catalog).or_else(|| excess_log(life))?;
+            let excess = excess_snapshot(files.into_iter(), &life.directory.latest().catalog)
+                .or_else(|| excess_log(life))?;
             Some((*index, excess))
         })
     }

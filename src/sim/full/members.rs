@@ -113,10 +113,10 @@ fn id(node: NodeId) -> MemberId {
 }
 
 impl World {
-    /// After a turn of `node`. Returns whether the node has stopped, because it was removed.
-    pub(super) fn follow_members(&mut self, node: usize) -> bool {
+    /// After a turn of `node`.
+    pub(super) fn follow_members(&mut self, node: usize) {
         let Some((run, life)) = self.members.as_mut().zip(self.nodes[node].life.as_ref()) else {
-            return false;
+            return;
         };
         let (roll, me) = (life.directory.roster().latest(), self.nodes[node].id());
         if run.follow(node, &roll.membership, self.checks.lenient) {
@@ -128,13 +128,6 @@ impl World {
             !run.witnesses.contains(me) || applied == 0,
             "node {me} has applied slot {applied}"
         );
-        // A real node notices it within a quarter of a second.
-        let stops = plan::has_left(id(me), &roll.membership) && self.prng.chance(1, 8);
-        if stops {
-            self.crash(node, false);
-            self.nodes[node].down = Some(Down::Refused("it was removed".into()));
-        }
-        stops
     }
 
     /// The nodes that have lost their data.
@@ -213,7 +206,8 @@ impl World {
         };
         if let Some(node) = spare.filter(|_| matches!(goal, Goal::Add { .. } | Goal::Replace { .. })) {
             run.spare += 1;
-            (self.nodes[node].down, self.nodes[node].membership) = (Some(Down::Crashed), Some(now));
+            self.nodes[node].down = Some(Down::Crashed);
+            self.nodes[node].store_members(&now);
             self.plan_within(300_000, Event::Start { node });
         }
         self.say_of_network(format_args!("the operator wants {goal:?}"));
@@ -286,7 +280,7 @@ impl World {
             let knows_member = running.iter().any(|other| other != me && roll.is_linked(other));
             if roll.membership.epoch < now.epoch && !knows_member {
                 self.crash(node, false);
-                self.nodes[node].membership = Some(now.clone());
+                self.nodes[node].store_members(&now);
             }
         }
     }

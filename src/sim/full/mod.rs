@@ -8,17 +8,16 @@
 //!   Byzantine nodes. [`GroupMix`]: the same for several groups and shards.
 //! - [`driver`]: the simulated `io::Driver`, which operates on [`disk`] and [`sockets`].
 //!
-//! Three parts are not production code: the snapshot manager ([`snapshots`]), the admin endpoint, and a core's
-//! event loop ([`node`]). The loop runs the agents in an order drawn from the seed, so one core covers every
-//! placement.
+//! The snapshot managers and the admin endpoint run as tasks of a simulated `sync::env`. A core's event loop
+//! ([`node`]) is not production code. It runs the agents in an order drawn from the seed, so one core covers
+//! every placement.
 
+mod admin;
 mod checks;
 pub mod client;
 pub mod disk;
 pub mod driver;
 mod faults;
-mod gather;
-mod group_snapshots;
 mod groups;
 mod members;
 mod mix;
@@ -26,6 +25,7 @@ pub mod node;
 mod operator;
 mod order;
 pub mod pbft;
+mod process;
 mod rollback;
 pub mod snapshots;
 pub mod sockets;

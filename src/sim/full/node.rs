@@ -3,39 +3,41 @@
 use super::disk::{Disk, Harms};
 use super::driver::{Manners, Silent, SimDriver};
 use super::pbft::{self, Pbft};
-use super::snapshots::{self, SimKeeper, SnapshotsOf};
+use super::process::Process;
+use super::snapshots::{self, SimKeeper};
 use super::swarm::Swarm;
-use quorate_core::base::ring::Consumer;
 use quorate_core::base::{Instant, NodeId, Number, Prng, Stamp, place};
 use quorate_core::catalog::Catalog;
 use quorate_core::crypto::{ClusterId, SecretKey, SigningKey, VerifyingKey};
-use quorate_core::wire::hop::{LinkEvent, PeerNumbers, SnapshotId};
+use quorate_core::wire::hop::PeerNumbers;
 use quorate_core::wire::members::Membership;
 use quorate_front::shared::caller::Caller;
 use quorate_node::agent::NodeAgent;
 use quorate_node::byzantine::Gang;
 use quorate_node::error::RunError;
+use quorate_node::events::EventSink;
 use quorate_node::groups::Directory;
 use quorate_node::groups::group::store_options;
 use quorate_node::groups::status::{StoreStatus, Told};
+use quorate_node::identity::keys::Secrets;
 use quorate_node::identity::members;
 use quorate_node::probe::Probe;
 use quorate_node::sizes::Sizes;
-use quorate_node::startup::recovery::{BootedShard, boot_shard, identify_with, snapshots};
+use quorate_node::startup::recovery::{BootedShard, SnapshotFiles, boot_shard, identify_with};
+use quorate_node::startup::simulated::Services;
 use quorate_node::startup::wiring::{Ending, Surroundings, Wired, begin_shards, wire_shard};
 use quorate_runtime::config::cores::Cores;
 use quorate_runtime::config::{self, Cluster, Member, Resolved};
+use quorate_runtime::http::token::{self, Token};
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::{Completion, Driver, Entropy};
 use quorate_runtime::log::Identity;
 use quorate_runtime::log::superblock::{self, Superblock};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-/// Changes of links that are remembered, for who wants to know why a cluster is stuck.
-const TOLD_OF_LINKS_MAX: usize = 4;
 const AGENTS_PER_SHARD: usize = 9;
 /// Passes over all agents in one turn, after which time must go on.
 const PASSES_MAX: usize = 64;
@@ -59,6 +61,13 @@ pub fn peer_address(index: usize) -> String {
 pub fn client_address(index: usize) -> String {
     format!("node{}:2", index + 1)
 }
+/// Where a node listens for admin requests.
+pub(super) fn admin_address(index: usize) -> String {
+    format!("node{}:3", index + 1)
+}
+pub(super) fn admin_token() -> Token {
+    token::from_entropy([3; 32])
+}
 
 /// What a running node consists of.
 pub struct Life {
@@ -66,9 +75,9 @@ pub struct Life {
     pub driver: SimDriver,
     /// Shard by shard in the order of the wiring, which is that of `Token::agent`.
     agents: Vec<Box<dyn NodeAgent>>,
-    /// The simulated snapshot manager of shard 0.
+    /// The admin thread.
     pub keeper: SimKeeper,
-    other_keepers: Vec<SimKeeper>,
+    pub(super) services: Services,
     pub(super) directory: Directory,
     pub(super) caller: Caller,
     pub(super) probe: Arc<dyn Probe>,
@@ -83,12 +92,20 @@ pub struct Life {
     pub(super) position: Number,
     /// Of each shard.
     pub(super) peers: Vec<BTreeMap<NodeId, PeerNumbers>>,
-    links: Vec<Consumer<LinkEvent>>,
-    /// The most recent link events.
-    told_of_links: VecDeque<LinkEvent>,
     completions: Vec<Completion>,
     /// In how many passes of the last turn each agent had something to do, the keeper last.
     restless: Vec<u64>,
+}
+
+/// A node whose agents are connected and have not begun.
+struct Parts {
+    directory: Directory,
+    services: Services,
+    agents: Vec<Box<dyn NodeAgent>>,
+    peers: Vec<BTreeMap<NodeId, PeerNumbers>>,
+    /// What `Life` keeps of shard 0.
+    first: (Told, Number, StoreStatus, Ending, Caller),
+    incarnation: u64,
 }
 
 /// Why a node is not running.
@@ -145,7 +162,7 @@ impl Common {
             id: NodeId(index as u8 + 1),
             peer: peer_address(index),
             client: client_address(index),
-            admin: None,
+            admin: Some(admin_address(index)),
             key: secret.public(),
             signing_key: (pbft.is_some() || swarm.members.is_some()).then(|| secret.signing().public()),
         };
@@ -188,6 +205,7 @@ impl Common {
         config.node.id = NodeId(index as u8 + 1);
         config.peer.listen = peer_address(index);
         config.client.listen = client_address(index);
+        config.admin.listen = admin_address(index);
         config.cluster.joined = self.spares.iter().find(|spare| spare.id == config.node.id).cloned();
         config
     }
@@ -234,7 +252,7 @@ pub struct Node {
     pub life: Option<Life>,
     /// The disk of log and superblock, while no driver has it.
     disk: Option<Disk>,
-    /// The disk that holds the snapshots.
+    /// The disk of all other files: snapshots, keys and members.
     pub shelf: Disk,
     /// The snapshot manager's counters from the node's earlier runs.
     pub kept: snapshots::Counts,
@@ -248,8 +266,6 @@ pub struct Node {
     pub wall: u64,
     /// The incarnations and log positions that each shard saw of its peers in earlier starts: the files of `node::safeguards`.
     seen: BTreeMap<(usize, NodeId), (u64, u64)>,
-    /// The file `members`, where they change.
-    pub(super) membership: Option<Membership>,
 }
 
 impl Node {
@@ -259,7 +275,9 @@ impl Node {
         let mut disk = Disk::default();
         let fresh = Superblock::fresh(identity);
         disk.put_whole(&superblock::path(&data()), &fresh).expect("an empty disk has room");
-        let (shelf, kept) = (Disk::default(), snapshots::Counts::default());
+        let (mut shelf, kept) = (Disk::default(), snapshots::Counts::default());
+        let key = common.secrets[index].to_hex();
+        shelf.put_whole(&common.config.node.key_file, key.as_bytes()).expect("an empty disk has room");
         let (down, life) = (Some(Down::Crashed), None);
         let (disk, turn) = (Some(disk), pbft::loud());
         Node {
@@ -275,7 +293,6 @@ impl Node {
             offset,
             wall,
             seen: BTreeMap::new(),
-            membership: None,
         }
     }
     /// The last incarnation and log position that its shard 0 saw of `peer`.
@@ -308,6 +325,18 @@ impl Node {
             None => self.disk.as_mut().expect("a disk is with its node or its driver"),
         }
     }
+    /// Runs `work` with the shelf as its file system, without faults.
+    pub(super) fn with_files<T>(&mut self, work: impl FnOnce() -> T) -> T {
+        self.shelf.with_files(work)
+    }
+    pub(super) fn knows_its_removal(&mut self, common: &Common) -> bool {
+        let config = common.of(self.index);
+        self.with_files(|| members::check_not_removed(&config).is_err())
+    }
+    /// Writes the file `members`, as an operator does.
+    pub(super) fn store_members(&mut self, membership: &Membership) {
+        self.with_files(|| members::stored::write(&data(), membership)).expect("no write fails");
+    }
     /// What went wrong on its disks so far.
     pub fn harms(&mut self) -> [Harms; 2] {
         [self.disk().harms, self.shelf.harms]
@@ -330,21 +359,23 @@ impl Node {
         let disk = self.disk.take().expect("a node that is down has its disk");
         let mut driver = SimDriver::starting(disk, common.manners, begun, wall, seed, writes);
         let mut entropy = Seeded(Prng::from_seed(seed));
-        let mut shelf = SnapshotsOf {
-            directory: snapshots(&data()),
-            disk: &mut self.shelf,
-            short_transfers: common.manners.short_transfers,
-            prng: Prng::from_seed(seed ^ 1),
-        };
-        let secrets = common.secrets[self.index].clone().into();
+        let keeper =
+            SimKeeper::on(Process::new(seed ^ 1, common.keeper_delay, common.manners.short_transfers));
+        // A start that fails to write is covered by the disk of the log.
+        let (errors_due, mut shelf) =
+            (std::mem::take(&mut self.shelf.errors_due), std::mem::take(&mut self.shelf));
+        let entered = keeper.process.enter(begun, wall, &mut shelf);
         let booted = identify_with(&config, &mut driver, seed).and_then(|mut known| {
             let directory = Directory::new(&config, &common.sizes, known.charter());
-            let boot = |shard| {
-                boot_shard(&mut known, &directory, shard, &secrets, &mut driver, &mut entropy, &mut shelf)
-            };
+            let (secrets, files) = (Secrets::read(&config)?, &mut SnapshotFiles::of(&data()));
+            let boot =
+                |shard| boot_shard(&mut known, &directory, shard, &secrets, &mut driver, &mut entropy, files);
             let shards = (0..config.cluster.shards).map(boot).collect::<Result<Vec<_>, _>>()?;
-            Ok((directory, shards))
+            self.wire(common, directory, &secrets, shards, entropy, &keeper.events)
         });
+        drop(entered);
+        self.shelf = shelf;
+        self.shelf.errors_due = errors_due;
         match booted {
             _ if driver.has_died() => {
                 self.disk = Some(driver.die(power));
@@ -359,73 +390,60 @@ impl Node {
                 });
                 None
             }
-            Ok((directory, shards)) => {
+            Ok(parts) => {
                 let took = driver.now.since(begun);
                 driver.run();
-                self.live(common, directory, shards, driver, entropy);
+                self.live(parts, driver, keeper);
                 Some(took)
             }
         }
     }
 
-    /// Connects the agents of all shards, and makes a snapshot manager for each.
+    /// Connects the agents of all shards, and starts the tasks of the admin thread.
     fn wire(
         &self,
         common: &Common,
-        directory: &Directory,
+        directory: Directory,
+        secrets: &Secrets,
         shards: Vec<BootedShard>,
-        entropy: Seeded,
-    ) -> Vec<(Wired, Vec<SnapshotId>)> {
+        mut entropy: Seeded,
+        events: &EventSink,
+    ) -> Result<Parts, RunError> {
         let doorbells: Vec<_> = shards.iter().map(|_| Arc::new(Silent) as Arc<dyn Doorbell>).collect();
-        let begun = begin_shards(directory, shards[0].origin, &doorbells);
-        let wire = |((begun, booted), shard): ((_, BootedShard), u64)| {
-            let newest = booted.snapshots.iter().map(|(id, _)| *id).collect();
-            let prng = if shard == 0 {
-                entropy.0.clone()
-            } else {
-                Prng::from_seed(entropy.0.clone().next_u64() ^ shard)
-            };
+        let origin = shards[0].origin;
+        let mut begun = begin_shards(&directory, origin, &doorbells).into_iter();
+        let (mut agents, mut peers, mut first) = (Vec::new(), Vec::new(), None);
+        let services = Services::start(&directory, shards, admin_token(), events, |shard, booted, bell| {
             let around = Surroundings {
                 doorbells: &|_| Arc::new(Silent),
-                keeper: Arc::new(Silent),
-                entropy: Box::new(Seeded(prng)),
+                keeper: Arc::new(bell),
+                entropy: Box::new(Seeded(Prng::from_seed(entropy.seed()))),
                 liars: (shard == 0 && !common.gangs.is_empty())
                     .then(|| (common.gangs.clone(), self.turn.clone())),
                 judges: common.pbft.as_ref().is_some_and(|pbft| pbft.judges),
             };
-            (wire_shard(begun, common.secrets[self.index].clone().into(), booted, around), newest)
-        };
-        begun.into_iter().zip(shards).zip(0..).map(wire).collect()
+            let mut wired =
+                wire_shard(begun.next().expect("one for each shard"), secrets.clone(), booted, around);
+            assert_eq!(wired.agents.len(), AGENTS_PER_SHARD);
+            agents.extend(wired.agents.drain(..).map(|(_, agent)| agent));
+            peers.push(wired.peers.clone());
+            let Wired { sight, store, ending, caller, .. } = &wired;
+            let (told, position) = (sight.told.clone(), sight.log.position.clone());
+            first.get_or_insert((told, position, store.clone(), ending.clone(), caller.clone()));
+            wired
+        })?;
+        let first = first.expect("a node has a shard");
+        Ok(Parts { directory, services, agents, peers, first, incarnation: origin.boot })
     }
 
-    fn live(
-        &mut self,
-        common: &Common,
-        directory: Directory,
-        shards: Vec<BootedShard>,
-        mut driver: SimDriver,
-        entropy: Seeded,
-    ) {
-        let incarnation = shards[0].origin.boot;
-        let shards = self.wire(common, &directory, shards, entropy);
-        self.membership
-            .iter()
-            .for_each(|stored| quorate_node::groups::membership::start_from(&directory, stored.clone()));
-        let Wired { sight, store, ending, caller, probe, .. } = &shards[0].0;
-        let (told, position, caller) = (sight.told.clone(), sight.log.position.clone(), caller.clone());
-        let (store, ending, probe) = (store.clone(), ending.clone(), probe.clone());
-        let peers: Vec<_> = shards.iter().map(|(wired, _)| wired.peers.clone()).collect();
+    fn live(&mut self, parts: Parts, mut driver: SimDriver, keeper: SimKeeper) {
+        let Parts { directory, services, mut agents, peers, first, incarnation } = parts;
+        let ((told, position, store, ending, caller), probe) = (first, services.probe.clone());
         for ((shard, id), (incarnation, position)) in &self.seen {
             peers[*shard][id].incarnation.set(*incarnation);
             peers[*shard][id].position.set(*position);
         }
-        let (mut agents, mut keepers, mut links) = (Vec::new(), Vec::new(), Vec::new());
-        for (wired, newest) in shards {
-            assert_eq!(wired.agents.len(), AGENTS_PER_SHARD);
-            agents.extend(wired.agents.into_iter().map(|(_, agent)| agent));
-            keepers.push(SimKeeper::following(wired.keeper, directory.clone(), &newest, common.keeper_delay));
-            links.push(wired.links);
-        }
+        let _entered = keeper.process.enter(driver.now, driver.wall, &mut self.shelf);
         for (slot, agent) in agents.iter_mut().enumerate() {
             place::enter_agent(agent.name());
             agent.start(slot as u8, &mut driver).expect("a simulated driver listens and opens");
@@ -435,8 +453,8 @@ impl Node {
             driver,
             restless: vec![0; agents.len() + 1],
             agents,
-            keeper: keepers.remove(0),
-            other_keepers: keepers,
+            keeper,
+            services,
             directory,
             caller,
             probe,
@@ -446,8 +464,6 @@ impl Node {
             incarnation,
             position,
             peers,
-            links,
-            told_of_links: VecDeque::new(),
             completions: Vec::new(),
         });
     }
@@ -455,12 +471,8 @@ impl Node {
     /// Ends a life: the process is killed, or power is lost.
     pub fn crash(&mut self, power: bool, seed: u64) {
         let Some(life) = self.life.take() else { return };
-        self.kept.add(life.snapshot_counts());
-        let Life { driver, peers, directory, .. } = life;
-        // The file is written a moment after a change, so a crash may lose the newest.
-        if members::has_learners(directory.config()) && !seed.is_multiple_of(4) {
-            self.membership = Some(directory.roster().latest().membership.clone());
-        }
+        self.kept.add(life.keeper.counts);
+        let Life { driver, peers, .. } = life;
         for (shard, peers) in peers.iter().enumerate() {
             self.seen.extend(peers.iter().map(|(id, peer)| ((shard, *id), peer.seen())));
         }
@@ -479,7 +491,8 @@ impl Node {
         let life = self.life.as_mut().expect("a node that runs");
         (life.driver.now, life.driver.wall) = (life.driver.now.max(local), clock);
         life.driver.disk.now_ms = now / 1_000_000;
-        life.turn(shelf, prng, skip_per_mille)
+        let _entered = life.keeper.process.enter(life.driver.now, clock, shelf);
+        life.turn(prng, skip_per_mille)
     }
 }
 
@@ -494,17 +507,6 @@ fn is_passing(error: &RunError) -> bool {
 }
 
 impl Life {
-    pub(super) fn keepers(&self) -> impl Iterator<Item = &SimKeeper> {
-        std::iter::once(&self.keeper).chain(&self.other_keepers)
-    }
-    pub(super) fn keepers_mut(&mut self) -> impl Iterator<Item = &mut SimKeeper> {
-        std::iter::once(&mut self.keeper).chain(&mut self.other_keepers)
-    }
-    pub(super) fn snapshot_counts(&self) -> snapshots::Counts {
-        let mut sum = snapshots::Counts::default();
-        self.keepers().for_each(|keeper| sum.add(keeper.counts));
-        sum
-    }
     pub(super) fn report_shard(&self, shard: u8, to: &mut dyn quorate_runtime::meter::Report) {
         self.agents[usize::from(shard) * AGENTS_PER_SHARD..][..AGENTS_PER_SHARD]
             .iter()
@@ -520,10 +522,10 @@ impl Life {
             .collect()
     }
 
-    fn turn(&mut self, shelf: &mut Disk, prng: &mut Prng, skip_per_mille: u64) -> Turn {
+    fn turn(&mut self, prng: &mut Prng, skip_per_mille: u64) -> Turn {
         self.restless.fill(0);
         for pass in 0..PASSES_MAX {
-            let (done, skipped) = self.pass(shelf, prng, skip_per_mille);
+            let (done, skipped) = self.pass(prng, skip_per_mille);
             if let Some(failure) = self.agents.iter().find_map(|agent| agent.failure()) {
                 return Turn { failure: Some(failure), ..Turn::default() };
             }
@@ -535,7 +537,7 @@ impl Life {
     }
 
     /// Lets every agent work once, in any order; a slow one perhaps not.
-    fn pass(&mut self, shelf: &mut Disk, prng: &mut Prng, skip_per_mille: u64) -> (usize, bool) {
+    fn pass(&mut self, prng: &mut Prng, skip_per_mille: u64) -> (usize, bool) {
         self.driver.reap(&mut self.completions);
         let mut done = self.completions.len();
         for completion in self.completions.drain(..) {
@@ -560,14 +562,10 @@ impl Life {
             self.restless[usize::from(index)] += u64::from(0 < worked);
             done += worked;
         }
-        let now = self.driver.now;
-        let kept: usize = self.keepers_mut().map(|keeper| keeper.work(now, shelf)).sum();
+        self.services.publish(&self.driver);
+        let kept = self.keeper.run();
         self.restless[self.agents.len()] += u64::from(0 < kept);
         done += kept;
-        while let Some(event) = self.links.iter_mut().find_map(Consumer::pop) {
-            self.told_of_links.truncate(TOLD_OF_LINKS_MAX - 1);
-            self.told_of_links.push_front(event);
-        }
         (done, skipped)
     }
 
@@ -591,7 +589,7 @@ impl Life {
             )
         };
         format!(
-            "leader {} term {} commit {} last {} applied {} digest of {} {:x}; followers {followers:?}; links {:?}; \
+            "leader {} term {} commit {} last {} applied {} digest of {} {:x}; followers {followers:?}; \
              agents without end {:?}, impatient {:?}; operations {}; keeper: {}{}",
             self.told.leader.get(),
             self.told.term.get(),
@@ -600,11 +598,10 @@ impl Life {
             self.store.applied.get(),
             self.store.digest_slot.get(),
             self.store.digest.get(),
-            self.told_of_links,
             self.restless(),
             self.impatient(),
             self.driver.outstanding(),
-            self.keepers().map(SimKeeper::standing).collect::<Vec<_>>().join("; "),
+            self.keeper.standing(),
             groups.all.values().skip(1).map(other).collect::<String>(),
         )
     }
@@ -612,16 +609,12 @@ impl Life {
     pub fn impatient(&self) -> Vec<&'static str> {
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= self.driver.now);
         let agents = self.agents.iter().filter(|agent| is_due(agent.deadline())).map(|agent| agent.name());
-        let keeper = self.keepers().any(|keeper| is_due(keeper.deadline())).then_some("keeper");
+        let keeper = is_due(self.keeper.deadline()).then_some("keeper");
         agents.chain(keeper).collect()
     }
     /// When it is to be called although nothing has happened.
     pub fn deadline(&self) -> Option<Instant> {
-        self.agents
-            .iter()
-            .filter_map(|agent| agent.deadline())
-            .chain(self.keepers().filter_map(SimKeeper::deadline))
-            .min()
+        self.agents.iter().filter_map(|agent| agent.deadline()).chain(self.keeper.deadline()).min()
     }
     /// Reports the metrics of all agents.
     pub fn report(&self, to: &mut dyn quorate_runtime::meter::Report) {

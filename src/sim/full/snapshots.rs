@@ -1,26 +1,34 @@
-//! The keeper of snapshots in the simulated world. The real one runs on glommio, which no simulator drives; this one speaks the same
-//! `wire::hop` values, keeps snapshots on the node's simulated disk in the same format, and checks a leader's with the same code.
-//!
-//! What it leaves out: a file appears whole or not at all (writing, syncing and renaming are one step), and there is no rate limit but
-//! a delay.
+//! Runs the real snapshot manager on a simulated disk, and shows the checkers what it stores.
 
-use super::disk::Disk;
-use super::group_snapshots::GroupKeeper;
+use super::disk::{Disk, Files};
+use super::process::Process;
+use crate::violation::hold;
 use bytes::Bytes;
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, Prng, Slot};
-use quorate_core::wire::grouped::Selection;
-use quorate_core::wire::hop::{Keep, SnapshotId};
-use quorate_node::groups::Directory;
-use quorate_node::snapshot_files::{Found, proofs};
-use quorate_node::snapshots::Ports;
-use quorate_node::startup::recovery::{Snapshots, snapshots};
+use quorate_core::base::{GroupId, Instant, NodeId, Prng, Slot, Stamp};
+use quorate_core::wire::hop::SnapshotId;
+use quorate_node::events::{Event, EventSink, Stamped};
+use quorate_node::snapshot_files::format::Reader;
+use quorate_node::snapshot_files::{self, Found};
+use quorate_node::snapshots::{Keeper, Options, Ports};
+use quorate_node::startup::recovery::{SnapshotFiles, Snapshots, files_in};
+use quorate_node::startup::simulated::check_of;
+use quorate_node::status::snapshot_requests::KeeperBell;
+use quorate_node::status::{Facts, Status};
+use quorate_runtime::fs;
+use quorate_runtime::io::driver::Doorbell;
 use quorate_store as store;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
-/// What the keeper has done in all lives of its node.
+/// A snapshot that has its name can be read, with all its bases.
+const READABLE: &str = "named snapshots are readable";
+/// The events that are shown when a cluster is stuck.
+const RECENT_MAX: usize = 6;
+
+/// What the snapshot managers of a node have done.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counts {
     /// Own snapshots made durable.
@@ -39,17 +47,17 @@ impl Counts {
     }
 }
 
-/// The simulator's replacement for the snapshot manager of a shard.
+/// A simulated node's admin thread, which runs the snapshot managers of all shards.
 pub struct SimKeeper {
-    ports: Ports,
-    /// The group that each ring is at: from the store, from the replica, and to the store.
-    selections: [Selection; 3],
-    place: PathBuf,
-    delay: Duration,
-    /// Set if it serves the groups of a node.
-    directory: Option<Directory>,
-    groups: BTreeMap<GroupId, GroupKeeper>,
-    /// Snapshots that have become durable since the world looked last.
+    pub(super) process: Process,
+    pub(super) events: EventSink,
+    next_event: Box<dyn Fn() -> Option<Stamped>>,
+    /// The events since the world looked last.
+    pub(super) logged: Vec<Event>,
+    recent: VecDeque<Event>,
+    /// Of a manager without a node, whose data plane rings no bell.
+    bell: KeeperBell,
+    /// Snapshots that have got their name since the world looked last.
     pub published: Vec<(SnapshotId, Vec<u8>)>,
     /// Of whom proof has come since then.
     pub proven: Vec<NodeId>,
@@ -58,7 +66,7 @@ pub struct SimKeeper {
 }
 
 impl SimKeeper {
-    /// A manager for the one group of `options`, whose jobs take `delay` each.
+    /// A manager for the one group of `options`, whose snapshots take about `delay` each.
     pub fn new(
         ports: Ports,
         directory: PathBuf,
@@ -67,147 +75,112 @@ impl SimKeeper {
         delay: Duration,
         keeps_previous: bool,
     ) -> SimKeeper {
-        let group = GroupKeeper::new(directory.clone(), options, newest, delay, keeps_previous);
-        SimKeeper {
-            groups: BTreeMap::from([(options.group, group)]),
-            ..SimKeeper::empty(ports, directory, delay)
-        }
-    }
-    /// A manager for any group of `directory`. `found` has the snapshots that its shard started from, older ones first.
-    pub(super) fn following(
-        ports: Ports,
-        directory: Directory,
-        found: &[SnapshotId],
-        delay: Duration,
-    ) -> SimKeeper {
-        let mut keeper = SimKeeper::empty(ports, snapshots(&directory.config().node.dir), delay);
-        keeper.directory = Some(directory);
-        for id in found {
-            if let Some(group) = keeper.group(id.group) {
-                group.newest = Some(*id);
-            }
-        }
-        keeper
-    }
-    fn empty(ports: Ports, place: PathBuf, delay: Duration) -> SimKeeper {
-        SimKeeper {
-            ports,
-            selections: Default::default(),
-            place,
-            delay,
-            directory: None,
-            groups: BTreeMap::new(),
-            published: Vec::new(),
-            proven: Vec::new(),
-            counts: Counts::default(),
-        }
-    }
-    /// `None` for a dropped group.
-    fn group(&mut self, id: GroupId) -> Option<&mut GroupKeeper> {
-        let Some(directory) = &self.directory else { return self.groups.get_mut(&id) };
-        let group = directory.latest().all.get(&id)?.clone();
-        let new = || {
-            GroupKeeper::new(
-                self.place.clone(),
-                group.store_options(),
-                None,
-                self.delay,
-                group.keeps_previous_snapshot(),
-            )
+        let thread = SimKeeper::on(Process::new(0, delay, 0));
+        let newest =
+            Vec::from_iter(newest.map(|id| (id, snapshot_files::path_of(&directory, id.group, id.slot))));
+        let settings = Options {
+            evidence: directory.with_file_name("evidence"),
+            directory,
+            write_bytes_per_second: 0,
+            read_bytes_per_second: 0,
+            received_bytes_max: u64::MAX,
+            keep_previous: keeps_previous,
         };
-        let keeper = self.groups.entry(id).or_insert_with(new);
-        keeper.keeps_previous = group.keeps_previous_snapshot();
-        Some(keeper)
+        let (bell, events) = (thread.bell.clone(), thread.events.clone());
+        thread.process.spawn(async move {
+            // The manager reports a failure when it uses them.
+            let _ = [&settings.directory, &settings.evidence].map(|path| fs::create_directory(path));
+            let status = Arc::new(Status::new(0, Duration::MAX, Facts::default()));
+            Keeper::new(settings, ports, bell, newest, check_of(options), status, events).run().await;
+        });
+        thread
+    }
+
+    pub(super) fn on(process: Process) -> SimKeeper {
+        let (events, receiver) = EventSink::new();
+        let next_event = Box::new(move || receiver.try_recv().ok());
+        let (logged, recent, bell, published, proven, counts) = Default::default();
+        SimKeeper { process, events, next_event, logged, recent, bell, published, proven, counts }
     }
 
     /// When it has something to do although nothing has come.
     pub fn deadline(&self) -> Option<Instant> {
-        self.groups.values().filter_map(GroupKeeper::deadline).min()
+        self.process.deadline()
     }
-    /// Values that wait for room in a ring.
+    /// Values that are queued for a ring. There are none, because the manager waits for room.
     pub fn waiting(&self) -> usize {
-        self.groups.values().map(GroupKeeper::waiting).sum()
+        0
     }
     /// How it stands, for people.
     pub fn standing(&self) -> String {
-        let groups: String =
-            self.groups.iter().map(|(id, group)| format!("[{id}] {} ", group.standing())).collect();
-        format!("{groups}{:?}", self.counts)
+        format!("{:?}, newest events {:?}", self.counts, self.recent)
     }
 
     /// One turn. Returns how much was done.
     pub fn work(&mut self, now: Instant, disk: &mut Disk) -> usize {
-        let mut done: usize = self.groups.values_mut().map(|group| group.finish_jobs(now, disk)).sum();
-        while let Some((id, keep)) = self.selections[0].pop(&mut self.ports.from_store) {
-            self.group(id).into_iter().for_each(|group| group.keep_own(now, keep.clone()));
-            done += 1;
-        }
-        while self.groups.values().all(|group| group.kept.is_empty())
-            && let Some((selected, keep)) = self.selections[1].pop(&mut self.ports.from_replica)
-        {
-            self.serve(now, selected, keep, disk);
-            done += 1;
-        }
-        for group in self.groups.values_mut() {
-            group.tend(now);
-            done += group.hand_over(&mut self.ports, &mut self.selections[2]);
-            self.published.append(&mut group.published);
-            self.counts.add(std::mem::take(&mut group.counts));
-        }
-        done
+        let _entered = self.process.enter(now, Stamp(disk.now_ms), disk);
+        self.logged.clear();
+        let due = self.run();
+        self.bell.ring();
+        // Finding the rings empty takes two rounds.
+        due + self.run().saturating_sub(2)
     }
 
-    fn serve(&mut self, now: Instant, selected: GroupId, keep: Keep, disk: &mut Disk) {
-        let id = match keep {
-            Keep::Piece { id, .. } | Keep::Range { id, .. } => id.group,
-            Keep::Fetch { group, .. } | Keep::FetchRange { group, .. } => group,
-            Keep::Drop(group) => {
-                self.groups.remove(&group);
-                let files = snapshots_on(disk, &self.place).remove(&group).unwrap_or_default();
-                return files.iter().for_each(|found| disk.remove(&found.path));
-            }
-            Keep::Proof { accused, kind, proof } => {
-                self.proven.push(accused);
-                let path =
-                    proofs::path_of(&proofs::directory_of(&evidence(&self.place), selected), accused, kind);
-                self.counts.failed += u64::from(disk.put_whole(&path, proof.bytes()).is_err());
-                return;
-            }
-            // Simulated nodes do not compare their states; the checkers do.
-            Keep::Report(_) => return,
-            Keep::Group(_) | Keep::Export(_) | Keep::Begin(_) | Keep::Chunk(_) | Keep::End => {
-                unreachable!("a replica says no such thing")
-            }
-        };
-        if let Some(group) = self.group(id) {
-            group.serve(now, keep, disk);
+    /// One turn of the entered process.
+    pub(super) fn run(&mut self) -> usize {
+        let files = &self.process.files;
+        let rounds = self.process.run(|| {
+            let named = files.take_renamed().into_iter().filter(|path| is_snapshot(path));
+            self.published.extend(named.filter_map(|path| read_back(&path, files.has_lost())));
+        });
+        while let Some(Stamped { event, .. }) = (self.next_event)() {
+            self.count(&event);
+            self.recent.truncate(RECENT_MAX - 1);
+            self.recent.push_front(event.clone());
+            self.logged.push(event);
+        }
+        rounds
+    }
+
+    fn count(&mut self, event: &Event) {
+        match event {
+            Event::OfGroup { event, .. } => self.count(event),
+            Event::Snapshotted { .. } => self.counts.made += 1,
+            Event::SnapshotInstalled { .. } => self.counts.installed += 1,
+            Event::SnapshotFailed { .. } => self.counts.failed += 1,
+            Event::Convicted { peer, .. } => self.proven.push(NodeId(*peer)),
+            _ => {}
         }
     }
 }
 
-/// The snapshot files in `place` by group, newest first.
-pub(super) fn snapshots_on(disk: &Disk, place: &Path) -> BTreeMap<GroupId, Vec<Found>> {
-    let parse = |path: &Path| {
-        let (group, slot) = path.file_stem()?.to_str()?.strip_prefix("snapshot-")?.split_once('-')?;
-        Some((
-            GroupId(group.parse().ok()?),
-            Found { path: path.into(), slot: Slot(slot.parse().ok()?), bytes: 0 },
-        ))
+pub(super) fn is_snapshot(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "qs")
+}
+
+/// `None` if the disk may have damaged it. Only a compressed file is verified as it is read.
+fn read_back(path: &Path, has_lost: bool) -> Option<(SnapshotId, Vec<u8>)> {
+    let read = Reader::open(path).and_then(|mut reader| Ok((reader.read_at(0, usize::MAX)?, reader)));
+    hold!(READABLE, read.is_ok() || has_lost, "{}: {:?}", path.display(), read.as_ref().err());
+    let (bytes, reader) = read.ok()?;
+    (reader.is_compressed() || !has_lost).then(|| (reader.id(), bytes))
+}
+
+/// The number of snapshots of each group in `place`. Bases of the newest two do not count, and neither does a file that a fault of the
+/// disk may have left until the next snapshot or start.
+pub(super) fn snapshots_on(disk: &Disk, place: &Path) -> BTreeMap<GroupId, usize> {
+    let count = |(group, found): (GroupId, Vec<Found>)| {
+        let (newest, older) = found.split_at(found.len().min(2));
+        let readers = newest.iter().filter_map(|file| Reader::open(&file.path).ok());
+        let bases: BTreeSet<_> =
+            readers.flat_map(|reader| reader.parts().to_vec()).map(|part| part.path).collect();
+        let is_sound = !disk.harms.has_lost() && disk.harms.errors == 0;
+        (group, newest.len() + older.iter().filter(|file| is_sound && !bases.contains(&file.path)).count())
     };
-    let mut all: BTreeMap<GroupId, Vec<Found>> = BTreeMap::new();
-    disk.names_in(place)
-        .filter_map(parse)
-        .for_each(|(group, found)| all.entry(group).or_default().push(found));
-    all.values_mut().for_each(|found| found.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.slot)));
-    all
+    disk.clone().with_files(|| snapshot_files::survey_all(place).into_iter().flatten().map(count).collect())
 }
 
-/// Where proofs lie, beside the snapshots.
-fn evidence(snapshots: &Path) -> PathBuf {
-    snapshots.with_file_name("evidence")
-}
-
-/// The snapshots on a simulated disk, for a start.
+/// The snapshots on a simulated disk, for a start outside a [`World`](super::World).
 pub struct SnapshotsOf<'a> {
     /// The directory that holds the snapshots.
     pub directory: PathBuf,
@@ -219,19 +192,10 @@ pub struct SnapshotsOf<'a> {
     pub prng: Prng,
 }
 
-/// A file's bytes, of which a read may bring only the first.
-struct Stuttering<'a> {
-    bytes: &'a [u8],
-    short_transfers: u64,
-    prng: Prng,
-}
-
-impl Read for Stuttering<'_> {
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        let most = out.len().min(self.bytes.len());
-        let is_short = 1 < most && self.prng.chance(self.short_transfers, 1000);
-        let count = if is_short { 1 + self.prng.below(most as u64 - 1) as usize } else { most };
-        self.bytes.read(&mut out[..count])
+impl SnapshotsOf<'_> {
+    fn mounted<T>(&mut self, call: impl FnOnce(&mut SnapshotFiles) -> T) -> T {
+        let _mounted = Files::new(self.prng.next_u64(), self.short_transfers).mount(self.disk);
+        call(&mut files_in(&self.directory))
     }
 }
 
@@ -240,42 +204,87 @@ impl Snapshots for SnapshotsOf<'_> {
         self.directory.clone()
     }
     fn survey(&mut self) -> io::Result<Vec<Found>> {
-        Ok(self.survey_groups()?.remove(&GROUP_ONE).unwrap_or_default())
+        self.mounted(Snapshots::survey)
     }
     fn survey_groups(&mut self) -> io::Result<BTreeMap<GroupId, Vec<Found>>> {
-        Ok(snapshots_on(self.disk, &self.directory))
+        self.mounted(Snapshots::survey_groups)
     }
     fn proofs_of_groups(&mut self) -> io::Result<Vec<(GroupId, Bytes)>> {
-        let evidence = evidence(&self.directory);
-        let group_of = |path: &Path| match path.parent()?.strip_prefix(&evidence).ok()?.to_str()? {
-            "" => Some(GROUP_ONE),
-            name => name.strip_prefix("group-")?.parse().ok().map(GroupId),
-        };
-        let found: Vec<_> =
-            self.disk.names().filter_map(|path| Some((group_of(path)?, path.to_path_buf()))).collect();
-        found
-            .iter()
-            .map(|(group, path)| Ok((*group, Bytes::copy_from_slice(self.disk.whole(path)?))))
-            .collect()
+        self.mounted(Snapshots::proofs_of_groups)
     }
     fn proofs(&mut self) -> io::Result<Vec<Bytes>> {
-        let names: Vec<PathBuf> =
-            self.disk.names_in(&evidence(&self.directory)).map(Path::to_path_buf).collect();
-        names.iter().map(|path| Ok(Bytes::copy_from_slice(self.disk.whole(path)?))).collect()
+        self.mounted(Snapshots::proofs)
     }
     fn open(&mut self, path: &Path) -> io::Result<Box<dyn Read + '_>> {
-        let prng = Prng::from_seed(self.prng.next_u64());
-        let bytes = self.disk.whole(path)?;
-        Ok(Box::new(Stuttering { bytes, short_transfers: self.short_transfers, prng }))
+        let mut bytes = Vec::new();
+        self.mounted(|files| files.open(path)?.read_to_end(&mut bytes))?;
+        Ok(Box::new(io::Cursor::new(bytes)))
     }
     fn sweep(&mut self, keep: Option<Slot>) -> io::Result<()> {
-        self.sweep_groups(&BTreeMap::from([(GROUP_ONE, keep)]))
+        self.mounted(|files| files.sweep(keep))
     }
     fn sweep_groups(&mut self, keep: &BTreeMap<GroupId, Option<Slot>>) -> io::Result<()> {
-        for (group, found) in self.survey_groups()? {
-            let keep = keep.get(&group).copied().flatten().unwrap_or(Slot::ZERO);
-            found.iter().filter(|found| found.slot < keep).for_each(|found| self.disk.remove(&found.path));
+        self.mounted(|files| files.sweep_groups(keep))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::violation::violates;
+    use quorate_core::base::ring::ring;
+    use quorate_core::base::{GROUP_ONE, Term};
+    use quorate_core::wire::Entry;
+    use quorate_core::wire::hop::Keep;
+
+    #[test]
+    fn an_unreadable_snapshot_on_a_sound_disk_is_a_violation() {
+        let read =
+            |has_lost| Disk::default().with_files(|| read_back(Path::new("snapshot-1-1.qs"), has_lost));
+        assert_eq!(read(true), None);
+        violates("named snapshots are readable", || drop(read(false)));
+    }
+
+    #[test]
+    fn a_snapshot_whose_directory_failed_to_sync_is_removed_with_the_next_one() {
+        let options =
+            store::Options { group: GROUP_ONE, key: store::HashKey::derive(&[7; 16]), bucket_bits: 3 };
+        let ((mut to_keeper, from_store), (to_replica, _kept)) = (ring(64), ring(64));
+        let ports = Ports {
+            from_store,
+            from_replica: ring(8).1,
+            to_replica,
+            to_store: ring(8).0,
+            data_plane: vec![],
+        };
+        let (directory, mut disk, mut store) =
+            (PathBuf::from("snapshots"), Disk::default(), store::Store::new(options));
+        let mut keeper =
+            SimKeeper::new(ports, directory.clone(), options, None, Duration::from_secs(1), false);
+        let mut now = Instant::ZERO;
+        for slot in (1..=40).map(Slot) {
+            store.apply(&Entry { term: Term(1), slot, ..Entry::default() }, None);
+            let id = store.begin_snapshot();
+            while !store.snapshot_step(usize::MAX) {}
+            let chunks = std::iter::from_fn(|| store.snapshot_chunk()).map(Keep::Chunk);
+            assert!(
+                [Keep::Begin(id)]
+                    .into_iter()
+                    .chain(chunks)
+                    .chain([Keep::End])
+                    .all(|keep| to_keeper.push(keep).is_ok())
+            );
+            store.end_snapshot();
+            while 0 < keeper.work(now, &mut disk) || keeper.deadline().is_some() {
+                now = keeper.deadline().unwrap_or(now);
+                // After the rename, the next operation is the sync of the directory.
+                disk.errors_due = u32::from(keeper.published.pop().is_some() && slot < Slot(40));
+            }
+            disk.errors_due = 0;
         }
-        Ok(())
+        assert_ne!(keeper.counts.failed, 0);
+        let mut files =
+            SnapshotsOf { directory, disk: &mut disk, short_transfers: 0, prng: Prng::from_seed(0) };
+        assert_eq!(Vec::from_iter(files.survey().unwrap().iter().map(|found| found.slot)), [Slot(40)]);
     }
 }

@@ -67,6 +67,8 @@ pub(super) enum Event {
     Client { index: usize, timer: u64 },
     /// A node that goes down in order is gone.
     Gone { node: usize, life: u64 },
+    /// A command on the operator's machine is due.
+    Process { id: u64 },
     /// A disk works again as it should.
     DiskWell { node: usize },
     /// An operator's pause ends.
@@ -214,6 +216,7 @@ pub struct World {
     pub(super) publication: Option<super::switcher::Publication>,
     pub(super) trainer: Option<Trainer>,
     pub(super) streams: Streams,
+    pub(super) workstation: super::admin::Workstation,
     pub(super) clients: Vec<Client>,
     pub(super) timers: Vec<u64>,
     pub(super) account: Account,
@@ -290,6 +293,7 @@ impl World {
             publication: None,
             trainer: swarm.trains.then(|| Trainer::new(seed)),
             streams: Streams::default(),
+            workstation: Default::default(),
             clients: (0..swarm.clients).map(Client::new).collect(),
             timers: vec![0; swarm.clients],
             account,
@@ -370,6 +374,7 @@ impl World {
 
     /// Lets the next event happen.
     pub(super) fn tick(&mut self) {
+        self.schedule_processes();
         let Reverse(Planned { at, event, .. }) = self.queue.pop().expect("clients never rest before the end");
         assert!(self.now <= at);
         self.now = at;
@@ -408,6 +413,7 @@ impl World {
                     self.turn(node);
                 }
             }
+            Event::Process { id } => self.run_process(id),
             Event::Start { node } => self.start(node),
             Event::Up { node, life } => {
                 if self.lives(node, life) {
@@ -453,6 +459,9 @@ impl World {
         if self.nodes[node].life.is_some() || matches!(self.nodes[node].down, Some(Down::Refused(_))) {
             return;
         }
+        if self.nodes[node].knows_its_removal(&self.common) {
+            return self.retire(node);
+        }
         let (seed, power) = (self.prng.next_u64(), self.prng.chance(self.swarm.power_of_ten, 10));
         let cut = self.prng.chance(self.swarm.cut_of_ten, 10);
         let writes = cut.then(|| self.prng.below(12) as u32);
@@ -479,6 +488,11 @@ impl World {
             None => self.refused(node),
         }
         self.note(node);
+    }
+    /// A node that was removed from the cluster stops for good.
+    fn retire(&mut self, node: usize) {
+        self.crash(node, false);
+        self.nodes[node].down = Some(Down::Refused("it was removed".into()));
     }
     /// A node would not start: it must have been given reason to.
     fn refused(&mut self, node: usize) {
@@ -513,6 +527,8 @@ impl World {
             return;
         }
         let turn = self.nodes[node].turn(self.now, &mut self.prng, self.swarm.skip_per_mille);
+        let logged = self.nodes[node].life.as_mut().map(|life| std::mem::take(&mut life.keeper.logged));
+        logged.iter().flatten().for_each(|event| self.say_of(node, format_args!("logs {event:?}")));
         if let (Some(groups), Some(life)) = (&mut self.groups, &self.nodes[node].life) {
             groups.follows(node, &life.directory.latest().catalog, self.checks.lenient);
         }
@@ -522,8 +538,9 @@ impl World {
             self.crash(node, false);
             return self.keep_down_if_rolled_back(node, why);
         }
-        if self.follow_members(node) {
-            return;
+        self.follow_members(node);
+        if self.nodes[node].life.as_ref().is_some_and(|life| life.services.is_removed()) {
+            return self.retire(node);
         }
         self.check_rolled_back(node);
         self.grant(node);
@@ -540,7 +557,12 @@ impl World {
         let outside = &mut self.outside[node];
         outside.vain_wakes = if in_vain { outside.vain_wakes + 1 } else { 0 };
         must_rest(outside.vain_wakes, node, || running.impatient());
-        let at = self.nodes[node].world_time(due).max(self.now + 1000);
+        self.wake(node, self.nodes[node].world_time(due).max(self.now + 1000));
+    }
+
+    /// Gives a node a turn no later than `at`.
+    pub(super) fn wake(&mut self, node: usize, at: u64) {
+        let life = self.nodes[node].lives;
         if self.outside[node].wake_at.is_none_or(|planned| at < planned) {
             self.outside[node].wake_at = Some(at);
             self.plan(at, Event::Wake { node, life });
@@ -677,6 +699,7 @@ impl World {
             self.outside[node].vain_starts = 0;
             self.happen(Event::DiskWell { node });
             self.nodes[node].disk().errors_due = 0;
+            self.nodes[node].shelf.errors_due = 0;
             self.nodes[node].disk().misdirect = None;
             pbft::calm(&self.nodes[node].turn);
             if self.outside[node].draining {
@@ -755,7 +778,7 @@ impl World {
                 life.report(&mut Lies(&mut self.coverage));
             }
             outcome.lives += node.lives;
-            let running = node.life.as_ref().map(|life| life.snapshot_counts()).unwrap_or_default();
+            let running = node.life.as_ref().map(|life| life.keeper.counts).unwrap_or_default();
             outcome.snapshots += node.kept.made + running.made;
             outcome.installed += node.kept.installed + running.installed;
             for harms in node.harms() {

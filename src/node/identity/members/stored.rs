@@ -28,7 +28,7 @@ pub fn read(data: &Path) -> Option<Membership> {
 }
 
 /// Replaces the file atomically and durably.
-pub(crate) fn write(data: &Path, membership: &Membership) -> io::Result<()> {
+pub fn write(data: &Path, membership: &Membership) -> io::Result<()> {
     let notice = Notice::encode(membership);
     durable::replace(&path(data), [&Digest::of(&notice).0[..], &notice].concat(), 0o666)
 }

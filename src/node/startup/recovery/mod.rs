@@ -6,7 +6,7 @@ pub mod survivor;
 
 pub(crate) use shard::Recovered;
 pub use shard::{BootedShard, boot_shard};
-pub use snapshot_files::{SnapshotFiles, Snapshots};
+pub use snapshot_files::{SnapshotFiles, Snapshots, files_in};
 
 use crate::error::RunError;
 use crate::groups::Directory;

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-/// The durable snapshots of a node, as a start finds them: files, or what the simulator keeps in their place.
+/// The durable snapshots of a node, as a start finds them.
 pub trait Snapshots {
     /// Where they lie, for messages.
     fn place(&self) -> PathBuf;
@@ -50,8 +50,13 @@ pub struct SnapshotFiles {
 impl SnapshotFiles {
     /// Those of the node whose data lies there.
     pub fn of(data: &Path) -> SnapshotFiles {
-        SnapshotFiles { directory: snapshots(data), evidence: evidence(data) }
+        files_in(&snapshots(data))
     }
+}
+
+/// The snapshots in `directory`, and the evidence beside it.
+pub fn files_in(directory: &Path) -> SnapshotFiles {
+    SnapshotFiles { directory: directory.into(), evidence: evidence(directory.parent().unwrap_or(directory)) }
 }
 
 /// Creates a directory, and makes it and its names durable. A killed process may have named a snapshot without a sync, and the log is

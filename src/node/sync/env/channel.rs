@@ -37,7 +37,7 @@ impl<T> Sender<T> {
     }
 
     /// One attempt of [`Sender::send`]. It takes the value if it succeeds.
-    pub fn poll_send(&self, context: &mut Context<'_>, value: &mut Option<T>) -> Poll<bool> {
+    pub(crate) fn poll_send(&self, context: &mut Context<'_>, value: &mut Option<T>) -> Poll<bool> {
         let mut queue = lock(&self.0);
         if !queue.has_receiver {
             return Poll::Ready(false);

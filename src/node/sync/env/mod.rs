@@ -94,6 +94,11 @@ pub fn random_bytes() -> [u8; 32] {
         .map_or_else(quorate_runtime::io::entropy::random_bytes, |simulation| simulation.random_bytes())
 }
 
+/// The memory of this process. A simulated one has none.
+pub(crate) fn resident_bytes() -> u64 {
+    simulation().map_or_else(quorate_runtime::io::process::resident_bytes, |_| 0)
+}
+
 /// Waits for `duration`, or for ever if the clock cannot count that far.
 pub async fn sleep(duration: Duration) {
     let Some(until) = now().checked_add(duration) else { return future::pending().await };

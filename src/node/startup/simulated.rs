@@ -1,0 +1,115 @@
+//! Assembles a node for the simulator. The snapshot managers, the admin endpoint and the safeguards become tasks of the entered
+//! [`env`](mod@env), and the simulator runs the agents.
+
+use super::probe::NodeProbe;
+use super::recovery::BootedShard;
+use super::wiring::Wired;
+use super::{STALL_AFTER, assembly, safeguards, snapshots};
+use crate::admin::server::Endpoint;
+use crate::admin::service;
+use crate::error::RunError;
+use crate::event_loop::REPORT_EVERY;
+use crate::event_loop::reporting::{Sights, Watch};
+use crate::events::EventSink;
+use crate::groups::Directory;
+use crate::identity::keys::Maker;
+use crate::probe::{GroupAccess, Probe};
+use crate::status::Status;
+use crate::status::snapshot_requests::KeeperBell;
+use crate::sync::env;
+use crossbeam::channel::Receiver;
+use quorate_core::base::Instant;
+use quorate_runtime::http::token::Token;
+use quorate_runtime::io::Driver;
+use quorate_runtime::meter::Board;
+use std::sync::Arc;
+
+pub use snapshots::check_of;
+
+/// Everything of a simulated node but its agents.
+pub struct Services {
+    /// What the node publishes.
+    pub status: Arc<Status>,
+    /// Reaches all shards and groups.
+    pub probe: Arc<dyn Probe>,
+    /// Serves admin connections.
+    pub endpoint: Endpoint,
+    removed: Receiver<()>,
+    /// One for each shard.
+    watches: Vec<Watch>,
+    report_at: Instant,
+}
+
+impl Services {
+    /// `wire` connects the agents of each shard, and takes them out of its result.
+    pub fn start(
+        directory: &Directory,
+        booted: Vec<BootedShard>,
+        token: Token,
+        events: &EventSink,
+        mut wire: impl FnMut(u8, BootedShard, KeeperBell) -> Wired,
+    ) -> Result<Services, RunError> {
+        let (config, superblock) = (directory.config(), booted[0].rest.superblock);
+        let status = Arc::new(Status::new(booted.len(), STALL_AFTER, assembly::facts(config, &booted[0])));
+        let (board, limits) = (Arc::new(Board::new(booted.len())), snapshots::limits(config));
+        let (mut watches, mut keepers, mut probes, mut makers) = (vec![], vec![], vec![], vec![]);
+        let mut first = None;
+        super::log_recovery(&booted, events);
+        for (booted, shard) in booted.into_iter().zip(0..) {
+            assembly::restore_evidence(&status, &booted);
+            let (bell, found, is_direct) =
+                (KeeperBell::default(), booted.snapshots.clone(), !booted.log.is_buffered());
+            let wired = wire(shard, booted, bell.clone());
+            let sights = assembly::sights(&wired, shard, is_direct);
+            let Wired { keeper, probe, keys, sight, links, levels, caller, .. } = wired;
+            let sights = Sights { links: Some(links), replica: (shard == 0).then_some(sight), ..sights };
+            watches.push(Watch::new(
+                shard.into(),
+                status.clone(),
+                board.clone(),
+                events.clone(),
+                &[],
+                &[],
+                sights,
+            ));
+            keepers.push(snapshots::for_shard(
+                directory,
+                shard,
+                keeper,
+                bell,
+                found,
+                &limits,
+                (&status, events),
+            ));
+            probes.push(probe);
+            makers.push(keys);
+            first.get_or_insert((levels, caller));
+        }
+        let (levels, caller) = first.expect("a node has a shard");
+        let (task, removed) = safeguards::simulated(directory, superblock, levels)?;
+        env::detach(task);
+        let probe = NodeProbe::new(probes, GroupAccess { directory: directory.clone(), caller });
+        let keys = makers.into_iter().reduce(Maker::merge).expect("a node has a shard");
+        let context = assembly::context(directory, status.clone(), board, probe, keys, Some(token));
+        let (context, counts) = service::start_tasks(context, keepers, events.clone(), true);
+        let (probe, endpoint) = (context.probe.clone(), Endpoint::new(context, counts));
+        Ok(Services { status, probe, endpoint, removed, watches, report_at: Instant::ZERO })
+    }
+
+    /// Publishes the status after a pass over the agents, as an event loop does. Their metrics are left out, for speed.
+    pub fn publish(&mut self, driver: &dyn Driver) {
+        for watch in &mut self.watches {
+            watch.beat();
+            watch.look();
+        }
+        if self.report_at <= driver.now() {
+            self.report_at = driver.now().after(REPORT_EVERY);
+            self.watches.iter_mut().for_each(|watch| watch.report(&[], driver));
+        }
+    }
+
+    /// Whether the node has noticed its removal from the cluster, and is to stop.
+    pub fn is_removed(&self) -> bool {
+        !self.removed.is_empty()
+    }
+}
