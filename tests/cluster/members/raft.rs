@@ -158,12 +158,25 @@ fn a_node_that_missed_the_changes_catches_up_and_unsafe_changes_are_refused() {
     await_removed(&mut cluster, 5);
     done(&cluster, "members remove --id 5");
 
-    // An interrupted replacement continues.
+    interrupted_replacements_are_cancelled_or_resumed(&mut cluster);
+}
+
+fn interrupted_replacements_are_cancelled_or_resumed(cluster: &mut Cluster) {
+    let unfinished = |cluster: &Cluster| run(cluster, "status").1["unfinished"].clone();
     cluster.join(6);
-    refused(&cluster, "members replace --id 4 --member @6 --wait 1", "repeat the command to continue");
-    cluster.start_node(6);
-    assert_eq!(done(&cluster, "members replace --id 4 --member @6")["members"], json!([1, 2, 3, 6]));
-    await_removed(&mut cluster, 4);
+    let plan = done(cluster, "members replace --id 4 --member @6 --dry-run");
+    assert!(plan["steps"].to_string().contains("giving node 6 the vote of node 4"), "{plan}");
+    assert_eq!((&plan["classes"][0]["after"]["voters"], unfinished(cluster)), (&json!(4), json!([])));
+    refused(cluster, "members replace --id 4 --member @6 --wait 1", "repeat the command to continue");
+    assert_eq!(unfinished(cluster), json!(["replacing node 4 with node 6"]));
+    assert_eq!(done(cluster, "members cancel")["members"], json!([1, 2, 3, 4]));
+
+    cluster.join(7);
+    refused(cluster, "members replace --id 4 --member @7 --wait 1", "repeat the command to continue");
+    cluster.start_node(7);
+    assert_eq!(done(cluster, "members resume")["members"], json!([1, 2, 3, 7]));
+    assert_eq!(unfinished(cluster), json!([]));
+    await_removed(cluster, 4);
 }
 
 /// As release 0.1.0 configured it: at level 1, without an operator key and without signing keys.

@@ -80,7 +80,8 @@ impl Edit {
     /// The membership to submit after `now`, which must not be joint. `None` if the edit has been made.
     pub(super) fn apply(&self, now: &Membership, rules: &Rules) -> Result<Option<Membership>, Failure> {
         let towards = |goal, wanted| match plan::next_step(goal, now).map_err(Failure::usage)? {
-            Step::Submit(action, next) if action == wanted => Ok(Some(*next)),
+            // A learner may have been promoted since its removal was planned.
+            Step::Submit(action, next) if action == wanted || wanted == Action::Retire => Ok(Some(*next)),
             _ => Ok::<_, Failure>(None),
         };
         let mut next = now.clone();

@@ -87,7 +87,7 @@ impl<'a> Executor<'a> {
                     String::new()
                 }
                 Some(change) => format!(
-                    "; {change} is unfinished, so repeat the command to continue, or run `quorate ctl members resume` or `cancel`"
+                    "; {change} is unfinished, so repeat the command to continue, or see `quorate ctl status`"
                 ),
                 None if self.has_begun && failure.kind == Kind::Unknown => {
                     "; repeat the command to continue".into()

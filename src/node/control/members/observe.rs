@@ -42,6 +42,12 @@ impl Control<'_> {
         let up = statuses.iter().filter(|(node, _)| observed.linked.contains(**node));
         let up: Vec<String> = up.map(|(_, (address, _))| address.clone()).collect();
         if let Some(survey) = self.read_catalog(remote, &observed, &up).await? {
+            // Another change may have ended between the two observations.
+            let differs = (survey.cluster.nodes, survey.nodes.voters)
+                != (nodes.nodes(), nodes.voters().without(nodes.witnesses));
+            if differs && nodes.epoch < self.editor(remote, None).settled().await?.membership.epoch {
+                return Box::pin(self.observe(remote, request)).await;
+            }
             (observed.catalog, observed.level) = (survey.catalog, survey.cluster.level);
         }
         for class in observed.catalog.active().filter(|class| class.protocol.capabilities().is_eventual()) {
@@ -93,7 +99,12 @@ impl Control<'_> {
             if faulty < answers.len() && has_one_group && (!has_quorum || count(|it| *it == true) <= faulty) {
                 return Ok(None);
             }
-            remote.rules.check_quorum(nodes, observed.answering)?;
+            let (count, needed) = (observed.answering.len(), remote.rules.quorum(nodes));
+            if count < needed {
+                let why =
+                    format!("{count} nodes answer, but a quorum is {needed}; start the nodes that are down");
+                return Err(Failure::new(Kind::Unhealthy, why));
+            }
         }
         let survey = || async {
             let survey = Survey::among(&target, Some(nodes.members.len()), false, self.wait).await?;

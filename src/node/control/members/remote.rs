@@ -48,8 +48,9 @@ impl<'a> Remote<'a> {
             if addresses.is_empty() {
                 let named = config.cluster.members.iter().chain(&config.cluster.joined);
                 let named = control.askable(named.filter_map(|member| member.admin.clone()));
-                addresses =
-                    control.askable(admins(signed::chain_without(config, &named, lost).await.latest()));
+                addresses = control.askable(admins(
+                    signed::chain_without(config, &named, control.lost.as_slice()).await.latest(),
+                ));
             }
             (Rules::of(config), true, Standing::ask(&addresses, config, lost).await?.membership)
         };

@@ -22,17 +22,18 @@ const ASKED_MAX: usize = 2 * NODES_MAX;
 
 /// The certificates that these nodes show, and the members that they lead to.
 pub async fn chain(config: &Resolved, nodes: &[String]) -> CertificateChain {
-    chain_without(config, nodes, None).await
+    chain_without(config, nodes, &[]).await
 }
 
-/// The same without asking the address `lost`.
+/// The same without asking the addresses in `skipped`.
 pub(super) async fn chain_without(
     config: &Resolved,
     nodes: &[String],
-    lost: Option<&str>,
+    skipped: &[String],
 ) -> CertificateChain {
     let (mut chain, mut charters, mut asked, mut next) =
-        (lineage(config), Vec::new(), Vec::new(), nodes.to_vec());
+        (lineage(config), Vec::new(), skipped.to_vec(), nodes.to_vec());
+    next.retain(|address| !skipped.contains(address));
     while !next.is_empty() {
         for answer in env::join_all(next.iter().map(|address| get(address, "/charters", PATIENCE)))
             .await
@@ -44,7 +45,7 @@ pub(super) async fn chain_without(
         }
         asked.append(&mut next);
         if chain.follow_all(charters.iter()) {
-            let new = admins(chain.latest()).filter(|admin| !asked.contains(admin) && lost != Some(admin));
+            let new = admins(chain.latest()).filter(|admin| !asked.contains(admin));
             next.extend(new.take(ASKED_MAX.saturating_sub(asked.len())));
         }
     }
@@ -73,9 +74,13 @@ impl Standing {
     ) -> Result<Standing, Failure> {
         let mut answers = Answers::default();
         let replies = env::join_all(addresses.iter().map(|address| get(address, "/members", PATIENCE))).await;
+        // A dead host would cost a second timeout.
+        let silent = addresses.iter().zip(&replies).filter(|(_, reply)| reply.is_err());
+        let skipped: Vec<String> =
+            silent.map(|(address, _)| address.clone()).chain(lost.map(String::from)).collect();
         addresses.iter().zip(replies).for_each(|(address, reply)| answers.add(address, reply, config));
         // Asked later, so that whoever told an epoch shows how it began.
-        answers.judge(&chain_without(config, addresses, lost).await)
+        answers.judge(&chain_without(config, addresses, &skipped).await)
     }
 }
 

@@ -6,7 +6,7 @@ use crate::identity::members::plan;
 use quorate_core::base::GroupId;
 use quorate_core::catalog::moves::{Move, MoveError};
 use quorate_core::catalog::operation::NodeChange;
-use quorate_core::catalog::{Catalog, Class};
+use quorate_core::catalog::{Catalog, Class, Placement};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::wire::members::{MemberId, MemberRole, Membership};
 
@@ -93,7 +93,13 @@ fn next(request: &Move, catalog: &Catalog, must_publish: bool) -> Result<Option<
     if must_publish || next != unchanged {
         return Ok(Some(Stage::Begin(Box::new(next))));
     }
-    let concerned = catalog.moving().filter(|(class, placement)| request.concerns(class, placement));
+    // A node that leaves the cluster may have been joining it, or rotating its keys.
+    let leaver = request.from.filter(|_| request.class.is_none()).map(MemberId::position);
+    let gets_its_key =
+        |it: &Placement| leaver.is_some_and(|node| it.current.key_of(node) != it.goal().key_of(node));
+    let concerned = catalog
+        .moving()
+        .filter(|(class, placement)| request.concerns(class, placement) || gets_its_key(placement));
     Ok(reach(concerned.map(|(class, _)| class.first_group).collect()))
 }
 

@@ -65,6 +65,11 @@ impl<'a> Draft<'a> {
             _ => None,
         });
         let old = rekey::member(id, &self.nodes)?.key;
+        if recorded.is_none() && !self.observed.answering.contains(id.position()) {
+            let message =
+                format!("node {id} makes its own keys, but does not answer; start it, or replace it");
+            return Err(Failure::new(Kind::NoConnection, message));
+        }
         Ok(recorded.or(self.observed.next_keys).unwrap_or_else(|| {
             self.steps.push(Step::MakeKeys(id));
             NewKeys { id, old, key: old, signing_key: SigningKey::from_entropy(old.0).public() }

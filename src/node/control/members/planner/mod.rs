@@ -9,6 +9,8 @@
 
 mod draft;
 mod queue;
+#[cfg(test)]
+mod tests;
 mod warnings;
 
 use super::edit::{Edit, Rules};
@@ -236,7 +238,9 @@ impl fmt::Display for Step {
             Step::HandOver(new) => write!(f, "telling node {} the cluster's members and groups", new.id),
             Step::Record(_) => write!(f, "recording the change in the catalog"),
             Step::Members(edit, _) => edit.fmt(f),
-            Step::Classes(_, what) if what.is_empty() => write!(f, "listing the new nodes in the catalog"),
+            Step::Classes(_, what) if what.is_empty() => {
+                write!(f, "updating the catalog; no other group has to move")
+            }
             Step::Classes(_, what) => f.write_str(&what.join("; ")),
             Step::Release { node, .. } => write!(f, "letting node {node} finish its clients' writes"),
             Step::Finish(_) => write!(f, "recording that the change is complete"),

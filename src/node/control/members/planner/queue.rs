@@ -20,9 +20,12 @@ pub(super) struct Queue {
 pub(super) fn enqueue(observed: &Observed, change: NodeChange, options: &Options) -> Result<Queue, Failure> {
     let (mut operations, nodes) = (observed.catalog.sections().operations.clone(), &observed.membership);
     if let Some(at) = operations.iter().position(|it| is_same(&it.change, &change)) {
-        operations[..=at].rotate_right(1);
-        apply_options(&mut operations[0], options);
-        return Ok(Queue { operations, due: 1 });
+        let later = operations.split_off(at + 1);
+        // The new node may first have to succeed another that was lost.
+        let is_due = |it: &Operation| is_same(&it.change, &change) || has_same_joiner(&it.change, &change);
+        let (mut due, others): (Vec<_>, Vec<_>) = operations.into_iter().partition(is_due);
+        due.iter_mut().for_each(|operation| apply_options(operation, options));
+        return Ok(Queue { due: due.len(), operations: [due, others, later].concat() });
     }
     let is_down = |id: MemberId| !observed.up().contains(id.position());
     let (leaver, mut new) = (change.leaver(), begin(change.clone(), options));
@@ -38,6 +41,11 @@ pub(super) fn enqueue(observed: &Observed, change: NodeChange, options: &Options
                 due.push(begin(NodeChange::Replace(first.id, second.clone()), options));
             }
             _ => return Err(busy(&earlier)),
+        }
+        if let Some((first, second)) = earlier.change.joiner().zip(change.joiner()) {
+            let succession = NodeChange::Replace(first.id, second.clone());
+            let inherited = operations.extract_if(.., |it| has_same_joiner(&it.change, &earlier.change));
+            due.extend(inherited.filter_map(|it| after(it, &succession)));
         }
     } else {
         let is_new_node =
@@ -110,7 +118,9 @@ pub(super) fn undo_moves(catalog: &Catalog) -> Result<Vec<(&str, MemberId)>, Fai
         }
     }
     match catalog.unfinished().first() {
-        Some(what) if joins.is_empty() => Err(too_late(what, "")),
+        Some(what) if joins.is_empty() => {
+            Err(too_late(what, ", after you have removed or replaced any new member that is lost"))
+        }
         _ => Ok(joins),
     }
 }
@@ -149,6 +159,10 @@ fn is_same(one: &NodeChange, other: &NodeChange) -> bool {
         change
     });
     one == other
+}
+
+fn has_same_joiner(one: &NodeChange, other: &NodeChange) -> bool {
+    one.joiner().zip(other.joiner()).is_some_and(|(one, other)| one.id == other.id)
 }
 
 /// Whether both take the same node out, or both give the same node a role.

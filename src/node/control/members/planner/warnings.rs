@@ -16,8 +16,8 @@ pub(super) fn losses(
     is_accepted: bool,
 ) -> Result<Vec<String>, Failure> {
     let (node, catalog) = (id.position(), &observed.catalog);
-    // A node that has left group 1 cannot return, so there is nothing left to protect.
-    if !is_member(id, &observed.membership) {
+    let has_left = !is_member(id, &observed.membership);
+    if has_left && catalog.classes[1..].iter().all(|class| catalog.placement(class).host(id).is_none()) {
         return Ok(Vec::new());
     }
     let (answers, mut known, mut unknown) = (observed.answering.contains(node), Vec::new(), Vec::new());
@@ -43,7 +43,8 @@ pub(super) fn losses(
             unknown.push(format!("unreplicated writes of the group {name:?}"));
         }
     }
-    if !known.is_empty() && !is_accepted {
+    // A node that has left group 1 cannot return, so there is nothing left to protect.
+    if !known.is_empty() && !is_accepted && !has_left {
         let message = format!(
             "node {id} {}; reconnect it to the others first, or pass --accept-data-loss to discard them",
             known.join(", and ")
