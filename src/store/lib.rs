@@ -28,4 +28,4 @@ pub use snapshot::export::ExportStep;
 pub use store::{BUCKET_BITS, Loading, Store};
 pub use table::HashKey;
 pub use table::extents::Extent;
-pub use table::format::{Header, id_of};
+pub use table::format::{Header, bucket_bits_of, id_of};

@@ -1,7 +1,7 @@
 //! [`Store`]: an [`Applier`] with the Redis [`Keyspace`] as its state machine. Every method delegates to one of the two.
 
 use super::keyspace::Keyspace;
-use crate::commands::types::crdt::Replica;
+use crate::commands::types::crdt::{self, Replica};
 use crate::error::Damage;
 use crate::options::Options;
 use crate::table::extents::Extent;
@@ -181,6 +181,11 @@ impl Store {
         let state = &mut self.0.machine_mut().state;
         state.search.complete_accounts(&mut state.table);
         Ok(is_newer)
+    }
+    /// Adds all writes of another replica of the same eventual group, outside any log. The time is proportional to both states.
+    pub fn merge_replica(&mut self, other: &Store) {
+        crdt::join(&mut self.0.machine_mut().state, &other.0.machine().state);
+        self.drop_step(usize::MAX);
     }
     /// Leaves a partly read snapshot to be freed by `drop_step`.
     pub fn discard(&mut self, loading: Loading) {

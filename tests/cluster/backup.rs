@@ -335,3 +335,50 @@ fn a_cluster_with_several_groups_is_forced_from_survivors() {
     let cluster = serve(cluster, &layout);
     ["k", "rules:", "far:"].into_iter().for_each(|prefix| check_filled(&cluster, 3, prefix));
 }
+
+#[test]
+fn without_a_quorum_the_other_classes_are_saved_and_eventual_replicas_are_merged() {
+    let scratch = Scratch::new("backup-partial");
+    let mut cluster = Cluster::init("backup-partial", 4)
+        .with_group("name = 'e'\nprotocol = 'eventual'\nprefix = 'e:'\npartitions = 2")
+        .with_group("name = 'solo'\nprotocol = 'raft'\nprefix = 'solo:'\nnodes = [2]")
+        .patient()
+        .serving();
+    assert_eq!(cluster.ask(1, "SET lost v"), Reply::ok());
+    assert_eq!(cluster.ask(2, "SET solo:k v"), Reply::ok());
+    assert_eq!(cluster.ask(1, "SET e:deleted v"), Reply::ok());
+    cluster.ask_until(2, "GET e:deleted", |reply| *reply == Reply::bulk("v"));
+    [1, 3, 4].into_iter().for_each(|node| cluster.kill(node));
+    // Node 2 dials the old port, so the two have no link.
+    cluster.set(1, "peer", "listen", cluster.clients[3].clone());
+    cluster.start_node(1);
+    for (node, command) in [(1, "INCR e:count"), (2, "INCR e:count"), (2, "DEL e:deleted")] {
+        assert_eq!(cluster.served(node, command), Reply::Integer(1));
+    }
+
+    let here = scratch.path();
+    let taken =
+        json(here, &format!("ctl backup --config {} --to b --partial", cluster.config_path(2).display()));
+    let flags = cluster.retire(&here.join("old"));
+    let restored = json(here, &format!("restore --from b --nodes 1 {flags}"));
+    for report in [&taken, &json(here, "inspect backup b"), &restored] {
+        let column = |list: &str, field: &str| -> Vec<Value> {
+            report[list].as_array().expect("a list").iter().map(|it| it[field].clone()).collect()
+        };
+        assert_eq!(column("missing", "name"), ["default"]);
+        assert_eq!(column("unreached", "node"), [3, 4]);
+        assert!(report["warnings"].to_string().contains("lacks the class default"), "{report}");
+    }
+    let check = |cluster: &Cluster, lost: Reply| {
+        let found = ["e:count", "e:deleted", "solo:k", "lost"].map(|key| cluster.served(1, ["GET", key]));
+        assert_eq!(found, [Reply::bulk("2"), Reply::Bulk(None), Reply::bulk("v"), lost]);
+    };
+    let mut cluster = serve(cluster, &restored);
+    check(&cluster, Reply::Bulk(None));
+
+    cluster.retire(&here.join("restored"));
+    let forced =
+        json(here, &format!("force-new-cluster --config old/node-1.toml old/node-2.toml {flags} --yes"));
+    assert!(forced["risks"].to_string().contains("only node 3,4 held"), "{forced}");
+    check(&serve(cluster, &forced), Reply::bulk("v"));
+}

@@ -1,26 +1,26 @@
 //! `quorate force-new-cluster`: makes a new cluster from the data directories of survivors, after a quorum is lost for good.
 
 use super::progress::Progress;
-use super::target::{BYZANTINE_NODES_MIN, GroupIds, Target, TargetArgs};
+use super::target::{Target, TargetArgs};
 use super::{count, table};
 use crate::exit::Failure;
 use crate::output::Output;
 use crate::settings::read;
 use clap::Args;
-use quorate_core::base::GroupId;
-use quorate_node::control::backup::{Manifest, show_time};
+use quorate_node::control::backup::merge::snapshot_of;
+use quorate_node::control::backup::restore::BYZANTINE_NODES_MIN;
+use quorate_node::control::backup::{ClassShape, Locations, Manifest, Progress as _, show_time};
 use quorate_node::startup::new_cluster::NewCluster;
-use quorate_node::startup::recovery::survivor::{Recovered, Survivor};
+use quorate_node::startup::recovery::survivor::{Recovered, Survivor, combine, describe};
 use serde::Serialize;
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
-
-const STEP_BYTES: usize = 1 << 20;
 
 /// The arguments of `force-new-cluster`.
 #[derive(Args, Debug)]
 pub struct ForceArgs {
-    /// The configuration file of a stopped survivor; repeat it, and each group comes from the most up-to-date one
+    /// The configuration file of a stopped survivor; repeat it for every survivor, to keep as many writes as possible
     #[arg(long, short, value_name = "FILE", required = true, num_args = 1..)]
     config: Vec<PathBuf>,
     #[command(flatten)]
@@ -41,9 +41,10 @@ struct GroupReport {
 
 #[derive(Serialize)]
 struct Source {
-    #[serde(skip)]
-    survivor: usize,
+    /// The first of `nodes`.
     node: u32,
+    /// The survivors whose data is used.
+    nodes: Vec<u32>,
     keys: usize,
     last_slot: u64,
     /// The log's time at the last slot; `None` before the first write.
@@ -56,19 +57,16 @@ struct Source {
 
 struct Report {
     groups: Vec<GroupReport>,
-    warnings: Vec<String>,
+    warnings: BTreeSet<String>,
 }
 
 pub(crate) fn run(args: &ForceArgs, output: Output) -> Result<(), Failure> {
     args.target.check_unused()?;
     let survivors = open(&args.config, output)?;
-    let manifests =
-        survivors.iter().map(|(_, survivor)| survivor.manifest()).collect::<Result<Vec<_>, _>>()?;
-    let (_, manifest) =
-        manifests.into_iter().max_by_key(|(version, _)| *version).expect("--config is required");
+    let (manifest, locations) = describe(&survivors)?;
     let nodes = if manifest.is_byzantine() { BYZANTINE_NODES_MIN } else { 1 };
-    let target = Target::new(&args.target, &manifest, nodes)?;
-    let report = Report::of(&manifest, &survivors, output)?;
+    let target = Target::new(&args.target, &manifest, &locations, nodes)?;
+    let report = Report::of(&manifest, &locations, &survivors, output)?;
     let fields = json!({ "written": args.yes, "old_cluster": manifest.cluster, "recovered": report.groups, "risks": report.risks(&manifest) });
     if output == Output::Text || !args.yes {
         output.print(|| report.to_text(&manifest), || fields.clone());
@@ -80,7 +78,7 @@ pub(crate) fn run(args: &ForceArgs, output: Output) -> Result<(), Failure> {
         );
         return Err(Failure::usage(message));
     }
-    let layout = target.write(output, |cluster, ids| report.install(&survivors, cluster, ids, output))?;
+    let layout = target.write(output, |cluster| install(&manifest, &survivors, cluster, output))?;
     target.print(
         &layout,
         "\nThe nodes of the old cluster cannot join this one. Keep them stopped.\n",
@@ -89,11 +87,10 @@ pub(crate) fn run(args: &ForceArgs, output: Output) -> Result<(), Failure> {
     )
 }
 
-/// Each survivor with its node id.
-fn open(files: &[PathBuf], output: Output) -> Result<Vec<(u32, Survivor)>, Failure> {
+fn open(files: &[PathBuf], output: Output) -> Result<Vec<Survivor>, Failure> {
     let configs = files.iter().map(|file| read(file)).collect::<Result<Vec<_>, _>>()?;
     let (mut survivors, mut progress) =
-        (Vec::new(), Progress::new("reading the logs of nodes", files.len(), output));
+        (Vec::<Survivor>::new(), Progress::new("reading the logs of nodes", files.len(), output));
     for (config, file) in configs.iter().zip(files) {
         if config.cluster.id != configs[0].cluster.id {
             let (first, other) = (files[0].display(), file.display());
@@ -102,37 +99,65 @@ fn open(files: &[PathBuf], output: Output) -> Result<Vec<(u32, Survivor)>, Failu
             return Err(Failure::usage(message));
         }
         let id = config.member_id().get();
-        if survivors.iter().all(|(other, _)| *other != id) {
-            survivors.push((id, Survivor::open(config)?));
+        if survivors.iter().all(|other| other.id() != id) {
+            survivors.push(Survivor::open(config)?);
         }
         progress.step();
     }
     Ok(survivors)
 }
 
+fn install(
+    manifest: &Manifest,
+    survivors: &[Survivor],
+    cluster: &mut NewCluster,
+    output: Output,
+) -> Result<(), Failure> {
+    let ids = cluster.seeder().new_ids(manifest);
+    let mut progress = Progress::new("restoring groups", ids.len(), output);
+    for (old, new) in ids {
+        if let Some((recovered, _)) = combine(survivors, old)? {
+            let mut import = cluster.import(new);
+            for chunk in snapshot_of(recovered.store) {
+                progress.add_bytes(chunk.len());
+                import.feed(&chunk).expect("a store writes valid snapshots");
+            }
+            let state = import.finish().expect("a store writes valid snapshots");
+            cluster.install(new, state)?;
+        }
+        progress.step();
+    }
+    Ok(())
+}
+
+/// A warning that names the members of an eventual class that are not among `merged`.
+fn unmerged(class: &ClassShape, locations: &Locations, merged: &[u32]) -> Option<String> {
+    let members = class.members.iter().map(|position| locations.id_at(*position));
+    let absent: Vec<u32> = members.filter(|node| !merged.contains(node)).collect();
+    (class.kind()?.capabilities().is_eventual() && !absent.is_empty())
+        .then(|| format!("the class {} lacks any writes that only node {} held", class.name, listed(&absent)))
+}
+
+fn listed(nodes: &[u32]) -> String {
+    nodes.iter().map(u32::to_string).collect::<Vec<_>>().join(",")
+}
+
 impl Report {
     /// Recovers every group from every survivor, so that damage shows before anything is written.
-    fn of(manifest: &Manifest, survivors: &[(u32, Survivor)], output: Output) -> Result<Report, Failure> {
+    fn of(
+        manifest: &Manifest,
+        locations: &Locations,
+        survivors: &[Survivor],
+        output: Output,
+    ) -> Result<Report, Failure> {
         let mut progress = Progress::new("examining groups", manifest.groups().count(), output);
-        let mut report = Report { groups: Vec::new(), warnings: Vec::new() };
+        let mut report = Report { groups: Vec::new(), warnings: BTreeSet::new() };
         for (group, class) in manifest.groups() {
-            let (mut sources, mut errors) = (Vec::new(), Vec::new());
-            for (survivor, (node, data)) in survivors.iter().enumerate() {
-                match data.recover(group) {
-                    Ok(None) => {}
-                    Ok(Some(mut recovered)) => {
-                        report.warnings.append(&mut recovered.warnings);
-                        sources.push((recovered.term, Source::of(survivor, *node, &recovered)));
-                    }
-                    Err(error) => errors.push(error),
-                }
-            }
-            let newest = sources.into_iter().max_by_key(|(term, source)| (*term, source.last_slot));
-            if newest.is_none() && !errors.is_empty() {
-                return Err(errors.remove(0).into());
-            }
-            report.warnings.extend(errors.iter().map(|error| format!("a replica was skipped: {error}")));
-            let source = newest.map(|(_, source)| source);
+            let source = combine(survivors, group)?.map(|(recovered, nodes)| {
+                report.warnings.extend(recovered.warnings.iter().cloned());
+                report.warnings.extend(unmerged(class, locations, &nodes));
+                Source::of(nodes, &recovered)
+            });
             report.groups.push(GroupReport { id: group.0, name: class.title(group), source });
             progress.step();
         }
@@ -140,37 +165,6 @@ impl Report {
             return Err(Failure::usage("no named node holds data; name a survivor that is not a witness"));
         }
         Ok(report)
-    }
-
-    fn install(
-        &self,
-        survivors: &[(u32, Survivor)],
-        cluster: &mut NewCluster,
-        ids: &GroupIds,
-        output: Output,
-    ) -> Result<(), Failure> {
-        let mut progress = Progress::new("restoring groups", self.groups.len(), output);
-        for group in &self.groups {
-            if let Some(source) = &group.source {
-                let (old, new) = (GroupId(group.id), ids[&GroupId(group.id)]);
-                let recovered = survivors[source.survivor].1.recover(old)?.expect("it was examined");
-                let (mut store, mut import) = (recovered.store, cluster.import(new));
-                store.begin_snapshot();
-                let mut is_complete = false;
-                while !is_complete {
-                    is_complete = store.snapshot_step(STEP_BYTES);
-                    while let Some(chunk) = store.snapshot_chunk() {
-                        progress.add_bytes(chunk.len());
-                        import.feed(&chunk).expect("a store writes valid snapshots");
-                    }
-                }
-                let state = import.finish().expect("a store writes valid snapshots");
-                drop(store);
-                cluster.install(new, state)?;
-            }
-            progress.step();
-        }
-        Ok(())
     }
 
     fn risks(&self, manifest: &Manifest) -> Vec<String> {
@@ -207,7 +201,7 @@ impl Report {
             None => vec![group.name.clone(), "none".into(), "all lost".into()],
             Some(source) => vec![
                 group.name.clone(),
-                source.node.to_string(),
+                listed(&source.nodes),
                 source.keys.to_string(),
                 source.last_slot.to_string(),
                 source.last_time.clone().unwrap_or_else(|| "-".into()),
@@ -228,11 +222,11 @@ impl Report {
 }
 
 impl Source {
-    fn of(survivor: usize, node: u32, recovered: &Recovered) -> Source {
+    fn of(nodes: Vec<u32>, recovered: &Recovered) -> Source {
         let store = &recovered.store;
         Source {
-            survivor,
-            node,
+            node: nodes[0],
+            nodes,
             keys: store.len(),
             last_slot: store.applied().0,
             last_time: (0 < store.stamp().0).then(|| show_time(store.stamp().0)),

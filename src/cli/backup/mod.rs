@@ -1,15 +1,11 @@
 //! The commands that take a backup and make a new cluster from old data.
 //!
-//! - `file`: the format of a backup. `verify`: `inspect backup`.
-//! - `take`: `ctl backup`. `survey` finds the groups and their members, and `round` fetches some groups and has them confirmed.
+//! - `take`: `ctl backup`. `verify`: `inspect backup`. `quorate_node::control::backup` does their work.
 //! - `restore` and `force`: `restore` and `force-new-cluster`. Both write through `target`.
 
-mod file;
 pub mod force;
 mod progress;
 pub mod restore;
-mod round;
-mod survey;
 pub mod take;
 mod target;
 pub mod verify;

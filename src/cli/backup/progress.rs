@@ -2,6 +2,7 @@
 
 use crate::output::{Output, progress_bar};
 use indicatif::{HumanBytes, ProgressBar};
+use quorate_node::control::backup;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
@@ -22,11 +23,17 @@ impl Progress {
         let line_at = (!is_terminal && output == Output::Text).then(|| Instant::now() + LINE_EVERY);
         Progress { bar, bytes: 0, line_at }
     }
-    pub fn step(&mut self) {
+}
+
+impl backup::Progress for Progress {
+    fn begin(&mut self, steps: usize) {
+        self.bar.set_length(steps as u64);
+    }
+    fn step(&mut self) {
         self.bar.inc(1);
         self.add_bytes(0);
     }
-    pub fn add_bytes(&mut self, bytes: usize) {
+    fn add_bytes(&mut self, bytes: usize) {
         self.bytes += bytes as u64;
         if 0 < bytes {
             self.bar.set_message(format!("({})", HumanBytes(self.bytes)));

@@ -1,10 +1,9 @@
 //! `quorate restore`: makes a new cluster from a backup.
 
 use super::count;
-use super::file::Reader;
 use super::progress::Progress;
 use super::target::{Target, TargetArgs};
-use super::verify::verify;
+use super::verify::{Contents, open, verify};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use clap::Args;
@@ -24,24 +23,21 @@ pub struct RestoreArgs {
 
 pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
     args.target.check_unused()?;
-    let mut reader = Reader::open(&args.from)?;
+    let mut reader = open(&args.from)?;
     let (manifest, started) = (reader.header.manifest.clone(), show_time(reader.header.started_ms));
-    let target = Target::new(&args.target, &manifest, manifest.nodes().len())?;
-    let (verified, mut keys) = (verify(&args.from, output)?.end, 0);
-    let layout = target.write(output, |cluster, ids| {
-        let mut progress = Progress::new("restoring groups", ids.len(), output);
-        while let Some(old) = reader.next_group()? {
-            let mut import = cluster.import(ids[&old]);
-            reader.read_group(|bytes| {
-                progress.add_bytes(bytes.len());
-                import.feed(bytes)
-            })?;
-            let state = import.finish().map_err(|why| reader.invalid_group(old, why))?;
-            keys += state.keys();
-            cluster.install(ids[&old], state)?;
-            progress.step();
-        }
-        if reader.position().checksum == verified.checksum {
+    let mut target = Target::new(&args.target, &manifest, &reader.header.locations, manifest.nodes().len())?;
+    let (Contents { end, gaps, .. }, mut keys) = (verify(&args.from, output)?, 0);
+    target.warnings.extend(gaps.warnings(&manifest));
+    let layout = target.write(output, |cluster| {
+        cluster.seeder().restore(
+            &mut reader,
+            &mut Progress::new("restoring groups", 0, output),
+            |group, state| {
+                keys += state.keys();
+                cluster.install(group, state).map_err(Failure::from)
+            },
+        )?;
+        if reader.position().checksum == end.checksum {
             return Ok(());
         }
         Err(Failure::new(
@@ -50,5 +46,7 @@ pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
         ))
     })?;
     let done = format!("restored {} of cluster {}, as of {started}", count(keys, "key"), manifest.cluster);
-    target.print(&layout, &done, json!({ "keys": keys, "started": started }), output)
+    let fields =
+        json!({ "keys": keys, "started": started, "missing": gaps.missing, "unreached": gaps.unreached });
+    target.print(&layout, &done, fields, output)
 }

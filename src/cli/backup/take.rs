@@ -1,31 +1,25 @@
 //! `quorate ctl backup`: writes the state of every group to one file while the cluster serves.
 
-use super::file::{Header, Position, Writer};
 use super::progress::Progress;
-use super::round::Fetcher;
-use super::survey::{Cluster, Node, survey};
 use super::{count, warning_lines};
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::output::Output;
 use clap::Args;
 use indicatif::HumanBytes;
-use quorate_core::base::GroupId;
 use quorate_core::base::hex::to_hex;
-use quorate_node::control::backup::protocol::GROUPS_PER_REQUEST_MAX;
-use quorate_node::control::backup::{Manifest, show_time};
+use quorate_node::control::backup::show_time;
+use quorate_node::control::backup::take::{Request, Taken, take};
+use quorate_node::sync::env;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::fs as durable;
 use quorate_runtime::http::token::Token;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
+use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 use tempfile::NamedTempFile;
-
-/// The logical size of the groups that are captured together. A node may have to keep a copy of them until they are sent.
-const ROUND_BYTES_MAX: u64 = 64 << 20;
 
 /// The arguments of `ctl backup`.
 #[derive(Args, Debug)]
@@ -36,6 +30,9 @@ pub struct BackupArgs {
     /// Replace FILE if it exists
     #[arg(long)]
     force: bool,
+    /// Leave out the groups that cannot be saved, such as those without a quorum, and name them
+    #[arg(long)]
+    partial: bool,
     /// The admin token [default: admin.token_file of the configuration]
     #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
@@ -48,100 +45,41 @@ pub(crate) fn run(
     token: &Token,
     output: Output,
 ) -> Result<(), Failure> {
-    let started_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
     let partial = args.create_partial()?;
-    let mut cluster = survey(addresses, config, token)?;
-    let header =
-        Header { started_ms, release: env!("CARGO_PKG_VERSION").into(), manifest: cluster.manifest.clone() };
-    let groups = header.manifest.groups().count();
-    let writer = Writer::new(partial.as_file(), &header).map_err(|error| args.unwritable(error))?;
-    let end = save(
-        args,
-        &mut cluster,
-        Fetcher::new(token, writer, Progress::new("saving groups", groups, output)),
-    )?;
+    let mut file = durable::File::from(partial.reopen().map_err(|error| args.unwritable(error))?);
+    let request = Request { addresses: &distinct(addresses), config, token, allows_missing: args.partial };
+    let Taken { header, end, gaps, warnings } =
+        env::block_on(take(&request, &mut file, &mut Progress::new("saving groups", 0, output)))?;
+    file.sync_all().map_err(|error| args.unwritable(error))?;
     args.publish(partial)?;
-    let (id, checksum, warnings) = (&header.manifest.cluster, to_hex(&end.checksum.0), &cluster.warnings);
+    let (id, checksum, total) =
+        (&header.manifest.cluster, to_hex(&end.checksum.0), header.manifest.groups().count());
+    let saved = total - gaps.missing.len();
     output.print(
         || {
-            let (file, groups, size) = (args.to.display(), count(groups, "group"), HumanBytes(end.bytes));
-            format!("{file}: {groups} of cluster {id}, {size}, checksum {checksum}{}", warning_lines(warnings))
+            let part = if saved < total { format!("{saved} of ") } else { String::new() };
+            let (file, groups, size) = (args.to.display(), count(total, "group"), HumanBytes(end.bytes));
+            format!("{file}: {part}{groups} of cluster {id}, {size}, checksum {checksum}{}", warning_lines(&warnings))
         },
         || {
             json!({
-                "file": args.to.to_string_lossy(), "cluster": id, "started": show_time(started_ms), "groups": groups,
-                "bytes": end.bytes, "checksum": checksum, "warnings": warnings,
+                "file": args.to.to_string_lossy(), "cluster": id, "started": show_time(header.started_ms), "groups": saved,
+                "bytes": end.bytes, "checksum": checksum, "warnings": warnings, "missing": gaps.missing, "unreached": gaps.unreached,
             })
         },
     );
     Ok(())
 }
 
-/// Fetches all groups and ends the file.
-fn save(args: &BackupArgs, cluster: &mut Cluster, mut fetcher: Fetcher<'_>) -> Result<Position, Failure> {
-    for (ids, members, needed) in rounds(cluster)? {
-        let mut remaining = fetcher.fetch(&ids, &members, needed).map_err(|error| args.unwritable(error))?;
-        if let Some((group, reasons)) = remaining.pop_first() {
-            let reasons: Vec<String> = reasons.into_iter().collect();
-            return Err(incomplete(&cluster.manifest, group, &reasons.join("; ")));
-        }
-    }
-    cluster.warnings.extend(fetcher.differing.iter().map(|(node, group)| {
-        format!(
-            "{} reported another state of group {group} than f + 1 members; it may be faulty",
-            node.address
-        )
-    }));
-    fetcher.writer.finish().map_err(|error| args.unwritable(error))
-}
-
-/// Groups that are captured together, their members that have answered, and how many of those must agree.
-type Round = (Vec<GroupId>, Vec<Node>, usize);
-
-fn rounds(cluster: &Cluster) -> Result<Vec<Round>, Failure> {
-    let mut rounds: Vec<Round> = Vec::new();
-    // For each kind of group, the index and the size of the round that is being filled.
-    let mut filling: BTreeMap<(&[u8], u8), (usize, u64)> = BTreeMap::new();
-    for (group, class) in cluster.manifest.groups() {
-        let size = cluster.sizes.get(&group.0).copied().unwrap_or(0);
-        match filling.get_mut(&(&class.members[..], class.faulty)) {
-            Some((at, bytes))
-                if rounds[*at].0.len() < GROUPS_PER_REQUEST_MAX
-                    && bytes.saturating_add(size) <= ROUND_BYTES_MAX =>
-            {
-                rounds[*at].0.push(group);
-                *bytes += size;
-            }
-            _ => {
-                let members: Vec<Node> =
-                    cluster.nodes.iter().filter(|node| class.members.contains(&node.id)).cloned().collect();
-                let needed = usize::from(class.faulty) + 1;
-                if members.len() < needed {
-                    let why = format!(
-                        "{} of its members {:?} answered, and it takes {needed}",
-                        members.len(),
-                        class.members
-                    );
-                    return Err(incomplete(&cluster.manifest, group, &why));
-                }
-                filling.insert((&class.members, class.faulty), (rounds.len(), size));
-                rounds.push((vec![group], members, needed));
-            }
-        }
-    }
-    Ok(rounds)
-}
-
-fn incomplete(manifest: &Manifest, group: GroupId, why: &str) -> Failure {
-    let title = manifest
-        .groups()
-        .find(|(id, _)| *id == group)
-        .map(|(_, class)| class.title(group))
-        .unwrap_or_default();
-    let message = format!(
-        "cannot back up group {title} (id {group}): {why}. No file was written; check `quorate ctl status --group {group}`, and repeat the command"
-    );
-    Failure::new(Exit::Unhealthy, message)
+/// Leaves out each address that resolves to an earlier one.
+fn distinct(addresses: &[String]) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    let is_new = |address: &&String| {
+        address
+            .to_socket_addrs()
+            .map_or(true, |resolved| resolved.filter(|one| !seen.insert(*one)).count() == 0)
+    };
+    addresses.iter().filter(is_new).cloned().collect()
 }
 
 impl BackupArgs {

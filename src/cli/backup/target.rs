@@ -2,31 +2,26 @@
 //!
 //! It is built in a subdirectory and moved into place when it is complete, so that no node can start with a part of the data.
 
-use super::count;
 use super::progress::Progress;
 use crate::exit::Failure;
 use crate::files::sync_dir;
+use crate::init::regions::RegionNames;
 use crate::init::topology::{self, Topology};
 use crate::init::{self, InitArgs, Layout, hosts};
 use crate::output::Output;
 use crate::tls::{self, Security};
 use clap::Args;
-use quorate_core::base::{GroupId, NodeId, NodeSet};
-use quorate_core::catalog::Definition;
-use quorate_core::limits::NODES_MAX;
-use quorate_node::control::backup::{ClassShape, Manifest};
+use quorate_node::control::backup::restore::{definitions, keep_regions};
+use quorate_node::control::backup::{Locations, Manifest, Progress as _};
 use quorate_node::startup::new_cluster::NewCluster;
 use quorate_runtime::config::Layers;
 use quorate_runtime::fs as durable;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 const PARTIAL: &str = "restore.partial";
-/// The smallest group that tolerates a Byzantine member.
-pub(super) const BYZANTINE_NODES_MIN: usize = 4;
 
 /// Where the new cluster goes, and how it differs from the old one.
 #[derive(Args, Debug)]
@@ -49,6 +44,9 @@ pub(super) struct TargetArgs {
     /// Shards per node, 1 to 64 [default: as before]
     #[arg(long, value_name = "S", value_parser = topology::shards)]
     shards: Option<u8>,
+    /// Give the nodes, in id order, and the classes the regions that they had; needs as many nodes as before
+    #[arg(long)]
+    keep_regions: bool,
     /// Size of each log segment file
     #[arg(long, value_name = "SIZE", default_value = "64MiB")]
     segment_bytes: String,
@@ -61,11 +59,8 @@ pub(super) struct Target<'a> {
     manifest: &'a Manifest,
     init: InitArgs,
     topology: Topology,
-    warnings: Vec<String>,
+    pub warnings: Vec<String>,
 }
-
-/// The new id of each old group.
-pub(super) type GroupIds = BTreeMap<GroupId, GroupId>;
 
 impl TargetArgs {
     /// Refuses a directory that holds any file of a cluster.
@@ -99,8 +94,10 @@ impl<'a> Target<'a> {
     pub fn new(
         args: &TargetArgs,
         manifest: &'a Manifest,
+        locations: &Locations,
         default_nodes: usize,
     ) -> Result<Target<'a>, Failure> {
+        let default_nodes = if args.keep_regions { manifest.nodes().len() } else { default_nodes };
         let default_class = &manifest.classes[0];
         let mut init = InitArgs {
             base_port: args.base_port,
@@ -120,15 +117,23 @@ impl<'a> Target<'a> {
         if default_class.is_byzantine() && init.nodes == manifest.nodes().len() {
             init.faulty = init.faulty.or(Some(default_class.faulty.into()));
         }
-        let definition = |class| definition(class, manifest.nodes(), init.nodes);
+        let mut groups = definitions(manifest, init.nodes)?;
+        let regions = args.keep_regions.then(|| keep_regions(manifest, locations, init.nodes, &mut groups));
         let topology = Topology {
-            regions: None,
-            groups: manifest.classes[1..].iter().map(definition).collect::<Result<_, _>>()?,
+            // One name for each node, because regions may have come to differ in size.
+            regions: regions.transpose()?.map(RegionNames),
+            groups,
             partitions: Some(default_class.partitions),
             shards: Some(args.shards.unwrap_or(manifest.shards)),
         };
         init::check(&init, &topology)?;
-        let warnings = hosts::warnings(&names).into_iter().chain(args.security.warning(&names)).collect();
+        let mut warnings: Vec<_> =
+            hosts::warnings(&names).into_iter().chain(args.security.warning(&names)).collect();
+        if locations.has_regions() && !args.keep_regions {
+            warnings.push(
+                "the old cluster had regions and the new one has none; --keep-regions keeps them".into(),
+            );
+        }
         Ok(Target { manifest, init, topology, warnings })
     }
 
@@ -140,7 +145,7 @@ impl<'a> Target<'a> {
     pub fn write(
         &self,
         output: Output,
-        fill: impl FnOnce(&mut NewCluster, &GroupIds) -> Result<(), Failure>,
+        fill: impl FnOnce(&mut NewCluster) -> Result<(), Failure>,
     ) -> Result<Layout, Failure> {
         let (dir, partial, is_new) = (&self.init.dir, self.init.dir.join(PARTIAL), !self.init.dir.exists());
         crate::files::make_dir(dir)?;
@@ -159,14 +164,13 @@ impl<'a> Target<'a> {
         &self,
         partial: &Path,
         output: Output,
-        fill: impl FnOnce(&mut NewCluster, &GroupIds) -> Result<(), Failure>,
+        fill: impl FnOnce(&mut NewCluster) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let layout =
-            init::create_with(&InitArgs { dir: partial.to_owned(), ..self.init.clone() }, &self.topology)?;
+            init::create_exactly(&InitArgs { dir: partial.to_owned(), ..self.init.clone() }, &self.topology)?;
         let config = |node: &crate::files::NodeLayout| Layers::from_file(&node.config)?.resolve();
         let mut cluster = NewCluster::open(layout.nodes.iter().map(config).collect::<Result<_, _>>()?)?;
-        let ids = self.manifest.groups().map(|(old, _)| old).zip(cluster.groups()).collect();
-        fill(&mut cluster, &ids)?;
+        fill(&mut cluster)?;
         let mut progress = Progress::new("writing the logs of nodes", self.nodes(), output);
         Ok(cluster.finish(|| progress.step())?)
     }
@@ -195,35 +199,6 @@ impl<'a> Target<'a> {
     }
 }
 
-/// A class in a cluster of `nodes` nodes. It keeps the number of its members, and their ranks among the old nodes where those exist.
-fn definition(class: &ClassShape, old_nodes: &[u8], nodes: usize) -> Result<Definition, Failure> {
-    if class.is_byzantine() && nodes < BYZANTINE_NODES_MIN {
-        let (name, protocol, nodes) = (&class.name, &class.protocol, count(nodes, "node"));
-        let message = format!(
-            "the {protocol} group {name} cannot run on {nodes}; pass --nodes {BYZANTINE_NODES_MIN} or more"
-        );
-        return Err(Failure::usage(message));
-    }
-    let nodes = nodes.clamp(1, NODES_MAX);
-    let mut ranks: Vec<usize> =
-        (0..old_nodes.len()).filter(|rank| class.members.contains(&old_nodes[*rank])).collect();
-    let is_everywhere = ranks.len() == old_nodes.len();
-    if ranks.len() < class.members.len() || ranks.iter().any(|rank| nodes <= *rank) {
-        let first = ranks.first().copied().unwrap_or(0);
-        ranks = (first..first + class.members.len().min(nodes)).map(|rank| rank % nodes).collect();
-    }
-    let members: NodeSet = ranks.iter().map(|rank| NodeId(*rank as u8 + 1)).collect();
-    Ok(Definition {
-        name: class.name.clone(),
-        protocol: class.kind().expect("the manifest is checked"),
-        prefix: class.prefix.clone(),
-        nodes: (!is_everywhere && members.len() < nodes).then_some(members),
-        partitions: class.partitions,
-        memory_max: class.maxmemory,
-        locality: Default::default(),
-    })
-}
-
 /// Moves the configuration files last, because a node cannot start without one.
 fn move_entries(from: &Path, to: &Path) -> std::io::Result<()> {
     let mut names =
@@ -231,34 +206,4 @@ fn move_entries(from: &Path, to: &Path) -> std::io::Result<()> {
     names.sort_by_key(|name| name.as_encoded_bytes().ends_with(b".toml"));
     names.iter().try_for_each(|name| durable::rename(&from.join(name), &to.join(name)))?;
     fs::remove_dir(from)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_class_keeps_its_size_and_its_ranks_as_far_as_the_new_cluster_allows() {
-        let members = |old: &[u8], nodes| {
-            let (name, protocol, prefix) =
-                ("c".into(), quorate_core::protocol::ProtocolKind::DEFAULT.name().into(), "c".into());
-            let members = old.to_vec();
-            let class = ClassShape {
-                name,
-                protocol,
-                prefix,
-                first_group: 2,
-                partitions: 1,
-                members,
-                faulty: 0,
-                maxmemory: None,
-            };
-            let found = definition(&class, &[2, 4, 5, 7, 9], nodes).unwrap().nodes;
-            found.map(|nodes| nodes.iter().map(|node| node.0).collect::<Vec<_>>())
-        };
-        assert_eq!(members(&[2, 4, 5, 7, 9], 7), None);
-        assert_eq!(members(&[4, 7, 9], 5), Some(vec![2, 4, 5]));
-        assert_eq!(members(&[5, 7, 9], 4), Some(vec![1, 3, 4]));
-        assert_eq!(members(&[5, 7, 9], 1), None);
-    }
 }

@@ -1,18 +1,20 @@
 //! `quorate inspect backup`: reads a whole backup, checks it and summarizes it.
 
-use super::file::{Header, Position, Reader};
 use super::progress::Progress;
-use super::{count, table};
+use super::{count, table, warning_lines};
 use crate::exit::Failure;
 use crate::output::Output;
 use clap::Args;
 use indicatif::HumanBytes;
 use quorate_core::base::GroupId;
 use quorate_core::base::hex::to_hex;
-use quorate_node::control::backup::{ClassShape, show_time};
+use quorate_node::control::backup::file::{Header, Position, Reader};
+use quorate_node::control::backup::{ClassShape, Gaps, Progress as _, show_time};
 use quorate_store::snapshot::inspect::{Inspection, Summary};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
 /// The arguments of `inspect backup`.
@@ -26,6 +28,7 @@ pub struct VerifyArgs {
 pub(super) struct Contents {
     pub header: Header,
     pub end: Position,
+    pub gaps: Gaps,
     groups: BTreeMap<GroupId, Summary>,
 }
 
@@ -40,9 +43,19 @@ pub fn verify_backup(path: &Path) -> Result<(), Failure> {
     verify(path, Output::Json).map(drop)
 }
 
+pub(super) fn open(path: &Path) -> Result<Reader<BufReader<File>>, Failure> {
+    let io = |error| Failure::io(path, "read it", &error);
+    if !path.metadata().map_err(io)?.is_file() {
+        let message =
+            format!("{} is not a regular file; name a file that `quorate ctl backup` wrote", path.display());
+        return Err(Failure::usage(message));
+    }
+    Ok(Reader::new(BufReader::new(File::open(path).map_err(io)?), path)?)
+}
+
 /// Checks every checksum, and parses every snapshot.
 pub(super) fn verify(path: &Path, output: Output) -> Result<Contents, Failure> {
-    let mut reader = Reader::open(path)?;
+    let mut reader = open(path)?;
     let mut progress = Progress::new("verifying groups", reader.header.manifest.groups().count(), output);
     let mut groups = BTreeMap::new();
     while let Some(group) = reader.next_group()? {
@@ -54,7 +67,7 @@ pub(super) fn verify(path: &Path, output: Output) -> Result<Contents, Failure> {
         groups.insert(group, inspection.finish().map_err(|why| reader.invalid_group(group, why))?);
         progress.step();
     }
-    Ok(Contents { end: reader.position(), header: reader.header, groups })
+    Ok(Contents { end: reader.position(), gaps: reader.gaps().clone(), header: reader.header, groups })
 }
 
 fn keys(summary: &Summary) -> u64 {
@@ -63,20 +76,24 @@ fn keys(summary: &Summary) -> u64 {
 
 impl Contents {
     fn sum(&self, class: &ClassShape, of: fn(&Summary) -> u64) -> u64 {
-        class.groups().map(|group| of(&self.groups[&group])).sum()
+        class.groups().filter_map(|group| self.groups.get(&group)).map(of).sum()
     }
 
     fn to_text(&self, path: &Path) -> String {
-        let Header { started_ms, release, manifest } = &self.header;
+        let Header { started_ms, release, manifest, .. } = &self.header;
         let row = |class: &ClassShape| {
             let numbers = [class.partitions.into(), self.sum(class, keys), self.sum(class, |s| s.deadlines)];
             let size = HumanBytes(self.sum(class, |summary| summary.memory)).to_string();
             let names = [&class.name, &class.protocol, &class.prefix].map(String::clone);
+            if class.groups().all(|group| !self.groups.contains_key(&group)) {
+                return names.into_iter().chain([class.partitions.to_string(), "missing".into()]).collect();
+            }
             names.into_iter().chain(numbers.map(|number| number.to_string())).chain([size]).collect()
         };
         format!(
-            "{}: intact, {}, checksum {}\ncluster {} with {} and {}, taken at {} by release {release}\n\n{}",
+            "{}: intact{}, {}, checksum {}\ncluster {} with {} and {}, taken at {} by release {release}\n\n{}{}",
             path.display(),
+            if self.gaps.missing.is_empty() { "" } else { " but partial" },
             HumanBytes(self.end.bytes),
             to_hex(&self.end.checksum.0),
             manifest.cluster,
@@ -86,7 +103,8 @@ impl Contents {
             table(
                 &["group", "protocol", "prefix", "partitions", "keys", "with a TTL", "logical size"],
                 manifest.classes.iter().map(row)
-            )
+            ),
+            warning_lines(&self.gaps.warnings(manifest))
         )
     }
 
@@ -99,13 +117,14 @@ impl Contents {
                 "keys": keys(summary), "deadlines": summary.deadlines, "logical_bytes": summary.memory,
             })
         };
-        let Header { started_ms, release, manifest } = &self.header;
+        let Header { started_ms, release, manifest, .. } = &self.header;
         json!({
             "file": path.to_string_lossy(), "bytes": self.end.bytes, "checksum": to_hex(&self.end.checksum.0),
             "cluster": manifest.cluster, "started": show_time(*started_ms), "release": release,
             "nodes": manifest.nodes().len(), "shards": manifest.shards,
             "keys": self.groups.values().map(keys).sum::<u64>(),
-            "groups": manifest.groups().map(group).collect::<Vec<_>>(),
+            "groups": manifest.groups().filter(|(id, _)| self.groups.contains_key(id)).map(group).collect::<Vec<_>>(),
+            "missing": self.gaps.missing, "unreached": self.gaps.unreached, "warnings": self.gaps.warnings(manifest),
         })
     }
 }

@@ -136,10 +136,12 @@ pub fn create(args: &InitArgs) -> Result<Layout, Failure> {
 }
 
 pub(super) fn create_with(args: &InitArgs, topology: &Topology) -> Result<Layout, Failure> {
-    let plan = Plan::new(
-        &InitArgs { hosts: hosts::names(args, 1)?, ..args.clone() },
-        topology.with_regional_classes(),
-    )?;
+    create_exactly(args, &topology.with_regional_classes())
+}
+
+/// Like `create_with`, but regions bring no classes of their own.
+pub(super) fn create_exactly(args: &InitArgs, topology: &Topology) -> Result<Layout, Failure> {
+    let plan = Plan::new(&InitArgs { hosts: hosts::names(args, 1)?, ..args.clone() }, topology.clone())?;
     plan.refuse_to_overwrite()?;
     plan.write()
 }

@@ -4,6 +4,7 @@ use super::{LogArgs, bar};
 use crate::exit::Failure;
 use crate::output::Output;
 use quorate_core::base::{GROUP_ONE, GroupId};
+use quorate_core::catalog::switch::{GROUP_IDS_END, tagged, untagged};
 use quorate_core::catalog::{Catalog, DEFAULT_CLASS};
 use quorate_runtime::log::inspect::{self, GroupReport, Line, LogReport};
 use serde_json::{Value, json};
@@ -21,14 +22,19 @@ pub(super) fn run(args: &LogArgs, output: Output) -> Result<(), Failure> {
     let (logs, ids) = if args.records {
         // Records are printed while they are read, so a name takes a pass of its own.
         let ids = selection.ids(|| Ok(Logs::read(dir, None)?.catalog().cloned()))?;
-        let mut print = |shard, line: Line| {
-            let is_shown = match &line {
-                Line::Record { group, .. } | Line::Archived { group, .. } => ids.contains(group),
+        let mut print = |shard, mut line: Line| {
+            let mut era = 0;
+            let is_shown = match &mut line {
+                Line::Record { group, .. } | Line::Archived { group, .. } => {
+                    (*group, era) = split(*group);
+                    ids.contains(group)
+                }
                 Line::Batch { .. } => selection.group.is_none(),
                 Line::Archive { .. } | Line::Segment { .. } => true,
             };
             if is_shown {
-                output.print(|| line.to_string(), || with(json!(line), "shard", json!(shard)));
+                let fields = || with(with(json!(line), "shard", json!(shard)), "era", json!(era));
+                output.print(|| format!("{line}{}", era_text(era)), fields);
             }
         };
         (Logs::read(dir, Some(&mut print))?, ids)
@@ -49,6 +55,15 @@ pub(super) fn run(args: &LogArgs, output: Output) -> Result<(), Failure> {
     groups.truncate(selection.limit);
     output.print(|| logs.text(&groups, total), || logs.json(&groups, total));
     Ok(())
+}
+
+/// The group and the era that an id in the log stands for. Eras count from 1 again after 255.
+fn split(id: u32) -> (u32, u32) {
+    (untagged(GroupId(id)).0, id / GROUP_IDS_END)
+}
+
+fn era_text(era: u32) -> String {
+    if era == 0 { String::new() } else { format!(", after switch {era}") }
 }
 
 fn with(mut object: Value, field: &str, value: Value) -> Value {
@@ -88,16 +103,19 @@ impl Logs {
     fn groups(&self, ids: &RangeInclusive<u32>) -> Vec<Listed<'_>> {
         let all =
             self.0.iter().enumerate().flat_map(|(shard, log)| log.groups.iter().map(move |g| (shard, g)));
-        let mut groups: Vec<Listed<'_>> = all.filter(|(_, group)| ids.contains(&group.group)).collect();
-        groups.sort_by_key(|(_, group)| group.group);
+        let mut groups: Vec<Listed<'_>> =
+            all.filter(|(_, group)| ids.contains(&split(group.group).0)).collect();
+        groups.sort_by_key(|(_, group)| split(group.group));
         groups
     }
     /// The name and the protocol of a group's class, as far as the log knows them.
-    fn class_of(&self, group: u32) -> (Option<&str>, Option<&str>) {
-        match self.catalog().and_then(|catalog| catalog.class_of(GroupId(group))) {
-            Some(class) => (Some(&class.name), Some(class.protocol.name())),
-            None => ((group == GROUP_ONE.0).then_some(DEFAULT_CLASS), None),
-        }
+    fn class_of(&self, id: u32) -> (Option<&str>, Option<&str>) {
+        let group = untagged(GroupId(id));
+        let Some(class) = self.catalog().and_then(|catalog| catalog.class_of(group)) else {
+            return ((group == GROUP_ONE).then_some(DEFAULT_CLASS), None);
+        };
+        let mut eras = [class].into_iter().chain(class.era.previous.as_deref());
+        (Some(&class.name), eras.find(|it| tagged(group, it.era.number).0 == id).map(|it| it.protocol.name()))
     }
 
     /// The top-level fields describe shard 0, except that `groups` covers all shards.
@@ -109,7 +127,9 @@ impl Logs {
         };
         let group = |(shard, group): &Listed<'_>| {
             let (name, protocol) = self.class_of(group.group);
-            let fields = with(json!(group), "shard", json!(shard));
+            let (id, era) = split(group.group);
+            let fields =
+                with(with(with(json!(group), "shard", json!(shard)), "group", json!(id)), "era", json!(era));
             with(with(fields, "name", json!(name)), "protocol", json!(protocol))
         };
         let mut report = shard((0, &self.0[0]));
@@ -157,9 +177,11 @@ impl Logs {
             0 => String::new(),
             bytes => format!(", {bytes} bytes archived"),
         };
+        let (id, era) = split(group.group);
         format!(
-            "group {}{class}: {slots}, compacted through {}, {vote}{archived}\n",
-            group.group, group.floor
+            "group {id}{class}: {slots}, compacted through {}, {vote}{archived}{}\n",
+            group.floor,
+            era_text(era)
         )
     }
 }

@@ -307,6 +307,8 @@ canaries! {
     ForgetWhatWasSaid = "pbft-forget-what-was-said", "Bessani and others, USENIX ATC 2013";
 
     // The eventual class.
+    /// A backup or a forced cluster takes the state of one member of an eventual group.
+    BackupOfOneReplica = "backup-of-one-replica", "a former bug in Quorate";
     /// A tombstone is collected before every replica has it.
     TombstoneCollectedEarly = "tombstone-collected-early", "Demers and others, PODC 1987: death certificates";
     /// An update is delivered before the updates of other replicas that it depends on.

@@ -81,6 +81,8 @@ struct Candidates {
     values: Vec<(Digest, Entry)>,
     /// The committed value, or else the one that was accepted last.
     chosen: Digest,
+    /// The ballot or the view in which it was accepted.
+    round: u64,
     is_committed: bool,
 }
 
@@ -98,6 +100,16 @@ pub struct Continuation {
 impl LogTail {
     /// Takes the group's next record, in the order of writing.
     pub fn record(&mut self, record: Record) {
+        let round = match &record {
+            Record::Pbft { note: Note::PrePrepared { view, entry }, .. } => Some((entry.slot, view.0)),
+            Record::Pbft { note: Note::Assigned { view, vote } | Note::Prepared { view, vote }, .. } => {
+                Some((vote.slot, view.0))
+            }
+            Record::Paxos { note: paxos::Note::Accepted { ballot, entry, .. }, .. } => {
+                Some((entry.slot, ballot.0))
+            }
+            _ => None,
+        };
         match record {
             Record::Entry { entry, .. } => {
                 self.slots.split_off(&entry.slot);
@@ -132,6 +144,9 @@ impl LogTail {
             Record::Marker { .. } => self.is_witness = true,
             Record::Pbft { .. } | Record::Vote { .. } | Record::Catalog { .. } | Record::Drop { .. } => {}
         }
+        if let Some((slot, round)) = round {
+            self.slots.entry(slot).or_default().round = round;
+        }
     }
 
     /// Whether the log is that of a witness, which has no state to apply its entries to.
@@ -151,14 +166,51 @@ impl LogTail {
         }
     }
 
+    /// The log of the overlay that this regional log holds.
+    fn overlay(&self, group: GroupId) -> LogTail {
+        let (entries, mut overlay) =
+            (self.slots.values().filter_map(|it| it.values.last()), LogTail::default());
+        hierarchical::overlay_records(group, entries.map(|(_, entry)| entry.clone()))
+            .for_each(|record| overlay.record(record));
+        overlay
+    }
+
+    /// Which of several replicas' logs of one era continues `snapshot` best: its index, and its entries. Logs that begin later are skipped.
+    pub fn best_after(
+        logs: &[&LogTail],
+        protocol: ProtocolKind,
+        snapshot: SnapshotId,
+    ) -> Option<(usize, Continuation)> {
+        if protocol == ProtocolKind::Hierarchical {
+            let overlays: Vec<LogTail> = logs.iter().map(|log| log.overlay(snapshot.group)).collect();
+            return LogTail::best_after(&Vec::from_iter(&overlays), ProtocolKind::Pbft, snapshot);
+        }
+        let all =
+            logs.iter().enumerate().filter_map(|(at, log)| Some((at, log.after(protocol, snapshot).ok()?)));
+        if protocol == ProtocolKind::Raft {
+            let last_term =
+                |tail: &Continuation| tail.entries.last().map_or(snapshot.term, |entry| entry.term);
+            return all.max_by_key(|(_, tail)| (last_term(tail), tail.entries.len()));
+        }
+        // The other protocols decide each slot by itself, so the rounds of different slots cannot be compared. A log drops out at the
+        // first slot at which another has a value that is committed, or was accepted in a later round.
+        let mut all: Vec<(usize, Continuation)> = all.collect();
+        let identity = |entry: &Entry| (entry.kind, entry.origin, entry.sequence, entry.stamp);
+        for index in 0.. {
+            let values = all.iter().filter_map(|(at, tail)| {
+                let entry = tail.entries.get(index)?;
+                Some(((index < tail.committed, logs[*at].slots[&entry.slot].round), identity(entry)))
+            });
+            let Some((_, best)) = values.max_by_key(|(rank, _)| *rank) else { break };
+            all.retain(|(_, tail)| tail.entries.get(index).map(identity) == Some(best));
+        }
+        all.into_iter().max_by_key(|(_, tail)| tail.committed)
+    }
+
     /// The entries after `snapshot`. It fails if the log was compacted beyond that snapshot.
     pub fn after(&self, protocol: ProtocolKind, snapshot: SnapshotId) -> Result<Continuation, Hole> {
         if protocol == ProtocolKind::Hierarchical {
-            let (entries, mut overlay) =
-                (self.slots.values().filter_map(|it| it.values.last()), LogTail::default());
-            hierarchical::overlay_records(snapshot.group, entries.map(|(_, entry)| entry.clone()))
-                .for_each(|record| overlay.record(record));
-            return overlay.after(ProtocolKind::Pbft, snapshot);
+            return self.overlay(snapshot.group).after(ProtocolKind::Pbft, snapshot);
         }
         if snapshot.slot < self.floor {
             return Err(Hole::Snapshot { floor: self.floor, snapshot: snapshot.slot });
@@ -233,6 +285,29 @@ mod tests {
         let entries = vec![entry(2, 130, 0), entry(3, 65, 0)];
         let found = tail.after(ProtocolKind::MultiPaxos, snapshot(1, 130)).unwrap();
         assert_eq!(found, Continuation { entries, committed: 1, unusable: 2 });
+    }
+
+    #[test]
+    fn rounds_are_compared_only_within_a_slot() {
+        for protocol in [ProtocolKind::Paxos, ProtocolKind::MultiPaxos, ProtocolKind::Pbft] {
+            let log = |values: &[(u64, u64)]| {
+                let (mut tail, group) = (LogTail::default(), GROUP_ONE);
+                for (&(round, value), slot) in values.iter().zip(1..) {
+                    let (ballot, commit, entry) = (paxos::Ballot(round), Slot::ZERO, entry(slot, 0, value));
+                    tail.record(match protocol {
+                        ProtocolKind::Pbft => {
+                            Record::Pbft { group, note: Note::PrePrepared { view: View(round), entry } }
+                        }
+                        _ => Record::Paxos { group, note: paxos::Note::Accepted { ballot, commit, entry } },
+                    });
+                }
+                tail
+            };
+            let (current, lagging) = (log(&[(1, 10), (2, 20), (2, 30)]), log(&[(3, 10)]));
+            let deposed = log(&[(1, 10), (1, 21), (1, 31), (1, 41)]);
+            let best = LogTail::best_after(&[&lagging, &current, &deposed], protocol, snapshot(0, 0));
+            assert_eq!(best.map(|(at, tail)| (at, tail.entries.len())), Some((1, 3)), "{protocol:?}");
+        }
     }
 
     #[test]

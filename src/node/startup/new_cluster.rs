@@ -1,15 +1,11 @@
 //! [`NewCluster`]: gives the nodes of a cluster that has never run a snapshot of each group, and a log that begins there.
 
 use super::recovery;
+use crate::control::backup::restore::{Seed, Seeder};
 use crate::error::RunError;
-use crate::groups::{Directory, Groups};
-use crate::identity::members;
 use crate::sizes::Sizes;
 use crate::snapshot_files;
-use quorate_core::base::{GroupId, NodeSet, Ticket};
-use quorate_core::catalog::Router;
-use quorate_core::protocol::offline::{seed_position, seed_records};
-use quorate_core::wire::Record;
+use quorate_core::base::{GroupId, Ticket};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::fs as durable;
 use quorate_runtime::io::{Entropy, SystemEntropy, Uring, UringOptions};
@@ -18,15 +14,13 @@ use quorate_store::snapshot::import::{Import, Imported};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
-use std::sync::Arc;
 
 /// The data directories that `init` has just made.
 pub struct NewCluster {
     nodes: Vec<Resolved>,
-    groups: Arc<Groups>,
-    router: Arc<Router>,
-    /// The first log records of each group that has data, with its members and its shard.
-    records: Vec<(NodeSet, u8, Vec<Record>)>,
+    seeder: Seeder,
+    /// One for each group that has data.
+    seeds: Vec<Seed>,
 }
 
 impl NewCluster {
@@ -35,19 +29,22 @@ impl NewCluster {
         for snapshots in nodes.iter().map(|node| recovery::snapshots(&node.node.dir)) {
             fs::create_dir(&snapshots).map_err(unwritable(&snapshots))?;
         }
-        let groups = Directory::new(&nodes[0], &Sizes::NODE, &members::first(&nodes[0])).latest();
-        let router = Arc::new(Router::new(groups.catalog.clone()));
-        Ok(NewCluster { nodes, groups, router, records: Vec::new() })
+        Ok(NewCluster { seeder: Seeder::new(&nodes[0], &Sizes::NODE), nodes, seeds: Vec::new() })
+    }
+
+    /// What makes the states for `install`.
+    pub fn seeder(&self) -> Seeder {
+        self.seeder.clone()
     }
 
     /// The ids of its groups, rising.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> {
-        self.groups.all.keys().copied()
+        self.seeder.groups()
     }
 
     /// Begins to read an old snapshot as the state of `group`.
     pub fn import(&self, group: GroupId) -> Import<'_> {
-        Import::new(self.groups.all[&group].store_options(), &self.router)
+        self.seeder.import(group)
     }
 
     /// Writes the state to every member of `group`.
@@ -55,13 +52,10 @@ impl NewCluster {
         if state.is_empty() {
             return Ok(());
         }
-        let group = &self.groups.all[&group];
-        let (slot, term) = seed_position(group.class.protocol, &group.protocol_settings());
-        let digest = state.digest();
-        let (id, mut chunks) = state.snapshot(slot, term);
-        let members = self.nodes.iter().filter(|node| group.class.members.contains(node.node.id));
+        let (seed, mut chunks) = self.seeder.seed(group, &mut state);
+        let members = self.nodes.iter().filter(|node| seed.members.contains(node.node.id));
         let paths: Vec<_> = members
-            .map(|node| snapshot_files::path_of(&recovery::snapshots(&node.node.dir), group.id, slot))
+            .map(|node| snapshot_files::path_of(&recovery::snapshots(&node.node.dir), group, seed.id.slot))
             .collect();
         let write = File::create_new(&paths[0]).and_then(|mut file| {
             chunks.try_for_each(|chunk| file.write_all(&chunk))?;
@@ -71,7 +65,7 @@ impl NewCluster {
         for path in &paths[1..] {
             fs::copy(&paths[0], path).and_then(|_| File::open(path)?.sync_all()).map_err(unwritable(path))?;
         }
-        self.records.push((group.class.members, group.shard, seed_records(group.class.protocol, id, digest)));
+        self.seeds.push(seed);
         Ok(())
     }
 
@@ -91,8 +85,8 @@ impl NewCluster {
                 let mut options = log::Options::usual(directory, identity, superblock.generation, false);
                 (options.shard, options.segment_bytes) = (shard.into(), config.log.segment_bytes as u32);
                 let here =
-                    self.records.iter().filter(|(members, at, _)| members.contains(node) && *at == shard);
-                let records = here.flat_map(|(.., records)| records.iter().cloned()).zip(1..);
+                    self.seeds.iter().filter(|seed| seed.members.contains(node) && seed.shard == shard);
+                let records = here.flat_map(|seed| seed.records.iter().cloned()).zip(1..);
                 let stored = records.map(|(record, ticket)| record.store(Ticket(ticket))).collect();
                 log::offline::create(&mut driver, options, stored)?;
             }

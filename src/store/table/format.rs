@@ -102,6 +102,11 @@ pub fn id_of(beginning: &[u8]) -> Result<SnapshotId, Damage> {
     Ok(SnapshotId { group, slot: Slot(number(4)), term: Term(number(12)), stamp: Stamp(number(20)) })
 }
 
+/// The number of buckets in a snapshot's header, as a power of two. It is not validated.
+pub fn bucket_bits_of(beginning: &[u8]) -> Option<u32> {
+    Some(u32::from_le_bytes(*beginning.get(ID_BYTES..)?.first_chunk()?))
+}
+
 /// How long a header is and how much follows it before the first bucket, as far as its bytes have come.
 pub(crate) fn head_bytes(bytes: &[u8]) -> Option<usize> {
     let number = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize);

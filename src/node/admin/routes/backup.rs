@@ -2,9 +2,10 @@
 
 use crate::admin::server::{Stream, send};
 use crate::context::Context;
-use crate::control::backup::manifest::Manifest;
+use crate::control::backup::manifest::{Locations, Manifest};
 use crate::control::backup::protocol::{
     CaptureRequest, Fingerprinting, Frame, GROUPS_PER_REQUEST_MAX, PAYLOAD_BYTES_MAX, Role, Survey,
+    SurveyReply,
 };
 use crate::groups::Group;
 use crate::groups::captures::{Capture, Captures, Marker, Piece};
@@ -55,10 +56,11 @@ pub(in crate::admin) async fn survey(context: &Context) -> Response {
         sizes: sizes.filter(|(_, bytes)| 0 < *bytes).collect(),
         disputed: context.status.facts().disputed_groups.iter().copied().collect(),
     };
+    let reply = SurveyReply { survey, locations: Locations::of(&groups.catalog, &roll.membership) };
     Response {
         status: 200,
         content_type: "application/json",
-        body: serde_json::to_string(&survey).expect("plain data"),
+        body: serde_json::to_string(&reply).expect("plain data"),
     }
 }
 

@@ -1,11 +1,13 @@
 //! [`Manifest`]: the nodes, shards and classes of a cluster. It is stored in backups as JSON, so fields may be added but never change.
 
 use quorate_core::base::{GROUP_ONE, GroupId};
+use quorate_core::catalog::regions::{Locality, region_name};
 use quorate_core::catalog::{Catalog, Class, GROUPS_MAX};
-use quorate_core::protocol::ProtocolKind;
+use quorate_core::protocol::{Capabilities, ProtocolKind};
 use quorate_core::wire::members::Membership;
 use quorate_runtime::config::Resolved;
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What a new cluster needs to be laid out like an old one.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -34,13 +36,70 @@ pub struct ClassShape {
     pub maxmemory: Option<u64>,
 }
 
+/// The ids and regions that belong to a [`Manifest`]. Older nodes and backups have none.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Locations {
+    /// The position, the id and the region of each node.
+    nodes: Vec<(u8, u32, Option<String>)>,
+    /// The classes that are restricted to regions, by name.
+    classes: BTreeMap<String, ClassRegions>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+struct ClassRegions {
+    regions: BTreeSet<String>,
+    witness_region: Option<String>,
+    leader_region: Option<String>,
+}
+
+impl Locations {
+    pub(crate) fn of(catalog: &Catalog, membership: &Membership) -> Locations {
+        let nodes = membership.nodes().iter();
+        let nodes =
+            nodes.map(|at| (at.0, membership.id_at(at).get(), catalog.regions.of(at).map(String::from)));
+        let classes = catalog.active().filter(|class| class.locality.is_set()).map(|class| {
+            let Locality { regions, witness_region, leader_region, .. } = class.locality.clone();
+            (class.name.clone(), ClassRegions { regions, witness_region, leader_region })
+        });
+        Locations { nodes: nodes.collect(), classes: classes.collect() }
+    }
+    /// Whether any node has a region.
+    pub fn has_regions(&self) -> bool {
+        self.nodes.iter().any(|(.., region)| region.is_some())
+    }
+    /// The id of the node at a position.
+    pub fn id_at(&self, position: u8) -> u32 {
+        self.nodes.iter().find(|(at, ..)| *at == position).map_or(position.into(), |(_, id, _)| *id)
+    }
+    pub(super) fn region_at(&self, position: u8) -> Option<String> {
+        let (.., region) = self.nodes.iter().find(|(at, ..)| *at == position)?;
+        region_name(region.as_ref()?).ok()
+    }
+    pub(super) fn locality_of(&self, class: &str) -> Locality {
+        let found = self.classes.get(class).cloned().unwrap_or_default();
+        let valid = |name: String| region_name(&name).ok();
+        Locality {
+            regions: found.regions.into_iter().filter_map(valid).collect(),
+            witness_region: found.witness_region.and_then(valid),
+            leader_region: found.leader_region.and_then(valid),
+            ..Locality::default()
+        }
+    }
+}
+
 impl Manifest {
     /// The cluster with this catalog, in which group 1 has this membership.
     pub(crate) fn of(config: &Resolved, catalog: &Catalog, membership: &Membership) -> Manifest {
         let shape = |class: &Class| {
             let is_default = class.first_group == GROUP_ONE;
-            let current = &catalog.placement(class).current;
-            let members = if is_default { membership.nodes() } else { current.members };
+            let placement = catalog.placement(class);
+            let current = &placement.current;
+            let members = match () {
+                _ if is_default => membership.nodes(),
+                // During a move, both a joining and a leaving replica may hold writes that no other has.
+                _ if class.protocol.capabilities().is_eventual() => placement.positions(),
+                _ => current.members,
+            };
             let faulty = if is_default { membership.faulty } else { current.faulty };
             ClassShape {
                 name: class.name.clone(),
@@ -104,6 +163,10 @@ impl ClassShape {
     /// Whether its protocol tolerates Byzantine members.
     pub fn is_byzantine(&self) -> bool {
         self.kind().is_some_and(|kind| kind.capabilities().is_byzantine())
+    }
+    /// What its protocol can do. Panics unless the manifest has passed [`Manifest::check`].
+    pub(super) fn capabilities(&self) -> Capabilities {
+        self.kind().expect("the manifest is checked").capabilities()
     }
     /// Its groups, in the order of their partitions.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {

@@ -1,12 +1,40 @@
-//! What `ctl backup`, `restore` and `force-new-cluster` need from a node. `docs/BACKUP.md` describes the commands.
+//! Takes and restores backups. `docs/BACKUP.md` describes the commands.
 //!
-//! - [`Manifest`]: the shape of a cluster, without its keys and addresses.
-//! - [`protocol`]: the messages of the routes under `/backup`, which `admin::routes::backup` serves.
+//! - [`take`] writes a backup. `survey` finds the groups, `round` copies those that have a quorum, and [`merge`] the eventual ones.
+//! - [`restore`] turns old states into those of a new cluster.
+//! - [`mod@file`] is the format. It holds a [`Manifest`], the shape of the cluster, and its [`Gaps`].
+//! - [`protocol`] has the messages of the routes under `/backup`, which `admin::routes::backup` serves.
 
+pub mod file;
+pub mod gaps;
 pub mod manifest;
+pub mod merge;
 pub mod protocol;
+pub mod restore;
+mod round;
+mod survey;
+pub mod take;
 
-pub use manifest::{ClassShape, Manifest};
+pub use gaps::Gaps;
+pub use manifest::{ClassShape, Locations, Manifest};
+
+use super::members::{Failure, Kind};
+
+/// Receives the progress of long work. `()` ignores it.
+pub trait Progress {
+    /// The work has this many steps.
+    fn begin(&mut self, _steps: usize) {}
+    /// One step is done.
+    fn step(&mut self) {}
+    /// This many more bytes are processed.
+    fn add_bytes(&mut self, _bytes: usize) {}
+}
+
+impl Progress for () {}
+
+fn failure(kind: Kind, message: impl Into<String>) -> Failure {
+    Failure { kind, message: message.into() }
+}
 
 /// Formats a time in milliseconds since the Unix epoch like the node's log lines.
 pub fn show_time(ms: u64) -> String {

@@ -7,13 +7,20 @@
 //! frame    kind u8 · group u32 · length u32 · payload        (little endian)
 //! ```
 
-use super::manifest::Manifest;
+use super::manifest::{Locations, Manifest};
+use crate::groups::captures::Piece;
+use crate::sync::env;
 use bytes::Bytes;
+use futures_lite::AsyncReadExt;
 use quorate_core::base::{Digest, GroupId};
+use quorate_runtime::http::client::ClientError;
+use quorate_runtime::http::token::Token;
 use quorate_store::Damage;
 use quorate_store::snapshot::ranges::Indexing;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::io::{self, Read};
+use std::time::Duration;
 
 /// The path of the survey.
 pub const SURVEY_PATH: &str = "/backup/survey";
@@ -23,6 +30,10 @@ pub const CAPTURE_PATH: &str = "/backup/capture";
 pub const GROUPS_PER_REQUEST_MAX: usize = 256;
 /// The longest payload of a frame.
 pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
+/// A node that works sends a frame every second.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// How long a source may send no data, and how long verifiers may take beyond ten times the source's time.
+pub(super) const STALL_MAX: Duration = Duration::from_secs(30);
 
 /// The cluster as one node sees it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -42,6 +53,15 @@ pub struct Survey {
     /// The groups in which this node's state differs from another's, and no quorum decides.
     #[serde(default)]
     pub disputed: Vec<u32>,
+}
+
+/// The whole answer to a survey.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SurveyReply {
+    #[serde(flatten)]
+    pub survey: Survey,
+    #[serde(default)]
+    pub locations: Locations,
 }
 
 /// Asks a node for the state of some groups at a marker.
@@ -165,4 +185,67 @@ impl Frame {
 fn take<const N: usize>(from: &mut impl Read) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     from.read_exact(&mut bytes).map(|()| bytes)
+}
+
+/// The reading end of a capture.
+pub(super) struct Transfer {
+    body: env::Body,
+    /// The groups that have not ended, and the one that has begun.
+    expected: BTreeSet<GroupId>,
+    current: Option<GroupId>,
+}
+
+impl Transfer {
+    pub async fn open(
+        address: &str,
+        token: &Token,
+        groups: BTreeSet<GroupId>,
+        role: Role,
+    ) -> Result<Transfer, ClientError> {
+        let request = CaptureRequest { groups: groups.iter().map(|group| group.0).collect(), role };
+        let request = serde_json::to_vec(&request).expect("plain data");
+        let client = env::Client::new(address, SILENCE_MAX, Some(token.clone()));
+        Ok(Transfer {
+            body: client.post_streaming(CAPTURE_PATH, &request).await?,
+            expected: groups,
+            current: None,
+        })
+    }
+
+    pub async fn next_frame(&mut self) -> io::Result<Frame> {
+        // A node that always has bytes ready must not keep the other transfers from running.
+        env::yield_now().await;
+        let mut head = [0; 9];
+        self.body.read_exact(&mut head).await?;
+        let length = u32::from_le_bytes(*head.last_chunk().expect("it has nine bytes")) as usize;
+        let mut payload = vec![0; if PAYLOAD_BYTES_MAX < length { 0 } else { length }];
+        self.body.read_exact(&mut payload).await?;
+        Frame::read(&mut Read::chain(&head[..], &payload[..]))
+    }
+
+    /// The next piece from a source, or `None` after its last group.
+    pub async fn next_piece(&mut self) -> Result<Option<(GroupId, Piece)>, String> {
+        let began = env::now();
+        while !self.expected.is_empty() {
+            let frame =
+                self.next_frame().await.map_err(|error| format!("the transfer broke off ({error})"))?;
+            let (group, piece) = match frame {
+                Frame::Alive if env::since(began) < STALL_MAX => continue,
+                Frame::Alive => return Err(format!("it sent no data for {} s", STALL_MAX.as_secs())),
+                Frame::Fingerprint(..) => return Err("it sent an unexpected frame".into()),
+                Frame::Chunk(group, chunk) => (group, Piece::Chunk(chunk)),
+                Frame::End(group) => (group, Piece::End),
+                Frame::Failed(group, why) => (group, Piece::Failed(why)),
+            };
+            if self.current.take().unwrap_or(group) != group || !self.expected.contains(&group) {
+                return Err("it sent an unexpected group".into());
+            }
+            match piece {
+                Piece::Chunk(_) => self.current = Some(group),
+                _ => _ = self.expected.remove(&group),
+            }
+            return Ok(Some((group, piece)));
+        }
+        Ok(None)
+    }
 }

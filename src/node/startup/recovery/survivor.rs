@@ -1,10 +1,12 @@
-//! [`Survivor`]: reads the groups of a stopped node from its snapshots and its log, without changing a file.
+//! [`Survivor`]: reads the groups of a stopped node from its snapshots and its log, without changing a file. [`combine`] makes the best
+//! state of a group from several survivors.
 
 use super::snapshot_files::{SnapshotFiles, load_newest};
-use crate::control::backup::Manifest;
+use crate::control::backup::merge::merged;
+use crate::control::backup::{Locations, Manifest};
 use crate::error::RunError;
 use crate::groups::crash_loop::Skips;
-use crate::groups::{Directory, membership};
+use crate::groups::{Directory, Group, membership};
 use crate::identity::members;
 use crate::sizes::Sizes;
 use crate::snapshot_files::{self, Found};
@@ -12,9 +14,10 @@ use quorate_core::base::{GROUP_ONE, GroupId, Slot, Term};
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::switch::tagged;
 use quorate_core::machine::Applier;
-use quorate_core::protocol::offline::LogTail;
+use quorate_core::protocol::ProtocolKind;
+use quorate_core::protocol::offline::{Continuation, LogTail};
 use quorate_core::wire::Record;
-use quorate_core::wire::hop::Stored;
+use quorate_core::wire::hop::{SnapshotId, Stored};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::log::superblock::{self, SuperblockError};
 use quorate_runtime::log::{self, Identity};
@@ -23,6 +26,7 @@ use std::borrow::BorrowMut;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::ErrorKind;
+use std::sync::Arc;
 
 /// A stopped node's data directory. It is locked, so the node cannot start meanwhile.
 pub struct Survivor {
@@ -37,7 +41,7 @@ pub struct Survivor {
 pub struct Recovered {
     /// The state.
     pub store: Store,
-    /// The term of the last entry. Of two replicas, the one with the higher term and then the higher slot is more up to date.
+    /// The term of the last entry.
     pub term: Term,
     /// The last slot that is known to be committed.
     pub committed: Slot,
@@ -96,27 +100,42 @@ impl Survivor {
 
     /// The newest catalog's version, and the cluster's shape as this node last knew it.
     pub fn manifest(&self) -> Result<(u64, Manifest), RunError> {
-        let first = self.recover(GROUP_ONE)?;
-        let changed = first.as_ref().and_then(|first| first.store.sessions().members().now());
-        let (catalog, roll) = (self.directory.latest().catalog.clone(), self.directory.roster().latest());
-        let membership = changed.map_or(&roll.membership, |(_, membership)| membership);
-        Ok((catalog.version, Manifest::of(self.directory.config(), &catalog, membership)))
+        let (manifest, _) = describe(std::slice::from_ref(self))?;
+        Ok((self.directory.latest().catalog.version, manifest))
     }
 
     /// Loads the group's snapshot and applies the log after it. `None` if the node holds no data of the group.
     pub fn recover(&self, id: GroupId) -> Result<Option<Recovered>, RunError> {
-        let groups = self.directory.latest();
-        let Some(group) = groups.all.get(&id).filter(|group| group.is_member) else { return Ok(None) };
+        Ok(self.load(id)?.map(|replica| replica.replay(&self.skips)))
+    }
+
+    /// The node's id.
+    pub fn id(&self) -> u32 {
+        self.directory.config().member_id().get()
+    }
+
+    /// The group, if this node holds its data.
+    fn group(&self, id: GroupId) -> Option<Arc<Group>> {
+        let group = self.directory.latest().all.get(&id).filter(|group| group.is_member)?.clone();
         // A new witness has no marker in its log yet.
         let witnesses = if id == GROUP_ONE {
             self.directory.roster().latest().membership.witnesses
         } else {
             group.placement.goal().witnesses
         };
-        let is_witness = witnesses.contains(self.directory.config().node.id);
-        if is_witness || self.logs.get(&tagged(id, group.class.era.number)).is_some_and(LogTail::is_witness) {
-            return Ok(None);
-        }
+        let is_witness = witnesses.contains(self.directory.config().node.id)
+            || self.logs.get(&tagged(id, group.class.era.number)).is_some_and(LogTail::is_witness);
+        (!is_witness).then_some(group)
+    }
+
+    /// The group's log of one era. A node that has learned of the end of that era has none.
+    fn log(&self, id: GroupId, era: u32) -> Option<(ProtocolKind, &LogTail)> {
+        let class = self.group(id)?.in_era(era).class.clone();
+        self.logs.get(&tagged(id, era)).filter(|_| era == class.era.number).map(|log| (class.protocol, log))
+    }
+
+    fn load(&self, id: GroupId) -> Result<Option<Replica>, RunError> {
+        let Some(group) = self.group(id) else { return Ok(None) };
         let (mut store, mut files) =
             (group.earliest().empty_store(), SnapshotFiles::of(&self.directory.config().node.dir));
         let found = self.snapshots.get(&id).cloned().unwrap_or_default();
@@ -124,25 +143,114 @@ impl Survivor {
         let snapshot = loaded.snapshots.last().map(|(id, _)| *id).unwrap_or_default();
         let applier: &mut Applier<Keyspace> = store.borrow_mut();
         let era = applier.era().number;
-        let group = group.in_era(era);
-        applier.machine_mut().follow_protocol(&group.class);
-        // The state of an older era is valid, but no log continues it.
-        let log = self.logs.get(&tagged(id, era)).filter(|_| era == group.class.era.number);
-        let tail = match log.unwrap_or(&LogTail::default()).after(group.class.protocol, snapshot) {
-            Ok(tail) => tail,
+        applier.machine_mut().follow_protocol(&group.in_era(era).class);
+        let tail = match self.log(id, era).map(|(protocol, log)| log.after(protocol, snapshot)).transpose() {
+            Ok(tail) => tail.unwrap_or_default(),
             Err(_) if !loaded.passed_over.is_empty() => return Err(loaded.passed_over.remove(0).error()),
             Err(hole) => return Err(RunError::Group { group: id, error: Box::new(hole.into()) }),
         };
+        let warnings = loaded.passed_over.into_iter().map(|snapshot| snapshot.remark()).collect();
+        let is_eventual = group.class.protocol.capabilities().is_eventual();
+        Ok(Some(Replica { store, era, snapshot, tail, is_eventual, warnings }))
+    }
+}
+
+/// A loaded snapshot, and the entries that follow it.
+struct Replica {
+    store: Store,
+    era: u32,
+    snapshot: SnapshotId,
+    tail: Continuation,
+    is_eventual: bool,
+    warnings: Vec<String>,
+}
+
+impl Replica {
+    /// Snapshots hold only committed entries, so this orders the replicas of a group that has one log in each era.
+    fn position(&self) -> (u32, Slot) {
+        (self.era, self.snapshot.slot)
+    }
+
+    fn replay(self, skips: &Skips) -> Recovered {
+        let Replica { mut store, snapshot, tail, is_eventual, warnings, .. } = self;
         for entry in &tail.entries {
-            store.apply(self.skips.replacement(id, entry).as_ref().unwrap_or(entry), None);
+            store.apply(skips.replacement(store.group(), entry).as_ref().unwrap_or(entry), None);
             store.drop_step(usize::MAX);
         }
-        Ok(Some(Recovered {
-            store,
-            term: tail.entries.last().map_or(snapshot.term, |entry| entry.term),
-            committed: Slot(snapshot.slot.0 + tail.committed as u64),
-            unusable: tail.unusable,
-            warnings: loaded.passed_over.into_iter().map(|snapshot| snapshot.remark()).collect(),
-        }))
+        // An eventual replica commits whatever is in its log.
+        let committed =
+            if is_eventual { store.applied() } else { Slot(snapshot.slot.0 + tail.committed as u64) };
+        let term = tail.entries.last().map_or(snapshot.term, |entry| entry.term);
+        Recovered { store, term, committed, unusable: tail.unusable, warnings }
     }
+}
+
+/// The cluster's shape, from the newest catalog and the newest members that any of `survivors` knows. There must be at least one.
+pub fn describe(survivors: &[Survivor]) -> Result<(Manifest, Locations), RunError> {
+    let directories = || survivors.iter().map(|survivor| &survivor.directory);
+    let catalog = directories().map(|it| it.latest().catalog.clone()).max_by_key(|catalog| catalog.version);
+    let stored = directories().map(|it| it.roster().latest()).max_by_key(|it| it.membership.epoch);
+    let (catalog, stored) = catalog.zip(stored).expect("there is a survivor");
+    let first = combine(survivors, GROUP_ONE)?;
+    let changed = first.as_ref().and_then(|(first, _)| first.store.sessions().members().now());
+    let membership = changed.map_or(&stored.membership, |(_, membership)| membership);
+    Ok((
+        Manifest::of(survivors[0].directory.config(), &catalog, membership),
+        Locations::of(&catalog, membership),
+    ))
+}
+
+/// The most complete state of a group, and the ids of the nodes that it comes from. `None` if no survivor holds data of the group.
+///
+/// The replicas of an eventual group are merged. Any other group continues from its newest snapshot with the best log of that era.
+pub fn combine(survivors: &[Survivor], id: GroupId) -> Result<Option<(Recovered, Vec<u32>)>, RunError> {
+    let (mut errors, mut warnings) = (Vec::new(), Vec::new());
+    let known =
+        survivors.iter().filter_map(|it| Some((it.directory.latest().catalog.version, it.group(id)?)));
+    let Some((_, newest)) = known.max_by_key(|(version, _)| *version) else { return Ok(None) };
+    let is_eventual = newest.class.protocol.capabilities().is_eventual();
+    let loaded = survivors.iter().filter_map(|survivor| {
+        // A later member may have given other writes the same version numbers as a former one.
+        let member = survivor.group(id)?.replica;
+        if is_eventual && newest.placement.hosts.iter().all(|host| Some(host.member) != member) {
+            warnings.push(format!(
+                "node {} has left the class {}, so its replica is not used",
+                survivor.id(),
+                newest.class.name
+            ));
+            return None;
+        }
+        let mut replica = survivor.load(id).map_err(|error| errors.push(error)).ok()??;
+        warnings.append(&mut replica.warnings);
+        Some((survivor, replica))
+    });
+    let combined = if is_eventual {
+        let replayed =
+            loaded.map(|(survivor, replica)| (replica.replay(&survivor.skips), vec![survivor.id()]));
+        replayed.reduce(|(first, nodes), (second, node)| {
+            let (store, unusable) = (merged(first.store, second.store), first.unusable + second.unusable);
+            (Recovered { committed: store.applied(), store, unusable, ..first }, [nodes, node].concat())
+        })
+    } else {
+        let newest = loaded.max_by_key(|(_, replica)| replica.position());
+        newest.map(|(holder, replica)| replay_best_log(survivors, holder, replica))
+    };
+    let Some((recovered, nodes)) = combined else { return errors.into_iter().next().map_or(Ok(None), Err) };
+    warnings.extend(errors.iter().map(|error| format!("a replica was skipped: {error}")));
+    Ok(Some((Recovered { warnings, ..recovered }, nodes)))
+}
+
+fn replay_best_log(survivors: &[Survivor], holder: &Survivor, mut replica: Replica) -> (Recovered, Vec<u32>) {
+    let found: Vec<_> =
+        survivors.iter().filter_map(|it| Some((it, it.log(replica.store.group(), replica.era)?))).collect();
+    let logs: Vec<&LogTail> = found.iter().map(|(_, (_, log))| *log).collect();
+    let best =
+        found.first().and_then(|(_, (protocol, _))| LogTail::best_after(&logs, *protocol, replica.snapshot));
+    let mut source = holder;
+    if let Some((at, tail)) = best.filter(|(_, tail)| *tail != replica.tail) {
+        (source, replica.tail) = (found[at].0, tail);
+    }
+    let has_two_sources = source.id() != holder.id() && Slot::ZERO < replica.snapshot.slot;
+    let nodes = [source.id()].into_iter().chain(has_two_sources.then(|| holder.id())).collect();
+    (replica.replay(&source.skips), nodes)
 }

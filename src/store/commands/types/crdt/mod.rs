@@ -13,12 +13,14 @@ mod commands;
 mod expiry;
 mod item;
 mod items;
+mod join;
 mod merkle;
 mod packets;
 mod repair;
 mod view;
 
 pub(crate) use commands::{conflicts, refuse_named, run};
+pub(crate) use join::join;
 pub(crate) use packets::apply_internal;
 
 use crate::commands::channels::Class;

@@ -4,36 +4,28 @@
 //! the same marker, and a snapshot is kept only if f + 1 members have its digest. One of them is correct, and it executed a marker that
 //! was chosen after the command began, so the snapshot is genuine and fresh. Whatever fails is tried again with the next source.
 
+use super::Progress;
 use super::file::Writer;
-use super::progress::Progress;
+use super::protocol::{Fingerprint, Fingerprinting, Frame, Role, STALL_MAX, Transfer};
 use super::survey::Node;
+use crate::groups::captures::{Marker, Piece};
+use crate::sync::env;
 use quorate_core::base::GroupId;
-use quorate_node::control::backup::protocol::{
-    CAPTURE_PATH, CaptureRequest, Fingerprint, Fingerprinting, Frame, Role,
-};
-use quorate_node::groups::captures::Marker;
-use quorate_node::status::Client;
-use quorate_runtime::http::client::{ClientError, PATIENCE};
+use quorate_runtime::http::client::PATIENCE;
 use quorate_runtime::http::token::Token;
-use quorate_runtime::io::{Entropy, SystemEntropy};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Read};
-use std::sync::mpsc::{Receiver, sync_channel};
+use std::io;
 use std::time::{Duration, Instant};
 
-/// A node that works sends a frame every second.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// How long the source may send no data, and how long verifiers may take beyond ten times the source's time.
-const STALL_MAX: Duration = Duration::from_secs(30);
-/// After twice that time, the source of a Byzantine-tolerant group must have kept this rate. A faulty one could otherwise send for ever.
+/// After twice `STALL_MAX`, the source of a Byzantine-tolerant group must have kept this rate. A faulty one could otherwise send for ever.
 const BYTES_PER_SECOND_MIN: u64 = 32 << 10;
 /// The frames of verifiers that wait to be read.
 const FRAMES_MAX: usize = 1024;
 
 pub(super) struct Fetcher<'a> {
-    token: &'a Token,
+    pub token: &'a Token,
     pub writer: Writer<'a>,
-    progress: Progress,
+    pub progress: &'a mut dyn Progress,
     /// The nodes that have failed as a source. They are tried last.
     failed: BTreeSet<Node>,
     /// The nodes that did not answer as a verifier. The first attempt of a round does not wait for them.
@@ -57,21 +49,27 @@ impl From<io::Error> for AttemptError {
 }
 
 impl<'a> Fetcher<'a> {
-    pub fn new(token: &'a Token, writer: Writer<'a>, progress: Progress) -> Fetcher<'a> {
+    pub fn new(token: &'a Token, writer: Writer<'a>, progress: &'a mut dyn Progress) -> Fetcher<'a> {
         let (failed, silent, differing) = Default::default();
         Fetcher { token, writer, progress, failed, silent, differing }
     }
 
     /// Returns the groups that no source could deliver. `needed` of the `members` must have the same state.
-    pub fn fetch(&mut self, groups: &[GroupId], members: &[Node], needed: usize) -> io::Result<Remaining> {
+    pub async fn fetch(
+        &mut self,
+        groups: &[GroupId],
+        members: &[Node],
+        needed: usize,
+        attempts: usize,
+    ) -> io::Result<Remaining> {
         let mut remaining: Remaining = groups.iter().map(|group| (*group, BTreeSet::new())).collect();
         let mut sources = members.to_vec();
         sources.sort_by_key(|node| self.failed.contains(node) || self.silent.contains(node));
-        for (attempt, source) in sources.iter().cycle().take(members.len().max(2)).enumerate() {
+        for (attempt, source) in sources.iter().cycle().take(attempts).enumerate() {
             let is_asked =
                 |node: &&Node| 1 < needed && *node != source && (0 < attempt || !self.silent.contains(node));
             let verifiers: Vec<Node> = members.iter().filter(is_asked).cloned().collect();
-            match self.attempt(&mut remaining, source, verifiers, needed) {
+            match self.attempt(&mut remaining, source, verifiers, needed).await {
                 Ok(()) => {}
                 Err(AttemptError::Source(why)) => {
                     remaining.values_mut().for_each(|all| _ = all.insert(why.clone()))
@@ -87,95 +85,58 @@ impl<'a> Fetcher<'a> {
         Ok(remaining)
     }
 
-    fn attempt(
+    async fn attempt(
         &mut self,
         remaining: &mut Remaining,
         source: &Node,
         others: Vec<Node>,
         needed: usize,
     ) -> Result<(), AttemptError> {
-        let (mut marker, mut expected) =
-            (Marker([0; 32]), remaining.keys().copied().collect::<BTreeSet<_>>());
-        SystemEntropy.fill(&mut marker.0);
-        let mut verifiers = Verifiers::start(others, &expected, marker, self.token);
+        let (marker, groups) = (Marker(env::random_bytes()), remaining.keys().copied().collect());
+        let mut verifiers = Verifiers::start(others, &groups, marker, self.token).await;
         self.silent.extend(verifiers.all.iter().filter(|one| !one.is_ready).map(|one| one.node.clone()));
-        let opened = open(&source.address, self.token, &expected, Role::Source(marker.0));
-        let mut stream = opened.map_err(|error| AttemptError::Source(error.to_string()))?;
-        let blame = |why: &dyn ToString| format!("{}: {}", source.address, why.to_string());
-        let (mut begun, mut current) = (Instant::now(), None);
-        while !expected.is_empty() {
-            let frame =
-                next_frame(&mut stream, &mut verifiers).map_err(|why| AttemptError::Source(blame(&why)))?;
-            let (Frame::Chunk(group, _) | Frame::End(group) | Frame::Failed(group, _)) = frame else {
-                return Err(AttemptError::Source(blame(&"it sent an unexpected frame")));
-            };
-            let (open_group, mut fingerprinting) =
-                current.take().unwrap_or((group, Fingerprinting::default()));
-            if open_group != group || !expected.contains(&group) {
-                return Err(AttemptError::Source(blame(&"it sent an unexpected group")));
-            }
-            match frame {
-                Frame::Chunk(_, chunk) => {
-                    let bytes =
-                        fingerprinting.feed(&chunk).map_err(|why| AttemptError::Source(blame(&why)))?;
-                    let checked = verifiers.check_transfer(group, needed, bytes, begun.elapsed());
-                    checked.map_err(|why| AttemptError::Source(blame(&why)))?;
+        let opened = Transfer::open(&source.address, self.token, groups, Role::Source(marker.0)).await;
+        let mut transfer = opened.map_err(|error| AttemptError::Source(error.to_string()))?;
+        let blame = |why: String| AttemptError::Source(format!("{}: {why}", source.address));
+        let (mut begun, mut fingerprinting) = (env::now(), Fingerprinting::default());
+        while let Some((group, piece)) = transfer.next_piece().await.map_err(blame)? {
+            verifiers.poll();
+            match piece {
+                Piece::Chunk(chunk) => {
+                    let bytes = fingerprinting.feed(&chunk).map_err(|why| blame(why.to_string()))?;
+                    verifiers.check_transfer(group, needed, bytes, env::since(begun)).map_err(blame)?;
                     self.writer.write(group, &chunk)?;
                     self.progress.add_bytes(chunk.len());
-                    current = Some((group, fingerprinting));
                     continue;
                 }
-                Frame::Failed(_, why) => {
+                Piece::Failed(why) => {
                     self.writer.discard()?;
-                    remaining.entry(group).or_default().insert(blame(&why));
+                    remaining.entry(group).or_default().insert(format!("{}: {why}", source.address));
                 }
-                _ => {
-                    let own =
-                        fingerprinting.finish(group).map_err(|why| AttemptError::Source(blame(&why)))?;
-                    let until = Instant::now() + STALL_MAX + 10 * begun.elapsed();
-                    let confirmed = verifiers.confirm(group, source, own, needed, until, &mut self.differing);
-                    confirmed.map_err(|why| AttemptError::Source(blame(&why)))?;
+                Piece::End => {
+                    let own = fingerprinting.finish(group).map_err(|why| blame(why.to_string()))?;
+                    let until = env::now() + STALL_MAX + 10 * env::since(begun);
+                    verifiers
+                        .confirm(group, source, own, needed, until, &mut self.differing)
+                        .await
+                        .map_err(blame)?;
                     self.writer.keep(group)?;
                     self.progress.step();
                     remaining.remove(&group);
                 }
             }
-            expected.remove(&group);
-            begun = Instant::now();
+            (begun, fingerprinting) = (env::now(), Fingerprinting::default());
         }
         Ok(())
     }
 }
 
-fn open(
-    address: &str,
-    token: &Token,
-    groups: &BTreeSet<GroupId>,
-    role: Role,
-) -> Result<impl Read + use<>, ClientError> {
-    let request = CaptureRequest { groups: groups.iter().map(|group| group.0).collect(), role };
-    let body = serde_json::to_vec(&request).expect("plain data");
-    Client::new(address, SILENCE_MAX, Some(token.clone())).post_streaming(CAPTURE_PATH, &body)
-}
-
-/// The source's next frame that is not [`Frame::Alive`].
-fn next_frame(stream: &mut impl Read, verifiers: &mut Verifiers) -> Result<Frame, String> {
-    let until = Instant::now() + STALL_MAX;
-    while Instant::now() < until {
-        verifiers.poll();
-        match Frame::read(stream).map_err(|error| format!("the transfer broke off ({error})"))? {
-            Frame::Alive => {}
-            frame => return Ok(frame),
-        }
-    }
-    Err(format!("it sent no data for {} s", STALL_MAX.as_secs()))
-}
-
-/// The verifiers of one attempt. Each has a thread, which ends at its first frame after this value is dropped.
+/// The verifiers of one attempt.
 struct Verifiers {
     all: Vec<Verifier>,
     /// The index of a verifier with its frame, or with `None` when its connection has ended.
-    frames: Receiver<(usize, Option<Frame>)>,
+    frames: env::Receiver<(usize, Option<Frame>)>,
+    _readers: Vec<env::Task<()>>,
     groups: BTreeSet<GroupId>,
 }
 
@@ -189,39 +150,45 @@ struct Verifier {
 
 impl Verifiers {
     /// Returns once the nodes wait for the marker.
-    fn start(nodes: Vec<Node>, groups: &BTreeSet<GroupId>, marker: Marker, token: &Token) -> Verifiers {
-        let (sender, frames) = sync_channel(FRAMES_MAX);
-        for (index, node) in nodes.iter().enumerate() {
+    async fn start(nodes: Vec<Node>, groups: &BTreeSet<GroupId>, marker: Marker, token: &Token) -> Verifiers {
+        let ((sender, frames), role) = (env::channel(FRAMES_MAX), Role::Verifier(marker.hash().0));
+        let read = |(index, node): (usize, &Node)| {
             let (sender, address, token, groups) =
                 (sender.clone(), node.address.clone(), token.clone(), groups.clone());
-            std::thread::spawn(move || {
-                if let Ok(mut stream) = open(&address, &token, &groups, Role::Verifier(marker.hash().0)) {
-                    while Frame::read(&mut stream)
-                        .is_ok_and(|frame| sender.send((index, Some(frame))).is_ok())
-                    {}
+            env::spawn(async move {
+                if let Ok(mut transfer) = Transfer::open(&address, &token, groups, role).await {
+                    while let Ok(frame) = transfer.next_frame().await {
+                        sender.send((index, Some(frame))).await;
+                    }
                 }
-                sender.send((index, None)).is_ok()
-            });
-        }
+                sender.send((index, None)).await;
+            })
+        };
+        let _readers = nodes.iter().enumerate().map(read).collect();
         let verifier = |node| Verifier { node, is_ready: false, has_ended: false, reports: BTreeMap::new() };
-        let mut verifiers =
-            Verifiers { all: nodes.into_iter().map(verifier).collect(), frames, groups: groups.clone() };
-        let until = Instant::now() + PATIENCE;
-        while verifiers.all.iter().any(|one| !one.is_ready && !one.has_ended) && verifiers.wait(until) {}
+        let mut verifiers = Verifiers {
+            all: nodes.into_iter().map(verifier).collect(),
+            frames,
+            _readers,
+            groups: groups.clone(),
+        };
+        let until = env::now() + PATIENCE;
+        while verifiers.all.iter().any(|one| !one.is_ready && !one.has_ended) && verifiers.wait(until).await {
+        }
         verifiers
     }
 
     /// Takes one frame. Returns false if none came in time.
-    fn wait(&mut self, until: Instant) -> bool {
-        let left = until.checked_duration_since(Instant::now());
-        left.and_then(|left| self.frames.recv_timeout(left).ok())
-            .map(|received| self.take(received))
-            .is_some()
+    async fn wait(&mut self, until: Instant) -> bool {
+        let Some(left) = until.checked_duration_since(env::now()) else { return false };
+        let Some(Some(received)) = env::timeout(left, self.frames.recv()).await else { return false };
+        self.take(received);
+        true
     }
 
     fn poll(&mut self) {
         for _ in 0..FRAMES_MAX {
-            let Ok(received) = self.frames.try_recv() else { return };
+            let Some(received) = self.frames.try_recv() else { return };
             self.take(received);
         }
     }
@@ -275,7 +242,7 @@ impl Verifiers {
     }
 
     /// Waits until `needed` members, the source included, have the fingerprint `own`. Adds to `differing` whoever contradicts that many.
-    fn confirm(
+    async fn confirm(
         &mut self,
         group: GroupId,
         source: &Node,
@@ -300,7 +267,7 @@ impl Verifiers {
                 return Ok(());
             }
             let is_pending = self.all.iter().any(|one| !one.has_ended && !one.reports.contains_key(&group));
-            if confirmed.is_some() || !is_pending || !self.wait(until) {
+            if confirmed.is_some() || !is_pending || !self.wait(until).await {
                 return Err(format!(
                     "{needed} members (f + 1) must have the same state, but its state has {own_votes}"
                 ));
@@ -317,7 +284,12 @@ mod tests {
     fn a_source_is_given_up_if_it_trickles_or_nobody_can_confirm_it() {
         let (group, node) = (GroupId(1), Node { id: 2, address: String::new() });
         let all = vec![Verifier { node, is_ready: true, has_ended: false, reports: BTreeMap::new() }];
-        let mut verifiers = Verifiers { all, frames: sync_channel(1).1, groups: BTreeSet::from([group]) };
+        let mut verifiers = Verifiers {
+            all,
+            frames: env::channel(1).1,
+            _readers: Vec::new(),
+            groups: BTreeSet::from([group]),
+        };
         assert!(verifiers.check_transfer(group, 2, 0, STALL_MAX).is_ok());
         assert!(verifiers.check_transfer(group, 2, 0, 3 * STALL_MAX).is_err());
         assert!(verifiers.check_transfer(group, 2, 1 << 30, 3 * STALL_MAX).is_ok());

@@ -1,25 +1,26 @@
 //! The format of a backup file.
 //!
 //! ```text
-//! file      "QUOBACK1" · header frame · the block frames of each group · end frame
+//! file      "QUOBACK1" or "QUOBACK2" · header frame · the block frames of each group · end frame
 //! frame     kind u8 · length u32 · payload · checksum 32                     (little endian)
 //! header    kind 1: `Header` as JSON
 //! block     kind 2, or 3 for a group's last: group u32 · up to 1 MiB of the group's snapshot, as one LZ4 block
-//! end       kind 4: no payload
+//! end       kind 4: `Gaps` as JSON, or no payload if there are none
 //! ```
 //! A checksum is the BLAKE3 hash of the previous checksum, the kind, the length and the payload. So a reader verifies each frame before it
-//! uses it, and the last checksum covers the whole file. Each group of the header appears exactly once, in any order.
+//! uses it, and the last checksum covers the whole file. Each group of the header appears exactly once, in any order, or is listed as
+//! missing. Only a file with missing groups has version 2, so earlier releases read all others.
 
-use crate::exit::{Exit, Failure};
+use super::{Gaps, Locations, Manifest, failure};
+use crate::control::members::{Failure, Kind};
 use quorate_core::base::{Digest, GroupId};
-use quorate_node::control::backup::Manifest;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::{self, BufReader, BufWriter, ErrorKind, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufWriter, Cursor, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 8] = b"QUOBACK1";
+const MAGIC_OF_PARTIAL: &[u8; 8] = b"QUOBACK2";
 const HEADER: u8 = 1;
 const BLOCK: u8 = 2;
 const LAST_BLOCK: u8 = 3;
@@ -28,20 +29,27 @@ const BLOCK_BYTES: usize = 1 << 20;
 /// Above the longest header, and the longest block that does not compress.
 const PAYLOAD_BYTES_MAX: usize = 16 << 20;
 
+/// The beginning of a backup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Header {
+pub struct Header {
     /// When the command began, in milliseconds since the Unix epoch.
     pub started_ms: u64,
     /// The release that wrote the file.
     pub release: String,
+    /// The cluster's shape.
     #[serde(flatten)]
     pub manifest: Manifest,
+    /// Its ids and regions.
+    #[serde(default)]
+    pub locations: Locations,
 }
 
 /// The end of a frame.
-#[derive(Clone, Copy)]
-pub(super) struct Position {
+#[derive(Clone, Copy, Debug)]
+pub struct Position {
+    /// The length of the file up to there.
     pub bytes: u64,
+    /// The checksum of all frames up to there.
     pub checksum: Digest,
 }
 
@@ -54,8 +62,27 @@ impl Position {
     }
 }
 
+/// Where a backup is written.
+pub trait Sink: Write + Seek {
+    /// Removes everything after the first `bytes`.
+    fn truncate(&mut self, bytes: u64) -> io::Result<()>;
+}
+
+impl Sink for quorate_runtime::fs::File {
+    fn truncate(&mut self, bytes: u64) -> io::Result<()> {
+        self.set_len(bytes)
+    }
+}
+
+impl Sink for Cursor<Vec<u8>> {
+    fn truncate(&mut self, bytes: u64) -> io::Result<()> {
+        self.get_mut().truncate(bytes as usize);
+        Ok(())
+    }
+}
+
 pub(super) struct Writer<'a> {
-    file: BufWriter<&'a File>,
+    file: BufWriter<&'a mut dyn Sink>,
     at: Position,
     /// The end of the last complete group.
     kept: Position,
@@ -63,7 +90,7 @@ pub(super) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub fn new(file: &'a File, header: &Header) -> io::Result<Writer<'a>> {
+    pub fn new(file: &'a mut dyn Sink, header: &Header) -> io::Result<Writer<'a>> {
         let (at, kept) = (Position::START, Position::START);
         let mut writer = Writer { file: BufWriter::new(file), at, kept, block: Vec::new() };
         writer.file.write_all(MAGIC)?;
@@ -90,13 +117,16 @@ impl<'a> Writer<'a> {
         self.block.clear();
         self.at = self.kept;
         self.file.seek(SeekFrom::Start(self.at.bytes))?;
-        self.file.get_ref().set_len(self.at.bytes)
+        self.file.get_mut().truncate(self.at.bytes)
     }
-    /// Ends the file and makes it durable.
-    pub fn finish(mut self) -> io::Result<Position> {
-        self.frame(END, &[])?;
-        self.file.flush()?;
-        self.file.get_ref().sync_all().map(|()| self.at)
+    /// Ends the file.
+    pub fn finish(mut self, gaps: &Gaps) -> io::Result<Position> {
+        self.frame(END, &if *gaps == Gaps::default() { Vec::new() } else { serde_json::to_vec(gaps)? })?;
+        if !gaps.missing.is_empty() {
+            self.file.rewind()?;
+            self.file.write_all(MAGIC_OF_PARTIAL)?;
+        }
+        self.file.flush().map(|()| self.at)
     }
 
     fn write_block(&mut self, kind: u8, group: GroupId, length: usize) -> io::Result<()> {
@@ -105,6 +135,12 @@ impl<'a> Writer<'a> {
         self.frame(kind, &[&group.0.to_le_bytes()[..], &compressed].concat())
     }
     fn frame(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
+        if PAYLOAD_BYTES_MAX < payload.len() {
+            let bytes = payload.len();
+            return Err(io::Error::other(format!(
+                "a frame has {bytes} bytes, above the limit of {PAYLOAD_BYTES_MAX}"
+            )));
+        }
         let frame = [&[kind][..], &(payload.len() as u32).to_le_bytes(), payload].concat();
         self.at = self.at.after(&frame);
         self.file.write_all(&frame)?;
@@ -112,8 +148,10 @@ impl<'a> Writer<'a> {
     }
 }
 
-pub(super) struct Reader {
-    frames: Frames,
+/// Reads a backup, and verifies each frame before it is used.
+pub struct Reader<R> {
+    frames: Frames<R>,
+    /// The file's header.
     pub header: Header,
     /// The groups that have not begun.
     missing: BTreeSet<GroupId>,
@@ -121,8 +159,10 @@ pub(super) struct Reader {
     first: Option<Block>,
 }
 
-struct Frames {
-    file: BufReader<File>,
+struct Frames<R> {
+    file: R,
+    /// From the end frame, once that is read.
+    gaps: Gaps,
     path: PathBuf,
     at: Position,
 }
@@ -133,25 +173,17 @@ struct Block {
     is_last: bool,
 }
 
-impl Reader {
-    pub fn open(path: &Path) -> Result<Reader, Failure> {
-        let io = |error| Failure::io(path, "read it", &error);
-        if !path.metadata().map_err(io)?.is_file() {
-            let message = format!(
-                "{} is not a regular file; name a file that `quorate ctl backup` wrote",
-                path.display()
-            );
-            return Err(Failure::usage(message));
-        }
-        let file = BufReader::new(File::open(path).map_err(io)?);
-        let mut frames = Frames { file, path: path.to_owned(), at: Position::START };
+impl<R: Read> Reader<R> {
+    /// Reads the header. `path` names the file in errors.
+    pub fn new(file: R, path: &Path) -> Result<Reader<R>, Failure> {
+        let mut frames = Frames { file, gaps: Gaps::default(), path: path.to_owned(), at: Position::START };
         frames.check_magic()?;
         let (HEADER, payload) = frames.next()? else { return Err(frames.damaged("it has no header")) };
         let header = serde_json::from_slice::<Header>(&payload).map_err(|error| error.to_string());
         let header = header.and_then(|header| header.manifest.check().map(|()| header)).map_err(|why| {
             let message =
                 format!("{}: cannot use the header: {why}; use the release that wrote it", path.display());
-            Failure::new(Exit::CheckFailed, message)
+            failure(Kind::CheckFailed, message)
         })?;
         let missing = header.manifest.groups().map(|(group, _)| group).collect();
         Ok(Reader { frames, header, missing, first: None })
@@ -160,6 +192,9 @@ impl Reader {
     /// The next group, whose snapshot `read_group` must then read. `None` once the whole file is verified.
     pub fn next_group(&mut self) -> Result<Option<GroupId>, Failure> {
         self.first = self.frames.next_block()?;
+        for group in &self.frames.gaps.missing {
+            self.missing.remove(&GroupId(group.id));
+        }
         match (&self.first, self.missing.first()) {
             (Some(block), _) if self.missing.contains(&block.group) => {
                 self.missing.remove(&block.group);
@@ -187,21 +222,27 @@ impl Reader {
         }
     }
 
+    /// The error for a snapshot that cannot be parsed.
     pub fn invalid_group(&self, group: GroupId, why: impl ToString) -> Failure {
         self.frames.damaged(format!("group {group}: {}", why.to_string()))
     }
+    /// What the backup lacks. It is known only once `next_group` has returned `None`.
+    pub fn gaps(&self) -> &Gaps {
+        &self.frames.gaps
+    }
+    /// The end of the last frame that was read.
     pub fn position(&self) -> Position {
         self.frames.at
     }
 }
 
-impl Frames {
+impl<R: Read> Frames<R> {
     fn check_magic(&mut self) -> Result<(), Failure> {
         let mut magic = Vec::new();
         let read = (&mut self.file).take(MAGIC.len() as u64).read_to_end(&mut magic);
-        read.map_err(|error| Failure::io(&self.path, "read it", &error))?;
+        read.map_err(|error| self.unreadable(&error))?;
         let why = match &magic[..] {
-            magic if magic == MAGIC => return Ok(()),
+            magic if magic == MAGIC || magic == MAGIC_OF_PARTIAL => return Ok(()),
             [] => "is empty; use another copy of the backup",
             [name @ .., _] if name == &MAGIC[..7] => {
                 "is damaged, or has the format of a newer release; use that release"
@@ -211,11 +252,11 @@ impl Frames {
                 "is not a Quorate backup, or its beginning is damaged; name a file that `quorate ctl backup` wrote"
             }
         };
-        Err(Failure::new(Exit::CheckFailed, format!("{} {why}", self.path.display())))
+        Err(failure(Kind::CheckFailed, format!("{} {why}", self.path.display())))
     }
 
     fn check_end(&mut self) -> Result<(), Failure> {
-        match self.file.read(&mut [0]).map_err(|error| Failure::io(&self.path, "read it", &error))? {
+        match self.file.read(&mut [0]).map_err(|error| self.unreadable(&error))? {
             0 => Ok(()),
             _ => Err(self.damaged("unexpected bytes follow its end")),
         }
@@ -225,7 +266,11 @@ impl Frames {
     fn next_block(&mut self) -> Result<Option<Block>, Failure> {
         let (kind, payload) = self.next()?;
         match (kind, payload.split_first_chunk()) {
-            (END, _) => Ok(None),
+            (END, _) if payload.is_empty() => Ok(None),
+            (END, _) => {
+                self.gaps = serde_json::from_slice(&payload).map_err(|why| self.damaged(why))?;
+                Ok(None)
+            }
             (BLOCK | LAST_BLOCK, Some((group, compressed))) => {
                 let bytes =
                     lz4_flex::block::decompress(compressed, BLOCK_BYTES).map_err(|why| self.damaged(why))?;
@@ -260,14 +305,21 @@ impl Frames {
     fn fill(&mut self, bytes: &mut [u8]) -> Result<(), Failure> {
         self.file.read_exact(bytes).map_err(|error| match error.kind() {
             ErrorKind::UnexpectedEof => self.damaged("it is truncated"),
-            _ => Failure::io(&self.path, "read it", &error),
+            _ => self.unreadable(&error),
         })
+    }
+
+    fn unreadable(&self, error: &io::Error) -> Failure {
+        failure(
+            Kind::Io,
+            format!("{}: cannot read it ({error}); check the disk, or use another copy", self.path.display()),
+        )
     }
 
     fn damaged(&self, why: impl ToString) -> Failure {
         let (path, at, why) = (self.path.display(), self.at.bytes, why.to_string());
-        Failure::new(
-            Exit::CheckFailed,
+        failure(
+            Kind::CheckFailed,
             format!("{path} is damaged after byte {at}: {why}; use another copy of the backup"),
         )
     }
