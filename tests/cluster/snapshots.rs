@@ -183,7 +183,7 @@ fn a_raft_replica_that_differs_is_repaired_while_idle_and_under_load() {
 }
 
 #[test]
-fn a_replica_that_differs_refuses_reads_and_two_alone_only_alert() {
+fn a_replica_that_differs_stays_fenced_across_a_restart_and_two_alone_only_alert() {
     let mut cluster = start(Cluster::init("dispute", 3), "1s");
     fill(&mut cluster.client(1));
     take_snapshots(&cluster);
@@ -209,8 +209,21 @@ fn a_replica_that_differs_refuses_reads_and_two_alone_only_alert() {
     let mut client = cluster.client(2);
     let is_refused = |reply: &Reply| reply.is_error("TRYAGAIN this replica is being repaired");
     client.ask_until(["GET", "key:7"], is_refused);
-    await_repair(&cluster, 2);
+    cluster.signal(2, libc::SIGSTOP);
     cluster.await_log(1, "state_agreed");
+    [2, 3].into_iter().for_each(|node| cluster.kill(node));
+    let (_, said) = cluster.configured(2, "force-new-cluster --dir").arg(cluster.dir.join("new")).printed();
+    assert!(said.contains("state of group 1 to be wrong"), "{said}");
+
+    // Without node 3, no comparison could fence it again.
+    cluster.start_node(2);
+    for command in ["GET key:7", "GETSET key:7 other"] {
+        let reply = cluster.ask_until(2, command, |reply| !reply.is_error("LOADING"));
+        assert!(is_refused(&reply), "{command}: {reply:?}");
+    }
+    cluster.start_node(3);
+    await_repair(&cluster, 2);
+    await_true(|| !cluster.data_dir(2).join("snapshots/1.fence").exists(), || "the fence is removed".into());
 }
 
 #[test]
@@ -245,7 +258,10 @@ fn a_pbft_replica_that_differs_is_repaired() {
     corrupt(&mut cluster, node);
     await_repair(&cluster, node);
     under_load(client, || {
-        corrupt(&mut cluster, node);
+        // Its snapshot is still the wrong one.
+        cluster.restart(node);
+        let reply = cluster.ask_until(node, "GET key:7", |reply| !reply.is_error("LOADING"));
+        assert!(reply.is_error("TRYAGAIN") || reply == Reply::bulk(&value(7)), "{reply:?}");
         await_repair(&cluster, node);
     });
 }

@@ -407,7 +407,7 @@ pub enum Failure {
     Stale,
     /// A local read: the replica has just started, and has not learnt within `write_wait` what is committed: `-LOADING`.
     Recovering,
-    /// A read: the replica's state differs from the others', and is being repaired: `-TRYAGAIN`.
+    /// The replica's state differs from the others', and is being repaired: `-TRYAGAIN`.
     Repairing,
     /// Other replicas say, as many as one of which must be correct, that the replies are others than this node's: `-UNVERIFIED`.
     Unverified,

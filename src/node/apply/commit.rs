@@ -7,7 +7,7 @@ use super::shared::Shared;
 use quorate_core::base::{Instant, Origin, Stamp, level, place};
 use quorate_core::limits::is_client;
 use quorate_core::machine::{Admission, Applier, Replies};
-use quorate_core::wire::hop::{Answer, Decided};
+use quorate_core::wire::hop::{Answer, Decided, Failure};
 use quorate_core::wire::{Entry, EntryKind};
 use quorate_store::BatchKind;
 use std::borrow::BorrowMut;
@@ -74,6 +74,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                     shared.review(self.id, &mut entry);
                     self.held = Some(Committed { entry, at, is_answered });
                 }
+                Some(Decided::Again { .. }) if self.is_fenced() => shared.spent.decided += 1,
                 Some(ask @ Decided::Ask { .. }) => {
                     shared.spent.decided += 1;
                     if !self.take_fast_read(shared, ask) {
@@ -163,7 +164,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         shared.spent.reply_bytes += spent;
         self.replies_hint = (bytes.len().min(REPLIES_HINT_MAX), ends.len());
         let (sequence, replies) = (entry.sequence, bytes.into());
-        if is_own {
+        if self.is_fenced() {
+            if is_own {
+                shared.answer(self.id, Answer::WriteFailed { sequence, why: Failure::Indeterminate });
+            }
+        } else if is_own {
             // A front end that sees a reply must already know which blocked clients the entry has woken.
             self.forward_events(shared);
             let voices = self.sole_voter().or(voices);
@@ -184,6 +189,9 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     fn read(&mut self, shared: &mut Shared, id: u64, batch: &[u8]) {
         let Replies { bytes, ends, .. } = self.query(shared, batch);
+        if self.is_fenced() {
+            return shared.answer(self.id, Answer::ReadFailed { id, why: Failure::Repairing });
+        }
         self.capture_at_marker(batch, false);
         shared.answer(self.id, Answer::Read { id, replies: bytes.into(), ends });
     }
@@ -207,7 +215,9 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             return;
         }
         let replies = self.query(shared, batch);
-        if let Some(sender) = &mut self.replies {
+        if !self.is_fenced()
+            && let Some(sender) = &mut self.replies
+        {
             sender.answered(origin, id, replies);
         }
     }

@@ -56,10 +56,14 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     #[inline]
     pub(super) fn forward_events(&mut self, shared: &mut Shared) {
         let (group, slot, stamp) = (self.id, self.applier().applied(), self.applier().stamp());
-        let Some(events) = self.applier_mut().machine_mut().events().filter(|events| !events.is_empty())
-        else {
+        let applier: &mut Applier<M> = self.state.borrow_mut();
+        let Some(events) = applier.machine_mut().events().filter(|events| !events.is_empty()) else {
             return;
         };
+        if self.fence.get() != 0 {
+            events.clear();
+            return self.report_skipped_events(shared);
+        }
         if let Some(forwarder) = &mut shared.forwarder {
             forwarder.refresh();
             if let Some(current) = forwarder.live(group).map(|group| &group.placement.current) {
@@ -73,7 +77,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         events.clear();
     }
 
-    /// A snapshot has replaced entries whose events this node never saw.
+    /// The front ends miss events: a snapshot has replaced their entries, or the replica is fenced.
     pub(super) fn report_skipped_events(&self, shared: &mut Shared) {
         if let Some(forwarder) = &mut shared.forwarder {
             forwarder.refresh();

@@ -51,6 +51,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Follower<M, S> {
         let group = newest.in_era(state.borrow().era().number);
         let replies = GroupReplies::of(group, me, &self.losses);
         let mut hosted = Hosted::new(state, (self.factory.status)(group), group.triggers(), replies);
+        hosted.fence = group.told.repairing.clone();
         if id != GROUP_ONE {
             hosted.eras = Some(Box::new(Eras::new(group, me, self.losses.clone())));
             hosted.applier_mut().machine_mut().follow_class(&group.class);

@@ -160,6 +160,28 @@ fn answers(expected: &[(u32, &str)]) -> Vec<(u32, String)> {
 }
 
 #[test]
+fn a_fenced_replica_applies_entries_but_gives_nobody_a_reply() {
+    for protocol in ["raft", "pbft"] {
+        let mut shard = Shard::new(&[("a", protocol, 1)], 64);
+        let fence = shard.directory.latest().all[&GroupId(2)].told.repairing.clone();
+        let outsider = Origin { node: wire::members::client_position(NodeId(5)), ..ORIGIN };
+        let again = || Decided::Again { group: GroupId(2), origin: outsider, sequence: 1 };
+        fence.set(1);
+        shard.write(2, 1, "INCR n");
+        shard.read(2, 1, 1);
+        shard.commit(2, entry(2, outsider, 1, "INCR n"));
+        shard.decided.push(again()).unwrap();
+        assert_eq!(shard.settle(), answers(&[(2, "Indeterminate"), (2, "Repairing")]));
+        assert_eq!(shard.sent(), []);
+        fence.set(0);
+        shard.read(2, 2, 2);
+        shard.decided.push(again()).unwrap();
+        assert_eq!(shard.settle(), answers(&[(2, "$1 2")]));
+        assert_eq!(shard.sent().len(), 1);
+    }
+}
+
+#[test]
 fn a_gap_stalls_only_its_own_group_until_a_snapshot_fills_it() {
     let mut shard = Shard::new(&[("a", "raft", 2)], 64);
     shard.write(2, 4, "INCR n");

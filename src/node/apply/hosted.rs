@@ -14,7 +14,7 @@ use super::status::Counts;
 use super::{Observable, Progress};
 use crate::groups::triggers::Triggers;
 use bytes::Bytes;
-use quorate_core::base::{GroupId, Instant, Slot, Stamp};
+use quorate_core::base::{GroupId, Instant, Number, Slot, Stamp};
 use quorate_core::machine::{Applier, Restoring};
 use quorate_runtime::io::agent::FULL_PAUSE;
 use std::borrow::BorrowMut;
@@ -31,6 +31,8 @@ pub(super) struct Hosted<M: Observable, S> {
     pub state: S,
     pub status: M::Status,
     pub progress: Progress,
+    /// Not 0 while the state is known to be wrong. Entries are still applied, but no reply or event leaves.
+    pub fence: Number,
     pub place: Place,
     pub backlog: Backlog,
     /// A committed entry that does not follow the last applied one. A restored snapshot will fill the gap.
@@ -71,6 +73,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             state,
             progress: M::progress(&status),
             status,
+            fence: Number::default(),
             place: Place::default(),
             backlog: Backlog::default(),
             held: None,
@@ -137,6 +140,10 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         paced.chain(retry).chain(self.rendezvous_deadline()).chain(self.idle_deadline(shared)).min()
     }
 
+    #[inline]
+    pub fn is_fenced(&self) -> bool {
+        self.fence.get() != 0
+    }
     pub fn applier(&self) -> &Applier<M> {
         self.state.borrow()
     }

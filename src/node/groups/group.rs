@@ -55,6 +55,7 @@ pub struct Group {
     pub told: Told,
     /// The numbers that the state machine publishes.
     pub store: StoreStatus,
+    pub(crate) snapshot: NewestSnapshot,
     /// During a switch, the same group with the previous protocol. Its replica here runs that one until the group's log is sealed.
     pub previous: Option<Arc<Group>>,
     /// How far that replica has come.
@@ -74,6 +75,13 @@ pub(crate) struct Forwarded {
     pub largest_record: Number,
     /// 1 once the group's shard runs.
     pub is_ready: Number,
+}
+
+/// What the snapshot manager publishes of a replica's newest durable snapshot.
+#[derive(Clone, Default)]
+pub(crate) struct NewestSnapshot {
+    pub slot: Number,
+    pub bytes: Number,
 }
 
 impl Group {
@@ -113,6 +121,7 @@ impl Group {
             tuning,
             told,
             store,
+            snapshot: kept.map(|group| group.snapshot.clone()).unwrap_or_default(),
             previous: None,
             handover,
             regions: Vec::new(),

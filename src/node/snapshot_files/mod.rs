@@ -1,5 +1,6 @@
 //! Where snapshots lie: names, and what is found at start. Blocking, for start-up.
 
+pub(crate) mod fences;
 pub mod format;
 pub mod proofs;
 

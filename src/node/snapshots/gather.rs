@@ -194,6 +194,9 @@ impl Core {
         offset: u64,
         bytes: usize,
     ) -> Piece {
+        if self.is_fenced(group) {
+            return None;
+        }
         let volume = self.shelves.borrow_mut().get_mut(&group)?.ask(Some(slot), env::now())?;
         self.read_pace.spend(bytes.min(PIECE_BYTES_MAX)).await;
         match volume.answer(&self.read_pace, ranges, offset, bytes).await {

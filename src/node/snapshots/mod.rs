@@ -36,7 +36,7 @@ pub use rate_limit::Limits;
 use super::events::{Event, EventSink};
 use super::status::{Convicted, Status};
 use crate::groups::{Directory, Group};
-use crate::snapshot_files::proofs;
+use crate::snapshot_files::{fences, proofs};
 use crate::status::snapshot_requests::KeeperBell;
 use crate::sync::env;
 use crate::sync::env::file::{File, Open};
@@ -47,6 +47,7 @@ use inbox::Inboxes;
 use install::Installs;
 use quorate_core::base::ring::{Consumer, Producer};
 use quorate_core::base::{Body, GROUP_ONE, GroupId, NodeId, Slot};
+use quorate_core::catalog::shard_of;
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Keep, Kept, Load, SnapshotId};
 use quorate_runtime::io::driver::Doorbell;
@@ -135,6 +136,7 @@ pub struct Keeper {
     limits: Limits,
     directory: Option<Directory>,
     shard: u8,
+    fences: BTreeMap<GroupId, Slot>,
 }
 
 impl Keeper {
@@ -165,16 +167,23 @@ impl Keeper {
             limits,
             directory,
             shard: 0,
+            fences: BTreeMap::new(),
         }
     }
 
     /// Serves the groups that `directory` places on `shard`. Their settings replace `Options::keep_previous` and `Verify::options`, and
-    /// `limits` replace the rates in `Options`.
+    /// `limits` replace the rates in `Options`. Call it before the node serves, because it restores the fences of replicas.
     #[must_use]
     pub fn for_shard(self, directory: Directory, shard: u8, limits: Limits) -> Keeper {
         let counts = Arc::new(Counts::of_shard(directory.clone(), shard));
         self.status.snapshots.register(shard, self.bell.clone());
-        Keeper { counts, limits, directory: Some(directory), shard, ..self }
+        // Recovery has just listed the directory, and has stopped the node if that failed.
+        let mut fences = fences::survey(&self.options.directory).unwrap_or_default();
+        fences.retain(|group, _| shard_of(*group, directory.config().cluster.shards) == shard);
+        let groups = directory.latest();
+        let fenced = fences.keys().filter_map(|group| groups.all.get(group)).filter(|group| group.is_member);
+        fenced.for_each(|group| group.told.repairing.set(1));
+        Keeper { counts, limits, directory: Some(directory), shard, fences, ..self }
     }
 
     /// Changes how long after a failure a leader's snapshot is asked for again.
@@ -221,6 +230,7 @@ impl Keeper {
             counts: self.counts,
         });
         core.open(self.newest).await;
+        core.resume_fences(self.fences).await;
         let other = core.clone();
         let replica_bell = self.bell.replica.clone();
         let of_replica = env::spawn(async move { other.serve_replica(from_replica, replica_bell).await });
@@ -306,6 +316,7 @@ impl Core {
                 self.disk_error(group, "removing a snapshot of a dropped group", &error);
             }
         }
+        self.remove_fence(group);
     }
 
     /// Names a complete snapshot and puts it on its shelf, unless it is not newer than what is there. One at a time: an own and a
@@ -343,7 +354,7 @@ impl Core {
     /// the one that cannot be read, the store is asked for another, for the next may not be due for long.
     async fn fetch(&self, group: GroupId, slot: Option<Slot>, offset: u64, bytes: usize) -> Piece {
         // A follower would take the divergence over, and the two could outvote a sound replica.
-        if self.is_diverged(group) {
+        if self.is_fenced(group) || (self.has_suspect_snapshots(group) && self.schedules_snapshots(group)) {
             return None;
         }
         let volume = self.shelves.borrow_mut().get_mut(&group)?.ask(slot, env::now())?;
@@ -414,6 +425,10 @@ impl Core {
         });
         if id.group == GROUP_ONE {
             self.status.update(|facts| (facts.snapshot.slot, facts.snapshot.bytes) = (id.slot.0, bytes));
+        }
+        if let Some(group) = self.group(id.group) {
+            group.snapshot.slot.set(id.slot.0);
+            group.snapshot.bytes.set(bytes);
         }
         self.clear_failure(id.group);
         if let Some(replaced) = in_use {

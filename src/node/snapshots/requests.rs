@@ -40,7 +40,7 @@ impl Core {
         for (group, done) in self.status.snapshots.take(self.shard) {
             if self.group(group).is_none_or(|group| !group.is_member) {
                 done(Err(format!("this node has no replica of group {group}")));
-            } else if self.is_diverged(group) {
+            } else if self.is_fenced(group) {
                 done(Err(format!("the replica of group {group} is being repaired; use another node")));
             } else if self.waiters.groups.borrow().get(&group).is_some_and(|all| REQUESTS_MAX <= all.len()) {
                 done(Err(too_many()));
@@ -63,10 +63,11 @@ impl Core {
             Some(waiter) => waiter.slot = Some(slot),
             None => return,
         }
-        if let Some(newest) = self.newest(group).filter(|newest| slot <= newest.id.slot) {
+        let is_trusted = !self.has_suspect_snapshots(group);
+        if let Some(newest) = self.newest(group).filter(|newest| slot <= newest.id.slot && is_trusted) {
             return self.answer_waiters(&newest).await;
         }
-        let load = if self.schedules_snapshots(group) && slot != Slot::ZERO {
+        let load = if self.schedules_snapshots(group) && slot != Slot::ZERO && is_trusted {
             Load::Wanted
         } else {
             Load::Command(Command::Export)

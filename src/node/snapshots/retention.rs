@@ -110,6 +110,10 @@ impl Shelf {
         Some(placed.volume.clone())
     }
 
+    pub(super) fn forget_older(&mut self) {
+        self.older.clear();
+    }
+
     pub(super) fn has_older(&self) -> bool {
         !self.older.is_empty()
     }

@@ -1,6 +1,6 @@
 //! The part of the status that is computed on request from the directory of groups, so that idle groups cost the data plane nothing.
 
-use super::{Facts, FollowerFacts, GroupCounts, SnapshotFacts, Status};
+use super::{Facts, FollowerFacts, GroupCounts, Status};
 use crate::groups::status::Told;
 use crate::groups::{Group, Groups};
 use quorate_core::base::{GROUP_ONE, NodeId, Reign, level, lock};
@@ -28,8 +28,10 @@ pub(crate) fn facts(status: &Status, groups: &Groups, group: &Group) -> Facts {
     (facts.memory.store_bytes, facts.memory.store_bytes_max) = (group.store.memory.get(), group.memory_max());
     facts.peers.retain(|peer| group.placement.positions().contains(NodeId(peer.node)));
     facts.log = status.log_of(group.shard);
-    // Only group 1 publishes these two.
-    (facts.log.first, facts.snapshot) = (0, SnapshotFacts::default());
+    // Only group 1 publishes this.
+    facts.log.first = 0;
+    (facts.snapshot.slot, facts.snapshot.bytes) = (group.snapshot.slot.get(), group.snapshot.bytes.get());
+    facts.snapshot.error.take_if(|error| !error.starts_with(&format!("group {}:", group.id)));
     facts
 }
 

@@ -186,7 +186,7 @@ pub(crate) fn failure_text(why: Failure) -> &'static str {
         Failure::Recovering => {
             "-LOADING this replica has not caught up with a leader since it started; read from another node\r\n"
         }
-        Failure::Repairing => "-TRYAGAIN this replica is being repaired; read from another node\r\n",
+        Failure::Repairing => "-TRYAGAIN this replica is being repaired; use another node\r\n",
         Failure::Unverified => {
             "-UNVERIFIED the command was executed, but other nodes contradict this node's reply; use another node\r\n"
         }

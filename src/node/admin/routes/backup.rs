@@ -163,7 +163,7 @@ impl Output<'_> {
                 None => self.pause().await?,
                 Some(Piece::Failed(why)) => break Frame::Failed(group, why),
                 // The comparison may have found the difference after the marker.
-                Some(Piece::End) if is_source && repairing.get() != 0 => {
+                Some(Piece::End) if repairing.get() != 0 => {
                     break Frame::Failed(group, format!("the group {REPAIRING}"));
                 }
                 Some(Piece::End) if is_source => break Frame::End(group),

@@ -35,8 +35,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         if self.following.is_witness {
             return self.shard.refuse(group, demand, Failure::Witness);
         }
-        let is_read = matches!(demand, Demand::Read { .. } | Demand::ReadAs { .. });
-        if is_read && self.progress.get(&group).is_some_and(|progress| progress.told.repairing.get() != 0) {
+        // Writes too, because their replies would come from the wrong state.
+        if self.progress.get(&group).is_some_and(|progress| progress.told.repairing.get() != 0) {
             return self.shard.refuse(group, demand, Failure::Repairing);
         }
         // A stale read needs no leader, so it overtakes the batches that do.

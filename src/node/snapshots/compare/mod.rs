@@ -5,10 +5,12 @@
 //!
 //! - `rounds` exchanges digests and reaches a verdict. This file acts on it: it stops reads, alerts, and starts the repair.
 //! - `checks` compares the leaders and logs that travel with the digests.
+//! - `fence` keeps a fence across restarts.
 //! - `repair` fetches the differing ranges, and serves them to others.
 //! - `message` has the encoding.
 
 mod checks;
+mod fence;
 mod message;
 mod repair;
 mod rounds;
@@ -41,6 +43,7 @@ pub(super) struct Comparisons {
     /// Invariant: the deadline of each of `groups` that has one.
     timers: RefCell<BTreeSet<(Instant, GroupId)>>,
     repairs: Repairs,
+    suspects: RefCell<BTreeMap<GroupId, fence::Suspect>>,
 }
 
 impl Core {
@@ -100,9 +103,10 @@ impl Core {
         while let Some((_, group)) = due() {
             self.step(group, Rounds::tick).await;
         }
+        self.tend_fences().await;
     }
 
-    pub(super) fn is_diverged(&self, group: GroupId) -> bool {
+    fn is_diverged(&self, group: GroupId) -> bool {
         self.verdict(group) == Verdict::Diverged
     }
 
@@ -260,6 +264,7 @@ impl Core {
     }
 
     fn publish_verdict(&self, id: GroupId) {
+        self.record_fence(id);
         let (verdict, is_fenced) = (self.verdict(id), self.fence(id).is_some());
         let (is_diverged, is_disputed) = (verdict == Verdict::Diverged, verdict == Verdict::Disputed);
         let refuses_reads = u64::from(is_diverged || is_fenced);

@@ -121,6 +121,14 @@ impl Core {
     async fn repair(self: Rc<Self>, group: GroupId, inputs: Rc<Inputs>) {
         let mut number = 0;
         while self.is_diverged(group) {
+            // A replica that still replays its log would choose a rendezvous that its peers have passed.
+            if self
+                .group(group)
+                .is_some_and(|group| group.told.loaded.get() == 0 || group.store.applied.get() == 0)
+            {
+                env::sleep(PAUSE_MIN).await;
+                continue;
+            }
             let turn = self.comparisons.repairs.turns.acquire_permit(1).await;
             let bytes = self.group(group).map_or(0, |group| group.store.memory.get());
             let bytes = bytes.max(self.newest(group).map_or(0, |newest| newest.bytes));
@@ -182,7 +190,7 @@ impl Core {
             _ => 0,
         };
         self.comparisons.repairs.assisted.borrow_mut().insert((group, peer), (env::now(), count));
-        let is_source = is_source && !self.is_diverged(group);
+        let is_source = is_source && !self.is_fenced(group);
         self.hand_over(group, Load::Command(Command::Assist { peer, at, is_source })).await;
     }
 
@@ -197,7 +205,7 @@ impl Core {
         ranges: Bytes,
     ) {
         let repairs = &self.comparisons.repairs;
-        let is_assisted = repairs.assisted.borrow().contains_key(&(group, to));
+        let is_assisted = repairs.assisted.borrow().contains_key(&(group, to)) && !self.is_fenced(group);
         let Some(export) =
             is_assisted.then(|| self.export(group)).flatten().filter(|export| export.id.slot == slot)
         else {

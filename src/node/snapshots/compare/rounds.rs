@@ -132,6 +132,11 @@ impl Rounds {
         self.verdict
     }
 
+    /// The slot of the verdict.
+    pub fn judged(&self) -> Slot {
+        self.judged
+    }
+
     /// The digest that a quorum has at `slot` if this replica has another, and who has it.
     pub fn certified(&self, slot: Slot) -> Option<(Digest, NodeSet)> {
         let round = self.rounds.iter().find(|round| round.slot == slot && !round.has_quorum(round.own))?;

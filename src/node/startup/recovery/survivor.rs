@@ -9,7 +9,7 @@ use crate::groups::crash_loop::Skips;
 use crate::groups::{Directory, Group, membership};
 use crate::identity::members;
 use crate::sizes::Sizes;
-use crate::snapshot_files::{self, Found};
+use crate::snapshot_files::{self, Found, fences};
 use quorate_core::base::{GROUP_ONE, GroupId, Slot, Term};
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::switch::tagged;
@@ -136,6 +136,14 @@ impl Survivor {
 
     fn load(&self, id: GroupId) -> Result<Option<Replica>, RunError> {
         let Some(group) = self.group(id) else { return Ok(None) };
+        let fence = fences::path_of(&super::snapshots(&self.directory.config().node.dir), id);
+        if quorate_runtime::fs::exists(&fence) {
+            return Err(RunError::Machine {
+                what: format!("node {} has found its state of group {id} to be wrong", self.id()),
+                error: std::io::Error::other(format!("{} exists", fence.display())),
+                cure: "name another survivor, or remove that file to accept the state",
+            });
+        }
         let (mut store, mut files) =
             (group.earliest().empty_store(), SnapshotFiles::of(&self.directory.config().node.dir));
         let found = self.snapshots.get(&id).cloned().unwrap_or_default();
