@@ -136,6 +136,19 @@ mod tests {
     use quorate_runtime::io::scratch::Scratch;
 
     #[test]
+    fn the_partial_fixture_names_what_it_lacks() {
+        let path = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/backup/backup-2"));
+        let text = verify(path, Output::Json).unwrap().to_text(path);
+        for expected in [
+            "intact but partial",
+            "lacks the class default, and with it all users",
+            "class e that only node 2 held",
+        ] {
+            assert!(text.contains(expected), "{text}");
+        }
+    }
+
+    #[test]
     fn the_fixture_is_intact_and_every_change_of_it_is_refused() {
         let (scratch, fixture) = (Scratch::new("backup-verify"), include_bytes!("backup-1"));
         let check = |bytes: &[u8]| {

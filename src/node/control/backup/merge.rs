@@ -21,7 +21,10 @@ pub fn merged(first: Store, second: Store) -> Store {
         return first;
     }
     // The result keeps the earlier time, so that one clock that is ahead expires nothing in a restored cluster.
-    let (mut store, other) = if second.stamp() < first.stamp() { (second, first) } else { (first, second) };
+    let (mut store, mut other) =
+        if second.stamp() < first.stamp() { (second, first) } else { (first, second) };
+    // In both directions, because only the replica that has renewed a key can tell that the other was wrong to expire it.
+    other.merge_replica(&store);
     store.merge_replica(&other);
     store
 }
@@ -164,6 +167,20 @@ mod tests {
             [replica(1, &[(Op::Set, "a x")]), newer]
         };
         check(replicas, "a", "*1 $-1 ");
+    }
+
+    #[test]
+    fn a_renewed_key_keeps_its_value_although_another_replica_has_let_it_expire() {
+        let replicas = |last_write| {
+            let first = || replica(1, &[(Op::Set, "n 5 PX 1000")]);
+            let (mut renewed, mut stale) = (first(), first());
+            apply(&mut renewed, 0, Body::new(encoded(Op::Persist, "n").into()), Stamp(500));
+            apply(&mut renewed, 0, Body::new(encoded(Op::Set, "a x").into()), Stamp(last_write));
+            apply(&mut stale, LANE, Message::Start { me: NodeId(2), boot: 1 }.packet().0, Stamp(2000));
+            apply(&mut stale, 0, Body::new(encoded(Op::Incr, "n").into()), Stamp(2000));
+            [renewed, stale]
+        };
+        [600, 3000].into_iter().for_each(|time| check(|| replicas(time), "n", "*1 $1 6 "));
     }
 
     #[test]

@@ -4,11 +4,22 @@ use super::item::{Change, Item, Name};
 use super::items::{self, ITEMS};
 use super::with_replica;
 use crate::commands::state::State;
+use quorate_core::base::NodeId;
 
-/// Gives `state` every write of `other`. Either may be arbitrarily old.
+/// Gives `state` every write of `other`. Either may be arbitrarily old. The result is fit only for a new cluster.
 pub(crate) fn join(state: &mut State, other: &State) {
     let Some(theirs) = other.crdt.as_ref().map(|replica| &replica.vector) else { return };
     with_replica(state, |replica, state| {
+        // A merge can write. No node has position 0, so a replica that is merged later cannot hold other writes with the same dots.
+        (replica.me, replica.is_admitted) = (NodeId(0), None);
+        for (name, item) in all_items(other) {
+            let dots: Vec<_> = item.dots().collect();
+            for version in item.0 {
+                if !replica.vector.contains(version.dot) {
+                    replica.merge(state, Change { name, dots: dots.clone(), version }, theirs);
+                }
+            }
+        }
         // The other replica may have collected a tombstone. Then only its vector shows that a version was deleted.
         let superseded: Vec<_> = all_items(state)
             .filter_map(|(name, item)| {
@@ -22,15 +33,9 @@ pub(crate) fn join(state: &mut State, other: &State) {
             let name = Name::decode(&name).expect("it was just encoded");
             replica.merge(state, Change { name, dots, version }, theirs);
         }
-        for (name, item) in all_items(other) {
-            let dots: Vec<_> = item.dots().collect();
-            for version in item.0 {
-                if !replica.vector.contains(version.dot) {
-                    replica.merge(state, Change { name, dots: dots.clone(), version }, theirs);
-                }
-            }
-        }
         replica.vector.merge(theirs);
+        replica.restore_wrongly_expired(state);
+        replica.unsent = None;
         replica.write_meta(state);
     });
 }
