@@ -197,15 +197,30 @@ fn only_the_operator_changes_a_cluster_with_a_pbft_group() {
 }
 
 #[test]
-fn the_operator_key_changes_only_while_there_is_one_group() {
-    let cluster = Cluster::start_pbft("groups-members", 4);
-    let create = "groups create --name a --protocol pbft --prefix a:";
-    ctl_json(&cluster, create);
-    refused(&cluster, "keys rotate-operator --to next.key", "only while the cluster has one group");
-    ctl_json(&cluster, "groups drop --name a");
-    ctl_json(&cluster, "keys rotate-operator --to next.key");
-    let with_next = format!("{create} --operator-key next.key");
-    await_true(|| ctl(&cluster, &with_next).0 == 0, || "every node is in the new epoch".into());
-    assert_eq!(cluster.ask(2, "SET a:1 v"), Reply::ok());
+fn a_node_that_was_down_follows_a_new_operator_key_and_a_new_quota() {
+    let flags = ["--protocol", "pbft", "--partitions", "2", "--group", "a:pbft:a:"];
+    let mut cluster = Cluster::init_flags("groups-members", 4, &flags).serving();
+    cluster.kill(4);
+    for _ in 0..2 {
+        ctl_json(&cluster, "keys rotate-operator --to next.key");
+    }
     refused(&cluster, "groups drop --name a", "pass the right file");
+    // The class `a` must accept the catalog that fences this prefix.
+    ctl_json(&cluster, "groups create --name b --protocol eventual --prefix a:b: --operator-key next.key");
+    let classes = [("default", "k"), ("a", "a:k"), ("b", "a:b:k")];
+    for (name, _) in classes {
+        ctl_json(
+            &cluster,
+            &format!("groups set-quota --name {name} --maxmemory 1MiB --operator-key next.key"),
+        );
+    }
+    cluster.start_node(4);
+    for (name, key) in classes {
+        let has_quota = |group: Value| group["maxmemory"] == 1 << 20 && group["maxmemory_applied"] == true;
+        await_true(|| has_quota(cluster.group(4, name)), || format!("node 4 has the quota of {name}"));
+        let set = |n| cluster.served(4, format!("SET {key}{{t}}{n} {}", "v".repeat(200_000)));
+        assert!(set(0).is_ok() && (1..8).any(|n| set(n).is_error("OOM")), "{name}");
+    }
+    ctl_json(&cluster, "groups set-quota --name a --maxmemory 0 --operator-key next.key");
+    assert_eq!(cluster.served(2, format!("SET a:more {}", "v".repeat(400_000))), Reply::ok());
 }

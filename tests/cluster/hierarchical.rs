@@ -75,8 +75,8 @@ fn a_region_that_is_cut_off_serves_its_own_keys_and_catches_up_on_the_global_one
 }
 
 #[test]
-fn a_class_created_later_serves_non_members_and_refuses_unfit_members() {
-    let cluster = Cluster::init_flags("hierarchical-create", 8, &["--regions", "4"]).serving();
+fn a_class_created_later_serves_non_members_and_takes_only_fit_members() {
+    let mut cluster = Cluster::init_flags("hierarchical-create", 8, &["--regions", "4"]).serving();
     let create = "groups create --name facts --protocol hierarchical --prefix facts:";
     refused(&cluster, &format!("{create} --regions r1,r2,r3"), "at least 4 regions");
     refused(&cluster, &format!("{create} --nodes 1,2,3,5,7"), "more evenly");
@@ -84,7 +84,15 @@ fn a_class_created_later_serves_non_members_and_refuses_unfit_members() {
     assert_eq!(cluster.ask(2, "SET facts:k 1"), Reply::ok());
     assert_eq!(cluster.ask(5, "GET facts:k"), Reply::bulk("1"));
     assert_eq!(cluster.ask(8, "GET facts:k"), Reply::bulk("1"));
-    refused(&cluster, "members remove --group facts --id 1", "facts");
+    refused(&cluster, "members remove --group facts --id 1", "3 members, but needs 4");
+    refused(&cluster, "members replace --group facts --id 3 --with 2", "only in r2");
+    ctl_json(&cluster, "members replace --group facts --id 3 --with 4");
+    cluster.kill(7);
+    ctl_json(&cluster, "members replace --group facts --id 7 --with 8");
+    // Every quorum now has both new members.
+    cluster.kill(5);
+    assert_eq!(cluster.served(8, "GET facts:k"), Reply::bulk("1"));
+    assert_eq!(cluster.served(3, "SET facts:k 2"), Reply::ok());
 
     let init = ["init", "--protocol", "hierarchical", "--regions", "4", "--dir"];
     let (code, _, said) = quorate().args(init).arg(cluster.dir.join("other")).run();

@@ -4,13 +4,16 @@ use super::{AccessArgs, Target};
 use crate::exit::{Exit, Failure};
 use crate::operator_key::read_key;
 use crate::output::Output;
+use quorate_core::base::NodeSet;
 use quorate_core::catalog::change::{Change, Request};
 use quorate_core::catalog::{Catalog, Class, ClassState};
 use quorate_core::crypto::SigningKey;
 use quorate_node::control::members::Failure as Stopped;
 use quorate_node::control::members::blocking::sign_present;
 use quorate_node::control::members::catalog::Driver;
+use quorate_node::control::members::settings::check_not_rotating;
 use quorate_node::control::members::survey::Survey;
+use quorate_node::sync::env::block_on;
 use quorate_runtime::http::token::Token;
 use serde_json::json;
 
@@ -25,12 +28,18 @@ pub(super) fn run(
         matches!(&request, Request::Create(new) if new.protocol.capabilities().is_byzantine());
     let survey = target.survey(adds_byzantine, access)?;
     let request = request.placed(&survey.catalog, &survey.nodes).map_err(Stopped::from)?;
+    let mut witnesses = NodeSet::default();
+    if matches!(request, Request::Create(_)) {
+        check_not_rotating(&survey.catalog)?;
+        witnesses = block_on(survey.witnesses(access.wait()));
+    }
+    let request = request.with_witness(&survey.catalog, &survey.nodes, witnesses);
     let change =
         Change::new(request, survey.cluster.clone()).and_then(|change| change.among(survey.nodes.clone()));
     let mut change = change.map_err(Stopped::from)?;
     let driver = connect(&survey, target, access, token, output)?;
     let catalog = driver.carry_out(&mut change, driver.believe(survey.catalog)?)?;
-    finish(&driver, &survey.addresses, &change, &catalog, output)
+    finish(&driver, &survey.addresses, &change, (&catalog, survey.nodes.voters.or(witnesses)), output)
 }
 
 /// The driver for a change, with the operator's key if that is needed.
@@ -75,7 +84,7 @@ fn finish(
     driver: &Driver,
     addresses: &[String],
     change: &Change,
-    catalog: &Catalog,
+    (catalog, voters): (&Catalog, NodeSet),
     output: Output,
 ) -> Result<(), Failure> {
     let name = change.request().name();
@@ -99,11 +108,13 @@ fn finish(
         None => "dropped",
     };
     let missing = answers.missing(addresses);
+    let warning = created.and_then(|class| catalog.redundancy_warning(class, voters));
     let text = || {
         let line = |(_, why): &(String, String)| format!("\nnot reached: {why}");
         let hint = if missing.is_empty() { "" } else { "\nthose nodes learn of the change from their peers" };
         let what = created.map_or(String::new(), describe);
-        format!("{name}: {outcome}{what}{}{hint}", missing.iter().map(line).collect::<String>())
+        let warning = warning.as_ref().map_or(String::new(), |why| format!("\nwarning: {why}"));
+        format!("{name}: {outcome}{what}{}{hint}{warning}", missing.iter().map(line).collect::<String>())
     };
     output.print(text, || {
         let unreached = missing.iter().map(|(address, why)| json!({ "admin": address, "error": why }));
@@ -113,6 +124,7 @@ fn finish(
             "id": created.map(|class| class.first_group.0),
             "partitions": created.map(|class| class.partitions),
             "version": catalog.version,
+            "warnings": warning.as_slice(),
             "unreached": unreached.collect::<Vec<_>>(),
         })
     });

@@ -1,4 +1,4 @@
-//! `quorate ctl groups`: lists, creates and drops groups, and switches their protocols.
+//! `quorate ctl groups`: lists, creates and drops groups, and changes their protocols and quotas.
 //!
 //! - `adapt` is `quorate ctl adapt`, which prepares switches.
 //! - `list` merges the nodes' reports.
@@ -7,10 +7,13 @@
 pub(super) mod adapt;
 mod change;
 mod list;
+mod quota;
 mod switch;
 
 use super::exit::Failure;
 use super::output::Output;
+use crate::members::report;
+use crate::operator_key::load;
 use clap::{Args, Subcommand};
 use quorate_core::base::NodeSet;
 use quorate_core::catalog::Definition;
@@ -18,6 +21,7 @@ use quorate_core::catalog::change::Request;
 use quorate_core::catalog::regions::Locality;
 use quorate_core::protocol::ProtocolKind;
 use quorate_node::control::members::survey::{self, Survey};
+use quorate_node::control::members::{self, Control, Options, Outcome, Signer};
 use quorate_runtime::config::{Resolved, groups, regions, units};
 use quorate_runtime::http::token::Token;
 use std::path::{Path, PathBuf};
@@ -34,6 +38,8 @@ pub(super) enum GroupsAsk {
     Drop(DropArgs),
     /// Switch a group to another consensus protocol while it serves
     SetProtocol(switch::SwitchArgs),
+    /// Change the memory quota of a group while it serves
+    SetQuota(quota::QuotaArgs),
 }
 
 /// The arguments of `quorate ctl groups create`.
@@ -108,6 +114,26 @@ impl AccessArgs {
 }
 
 impl Target<'_> {
+    fn submit(
+        &self,
+        request: &members::Request,
+        dry_run: bool,
+        (access, token): (&AccessArgs, Token),
+        output: Output,
+    ) -> Result<Outcome, Failure> {
+        let key_file =
+            access.operator_key.clone().or(self.config_file.map(|file| file.with_file_name("operator.key")));
+        let load = key_file.map(|file| move || load(&file));
+        let signer = load.as_ref().map_or(Signer::None, |load| Signer::Load(load));
+        let control = Control {
+            config: self.config,
+            signer,
+            progress: output.progress(),
+            ..Control::at(self.addresses, token, access.wait())
+        };
+        report::submit(&control, request, &Options { dry_run, ..Options::default() })
+    }
+
     /// What a change starts from. `adds_byzantine` says whether it makes a class Byzantine-tolerant.
     fn survey(&self, adds_byzantine: bool, access: &AccessArgs) -> Result<Survey, Failure> {
         let target = survey::Target { addresses: self.addresses, config: self.config };
@@ -126,6 +152,9 @@ pub(super) fn run(
         None | Some(GroupsAsk::List) => return list::run(target.addresses, output),
         Some(GroupsAsk::SetProtocol(args)) => {
             return switch::run(args, target, token(args.access.token_file.as_ref())?, output);
+        }
+        Some(GroupsAsk::SetQuota(args)) => {
+            return quota::run(args, target, token(args.access.token_file.as_ref())?, output);
         }
         Some(GroupsAsk::Drop(DropArgs { name, access })) => (Request::Drop(name.clone()), access),
         Some(GroupsAsk::Create(args)) => {

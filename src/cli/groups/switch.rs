@@ -2,12 +2,11 @@
 
 use super::{AccessArgs, Target};
 use crate::exit::Failure;
-use crate::members::report::{print_plan, submit};
-use crate::operator_key::load;
+use crate::members::report::print_plan;
 use crate::output::Output;
 use clap::Args;
 use quorate_core::protocol::ProtocolKind;
-use quorate_node::control::members::{Control, Options, Request, Signer, Step};
+use quorate_node::control::members::{Request, Step};
 use quorate_runtime::config::groups;
 use quorate_runtime::http::token::Token;
 use serde_json::json;
@@ -35,21 +34,7 @@ pub(super) fn run(
     output: Output,
 ) -> Result<(), Failure> {
     let SwitchArgs { name, to, dry_run, access } = args;
-    let key_file =
-        access.operator_key.clone().or(target.config_file.map(|file| file.with_file_name("operator.key")));
-    let load = key_file.map(|file| move || load(&file));
-    let signer = load.as_ref().map_or(Signer::None, |load| Signer::Load(load));
-    let control = Control {
-        config: target.config,
-        signer,
-        progress: output.progress(),
-        ..Control::at(target.addresses, token, access.wait())
-    };
-    let outcome = submit(
-        &control,
-        &Request::Switch(name.clone(), *to),
-        &Options { dry_run: *dry_run, ..Options::default() },
-    )?;
+    let outcome = target.submit(&Request::Switch(name.clone(), *to), *dry_run, (access, token), output)?;
     if *dry_run {
         print_plan(&outcome.plan, output);
         return Ok(());

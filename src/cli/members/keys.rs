@@ -1,15 +1,15 @@
 //! `quorate ctl keys`: rotates the keys of nodes, and the operator key.
 
-use super::{HowArgs, Session, located, member_id};
+use super::{HowArgs, Session, located, member_id, report};
 use crate::exit::{Exit, Failure};
 use crate::operator_key::read_key;
 use crate::output::Output;
 use clap::{ArgGroup, Args, Subcommand};
+use quorate_core::crypto::SigningKey;
 use quorate_core::wire::members::{MemberId, Membership};
-use quorate_node::control::members::{Edit, Outcome, Request, rekey};
+use quorate_node::control::members::{Options, Outcome, Request, rekey};
 use quorate_node::identity::keys;
-use quorate_node::identity::members::has_learners;
-use quorate_node::sync::env::block_on;
+use quorate_node::sync::env::{block_on, random_bytes};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::io::pkcs11::Purpose;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ const LAG_MAX: Duration = Duration::from_secs(10);
 pub enum KeysAsk {
     /// Give running nodes new identity keys, threshold shares and certificates, and revoke their old keys
     Rotate(RotateArgs),
-    /// PBFT and HoneyBadger: replace the operator key, and revoke the old one
+    /// Replace the operator key in all groups, and revoke the old one
     RotateOperator(OperatorArgs),
 }
 
@@ -67,11 +67,6 @@ pub fn change_keys(
         KeysAsk::Rotate(args) => {
             Rotation { session: Session::new(nodes, (config, file), &args.how, output)?, config, args }.run()
         }
-        KeysAsk::RotateOperator(_) if has_learners(config) => Err(Failure::usage(format!(
-            "the operator key of a {} cluster is the setting `cluster.operator`; until the cluster gets a Byzantine-tolerant group, \
-             change it with `quorate keygen` and a restart of each node",
-            config.group.protocol.title()
-        ))),
         KeysAsk::RotateOperator(OperatorArgs { to, how }) => {
             rotate_operator(&Session::new(nodes, (config, file), how, output)?, to)
         }
@@ -79,18 +74,34 @@ pub fn change_keys(
 }
 
 fn rotate_operator(session: &Session<'_>, to: &Path) -> Result<(), Failure> {
-    let old = session.operator_key()?;
+    let request = |new| Request::RotateOperator(Box::new(new));
     // A repeated command finds the key of its first attempt.
-    if !to.exists() && !session.how.dry_run {
+    if !to.exists() {
+        // No key is made for a change that would be refused.
+        let old = session.operator_key()?;
+        let stand_in = request(SigningKey::generate_operator(random_bytes(), old.is_post_quantum()));
+        let options = Options {
+            dry_run: true,
+            force: session.how.force,
+            faulty: session.how.faulty,
+            ..Options::default()
+        };
+        let planned = report::submit(&session.control, &stand_in, &options)?;
+        if session.how.dry_run {
+            session.print(&planned);
+            return Ok(());
+        }
         let made = keys::successor(&old.to_hex(), Purpose::Operator);
         made.and_then(|text| keys::write(to, &text)).map_err(|error| Failure::io(to, "create it", &error))?;
     }
-    let new = to.exists().then(|| read_key(to)).transpose()?;
-    new.iter()
-        .try_for_each(|new| keys::check_kind(to, new.is_post_quantum(), old.is_post_quantum()))
-        .map_err(Failure::usage)?;
-    let outcome = session
-        .submit(&Request::Edit(Edit::Operator(new.map(|key| key.public()).unwrap_or_default())), None)?;
+    let (old, new) = (read_key(&session.key_file)?, read_key(to)?);
+    keys::check_kind(to, new.is_post_quantum(), old.is_post_quantum()).map_err(Failure::usage)?;
+    if old.public() == new.public() {
+        return Err(Failure::usage(
+            "that is already the operator key; pass another file with --to, or the old key with --operator-key",
+        ));
+    }
+    let outcome = session.submit(&request(new), None)?;
     let summary = format!("the operator key is now {}; the old key is revoked", to.display());
     session.print(&Outcome { summary, ..outcome });
     Ok(())

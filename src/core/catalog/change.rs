@@ -10,13 +10,14 @@
 //! Each version follows from the catalog that was prepared, and commits only directly after it. So a class becomes active only if its
 //! prefix has been fenced without interruption since the scan, whatever other changes run at the same time.
 
+use super::tolerance::Tolerance;
 use super::{
     CATALOG_BYTES_MAX, Catalog, Class, ClassState, DEFAULT_CLASS, Definition, GROUPS_MAX, NAME_BYTES_MAX,
     Placement, SLOTS,
 };
 use crate::base::{GroupId, NodeId, NodeSet, level};
 use crate::crypto::VerifyingKey;
-use crate::wire::members::MemberId;
+use crate::wire::members::{Member, MemberId, Membership};
 use std::fmt::Write;
 use std::sync::Arc;
 
@@ -224,6 +225,25 @@ impl Catalog {
         prefixes
     }
 
+    /// The warning for a new class that survives fewer failures than the cluster, whose voters include its witness.
+    pub fn redundancy_warning(&self, class: &Class, voters: NodeSet) -> Option<String> {
+        let nodes =
+            Membership { members: voters.iter().map(Member::bare).collect(), ..Membership::default() };
+        let mut all = self.tolerances(&nodes, voters.or(self.placement(class).positions())).into_iter();
+        let Tolerance { class: name, voters: count, may_fail, suggested, .. } =
+            all.find(|it| it.class == class.name && it.is_reduced())?;
+        let role = if class.protocol.capabilities().has_witnesses() {
+            "voter or a witness"
+        } else {
+            "voter with data"
+        };
+        Some(format!(
+            "the group {name:?} survives the failure of {} of its {count} voters, but the cluster's size allows {suggested}; \
+             give it another {role} with `quorate ctl members add --group {name}`",
+            may_fail.unwrap_or_default()
+        ))
+    }
+
     /// The next version, unsigned and without a change.
     pub(super) fn successor(&self) -> Catalog {
         Catalog { version: self.version.saturating_add(1), signature: None, ..self.clone() }
@@ -238,6 +258,7 @@ impl Catalog {
         });
         if state == Some(ClassState::Dropping) {
             next.placements.remove(&class.first_group);
+            next.sections_mut().quotas.remove(&class.first_group);
         }
         next
     }
@@ -361,6 +382,21 @@ impl Request {
             }
             other => other,
         })
+    }
+
+    /// Gives a new class with default members the cluster's witness too, if its protocol can have one. Call it after [`Request::placed`].
+    pub fn with_witness(mut self, catalog: &Catalog, nodes: &Nodes, witnesses: NodeSet) -> Request {
+        if let Request::Create(definition) = &mut self
+            && definition.nodes.is_none()
+            && definition.protocol.capabilities().has_witnesses()
+            && (witnesses.len(), witnesses.and(nodes.voters).len()) == (1, 0)
+            && 2 <= nodes.voters.len()
+            // A repeated command must still find a class equal that was created without the witness.
+            && catalog.named(&definition.name).is_none_or(|class| class.state == ClassState::Dropping || class.locality.witnesses == witnesses)
+        {
+            (definition.nodes, definition.locality.witnesses) = (Some(nodes.voters.or(witnesses)), witnesses);
+        }
+        self
     }
 
     /// The name of the class.

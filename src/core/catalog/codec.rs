@@ -87,9 +87,11 @@ impl Catalog {
     pub fn sign(&mut self, operator: &SigningKey) {
         self.signature = Some(operator.sign_hybrid(&self.digest().0));
     }
-    /// Whether it carries a valid signature of `operator`.
+    /// Whether it carries a valid signature of `operator`, or else of the key that has replaced that one.
     pub fn is_signed_by(&self, operator: VerifyingKey) -> bool {
-        self.signature.as_ref().is_some_and(|signature| signature.is_by(operator, &self.digest().0))
+        self.signature
+            .as_ref()
+            .is_some_and(|signature| signature.is_by(self.operator_after(operator), &self.digest().0))
     }
     /// The length of its encoding once it is signed. It must not be signed yet.
     pub fn signed_len(&self) -> usize {

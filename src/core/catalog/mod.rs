@@ -9,7 +9,9 @@ mod dealings;
 pub mod moves;
 pub mod operation;
 mod placement;
+pub mod quotas;
 pub mod regions;
+pub mod rotations;
 mod router;
 pub mod sections;
 mod slot;
@@ -88,7 +90,7 @@ pub struct Class {
     pub members: NodeSet,
     /// How many members may be Byzantine; 0 under a crash-tolerant protocol.
     pub faulty: u8,
-    /// See [`Definition::memory_max`].
+    /// Its initial quota; see [`Definition::memory_max`]. [`Catalog::memory_max`] has the present one.
     pub memory_max: Option<u64>,
     /// The feature level at which its groups start.
     pub level: u64,
@@ -189,9 +191,12 @@ impl Class {
         let partition = group.0 - self.first_group.0;
         start(partition) as u16..=(start(partition + 1) - 1) as u16
     }
-    /// The quota of each of its groups in bytes, or 0 for no limit. `default` is the node's `store.maxmemory`.
+    /// The initial quota of each of its groups in bytes, or 0 for no limit. `default` is the node's `store.maxmemory`.
     pub fn group_memory_max(&self, default: u64) -> u64 {
-        match (self.memory_max.unwrap_or(default), u64::from(self.partitions)) {
+        self.share_of(self.memory_max.unwrap_or(default))
+    }
+    fn share_of(&self, quota: u64) -> u64 {
+        match (quota, u64::from(self.partitions)) {
             (whole @ 0, _) | (whole, 1) => whole,
             (whole, partitions) => (whole / partitions).max(1 << 20),
         }
@@ -291,7 +296,7 @@ impl Catalog {
     /// The feature level from which every node understands this version.
     pub fn level_needed(&self) -> u64 {
         let moves_by_era = self.moving().any(|(class, _)| class.is_switching());
-        if moves_by_era { level::METERING } else { level::GROUPS }
+        if moves_by_era || *self.sections() != Default::default() { level::METERING } else { level::GROUPS }
     }
 
     /// Whether this catalog can be a later version of `earlier`: it keeps, switches or drops each class, and revives no group.
@@ -315,6 +320,7 @@ impl Catalog {
         let unused =
             earlier.classes.last().filter(is_tentative).map_or(earlier.next_group, |last| last.first_group);
         unused <= self.next_group
+            && self.sections().rotations.complete.starts_with(&earlier.sections().rotations.complete)
             && shape(self.default_class()) == shape(earlier.default_class())
             && self.classes[1..].iter().all(|class| unused <= class.first_group || is_kept(class))
     }

@@ -13,6 +13,7 @@ use super::placement::{Configuration, Host, Placement};
 use super::{CATALOG_BYTES_MAX, Catalog, Class, ClassState};
 use crate::base::{GROUP_ONE, GroupId, NodeId, NodeSet};
 use crate::crypto::hybrid::slot_owner;
+use crate::crypto::sign::OPERATOR;
 use crate::crypto::{PublicKey, VerifyingKey};
 use crate::protocol::Reconfiguration;
 use crate::wire::members::{MemberId, MemberRole};
@@ -32,7 +33,7 @@ pub struct Move {
     pub region: Option<String>,
     /// Whether `to` must be a member of the class already, as for a promotion.
     pub must_be_member: bool,
-    /// A node's signing key, which every affected Byzantine-tolerant class is to have.
+    /// The signing key of a node or of the [`OPERATOR`], which every affected Byzantine-tolerant class is to have.
     pub key: Option<(NodeId, VerifyingKey)>,
     /// That node's link key. The classes of a post-quantum cluster list it too.
     pub link_key: Option<PublicKey>,
@@ -355,7 +356,8 @@ impl Move {
         if goal == *before.goal() {
             return Ok(before.clone());
         }
-        goal.keys.retain(|(node, _)| self.nodes.or(goal.members).contains(slot_owner(*node)));
+        goal.keys
+            .retain(|(node, _)| *node == OPERATOR || self.nodes.or(goal.members).contains(slot_owner(*node)));
         goal.epoch = before.current.epoch + 1;
         goal.dealing = None;
         if class.is_switching() && before.target.is_none() {

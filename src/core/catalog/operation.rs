@@ -134,7 +134,9 @@ impl Catalog {
                 false => format!("switching {} to {}", class.name, class.protocol.name()),
             })
         });
-        operations.chain(moves).chain(switches).collect()
+        let rotation =
+            self.sections().rotations.pending.iter().map(|_| "rotating the operator key".to_string());
+        operations.chain(rotation).chain(moves).chain(switches).collect()
     }
 
     /// The next version, unsigned, with these operations.

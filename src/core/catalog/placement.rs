@@ -8,6 +8,7 @@
 use super::{Catalog, Class};
 use crate::base::{NodeId, NodeSet};
 use crate::crypto::hybrid::{identity_slot, slot_owner};
+use crate::crypto::sign::OPERATOR;
 use crate::crypto::threshold::Dealing;
 use crate::crypto::{PublicKey, VerifyingKey};
 use crate::protocol::merging::Hosts;
@@ -51,7 +52,7 @@ pub struct Configuration {
     pub retired: NodeSet,
     /// See [`Membership::wide_ids`].
     pub wide_ids: Vec<MemberId>,
-    /// The signing keys of all nodes, as in [`Class::keys`].
+    /// The signing keys of all nodes, as in [`Class::keys`]. A key that has replaced [`Class::operator`] is the last, under [`OPERATOR`].
     pub keys: Vec<(NodeId, VerifyingKey)>,
     /// The threshold keys of the members, if the protocol needs them.
     pub dealing: Option<Dealing>,
@@ -153,7 +154,7 @@ impl Configuration {
 
     /// The signing keys of all nodes, without the fingerprints of a post-quantum cluster.
     pub fn node_keys(&self) -> impl Iterator<Item = (NodeId, VerifyingKey)> {
-        self.keys.iter().copied().filter(|(id, _)| slot_owner(*id) == *id)
+        self.keys.iter().copied().filter(|(id, _)| slot_owner(*id) == *id && *id != OPERATOR)
     }
     /// Whether the fingerprint of a node is listed, or need not be.
     pub(super) fn has_identity(&self, class: &Class, position: NodeId) -> bool {
@@ -181,7 +182,7 @@ impl Configuration {
             faulty: self.faulty,
             retired: self.retired,
             wide_ids: self.wide_ids.clone(),
-            operator: class.operator.unwrap_or_default(),
+            operator: self.key_of(OPERATOR).or(class.operator).unwrap_or_default(),
             members: self.members.iter().map(member).collect(),
             clients: self.node_keys().map(client).collect(),
             learners: self.learners,
@@ -233,7 +234,7 @@ impl Configuration {
             && 3 * usize::from(self.faulty) < self.members.len()
             && self.learners.or(self.witnesses).without(self.members).is_empty()
             && self.keys.is_sorted_by(|a, b| a.0 < b.0)
-            && self.keys.iter().all(|(node, _)| is_position(slot_owner(*node)))
+            && self.keys.iter().all(|(node, _)| *node == OPERATOR || is_position(slot_owner(*node)))
             && (!is_byzantine
                 || self
                     .members

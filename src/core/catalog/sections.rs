@@ -3,14 +3,22 @@
 //! ```text
 //! sections  (tag u8 · content)... · 0 u8        Tags rise, and an empty section is left out
 //! tag 1     count u8 · operation...
+//! tag 2     count u16 · (first group u32 · version u64 · bytes u64)...
+//! tag 3     see `Rotations::encode`
 //! ```
 
-use super::Catalog;
 use super::operation::{OPERATIONS_MAX, Operation};
+use super::rotations::Rotations;
+use super::{Catalog, quotas};
+use crate::base::GroupId;
+use crate::machine::quota::Quota;
 use crate::wire::members::array;
+use std::collections::BTreeMap;
 
 const END: u8 = 0;
 const OPERATIONS: u8 = 1;
+const QUOTAS: u8 = 2;
+const ROTATIONS: u8 = 3;
 
 /// The optional parts of a catalog.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -18,6 +26,10 @@ const OPERATIONS: u8 = 1;
 pub struct Sections {
     /// The changes of nodes that have begun and not ended, in the order in which they are to end.
     pub operations: Vec<Operation>,
+    /// The quotas that have changed, by the first group of their class.
+    pub quotas: BTreeMap<GroupId, Quota>,
+    /// The history of the operator key.
+    pub rotations: Rotations,
 }
 
 impl Catalog {
@@ -37,6 +49,14 @@ impl Sections {
             out.extend([OPERATIONS, self.operations.len() as u8]);
             self.operations.iter().for_each(|operation| operation.put(out));
         }
+        if !self.quotas.is_empty() {
+            out.push(QUOTAS);
+            quotas::put(&self.quotas, out);
+        }
+        if self.rotations != Rotations::default() {
+            out.push(ROTATIONS);
+            out.extend(self.rotations.encode());
+        }
         out.push(END);
     }
 
@@ -51,6 +71,8 @@ impl Sections {
                     sections.operations =
                         (0..count).map(|_| Operation::take(bytes)).collect::<Option<_>>()?;
                 }
+                [QUOTAS] => sections.quotas = quotas::take(bytes)?,
+                [ROTATIONS] => sections.rotations = Rotations::take(bytes)?,
                 _ => return None,
             }
         }

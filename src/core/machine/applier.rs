@@ -2,6 +2,7 @@
 
 use super::era::{self, EraState};
 use super::level::Genesis;
+use super::quota::{self, Quota};
 use super::{Admission, Context, Digestible, Replies, Sessions, StateMachine, reply_cache};
 use crate::base::canary::{self, Canary};
 use crate::base::{Digest, GROUP_ONE, GroupId, NodeSet, Slot, Stamp, Term, level};
@@ -23,6 +24,8 @@ pub struct Applier<M> {
     level: u64,
     /// Invariant: equals `EraState::of(&sessions)`.
     era: EraState,
+    /// Invariant: equals `Quota::of(&sessions)`.
+    quota: Option<Quota>,
     applied: Slot,
     term: Term,
     /// The log's time at the last applied entry.
@@ -60,6 +63,7 @@ impl<M: StateMachine> Applier<M> {
             genesis,
             level: genesis.level,
             era: EraState::default(),
+            quota: None,
             applied: Slot::ZERO,
             term: Term::ZERO,
             now: Stamp::ZERO,
@@ -77,8 +81,21 @@ impl<M: StateMachine> Applier<M> {
 
     /// Puts another machine in the place of this one. It must have the same replicated state.
     pub fn map_machine<N>(self, map: impl FnOnce(M) -> N) -> Applier<N> {
-        let Applier { group, machine, sessions, genesis, level, era, applied, term, now, digesting } = self;
-        Applier { group, machine: map(machine), sessions, genesis, level, era, applied, term, now, digesting }
+        let Applier { group, machine, sessions, genesis, level, era, quota, applied, term, now, digesting } =
+            self;
+        Applier {
+            group,
+            machine: map(machine),
+            sessions,
+            genesis,
+            level,
+            era,
+            quota,
+            applied,
+            term,
+            now,
+            digesting,
+        }
     }
 
     /// The group whose entries are applied.
@@ -101,6 +118,11 @@ impl<M: StateMachine> Applier<M> {
     #[inline]
     pub fn era(&self) -> EraState {
         self.era
+    }
+    /// The memory quota in force, if the members have changed it.
+    #[inline]
+    pub fn quota(&self) -> Option<Quota> {
+        self.quota
     }
     /// The session table, the reply cache and the membership.
     pub fn sessions(&self) -> &Sessions {
@@ -144,7 +166,17 @@ impl<M: StateMachine> Applier<M> {
         if entry.origin.lane == era::LANE && self.group != GROUP_ONE {
             self.count_era_votes();
         }
+        if (members_changed || entry.origin.lane == quota::LANE) && level::METERING <= self.level {
+            self.count_quota_votes();
+        }
         admission
+    }
+
+    #[cold]
+    fn count_quota_votes(&mut self) {
+        let voters = self.sessions.members().now().map_or(self.genesis.members, |(_, now)| now.voters());
+        Quota::count_votes(&mut self.sessions, voters);
+        self.quota = Quota::of(&self.sessions);
     }
 
     #[cold]
@@ -192,7 +224,7 @@ impl<M: StateMachine> Applier<M> {
             now: self.now,
             origin: entry.origin,
             level: self.level,
-            size_bytes_max: u64::from(entry.memory_mib_max) << 20,
+            size_bytes_max: self.quota.map_or(u64::from(entry.memory_mib_max) << 20, |quota| quota.bytes),
             operator: self.sessions.members().now().map(|(_, membership)| membership.operator),
         };
         if reply_cache::is_cached(entry.origin) {
@@ -258,7 +290,7 @@ impl<M: StateMachine> Applier<M> {
         self.machine.install(restore);
         (self.applied, self.term, self.now) = (id.slot, id.term, id.stamp);
         self.level = self.genesis.level(&sessions);
-        self.era = EraState::of(&sessions);
+        (self.era, self.quota) = (EraState::of(&sessions), Quota::of(&sessions));
         self.sessions = sessions;
         self.digesting = None;
         if canary::on(Canary::LastRepliesForgotten) {

@@ -13,6 +13,7 @@
 mod applier;
 pub mod era;
 mod level;
+pub mod quota;
 pub mod reply_cache;
 pub mod sessions;
 mod simple;
@@ -51,7 +52,7 @@ pub struct Context {
     pub origin: Origin,
     /// The feature level in force.
     pub level: u64,
-    /// The limit on [`StateMachine::size_bytes`] that the leader put into the entry, or 0 for none. The machine enforces it.
+    /// The limit on [`StateMachine::size_bytes`] that the leader put into the entry or the members have voted for, or 0 for none. The machine enforces it.
     pub size_bytes_max: u64,
     /// The operator's key in the replicated membership. `None` in epoch 0, whose membership is in the configuration.
     pub operator: Option<VerifyingKey>,
@@ -79,7 +80,7 @@ pub trait StateMachine {
     ///
     /// With `replies`, append one reply per command. Without, no client waits at this replica; the state must change in the same way.
     ///
-    /// A vote arrives as an empty batch in the lane [`crate::wire::level::LANE`] or [`era::LANE`]. It must have no effect.
+    /// A vote arrives as an empty batch in the lane [`crate::wire::level::LANE`], [`era::LANE`] or [`quota::LANE`]. It must have no effect.
     fn apply(&mut self, batch: &[u8], context: &Context, replies: Option<&mut Replies>);
 
     /// Executes a read-only batch at feature level `level`, and appends one reply per command.

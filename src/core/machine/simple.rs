@@ -99,7 +99,9 @@ impl<M: SimpleMachine> StateMachine for Buffered<M> {
     type Error = RestoreError;
 
     fn apply(&mut self, batch: &[u8], context: &Context, replies: Option<&mut Replies>) {
-        if context.origin.lane == level::LANE {
+        if context.origin.lane == level::LANE
+            || (context.origin.lane == super::quota::LANE && crate::base::level::METERING <= context.level)
+        {
             return;
         }
         match replies {

@@ -174,3 +174,29 @@ fn the_level_rises_with_the_last_vote_and_survives_a_snapshot() {
     assert_eq!(send(&mut source, NODE, 2, b"x").1, [2, 2]);
     assert_eq!(send(&mut copy_of(&mut source), NODE, 3, b"x").1, [3, 2]);
 }
+
+#[test]
+fn a_quota_needs_equal_votes_of_a_third_of_the_members_and_survives_a_snapshot() {
+    use quota::Quota;
+    let at_level = |level| replica().starting_at(level, NodeSet(0b11110));
+    let vote = |replica: &mut Replica, voter, version, mib: u64| {
+        let batch = Quota { version, bytes: mib << 20 }.vote(NodeId(voter));
+        replica.apply(
+            &Entry { floor: batch.floor, ..next_entry(replica, batch.origin, batch.sequence, b"x") },
+            None,
+        );
+        replica.quota().map(|quota| quota.bytes >> 20)
+    };
+    let (mut old, mut new, mut restored) = (at_level(3), at_level(4), at_level(4));
+    assert_eq!([1, 2, 3].map(|voter| vote(&mut old, voter, 5, 8)), [None; 3]);
+    let votes =
+        [(1, 5, 8), (64, 5, 8), (2, 5, 1), (3, 5, 8), (1, 7, 0), (2, 7, 0), (1, 9, 2), (3, 6, 4), (4, 6, 4)];
+    let in_force = votes.map(|(voter, version, mib)| vote(&mut new, voter, version, mib));
+    assert_eq!(in_force, [None, None, None, Some(8), Some(8), Some(0), Some(0), Some(0), Some(0)]);
+
+    let mut restoring = restored.begin_restore(new.begin_snapshot());
+    assert!(new.snapshot_step(usize::MAX));
+    std::iter::from_fn(|| new.snapshot_chunk()).for_each(|chunk| restoring.feed(&chunk).unwrap());
+    assert!(restored.finish_restore(restoring).unwrap());
+    assert_eq!(restored.quota(), Some(Quota { version: 7, bytes: 0 }));
+}

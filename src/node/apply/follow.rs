@@ -52,6 +52,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Follower<M, S> {
         let replies = GroupReplies::of(group, me, &self.losses);
         let mut hosted = Hosted::new(state, (self.factory.status)(group), group.triggers(), replies);
         hosted.fence = group.told.repairing.clone();
+        hosted.applied_quota = group.applied_quota.clone();
         if id != GROUP_ONE {
             hosted.eras = Some(Box::new(Eras::new(group, me, self.losses.clone())));
             hosted.applier_mut().machine_mut().follow_class(&group.class);

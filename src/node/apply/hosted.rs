@@ -33,6 +33,8 @@ pub(super) struct Hosted<M: Observable, S> {
     pub progress: Progress,
     /// Not 0 while the state is known to be wrong. Entries are still applied, but no reply or event leaves.
     pub fence: Number,
+    /// See `Group::applied_quota`.
+    pub applied_quota: Number,
     pub place: Place,
     pub backlog: Backlog,
     /// A committed entry that does not follow the last applied one. A restored snapshot will fill the gap.
@@ -74,6 +76,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             progress: M::progress(&status),
             status,
             fence: Number::default(),
+            applied_quota: Number::default(),
             place: Place::default(),
             backlog: Backlog::default(),
             held: None,

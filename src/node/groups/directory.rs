@@ -182,7 +182,8 @@ impl Directory {
         let (config, membership) = (&self.0.config, &self.0.roster.latest().membership);
         // One faulty leader can write any membership into a crash-tolerant group 1.
         let is_replicated = 0 < membership.epoch && config.group.protocol.capabilities().is_byzantine();
-        if is_replicated { Some(membership.operator) } else { config.cluster.operator }
+        let known = if is_replicated { membership.operator } else { config.cluster.operator? };
+        Some(self.latest().catalog.operator_after(known))
     }
 
     /// Checks a catalog from group 1, a peer or the operator, and adopts it if it is newer. Returns whether it was.
@@ -264,6 +265,12 @@ fn build(
             group.class.era.number == class.era.number && group.class.is_switching() == class.is_switching()
         };
         let wanted = placement.host(config.member_id()).map(|host| host.member);
+        let quota = catalog.group_quota(&class);
+        let complete = |mut group: Group| {
+            (group.quota, group.previous) = (quota, None);
+            let view = group.view();
+            (Arc::new(group.with_previous(&catalog.regions)), Arc::new(view))
+        };
         for id in class.groups() {
             let known = previous.and_then(|(groups, routes)| groups.all.get(&id).zip(routes.groups.get(&id)));
             let before = known.map(|(group, _)| &**group);
@@ -278,7 +285,8 @@ fn build(
                     || (group.replica == replica && group.placement == placement && has_same_era(group))
             };
             let (group, view) = match known.filter(|(group, _)| is_same(group)) {
-                Some((group, view)) => (group.clone(), view.clone()),
+                Some((group, view)) if group.quota == quota => (group.clone(), view.clone()),
+                Some((group, _)) => complete(Group::clone(group)),
                 None => {
                     let mut group = Group::new(
                         id,
@@ -290,8 +298,7 @@ fn build(
                     group.store.activity = fronts.activity.clone();
                     group.regions = layout(&class, &catalog.regions);
                     group.store.users = Some(fronts.users().clone());
-                    let view = group.view();
-                    (Arc::new(group.with_previous(&catalog.regions)), Arc::new(view))
+                    complete(group)
                 }
             };
             all.insert(id, group);

@@ -11,6 +11,7 @@ use quorate_core::catalog::{Class, Configuration, Placement, shard_of};
 use quorate_core::crypto::ClusterId;
 use quorate_core::limits::is_client;
 use quorate_core::machine::era;
+use quorate_core::machine::quota::Quota;
 use quorate_core::protocol::bft::{CertificateChain, CheckpointSchedule, Quorum};
 use quorate_core::protocol::offline::era_position;
 use quorate_core::protocol::registry::Settings;
@@ -62,6 +63,10 @@ pub struct Group {
     pub handover: Handover,
     /// Its members by region, if its protocol needs that.
     pub(super) regions: Vec<NodeSet>,
+    /// Its quota in the catalog, if that has changed.
+    pub(crate) quota: Option<Quota>,
+    /// The version of the quota that its state has.
+    pub(crate) applied_quota: Number,
     config: Arc<Resolved>,
     sizes: Sizes,
 }
@@ -125,6 +130,8 @@ impl Group {
             previous: None,
             handover,
             regions: Vec::new(),
+            quota: None,
+            applied_quota: kept.map(|group| group.applied_quota.clone()).unwrap_or_default(),
             config,
             sizes,
         };
@@ -199,7 +206,14 @@ impl Group {
     }
     /// Its memory quota in bytes; 0 for none.
     pub fn memory_max(&self) -> u64 {
+        self.quota.map_or_else(|| self.initial_memory_max(), |quota| quota.bytes)
+    }
+    fn initial_memory_max(&self) -> u64 {
         self.class.group_memory_max(self.config.store.maxmemory)
+    }
+    /// Whether this node's replica enforces the catalog's quota, or a later one.
+    pub(crate) fn has_applied_quota(&self) -> bool {
+        self.quota.is_none_or(|quota| quota.version <= self.applied_quota.get())
     }
     /// Its `times.write_wait` and `times.answer_within`.
     pub(crate) fn waits(&self) -> (Duration, Duration) {
@@ -244,7 +258,8 @@ impl Group {
         let quorum = Quorum::new(self.class.members.len(), self.class.faulty.into());
         Settings {
             quorum: quorum.expect("a class is validated"),
-            memory_mib_max: u32::try_from(self.memory_max().div_ceil(1 << 20)).expect("a quota is validated"),
+            memory_mib_max: u32::try_from(self.initial_memory_max().div_ceil(1 << 20))
+                .expect("a quota is validated"),
             verify: self.verifies(),
             // Native clients talk to group 1 only.
             fast_reads: whole.fast_reads && is_first,

@@ -47,6 +47,6 @@ impl Directory {
     pub(crate) fn trusts(&self, membership: &Membership) -> bool {
         let cluster = &self.config().cluster;
         !self.needs_signed_nodes()
-            || cluster.operator.is_some_and(|key| approval::is_signed(membership, cluster.id, key))
+            || self.operator().is_some_and(|key| approval::is_signed(membership, cluster.id, key))
     }
 }

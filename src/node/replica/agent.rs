@@ -13,6 +13,7 @@ mod monitoring;
 mod moving;
 mod output;
 mod progress;
+mod quotas;
 mod read_clock;
 mod relay;
 mod requests;

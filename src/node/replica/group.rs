@@ -9,6 +9,7 @@ use super::shard::SeatEra;
 use super::timings::{self, Timings};
 use hdrhistogram::Histogram;
 use quorate_core::base::{Instant, NodeId, NodeSet, Slot, Stamp, Ticket};
+use quorate_core::machine::quota::Quota;
 use quorate_core::protocol;
 use quorate_core::protocol::{
     Capabilities, Commit, DigestAt, Input, Lead, Outbox, ReadAt, ReadOrdering, Submission,
@@ -89,7 +90,7 @@ pub struct Seat<E> {
     pub(super) route: Route,
     pub(super) reads: Reads,
     pub(super) modes: ReadModes,
-    guards: Guards,
+    pub(super) guards: Guards,
     leader: Option<NodeId>,
     /// The view in which `leader` is one, under `Submission::LeaderThenAll`: a view may end and the next begin within one burst.
     view: u64,
@@ -113,6 +114,8 @@ pub struct Seat<E> {
     pub(super) vote: Option<Vote>,
     /// Its last vote that was committed.
     pub(super) voted: Option<Vote>,
+    /// This node's vote for a quota, while it waits to be sent.
+    pub(super) quota_vote: Option<Quota>,
     /// The log holds a batch of this incarnation that this process did not make: it was resumed from a snapshot of its memory.
     pub(super) is_forked: bool,
     pub(super) era: SeatEra,
@@ -150,6 +153,7 @@ impl<E: Lead> Seat<E> {
             time: LogTime::default(),
             vote: None,
             voted: None,
+            quota_vote: None,
             is_forked: false,
             era: SeatEra::new(0),
             routed: Default::default(),

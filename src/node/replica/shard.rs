@@ -4,6 +4,7 @@
 //! Feed it any number of facts, then call [`Shard::settle`] once: that ends the burst.
 
 mod eras;
+mod quotas;
 
 pub(super) use eras::SeatEra;
 
@@ -889,6 +890,7 @@ impl<E: Lead> Shard<E> {
         let attempt = 1 + u32::from(group != GROUP_ONE);
         dispatches.extend(vote.map(|(vote, to)| Dispatch { to, attempt, batch: vote.batch() }));
         dispatches.extend(seat.take_era_vote());
+        dispatches.extend(seat.take_quota_vote());
         for Dispatch { to, attempt, mut batch } in dispatches.drain(..) {
             if is_signed {
                 self.sign_and_share(now, group, (to, attempt), &mut batch, effects);

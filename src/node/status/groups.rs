@@ -16,6 +16,7 @@ pub(crate) fn facts(status: &Status, groups: &Groups, group: &Group) -> Facts {
     facts.catalog_version = groups.catalog.version;
     facts.groups = count(groups, facts.node);
     (facts.class, facts.shard) = (group.class.name.clone(), group.shard);
+    facts.memory.store_bytes_max = group.memory_max();
     if group.id == GROUP_ONE {
         return facts;
     }
@@ -25,7 +26,7 @@ pub(crate) fn facts(status: &Status, groups: &Groups, group: &Group) -> Facts {
         facts.role = NO_ROLE.to_string();
     }
     (facts.applied, facts.feature_level) = (group.store.applied.get(), group.store.level.get());
-    (facts.memory.store_bytes, facts.memory.store_bytes_max) = (group.store.memory.get(), group.memory_max());
+    facts.memory.store_bytes = group.store.memory.get();
     facts.peers.retain(|peer| group.placement.positions().contains(NodeId(peer.node)));
     facts.log = status.log_of(group.shard);
     // Only group 1 publishes this.

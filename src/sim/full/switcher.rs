@@ -182,7 +182,13 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::full::Swarm;
+    use crate::full::node::Down;
     use crate::violation::violates;
+    use crate::{Faults, Level, Options, ProtocolName};
+    use quorate_core::catalog::Definition;
+    use quorate_core::crypto::threshold::with_stand_in;
+    use quorate_core::protocol::ProtocolKind;
 
     const ERA: (GroupId, u32) = (GroupId(2), 1);
 
@@ -190,6 +196,52 @@ mod tests {
         let mut seals = Seals::new(0);
         seals.reached(ERA, 0, (7, (1, 10)), false);
         seals
+    }
+
+    fn run_until(world: &mut World, what: &str, holds: impl Fn(&World) -> bool) {
+        let has_happened = (0..60_000).any(|_| {
+            world.tick();
+            holds(world)
+        });
+        assert!(has_happened, "never: {what}");
+    }
+
+    fn lose(world: &mut World, node: usize) {
+        world.crash(node, true);
+        world.nodes[node].down = Some(Down::Refused("it is lost".into()));
+    }
+
+    #[test]
+    fn a_switch_ends_although_one_member_missed_the_seal_one_restarts_and_one_is_lost() {
+        let (protocol, level, nodes, faults) = (ProtocolName::Pbft, Level::Two, Some(4), Faults::NONE);
+        let mut swarm = Swarm::of(
+            1,
+            &Options { protocol, level, nodes, faults, groups: true, switches: true, ..Options::of(0) },
+        );
+        let mix = swarm.groups.as_mut().expect("it is asked for");
+        (mix.shards, mix.partitions, mix.operators) = (1, 1, 0);
+        mix.classes =
+            ["a", "z"].map(|name| Definition::new(name, ProtocolKind::Pbft, format!("{name}:"))).into();
+        let has_left = |world: &World, (node, group): (usize, u32)| {
+            let life = world.nodes[node].life.as_ref();
+            life.is_some_and(|life| 0 < life.directory.latest().all[&GroupId(group)].handover.state().number)
+        };
+        let first =
+            |world: &World| (0..3).flat_map(|node| [(node, 2), (node, 3)]).find(|at| has_left(world, *at));
+        with_stand_in(|| {
+            let mut world = World::new(1, swarm);
+            lose(&mut world, 3);
+            run_until(&mut world, "a replica leaves its era", |world| first(world).is_some());
+            let (ahead, group) = first(&world).expect("it has happened");
+            let restarted = (ahead + 1) % 3;
+            world.crash(restarted, true);
+            lose(&mut world, (ahead + 2) % 3);
+            world.nodes[3].down = Some(Down::Crashed);
+            world.plan(world.now + 1_000_000_000, Event::Start { node: 3 });
+            run_until(&mut world, "the others follow", |world| {
+                has_left(world, (restarted, group)) && has_left(world, (3, group))
+            });
+        });
     }
 
     #[test]

@@ -136,7 +136,6 @@ fn a_node_that_missed_the_changes_catches_up_and_unsafe_changes_are_refused() {
     refused(&cluster, "members remove --id 2", numbers);
     refused(&cluster, "members remove --id 2 --force", "leave out --force");
     refused(&cluster, "members promote --id 9", "node 9 is not a member");
-    refused(&cluster, "keys rotate-operator --to new.key", "is the setting `cluster.operator`");
 
     // Added before it runs: the leader promotes it by itself.
     cluster.join(4);

@@ -347,3 +347,46 @@ fn each_placement_of_an_eventual_class_has_a_higher_epoch() {
     assert!(all[0].epoch == 0 && all.is_sorted_by(|a, b| a.epoch < b.epoch), "{all:?}");
     assert_eq!((all[4].current, all[4].goal, all[4].retired), (set(&[2]), set(&[2, 3]), set(&[1, 3])));
 }
+
+#[test]
+fn a_class_keeps_a_rotated_operator_key_when_its_members_change() {
+    let new = key(98).1;
+    let begun = Move { key: Some((OPERATOR, new)), ..change(None, None, None) }.begin(&genesis()).unwrap();
+    assert_eq!(begun.class_without_operator(new), begun.named("rules"));
+    let moved = after(&ended(&begun), &change(None, Some(3), Some(6)));
+    let membership = placement(&moved, "rules").current.membership(moved.named("rules").unwrap());
+    assert_eq!(
+        (membership.operator, membership.clients.len(), moved.class_without_operator(new)),
+        (new, 6, None)
+    );
+}
+
+#[test]
+fn a_new_class_gets_the_witness_of_the_cluster_or_a_warning() {
+    let nodes = Nodes { version: 0, ids: (1..=5).map(id).collect(), voters: set(&[1, 2, 3, 4]) };
+    for (protocol, named, witnesses, is_warned) in [
+        ("raft", None, 1, false),
+        ("raft", Some(&[1, 2][..]), 0, true),
+        ("paxos", None, 0, true),
+        ("pbft", None, 0, false),
+        ("eventual", None, 0, false),
+    ] {
+        let mut catalog = genesis();
+        for is_repeated in [false, true] {
+            let request =
+                Request::Create(definition("new", protocol, named)).with_witness(&catalog, &nodes, set(&[5]));
+            let mut change = Change::new(request, cluster()).unwrap().among(nodes.clone()).unwrap();
+            while change.prepare(&catalog).unwrap().is_some() {
+                catalog = Catalog::decode(&change.next_version(&catalog, Finding::Clear).unwrap().encode())
+                    .unwrap();
+            }
+            assert_eq!(change.has_proposed(), !is_repeated);
+        }
+        let warning = catalog.redundancy_warning(catalog.named("new").unwrap(), cluster().nodes);
+        assert_eq!(
+            (placement(&catalog, "new").current.witnesses.len(), warning.is_some()),
+            (witnesses, is_warned),
+            "{protocol}"
+        );
+    }
+}

@@ -264,7 +264,7 @@ fn settings(desk: &Desk) -> [(&'static str, String); 13] {
         // Hashes keep the order of their fields up to this size, as Redis's listpacks do.
         ("hash-max-listpack-entries", "128".to_string()),
         ("maxclients", desk.options.connections_max.to_string()),
-        ("maxmemory", desk.view.memory_max.to_string()),
+        ("maxmemory", desk.groups.views().next().map_or(0, |first| first.memory_max).to_string()),
         ("maxmemory-policy", "noeviction".to_string()),
         ("notify-keyspace-events", desk.fronts.hub().interests().notifications.text()),
         ("port", own.map_or(0, |m| m.port).to_string()),

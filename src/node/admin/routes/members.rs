@@ -24,8 +24,7 @@ pub(in crate::admin) fn show(context: &Context, request: &Request) -> Response {
     let membership = &roll.membership;
     let directory = context.probe.groups().map(|access| &access.directory);
     let operator = directory.filter(|directory| directory.has_learners());
-    let operator = operator
-        .map_or(membership.operator, |directory| directory.config().cluster.operator.unwrap_or_default());
+    let operator = operator.map_or(membership.operator, |directory| directory.operator().unwrap_or_default());
     let catalog = directory.map(|directory| directory.latest().catalog.clone());
     let member = |m: &Member| -> Value {
         json!({"id": membership.id_at(m.id).get(), "position": m.id.0, "peer": m.peer, "client": m.client, "admin": m.admin,
@@ -54,6 +53,11 @@ pub(in crate::admin) fn show(context: &Context, request: &Request) -> Response {
         "needs_signature": directory.is_some_and(Directory::needs_signed_nodes),
         "one_group": catalog.as_ref().is_none_or(|catalog| catalog.classes.iter().map(|class| class.partitions).sum::<u32>() == 1),
     });
+    if let Some(rotations) =
+        catalog.as_ref().map(|it| &it.sections().rotations).filter(|it| !it.complete.is_empty())
+    {
+        answer["operator_rotations"] = json!(to_hex(&rotations.encode()));
+    }
     if let Some(catalog) = catalog.filter(|_| request.parameter("catalog").is_some()) {
         answer["catalog"] = json!(to_hex(&catalog.encode()));
     }

@@ -245,9 +245,16 @@ impl Rules {
         let Rules { cluster, schedule: (window, checkpoint_every), .. } = *self;
         if self.protocol.has_learners() {
             // A cluster of release 0.1.0 may have got its operator key after an earlier change.
-            next.operator = self.operator.unwrap_or(next.operator);
+            let successor = operator.and_then(Operator::successor);
+            next.operator = successor.map(|key| key.public()).or(self.operator).unwrap_or(next.operator);
             if let Some(operator) = operator {
                 approval::sign_with(&mut next, cluster, |message| operator.sign(Signing::Other, message))?;
+            }
+            // The nodes must trust these members both before and after they learn of the rotation.
+            if let Some(key) = successor {
+                let by_old_key = std::mem::take(&mut next.approval);
+                approval::sign(&mut next, cluster, key);
+                next.approval.extend(by_old_key);
             }
             return Ok(Signed::unsigned(&Amendment::immediate(cluster, next), 1));
         }

@@ -10,6 +10,7 @@ use super::mover::{Mover, stages_max};
 use super::observe::queued_writes;
 use super::planner::{Observed, Plan, Step};
 use super::remote::Remote;
+use super::settings::await_quota;
 use super::stages::withdrawn;
 use super::{
     Control, Failure, Kind, Operator, Options, PAUSE, Request, Stopped, contended, nodes, patiently, rekey,
@@ -148,6 +149,8 @@ impl<'a> Executor<'a> {
                 mover.run(moves, &mut self.catalog).await?;
             }
             Step::Release { node, accepts_loss } => self.release(*node, *accepts_loss).await?,
+            Step::Set(setting) => setting.commit(&driver, &mut self.catalog).await?,
+            Step::AwaitQuota(name, replicas) => await_quota(&driver, &self.catalog, name, *replicas).await?,
             Step::Finish(change) => self.finish(&driver, change).await?,
             Step::MakeKeys(_) | Step::Switch(..) | Step::Drain { .. } => {
                 unreachable!("`Control::submit` takes this step")

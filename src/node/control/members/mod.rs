@@ -9,6 +9,7 @@
 //! | group 1 | `edit` | `editor`, through `remote` or an embedded engine's replica |
 //! | the other groups | `stages`, `rules` | `mover`, `rounds` |
 //! | a protocol | [`switch`], [`permit`] | the nodes |
+//! | a quota, the operator key | [`settings`] | the nodes |
 //!
 //! [`nodes`] and [`signed`] find the members, [`survey`] and [`catalog`] read and write the catalog, and [`poll`] asks many nodes at once.
 
@@ -31,6 +32,7 @@ mod remote;
 mod request;
 mod rounds;
 mod rules;
+pub mod settings;
 pub mod signed;
 mod stages;
 mod submit;

@@ -8,6 +8,8 @@ use crate::sync::env::{self, Client};
 use quorate_core::base::hex::from_hex;
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::regions::region_name;
+use quorate_core::catalog::rotations::Rotations;
+use quorate_core::crypto::VerifyingKey;
 use quorate_core::limits::NODES_MAX;
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::roster::Notice;
@@ -73,7 +75,21 @@ impl Nodes {
         self.lost.as_deref() == Some(address)
     }
 
+    /// The operator key that has followed the configured one. A faulty node with a revoked key could show another, so the most
+    /// frequent one counts.
+    fn rotated_operator(&self, config: &Resolved) -> Option<VerifyingKey> {
+        let shown = |(_, answer): &(String, Value)| {
+            Rotations::take(&mut &from_hex(answer["operator_rotations"].as_str()?)?[..])
+        };
+        let all: Vec<Rotations> = self.answers.iter().filter_map(shown).collect();
+        let rank = |one: &&Rotations| {
+            (all.iter().filter(|it| it.complete == one.complete).count(), one.complete.len())
+        };
+        Some(all.iter().max_by_key(rank)?.follow(config.cluster.id, config.cluster.operator?))
+    }
+
     fn choose(&mut self, config: &Resolved) {
+        self.rules.operator = self.rotated_operator(config).or(config.cluster.operator);
         self.needs_signature = self.answers.iter().any(|(_, answer)| answer["needs_signature"] == true);
         let reported = self.answers.iter().filter_map(|(_, answer)| membership_in(answer, config));
         let trusted =

@@ -30,6 +30,33 @@ pub trait Operator: Send + Sync {
     fn key(&self) -> Option<&SigningKey> {
         None
     }
+    /// The key that is replacing it.
+    fn successor(&self) -> Option<&SigningKey> {
+        None
+    }
+}
+
+/// The operator while its key is being replaced.
+pub(super) struct Rotating {
+    pub old: Arc<dyn Operator>,
+    pub new: SigningKey,
+}
+
+impl Operator for Rotating {
+    fn public(&self) -> VerifyingKey {
+        self.old.public()
+    }
+    fn sign(&self, what: Signing<'_>, message: &[u8]) -> Result<HybridSignature, Failure> {
+        match what {
+            Signing::Catalog(next) if next.operator_after(self.old.public()) == self.new.public() => {
+                Ok(self.new.sign_hybrid(message))
+            }
+            _ => self.old.sign(what, message),
+        }
+    }
+    fn successor(&self) -> Option<&SigningKey> {
+        Some(&self.new)
+    }
 }
 
 /// What a signature is for.

@@ -4,6 +4,7 @@ use super::{Edit, Failure, Plan};
 use quorate_core::base::NodeId;
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::operation::Joiner;
+use quorate_core::crypto::SigningKey;
 use quorate_core::protocol::ProtocolKind;
 use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::wire::members::{MemberId, MemberRole, Membership};
@@ -23,6 +24,10 @@ pub enum Request {
     Class(String, ClassChange<MemberId>),
     /// A running node gets new keys.
     RotateKeys(MemberId),
+    /// This key replaces the operator's in all groups. The signer has the old one, also when the request is repeated.
+    RotateOperator(Box<SigningKey>),
+    /// The class with this name gets a memory quota in bytes; 0 for none.
+    Quota(String, u64),
     /// A change that concerns only group 1.
     Edit(Edit),
     /// The class with this name gets another protocol.

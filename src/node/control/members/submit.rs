@@ -4,6 +4,7 @@ use super::catalog::Driver;
 use super::editor::{Editor, View};
 use super::executor::{Ended, Executor};
 use super::nodes::{ANSWER_WITHIN, admins};
+use super::operator::Rotating;
 use super::planner::{self, Observed, Plan, Step};
 use super::remote::Remote;
 use super::survey::Survey;
@@ -15,9 +16,11 @@ use crate::identity::members::has_learners;
 use crate::sync::env::{self, Client};
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::operation::{Joiner, NewKeys};
+use quorate_core::crypto::SigningKey;
 use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::wire::members::{MemberRole, Membership};
 use quorate_runtime::config::Resolved;
+use quorate_runtime::config::units::show_size;
 use quorate_runtime::http::token::Token;
 use serde_json::Value;
 use std::sync::Arc;
@@ -92,8 +95,11 @@ impl<'a> Control<'a> {
                 return Ok(Outcome { plan, membership, charters, catalog, ..Outcome::default() });
             }
             let is_signed = remote.needs_signature || observed.catalog.needs_signature(&observed.catalog);
-            let operator =
-                (is_signed && !plan.steps.is_empty()).then(|| self.operator_of(&remote)).transpose()?;
+            let operator = match request {
+                _ if plan.steps.is_empty() => None,
+                Request::RotateOperator(new) => Some(self.rotating(&remote, &observed.catalog, new)?),
+                _ => is_signed.then(|| self.operator_of(&remote)).transpose()?,
+            };
             if let Some(&Step::MakeKeys(id)) = plan.steps.first() {
                 let old = rekey::member(id, &view.membership)?;
                 let new = rekey::with_next_keys(id, old, &self.token).await?;
@@ -155,6 +161,22 @@ impl<'a> Control<'a> {
             true => self.signer.load(remote.rules.operator, "the cluster's operator key"),
             false => self.signer.load(Some(operator), &format!("the operator key of epoch {epoch}")),
         }
+    }
+
+    fn rotating(
+        &self,
+        remote: &Remote<'_>,
+        catalog: &Catalog,
+        new: &SigningKey,
+    ) -> Result<Arc<dyn Operator>, Failure> {
+        let old = match &catalog.sections().rotations.pending {
+            // Group 1 may have the new key already.
+            Some(pending) => {
+                self.signer.load(Some(pending.old), "the key that the unfinished rotation replaces")?
+            }
+            None => self.operator_of(remote)?,
+        };
+        Ok(Arc::new(Rotating { old, new: new.clone() }))
     }
 
     /// Publishes the versions of a change that starts from `survey`.
@@ -240,6 +262,8 @@ fn summary(request: &Request, before: &Observed, now: &Membership, how_to_start:
         Request::Replace(old, new) => {
             format!("node {} has replaced node {old}, which stops by itself if it is running", new.id)
         }
+        Request::Quota(name, 0) => format!("{name}: no memory quota"),
+        Request::Quota(name, bytes) => format!("{name}: the memory quota is {}", show_size(*bytes)),
         Request::RotateKeys(id) => format!("node {id} has new keys; its old ones are revoked"),
         Request::Resume | Request::Cancel if unfinished.is_empty() => "no change is unfinished".into(),
         Request::Resume => format!("finished {}", unfinished.join("; ")),

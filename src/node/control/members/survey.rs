@@ -49,7 +49,20 @@ impl Survey {
         Survey::among(target, None, adds_byzantine, wait).await
     }
 
-    /// The same for a caller that may have verified the number of nodes.
+    /// The witness of group 1, if enough nodes report one.
+    pub async fn witnesses(&self, wait: Duration) -> NodeSet {
+        if self.nodes.voters == self.cluster.nodes {
+            return NodeSet::default();
+        }
+        let agreed =
+            |answers: &Answers| answers.agreed(self.needed, &["witnesses"]).map(|it| it["witnesses"].clone());
+        let ask = |address| get(address, "/catalog", wait);
+        let ids =
+            agreed(&poll(&self.addresses, usize::MAX, Duration::ZERO, ask, |it| agreed(it).is_some()).await);
+        ids.unwrap_or_default().as_array().into_iter().flatten().filter_map(id_in).collect()
+    }
+
+    /// [`Survey::take`] for a caller that may have verified the number of nodes.
     pub(super) async fn among(
         target: &Target<'_>,
         size: Option<usize>,

@@ -65,6 +65,7 @@ impl Control<'_> {
 
 /// Plays the switch through, after the end of an interrupted one. The members in `up` answer.
 fn plan(survey: &Survey, class: &Class, to: ProtocolKind, up: NodeSet) -> Result<Plan, Failure> {
+    super::settings::check_not_rotating(&survey.catalog)?;
     let (name, mut catalog, mut steps) = (&class.name, survey.catalog.clone(), Vec::new());
     if let Some(previous) = &class.era.previous {
         // An era that belongs to a move ends with that move.

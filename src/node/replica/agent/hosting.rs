@@ -64,6 +64,8 @@ pub(super) struct Hosting<E> {
     pub is_shared: bool,
     /// The next votes for a feature level go to the groups after this one.
     pub last_voted: GroupId,
+    /// The same for quotas.
+    pub last_quota_vote: GroupId,
 }
 
 impl<E> Hosting<E> {
@@ -120,6 +122,7 @@ impl ReplicaAgent<Engine> {
             received: BTreeMap::new(),
             is_shared: false,
             last_voted: GROUP_ONE,
+            last_quota_vote: GroupId(0),
         });
         self
     }
@@ -193,6 +196,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         for group in groups.all.values().filter(|group| group.shard == hosting.shard) {
             group.forwarded.is_ready.set(1);
             self.shard.set_hosts(group.id, &group.placement);
+            group.quota.iter().for_each(|quota| self.shard.set_memory_max(group.id, quota.bytes));
             match self.shard.seat(group.id) {
                 _ if !group.is_member => group.told.loaded.set(1),
                 Some(_) if self.progress.contains_key(&group.id) => {
@@ -207,6 +211,10 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             }
         }
         let is_new = hosting.groups.catalog.version != groups.catalog.version;
+        if hosting.groups.catalog.sections().rotations != groups.catalog.sections().rotations {
+            // Members that the new operator key has signed may be committed already.
+            self.epoch = None;
+        }
         hosting.groups = groups;
         if is_new {
             self.send_catalog(self.linked);

@@ -9,7 +9,7 @@ use quorate_core::wire::level::Vote;
 use std::ops::Bound::{Excluded, Unbounded};
 
 /// A vote wakes its group, and thousands of groups must not elect at once.
-const VOTES_PER_PERIOD: usize = 64;
+pub(super) const VOTES_PER_PERIOD: usize = 64;
 
 impl<E: Lead + Send> ReplicaAgent<E> {
     /// Votes for group 1's `level` in the next groups that are below it. Each rises in its own log, at one slot on all its replicas.

@@ -47,12 +47,14 @@ pub(super) async fn create(access: &GroupAccess, body: &[u8]) -> Answer {
     let Outcome { catalog, has_changed, .. } = carry_out(access, Request::Create(definition)).await?;
     let class = catalog.named(&name).expect("a finished creation leaves its class");
     access.probe(class, catalog.clone()).await?;
+    let voters = access.directory.roster().latest().membership.voters();
     let answer = json!({
         "outcome": if has_changed { "created" } else { "exists" },
         "name": name,
         "id": class.first_group.0,
         "partitions": class.partitions,
         "version": catalog.version,
+        "warnings": catalog.redundancy_warning(class, voters).as_slice(),
     });
     Ok(Response::json(if has_changed { 201 } else { 200 }, &answer))
 }
@@ -73,8 +75,9 @@ async fn carry_out(access: &GroupAccess, request: Request) -> Result<Outcome, Re
         return Err(refusal(&ProcedureError::Unsigned));
     }
     let nodes = access.nodes(known.version);
-    let change =
-        request.placed(&known, &nodes).and_then(|it| Change::new(it, access.cluster())?.among(nodes));
+    let request =
+        request.placed(&known, &nodes).map(|it| it.with_witness(&known, &nodes, access.witnesses()));
+    let change = request.and_then(|it| Change::new(it, access.cluster())?.among(nodes));
     let change = change.map_err(|why| refusal(&why.into()))?;
     access.run(Procedure::change(change, access.genesis())).await
 }

@@ -45,6 +45,8 @@ struct Row<'a> {
     state: &'static str,
     maxmemory: u64,
     keys: Option<u64>,
+    /// False from a change of the quota until it has gone through this replica's log.
+    maxmemory_applied: Option<bool>,
     memory: Option<u64>,
     term: Option<u64>,
     commit: Option<u64>,
@@ -142,7 +144,8 @@ fn row<'a>(directory: &Directory, groups: &Groups, class: &'a Class, id: GroupId
         slots: [*slots.start(), *slots.end()],
         shard: shard_of(id, config.cluster.shards),
         state: class.state.name(),
-        maxmemory: class.group_memory_max(config.store.maxmemory),
+        maxmemory: group.map_or(class.group_memory_max(config.store.maxmemory), |group| group.memory_max()),
+        maxmemory_applied: replica.map(|group| group.has_applied_quota()),
         keys: number(|group| &group.store.keys),
         memory: number(|group| &group.store.memory),
         term: number(|group| &group.told.term),

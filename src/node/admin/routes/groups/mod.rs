@@ -15,7 +15,7 @@ mod steps;
 use super::error;
 use crate::context::Context;
 use crate::probe::GroupAccess;
-use quorate_core::base::{GROUP_ONE, level};
+use quorate_core::base::{GROUP_ONE, NodeSet, level};
 use quorate_core::catalog::change::{ChangeError, Cluster, Nodes};
 use quorate_core::catalog::{Catalog, Class};
 use quorate_core::crypto::VerifyingKey;
@@ -50,10 +50,13 @@ pub(in crate::admin) fn check_members(context: &Context, request: &Request) -> R
     let (catalog, roll) = (access.directory.latest().catalog.clone(), access.directory.roster().latest());
     let (now, next) = (&roll.membership, amendment.membership.target());
     let count: u32 = catalog.classes.iter().map(|class| class.partitions).sum();
-    if 1 < count && access.directory.operator().is_some_and(|operator| operator != next.operator) {
+    let is_rotating = catalog.sections().rotations.pending.as_ref().is_some_and(|it| it.new == next.operator);
+    if 1 < count
+        && !is_rotating
+        && access.directory.operator().is_some_and(|operator| operator != next.operator)
+    {
         let why = format!(
-            "the operator key can change only while the cluster has one group, but it has {count}; \
-             `quorate ctl groups list` shows them, and `quorate ctl groups drop` removes one with its keys"
+            "the request names another operator key than the cluster's {count} groups have; `quorate ctl keys rotate-operator` changes it in all"
         );
         return Err(error(409, why));
     }
@@ -117,6 +120,12 @@ impl GroupAccess {
         let membership = &self.directory.roster().latest().membership;
         let ids = membership.nodes().iter().map(|position| membership.id_at(position)).collect();
         Nodes { version, ids, voters: membership.voters().without(membership.witnesses) }
+    }
+
+    /// The witness of group 1, once it votes.
+    fn witnesses(&self) -> NodeSet {
+        let membership = &self.directory.roster().latest().membership;
+        membership.witnesses.and(membership.voters())
     }
 
     /// Below level 3, replicas of older releases would not know the commands.

@@ -52,6 +52,7 @@ pub(super) async fn read(access: &GroupAccess) -> Answer {
                 "fingerprint": listed(quorate_core::crypto::hybrid::identity_slot(position)) })
     };
     answer["nodes"] = ids.iter().map(node).collect();
+    answer["witnesses"] = access.witnesses().iter().map(|node| node.0).collect();
     answer["operator"] = json!(operator.map(|key| key.to_string()));
     answer["feature_level"] = json!(level);
     answer["maxmemory"] = json!(memory_max);

@@ -1,5 +1,7 @@
 //! [`Draft`]: a plan in the making, with the members and the catalog that its steps so far would leave.
 
+mod settings;
+
 use super::queue::Queue;
 use super::{Observed, Plan, Step, warnings};
 use crate::control::members::dealer::deal_with;

@@ -14,6 +14,7 @@ mod tests;
 mod warnings;
 
 use super::edit::{Edit, Rules};
+use super::settings::{Setting, check_not_rotating};
 use super::stages::{self, Moves};
 use super::{ClassChange, Failure, Kind, Operator, Options, Request};
 use draft::Draft;
@@ -85,6 +86,10 @@ pub enum Step {
     Members(Edit, Option<u8>),
     /// Changes the other groups, as the sentences say.
     Classes(Box<Moves>, Vec<String>),
+    /// Publishes a setting.
+    Set(Setting),
+    /// Waits until this many replicas of each group of the named class enforce its quota.
+    AwaitQuota(String, usize),
     /// Lets a node answer its last clients and run its queued writes.
     Release {
         /// The node that leaves.
@@ -164,6 +169,9 @@ fn play(mut draft: Draft<'_>, request: &Request) -> Result<Plan, Failure> {
     let (observed, options) = (draft.observed, draft.options);
     check_supported(observed.rules.protocol, request, options)?;
     let (nodes, catalog) = (&observed.membership, &observed.catalog);
+    if !matches!(request, Request::RotateOperator(_)) {
+        check_not_rotating(catalog)?;
+    }
     let located =
         |new: &Joiner| Joiner { region: new.region.clone().or(observed.region.clone()), ..new.clone() };
     let enqueue = |change| queue::enqueue(observed, change, options);
@@ -179,6 +187,8 @@ fn play(mut draft: Draft<'_>, request: &Request) -> Result<Plan, Failure> {
         Request::Class(name, change) => {
             draft.move_class(Move { faulty: options.faulty, ..stages::within(nodes, name, *change)? })?
         }
+        Request::RotateOperator(key) => draft.rotate_operator(key.public())?,
+        Request::Quota(name, bytes) => draft.set_quota(name, *bytes)?,
         Request::Edit(edit) => draft.edit_alone(edit)?,
         Request::Resume => {
             draft.operate(queue::resume(observed, options))?;
@@ -242,6 +252,8 @@ impl fmt::Display for Step {
                 write!(f, "updating the catalog; no other group has to move")
             }
             Step::Classes(_, what) => f.write_str(&what.join("; ")),
+            Step::Set(setting) => setting.fmt(f),
+            Step::AwaitQuota(name, _) => write!(f, "waiting until every group of {name} enforces its quota"),
             Step::Release { node, .. } => write!(f, "letting node {node} finish its clients' writes"),
             Step::Finish(_) => write!(f, "recording that the change is complete"),
             Step::Switch(name, from, to) => {

@@ -1,0 +1,55 @@
+//! `quorate ctl groups set-quota`.
+
+use super::{AccessArgs, Target};
+use crate::exit::Failure;
+use crate::members::report::print_plan;
+use crate::output::Output;
+use clap::Args;
+use quorate_node::control::members::{Request, Step};
+use quorate_runtime::config::units;
+use quorate_runtime::http::token::Token;
+use serde_json::json;
+
+/// The arguments of `quorate ctl groups set-quota`.
+#[derive(Args, Debug)]
+pub(crate) struct QuotaArgs {
+    /// Name of the group, or `default`
+    #[arg(long)]
+    name: String,
+    /// Memory quota of all its partitions together, like 512MiB; 0 for no limit
+    #[arg(long, value_name = "SIZE", value_parser = units::size)]
+    maxmemory: u64,
+    /// Print the steps; change nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    pub(super) access: AccessArgs,
+}
+
+pub(super) fn run(
+    args: &QuotaArgs,
+    target: &Target<'_>,
+    token: Token,
+    output: Output,
+) -> Result<(), Failure> {
+    let QuotaArgs { name, maxmemory, dry_run, access } = args;
+    let outcome =
+        target.submit(&Request::Quota(name.clone(), *maxmemory), *dry_run, (access, token), output)?;
+    if *dry_run {
+        print_plan(&outcome.plan, output);
+        return Ok(());
+    }
+    let has_changed = outcome.plan.steps.iter().any(|step| matches!(step, Step::Set(_)));
+    output.print(
+        || outcome.summary.clone(),
+        || {
+            json!({
+                "outcome": if has_changed { "changed" } else { "unchanged" },
+                "name": name,
+                "maxmemory": maxmemory,
+                "version": outcome.catalog.as_ref().map(|catalog| catalog.version),
+            })
+        },
+    );
+    Ok(())
+}

@@ -1,0 +1,54 @@
+//! The memory quotas that were set in a running cluster.
+//!
+//! [`Class::memory_max`] stays the initial one, because the replicas' cores must keep equal settings. [`crate::machine::quota`] puts a later
+//! one in force.
+
+use super::{Catalog, Class};
+use crate::base::GroupId;
+use crate::machine::quota::Quota;
+use crate::wire::members::array;
+use bytes::BufMut;
+use std::collections::BTreeMap;
+
+/// The largest quota. It equals that of `store.maxmemory`, which a restored default class gets.
+pub const QUOTA_BYTES_MAX: u64 = 1 << 44;
+
+impl Catalog {
+    /// The present quota of a whole class, as in [`Class::memory_max`].
+    pub fn memory_max(&self, class: &Class) -> Option<u64> {
+        self.sections().quotas.get(&class.first_group).map(|quota| quota.bytes).or(class.memory_max)
+    }
+
+    /// The quota of each group of a class, if it has changed.
+    pub fn group_quota(&self, class: &Class) -> Option<Quota> {
+        let whole = self.sections().quotas.get(&class.first_group)?;
+        Some(Quota { bytes: class.share_of(whole.bytes), ..*whole })
+    }
+
+    /// The next version, unsigned, in which `class` has a quota of at most [`QUOTA_BYTES_MAX`]. `None` if it has that one.
+    pub fn with_quota(&self, class: &Class, bytes: u64) -> Option<Catalog> {
+        let mut next = self.successor();
+        let quota = Quota { version: next.version, bytes };
+        next.sections_mut().quotas.insert(class.first_group, quota);
+        (self.memory_max(class) != Some(bytes)).then_some(next)
+    }
+}
+
+pub(super) fn put(quotas: &BTreeMap<GroupId, Quota>, out: &mut Vec<u8>) {
+    out.put_u16_le(quotas.len() as u16);
+    for (class, quota) in quotas {
+        out.put_u32_le(class.0);
+        out.put_u64_le(quota.version);
+        out.put_u64_le(quota.bytes);
+    }
+}
+
+pub(super) fn take(bytes: &mut &[u8]) -> Option<BTreeMap<GroupId, Quota>> {
+    let one = |bytes: &mut &[u8]| {
+        let class = GroupId(u32::from_le_bytes(array(bytes)?));
+        let quota =
+            Quota { version: u64::from_le_bytes(array(bytes)?), bytes: u64::from_le_bytes(array(bytes)?) };
+        (quota.bytes <= QUOTA_BYTES_MAX).then_some((class, quota))
+    };
+    (0..u16::from_le_bytes(array(bytes)?)).map(|_| one(bytes)).collect()
+}

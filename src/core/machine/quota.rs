@@ -1,0 +1,53 @@
+//! The rule by which a group's memory quota changes at one slot on all its replicas.
+//!
+//! A member votes for the quota in its catalog. Once a third of the voters agree, which includes a correct one, that quota replaces the
+//! limit in the entries (`Entry::memory_mib_max`). Like the feature level, the votes and the result are rows of the session table, so
+//! snapshots, digests and later eras have them.
+
+use super::sessions::Sessions;
+use crate::base::{NodeId, NodeSet, Origin};
+use crate::crypto::sign::OPERATOR;
+use crate::wire::Batch;
+
+/// The lane of the votes. The incarnation field holds the version, and the sequence number the MiB plus one.
+pub const LANE: u8 = 251;
+
+/// A memory quota that was set in a running cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Quota {
+    /// The version of the catalog that set it.
+    pub version: u64,
+    /// The limit; 0 for none.
+    pub bytes: u64,
+}
+
+impl Quota {
+    /// A member's vote for it, as an unsigned batch. It rounds up to whole MiB, as entries do.
+    pub fn vote(self, voter: NodeId) -> Batch {
+        let (origin, sequence) =
+            (Origin { node: voter, lane: LANE, boot: self.version }, self.bytes.div_ceil(1 << 20) + 1);
+        Batch { origin, sequence, floor: sequence, ..Batch::default() }
+    }
+
+    /// The quota in force, if it has ever changed.
+    pub(super) fn of(sessions: &Sessions) -> Option<Quota> {
+        votes(sessions).find(|(voter, _)| *voter == OPERATOR).map(|(_, quota)| quota)
+    }
+
+    /// Puts the newest quota with enough votes in force, unless a newer one is.
+    pub(super) fn count_votes(sessions: &mut Sessions, voters: NodeSet) {
+        let cast = || votes(sessions).filter(|(voter, _)| voters.contains(*voter)).map(|(_, quota)| quota);
+        let is_agreed = |quota: &Quota| voters.len() <= 3 * cast().filter(|other| other == quota).count();
+        if let Some(quota) = cast().filter(is_agreed).max_by_key(|quota| quota.version) {
+            let Batch { origin, sequence, .. } = quota.vote(OPERATOR);
+            sessions.admit(origin, sequence, sequence);
+        }
+    }
+}
+
+fn votes(sessions: &Sessions) -> impl Iterator<Item = (NodeId, Quota)> {
+    let rows = sessions.lanes().filter(|(origin, _)| origin.lane == LANE);
+    rows.map(|(origin, last)| {
+        (origin.node, Quota { version: origin.boot, bytes: last.saturating_sub(1).saturating_mul(1 << 20) })
+    })
+}

@@ -1,0 +1,31 @@
+//! The shard's part in changing a group's memory quota.
+
+use super::Shard;
+use crate::replica::group::Seat;
+use crate::replica::route::Dispatch;
+use quorate_core::base::{GroupId, Instant};
+use quorate_core::machine::quota::Quota;
+use quorate_core::protocol::Lead;
+
+impl<E: Lead> Seat<E> {
+    /// This node's vote, once there is a node to send it to. It goes as a retry, so that all replicas suspect a dead primary.
+    #[inline]
+    pub(super) fn take_quota_vote(&mut self) -> Option<Dispatch> {
+        let (quota, to) = (self.quota_vote?, self.proposer()?);
+        self.quota_vote = None;
+        Some(Dispatch { to, attempt: 2, batch: quota.vote(self.route.origin().node) })
+    }
+}
+
+impl<E: Lead> Shard<E> {
+    /// Sends this node's vote. The caller repeats it.
+    pub(in crate::replica) fn vote_for_quota(&mut self, now: Instant, group: GroupId, quota: Quota) {
+        self.seats.entry(group).and_modify(|seat| seat.quota_vote = Some(quota));
+        self.wake(now, group);
+    }
+
+    /// Sets the size above which a leader refuses batches before they reach the log.
+    pub(in crate::replica) fn set_memory_max(&mut self, group: GroupId, bytes: u64) {
+        self.seats.entry(group).and_modify(|seat| seat.guards.memory_max = bytes);
+    }
+}
