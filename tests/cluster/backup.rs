@@ -115,6 +115,7 @@ fn a_raft_cluster_is_backed_up_beside_writes_and_restored_under_a_new_id() {
     let large = "0123456789".repeat(300_000);
     assert_eq!(cluster.ask(1, format!("SET large {large}")), Reply::ok());
     assert_eq!(cluster.ask(1, "ACL SETUSER kept on >secret"), Reply::ok());
+    cluster.ctl_ok("groups set-quota --name default --maxmemory 3GiB");
     let acknowledged = beside_writes(&cluster, || assert_eq!(json(here, &backup)["groups"], 1));
     refused(here, &backup, 2, "pass --force");
     // The copy has the mode that a token file needs.
@@ -133,6 +134,7 @@ fn a_raft_cluster_is_backed_up_beside_writes_and_restored_under_a_new_id() {
     check_filled(&cluster, 3, "k");
     check_writes(&cluster, acknowledged);
     assert_eq!(cluster.ask(2, "AUTH kept secret"), Reply::ok());
+    assert_eq!(cluster.ask(2, "CONFIG GET maxmemory"), Reply::bulks(&["maxmemory", "3221225472"]));
     assert_eq!(cluster.ask(2, "GETRANGE long5 400000 -1"), Reply::bulk("end5"));
     assert!(cluster.ask(2, "GET large") == Reply::bulk(&large));
     (1..=3).for_each(|node| cluster.kill(node));

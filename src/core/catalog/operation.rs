@@ -128,12 +128,13 @@ impl Catalog {
                 (from, to) => format!("moving {} from nodes {from} to {to}", class.name),
             }
         });
-        let switches = self.active().filter_map(|class| {
-            Some(match class.era.previous.as_ref()?.protocol == class.protocol {
-                true => format!("restarting {} with new members or keys", class.name),
-                false => format!("switching {} to {}", class.name, class.protocol.name()),
-            })
-        });
+        let switches =
+            self.active().filter(|class| self.placement(class).target.is_none()).filter_map(|class| {
+                Some(match class.era.previous.as_ref()?.protocol == class.protocol {
+                    true => format!("restarting {} with new keys", class.name),
+                    false => format!("switching {} to {}", class.name, class.protocol.name()),
+                })
+            });
         let rotation =
             self.sections().rotations.pending.iter().map(|_| "rotating the operator key".to_string());
         operations.chain(rotation).chain(moves).chain(switches).collect()

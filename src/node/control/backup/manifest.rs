@@ -109,7 +109,7 @@ impl Manifest {
                 partitions: class.partitions,
                 members: members.iter().map(|node| node.0).collect(),
                 faulty: if class.protocol.capabilities().is_byzantine() { faulty } else { 0 },
-                maxmemory: class.memory_max,
+                maxmemory: catalog.memory_max(class),
             }
         };
         Manifest {

@@ -67,6 +67,7 @@ impl Observed {
             match step {
                 Step::Record(operations) => now.catalog = now.catalog.with_operations(operations),
                 Step::Finish(done) => now.catalog.sections_mut().operations.retain(|it| it.change != done),
+                Step::Set(setting) => now.catalog = setting.apply(&now.catalog, None).unwrap().unwrap(),
                 Step::Members(edit, _) => {
                     now.membership = edit.apply(&now.membership, &now.rules).unwrap().unwrap().target()
                 }
@@ -292,4 +293,40 @@ fn a_delayed_command_does_not_list_a_key_that_was_revoked_meanwhile() {
     let second = rekey(1, 2).apply(&membership, &rules).unwrap().unwrap();
     let third = rekey(2, 3).apply(&second, &rules).unwrap().unwrap();
     assert_eq!([second, third].map(|now| rekey(1, 2).apply(&now, &rules).unwrap()), [None, None]);
+}
+
+#[test]
+fn a_rotation_of_the_operator_key_reaches_every_class_wherever_it_was_interrupted() {
+    let (all, key) = (&[1, 2, 3, 4][..], |byte| SigningKey::from_entropy([byte; 32]));
+    let to = |byte| Request::RotateOperator(Box::new(key(byte)));
+    for first in ["raft", "pbft"] {
+        let mut start =
+            cluster(first, 4, &[("eventual", all), ("pbft", all), ("hierarchical", all)]).without(4);
+        (start.rules.operator, start.membership.operator, start.membership.epoch) =
+            (Some(key(20).public()), key(20).public(), 1);
+        start.clone().without(3).refuses(&to(21), "needs 3 of");
+        Observed { level: level::GROUPS, ..start.clone() }.refuses(&to(21), "feature level 4");
+        let (end, new) = (start.after(&to(21)), key(21).public());
+        assert_eq!((end.catalog.class_without_operator(new), end.membership.operator), (None, new));
+        for state in start.midway(&to(21)) {
+            assert_eq!(state.after(&to(21)).catalog, end.catalog);
+            [to(22), add(5), Request::Cancel]
+                .iter()
+                .for_each(|other| state.refuses(other, "with the same files"));
+        }
+        assert!(end.catalog.unfinished().is_empty() && end.states(&to(21)).is_empty());
+        Observed { rules: Rules { operator: Some(new), ..end.rules }, ..end }.refuses(&to(20), "was revoked");
+    }
+}
+
+#[test]
+fn a_quota_is_published_once_and_only_for_a_class_that_can_apply_it() {
+    let (start, quota) =
+        (cluster("raft", 3, &[("paxos", &[3])]), |name: &str, bytes| Request::Quota(name.into(), bytes));
+    let end = start.after(&quota("paxos", 1 << 30));
+    assert_eq!(end.catalog.memory_max(&end.catalog.classes[1]), Some(1 << 30));
+    assert!(end.states(&quota("paxos", 1 << 30)).is_empty());
+    start.refuses(&quota("other", 0), "no group named");
+    start.refuses(&quota("default", u64::MAX), "above the limit");
+    start.without(3).refuses(&quota("paxos", 0), "0 of 1 voters");
 }
