@@ -14,6 +14,7 @@ use super::members::drain::{self, DrainArgs};
 use super::members::{self, KeysAsk, MembersAsk, MembersCommand};
 use super::output::{Output, columns};
 use super::partition::{self, MonitorArgs};
+use super::redundancy::Redundancy;
 use super::settings::read;
 use super::suspects::{self, SuspectsArgs};
 use super::top::{self, TopArgs};
@@ -484,15 +485,21 @@ fn status(answers: &[Answered], group: Option<GroupId>, output: Output) -> Resul
                 .map_or_else(|| table(answers), |groups| format!("group 1:\n{}\n{groups}", table(answers)))
         }
     };
-    let view = partition::merged(answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()));
-    let text = text + &partition::section(view.as_ref());
-    let unfinished =
-        members::report::unfinished(answers.iter().filter_map(|(at, it)| Some((at, it.as_ref().ok()?))));
-    let text = text + &members::report::unfinished_section(&unfinished);
+    let answering =
+        answers.iter().filter_map(|(address, answer)| Some((address.clone(), answer.as_ref().ok()?)));
+    let (addresses, facts): (Vec<String>, Vec<&Facts>) = answering.unzip();
+    let mut redundancy =
+        Redundancy::ask(&addresses, group.and(facts.first()).map(|facts| facts.class.as_str()));
+    warnings.append(&mut redundancy.warnings);
+    let view = partition::merged(facts.iter().copied());
+    let text = text + &redundancy.section() + &partition::section(view.as_ref());
+let unfinished = members::report::unfinished(addresses.iter().zip(facts));
+let text = text + &members::report::unfinished_section(&unfinished);
     let nodes: Vec<Value> = answers.iter().map(as_json).collect();
     output.print(
         || warnings.iter().fold(text, |text, warning| format!("{text}warning: {warning}\n")),
-        || json!({"group": group.unwrap_or(GROUP_ONE).0, "leader": agreed(answers), "nodes": nodes, "partition": view, "unfinished": unfinished, "warnings": warnings}),
+        || json!({"group": group.unwrap_or(GROUP_ONE).0, "leader": agreed(answers), "nodes": nodes, "partition": view, "warnings": warnings,
+                  "unfinished": unfinished, "classes": redundancy.classes}),
     );
     match answers.iter().find_map(|(_, facts)| facts.as_ref().ok().filter(|facts| facts.is_leaderless())) {
         Some(facts) => check_quorum(answers, &facts.protocol),

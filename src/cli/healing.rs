@@ -76,9 +76,9 @@ pub(super) fn cell(value: &Value) -> String {
 }
 
 /// Empty without rows.
-fn table(title: &str, rows: &Value, fields: &[&str]) -> String {
+pub(super) fn table(title: &str, rows: &Value, fields: &[&str]) -> String {
     let Some(rows) = rows.as_array().filter(|rows| !rows.is_empty()) else { return String::new() };
-    let head = fields.iter().map(|field| field.to_uppercase()).collect();
+    let head = fields.iter().map(|field| field.to_uppercase().replace('_', " ")).collect();
     let rows = rows.iter().map(|row| fields.iter().map(|field| cell(&row[*field])).collect());
     format!("\n{title}:\n{}", columns(&std::iter::once(head).chain(rows).collect::<Vec<_>>()))
 }
@@ -88,6 +88,7 @@ fn describe(state: &Value) -> String {
     let mut text = format!("mode: {mode}\nstate: {phase}\ncontroller: {controller}\n");
     text.extend(state["action"]["text"].as_str().map(|action| format!("action: {action}\n")));
     text.extend(state["unavailable"].as_str().map(|why| format!("unavailable: {why}\n")));
+    text.extend(state["drained"].get(0).map(|_| format!("drained: {}\n", cell(&state["drained"]))));
     text += &table("incidents", &state["incidents"], &["node", "cause", "state", "restrictions", "text"]);
-    text + &table("spares", &state["spares"], &["id", "role", "peer", "client", "admin"])
+    text + &table("spares", &state["spares"], &["id", "role", "peer", "client", "admin", "problem"])
 }

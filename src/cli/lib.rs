@@ -39,6 +39,7 @@ mod partition;
 mod plan;
 mod preflight;
 pub mod proxy;
+mod redundancy;
 pub mod settings;
 pub mod sim;
 mod standby;

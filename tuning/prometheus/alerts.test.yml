@@ -60,6 +60,9 @@ tests:
       - { series: 'quorate_class_commit_seconds_bucket{node="1",class="chat",le="+Inf"}', values: 0+10x20 }
       - { series: 'quorate_suspect_score{node="1",peer="2"}', values: 0.2x4 0.9x15 }
       - { series: 'quorate_healing_escalated{node="1"}', values: 0x4 1x15 }
+      - { series: 'quorate_class_failures_tolerated{node="1",class="chat"}', values: 1x4 0x15 }
+      - { series: 'quorate_class_failures_suggested{node="1",class="chat"}', values: 1x20 }
+      - { series: 'quorate_healing_unusable_spares{node="1"}', values: 0x4 1x15 }
       - { series: 'quorate_webhook_failures_total{node="1"}', values: 0x4 1+1x15 }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 4m, exp_samples: [] }
@@ -86,4 +89,6 @@ tests:
           - { labels: '{alertname="QuorateSlowCommits"}', value: 1 }
           - { labels: '{alertname="QuorateSuspect"}', value: 1 }
           - { labels: '{alertname="QuorateHealingEscalated"}', value: 1 }
+          - { labels: '{alertname="QuorateReducedTolerance"}', value: 1 }
+          - { labels: '{alertname="QuorateUnusableSpare"}', value: 1 }
           - { labels: '{alertname="QuorateWebhookFails"}', value: 1 }

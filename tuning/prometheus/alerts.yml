@@ -84,6 +84,13 @@ groups:
       - alert: QuorateHealingEscalated
         expr: quorate_healing_escalated > 0
         annotations: { summary: "The cluster cannot heal a fault by itself. Run quorate ctl audit list." }
+      - alert: QuorateReducedTolerance
+        expr: max by (job, class) (quorate_class_failures_tolerated - quorate_class_failures_suggested) < 0
+        for: 5m
+        annotations: { summary: "Class {{ $labels.class }} tolerates fewer failures than the cluster's size suggests. Run quorate ctl status." }
+      - alert: QuorateUnusableSpare
+        expr: quorate_healing_unusable_spares > 0
+        annotations: { summary: "A spare could not replace a member. Run quorate ctl healing." }
       - alert: QuorateWebhookFails
         expr: increase(quorate_webhook_failures_total[1h]) > 0
         annotations: { summary: "Node {{ $labels.node }} cannot post alerts to its webhook." }

@@ -5,6 +5,7 @@ use crate::probe::Probe;
 use crate::replica::agent::Question;
 use crate::sync::env;
 use quorate_core::base::{NodeId, NodeSet, lock};
+use quorate_core::catalog::tolerance::Tolerance;
 use quorate_runtime::meter::{Metered, Report};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +50,9 @@ pub(crate) struct Observation {
     pub is_slow: bool,
     /// The read commands since the node's start.
     pub reads: Option<u64>,
+    /// Whether an event loop is stalled, or the disk has failed.
+    pub is_broken: bool,
+    pub queued_writes: u64,
 }
 
 /// Shared by the admin thread and the healing thread.
@@ -72,6 +76,9 @@ pub(crate) struct Inner {
     pub must_notify: bool,
     pub actions: BTreeMap<&'static str, u64>,
     pub escalated: usize,
+    pub unusable_spares: usize,
+    /// By the nodes that this one reaches.
+    pub tolerances: Vec<Tolerance>,
 }
 
 impl Inner {
@@ -111,11 +118,9 @@ impl Local {
         self.lock().may_lead()
     }
 
-    /// Notes the operator's `drain`, and returns whether the node may lead now. Healing and the operator never undo each other.
-    pub fn set_drained(&self, is_drained: bool) -> bool {
-        let mut inner = self.lock();
-        inner.is_drained = is_drained;
-        inner.may_lead()
+    /// Notes the operator's `drain`. Healing and the operator never undo each other.
+    pub fn set_drained(&self, is_drained: bool) {
+        self.lock().is_drained = is_drained;
     }
 
     /// Replaces the restrictions, and renews their lease.
@@ -167,6 +172,21 @@ impl Metered for Local {
         to.gauge("quorate_healing_restricted", help, &[], inner.restrictions.len() as f64);
         let help = "At the healing controller, the incidents that wait for a person.";
         to.gauge("quorate_healing_escalated", help, &[], inner.escalated as f64);
+        let help = "At the healing controller, the spares that could not replace a member.";
+        to.gauge("quorate_healing_unusable_spares", help, &[], inner.unusable_spares as f64);
+        for Tolerance { class, may_fail, suggested, .. } in &inner.tolerances {
+            let labels = [("class", class.as_str())];
+            let help =
+                "How many more nodes may fail before the class stops taking writes; -1 without a quorum.";
+            to.gauge(
+                "quorate_class_failures_tolerated",
+                help,
+                &labels,
+                may_fail.map_or(-1.0, |count| count as f64),
+            );
+            let help = "How many failures the cluster's size suggests that the class tolerates.";
+            to.gauge("quorate_class_failures_suggested", help, &labels, *suggested as f64);
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use crate::control::audit::trail::Trail;
 use crate::control::healing::policy::Spare;
 use crate::control::healing::policy::presigned::{Presigned, Replacement};
 use crate::control::healing::policy::state::{Incident, Running, State};
-use crate::control::healing::shares;
+use crate::control::healing::{redundancy, shares};
 use crate::identity::members::plan;
 use crate::probe::{Ask, GroupAccess};
 use crate::status::audit::now_ms;
@@ -27,12 +27,16 @@ const SPARES_MAX: usize = 16;
 const ATTEMPTS_MAX: usize = 8;
 /// A linearizable read that takes this long is slow. An asynchronous protocol takes longer when nothing is wrong, and is not probed.
 const SLOW_AFTER: Duration = Duration::from_millis(500);
+/// How long a drain waits for each of its two ways to the register.
+const RECORD_WITHIN: Duration = Duration::from_millis(1500);
 
 type Answer = Result<Value, Response>;
 
 pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Response {
     let Some(access) = context.probe.groups() else { return error(503, "this node does not heal") };
     let answer = match request.path.as_str() {
+        "/tolerance" => Ok(redundancy::show(&context.status, &access.directory)),
+        "/healing/drained" => set_drained(context, access, request).await,
         "/healing/mode" => set_mode(context, access, request).await,
         "/healing/spares" => add_spare(context, access, request).await,
         "/healing/spares/remove" => remove_spare(context, access, request).await,
@@ -69,7 +73,8 @@ async fn show(context: &Context, access: &GroupAccess, request: &Request) -> Ans
         let role = position
             .and_then(|position| roll.membership.role_of(position))
             .map_or("spare", |role| role.name());
-        json!({ "id": id, "peer": peer, "client": client, "admin": admin, "role": role })
+        let problem = state.warnings.iter().find(|it| it.spare == Some(*id)).map(|it| &it.text);
+        json!({ "id": id, "peer": peer, "client": client, "admin": admin, "role": role, "problem": problem })
     };
     let cooldown_ms =
         (config.healing.cooldown.as_millis() as u64).saturating_sub(now_ms().abs_diff(state.ended_ms));
@@ -84,6 +89,7 @@ async fn show(context: &Context, access: &GroupAccess, request: &Request) -> Ans
         "cooldown_ms": cooldown_ms,
         "incidents": state.incidents.iter().map(incident).collect::<Vec<_>>(),
         "isolated": state.isolated().collect::<Vec<_>>(),
+        "drained": state.drained,
         "spares": state.spares.iter().map(spare).collect::<Vec<_>>(),
         "restrictions": local.restrictions,
         "learned": state.bandit.to_json(),
@@ -126,6 +132,46 @@ async fn set_mode(context: &Context, access: &GroupAccess, request: &Request) ->
     };
     update(context, access, change).await?;
     Ok(json!({ "mode": mode }))
+}
+
+/// `POST /healing/drained?id=N[&undo]`, on behalf of a node that cannot write the register.
+async fn set_drained(context: &Context, access: &GroupAccess, request: &Request) -> Answer {
+    let id = request.parameter("id").and_then(|id| MemberId::new(id.parse().ok()?));
+    let id = id.ok_or_else(|| error(400, "`id` must be the id of a member"))?;
+    plan::position_of(id, &access.directory.roster().latest().membership).map_err(|why| error(409, why))?;
+    let is_drained = request.parameter("undo").is_none();
+    write_drained(context, access, id.get(), is_drained).await?;
+    Ok(json!({ "node": id.get(), "drained": is_drained }))
+}
+
+async fn write_drained(
+    context: &Context,
+    access: &GroupAccess,
+    id: u32,
+    is_drained: bool,
+) -> Result<(), Response> {
+    let change = |state: &mut State| {
+        state.drained.remove(&id);
+        state.drained.extend(is_drained.then_some(id));
+        Ok(())
+    };
+    update(context, access, change).await
+}
+
+/// Records this node's drain in group 1, so that any controller knows of it while the node is away. Returns whether that has committed.
+pub(super) async fn record_drain(context: &Context, is_drained: bool) -> bool {
+    let Some(access) = context.probe.groups() else { return false };
+    let (id, roll) = (access.directory.config().member_id(), access.directory.roster().latest());
+    if let Some(Ok(())) =
+        env::timeout(RECORD_WITHIN, write_drained(context, access, id.get(), is_drained)).await
+    {
+        return true;
+    }
+    // This node may be a witness, or cut off.
+    let path = &format!("/healing/drained?id={id}{}", if is_drained { "" } else { "&undo" });
+    let others = roll.membership.members.iter().filter(|member| member.id != id.position());
+    let clients = others.map(|member| env::Client::new(&member.admin, RECORD_WITHIN, context.token.clone()));
+    env::join_all(clients.map(|client| async move { client.post(path).await.is_ok() })).await.contains(&true)
 }
 
 async fn add_spare(context: &Context, access: &GroupAccess, request: &Request) -> Answer {
@@ -221,12 +267,11 @@ async fn release_share(context: &Context, access: &GroupAccess, request: &Reques
     Ok(json!({ "share": part.share }))
 }
 
-/// Proof names a position. Where that has had an earlier holder, the proof may be against that one.
 fn convicted(context: &Context, access: &GroupAccess) -> Vec<u8> {
-    let membership = &access.directory.roster().latest().membership;
-    let first_holders = membership.nodes().iter().filter(|node| membership.id_at(*node).generation() == 0);
-    let proven = context.status.facts().convicted;
-    first_holders.map(|node| node.0).filter(|node| proven.iter().any(|it| it.node == *node)).collect()
+    redundancy::convicted(&context.status, &access.directory.roster().latest().membership)
+        .iter()
+        .map(|node| node.0)
+        .collect()
 }
 
 async fn observe(context: &Context, access: &GroupAccess, request: &Request) -> Answer {
@@ -246,6 +291,9 @@ async fn observe(context: &Context, access: &GroupAccess, request: &Request) -> 
         series.filter_map(|one| one["value"].as_u64()).sum()
     });
     let (facts, id) = (context.status.facts(), directory.config().member_id().get());
+    // The event loops do not run yet while the log is recovered.
+    let is_broken =
+        facts.disk_error.is_some() || (!facts.role.is_empty() && !context.status.stalled().is_empty());
     let local = healing.lock();
     Ok(json!(Observation {
         id,
@@ -259,5 +307,7 @@ async fn observe(context: &Context, access: &GroupAccess, request: &Request) -> 
         leads,
         is_slow,
         reads,
+        is_broken,
+        queued_writes: directory.routes().latest().fronts.partition().queued(),
     }))
 }

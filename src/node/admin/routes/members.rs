@@ -173,14 +173,16 @@ pub(in crate::admin) fn leave(context: &Context, request: &Request) -> Response 
 /// `POST /drain`: hands over every leadership and takes none, until `?undo` or a restart.
 pub(in crate::admin) async fn drain(context: &Context, request: &Request) -> Response {
     let is_drained = request.parameter("undo").is_none();
-    let is_eligible = context.status.healing.set_drained(is_drained);
+    context.status.healing.set_drained(is_drained);
+    let is_recorded = super::healing::record_drain(context, is_drained).await;
+    let is_eligible = context.status.healing.may_lead();
     for shard in 0..context.status.facts().shards {
         let question = |give: Give<_>| Question::Eligible { is_eligible, answer: Box::new(|| give.give(())) };
         if let Err(refusal) = query(context, shard, question).await {
             return refusal;
         }
     }
-    Response::json(202, &json!({ "drained": is_drained }))
+    Response::json(202, &json!({ "drained": is_drained, "recorded": is_recorded }))
 }
 
 /// Asks the replica agent of a shard, and waits a bounded time.

@@ -1,21 +1,15 @@
-//! [`Trail`]: sends the requests of `quorate_store::audit` to group 1. [`start`] runs the thread that appends a node's events.
+//! [`Trail`]: sends the requests of `quorate_store::audit` to group 1. [`append_all`] appends a node's events.
 
-use super::webhook;
-use crate::events::EventSink;
 use crate::probe::GroupAccess;
 use crate::status::Status;
 use crate::sync::bell::{Take, once};
 use crate::sync::env;
-use crossbeam::channel::{Receiver, RecvTimeoutError, select};
-use futures_lite::future::block_on;
 use quorate_core::base::{GROUP_ONE, ReadMode, level};
 use quorate_core::wire::hop::Failure;
 use quorate_front::shared::caller::Replies;
 use quorate_store::commands::system::audit::{EVENTS_MAX, Event, Request, payload};
-use std::io;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// How long an HTTP request waits for a quorum before it reads this node's replica as it is.
@@ -77,42 +71,24 @@ impl Trail<'_> {
     }
 }
 
-/// Starts the threads that append events and post alerts. They end when the sender of `stop` is dropped.
-pub(crate) fn start(
-    status: &Arc<Status>,
-    access: &GroupAccess,
-    log: &EventSink,
-    stop: &Receiver<()>,
-) -> io::Result<()> {
-    let _ = status.audit.log.set(log.clone());
-    webhook::start(status, access.directory.config(), stop)?;
-    let (status, access, stop) = (status.clone(), access.clone(), stop.clone());
-    std::thread::Builder::new()
-        .name("audit".into())
-        .spawn(move || append_all(&status, &access, &stop))
-        .map(drop)
-}
-
-fn append_all(status: &Status, access: &GroupAccess, stop: &Receiver<()>) {
+/// Appends the events that this node records. It never returns.
+pub(crate) async fn append_all(status: &Status, access: &GroupAccess) {
     let (audit, queue) = (&status.audit, &status.audit.queue.1);
-    let session = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64;
+    let session = env::unix_time().as_nanos() as u64;
     for number in 1.. {
-        let first = select! {
-            recv(queue) -> event => event,
-            recv(stop) -> _ => return,
-        };
-        let events: Vec<Event> = first.into_iter().chain(queue.try_iter()).take(EVENTS_MAX).collect();
+        while queue.is_empty() {
+            audit.queued.rung().await;
+        }
+        let events: Vec<Event> = queue.try_iter().take(EVENTS_MAX).collect();
         let request = Request::Append { session, number, events: &events };
         let counter = loop {
             if access.directory.is_witness() {
                 break &audit.dropped;
             }
-            if block_on(Trail(access).call(request, ReadMode::Linearizable)).is_ok() {
+            if Trail(access).call(request, ReadMode::Linearizable).await.is_ok() {
                 break &audit.appended;
             }
-            if stop.recv_timeout(RETRY_PAUSE) != Err(RecvTimeoutError::Timeout) {
-                return;
-            }
+            env::sleep(RETRY_PAUSE).await;
         };
         counter.fetch_add(events.len() as u64, Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! The healing thread. On every node it watches the links and ends expired restrictions. On the controller it also steps the state machine.
+//! The healing task. On every node it watches the links and ends expired restrictions. On the controller it also steps the state machine.
 //!
 //! The controller is the voter with data at the lowest position that is neither unreachable, suspected nor convicted. Nodes can disagree
 //! about that for a moment. It is safe, because each change of the state is a compare-and-set in group 1, and nothing is done before its
@@ -7,18 +7,16 @@
 use super::policy::machine;
 use super::policy::state::{Phase, Running, State};
 use super::survey::{self, Survey};
-use super::{Host, jobs};
+use super::{Host, jobs, redundancy};
 use crate::status::audit::Kind;
 use crate::status::healing::Action;
-use crossbeam::channel::{Receiver, RecvTimeoutError};
-use futures_lite::future::block_on;
+use crate::sync::env::{self, Task};
 use quorate_core::base::{NodeId, NodeSet, ReadMode};
 use quorate_core::wire::members::Membership;
 use quorate_learn::detect::{Cause, Report};
 use quorate_runtime::config::HealingMode;
 use quorate_store::commands::system::audit::{EVENTS_MAX, Event, Register, Request};
 use std::collections::BTreeMap;
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 const TICK: Duration = Duration::from_millis(250);
@@ -44,15 +42,17 @@ struct Controller {
     survey: Survey,
     /// When the last round ended, and the troubled nodes then. `None` if the next is due.
     round: Option<(Instant, NodeSet)>,
-    job: Option<(Running, JoinHandle<Outcome>)>,
+    job: Option<(Running, Task<Outcome>)>,
     finished: Option<(Running, Outcome)>,
     was_diverged: bool,
     /// Since when this node has had no quorum, and whether it has raised the alert.
     no_quorum: Option<(Instant, bool)>,
     notes: BTreeMap<String, Instant>,
+    /// The catalog's version, the epoch and the sound nodes for which the tolerances were computed.
+    counted: Option<(u64, u64, NodeSet)>,
 }
 
-pub(super) fn run(host: Host, stop: &Receiver<()>) {
+pub(super) async fn run(host: Host) {
     let mut controller = Controller {
         host,
         version: 0,
@@ -66,17 +66,12 @@ pub(super) fn run(host: Host, stop: &Receiver<()>) {
         was_diverged: false,
         no_quorum: None,
         notes: BTreeMap::new(),
+        counted: None,
     };
-    while stop.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
-        controller.tick();
+    loop {
+        env::sleep(TICK).await;
+        controller.tick().await;
     }
-}
-
-/// Whether `me` itself gets no answer from an unreachable node. The verdict alone can rest on one broken link and f false accusers.
-fn has_lost(report: &Report, me: NodeId, node: NodeId) -> bool {
-    let own = report.matrix.iter().filter(|row| row.observer == Some(me.0));
-    report.suspects.iter().any(|it| it.node == node.0 && it.suspicion.cause == Cause::Unreachable)
-        && own.flat_map(|row| &row.opinions).any(|it| it.node == node.0 && it.cause == Cause::Unreachable)
 }
 
 /// Posted scores do not count, because a Byzantine member has the admin token and could vote twice.
@@ -85,30 +80,33 @@ fn is_accused_by_members(report: &Report, node: NodeId) -> bool {
 }
 
 impl Controller {
-    fn tick(&mut self) {
+    async fn tick(&mut self) {
         let (roll, report) =
             (self.host.directory().roster().latest(), self.host.directory().detection().report());
         let (now, me) = (&roll.membership, self.host.config().node.id);
         let (down, troubled) = self.look(now, &report);
+        self.count_tolerances(now, &report);
         // A spare that waits is not a member.
         if !now.nodes().contains(me) || self.host.trail().check().is_err() {
             return;
         }
-        self.notify(now);
+        self.notify(now).await;
         let has_quorum = survey::quorum(self.host.config(), now) <= now.voters().without(down).len();
         let first = now.voters().without(now.witnesses).without(troubled).iter().next();
-        let mut local = self.host.status.healing.lock();
-        local.controller = first.filter(|_| has_quorum).map(|node| now.id_at(node).get());
-        if std::mem::take(&mut local.has_news) {
+        let controller = first.filter(|_| has_quorum).map(|node| now.id_at(node).get());
+        self.host.status.healing.lock().controller = controller;
+        if std::mem::take(&mut self.host.status.healing.lock().has_news) {
             (self.read, self.round) = (None, None);
         }
-        drop(local);
-        self.watch_quorum(has_quorum, first == Some(me));
-        self.note(&report, now, first == Some(me));
+        self.watch_quorum(has_quorum, first == Some(me)).await;
+        self.note(&report, now, first == Some(me)).await;
         if has_quorum && first == Some(me) {
-            return self.control(now, troubled);
+            return self.control(now, troubled).await;
         }
-        self.host.status.healing.lock().escalated = 0;
+        let mut local = self.host.status.healing.lock();
+        (local.escalated, local.unusable_spares) = (0, 0);
+        // The next controller continues the job.
+        self.job = None;
         (self.read, self.round, self.uncommitted, self.survey) = (None, None, None, Survey::default());
     }
 
@@ -118,42 +116,51 @@ impl Controller {
         let (facts, me) = (status.facts(), self.host.config().node.id);
         let cause =
             |node: NodeId| report.suspects.iter().find(|it| it.node == node.0).map(|it| it.suspicion.cause);
-        let is_linked = |node: NodeId| facts.peers.iter().any(|peer| peer.node == node.0 && peer.up);
-        let is_down = |node: &NodeId| *node != me && (!is_linked(*node) || has_lost(report, me, *node));
         let is_accused =
             |node: &NodeId| cause(*node).is_some() || facts.convicted.iter().any(|it| it.node == node.0);
         let (down, is_diverged): (NodeSet, _) =
-            (now.nodes().iter().filter(is_down).collect(), !facts.diverged_groups.is_empty());
+            (redundancy::down(status, report, now), !facts.diverged_groups.is_empty());
         status.healing.end_expired_lease(&**probe, &access.directory);
         let mut local = status.healing.lock();
-        local.look(Instant::now(), down.iter().map(|node| (node, now.id_at(node).get())));
+        local.look(env::now(), down.iter().map(|node| (node, now.id_at(node).get())));
         if is_diverged || is_accused_by_members(report, me) {
-            local.suspected = Some(Instant::now());
+            local.suspected = Some(env::now());
         }
         // Only this node knows that it has diverged.
         local.must_notify |= !std::mem::replace(&mut self.was_diverged, is_diverged) && is_diverged;
         (down, down.or(now.nodes().iter().filter(is_accused).collect()))
     }
 
+    fn count_tolerances(&mut self, now: &Membership, report: &Report) {
+        let (status, catalog) = (&self.host.status, &self.host.directory().latest().catalog);
+        let sound = redundancy::sound(status, report, now);
+        let input = (catalog.version, now.epoch, sound);
+        if now.nodes().contains(self.host.config().node.id) && self.counted.replace(input) != Some(input) {
+            status.healing.lock().tolerances = catalog.tolerances(now, sound);
+        }
+    }
+
     /// Tells all members that there is news, because any of them may be the controller.
-    fn notify(&self, now: &Membership) {
+    async fn notify(&self, now: &Membership) {
         let is_due = std::mem::take(&mut self.host.status.healing.lock().must_notify);
         if is_due {
-            self.host.post_all(
-                now.members.iter().map(|member| (member, Vec::new())),
-                "/healing/refresh",
-                CALM_PAUSE,
-            );
+            self.host
+                .post_all(
+                    now.members.iter().map(|member| (member, Vec::new())),
+                    "/healing/refresh",
+                    CALM_PAUSE,
+                )
+                .await;
         }
     }
 
     /// Reads the register from this node's replica, unless that is known. A stale value costs only a failed compare-and-set.
-    fn read_register(&mut self, age_max: Duration) -> Option<()> {
+    async fn read_register(&mut self, age_max: Duration) -> Option<()> {
         let applied = self.host.directory().latest().first().store.applied.get();
-        if self.read.is_none_or(|(at, then)| age_max <= at.elapsed() && then != applied) {
-            let payload = block_on(self.host.trail().call(Request::Get, ReadMode::Local)).ok()?;
+        if self.read.is_none_or(|(at, then)| age_max <= env::since(at) && then != applied) {
+            let payload = self.host.trail().call(Request::Get, ReadMode::Local).await.ok()?;
             self.adopt(&Register::decode(&payload));
-            self.read = Some((Instant::now(), applied));
+            self.read = Some((env::now(), applied));
         }
         Some(())
     }
@@ -165,21 +172,21 @@ impl Controller {
         }
     }
 
-    fn is_off(&mut self) -> bool {
+    async fn is_off(&mut self) -> bool {
         // Without a readable register, the last known mode applies.
-        let _ = self.read_register(Duration::ZERO);
+        let _ = self.read_register(Duration::ZERO).await;
         self.state.mode_or(self.host.config().healing.mode) == HealingMode::Off
     }
 
     /// Without a quorum nothing can be committed or healed, so this alert bypasses the state machine.
-    fn watch_quorum(&mut self, has_quorum: bool, is_first: bool) {
-        let (since, has_alerted) = self.no_quorum.unwrap_or((Instant::now(), false));
+    async fn watch_quorum(&mut self, has_quorum: bool, is_first: bool) {
+        let (since, has_alerted) = self.no_quorum.unwrap_or((env::now(), false));
         let is_due = !has_quorum
             && is_first
             && !has_alerted
-            && self.host.config().healing.replace_after <= since.elapsed();
+            && self.host.config().healing.replace_after <= env::since(since);
         self.no_quorum = (!has_quorum).then_some((since, has_alerted || is_due));
-        if is_due && !self.is_off() {
+        if is_due && !self.is_off().await {
             let text =
                 "group 1 has no quorum, so the cluster cannot heal itself; start the nodes that are down";
             self.host.status.audit.alert("no_quorum", None, text);
@@ -187,7 +194,7 @@ impl Controller {
     }
 
     /// Records the anomalies that are not a node's. The explanations of workers and clients hold user data, and are left out.
-    fn note(&mut self, report: &Report, now: &Membership, is_controller: bool) {
+    async fn note(&mut self, report: &Report, now: &Membership, is_controller: bool) {
         let me = self.host.config().member_id();
         let links = report
             .links
@@ -204,9 +211,9 @@ impl Controller {
         let clients =
             report.clients.iter().map(|it| (it.suspicion.cause, format!("node {me} suspects a client")));
         let found: Vec<(Cause, String)> = links.chain(workers).chain(clients).collect();
-        self.notes.retain(|_, seen| seen.elapsed() < NOTE_AGAIN_AFTER);
+        self.notes.retain(|_, seen| env::since(*seen) < NOTE_AGAIN_AFTER);
         for (cause, text) in found {
-            if self.notes.insert(text.clone(), Instant::now()).is_none() && !self.is_off() {
+            if self.notes.insert(text.clone(), env::now()).is_none() && !self.is_off().await {
                 self.host.status.audit.record(
                     Kind::Anomaly,
                     cause.name(),
@@ -217,21 +224,21 @@ impl Controller {
         }
     }
 
-    fn control(&mut self, now: &Membership, troubled: NodeSet) {
+    async fn control(&mut self, now: &Membership, troubled: NodeSet) {
         if let Some((next, events)) = self.uncommitted.take() {
-            return self.commit(next, events);
+            return self.commit(next, events).await;
         }
         let is_calm = troubled.is_empty() && self.state.incidents.is_empty() && self.state.running.is_none();
-        if self.read_register(if is_calm { REREAD_AFTER } else { CALM_PAUSE }).is_none() {
+        if self.read_register(if is_calm { REREAD_AFTER } else { CALM_PAUSE }).await.is_none() {
             return;
         }
-        self.tend_job();
+        self.tend_job().await;
         if !self.is_round_due(now, troubled) {
             return;
         }
         let (host, me) = (&self.host, self.host.config().node.id);
-        self.survey.ask(host, &self.state, now);
-        self.round = Some((Instant::now(), troubled));
+        self.survey.ask(host, &self.state, now).await;
+        self.round = Some((env::now(), troubled));
         // If only the link to a lower node is broken, both take themselves for the controller. The higher one yields.
         let (report, facts) = (host.directory().detection().report(), host.status.facts());
         let is_accused = |node: u8| {
@@ -253,19 +260,26 @@ impl Controller {
             self.survey.forget_overload();
         }
         if next != self.state || !events.is_empty() {
-            self.commit(next, events);
+            self.commit(next, events).await;
         }
-        self.host.status.healing.lock().escalated =
-            self.state.incidents.values().filter(|it| it.phase == Phase::Escalate).count();
+        let mut local = self.host.status.healing.lock();
+        local.unusable_spares = self.state.warnings.iter().filter(|it| it.spare.is_some()).count();
+        local.escalated = self.state.incidents.values().filter(|it| it.phase == Phase::Escalate).count();
     }
 
     fn is_round_due(&mut self, now: &Membership, troubled: NodeSet) -> bool {
         let Controller { host, state, survey, .. } = self;
         let has_newcomers = !survey.newcomers(host, state, now).is_empty();
         let is_on = state.mode_or(host.config().healing.mode) != HealingMode::Off;
-        let is_open = state.running.is_some() || !state.incidents.is_empty();
-        let is_watching =
-            !troubled.is_empty() || has_newcomers || !survey::free_spares(host, state, now).is_empty();
+        let is_open =
+            state.running.is_some() || !state.incidents.is_empty() || (!is_on && !state.warnings.is_empty());
+        let reduced = redundancy::warning(&host.status.healing.lock().tolerances);
+        let is_watching = !troubled.is_empty()
+            || has_newcomers
+            || !state.spares.is_empty()
+            || !state.drained.is_empty()
+            || state.interrupted.is_some()
+            || !state.warnings.iter().eq(&reduced);
         let is_busy =
             state.running.is_some() || state.incidents.values().any(|it| it.phase == Phase::Diagnose);
         match self.round {
@@ -273,16 +287,16 @@ impl Controller {
             None => true,
             Some((at, before)) => {
                 let pause = if is_busy { BUSY_PAUSE } else { CALM_PAUSE };
-                (is_open || is_watching) && (before != troubled || pause <= at.elapsed())
+                (is_open || is_watching) && (before != troubled || pause <= env::since(at))
             }
         }
     }
 
     /// Commits a change with its events, and announces them if it has won.
-    fn commit(&mut self, next: State, events: Vec<Event>) {
+    async fn commit(&mut self, next: State, events: Vec<Event>) {
         let (value, (atomic, rest)) = (next.encode(), events.split_at(events.len().min(EVENTS_MAX)));
         let swap = Request::Swap { version: self.version, value: &value, events: atomic };
-        let Ok(payload) = block_on(self.host.trail().call(swap, ReadMode::Linearizable)) else {
+        let Ok(payload) = self.host.trail().call(swap, ReadMode::Linearizable).await else {
             self.uncommitted = Some((next, events));
             return;
         };
@@ -302,10 +316,10 @@ impl Controller {
     }
 
     /// Collects the result of the job that has ended, and starts the one that the state calls for.
-    fn tend_job(&mut self) {
-        if let Some((running, thread)) = self.job.take_if(|(_, thread)| thread.is_finished()) {
-            self.finished =
-                Some((running, thread.join().unwrap_or_else(|_| Err("its thread has panicked".into()))));
+    async fn tend_job(&mut self) {
+        self.job.take_if(|(running, _)| self.state.running.as_ref() != Some(running));
+        if let Some((running, task)) = self.job.take_if(|(_, task)| task.is_finished()) {
+            self.finished = Some((running, task.await));
             self.round = None;
         }
         let is_due = |running: &Running| {
@@ -317,13 +331,8 @@ impl Controller {
         let drained =
             self.survey.observations.iter().filter(|(_, it)| it.is_drained).map(|(node, _)| *node).collect();
         let (host, action, spares) = (self.host.clone(), running.action.clone(), self.state.spares.clone());
-        match std::thread::Builder::new()
-            .name("healing job".into())
-            .spawn(move || jobs::run(&host, &action, &spares, drained))
-        {
-            Ok(thread) => self.job = Some((running, thread)),
-            Err(error) => self.finished = Some((running, Err(format!("cannot start a thread: {error}")))),
-        }
+        self.job =
+            Some((running, env::spawn(env::unblock(move || jobs::run(&host, &action, &spares, drained)))));
     }
 }
 
@@ -349,7 +358,7 @@ mod tests {
     #[test]
     fn a_node_that_still_gets_answers_has_not_lost_the_peer() {
         let report = report(Cause::Unreachable, &[1, 2]);
-        assert_eq!([1, 3].map(|me| has_lost(&report, NodeId(me), NodeId(4))), [true, false]);
+        assert_eq!([1, 3].map(|me| redundancy::has_lost(&report, NodeId(me), NodeId(4))), [true, false]);
     }
 
     #[test]

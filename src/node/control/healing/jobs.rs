@@ -90,7 +90,11 @@ fn replace_presigned(host: &Host, old: MemberId, new: &Newcomer) -> Result<Strin
             shares::read(&host.config().node.dir, replacement).ok_or("the members have changed meanwhile")?;
         let post = |path, body: Vec<u8>| {
             let others = now.members.iter().filter(|member| member.id != old.position());
-            host.post_all(others.map(|member| (member, body.clone())), path, PATIENCE)
+            crate::sync::env::block_on(host.post_all(
+                others.map(|member| (member, body.clone())),
+                path,
+                PATIENCE,
+            ))
         };
         let share = |reply: Reply| {
             Some(serde_json::from_str::<Value>(&reply.body).ok()?["share"].as_str()?.to_string())
@@ -113,7 +117,10 @@ fn replace_presigned(host: &Host, old: MemberId, new: &Newcomer) -> Result<Strin
         }
     }
     let serves = |reply: Reply| reply.body.trim_end().ends_with("ready");
-    while !host.client(&new.member.admin, PATIENCE).get("/readyz").is_ok_and(serves) {
+    while !crate::status::Client::new(&new.member.admin, PATIENCE, host.token.clone())
+        .get("/readyz")
+        .is_ok_and(serves)
+    {
         if STATE_WITHIN <= begun.elapsed() {
             return Err(format!("node {} is a member, but does not serve; see its log", new.id));
         }
@@ -130,14 +137,17 @@ fn rebalance(host: &Host, onto: &BTreeSet<u32>, drained: NodeSet) -> Result<Stri
     if has_learners(host.config()) && !host.directory().needs_signed_nodes() {
         let catalog = host.directory().latest().catalog.clone();
         // The operator has chosen the regions of these classes, and with them their nodes.
-        let classes = catalog.active().filter(|class| !class.locality.is_set()).map(|class| {
-            let (current, is_default) =
-                (catalog.placement(class).current.clone(), class.first_group == GROUP_ONE);
-            // The default class is on every node, so it adds the same load to each.
-            let members = if is_default { NodeSet::default() } else { current.members };
-            let voters = current.voters().without(current.witnesses).and(members);
-            Class { name: class.name.clone(), partitions: class.partitions.into(), members, voters }
-        });
+        let classes = catalog
+            .active()
+            .filter(|class| !class.locality.is_set() && !class.protocol.capabilities().is_eventual())
+            .map(|class| {
+                let (current, is_default) =
+                    (catalog.placement(class).current.clone(), class.first_group == GROUP_ONE);
+                // The default class is on every node, so it adds the same load to each.
+                let members = if is_default { NodeSet::default() } else { current.members };
+                let voters = current.voters().without(current.witnesses).and(members);
+                Class { name: class.name.clone(), partitions: class.partitions.into(), members, voters }
+            });
         moves = balance::plan_classes(classes.collect(), onto.without(drained));
     }
     for (name, from, to) in &moves {
@@ -149,7 +159,9 @@ fn rebalance(host: &Host, onto: &BTreeSet<u32>, drained: NodeSet) -> Result<Stri
     let groups: Vec<_> = now.members.iter().flat_map(|member| led_by(host, member, drained)).collect();
     let transfer = |(group, from, to): &(u32, NodeId, NodeId)| {
         let leader = now.members.iter().find(|member| member.id == *from).expect("a member has reported it");
-        host.client(&leader.admin, PATIENCE).post(&format!("/leader/transfer?to={to}&group={group}")).is_ok()
+        crate::status::Client::new(&leader.admin, PATIENCE, host.token.clone())
+            .post(&format!("/leader/transfer?to={to}&group={group}"))
+            .is_ok()
     };
     let planned = balance::plan_leaders(&groups);
     let transferred = planned.iter().filter(|planned| transfer(planned)).count();
@@ -172,7 +184,7 @@ fn led_by(host: &Host, member: &Member, drained: NodeSet) -> Vec<(u32, NodeId, N
         witnesses: Vec<u8>,
         leader_region: Option<String>,
     }
-    let reply = host.client(&member.admin, PATIENCE).get("/groups").ok();
+    let reply = crate::status::Client::new(&member.admin, PATIENCE, host.token.clone()).get("/groups").ok();
     let rows = reply
         .and_then(|reply| serde_json::from_str::<List>(&reply.body).ok())
         .map_or(Vec::new(), |list| list.groups);

@@ -1,8 +1,9 @@
 //! Runs the state machine of `policy` in a node. One node at a time is the *controller*, and all nodes answer it.
 //!
 //! - `status::healing`: this node's own part. It watches its links, applies restrictions, and reports an `Observation`.
-//! - `controller`: the thread that steps the machine and commits each change to the register. `survey` builds its view.
-//! - `jobs`: the actions that change members or groups, each on a thread of its own.
+//! - `controller`: the task that steps the machine and commits each change to the register. `survey` builds its view.
+//! - `jobs`: the actions that change members or groups, as requests to the control plane.
+//! - `redundancy`: how many more nodes each class can lose. `readiness`: whether a spare could replace one.
 //! - `shares`: this node's parts of the operator's presigned replacements.
 //!
 //! A healthy cluster without spares sends nothing for this.
@@ -10,15 +11,20 @@
 mod controller;
 mod jobs;
 pub mod policy;
+mod readiness;
+pub(crate) mod redundancy;
 pub(crate) mod shares;
 mod survey;
 
 use super::audit::trail::{self, Trail};
+use super::audit::webhook;
 use crate::events::EventSink;
 use crate::groups::Directory;
 use crate::probe::{GroupAccess, Probe};
-use crate::status::{Client, Status};
+use crate::status::Status;
+use crate::sync::env::{self, Client};
 use crossbeam::channel::{Sender, bounded};
+use futures_lite::future::or;
 use quorate_core::base::NodeId;
 use quorate_core::wire::members::Member;
 use quorate_runtime::config::Resolved;
@@ -30,7 +36,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What the threads of healing reach the node and its peers through.
+/// What the tasks of healing reach the node and its peers through.
 #[derive(Clone)]
 struct Host {
     status: Arc<Status>,
@@ -54,37 +60,39 @@ impl Host {
     }
 
     /// Posts to all these members at once, so that dead hosts cost one timeout together.
-    fn post_all<'m>(
+    async fn post_all<'m>(
         &self,
         requests: impl Iterator<Item = (&'m Member, Vec<u8>)>,
         path: &str,
         wait: Duration,
     ) -> BTreeMap<NodeId, Result<Reply, ClientError>> {
-        std::thread::scope(|scope| {
-            let spawn = |(member, body): (&'m Member, Vec<u8>)| {
-                let client = self.client(&member.admin, wait);
-                let thread =
-                    std::thread::Builder::new().spawn_scoped(scope, move || client.post_body(path, &body));
-                Some((member.id, thread.ok()?))
-            };
-            let threads: Vec<_> = requests.filter_map(spawn).collect();
-            threads.into_iter().filter_map(|(node, thread)| Some((node, thread.join().ok()?))).collect()
-        })
+        let post = |(member, body): (&'m Member, Vec<u8>)| async move {
+            (member.id, self.client(&member.admin, wait).post_body(path, &body).await)
+        };
+        env::join_all(requests.map(post)).await.into_iter().collect()
     }
 }
 
-/// Starts the threads of the audit trail and of healing. They end when the returned value is dropped.
+/// Runs healing in a node, and appends the node's events to the audit trail, until the future is dropped.
+pub async fn run(status: Arc<Status>, probe: Arc<dyn Probe>, token: Option<Token>) {
+    let access = probe.groups().expect("a node's probe reaches its groups").clone();
+    let host = Host { status, probe, access, token };
+    or(trail::append_all(&host.status, &host.access), controller::run(host.clone())).await;
+}
+
+/// Starts the threads of [`run`] and of the webhook. They end when the returned value is dropped.
 pub(crate) fn start(
     status: &Arc<Status>,
     probe: Arc<dyn Probe>,
     token: Option<Token>,
     log: &EventSink,
 ) -> io::Result<Sender<()>> {
-    let (running, stop) = bounded(0);
-    let access = probe.groups().expect("a node's probe reaches its groups").clone();
-    trail::start(status, &access, log, &stop)?;
-    let host = Host { status: status.clone(), probe, access, token };
-    std::thread::Builder::new().name("healing".into()).spawn(move || controller::run(host, &stop))?;
+    let ((running, stop), status) = (bounded(0), status.clone());
+    let access = probe.groups().expect("a node's probe reaches its groups");
+    let _ = status.audit.log.set(log.clone());
+    webhook::start(&status, access.directory.config(), &stop)?;
+    let work = move || env::block_on(or(env::unblock(move || _ = stop.recv()), run(status, probe, token)));
+    std::thread::Builder::new().name("healing".into()).spawn(work)?;
     Ok(running)
 }
 

@@ -1,8 +1,7 @@
 //! This node's parts of presigned replacements, as the files `presigned/SPARE-NODE.json` in its data directory.
 
 use super::policy::presigned::{Presigned, Replacement};
-use quorate_runtime::fs as durable;
-use std::fs;
+use quorate_runtime::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -25,17 +24,16 @@ pub(crate) fn read(data: &Path, replacement: Replacement) -> Option<Presigned> {
 
 /// Stores a part durably, and deletes those of earlier epochs.
 pub(crate) fn write(data: &Path, part: &Presigned) -> io::Result<()> {
-    durable::create_directory(&directory(data))?;
+    fs::create_directory(&directory(data))?;
     delete(data, |other| other.epoch < part.replacement.epoch)?;
-    durable::replace(&path(data, part.replacement), serde_json::to_vec(part)?, 0o600)
+    fs::replace(&path(data, part.replacement), serde_json::to_vec(part)?, 0o600)
 }
 
 pub(crate) fn delete(data: &Path, is_void: impl Fn(Replacement) -> bool) -> io::Result<()> {
-    let Ok(files) = fs::read_dir(directory(data)) else { return Ok(()) };
-    for file in files {
-        let path = file?.path();
+    let Ok(files) = fs::list(&directory(data)) else { return Ok(()) };
+    for path in files {
         if read_file(&path).is_none_or(|part| is_void(part.replacement)) {
-            fs::remove_file(path)?;
+            fs::remove(&path)?;
         }
     }
     Ok(())

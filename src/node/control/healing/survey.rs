@@ -1,14 +1,15 @@
 //! [`Survey`]: asks the members for their observations, and makes the state machine's [`View`] from them.
 
 use super::policy::Spare;
-use super::policy::presigned::Replacement;
-use super::policy::state::{Fault, State};
+use super::policy::state::{Fault, State, Warning};
 use super::policy::view::{Finding, Node, View};
-use super::{Host, shares};
-use crate::control::members::blocking as nodes;
+use super::readiness::{self, Answers, Readiness};
+use super::{Host, redundancy};
 use crate::identity::members::{genesis, has_learners, plan};
 use crate::status::audit::now_ms;
-use crate::status::healing::{Instruction, Observation};
+use crate::status::healing::{Action, Instruction, Observation};
+use crate::sync::env;
+use futures_lite::future::zip;
 use quorate_core::base::{NodeId, NodeSet};
 use quorate_core::protocol::bft::Quorum;
 use quorate_core::wire::members::{Member, MemberId, Membership};
@@ -22,6 +23,8 @@ const ANSWER_WITHIN: Duration = Duration::from_millis(1500);
 const SKIPPED_FOR: Duration = Duration::from_secs(5);
 /// A shorter outage is not an incident.
 const OUTAGE_MIN: Duration = Duration::from_secs(2);
+/// A warning must last this long, or for `healing.replace_after` if that is shorter, so that a restart raises no alert.
+const WARN_AFTER: Duration = Duration::from_secs(10);
 
 /// What the controller remembers between two rounds.
 #[derive(Default)]
@@ -29,6 +32,9 @@ pub(super) struct Survey {
     /// The answers of the last round.
     pub observations: BTreeMap<NodeId, Observation>,
     silent: BTreeMap<NodeId, Instant>,
+    spares: Answers,
+    /// Since when each warning has held.
+    warnings: BTreeMap<Warning, Instant>,
     /// The consecutive rounds in which the controller's own read was slow.
     slow_rounds: u32,
     /// The last sum of the nodes' reads.
@@ -47,7 +53,7 @@ pub(super) fn quorum(config: &Resolved, now: &Membership) -> usize {
 }
 
 /// The spares that could join as read replicas.
-pub(super) fn free_spares<'s>(host: &Host, state: &'s State, now: &Membership) -> Vec<&'s Spare> {
+fn free_spares<'s>(host: &Host, state: &'s State, now: &Membership) -> Vec<&'s Spare> {
     let may_join = has_learners(host.config())
         && !host.directory().needs_signed_nodes()
         && 0 < host.config().healing.read_rate_max;
@@ -58,13 +64,9 @@ pub(super) fn free_spares<'s>(host: &Host, state: &'s State, now: &Membership) -
         .collect()
 }
 
-fn is_running(host: &Host, spare: &Spare) -> bool {
-    nodes::ask(&spare.admin, "/members", host.config()).is_some()
-}
-
 impl Survey {
     /// One round. It also renews or lifts each member's restrictions.
-    pub fn ask(&mut self, host: &Host, state: &State, now: &Membership) {
+    pub async fn ask(&mut self, host: &Host, state: &State, now: &Membership) {
         let (me, down) = (host.config().node.id, host.status.healing.lock().down());
         let (report, wants_reads) =
             (host.directory().detection().report(), !free_spares(host, state, now).is_empty());
@@ -74,7 +76,7 @@ impl Survey {
             .map(|it| NodeId(it.node))
             .chain(open.filter_map(|(id, _)| Some(MemberId::new(*id)?.position())))
             .collect();
-        self.silent.retain(|node, at| down.contains(*node) && at.elapsed() < SKIPPED_FOR);
+        self.silent.retain(|node, at| down.contains(*node) && env::since(*at) < SKIPPED_FOR);
         let asked = now.members.iter().filter(|member| !self.silent.contains_key(&member.id));
         let instruct = |member| {
             let Member { id: node, .. }: &Member = member;
@@ -88,13 +90,15 @@ impl Survey {
             )
         };
         let replies = host.post_all(asked.map(instruct), "/healing/observe", ANSWER_WITHIN);
+        let (replies, spares) = zip(replies, readiness::ask_all(host, &state.spares)).await;
+        self.spares = spares;
         self.observations.clear();
         for (node, reply) in replies {
             let observation =
                 reply.ok().and_then(|reply| serde_json::from_str::<Observation>(&reply.body).ok());
             match observation.filter(|observation| observation.id == now.id_at(node).get()) {
                 Some(observation) => _ = self.observations.insert(node, observation),
-                None => _ = self.silent.insert(node, Instant::now()),
+                None => _ = self.silent.insert(node, env::now()),
             }
         }
         let is_slow = self.observations.get(&me).is_some_and(|own| own.is_slow);
@@ -108,16 +112,16 @@ impl Survey {
             .iter()
             .try_fold(0u64, |sum, node| Some(sum.saturating_add(self.observations.get(&node)?.reads?)));
         // Nodes publish their counters once a second, so a shorter interval could see no change.
-        if sum.is_some() && self.reads.is_some_and(|(_, at)| at.elapsed() < Duration::from_millis(1500)) {
+        if sum.is_some() && self.reads.is_some_and(|(_, at)| env::since(at) < Duration::from_millis(1500)) {
             return;
         }
-        let before = std::mem::replace(&mut self.reads, sum.map(|sum| (sum, Instant::now())));
+        let before = std::mem::replace(&mut self.reads, sum.map(|sum| (sum, env::now())));
         let rate = sum
             .zip(before)
-            .map(|(sum, (before, at))| sum.saturating_sub(before) as f64 / at.elapsed().as_secs_f64());
+            .map(|(sum, (before, at))| sum.saturating_sub(before) as f64 / env::since(at).as_secs_f64());
         let is_overloaded =
             rate.is_some_and(|rate| config.healing.read_rate_max as f64 * (serving.len() as f64) < rate);
-        self.overloaded = is_overloaded.then(|| self.overloaded.unwrap_or_else(Instant::now));
+        self.overloaded = is_overloaded.then(|| self.overloaded.unwrap_or_else(env::now));
     }
 
     /// See [`View::newcomers`]. Call it regularly, so that it notices changes.
@@ -126,8 +130,8 @@ impl Survey {
             ((now.epoch, host.directory().latest().catalog.version), host.config().healing.rebalance_after);
         let (_, since) = *self
             .shape
-            .insert(self.shape.filter(|(known, _)| *known == shape).unwrap_or((shape, Instant::now())));
-        if now.epoch == 0 || after.is_zero() || since.elapsed() < after {
+            .insert(self.shape.filter(|(known, _)| *known == shape).unwrap_or((shape, env::now())));
+        if now.epoch == 0 || after.is_zero() || env::since(since) < after {
             return BTreeSet::new();
         }
         let initial = genesis(host.config());
@@ -147,6 +151,7 @@ impl Survey {
     pub fn view(&mut self, host: &Host, state: &State, now: &Membership) -> View {
         let (config, groups, report) =
             (host.config(), host.directory().latest(), host.directory().detection().report());
+        let (readiness, heard) = (Readiness { host, now, answers: &self.spares }, heard(host));
         let node = |position: NodeId| {
             let (observation, id) = (self.observations.get(&position), now.id_at(position).get());
             let own = observation.cloned().unwrap_or_default();
@@ -158,7 +163,10 @@ impl Survey {
                 has_data: !now.witnesses.contains(position),
                 is_up: observation.is_some(),
                 finding,
-                replacement: is_lost.then(|| replacement(host, state, now, position)),
+                replacement: is_lost.then(|| readiness.replacement(state, position)),
+                is_running: observation.map_or(heard.contains(&id), |own| !own.is_broken),
+                queued_writes: own.queued_writes,
+                takes_writes_alone: takes_writes_alone(host, position),
                 is_drained: own.is_drained,
                 is_diverged: own.is_diverged,
                 leads: own.leads || groups.first().told.leader.get() == u64::from(position.0),
@@ -170,9 +178,10 @@ impl Survey {
         };
         let nodes = now.nodes().iter().map(node).collect();
         let is_overloaded =
-            self.overloaded.is_some_and(|since| config.healing.overload_after <= since.elapsed());
-        let ready =
-            free_spares(host, state, now).into_iter().find(|spare| is_overloaded && is_running(host, spare));
+            self.overloaded.is_some_and(|since| config.healing.overload_after <= env::since(since));
+        let ready = free_spares(host, state, now)
+            .into_iter()
+            .find(|spare| is_overloaded && self.spares.contains_key(&spare.id));
         let has_left = |id: &u32| MemberId::new(*id).is_none_or(|id| plan::has_left(id, now));
         View {
             now_ms: now_ms(),
@@ -185,8 +194,25 @@ impl Survey {
             newcomers: self.newcomers(host, state, now),
             has_several_groups: 1 < groups.all.len(),
             retired_spares: state.spares.iter().map(|spare| spare.id).filter(has_left).collect(),
+            warnings: self.warnings(host, state, now),
+            is_unfinished: state.interrupted.as_ref().is_some_and(|action| is_unfinished(host, action)),
             job: None,
         }
+    }
+
+    /// See [`View::warnings`].
+    fn warnings(&mut self, host: &Host, state: &State, now: &Membership) -> Vec<(Warning, bool)> {
+        let readiness = Readiness { host, now, answers: &self.spares };
+        let unusable =
+            |spare: &Spare| Some(Warning { spare: Some(spare.id), text: readiness.problem(spare)? });
+        let reduced = redundancy::warning(&host.status.healing.lock().tolerances);
+        let dated = |warning: Warning| {
+            let since = self.warnings.get(&warning).copied().unwrap_or_else(env::now);
+            (warning, since)
+        };
+        self.warnings = state.spares.iter().filter_map(unusable).chain(reduced).map(dated).collect();
+        let after = WARN_AFTER.min(host.config().healing.replace_after);
+        self.warnings.iter().map(|(warning, since)| (warning.clone(), after <= env::since(*since))).collect()
     }
 
     /// The overload has had its answer, and must last anew to get another.
@@ -243,47 +269,37 @@ impl Survey {
     }
 }
 
-/// The spare that can take a member's place, or why there is none.
-fn replacement(host: &Host, state: &State, now: &Membership, old: NodeId) -> Result<u32, String> {
-    let (config, node) = (host.config(), now.id_at(old).get());
-    let by_hand = "replace it with `quorate ctl members replace`";
-    let is_presigned = !has_learners(config);
-    if if is_presigned {
-        1 < host.directory().latest().all.len()
-    } else {
-        host.directory().needs_signed_nodes()
-    } {
-        return Err(format!("moving its groups needs the operator's key; {by_hand}"));
+/// The members that are known to run, by their datagrams or by the reports of peers and outside monitors.
+fn heard(host: &Host) -> BTreeSet<u32> {
+    let view = host.status.facts().partition.unwrap_or_default();
+    // A Byzantine member could keep a dead node in the cluster by a false report.
+    match host.directory().latest().catalog.has_byzantine_group() {
+        true => view.own().map(|own| own.hears.clone()).unwrap_or_default(),
+        false => &view.members - &view.unreachable,
     }
-    let interrupted = state.incidents.get(&node).and_then(|incident| incident.failed).map(|(spare, _)| spare);
-    let mut spares: Vec<(MemberId, &Spare)> =
-        state.spares.iter().filter_map(|it| Some((MemberId::new(it.id)?, it))).collect();
-    // A read replica has the data already, which a witness must not have.
-    let is_replica = |id: MemberId| {
-        plan::is_member(id, now) && now.learners.contains(id.position()) && !now.witnesses.contains(old)
+}
+
+fn takes_writes_alone(host: &Host, node: NodeId) -> bool {
+    let catalog = &host.directory().latest().catalog;
+    let mut eventual = catalog.active().filter(|class| class.protocol.capabilities().is_eventual());
+    eventual.any(|class| catalog.placement(class).positions().contains(node))
+}
+
+/// Whether the catalog shows that this action has begun and not ended.
+pub(super) fn is_unfinished(host: &Host, action: &Action) -> bool {
+    let catalog = &host.directory().latest().catalog;
+    let operations = &catalog.sections().operations;
+    let is_recorded = |old: Option<u32>, spare: u32| {
+        let mut changes = operations.iter().map(|it| (it.change.leaver(), it.change.recipient()));
+        changes.any(|nodes| nodes == (old.and_then(MemberId::new), MemberId::new(spare)))
     };
-    spares.retain(|(id, spare)| {
-        spare.id != node && (now.is_free(*id) || is_replica(*id) || Some(spare.id) == interrupted)
-    });
-    spares.sort_by_key(|(id, _)| now.is_free(*id));
-    let mut why = format!(
-        "there is no spare; start the node, add a spare with `quorate ctl members add --role spare`, or {by_hand}"
-    );
-    // A replacement that has begun has removed the node from the catalog, and its spare was checked then.
-    let region = host.directory().latest().catalog.regions.of(old).map(String::from);
-    let is_elsewhere = |spare: &Spare| region.is_some() && nodes::region(&spare.admin, config) != region;
-    for (id, spare) in spares {
-        let approval = Replacement { epoch: now.epoch + 1, node, spare: spare.id };
-        why = match () {
-            _ if is_presigned && shares::read(&config.node.dir, approval).is_none() => format!(
-                "the operator has not approved the spare {id} for the present members; repeat `quorate ctl members add --role spare`, or {by_hand}"
-            ),
-            _ if is_running(host, spare) && is_elsewhere(spare) => {
-                format!("the spare {id} is not in the region of node {node}; add a spare there, or {by_hand}")
-            }
-            _ if is_running(host, spare) => return Ok(spare.id),
-            _ => format!("the spare {id} does not answer at {}; start it", spare.admin),
-        };
+    match action {
+        Action::Replace { node, spare } => is_recorded(Some(*node), *spare),
+        Action::AddReadReplica { spare } => is_recorded(None, *spare),
+        Action::Rebalance { onto } => {
+            let mut hosts = catalog.moving().flat_map(|(_, placement)| &placement.hosts);
+            operations.is_empty() && hosts.any(|it| onto.contains(&it.node.get()))
+        }
+        Action::Restrict { .. } => false,
     }
-    Err(why)
 }

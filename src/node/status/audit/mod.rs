@@ -7,9 +7,11 @@ pub use quorate_store::commands::system::audit::Kind;
 
 use crate::events::log_lines::rfc3339;
 use crate::events::{self, EventSink};
+use crate::sync::bell::Bell;
 use crate::sync::env;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use quorate_core::base::lock;
+use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::meter::{Metered, Report};
 use quorate_store::commands::system::audit::Event;
 use serde_json::{Value, json};
@@ -26,6 +28,7 @@ const RECENT_MAX: usize = 32;
 /// Where a node records events and raises alerts.
 pub struct Audit {
     pub(crate) queue: (Sender<Event>, Receiver<Event>),
+    pub(crate) queued: Bell,
     /// Alerts for the webhook.
     pub(crate) outgoing: OnceLock<Sender<Event>>,
     pub(crate) log: OnceLock<EventSink>,
@@ -46,6 +49,7 @@ impl Default for Audit {
     fn default() -> Audit {
         Audit {
             queue: bounded(QUEUED_MAX),
+            queued: Bell::new(),
             outgoing: OnceLock::new(),
             log: OnceLock::new(),
             alerts: Mutex::default(),
@@ -97,6 +101,7 @@ impl Audit {
         if self.queue.0.try_send(event).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
+        self.queued.ring();
     }
 
     pub(crate) fn log(&self, event: events::Event) {
@@ -110,7 +115,8 @@ impl Metered for Audit {
     fn report(&self, to: &mut dyn Report) {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let help = "Alerts that this node has raised.";
-        let names = &["escalation", "no_quorum", "consistency_violation"];
+        let names =
+            &["escalation", "no_quorum", "consistency_violation", "reduced_tolerance", "unusable_spare"];
         to.declare_counters("quorate_alerts_total", help, &[], "name", names);
         for (name, count) in &lock(&self.alerts).counts {
             to.counter("quorate_alerts_total", help, &[("name", name)], *count);

@@ -5,7 +5,8 @@
 //! |---|---|---|
 //! | monitor | a node has a finding | diagnose |
 //! | diagnose | it is a suspect, and a reversible step applies | isolate; recover for a repair |
-//! | diagnose | a quorum confirms that it is unreachable or Byzantine, and a spare is ready | recover |
+//! | diagnose | a quorum confirms that it is dead or Byzantine, and a spare is ready | recover |
+//! | diagnose | it is unreachable and was drained | monitor |
 //! | diagnose | no step is left, safe or permitted | escalate |
 //! | isolate, recover | the step is taken | confirm |
 //! | confirm | it has helped | monitor |
@@ -16,6 +17,7 @@
 use super::state::{Fault, Incident, Phase, Running, State};
 use super::view::{Finding, Node, View};
 use crate::status::healing::{Action, Step};
+use quorate_core::base::canary::{self, Canary};
 use quorate_runtime::config::{Healing, HealingMode};
 use quorate_store::commands::system::audit::{Event, Kind};
 use std::collections::BTreeSet;
@@ -34,10 +36,13 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 pub(crate) fn step(state: &mut State, view: &View, policy: &Healing) -> Vec<Event> {
     let mut machine = Machine { state, view, policy, events: Vec::new() };
     machine.advance();
+    machine.remember();
     machine.monitor();
     machine.protect();
     machine.diagnose();
+    machine.resume();
     machine.maintain();
+    machine.warn();
     machine.events
 }
 
@@ -148,6 +153,7 @@ impl Machine<'_> {
         let text = format!("could not {}: {why}", action.describe());
         self.finish(action, &text);
         self.record(Kind::Alert, "escalation", action.node(), &text);
+        self.state.interrupted = Some(action.clone());
         match *action {
             Action::Replace { node, spare } => {
                 if let Some(incident) = self.state.incidents.get_mut(&node) {
@@ -163,6 +169,67 @@ impl Machine<'_> {
 
     fn is_busy_with(&self, id: u32) -> bool {
         self.state.running.as_ref().is_some_and(|running| running.action.node() == Some(id))
+    }
+
+    /// Keeps what a node has last said of itself, because that decides later whether it may be replaced.
+    fn remember(&mut self) {
+        let State { drained, sole_holders, .. } = &mut *self.state;
+        let nodes = &self.view.nodes;
+        let update = |set: &mut BTreeSet<u32>, applies: fn(&Node, bool) -> bool| {
+            *set = nodes
+                .iter()
+                .filter(|(id, node)| applies(node, set.contains(id)))
+                .map(|(id, _)| *id)
+                .collect();
+        };
+        update(drained, |node, before| if node.is_up { node.is_drained } else { before });
+        update(sole_holders, |node, before| {
+            let is_apart =
+                node.finding.as_ref().is_some_and(|it| it.fault == Fault::Unreachable && it.is_confirmed);
+            let holds = 0 < node.queued_writes || (is_apart && node.is_running && node.takes_writes_alone);
+            holds || (before && (!node.is_up || is_apart))
+        });
+    }
+
+    /// Continues a change that has failed halfway, also if its incident is over, because it blocks other changes.
+    fn resume(&mut self) {
+        // The view was made before a failure in this step.
+        if self.state.running.is_some() || !self.has_passed(self.state.ended_ms, RETRY_AFTER) {
+            return;
+        }
+        match self.state.interrupted.clone() {
+            Some(_) if !self.view.is_unfinished => self.state.interrupted = None,
+            Some(action) if self.view.mode == HealingMode::Act => self.begin(action),
+            _ => {}
+        }
+    }
+
+    /// Raises an alert when a warning begins or changes, and records its end.
+    fn warn(&mut self) {
+        let view = self.view;
+        let present = || view.warnings.iter().filter(|_| view.mode != HealingMode::Off);
+        for old in std::mem::take(&mut self.state.warnings) {
+            if present().any(|(warning, _)| warning.spare == old.spare) {
+                self.state.warnings.push(old);
+                continue;
+            }
+            let text = match old.spare {
+                _ if view.mode == HealingMode::Off => "healing is off".into(),
+                Some(id) if self.state.spares.iter().any(|it| it.id == id) => {
+                    format!("the spare {id} is usable")
+                }
+                Some(id) => format!("node {id} is no longer a spare"),
+                None => "every class tolerates as many failures as the cluster's size suggests".into(),
+            };
+            self.record(Kind::Outcome, old.name(), old.spare, &text);
+        }
+        for (warning, has_lasted) in present() {
+            if *has_lasted && !self.state.warnings.contains(warning) {
+                self.state.warnings.retain(|old| old.spare != warning.spare);
+                self.state.warnings.push(warning.clone());
+                self.record(Kind::Alert, warning.name(), warning.spare, &warning.text);
+            }
+        }
     }
 
     /// Opens and closes incidents.
@@ -305,7 +372,16 @@ impl Machine<'_> {
     }
 
     fn decide_lost(&self, id: u32, node: &Node, finding: &Finding, incident: &Incident) -> Decision {
+        let is_away = finding.fault == Fault::Unreachable;
+        let is_drained =
+            is_away && self.state.drained.contains(&id) && !canary::on(Canary::HealingEvictsDrained);
         let why = match (&node.replacement, incident.failed) {
+            _ if is_drained && !self.has_passed(incident.since_ms, CONTAINED_MAX) => {
+                return Decision::Contained;
+            }
+            _ if is_drained => {
+                "it was drained, so it is not replaced; start it, or end its maintenance with `quorate ctl drain --undo`"
+            }
             (_, Some((_, failed_ms))) if !self.has_passed(failed_ms, RETRY_AFTER) => return Decision::Wait,
             _ if !finding.is_confirmed => {
                 if !self.has_passed(incident.since_ms, 2 * self.policy.replace_after + CONFIRM_WITHIN) {
@@ -318,6 +394,14 @@ impl Machine<'_> {
                 "it is a learner; start it, or remove it with `quorate ctl members remove`"
             }
             _ if !self.view.has_quorum_without(id) => "too few other voters answer to replace it; start them",
+            (Some(Ok(_)), _) if is_away && self.state.sole_holders.contains(&id) => {
+                "it may hold the only copy of queued or eventual writes, so it is not replaced; bring it back, or give them up with \
+                 `quorate ctl members replace --accept-data-loss`"
+            }
+            // It could acknowledge such a write at any moment of the replacement.
+            (Some(Ok(_)), _) if is_away && node.is_running => {
+                "it is still running, so it is not replaced; restore its peer links, or stop it"
+            }
             (Some(Ok(spare)), _) => return Decision::Act(Action::Replace { node: id, spare: *spare }),
             (Some(Err(why)), _) => why.as_str(),
             (None, _) => return Decision::Wait,
@@ -349,7 +433,7 @@ impl Machine<'_> {
     fn maintain(&mut self) {
         let view = self.view;
         let is_healthy = self.state.incidents.is_empty() && view.nodes.values().all(Node::is_healthy);
-        if !is_healthy || self.state.running.is_some() {
+        if !is_healthy || self.state.running.is_some() || view.is_unfinished {
             return;
         }
         let is_used = |id: &u32| {

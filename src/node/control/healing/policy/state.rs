@@ -25,6 +25,33 @@ pub(crate) struct State {
     pub bandit: Bandit,
     /// The voters at the last rebalancing; empty for the initial members.
     pub balanced: BTreeSet<u32>,
+    /// The members that the operator has drained. They may be away for maintenance.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub drained: BTreeSet<u32>,
+    /// The members that may have held the only copy of a write when they last answered.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub sole_holders: BTreeSet<u32>,
+    /// The warnings that have raised an alert and still hold. Invariant: one for each value of `spare` at most.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<Warning>,
+    /// The last change of members or groups, if it has failed and may be half done.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub interrupted: Option<Action>,
+}
+
+/// A lack of redundancy that the next failure would expose.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct Warning {
+    /// The spare that is unusable; `None` for the tolerance of the classes.
+    pub spare: Option<u32>,
+    pub text: String,
+}
+
+impl Warning {
+    /// The name of its alert.
+    pub fn name(&self) -> &'static str {
+        if self.spare.is_some() { "unusable_spare" } else { "reduced_tolerance" }
+    }
 }
 
 impl State {

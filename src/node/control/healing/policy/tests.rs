@@ -1,7 +1,7 @@
 //! Runs the state machine against random clusters, and checks its invariants after every step.
 
 use super::machine::step;
-use super::state::{Fault, Phase, Running, State};
+use super::state::{Fault, Phase, Running, State, Warning};
 use super::view::{Finding, Node, View};
 use crate::status::healing::{Action, Step};
 use quorate_core::base::Prng;
@@ -55,6 +55,8 @@ impl World {
             newcomers: BTreeSet::new(),
             has_several_groups: true,
             retired_spares: BTreeSet::new(),
+            warnings: Vec::new(),
+            is_unfinished: false,
             job: None,
         };
         World { prng, view, state: State::default(), ended_ms: None, is_acting: false, seen: BTreeSet::new() }
@@ -211,6 +213,85 @@ fn the_step_that_has_helped_is_tried_first_the_next_time() {
         actions,
         ["move_leadership", "rate_limit", "recovery", "rate_limit", "move_leadership", "recovery"]
     );
+}
+
+/// Three voters and a spare, whose jobs never end by themselves.
+fn three() -> World {
+    (0..).map(World::new).find(|world| world.view.nodes.len() == 3 && world.view.quorum == 2).unwrap()
+}
+
+fn lost(fault: Fault) -> Node {
+    let finding = Some(Finding { fault, is_confirmed: true, cause: "c".into(), text: "t".into() });
+    Node { is_up: false, finding, replacement: Some(Ok(4)), ..healthy() }
+}
+
+/// The events of the next minute, in which node 3 is as given.
+fn minute(world: &mut World, node: Node) -> Vec<String> {
+    world.view.nodes.insert(3, node);
+    world.view.now_ms += 60_000;
+    world.state = State::decode(&world.state.encode(), "");
+    let events = step(&mut world.state, &world.view, &policy());
+    world.view.job = None;
+    events.iter().map(|event| format!("{} {}", event.kind.name(), event.name)).collect()
+}
+
+#[test]
+fn a_node_is_replaced_only_if_it_is_neither_drained_nor_running_nor_the_sole_holder_of_writes() {
+    let (dead, drained) = (|| lost(Fault::Unreachable), || Node { is_drained: true, ..healthy() });
+    let cut_off = || Node { is_up: true, is_running: true, ..dead() };
+    let queuing = || Node { queued_writes: 1, ..cut_off() };
+    let histories = [
+        (vec![dead()], true),
+        (vec![drained(), dead()], false),
+        (vec![drained(), healthy(), dead()], true),
+        (vec![drained(), Node { is_running: true, queued_writes: 1, ..lost(Fault::Convicted) }], true),
+        (vec![cut_off()], false),
+        (vec![Node { is_up: false, ..cut_off() }], false),
+        (vec![cut_off(), dead()], true),
+        (vec![Node { is_running: false, ..cut_off() }], true),
+        (vec![Node { is_running: false, ..queuing() }], false),
+        (vec![queuing(), dead()], false),
+        (vec![queuing(), healthy(), dead()], true),
+        (vec![Node { takes_writes_alone: true, ..cut_off() }, dead()], false),
+        (vec![Node { takes_writes_alone: true, ..dead() }], true),
+    ];
+    for (history, is_replaced) in histories {
+        let (mut world, stays) = (three(), std::iter::repeat_n(history.last().unwrap(), 10));
+        let events: Vec<_> =
+            history.iter().chain(stays).flat_map(|node| minute(&mut world, node.clone())).collect();
+        let last = if is_replaced { "action replace" } else { "alert escalation" };
+        assert_eq!(
+            (events.last().unwrap().as_str(), world.state.running.is_some()),
+            (last, is_replaced),
+            "{history:?}"
+        );
+    }
+}
+
+#[test]
+fn a_failed_replacement_is_continued_after_the_node_has_returned_only_if_it_had_begun() {
+    for has_begun in [false, true] {
+        let mut world = three();
+        minute(&mut world, lost(Fault::Unreachable));
+        world.view.job = Some(Err("no quorum".into()));
+        minute(&mut world, healthy());
+        world.view.is_unfinished = has_begun;
+        assert_eq!(minute(&mut world, healthy()), Vec::from_iter(has_begun.then_some("action replace")));
+    }
+}
+
+#[test]
+fn a_lasting_warning_raises_one_alert_for_each_text_and_its_end_is_recorded() {
+    let mut world = three();
+    let mut warn = |warning: Option<(&str, bool)>| {
+        let warning =
+            warning.map(|(text, has_lasted)| (Warning { spare: Some(4), text: text.into() }, has_lasted));
+        world.view.warnings = Vec::from_iter(warning);
+        minute(&mut world, healthy()).concat()
+    };
+    let steps = [("dead", false), ("dead", true), ("dead", true), ("void", false), ("void", true)];
+    assert_eq!(steps.map(Some).map(&mut warn), ["", "alert unusable_spare", "", "", "alert unusable_spare"]);
+    assert_eq!(warn(None), "outcome unusable_spare");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! [`View`]: what the controller has observed of the cluster, as input to the state machine.
 
-use super::state::Fault;
+use super::state::{Fault, Warning};
 use crate::status::healing::Step;
 use quorate_runtime::config::HealingMode;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +25,10 @@ pub(crate) struct View {
     pub has_several_groups: bool,
     /// The spares whose ids can no longer join.
     pub retired_spares: BTreeSet<u32>,
+    /// The warnings that hold now, and whether each has lasted long enough for an alert.
+    pub warnings: Vec<(Warning, bool)>,
+    /// Whether the state's interrupted action has left a change half done.
+    pub is_unfinished: bool,
     /// The result of the running action, if it changes members or groups and has ended.
     pub job: Option<Result<String, String>>,
 }
@@ -39,7 +43,12 @@ pub(crate) struct Node {
     pub finding: Option<Finding>,
     /// For a confirmed finding: the spare that can replace it, or why none can.
     pub replacement: Option<Result<u32, String>>,
+    /// Whether its process is known to work, though perhaps without links.
+    pub is_running: bool,
+    /// Whether it hosts a class that acknowledges writes without a quorum.
+    pub takes_writes_alone: bool,
     pub is_drained: bool,
+    pub queued_writes: u64,
     pub is_diverged: bool,
     pub leads: bool,
     pub has_clients: bool,

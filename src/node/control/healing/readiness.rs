@@ -1,0 +1,133 @@
+//! Whether a spare could replace a member. The controller checks that all the time, and not only once a member is lost.
+
+use super::policy::Spare;
+use super::policy::presigned::Replacement;
+use super::policy::state::State;
+use super::{Host, shares};
+use crate::identity::members::{has_learners, plan};
+use crate::sync::env::Client;
+use quorate_core::base::NodeId;
+use quorate_core::catalog::regions::region_name;
+use quorate_core::wire::members::{MemberId, Membership};
+use quorate_runtime::config::Resolved;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const ANSWER_WITHIN: Duration = Duration::from_millis(1500);
+const BY_HAND: &str = "replace it with `quorate ctl members replace`";
+const ADD_AGAIN: &str = "repeat `quorate ctl members add --role spare`";
+
+/// What a running spare says of itself.
+pub(super) struct Answer {
+    pub region: Option<String>,
+    /// Of one that waits with `--standby`: the newest epoch that it can verify.
+    verified_epoch: Option<u64>,
+}
+
+/// The answers of the spares that run, by id.
+pub(super) type Answers = BTreeMap<u32, Answer>;
+
+/// `None` unless this very spare answers at its address.
+pub(super) async fn ask(client: Client, spare: &Spare, config: &Resolved) -> Option<Answer> {
+    let get = async |path| serde_json::from_str::<Value>(&client.get(path).await.ok()?.body).ok();
+    let is_it = |it: &Value| it["cluster"] == config.cluster.id.to_string() && it["id"] == spare.id;
+    let mut answer = get("/members").await.filter(is_it)?;
+    if config.region().is_some() && answer["standby"] != true {
+        answer = get("/statusz").await?;
+    }
+    let region = answer["region"].as_str().and_then(|name| region_name(name).ok());
+    Some(Answer { region, verified_epoch: answer["verified_epoch"].as_u64() })
+}
+
+pub(super) async fn ask_all(host: &Host, spares: &[Spare]) -> Answers {
+    let one = async |spare: &Spare| {
+        Some((spare.id, ask(host.client(&spare.admin, ANSWER_WITHIN), spare, host.config()).await?))
+    };
+    crate::sync::env::join_all(spares.iter().map(|spare| one(spare))).await.into_iter().flatten().collect()
+}
+
+/// What the checks start from.
+pub(super) struct Readiness<'a> {
+    pub host: &'a Host,
+    pub now: &'a Membership,
+    pub answers: &'a Answers,
+}
+
+impl Readiness<'_> {
+    /// Why a waiting spare could replace no member.
+    pub fn problem(&self, spare: &Spare) -> Option<String> {
+        let now = self.now;
+        let id =
+            MemberId::new(spare.id).filter(|id| !plan::is_member(*id, now) && !plan::has_left(*id, now))?;
+        if !now.is_free(id) {
+            let holder = now.id_at(id.position());
+            return Some(format!(
+                "node {holder} has taken the position of the spare {id}; remove the spare, and create another"
+            ));
+        }
+        let mut voters: Vec<NodeId> = now.voters().iter().collect();
+        voters.sort_by_key(|old| !self.is_in_region(spare, *old));
+        let obstacles: Option<Vec<String>> =
+            voters.into_iter().map(|old| self.obstacle(spare, old)).collect();
+        obstacles?.into_iter().next()
+    }
+
+    /// The spare that can take a member's place, or why there is none.
+    pub fn replacement(&self, state: &State, old: NodeId) -> Result<u32, String> {
+        let (now, node) = (self.now, self.now.id_at(old).get());
+        let interrupted =
+            state.incidents.get(&node).and_then(|incident| incident.failed).map(|(spare, _)| spare);
+        let mut spares: Vec<(MemberId, &Spare)> =
+            state.spares.iter().filter_map(|it| Some((MemberId::new(it.id)?, it))).collect();
+        // A read replica has the data already, which a witness must not have.
+        let is_replica = |id: MemberId| {
+            plan::is_member(id, now) && now.learners.contains(id.position()) && !now.witnesses.contains(old)
+        };
+        spares.retain(|(id, spare)| {
+            spare.id != node && (now.is_free(*id) || is_replica(*id) || Some(spare.id) == interrupted)
+        });
+        spares.sort_by_key(|(id, spare)| (now.is_free(*id), Some(spare.id) == interrupted));
+        let mut why =
+            "there is no spare; start the node, add a spare with `quorate ctl members add --role spare`"
+                .to_string();
+        for (_, spare) in spares {
+            let Some(obstacle) = self.obstacle(spare, old) else { return Ok(spare.id) };
+            why = obstacle;
+        }
+        Err(format!("{why}, or {BY_HAND}"))
+    }
+
+    /// A replacement that has begun has removed the node's region from the catalog, and its spare was checked then.
+    fn is_in_region(&self, spare: &Spare, old: NodeId) -> bool {
+        let own = self.answers.get(&spare.id).and_then(|answer| answer.region.as_deref());
+        self.host.directory().latest().catalog.regions.of(old).is_none_or(|region| own == Some(region))
+    }
+
+    fn obstacle(&self, spare: &Spare, old: NodeId) -> Option<String> {
+        let (id, node, epoch) = (spare.id, self.now.id_at(old), self.now.epoch);
+        Some(match self.answers.get(&id) {
+            None => format!("the spare {id} does not answer at {}; start that spare", spare.admin),
+            Some(Answer { verified_epoch: Some(known), .. }) if *known < epoch => format!(
+                "the spare {id} knows the members only up to epoch {known} of {epoch}; check that it reaches their admin endpoints, and {ADD_AGAIN}"
+            ),
+            _ if !self.is_in_region(spare, old) => {
+                format!("the spare {id} is not in the region of node {node}; add a spare there")
+            }
+            _ if !self.is_approved(spare, old) => format!(
+                "the operator has not approved the spare {id} for the present members, keys and groups; {ADD_AGAIN}"
+            ),
+            _ => return None,
+        })
+    }
+
+    fn is_approved(&self, spare: &Spare, old: NodeId) -> bool {
+        let (directory, config) = (self.host.directory(), self.host.config());
+        if has_learners(config) {
+            return !directory.needs_signed_nodes();
+        }
+        let approval =
+            Replacement { epoch: self.now.epoch + 1, node: self.now.id_at(old).get(), spare: spare.id };
+        directory.latest().all.len() == 1 && shares::read(&config.node.dir, approval).is_some()
+    }
+}
