@@ -4,17 +4,16 @@ mod endpoint;
 
 use super::exit::{Exit, Failure};
 use super::output::Output;
-use crate::certificate_chain;
 use quorate_node::admin::guard::Guard;
-use quorate_node::control::members::nodes::admins;
-use quorate_node::identity::members::{self, plan};
+use quorate_node::control::healing::standby::Follower;
+use quorate_node::identity::members;
+use quorate_node::sync::env;
 use quorate_runtime::config::Resolved;
-use quorate_runtime::fs as durable;
 use quorate_runtime::tls::Credentials;
 use sd_notify::NotifyState;
 use serde_json::json;
 use std::net::TcpListener;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 const POLL_PAUSE: Duration = Duration::from_millis(500);
@@ -42,19 +41,15 @@ pub(super) fn wait(config: &Resolved, output: Output) -> Result<(), Failure> {
         || json!({ "ready": true, "standby": true, "node": id.get(), "admin": admin }),
     );
     let _ = sd_notify::notify(&[NotifyState::Ready, NotifyState::Status("waiting as a spare")]);
-    let is_member = AtomicBool::new(false);
-    let chain = std::thread::scope(|scope| {
-        scope.spawn(|| endpoint::serve(&listener, config, &guard, &is_member));
-        let mut addresses: Vec<String> = admins(&members::genesis(config)).collect();
+    let (is_done, epoch, mut follower) = (AtomicBool::new(false), AtomicU64::new(0), Follower::new(config));
+    std::thread::scope(|scope| {
+        scope.spawn(|| endpoint::serve(&listener, config, &guard, (&epoch, &is_done)));
         loop {
-            // The chain is verified from the initial members on, so it does not matter who shows it.
-            let chain = certificate_chain::shown(config, &addresses);
-            if plan::is_member(id, chain.latest()) {
-                is_member.store(true, Ordering::Relaxed);
-                break chain;
-            }
-            if 0 < chain.latest().epoch {
-                addresses = admins(chain.latest()).collect();
+            let is_member = env::block_on(follower.step());
+            epoch.store(follower.epoch(), Ordering::Relaxed);
+            if !matches!(is_member, Ok(false)) {
+                is_done.store(true, Ordering::Relaxed);
+                return is_member.map(drop).map_err(|error| Failure::io(path, "write it", &error));
             }
             std::thread::sleep(POLL_PAUSE);
             // A spare can wait for longer than a certificate lasts. Files that cannot be used leave the previous ones in place.
@@ -62,7 +57,5 @@ pub(super) fn wait(config: &Resolved, output: Output) -> Result<(), Failure> {
                 let _ = crate::tls::install_for(config);
             }
         }
-    });
-    durable::replace(path, members::lines(chain.charters()), 0o666)
-        .map_err(|error| Failure::io(path, "write it", &error))
+    })
 }

@@ -7,7 +7,7 @@ use quorate_runtime::io::unauthenticated::Strangers;
 use serde_json::json;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -17,9 +17,16 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 const CONNECTIONS_MAX: usize = 32;
 
 /// Serves until `is_done`. The listener must not block.
-pub(super) fn serve(listener: &TcpListener, config: &Resolved, guard: &Guard, is_done: &AtomicBool) {
-    let body =
-        json!({ "cluster": config.cluster.id.to_string(), "id": config.member_id().get(), "standby": true });
+pub(super) fn serve(
+    listener: &TcpListener,
+    config: &Resolved,
+    guard: &Guard,
+    (epoch, is_done): (&AtomicU64, &AtomicBool),
+) {
+    let body = || {
+        json!({ "cluster": config.cluster.id.to_string(), "id": config.member_id().get(), "standby": true,
+                "region": config.region(), "verified_epoch": epoch.load(Ordering::Relaxed) })
+    };
     let close =
         |(_, stream): (u64, Weak<TcpStream>)| stream.upgrade().map(|stream| stream.shutdown(Shutdown::Both));
     std::thread::scope(|scope| {
@@ -37,8 +44,8 @@ pub(super) fn serve(listener: &TcpListener, config: &Resolved, guard: &Guard, is
             let _ = std::thread::Builder::new().spawn_scoped(scope, move || {
                 stream.set_read_timeout(Some(SILENCE_MAX))?;
                 match &guard.tls {
-                    Some(tls) => answer(tls.accept_admin(&*stream)?, guard, body),
-                    None => answer(&*stream, guard, body),
+                    Some(tls) => answer(tls.accept_admin(&*stream)?, guard, &body()),
+                    None => answer(&*stream, guard, &body()),
                 }
             });
         }

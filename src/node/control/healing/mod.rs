@@ -4,6 +4,7 @@
 //! - `controller`: the task that steps the machine and commits each change to the register. `survey` builds its view.
 //! - `jobs`: the actions that change members or groups, as requests to the control plane.
 //! - `redundancy`: how many more nodes each class can lose. `readiness`: whether a spare could replace one.
+//! - [`standby`]: how a spare of a Byzantine-tolerant cluster follows the members while it waits.
 //! - `shares`: this node's parts of the operator's presigned replacements.
 //!
 //! A healthy cluster without spares sends nothing for this.
@@ -14,6 +15,7 @@ pub mod policy;
 mod readiness;
 pub(crate) mod redundancy;
 pub(crate) mod shares;
+pub mod standby;
 mod survey;
 
 use super::audit::trail::{self, Trail};
