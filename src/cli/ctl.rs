@@ -492,9 +492,9 @@ fn status(answers: &[Answered], group: Option<GroupId>, output: Output) -> Resul
         Redundancy::ask(&addresses, group.and(facts.first()).map(|facts| facts.class.as_str()));
     warnings.append(&mut redundancy.warnings);
     let view = partition::merged(facts.iter().copied());
-    let text = text + &redundancy.section() + &partition::section(view.as_ref());
-let unfinished = members::report::unfinished(addresses.iter().zip(facts));
-let text = text + &members::report::unfinished_section(&unfinished);
+    let text = text + &partition::section(view.as_ref()) + &redundancy.section();
+    let unfinished = members::report::unfinished(addresses.iter().zip(facts));
+    let text = text + &members::report::unfinished_section(&unfinished);
     let nodes: Vec<Value> = answers.iter().map(as_json).collect();
     output.print(
         || warnings.iter().fold(text, |text, warning| format!("{text}warning: {warning}\n")),

@@ -4,7 +4,7 @@ mod class;
 pub(crate) mod drain;
 mod keys;
 pub(crate) mod report;
-mod spare;
+pub(crate) mod spare;
 
 pub use keys::{KeysAsk, OperatorArgs, RotateArgs, change_keys};
 
@@ -439,7 +439,15 @@ impl<'a> Session<'a> {
         )
     }
 
+    fn renew_spares(&self) {
+        if !self.how.dry_run {
+            spare::renew(&self.control, &self.key_file);
+        }
+    }
+
+    /// Ends a command.
     fn print(&self, outcome: &Outcome) {
+        self.renew_spares();
         match self.how.dry_run {
             true => report::print_plan(&outcome.plan, self.output),
             false => report::print_members(outcome, !members::has_learners(self.config), self.output),

@@ -44,6 +44,15 @@ fn await_entry(cluster: &Cluster, kind: &str, name: &str, text: &str) {
     await_some(find, || format!("{kind} {name} {text:?} in {}", trail()));
 }
 
+/// Waits until `ctl status` gives these numbers for the classes.
+fn await_may_fail(cluster: &Cluster, expected: &[u64]) {
+    let classes = || cluster.ctl(["status"]).1["classes"].as_array().cloned().unwrap_or_default();
+    await_true(
+        || classes().iter().map(|class| &class["may_fail"]).eq(expected),
+        || json!(classes()).to_string(),
+    );
+}
+
 fn member_ids(cluster: &Cluster) -> Vec<u64> {
     let members = cluster.await_ctl(["members"]);
     members["members"].as_array().expect("a list").iter().filter_map(|member| member["id"].as_u64()).collect()
@@ -74,7 +83,11 @@ fn webhook() -> (String, Receiver<Value>) {
 #[test]
 fn a_dead_node_is_escalated_until_a_spare_replaces_it_in_every_group() {
     let (url, alerts) = webhook();
-    let cluster = Cluster::init_flags("heal-dead", 3, &["--partitions", "2", "--group", "chat:raft:chat:"]);
+    let cluster = Cluster::init_flags(
+        "heal-dead",
+        3,
+        &["--partitions", "2", "--group", "chat:raft:chat:", "--group", "cart:eventual:cart:"],
+    );
     let mut cluster = with(cluster, &[("webhook", &url)]).serving();
     for key in ["secret-key", "chat:1"] {
         assert_eq!(cluster.served(1, ["SET", key, "secret-value"]), Reply::ok());
@@ -87,13 +100,17 @@ fn a_dead_node_is_escalated_until_a_spare_replaces_it_in_every_group() {
         await_some(|| alerts.try_iter().find(is_escalation), || cluster.poll(2, "/healing").to_string());
     assert_eq!((&alert["kind"], &alert["name"]), (&json!("alert"), &json!("escalation")));
     assert_eq!(cluster.await_ctl(["healing"])["mode"], "act");
+    await_entry(&cluster, "alert", "reduced_tolerance", "\"chat\" tolerates 0 instead of 1");
+    await_may_fail(&cluster, &[0, 0, 1]);
 
     cluster.await_ctl(["healing", "mode", "advise"]);
     let file = cluster.join(4);
     let notes =
         cluster.await_ctl(["members", "add", "--role", "spare", "--member", &file])["notes"].to_string();
     assert!(notes.contains("it does not run") && notes.contains("mode is advise"), "{notes}");
+    await_entry(&cluster, "alert", "unusable_spare", "the spare 4 does not answer");
     cluster.start_node(4);
+    await_entry(&cluster, "outcome", "unusable_spare", "the spare 4 is usable");
     assert_eq!(
         (cluster.await_ctl(["members"])["spares"][0]["id"].clone(), member_ids(&cluster)),
         (json!(4), vec![1, 2, 3])
@@ -101,6 +118,7 @@ fn a_dead_node_is_escalated_until_a_spare_replaces_it_in_every_group() {
     cluster.await_ctl(["healing", "mode", "act"]);
     await_entry(&cluster, "outcome", "replace", "node 4 has replaced node 1");
     assert_eq!(member_ids(&cluster), [2, 3, 4]);
+    await_may_fail(&cluster, &[1, 1, 2]);
     await_entry(&cluster, "anomaly", "unreachable", "node 1");
     await_entry(&cluster, "command", "healing_mode", "to=act");
     assert_eq!(cluster.await_ctl(["audit", "verify"])["ok"], true);
@@ -163,7 +181,8 @@ fn restrictions_stop_reads_and_pace_clients_and_leave_a_drain_alone() {
 
 #[test]
 fn a_spare_joins_under_read_overload_and_gets_its_share_when_promoted() {
-    let groups = ["a:raft:a:", "b:raft:b:", "c:raft:c:"].map(|group| ["--group", group]).concat();
+    let groups =
+        ["a:raft:a:", "b:raft:b:", "c:raft:c:", "d:eventual:d:"].map(|group| ["--group", group]).concat();
     let cluster = Cluster::init_flags("heal-grow", 3, &[&groups[..], &["--partitions", "5"]].concat());
     let settings = [
         ("read_rate_max", "1"),
@@ -194,14 +213,43 @@ fn a_spare_joins_under_read_overload_and_gets_its_share_when_promoted() {
 fn a_byzantine_tolerant_cluster_replaces_a_dead_node_by_what_the_operator_has_presigned() {
     let mut cluster = with(Cluster::init_pbft("heal-presigned", 4, 0), &[]).serving();
     add_spare(&mut cluster, 5);
+    // This makes the first approval void.
+    cluster.await_ctl(["keys", "rotate", "--id", "2"]);
     std::fs::remove_file(cluster.dir.join("operator.key")).expect("init wrote it");
-    let refusal = post(&cluster, 1, "/healing/share", &json!({ "epoch": 1, "node": 2, "spare": 5 }));
+    let refusal = post(&cluster, 1, "/healing/share", &json!({ "epoch": 2, "node": 2, "spare": 5 }));
     assert!(refusal.unwrap_err().to_string().contains("has no proof against node 2"));
     cluster.kill(4);
     await_entry(&cluster, "outcome", "replace", "node 5 has replaced node 4");
     cluster.kill(3);
     assert_eq!(cluster.served(5, ["GET", "harness:probe"]), Reply::bulk("1"));
     await_entry(&cluster, "alert", "escalation", "node 3 needs attention");
+}
+
+#[test]
+fn a_mixed_cluster_keeps_a_drained_node_and_then_replaces_it_without_the_operator_key() {
+    let groups = ["--group", "bank:pbft:bank:", "--group", "cart:eventual:cart:"];
+    let mut cluster = with(Cluster::init_flags("heal-mixed", 4, &groups), &[]).serving();
+    add_spare(&mut cluster, 5);
+    cluster.await_ctl(["groups", "create", "--name", "late", "--protocol", "paxos", "--prefix", "late:"]);
+    std::fs::remove_file(cluster.dir.join("operator.key")).expect("init wrote it");
+    let keys = ["bank:1", "cart:1", "late:1"];
+    keys.iter().for_each(|key| assert_eq!(cluster.served(2, ["SET", key, "1"]), Reply::ok()));
+
+    cluster.await_ctl(["drain", "--id", "1"]);
+    cluster.kill(1);
+    let refusal = |stage: usize| {
+        let path = format!("/healing/share?stage={stage}");
+        post(&cluster, 2, &path, &json!({ "epoch": 1, "node": 1, "spare": 5 })).unwrap_err().to_string()
+    };
+    await_true(|| refusal(0).contains("node 1 is drained"), || refusal(0));
+    assert!(refusal(1).contains("node 1 is drained"));
+    await_may_fail(&cluster, &[0, 0, 2, 0]);
+    assert_eq!(member_ids(&cluster), [1, 2, 3, 4]);
+
+    cluster.await_ctl(["drain", "--id", "1", "--undo"]);
+    await_entry(&cluster, "outcome", "replace", "node 5 has replaced node 1");
+    cluster.kill(2);
+    keys.iter().for_each(|key| assert_eq!(cluster.served(5, ["GET", key]), Reply::bulk("1")));
 }
 
 /// A cluster of four from `start` in which node 1 was convicted. `start` gets the flags of that node.

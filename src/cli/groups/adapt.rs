@@ -58,8 +58,10 @@ pub(crate) fn run(
         Some(AdaptAsk::Permit(PermitArgs { name, to, rounds, access })) => {
             let survey = target.survey(true, access)?;
             let switches = permit::plan(&survey, name, *to, usize::from(*rounds))?;
-            let driver = connect(&survey, target, access, token(access.token_file.as_ref())?, output)?;
+            let token = token(access.token_file.as_ref())?;
+            let driver = connect(&survey, target, access, token.clone(), output)?;
             blocking::permit(&driver, &survey, name, &switches)?;
+            target.renew_spares(access, token, output);
             let protocols: Vec<&str> = switches.iter().map(|(protocol, _)| protocol.name()).collect();
             let text = || format!("{name} may switch to {}", protocols.join(", then to "));
             output
@@ -69,10 +71,9 @@ pub(crate) fn run(
             let survey = target.survey(false, access)?;
             // A cluster that has never had a signed catalog has no permit.
             if survey.is_signed {
-                blocking::revoke(
-                    &connect(&survey, target, access, token(access.token_file.as_ref())?, output)?,
-                    &survey,
-                )?;
+                let token = token(access.token_file.as_ref())?;
+                blocking::revoke(&connect(&survey, target, access, token.clone(), output)?, &survey)?;
+                target.renew_spares(access, token, output);
             }
             output.print(|| "no switch is permitted".to_string(), || json!({ "outcome": "revoked" }));
         }

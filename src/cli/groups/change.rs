@@ -37,9 +37,12 @@ pub(super) fn run(
     let change =
         Change::new(request, survey.cluster.clone()).and_then(|change| change.among(survey.nodes.clone()));
     let mut change = change.map_err(Stopped::from)?;
-    let driver = connect(&survey, target, access, token, output)?;
+    let driver = connect(&survey, target, access, token.clone(), output)?;
     let catalog = driver.carry_out(&mut change, driver.believe(survey.catalog)?)?;
-    finish(&driver, &survey.addresses, &change, (&catalog, survey.nodes.voters.or(witnesses)), output)
+    let result =
+        finish(&driver, &survey.addresses, &change, (&catalog, survey.nodes.voters.or(witnesses)), output);
+    target.renew_spares(access, token, output);
+    result
 }
 
 /// The driver for a change, with the operator's key if that is needed.

@@ -12,7 +12,7 @@ mod switch;
 
 use super::exit::Failure;
 use super::output::Output;
-use crate::members::report;
+use crate::members::{report, spare};
 use crate::operator_key::load;
 use clap::{Args, Subcommand};
 use quorate_core::base::NodeSet;
@@ -131,7 +131,25 @@ impl Target<'_> {
             progress: output.progress(),
             ..Control::at(self.addresses, token, access.wait())
         };
-        report::submit(&control, request, &Options { dry_run, ..Options::default() })
+        let outcome = report::submit(&control, request, &Options { dry_run, ..Options::default() })?;
+        if !dry_run {
+            self.renew_spares(access, control.token.clone(), output);
+        }
+        Ok(outcome)
+    }
+
+    /// Each version of a signed catalog makes the approvals of spares void.
+    fn renew_spares(&self, access: &AccessArgs, token: Token, output: Output) {
+        let Some((config, file)) = self.config.zip(self.config_file) else { return };
+        let control = Control {
+            endpoints: self.addresses,
+            progress: output.progress(),
+            ..Control::new(config, token, access.wait())
+        };
+        spare::renew(
+            &control,
+            &access.operator_key.clone().unwrap_or_else(|| file.with_file_name("operator.key")),
+        );
     }
 
     /// What a change starts from. `adds_byzantine` says whether it makes a class Byzantine-tolerant.

@@ -12,6 +12,7 @@ use serde_json::json;
 
 pub(super) fn change(session: &Session<'_>, ask: &MembersAsk, name: &str) -> Result<(), Failure> {
     let outcome = session.submit(&Request::Class(name.into(), wanted(ask)?), None)?;
+    session.renew_spares();
     if !session.how.dry_run {
         return print(name, &outcome, session.output);
     }

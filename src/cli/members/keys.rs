@@ -103,7 +103,8 @@ fn rotate_operator(session: &Session<'_>, to: &Path) -> Result<(), Failure> {
     }
     let outcome = session.submit(&request(new), None)?;
     let summary = format!("the operator key is now {}; the old key is revoked", to.display());
-    session.print(&Outcome { summary, ..outcome });
+    Session { key_file: to.into(), control: session.control.clone(), ..*session }
+        .print(&Outcome { summary, ..outcome });
     Ok(())
 }
 

@@ -1,22 +1,19 @@
-//! `quorate ctl members add --role spare`, and `remove` of a spare.
+//! `quorate ctl members add --role spare`, `remove` of a spare, and the renewal of approvals after other commands.
 
 use super::{HowArgs, Newcomer, Session};
-use crate::audit::from_any;
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::healing;
+use crate::operator_key::load;
 use crate::output::Output;
-use quorate_core::protocol::bft::Quorum;
 use quorate_core::wire::members::MemberId;
-use quorate_node::control::healing::policy::Spare;
-use quorate_node::control::healing::policy::presigned::{Presigned, Replacement};
-use quorate_node::control::members::{Edit, blocking, nodes};
+use quorate_node::control::healing::{spares, standby};
+use quorate_node::control::members::{Control, Signer, blocking};
 use quorate_node::identity::members::has_learners;
 use quorate_node::status::Client;
+use quorate_node::sync::env::block_on;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::http::client::PATIENCE;
-use quorate_runtime::io::entropy::random_bytes;
 use serde_json::json;
-use std::collections::BTreeMap;
 use std::path::Path;
 
 pub(super) fn add(
@@ -31,19 +28,23 @@ pub(super) fn add(
             "a spare is in no group, so there is no plan to show; leave out --dry-run",
         ));
     }
-    let (token, body) =
-        (how.token(config)?, serde_json::to_vec(&Spare::new(new.id, &new.member)).expect("plain data"));
-    let mut notes = Vec::new();
-    if has_learners(config) {
-        if nodes::Nodes::find(config, addresses).needs_signature {
-            notes.push(BY_HAND.into());
-        }
-    } else {
-        notes = presign(&Session::new(addresses, (config, file), how, output)?, new)?;
+    let session = Session::new(addresses, (config, file), how, output)?;
+    let load = || load(&session.key_file);
+    let mut notes = block_on(spares::add(
+        &Control { signer: Signer::Load(&load), ..session.control.clone() },
+        &new.joiner(),
+    ))?;
+    if !has_learners(config)
+        && let now = session.members()?
+        && 0 < now.epoch
+        && let Err(error) = standby::write_anchor(&new.charter, &now)
+    {
+        let path = standby::anchor_path(&new.charter);
+        notes.push(format!(
+            "cannot write the present members to {}: {error}; pass another --charter",
+            path.display()
+        ));
     }
-    from_any(addresses, |address| {
-        Ok(Client::new(address, 2 * PATIENCE, Some(token.clone())).post_body("/healing/spares", &body)?)
-    })?;
     if blocking::ask(&new.member.admin, "/members", config).is_none() {
         notes.push(format!(
             "it does not run; start it with `quorate start --standby --config {}`",
@@ -63,51 +64,12 @@ pub(super) fn add(
     Ok(())
 }
 
-const BY_HAND: &str = "moving this cluster's groups needs the operator's key, so a lost node raises an alert and is not replaced automatically";
-
-/// Signs the replacement of each member by the spare, and splits each signature among the other members. Returns notes for the operator.
-fn presign(session: &Session, new: &Newcomer) -> Result<Vec<String>, Failure> {
-    let (now, key) = (session.members()?, session.operator_key()?);
-    if blocking::ask_all(session.control.endpoints, "/members", session.config)
-        .iter()
-        .any(|(_, it)| it["one_group"] == false)
-    {
-        return Ok(vec![BY_HAND.into()]);
+/// Call it after a change of members, keys or groups. The change stands whatever happens here, so problems are only reported.
+pub(crate) fn renew(control: &Control<'_>, key_file: &Path) {
+    let load = || load(key_file);
+    for note in block_on(spares::renew(&Control { signer: Signer::Load(&load), ..control.clone() })) {
+        Output::Text.progress()(&format!("note: {note}"));
     }
-    let threshold = Quorum::new(now.members.len(), now.faulty.into()).map_or(usize::MAX, Quorum::strong);
-    if now.members.len() <= threshold {
-        return Err(Failure::usage(
-            "this cluster has no quorum without any one of its members, so no spare could replace one; add members first",
-        ));
-    }
-    let mut failures = BTreeMap::new();
-    for old in now.nodes().iter() {
-        let request = Edit::Admit(new.joiner(), Some(now.id_at(old))).presign(session.config, &now, &key)?;
-        let replacement =
-            Replacement { epoch: now.epoch + 1, node: now.id_at(old).get(), spare: new.id.get() };
-        let holders = now.nodes().without([old].into_iter().collect());
-        let parts = Presigned::split(replacement, &request, (holders, threshold), &key, &random_bytes());
-        for (member, (_, part)) in now.members.iter().filter(|member| member.id != old).zip(parts) {
-            let (client, id) = (
-                Client::new(&member.admin, PATIENCE, Some(session.control.token.clone())),
-                now.id_at(member.id),
-            );
-            if !failures.contains_key(&id)
-                && let Err(error) =
-                    client.post_body("/healing/presigned", &serde_json::to_vec(&part).expect("plain data"))
-            {
-                failures.insert(id, format!("node {id} has no shares of the approval, so repeat this command when it runs: {error}"));
-            }
-        }
-    }
-    if now.members.len() - failures.len() < threshold {
-        let why = failures.into_values().collect::<Vec<_>>().join("\n");
-        return Err(Failure::new(
-            Exit::Unhealthy,
-            format!("{threshold} nodes must store the approval, but fewer have:\n{why}"),
-        ));
-    }
-    Ok(failures.into_values().collect())
 }
 
 /// Returns false if the node is not a spare.

@@ -348,10 +348,6 @@ canaries! {
     /// H14: messages of future epochs are buffered without a limit.
     KeepFutureEpochs = "hb-keep-future-epochs", "hazard H14";
 
-    // Healing.
-    /// A spare replaces a node that was drained for maintenance.
-    HealingEvictsDrained = "healing-evicts-drained", "a fault of release 9eeb0afe";
-
     // Hierarchical consensus.
     /// A message of the overlay leaves a region before the region has committed its records.
     RegionSendsBeforeCommit = "region-sends-before-commit", "hazard R3, with the regional log as the disk";

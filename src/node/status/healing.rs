@@ -53,6 +53,8 @@ pub(crate) struct Observation {
     /// Whether an event loop is stalled, or the disk has failed.
     pub is_broken: bool,
     pub queued_writes: u64,
+    /// The spare, the node and the fingerprint of each approval that is current here. Earlier releases do not report them.
+    pub approvals: Option<BTreeSet<(u32, u32, String)>>,
 }
 
 /// Shared by the admin thread and the healing thread.

@@ -1,10 +1,9 @@
 //! The routes under `/healing`. The operator shows the state, sets the mode and registers spares. The controller uses the others.
 
-use super::error;
+use super::{approvals, error};
 use crate::context::Context;
 use crate::control::audit::trail::Trail;
 use crate::control::healing::policy::Spare;
-use crate::control::healing::policy::presigned::{Presigned, Replacement};
 use crate::control::healing::policy::state::{Incident, Running, State};
 use crate::control::healing::{redundancy, shares};
 use crate::identity::members::plan;
@@ -13,7 +12,7 @@ use crate::status::audit::now_ms;
 use crate::status::groups;
 use crate::status::healing::{Instruction, Observation};
 use crate::sync::env;
-use quorate_core::base::{NodeId, ReadMode};
+use quorate_core::base::ReadMode;
 use quorate_core::wire::members::MemberId;
 use quorate_runtime::config::HealingMode;
 use quorate_runtime::http::message::{Request, Response};
@@ -30,7 +29,7 @@ const SLOW_AFTER: Duration = Duration::from_millis(500);
 /// How long a drain waits for each of its two ways to the register.
 const RECORD_WITHIN: Duration = Duration::from_millis(1500);
 
-type Answer = Result<Value, Response>;
+pub(super) type Answer = Result<Value, Response>;
 
 pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Response {
     let Some(access) = context.probe.groups() else { return error(503, "this node does not heal") };
@@ -40,8 +39,9 @@ pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Re
         "/healing/mode" => set_mode(context, access, request).await,
         "/healing/spares" => add_spare(context, access, request).await,
         "/healing/spares/remove" => remove_spare(context, access, request).await,
-        "/healing/presigned" => store_part(access, request).await,
-        "/healing/share" => release_share(context, access, request).await,
+        "/healing/presigned" => approvals::store(access, request).await,
+        "/healing/share" => approvals::release(context, access, request).await,
+        "/healing/approvals" => Ok(approvals::list(access).await),
         "/healing/observe" => observe(context, access, request).await,
         "/healing/refresh" => {
             context.status.healing.lock().has_news = true;
@@ -52,7 +52,7 @@ pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Re
     answer.map_or_else(|refusal| refusal, |value| Response::json(200, &value))
 }
 
-fn body<T: DeserializeOwned>(request: &Request) -> Result<T, Response> {
+pub(super) fn body<T: DeserializeOwned>(request: &Request) -> Result<T, Response> {
     serde_json::from_slice(&request.body)
         .map_err(|why| error(400, format!("the body is invalid: {why}; use `quorate ctl`")))
 }
@@ -214,64 +214,11 @@ async fn remove_spare(context: &Context, access: &GroupAccess, request: &Request
     };
     update(context, access, change).await?;
     let data = access.directory.config().node.dir.clone();
-    let deleted = env::unblock(move || shares::delete(&data, |other| other.spare == id)).await;
+    let deleted = env::unblock(move || shares::delete(&data, |spare, _| spare == id)).await;
     deleted.map_err(|why| {
         error(500, format!("cannot delete the presigned replacements: {why}; check the data directory"))
     })?;
     Ok(json!({ "removed": id }))
-}
-
-async fn store_part(access: &GroupAccess, request: &Request) -> Answer {
-    let (part, config, roll): (Presigned, _, _) =
-        (body(request)?, access.directory.config(), access.directory.roster().latest());
-    let (epoch, now) = (part.replacement.epoch, roll.membership.epoch);
-    if epoch <= now {
-        return Err(error(
-            409,
-            format!("the request is for epoch {epoch}, but this node is in epoch {now}; repeat the command"),
-        ));
-    }
-    if !part.is_valid(roll.membership.operator, config.node.id) {
-        return Err(error(
-            403,
-            "the operator has not signed this share for this node; use `quorate ctl members add`",
-        ));
-    }
-    let data = config.node.dir.clone();
-    let written = env::unblock(move || shares::write(&data, &part)).await;
-    written.map_err(|why| {
-        error(500, format!("cannot store the presigned replacement: {why}; check the data directory"))
-    })?;
-    Ok(json!({}))
-}
-
-/// Releases this node's share only on its own evidence, whatever the controller claims.
-async fn release_share(context: &Context, access: &GroupAccess, request: &Request) -> Answer {
-    let (replacement, config): (Replacement, _) = (body(request)?, access.directory.config());
-    let id = MemberId::new(replacement.node).ok_or_else(|| error(400, "`node` must be a node id"))?;
-    let position = plan::position_of(id, &access.directory.roster().latest().membership)
-        .map_err(|why| error(409, why))?;
-    let is_lost = |(node, time): (NodeId, Duration)| node == position && config.healing.replace_after <= time;
-    let is_unreachable = context.status.healing.lock().down_for().any(is_lost);
-    if !is_unreachable && !convicted(context, access).contains(&position.0) {
-        return Err(error(
-            409,
-            format!(
-                "this node has no proof against node {id}, and has not lost it for healing.replace_after"
-            ),
-        ));
-    }
-    let data = config.node.dir.clone();
-    let part = env::unblock(move || shares::read(&data, replacement)).await;
-    let part = part.ok_or_else(|| error(409, "this node has no share of that replacement"))?;
-    Ok(json!({ "share": part.share }))
-}
-
-fn convicted(context: &Context, access: &GroupAccess) -> Vec<u8> {
-    redundancy::convicted(&context.status, &access.directory.roster().latest().membership)
-        .iter()
-        .map(|node| node.0)
-        .collect()
 }
 
 async fn observe(context: &Context, access: &GroupAccess, request: &Request) -> Answer {
@@ -294,12 +241,14 @@ async fn observe(context: &Context, access: &GroupAccess, request: &Request) -> 
     // The event loops do not run yet while the log is recovered.
     let is_broken =
         facts.disk_error.is_some() || (!facts.role.is_empty() && !context.status.stalled().is_empty());
+    let approvals = Some(approvals::current(directory).await);
+    let convicted = redundancy::convicted(&context.status, &directory.roster().latest().membership);
     let local = healing.lock();
     Ok(json!(Observation {
         id,
         is_controller: local.controller == Some(id),
         down_ms: local.down_for().map(|(node, time)| (node.0, time.as_millis() as u64)).collect(),
-        convicted: convicted(context, access).into_iter().collect(),
+        convicted: convicted.iter().map(|node| node.0).collect(),
         is_drained: local.is_drained,
         is_diverged: !facts.diverged_groups.is_empty(),
         restrictions: local.restrictions.clone(),
@@ -308,6 +257,7 @@ async fn observe(context: &Context, access: &GroupAccess, request: &Request) -> 
         is_slow,
         reads,
         is_broken,
+        approvals,
         queued_writes: directory.routes().latest().fronts.partition().queued(),
     }))
 }

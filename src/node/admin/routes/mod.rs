@@ -2,6 +2,7 @@
 
 pub(crate) mod adapt;
 mod addresses;
+mod approvals;
 pub mod audit;
 pub(crate) mod backup;
 pub(crate) mod detection;

@@ -117,6 +117,7 @@ static ROUTES: &[Route] = &[
     route(Reader, Get, "/flush-delay", FLUSH_DELAY, ""),
     route(Reader, Get, "/catalog/switch", GROUPS, ""),
     route(Admin, Post, "/healing/spares/remove", HEALING, ""),
+    route(Reader, Get, "/healing/approvals", HEALING, ""),
     route(Admin, Post, "/healing/drained", HEALING, ""),
     route(Admin, Post, "/healing/presigned", HEALING, ""),
     route(Admin, Post, "/healing/share", HEALING, ""),

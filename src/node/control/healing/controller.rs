@@ -12,7 +12,7 @@ use crate::status::audit::Kind;
 use crate::status::healing::Action;
 use crate::sync::env::{self, Task};
 use quorate_core::base::{NodeId, NodeSet, ReadMode};
-use quorate_core::wire::members::Membership;
+use quorate_core::wire::members::{MemberId, Membership};
 use quorate_learn::detect::{Cause, Report};
 use quorate_runtime::config::HealingMode;
 use quorate_store::commands::system::audit::{EVENTS_MAX, Event, Register, Request};
@@ -329,10 +329,10 @@ impl Controller {
         };
         let Some(running) = self.state.running.clone().filter(is_due) else { return };
         let drained =
-            self.survey.observations.iter().filter(|(_, it)| it.is_drained).map(|(node, _)| *node).collect();
+            self.state.drained.iter().filter_map(|id| Some(MemberId::new(*id)?.position())).collect();
         let (host, action, spares) = (self.host.clone(), running.action.clone(), self.state.spares.clone());
         self.job =
-            Some((running, env::spawn(env::unblock(move || jobs::run(&host, &action, &spares, drained)))));
+            Some((running, env::spawn(async move { jobs::run(&host, &action, &spares, drained).await })));
     }
 }
 

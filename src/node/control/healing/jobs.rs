@@ -1,175 +1,203 @@
-//! The actions that change members or groups. Each blocks, and may be repeated by the next controller after an interruption.
+//! The actions that change members or groups, as requests to the control plane. The next controller repeats an interrupted one.
 
 use super::policy::Spare;
 use super::policy::balance::{self, Class};
-use super::policy::presigned::Replacement;
-use super::{Host, shares};
-use crate::control::members::ClassChange;
-use crate::control::members::blocking::{self as joint, Driver, Newcomer};
-use crate::control::members::nodes::Nodes;
-use crate::identity::members::has_learners;
-use crate::identity::members::plan::{self, Goal};
+use super::policy::presigned::Presigned;
+use super::signers::Replayer;
+use super::survey::is_unfinished;
+use super::{Host, redundancy, shares};
+use crate::control::members::nodes::admins;
+use crate::control::members::{ClassChange, Control, Joiner, Options, Request, Signer};
+use crate::identity::members::{has_learners, plan};
 use crate::status::healing::Action;
+use crate::sync::env;
 use quorate_core::base::{GROUP_ONE, NodeId, NodeSet};
+use quorate_core::crypto::HybridSignature;
 use quorate_core::protocol::ProtocolKind;
 use quorate_core::wire::members::{Member, MemberId, MemberRole};
-use quorate_runtime::http::client::{PATIENCE, Reply};
+use quorate_runtime::http::client::PATIENCE;
 use serde::Deserialize;
 use serde_json::Value;
-use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// How long a change may make no progress.
 const WAIT: Duration = Duration::from_secs(60);
 /// How long the spare of a Byzantine-tolerant cluster may take to fetch the state.
 const STATE_WITHIN: Duration = Duration::from_secs(600);
-/// A presigned request is submitted again after this time, in case it was lost in a view change.
-const RESUBMIT_AFTER: Duration = Duration::from_secs(10);
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// Returns the outcome, or why there is none. `drained` are the nodes that must not lead.
-pub(super) fn run(
+pub(super) async fn run(
     host: &Host,
     action: &Action,
     spares: &[Spare],
     drained: NodeSet,
 ) -> Result<String, String> {
-    let newcomer = |id: &u32| {
-        let found = spares.iter().find(|spare| spare.id == *id).and_then(Spare::member);
-        let (id, member) = found.ok_or_else(|| format!("node {id} is no longer a spare"))?;
-        Ok::<_, String>(Newcomer { id, member, charter: None, how_to_start: "start it".into() })
+    let catalog = host.directory().latest().catalog.clone();
+    let joiner = |id: u32| {
+        let mut recorded = catalog.sections().operations.iter().filter_map(|it| it.change.joiner().cloned());
+        let registered = || spares.iter().find(|spare| spare.id == id)?.joiner(None);
+        recorded
+            .find(|new| new.id.get() == id)
+            .or_else(registered)
+            .ok_or(format!("node {id} is no longer a spare"))
     };
-    let (goal, new) = match action {
-        Action::Restrict { .. } => return Err("a restriction is not a job".into()),
-        Action::Rebalance { onto } => return rebalance(host, onto, drained),
-        Action::Replace { node, spare } => {
-            let (old, new) = (MemberId::new(*node).ok_or("0 is not a node id")?, newcomer(spare)?);
-            if !has_learners(host.config()) {
-                return replace_presigned(host, old, &new);
-            }
-            (Goal::Replace { old, id: new.id, member: new.member.clone() }, new)
-        }
+    match action {
+        Action::Restrict { .. } => Err("a restriction is not a job".into()),
         Action::AddReadReplica { spare } => {
-            let new = newcomer(spare)?;
-            (Goal::Add { id: new.id, member: new.member.clone(), role: MemberRole::Learner }, new)
+            submit(host, &Request::Add(joiner(*spare)?, MemberRole::Learner), Signer::None).await
         }
-    };
-    let lost = if let Goal::Replace { old, .. } = goal { Some(old) } else { None };
-    joint::change(&driver(host, lost)?, goal, Some(&new))
-        .map(|(_, outcome)| outcome)
-        .map_err(|failure| failure.message)
-}
-
-fn driver(host: &Host, lost: Option<MemberId>) -> Result<Driver<'_>, String> {
-    let token = host.token.clone().ok_or("the controller cannot read admin.token_file")?;
-    let roll = host.directory().roster().latest();
-    let lost =
-        roll.membership.members.iter().find(|member| lost.is_some_and(|id| id.position() == member.id));
-    let nodes = crate::sync::env::block_on(Nodes::discover(
-        host.config(),
-        &[],
-        lost.map(|member| member.admin.clone()),
-    ));
-    nodes.check_answered().map_err(|failure| failure.message)?;
-    Ok(Driver { config: host.config(), nodes, token, key: None, wait: WAIT, progress: |_| {} })
-}
-
-/// Collects the shares of the operator's signature, submits the request, and waits until the spare serves.
-fn replace_presigned(host: &Host, old: MemberId, new: &Newcomer) -> Result<String, String> {
-    let (begun, mut why) = (Instant::now(), String::new());
-    loop {
-        let now = &host.directory().roster().latest().membership;
-        if plan::has_left(old, now) {
-            break;
-        }
-        if WAIT <= begun.elapsed() {
-            return Err(why);
-        }
-        let replacement = Replacement { epoch: now.epoch + 1, node: old.get(), spare: new.id.get() };
-        let part =
-            shares::read(&host.config().node.dir, replacement).ok_or("the members have changed meanwhile")?;
-        let post = |path, body: Vec<u8>| {
-            let others = now.members.iter().filter(|member| member.id != old.position());
-            crate::sync::env::block_on(host.post_all(
-                others.map(|member| (member, body.clone())),
-                path,
-                PATIENCE,
-            ))
-        };
-        let share = |reply: Reply| {
-            Some(serde_json::from_str::<Value>(&reply.body).ok()?["share"].as_str()?.to_string())
-        };
-        let replies = post("/healing/share", serde_json::to_vec(&replacement).expect("plain data"));
-        let shares =
-            replies.into_iter().filter_map(|(node, reply)| Some((node, share(reply.ok()?)?))).collect();
-        why = match part.combine(&shares) {
-            Ok(request) => {
-                let refusal = post("/members", request).into_values().find_map(Result::err);
-                refusal.map_or("the request has not taken effect".into(), |error| error.to_string())
+        Action::Rebalance { onto } => {
+            if is_unfinished(host, action) {
+                submit(host, &Request::Resume, Signer::None).await?;
             }
-            Err(why) => why,
-        };
-        let submitted = Instant::now();
-        while submitted.elapsed() < RESUBMIT_AFTER
-            && host.directory().roster().latest().membership.epoch == now.epoch
-        {
-            std::thread::sleep(PAUSE);
+            rebalance(host, onto, drained).await
+        }
+        Action::Replace { node, spare } => {
+            let old = MemberId::new(*node).ok_or("0 is not a node id")?;
+            // The decision may be that of an earlier controller.
+            let has_begun = is_unfinished(host, action) || catalog.has_departed(old);
+            if !has_begun && works(host, old).await {
+                return Err(format!("node {old} is running again, and stays a member"));
+            }
+            match host.directory().needs_signed_nodes() {
+                true => replace_approved(host, old, *spare).await,
+                false => submit(host, &Request::Replace(old, joiner(*spare)?), Signer::None).await,
+            }
         }
     }
-    let serves = |reply: Reply| reply.body.trim_end().ends_with("ready");
-    while !crate::status::Client::new(&new.member.admin, PATIENCE, host.token.clone())
-        .get("/readyz")
-        .is_ok_and(serves)
-    {
-        if STATE_WITHIN <= begun.elapsed() {
+}
+
+fn member(host: &Host, id: MemberId) -> Option<Member> {
+    let now = &host.directory().roster().latest().membership;
+    now.members.iter().find(|it| it.id == id.position() && plan::is_member(id, now)).cloned()
+}
+
+/// Whether this member's process works, as far as its word counts.
+async fn works(host: &Host, id: MemberId) -> bool {
+    let convicted = redundancy::convicted(&host.status, &host.directory().roster().latest().membership);
+    let Some(member) = member(host, id).filter(|it| !convicted.contains(it.id)) else { return false };
+    let client = host.client(&member.admin, ANSWER_WITHIN);
+    client.status().await.is_ok_and(|facts| facts.node == member.id.0 && facts.disk_error.is_none())
+        && client.get("/livez").await.is_ok()
+}
+
+async fn submit(host: &Host, request: &Request, signer: Signer<'_>) -> Result<String, String> {
+    let token = host.token.clone().ok_or("the controller cannot read admin.token_file")?;
+    let lost = match request {
+        // A node that has returned gets to hand over its writes, unless the approved first step is its eviction.
+        Request::Replace(old, _) if !has_learners(host.config()) || !works(host, *old).await => {
+            member(host, *old)
+        }
+        _ => None,
+    };
+    let endpoints: Vec<String> = admins(&host.directory().roster().latest().membership).collect();
+    let control = Control {
+        endpoints: &endpoints,
+        signer,
+        lost: lost.map(|it| it.admin),
+        ..Control::new(host.config(), token, WAIT)
+    };
+    let outcome = control.submit(request, &Options { by_healing: true, ..Options::default() }).await;
+    outcome.map(|outcome| outcome.summary).map_err(|stopped| stopped.failure.message)
+}
+
+/// Submits the replacement again whenever it has stopped for a signature that the members have then released.
+async fn replace_approved(host: &Host, old: MemberId, spare: u32) -> Result<String, String> {
+    let read = |index| shares::read(&host.config().node.dir, (spare, old.get()), index);
+    let missing = "the controller has no approval of it; use `quorate ctl members replace`";
+    let terms = read(0).and_then(|first| first.terms()).ok_or(missing)?;
+    let mut stages: Vec<Presigned> = (0..terms.stages).map(read).collect::<Option<_>>().ok_or(missing)?;
+    let new = terms.spare.joiner(terms.region.clone()).ok_or(missing)?;
+    let replayer = Arc::new(Replayer::new(host.directory().operator().ok_or(missing)?, &terms));
+    let request = Request::Replace(old, new.clone());
+    while let Err(why) = submit(host, &request, Signer::Key(replayer.clone())).await {
+        let due =
+            replayer.take_wanted().and_then(|id| stages.iter().position(|it| it.messages().contains(&id)));
+        replayer.add(collect(host, old, &stages.remove(due.ok_or(why)?)).await?);
+    }
+    await_service(host, &new).await
+}
+
+/// Asks the members for their shares of a stage, until enough have released them.
+async fn collect(
+    host: &Host,
+    old: MemberId,
+    stage: &Presigned,
+) -> Result<BTreeMap<String, HybridSignature>, String> {
+    let (begun, mut shares, mut refusal) = (env::now(), BTreeMap::new(), String::new());
+    let path = format!("/healing/share?stage={}", stage.index());
+    let body = serde_json::to_vec(&stage.replacement).expect("plain data");
+    loop {
+        let now = &host.directory().roster().latest().membership;
+        let is_holder = |node: NodeId| ![old.get(), stage.replacement.spare].contains(&now.id_at(node).get());
+        let asked = now.members.iter().filter(|it| is_holder(it.id) && !shares.contains_key(&it.id));
+        let replies = host.post_all(asked.map(|member| (member, body.clone())), &path, PATIENCE).await;
+        for (node, reply) in replies {
+            match reply.map(|reply| serde_json::from_str::<Value>(&reply.body).unwrap_or_default()) {
+                Ok(answer) => shares.extend(answer["share"].as_str().map(|share| (node, share.to_string()))),
+                Err(error) => refusal = format!(" ({error})"),
+            }
+        }
+        match stage.combine(&shares) {
+            Err(_) if env::since(begun) < WAIT => env::sleep(PAUSE).await,
+            result => return result.map_err(|why| why + &refusal),
+        }
+    }
+}
+
+/// Without learners, a node is a member before it has the state.
+async fn await_service(host: &Host, new: &Joiner) -> Result<String, String> {
+    let (client, begun) = (host.client(&new.member.admin, PATIENCE), env::now());
+    while !has_learners(host.config()) && client.get("/readyz").await.is_err() {
+        if STATE_WITHIN <= env::since(begun) {
             return Err(format!("node {} is a member, but does not serve; see its log", new.id));
         }
-        std::thread::sleep(PAUSE);
+        env::sleep(PAUSE).await;
     }
     Ok(format!("node {} serves", new.id))
 }
 
-fn rebalance(host: &Host, onto: &BTreeSet<u32>, drained: NodeSet) -> Result<String, String> {
+async fn rebalance(host: &Host, onto: &BTreeSet<u32>, drained: NodeSet) -> Result<String, String> {
     let now = &host.directory().roster().latest().membership;
     let onto: NodeSet = now.voters().iter().filter(|node| onto.contains(&now.id_at(*node).get())).collect();
     let mut moves = Vec::new();
     // Any other cluster needs the operator's signature to move a class.
     if has_learners(host.config()) && !host.directory().needs_signed_nodes() {
         let catalog = host.directory().latest().catalog.clone();
-        // The operator has chosen the regions of these classes, and with them their nodes.
-        let classes = catalog
-            .active()
-            .filter(|class| !class.locality.is_set() && !class.protocol.capabilities().is_eventual())
-            .map(|class| {
-                let (current, is_default) =
-                    (catalog.placement(class).current.clone(), class.first_group == GROUP_ONE);
-                // The default class is on every node, so it adds the same load to each.
-                let members = if is_default { NodeSet::default() } else { current.members };
-                let voters = current.voters().without(current.witnesses).and(members);
-                Class { name: class.name.clone(), partitions: class.partitions.into(), members, voters }
-            });
+        // The operator has chosen the regions of some classes, and with them their nodes. A node that gave up an eventual class
+        // could no longer serve it during a partition.
+        let classes =
+            catalog.active().filter(|it| !it.locality.is_set() && !it.protocol.capabilities().is_eventual());
+        let classes = classes.map(|class| {
+            let (current, is_default) =
+                (catalog.placement(class).current.clone(), class.first_group == GROUP_ONE);
+            // The default class is on every node, so it adds the same load to each.
+            let members = if is_default { NodeSet::default() } else { current.members };
+            let voters = current.voters().without(current.witnesses).and(members);
+            Class { name: class.name.clone(), partitions: class.partitions.into(), members, voters }
+        });
         moves = balance::plan_classes(classes.collect(), onto.without(drained));
     }
     for (name, from, to) in &moves {
-        let moved = joint::mover(&driver(host, None)?, now, |mover| {
-            mover.change_class(name, ClassChange::Replace(*from, *to))
-        });
-        moved.map_err(|failure| failure.message)?;
+        let change = ClassChange::Replace(now.id_at(*from), now.id_at(*to));
+        submit(host, &Request::Class(name.clone(), change), Signer::None).await?;
     }
-    let groups: Vec<_> = now.members.iter().flat_map(|member| led_by(host, member, drained)).collect();
-    let transfer = |(group, from, to): &(u32, NodeId, NodeId)| {
+    let groups = env::join_all(now.members.iter().map(|member| led_by(host, member, drained))).await.concat();
+    let (planned, mut transferred) = (balance::plan_leaders(&groups), 0);
+    for (group, from, to) in &planned {
         let leader = now.members.iter().find(|member| member.id == *from).expect("a member has reported it");
-        crate::status::Client::new(&leader.admin, PATIENCE, host.token.clone())
-            .post(&format!("/leader/transfer?to={to}&group={group}"))
-            .is_ok()
-    };
-    let planned = balance::plan_leaders(&groups);
-    let transferred = planned.iter().filter(|planned| transfer(planned)).count();
+        let path = format!("/leader/transfer?to={to}&group={group}");
+        transferred += usize::from(host.client(&leader.admin, PATIENCE).post(&path).await.is_ok());
+    }
     Ok(format!("moved {} classes, and {transferred} of {} planned leaders", moves.len(), planned.len()))
 }
 
 /// The groups that a node leads and could hand to a chosen member, each with the members that may take it.
-fn led_by(host: &Host, member: &Member, drained: NodeSet) -> Vec<(u32, NodeId, NodeSet)> {
+async fn led_by(host: &Host, member: &Member, drained: NodeSet) -> Vec<(u32, NodeId, NodeSet)> {
     #[derive(Deserialize)]
     struct List {
         groups: Vec<Row>,
@@ -184,7 +212,7 @@ fn led_by(host: &Host, member: &Member, drained: NodeSet) -> Vec<(u32, NodeId, N
         witnesses: Vec<u8>,
         leader_region: Option<String>,
     }
-    let reply = crate::status::Client::new(&member.admin, PATIENCE, host.token.clone()).get("/groups").ok();
+    let reply = host.client(&member.admin, PATIENCE).get("/groups").await.ok();
     let rows = reply
         .and_then(|reply| serde_json::from_str::<List>(&reply.body).ok())
         .map_or(Vec::new(), |list| list.groups);
@@ -192,7 +220,9 @@ fn led_by(host: &Host, member: &Member, drained: NodeSet) -> Vec<(u32, NodeId, N
     let is_movable = |row: &Row| {
         row.leader == Some(member.id.0)
             && row.leader_region.is_none()
-            && ProtocolKind::named(&row.protocol).is_some_and(|kind| !kind.capabilities().is_byzantine())
+            && ProtocolKind::named(&row.protocol)
+                .map(ProtocolKind::capabilities)
+                .is_some_and(|it| !it.is_byzantine() && !it.is_leaderless())
     };
     let candidates = |row: Row| {
         let may_lead = |node: &NodeId| {

@@ -5,7 +5,7 @@
 //! - `jobs`: the actions that change members or groups, as requests to the control plane.
 //! - `redundancy`: how many more nodes each class can lose. `readiness`: whether a spare could replace one.
 //! - [`standby`]: how a spare of a Byzantine-tolerant cluster follows the members while it waits.
-//! - `shares`: this node's parts of the operator's presigned replacements.
+//! - [`spares`]: the operator's approvals. `signers` records and replays their signatures, and `shares` stores this node's parts.
 //!
 //! A healthy cluster without spares sends nothing for this.
 
@@ -15,6 +15,8 @@ pub mod policy;
 mod readiness;
 pub(crate) mod redundancy;
 pub(crate) mod shares;
+mod signers;
+pub mod spares;
 pub mod standby;
 mod survey;
 

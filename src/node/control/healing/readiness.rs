@@ -1,11 +1,13 @@
 //! Whether a spare could replace a member. The controller checks that all the time, and not only once a member is lost.
 
 use super::policy::Spare;
-use super::policy::presigned::Replacement;
+use super::policy::presigned::Presigned;
 use super::policy::state::State;
+use super::survey::is_unfinished;
 use super::{Host, shares};
-use crate::identity::members::{has_learners, plan};
-use crate::sync::env::Client;
+use crate::identity::members::plan;
+use crate::status::healing::{Action, Observation};
+use crate::sync::env::{self, Client};
 use quorate_core::base::NodeId;
 use quorate_core::catalog::regions::region_name;
 use quorate_core::wire::members::{MemberId, Membership};
@@ -29,7 +31,7 @@ pub(super) struct Answer {
 pub(super) type Answers = BTreeMap<u32, Answer>;
 
 /// `None` unless this very spare answers at its address.
-pub(super) async fn ask(client: Client, spare: &Spare, config: &Resolved) -> Option<Answer> {
+async fn ask(client: Client, spare: &Spare, config: &Resolved) -> Option<Answer> {
     let get = async |path| serde_json::from_str::<Value>(&client.get(path).await.ok()?.body).ok();
     let is_it = |it: &Value| it["cluster"] == config.cluster.id.to_string() && it["id"] == spare.id;
     let mut answer = get("/members").await.filter(is_it)?;
@@ -41,10 +43,10 @@ pub(super) async fn ask(client: Client, spare: &Spare, config: &Resolved) -> Opt
 }
 
 pub(super) async fn ask_all(host: &Host, spares: &[Spare]) -> Answers {
-    let one = async |spare: &Spare| {
+    let answers = spares.iter().map(|spare| async move {
         Some((spare.id, ask(host.client(&spare.admin, ANSWER_WITHIN), spare, host.config()).await?))
-    };
-    crate::sync::env::join_all(spares.iter().map(|spare| one(spare))).await.into_iter().flatten().collect()
+    });
+    env::join_all(answers).await.into_iter().flatten().collect()
 }
 
 /// What the checks start from.
@@ -52,10 +54,11 @@ pub(super) struct Readiness<'a> {
     pub host: &'a Host,
     pub now: &'a Membership,
     pub answers: &'a Answers,
+    pub observations: &'a BTreeMap<NodeId, Observation>,
 }
 
 impl Readiness<'_> {
-    /// Why a waiting spare could replace no member.
+    /// Why a waiting spare could replace no member, or not all that it is approved for.
     pub fn problem(&self, spare: &Spare) -> Option<String> {
         let now = self.now;
         let id =
@@ -66,11 +69,17 @@ impl Readiness<'_> {
                 "node {holder} has taken the position of the spare {id}; remove the spare, and create another"
             ));
         }
-        let mut voters: Vec<NodeId> = now.voters().iter().collect();
-        voters.sort_by_key(|old| !self.is_in_region(spare, *old));
-        let obstacles: Option<Vec<String>> =
-            voters.into_iter().map(|old| self.obstacle(spare, old)).collect();
-        obstacles?.into_iter().next()
+        // This node holds no approval of its own replacement.
+        let others = now.voters().iter().filter(|old| *old != self.host.config().node.id);
+        let (mut near, far): (Vec<NodeId>, Vec<NodeId>) =
+            others.partition(|old| self.is_in_region(spare, *old));
+        if near.is_empty() && !self.is_in_region(spare, self.host.config().node.id) {
+            near = far;
+        }
+        let obstacles: Option<Vec<String>> = near.iter().map(|old| self.obstacle(spare, *old)).collect();
+        obstacles
+            .and_then(|all| all.into_iter().next())
+            .or_else(|| near.iter().find_map(|old| self.lack_of_shares(spare, *old)))
     }
 
     /// The spare that can take a member's place, or why there is none.
@@ -117,17 +126,39 @@ impl Readiness<'_> {
             _ if !self.is_approved(spare, old) => format!(
                 "the operator has not approved the spare {id} for the present members, keys and groups; {ADD_AGAIN}"
             ),
-            _ => return None,
+            _ => return self.lack_of_shares(spare, old),
         })
     }
 
+    /// This node's part of the approval, if the replacement could begin with it.
+    fn approval(&self, spare: &Spare, old: NodeId) -> Option<Presigned> {
+        let first = shares::read(&self.host.config().node.dir, (spare.id, self.now.id_at(old).get()), 0)?;
+        first.is_current(&self.host.directory().latest().catalog, self.now).then_some(first)
+    }
+
     fn is_approved(&self, spare: &Spare, old: NodeId) -> bool {
-        let (directory, config) = (self.host.directory(), self.host.config());
-        if has_learners(config) {
-            return !directory.needs_signed_nodes();
-        }
-        let approval =
-            Replacement { epoch: self.now.epoch + 1, node: self.now.id_at(old).get(), spare: spare.id };
-        directory.latest().all.len() == 1 && shares::read(&config.node.dir, approval).is_some()
+        !self.host.directory().needs_signed_nodes()
+            || self.approval(spare, old).is_some()
+            || is_unfinished(self.host, &Action::Replace { node: self.now.id_at(old).get(), spare: spare.id })
+    }
+
+    /// A member that was down during the approval has no shares of it.
+    fn lack_of_shares(&self, spare: &Spare, old: NodeId) -> Option<String> {
+        let first = self.approval(spare, old)?;
+        let wanted = (spare.id, first.replacement.node, first.fingerprint());
+        let lacks = |it: &Observation| it.approvals.as_ref().is_some_and(|all| !all.contains(&wanted));
+        let lacking: Vec<String> = self
+            .observations
+            .iter()
+            .filter(|(node, it)| **node != old && lacks(it))
+            .map(|(_, it)| it.id.to_string())
+            .collect();
+        (self.now.members.len() <= first.threshold + lacking.len()).then(|| {
+            format!(
+                "node {} has no shares of the approval of the spare {}; {ADD_AGAIN}",
+                lacking.join(", "),
+                spare.id
+            )
+        })
     }
 }

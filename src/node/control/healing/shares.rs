@@ -1,4 +1,7 @@
-//! This node's parts of presigned replacements, as the files `presigned/SPARE-NODE.json` in its data directory.
+//! This node's parts of presigned replacements, in the directory `presigned` of its data directory.
+//!
+//! The first stage is the file `SPARE-NODE.json`, and the others are `SPARE-NODE.INDEX`. The first is stored last, so it exists only
+//! for a complete approval.
 
 use super::policy::presigned::{Presigned, Replacement};
 use quorate_runtime::fs;
@@ -9,32 +12,47 @@ fn directory(data: &Path) -> PathBuf {
     data.join("presigned")
 }
 
-fn path(data: &Path, Replacement { node, spare, .. }: Replacement) -> PathBuf {
-    directory(data).join(format!("{spare}-{node}.json"))
+fn path(data: &Path, (spare, node): (u32, u32), index: usize) -> PathBuf {
+    let extension = if index == 0 { "json".into() } else { index.to_string() };
+    directory(data).join(format!("{spare}-{node}.{extension}"))
 }
 
 fn read_file(path: &Path) -> Option<Presigned> {
     serde_json::from_slice(&fs::read(path).ok()?).ok()
 }
 
-/// `None` if the file is missing, damaged, or for another epoch.
-pub(crate) fn read(data: &Path, replacement: Replacement) -> Option<Presigned> {
-    read_file(&path(data, replacement)).filter(|part| part.replacement == replacement)
+/// `None` if the file is missing or damaged.
+pub(crate) fn read(data: &Path, spare_and_node: (u32, u32), index: usize) -> Option<Presigned> {
+    read_file(&path(data, spare_and_node, index))
 }
 
-/// Stores a part durably, and deletes those of earlier epochs.
+/// The first stage of every approval, current or not.
+pub(crate) fn first_stages(data: &Path) -> Vec<Presigned> {
+    let files = fs::list(&directory(data)).unwrap_or_default();
+    files
+        .iter()
+        .filter(|path| path.extension().is_some_and(|it| it == "json"))
+        .filter_map(|path| read_file(path))
+        .collect()
+}
+
+/// Stores a part durably.
 pub(crate) fn write(data: &Path, part: &Presigned) -> io::Result<()> {
+    let Replacement { spare, node, .. } = part.replacement;
     fs::create_directory(&directory(data))?;
-    delete(data, |other| other.epoch < part.replacement.epoch)?;
-    fs::replace(&path(data, part.replacement), serde_json::to_vec(part)?, 0o600)
+    let first = path(data, (spare, node), 0);
+    if 0 < part.index() && fs::exists(&first) {
+        fs::remove(&first)?;
+    }
+    fs::replace(&path(data, (spare, node), part.index()), serde_json::to_vec(part)?, 0o600)
 }
 
-pub(crate) fn delete(data: &Path, is_void: impl Fn(Replacement) -> bool) -> io::Result<()> {
-    let Ok(files) = fs::list(&directory(data)) else { return Ok(()) };
-    for path in files {
-        if read_file(&path).is_none_or(|part| is_void(part.replacement)) {
-            fs::remove(&path)?;
-        }
-    }
-    Ok(())
+/// Deletes the approvals that `is_void` selects by their spare and node.
+pub(crate) fn delete(data: &Path, is_void: impl Fn(u32, u32) -> bool) -> io::Result<()> {
+    let is_selected = |path: &Path| {
+        let (spare, node) = path.file_stem()?.to_str()?.split_once('-')?;
+        Some(is_void(spare.parse().ok()?, node.parse().ok()?))
+    };
+    let files = fs::list(&directory(data)).unwrap_or_default();
+    files.iter().filter(|path| is_selected(path) == Some(true)).try_for_each(|path| fs::remove(path))
 }

@@ -151,7 +151,8 @@ impl Survey {
     pub fn view(&mut self, host: &Host, state: &State, now: &Membership) -> View {
         let (config, groups, report) =
             (host.config(), host.directory().latest(), host.directory().detection().report());
-        let (readiness, heard) = (Readiness { host, now, answers: &self.spares }, heard(host));
+        let (readiness, heard) =
+            (Readiness { host, now, answers: &self.spares, observations: &self.observations }, heard(host));
         let node = |position: NodeId| {
             let (observation, id) = (self.observations.get(&position), now.id_at(position).get());
             let own = observation.cloned().unwrap_or_default();
@@ -202,7 +203,7 @@ impl Survey {
 
     /// See [`View::warnings`].
     fn warnings(&mut self, host: &Host, state: &State, now: &Membership) -> Vec<(Warning, bool)> {
-        let readiness = Readiness { host, now, answers: &self.spares };
+        let readiness = Readiness { host, now, answers: &self.spares, observations: &self.observations };
         let unusable =
             |spare: &Spare| Some(Warning { spare: Some(spare.id), text: readiness.problem(spare)? });
         let reduced = redundancy::warning(&host.status.healing.lock().tolerances);
@@ -290,7 +291,10 @@ pub(super) fn is_unfinished(host: &Host, action: &Action) -> bool {
     let catalog = &host.directory().latest().catalog;
     let operations = &catalog.sections().operations;
     let is_recorded = |old: Option<u32>, spare: u32| {
-        let mut changes = operations.iter().map(|it| (it.change.leaver(), it.change.recipient()));
+        let mut changes = operations
+            .iter()
+            .filter(|it| it.by_healing)
+            .map(|it| (it.change.leaver(), it.change.recipient()));
         changes.any(|nodes| nodes == (old.and_then(MemberId::new), MemberId::new(spare)))
     };
     match action {

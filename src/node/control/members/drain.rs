@@ -1,4 +1,4 @@
-//! Makes one node hand over every leadership, in all groups and shards. That needs no quorum and no record: the node itself knows it.
+//! Makes one node hand over every leadership, in all groups and shards. The node tells healing, so that no spare replaces it.
 
 use super::remote::Remote;
 use super::{Control, Failure, Kind, Options, Outcome, PAUSE, Plan, Request, Step, Stopped};
@@ -18,7 +18,13 @@ impl Control<'_> {
         undo: bool,
         options: &Options,
     ) -> Result<Outcome, Stopped> {
-        let (node, address) = find(id.map(MemberId::get), &self.addresses().await?).await?;
+        let addresses = self.addresses().await?;
+        let (node, address) = match (find(id.map(MemberId::get), &addresses).await, id) {
+            (Err(silent), Some(id)) if undo && !options.dry_run => {
+                return self.undo_while_down(id.get(), &addresses).await.ok_or(silent.into());
+            }
+            (found, _) => found?,
+        };
         let client = Client::new(&address, PATIENCE, Some(self.token.clone()));
         let led = client.status().await.map_err(Failure::from)?.groups.led;
         let mut plan = Plan::default();
@@ -34,18 +40,36 @@ impl Control<'_> {
             client.post("/drain?undo").await.map_err(|error| Stopped::midway(error.into()))?;
             format!("node {node} can lead again")
         } else {
-            self.hand_over_leaderships(node, &client).await.map_err(Stopped::midway)?;
+            let note = match self.hand_over_leaderships(node, &client).await.map_err(Stopped::midway)? {
+                true => "",
+                false => {
+                    "\nnote: healing has not recorded the drain, so a spare may replace the node; repeat this when group 1 has a quorum"
+                }
+            };
             format!(
-                "node {node} leads no group; it has handed over {led}, and stays drained until --undo or a restart"
+                "node {node} leads no group; it has handed over {led}, and stays drained until --undo or a restart{note}"
             )
         };
         plan.steps.push(Step::Drain { node, led, undo });
         Ok(Outcome { plan, summary, ..Outcome::default() })
     }
 
-    async fn hand_over_leaderships(&self, id: u32, client: &Client) -> Result<(), Failure> {
+    async fn undo_while_down(&self, node: u32, addresses: &[String]) -> Option<Outcome> {
+        let path = format!("/healing/drained?id={node}&undo");
+        for address in addresses {
+            if Client::new(address, PATIENCE, Some(self.token.clone())).post(&path).await.is_ok() {
+                let plan = Plan { steps: vec![Step::Drain { node, led: 0, undo: true }], ..Plan::default() };
+                let summary = format!("node {node} is down and no longer drained, so a spare may replace it");
+                return Some(Outcome { plan, summary, ..Outcome::default() });
+            }
+        }
+        None
+    }
+
+    /// Returns false if the node could not record its drain for healing.
+    async fn hand_over_leaderships(&self, id: u32, client: &Client) -> Result<bool, Failure> {
         let (begun, mut asked) = (env::now(), env::now());
-        client.post("/drain").await?;
+        let answer: Value = serde_json::from_str(&client.post("/drain").await?.body).unwrap_or_default();
         while let led @ 1.. = client.status().await?.groups.led {
             if self.wait <= env::since(begun) {
                 let message = format!(
@@ -62,7 +86,7 @@ impl Control<'_> {
             }
             env::sleep(2 * PAUSE).await;
         }
-        Ok(())
+        Ok(answer["recorded"] != false)
     }
 }
 

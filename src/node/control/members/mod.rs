@@ -31,7 +31,7 @@ pub mod rekey;
 mod remote;
 mod request;
 mod rounds;
-mod rules;
+pub(crate) mod rules;
 pub mod settings;
 pub mod signed;
 mod stages;

@@ -110,7 +110,7 @@ fn shortage(catalog: &Catalog, class: &Class, members: &Configuration, up: NodeS
 
 /// The hosts whose report a group still waits for, after those in `done`. Empty once it has moved. `up` are the nodes that the plan
 /// has counted on.
-pub(super) fn missing(class: &Class, placement: &Placement, done: NodeSet, up: NodeSet) -> NodeSet {
+pub(crate) fn missing(class: &Class, placement: &Placement, done: NodeSet, up: NodeSet) -> NodeSet {
     let (target, capabilities) = (placement.goal(), class.protocol.capabilities());
     let (is_decided, awaited) = if capabilities.is_eventual() {
         // Every host may have writes of its own, also the one that leaves.

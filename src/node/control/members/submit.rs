@@ -221,13 +221,13 @@ impl<'a> Control<'a> {
         Editor { group, rules: group.rules, operator, wait: self.wait, progress: self.progress }
     }
 
-    pub(super) fn config(&self) -> Result<&'a Resolved, Failure> {
+    pub(crate) fn config(&self) -> Result<&'a Resolved, Failure> {
         self.config
             .ok_or_else(|| Failure::usage("this change needs a node's configuration; pass --config FILE"))
     }
 
     /// The endpoints, or else those of the members.
-    pub(super) async fn addresses(&self) -> Result<Vec<String>, Failure> {
+    pub(crate) async fn addresses(&self) -> Result<Vec<String>, Failure> {
         match self.endpoints {
             [] => Ok(self.askable(admins(&self.members().await?))),
             given => Ok(given.to_vec()),

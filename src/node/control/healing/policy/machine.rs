@@ -17,7 +17,6 @@
 use super::state::{Fault, Incident, Phase, Running, State};
 use super::view::{Finding, Node, View};
 use crate::status::healing::{Action, Step};
-use quorate_core::base::canary::{self, Canary};
 use quorate_runtime::config::{Healing, HealingMode};
 use quorate_store::commands::system::audit::{Event, Kind};
 use std::collections::BTreeSet;
@@ -186,7 +185,7 @@ impl Machine<'_> {
         update(sole_holders, |node, before| {
             let is_apart =
                 node.finding.as_ref().is_some_and(|it| it.fault == Fault::Unreachable && it.is_confirmed);
-            let holds = 0 < node.queued_writes || (is_apart && node.is_running && node.takes_writes_alone);
+            let holds = 0 < node.queued_writes || (is_apart && node.is_up && node.takes_writes_alone);
             holds || (before && (!node.is_up || is_apart))
         });
     }
@@ -373,8 +372,7 @@ impl Machine<'_> {
 
     fn decide_lost(&self, id: u32, node: &Node, finding: &Finding, incident: &Incident) -> Decision {
         let is_away = finding.fault == Fault::Unreachable;
-        let is_drained =
-            is_away && self.state.drained.contains(&id) && !canary::on(Canary::HealingEvictsDrained);
+        let is_drained = is_away && self.state.drained.contains(&id);
         let why = match (&node.replacement, incident.failed) {
             _ if is_drained && !self.has_passed(incident.since_ms, CONTAINED_MAX) => {
                 return Decision::Contained;

@@ -1,14 +1,21 @@
-//! [`Presigned`]: the operator's approval, in advance, of replacing one member of a Byzantine-tolerant cluster with one spare.
+//! [`Presigned`]: the operator's approval, in advance, of replacing one member with one spare, where changes need its signature.
 //!
 //! A signed reconfiguration request works for whoever holds it, so no node gets the signature. It is split among the other members by
 //! Shamir's secret sharing, and a quorum of shares restores it. A node releases its share only on evidence of its own, so f faulty nodes
 //! cannot evict a correct one.
+//!
+//! With one group, that request is the whole replacement. With several, the approval has one [`Presigned`] for each [`Stage`], so that
+//! the controller never holds a signature before it is due.
 
+use super::Spare;
 use crate::shamir::{self, digest};
 use quorate_core::base::hex::{from_hex, to_hex};
-use quorate_core::base::{Digest, NodeId, NodeSet};
+use quorate_core::base::{Digest, GROUP_ONE, NodeId, NodeSet};
+use quorate_core::catalog::Catalog;
+use quorate_core::crypto::threshold::Dealing;
 use quorate_core::crypto::{HybridSignature, SigningKey, VerifyingKey};
-use quorate_core::wire::members::Signed;
+use quorate_core::protocol::bft::signed_batch;
+use quorate_core::wire::members::{Amendment, MemberId, Membership, Signed};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -32,14 +39,50 @@ pub struct Replacement {
     pub spare: u32,
 }
 
+/// Signatures that are released together.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Stage {
+    /// Its place in the approval, from 0.
+    pub index: usize,
+    /// The version of the catalog from which the replacement begins.
+    pub base: u64,
+    /// The digest of the version during which the signatures are used.
+    pub catalog: String,
+    /// The Byzantine-tolerant classes whose moves they end, by first group.
+    pub ends: Vec<u32>,
+    /// The digests of the signed messages.
+    pub messages: Vec<String>,
+    /// Only the first stage has them.
+    pub terms: Option<Terms>,
+}
+
+/// What the controller needs to form the very messages that the operator has signed.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Terms {
+    pub spare: Spare,
+    pub region: Option<String>,
+    /// The number of the request to group 1.
+    pub number: u64,
+    /// The threshold keys, which are encrypted to their recipients.
+    pub dealings: Vec<String>,
+    pub stages: usize,
+}
+
+/// The form in which a [`Stage`] lists a message.
+pub(crate) fn message_id(message: &[u8]) -> String {
+    to_hex(&Digest::of(message).0)
+}
+
 /// One member's part of an approval. It is the body of `POST /healing/presigned`, and a file in the member's data directory.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Presigned {
     pub(crate) replacement: Replacement,
-    /// The request, with zeros for its signature.
+    /// The request, with zeros for its signature. Empty if there is a `stage`.
     request: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) stage: Option<Stage>,
     /// The number of shares that restore the signature.
-    threshold: usize,
+    pub(crate) threshold: usize,
     /// The digest of each member's share, by position.
     digests: BTreeMap<u8, String>,
     /// The operator's signature of the fields above.
@@ -60,17 +103,85 @@ impl Presigned {
         let size = HybridSignature::size(operator.is_post_quantum());
         let positions = signature_positions(request.len(), size);
         let signature: Vec<u8> = positions.map(|at| std::mem::take(&mut request[at])).collect();
-        let share = |holder: NodeId| to_hex(&shamir::share(&signature, threshold, seed, holder.0));
-        let digests = holders.iter().map(|holder| (holder.0, digest(&share(holder)))).collect();
-        let (request, (seal, none)) = (to_hex(&request), Default::default());
-        let mut common = Presigned { replacement, request, threshold, digests, seal, share: none };
+        Presigned::deal(
+            replacement,
+            (to_hex(&request), None),
+            &signature,
+            (holders, threshold),
+            operator,
+            seed,
+        )
+    }
+
+    /// Splits the signatures of a request or a stage.
+    pub(crate) fn deal(
+        replacement: Replacement,
+        (request, stage): (String, Option<Stage>),
+        signatures: &[u8],
+        (holders, threshold): (NodeSet, usize),
+        operator: &SigningKey,
+        seed: &[u8; 32],
+    ) -> Vec<(NodeId, Presigned)> {
+        let share = |holder: NodeId| (holder, to_hex(&shamir::share(signatures, threshold, seed, holder.0)));
+        let shares: Vec<(NodeId, String)> = holders.iter().map(share).collect();
+        let digests = shares.iter().map(|(holder, share)| (holder.0, digest(share))).collect();
+        let (seal, share) = Default::default();
+        let mut common = Presigned { replacement, request, stage, threshold, digests, seal, share };
         common.seal = to_hex(&operator.sign_hybrid(&common.sealed().0).to_bytes());
-        holders.iter().map(|holder| (holder, Presigned { share: share(holder), ..common.clone() })).collect()
+        shares.into_iter().map(|(holder, share)| (holder, Presigned { share, ..common.clone() })).collect()
     }
 
     fn sealed(&self) -> Digest {
         let fields = ("quorate presigned", self.replacement, &self.request, self.threshold, &self.digests);
-        Digest::of(&serde_json::to_vec(&fields).expect("plain data"))
+        let bytes = match &self.stage {
+            None => serde_json::to_vec(&fields),
+            Some(stage) => serde_json::to_vec(&(fields, stage)),
+        };
+        Digest::of(&bytes.expect("plain data"))
+    }
+
+    /// Equal for the parts whose shares fit together.
+    pub(crate) fn fingerprint(&self) -> String {
+        to_hex(&self.sealed().0[..8])
+    }
+
+    pub(crate) fn index(&self) -> usize {
+        self.stage.as_ref().map_or(0, |stage| stage.index)
+    }
+
+    /// Whether its signatures are for this version of the catalog.
+    pub(crate) fn is_for(&self, catalog: &Catalog) -> bool {
+        self.stage
+            .as_ref()
+            .map_or(catalog.group_count() == 1, |stage| stage.catalog == to_hex(&catalog.digest().0))
+    }
+
+    /// Of the first stage: whether the replacement could begin now.
+    pub(crate) fn is_current(&self, catalog: &Catalog, now: &Membership) -> bool {
+        self.replacement.epoch == now.epoch + 1 && self.is_for(catalog)
+    }
+
+    fn amendment(&self) -> Option<(u64, Amendment)> {
+        let request = from_hex(&self.request)?;
+        Some((u64::from_le_bytes(*request.first_chunk()?), Amendment::decode(request.get(SIGNATURE.end..)?)?))
+    }
+
+    /// `None` except for the first stage.
+    pub(crate) fn terms(&self) -> Option<Terms> {
+        let Some((number, Amendment { membership, .. })) = self.amendment() else {
+            return self.stage.as_ref()?.terms.clone();
+        };
+        let id = MemberId::new(self.replacement.spare)?;
+        let spare = Spare::new(id, membership.members.iter().find(|member| member.id == id.position())?);
+        let dealings = membership.dealing.iter().map(Dealing::to_string).collect();
+        Some(Terms { spare, region: None, number, dealings, stages: 1 })
+    }
+
+    /// The [`message_id`] of each signature.
+    pub(crate) fn messages(&self) -> Vec<String> {
+        let of_request =
+            self.amendment().map(|(number, it)| message_id(&signed_batch(GROUP_ONE, &it.batch(number))));
+        self.stage.as_ref().map_or_else(|| Vec::from_iter(of_request), |stage| stage.messages.clone())
     }
 
     /// Whether the operator has made this part for `holder`.
@@ -84,8 +195,11 @@ impl Presigned {
         self.digests.get(&holder.0) == Some(&digest(share))
     }
 
-    /// The signed request, from the genuine ones among `shares`.
-    pub(crate) fn combine(&self, shares: &BTreeMap<NodeId, String>) -> Result<Vec<u8>, String> {
+    /// The signature of each message, from the genuine ones among `shares`.
+    pub(crate) fn combine(
+        &self,
+        shares: &BTreeMap<NodeId, String>,
+    ) -> Result<BTreeMap<String, HybridSignature>, String> {
         let genuine = shares.iter().filter(|(holder, share)| self.is_share_of(**holder, share));
         let points: Vec<(u8, Vec<u8>)> = genuine
             .filter_map(|(holder, share)| Some((holder.0, from_hex(share)?)))
@@ -97,24 +211,19 @@ impl Presigned {
                 "{count} nodes have released their share of the operator's signature, but {needed} must"
             ));
         }
-        let mut request = from_hex(&self.request).unwrap_or_default();
-        if request.len() < SIGNATURE.end {
-            return Err("the presigned request is malformed".into());
-        }
-        let signature = shamir::combine(&points);
-        for (at, byte) in signature_positions(request.len(), signature.len()).zip(signature) {
-            request[at] = byte;
-        }
-        Ok(request)
+        let (secret, messages) = (shamir::combine(&points), self.messages());
+        let size = secret.len().checked_div(messages.len()).filter(|size| 0 < *size);
+        let signatures: Option<Vec<_>> =
+            size.and_then(|size| secret.chunks(size).map(HybridSignature::from_bytes).collect());
+        Ok(messages.into_iter().zip(signatures.ok_or("the presigned request is malformed")?).collect())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_core::base::GROUP_ONE;
     use quorate_core::crypto::ClusterId;
-    use quorate_core::wire::members::{Amendment, Membership};
+    use quorate_core::wire::members::Member;
 
     #[test]
     fn only_a_quorum_of_genuine_shares_restores_the_signature() {
@@ -125,8 +234,16 @@ mod tests {
 
     fn split_and_combine(key: SigningKey) {
         let holders = (2..=7).map(NodeId).collect();
-        let request =
-            Signed::new(&Amendment::immediate(ClusterId([2; 16]), Membership::default()), 5, GROUP_ONE, &key);
+        let secret = quorate_core::crypto::SecretKey::generate([8; 32], key.is_post_quantum());
+        let members =
+            vec![Member { key: secret.public(), ..Member::modelled(NodeId(8), secret.signing().public()) }];
+        let next = Membership { epoch: 1, members, operator: key.public(), ..Membership::default() };
+        let amendment =
+            Amendment { window: 8, checkpoint_every: 4, ..Amendment::immediate(ClusterId([2; 16]), next) };
+        let (request, message) =
+            (Signed::new(&amendment, 5, GROUP_ONE, &key), signed_batch(GROUP_ONE, &amendment.batch(5)));
+        let is_signed =
+            |all: BTreeMap<String, HybridSignature>| all[&message_id(&message)].is_by(key.public(), &message);
         let parts = Presigned::split(
             Replacement { epoch: 1, node: 1, spare: 8 },
             &request,
@@ -146,12 +263,12 @@ mod tests {
             let mut shares: BTreeMap<_, _> =
                 parts.iter().map(|(holder, part)| (*holder, part.share.clone())).collect();
             shares.insert(absent, "00".repeat(64));
-            assert_eq!(part.combine(&shares), Ok(request.bytes()));
+            assert!(is_signed(part.combine(&shares).unwrap()));
             shares.remove(&absent);
             shares.pop_first();
             assert!(part.combine(&shares).unwrap_err().starts_with("4 nodes have released"));
             let guess = Presigned { threshold: 4, ..part.clone() }.combine(&shares).unwrap();
-            assert_ne!(guess, request.bytes());
+            assert!(!is_signed(guess));
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::bandit::Bandit;
 use crate::status::healing::{Action, Step};
+use quorate_core::catalog::operation::Joiner;
 use quorate_core::crypto::{PublicKey, VerifyingKey};
 use quorate_core::wire::members::{ADDRESS_BYTES_MAX, Member, MemberId};
 use quorate_runtime::config::HealingMode;
@@ -157,6 +158,10 @@ impl Spare {
             client,
             admin,
         }
+    }
+
+    pub(crate) fn joiner(&self, region: Option<String>) -> Option<Joiner> {
+        self.member().map(|(id, member)| Joiner { id, member, region })
     }
 
     /// `None` if no membership could list it.

@@ -235,6 +235,10 @@ impl<'a> Draft<'a> {
     }
 
     fn check(&mut self, edit: &Edit) {
+        // A check shows the edit's signature, which the members release to healing only when the edit is due.
+        if self.options.by_healing && self.catalog.needs_signature(&self.catalog) {
+            return;
+        }
         // The leader refuses a key that the classes do not have yet.
         if self.has_learners() && (self.observed.has_one_group() || !matches!(edit, Edit::Rekey(_))) {
             self.steps.push(Step::Check(edit.clone()));

@@ -1,0 +1,184 @@
+//! A node as the holder of shares of the operator's approvals. It releases one only on its own evidence, whatever the controller claims.
+
+use super::error;
+use super::healing::{Answer, body};
+use crate::context::Context;
+use crate::control::audit::trail::Trail;
+use crate::control::healing::policy::presigned::{Presigned, Replacement};
+use crate::control::healing::policy::state::State;
+use crate::control::healing::spares::Approved;
+use crate::control::healing::{redundancy, shares};
+use crate::control::members::rules;
+use crate::groups::Directory;
+use crate::identity::members::plan;
+use crate::probe::GroupAccess;
+use crate::sync::env::{self, Client};
+use quorate_core::base::hex::to_hex;
+use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::catalog::Catalog;
+use quorate_core::wire::members::{Member, MemberId};
+use quorate_runtime::config::HealingMode;
+use quorate_runtime::http::message::Request;
+use quorate_store::commands::system::audit::{self, Register};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// The groups that one request asks about.
+const GROUPS_MAX: usize = 256;
+
+async fn first_stages(directory: &Directory) -> Vec<Presigned> {
+    if !directory.needs_signed_nodes() {
+        return Vec::new();
+    }
+    let data = directory.config().node.dir.clone();
+    env::unblock(move || shares::first_stages(&data)).await
+}
+
+/// The healing state in this node's replica. A witness has none.
+async fn local_state(access: &GroupAccess) -> Option<State> {
+    let payload = Trail(access).read(audit::Request::Get, true).await.ok()?;
+    Some(State::decode(&Register::decode(&payload).value, &access.directory.config().cluster.id.to_string()))
+}
+
+/// See `Observation::approvals`.
+pub(super) async fn current(directory: &Directory) -> BTreeSet<(u32, u32, String)> {
+    let parts = first_stages(directory).await;
+    let (catalog, now) = (&directory.latest().catalog, &directory.roster().latest().membership);
+    let current = parts.iter().filter(|part| part.is_current(catalog, now));
+    current.map(|part| (part.replacement.spare, part.replacement.node, part.fingerprint())).collect()
+}
+
+/// `GET /healing/approvals`: the spares that the operator has approved at some time, and those that need an approval.
+pub(super) async fn list(access: &GroupAccess) -> Value {
+    let (directory, now) = (&access.directory, &access.directory.roster().latest().membership);
+    let parts = first_stages(directory).await;
+    let mut approved: Vec<Approved> = parts
+        .iter()
+        .filter_map(Presigned::terms)
+        .map(|it| Approved { spare: it.spare, region: it.region })
+        .collect();
+    approved.dedup();
+    let state = if directory.needs_signed_nodes() { local_state(access).await } else { None };
+    let ids = state.iter().flat_map(|state| &state.spares).filter_map(|spare| MemberId::new(spare.id));
+    let waits = |id: &MemberId| {
+        now.is_free(*id) || (plan::is_member(*id, now) && now.learners.contains(id.position()))
+    };
+    let needed: Vec<u32> = ids.filter(waits).map(MemberId::get).collect();
+    json!({ "cluster": directory.config().cluster.id.to_string(), "approved": approved, "needed": needed })
+}
+
+/// `POST /healing/presigned`
+pub(super) async fn store(access: &GroupAccess, request: &Request) -> Answer {
+    let (part, directory): (Presigned, _) = (body(request)?, &access.directory);
+    let (config, roll, version) =
+        (directory.config(), directory.roster().latest(), directory.latest().catalog.version);
+    let (epoch, now) = (part.replacement.epoch, roll.membership.epoch);
+    if epoch <= now {
+        return Err(error(
+            409,
+            format!("the request is for epoch {epoch}, but this node is in epoch {now}; repeat the command"),
+        ));
+    } else if part.stage.as_ref().is_some_and(|stage| stage.base < version) {
+        return Err(error(
+            409,
+            format!("the catalog has reached version {version} meanwhile; repeat the command"),
+        ));
+    } else if !directory.operator().is_some_and(|operator| part.is_valid(operator, config.node.id)) {
+        return Err(error(
+            403,
+            "the operator has not signed this share for this node; use `quorate ctl members add`",
+        ));
+    }
+    let data = config.node.dir.clone();
+    let write = move || {
+        let has_left = |id| MemberId::new(id).is_some_and(|id| plan::has_left(id, &roll.membership));
+        shares::delete(&data, |spare, node| has_left(spare) || has_left(node))?;
+        shares::write(&data, &part)
+    };
+    env::unblock(write).await.map_err(|why| {
+        error(500, format!("cannot store the presigned replacement: {why}; check the data directory"))
+    })?;
+    Ok(json!({}))
+}
+
+/// `POST /healing/share?stage=INDEX`
+pub(super) async fn release(context: &Context, access: &GroupAccess, request: &Request) -> Answer {
+    let (wanted, data): (Replacement, _) = (body(request)?, access.directory.config().node.dir.clone());
+    let old = MemberId::new(wanted.node).ok_or_else(|| error(400, "`node` must be a node id"))?;
+    let index = request
+        .parameter("stage")
+        .map_or(Ok(0), str::parse)
+        .map_err(|_| error(400, "`stage` must be a number"))?;
+    let part = env::unblock(move || shares::read(&data, (wanted.spare, wanted.node), index)).await;
+    let catalog = &access.directory.latest().catalog;
+    let part = part.filter(|part| part.replacement == wanted && part.is_for(catalog));
+    let checked = match part.as_ref().and_then(|part| part.stage.as_ref()) {
+        // This node's catalog has the signature of an earlier stage, so a quorum has had the evidence.
+        Some(stage) if stage.base < catalog.version => check_moved(context, catalog, &stage.ends).await,
+        _ => check_lost(context, access, old).await,
+    };
+    checked.map_err(|why| error(409, why))?;
+    let part = part.ok_or_else(|| error(409, "this node has no share of that replacement"))?;
+    Ok(json!({ "share": part.share }))
+}
+
+async fn check_lost(context: &Context, access: &GroupAccess, id: MemberId) -> Result<(), String> {
+    let (healing, now) = (&access.directory.config().healing, &access.directory.roster().latest().membership);
+    let position = plan::position_of(id, now)?;
+    if redundancy::convicted(&context.status, now).contains(position) {
+        return Ok(());
+    }
+    let is_lost = |(node, time): (NodeId, Duration)| node == position && healing.replace_after <= time;
+    if !context.status.healing.lock().down_for().any(is_lost) {
+        return Err(format!(
+            "this node has no proof against node {id}, and has not lost it for healing.replace_after"
+        ));
+    }
+    // A released share cannot be taken back, so maintenance must not release any.
+    match local_state(access).await {
+        Some(state) if state.drained.contains(&id.get()) => Err(format!("node {id} is drained")),
+        Some(state) if state.mode_or(healing.mode) != HealingMode::Act => {
+            Err("the healing mode is not act".into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Replicas give up their old state when a move ends. So this node asks the new members of these classes itself whether they have it.
+async fn check_moved(context: &Context, catalog: &Catalog, classes: &[u32]) -> Result<(), String> {
+    let (now, digest) = (&context.roster.latest().membership, &to_hex(&catalog.digest().0));
+    let moving = || catalog.moving().filter(|(class, _)| classes.contains(&class.first_group.0));
+    let groups: &Vec<(u32, ())> =
+        &moving().flat_map(|(class, _)| class.placed_ids()).map(|id| (id, ())).collect();
+    let ask = |member: &Member| {
+        let (node, client) = (member.id, Client::new(&member.admin, ANSWER_WITHIN, context.token.clone()));
+        async move {
+            let mut done = BTreeSet::new();
+            for chunk in groups.chunks(GROUPS_MAX) {
+                let body = json!({ "catalog": digest, "groups": chunk }).to_string();
+                let Ok(reply) = client.post_body("/catalog/move", body.as_bytes()).await else { break };
+                let answer: Value = serde_json::from_str(&reply.body).unwrap_or_default();
+                done.extend(answer["done"].as_array().into_iter().flatten().filter_map(Value::as_u64));
+            }
+            (node, done)
+        }
+    };
+    let hosts =
+        now.members.iter().filter(|it| moving().any(|(_, placed)| placed.goal().members.contains(it.id)));
+    let reports = env::join_all(hosts.map(ask)).await;
+    for (class, placement) in moving() {
+        for id in class.placed_ids() {
+            let done = reports
+                .iter()
+                .filter(|(_, done)| done.contains(&u64::from(id)))
+                .map(|(node, _)| *node)
+                .collect();
+            if !rules::missing(class, placement, done, NodeSet::default()).is_empty() {
+                return Err(format!("no quorum has confirmed to this node that group {id} has moved"));
+            }
+        }
+    }
+    Ok(())
+}
