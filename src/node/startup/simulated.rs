@@ -7,6 +7,7 @@ use super::wiring::Wired;
 use super::{STALL_AFTER, assembly, safeguards, snapshots};
 use crate::admin::server::Endpoint;
 use crate::admin::service;
+use crate::control::healing;
 use crate::error::RunError;
 use crate::event_loop::REPORT_EVERY;
 use crate::event_loop::reporting::{Sights, Watch};
@@ -19,6 +20,7 @@ use crate::status::snapshot_requests::KeeperBell;
 use crate::sync::env;
 use crossbeam::channel::Receiver;
 use quorate_core::base::Instant;
+use quorate_runtime::config::HealingMode;
 use quorate_runtime::http::token::Token;
 use quorate_runtime::io::Driver;
 use quorate_runtime::meter::Board;
@@ -90,9 +92,12 @@ impl Services {
         env::detach(task);
         let probe = NodeProbe::new(probes, GroupAccess { directory: directory.clone(), caller });
         let keys = makers.into_iter().reduce(Maker::merge).expect("a node has a shard");
-        let context = assembly::context(directory, status.clone(), board, probe, keys, Some(token));
+        let context = assembly::context(directory, status.clone(), board, probe, keys, Some(token.clone()));
         let (context, counts) = service::start_tasks(context, keepers, events.clone(), true);
         let (probe, endpoint) = (context.probe.clone(), Endpoint::new(context, counts));
+        if config.healing.mode != HealingMode::Off {
+            env::detach(healing::run(status.clone(), probe.clone(), Some(token)));
+        }
         Ok(Services { status, probe, endpoint, removed, watches, report_at: Instant::ZERO })
     }
 

@@ -183,12 +183,12 @@ async fn store(
 }
 
 /// Makes approvals for one state of the cluster.
-pub(super) struct Approver<'a> {
-    pub config: &'a Resolved,
-    pub catalog: &'a Catalog,
-    pub now: &'a Membership,
-    pub level: u64,
-    pub key: &'a SigningKey,
+struct Approver<'a> {
+    config: &'a Resolved,
+    catalog: &'a Catalog,
+    now: &'a Membership,
+    level: u64,
+    key: &'a SigningKey,
 }
 
 impl Approver<'_> {
@@ -219,7 +219,7 @@ impl Approver<'_> {
     }
 
     /// Every holder's part of every stage, by rising stage.
-    pub fn parts(&self, old: NodeId, new: &Joiner) -> Result<Vec<(NodeId, Presigned)>, Failure> {
+    fn parts(&self, old: NodeId, new: &Joiner) -> Result<Vec<(NodeId, Presigned)>, Failure> {
         let Approver { config, catalog, now, level, key } = *self;
         let (id, holders) =
             (now.id_at(old), (now.nodes().without(NodeSet::from_iter([old])), self.threshold()));

@@ -232,6 +232,18 @@ mod tests {
             .for_each(|post_quantum| split_and_combine(SigningKey::generate_operator([1; 32], post_quantum)));
     }
 
+    #[test]
+    fn a_stored_stage_stays_readable_and_its_conditions_are_sealed() {
+        let (operator, mut parts): (String, Vec<Presigned>) =
+            serde_json::from_str(include_str!("presigned.json")).unwrap();
+        let shares = (2..=4).map(NodeId).zip(parts.iter().map(|part| part.share.clone())).collect();
+        let (operator, part) = (VerifyingKey::parse(&operator).unwrap(), &mut parts[0]);
+        assert!(part.is_valid(operator, NodeId(2)));
+        assert_eq!((part.terms().unwrap().spare.id, part.combine(&shares).unwrap().len()), (5, 1));
+        part.stage.as_mut().unwrap().base += 1;
+        assert!(!part.is_valid(operator, NodeId(2)));
+    }
+
     fn split_and_combine(key: SigningKey) {
         let holders = (2..=7).map(NodeId).collect();
         let secret = quorate_core::crypto::SecretKey::generate([8; 32], key.is_post_quantum());
