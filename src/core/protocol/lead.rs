@@ -10,7 +10,7 @@
 
 use super::bft::{EpochCertificate, Vote};
 use super::engine::dispatch;
-use super::merging::{Hosts, Obstacle, Replication, Service};
+use super::merging::{Hosts, Obstacle, Replication, Service, TimeBounds};
 use super::registered::Registered;
 use super::registry::with_protocols;
 use super::{
@@ -152,6 +152,8 @@ capabilities! {
     trait Merging {
         /// Call it before the first step, and after logging each catalog.
         fn set_hosts(&mut self, _hosts: Hosts) = ();
+        /// Call it before each `Input::Clock`; with `None` while too few clocks are known.
+        fn set_time_bounds(&mut self, _bounds: Option<TimeBounds>) = ();
         /// Who answers the node's clients.
         fn service(&self) -> Service = Service::Local;
         /// What this replica waits for before the move in progress may end.

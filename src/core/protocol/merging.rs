@@ -1,7 +1,7 @@
 //! What a node exchanges with a core whose replicas merge their writes (`Capabilities::is_eventual`). No common log can order a change of
 //! members there, so the node passes on what the catalog says.
 
-use crate::base::{NodeId, NodeSet, Slot};
+use crate::base::{NodeId, NodeSet, Slot, Stamp};
 
 /// The replicas of a group.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -27,6 +27,25 @@ impl Hosts {
     /// The positions of all replicas.
     pub fn positions(&self) -> NodeSet {
         self.replicas.iter().map(|(position, _)| *position).collect()
+    }
+}
+
+/// The log's time waits for clocks that are at most this far behind it.
+const CLOCK_JITTER_MS: u64 = 1000;
+
+/// What the clocks of a majority of the nodes say. One wrong clock cannot move the true time outside these bounds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TimeBounds {
+    /// A majority has reached this time.
+    pub earliest: Stamp,
+    /// A majority has not passed this one.
+    pub latest: Stamp,
+}
+
+impl TimeBounds {
+    /// Whether `time` must have come from a wrong clock.
+    pub fn is_exceeded_by(self, time: Stamp) -> bool {
+        self.latest.0.saturating_add(CLOCK_JITTER_MS) < time.0
     }
 }
 

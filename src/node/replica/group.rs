@@ -110,6 +110,8 @@ pub struct Seat<E> {
     pub quorum: Histogram<u64>,
     trips: Trips,
     pub(super) time: LogTime,
+    /// `time` follows the entries from this slot on. An eventual log may have taken back the timestamps that it replays.
+    pub(super) timed_from: Slot,
     /// This node's vote for a feature level, while it waits to be sent.
     pub(super) vote: Option<Vote>,
     /// Its last vote that was committed.
@@ -130,6 +132,7 @@ impl<E: Lead> Seat<E> {
         Seat {
             capabilities: engine.capabilities(),
             modes: ReadModes::new(reads, engine.last()),
+            timed_from: if engine.capabilities().is_eventual() { engine.last() } else { Slot::ZERO },
             engine,
             route,
             reads: Reads::new(reads),

@@ -28,6 +28,8 @@ pub(crate) struct Monitor {
     skew_max_ms: u64,
     /// The quorum's clock minus the own monotonic clock, while the clocks of a majority are known.
     quorum_offset: Option<u64>,
+    /// The same for the earliest time that a majority has not passed.
+    ceiling_offset: Option<u64>,
     /// Members without whose votes the operator wants the level to rise.
     excused: NodeSet,
     /// When the operator last said so, in seconds: it orders this node's votes over restarts.
@@ -46,6 +48,7 @@ impl Monitor {
             position,
             skew_max_ms,
             quorum_offset: None,
+            ceiling_offset: None,
             excused,
             due: Instant::ZERO,
         }
@@ -87,6 +90,12 @@ impl Monitor {
         let mut clocks: Vec<Stamp> = known.filter_map(|(_, peer)| peer.clock(now)).chain([clock]).collect();
         clocks.sort_unstable_by(|a, b| b.cmp(a));
         self.quorum_offset = clocks.get(members.len() / 2).map(|shared| shared.0.wrapping_sub(now.millis()));
+        self.ceiling_offset =
+            clocks.iter().nth_back(members.len() / 2).map(|ceiling| ceiling.0.wrapping_sub(now.millis()));
+    }
+    /// A time that the clocks of a majority have not passed, while they are known.
+    pub(super) fn ceiling(&self, now: Instant) -> Option<Stamp> {
+        Some(Stamp(self.ceiling_offset?.wrapping_add(now.millis())))
     }
     /// The quorum's clock, if `clock` disagrees with it. The monotonic clock carries the quorum's time, so a leap of the own wall clock
     /// shows at once.
@@ -159,6 +168,10 @@ mod tests {
         let (right, ahead) = (Stamp(100 * DAY), Stamp(101 * DAY));
         monitor.compare_clocks(NOW, ahead, members, &peers);
         assert_eq!(monitor.correction(NOW, ahead), None, "no other clock is known");
+        assert_eq!(monitor.ceiling(NOW), None);
+        peers[0].1.set_clock(NOW, right);
+        monitor.compare_clocks(NOW, Stamp(DAY), members, &peers);
+        assert_eq!(monitor.ceiling(NOW), Some(right), "one slow clock does not lower it");
         peers.iter().for_each(|(_, peer)| peer.set_clock(NOW, right));
         monitor.compare_clocks(NOW, right, members, &peers);
         assert_eq!(monitor.correction(NOW, Stamp(right.0 + 10_000)), None);

@@ -4,6 +4,7 @@
 //! Feed it any number of facts, then call [`Shard::settle`] once: that ends the burst.
 
 mod eras;
+mod merging;
 mod quotas;
 
 pub(super) use eras::SeatEra;
@@ -20,7 +21,6 @@ use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{
     Body, GROUP_ONE, GroupId, Instant, JobId, NodeId, NodeSet, Origin, Slot, Stamp, Ticket, place,
 };
-use quorate_core::catalog::Placement;
 use quorate_core::crypto::SigningKey;
 use quorate_core::protocol::bft::Conviction;
 use quorate_core::protocol::outbox::Refused;
@@ -108,6 +108,8 @@ pub struct Shard<E> {
     pub(super) past: Timings,
     /// The clock of a majority, while the own one disagrees with it.
     pub(super) corrected: Option<Stamp>,
+    /// See `Monitor::ceiling`.
+    pub(super) clock_ceiling: Option<Stamp>,
     pub(super) read_policy: ReadPolicy,
     deadlines: Deadlines,
     touched: Vec<GroupId>,
@@ -147,6 +149,7 @@ impl<E: Lead> Shard<E> {
             settled: Vec::new(),
             past: Timings::default(),
             corrected: None,
+            clock_ceiling: None,
             read_policy: ReadPolicy::default(),
             deadlines: Deadlines::default(),
             touched: Vec::new(),
@@ -230,14 +233,6 @@ impl<E: Lead> Shard<E> {
         self.writing.remove(&group);
         self.deadlines.set(group, None);
         self.out.append(Record::Drop { group: self.log_id(group) })
-    }
-    /// Gives an eventual group the hosts of the catalog that was logged last.
-    pub(super) fn set_hosts(&mut self, group: GroupId, placement: &Placement) {
-        if let Some(seat) = self.seats.get_mut(&group).filter(|seat| seat.capabilities.is_eventual()) {
-            seat.initial_members = placement.positions();
-            seat.engine.set_hosts(placement.merging_hosts());
-            self.touched.push(group);
-        }
     }
     /// Logs a new version of the catalog. Call it before adding the groups that are new in it.
     pub fn log_catalog(&mut self, body: Body) -> Ticket {
@@ -610,9 +605,12 @@ impl<E: Lead> Shard<E> {
     /// Tells the clock to a core that judges stamps, or has a log of its own. A store's packets come without a time.
     fn tell_clock(&mut self, now: Instant, clock: Stamp, group: GroupId) {
         let Some(seat) = self.seats.get_mut(&group) else { return };
-        if seat.capabilities.is_byzantine() || (seat.capabilities.is_eventual() && clock != Stamp::ZERO) {
+        if seat.capabilities.is_byzantine() {
             self.out.enter(group);
-            seat.step(now, Input::Clock { clock: seat.clock(clock, self.corrected) }, &mut self.out);
+            seat.step(now, Input::Clock { clock }, &mut self.out);
+        } else if seat.capabilities.is_eventual() && clock != Stamp::ZERO {
+            self.out.enter(group);
+            seat.tell_time(now, self.corrected.unwrap_or(clock), self.clock_ceiling, &mut self.out);
         }
     }
 
@@ -727,9 +725,12 @@ impl<E: Lead> Shard<E> {
             }
             return Err(why);
         }
+        self.out.enter(group);
+        if seat.capabilities.is_eventual() {
+            seat.tell_time(now, self.corrected.unwrap_or(clock), self.clock_ceiling, &mut self.out);
+        }
         let (growth, bytes, clock) =
             (batch.growth, batch.body.len(), seat.time.stamp(now, seat.clock(clock, self.corrected)));
-        self.out.enter(group);
         self.touched.push(group);
         seat.step(now, Input::Propose { batch, clock }, &mut self.out);
         let refusals = &mut seat.output.refusals;
@@ -784,7 +785,7 @@ impl<E: Lead> Shard<E> {
             seat.step(now, Input::Links { linked }, &mut self.out);
         }
         if seat.capabilities.is_eventual() {
-            seat.step(now, Input::Clock { clock: seat.clock(clock, self.corrected) }, &mut self.out);
+            seat.tell_time(now, self.corrected.unwrap_or(clock), self.clock_ceiling, &mut self.out);
         }
         let may_lease = self.read_policy.may_lease;
         self.read_policy.may_lease &= seat.era.allows_leases();
@@ -849,8 +850,7 @@ impl<E: Lead> Shard<E> {
                 seat.note_client_entry(&entry);
             }
             seat.modes.has_written |= entry.kind == EntryKind::Batch;
-            // The time of an eventual log goes back with the clock.
-            if !seat.capabilities.is_eventual() {
+            if seat.timed_from <= entry.slot {
                 seat.time.committed(now, entry.stamp);
             }
             if entry.origin.node == own.node {

@@ -1,15 +1,11 @@
 //! Decides when the store may forget: tombstones once they are stable, and expired keys once no host can renew them.
 
 use super::Eventual;
-use crate::base::{Instant, Slot, Stamp};
+use crate::base::{Slot, Stamp};
 use crate::protocol::Outbox;
 use crate::protocol::merging::Service;
 use crate::wire::crdt::control::Control;
 use crate::wire::crdt::{Message, VersionVector};
-use std::time::Duration;
-
-/// An only member has no peer to confirm a deadline. After a start, its node gets this long to compare its clock with those of other nodes.
-const CLOCK_CHECK: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct Collection {
@@ -17,13 +13,6 @@ pub(super) struct Collection {
     collected: (VersionVector, Slot),
     /// The horizon of the last deletion of expired keys, and its slot.
     reclaimed: (Stamp, Slot),
-    clock_checked_at: Instant,
-}
-
-impl Collection {
-    pub fn new(now: Instant) -> Collection {
-        Collection { clock_checked_at: now.after(CLOCK_CHECK), ..Collection::default() }
-    }
 }
 
 impl Eventual {
@@ -43,11 +32,19 @@ impl Eventual {
         }
     }
 
+    /// The time that this replica has passed. An only host has no peer to confirm it, and relies on the clocks of the other nodes.
+    fn passed(&self) -> Stamp {
+        match self.hosts.replicas.len() {
+            1 => self.time_bounds.map_or(Stamp::ZERO, |bounds| bounds.earliest.min(self.log.stamp())),
+            _ => self.log.stamp(),
+        }
+    }
+
     /// The deadline that the peers must pass before the store can delete a hidden key, if they can all be asked.
     pub(super) fn awaited_deadline(&self) -> Option<Stamp> {
         let (deadline, _) = self.report?.first_expired?;
         let may_write = self.has_room && self.current_service() == Service::Local;
-        (may_write && deadline <= self.log.stamp() && self.peers.are_all_linked()).then_some(deadline)
+        (may_write && deadline <= self.passed() && self.peers.are_all_linked()).then_some(deadline)
     }
 
     /// Whether the last deletion of expired keys has stopped at its limit.
@@ -55,15 +52,11 @@ impl Eventual {
         self.awaited_deadline().is_some_and(|deadline| deadline <= self.collection.reclaimed.0)
     }
 
-    pub(super) fn reclaim(&mut self, now: Instant, out: &mut Outbox) {
+    pub(super) fn reclaim(&mut self, out: &mut Outbox) {
         let first = self.awaited_deadline().and(self.report).and_then(|report| report.first_expired);
         let Some(((deadline, dot), store)) = first.zip(self.store.as_ref()) else { return };
-        let (horizon, stable) = (self.peers.horizon(self.log.stamp()), self.peers.stable(&store.vector));
-        if deadline <= horizon
-            && stable.contains(dot)
-            && self.log.is_applied(self.collection.reclaimed.1)
-            && (1 < self.hosts.replicas.len() || self.collection.clock_checked_at <= now)
-        {
+        let (horizon, stable) = (self.peers.horizon(self.passed()), self.peers.stable(&store.vector));
+        if deadline <= horizon && stable.contains(dot) && self.log.is_applied(self.collection.reclaimed.1) {
             let slot = self.log.append_packet(Control::Reclaim { horizon, stable }.packet(), out);
             self.collection.reclaimed = (horizon, slot);
         }

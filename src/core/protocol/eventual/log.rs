@@ -2,6 +2,7 @@
 
 use crate::base::{JobId, NodeId, Origin, Slot, Stamp, Term, Ticket};
 use crate::limits::MIB;
+use crate::protocol::merging::TimeBounds;
 use crate::protocol::{Fetch, Fetched, Hole, Outbox};
 use crate::wire::crdt::{LANE, Packet};
 use crate::wire::hop::SnapshotId;
@@ -16,8 +17,6 @@ const CONGESTED: (usize, usize) = (1024, 32 * MIB);
 const FULL: (usize, usize) = (4096, 128 * MIB);
 /// The entries and bytes of one read during the replay.
 const FETCHED: (usize, usize) = (256, MIB);
-/// The log's time waits for a clock that is at most this far behind it, and otherwise goes back.
-const CLOCK_JITTER_MS: u64 = 1000;
 
 /// What the records of a log add up to.
 #[derive(Default)]
@@ -151,10 +150,11 @@ impl Log {
         entries <= self.unapplied.len() || bytes <= self.unapplied_bytes
     }
 
-    /// A time that is wrong must not outlast the wrong clock, or keys would expire early ever after.
-    pub fn set_clock(&mut self, clock: Stamp, out: &mut Outbox) {
-        if clock.0.saturating_add(CLOCK_JITTER_MS) < self.stamp.0 {
-            self.stamp = clock;
+    /// A time that is ahead must not outlast the wrong clock, or keys would expire early ever after. The own clock alone cannot take it
+    /// back: if that is slow, new deadlines would be in the past for the other replicas.
+    pub fn set_clock(&mut self, clock: Stamp, bounds: Option<TimeBounds>, out: &mut Outbox) {
+        if let Some(bounds) = bounds.filter(|bounds| bounds.is_exceeded_by(self.stamp)) {
+            self.stamp = bounds.latest;
             self.append_empty(out);
             self.rewound = self.last;
         }
@@ -168,7 +168,7 @@ impl Log {
     pub fn append_batch(&mut self, batch: Batch, clock: Stamp, out: &mut Outbox) {
         let Batch { origin, sequence, floor, body, .. } = batch;
         let kind = if sequence == 0 && body.is_empty() { EntryKind::Empty } else { EntryKind::Batch };
-        self.set_clock(clock, out);
+        self.stamp = self.stamp.max(clock);
         let memory_mib_max = self.memory_mib_max;
         self.append(Entry { kind, origin, sequence, floor, memory_mib_max, body, ..Entry::default() }, out);
         // The store sees a new feature level only with the next entry.

@@ -17,7 +17,7 @@ mod peers;
 mod registered;
 mod repair;
 
-use super::merging::Hosts;
+use super::merging::{Hosts, TimeBounds};
 use super::{FaultKind, Input, Outbox, Protocol, RefusalKind, Refused, Room, Target};
 use crate::base::{Instant, NodeId};
 use crate::wire::crdt::control::{Control, Stage, Status, StoreReport};
@@ -42,6 +42,7 @@ pub struct Eventual {
     hosts: Hosts,
     transition: Transition,
     log: Log,
+    time_bounds: Option<TimeBounds>,
     has_started: bool,
     /// The store's last report; `None` until it has applied the log of earlier incarnations.
     store: Option<Report>,
@@ -71,7 +72,7 @@ impl Protocol for Eventual {
             Input::Propose { batch, .. } if !batch.body.is_empty() && !self.accepts_batches() => {
                 out.refuse(Refused::Batch(batch), RefusalKind::Draining);
             }
-            Input::Clock { clock } if self.has_room => self.log.set_clock(clock, out),
+            Input::Clock { clock } if self.has_room => self.log.set_clock(clock, self.time_bounds, out),
             Input::Propose { batch, clock } => self.log.append_batch(batch, clock, out),
             Input::Read { id } => out.read_at(id, self.log.read_index()),
             Input::Receive { from, message } if from == self.me => self.receive_from_store(message, out),
@@ -106,7 +107,7 @@ impl Protocol for Eventual {
                 self.collect(out);
             }
             if self.is_reclaiming() {
-                self.reclaim(now, out);
+                self.reclaim(out);
             }
             self.continue_repair(now, out);
         }
@@ -215,7 +216,7 @@ impl Eventual {
             None => self.retry_repair(now, out),
         }
         self.collect(out);
-        self.reclaim(now, out);
+        self.reclaim(out);
     }
 
     fn awaited(&self, store: &Report) -> Awaited {

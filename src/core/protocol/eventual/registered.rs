@@ -9,7 +9,7 @@ use super::delivery::Delivery;
 use super::log::{Log, Replay};
 use super::peers::Peers;
 use crate::base::Slot;
-use crate::protocol::merging::{Hosts, Obstacle, Replication, Service};
+use crate::protocol::merging::{Hosts, Obstacle, Replication, Service, TimeBounds};
 use crate::protocol::registered::{Registered, Startup};
 use crate::protocol::registry::Settings;
 use crate::protocol::{
@@ -45,7 +45,7 @@ impl Registered for Eventual {
         replay.record(record)
     }
     fn restore(replay: Replay, settings: &Settings, startup: Startup) -> Result<Eventual, Hole> {
-        let Startup { me, boot, generation, members, now, snapshot, seed, .. } = startup;
+        let Startup { me, boot, generation, members, snapshot, seed, .. } = startup;
         let (hosts, mut peers) = (Hosts::initial(members), Peers::default());
         peers.follow(me, &hosts);
         Ok(Eventual {
@@ -64,7 +64,8 @@ impl Registered for Eventual {
             // Only one answer is in flight, where a snapshot has several chunks.
             answer_bytes_max: 4 * settings.snapshot_chunk_bytes,
             request: seed(),
-            collection: Collection::new(now),
+            collection: Collection::default(),
+            time_bounds: None,
             has_room: true,
             tick: None,
         })
@@ -98,6 +99,9 @@ impl lead::Control for Eventual {
 impl lead::Merging for Eventual {
     fn set_hosts(&mut self, hosts: Hosts) {
         self.follow_hosts(hosts);
+    }
+    fn set_time_bounds(&mut self, bounds: Option<TimeBounds>) {
+        self.time_bounds = bounds;
     }
     fn service(&self) -> Service {
         self.current_service()

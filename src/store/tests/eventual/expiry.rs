@@ -82,6 +82,7 @@ fn a_fast_clock_deletes_nothing_then_or_afterwards() {
         group.node(size).skew_ms = 0;
         group.start(size);
         group.isolate_all();
+        group.run(STEP_MS);
         assert_eq!(group.call(size, "SET new v EX 3600; EXPIRE brief 3600"), "OK 1");
         group.run(4000);
         group.converge();
@@ -98,6 +99,28 @@ fn a_write_under_a_fast_clock_keeps_the_other_fields_and_the_deadline() {
     group.node(3).skew_ms = 0;
     group.converge();
     assert_eq!(group.agreed("HMGET k a b; PEXPIRETIME k"), deadline);
+}
+
+#[test]
+fn deadlines_that_are_set_under_a_wrong_clock_do_not_end_early() {
+    let mut group = Group::new(3);
+    group.call(1, "MSET fast v past v");
+    (group.node(2).skew_ms, group.node(3).skew_ms) = (-600_000, 2 * HOUR_MS);
+    group.start(2);
+    group.run(100);
+    group.call(2, "SET slow v EX 60");
+    group.call(3, &format!("PEXPIREAT fast {}; EXPIREAT past 0", START_MS + 60_000));
+    (2..=3).for_each(|id| group.node(id).skew_ms = 0);
+    group.converge();
+    assert_eq!(group.agreed("MGET slow fast past"), "v v nil");
+}
+
+#[test]
+#[cfg(feature = "canaries")]
+fn the_canary_loses_a_renewed_key() {
+    use quorate_core::base::canary::{self, Canary};
+    let read = || renewed(Group::new(3), ["SET k v", "EXPIRE k 3600", "GET k"]).agreed("GET k");
+    assert_eq!(canary::with(Canary::ExpiryReplicated, read), "nil");
 }
 
 #[test]

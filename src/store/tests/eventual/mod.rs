@@ -10,7 +10,7 @@ use quorate_core::base::{Body, GroupId, Instant, NodeId, NodeSet, Origin, Stamp,
 use quorate_core::crypto::{Keyring, SigningKey};
 use quorate_core::machine::Applier;
 use quorate_core::protocol::bft::Quorum;
-use quorate_core::protocol::merging::{Hosts, Service};
+use quorate_core::protocol::merging::{Hosts, Service, TimeBounds};
 use quorate_core::protocol::registry::{Recovery, Settings};
 use quorate_core::protocol::{Engine, Input, Lead, Outbox, Protocol, ProtocolKind, Startup, Target, pbft};
 use quorate_core::wire::crdt::Packets;
@@ -204,6 +204,9 @@ impl Group {
             .map(NodeId)
             .collect();
         let (now, node) = (self.now, self.nodes.get_mut(&id).unwrap());
+        // A node keeps a wrong clock only while it knows too few others.
+        let right = TimeBounds { earliest: node.clock(now), latest: node.clock(now) };
+        node.core.set_time_bounds((node.skew_ms == 0).then_some(right));
         node.step(now, Input::Clock { clock: node.clock(now) });
         node.step(now, Input::Links { linked });
         for (from, _, message) in self.mail.extract_if(.., |(_, to, _)| *to == id) {

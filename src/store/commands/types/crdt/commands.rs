@@ -206,6 +206,11 @@ impl Replica {
             Del | Unlink => std::iter::once(key)
                 .chain(args)
                 .for_each(|key| self.delete_items(state, key, self.clock, |_| true)),
+            Expireat | Pexpireat if expiry::is_local(state) && state.look(key).is_none() => {
+                let millis = integer(next(&mut args)?)?.saturating_mul(if op == Expireat { 1000 } else { 1 });
+                self.record_past_deadline(state, key, millis.max(1) as u64);
+                return Ok(());
+            }
             // A deadline in the past has deleted the key.
             _ if state.look(key).is_none() => self.delete_items(state, key, self.clock, |_| true),
             _ => {}
@@ -273,6 +278,14 @@ impl Replica {
                 self.assign(state, name, &deadline.0.to_le_bytes())
             }
             _ => {}
+        }
+    }
+
+    /// The deadline is in the past only by this replica's clock, so it hides the key.
+    fn record_past_deadline(&mut self, state: &mut State, key: &[u8], millis: u64) {
+        if self.may_have_elements(key) || !items::get(state, Name::of(key, Kind::String)).is_deleted() {
+            self.assign(state, Name::of(key, Kind::Deadline), &millis.to_le_bytes());
+            self.hidden.update(state, key);
         }
     }
 

@@ -160,7 +160,7 @@ pub(crate) fn end_entry(state: &mut State) {
     }
 }
 
-/// See `StateMachine::entry_time`. From feature level 4 on the time follows the node's clock, also backwards.
+/// See `StateMachine::entry_time`. From feature level 4 on the core can take a wrong time back.
 #[inline(never)]
 pub(crate) fn entry_time(state: &mut State, previous: Stamp, stamp: Stamp, level: u64) -> Stamp {
     state.level = level;

@@ -1,0 +1,31 @@
+//! What a shard tells the core of an eventual group: its hosts, and the time.
+
+use super::Shard;
+use crate::replica::group::Seat;
+use quorate_core::base::{GroupId, Instant, Stamp};
+use quorate_core::catalog::Placement;
+use quorate_core::protocol::merging::TimeBounds;
+use quorate_core::protocol::{Input, Lead, Outbox};
+
+impl<E: Lead> Shard<E> {
+    /// `placement` is that of the catalog that was logged last.
+    pub(crate) fn set_hosts(&mut self, group: GroupId, placement: &Placement) {
+        if let Some(seat) = self.seats.get_mut(&group).filter(|seat| seat.capabilities.is_eventual()) {
+            seat.initial_members = placement.positions();
+            seat.engine.set_hosts(placement.merging_hosts());
+            self.touched.push(group);
+        }
+    }
+}
+
+impl<E: Lead> Seat<E> {
+    /// The log's time runs on while it is ahead of the corrected `clock`, unless `ceiling` proves it wrong.
+    pub(super) fn tell_time(&mut self, now: Instant, clock: Stamp, ceiling: Option<Stamp>, out: &mut Outbox) {
+        let bounds = ceiling.map(|ceiling| TimeBounds { earliest: clock, latest: clock.max(ceiling) });
+        if bounds.is_some_and(|bounds| bounds.is_exceeded_by(self.time.stamp(now, clock))) {
+            self.time = Default::default();
+        }
+        self.engine.set_time_bounds(bounds);
+        self.step(now, Input::Clock { clock: self.time.stamp(now, clock) }, out);
+    }
+}
