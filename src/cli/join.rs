@@ -46,6 +46,9 @@ pub(super) fn run_in(
     let add = format!("quorate ctl members add --config {} --member {config}", of.display());
     let cluster = super::settings::read(of)?;
     let mut warnings = inherit::warnings(&super::settings::file_and_environment(of)?, &cluster, args, typed);
+    warnings.extend((id != u32::from(node.id.0)).then(|| {
+        format!("node {id} has position {}, which names it in ports, log lines, `ctl status`, `ctl leader transfer` and --nodes", node.id)
+    }));
     warnings.extend(Joining { config: &cluster, node: &node, dir: &args.dir }.warning());
     let next = match has_learners(&cluster) {
         true => format!(

@@ -3,6 +3,7 @@
 mod class;
 pub(crate) mod drain;
 mod keys;
+mod readdress;
 pub(crate) mod report;
 pub(crate) mod spare;
 
@@ -39,6 +40,8 @@ use std::time::Duration;
 pub(crate) enum MembersCommand {
     #[command(flatten)]
     Change(MembersAsk),
+    /// Record the addresses of nodes that were restarted with new ones
+    Readdress(readdress::ReaddressArgs),
     /// Finish the interrupted changes that `ctl status` shows
     Resume(HowArgs),
     /// Take back an interrupted change, unless groups have begun to leave a node
@@ -227,6 +230,7 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let session = |how| Session::new(nodes, located(config, file)?, how, output);
     match command {
+        MembersCommand::Readdress(args) => readdress::run(&session(&args.how)?, args),
         MembersCommand::Resume(how) => session(how)?.run(&Request::Resume, None),
         MembersCommand::Cancel(how) => session(how)?.run(&Request::Cancel, None),
         MembersCommand::Change(ask) => match (class, ask) {

@@ -2,6 +2,7 @@
 
 use super::dealer::invalid_key;
 use super::operator::{Operator, Signing, missing_key};
+use super::readdress::{self, Location};
 use super::{Failure, Kind};
 use crate::identity::members::plan::{self, Action, Goal, Step};
 use crate::identity::members::{self, approval};
@@ -28,6 +29,8 @@ pub enum Edit {
     Remove(MemberId),
     /// Lists a node's next keys.
     Rekey(NewKeys),
+    /// Lists the addresses at which these nodes run now.
+    Readdress(Vec<Location>),
     /// Lists another operator key.
     Operator(VerifyingKey),
     /// Admits a native client, or replaces its key.
@@ -112,6 +115,13 @@ impl Edit {
                 }
             }
             Edit::Operator(key) => next.operator = *key,
+            Edit::Readdress(moved) => {
+                next = readdress::checked(now, moved).map_err(Failure::usage)?;
+                // In epoch 0 each node goes by its own configuration, whatever the caller's says.
+                if now.epoch == 0 {
+                    return rules.next_epoch(now, next).map(Some);
+                }
+            }
             Edit::AddClient(client) => {
                 next.clients.retain(|other| other.id != client.id);
                 next.clients.push(client.clone());
@@ -157,6 +167,7 @@ impl fmt::Display for Edit {
             Edit::Remove(id) => write!(f, "removing node {id}"),
             Edit::Rekey(keys) => write!(f, "listing the new keys of node {}", keys.id),
             Edit::Operator(_) => write!(f, "listing the new operator key"),
+            Edit::Readdress(moved) => write!(f, "listing the new addresses of {}", readdress::names(moved)),
             Edit::AddClient(client) => write!(f, "listing native client {}", client.id),
             Edit::RemoveClient(id) => write!(f, "removing native client {id}"),
             Edit::Countersign => write!(f, "signing the present members"),

@@ -27,6 +27,7 @@ mod operator;
 pub mod permit;
 pub(crate) mod planner;
 pub mod poll;
+mod readdress;
 pub mod rekey;
 mod remote;
 mod request;
@@ -43,6 +44,7 @@ pub use edit::Edit;
 pub use operator::{Operator, Signer, Signing};
 pub use planner::{Plan, Step, rehearse};
 pub use quorate_core::catalog::operation::Joiner;
+pub use readdress::Location;
 pub use request::{ClassChange, Options, Outcome, Request, Stopped};
 pub use submit::{Admitted, Control};
 

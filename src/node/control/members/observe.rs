@@ -3,9 +3,10 @@
 use super::editor::View;
 use super::nodes::{self, ANSWER_WITHIN, admins, ask_all};
 use super::planner::Observed;
+use super::readdress::relocated;
 use super::remote::Remote;
 use super::survey::{Survey, Target};
-use super::{Control, Failure, Kind, PAUSE, Request, patiently};
+use super::{Control, Edit, Failure, Kind, PAUSE, Request, patiently};
 use crate::sync::env::{self, Client};
 use quorate_core::base::{NodeId, NodeSet, level};
 use quorate_core::catalog::Class;
@@ -27,6 +28,8 @@ impl Control<'_> {
         let (config, nodes) = (remote.config, &view.membership);
         let mut observed =
             Observed::new(remote.rules, nodes.clone(), config.catalog(), 0, NodeSet::default());
+        let nodes =
+            &relocated(nodes, if let Request::Edit(Edit::Readdress(moved)) = request { moved } else { &[] });
         let mut addresses = self.askable(admins(nodes).chain(self.endpoints.iter().cloned()));
         addresses.sort();
         addresses.dedup();

@@ -80,11 +80,12 @@ impl<'a> Control<'a> {
         match request {
             Request::Switch(name, protocol) => Box::pin(self.switch(name, *protocol, options)).await,
             Request::Drain { node, undo } => Box::pin(self.drain(*node, *undo, options)).await,
+            Request::Edit(Edit::Readdress(moved)) => Box::pin(self.readdress(moved, options)).await,
             _ => Box::pin(self.change(request, options)).await,
         }
     }
 
-    async fn change(&self, request: &Request, options: &Options) -> Result<Outcome, Stopped> {
+    pub(super) async fn change(&self, request: &Request, options: &Options) -> Result<Outcome, Stopped> {
         planner::check_supported(self.config()?.group.protocol.capabilities(), request, options)?;
         let mut remote = Remote::connect(self).await?;
         remote.how_to_start = options.how_to_start.as_deref().unwrap_or(remote.how_to_start);
