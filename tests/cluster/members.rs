@@ -97,7 +97,6 @@ fn four_get_a_fifth_lose_one_replace_a_dead_one_and_change_a_key_under_load() {
     cluster.await_log(4, "this node was removed from the cluster");
     super::users::fails(&mut cluster.client(4), "SET k v", "this node was removed");
     assert_eq!(cluster.stop(4), Some(0));
-    assert_eq!(cluster.spawn_node(4).wait().expect("it ends").code(), Some(6));
 
     // The fifth counts: with the third dead, the group of four has no more than it needs.
     cluster.kill(3);

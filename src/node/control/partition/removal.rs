@@ -4,6 +4,7 @@
 use crate::events::{Event, EventSink};
 use crate::groups::Directory;
 use crate::identity::members::plan::has_left;
+use crate::identity::members::stored;
 use crate::status::Status;
 use crate::sync::env;
 use crossbeam::channel::{Receiver, RecvTimeoutError};
@@ -28,6 +29,9 @@ pub(super) fn start(
     events: &EventSink,
     stop: &Receiver<()>,
 ) -> io::Result<()> {
+    if let Some(membership) = stored::read(&directory.config().node.dir) {
+        follow(directory, &membership, events);
+    }
     let (directory, status, events, stop) = (directory.clone(), status.clone(), events.clone(), stop.clone());
     let check = move |linked, wait| {
         if directory.unlogged().removal.get().is_none()

@@ -65,14 +65,14 @@ pub(crate) fn waiting_to_join(config: &Resolved, membership: &Membership) -> Opt
     joining(config).filter(|_| membership.is_free(config.member_id()))
 }
 
-/// Whether `membership` shows that this node was removed. Such a node does not start again.
+/// Whether `membership` shows that this node was removed.
 pub(crate) fn has_removed(config: &Resolved, membership: &Membership) -> bool {
     plan::has_left(config.member_id(), membership)
 }
 
 /// Fails if this node has stopped before because it was removed.
 pub fn check_not_removed(config: &Resolved) -> Result<(), RunError> {
-    match stored::read(&config.node.dir).filter(|membership| has_removed(config, membership)) {
+    match stored::read(&config.node.dir).filter(|now| has_learners(config) && has_removed(config, now)) {
         Some(Membership { epoch, .. }) => Err(RunError::Removed { node: config.member_id().get(), epoch }),
         None => Ok(()),
     }
