@@ -157,7 +157,8 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
         Ask::Drain(what) => {
             let own = nodes.config.as_ref().filter(|_| args.endpoints.is_empty());
             let id = what.id.or(own.map(|config| config.member_id().get()));
-            drain::run(what, id, &nodes.target(args), nodes.token(what.token_file.as_ref())?, output)
+            let cluster = (&nodes.addresses[..], nodes.config.as_ref());
+            drain::run(what, id, cluster, nodes.token(what.token_file.as_ref())?, output)
         }
         Ask::Groups { what } => {
             groups::run(what.as_ref(), &nodes.target(args), |file| nodes.token(file), output)

@@ -2,12 +2,11 @@
 
 use super::report::{print_plan, submit};
 use crate::exit::Failure;
-use crate::groups::Target;
 use crate::output::Output;
 use clap::Args;
 use quorate_core::wire::members::MemberId;
 use quorate_node::control::members::{Control, Options, Request, Step};
-use quorate_runtime::config::units;
+use quorate_runtime::config::{Resolved, units};
 use quorate_runtime::http::token::Token;
 use serde_json::json;
 use std::path::PathBuf;
@@ -37,12 +36,12 @@ pub(crate) struct DrainArgs {
 pub(crate) fn run(
     args: &DrainArgs,
     id: Option<u32>,
-    target: &Target<'_>,
+    (addresses, config): (&[String], Option<&Resolved>),
     token: Token,
     output: Output,
 ) -> Result<(), Failure> {
-    let control = Control::at(target.addresses, token, Duration::from_secs(args.wait));
-    let control = Control { config: target.config, progress: output.progress(), ..control };
+    let control = Control::at(addresses, token, Duration::from_secs(args.wait));
+    let control = Control { config, progress: output.progress(), ..control };
     let request = Request::Drain { node: id.and_then(MemberId::new), undo: args.undo };
     let outcome = submit(&control, &request, &Options { dry_run: args.dry_run, ..Options::default() })?;
     match outcome.plan.steps[..] {

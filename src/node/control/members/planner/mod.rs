@@ -4,10 +4,10 @@
 //! a later step would refuse is refused before the first.
 //!
 //! - `queue` decides how a request relates to the unfinished operations.
-//! - `draft` plays the steps through.
+//! - `builder` plays the steps through.
 //! - `warnings` finds what a change would lose, and what it leaves weak.
 
-mod draft;
+mod builder;
 mod queue;
 #[cfg(test)]
 mod tests;
@@ -17,7 +17,7 @@ use super::edit::{Edit, Rules};
 use super::settings::{Setting, check_not_rotating};
 use super::stages::{self, Moves};
 use super::{ClassChange, Failure, Kind, Operator, Options, Request};
-use draft::Draft;
+use builder::Builder;
 use quorate_core::base::{NodeId, NodeSet};
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::moves::Move;
@@ -144,7 +144,7 @@ impl Observed {
 
 /// The steps that remain of a request.
 pub(crate) fn plan(observed: &Observed, request: &Request, options: &Options) -> Result<Plan, Failure> {
-    play(Draft::new(observed, options), request)
+    play(Builder::new(observed, options), request)
 }
 
 /// Has `operator` sign and deal all that healing needs to replace `old`, if that node is lost while the cluster is as it is now.
@@ -161,12 +161,12 @@ pub fn rehearse(
     let rules = Rules { operator: Some(operator.public()), ..Rules::of(config) };
     let observed = Observed::new(rules, nodes.clone(), catalog.clone(), level, up);
     let options = Options { by_healing: true, ..Options::default() };
-    play(Draft::new(&observed, &options).signed_by(operator, config), &Request::Replace(old, new.clone()))
+    play(Builder::new(&observed, &options).signed_by(operator, config), &Request::Replace(old, new.clone()))
         .map(drop)
 }
 
-fn play(mut draft: Draft<'_>, request: &Request) -> Result<Plan, Failure> {
-    let (observed, options) = (draft.observed, draft.options);
+fn play(mut builder: Builder<'_>, request: &Request) -> Result<Plan, Failure> {
+    let (observed, options) = (builder.observed, builder.options);
     check_supported(observed.rules.protocol, request, options)?;
     let (nodes, catalog) = (&observed.membership, &observed.catalog);
     if !matches!(request, Request::RotateOperator(_)) {
@@ -176,36 +176,36 @@ fn play(mut draft: Draft<'_>, request: &Request) -> Result<Plan, Failure> {
         |new: &Joiner| Joiner { region: new.region.clone().or(observed.region.clone()), ..new.clone() };
     let enqueue = |change| queue::enqueue(observed, change, options);
     match request {
-        Request::Add(new, role) => draft.operate(enqueue(NodeChange::Add(located(new), *role))?)?,
-        Request::Promote(id) => draft.operate(enqueue(NodeChange::Promote(*id))?)?,
-        Request::Remove(id) => draft.operate(enqueue(NodeChange::Remove(*id))?)?,
-        Request::Replace(old, new) => draft.operate(enqueue(NodeChange::Replace(*old, located(new)))?)?,
+        Request::Add(new, role) => builder.operate(enqueue(NodeChange::Add(located(new), *role))?)?,
+        Request::Promote(id) => builder.operate(enqueue(NodeChange::Promote(*id))?)?,
+        Request::Remove(id) => builder.operate(enqueue(NodeChange::Remove(*id))?)?,
+        Request::Replace(old, new) => builder.operate(enqueue(NodeChange::Replace(*old, located(new)))?)?,
         Request::RotateKeys(id) => {
-            let keys = draft.next_keys(*id)?;
-            draft.operate(enqueue(NodeChange::Rekey(keys))?)?;
+            let keys = builder.next_keys(*id)?;
+            builder.operate(enqueue(NodeChange::Rekey(keys))?)?;
         }
         Request::Class(name, change) => {
-            draft.move_class(Move { faulty: options.faulty, ..stages::within(nodes, name, *change)? })?
+            builder.move_class(Move { faulty: options.faulty, ..stages::within(nodes, name, *change)? })?
         }
-        Request::RotateOperator(key) => draft.rotate_operator(key.public())?,
-        Request::Quota(name, bytes) => draft.set_quota(name, *bytes)?,
-        Request::Edit(edit) => draft.edit_alone(edit)?,
+        Request::RotateOperator(key) => builder.rotate_operator(key.public())?,
+        Request::Quota(name, bytes) => builder.set_quota(name, *bytes)?,
+        Request::Edit(edit) => builder.edit_alone(edit)?,
         Request::Resume => {
-            draft.operate(queue::resume(observed, options))?;
-            draft.settle()?;
+            builder.operate(queue::resume(observed, options))?;
+            builder.settle()?;
         }
         Request::Cancel if catalog.sections().operations.is_empty() => {
             for (name, joiner) in queue::undo_moves(catalog)? {
                 let request = stages::within(nodes, name, ClassChange::Remove(joiner))?;
                 let faulty = catalog.named(name).map(|class| catalog.placement(class).current.faulty);
-                draft.move_class(Move { faulty, ..request })?;
+                builder.move_class(Move { faulty, ..request })?;
             }
         }
-        Request::Cancel => draft.operate(queue::cancel(observed, options)?)?,
+        Request::Cancel => builder.operate(queue::cancel(observed, options)?)?,
         // They change no members, and `switch` and `drain` plan them.
         Request::Switch(..) | Request::Drain { .. } => (),
     }
-    Ok(draft.into_plan())
+    Ok(builder.into_plan())
 }
 
 /// Refuses the roles and flags that group 1's protocol does not have.

@@ -1,4 +1,4 @@
-//! [`Draft`]: a plan in the making, with the members and the catalog that its steps so far would leave.
+//! [`Builder`]: a plan in the making, with the members and the catalog that its steps so far would leave.
 
 mod settings;
 
@@ -21,7 +21,7 @@ use quorate_core::crypto::threshold::Dealing;
 use quorate_core::wire::members::{MemberId, MemberRole, Membership};
 use quorate_runtime::config::Resolved;
 
-pub(super) struct Draft<'a> {
+pub(super) struct Builder<'a> {
     pub observed: &'a Observed,
     pub options: &'a Options,
     /// Signs every step, in a rehearsal.
@@ -35,15 +35,15 @@ pub(super) struct Draft<'a> {
     warnings: Vec<String>,
 }
 
-impl<'a> Draft<'a> {
-    pub fn new(observed: &'a Observed, options: &'a Options) -> Draft<'a> {
+impl<'a> Builder<'a> {
+    pub fn new(observed: &'a Observed, options: &'a Options) -> Builder<'a> {
         let (nodes, catalog) = (observed.membership.clone(), observed.catalog.clone());
         let (operator, awaited, is_recorded, steps, warnings) = Default::default();
-        Draft { observed, options, operator, nodes, catalog, awaited, is_recorded, steps, warnings }
+        Builder { observed, options, operator, nodes, catalog, awaited, is_recorded, steps, warnings }
     }
 
-    pub fn signed_by(self, operator: &'a dyn Operator, config: &'a Resolved) -> Draft<'a> {
-        Draft { operator: Some((operator, config)), ..self }
+    pub fn signed_by(self, operator: &'a dyn Operator, config: &'a Resolved) -> Builder<'a> {
+        Builder { operator: Some((operator, config)), ..self }
     }
 
     pub fn into_plan(mut self) -> Plan {
@@ -374,7 +374,7 @@ impl<'a> Draft<'a> {
         let operator = self.operator.map(|(operator, _)| operator);
         self.catalog = deal_with(next, |recipients| match operator {
             Some(operator) => operator.deal(recipients),
-            // These keys only show that a dealing is possible and fits. They never leave the draft.
+            // These keys only show that a dealing is possible and fits. They never leave the planner.
             None => Dealing::deal(recipients, &[0; 32]),
         })?;
         operator.map_or(Ok(()), |operator| sign_catalog(operator, &mut self.catalog))

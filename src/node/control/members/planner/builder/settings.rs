@@ -1,6 +1,6 @@
 //! The plans that change a quota or the operator key.
 
-use super::Draft;
+use super::Builder;
 use crate::control::members::settings::{Setting, active_class};
 use crate::control::members::stages::{self, Moves};
 use crate::control::members::{Edit, Failure, Kind, Step};
@@ -9,7 +9,7 @@ use quorate_core::catalog::moves::Move;
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::crypto::sign::OPERATOR;
 
-impl Draft<'_> {
+impl Builder<'_> {
     pub fn set_quota(&mut self, name: &str, bytes: u64) -> Result<(), Failure> {
         let catalog = &self.observed.catalog;
         let (class, tolerances) = (active_class(catalog, name)?, catalog.tolerances(&self.nodes, self.up()));
