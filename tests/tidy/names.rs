@@ -171,6 +171,40 @@ fn rule_7_time_and_randomness_are_passed_in() {
     hold(time_is_passed_in);
 }
 
+/// The parts of `src/node` that the simulator runs on `sync::env`.
+const SIMULATED: &[&str] = &[
+    "admin/routes",
+    "admin/console",
+    "control/members",
+    "control/backup",
+    "control/healing",
+    "snapshot",
+    "status",
+];
+
+fn simulated_code_uses_the_environment(file: &File) -> Vec<String> {
+    let path = file.room().and(file.path.strip_prefix("src/node/")).unwrap_or_default();
+    // That file starts the thread on which healing runs.
+    if path == "control/healing/mod.rs" || !SIMULATED.iter().any(|part| path.starts_with(part)) {
+        return Vec::new();
+    }
+    let why = "the simulator cannot control it, so use sync::env";
+    let modules = ["std::fs", "std::thread", "std::time::SystemTime", "crate::io::entropy"];
+    let mut wrong = names(file, |name| modules.iter().any(|module| within(name, module)), why);
+    for call in ["Instant::now", ".elapsed()", ".exists()", "glommio::timer", "glommio::io", "spawn_local"] {
+        wrong.extend(file.line_of(call).map(|line| format!("{}:{line}: {call}; {why}", file.path)));
+    }
+    wrong
+}
+
+#[test]
+fn control_code_reaches_the_outside_only_through_its_environment() {
+    for (bad, good) in [("at.elapsed()", "env::since(at)"), ("use std::{fs, io};", "use env::fs;")] {
+        tells_apart(simulated_code_uses_the_environment, "src/node/snapshots/x.rs", bad, good);
+    }
+    hold(simulated_code_uses_the_environment);
+}
+
 fn unsafe_has_its_rooms(file: &File) -> Vec<String> {
     let allowed = ["src/core/base/ring.rs", "src/runtime/io/", "src/lua/"];
     if allowed.iter().any(|path| file.path.starts_with(path)) || !file.path.starts_with("src/") {

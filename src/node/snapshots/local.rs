@@ -9,7 +9,7 @@ use quorate_core::base::ring::Consumer;
 use quorate_core::base::{GroupId, level};
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Keep, Kept, SnapshotId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::rc::Rc;
 
@@ -22,15 +22,54 @@ struct Own {
 /// The chunks of a group that has no snapshot here are ignored: its snapshot failed or is obsolete.
 type Writers = BTreeMap<GroupId, Own>;
 
+/// How far the store's ring is read ahead in search of newer snapshots.
+const AHEAD_VALUES_MAX: usize = 1024;
+const AHEAD_BYTES_MAX: usize = 4 << 20;
+
+/// What the store has sent and the manager has not processed.
+struct Backlog {
+    ring: Consumer<Keep>,
+    selection: Selection,
+    ahead: VecDeque<(GroupId, Keep)>,
+}
+
+impl Backlog {
+    fn pop(&mut self) -> Option<(GroupId, Keep)> {
+        self.ahead.pop_front().or_else(|| self.selection.pop(&mut self.ring))
+    }
+
+    /// Whether two newer snapshots of the group are waiting. A group keeps no more than that.
+    fn supersedes(&mut self, id: SnapshotId) -> bool {
+        let size = |(_, keep): &(GroupId, Keep)| if let Keep::Chunk(bytes) = keep { bytes.len() } else { 0 };
+        let mut bytes: usize = self.ahead.iter().map(size).sum();
+        while self.ahead.len() < AHEAD_VALUES_MAX
+            && bytes < AHEAD_BYTES_MAX
+            && let Some(next) = self.selection.pop(&mut self.ring)
+        {
+            bytes += size(&next);
+            self.ahead.push_back(next);
+        }
+        let is_newer =
+            |keep: &Keep| matches!(keep, Keep::Begin(it) if it.group == id.group && id.slot < it.slot);
+        2 <= self.ahead.iter().filter(|(_, keep)| is_newer(keep)).count()
+    }
+}
+
 impl Core {
     /// Processes the store's ring, for ever.
-    pub(super) async fn serve_store(self: &Rc<Self>, mut ring: Consumer<Keep>, bell: Bell) {
-        let (mut writers, mut selection) = (Writers::new(), Selection::default());
+    pub(super) async fn serve_store(self: &Rc<Self>, ring: Consumer<Keep>, bell: Bell) {
+        let mut writers = Writers::new();
+        let mut backlog = Backlog { ring, selection: Selection::default(), ahead: VecDeque::new() };
+        let is_certified = |group| self.group(group).is_some_and(|group| group.keeps_previous_snapshot());
         loop {
             self.take_requests().await;
             self.delete_idle_exports().await;
             self.tend_comparisons().await;
-            match selection.pop(&mut ring) {
+            match backlog.pop() {
+                // Only recent states stay certified. A slow disk that wrote every one would have none that a lagging replica accepts.
+                Some((_, Keep::Begin(id))) if is_certified(id.group) && backlog.supersedes(id) => {
+                    discard(id.group, &mut writers).await;
+                }
                 Some((_, Keep::Begin(id))) => self.begin(id, false, &mut writers).await,
                 Some((_, Keep::Export(id))) => self.begin(id, true, &mut writers).await,
                 Some((group, Keep::Chunk(bytes))) => self.chunk(group, &bytes, &mut writers).await,

@@ -25,6 +25,7 @@ pub(super) struct Process {
     executor: Rc<Executor>,
     host: Rc<Host>,
     woken: Arc<Woken>,
+    resumes_at: Cell<Instant>,
     pub files: Files,
 }
 
@@ -59,13 +60,14 @@ impl Process {
         let (mut prng, woken) = (Prng::from_seed(seed), Arc::<Woken>::default());
         let files = Files::new(prng.next_u64(), short_reads);
         let host = Host {
-            zero: std::time::Instant::now(),
+            zero: env::now(),
             clocks: Cell::new((Instant::ZERO, Stamp(0))),
             entropy: RefCell::new(Seeded(prng)),
             file_delay,
             dials: RefCell::default(),
         };
-        Process { executor: Rc::new(Executor::new(woken.clone().into())), host: Rc::new(host), woken, files }
+        let executor = Rc::new(Executor::new(woken.clone().into()));
+        Process { executor, host: Rc::new(host), woken, resumes_at: Cell::new(Instant::ZERO), files }
     }
 
     /// Makes this the thread's environment until the result is dropped.
@@ -91,16 +93,22 @@ impl Process {
         rounds
     }
 
+    /// Runs no task until the clock has advanced.
+    pub fn pause(&self) {
+        self.resumes_at.set(Instant(self.host.clocks.get().0.0 + 1));
+    }
+
     pub fn is_woken(&self) -> bool {
         self.woken.0.load(Relaxed)
     }
 
     /// When it wants to run, on its own clock.
     pub fn deadline(&self) -> Option<Instant> {
-        if self.is_woken() {
-            return Some(self.host.clocks.get().0);
-        }
-        u64::try_from((self.executor.deadline()? - self.host.zero).as_nanos()).ok().map(Instant)
+        let due = match self.is_woken() {
+            true => self.host.clocks.get().0,
+            false => Instant((self.executor.deadline()? - self.host.zero).as_nanos().try_into().ok()?),
+        };
+        Some(due.max(self.resumes_at.get()))
     }
 
     pub fn take_dials(&self) -> Vec<Dial> {

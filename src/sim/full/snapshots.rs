@@ -130,8 +130,11 @@ impl SimKeeper {
     pub(super) fn run(&mut self) -> usize {
         let files = &self.process.files;
         let rounds = self.process.run(|| {
-            let named = files.take_renamed().into_iter().filter(|path| is_snapshot(path));
-            self.published.extend(named.filter_map(|path| read_back(&path, files.has_lost())));
+            for path in files.take_renamed().iter().filter(|path| is_snapshot(path)) {
+                self.published.extend(read_back(path, files.has_lost()));
+                // The checkers must see the state that waits for this snapshot, and a crash may come before its name is synced.
+                self.process.pause();
+            }
         });
         while let Some(Stamped { event, .. }) = (self.next_event)() {
             self.count(&event);
