@@ -12,7 +12,7 @@ use crate::status::audit::now_ms;
 use crate::status::groups;
 use crate::status::healing::{Instruction, Observation};
 use crate::sync::env;
-use quorate_core::base::ReadMode;
+use quorate_core::base::{ReadMode, level};
 use quorate_core::wire::members::MemberId;
 use quorate_runtime::config::HealingMode;
 use quorate_runtime::http::message::{Request, Response};
@@ -158,9 +158,15 @@ async fn write_drained(
     update(context, access, change).await
 }
 
-/// Records this node's drain in group 1, so that any controller knows of it while the node is away. Returns whether that has committed.
+/// Records this node's drain in group 1, so that any controller knows of it while the node is away. Returns false if one may not.
 pub(super) async fn record_drain(context: &Context, is_drained: bool) -> bool {
     let Some(access) = context.probe.groups() else { return false };
+    // Nothing heals at these levels. A witness does not see the level rise.
+    if !access.directory.is_witness()
+        && (1..level::GROUPS).contains(&access.directory.latest().first().store.level.get())
+    {
+        return true;
+    }
     let (id, roll) = (access.directory.config().member_id(), access.directory.roster().latest());
     if let Some(Ok(())) =
         env::timeout(RECORD_WITHIN, write_drained(context, access, id.get(), is_drained)).await

@@ -85,6 +85,14 @@ impl Readiness<'_> {
     /// The spare that can take a member's place, or why there is none.
     pub fn replacement(&self, state: &State, old: NodeId) -> Result<u32, String> {
         let (now, node) = (self.now, self.now.id_at(old).get());
+        let catalog = &self.host.directory().latest().catalog;
+        let mut by_operator =
+            catalog.sections().operations.iter().filter(|it| !it.by_healing).map(|it| &it.change);
+        if let Some(change) = by_operator.find(|change| change.leaver() == Some(now.id_at(old))) {
+            return Err(format!(
+                "the operator is {change}; if that has stopped, run `quorate ctl members resume`"
+            ));
+        }
         let interrupted =
             state.incidents.get(&node).and_then(|incident| incident.failed).map(|(spare, _)| spare);
         let mut spares: Vec<(MemberId, &Spare)> =

@@ -25,6 +25,8 @@ const SKIPPED_FOR: Duration = Duration::from_secs(5);
 const OUTAGE_MIN: Duration = Duration::from_secs(2);
 /// A warning must last this long, or for `healing.replace_after` if that is shorter, so that a restart raises no alert.
 const WARN_AFTER: Duration = Duration::from_secs(10);
+/// The same for a spare during a change, whose command renews the approvals only at its end.
+const WARN_DURING_CHANGE_AFTER: Duration = Duration::from_secs(300);
 
 /// What the controller remembers between two rounds.
 #[derive(Default)]
@@ -213,7 +215,12 @@ impl Survey {
         };
         self.warnings = state.spares.iter().filter_map(unusable).chain(reduced).map(dated).collect();
         let after = WARN_AFTER.min(host.config().healing.replace_after);
-        self.warnings.iter().map(|(warning, since)| (warning.clone(), after <= env::since(*since))).collect()
+        let is_changing = !host.directory().latest().catalog.unfinished().is_empty()
+            || self.shape.is_some_and(|(_, since)| env::since(since) < after);
+        let delay = |warning: &Warning| {
+            if is_changing && warning.spare.is_some() { WARN_DURING_CHANGE_AFTER } else { after }
+        };
+        self.warnings.iter().map(|(it, since)| (it.clone(), delay(it) <= env::since(*since))).collect()
     }
 
     /// The overload has had its answer, and must last anew to get another.
