@@ -99,7 +99,7 @@ fn finish(
     });
     let query = created.map_or(String::new(), |class| format!("?group={}", class.name));
     let answers = driver.hand_out(catalog, &query, driver.needed);
-    if created.is_some() && answers.values.len() < driver.needed {
+    if created.is_some() && answers.confirmations() < driver.needed {
         let why = answers.failure(driver.needed).message;
         let message =
             format!("{name} is created, but does not serve yet: {why}; start its members, or drop it");

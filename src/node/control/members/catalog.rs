@@ -193,7 +193,7 @@ impl Driver {
                 }
             }
         };
-        poll(&self.addresses, usize::MAX, GRACE, ask, |answers| needed <= answers.values.len()).await
+        poll(&self.addresses, usize::MAX, GRACE, ask, |answers| needed <= answers.confirmations()).await
     }
 
     /// Offers a committed catalog to every node once. Those that miss it get it from their peers.

@@ -89,6 +89,11 @@ impl Answers {
         values().filter(|one| needed <= votes(one)).max_by_key(|one| one["version"].as_u64())
     }
 
+    /// The number of nodes that have adopted a catalog and, if they were asked to, serve a class. A witness never serves one.
+    pub fn confirmations(&self) -> usize {
+        self.values.iter().filter(|(_, value)| value["serves"] != false).count()
+    }
+
     /// One line for each of `addresses` that gave no value.
     pub fn missing(&self, addresses: &[String]) -> Vec<(String, String)> {
         let why = |address: &String| match self.errors.iter().find(|(other, _)| other == address) {

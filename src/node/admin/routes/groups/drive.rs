@@ -104,7 +104,7 @@ async fn send(caller: Caller, call: Call, wait: Duration) -> Result<Bytes, Failu
             Some(None) => Failure::Draining,
             None => Failure::Indeterminate,
         };
-        if until <= env::now() || failure == Failure::Draining {
+        if until <= env::now() || matches!(failure, Failure::Draining | Failure::Witness) {
             return Err(failure);
         }
         env::sleep(RETRY_PAUSE).await;

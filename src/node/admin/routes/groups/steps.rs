@@ -114,15 +114,16 @@ pub(super) async fn adopt(access: &GroupAccess, request: &Request) -> Answer {
     if request.parameter("durable").is_some() && access.directory.durable_version() < version {
         return Err(error(503, format!("version {version} of the catalog is not on this node's disk yet")));
     }
+    let mut answer = json!({ "node": access.directory.config().node.id.0, "version": catalog.version });
     if let Some(name) = request.parameter("group") {
         let class = catalog.active().find(|class| class.name == name);
         let class = class.ok_or_else(|| error(404, format!("no active group is named {name:?}")))?;
-        access.probe(class, catalog.clone()).await?;
+        match access.directory.is_witness() {
+            true => answer["serves"] = json!(false),
+            false => access.probe(class, catalog.clone()).await?,
+        }
     }
-    Ok(Response::json(
-        200,
-        &json!({ "node": access.directory.config().node.id.0, "version": catalog.version }),
-    ))
+    Ok(Response::json(200, &answer))
 }
 
 fn decode(body: &[u8]) -> Result<Catalog, Response> {
