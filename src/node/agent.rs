@@ -2,7 +2,21 @@
 
 use quorate_runtime::io::Agent;
 use quorate_runtime::meter::Metered;
+use std::any::Any;
 
 /// An agent that has figures.
-pub trait NodeAgent: Agent + Metered {}
-impl<T: Agent + Metered> NodeAgent for T {}
+pub trait NodeAgent: Agent + Metered {
+    /// Lets the simulator's checkers look into the agent.
+    fn as_any(&mut self) -> &mut dyn Any
+    where
+        Self: 'static;
+}
+
+impl<T: Agent + Metered> NodeAgent for T {
+    fn as_any(&mut self) -> &mut dyn Any
+    where
+        Self: 'static,
+    {
+        self
+    }
+}

@@ -126,6 +126,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
         &self.groups.values().next().expect("the agent has a group").state
     }
 
+    /// The replicated state of a group, unless an entry is only partly applied.
+    pub fn state_mut(&mut self, group: GroupId) -> Option<&mut S> {
+        self.groups.get_mut(&group).filter(|group| group.working.is_none()).map(|group| &mut group.state)
+    }
+
     /// Runs one bounded turn at `now`, and returns how much work it did.
     pub fn turn(&mut self, now: Instant) -> usize {
         self.turn_timed(now, &|| now)

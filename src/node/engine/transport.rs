@@ -118,7 +118,7 @@ impl Delivered {
 }
 
 impl Tap for EngineTap {
-    fn observe(&mut self, effects: &Effects) {
+    fn observe(&mut self, effects: &mut Effects) {
         if !effects.records.is_empty() || !effects.decided.is_empty() {
             let mut journal = self.journal.lock();
             effects.records.iter().for_each(|(_, record)| journal.record(record));

@@ -177,7 +177,7 @@ impl Group {
     }
 
     /// Whether this node's replica has the group's data and was a member when the last move ended.
-    pub(crate) fn is_settled_member(&self) -> bool {
+    pub fn is_settled_member(&self) -> bool {
         let current = &self.placement.current;
         self.replica.is_some_and(|id| current.members.without(current.witnesses).contains(id.position()))
     }

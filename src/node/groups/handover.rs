@@ -88,7 +88,7 @@ impl Handover {
     }
 
     /// The slot of the newest durable snapshot.
-    pub(crate) fn saved(&self) -> Slot {
+    pub fn saved(&self) -> Slot {
         lock(&self.0.values).saved
     }
     pub(crate) fn note_saved(&self, slot: Slot) {

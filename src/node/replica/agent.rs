@@ -44,6 +44,7 @@ use quorate_core::base::{
 use quorate_core::catalog::switch::untagged;
 use quorate_core::crypto::SigningKey;
 use quorate_core::protocol::{Fault, Fetched, Lead, registry};
+use quorate_core::wire::crdt::Packet;
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{
     Answer, Decided, Demand, Digested, Keep, Kept, LogFetch, LogFetched, Opened, Outgoing, PeerNumbers,
@@ -143,10 +144,14 @@ pub type Probe = Box<dyn FnOnce() + std::marker::Send>;
 /// Hears what became of a transfer, or of an amendment.
 pub type Verdict = Box<dyn FnOnce(Result<String, String>) + std::marker::Send>;
 
-/// Lets a program that embeds the node observe the replica and deliver messages to it.
-pub(crate) trait Tap: std::marker::Send {
+/// Lets a program that embeds or simulates the node observe the replica and deliver messages to it.
+pub trait Tap: std::marker::Send {
     /// Sees the effects of each burst before other agents do.
-    fn observe(&mut self, effects: &Effects);
+    fn observe(&mut self, effects: &mut Effects);
+    /// Sees what the store of an eventual group passes to its core.
+    fn observe_packet(&mut self, _group: GroupId, _packet: &Packet) {}
+    /// May take messages away before they are framed. Their groups carry the tags of their eras.
+    fn divert(&mut self, _outgoing: &mut Vec<Outgoing>) {}
     /// The next message to take as a peer's.
     fn next_message(&mut self, now: Instant) -> Option<Opened>;
 }
@@ -326,6 +331,15 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         ReplicaAgent { tap, ..self }
     }
 
+    /// Replaces the tap.
+    pub fn set_tap(&mut self, tap: Box<dyn Tap>) {
+        self.tap = Some(tap);
+    }
+    /// The cores of its groups.
+    pub fn shard_mut(&mut self) -> &mut Shard<E> {
+        &mut self.shard
+    }
+
     /// Takes in the numbers that have moved. Returns how many.
     fn hear(&mut self, now: Instant, wall: Stamp) -> usize {
         let mut count = self.advance_switches(now, wall);
@@ -503,7 +517,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             if let Some(hosting) = &mut self.hosting {
                 hosting.remotes.settle(now, self.linked, &self.shard, &mut self.effects);
             }
-            self.tap.iter_mut().for_each(|tap| tap.observe(&self.effects));
+            self.tap.iter_mut().for_each(|tap| tap.observe(&mut self.effects));
             self.classes.observe(now, self.shard.origin(), &self.effects);
             self.hand_over();
             self.publish(now);

@@ -90,6 +90,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
 
     fn send(&mut self) {
         self.tag_outgoing();
+        self.tap.iter_mut().for_each(|tap| tap.divert(&mut self.effects.outgoing));
         let waiting_max = if self.is_shared() { OUTGOING_PER_GROUP * self.progress.len() } else { 0 };
         let (waiting, ring) = (&mut self.waiting.outgoing, &mut self.ports.outgoing);
         for outgoing in self.effects.outgoing.drain(..) {

@@ -94,6 +94,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             if progress.applied_seen < applied {
                 progress.applied_seen = applied;
                 for packet in progress.packets.iter().flat_map(Packets::take) {
+                    self.tap.iter_mut().for_each(|tap| tap.observe_packet(group, &packet));
                     shard.receive(
                         now,
                         Stamp::ZERO,

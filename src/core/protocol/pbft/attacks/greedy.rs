@@ -2,7 +2,7 @@
 //! by them, and no replica can tell them from honest ones.
 
 use super::{Lie, Scene, Word, word};
-use crate::base::{Body, GROUP_ONE, NodeId, Origin};
+use crate::base::{Body, NodeId, Origin};
 use crate::wire::Batch;
 use crate::wire::pbft::{Message, signed_batch};
 
@@ -39,7 +39,7 @@ impl Lie for Greedy {
         // It begins with no command that there is: nobody's data changes.
         let body = Body::new([&[u8::MAX][..], &sequence.to_le_bytes()].concat().into());
         let mut batch = Batch { origin, sequence, floor: 1, growth: 1, body, ..Batch::default() };
-        batch.signature = scene.sign(from, &signed_batch(GROUP_ONE, &batch));
+        batch.signature = scene.sign(from, &signed_batch(scene.group, &batch));
         let told = scene.correct().filter(|node| tells_all || *node == primary);
         out.extend(told.map(|to| word(from, to, Message::Request { batch: batch.clone() })));
     }

@@ -30,7 +30,7 @@ pub use crate::protocol::bft::{Attack, Fate, Word};
 pub use mutate::mutate;
 
 use super::{NUMBER_MAX, Options, Quorum};
-use crate::base::{GROUP_ONE, Instant, NodeId, NodeSet, Prng, View};
+use crate::base::{GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Prng, View};
 use crate::crypto::{Keyring, Mac, Signature};
 use crate::wire::Message as Any;
 use crate::wire::pbft::{
@@ -84,6 +84,7 @@ pub struct Scene {
     pub view: View,
     keys: BTreeMap<NodeId, Keyring>,
     leader_offset: usize,
+    group: GroupId,
 }
 
 impl Scene {
@@ -119,7 +120,7 @@ impl Scene {
     }
     /// The message with whatever signature of `from` it needs.
     pub fn signed(&self, from: NodeId, message: Message) -> Message {
-        sign(&self.keys[&from], message)
+        sign_in(self.group, &self.keys[&from], message)
     }
     /// What convinces `to` that a corrupted node says this.
     fn mac(&self, from: NodeId, to: NodeId, message: &[u8]) -> Mac {
@@ -198,7 +199,18 @@ impl Liars {
         let corrupted: NodeSet = keys.keys().copied().collect();
         assert!(!corrupted.is_empty() && corrupted.len() <= quorum.f());
         let (now, view) = (Instant::ZERO, View::ZERO);
-        let mut scene = Scene { prng, now, nodes, corrupted, options, quorum, view, keys, leader_offset: 0 };
+        let mut scene = Scene {
+            prng,
+            now,
+            nodes,
+            corrupted,
+            options,
+            quorum,
+            view,
+            keys,
+            leader_offset: 0,
+            group: GROUP_ONE,
+        };
         let attacks = attacks.iter().filter_map(|attack| make(*attack, &mut scene)).collect();
         let (waiting, requests_left) = (VecDeque::new(), usize::MAX);
         Liars { scene, attacks, waiting, requests_left, is_calm: false }
@@ -208,6 +220,13 @@ impl Liars {
     #[must_use]
     pub fn with_leader_offset(mut self, offset: Option<usize>) -> Liars {
         self.scene.leader_offset = offset.unwrap_or(0);
+        self
+    }
+
+    /// Attacks another group than group 1.
+    #[must_use]
+    pub fn in_group(mut self, group: GroupId) -> Liars {
+        self.scene.group = group;
         self
     }
 
@@ -293,21 +312,25 @@ fn first_of(fates: impl Iterator<Item = Fate>) -> Fate {
 
 /// The message with whatever signature it needs, in the order that `wire` asks for.
 pub fn sign(keys: &Keyring, message: Message) -> Message {
+    sign_in(GROUP_ONE, keys, message)
+}
+
+fn sign_in(group: GroupId, keys: &Keyring, message: Message) -> Message {
     match message {
         Message::PrePrepare { view, proposals, signature } => {
             let vote = |p: &Proposal| Vote { slot: p.entry.slot, digest: digest(&p.entry) };
             let votes: Vec<Vote> = proposals.iter().map(vote).collect();
             let is_signed = signature != Signature::NONE;
-            let own = || keys.sign(&signed_proposals(GROUP_ONE, view, &votes));
+            let own = || keys.sign(&signed_proposals(group, view, &votes));
             let signature = if is_signed { own() } else { Signature::NONE };
             Message::PrePrepare { view, proposals, signature }
         }
         Message::Checkpoint { vote, kept, .. } | Message::CosignedCheckpoint { vote, kept, .. } => {
-            Message::checkpoint(vote, keys.sign_hybrid(&signed_checkpoint(GROUP_ONE, &vote)), kept)
+            Message::checkpoint(vote, keys.sign_hybrid(&signed_checkpoint(group, &vote)), kept)
         }
         Message::ViewChange(mut change) => {
             order(&mut change);
-            (change.signature, change.cosignature) = keys.sign_both(&change.signed(GROUP_ONE));
+            (change.signature, change.cosignature) = keys.sign_both(&change.signed(group));
             Message::ViewChange(change)
         }
         Message::NewView(view) => {
@@ -315,11 +338,11 @@ pub fn sign(keys: &Keyring, message: Message) -> Message {
             view.changes.iter_mut().for_each(order);
             view.changes.sort_by_key(|change| change.node);
             view.changes.dedup_by_key(|change| change.node);
-            (view.signature, view.cosignature) = keys.sign_both(&view.signed(GROUP_ONE));
+            (view.signature, view.cosignature) = keys.sign_both(&view.signed(group));
             Message::NewView(view.into())
         }
         Message::Succession(word) | Message::CosignedSuccession(word, _) => {
-            let (signature, cosignature) = keys.sign_both(&word.signed(GROUP_ONE));
+            let (signature, cosignature) = keys.sign_both(&word.signed(group));
             Message::succession((crate::wire::pbft::Succession { signature, ..word }, cosignature))
         }
         other => other,

@@ -2,7 +2,7 @@
 //! and others, NSDI 2009, 3). Here a request is signed, so what the primary cannot pass on it must not assign either.
 
 use super::{Lie, Scene, Word, word};
-use crate::base::{Body, GROUP_ONE, NodeId, Origin};
+use crate::base::{Body, NodeId, Origin};
 use crate::crypto::Signature;
 use crate::wire::pbft::{Message, Proposal, signed_batch};
 use crate::wire::{Batch, Entry, EntryKind, Message as Any, forward};
@@ -78,7 +78,7 @@ impl Lie for ForgedRequests {
         let mut batch = self.invent(scene, victim);
         if is_own && scene.prng.chance(1, 2) {
             // Signed well, and another one for each receiver.
-            batch.signature = scene.sign(from, &signed_batch(GROUP_ONE, &batch));
+            batch.signature = scene.sign(from, &signed_batch(scene.group, &batch));
         }
         out.push(word(from, to, Message::Request { batch }));
     }

@@ -31,7 +31,7 @@ impl Lie for Spoiling {
             return;
         }
         let mac = |vote, node: NodeId| match u64::from(node.0) <= self.convinced {
-            true => scene.mac(said.from, node, &tagged_vote(crate::base::GROUP_ONE, phase, view, vote)),
+            true => scene.mac(said.from, node, &tagged_vote(scene.group, phase, view, vote)),
             false => Mac::default(),
         };
         let macs = votes.iter().flat_map(|vote| scene.all().map(move |node| mac(vote, node))).collect();
