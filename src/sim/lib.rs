@@ -6,10 +6,8 @@
 //! - [`byzantine`]: the behaviour of Byzantine replicas.
 //! - [`asynchronous`]: the adversarial scheduler and the Byzantine replicas of HoneyBadgerBFT.
 //! - [`twins`]: two replicas with one identity, in hundreds of thousands of short scenarios.
-//! - [`reads`]: scenarios for lease reads and bounded staleness, under clock drift.
 //! - [`capacity`]: the planner, which predicts throughput and latency from a cost model.
-//! - [`eventual`]: the eventual class with its real store, checked for convergence and causality.
-//! - [`regions`]: hierarchical consensus, under faults of nodes and of whole regions.
+//! - [`full`]: whole nodes with their operator. [`reads`], [`regions`] and [`eventual`] are directed scenarios on them.
 //! - [`Script`]: the scenario language, in which every step is explicit.
 //! - [`Swarm`]: the faults and limits that a seed selects.
 //! - [`history`]: checks that what clients saw, here or on a real cluster, is linearizable.
@@ -27,7 +25,6 @@ pub mod capacity;
 pub mod check;
 pub mod coverage;
 pub mod detect;
-pub mod eventual;
 pub mod full;
 pub mod history;
 pub mod host;
@@ -36,8 +33,6 @@ pub mod native_clients;
 pub mod network;
 pub mod options;
 pub mod pbft_cluster;
-pub mod reads;
-pub mod regions;
 pub mod render;
 pub mod script;
 mod seeded;
@@ -50,6 +45,7 @@ pub mod world;
 
 pub use adversary::Adversary;
 pub use coverage::{Coverage, Reached};
+pub use full::directed::{eventual, reads, regions};
 pub use options::{Fault, Faults, Level, Options, ProtocolName};
 pub use script::Script;
 pub use seeded::{run, run_traced, uses_real_pairings};

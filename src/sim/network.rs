@@ -82,6 +82,11 @@ impl Network {
     pub fn split(&mut self, side: u64) {
         self.cut(|from, to| side >> from & 1 != side >> to & 1);
     }
+    /// Also cuts the link between two nodes.
+    pub(crate) fn cut_between(&mut self, a: usize, b: usize) {
+        self.links[a * self.nodes + b].is_cut = true;
+        self.links[b * self.nodes + a].is_cut = true;
+    }
     /// Breaks in one of the ways.
     pub fn break_as(&mut self, way: Break, prng: &mut Prng) {
         let nodes = self.nodes as u64;

@@ -135,7 +135,7 @@ impl Checks {
                 self.raft.burst(host, core, effects, &mut self.coverage);
             }
             Engine::Pbft(core) => self.pbft.burst(hosts, host, core, effects, &mut self.coverage),
-            Engine::Eventual(_) => unreachable!("`sim::eventual` runs it"),
+            Engine::Eventual(_) => unreachable!("only level 2 runs it"),
             Engine::Paxos(core) => self.paxos_burst(host, core.replica(), effects),
             Engine::MultiPaxos(core) => self.paxos_burst(host, core.replica(), effects),
             Engine::Hierarchical(_) => unreachable!("`regions` has its own checkers"),

@@ -102,7 +102,11 @@ impl Checks {
             coverage.saw(Reached::Convicted);
         }
         let groups = life.directory.latest();
-        groups.all.values().filter(|group| group.is_member).for_each(|group| self.replica(group, index));
+        groups
+            .all
+            .values()
+            .filter(|group| group.is_member && is_ordered(group))
+            .for_each(|group| self.replica(group, index));
         let operations = life.driver.outstanding();
         hold!(
             BOUNDED_MEMORY,
@@ -110,7 +114,7 @@ impl Checks {
             "{operations} operations on files"
         );
         for (id, bytes) in published {
-            if let Some(group) = groups.all.get(&id.group) {
+            if let Some(group) = groups.all.get(&id.group).filter(|group| is_ordered(group)) {
                 self.snapshot(group, id, &bytes, index);
             }
         }
@@ -181,7 +185,11 @@ impl Checks {
             applied == slot && applied == self.applied.get(&group.id).copied().unwrap_or(0)
         };
         let are_current = |life: &Life| {
-            life.directory.latest().all.values().all(|group| !group.is_member || is_current(group))
+            life.directory
+                .latest()
+                .all
+                .values()
+                .all(|group| !group.is_member || !is_ordered(group) || is_current(group))
         };
         live.iter().all(|node| nodes[*node].life.as_ref().is_some_and(are_current))
     }
@@ -196,6 +204,11 @@ impl Checks {
         }
         report.undecided.len() as u64
     }
+}
+
+/// Whether a slot means the same on all replicas.
+fn is_ordered(group: &Group) -> bool {
+    !group.class.protocol.capabilities().is_eventual()
 }
 
 /// A number of steps.

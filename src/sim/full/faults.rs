@@ -1,11 +1,13 @@
 //! What goes wrong: drawn after every event, with the chances of the seed's mixture.
 
+use super::inspect::id;
 use super::sockets::Segment;
 use super::swarm::Swarm;
 use super::world::{Event, MS, World};
 use crate::coverage::Reached;
 use crate::network::Break;
-use quorate_core::base::Prng;
+use quorate_core::base::{GroupId, Prng};
+use quorate_node::replica::agent::Question;
 
 /// Harm at rest hits what has lain for so long: before that a log cannot tell it from a write that never came to rest.
 pub(super) const RESTS_AFTER_MS: u64 = 3_000;
@@ -42,11 +44,8 @@ impl World {
         }
         if one_in(&mut self.prng, pause) {
             let node = self.any_node();
-            self.outside[node].paused_until = self.after_us(1_500_000);
-            self.coverage.saw(Reached::Paused);
-            self.say_of(node, format_args!("pause"));
-            let (at, life) = (self.outside[node].paused_until, self.nodes[node].lives);
-            self.plan(at, Event::GoOn { node, life });
+            let millis = 1 + self.prng.below(1500);
+            self.pause(node, millis);
         }
         if one_in(&mut self.prng, split) {
             if self.network.is_broken() {
@@ -81,6 +80,45 @@ impl World {
         }
         self.harm_disks();
     }
+
+    pub(super) fn pause(&mut self, node: usize, millis: u64) {
+        self.outside[node].paused_until = self.now + millis * MS;
+        self.coverage.saw(Reached::Paused);
+        self.say_of(node, format_args!("pause"));
+        self.nudge(node);
+    }
+
+    /// A node crashes, and stays down until [`World::end_outages`].
+    pub(super) fn stop(&mut self, node: usize) {
+        let power = self.prng.chance(1, 2);
+        self.crash(node, power);
+        self.outside[node].is_stopped = true;
+    }
+
+    /// Heals the network, and starts the nodes that were stopped.
+    pub(super) fn end_outages(&mut self) {
+        self.say_of_network(format_args!("the network is whole"));
+        self.network.heal();
+        self.messages.delays.clear();
+        for node in 0..self.nodes.len() {
+            if std::mem::take(&mut self.outside[node].is_stopped) {
+                self.start(node);
+            }
+        }
+    }
+
+    /// Tells a leader to hand over.
+    pub(super) fn transfer(&mut self, node: usize, group: GroupId, to: Option<usize>) {
+        let now = self.nodes[node].local(self.now);
+        if let Some(shard) = self.shard(node, group) {
+            shard.transfer(now, group, to.map(id));
+            // Any input makes the agent end the burst.
+            let life = self.nodes[node].life.as_ref().expect("it has a shard");
+            life.probe.question(self.shard_of(group) as u8, Question::Members(Box::new(drop)));
+            self.nudge(node);
+        }
+    }
+
     fn draw_power(&mut self) -> bool {
         self.prng.chance(self.swarm.power_of_ten, 10)
     }

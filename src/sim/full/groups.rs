@@ -31,6 +31,8 @@ pub(super) struct GroupRun {
     pub catalog: Arc<Catalog>,
     router: Router,
     versions: BTreeMap<u64, Arc<Catalog>>,
+    /// What each node had at its last check.
+    followed: BTreeMap<usize, Arc<Catalog>>,
     /// The prefixes that operators have asked for, and those that they have begun to drop. None is used twice.
     pub new_prefixes: Vec<String>,
     pub dropped_prefixes: Vec<String>,
@@ -72,6 +74,7 @@ impl GroupRun {
             router: Router::new(catalog.clone()),
             catalog,
             versions: BTreeMap::new(),
+            followed: BTreeMap::new(),
             new_prefixes: Vec::new(),
             dropped_prefixes: Vec::new(),
             keys_of_parents: BTreeMap::new(),
@@ -85,6 +88,9 @@ impl GroupRun {
 
     /// A node follows `catalog`.
     pub fn follows(&mut self, node: usize, catalog: &Arc<Catalog>, is_lenient: bool) {
+        if self.followed.insert(node, catalog.clone()).is_some_and(|last| Arc::ptr_eq(&last, catalog)) {
+            return;
+        }
         let known = self.versions.entry(catalog.version).or_insert_with(|| catalog.clone());
         hold!(
             CATALOG_AGREEMENT,

@@ -30,6 +30,12 @@ pub struct GroupMix {
 }
 
 impl GroupMix {
+    /// These classes on one shard, without an operator.
+    pub(super) fn of(classes: Vec<Definition>) -> GroupMix {
+        let (pbft, protocol, operators, pause_us, relaxed, switches) = Default::default();
+        GroupMix { shards: 1, partitions: 1, classes, pbft, protocol, operators, pause_us, relaxed, switches }
+    }
+
     /// `first` has the settings of group 1 if that is Byzantine-tolerant.
     pub(super) fn draw(prng: &mut Prng, nodes: usize, first: Option<&Pbft>, options: &Options) -> GroupMix {
         let is_mixed = BYZANTINE_MEMBERS_MIN <= nodes && prng.chance(3, 4);

@@ -74,7 +74,7 @@ pub struct Life {
     /// Its driver, with the disk of the log.
     pub driver: SimDriver,
     /// Shard by shard in the order of the wiring, which is that of `Token::agent`.
-    agents: Vec<Box<dyn NodeAgent>>,
+    pub(super) agents: Vec<Box<dyn NodeAgent>>,
     /// The admin thread.
     pub keeper: SimKeeper,
     pub(super) services: Services,
@@ -131,14 +131,14 @@ pub struct Turn {
 /// What all nodes of a world have in common.
 pub struct Common {
     /// Of the first node; others differ in id and addresses.
-    config: Resolved,
+    pub(super) config: Resolved,
     pub(super) sizes: Sizes,
     manners: Manners,
     /// The PBFT settings; `None` if all groups run Raft.
     pub(super) pbft: Option<Pbft>,
     /// What makes some of its nodes lie, and hear what the others say.
     gangs: Vec<Gang>,
-    secrets: Vec<SecretKey>,
+    pub(super) secrets: Vec<SecretKey>,
     /// The nodes after the initial members.
     spares: Vec<Member>,
     keeper_delay: Duration,

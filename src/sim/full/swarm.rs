@@ -1,7 +1,9 @@
 //! Which faults and limits a seed stands for, as at level 1: drawn, not fixed, and tiny limits often.
 
 use super::driver::Manners;
+use super::inspect::id;
 use super::members::MemberMix;
+use super::messages::Carried;
 use super::mix::GroupMix;
 use super::node::base_config;
 use super::pbft::Pbft;
@@ -104,22 +106,35 @@ pub struct Swarm {
     pub members: Option<MemberMix>,
     /// Whether a model is trained beside the clients.
     pub(super) trains: bool,
+    /// Which messages bypass the connections; `None` if the world does not look into the nodes.
+    pub(super) carried: Option<Carried>,
+    /// The chance of such a message to be lost, late or repeated, per 1,000.
+    pub(super) unreliable_per_mille: u64,
+    /// The number of regions; 0 for a cluster without them.
+    pub(super) regions: usize,
+    /// The unit of the delays between regions.
+    pub(super) wan_us: u64,
+    pub(super) byzantine_region: Option<usize>,
+    /// Wall clocks start less than this far apart.
+    pub(super) skew_ms: u64,
+    /// Changes the settings that are not drawn.
+    pub(super) configure: fn(&mut Resolved),
 
-    raft: Raft,
-    segment: u64,
+    pub(super) raft: Raft,
+    pub(super) segment: u64,
 }
 
 /// What is drawn of the configuration.
 #[derive(Clone, Copy, Debug)]
-struct Raft {
+pub(super) struct Raft {
     entries_per_append: usize,
     append_bytes: usize,
     window_appends: usize,
-    tail_bytes: usize,
-    snapshot_threshold: u64,
+    pub tail_bytes: usize,
+    pub snapshot_threshold: u64,
     snapshot_bytes: u64,
-    snapshot_keep: u64,
-    piece_bytes: usize,
+    pub snapshot_keep: u64,
+    pub piece_bytes: usize,
     encrypt: bool,
 }
 
@@ -175,12 +190,16 @@ impl Swarm {
             self.nodes = options.nodes.unwrap_or([1, 2, 3, 3, 4, 4, 5, 5][prng.below(8) as usize]);
         }
         let mix = GroupMix::draw(prng, self.nodes, self.pbft.as_ref(), options);
-        if let Some(pbft) = &mix.pbft {
-            // A class tolerates as many faults as its size allows, and several may share a ring.
-            self.fit(&Pbft { faulty: (self.nodes - 1) / 3, ..pbft.clone() });
-            self.sizes.ring_values = self.sizes.ring_values.max(96 * self.nodes);
+        if let Some(pbft) = self.groups.insert(mix).pbft.take() {
+            self.allow_byzantine_classes(pbft);
         }
-        self.groups = Some(mix);
+    }
+
+    pub(super) fn allow_byzantine_classes(&mut self, pbft: Pbft) {
+        // A class tolerates as many faults as its size allows, and several may share a ring.
+        self.fit(&Pbft { faulty: (self.nodes - 1) / 3, ..pbft.clone() });
+        self.sizes.ring_values = self.sizes.ring_values.max(96 * self.nodes);
+        self.groups.as_mut().expect("it has classes").pbft = Some(pbft);
     }
 
     /// Draws what a PBFT group has and one of Raft has not.
@@ -258,7 +277,20 @@ impl Swarm {
 
     /// Nodes that lie.
     pub fn liars(&self) -> NodeSet {
-        self.pbft.as_ref().map(|pbft| pbft.liars).unwrap_or_default()
+        let of_region = (0..self.nodes).filter(|node| Some(self.region_of(*node)) == self.byzantine_region);
+        self.pbft.as_ref().map_or_else(|| of_region.map(id).collect(), |pbft| pbft.liars)
+    }
+    /// Without regions, each node counts as one.
+    pub(super) fn region_of(&self, node: usize) -> usize {
+        node.checked_rem(self.regions).unwrap_or(node)
+    }
+    pub(super) fn region_name(&self, node: usize) -> Option<String> {
+        (0 < self.regions).then(|| format!("r{}", self.region_of(node)))
+    }
+    /// How long a carried message takes from one node to another, in nanoseconds.
+    pub(super) fn distance(&self, from: usize, to: usize) -> u64 {
+        let [from, to] = [from, to].map(|node| self.region_of(node) as u64);
+        500 * self.delay_us + if from == to { 0 } else { 1000 * self.wan_us * (3 + from + to) }
     }
     /// How many nodes make progress.
     pub fn quorum(&self) -> usize {
@@ -409,6 +441,13 @@ impl Swarm {
             groups: None,
             members: None,
             trains: false,
+            carried: None,
+            unreliable_per_mille: 0,
+            regions: 0,
+            wan_us: 0,
+            byzantine_region: None,
+            skew_ms: 10_000,
+            configure: |_| (),
             raft: Raft::CALM,
             segment: 64 << 10,
         }
@@ -436,6 +475,7 @@ impl Swarm {
             (&mut self.tamper, calm.tamper),
             (&mut self.replay, calm.replay),
             (&mut self.late_per_mille, calm.late_per_mille),
+            (&mut self.unreliable_per_mille, calm.unreliable_per_mille),
             (&mut self.cut_of_ten, calm.cut_of_ten),
         ] {
             *mine = quiet;
@@ -469,6 +509,8 @@ impl Swarm {
         if !self.protocol.is_always_mixed() {
             config.group.protocol = self.protocol.kind();
         }
+        (0..self.initial()).for_each(|node| config.cluster.regions.set(id(node), self.region_name(node)));
+        (self.configure)(&mut config);
         config
     }
 }

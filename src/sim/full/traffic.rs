@@ -237,7 +237,7 @@ impl World {
         let target = (0..self.nodes.len()).find(|n| super::node::peer_address(*n) == address);
         let target = target.expect("nodes dial nodes");
         let both = self.network.is_up(node, target) && self.network.is_up(target, node);
-        if !both || self.outside[target].dark {
+        if !both || self.is_twin(node) || self.outside[target].dark {
             let made = Err(ErrorKind::TimedOut);
             return self.plan_within(CONNECT_MAX_US, Event::Connected { node, life, token, made });
         }

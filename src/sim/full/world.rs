@@ -4,12 +4,17 @@
 
 use super::checks::{Checks, Lies};
 use super::client::{Account, Client};
+use super::counters::Counters;
 use super::disk::Harms;
+use super::eventual::Eventual;
 use super::faults::RESTS_AFTER_MS;
 use super::groups::GroupRun;
+use super::inspect::Calls;
 use super::members::MemberRun;
+use super::messages::Messages;
 use super::node::{Common, Down, Node};
 use super::pbft;
+use super::regions::Regions;
 use super::rollback::Backup;
 use super::sockets::Streams;
 use super::swarm::Swarm;
@@ -21,9 +26,11 @@ use crate::network::Network;
 use crate::violation::{self, fail, hold};
 use bytes::Bytes;
 use quorate_core::base::{NodeSet, Prng};
+use quorate_core::catalog::{Catalog, Class};
 use quorate_runtime::io::Token;
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
+use std::sync::Arc;
 
 /// Nanoseconds of a millisecond.
 pub(super) const MS: u64 = 1_000_000;
@@ -63,6 +70,10 @@ pub(super) enum Event {
     Connect { node: usize, life: u64, token: Token, address: String },
     /// The result of a connection attempt reaches the node.
     Connected { node: usize, life: u64, token: Token, made: Result<u64, std::io::ErrorKind> },
+    /// Carried messages arrive.
+    Deliver { node: usize },
+    /// A node may learn that a carried message was lost.
+    Lost { from: usize, to: usize },
     /// A client wants something, or looks at its watch.
     Client { index: usize, timer: u64 },
     /// A node that goes down in order is gone.
@@ -124,6 +135,8 @@ pub(super) struct Outside {
     vain_wakes: u32,
     /// Bytes may have been lost that it had acknowledged.
     pub(super) has_lied: bool,
+    /// It stays down until the outages end.
+    pub(super) is_stopped: bool,
     /// It runs from an older copy of its disks.
     pub(super) is_rolled_back: bool,
 }
@@ -217,6 +230,11 @@ pub struct World {
     pub(super) trainer: Option<Trainer>,
     pub(super) streams: Streams,
     pub(super) workstation: super::admin::Workstation,
+    pub(super) messages: Messages,
+    pub(super) calls: Calls,
+    pub(super) counters: Counters,
+    pub(super) eventual: Eventual,
+    pub(super) regions: Regions,
     pub(super) clients: Vec<Client>,
     pub(super) timers: Vec<u64>,
     pub(super) account: Account,
@@ -272,7 +290,7 @@ impl World {
         let common = Common::new(&swarm, &mut prng);
         let node = |index| {
             let rate = 1000 - swarm.drift_per_mille + prng.below(2 * swarm.drift_per_mille + 1);
-            Node::new(index, &common, rate, prng.below(1 << 40), 1_000_000 + prng.below(10_000))
+            Node::new(index, &common, rate, prng.below(1 << 40), 1_000_000 + prng.below(swarm.skew_ms))
         };
         let nodes: Vec<Node> = (0..swarm.nodes).map(node).collect();
         let mut account = Account::new(swarm.keys, swarm.ballast);
@@ -294,6 +312,11 @@ impl World {
             trainer: swarm.trains.then(|| Trainer::new(seed)),
             streams: Streams::default(),
             workstation: Default::default(),
+            messages: Messages::default(),
+            calls: Calls::default(),
+            counters: Counters::default(),
+            eventual: Eventual::default(),
+            regions: Regions::default(),
             clients: (0..swarm.clients).map(Client::new).collect(),
             timers: vec![0; swarm.clients],
             account,
@@ -323,6 +346,8 @@ impl World {
 
     /// Plans the first events.
     fn begin(&mut self) {
+        let is_hierarchical = |class: &&Class| class.protocol.capabilities().needs_regions();
+        self.regions.group = self.catalog().active().find(is_hierarchical).map(|class| class.first_group);
         for node in 0..self.swarm.lying_disks.min(self.nodes.len()) {
             self.nodes[node].disk().lies = true;
         }
@@ -370,6 +395,29 @@ impl World {
     /// Whether the node runs, in this life.
     pub(super) fn lives(&self, node: usize, life: u64) -> bool {
         self.nodes[node].life.is_some() && self.nodes[node].lives == life
+    }
+
+    /// Gives a node a turn soon.
+    pub(super) fn nudge(&mut self, node: usize) {
+        self.plan(self.now, Event::GoOn { node, life: self.nodes[node].lives });
+    }
+    /// The newest catalog that any node has accepted.
+    pub(super) fn catalog(&self) -> Arc<Catalog> {
+        self.groups
+            .as_ref()
+            .map_or_else(|| self.common.config.catalog().into(), |groups| groups.catalog.clone())
+    }
+
+    /// Lets this many milliseconds pass, under the faults of the swarm.
+    pub(super) fn run_for(&mut self, millis: u64) {
+        let until = self.now + millis * MS;
+        self.schedule_processes();
+        while self.queue.peek().is_some_and(|next| next.0.at <= until) {
+            self.tick();
+            self.harm();
+            self.schedule_processes();
+        }
+        self.now = until;
     }
 
     /// Lets the next event happen.
@@ -429,6 +477,8 @@ impl World {
                     self.turn(node);
                 }
             }
+            Event::Deliver { node } => self.deliver_messages(node),
+            Event::Lost { from, to } => self.report_loss(from, to),
             Event::Arrive { stream, from } => self.arrive(stream, from),
             Event::Connect { node, life, token, address } => self.connect(node, life, token, &address),
             Event::Connected { node, life, token, made } => self.connected(node, life, token, made),
@@ -455,8 +505,11 @@ impl World {
     }
 
     /// Starts a node that is down.
-    fn start(&mut self, node: usize) {
-        if self.nodes[node].life.is_some() || matches!(self.nodes[node].down, Some(Down::Refused(_))) {
+    pub(super) fn start(&mut self, node: usize) {
+        if self.outside[node].is_stopped
+            || self.nodes[node].life.is_some()
+            || matches!(self.nodes[node].down, Some(Down::Refused(_)))
+        {
             return;
         }
         if self.nodes[node].knows_its_removal(&self.common) {
@@ -474,6 +527,7 @@ impl World {
                 outside.vain_starts = 0;
                 let at = self.now + took.as_nanos() as u64 + MS;
                 self.plan(at, Event::Up { node, life });
+                self.attach_taps(node);
             }
             None if self.nodes[node].down == Some(Down::Crashed) => {
                 outside.vain_starts += 1;
@@ -544,6 +598,7 @@ impl World {
         }
         self.check_rolled_back(node);
         self.grant(node);
+        self.take_output(node);
         self.continue_attempts(node);
         self.checks.turn(&mut self.nodes[node], self.events, &mut self.coverage);
         self.note(node);
@@ -690,9 +745,9 @@ impl World {
             && self.excess_on_disk(live).is_none()
     }
 
-    fn calm(&mut self) {
+    pub(super) fn calm(&mut self) {
         self.swarm.heal();
-        self.network.heal();
+        self.end_outages();
         self.is_healing = true;
         for node in 0..self.nodes.len() {
             self.outside[node].paused_until = 0;
@@ -706,24 +761,28 @@ impl World {
                 // It takes nothing any more: it comes back.
                 self.crash(node, false);
             }
-            let life = self.nodes[node].lives;
-            self.plan(self.now, Event::GoOn { node, life });
+            self.nudge(node);
         }
     }
 
-    fn stuck(&self, behind: Option<usize>) -> ! {
+    /// A line on each node and group, for a violation's message.
+    pub(super) fn standing(&self) -> String {
         let standing = |node: &Node| match &node.life {
             None => format!("node {}: down, {:?}", node.index + 1, node.down),
             Some(life) => format!("node {}: {}", node.index + 1, life.standing()),
         };
-        let nodes: Vec<String> = self.nodes.iter().map(standing).collect();
+        self.nodes.iter().map(standing).collect::<Vec<_>>().join("\n")
+    }
+
+    fn stuck(&self, behind: Option<usize>) -> ! {
+        let nodes = self.standing();
         let tampered = self.tampered_links();
         if self.phase == Phase::Rest && 0 < tampered {
-            fail(TAMPERED_ENDS, format_args!("{tampered} go on\n{}", nodes.join("\n")));
+            fail(TAMPERED_ENDS, format_args!("{tampered} go on\n{nodes}"));
         }
         let excess = self.excess_on_disk(&self.live()).filter(|_| self.phase == Phase::Rest);
-        if let Some(missing) = self.explain_groups(excess, &nodes.join("\n")) {
-            fail(PROGRESS, format_args!("{missing}\n{}", nodes.join("\n")));
+        if let Some(missing) = self.explain_groups(excess, &nodes) {
+            fail(PROGRESS, format_args!("{missing}\n{nodes}"));
         }
         let missing = match (self.phase, behind) {
             (Phase::Work, Some(node)) => format!("a write at node {} takes no effect", node + 1),
@@ -734,7 +793,7 @@ impl World {
             (Phase::Audit, _) => format!("{} keys cannot be read", self.account.audit_left()),
             _ => "the nodes differ".to_string(),
         };
-        fail(PROGRESS, format_args!("{missing}\n{}", nodes.join("\n")))
+        fail(PROGRESS, format_args!("{missing}\n{nodes}"))
     }
 
     /// The checks of everything that clients were told, and the sums.

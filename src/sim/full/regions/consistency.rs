@@ -30,7 +30,7 @@ impl Consistency {
         Consistency { window, digests: BTreeMap::new(), changes: BTreeMap::new() }
     }
 
-    pub fn sent(&mut self, region: usize, message: &Message) {
+    pub fn sent(&mut self, region: usize, message: &Message, is_local: impl Fn(NodeId) -> bool) {
         let of_entry = |entry: &Entry| Vote { digest: digest(entry), slot: entry.slot };
         let (statement, votes) = match message {
             Message::PrePrepare { view, proposals, .. } => {
@@ -43,7 +43,7 @@ impl Consistency {
             }
             Message::Checkpoint { vote, .. } => (Statement::Checkpoint, vec![*vote]),
             // A replica also passes on the view-change of a primary that steps down.
-            Message::ViewChange(change) if change.node == NodeId(region as u8 + 1) => {
+            Message::ViewChange(change) if is_local(change.node) => {
                 return self.changed_view(region, change);
             }
             _ => return,

@@ -7,7 +7,7 @@ fn a_global_write_takes_four_wan_delays_and_a_regional_write_none() {
     for outcome in [0, 1].map(|seed| play(seed, Scenario::Calm)) {
         assert!(outcome.global_write <= 4 * outcome.wan_delay_max + Duration::from_millis(20), "{outcome:?}");
         assert!(outcome.regional_write_max < Duration::from_millis(5), "{outcome:?}");
-        assert!(3 * cluster::SNAPSHOT_EVERY < outcome.slots, "{outcome:?}");
+        assert!(3 * SNAPSHOT_EVERY < outcome.slots, "{outcome:?}");
     }
 }
 
@@ -25,9 +25,8 @@ fn a_region_that_speaks_too_early_contradicts_itself() {
 #[test]
 fn two_regions_of_four_serve_no_global_keys() {
     violation::violates("availability", || {
-        let mut prng = Prng::from_seed(0);
-        let mut cluster = Cluster::new(Shape::draw(&mut prng, Scenario::Calm), prng);
-        (0..2).for_each(|region| cluster.crash_region(region));
+        let mut cluster = Cluster::new(0, Scenario::Calm);
+        (0..2).for_each(|region| cluster.world.stop_region(region));
         cluster.await_service(|region| 2 <= region);
     });
 }

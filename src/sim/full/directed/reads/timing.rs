@@ -2,17 +2,14 @@
 
 use super::cluster::Cluster;
 use crate::options::ProtocolName;
-use quorate_core::base::{Prng, ReadMode};
+use quorate_core::base::{GROUP_ONE, Prng, ReadMode};
 use quorate_core::wire::{Message, paxos, raft};
 
 const PROTOCOLS: [ProtocolName; 2] = [ProtocolName::Raft, ProtocolName::MultiPaxos];
 
 /// A cluster under load, and its leader.
 fn loaded(protocol: ProtocolName, size: usize, seed: u64) -> (Cluster, usize) {
-    let mut cluster = Cluster::running(protocol, size, seed);
-    if seed % 2 == 1 {
-        cluster.allow_quiescence();
-    }
+    let mut cluster = Cluster::new(protocol, size, seed, seed % 2 == 1);
     cluster.elect();
     cluster.run(400);
     cluster.writes = true;
@@ -21,22 +18,36 @@ fn loaded(protocol: ProtocolName, size: usize, seed: u64) -> (Cluster, usize) {
     (cluster, leader)
 }
 
+/// The term of a node, or the short form of its ballot.
+fn term_of(cluster: &Cluster, node: usize) -> u64 {
+    cluster.world.group(node, GROUP_ONE).expect("the node runs").told.term.get()
+}
+
+/// Tells every core that its links are up.
+fn allow_quiescence(Cluster { world, .. }: &mut Cluster) {
+    for node in 0..world.nodes.len() {
+        let (now, all) = (world.nodes[node].local(world.now), crate::host::members(world.nodes.len()));
+        world.shard(node, GROUP_ONE).expect("the node runs").links(now, all);
+    }
+}
+
 /// Runs on. No other node may lead, and `leader` may pause only for the round trip in which it raises its own term.
 fn keep(cluster: &mut Cluster, leader: usize, millis: u64) {
     let mut without_leader = 0;
     for _ in 0..millis {
         cluster.run(1);
-        assert!(cluster.leaders().all(|node| node == leader), "node {leader} was deposed");
-        without_leader = if cluster.leaders().next().is_some() { 0 } else { without_leader + 1 };
+        assert!(cluster.leaders().into_iter().all(|node| node == leader), "node {leader} was deposed");
+        without_leader = if cluster.leaders().is_empty() { without_leader + 1 } else { 0 };
         assert!(without_leader < 10, "node {leader} has stepped down");
     }
 }
 
 fn assert_all_serve(cluster: &mut Cluster) {
-    let before: Vec<u64> = cluster.nodes.iter().map(|node| node.served[0]).collect();
+    let before: Vec<u64> =
+        (0..cluster.world.nodes.len()).map(|node| cluster.answers(node).served[0]).collect();
     (0..before.len()).for_each(|node| cluster.read(node, ReadMode::Linearizable));
     cluster.run(50);
-    assert!(cluster.nodes.iter().zip(before).all(|(node, before)| before < node.served[0]));
+    assert!((0..).zip(before).all(|(node, before)| before < cluster.answers(node).served[0]));
 }
 
 #[test]
@@ -46,23 +57,25 @@ fn no_delay_or_pause_of_a_minority_deposes_a_leader() {
     {
         let (size, mut dice) = (3 + 2 * (seed as usize / 2), Prng::from_seed(seed));
         let (mut cluster, leader) = loaded(protocol, size, seed);
-        let term = cluster.term(leader);
+        let term = term_of(&cluster, leader);
         for _ in 0..12 {
             for slow in (1..=size / 2).map(|offset| (leader + offset) % size) {
-                cluster.nodes[slow].is_paused = dice.chance(1, 5);
+                if dice.chance(1, 5) {
+                    cluster.world.pause(slow, dice.below(400));
+                }
                 for other in 0..size {
                     let mut delay = || dice.chance(4, 5).then(|| 1 << dice.below(10));
-                    (cluster.delays[slow][other], cluster.delays[other][slow]) = (delay(), delay());
+                    cluster.delay(slow, other, delay());
+                    cluster.delay(other, slow, delay());
                 }
             }
-            // The checkers take long over a long log.
             cluster.writes = dice.chance(1, 4);
             keep(&mut cluster, leader, dice.below(400));
         }
-        cluster.heal();
+        cluster.world.end_outages();
         cluster.writes = false;
         keep(&mut cluster, leader, 1000);
-        assert_eq!(cluster.term(leader), term, "{protocol:?}, seed {seed}");
+        assert_eq!(term_of(&cluster, leader), term, "{protocol:?}, seed {seed}");
         assert_all_serve(&mut cluster);
     }
 }
@@ -82,25 +95,29 @@ fn a_member_that_campaigns_on_late_pre_votes_does_not_depose_the_leader() {
         let [late, a, b] = [1, 2, 3].map(|offset| (leader + offset) % 5);
         cluster.writes = false;
         cluster.run(20);
-        let term = cluster.term(leader);
-        (cluster.holds, cluster.delays[leader][late]) = (is_grant, None);
+        let term = term_of(&cluster, leader);
+        cluster.world.messages.holds = Some(is_grant);
+        cluster.delay(leader, late, None);
         // Two followers miss the leader in turn, so it always has a majority.
         for silent in [a, b] {
-            cluster.delays[leader][silent] = None;
+            cluster.delay(leader, silent, None);
             keep(&mut cluster, leader, 400);
-            cluster.delays[leader][silent] = Some(1);
+            cluster.delay(leader, silent, Some(1));
             keep(&mut cluster, leader, 60);
         }
-        cluster.holds = |_| false;
+        cluster.world.messages.holds = None;
         keep(&mut cluster, leader, 20);
-        assert!(term < cluster.term(late), "{protocol:?}, seed {seed}: the late grants start an election");
+        assert!(
+            term < term_of(&cluster, late),
+            "{protocol:?}, seed {seed}: the late grants start an election"
+        );
         if seed % 2 == 1 {
-            cluster.allow_quiescence();
+            allow_quiescence(&mut cluster);
         }
         cluster.writes = true;
-        cluster.heal();
+        cluster.world.end_outages();
         keep(&mut cluster, leader, 500);
-        assert_eq!(cluster.term(late), cluster.term(leader));
+        assert_eq!(term_of(&cluster, late), term_of(&cluster, leader));
         assert_all_serve(&mut cluster);
     }
 }
@@ -112,22 +129,25 @@ fn a_leader_is_elected_once_delays_end() {
     {
         let (size, mut dice) = (3 + 2 * (seed as usize / 2), Prng::from_seed(seed));
         let (mut cluster, leader) = loaded(protocol, size, seed);
-        let term = cluster.term(leader);
+        let term = term_of(&cluster, leader);
         cluster.writes = false;
         for _ in 0..12 {
-            for delay in cluster.delays.iter_mut().flatten() {
-                *delay = dice.chance(2, 3).then(|| 1 + dice.below(600));
+            for link in 0..size * size {
+                cluster.delay(link / size, link % size, dice.chance(2, 3).then(|| 1 + dice.below(600)));
             }
             cluster.read(dice.below(size as u64) as usize, ReadMode::Linearizable);
             cluster.run(500);
         }
-        cluster.heal();
+        cluster.world.end_outages();
         (0..size).for_each(|node| cluster.read(node, ReadMode::Linearizable));
         cluster.run(1000);
         cluster.elect();
         cluster.run(1000);
         let leader = cluster.elect();
-        assert!(term < cluster.term(leader), "{protocol:?}, seed {seed}: the delays have forced an election");
+        assert!(
+            term < term_of(&cluster, leader),
+            "{protocol:?}, seed {seed}: the delays have forced an election"
+        );
         keep(&mut cluster, leader, 500);
         assert_all_serve(&mut cluster);
     }

@@ -1,0 +1,107 @@
+//! One counter per group, which clients increment, and read in every mode. Its value orders the group's states, so each reply is checked
+//! at once: writes, linearizable reads and lease reads for linearizability, and bounded reads for their bound.
+
+use super::inspect::Waiter;
+use super::world::World;
+use crate::check::linearizability::Linearizability;
+use crate::check::staleness::Staleness;
+use quorate_core::base::{GroupId, Instant, ReadMode, Slot};
+use quorate_core::catalog::{Class, key_slot};
+use quorate_core::wire::hop::Failure;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The index of writes in [`Answers`]. Reads have that of their mode.
+pub(super) const WRITE: usize = ReadMode::NAMES.len();
+
+pub(super) struct Call {
+    node: usize,
+    group: GroupId,
+    mode: Option<ReadMode>,
+    began: u64,
+    /// The least value that it must see.
+    floor: Slot,
+}
+
+/// How one node has answered for one group.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Answers {
+    pub served: [u64; WRITE + 1],
+    /// Those that took no time.
+    pub at_once: [u64; WRITE + 1],
+    /// When the newest of them began.
+    pub began: [u64; WRITE + 1],
+    pub refused_stale: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Counter {
+    pub key: String,
+    pub order: Linearizability,
+    staleness: Staleness,
+    pub write_times: Vec<Duration>,
+}
+
+#[derive(Default)]
+pub(super) struct Counters {
+    pub groups: BTreeMap<GroupId, Counter>,
+    answers: BTreeMap<(usize, GroupId), Answers>,
+}
+
+/// A key of one of a class's groups. Any suffix keeps it there.
+pub(super) fn key_in(class: &Class, group: GroupId, name: &str) -> String {
+    let mut keys = (0..u16::MAX).map(|number| format!("{}{{{name}.{number}}}", class.prefix));
+    keys.find(|key| class.group_of_slot(key_slot(key.as_bytes())) == group).expect("the group has slots")
+}
+
+impl Counters {
+    pub fn answers(&self, node: usize, group: GroupId) -> Answers {
+        self.answers.get(&(node, group)).copied().unwrap_or_default()
+    }
+
+    pub fn answer(&mut self, call: &Call, result: Result<Vec<String>, Failure>, now: u64) {
+        let answers = self.answers.entry((call.node, call.group)).or_default();
+        answers.refused_stale += u64::from(result == Err(Failure::Stale));
+        let Ok(replies) = result else { return };
+        let value = Slot(match &*replies[0] {
+            "nil" => 0,
+            reply => reply.parse().unwrap_or_else(|_| panic!("a counter is answered with {reply}")),
+        });
+        let counter = self.groups.entry(call.group).or_default();
+        if call.mode.is_some_and(ReadMode::allows_stale) {
+            counter.staleness.read(call.floor, value);
+        }
+        if call.mode.is_some() {
+            counter.order.read(call.floor, value);
+        } else {
+            counter.order.wrote(call.floor, value);
+            counter.write_times.push(Duration::from_nanos(now - call.began));
+        }
+        counter.staleness.show(Instant(now), value);
+        let kind = call.mode.map_or(WRITE, ReadMode::index);
+        answers.served[kind] += 1;
+        answers.at_once[kind] += u64::from(call.began == now);
+        answers.began[kind] = answers.began[kind].max(call.began);
+    }
+}
+
+impl World {
+    /// Reads a group's counter at a node, or increments it if there is no mode.
+    pub(super) fn count(&mut self, node: usize, group: GroupId, mode: Option<ReadMode>) {
+        let Some(known) = self.group(node, group) else { return };
+        let new = || Counter { key: key_in(&known.class, group, "count"), ..Counter::default() };
+        let counter = self.counters.groups.entry(group).or_insert_with(new);
+        let floor = match mode {
+            None | Some(ReadMode::Linearizable | ReadMode::Lease) => counter.order.invoked(),
+            Some(ReadMode::Bounded(bound) | ReadMode::Degrade(bound)) => {
+                counter.staleness.invoked(Instant(self.now), bound)
+            }
+            Some(ReadMode::Local) => Slot::ZERO,
+        };
+        let command = format!("{} {}", if mode.is_some() { "GET" } else { "INCR" }, counter.key);
+        let call = Call { node, group, mode, began: self.now, floor };
+        // Nothing is promised to the clients of a Byzantine node.
+        let waiter = if self.is_liar(node) { Waiter::Scenario } else { Waiter::Counter(call) };
+        self.submit((node, group), &[&command], mode, waiter);
+    }
+}

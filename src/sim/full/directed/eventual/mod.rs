@@ -1,0 +1,97 @@
+//! One eventual group under frequent faults.
+
+#[cfg(test)]
+mod tests;
+
+use crate::full::eventual::statistics;
+use crate::full::inspect::Waiter;
+use crate::full::{Swarm, World};
+use crate::violation::hold;
+use quorate_core::base::{GroupId, Prng};
+use quorate_core::catalog::Definition;
+use quorate_core::protocol::ProtocolKind;
+use quorate_store::Store;
+
+const CONVERGENCE: &str = "eventual-convergence";
+
+const GROUP: GroupId = GroupId(2);
+const OPERATIONS: usize = 192;
+/// The logical size of a store without keys: one hidden record with the version vector.
+const EMPTY_BYTES_MAX: u64 = 256;
+
+/// What happened in a run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Outcome {
+    /// The updates that the running nodes have merged without a repair.
+    pub updates: u64,
+    /// Their repairs.
+    pub repairs: u64,
+}
+
+/// Runs one seed. It panics with a [`Violation`](crate::Violation) if a property does not hold.
+pub fn run(seed: u64) -> Outcome {
+    let prng = &mut Prng::from_seed(seed);
+    let size = 2 + prng.below(4);
+    let mut swarm = swarm(size as usize);
+    (swarm.sizes.bucket_bits, swarm.raft.piece_bytes) = (4 << prng.below(2), 16 << prng.below(6));
+    let mut sometimes = |max| if prng.chance(2, 3) { prng.below(max) } else { 0 };
+    (swarm.unreliable_per_mille, swarm.skip_per_mille, swarm.power_of_ten) =
+        (sometimes(500), sometimes(300), 7);
+    (swarm.split, swarm.crash, swarm.pause, swarm.step) =
+        (300, sometimes(200), sometimes(100), sometimes(100));
+    (swarm.full, swarm.slow, swarm.skew_ms) = (sometimes(60), sometimes(100), 1 + sometimes(2000));
+    let world = &mut World::new(seed, swarm);
+    for _ in 0..OPERATIONS {
+        world.run_for(prng.below(60));
+        world.write_eventual(prng.below(size) as usize, GROUP);
+    }
+    converge(world);
+    let all: Vec<_> = (0..size as usize).map(|node| statistics(store(world, node))).collect();
+    check_flush(world);
+    Outcome {
+        updates: all.iter().map(|one| one.updates).sum(),
+        repairs: all.iter().map(|one| one.repairs).sum(),
+    }
+}
+
+/// The runs of the gate, which find each canary of the eventual class.
+pub fn runs() {
+    let outcomes: Vec<Outcome> = (0..12).map(run).collect();
+    assert!(outcomes.iter().any(|outcome| 0 < outcome.repairs && 0 < outcome.updates), "{outcomes:?}");
+}
+
+fn swarm(size: usize) -> Swarm {
+    super::swarm(size, vec![Definition::new("e", ProtocolKind::Eventual, "e:")])
+}
+
+fn store(world: &mut World, node: usize) -> &mut Store {
+    world.store(node, GROUP).expect("the node is up")
+}
+
+fn call(world: &mut World, node: usize, command: &str) {
+    world.submit((node, GROUP), &[command], None, Waiter::Scenario);
+    world.run_for(20);
+    world.calls.last.take().expect("the node has answered").expect("it takes writes");
+}
+
+/// Ends all faults, and runs until the connections are back and the replicas are equal.
+fn converge(world: &mut World) {
+    world.calm();
+    world.run_for(3000);
+    world.converge(GROUP, &Vec::from_iter(0..world.nodes.len()));
+}
+
+/// Nothing may be left of deleted keys.
+fn check_flush(world: &mut World) {
+    world.eventual = Default::default();
+    call(world, 0, "FLUSHALL");
+    converge(world);
+    for node in 0..world.nodes.len() {
+        let (keys, bytes) = (store(world, node).len(), store(world, node).memory());
+        hold!(
+            CONVERGENCE,
+            keys == 0 && bytes <= EMPTY_BYTES_MAX,
+            "node {node} keeps {keys} keys in {bytes} bytes"
+        );
+    }
+}

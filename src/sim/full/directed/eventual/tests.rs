@@ -1,0 +1,28 @@
+//! Each property of the eventual class can fail.
+
+use super::*;
+use crate::violation::violates;
+
+#[test]
+#[cfg(feature = "canaries")]
+fn each_canary_breaks_its_property() {
+    use quorate_core::base::canary::{self, Canary};
+    violates("eventual-causality", || canary::with(Canary::DeliveryNotCausal, runs));
+    violates("eventual-merge", || canary::with(Canary::TombstoneCollectedEarly, runs));
+}
+
+#[test]
+fn replicas_that_differ_are_noticed() {
+    let world = &mut World::new(1, swarm(2));
+    world.network.split(1);
+    world.run_for(500);
+    call(world, 0, "SET e:k 1");
+    violates("eventual-convergence", || world.converge(GROUP, &[0, 1]));
+}
+
+#[test]
+fn a_renewed_key_that_is_gone_is_noticed() {
+    let world = &mut World::new(1, swarm(1));
+    world.eventual.renewed.push((GROUP, "e:k".into()));
+    violates("renewed keys stay", || converge(world));
+}

@@ -1,0 +1,138 @@
+//! A Byzantine region. It either runs twice, after Twins (Bano and others, 2021), or makes one of PBFT's attacks on the overlay. Each false
+//! message may come from any of its nodes.
+
+use crate::byzantine::{Attack, Liars};
+use crate::full::inspect::{id, index};
+use crate::full::node::Node;
+use crate::full::world::{Event, World};
+use crate::network::Network;
+use quorate_core::base::{GroupId, Instant, Prng, Slot, Term, level};
+use quorate_core::crypto::Keyring;
+use quorate_core::protocol::bft::{Fate, Quorum, Word};
+use quorate_core::protocol::pbft;
+use quorate_core::protocol::registry::Settings;
+use quorate_core::wire::hop::Outgoing;
+use quorate_core::wire::{Message, raft};
+use std::time::Duration;
+
+pub(in crate::full) enum Byzantine {
+    Attacks(Box<Liars>),
+    /// The regions that each copy reaches, as bits.
+    Twinned([u64; 2]),
+}
+
+impl World {
+    /// Makes the Byzantine region attack, or else run twice. It is the first primary.
+    pub(in crate::full) fn corrupt_region(&mut self, attack: Option<Attack>) {
+        let (region, group) = self.swarm.byzantine_region.zip(self.regions.group).expect("it has both");
+        let Some(attack) = attack else { return self.add_twins(region) };
+        let keys = Keyring::new(self.common.secrets[region].signing(), self.common.genesis().signing_keys());
+        let mut settings =
+            Settings { quorum: Quorum::most(self.swarm.regions), ..self.common.config.protocol_settings() };
+        settings.pbft.sizes = self.swarm.sizes.pbft;
+        let (prng, options) =
+            (Prng::from_seed(self.prng.next_u64()), pbft::Options::from_settings(&settings));
+        let liars = Liars::new(prng, self.swarm.regions, options, [(id(region), keys)].into(), &[attack]);
+        self.regions.byzantine =
+            Some(Byzantine::Attacks(Box::new(liars.in_group(group).with_leader_offset(Some(region)))));
+    }
+
+    fn add_twins(&mut self, region: usize) {
+        for original in self.nodes_of(region) {
+            self.plan(self.now, Event::Start { node: self.nodes.len() });
+            self.nodes.push(Node::new(original, &self.common, 1000, 0, self.nodes[original].wall));
+            self.outside.push(Default::default());
+        }
+        self.network = Network::new(self.nodes.len());
+        self.regions.byzantine = Some(Byzantine::Twinned([u64::MAX; 2]));
+    }
+
+    /// A twin has no connections, because a handshake would expose it.
+    pub(in crate::full) fn is_twin(&self, node: usize) -> bool {
+        self.nodes[node].index != node
+    }
+
+    /// Deals the other regions out to the two copies of a twinned region. Some hear both.
+    pub(in crate::full) fn shuffle_twins(&mut self) {
+        if let Some(Byzantine::Twinned(audiences)) = &mut self.regions.byzantine {
+            let (first, both) = (self.prng.next_u64(), self.prng.next_u64() & self.prng.next_u64());
+            *audiences = [first | both, !first | both];
+        }
+    }
+
+    /// Returns the message unless the Byzantine region has dealt with it.
+    pub(in crate::full) fn attack(&mut self, from: usize, outgoing: Outgoing) -> Option<Outgoing> {
+        let is_attacked =
+            Some(outgoing.group) == self.regions.group && !matches!(outgoing.message, Message::Forward(_));
+        let (to, group, now) = (index(outgoing.to), outgoing.group, Instant(self.now));
+        let [sender, receiver] = [from, to].map(|node| id(self.region_of(node)));
+        let attacker = match &mut self.regions.byzantine {
+            Some(Byzantine::Attacks(attacker)) if is_attacked && sender != receiver => attacker,
+            &mut Some(Byzantine::Twinned(audiences)) if is_attacked => {
+                self.send_among_twins(from, &outgoing, audiences);
+                return None;
+            }
+            _ => return (!self.is_twin(from)).then_some(outgoing),
+        };
+        let (mut words, corrupted, message) = (Vec::new(), attacker.corrupted(), outgoing.message.clone());
+        let fate = if corrupted.contains(sender) {
+            attacker.instead(
+                now,
+                Word { from: sender, to: receiver, message, after: Duration::ZERO },
+                &mut words,
+            );
+            Fate::Lose
+        } else {
+            // The attacker learns of every message, but controls only its own links.
+            attacker.fate(now, sender, receiver, &message);
+            if corrupted.contains(receiver) { attacker.hears(now, sender, &message) } else { Fate::Pass }
+        };
+        attacker.unasked(&mut words);
+        for word in words.into_iter().filter(|word| !corrupted.contains(word.to)) {
+            let is_replacement = corrupted.contains(sender) && word.to == receiver;
+            self.send_false(is_replacement.then_some((from, to)), group, &word);
+        }
+        if let Fate::Hold(time) = fate {
+            self.transmit(from, to, outgoing.clone(), time.as_nanos() as u64);
+        }
+        (fate == Fate::Pass).then_some(outgoing)
+    }
+
+    /// The two copies never meet, and each reaches only its audience.
+    fn send_among_twins(&mut self, from: usize, outgoing: &Outgoing, audiences: [u64; 2]) {
+        if let Some(life) = self.nodes[from].life.as_ref().filter(|_| self.is_twin(from)) {
+            // A replica that believes that it has no links does not lead.
+            life.peers[0].values().for_each(|peer| peer.level.set(level::NEWEST));
+        }
+        for to in 0..self.nodes.len() {
+            let reaches =
+                |copy, other| audiences[usize::from(self.is_twin(copy))] >> self.region_of(other) & 1 == 1;
+            let is_heard = match (self.is_liar(from), self.is_liar(to)) {
+                (true, true) => self.is_twin(from) == self.is_twin(to),
+                (true, false) => reaches(from, to),
+                (false, true) => reaches(to, from),
+                (false, false) => true,
+            };
+            if is_heard && self.nodes[to].id() == outgoing.to {
+                self.transmit(from, to, outgoing.clone(), 0);
+            }
+        }
+    }
+
+    /// Sends over `link`, or else to all nodes of the addressed region.
+    fn send_false(&mut self, link: Option<(usize, usize)>, group: GroupId, word: &Word) {
+        let own = self.nodes_of(index(word.from));
+        let any = own[self.prng.below(own.len() as u64) as usize];
+        let (from, targets) =
+            link.map_or((any, self.nodes_of(index(word.to))), |(from, to)| (from, vec![to]));
+        for to in targets {
+            let outgoing = |message| Outgoing { to: id(to), group, message };
+            self.transmit(from, to, outgoing(word.message.clone()), word.after.as_nanos() as u64);
+            if self.prng.chance(1, 50) {
+                // A node that believed this would follow a leader of another region.
+                let forged = raft::Message::Heartbeat { term: Term(1 << 20), commit: Slot::ZERO, round: 0 };
+                self.transmit(any, to, outgoing(forged.into()), 0);
+            }
+        }
+    }
+}
