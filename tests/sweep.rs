@@ -82,6 +82,24 @@ fn no_property_is_violated_with_several_groups() {
 }
 
 #[test]
+fn no_property_is_violated_by_operations() {
+    let first = first_seed();
+    let tally = sweep(&Sweep {
+        seeds: first..first.saturating_add(setting("QUORATE_OPERATIONS_SEEDS", 14)),
+        options: Options::of(30_000).with_operations(),
+        run: &quorate_sim::run,
+        jobs: 2,
+        findings_max: 10,
+        goes_on: &|| true,
+        done: &|_| (),
+    });
+    assert!(tally.findings.is_empty(), "{}", describe(&tally.findings));
+    for what in [Reached::Amended, Reached::ChangeRefused] {
+        assert!(0 < tally.coverage.count(what), "the sweep no longer reaches {:?}", what.name());
+    }
+}
+
+#[test]
 fn no_property_is_violated_while_members_change() {
     let first = first_seed();
     let (goes_on, done) = (|| true, |_: &Tally| ());

@@ -30,8 +30,13 @@ fn groups_switch_without_faults() {
 
 #[test]
 fn groups_switch_under_all_faults() {
-    let outcomes: Vec<Outcome> =
-        (1..=4).map(|seed| run(seed, 3 + seed as usize % 2, Faults::ALL, 6_000)).collect();
+    // The sample grows until it covers a missed seal.
+    let mut outcomes: Vec<Outcome> = Vec::new();
+    for seed in 1..=60 {
+        if seed <= 4 || outcomes.iter().all(|one| one.left_behind == 0) {
+            outcomes.push(run(seed, 3 + seed as usize % 2, Faults::ALL, 6_000));
+        }
+    }
     let sum = |what: fn(&Outcome) -> u64| outcomes.iter().map(what).sum::<u64>();
     println!("{} switches, {} replicas left behind", sum(|one| one.switches), sum(|one| one.left_behind));
     assert_ne!(sum(|one| one.switches), 0);

@@ -180,7 +180,7 @@ impl Reached {
     }
     /// What a sweep with these options reports.
     pub fn with(options: &Options) -> impl Iterator<Item = Reached> + use<> {
-        Reached::of(options.level)
+        (if options.has_operations() { OF_OPERATIONS } else { Reached::of(options.level) })
             .iter()
             .chain(Reached::of_members(options))
             .chain(Reached::of_groups(options))
@@ -272,6 +272,22 @@ const OF_LEVEL_TWO: &[Reached] = {
         Judged,
     ]
 };
+const OF_OPERATIONS: &[Reached] = {
+    use Reached::*;
+    &[
+        Elected,
+        Installed,
+        Written,
+        WriteUnknown,
+        Read,
+        Blackout,
+        Drained,
+        Split,
+        Amended,
+        Joined,
+        ChangeRefused,
+    ]
+};
 /// What only Raft can meet with.
 const OF_RAFT: &[Reached] = &[Reached::Cut, Reached::OlderTerm, Reached::Conflict];
 /// What only a Byzantine-tolerant protocol can meet with.
@@ -323,6 +339,9 @@ impl Coverage {
     }
     /// Like `missing`, for a sweep that may have several groups. Those never change their members.
     pub fn missing_with(&self, options: &Options) -> Vec<Reached> {
+        if options.has_operations() {
+            return Reached::with(options).filter(|what| self.count(*what) == 0).collect();
+        }
         let mut missing = self.missing(options.level, options.protocol);
         missing.retain(|what| !options.groups || !matches!(what, Reached::Amended | Reached::Joined));
         let more = Reached::of_members(options).iter().chain(Reached::of_groups(options));

@@ -280,6 +280,16 @@ impl Options {
         }
     }
 
+    /// `--operations`: whole nodes with several groups, whose members, protocols and keys all change.
+    #[must_use]
+    pub fn with_operations(self) -> Options {
+        Options { level: Level::Two, groups: true, switches: true, members: true, ..self }
+    }
+    /// Whether these are the options of [`Options::with_operations`].
+    pub fn has_operations(&self) -> bool {
+        *self == self.with_operations()
+    }
+
     /// The command that runs this seed.
     pub fn command(&self, seed: u64) -> String {
         let Options { protocol, level, events, faults, nodes, twins, groups, switches, members, canary } =
@@ -288,17 +298,16 @@ impl Options {
         if protocol != ProtocolName::default() {
             text += &format!(" --protocol {}", protocol.name());
         }
-        if level != Level::default() {
-            text += &format!(" --level {}", level.name());
-        }
-        if groups {
-            text += " --groups";
-        }
-        if switches {
-            text += " --switch";
-        }
-        if members {
-            text += " --members";
+        if self.has_operations() {
+            text += " --operations";
+        } else {
+            let flags = [
+                (level == Level::Two, " --level 2"),
+                (groups, " --groups"),
+                (switches, " --switch"),
+                (members, " --members"),
+            ];
+            text.extend(flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)));
         }
         if faults != Faults::ALL {
             text += &format!(" --faults {}", faults.at(level));

@@ -12,7 +12,7 @@ use quorate_core::protocol::bft::Attack;
 use quorate_sim::ProtocolName::{MultiPaxos, Paxos};
 use quorate_sim::asynchronous::Strategy;
 use quorate_sim::full::Swarm;
-use quorate_sim::{reads, regions};
+use quorate_sim::{operations, reads, regions};
 
 /// A room test and its name.
 macro_rules! room {
@@ -170,6 +170,9 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::RegionSpeaksBeforeReplay, room!(regions::leaders_change)),
     (Canary::TombstoneCollectedEarly, Room("eventual::runs", quorate_sim::eventual::runs)),
     (Canary::DeliveryNotCausal, Room("eventual::runs", quorate_sim::eventual::runs)),
+    (Canary::ExpiryReplicated, room!(operations::renewals_during_outages)),
+    (Canary::BackupOfOneReplica, room!(operations::backups_during_a_partition)),
+    (Canary::ChangeBeforeCheck, room!(operations::unfit_removals)),
 ];
 
 /// Found by whole nodes too (level 2). Counted over 100 to 250 seeds.

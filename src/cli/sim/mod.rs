@@ -60,6 +60,10 @@ pub struct SimArgs {
     /// Add, promote and remove the members of a Raft or Paxos group under faults
     #[arg(long, conflicts_with = "twins")]
     members: bool,
+    /// Run whole nodes with classes of all seven kinds, while an operator changes members, protocols and keys, drains and loses nodes,
+    /// and takes backups. The seed also chooses the protocol of group 1, unless --protocol names another than raft
+    #[arg(long, conflicts_with_all = ["twins", "level", "groups", "members"])]
+    operations: bool,
     /// Number of seeds to run in parallel [default: one per core]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1024))]
     jobs: Option<u64>,
@@ -96,7 +100,7 @@ pub(super) fn canary(name: &str) -> Result<Canary, String> {
 impl SimArgs {
     /// What each run is asked to be.
     pub fn options(&self) -> Options {
-        Options {
+        let options = Options {
             protocol: self.protocol,
             level: self.level,
             events: self.events,
@@ -107,7 +111,8 @@ impl SimArgs {
             switches: self.switch,
             members: self.members,
             canary: self.canary,
-        }
+        };
+        if self.operations { options.with_operations() } else { options }
     }
     /// Returns the seeds to run: the single seed if one was given, otherwise the range.
     pub fn range(&self) -> Range<u64> {
@@ -129,7 +134,7 @@ pub fn run(args: &SimArgs, output: Output) -> Result<(), Failure> {
     if args.members
         && (!args.protocol.capabilities().has_learners() || (args.groups && args.level != Level::One))
     {
-        let why = "--members needs --protocol raft, paxos or multi-paxos, and with --groups also --level 1; the other protocols change members without it";
+        let why = "--members needs --protocol raft, paxos or multi-paxos, and with --groups also --level 1; the other protocols change members without it, and --operations changes those of every class";
         return Err(Failure::usage(why));
     }
     if args.switch && args.level == Level::One {
@@ -141,10 +146,10 @@ pub fn run(args: &SimArgs, output: Output) -> Result<(), Failure> {
 
 /// A fault that was named and cannot happen would make a run look clean.
 fn happens(args: &SimArgs) -> Result<(), Failure> {
-    let is_named = args.faults != Faults::ALL;
-    let stranger = args.faults.iter().find(|fault| is_named && !fault.happens_at(args.level));
+    let (is_named, level) = (args.faults != Faults::ALL, args.options().level);
+    let stranger = args.faults.iter().find(|fault| is_named && !fault.happens_at(level));
     stranger.map_or(Ok(()), |fault| {
-        let (name, known) = (fault.name(), Fault::ALL.iter().filter(|f| f.happens_at(args.level)));
+        let (name, known) = (fault.name(), Fault::ALL.iter().filter(|f| f.happens_at(level)));
         let known = known.map(|fault| fault.name()).collect::<Vec<_>>().join(", ");
         let message = format!("--faults: {name} is not available at this level; choose from {known}");
         Err(Failure::usage(message))
@@ -303,7 +308,8 @@ fn to_json(tally: &Tally, options: &Options, jobs: usize, seconds: f64, smallest
     let reached = |what: Reached| (what.name().to_owned(), json!(tally.coverage.count(what)));
     json!({
         "protocol": options.protocol.name(), "twins": options.twins, "level": options.level.name(), "faults": options.faults.to_string(),
-        "groups": options.groups, "members": options.members, "seeds": tally.seeds, "events": tally.events, "events_per_s": tally.events as f64 / seconds,
+        "groups": options.groups, "members": options.members, "operations": options.has_operations(),
+        "seeds": tally.seeds, "events": tally.events, "events_per_s": tally.events as f64 / seconds,
         "simulated_s": tally.simulated.as_secs_f64(), "seconds": seconds, "jobs": jobs,
         "violations": tally.findings.len(), "failures": tally.findings.iter().map(failure).collect::<Vec<_>>(),
         "smallest": smallest.map(failure),
@@ -337,6 +343,7 @@ mod tests {
             Options { faults, nodes: Some(4), ..Options::of(5) },
             Options { groups: true, level: Level::Two, ..Options::of(300) },
             Options { members: true, ..Options::of(300) },
+            Options::of(300).with_operations(),
             Options { canary, ..Options::of(20_000) },
             Options { protocol: ProtocolName::Pbft, twins: true, ..Options::of(20_000) },
         ] {

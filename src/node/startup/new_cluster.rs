@@ -8,7 +8,7 @@ use crate::snapshot_files;
 use quorate_core::base::{GroupId, Ticket};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::fs as durable;
-use quorate_runtime::io::{Entropy, SystemEntropy, Uring, UringOptions};
+use quorate_runtime::io::{Driver, Entropy, SystemEntropy, Uring, UringOptions};
 use quorate_runtime::log::{self, Identity, Superblock};
 use quorate_store::snapshot::import::{Import, Imported};
 use std::fs::{self, File};
@@ -74,28 +74,41 @@ impl NewCluster {
         let mut driver =
             Uring::new(UringOptions { receive_buffers: 1, write_buffers: 0, ..UringOptions::NODE })?;
         for config in &self.nodes {
-            let (data, node) = (&config.node.dir, config.node.id);
+            let data = &config.node.dir;
             let snapshots = recovery::snapshots(data);
             durable::sync_directory(&snapshots).map_err(unwritable(&snapshots))?;
-            let identity = Identity { cluster: config.cluster.id.0, node };
-            let mut superblock =
-                Superblock::begin(&mut driver, data, identity, config.membership().0, SystemEntropy.seed())?;
-            for shard in 0..config.cluster.shards {
-                let directory = log::directory(data, shard.into());
-                let mut options = log::Options::usual(directory, identity, superblock.generation, false);
-                (options.shard, options.segment_bytes) = (shard.into(), config.log.segment_bytes as u32);
-                let here =
-                    self.seeds.iter().filter(|seed| seed.members.contains(node) && seed.shard == shard);
-                let records = here.flat_map(|seed| seed.records.iter().cloned()).zip(1..);
-                let stored = records.map(|(record, ticket)| record.store(Ticket(ticket))).collect();
-                log::offline::create(&mut driver, options, stored)?;
-            }
-            superblock.establish(&mut driver, data)?;
+            write_logs(&mut driver, config, &Sizes::NODE, &self.seeds, SystemEntropy.seed())?;
             durable::sync_directory(data).map_err(unwritable(data))?;
             progress();
         }
         Ok(())
     }
+}
+
+/// Writes the superblock and the logs of one node.
+pub fn write_logs(
+    driver: &mut dyn Driver,
+    config: &Resolved,
+    sizes: &Sizes,
+    seeds: &[Seed],
+    entropy: u64,
+) -> Result<(), RunError> {
+    let (data, node) = (&config.node.dir, config.node.id);
+    let identity = Identity { cluster: config.cluster.id.0, node };
+    let mut superblock = Superblock::begin(driver, data, identity, config.membership().0, entropy)?;
+    for shard in 0..config.cluster.shards {
+        let directory = log::directory(data, shard.into());
+        let mut options = log::Options::usual(directory, identity, superblock.generation, false);
+        (options.shard, options.segment_bytes) = (shard.into(), config.log.segment_bytes as u32);
+        options.body_max = options.body_max.min(sizes.body_max.max(sizes.new_view_bytes_max));
+        options.batch_bytes = sizes.log_batch_bytes;
+        let here = seeds.iter().filter(|seed| seed.members.contains(node) && seed.shard == shard);
+        let records = here.flat_map(|seed| seed.records.iter().cloned()).zip(1..);
+        let stored = records.map(|(record, ticket)| record.store(Ticket(ticket))).collect();
+        log::offline::create(driver, options, stored)?;
+    }
+    superblock.establish(driver, data)?;
+    Ok(())
 }
 
 fn unwritable(path: &Path) -> impl FnOnce(io::Error) -> RunError {

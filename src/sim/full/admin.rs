@@ -51,8 +51,10 @@ struct Fate {
 impl World {
     /// Starts a command on the operator's machine. Its tasks end with `main`.
     pub(super) fn spawn_process(&mut self, main: impl Future<Output = ()> + 'static) -> u64 {
-        let (process, has_ended) =
-            (Process::new(self.prng.next_u64(), Duration::ZERO, 0), Rc::new(Cell::new(false)));
+        let (process, has_ended) = (
+            Process::new(self.prng.next_u64(), Duration::ZERO, 0).with_sizes(self.common.sizes),
+            Rc::new(Cell::new(false)),
+        );
         let ended = has_ended.clone();
         process.spawn(async move {
             main.await;

@@ -9,12 +9,12 @@
 //! - No correct node is accused, and against none is there proof (hazard A1).
 
 use super::node::{Life, Node};
-use super::switcher::Seals;
+use super::seals::Seals;
 use crate::coverage::{Coverage, Reached};
 use crate::history::{History, Limits, Model, Verdict, check};
 use crate::violation::{fail, hold};
 use hdrhistogram::Histogram;
-use quorate_core::base::{GroupId, NodeId, NodeSet};
+use quorate_core::base::{GROUP_ONE, GroupId, NodeId, NodeSet};
 use quorate_core::limits::FRAME_BYTES_AIM;
 use quorate_core::machine::era;
 use quorate_core::wire::hop::SnapshotId;
@@ -185,11 +185,11 @@ impl Checks {
             applied == slot && applied == self.applied.get(&group.id).copied().unwrap_or(0)
         };
         let are_current = |life: &Life| {
-            life.directory
-                .latest()
-                .all
-                .values()
-                .all(|group| !group.is_member || !is_ordered(group) || is_current(group))
+            life.directory.latest().all.values().all(|group| {
+                !(group.id == GROUP_ONE || group.is_settled_member())
+                    || !is_ordered(group)
+                    || is_current(group)
+            })
         };
         live.iter().all(|node| nodes[*node].life.as_ref().is_some_and(are_current))
     }
@@ -271,7 +271,6 @@ impl Report for Look<'_> {
 mod tests {
     use super::*;
     use crate::violation::violates;
-    use quorate_core::base::GROUP_ONE;
 
     fn liars() -> NodeSet {
         [NodeId(4)].into_iter().collect()

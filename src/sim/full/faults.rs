@@ -44,8 +44,8 @@ impl World {
         }
         if one_in(&mut self.prng, pause) {
             let node = self.any_node();
-            let millis = 1 + self.prng.below(1500);
-            self.pause(node, millis);
+            let until = self.after_us(1_500_000);
+            self.pause_until(node, until);
         }
         if one_in(&mut self.prng, split) {
             if self.network.is_broken() {
@@ -59,11 +59,16 @@ impl World {
                 self.say_of_network(format_args!("{}", what.name()));
             }
         }
+        if one_in(&mut self.prng, self.swarm.outage) {
+            self.harm_region();
+            self.plan_within(4_000_000, Event::OutagesEnd);
+        }
         if one_in(&mut self.prng, reset) {
             self.reset();
         }
         if one_in(&mut self.prng, drain) {
-            self.drain();
+            let node = self.any_node();
+            self.drain(node);
         }
         if one_in(&mut self.prng, step) {
             let node = self.any_node();
@@ -82,10 +87,13 @@ impl World {
     }
 
     pub(super) fn pause(&mut self, node: usize, millis: u64) {
-        self.outside[node].paused_until = self.now + millis * MS;
+        self.pause_until(node, self.now + millis * MS);
+    }
+    fn pause_until(&mut self, node: usize, until: u64) {
+        self.outside[node].paused_until = until;
         self.coverage.saw(Reached::Paused);
         self.say_of(node, format_args!("pause"));
-        self.nudge(node);
+        self.plan(until, Event::GoOn { node, life: self.nodes[node].lives });
     }
 
     /// A node crashes, and stays down until [`World::end_outages`].
@@ -202,8 +210,7 @@ impl World {
     }
 
     /// A node is told to go down in order, and is gone when it is done or a little later.
-    fn drain(&mut self) {
-        let node = self.any_node();
+    pub(super) fn drain(&mut self, node: usize) {
         let Some(life) = &self.nodes[node].life else { return };
         life.ending.drain.set(1);
         self.coverage.saw(Reached::Drained);

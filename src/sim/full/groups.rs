@@ -4,15 +4,14 @@
 //! - After healing, every group with a quorum takes writes at every node, also while another group has none.
 //! - At rest, each log is within its bound, and no snapshot of a dropped group is left.
 
+use super::inspect::id;
 use super::node::Life;
-use super::operator::Operator;
 use super::world::World;
 use crate::coverage::Reached;
 use crate::violation::{fail, hold};
 use hdrhistogram::Histogram;
-use quorate_core::base::GroupId;
-use quorate_core::catalog::{Catalog, Class, ClassState, Router};
-use quorate_core::protocol::bft::Quorum;
+use quorate_core::base::{GROUP_ONE, GroupId, NodeSet};
+use quorate_core::catalog::{Catalog, Class, ClassState, Configuration, Router};
 use quorate_runtime::log;
 use quorate_runtime::meter::Report;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +25,8 @@ const BOUNDED_SNAPSHOTS: &str = "bounded snapshot files";
 
 /// What the world keeps about the groups of a run.
 pub(super) struct GroupRun {
-    pub operators: Vec<Operator>,
+    /// The voters of group 1, if they have changed.
+    first: Option<Configuration>,
     /// The newest catalog that any node has accepted.
     pub catalog: Arc<Catalog>,
     router: Router,
@@ -67,10 +67,10 @@ enum Stage {
 }
 
 impl GroupRun {
-    pub fn new(catalog: Catalog, operators: usize) -> GroupRun {
+    pub fn new(catalog: Catalog) -> GroupRun {
         let catalog = Arc::new(catalog);
         GroupRun {
-            operators: std::iter::repeat_with(Operator::default).take(operators).collect(),
+            first: None,
             router: Router::new(catalog.clone()),
             catalog,
             versions: BTreeMap::new(),
@@ -145,13 +145,13 @@ impl GroupRun {
     }
 
     pub fn have_quorums(&self, nodes: &[usize]) -> bool {
-        self.catalog.active().all(|class| has_quorum(class, nodes))
+        self.catalog.active().all(|class| self.has_quorum(class, nodes))
     }
 
     /// Finds the first of `nodes` at which groups with a quorum among them owe a write.
     fn find_owing(&mut self, nodes: &[usize]) -> Option<usize> {
         let groups =
-            || self.catalog.active().filter(|class| has_quorum(class, nodes)).flat_map(Class::groups);
+            || self.catalog.active().filter(|class| self.has_quorum(class, nodes)).flat_map(Class::groups);
         let node =
             *nodes.iter().find(|node| groups().any(|group| !self.served.contains(&(**node, group))))?;
         self.owing = groups().filter(|group| !self.served.contains(&(node, *group))).collect();
@@ -161,18 +161,18 @@ impl GroupRun {
     fn enter(&mut self, stage: Stage) {
         (self.stage, self.served, self.owing) = (stage, BTreeSet::new(), Vec::new());
     }
-}
 
-fn has_quorum(class: &Class, nodes: &[usize]) -> bool {
-    let count = class.members.len();
-    let capabilities = class.protocol.capabilities();
-    let needed = match capabilities.is_byzantine() {
-        _ if class.is_switching() => class.switch_quorum(),
-        true if capabilities.is_asynchronous() => count - usize::from(class.faulty),
-        true => Quorum::new(count, class.faulty.into()).expect("a class is validated").exact(),
-        false => count / 2 + 1,
-    };
-    needed <= class.members.iter().filter(|id| nodes.contains(&(usize::from(id.0) - 1))).count()
+    fn has_quorum(&self, class: &Class, nodes: &[usize]) -> bool {
+        let (up, placement): (NodeSet, _) =
+            (nodes.iter().copied().map(id).collect(), self.catalog.placement(class));
+        let first = self.first.as_ref().filter(|_| class.first_group == GROUP_ONE);
+        let placed = (first.is_none() || 1 < class.partitions).then_some(&placement.current);
+        first.into_iter().chain(placed).all(|members| match members.voters().without(up).len() {
+            down if class.is_switching() => class.switch_quorum() + down <= class.members.len(),
+            down if class.protocol.capabilities().is_asynchronous() => down <= members.faulty.into(),
+            _ => self.catalog.may_fail(class, members, up).is_some(),
+        })
+    }
 }
 
 fn without(nodes: &[usize], node: usize) -> Vec<usize> {
@@ -182,15 +182,16 @@ fn without(nodes: &[usize], node: usize) -> Vec<usize> {
 impl World {
     /// Advances the healing of the groups, and returns whether it is complete. Meanwhile `wanted` names the node that owes writes.
     pub(super) fn heal_groups(&mut self, live: &[usize]) -> bool {
+        let (is_operating, now) = (self.is_operating(), self.members.newest());
         let Some(groups) = &mut self.groups else { return true };
-        let is_changing = groups.operators.iter().any(Operator::is_busy)
-            || groups
-                .catalog
-                .classes
-                .iter()
-                .any(|class| class.state != ClassState::Active || class.is_switching());
+        let first =
+            || Configuration { members: now.voters(), faulty: now.faulty, ..Configuration::default() };
+        groups.first = (0 < now.epoch).then(first);
+        let is_changing =
+            is_operating || groups.catalog.classes.iter().any(|class| class.state != ClassState::Active);
         // A change cannot complete while a group lacks its quorum. The prefix then stays fenced.
-        if is_changing && groups.have_quorums(live) && !matches!(groups.stage, Stage::Isolated(_)) {
+        let can_complete = self.swarm.has_operations() || groups.have_quorums(live);
+        if is_changing && can_complete && !matches!(groups.stage, Stage::Isolated(_)) {
             groups.enter(Stage::Changes);
             self.wanted = None;
             return false;
@@ -208,9 +209,11 @@ impl World {
             Stage::Writes => {
                 let stalls_some = |node: &usize| {
                     let (rest, active) = (without(live, *node), || groups.catalog.active());
-                    !groups.have_quorums(&rest) && active().any(|class| has_quorum(class, &rest))
+                    !groups.have_quorums(&rest) && active().any(|class| groups.has_quorum(class, &rest))
                 };
                 let isolated = live.iter().copied().find(stalls_some);
+                // With many groups, this stage costs as much as several operations.
+                let isolated = isolated.filter(|_| !self.swarm.has_operations() || self.prng.chance(1, 8));
                 groups.enter(isolated.map_or(Stage::Done, Stage::Isolated));
                 isolated.into_iter().for_each(|node| self.network.split(1 << node));
             }

@@ -7,8 +7,7 @@ use super::process::Process;
 use super::snapshots::{self, SimKeeper};
 use super::swarm::Swarm;
 use quorate_core::base::{Instant, NodeId, Number, Prng, Stamp, place};
-use quorate_core::catalog::Catalog;
-use quorate_core::crypto::{ClusterId, SecretKey, SigningKey, VerifyingKey};
+use quorate_core::crypto::{ClusterId, SecretKey, SigningKey};
 use quorate_core::wire::hop::PeerNumbers;
 use quorate_core::wire::members::Membership;
 use quorate_front::shared::caller::Caller;
@@ -141,6 +140,7 @@ pub struct Common {
     pub(super) secrets: Vec<SecretKey>,
     /// The nodes after the initial members.
     spares: Vec<Member>,
+    regions: Vec<Option<String>>,
     keeper_delay: Duration,
 }
 
@@ -197,16 +197,18 @@ impl Common {
             pbft: pbft.cloned(),
             secrets,
             spares,
+            regions: (0..swarm.nodes).map(|node| swarm.region_name(node)).collect(),
             keeper_delay: swarm.keeper_delay,
         }
     }
-    fn of(&self, index: usize) -> Resolved {
+    pub(super) fn of(&self, index: usize) -> Resolved {
         let mut config = self.config.clone();
         config.node.id = NodeId(index as u8 + 1);
         config.peer.listen = peer_address(index);
         config.client.listen = client_address(index);
         config.admin.listen = admin_address(index);
         config.cluster.joined = self.spares.iter().find(|spare| spare.id == config.node.id).cloned();
+        config.cluster.joined_region = config.cluster.joined.as_ref().and(self.regions[index].clone());
         config
     }
     /// A spare, as a membership lists it.
@@ -216,22 +218,13 @@ impl Common {
     pub(super) fn genesis(&self) -> Membership {
         members::genesis(&self.config)
     }
-    pub(super) fn cluster(&self) -> ClusterId {
-        self.config.cluster.id
-    }
     /// How the stores are made.
     pub fn store_options(&self) -> quorate_store::Options {
         store_options(&self.config, &self.sizes)
     }
-    /// What an operator needs: version 0 of the catalog, the signing keys of the nodes, and the operator's own key.
-    pub(super) fn authority(&self) -> (Catalog, Vec<(NodeId, VerifyingKey)>, SigningKey) {
-        let keys =
-            self.config.cluster.members.iter().filter_map(|member| Some((member.id, member.signing_key?)));
-        (self.config.catalog(), keys.collect(), operator_key())
-    }
 }
 
-fn operator_key() -> SigningKey {
+pub(super) fn operator_key() -> SigningKey {
     SigningKey::from_entropy([9; 32])
 }
 
@@ -359,8 +352,10 @@ impl Node {
         let disk = self.disk.take().expect("a node that is down has its disk");
         let mut driver = SimDriver::starting(disk, common.manners, begun, wall, seed, writes);
         let mut entropy = Seeded(Prng::from_seed(seed));
-        let keeper =
-            SimKeeper::on(Process::new(seed ^ 1, common.keeper_delay, common.manners.short_transfers));
+        let keeper = SimKeeper::on(
+            Process::new(seed ^ 1, common.keeper_delay, common.manners.short_transfers)
+                .with_sizes(common.sizes),
+        );
         // A start that fails to write is covered by the disk of the log.
         let (errors_due, mut shelf) =
             (std::mem::take(&mut self.shelf.errors_due), std::mem::take(&mut self.shelf));

@@ -3,6 +3,7 @@
 use super::disk::{Disk, Files, Mounted};
 use super::node::Seeded;
 use quorate_core::base::{Instant, Prng, Stamp};
+use quorate_node::sizes::Sizes;
 use quorate_node::sync::bell::{Give, once};
 use quorate_node::sync::env::{self, Executor, Receiver, Simulation};
 use quorate_runtime::io::Entropy;
@@ -42,6 +43,7 @@ struct Host {
     clocks: Cell<(Instant, Stamp)>,
     entropy: RefCell<Seeded>,
     file_delay: Duration,
+    sizes: Cell<Sizes>,
     dials: RefCell<Vec<Dial>>,
 }
 
@@ -64,10 +66,16 @@ impl Process {
             clocks: Cell::new((Instant::ZERO, Stamp(0))),
             entropy: RefCell::new(Seeded(prng)),
             file_delay,
+            sizes: Cell::new(Sizes::NODE),
             dials: RefCell::default(),
         };
         let executor = Rc::new(Executor::new(woken.clone().into()));
         Process { executor, host: Rc::new(host), woken, resumes_at: Cell::new(Instant::ZERO), files }
+    }
+
+    pub fn with_sizes(self, sizes: Sizes) -> Process {
+        self.host.sizes.set(sizes);
+        self
     }
 
     /// Makes this the thread's environment until the result is dropped.
@@ -131,6 +139,9 @@ impl Simulation for Host {
     }
     fn unix_time(&self) -> Duration {
         Duration::from_millis(self.clocks.get().1.0)
+    }
+    fn sizes(&self) -> Sizes {
+        self.sizes.get()
     }
     fn random_bytes(&self) -> [u8; 32] {
         let mut bytes = [0; 32];

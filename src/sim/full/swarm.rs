@@ -110,6 +110,8 @@ pub struct Swarm {
     pub(super) carried: Option<Carried>,
     /// The chance of such a message to be lost, late or repeated, per 1,000.
     pub(super) unreliable_per_mille: u64,
+    /// A node or a region goes down or is cut off for seconds.
+    pub(super) outage: u64,
     /// The number of regions; 0 for a cluster without them.
     pub(super) regions: usize,
     /// The unit of the delays between regions.
@@ -153,9 +155,23 @@ impl Raft {
     };
 }
 
+const CALM_SIZES: Sizes = Sizes {
+    ring_values: 256,
+    errands_max: 64,
+    few: 64,
+    body_max: 12 << 10,
+    log_batch_bytes: 32 << 10,
+    bucket_bits: 5,
+    new_view_bytes_max: 0,
+    pbft: None,
+};
+
 impl Swarm {
     /// What a seed stands for, as far as the options allow.
     pub fn of(seed: u64, options: &Options) -> Swarm {
+        if options.has_operations() {
+            return Swarm::of_operations(seed, options);
+        }
         let mut swarm = Swarm::draw(&mut Prng::from_seed(seed));
         swarm.protocol = options.protocol;
         if options.protocol.capabilities().is_byzantine() {
@@ -183,6 +199,14 @@ impl Swarm {
     /// The number of initial members.
     pub fn initial(&self) -> usize {
         self.members.map_or(self.nodes, |mix| mix.initial)
+    }
+
+    pub(super) fn has_operations(&self) -> bool {
+        self.members.is_some() && self.groups.is_some()
+    }
+    /// The longest pause of an operator between two commands.
+    pub(super) fn pause_us(&self) -> u64 {
+        self.members.map(|mix| mix.pause_us).or(self.groups.as_ref().map(|mix| mix.pause_us)).unwrap_or(0)
     }
 
     fn add_groups(&mut self, prng: &mut Prng, options: &Options) {
@@ -313,7 +337,7 @@ impl Swarm {
 
     /// What the options do not allow does not happen.
     #[must_use]
-    fn within(mut self, options: &Options) -> Swarm {
+    pub(super) fn within(mut self, options: &Options) -> Swarm {
         self.nodes = options.nodes.unwrap_or(self.nodes);
         let zero = |fault, chance: &mut u64| {
             if !options.faults.has(fault) {
@@ -390,16 +414,7 @@ impl Swarm {
             keys: 6,
             reads_of_ten: 5,
             ballast: 0,
-            sizes: Sizes {
-                ring_values: 256,
-                errands_max: 64,
-                few: 64,
-                body_max: 12 << 10,
-                log_batch_bytes: 32 << 10,
-                bucket_bits: 5,
-                new_view_bytes_max: 0,
-                pbft: None,
-            },
+            sizes: CALM_SIZES,
             manners: Manners {
                 buffers: 64,
                 buffer_bytes: 16 << 10,
@@ -443,6 +458,7 @@ impl Swarm {
             trains: false,
             carried: None,
             unreliable_per_mille: 0,
+            outage: 0,
             regions: 0,
             wan_us: 0,
             byzantine_region: None,
@@ -461,6 +477,7 @@ impl Swarm {
             (&mut self.crash, calm.crash),
             (&mut self.blackout, calm.blackout),
             (&mut self.pause, calm.pause),
+            (&mut self.outage, calm.outage),
             (&mut self.split, calm.split),
             (&mut self.reset, calm.reset),
             (&mut self.drain, calm.drain),

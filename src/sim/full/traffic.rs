@@ -281,7 +281,13 @@ impl World {
     // ---- clients ------------------------------------------------------------------------------------------------
 
     fn think(&mut self) -> u64 {
-        1000 * (1 + self.prng.below(self.swarm.think_us))
+        let think_us = match self.is_healing && self.swarm.has_operations() {
+            // Idle groups cost nothing while an operation waits, and the audit need not take long.
+            true if self.is_operating() => 3_000_000,
+            true if self.phase == Phase::Audit => 1000,
+            _ => self.swarm.think_us,
+        };
+        1000 * (1 + self.prng.below(think_us))
     }
 
     /// A client's time has come.

@@ -10,9 +10,10 @@ use super::eventual::Eventual;
 use super::faults::RESTS_AFTER_MS;
 use super::groups::GroupRun;
 use super::inspect::Calls;
-use super::members::MemberRun;
+use super::members::{Members, UNUSED};
 use super::messages::Messages;
 use super::node::{Common, Down, Node};
+use super::operator::{self, Operator};
 use super::pbft;
 use super::regions::Regions;
 use super::rollback::Backup;
@@ -80,14 +81,14 @@ pub(super) enum Event {
     Gone { node: usize, life: u64 },
     /// A command on the operator's machine is due.
     Process { id: u64 },
+    /// Stopped nodes start, and the network heals.
+    OutagesEnd,
     /// A disk works again as it should.
     DiskWell { node: usize },
     /// An operator's pause ends.
     Operator { index: usize },
-    /// The pause of the operator who changes the members ends.
-    Members,
-    /// The pause of the operator who switches protocols ends.
-    Switcher,
+    /// The next batch for a counter or an eventual group is due.
+    Load,
     /// The trainer's pause ends.
     Trainer,
 }
@@ -225,8 +226,9 @@ pub struct World {
     pub(super) backup: Option<Backup>,
     pub(super) is_healing: bool,
     pub(super) groups: Option<GroupRun>,
-    pub(super) members: Option<MemberRun>,
-    pub(super) publication: Option<super::switcher::Publication>,
+    pub(super) members: Members,
+    pub(super) operators: Vec<Operator>,
+    pub(super) last_backup: Option<operator::Backup>,
     pub(super) trainer: Option<Trainer>,
     pub(super) streams: Streams,
     pub(super) workstation: super::admin::Workstation,
@@ -275,12 +277,18 @@ impl World {
         world.trace = Some(Trace::new(line));
         world.play(events)
     }
-    fn play(mut self, events: u64) -> Outcome {
+    pub(super) fn play(mut self, events: u64) -> Outcome {
         while self.events < events {
             self.tick();
             self.harm();
         }
         let waiting = !self.heal();
+        if !waiting && self.swarm.has_operations() {
+            self.check_groups(&self.live());
+        }
+        if let Some(backup) = self.last_backup.take() {
+            backup.restore(self.prng.next_u64());
+        }
         self.close(waiting)
     }
 
@@ -296,7 +304,7 @@ impl World {
         let mut account = Account::new(swarm.keys, swarm.ballast);
         let groups = swarm.groups.as_ref().map(|mix| {
             account.spread(mix, &mut prng);
-            GroupRun::new(common.authority().0, mix.operators)
+            GroupRun::new(common.config.catalog())
         });
         let mut world = World {
             now: 0,
@@ -307,8 +315,9 @@ impl World {
             backup: None,
             is_healing: false,
             groups,
-            members: swarm.members.map(|_| MemberRun::new(common.genesis())),
-            publication: None,
+            members: Members::new(&common),
+            operators: Operator::all(&swarm),
+            last_backup: None,
             trainer: swarm.trains.then(|| Trainer::new(seed)),
             streams: Streams::default(),
             workstation: Default::default(),
@@ -357,20 +366,17 @@ impl World {
         for index in 0..self.clients.len() {
             self.set_timer(index, 100 * MS);
         }
-        for index in 0..self.groups.as_ref().map_or(0, |groups| groups.operators.len()) {
+        for index in 0..self.operators.len() {
             self.plan_within(500_000, Event::Operator { index });
         }
         for spare in &mut self.nodes[self.swarm.initial()..] {
-            spare.down = Some(Down::Refused("it is a spare".into()));
+            spare.down = Some(Down::Refused(UNUSED.into()));
         }
         if self.trainer.is_some() {
             self.plan_within(100_000, Event::Trainer);
         }
-        if self.swarm.groups.as_ref().is_some_and(|mix| mix.switches) {
-            self.plan_within(500_000, Event::Switcher);
-        }
-        if self.members.is_some() {
-            self.plan_within(500_000, Event::Members);
+        if self.swarm.has_operations() {
+            self.plan_within(100_000, Event::Load);
         }
     }
 
@@ -403,9 +409,7 @@ impl World {
     }
     /// The newest catalog that any node has accepted.
     pub(super) fn catalog(&self) -> Arc<Catalog> {
-        self.groups
-            .as_ref()
-            .map_or_else(|| self.common.config.catalog().into(), |groups| groups.catalog.clone())
+        self.groups.as_ref().map_or(&self.members.catalog, |groups| &groups.catalog).clone()
     }
 
     /// Lets this many milliseconds pass, under the faults of the swarm.
@@ -493,8 +497,9 @@ impl World {
                 }
             }
             Event::Operator { index } => self.operate(index),
-            Event::Members => self.change_members(),
-            Event::Switcher => self.switch_protocols(),
+            Event::OutagesEnd if self.is_healing => (),
+            Event::OutagesEnd => self.end_outages(),
+            Event::Load => self.send_load(),
             Event::Trainer => self.train(),
             Event::DiskWell { node } => {
                 self.outside[node].slow = false;
@@ -599,7 +604,6 @@ impl World {
         self.check_rolled_back(node);
         self.grant(node);
         self.take_output(node);
-        self.continue_attempts(node);
         self.checks.turn(&mut self.nodes[node], self.events, &mut self.coverage);
         self.note(node);
         let life = self.nodes[node].lives;
@@ -660,7 +664,6 @@ impl World {
         self.checks.lenient |= self.outside[node].has_lied;
         self.say_of(node, format_args!("crash{}", if power { ": no power" } else { "" }));
         self.nodes[node].crash(power, seed);
-        self.continue_attempts(node);
         self.outside[node].dark = power;
         self.outside[node].wake_at = None;
         self.note(node);
@@ -678,7 +681,7 @@ impl World {
 
     /// Whether a node is a member with data.
     pub(super) fn serves(&self, node: usize) -> bool {
-        self.members.as_ref().is_none_or(|run| run.serves(self.nodes[node].id()))
+        self.swarm.members.is_none() || self.members.serves(self.nodes[node].id())
     }
 
     /// Whether nothing is demanded of a node.
@@ -696,7 +699,7 @@ impl World {
             self.tick();
             let live = self.live();
             let passed = self.now - begun;
-            let has_quorum = self.members.as_ref().map(|run| run.has_quorum(self.lost()));
+            let has_quorum = self.swarm.members.map(|_| self.has_quorum_of_members());
             if !has_quorum.unwrap_or_else(|| self.swarm.quorum() <= live.len()) || self.checks.lenient {
                 if WATCHED < passed {
                     return false;
@@ -708,7 +711,7 @@ impl World {
                 .iter()
                 .find(|node| self.groups.is_none() && self.outside[**node].written == written[**node]);
             self.wanted = behind.copied().filter(|_| self.phase == Phase::Work);
-            let is_settled = behind.is_none() && self.members.as_ref().is_none_or(|run| run.goal().is_none());
+            let is_settled = behind.is_none() && (self.groups.is_some() || !self.is_operating());
             let has_worked = self.phase == Phase::Work && is_settled && self.heal_groups(&live);
             // Keys of a group without a quorum cannot be audited.
             if (has_worked || self.phase != Phase::Work)
@@ -775,6 +778,7 @@ impl World {
     }
 
     fn stuck(&self, behind: Option<usize>) -> ! {
+        self.check_finished();
         let nodes = self.standing();
         let tampered = self.tampered_links();
         if self.phase == Phase::Rest && 0 < tampered {
@@ -786,9 +790,6 @@ impl World {
         }
         let missing = match (self.phase, behind) {
             (Phase::Work, Some(node)) => format!("a write at node {} takes no effect", node + 1),
-            (Phase::Work, None) => {
-                format!("{:?} is not reached", self.members.as_ref().and_then(MemberRun::goal))
-            }
             (Phase::Settle, _) => "clients wait for answers, or the trainer for its round".to_string(),
             (Phase::Audit, _) => format!("{} keys cannot be read", self.account.audit_left()),
             _ => "the nodes differ".to_string(),

@@ -1,4 +1,4 @@
-//! The core of a later era. `src/sim/regions` tests whole clusters.
+//! The core of a later era. `src/sim/full/directed/regions` tests whole clusters.
 
 use super::*;
 use crate::base::Digest;

@@ -6,7 +6,7 @@ use super::readdress::{self, Location};
 use super::{Failure, Kind};
 use crate::identity::members::plan::{self, Action, Goal, Step};
 use crate::identity::members::{self, approval};
-use crate::sizes::Sizes;
+use crate::sync::env;
 use quorate_core::base::{GROUP_ONE, NodeId, NodeSet};
 use quorate_core::catalog::operation::{Joiner, NewKeys};
 use quorate_core::crypto::{ClusterId, VerifyingKey};
@@ -177,7 +177,7 @@ impl fmt::Display for Edit {
 
 impl Rules {
     pub fn of(config: &Resolved) -> Rules {
-        let roll = members::roll(config, &Sizes::NODE, &members::first(config));
+        let roll = members::roll(config, &env::sizes(), &members::first(config));
         Rules {
             protocol: config.group.protocol.capabilities(),
             cluster: config.cluster.id,

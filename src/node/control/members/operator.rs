@@ -2,7 +2,6 @@
 
 use super::Failure;
 use crate::groups::amendment;
-use crate::sizes::Sizes;
 use crate::sync::env;
 use quorate_core::base::GroupId;
 use quorate_core::catalog::{Catalog, Class};
@@ -133,6 +132,6 @@ pub(super) fn sign_target(
     (catalog, class): (&Catalog, &Class),
     group: GroupId,
 ) -> Result<HybridSignature, Failure> {
-    let request = amendment(config, &Sizes::NODE, class, catalog.placement(class).goal());
+    let request = amendment(config, &env::sizes(), class, catalog.placement(class).goal());
     operator.sign(Signing::Other, &signed_batch(group, &request.batch(catalog.version)))
 }

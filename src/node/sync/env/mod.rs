@@ -18,6 +18,7 @@ pub use executor::{Executor, block_on};
 pub use quorate_runtime::fs;
 
 use super::bell::{Give, Take, once};
+use crate::sizes::Sizes;
 use futures_lite::future::{self, BoxedLocal};
 use std::cell::RefCell;
 use std::io;
@@ -32,6 +33,8 @@ pub trait Simulation {
     fn now(&self) -> Instant;
     /// The wall clock.
     fn unix_time(&self) -> Duration;
+    /// The sizes of the simulated nodes.
+    fn sizes(&self) -> Sizes;
     /// Seeded entropy.
     fn random_bytes(&self) -> [u8; 32];
     /// How long the next file operation or other blocking work takes.
@@ -86,6 +89,11 @@ pub fn since(earlier: Instant) -> Duration {
 /// The wall clock.
 pub fn unix_time() -> Duration {
     simulation().map_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default(), |simulation| simulation.unix_time())
+}
+
+/// The sizes with which the cluster's nodes run. A signed request must name their checkpoint schedule.
+pub(crate) fn sizes() -> Sizes {
+    simulation().map_or(Sizes::NODE, |simulation| simulation.sizes())
 }
 
 /// 256 bits for a key, a token or a nonce.

@@ -1,6 +1,7 @@
 //! Scenarios that steer a [`World`](super::World) into situations which random faults seldom reach. They share its checkers.
 
 pub mod eventual;
+pub mod operations;
 pub mod reads;
 pub mod regions;
 
@@ -9,7 +10,7 @@ use super::{GroupMix, Swarm};
 use quorate_core::catalog::Definition;
 
 /// Nodes without faults and without connected clients, whose messages the world carries.
-fn swarm(nodes: usize, classes: Vec<Definition>) -> Swarm {
+pub(super) fn swarm(nodes: usize, classes: Vec<Definition>) -> Swarm {
     let mut swarm = Swarm::calm(nodes);
     (swarm.clients, swarm.carried, swarm.skew_ms) = (0, Some(Carried::All), 1);
     swarm.groups = (!classes.is_empty()).then(|| GroupMix::of(classes));

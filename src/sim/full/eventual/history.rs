@@ -6,7 +6,7 @@
 
 use crate::full::inspect::read;
 use crate::violation::hold;
-use quorate_core::base::GroupId;
+use quorate_core::base::{GroupId, NodeId, NodeSet};
 use quorate_store::Store;
 use std::collections::BTreeMap;
 
@@ -42,6 +42,8 @@ pub(in crate::full) struct History {
     pub prefix: String,
     /// What each operation has seen; `None` unless it was acknowledged.
     pub(super) seen: Vec<Option<Operations>>,
+    /// The operations that each node had before any other.
+    origins: BTreeMap<NodeId, Operations>,
     effects: BTreeMap<Target, Vec<(usize, Effect)>>,
 }
 
@@ -49,13 +51,13 @@ pub(super) fn parse(members: &str) -> Operations {
     members.split_whitespace().map(|number| 1 << number.parse::<u32>().expect("an operation's number")).sum()
 }
 
-fn has(operations: Operations, number: usize) -> bool {
+pub(super) fn has(operations: Operations, number: usize) -> bool {
     operations >> number & 1 == 1
 }
 
 impl History {
     pub(super) fn new(group: GroupId, prefix: String) -> History {
-        History { group, prefix, seen: Vec::new(), effects: BTreeMap::new() }
+        History { group, prefix, seen: Vec::new(), origins: BTreeMap::new(), effects: BTreeMap::new() }
     }
     pub(super) fn is_full(&self) -> bool {
         self.seen.len() == Operations::BITS as usize
@@ -68,6 +70,13 @@ impl History {
     }
     pub fn acknowledged(&self) -> Operations {
         self.seen.iter().enumerate().map(|(number, seen)| Operations::from(seen.is_some()) << number).sum()
+    }
+    pub fn written_at(&self, nodes: NodeSet) -> Operations {
+        self.origins.iter().filter(|(node, _)| nodes.contains(**node)).map(|(_, own)| own).sum()
+    }
+    pub(super) fn note_shown(&mut self, node: NodeId, shown: Operations) {
+        let known: Operations = self.origins.values().sum();
+        *self.origins.entry(node).or_default() |= shown & !known;
     }
 
     /// Checks a replica that had the operations `before` at its last check, and returns those that it has now.

@@ -3,12 +3,14 @@
 
 mod history;
 
+pub(super) use history::{History, Operations};
+
 use super::counters::key_in;
-use super::inspect::{Waiter, read};
+use super::inspect::{Waiter, id, read};
 use super::world::World;
 use crate::violation::{fail, hold};
-use history::{Effect, History, Operations, Target};
-use quorate_core::base::{Digest, GroupId, Prng};
+use history::{Effect, Target};
+use quorate_core::base::{Digest, GroupId, NodeSet, Prng};
 use quorate_core::machine::Applier;
 use quorate_core::wire::crdt::{Dot, Message, Packet};
 use quorate_store::commands::types::crdt::Statistics;
@@ -43,8 +45,11 @@ pub(super) struct Eventual {
     checked: BTreeMap<(usize, usize), (u64, Operations)>,
     updates: BTreeMap<(GroupId, Dot), Digest>,
     /// Each group's key that is about to expire.
-    expiring: BTreeMap<GroupId, String>,
-    pub renewed: Vec<(GroupId, String)>,
+    pub expiring: BTreeMap<GroupId, String>,
+    /// Each with the history and the number of its renewal.
+    pub renewed: Vec<(usize, usize, String)>,
+    /// The nodes whose removal may have warned of a loss.
+    pub abandoned: NodeSet,
 }
 
 impl Eventual {
@@ -52,8 +57,7 @@ impl Eventual {
         let [seen, added, reply] = replies else { return };
         if added == "1" {
             self.histories[history].seen[number] = Some(history::parse(seen));
-            self.renewed
-                .extend(renews.filter(|_| reply == "1").map(|key| (self.histories[history].group, key)));
+            self.renewed.extend(renews.filter(|_| reply == "1").map(|key| (history, number, key)));
         }
     }
 }
@@ -151,11 +155,12 @@ impl World {
                 hold!(MERGE, first == body.digest(), "two different updates end at {:?}", update.last);
             }
         }
-        for (number, history) in eventual.histories.iter().enumerate() {
+        for (number, history) in eventual.histories.iter_mut().enumerate() {
             let (applied, shown) = eventual.checked.entry((node, number)).or_default();
             if let Some(store) = self.store(node, history.group).filter(|it| it.applied().0 != *applied) {
                 (*applied, *shown) =
                     (store.applied().0, history.check(&format!("node {}", node + 1), store, *shown));
+                history.note_shown(id(node), *shown);
             }
         }
         self.eventual = eventual;
@@ -173,22 +178,27 @@ impl World {
                 Err(_) => (),
             }
         }
-        let eventual = std::mem::take(&mut self.eventual);
+        let (abandoned, eventual) = (self.abandoned(), std::mem::take(&mut self.eventual));
         for &node in nodes {
             let (store, name) =
                 (self.store(node, group).expect("it was compared"), format!("node {}", node + 1));
             store.check();
-            for history in eventual.histories.iter().filter(|history| history.group == group) {
-                let lost = history.acknowledged() & !history.check(&name, store, 0);
+            for (at, history) in eventual.histories.iter().enumerate().filter(|(_, it)| it.group == group) {
+                let shown = history.check(&name, store, 0);
+                let lost = history.acknowledged() & !shown & !history.written_at(abandoned);
                 hold!(
                     CONVERGENCE,
                     lost == 0,
                     "the acknowledged operations {lost:#b} of {} are lost",
                     history.prefix
                 );
-            }
-            for (_, key) in eventual.renewed.iter().filter(|(of, _)| *of == group) {
-                hold!(RENEWAL, read(store, &format!("GET {key}")) == "1", "{name} has lost {key}");
+                for (.., key) in eventual
+                    .renewed
+                    .iter()
+                    .filter(|(of, number, _)| *of == at && history::has(shown, *number))
+                {
+                    hold!(RENEWAL, read(store, &format!("GET {key}")) == "1", "{name} has lost {key}");
+                }
             }
         }
         self.eventual = eventual;

@@ -23,6 +23,8 @@ fn replicas_that_differ_are_noticed() {
 #[test]
 fn a_renewed_key_that_is_gone_is_noticed() {
     let world = &mut World::new(1, swarm(1));
-    world.eventual.renewed.push((GROUP, "e:k".into()));
+    world.run_for(500);
+    world.write_eventual(0, GROUP);
+    world.eventual.renewed.push((0, 0, "e:k".into()));
     violates("renewed keys stay", || converge(world));
 }

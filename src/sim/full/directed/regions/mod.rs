@@ -7,6 +7,8 @@ mod cluster;
 #[cfg(test)]
 mod tests;
 
+use crate::full::seals::Seals;
+use crate::full::world::{MS, World};
 use crate::violation::{self, Violation, hold};
 use cluster::{Cluster, GLOBAL, SNAPSHOT_EVERY, regional};
 use quorate_core::base::lock;
@@ -78,7 +80,9 @@ pub fn run(seed: u64, scenario: Scenario) -> Result<Outcome, Violation> {
 
 /// The run that finds the canaries. Panics with what it finds.
 pub fn leaders_change() {
-    play(0, Scenario::LeaderChanges);
+    let mut cluster = Cluster::new(0, Scenario::LeaderChanges);
+    cluster.run(600);
+    [false, true].into_iter().for_each(|is_committed| cluster.depose_during_write(is_committed));
 }
 
 fn play(seed: u64, scenario: Scenario) -> Outcome {
@@ -159,6 +163,25 @@ impl Cluster {
         self.run(after);
     }
 
+    /// The primary's representative loses its region before it assigns a slot, or when only it knows that the assignment is committed.
+    fn depose_during_write(&mut self, is_committed: bool) {
+        let region = self.primary_region();
+        self.has_load = false;
+        self.run(400);
+        let (node, world) = (self.world.representative(region).expect("it has had time"), &mut self.world);
+        let commit = |world: &mut World| world.hierarchical(node).map(|core| core.region().commit());
+        let (before, until) = (commit(world), world.now + 100 * MS);
+        world.count(node, GLOBAL, None);
+        while is_committed && commit(world) == before && world.now < until {
+            world.tick();
+        }
+        world.cut_node(node, false);
+        world.nodes_of(region).into_iter().for_each(|other| world.count(other, GLOBAL, None));
+        self.run(800);
+        self.world.end_outages();
+        self.run(600);
+    }
+
     /// Injects one fault, and lets it last. Faults add up until the cluster is healed.
     fn inject_any(&mut self) {
         let (region, world) = (self.any_region(), &mut self.world);
@@ -203,7 +226,7 @@ impl Cluster {
             class.era = Era { number, epoch, previous: Some(Arc::new(class.clone())), ..Era::default() };
         }
         next.version += 1;
-        next.sign(&self.world.common.authority().2);
+        next.sign(&crate::full::node::operator_key());
         for node in 0..self.world.nodes.len() {
             let life = self.world.nodes[node].life.as_ref().expect("all nodes run");
             life.directory.offer(next.clone()).expect("the catalog is valid");
@@ -219,7 +242,8 @@ impl Cluster {
         without.iter().for_each(|node| lock(&self.world.messages.ports[node]).stalls_stores = true);
         let handover =
             |cluster: &Cluster, node| cluster.world.group(node, GLOBAL).expect("it runs").handover.clone();
-        self.has_load = false;
+        // The switch ends as if four more nodes had claimed the seal.
+        (self.world.checks.seals, self.has_load) = (Seals::new(4), false);
         self.advance_era();
         self.wait_until("seal", |cluster, node| {
             without.contains(&node) || handover(cluster, node).state().seal.is_some()

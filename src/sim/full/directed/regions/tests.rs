@@ -16,9 +16,7 @@ fn a_global_write_takes_four_wan_delays_and_a_regional_write_none() {
 fn a_region_that_speaks_too_early_contradicts_itself() {
     use quorate_core::base::canary::{self, Canary};
     for bug in [Canary::RegionSendsBeforeCommit, Canary::RegionSpeaksBeforeReplay] {
-        violation::violates("region-consistency", || {
-            _ = canary::with(bug, || play(0, Scenario::LeaderChanges))
-        });
+        violation::violates("region-consistency", || canary::with(bug, leaders_change));
     }
 }
 

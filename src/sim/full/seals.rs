@@ -1,36 +1,14 @@
-//! An operator switches classes between all protocols with the production steps (`catalog::switch`), while all other faults go on.
-//! [`Seals`] checks what the replicas do meanwhile.
+//! [`Seals`]: checks what the replicas do while their group switches to another era.
 
-use super::world::{Event, World};
 use crate::violation::hold;
 use quorate_core::base::GroupId;
-use quorate_core::catalog::change::{BYZANTINE_MEMBERS_MIN, Cluster};
-use quorate_core::catalog::switch::SWITCHABLE;
-use quorate_core::catalog::{Catalog, Class};
-use quorate_core::wire::hop::Failure;
-use quorate_front::shared::caller::Replies;
 use quorate_node::groups::Group;
-use quorate_store::routing::Procedure;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
 
 /// All replicas seal a log at one slot, and the next era begins with the data that they had there.
 const SEALED_STATE: &str = "an era begins with the sealed state";
 /// No replica starts an era without a state while the others could form a quorum with it.
 const SEALED_QUORUM: &str = "an era begins after a quorum is sealed";
-/// The operator looks again within this time.
-const POLL_US: u64 = 30_000;
-
-type CallResult = (GroupId, Result<Replies, Failure>);
-
-/// The publication of one version, at one node.
-pub(super) struct Publication {
-    node: usize,
-    life: u64,
-    procedure: Procedure,
-    results: (Sender<CallResult>, Receiver<CallResult>),
-}
 
 /// The slot of a seal, the keys and bytes of the state there, and the nodes that have reached it.
 type Seal = (u64, (u64, u64), BTreeSet<usize>);
@@ -105,85 +83,12 @@ impl Seals {
     }
 }
 
-impl World {
-    /// The operator's pause has ended.
-    pub(super) fn switch_protocols(&mut self) {
-        let publication = self.publication.take().or_else(|| self.begin_publication());
-        self.publication = publication.and_then(|publication| self.continue_publication(publication));
-        self.plan_within(POLL_US, Event::Switcher);
-    }
-
-    fn begin_publication(&mut self) -> Option<Publication> {
-        let catalog = self.groups.as_ref()?.catalog.clone();
-        let mut next = self.end_any_switch(&catalog).or_else(|| self.begin_any_switch(&catalog))?;
-        let (genesis, _, operator) = self.common.authority();
-        next.deal(&[next.version as u8; 32]).expect("the keys are valid");
-        if catalog.needs_signature(&next) {
-            next.sign(&operator);
-        }
-        let (node, version) = (self.any_trusted(), next.version);
-        let protocols: Vec<&str> = next.classes.iter().map(|class| class.protocol.name()).collect();
-        self.say_of(node, format_args!("the operator publishes version {version} with {protocols:?}"));
-        let procedure = Procedure::publish(next, Arc::new(genesis));
-        Some(Publication { node, life: self.nodes[node].lives, procedure, results: channel() })
-    }
-
-    fn end_any_switch(&mut self, catalog: &Catalog) -> Option<Catalog> {
-        // A command that was interrupted is repeated much later.
-        if !self.is_healing && self.prng.chance(7, 8) {
-            return None;
-        }
-        let has_switched = |class: &&Class| {
-            let lives = self.nodes.iter().filter_map(|node| node.life.as_ref());
-            let entered = lives.map(|life| life.directory.latest()).filter(|groups| {
-                let has_entered =
-                    |group: &Arc<Group>| group.is_member && group.handover.has_entered(class.era.number);
-                class.groups().all(|id| groups.all.get(&id).is_some_and(has_entered))
-            });
-            class.is_switching() && class.switch_quorum() <= entered.count()
-        };
-        catalog.active().find(has_switched).map(|class| catalog.end_switch(class))
-    }
-
-    fn begin_any_switch(&mut self, catalog: &Catalog) -> Option<Catalog> {
-        let mix = self.swarm.groups.as_ref().filter(|_| !self.is_healing)?;
-        if !self.prng.chance(1, 4) {
-            return None;
-        }
-        let class = catalog.named(&mix.classes[self.prng.below(mix.classes.len() as u64) as usize].name)?;
-        let may_be_byzantine = mix.pbft.is_some() && BYZANTINE_MEMBERS_MIN <= class.members.len();
-        let targets =
-            SWITCHABLE.into_iter().filter(|one| may_be_byzantine || !one.capabilities().is_byzantine());
-        let targets: Vec<_> = targets.collect();
-        let protocol = targets[self.prng.below(targets.len() as u64) as usize];
-        let (genesis, keys, _) = self.common.authority();
-        let cluster = Cluster { keys, ..Cluster::of(genesis.default_class()) };
-        catalog.begin_switch(&class.name, protocol, &cluster).ok()?
-    }
-
-    /// Returns the publication unless it has ended, or its node has crashed.
-    fn continue_publication(&mut self, mut publication: Publication) -> Option<Publication> {
-        let Publication { node, life, procedure, results } = &mut publication;
-        let caller = self.nodes[*node].life.as_ref().filter(|_| self.lives(*node, *life))?.caller.clone();
-        while let Ok((group, result)) = results.1.try_recv() {
-            procedure.reply(group, result.as_ref().map(|replies| &replies.bytes[..]).map_err(|why| *why));
-        }
-        while let Some(call) = procedure.next_call() {
-            let results = results.0.clone();
-            caller.call(call.group, call.batch, call.is_write, move |result| {
-                drop(results.send((call.group, result)))
-            });
-            self.plan_within(100, Event::GoOn { node: *node, life: *life });
-        }
-        procedure.outcome().is_none().then_some(publication)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::full::Swarm;
     use crate::full::node::Down;
+    use crate::full::world::{Event, World};
     use crate::violation::violates;
     use crate::{Faults, Level, Options, ProtocolName};
     use quorate_core::catalog::Definition;

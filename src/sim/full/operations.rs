@@ -1,0 +1,191 @@
+//! The scenario of `quorate sim --operations`: classes of all seven kinds, regions, reads in every mode, and an operator who does everything.
+
+use super::counters::WRITE;
+use super::inspect::{id, index};
+use super::messages::Carried;
+use super::world::{Event, World};
+use super::{GroupMix, MemberMix, Pbft, Swarm};
+use crate::options::{Fault, Faults, Options, ProtocolName};
+use crate::violation::hold;
+use quorate_core::base::{GroupId, NodeSet, Prng, ReadMode};
+use quorate_core::catalog::change::BYZANTINE_MEMBERS_MIN;
+use quorate_core::catalog::{Class, Definition};
+use quorate_core::protocol::ProtocolKind;
+use quorate_node::sizes::Sizes;
+use quorate_runtime::config::{Healing, HealingMode};
+use std::time::Duration;
+
+const PROGRESS: &str = "progress after healing";
+
+const REGIONS: usize = 4;
+const SPARES: usize = 4;
+/// The longest time between two batches of the load.
+const LOAD_US: u64 = 60_000;
+
+fn pick<T: Copy>(prng: &mut Prng, choices: &[T]) -> T {
+    choices[prng.below(choices.len() as u64) as usize]
+}
+
+impl Swarm {
+    pub(super) fn of_operations(seed: u64, options: &Options) -> Swarm {
+        use ProtocolName::*;
+        let prng = &mut Prng::from_seed(seed);
+        let (nodes, regions) =
+            pick(prng, &[(3, 0), (4, 0), (4, 0), (5, 0), (5, 0), (4, REGIONS), (5, REGIONS), (8, REGIONS)]);
+        let nodes = options.nodes.unwrap_or(if nodes == 8 { pick(prng, &[8, 12]) } else { nodes });
+        let mut swarm = Swarm {
+            regions: if REGIONS <= nodes { regions } else { 0 },
+            ..Swarm::draw_faults(prng, options)
+        };
+        swarm.wan_us = if 0 < swarm.regions { pick(prng, &[0, 3000]) } else { 0 };
+        let protocols = [Raft, Raft, Raft, Paxos, MultiPaxos, Pbft, Honeybadger];
+        let drawn = pick(prng, &protocols[..if BYZANTINE_MEMBERS_MIN <= nodes { 7 } else { 5 }]);
+        swarm.protocol = if options.protocol == Raft { drawn } else { options.protocol };
+        let pause_us = pick(prng, &[50_000, 500_000]);
+        (swarm.nodes, swarm.members) = (nodes + SPARES, Some(MemberMix { initial: nodes, pause_us }));
+        swarm.groups = Some(GroupMix {
+            shards: pick(prng, &[1, 1, 1, 2]),
+            partitions: pick(prng, &[1, 1, 1, 2]),
+            protocol: swarm.protocol,
+            operators: pick(prng, &[0, 0, 0, 1]),
+            pause_us,
+            switches: true,
+            ..GroupMix::of(swarm.draw_classes(prng))
+        });
+        let pbft = draw_pbft(prng, nodes, options);
+        swarm.pbft = swarm.protocol.capabilities().is_byzantine().then(|| pbft.clone());
+        swarm.allow_byzantine_classes(pbft);
+        swarm.configure = |config| {
+            let (replace_after, cooldown) = (Duration::from_secs(3), Duration::from_secs(1));
+            config.healing = Healing { mode: HealingMode::Act, replace_after, cooldown, ..Healing::OFF };
+        };
+        swarm
+    }
+
+    /// An operation takes seconds, so faults are rarer and the load is lighter than in other runs. No disk loses data: a class may have a
+    /// single replica.
+    fn draw_faults(prng: &mut Prng, options: &Options) -> Swarm {
+        let (drawn, calm) = (Swarm::draw(prng), Swarm::calm(0));
+        let mut when = |fault, chances: &[u64]| pick(prng, chances) * u64::from(options.faults.has(fault));
+        let mut swarm = Swarm {
+            crash: when(Fault::Crash, &[5, 20, 60]),
+            outage: when(Fault::Crash, &[0, 10, 30]).min(when(Fault::Partition, &[30])),
+            unreliable_per_mille: when(Fault::Delay, &[0, 0, 5, 30]),
+            blackout: drawn.blackout / 5,
+            split: drawn.split / 2,
+            reset: drawn.reset / 10,
+            late_per_mille: drawn.late_per_mille / 5,
+            carried: Some(pick(prng, &[Carried::None, Carried::OfCores, Carried::OfCores])),
+            clients: 2,
+            keys: 12,
+            think_us: 300_000,
+            skew_ms: pick(prng, &[1, 500]),
+            delay_us: drawn.delay_us.min(4000),
+            write_us: drawn.write_us.min(5000),
+            segment_bytes: calm.segment_bytes,
+            window_bytes: calm.window_bytes,
+            manners: calm.manners,
+            // The catalog is one batch, with the keys of every class.
+            sizes: Sizes { body_max: 48 << 10, ..calm.sizes },
+            ..drawn
+        };
+        (swarm.flip, swarm.wear, swarm.misdirect, swarm.rollback) = (0, 0, 0, 0);
+        swarm.raft.snapshot_threshold = swarm.raft.snapshot_threshold.max(10);
+        swarm.within(options)
+    }
+
+    /// The eventual class is the last, which the Redis clients leave alone.
+    fn draw_classes(&self, prng: &mut Prng) -> Vec<Definition> {
+        let (nodes, of_four) = (self.initial(), pick(prng, &[1, 2, 2, 4]));
+        let mut classes = Vec::new();
+        for protocol in ProtocolKind::ALL {
+            let capabilities = protocol.capabilities();
+            let count_min = if capabilities.is_byzantine() {
+                BYZANTINE_MEMBERS_MIN
+            } else {
+                pick(prng, &[2, 3, 3, 3]).min(nodes)
+            };
+            let is_global = capabilities.needs_regions() && 0 < self.regions;
+            if count_min <= nodes && (prng.chance(of_four, 4) || is_global || capabilities.is_eventual()) {
+                let count = if is_global {
+                    nodes / REGIONS * REGIONS
+                } else {
+                    pick(prng, &[count_min, nodes.min(5)])
+                };
+                let first = if is_global { 0 } else { prng.below(nodes as u64) as usize };
+                classes.push(Definition {
+                    nodes: Some((first..first + count).map(|node| id(node % nodes)).collect()),
+                    partitions: pick(prng, &[1, 1, 1, 1, 2]),
+                    ..Definition::new(protocol.name(), protocol, format!("{}:", protocol.name()))
+                });
+            }
+        }
+        classes.sort_by_key(|class| class.protocol.capabilities().is_eventual());
+        classes
+    }
+}
+
+fn draw_pbft(prng: &mut Prng, nodes: usize, options: &Options) -> Pbft {
+    let mut pbft = Pbft::draw(prng, nodes, &Options { faults: Faults::NONE, ..*options });
+    let (sizes, every) = (&mut pbft.sizes, pick(prng, &[4, 8]));
+    (sizes.checkpoint_every, sizes.window, sizes.snapshot_every, sizes.cache_entries_max) =
+        (every, 2 * every, 4 * every, 20 * every as usize);
+    pbft
+}
+
+impl World {
+    /// Sends one batch to a class of the configuration. Half of them go to the eventual class.
+    pub(super) fn send_load(&mut self) {
+        let Some(mix) = self.swarm.groups.as_ref().filter(|_| !self.is_healing) else { return };
+        let (catalog, last) = (self.catalog(), mix.classes.len());
+        let class = &catalog.classes[last.min(self.prng.below(2 * last as u64) as usize)];
+        let (node, group) = (
+            self.any_trusted(),
+            GroupId(class.first_group.0 + self.prng.below(class.partitions.into()) as u32),
+        );
+        if class.protocol.capabilities().is_eventual() {
+            self.write_eventual(node, group);
+        } else {
+            let bound = Duration::from_millis(20 << self.prng.below(7));
+            let modes = [
+                ReadMode::Linearizable,
+                ReadMode::Lease,
+                ReadMode::Bounded(bound),
+                ReadMode::Local,
+                ReadMode::Degrade(bound),
+            ];
+            let mode = self.prng.chance(1, 2).then(|| pick(&mut self.prng, &modes));
+            self.count(node, group, mode);
+        }
+        self.plan_within(LOAD_US, Event::Load);
+    }
+
+    /// The nodes whose eventual writes may be lost, because they were removed while nobody reached them.
+    pub(super) fn abandoned(&self) -> NodeSet {
+        self.eventual.abandoned.or(self.members.destroyed).or(self.members.evicted)
+    }
+
+    /// After the faults, every counter continues from its last acknowledged value, and the eventual groups converge.
+    pub(super) fn check_groups(&mut self, live: &[usize]) {
+        let catalog = self.catalog();
+        let (eventual, ordered): (Vec<&Class>, _) =
+            catalog.active().partition(|class| class.protocol.capabilities().is_eventual());
+        let (mut waiting, since) = (Vec::from_iter(ordered.into_iter().flat_map(Class::groups)), self.now);
+        for round in 0.. {
+            waiting.retain(|group| self.counters.answers(live[0], *group).began[WRITE] <= since);
+            if waiting.is_empty() {
+                break;
+            }
+            hold!(PROGRESS, round < 100, "the groups {waiting:?} take no write\n{}", self.standing());
+            self.run_for(1);
+            waiting.iter().for_each(|group| self.count(live[0], *group, None));
+            self.run_for(300);
+        }
+        for class in eventual {
+            let members = Vec::from_iter(catalog.placement(class).current.members.iter().map(index));
+            if members.iter().all(|node| live.contains(node)) {
+                class.groups().for_each(|group| self.converge(group, &members));
+            }
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Checks each backup by loading it, and the last one of a run also by starting a new cluster from it.
+
+use crate::full::driver::SimDriver;
+use crate::full::eventual::{History, Operations};
+use crate::full::inspect::{index, read};
+use crate::full::node::{Common, data};
+use crate::full::{GroupMix, Swarm, World};
+use crate::violation::hold;
+use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Prng, Slot, Stamp};
+use quorate_node::control::backup::file::Reader;
+use quorate_node::control::backup::restore::{self, Seeder};
+use quorate_node::control::backup::take::Taken;
+use quorate_node::control::members::Failure;
+use quorate_node::snapshot_files::path_of;
+use quorate_node::startup::new_cluster::write_logs;
+use quorate_node::startup::recovery::snapshots;
+use quorate_store::Store;
+use quorate_store::snapshot::import::Imported;
+use std::collections::BTreeMap;
+
+/// A backup has every write that was acknowledged before it began, apart from the gaps that it names.
+const COMPLETE: &str = "backups are complete";
+const RESTORED_NODES: usize = 4;
+
+/// What clients have been told, in the classes of the configuration. A restored cluster gives those the same group ids.
+pub(super) struct Acknowledged {
+    counters: BTreeMap<GroupId, (String, Slot)>,
+    histories: Vec<(History, Operations)>,
+}
+
+pub(in crate::full) struct Backup {
+    file: Vec<u8>,
+    /// The cluster to restore it into.
+    swarm: Swarm,
+    acknowledged: Acknowledged,
+}
+
+impl Acknowledged {
+    pub fn check(&self, group: GroupId, store: &mut Store) {
+        if let Some((key, least)) = self.counters.get(&group) {
+            let found = read(store, &format!("GET {key}")).parse().unwrap_or(0);
+            hold!(COMPLETE, least.0 <= found, "{key} is restored as {found}, but was {least}");
+        }
+        for (history, expected) in self.histories.iter().filter(|(history, _)| history.group == group) {
+            let lost = expected & !history.check("the backup", store, 0);
+            hold!(
+                COMPLETE,
+                lost == 0,
+                "the acknowledged operations {lost:#b} of {} are not restored",
+                history.prefix
+            );
+        }
+    }
+}
+
+impl Backup {
+    fn read(&self, seeder: &Seeder, mut install: impl FnMut(GroupId, &mut Imported)) {
+        let restored = Reader::new(&self.file[..], "backup".as_ref()).and_then(|mut reader| {
+            seeder.restore::<Failure>(&mut reader, &mut (), |group, mut state| {
+                install(group, &mut state);
+                Ok(())
+            })
+        });
+        hold!(COMPLETE, restored.is_ok(), "{restored:?}");
+    }
+
+    /// Starts a new cluster, which must have the data and take writes.
+    pub fn restore(self, seed: u64) {
+        let mut world = World::new(seed, self.swarm.clone());
+        let (seeder, mut seeds) = (Seeder::new(&world.common.config, &world.common.sizes), Vec::new());
+        self.read(&seeder, |group, state| {
+            if !state.is_empty() {
+                let (seed, chunks) = seeder.seed(group, state);
+                let (path, bytes) =
+                    (path_of(&snapshots(&data()), group, seed.id.slot), Vec::from_iter(chunks).concat());
+                for node in seed.members.iter() {
+                    world.nodes[index(node)].shelf.put_whole(&path, &bytes).expect("an empty disk has room");
+                }
+                seeds.push(seed);
+            }
+        });
+        for node in &mut world.nodes {
+            let disk = std::mem::take(node.disk());
+            let mut driver =
+                SimDriver::starting(disk, self.swarm.manners, Instant::ZERO, Stamp(node.wall), seed, None);
+            write_logs(&mut driver, &world.common.of(node.index), &world.common.sizes, &seeds, seed)
+                .expect("no write fails");
+            *node.disk() = driver.die(false);
+        }
+        world.run_for(1500);
+        for seed in &seeds {
+            for node in seed.members.iter() {
+                self.acknowledged
+                    .check(seed.id.group, world.store(index(node), seed.id.group).expect("it has started"));
+            }
+        }
+        world.check_groups(&Vec::from_iter(0..RESTORED_NODES));
+    }
+}
+
+impl World {
+    pub(super) fn acknowledged(&self) -> Acknowledged {
+        let counters =
+            self.counters.groups.iter().map(|(group, it)| (*group, (it.key.clone(), it.order.invoked())));
+        let histories =
+            self.eventual.histories.iter().map(|history| (history.clone(), history.acknowledged()));
+        Acknowledged { counters: counters.collect(), histories: histories.collect() }
+    }
+
+    pub(super) fn check_backup(&mut self, taken: &Taken, file: Vec<u8>, mut acknowledged: Acknowledged) {
+        let unreached: NodeSet = taken.gaps.unreached.iter().map(|gap| NodeId(gap.node as u8)).collect();
+        for ((history, expected), now) in acknowledged.histories.iter_mut().zip(&self.eventual.histories) {
+            *expected &= !now.written_at(unreached.or(self.abandoned()));
+            history.clone_from(now);
+        }
+        let classes = restore::definitions(&taken.header.manifest, RESTORED_NODES).expect("every class fits");
+        let mut swarm = self.swarm.clone();
+        swarm.heal();
+        (swarm.nodes, swarm.members, swarm.regions, swarm.clients) = (RESTORED_NODES, None, 0, 0);
+        swarm.pbft.iter_mut().for_each(|pbft| pbft.faulty = 1);
+        swarm.groups = swarm.groups.map(|mix| GroupMix { classes, operators: 0, switches: false, ..mix });
+        let common = Common::new(&swarm, &mut Prng::from_seed(0));
+        let (seeder, backup) =
+            (Seeder::new(&common.config, &common.sizes), Backup { file, swarm, acknowledged });
+        let mut count = taken.gaps.missing.len();
+        backup.read(&seeder, |group, state| {
+            backup.acknowledged.check(group, &mut seeder.load(group, state));
+            count += 1;
+        });
+        hold!(COMPLETE, count == seeder.groups().count(), "it has or names only {count} groups");
+        self.last_backup = Some(backup);
+    }
+}

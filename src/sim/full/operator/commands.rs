@@ -1,0 +1,140 @@
+//! The operator's commands. Each runs the production control plane in a simulated process, as `quorate ctl` does in a real one.
+
+use crate::full::node::{admin_token, operator_key};
+use quorate_core::catalog::Catalog;
+use quorate_core::catalog::change::{self, Change, ChangeError};
+use quorate_core::protocol::bft::EpochCertificate;
+use quorate_node::control::backup::take::{self, Taken};
+use quorate_node::control::healing::spares;
+use quorate_node::control::members::survey::{Survey, Target};
+use quorate_node::control::members::{Control, Failure, Joiner, Options, Request, Signer, Stopped};
+use quorate_node::sync::env;
+use quorate_runtime::config::Resolved;
+use std::cell::{Cell, RefCell};
+use std::io::Cursor;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// `--wait`.
+const WAIT: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Debug)]
+pub(in crate::full) enum Command {
+    Submit(Request),
+    DryRun(Request),
+    /// Creates or drops a class.
+    Groups(change::Request),
+    Backup {
+        allows_missing: bool,
+    },
+    AddSpare(Joiner),
+    /// Keeps the spare ready until healing has used it.
+    AwaitHealing,
+}
+
+pub(super) enum Done {
+    Plain,
+    /// With a warning, which may be of a loss.
+    Warned,
+    Backup(Box<Taken>, Vec<u8>),
+}
+
+/// What a process shares with the world.
+#[derive(Default)]
+pub(super) struct Terminal {
+    /// The content of the new node's charter file.
+    pub charter: RefCell<Option<(Vec<EpochCertificate>, Option<Catalog>)>>,
+    pub result: Cell<Option<Result<Done, Stopped>>>,
+}
+
+impl Command {
+    pub fn name(&self) -> &'static str {
+        match self {
+            Command::Submit(request) => match request {
+                Request::Add(..) => "add",
+                Request::Promote(_) => "promote",
+                Request::Remove(_) => "remove",
+                Request::Replace(..) => "replace",
+                Request::Class(..) => "move",
+                Request::RotateKeys(_) => "rotate",
+                Request::Switch(..) => "switch",
+                Request::Drain { .. } => "drain",
+                Request::Quota(..) => "quota",
+                Request::Resume => "resume",
+                Request::Cancel => "cancel",
+                _ => "edit",
+            },
+            Command::DryRun(_) => "dry run",
+            Command::Groups(change::Request::Create(_)) => "create",
+            Command::Groups(_) => "drop",
+            Command::Backup { .. } => "backup",
+            Command::AddSpare(_) => "add spare",
+            Command::AwaitHealing => "heal",
+        }
+    }
+
+    pub(super) fn joiner(&self) -> Option<&Joiner> {
+        match self {
+            Command::Submit(Request::Add(new, _) | Request::Replace(_, new)) | Command::AddSpare(new) => {
+                Some(new)
+            }
+            _ => None,
+        }
+    }
+
+    pub(super) async fn run(
+        &self,
+        config: &Resolved,
+        addresses: &[String],
+        terminal: &Terminal,
+    ) -> Result<Done, Stopped> {
+        let admitted = |charters: &[EpochCertificate], catalog: Option<&Catalog>| {
+            terminal.charter.replace(Some((charters.to_vec(), catalog.cloned())));
+            Ok(())
+        };
+        let control = Control {
+            endpoints: addresses,
+            signer: Signer::Key(Arc::new(operator_key())),
+            admitted: Some(&admitted),
+            ..Control::new(config, admin_token(), WAIT)
+        };
+        let interrupted = |failure| Stopped { failure, has_begun: true };
+        match self {
+            Command::Submit(request) | Command::DryRun(request) => {
+                let options = Options { dry_run: matches!(self, Command::DryRun(_)), ..Options::default() };
+                if !control.submit(request, &options).await?.plan.warnings.is_empty() {
+                    return Ok(Done::Warned);
+                }
+            }
+            Command::Groups(request) => change_groups(&control, request).await.map_err(interrupted)?,
+            &Command::Backup { allows_missing } => {
+                let request =
+                    take::Request { addresses, config: Some(config), token: &control.token, allows_missing };
+                let mut file = Cursor::new(Vec::new());
+                let taken = take::take(&request, &mut file, &mut ()).await?;
+                return Ok(Done::Backup(Box::new(taken), file.into_inner()));
+            }
+            Command::AddSpare(new) => _ = spares::add(&control, new).await.map_err(interrupted)?,
+            Command::AwaitHealing => {
+                spares::renew(&control).await;
+                env::sleep(WAIT / 2).await;
+            }
+        }
+        Ok(Done::Plain)
+    }
+}
+
+async fn change_groups(control: &Control<'_>, request: &change::Request) -> Result<(), Failure> {
+    let adds_byzantine =
+        matches!(request, change::Request::Create(new) if new.protocol.capabilities().is_byzantine());
+    let target = Target { addresses: control.endpoints, config: control.config };
+    let survey = Survey::take(&target, adds_byzantine, WAIT).await?;
+    let placed = request.clone().placed(&survey.catalog, &survey.nodes)?;
+    let mut change = Change::new(placed, survey.cluster.clone())?.among(survey.nodes.clone())?;
+    let driver = control.catalog_driver(&survey).await?;
+    match driver.apply(&mut change, driver.believe(survey.catalog)?).await {
+        // An earlier attempt has dropped it without saying so, or it was never created.
+        Err(why) if why.message == ChangeError::NoSuchClass(request.name().into()).to_string() => Ok(()),
+        result => result.map(drop),
+    }
+}

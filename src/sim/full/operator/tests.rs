@@ -1,0 +1,80 @@
+//! Every command succeeds without faults, and each property of operations can fail.
+
+use super::*;
+use crate::full::{MemberMix, groups};
+use crate::options::{Faults, Options};
+use crate::violation::violates;
+use quorate_core::base::GROUP_ONE;
+use quorate_core::crypto::threshold::with_stand_in;
+use quorate_node::control::members::Failure;
+
+#[test]
+fn every_operation_succeeds_beside_all_seven_kinds_of_class() {
+    use Operation::*;
+    let options = Options { faults: Faults::NONE, nodes: Some(5), ..Options::of(0).with_operations() };
+    let has_all = |swarm: &Swarm| {
+        swarm.pbft.is_none()
+            && swarm.regions == 0
+            && swarm.groups.as_ref().is_some_and(|mix| mix.classes.len() == 7 && mix.operators == 0)
+    };
+    let mut swarm = (0..1000).map(|seed| Swarm::of(seed, &options)).find(has_all).unwrap();
+    swarm.nodes += 8;
+    let steps: [(&[Operation], _); 9] = [
+        (&[Lose], "heal"),
+        (&[Replace], "replace"),
+        (&[Rotate], "rotate"),
+        (&[Switch], "switch"),
+        (&[Drain], "drain"),
+        (&[Add], "add"),
+        (&[Move], "move"),
+        (&[Remove], "remove"),
+        (&[Backup], "backup"),
+    ];
+    with_stand_in(|| {
+        let mut world = World::new(1, swarm);
+        for (operations, name) in steps {
+            world.operators[0].operations = operations;
+            let has_succeeded = (0..60_000).any(|_| {
+                world.run_for(1);
+                world.operators[0].completed.contains(name)
+            });
+            assert!(has_succeeded, "{name}: {}", world.operators[0].failure);
+        }
+        assert_eq!(world.play(0).waiting, 0);
+    });
+}
+
+/// The world at the start of its operator's first command.
+fn attempting(swarm: Swarm) -> (World, Attempt) {
+    let mut world = World::new(1, swarm);
+    world.begin_attempt(0);
+    let attempt = world.operators[0].attempt.take().unwrap();
+    (world, attempt)
+}
+
+fn refusal() -> Stopped {
+    Failure { kind: Kind::Usage, message: "no".into() }.into()
+}
+
+#[test]
+fn a_refusal_with_an_effect_and_an_unfinished_command_are_violations() {
+    let members = Some(MemberMix { initial: 3, pause_us: 0 });
+    let (mut world, mut attempt) = attempting(Swarm { members, ..Swarm::calm(4) });
+    violates("operations finish", || world.check_finished());
+    attempt.before.0.members.pop();
+    violates("a refusal changes nothing", || _ = world.failed(0, &attempt, refusal()));
+}
+
+#[test]
+fn a_valid_class_that_is_refused_is_a_violation() {
+    let (mut world, attempt) = attempting(groups::tests::calm(3));
+    violates("changes of the catalog complete", || _ = world.failed(0, &attempt, refusal()));
+}
+
+#[test]
+fn a_backup_without_an_acknowledged_write_is_a_violation() {
+    let mut world = World::new(1, crate::full::directed::swarm(1, Vec::new()));
+    world.check_groups(&[0]);
+    let mut empty = world.group(0, GROUP_ONE).unwrap().empty_store();
+    violates("backups are complete", || world.acknowledged().check(GROUP_ONE, &mut empty));
+}
