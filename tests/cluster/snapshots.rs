@@ -212,7 +212,8 @@ fn a_replica_that_differs_stays_fenced_across_a_restart_and_two_alone_only_alert
     cluster.signal(2, libc::SIGSTOP);
     cluster.await_log(1, "state_agreed");
     [2, 3].into_iter().for_each(|node| cluster.kill(node));
-    let (_, said) = cluster.configured(2, "force-new-cluster --dir").arg(cluster.dir.join("new")).printed();
+    let (_, said) =
+        cluster.configured(2, "force-new-cluster").arg("--dir").arg(cluster.dir.join("new")).printed();
     assert!(said.contains("state of group 1 to be wrong"), "{said}");
 
     // Without node 3, no comparison could fence it again.
