@@ -224,7 +224,7 @@ mod tests {
     fn a_calm_cluster_changes_its_members_and_fails_no_node() {
         let members = Some(MemberMix { initial: 3, pause_us: 10_000 });
         let mut swarm = Swarm::calm(7);
-        swarm.members = members;
+        (swarm.members, swarm.think_us) = (members, 200_000);
         let outcome = World::run_swarm(1, swarm, 15_000);
         assert!(2 <= outcome.coverage.count(Reached::Joined), "{outcome:?}");
         assert_eq!((outcome.failures, outcome.refusals, outcome.waiting), (0, 0, 0));

@@ -191,6 +191,8 @@ impl Swarm {
             let (mix, spares) = MemberMix::draw(&mut prng, swarm.nodes);
             // A node that joins has no evidence of a rollback, so nothing could detect it.
             (swarm.members, swarm.rollback) = (Some(mix), 0);
+            // A change takes seconds, in which busy clients would use up the events.
+            swarm.think_us = swarm.think_us.max(10_000 * swarm.clients as u64);
             swarm.nodes = NODES_MAX.min(swarm.nodes + spares);
         }
         swarm
