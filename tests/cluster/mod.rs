@@ -39,6 +39,7 @@ mod models;
 mod moves;
 mod named;
 mod native;
+mod operations;
 mod operator;
 mod package;
 mod partitions;
