@@ -48,22 +48,27 @@ impl Body {
         Body { bytes: Bytes::copy_from_slice(&self.bytes), digest: self.digest }
     }
     /// Returns the body's bytes.
+    #[inline]
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
     /// Returns the digest of the bytes, computed when the body was created.
+    #[inline]
     pub fn digest(&self) -> Digest {
         self.digest
     }
     /// BLAKE3 of the bytes, also of none.
+    #[inline]
     pub fn hash(&self) -> Digest {
         if self.is_empty() { Digest::of(&[]) } else { self.digest }
     }
     /// Number of bytes.
+    #[inline]
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
     /// Whether there are no bytes.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }

@@ -91,10 +91,12 @@ impl Slot {
     /// Before the first slot.
     pub const ZERO: Slot = Slot(0);
     /// The slot after this one.
+    #[inline]
     pub fn next(self) -> Slot {
         Slot(self.0 + 1)
     }
     /// The slot before this one. Panics at zero.
+    #[inline]
     pub fn prev(self) -> Slot {
         Slot(self.0.checked_sub(1).expect("slot 0 has no predecessor"))
     }
@@ -103,6 +105,7 @@ impl Term {
     /// Before the first election.
     pub const ZERO: Term = Term(0);
     /// The term after this one.
+    #[inline]
     pub fn next(self) -> Term {
         Term(self.0 + 1)
     }
@@ -111,6 +114,7 @@ impl View {
     /// The initial view.
     pub const ZERO: View = View(0);
     /// The view after this one.
+    #[inline]
     pub fn next(self) -> View {
         View(self.0 + 1)
     }
@@ -119,10 +123,12 @@ impl View {
         View(epoch << EPOCH_SHIFT)
     }
     /// The epoch that it belongs to.
+    #[inline]
     pub fn epoch(self) -> u64 {
         self.0 >> EPOCH_SHIFT
     }
     /// Its number within its epoch, from 0.
+    #[inline]
     pub fn number(self) -> u64 {
         self.0 & ((1 << EPOCH_SHIFT) - 1)
     }

@@ -15,14 +15,17 @@ impl Number {
         Number(Arc::new(CachePadded::new(AtomicU64::new(value))))
     }
     /// The latest value; what its writer did before is visible.
+    #[inline]
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Acquire)
     }
     /// Publishes a value.
+    #[inline]
     pub fn set(&self, value: u64) {
         self.0.store(value, Ordering::Release);
     }
     /// Adds, for numbers with several writers. Returns the value before.
+    #[inline]
     pub fn add(&self, value: u64) -> u64 {
         self.0.fetch_add(value, Ordering::AcqRel)
     }

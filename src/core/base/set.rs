@@ -15,39 +15,51 @@ impl NodeSet {
         fresh
     }
     /// Takes `n` out.
+    #[inline]
     pub fn remove(&mut self, n: NodeId) {
         self.0 &= !1u64.checked_shl(n.0.into()).unwrap_or(0);
     }
     /// Whether `n` is in it; a native client never is.
+    #[inline]
     pub fn contains(self, n: NodeId) -> bool {
         self.0 & 1u64.checked_shl(n.0.into()).unwrap_or(0) != 0
     }
     /// How many nodes are in it.
+    #[inline]
     pub fn len(self) -> usize {
         self.0.count_ones() as usize
     }
     /// Whether no node is in it.
+    #[inline]
     pub fn is_empty(self) -> bool {
         self.0 == 0
     }
     /// The nodes that are in both sets.
     #[must_use]
+    #[inline]
     pub fn and(self, other: NodeSet) -> NodeSet {
         NodeSet(self.0 & other.0)
     }
     /// The nodes that are in either set.
     #[must_use]
+    #[inline]
     pub fn or(self, other: NodeSet) -> NodeSet {
         NodeSet(self.0 | other.0)
     }
     /// The nodes that are not in `other`.
     #[must_use]
+    #[inline]
     pub fn without(self, other: NodeSet) -> NodeSet {
         NodeSet(self.0 & !other.0)
     }
     /// The members, in rising order.
     pub fn iter(self) -> impl Iterator<Item = NodeId> {
-        (0..64).map(NodeId).filter(move |n| self.contains(*n))
+        let mut rest = self.0;
+        std::iter::from_fn(move || {
+            let lowest = rest.trailing_zeros() as u8;
+            rest &= rest.checked_sub(1)?;
+            Some(NodeId(lowest))
+        })
     }
 }
 impl FromIterator<NodeId> for NodeSet {

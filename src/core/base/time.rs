@@ -11,14 +11,17 @@ impl Instant {
     /// The clock's origin.
     pub const ZERO: Instant = Instant(0);
     /// This instant plus `d`; saturates.
+    #[inline]
     pub fn after(self, d: Duration) -> Instant {
         Instant(self.0.saturating_add(nanos(d)))
     }
     /// Whole milliseconds since the clock's origin.
+    #[inline]
     pub fn millis(self) -> u64 {
         self.0 / 1_000_000
     }
     /// Time from `earlier` to this instant; zero if `earlier` is later.
+    #[inline]
     pub fn since(self, earlier: Instant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
