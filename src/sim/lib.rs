@@ -52,4 +52,3 @@ pub use seeded::{run, run_traced, uses_real_pairings};
 pub use swarm::Swarm;
 pub use violation::Violation;
 pub use world::{Outcome, Siege, World};
-include!("/tmp/scn/tail"); // TMP
