@@ -219,6 +219,12 @@ fn every_class_partition_and_shard_is_backed_up_through_one_node_while_another_i
     refused(here, "restore --from b --dir small --nodes 3", 2, "pass --nodes 4");
 
     let flags = cluster.retire(&here.join("old"));
+    refused(
+        here,
+        &format!("force-new-cluster --config old/node-1.toml {flags}"),
+        2,
+        "All data of 2 groups is lost",
+    );
     let layout = json(here, &format!("restore --from b {flags}"));
     assert_eq!((&layout["shards"], &layout["groups"][2]["members"]), (&2.into(), &vec![2, 3, 4].into()));
     let cluster = serve(cluster, &layout);
@@ -315,27 +321,6 @@ fn a_cluster_whose_members_changed_is_backed_up_through_its_witness_and_forced_f
     refused(here, &format!("force-new-cluster --config old/node-3.toml {flags} --yes"), 2, "not a witness");
     let layout = json(here, &format!("force-new-cluster --config old/node-2.toml {flags} --yes"));
     check_filled(&serve(cluster, &layout), 1, "k");
-}
-
-#[test]
-fn a_cluster_with_several_groups_is_forced_from_survivors() {
-    let (scratch, mut cluster) = (Scratch::new("force-groups"), with_groups("force-groups"));
-    let here = scratch.path();
-    // A read makes node 2 catch up in every group.
-    cluster.ask(2, "DBSIZE");
-    let flags = cluster.retire(&here.join("old"));
-    refused(
-        here,
-        &format!("force-new-cluster --config old/node-1.toml {flags}"),
-        2,
-        "All data of 2 groups is lost",
-    );
-    let layout = json(
-        here,
-        &format!("force-new-cluster --config old/node-1.toml --config old/node-2.toml {flags} --yes"),
-    );
-    let cluster = serve(cluster, &layout);
-    ["k", "rules:", "far:"].into_iter().for_each(|prefix| check_filled(&cluster, 3, prefix));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! A PBFT group whose members and keys an operator changes while clients write, by the commands that an operator has.
 
-mod lifecycle;
+pub mod lifecycle;
 mod raft;
 
 use super::harness::{Cluster, Outside, Reply, Run, await_some, await_true, quorate};

@@ -4,6 +4,7 @@
 //! nodes as its members, show all earlier writes on each of them, and take a new write.
 
 use super::harness::{Cluster, Reply, Run, await_some, await_true, quorate_in};
+use super::members::lifecycle::move_ports;
 use Operation::{OnCluster, OnEachClass};
 use quorate_core::protocol::ProtocolKind;
 use quorate_runtime::io::scratch::Scratch;
@@ -52,7 +53,7 @@ const OPERATIONS: [(&str, Operation); 14] = [
 fn every_operation_works_on_every_kind_of_class_or_is_refused() {
     let mut cluster = start();
     write(&cluster, "start");
-    for ((name, operation), writes) in OPERATIONS.iter().filter(|it| !std::env::var("SKIP").unwrap_or_default().split(',').any(|s| s == it.0)).zip(1..) {
+    for ((name, operation), writes) in OPERATIONS.iter().zip(1..) {
         println!("{name}");
         match operation {
             OnCluster(run) => run(&mut cluster),
@@ -239,8 +240,8 @@ fn readdress(cluster: &mut Cluster) {
 fn set_quota(cluster: &Cluster, class: &str) -> Result<(), String> {
     let (mut client, large) = (cluster.client(1), [1, 2].map(|number| format!("{class}:{{a}}{number}")));
     for key in &large {
- assert_eq!(client.served(["SET", key, &"v".repeat(550 << 10)]), Reply::ok());
-}
+        assert_eq!(client.served(["SET", key, &"v".repeat(550 << 10)]), Reply::ok());
+    }
     try_ctl(cluster, &format!("groups set-quota --name {class} --maxmemory 2MiB"))?;
     client.ask_until(format!("SET {class}:{{a}}more v"), |reply| reply.is_error("OOM"));
     assert!(matches!(client.served(["DEL", &large[0], &large[1]]), Reply::Integer(_)));
@@ -266,7 +267,10 @@ fn switch(cluster: &Cluster, class: &str) -> Result<(), String> {
 /// Replaces the cluster by the one that `command` makes from the files of the first cluster. Those stay in the subdirectory `old`.
 fn recreate(cluster: &mut Cluster, command: &str) {
     let definitions = |cluster: &Cluster| -> Vec<_> {
-        groups(cluster).iter().map(|group| ["name", "protocol", "maxmemory"].map(|field| group[field].clone())).collect()
+        groups(cluster)
+            .iter()
+            .map(|group| ["name", "protocol", "maxmemory"].map(|field| group[field].clone()))
+            .collect()
     };
     let (scratch, before) = (Scratch::new("operations"), definitions(cluster));
     let (moved, old) = (scratch.path().join("moved"), cluster.dir.join("old"));
@@ -295,16 +299,4 @@ fn force(cluster: &mut Cluster) {
     let log = quorate_in(&cluster.dir, "inspect log old/node-1 --group pbft").succeed();
     assert!(log.contains("(pbft, honeybadger)") && !log.contains("group 1677"), "{log}");
     recreate(cluster, "force-new-cluster --config node-1.toml node-7.toml --yes");
-}
-//TMP
-fn move_ports(cluster: &mut Cluster, node: usize) -> String {
-    let path = cluster.config_path(node);
-    let mut text = std::fs::read_to_string(&path).expect("init wrote it");
-    for old in ["peer", "client", "admin"].map(|kind| cluster.member(node, kind)) {
-        let (host, port) = old.rsplit_once(':').expect("a port");
-        text = text.replace(&old, &format!("{host}:{}", port.parse::<u16>().expect("a number") + 20));
-    }
-    std::fs::write(&path, text).expect("it is ours");
-    (cluster.clients[node - 1], cluster.admins[node - 1]) = (cluster.member(node, "client"), cluster.member(node, "admin"));
-    path.display().to_string()
 }

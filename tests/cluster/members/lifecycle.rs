@@ -24,7 +24,7 @@ fn a_node_says_when_it_is_leaving_and_finds_out_that_it_was_removed() {
 }
 
 /// Gives a node other ports, in its own configuration only. Returns the path of that.
-fn move_ports(cluster: &mut Cluster, node: usize) -> String {
+pub fn move_ports(cluster: &mut Cluster, node: usize) -> String {
     let path = cluster.config_path(node);
     let mut text = std::fs::read_to_string(&path).expect("init wrote it");
     for old in ["peer", "client", "admin"].map(|kind| cluster.member(node, kind)) {
