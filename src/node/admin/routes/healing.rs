@@ -235,7 +235,7 @@ async fn observe(context: &Context, access: &GroupAccess, request: &Request) -> 
         && !directory.is_witness()
         && !directory.config().group.protocol.capabilities().is_asynchronous();
     let read = context.ask(Ask::LinearizableRead);
-    let is_slow = is_probed && !env::timeout(SLOW_AFTER, read).await.is_some_and(|answer| answer.is_ok());
+    let is_slow = is_probed && env::timeout(SLOW_AFTER, read).await.is_none_or(|answer| answer.is_err());
     let groups = directory.latest();
     let leads = wants_probe && 0 < groups::facts(&context.status, &groups, groups.first()).groups.led;
     let reads = wants_reads.then(|| {

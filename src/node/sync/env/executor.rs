@@ -12,11 +12,12 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Instant;
 
+type Tasks = BTreeMap<u64, (BoxedLocal<()>, Arc<TaskWaker>)>;
 type Timers = RefCell<BTreeMap<(Instant, u64), Waker>>;
 
 /// Runs tasks in the order in which they were woken.
 pub struct Executor {
-    tasks: RefCell<BTreeMap<u64, (BoxedLocal<()>, Arc<TaskWaker>)>>,
+    tasks: RefCell<Tasks>,
     timers: Rc<Timers>,
     queue: Arc<RunQueue>,
     last_id: Cell<u64>,

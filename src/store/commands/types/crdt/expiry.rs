@@ -25,13 +25,15 @@ pub(super) fn is_local(state: &State) -> bool {
     level::METERING <= state.level && !canary::on(Canary::ExpiryReplicated)
 }
 
+/// A deadline, and the write that has set it.
+type Deadline = (Stamp, Dot);
+
 /// The keys that have a deadline and no record. It is a function of the records. Such a key has expired, or concurrent deletions have left
 /// only its deadline.
 #[derive(Default)]
 pub(super) struct HiddenKeys {
-    /// Each key's deadline, and the write that has set it.
-    by_key: BTreeMap<Arc<[u8]>, (Stamp, Dot)>,
-    by_deadline: BTreeSet<((Stamp, Dot), Arc<[u8]>)>,
+    by_key: BTreeMap<Arc<[u8]>, Deadline>,
+    by_deadline: BTreeSet<(Deadline, Arc<[u8]>)>,
 }
 
 impl HiddenKeys {
