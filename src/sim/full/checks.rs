@@ -79,7 +79,7 @@ impl Checks {
             changes_members: false,
         }
     }
-    /// While members change, a replica that lags can get a message from a member that it does not know yet.
+    /// While members change, a replica that lags can get a message from a member, or under a key, that it does not know yet.
     pub(super) fn with_changing_members(self, changes_members: bool) -> Checks {
         Checks { changes_members, ..self }
     }
@@ -255,7 +255,8 @@ impl Report for Look<'_> {
         }
         let is_liar = |text: &str| text.parse().is_ok_and(|id| self.liars.contains(NodeId(id)));
         let accused = labels.iter().find(|(label, _)| *label == "peer").map(|(_, peer)| *peer);
-        let may_lag = self.changes_members && labels.contains(&("kind", "NotMember"));
+        let may_lag = self.changes_members
+            && ["NotMember", "BadSignature"].iter().any(|kind| labels.contains(&("kind", *kind)));
         let is_right = accused.is_some_and(is_liar) || self.lenient || may_lag;
         hold!(ACCUSATION, is_right, "node {} accuses {labels:?}", self.index + 1);
         self.coverage.saw(Reached::Accused);

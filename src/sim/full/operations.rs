@@ -91,6 +91,8 @@ impl Swarm {
         };
         (swarm.flip, swarm.wear, swarm.misdirect, swarm.rollback) = (0, 0, 0, 0);
         swarm.raft.snapshot_threshold = swarm.raft.snapshot_threshold.max(10);
+        // An eventual replica logs four pieces as one entry.
+        swarm.raft.piece_bytes = swarm.raft.piece_bytes.min(swarm.sizes.body_max / 8);
         swarm.within(options)
     }
 

@@ -53,6 +53,15 @@ pub(super) struct Eventual {
 }
 
 impl Eventual {
+    /// Whether these nodes have a write that no other has.
+    pub fn is_only_at(&self, nodes: NodeSet) -> bool {
+        self.histories.iter().enumerate().any(|(number, history)| {
+            let others =
+                self.checked.iter().filter(|((node, of), _)| *of == number && !nodes.contains(id(*node)));
+            others.fold(history.written_at(nodes), |only, (_, (_, shown))| only & !*shown) != 0
+        })
+    }
+
     pub fn answer(&mut self, Call { history, number, renews }: Call, replies: &[String]) {
         let [seen, added, reply] = replies else { return };
         if added == "1" {

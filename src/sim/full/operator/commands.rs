@@ -34,7 +34,7 @@ pub(in crate::full) enum Command {
 
 pub(super) enum Done {
     Plain,
-    /// With a warning, which may be of a loss.
+    /// With a warning of a loss.
     Warned,
     Backup(Box<Taken>, Vec<u8>),
 }
@@ -42,6 +42,8 @@ pub(super) enum Done {
 /// What a process shares with the world.
 #[derive(Default)]
 pub(super) struct Terminal {
+    /// `--accept-data-loss`.
+    pub accepts_loss: bool,
     /// The content of the new node's charter file.
     pub charter: RefCell<Option<(Vec<EpochCertificate>, Option<Catalog>)>>,
     pub result: Cell<Option<Result<Done, Stopped>>>,
@@ -101,8 +103,13 @@ impl Command {
         let interrupted = |failure| Stopped { failure, has_begun: true };
         match self {
             Command::Submit(request) | Command::DryRun(request) => {
-                let options = Options { dry_run: matches!(self, Command::DryRun(_)), ..Options::default() };
-                if !control.submit(request, &options).await?.plan.warnings.is_empty() {
+                let options = Options {
+                    dry_run: matches!(self, Command::DryRun(_)),
+                    accept_data_loss: terminal.accepts_loss,
+                    ..Options::default()
+                };
+                let warnings = control.submit(request, &options).await?.plan.warnings;
+                if warnings.iter().any(|warning| warning.ends_with("are lost")) {
                     return Ok(Done::Warned);
                 }
             }

@@ -155,7 +155,9 @@ impl World {
             command = Command::Submit(if self.prng.chance(1, 2) { Request::Resume } else { Request::Cancel });
         }
         self.say_of_network(format_args!("operator {index} runs {command:?}"));
-        let (terminal, config) = (Rc::<Terminal>::default(), self.common.config.clone());
+        let accepts_loss = leaver(&command).is_some_and(|old| self.members.destroyed.contains(old));
+        let (terminal, config) =
+            (Rc::new(Terminal { accepts_loss, ..Terminal::default() }), self.common.config.clone());
         let (own, shared, addresses) = (command.clone(), terminal.clone(), Vec::from_iter(admins(&before.0)));
         let process = self.spawn_process(async move {
             shared.result.set(Some(own.run(&config, &addresses, &shared).await));
@@ -274,6 +276,8 @@ impl World {
                 victim.into_iter().for_each(|node| self.destroy(node));
                 next = victim.map(|_| Command::AwaitHealing);
             }
+            // Healing leaves a known loss to the operator.
+            Command::AwaitHealing if self.eventual.is_only_at(self.lost()) => return None,
             Command::AwaitHealing
                 if self.members.needs_healing() || !self.catalog().unfinished().is_empty() =>
             {
