@@ -131,6 +131,10 @@ fn a_leader_is_elected_once_delays_end() {
         let (mut cluster, leader) = loaded(protocol, size, seed);
         let term = term_of(&cluster, leader);
         cluster.writes = false;
+        // A quiescent leader could sleep through all the delays, so it loses its quorum first.
+        cluster.isolate(leader);
+        cluster.read(leader, ReadMode::Linearizable);
+        cluster.run(500);
         for _ in 0..12 {
             for link in 0..size * size {
                 cluster.delay(link / size, link % size, dice.chance(2, 3).then(|| 1 + dice.below(600)));
