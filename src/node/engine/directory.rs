@@ -21,7 +21,7 @@ const IDENTITY_BYTES_MAX: u64 = 1 << 20;
 pub(super) struct DataDirectory {
     pub path: PathBuf,
     is_temporary: bool,
-    _lock: File,
+    _lock: FileLock,
 }
 
 impl DataDirectory {
@@ -35,7 +35,7 @@ impl DataDirectory {
         let lock =
             created.and_then(|()| File::open(&path)).map_err(Error::io("open the data directory", &path))?;
         match lock.try_lock() {
-            Ok(()) => Ok(DataDirectory { path, is_temporary, _lock: lock }),
+            Ok(()) => Ok(DataDirectory { path, is_temporary, _lock: FileLock::new(lock) }),
             Err(TryLockError::Error(error)) => Err(Error::io("lock", &path)(error)),
             Err(TryLockError::WouldBlock) => Err(Error::Config(format!(
                 "data_dir {} is in use by another engine; give each node its own",
@@ -97,6 +97,27 @@ impl DataDirectory {
     }
 }
 
+/// Releases a file's lock when dropped. Closing the file is not enough, because a child that the program has forked shares the lock.
+pub(super) struct FileLock {
+    file: File,
+    owner: u32,
+}
+
+impl FileLock {
+    pub fn new(locked: File) -> FileLock {
+        FileLock { file: locked, owner: std::process::id() }
+    }
+}
+
+impl Drop for FileLock {
+    fn drop(&mut self) {
+        if self.owner == std::process::id() {
+            // After an error, the lock still ends with the file's last descriptor.
+            let _ = self.file.unlock();
+        }
+    }
+}
+
 impl Drop for DataDirectory {
     fn drop(&mut self) {
         if self.is_temporary {
@@ -108,4 +129,21 @@ impl Drop for DataDirectory {
 
 fn write(path: &Path, text: &str) -> Result<(), Error> {
     durable::replace(path, text, 0o600).map_err(Error::io("write", path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_runtime::io::scratch::Scratch;
+
+    #[test]
+    fn an_inherited_descriptor_does_not_keep_the_directory_locked() {
+        let scratch = Scratch::new("engine-lock");
+        let open = || DataDirectory::open(Some(scratch.path()));
+        let directory = open().unwrap();
+        let _inherited = directory._lock.file.try_clone().unwrap();
+        assert!(open().is_err());
+        drop(directory);
+        assert!(open().is_ok());
+    }
 }

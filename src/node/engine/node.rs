@@ -2,6 +2,7 @@
 //!
 //! It is the node that `quorate start` runs, without the client port, the admin endpoint, the log lines and the signal handlers.
 
+use super::directory::FileLock;
 use super::embedding::{Parts, embed};
 use super::guest::Guest;
 use super::identity::Identity;
@@ -28,7 +29,6 @@ use quorate_runtime::config::Resolved;
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::log::superblock;
-use std::fs::File;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -94,7 +94,7 @@ pub(super) struct EmbeddedNode {
     /// The applied index at the last tick, and at the last request for a snapshot.
     applied: u64,
     requested: u64,
-    _lock: File,
+    _lock: FileLock,
 }
 
 impl EmbeddedNode {
@@ -105,7 +105,7 @@ impl EmbeddedNode {
         config: &Resolved,
         guest: Box<dyn Guest>,
     ) -> Result<Self, Error> {
-        let _lock = superblock::lock(&config.node.dir).map_err(RunError::from)?;
+        let _lock = FileLock::new(superblock::lock(&config.node.dir).map_err(RunError::from)?);
         let explain = |error| explain(config, error);
         safeguards::check_not_rolled_back(&config.node.dir).map_err(explain)?;
         members::check_not_removed(config).map_err(|_| {
