@@ -153,13 +153,15 @@ impl Cluster {
             world.checks.are_equal(&world.nodes, &[node])
                 && (world.regions.byzantine.is_some() || !world.is_awake(node, GLOBAL))
         });
+        // A slot takes up to six regional entries. PBFT keeps 16 snapshots' worth of log for a peer that lags, which a Byzantine region
+        // may do for good, and two more until they are stable.
+        let snapshots = if self.world.regions.byzantine.is_some() { 16 + 2 } else { 4 };
         for node in self.correct() {
             let raft = self.world.hierarchical(node).expect("it runs").region();
             let entries = raft.last().0 - raft.tail().floor().slot.0;
-            // The overlay's floor trails by less than four snapshots, and a slot takes about five regional entries.
             hold!(
                 BOUNDED,
-                entries <= 3 * 8 * SNAPSHOT_EVERY,
+                entries <= 6 * snapshots * SNAPSHOT_EVERY,
                 "node {} has {entries} regional entries",
                 node + 1
             );
