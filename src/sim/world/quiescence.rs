@@ -74,6 +74,9 @@ impl World {
     fn until_wal_is_bounded(&mut self, group: usize) {
         let correct = self.with_data(group, self.correct_members(group));
         let slots_max = bounded_wal::slots_max(&self.groups[group].common, self.groups[group].snapshot_every);
+        // PBFT keeps the log of 16 snapshots for a peer that lags, which a Byzantine one may do for good.
+        let held = if self.groups[group].corrupted.is_empty() { 0 } else { 16 };
+        let slots_max = slots_max + held * self.groups[group].common.pbft.snapshot_every as usize;
         for place in self.places(group, correct) {
             let mut writes = 0;
             while !bounded_wal::is_within(self.replica(place), slots_max, writes) {
