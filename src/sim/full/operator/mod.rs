@@ -21,7 +21,7 @@ use quorate_core::base::NodeId;
 use quorate_core::catalog::{Catalog, Definition, change};
 use quorate_core::wire::members::{MemberId, MemberRole, Membership};
 use quorate_node::control::members::nodes::admins;
-use quorate_node::control::members::{ClassChange, Kind, Request, Stopped};
+use quorate_node::control::members::{ClassChange, Joiner, Kind, Request, Stopped};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -51,6 +51,8 @@ pub(super) struct Operator {
     /// The class that it has asked for, until it drops that, and when clients begin to use the prefix.
     class: Option<Definition>,
     use_at: Option<u64>,
+    /// The last spare that it has given to healing.
+    spare: Option<Joiner>,
     /// The names of the commands that have succeeded.
     completed: BTreeSet<&'static str>,
 }
@@ -274,14 +276,18 @@ impl World {
                 let victim =
                     self.members.newest().voters().iter().filter(is_near).find(|node| self.can_lose(*node));
                 victim.into_iter().for_each(|node| self.destroy(node));
-                next = victim.map(|_| Command::AwaitHealing);
+                self.operators[operator].spare = Some(new.clone());
+                next = self.members.needs_healing().then_some(Command::AwaitHealing);
             }
             // Healing leaves a known loss to the operator.
             Command::AwaitHealing if self.eventual.is_only_at(self.lost()) => return None,
             Command::AwaitHealing
                 if self.members.needs_healing() || !self.catalog().unfinished().is_empty() =>
             {
-                return Some(command);
+                // A member that has missed an approval lacks its shares, and healing then asks for the spare to be added again.
+                let adds_again = self.catalog().unfinished().is_empty() && self.prng.chance(1, 3);
+                let spare = self.operators[operator].spare.clone().filter(|_| adds_again);
+                return Some(spare.map_or(Command::AwaitHealing, Command::AddSpare));
             }
             Command::AwaitHealing => (),
         }
