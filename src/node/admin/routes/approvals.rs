@@ -50,10 +50,14 @@ pub(super) async fn current(directory: &Directory) -> BTreeSet<(u32, u32, String
     current.map(|part| (part.replacement.spare, part.replacement.node, part.fingerprint())).collect()
 }
 
-/// `GET /healing/approvals`: the spares that the operator has approved at some time, and those that need an approval.
+/// `GET /healing/approvals`: the spares that the operator has approved at some time, those that need an approval, and the
+/// approvals that are current here.
 pub(super) async fn list(access: &GroupAccess) -> Value {
     let (directory, now) = (&access.directory, &access.directory.roster().latest().membership);
-    let parts = first_stages(directory).await;
+    // Read before `current`, so that an approval is never reported for a newer state than its own.
+    let (version, data) = (directory.latest().catalog.version, directory.config().node.dir.clone());
+    let mut parts = first_stages(directory).await;
+    parts.extend(env::unblock(move || shares::void_stages(&data)).await);
     let mut approved: Vec<Approved> = parts
         .iter()
         .filter_map(Presigned::terms)
@@ -66,7 +70,9 @@ pub(super) async fn list(access: &GroupAccess) -> Value {
         now.is_free(*id) || (plan::is_member(*id, now) && now.learners.contains(id.position()))
     };
     let needed: Vec<u32> = ids.filter(waits).map(MemberId::get).collect();
-    json!({ "cluster": directory.config().cluster.id.to_string(), "approved": approved, "needed": needed })
+    let (cluster, current) = (directory.config().cluster.id.to_string(), current(directory).await);
+    json!({ "cluster": cluster, "approved": approved, "needed": needed, "current": current, "epoch": now.epoch,
+            "version": version })
 }
 
 /// `POST /healing/presigned`

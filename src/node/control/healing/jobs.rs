@@ -105,8 +105,20 @@ async fn submit(host: &Host, request: &Request, signer: Signer<'_>) -> Result<St
     outcome.map(|outcome| outcome.summary).map_err(|stopped| stopped.failure.message)
 }
 
-/// Submits the replacement again whenever it has stopped for a signature that the members have then released.
+/// Starts again if the operator renews the approval meanwhile, because shares of two approvals do not fit together.
 async fn replace_approved(host: &Host, old: MemberId, spare: u32) -> Result<String, String> {
+    let first = || shares::read(&host.config().node.dir, (spare, old.get()), 0);
+    loop {
+        let used = first();
+        let result = replay(host, old, spare).await;
+        if result.is_ok() || first().is_none_or(|now| Some(now) == used) {
+            return result;
+        }
+    }
+}
+
+/// Submits the replacement again whenever it has stopped for a signature that the members have then released.
+async fn replay(host: &Host, old: MemberId, spare: u32) -> Result<String, String> {
     let read = |index| shares::read(&host.config().node.dir, (spare, old.get()), index);
     let missing = "the controller has no approval of it; use `quorate ctl members replace`";
     let terms = read(0).and_then(|first| first.terms()).ok_or(missing)?;
@@ -142,8 +154,13 @@ async fn collect(
                 Err(error) => refusal = format!(" ({error})"),
             }
         }
+        // A member may still be receiving this approval, so it is asked again.
+        shares.retain(|holder, share| stage.is_share_of(*holder, share));
+        let stored =
+            |index| shares::read(&host.config().node.dir, (stage.replacement.spare, old.get()), index);
+        let is_renewed = || stored(0).is_some() && stored(stage.index()).as_ref() != Some(stage);
         match stage.combine(&shares) {
-            Err(_) if env::since(begun) < WAIT => env::sleep(PAUSE).await,
+            Err(_) if env::since(begun) < WAIT && !is_renewed() => env::sleep(PAUSE).await,
             result => return result.map_err(|why| why + &refusal),
         }
     }

@@ -16,6 +16,7 @@ use quorate_core::wire::members::{Member, Membership};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::http::client::{ClientError, PATIENCE};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -41,7 +42,7 @@ pub async fn add(control: &Control<'_>, new: &Joiner) -> Result<Vec<String>, Fai
         if !plan::has_joined(new.id, &new.member, &now) {
             plan::check_new(new.id, &new.member, &now).map_err(|why| Failure::new(Kind::Usage, why))?;
         }
-        notes = match approve(control, &now, new).await {
+        notes = match approve(control, &now, new, &[]).await {
             // Such a cluster takes a spare without the operator's key.
             Err(why) if has_learners(config) => vec![unapproved(new, &why.message)],
             result => result?,
@@ -98,7 +99,9 @@ async fn try_renew(control: &Control<'_>) -> Result<Vec<String>, Failure> {
         match known.iter().find(|new| id == new.id.get()) {
             Some(new) if !now.is_free(new.id) && !now.learners.contains(new.member.id) => {}
             Some(new) => notes.extend(
-                approve(control, &now, new).await.unwrap_or_else(|why| vec![unapproved(new, &why.message)]),
+                approve(control, &now, new, &answers)
+                    .await
+                    .unwrap_or_else(|why| vec![unapproved(new, &why.message)]),
             ),
             None => notes.push(format!(
                 "the spare {id} needs the operator's approval; repeat `quorate ctl members add --role spare`"
@@ -115,8 +118,14 @@ fn unapproved(new: &Joiner, why: &str) -> String {
     )
 }
 
-/// Signs the replacement of each voter by the spare, and gives the other members their shares.
-async fn approve(control: &Control<'_>, now: &Membership, new: &Joiner) -> Result<Vec<String>, Failure> {
+/// Signs the replacement of each voter by the spare, and gives the other members their shares. It keeps the approvals that are current
+/// according to `answers`, because healing may be about to use them.
+async fn approve(
+    control: &Control<'_>,
+    now: &Membership,
+    new: &Joiner,
+    answers: &[(String, Value)],
+) -> Result<Vec<String>, Failure> {
     let (config, operator) = (control.config()?, control.operator().await?);
     let key =
         operator.key().ok_or_else(|| Failure::new(Kind::Usage, "an approval needs the operator's key"))?;
@@ -135,7 +144,7 @@ async fn approve(control: &Control<'_>, now: &Membership, new: &Joiner) -> Resul
         approver.is_one_request()
             || catalog.regions.of(*old).is_none_or(|it| new.region.as_deref() == Some(it))
     };
-    for old in now.voters().iter().filter(is_near) {
+    for old in now.voters().iter().filter(is_near).filter(|old| !approver.is_held(*old, new, answers)) {
         let what = format!("the replacement of node {} by the spare {}", now.id_at(old), new.id);
         (control.progress)(&format!("approving {what}"));
         let parts = &approver.parts(old, new).unwrap_or_else(|why| {
@@ -216,6 +225,18 @@ impl Approver<'_> {
         let of_first = if has_learners(self.config) { 0 } else { self.now.faulty };
         let count = self.now.members.len();
         Quorum::new(count, of_classes.fold(of_first, u8::max).into()).map_or(count, Quorum::strong)
+    }
+
+    /// Whether all holders that have answered, and enough of them, have shares of one current approval.
+    fn is_held(&self, old: NodeId, new: &Joiner, answers: &[(String, Value)]) -> bool {
+        let is_holder = |address: &str| self.now.members.iter().any(|it| it.id != old && it.admin == address);
+        let is_wanted = |it: &&Value| it[0] == new.id.get() && it[1] == self.now.id_at(old).get();
+        let held = answers.iter().filter(|(address, _)| is_holder(address)).map(|(_, answer)| {
+            let is_recent = answer["epoch"] == self.now.epoch && answer["version"] == self.catalog.version;
+            answer["current"].as_array().filter(|_| is_recent)?.iter().find(is_wanted)
+        });
+        let held: Vec<&Value> = held.collect::<Option<_>>().unwrap_or_default();
+        self.threshold() <= held.len() && held.iter().all(|it| *it == held[0])
     }
 
     /// Every holder's part of every stage, by rising stage.

@@ -21,7 +21,7 @@ use quorate_core::base::NodeId;
 use quorate_core::catalog::{Catalog, Definition, change};
 use quorate_core::wire::members::{MemberId, MemberRole, Membership};
 use quorate_node::control::members::nodes::admins;
-use quorate_node::control::members::{ClassChange, Joiner, Kind, Request, Stopped};
+use quorate_node::control::members::{ClassChange, Kind, Request, Stopped};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -51,8 +51,6 @@ pub(super) struct Operator {
     /// The class that it has asked for, until it drops that, and when clients begin to use the prefix.
     class: Option<Definition>,
     use_at: Option<u64>,
-    /// The last spare that it has given to healing.
-    spare: Option<Joiner>,
     /// The names of the commands that have succeeded.
     completed: BTreeSet<&'static str>,
 }
@@ -276,7 +274,6 @@ impl World {
                 let victim =
                     self.members.newest().voters().iter().filter(is_near).find(|node| self.can_lose(*node));
                 victim.into_iter().for_each(|node| self.destroy(node));
-                self.operators[operator].spare = Some(new.clone());
                 next = self.members.needs_healing().then_some(Command::AwaitHealing);
             }
             // Healing leaves a known loss to the operator.
@@ -284,10 +281,7 @@ impl World {
             Command::AwaitHealing
                 if self.members.needs_healing() || !self.catalog().unfinished().is_empty() =>
             {
-                // A member that has missed an approval lacks its shares, and healing then asks for the spare to be added again.
-                let adds_again = self.catalog().unfinished().is_empty() && self.prng.chance(1, 3);
-                let spare = self.operators[operator].spare.clone().filter(|_| adds_again);
-                return Some(spare.map_or(Command::AwaitHealing, Command::AddSpare));
+                return Some(command);
             }
             Command::AwaitHealing => (),
         }

@@ -191,7 +191,7 @@ impl Presigned {
             && seal.is_some_and(|seal| seal.is_by(operator, &self.sealed().0))
     }
 
-    fn is_share_of(&self, holder: NodeId, share: &str) -> bool {
+    pub(crate) fn is_share_of(&self, holder: NodeId, share: &str) -> bool {
         self.digests.get(&holder.0) == Some(&digest(share))
     }
 
