@@ -41,6 +41,9 @@ fn global_keys_lose_nothing_when_leaders_a_region_and_all_nodes_are_killed() {
     region.into_iter().for_each(|node| cluster.kill(node));
     all_serve(&cluster, &[1, 7, 10]);
     fault.recovered(ENOUGH);
+    let mut client = cluster.client(1);
+    assert_eq!(client.served("SET global:copies v"), Reply::ok());
+    assert_eq!(client.call("WAIT 8 0"), Reply::Integer(5), "two nodes in each of three regions are a quorum");
 
     let mut fault = load.fault("kill -9 of all nodes of all regions");
     cluster.kill_all();

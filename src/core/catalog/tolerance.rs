@@ -85,12 +85,7 @@ impl Catalog {
 impl Configuration {
     /// The number of voters that a write needs, unless the class counts regions.
     pub fn quorum(&self, class: &Class) -> usize {
-        let (capabilities, voters) = (class.protocol.capabilities(), self.voters().len());
-        match Quorum::new(voters, self.faulty.into()) {
-            _ if capabilities.is_eventual() => 1,
-            Some(quorum) if capabilities.is_byzantine() => quorum.strong(),
-            _ => voters / 2 + 1,
-        }
+        class.protocol.capabilities().quorum(self.voters().len(), self.faulty)
     }
 }
 
@@ -107,7 +102,7 @@ mod tests {
         let nodes = Membership { members, ..Membership::default() };
         let class = |name| Definition::new(name, ProtocolKind::named(name).unwrap(), name);
         let few = Definition { nodes: Some(NodeSet(0b1110)), ..class("paxos") };
-        let classes = [few, class("pbft"), class("hierarchical"), class("eventual")];
+        let classes = [few, class("pbft"), class("hierarchical"), class("eventual"), class("honeybadger")];
         let default = Class::new_default(ProtocolKind::Raft, 1, nodes.nodes(), 4);
         let mut catalog = Catalog::genesis(Default::default(), default, &classes);
         (1..=12).for_each(|id| catalog.regions.set(NodeId(id), Some(format!("r{}", (id - 1) / 3))));
@@ -115,9 +110,9 @@ mod tests {
             catalog.tolerances(&nodes, nodes.nodes().iter().filter(|node| !down.contains(&node.0)).collect())
         };
         let may_fail = |down| without(down).iter().map(|one| one.may_fail).collect::<Vec<_>>();
-        assert_eq!(may_fail(&[]), [5, 1, 4, 3, 11].map(Some));
-        assert_eq!(may_fail(&[1, 4, 7, 10]), [1, 0, 0, 1, 7].map(Some));
-        assert_eq!(may_fail(&[1, 2, 4, 5]), [Some(1), None, Some(0), None, Some(7)]);
+        assert_eq!(may_fail(&[]), [5, 1, 4, 3, 11, 3].map(Some));
+        assert_eq!(may_fail(&[1, 4, 7, 10]), [Some(1), Some(0), Some(0), Some(1), Some(7), None]);
+        assert_eq!(may_fail(&[1, 2, 4, 5]), [Some(1), None, Some(0), None, Some(7), None]);
         let reduced: Vec<_> = without(&[]).into_iter().filter(Tolerance::is_reduced).collect();
         assert_eq!((reduced.len(), &*reduced[0].class, reduced[0].suggested), (1, "paxos", 5));
     }

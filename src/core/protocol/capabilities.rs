@@ -45,6 +45,15 @@ impl Capabilities {
     pub const fn needs_regions(self) -> bool {
         matches!(self.communication, Communication::ByRegion)
     }
+    /// The number of voters that a write needs, unless the protocol counts regions. `faulty` counts only where replicas can be Byzantine.
+    pub fn quorum(self, voters: usize, faulty: u8) -> usize {
+        match usize::from(faulty) {
+            _ if self.is_eventual() => 1,
+            faulty if self.is_asynchronous() && !self.needs_regions() => voters.saturating_sub(faulty),
+            faulty if self.is_byzantine() => (voters + faulty) / 2 + 1,
+            _ => voters / 2 + 1,
+        }
+    }
     /// Whether members join and leave as learners, in steps that the log orders like writes.
     pub const fn has_learners(self) -> bool {
         matches!(self.reconfiguration, Reconfiguration::Joint | Reconfiguration::Windowed)

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 pub struct Availability {
     /// Its voters. Those of group 1 can change without a new view, so [`Partition`] does not use them.
     pub voters: NodeSet,
-    /// How many of them make a quorum.
+    /// The fewest of them that can make a quorum.
     pub quorum: usize,
     /// Whether it needs no quorum, and knows no bound on the staleness of its reads.
     pub is_eventual: bool,
@@ -39,6 +39,9 @@ pub struct Partition {
     /// The number of queued writes. While it is 0, nobody takes the lock of `groups`.
     queued: Number,
     groups: Mutex<BTreeSet<GroupId>>,
+    /// The size of `short_of_regions`. While it is 0, nobody takes that lock.
+    short: Number,
+    short_of_regions: Mutex<BTreeSet<GroupId>>,
     queue: OnceLock<Submit>,
 }
 
@@ -53,6 +56,11 @@ impl Partition {
     pub fn set_side(&self, apart: NodeSet, has_quorum: bool) {
         self.apart.set(apart.0);
         self.cut_off.set((!has_quorum).into());
+    }
+    /// Publishes the groups that count regions, and have too few on this node's side. The number of voters does not show that.
+    pub fn set_short_of_regions(&self, groups: BTreeSet<GroupId>) {
+        self.short.set(groups.len() as u64);
+        *lock(&self.short_of_regions) = groups;
     }
     /// Publishes the number of queued writes, and their groups.
     pub fn set_queued(&self, count: usize, groups: BTreeSet<GroupId>) {
@@ -83,6 +91,7 @@ impl Partition {
         let Availability { voters, quorum, .. } = view.availability;
         match group {
             GROUP_ONE => self.is_node_cut_off(),
+            _ if 0 < self.short.get() && lock(&self.short_of_regions).contains(&group) => true,
             _ => voters.without(self.apart()).len() < quorum,
         }
     }

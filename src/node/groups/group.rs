@@ -15,7 +15,7 @@ use quorate_core::machine::quota::Quota;
 use quorate_core::protocol::bft::{CertificateChain, CheckpointSchedule, Quorum};
 use quorate_core::protocol::offline::era_position;
 use quorate_core::protocol::registry::Settings;
-use quorate_core::protocol::{Capabilities, Communication, StateTransfer};
+use quorate_core::protocol::{Communication, StateTransfer};
 use quorate_core::wire::members::{Amendment, MemberId};
 use quorate_front::shared::partition::Availability;
 use quorate_front::shared::routes::GroupView;
@@ -317,7 +317,8 @@ impl Group {
         let (members, capabilities) = (&self.placement.current, self.class.protocol.capabilities());
         Availability {
             voters: members.voters(),
-            quorum: quorum(capabilities, members.voters().len(), members.faulty),
+            quorum: smallest_quorum(&self.regions)
+                .unwrap_or(capabilities.quorum(members.voters().len(), members.faulty)),
             is_eventual: capabilities.is_eventual(),
             drift_percent: self.config.group.clock_drift_percent,
             confirmed: self.told.confirmed.clone(),
@@ -386,6 +387,14 @@ pub(super) fn layout(class: &Class, regions: &Regions) -> Vec<NodeSet> {
     if class.protocol.capabilities().needs_regions() { regions.split(class.members) } else { Vec::new() }
 }
 
+/// The fewest nodes that are a majority in a quorum of these regions.
+fn smallest_quorum(regions: &[NodeSet]) -> Option<usize> {
+    let needed = Quorum::new(regions.len(), regions.len().checked_sub(1)? / 3)?.strong();
+    let mut majorities: Vec<usize> = regions.iter().map(|nodes| nodes.len() / 2 + 1).collect();
+    majorities.sort_unstable();
+    Some(majorities[..needed].iter().sum())
+}
+
 /// The request that the operator signs to give the groups of `class` these members.
 pub fn amendment(config: &Resolved, sizes: &Sizes, class: &Class, target: &Configuration) -> Amendment {
     let quorum = Quorum::new(class.members.len(), class.faulty.into()).expect("a class is validated");
@@ -401,9 +410,4 @@ pub fn store_options(config: &Resolved, sizes: &Sizes) -> store::Options {
         key: HashKey::derive(&config.cluster.id.0),
         bucket_bits: sizes.bucket_bits,
     }
-}
-
-/// How many of a group's voters make a quorum. `faulty` counts only where replicas can be Byzantine.
-pub(crate) fn quorum(capabilities: Capabilities, voters: usize, faulty: u8) -> usize {
-    (voters + if capabilities.is_byzantine() { usize::from(faulty) } else { 0 }) / 2 + 1
 }

@@ -150,12 +150,28 @@ impl GroupRun {
 
     /// Finds the first of `nodes` at which groups with a quorum among them owe a write.
     fn find_owing(&mut self, nodes: &[usize]) -> Option<usize> {
-        let groups =
-            || self.catalog.active().filter(|class| self.has_quorum(class, nodes)).flat_map(Class::groups);
-        let node =
-            *nodes.iter().find(|node| groups().any(|group| !self.served.contains(&(**node, group))))?;
-        self.owing = groups().filter(|group| !self.served.contains(&(node, *group))).collect();
+        let owed = |node: usize| {
+            let serving = self
+                .catalog
+                .active()
+                .filter(|it| self.has_quorum(it, nodes) && self.has_region(it, node, nodes));
+            Vec::from_iter(
+                serving.flat_map(Class::groups).filter(|group| !self.served.contains(&(node, *group))),
+            )
+        };
+        let (node, owing) =
+            nodes.iter().map(|node| (*node, owed(*node))).find(|(_, owing)| !owing.is_empty())?;
+        self.owing = owing;
         Some(node)
+    }
+
+    /// A member of a hierarchical class serves it only while its own region has a majority.
+    fn has_region(&self, class: &Class, node: usize, nodes: &[usize]) -> bool {
+        let up: NodeSet = nodes.iter().copied().map(id).collect();
+        let is_down =
+            |region: &NodeSet| region.contains(id(node)) && 2 * region.and(up).len() <= region.len();
+        !class.protocol.capabilities().needs_regions()
+            || !self.catalog.regions.split(class.members).iter().any(is_down)
     }
 
     fn enter(&mut self, stage: Stage) {
@@ -169,7 +185,6 @@ impl GroupRun {
         let placed = (first.is_none() || 1 < class.partitions).then_some(&placement.current);
         first.into_iter().chain(placed).all(|members| match members.voters().without(up).len() {
             down if class.is_switching() => class.switch_quorum() + down <= class.members.len(),
-            down if class.protocol.capabilities().is_asynchronous() => down <= members.faulty.into(),
             _ => self.catalog.may_fail(class, members, up).is_some(),
         })
     }

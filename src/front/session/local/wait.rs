@@ -1,6 +1,6 @@
 //! `WAIT`: how many other nodes have made the connection's earlier writes durable.
 //!
-//! Under consensus the reply to a write proves a majority of its group, and no timeout can make that number larger. An eventual group
+//! Under consensus the reply to a write proves a quorum of its group, and no timeout can make that number larger. An eventual group
 //! replies earlier, so the connection waits for the reports of the other members.
 
 use super::{NOT_AN_INTEGER, integer};
@@ -73,7 +73,11 @@ impl Written {
             _ if *id == GROUP_ONE => self.has_first = true,
             true if view.is_member => _ = self.open.insert(*id, LastWrite::Submitted),
             true => _ = self.open.insert(*id, LastWrite::Forwarded),
-            false => self.fewest = self.fewest.into_iter().chain([view.availability.voters.len() / 2]).min(),
+            false => {
+                let copies =
+                    (view.availability.voters.len() / 2).min(view.availability.quorum.saturating_sub(1));
+                self.fewest = Some(self.fewest.map_or(copies, |fewest| fewest.min(copies)));
+            }
         }
         self.last = Some(*id);
     }

@@ -8,7 +8,6 @@ pub use super::survey::Request;
 use super::survey::{Cluster, Node, survey};
 use super::{ClassShape, Gaps, Progress, failure};
 use crate::control::members::{Failure, Kind};
-use crate::groups::group::quorum;
 use crate::sync::env;
 use quorate_core::base::GroupId;
 use quorate_core::crypto::ClusterId;
@@ -105,7 +104,7 @@ fn rounds(cluster: &Cluster) -> Vec<Round<'_>> {
         let shape = Shape {
             members: &class.members,
             needed: usize::from(class.faulty) + 1,
-            quorum: quorum(capabilities, class.members.len(), class.faulty),
+            quorum: capabilities.quorum(class.members.len(), class.faulty),
             is_eventual: capabilities.is_eventual(),
             is_by_region: capabilities.needs_regions(),
         };

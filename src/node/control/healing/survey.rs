@@ -11,7 +11,6 @@ use crate::status::healing::{Action, Instruction, Observation};
 use crate::sync::env;
 use futures_lite::future::zip;
 use quorate_core::base::{NodeId, NodeSet};
-use quorate_core::protocol::bft::Quorum;
 use quorate_core::wire::members::{Member, MemberId, Membership};
 use quorate_learn::detect::{Cause, Report};
 use quorate_runtime::config::Resolved;
@@ -48,10 +47,7 @@ pub(super) struct Survey {
 
 /// The voters that group 1 needs to decide.
 pub(super) fn quorum(config: &Resolved, now: &Membership) -> usize {
-    let voters = now.voters().len();
-    let strong = Quorum::new(voters, now.faulty.into())
-        .filter(|_| config.group.protocol.capabilities().is_byzantine());
-    strong.map_or(voters / 2 + 1, Quorum::strong)
+    config.group.protocol.capabilities().quorum(now.voters().len(), now.faulty)
 }
 
 /// The spares that could join as read replicas.

@@ -10,7 +10,7 @@ use crate::sync::env;
 use quorate_core::base::{GROUP_ONE, NodeId, NodeSet};
 use quorate_core::catalog::operation::{Joiner, NewKeys};
 use quorate_core::crypto::{ClusterId, VerifyingKey};
-use quorate_core::protocol::bft::{Quorum, signed_batch};
+use quorate_core::protocol::bft::signed_batch;
 use quorate_core::protocol::{Capabilities, Unfit};
 use quorate_core::wire::members::{Amendment, MemberId, Membership, NativeClient, Signed};
 use quorate_runtime::config::Resolved;
@@ -197,10 +197,7 @@ impl Rules {
 
     /// The number of voters that a write needs.
     pub(super) fn quorum(&self, membership: &Membership) -> usize {
-        let voters = membership.voters().len();
-        let byzantine =
-            Quorum::new(voters, membership.faulty.into()).filter(|_| self.protocol.is_byzantine());
-        byzantine.map_or(voters / 2 + 1, Quorum::strong)
+        self.protocol.quorum(membership.voters().len(), membership.faulty)
     }
 
     fn next_epoch(&self, now: &Membership, next: Membership) -> Result<Membership, Failure> {

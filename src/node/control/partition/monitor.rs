@@ -5,13 +5,13 @@ use super::gossip::{DATAGRAM_BYTES, Gossip, Row};
 use super::removal;
 use crate::context::Context;
 use crate::events::{Event, EventSink};
-use crate::groups::{Directory, group};
+use crate::groups::Directory;
 use crate::observations::{Connectivity, Observation, Topic};
 use crate::probe::Probe;
 use crate::replica::agent::Question;
 use crate::status::Status;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
-use quorate_core::base::{NodeId, NodeSet, level};
+use quorate_core::base::{GroupId, NodeId, NodeSet, level};
 use quorate_core::wire::members::Membership;
 use quorate_front::shared::outages::OutageWatch;
 use quorate_runtime::io::{Entropy, SystemEntropy, clock, listener};
@@ -174,7 +174,7 @@ impl Monitor {
             node: id(config.node.id),
             members: ids(members),
             voters: ids(voters),
-            quorum: group::quorum(config.group.protocol.capabilities(), voters.len(), membership.faulty),
+            quorum: config.group.protocol.capabilities().quorum(voters.len(), membership.faulty),
             observations: rows.iter().map(observation).collect(),
             queued_writes: self.directory.routes().latest().fronts.partition().queued(),
             ..Connectivity::default()
@@ -187,7 +187,18 @@ impl Monitor {
         let (side, me) = (view.own_side(), self.directory.config().node.id);
         let is_apart = |node: &NodeId| *node != me && !side.contains(&membership.id_at(*node).get());
         let apart = membership.nodes().iter().filter(is_apart).collect();
-        self.directory.routes().latest().fronts.partition().set_side(apart, view.has_quorum);
+        let (routes, catalog) = (self.directory.routes().latest(), &self.directory.latest().catalog);
+        let short = catalog.active().filter(|class| {
+            class.protocol.capabilities().needs_regions()
+                && catalog
+                    .may_fail(class, &catalog.placement(class).current, membership.nodes().without(apart))
+                    .is_none()
+        });
+        routes
+            .fronts
+            .partition()
+            .set_short_of_regions(short.flat_map(|class| class.placed_ids().map(GroupId)).collect());
+        routes.fronts.partition().set_side(apart, view.has_quorum);
         // A member that is down has its own log lines.
         let is_partitioned = !view.has_quorum || 1 < view.sides.len() || !view.cut_links.is_empty();
         let lines: Vec<String> =
