@@ -75,7 +75,7 @@ pub enum MoveError {
         "node {node} is still leaving the group {class:?}; repeat the command that removes it, and then this one"
     )]
     StillHost { class: String, node: MemberId },
-    #[error("the {protocol} group {class:?} has no {role}s; add the node as a voter")]
+    #[error("the {protocol} group {class:?} has no {role}{}; add the node as a voter", if role.ends_with('s') { "es" } else { "s" })]
     Role { class: String, protocol: &'static str, role: &'static str },
     #[error(
         "the group {0:?} would have no voter with data; replace the node, add another with `quorate ctl members add --group {0}`, \

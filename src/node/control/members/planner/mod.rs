@@ -185,6 +185,13 @@ fn play(mut builder: Builder<'_>, request: &Request) -> Result<Plan, Failure> {
             builder.operate(enqueue(NodeChange::Rekey(keys))?)?;
         }
         Request::Class(name, change) => {
+            if options.faulty.is_some()
+                && catalog.named(name).is_some_and(|it| it.protocol.capabilities().needs_regions())
+            {
+                return Err(Failure::usage(format!(
+                    "the f of the group {name:?} follows from its regions; leave out --f"
+                )));
+            }
             builder.move_class(Move { faulty: options.faulty, ..stages::within(nodes, name, *change)? })?
         }
         Request::RotateOperator(key) => builder.rotate_operator(key.public())?,

@@ -280,6 +280,14 @@ fn a_signed_group_refuses_members_that_it_cannot_have() {
 }
 
 #[test]
+fn the_f_of_a_hierarchical_class_cannot_be_chosen() {
+    let start = cluster("raft", 5, &[("hierarchical", &[1, 2, 3, 4, 5])]);
+    let request = Request::Class("hierarchical".into(), ClassChange::Remove(id(5)));
+    let refusal = plan(&start, &request, &Options { faulty: Some(0), ..Options::default() }).unwrap_err();
+    assert!(refusal.message.ends_with("leave out --f"), "{refusal}");
+}
+
+#[test]
 fn a_delayed_command_does_not_list_a_key_that_was_revoked_meanwhile() {
     let Observed { rules, membership, .. } = cluster("raft", 1, &[]);
     let rekey = |old, new| {
