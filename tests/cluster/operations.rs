@@ -44,7 +44,7 @@ const OPERATIONS: [(&str, Operation); 14] = [
     ("key-rotation", OnCluster(rotate_keys)),
     ("address", OnCluster(readdress)),
     ("quota", OnEachClass { run: set_quota, refused: &[], why: "" }),
-    ("switch", OnEachClass { run: switch, refused: &["hierarchical", "eventual"], why: "cannot switch" }),
+    ("switch", OnEachClass { run: switch, refused: &["eventual"], why: "cannot switch" }),
     ("backup-and-restore", OnCluster(restore)),
     ("force-new-cluster", OnCluster(force)),
 ];
@@ -184,6 +184,18 @@ fn heal(cluster: &mut Cluster) {
     cluster.flags[7] = vec!["--standby".into()];
     cluster.start_node(8);
     ctl(cluster, "members add --role spare --member node-8.toml");
+    let first_stage = |node: u8| cluster.dir.join(format!("node-{node}/presigned/8-3.json"));
+    let approval = std::fs::read(first_stage(1)).expect("node 1 has a share");
+    ctl(cluster, "members resume");
+    assert!(
+        std::fs::read(first_stage(1)).is_ok_and(|now| now == approval),
+        "a current approval is not renewed"
+    );
+    // An interrupted renewal leaves these files, and the next command completes it.
+    for file in [1, 6, 7].map(first_stage) {
+        std::fs::rename(&file, file.with_extension("void")).expect("each has a share");
+    }
+    ctl(cluster, "members resume");
     ctl(cluster, "healing mode act");
     cluster.kill(3);
     let trail = || cluster.ctl("audit list").1.to_string();
@@ -251,7 +263,7 @@ fn set_quota(cluster: &Cluster, class: &str) -> Result<(), String> {
 
 /// The classes pass their protocols on in a circle, so the cluster keeps all seven.
 fn switch(cluster: &Cluster, class: &str) -> Result<(), String> {
-    let circle = ["raft", "pbft", "honeybadger", "multi-paxos", "paxos"];
+    let circle = ["raft", "pbft", "honeybadger", "multi-paxos", "hierarchical", "paxos"];
     let to = circle.into_iter().skip_while(|protocol| *protocol != class).nth(1).unwrap_or(circle[0]);
     try_ctl(cluster, &format!("groups set-protocol --name {class} --to {to}"))?;
     let group = first_group(cluster, class);

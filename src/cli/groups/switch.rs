@@ -17,7 +17,7 @@ pub(crate) struct SwitchArgs {
     /// Name of the group
     #[arg(long)]
     name: String,
-    /// Its new protocol: raft, paxos, multi-paxos, pbft or honeybadger
+    /// Its new protocol: raft, paxos, multi-paxos, pbft, honeybadger or hierarchical
     #[arg(long, value_name = "PROTOCOL", value_parser = groups::protocol)]
     to: ProtocolKind,
     /// Print the steps, and what the group tolerates before and after; change nothing

@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// Group ids are below this. The bits above hold the tag of an era.
 pub const GROUP_IDS_END: u32 = 1 << 24;
 
-/// The protocols that can continue from each other's state.
+/// The protocols that can continue from each other's state. From feature level 4 on, so can those that count regions.
 pub const SWITCHABLE: [ProtocolKind; 5] = [
     ProtocolKind::Raft,
     ProtocolKind::Paxos,
@@ -52,8 +52,7 @@ pub enum SwitchError {
     )]
     DefaultClass,
     #[error(
-        "a group cannot switch from or to {0}; it can switch between {names}",
-        names = SWITCHABLE.map(ProtocolKind::name).join(", ")
+        "a group cannot switch from or to {0}, whose data types differ from those under consensus; create another group, and copy the keys"
     )]
     Protocol(&'static str),
     #[error(
@@ -114,11 +113,7 @@ impl Class {
     /// The class whose members, [`Class::switch_quorum`] and [`Class::switch_faulty`] decide when this era may begin. If the era has
     /// other members, that is the previous one, because only its members can reach the seal.
     pub fn sealed_by(&self) -> &Class {
-        self.era
-            .previous
-            .as_deref()
-            .filter(|_| self.protocol.capabilities().changes_keys_by_era())
-            .unwrap_or(self)
+        self.era.previous.as_deref().filter(|previous| previous.protocol == self.protocol).unwrap_or(self)
     }
 
     /// Whether this class can be what `earlier` has become by switches.
@@ -136,7 +131,9 @@ impl Class {
     fn check_switch(&self, protocol: ProtocolKind, placement: &Placement) -> Result<(), SwitchError> {
         let (name, current) = (self.name.clone(), &placement.current);
         let is_pinned = self.locality.leader_region.is_some();
-        if let Some(other) = [self.protocol, protocol].into_iter().find(|one| !SWITCHABLE.contains(one)) {
+        if let Some(other) =
+            [self.protocol, protocol].into_iter().find(|one| one.capabilities().is_eventual())
+        {
             Err(SwitchError::Protocol(other.name()))
         } else if self.is_switching() {
             Err(SwitchError::Switching { name, protocol: self.protocol.name() })
@@ -181,6 +178,9 @@ impl Class {
                 (next.operator, next.memory_max) = (cluster.operator, self.memory_max.or(cluster.memory_max));
             }
         }
+        if protocol.capabilities().needs_regions() {
+            next.faulty = ((members.len() - 1) / 3) as u8;
+        }
         Ok(next)
     }
 }
@@ -205,6 +205,10 @@ impl Catalog {
         }
         let before = self.placement(class);
         class.check_switch(protocol, &before)?;
+        if protocol.capabilities().needs_regions() {
+            check_keys(protocol.name(), before.current.members, cluster)?;
+            self.regions.check_spread(protocol.name(), before.current.members).map_err(ChangeError::from)?;
+        }
         let next = self.with_switched(class.switched(protocol, &before.current, cluster)?, &before);
         let bytes = next.signed_len();
         if CATALOG_BYTES_MAX < bytes { Err(ChangeError::TooLarge(bytes).into()) } else { Ok(Some(next)) }

@@ -10,6 +10,12 @@ use crate::catalog::switch::Era;
 use crate::catalog::{Catalog, Class, Configuration, Placement};
 
 impl Class {
+    /// Whether its protocol counts regions, or the one that it is switching from.
+    pub fn counts_regions(&self) -> bool {
+        self.protocol.capabilities().needs_regions()
+            || self.era.previous.as_deref().is_some_and(Class::counts_regions)
+    }
+
     /// The class in the era that begins with the target of `placement`.
     pub(super) fn moved(&self, placement: &Placement) -> Class {
         let Configuration { members, faulty, keys, retired, wide_ids, .. } = placement.goal().clone();
@@ -19,12 +25,12 @@ impl Class {
 }
 
 impl Catalog {
-    /// Why `class` could not seal its log, or not serve afterwards, with only the nodes in `answering`. `None` also for a class that
-    /// does not move by an era. Ask it of the version that begins the move, because a sealed log never opens again.
+    /// Why `class` could not seal its log, or not serve afterwards, with only the nodes in `answering`. `None` also if neither era
+    /// counts regions. Ask it of the version that begins the move or the switch, because a sealed log never opens again.
     pub fn era_shortage(&self, class: &Class, answering: NodeSet) -> Option<String> {
-        let previous =
-            class.era.previous.as_deref().filter(|_| class.protocol.capabilities().changes_keys_by_era())?;
+        let previous = class.era.previous.as_deref()?;
         let shortage = |class: &Class, which: &str| {
+            class.protocol.capabilities().needs_regions().then_some(())?;
             let (total, up) = (class.members.len(), class.members.and(answering).len());
             let regions = self.regions.split(class.members);
             let served = regions.iter().filter(|nodes| nodes.len() < 2 * nodes.and(answering).len()).count();
@@ -46,7 +52,7 @@ impl Catalog {
 
     /// Whether a core's layout depends on the region of this node, which then must not change.
     pub(super) fn relies_on_region(&self, position: NodeId) -> bool {
-        let mut regional = self.active().filter(|class| class.protocol.capabilities().needs_regions());
+        let mut regional = self.active().filter(|class| class.counts_regions());
         regional.any(|class| self.placement(class).positions().contains(position))
     }
 }

@@ -11,6 +11,7 @@ use crate::sync::env::{Client, random_bytes};
 use quorate_core::base::NodeSet;
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::change::ChangeError;
+use quorate_core::catalog::switch::SWITCHABLE;
 use quorate_core::protocol::ProtocolKind;
 use quorate_learn::adapt::policy::Trigger;
 use std::collections::BTreeMap;
@@ -37,6 +38,13 @@ pub fn plan(
 ) -> Result<Vec<(ProtocolKind, Trigger)>, Failure> {
     survey.catalog.begin_switch(name, to, &survey.cluster)?;
     let from = survey.catalog.named(name).expect("`begin_switch` has found it").protocol;
+    if let Some(other) = [from, to].into_iter().find(|one| !SWITCHABLE.contains(one)) {
+        let why = format!(
+            "the policy does not switch from or to {}; use `quorate ctl groups set-protocol`",
+            other.name()
+        );
+        return Err(Failure::usage(why));
+    }
     let Some(there) = trigger(from, to) else {
         let message = format!(
             "{name:?} runs {}, and the policy does not switch that to {}: it never weakens the fault model, and switches only to another \

@@ -9,7 +9,7 @@ use super::poll::{Answers, get, poll};
 use super::survey::{Survey, Target};
 use super::{Control, Failure, Kind, Options, Outcome, PAUSE, Plan, Step, Stopped, rules};
 use crate::sync::env;
-use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::base::{NodeId, NodeSet, level};
 use quorate_core::catalog::change::ChangeError;
 use quorate_core::catalog::switch::SwitchError;
 use quorate_core::catalog::{Catalog, Class};
@@ -76,7 +76,17 @@ fn plan(survey: &Survey, class: &Class, to: ProtocolKind, up: NodeSet) -> Result
         catalog = catalog.end_switch(class);
     }
     if let Some(next) = catalog.begin_switch(name, to, &survey.cluster)? {
-        rules::check_switch(next.named(name).expect("a switch keeps its class"), up)?;
+        let switched = next.named(name).expect("a switch keeps its class");
+        rules::check_switch(switched, up)?;
+        if switched.counts_regions() && survey.cluster.level < level::METERING {
+            return Err(Failure::usage(format!(
+                "this switch needs feature level {}, but the cluster is at level {}; upgrade every node, and see `quorate ctl feature-level`",
+                level::METERING,
+                survey.cluster.level
+            )));
+        } else if let Some(why) = next.era_shortage(switched, up) {
+            return Err(Failure::new(Kind::Unhealthy, why));
+        }
         steps.push(Step::Switch(name.clone(), class.protocol, to));
         // These keys only show that a dealing is possible and fits.
         catalog = deal_with(next, |recipients| Dealing::deal(recipients, &[0; 32]))?;

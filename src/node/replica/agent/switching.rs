@@ -126,7 +126,7 @@ impl Switch {
     fn new(next: Arc<Group>, me: NodeId) -> Switch {
         let class = next.class.sealed_by();
         let mut agreement = Agreement::new(me, class.members, class.switch_quorum(), class.switch_faulty());
-        if class.protocol.capabilities().needs_regions() {
+        if class.counts_regions() {
             // A distant region learns of the seal late. If it is left behind, its clients lose the replies to their last writes.
             agreement.extend_grace(next.waits().1 / 4);
         }

@@ -8,6 +8,7 @@ use quorate_core::base::{NodeId, NodeSet};
 use quorate_core::catalog::operation::NodeChange;
 use quorate_core::catalog::switch::SWITCHABLE;
 use quorate_core::catalog::{Class, ClassState, change};
+use quorate_core::protocol::ProtocolKind;
 use quorate_core::wire::members::MemberRole;
 use quorate_node::control::members::{ClassChange, Joiner, Request};
 
@@ -77,8 +78,9 @@ impl World {
             Operation::Move => self.draw_move(now.nodes())?,
             Operation::Switch => {
                 let may_be_byzantine = self.common.pbft.is_some();
+                let all = if self.swarm.has_operations() { &ProtocolKind::ALL[..] } else { &SWITCHABLE };
                 let targets =
-                    SWITCHABLE.into_iter().filter(|it| may_be_byzantine || !it.capabilities().is_byzantine());
+                    all.iter().copied().filter(|it| may_be_byzantine || !it.capabilities().is_byzantine());
                 Request::Switch(self.any_class()?.name, self.any_of(targets)?)
             }
             Operation::Quota => Request::Quota(self.any_class()?.name, self.prng.below(4) << 24),

@@ -11,7 +11,7 @@ use super::world::World;
 use crate::violation::hold;
 use consistency::Consistency;
 use quorate_core::base::{GroupId, Slot};
-use quorate_core::catalog::switch::untagged;
+use quorate_core::catalog::switch::tagged;
 use quorate_core::protocol::hierarchical::Hierarchical;
 use quorate_core::protocol::{Engine, Lead};
 use quorate_core::wire::hop::Outgoing;
@@ -59,6 +59,11 @@ impl World {
         let is_behind = self.hierarchical(node).and_then(|core| {
             core.overlay().map(|overlay| overlay.executed() < core.commit().max(overlay.low_watermark()))
         });
+        let class = self.group(node, own).map(|group| group.class.clone());
+        let eras = class.iter().flat_map(|class| class.era.previous.iter().chain([class]));
+        let ids = Vec::from_iter(
+            eras.filter(|it| it.protocol.capabilities().needs_regions()).map(|it| tagged(own, it.era.number)),
+        );
         let (region, regions, swarm) = (self.region_of(node), &mut self.regions, &self.swarm);
         match is_behind {
             Some(is_behind) => {
@@ -71,7 +76,7 @@ impl World {
         regions.log_reads += output.log_reads.iter().filter(|group| **group == own).count() as u64;
         let is_local = |other| swarm.region_of(index(other)) == region;
         let new = || Consistency::new(swarm.sizes.pbft.expect("the overlay has sizes").window);
-        for Outgoing { to, group, message } in output.sent.iter().filter(|sent| untagged(sent.group) == own) {
+        for Outgoing { to, group, message } in output.sent.iter().filter(|sent| ids.contains(&sent.group)) {
             match message {
                 Message::Pbft(message) if !is_local(*to) => {
                     regions.eras.entry(*group).or_insert_with(new).sent(region, message, is_local);
