@@ -238,6 +238,16 @@ fn refuses_an_unsigned_request(cluster: &Cluster) {
 }
 
 #[test]
+fn a_drain_leaves_only_the_groups_without_another_voter() {
+    let cluster = Cluster::init_flags("drain-alone", 3, &[]).serving();
+    done(&cluster, "groups create --name own --protocol raft --prefix own: --partitions 2 --nodes 1");
+    assert_eq!(cluster.served(1, "SET own:{a} v"), Reply::ok());
+    assert_eq!(cluster.served(1, "SET own:{b} v"), Reply::ok());
+    let said = cluster.ctl_command("drain --id 1").succeed();
+    assert!(said.contains("leads only the 2 groups"), "{said}");
+}
+
+#[test]
 fn a_drained_node_leads_no_group_on_any_shard_until_that_is_undone() {
     let flags = ["--partitions", "8", "--shards", "2", "--group", "rules:pbft:rules:"];
     let cluster = Cluster::init_flags("drain", 4, &flags).serving();

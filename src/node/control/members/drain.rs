@@ -26,7 +26,8 @@ impl Control<'_> {
             (found, _) => found?,
         };
         let client = Client::new(&address, PATIENCE, Some(self.token.clone()));
-        let led = client.status().await.map_err(Failure::from)?.groups.led;
+        let kept = without_successor(&client).await;
+        let led = client.status().await.map_err(Failure::from)?.groups.led.saturating_sub(kept);
         let mut plan = Plan::default();
         let summary = if options.dry_run {
             if self.config.is_some() {
@@ -40,14 +41,18 @@ impl Control<'_> {
             client.post("/drain?undo").await.map_err(|error| Stopped::midway(error.into()))?;
             format!("node {node} can lead again")
         } else {
-            let note = match self.hand_over_leaderships(node, &client).await.map_err(Stopped::midway)? {
+            let note = match self.hand_over_leaderships(node, &client, kept).await.map_err(Stopped::midway)? {
                 true => "",
                 false => {
                     "\nnote: healing has not recorded the drain, so a spare may replace the node; repeat this when group 1 has a quorum"
                 }
             };
+            let leads = match kept {
+                0 => "no group".into(),
+                _ => format!("only the {kept} groups without another voter, which stop with it"),
+            };
             format!(
-                "node {node} leads no group; it has handed over {led}, and stays drained until --undo or a restart{note}"
+                "node {node} leads {leads}; it has handed over {led}, and stays drained until --undo or a restart{note}"
             )
         };
         plan.steps.push(Step::Drain { node, led, undo });
@@ -67,10 +72,10 @@ impl Control<'_> {
     }
 
     /// Returns false if the node could not record its drain for healing.
-    async fn hand_over_leaderships(&self, id: u32, client: &Client) -> Result<bool, Failure> {
+    async fn hand_over_leaderships(&self, id: u32, client: &Client, kept: u64) -> Result<bool, Failure> {
         let (begun, mut asked) = (env::now(), env::now());
         let answer: Value = serde_json::from_str(&client.post("/drain").await?.body).unwrap_or_default();
-        while let led @ 1.. = client.status().await?.groups.led {
+        while let led @ 1.. = client.status().await?.groups.led.saturating_sub(kept) {
             if self.wait <= env::since(begun) {
                 let message = format!(
                     "node {id} still leads {led} of its groups after {} s, because no other voter has taken over; start the nodes that \
@@ -88,6 +93,17 @@ impl Control<'_> {
         }
         Ok(answer["recorded"] != false)
     }
+}
+
+/// The number of groups that the node leads, and that no other member could lead.
+async fn without_successor(client: &Client) -> u64 {
+    let reply = client.get("/groups").await.ok();
+    let answer: Value = reply.and_then(|it| serde_json::from_str(&it.body).ok()).unwrap_or_default();
+    let is_kept = |row: &&Value| {
+        let count = |field: &str| row[field].as_array().map_or(0, Vec::len);
+        row["leader"] == answer["node"] && count("members") == 1 + count("learners") + count("witnesses")
+    };
+    answer["groups"].as_array().into_iter().flatten().filter(is_kept).count() as u64
 }
 
 /// The node's id and admin address.
