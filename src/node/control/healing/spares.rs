@@ -43,8 +43,12 @@ pub async fn add(control: &Control<'_>, new: &Joiner) -> Result<Vec<String>, Fai
             plan::check_new(new.id, &new.member, &now).map_err(|why| Failure::new(Kind::Usage, why))?;
         }
         notes = match approve(control, &now, new, &[]).await {
-            // Such a cluster takes a spare without the operator's key.
-            Err(why) if has_learners(config) => vec![unapproved(new, &why.message)],
+            // Such a cluster takes a spare without the operator's key. An outage is no reason to go without the approval.
+            Err(why)
+                if has_learners(config) && matches!(why.kind, Kind::Usage | Kind::CheckFailed | Kind::Io) =>
+            {
+                vec![unapproved(new, &why.message)]
+            }
             result => result?,
         };
     }

@@ -7,7 +7,7 @@ use quorate_core::protocol::bft::EpochCertificate;
 use quorate_node::control::backup::take::{self, Taken};
 use quorate_node::control::healing::spares;
 use quorate_node::control::members::survey::{Survey, Target};
-use quorate_node::control::members::{Control, Failure, Joiner, Options, Request, Signer, Stopped};
+use quorate_node::control::members::{Control, Failure, Joiner, Kind, Options, Request, Signer, Stopped};
 use quorate_node::sync::env;
 use quorate_runtime::config::Resolved;
 use std::cell::{Cell, RefCell};
@@ -121,7 +121,13 @@ impl Command {
                 let taken = take::take(&request, &mut file, &mut ()).await?;
                 return Ok(Done::Backup(Box::new(taken), file.into_inner()));
             }
-            Command::AddSpare(new) => _ = spares::add(&control, new).await.map_err(interrupted)?,
+            Command::AddSpare(new) => {
+                let notes = spares::add(&control, new).await.map_err(interrupted)?;
+                // The command says that it must be repeated after the other operator's change.
+                if let Some(message) = notes.into_iter().find(|note| note.contains("is unfinished")) {
+                    return Err(interrupted(Failure { kind: Kind::ServerError, message }));
+                }
+            }
             Command::AwaitHealing => {
                 spares::renew(&control).await;
                 env::sleep(WAIT / 2).await;
