@@ -1,6 +1,6 @@
 //! A Raft cluster whose nodes an operator adds, promotes, removes, replaces and drains while clients write.
 
-use crate::cluster::harness::{Cluster, Reply, await_true};
+use crate::cluster::harness::{Cluster, Reply, Run, await_true};
 use crate::cluster::load::Load;
 use serde_json::{Value, json};
 
@@ -91,6 +91,17 @@ fn all_five_nodes_are_replaced_one_after_another_under_load() {
     load.finish(&cluster);
     assert_eq!(cluster.spawn_node(5).wait().expect("it ends").code(), Some(6));
     assert!(cluster.stderr(5).contains("node 5 was removed from the cluster in epoch"));
+}
+
+#[test]
+fn a_cluster_with_a_witness_gets_its_first_byzantine_tolerant_class() {
+    let mut cluster = Cluster::init_flags("witness-pbft", 4, &[]).serving();
+    cluster.start_new(5);
+    done(&cluster, "members add --role witness --member @5");
+    done(&cluster, "groups create --name rules --protocol pbft --prefix rules:");
+    assert_eq!(cluster.served(1, "SET rules:k v"), Reply::ok());
+    done(&cluster, "members remove --id 5");
+    assert_eq!(cluster.served(2, "GET rules:k"), Reply::bulk("v"));
 }
 
 #[test]

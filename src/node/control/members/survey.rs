@@ -10,6 +10,7 @@ use quorate_core::crypto::VerifyingKey;
 use quorate_core::limits::NODES_MAX;
 use quorate_core::wire::members::MemberId;
 use quorate_runtime::config::Resolved;
+use quorate_runtime::http::client::ClientError;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -105,9 +106,14 @@ impl Survey {
             numbers.iter().rev().nth(needed - 1).copied()
         };
         let nodes: NodeSet = listed(agreed).filter_map(|node| id_in(&node["id"])).collect();
+        // A witness has no state, so its refusal is its answer.
+        let has_refusal =
+            answers.errors.iter().any(|(_, error)| matches!(error, ClientError::Refused { .. }));
+        let witness = id_in(&agreed["witnesses"][0]).filter(|_| has_refusal);
+        let with_data = nodes.without(witness.into_iter().collect());
         let key = |id: NodeId| {
             let listed = listed(agreed).find(|node| id_in(&node["id"]) == Some(id));
-            listed.and_then(|node| key_in(&node["signing_key"])).or_else(|| own_key(id, nodes, answers))
+            listed.and_then(|node| key_in(&node["signing_key"])).or_else(|| own_key(id, with_data, answers))
         };
         let identity = |node: &Value| {
             Some((
@@ -128,7 +134,7 @@ impl Survey {
         }
         // Failing here leaves no half-created class behind. A node that is merely slow gets its chance later.
         if adds_byzantine && !catalog.has_byzantine_group() && !answers.errors.is_empty() {
-            require_all(nodes, target.addresses, answers)?;
+            require_all(with_data, target.addresses, answers)?;
         }
         let mut addresses = target.addresses.to_vec();
         addresses.sort_by_key(|address| answers.values.iter().all(|(other, _)| other != address));
@@ -204,7 +210,7 @@ fn check_operators(answers: &Answers) -> Result<(), Failure> {
 /// The key that a node reports for itself. A faulty node could pose as one that is down, so every node must have answered.
 fn own_key(id: NodeId, nodes: NodeSet, answers: &Answers) -> Option<VerifyingKey> {
     let claims = |id| answers.values.iter().filter(move |(_, value)| id_in(&value["node"]) == Some(id));
-    let is_complete = nodes.iter().all(|node| claims(node).count() == 1);
+    let is_complete = nodes.contains(id) && nodes.iter().all(|node| claims(node).count() == 1);
     claims(id).next().filter(|_| is_complete).and_then(|(_, value)| key_in(&value["signing_key"]))
 }
 

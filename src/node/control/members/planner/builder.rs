@@ -305,7 +305,20 @@ impl<'a> Builder<'a> {
         }
         let (joiner, steps) = (request.to.map(|(id, _)| id), self.steps.len());
         self.awaited.extend(joiner.map(MemberId::position));
+        let name = request.class.clone().unwrap_or_default();
         self.move_classes(Moves { request: Some(request), ..Moves::default() })?;
+        let gets_data = |id: &MemberId| {
+            let role = self
+                .catalog
+                .named(&name)
+                .and_then(|it| self.catalog.placement(it).goal().role_of(id.position()));
+            steps < self.steps.len() && role != Some(MemberRole::Witness)
+        };
+        if let Some(id) = joiner.filter(|id| self.nodes.witnesses.contains(id.position())).filter(gets_data) {
+            return Err(Failure::usage(format!(
+                "node {id} is the cluster's witness, and holds no data; choose another node, or add it with --role witness"
+            )));
+        }
         let is_down = |id: &MemberId| steps < self.steps.len() && !self.observed.up().contains(id.position());
         let Some(id) = joiner.filter(is_down) else { return Ok(()) };
         let why = format!(

@@ -288,6 +288,16 @@ fn the_f_of_a_hierarchical_class_cannot_be_chosen() {
 }
 
 #[test]
+fn the_witness_of_the_cluster_gets_no_data() {
+    let mut start = cluster("raft", 3, &[("raft", &[1, 2]), ("eventual", &[1, 2])]);
+    start.membership.witnesses = set(&[3]);
+    let add = |role| Request::Class("raft".into(), ClassChange::Add(id(3), role));
+    start.refuses(&add(MemberRole::Learner), "holds no data");
+    start.refuses(&Request::Class("eventual".into(), ClassChange::Replace(id(1), id(3))), "holds no data");
+    assert_eq!(start.after(&add(MemberRole::Witness)).layout()[1], set(&[1, 2, 3]));
+}
+
+#[test]
 fn a_delayed_command_does_not_list_a_key_that_was_revoked_meanwhile() {
     let Observed { rules, membership, .. } = cluster("raft", 1, &[]);
     let rekey = |old, new| {
