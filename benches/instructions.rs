@@ -15,12 +15,12 @@ mod fixtures {
 use fixtures::front::{Front, command};
 use fixtures::group::{Group, raft_trio};
 use fixtures::store::{BATCH, bodies, entry_after, filled};
-use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Prng, Stamp};
+use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Prng, Stamp, level};
 use quorate_core::protocol::Protocol;
 use quorate_core::protocol::pbft::{self, Pbft};
 use quorate_core::wire::frame::Lane;
 use quorate_core::wire::{Batch, Message};
-use quorate_resp::Op;
+use quorate_resp::{Op, batch};
 use quorate_sim::full::{Swarm, World};
 use quorate_sim::pbft_cluster;
 use quorate_store::Replies;
@@ -35,6 +35,7 @@ const CASES: &[Case] = &[
     ("front-get", 16_384, |count| front(&[b"GET", &[b'k'; 16]], count)),
     ("store-set", 16_384, store_set),
     ("store-get", 16_384, store_get),
+    ("store-script", 2_048, store_script),
     ("raft-commit", 2_048, |count| commit(raft_trio(), count, |_, _| {})),
     ("pbft-commit", 2_048, |count| commit(pbft_quartet(), count, Pbft::vouch)),
     ("frame-seal", 1_024, |count| frames(count, quorate_measured, unmeasured)),
@@ -136,6 +137,25 @@ fn store_set(count: u64) -> u64 {
     }
     assert_eq!(store.len() as u64, STORE_KEYS);
     (batches.len() * BATCH) as u64
+}
+
+/// One operation: an EVALSHA of a rate limiter, which runs two commands.
+fn store_script(count: u64) -> u64 {
+    const LIMITER: &[u8] = b"local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('EXPIRE', KEYS[1], 60) end return n";
+    let mut store = filled(0).starting_at(level::NEWEST, Default::default());
+    let mut apply = |op, args: &[&[u8]], around: fn(&mut dyn FnMut())| {
+        let mut bytes = Vec::new();
+        batch::write(&mut bytes, op, 0, args.iter().copied());
+        let (entry, mut replies) = (entry_after(&store, Body::new(bytes.into())), Replies::default());
+        around(&mut || _ = store.apply(&entry, Some(&mut replies)));
+        replies.bytes
+    };
+    let loaded = apply(Op::Script, &[b"LOAD", LIMITER], unmeasured);
+    let sha = loaded.strip_prefix(b"$40\r\n").expect("the script compiles").trim_ascii_end();
+    for number in 0..count {
+        assert_eq!(apply(Op::Evalsha, &[sha, b"1", &number.to_le_bytes()], quorate_measured), b":1\r\n");
+    }
+    count
 }
 
 /// One operation: a GET of an existing key.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 fn main() -> Result<(), Box<dyn Error>> {
-    for file in ["meter.patch", "meter.h", "meter.c"] {
+    for file in ["meter.patch", "meter.h", "meter.c", "rollback.c"] {
         println!("cargo::rerun-if-changed={file}");
     }
     let out = PathBuf::from(env::var("OUT_DIR")?);
@@ -29,8 +29,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     files.sort();
     cc::Build::new()
         .files(files)
-        .file("meter.c")
+        .files(["meter.c", "rollback.c"])
         .include(".")
+        .include(&patched)
         .define("LUA_USE_LINUX", None)
         .warnings(false)
         // `mlua` does not depend on this crate, so the linker may see the archive before the calls into it.

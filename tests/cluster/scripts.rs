@@ -56,6 +56,28 @@ fn survive_the_leader(mut cluster: Cluster) {
 }
 
 #[test]
+fn a_restarted_replica_stops_a_script_where_those_that_have_run_it_do() {
+    let script = "local s = tostring({}) .. math.pi math.pi = s
+        for i = 1, ARGV[1] do redis.call('SET', KEYS[1], s .. i) end";
+    let mut cluster = Cluster::init_flags("scripts-restart", 3, &[]).patient().serving();
+    let leader = cluster.await_leader();
+    let restarted = cluster.others(leader)[0];
+    cluster.kill(restarted);
+    cluster.start_node(restarted);
+    cluster.await_all();
+    // Only the node that serves a read runs it, so the restarted one has no interpreter for this script.
+    let mut client = cluster.client(leader);
+    client.served(["SCRIPT", "LOAD", script]);
+    for _ in 0..3 {
+        assert_eq!(client.served(["EVAL_RO", script, "1", "k", "0"]), Reply::Bulk(None));
+    }
+    assert!(client.served(["EVAL", script, "1", "k", "1e9"]).is_error("ERR the script exceeded"));
+    let value = client.served("GET k");
+    assert!(value.text().starts_with("table: 13.14"), "{value:?}");
+    assert_eq!(cluster.served(restarted, "GET k"), value);
+}
+
+#[test]
 fn scripts_and_documents_survive_the_raft_leader() {
     survive_the_leader(Cluster::init_flags("scripts-raft", 3, &["--partitions", "2"]).patient().serving());
 }

@@ -14,7 +14,7 @@ use std::cell::Cell;
 pub(super) const STEPS_MAX: u64 = 20_000_000;
 pub(super) const MEMORY_BYTES_MAX: usize = 64 * MIB;
 /// Making a Lua state.
-const START_STEPS: u64 = 2_000;
+pub(super) const START_STEPS: u64 = 2_000;
 /// Allocating, copying or collecting this many bytes is a step.
 pub(super) const STEP_BYTES: usize = 16;
 /// Lua's hook reports instructions in batches of this many.
@@ -39,9 +39,8 @@ pub(super) struct Budget {
 impl Budget {
     /// A thread may have one budget at a time. Make it before the Lua state.
     pub fn new(level: u64, steps: u64) -> Budget {
-        let steps = Cell::new(START_STEPS + steps);
         Budget {
-            steps,
+            steps: Cell::new(steps),
             meter: (level::METERING <= level).then(Meter::enable),
             surcharge: Cell::new(0),
             baseline: Cell::new(0),

@@ -9,7 +9,7 @@ use crate::commands::system::acl::scope;
 use crate::commands::types::blob::{Builder, collect};
 use crate::error::CommandError;
 use crate::table::collection::pages;
-use quorate_core::base::{GroupId, level};
+use quorate_core::base::{GroupId, Prng, level};
 use quorate_core::catalog::{Class, SLOTS, key_slot};
 use quorate_core::limits::BULK_BYTES_MAX;
 use quorate_core::machine::Replies;
@@ -55,24 +55,33 @@ impl Share {
 
 pub(super) struct Host<'s> {
     pub state: &'s mut State,
+    pub run: &'s mut Run,
+}
+
+/// What lasts for one run of a script.
+pub(super) struct Run {
     /// The version of the replies that the script gets (`redis.setresp`).
     pub version: Version,
     flags: source::Flags,
     pub has_written: bool,
+    /// For `math.random`.
+    pub random: Prng,
 }
 
 type Refused = Cow<'static, str>;
 
-impl<'s> Host<'s> {
-    pub fn new(state: &'s mut State, flags: source::Flags) -> Host<'s> {
-        Host { state, version: Version::Resp2, flags, has_written: false }
+impl Run {
+    pub fn new(flags: source::Flags, seed: u64) -> Run {
+        Run { version: Version::Resp2, flags, has_written: false, random: Prng::from_seed(seed) }
     }
+}
 
+impl Host<'_> {
     /// The reply to a command, and its cost in steps.
     pub fn call(&mut self, words: &[Vec<u8>]) -> (Vec<u8>, u64) {
         let mut replies = Replies::default();
         if let Err(error) = self.dispatch(words, &mut replies) {
-            Writer::new(&mut replies.bytes, self.version).error(&error);
+            Writer::new(&mut replies.bytes, self.run.version).error(&error);
         }
         let bytes = replies.spent + words.iter().map(|word| word.len() + 8 * STEP_BYTES).sum::<usize>();
         let work = std::mem::take(&mut self.state.work) as usize;
@@ -90,7 +99,7 @@ impl<'s> Host<'s> {
             return Err(WRONG_NUMBER.into());
         }
         scope::check_call(self.state, command, args)?;
-        let mut out = Writer::new(&mut replies.bytes, self.version);
+        let mut out = Writer::new(&mut replies.bytes, self.run.version);
         match (command.kind, args) {
             (Kind::Data(op), _) if !command.flags.has(Flags::NOSCRIPT) => return self.run(op, args, replies),
             (Kind::Local(Local::Time), _) => out.time(self.state.now.0),
@@ -103,12 +112,12 @@ impl<'s> Host<'s> {
     }
 
     fn run(&mut self, op: Op, args: &[Vec<u8>], replies: &mut Replies) -> Result<(), Refused> {
-        if self.flags.is_read_only && !op.is_read() {
+        if self.run.flags.is_read_only && !op.is_read() {
             return Err("ERR Write commands are not allowed from read-only scripts.".into());
         }
         let args = args.iter().map(Vec::as_slice);
         self.check_keys(op, args.clone())?;
-        let may_overdraw = self.has_written || self.flags.has_shebang;
+        let may_overdraw = self.run.has_written || self.run.flags.has_shebang;
         if !op.is_read() {
             self.free_garbage();
             // The command's own check sees only the references to these.
@@ -141,14 +150,14 @@ impl<'s> Host<'s> {
             });
         }
         let mut frame = Vec::new();
-        write(&mut frame, op, self.version.flags(), encoded.iter().map(|arg| &**arg));
+        write(&mut frame, op, self.run.version.flags(), encoded.iter().map(|arg| &**arg));
         // As in a staged command, the references among the values are genuine.
         self.state.staged = Some(0);
         with_overdraft(self.state, may_overdraw, |state| {
             Reader::new(&frame).for_each(|command| execute(state, &command, Some(replies)));
         });
         self.state.staged = None;
-        self.has_written |= !op.is_read()
+        self.run.has_written |= !op.is_read()
             && (!replies.bytes.starts_with(b"-") || replies.bytes.starts_with(b"-INDETERMINATE"));
         Ok(())
     }

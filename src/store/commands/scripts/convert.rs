@@ -103,7 +103,7 @@ pub(super) fn encode(
     result: &Value,
     reply: &mut Reply<'_>,
 ) -> Outcome {
-    let (version, is_read) = (host.version, !host.has_written);
+    let (version, is_read) = (host.run.version, !host.run.has_written);
     let mut encoder = Encoder {
         lua,
         budget,

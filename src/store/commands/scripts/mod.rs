@@ -1,7 +1,8 @@
 //! Lua scripts: `EVAL`, `EVALSHA`, their `_RO` forms, and `SCRIPT`. Every replica runs a script within the entry that carries it.
 //!
 //! - `cache`: the loaded scripts, which are replicated. `source`: checks and rewrites a script's text.
-//! - `interpreter`: one run, in a new Lua state that `sandbox.lua` prepares. `budget`: its limits. `memory`: the rules of a full store.
+//! - `interpreter`: a script in a Lua state that `sandbox.lua` and `natives` prepare. `pool`: keeps those between runs.
+//! - `budget`: the limits of a run. `memory`: the rules of a full store.
 //! - `calls`: `redis.call`. `convert`: between replies and Lua values. `cjson`, `pattern`: library functions that count their work.
 //!
 //! What a script can observe, and the point at which a budget ends it, are functions of the log. So any change to the sandbox, to a
@@ -16,7 +17,11 @@ mod interpreter;
 mod memory;
 #[cfg(test)]
 mod memory_tests;
+mod natives;
 mod pattern;
+mod pool;
+#[cfg(test)]
+mod reuse_tests;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -25,8 +30,10 @@ pub(crate) use cache::key as cache_key;
 pub(crate) use calls::Share;
 pub(crate) use memory::overdrawn;
 
-use self::budget::Budget;
-use self::calls::Host;
+use self::budget::{Budget, START_STEPS};
+use self::calls::{Host, Run};
+use self::interpreter::Interpreter;
+use self::pool::Script;
 use self::source::{Flags, Source};
 use super::reply::Reply;
 use super::state::State;
@@ -38,7 +45,6 @@ use quorate_core::base::{Prng, level};
 use quorate_resp::Op;
 use quorate_resp::batch::{Args, growth_max};
 use quorate_resp::blob::is_reference;
-use std::rc::Rc;
 
 /// The work of compiling one byte of a script, in steps.
 const COMPILE_STEPS: u64 = 4;
@@ -80,7 +86,8 @@ fn eval(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) ->
     if state.staged.is_none() && args.clone().any(is_reference) {
         return Err(CommandError::ReservedValue);
     }
-    let (sha, source) = find_source(state, op, script, reply)?;
+    let (sha, mut script) = find(state, op, script, reply)?;
+    let source = &script.source;
     let flags = Flags { is_read_only: op.is_read() || source.flags.is_read_only, ..source.flags };
     let compile_steps = COMPILE_STEPS * source.text.len() as u64;
     if is_too_full(state, flags, args.clone()) {
@@ -89,19 +96,28 @@ fn eval(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) ->
     }
     // Replicas that owe no reply skip reads, so a read must not advance what writes depend on.
     let seed = if op.is_read() { state.prng.next_u64() } else { state.write_prng.next_u64() };
+    let interpreter = match &mut script.interpreter {
+        Some(interpreter) => interpreter,
+        none => {
+            let budget = Budget::new(state.level, START_STEPS + compile_steps);
+            let new = Interpreter::new(state, &budget, source);
+            none.insert(Box::new(new.inspect_err(|_| account(state, op, budget.steps(), reply))?))
+        }
+    };
     let outer_prng = std::mem::replace(&mut state.prng, Prng::from_seed(seed));
     let (outer_work, staged) = (std::mem::take(&mut state.work), state.staged.take());
 
-    let budget = Rc::new(Budget::new(state.level, compile_steps));
-    let mut host = Host::new(state, flags);
-    let outcome = interpreter::run(&mut host, &budget, (&sha, &source), (args, count), reply);
-    let has_written = host.has_written;
+    let (budget, mut run) =
+        (Budget::new(state.level, interpreter.steps), Run::new(flags, state.prng.next_u64()));
+    budget.note_lengths(source.longest_token, source.longest_token);
+    let outcome = interpreter.run(&mut Host { state, run: &mut run }, &budget, &sha, (args, count), reply);
+    script.keep();
 
     (state.prng, state.work, state.staged) = (outer_prng, outer_work, staged);
     account(state, op, budget.steps(), reply);
     outcome.map_err(|error| match error.to_string() {
         // These two codes tell clients and `ONCE` that nothing has happened.
-        text if has_written && (text.starts_with("TRYAGAIN ") || text.starts_with("OOM ")) => {
+        text if run.has_written && (text.starts_with("TRYAGAIN ") || text.starts_with("OOM ")) => {
             CommandError::text(format!("ERR the script failed after it had written: {text}"))
         }
         _ => error,
@@ -119,7 +135,7 @@ fn is_too_full(state: &State, flags: Flags, args: Args<'_>) -> bool {
 
 /// Compiles a new script, and charges for that.
 fn check(state: &mut State, op: Op, script: &[u8], reply: &mut Reply<'_>) -> Result<Source, CommandError> {
-    let budget = Budget::new(state.level, 0);
+    let budget = Budget::new(state.level, START_STEPS);
     let source = Source::check(script, &budget);
     account(state, op, budget.steps() + COMPILE_STEPS * script.len() as u64, reply);
     source
@@ -134,29 +150,29 @@ fn account(state: &mut State, op: Op, steps: u64, reply: &mut Reply<'_>) {
     }
 }
 
-/// The script's SHA-1 and source. `EVAL` also loads it.
-fn find_source(
+/// The script, with its SHA-1. `EVAL` also loads it.
+fn find(
     state: &mut State,
     op: Op,
     script: &[u8],
     reply: &mut Reply<'_>,
-) -> Result<(String, Source), CommandError> {
+) -> Result<(String, Script), CommandError> {
     if matches!(op, Op::Evalsha | Op::EvalshaRo) {
         let sha = String::from_utf8_lossy(script).to_ascii_lowercase();
         let body = cache::get(state, &sha)
             .ok_or(CommandError::text("NOSCRIPT No matching script. Please use EVAL."))?;
-        return Ok((sha, Source::of_checked(body)?));
+        return Ok((sha, Script::take(state.level, body)?));
     }
     let sha = sha1(script);
     if cache::get(state, &sha).is_some() {
-        return Ok((sha, Source::of_checked(script)?));
+        return Ok((sha, Script::take(state.level, script)?));
     }
     let source = check(state, op, script, reply)?;
     if op == Op::Eval {
         let _is_only_a_cache =
             memory::with_overdraft(state, true, |state| cache::put(state, &sha, script, false));
     }
-    Ok((sha, source))
+    Ok((sha, Script::new(script, source)))
 }
 
 /// SCRIPT LOAD | EXISTS | FLUSH | KILL | HELP. The front end sends it to every group.

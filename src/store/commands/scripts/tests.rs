@@ -16,11 +16,11 @@ fn owned(words: &[&str]) -> Vec<Vec<u8>> {
     words.iter().map(|word| word.as_bytes().to_vec()).collect()
 }
 
-fn ask(store: &mut Store, words: &[&str]) -> String {
+pub(super) fn ask(store: &mut Store, words: &[&str]) -> String {
     call(store, NOW, 0, &owned(words))
 }
 
-fn eval(script: &str) -> String {
+pub(super) fn eval(script: &str) -> String {
     eval_at(METERING, script)
 }
 
@@ -170,7 +170,7 @@ fn the_budgets_end_a_script_at_a_fixed_point() {
     let by_address = "t[2^52 + i * (2^32 - 1)] = t[{}] or t[function() end] or i / 7 .. ''";
     assert_eq!(
         [bodies[0], bodies[1], by_address].map(|body| stopped_at(METERING, body)),
-        ["\"21080\"", "\"14510\"", "\"7190\""]
+        ["\"21100\"", "\"14510\"", "\"7190\""]
     );
 }
 

@@ -1,0 +1,233 @@
+//! The native functions of `sandbox.lua`. They outlive a run, so they reach its budget and its store through the thread.
+//!
+//! An `Err` from a native function or from the hook reaches Lua as a userdata, which the sandbox lets no script catch. So an error that a
+//! script may handle is returned as a value, and the sandbox checks the types of all arguments.
+
+use super::budget::{Budget, HOOK_INSTRUCTIONS, MEMORY_BYTES_MAX, STEP_BYTES, out_of_memory};
+use super::calls::Host;
+use super::convert::{Decoder, as_number, tagged};
+use super::pattern::{Capture, Failure, Matcher};
+use super::{cjson, sha1};
+use mlua::debug::{Debug, HookTriggers};
+use mlua::{FromLuaMulti, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value, VmState};
+use quorate_core::base::Prng;
+use quorate_resp::reply::{Version, double_text};
+use scoped_tls_hkt::{ReborrowMut, scoped_thread_local};
+
+pub(super) const CHUNK_NAME: &str = "@user_script";
+/// Entering a native function.
+const NATIVE_STEPS: u64 = 32;
+/// The values that a library function of Lua can return.
+const VALUES_MAX: usize = 8000;
+
+scoped_thread_local!(static BUDGET: Budget);
+scoped_thread_local!(static mut HOST: for<'a> Host<'a>);
+
+impl<'a, 'b: 'a> ReborrowMut<'a> for Host<'b> {
+    type Result = Host<'a>;
+
+    fn reborrow_mut(&'a mut self) -> Host<'a> {
+        Host { state: self.state, run: self.run }
+    }
+}
+
+/// Lets `body` run Lua code, whose instructions and native functions count against `budget`.
+pub(super) fn serve<R>(
+    lua: &Lua,
+    budget: &Budget,
+    host: &mut Host<'_>,
+    body: impl FnOnce() -> mlua::Result<R>,
+) -> mlua::Result<R> {
+    let every = HookTriggers::new().every_nth_instruction(HOOK_INSTRUCTIONS);
+    lua.set_global_hook(every, |lua, _| {
+        BUDGET.with(|budget| budget.charge_instructions(lua)).map(|()| VmState::Continue)
+    })?;
+    BUDGET.set(budget, || HOST.set(host.reborrow_mut(), body))
+}
+
+fn native<A: FromLuaMulti, R: IntoLuaMulti>(
+    lua: &Lua,
+    body: impl Fn(&Lua, &Budget, A) -> mlua::Result<R> + 'static,
+) -> mlua::Result<Function> {
+    lua.create_function(move |lua, arguments| BUDGET.with(|budget| body(lua, budget, arguments)))
+}
+
+/// The arguments of `sandbox.lua`, in its order.
+pub(super) fn all(lua: &Lua) -> mlua::Result<MultiValue> {
+    let charge = native(lua, |lua, budget, (steps, text): (f64, Option<LuaString>)| {
+        match text {
+            // The sandbox has estimated the work on a string or of a traversal, which the meter counts.
+            Some(_) if budget.is_metered() => return budget.charge(lua, NATIVE_STEPS),
+            Some(text) => budget.note_string(&text.as_bytes()),
+            // The steps are for values or table slots, which one instruction can copy again.
+            None => budget.note_lengths((steps as usize).min(VALUES_MAX) * STEP_BYTES, 0),
+        }
+        budget.charge(lua, NATIVE_STEPS.saturating_add(steps as u64))
+    })?;
+    let call = native(lua, |lua, budget, (words, count)| {
+        HOST.with(|mut host| call(lua, budget, &mut host, &words, count))
+    })?;
+    let setresp = lua.create_function(|_, is_resp3: bool| {
+        HOST.with(|host| host.run.version = if is_resp3 { Version::Resp3 } else { Version::Resp2 });
+        Ok(())
+    })?;
+    let random = native(lua, |lua, budget, seed: Option<f64>| {
+        budget.charge(lua, NATIVE_STEPS)?;
+        HOST.with(|host| {
+            if let Some(seed) = seed {
+                host.run.random = Prng::from_seed(seed as i64 as u64);
+            }
+            Ok((host.run.random.next_u64() >> 11) as f64 / (1u64 << 53) as f64)
+        })
+    })?;
+    let sha1hex = native(lua, |lua, budget, text: LuaString| {
+        budget.charge(lua, 4 * NATIVE_STEPS + text.as_bytes().len() as u64 / 2)?;
+        Ok(sha1(&text.as_bytes()))
+    })?;
+    let find = native(lua, find)?;
+    let join = native(lua, join)?;
+    let repeat = native(lua, |lua, budget, (text, count): (LuaString, f64)| {
+        let (text, count) = (text.as_bytes(), count as usize);
+        if MEMORY_BYTES_MAX < text.len().saturating_mul(count) {
+            return Err(out_of_memory());
+        }
+        new_string(lua, budget, &text.repeat(count))
+    })?;
+    let encode = native(lua, |lua, budget, value: Value| catchable(lua, cjson::encode(lua, budget, &value)))?;
+    let decode = native(lua, |lua, budget, text: LuaString| {
+        catchable(lua, cjson::decode(lua, budget, &text.as_bytes()))
+    })?;
+    let line = lua.create_function(|lua, ()| {
+        let line = |frame: &Debug| {
+            frame.current_line().filter(|_| frame.source().source.as_deref() == Some(CHUNK_NAME))
+        };
+        Ok((1..16).find_map(|level| lua.inspect_stack(level, line).flatten()))
+    })?;
+    let math = native(lua, |lua, budget, (name, x, y): (LuaString, f64, f64)| {
+        budget.charge(lua, NATIVE_STEPS)?;
+        Ok(elementary(&name.as_bytes(), x, y))
+    })?;
+    (charge, call, setresp, random, sha1hex, find, join, repeat, encode, decode, line, math, Value::NULL)
+        .into_lua_multi(lua)
+}
+
+/// The functions whose last digit differs between C libraries.
+fn elementary(name: &[u8], x: f64, y: f64) -> f64 {
+    match name {
+        b"acos" => libm::acos(x),
+        b"asin" => libm::asin(x),
+        b"atan" => libm::atan(x),
+        b"cos" => libm::cos(x),
+        b"cosh" => libm::cosh(x),
+        b"exp" => libm::exp(x),
+        b"log" => libm::log(x),
+        b"log10" => libm::log10(x),
+        b"sin" => libm::sin(x),
+        b"sinh" => libm::sinh(x),
+        b"tan" => libm::tan(x),
+        b"tanh" => libm::tanh(x),
+        b"atan2" => libm::atan2(x, y),
+        _ => libm::pow(x, y),
+    }
+}
+
+fn new_string(lua: &Lua, budget: &Budget, bytes: &[u8]) -> mlua::Result<LuaString> {
+    budget.note_string(bytes);
+    budget.charge(lua, NATIVE_STEPS + (bytes.len() / STEP_BYTES) as u64)?;
+    lua.create_string(bytes)
+}
+
+/// `true` and a value, or `false` and a message.
+fn catchable(lua: &Lua, result: Result<Value, cjson::Failure>) -> mlua::Result<MultiValue> {
+    match result {
+        Ok(value) => (true, value).into_lua_multi(lua),
+        Err(cjson::Failure::Invalid(message)) => (false, message).into_lua_multi(lua),
+        Err(cjson::Failure::Fatal(error)) => Err(error),
+    }
+}
+
+/// The words come in a table, because `mlua` can refer to only a few thousand values at once.
+fn call(lua: &Lua, budget: &Budget, host: &mut Host<'_>, table: &Table, count: usize) -> mlua::Result<Value> {
+    let (mut words, mut bytes) = (Vec::new(), 0);
+    for index in 1..=count {
+        let value: Value = table.raw_get(index)?;
+        let word = match (&value, as_number(&value)) {
+            (Value::String(text), _) => text.as_bytes().to_vec(),
+            (_, Some(number)) => {
+                budget.charge_metered(if number.fract() == 0.0 && number.abs() < 1e15 { 0 } else { 16 })?;
+                double_text(number).into_bytes()
+            }
+            _ => {
+                budget.charge_metered(8 * index + bytes / STEP_BYTES)?;
+                return tagged(lua, "err", "ERR Lua redis lib command arguments must be strings or integers");
+            }
+        };
+        bytes += word.len();
+        if MEMORY_BYTES_MAX < bytes {
+            return Err(out_of_memory());
+        }
+        // A script that is out of steps must run no further command.
+        budget.charge(lua, (word.len() / 64) as u64)?;
+        words.push(word);
+    }
+    let (reply, steps) = host.call(&words);
+    budget.charge(lua, steps)?;
+    Decoder { lua, budget, records: &host.state.table, rest: &reply }.value(0)
+}
+
+/// The first and last position of a match and its captures, nothing, or `false` and a message.
+fn find(
+    lua: &Lua,
+    budget: &Budget,
+    (text, pattern, from, mode): (LuaString, LuaString, usize, LuaString),
+) -> mlua::Result<MultiValue> {
+    let (text, pattern, mode) = (text.as_bytes(), pattern.as_bytes(), mode.as_bytes());
+    let mut matcher = Matcher::new(&text, budget.steps_left());
+    let from = from.min(text.len());
+    let is_special = |byte: &u8| b"^$*+?.([%-".contains(byte);
+    let found = match &mode[..] {
+        b"plain" => matcher.find_plain(&pattern, from),
+        b"find" if !pattern.iter().take_while(|byte| **byte != 0).any(is_special) => {
+            matcher.find_plain(&pattern, from)
+        }
+        mode => matcher.find(&pattern, from, mode != b"gmatch"),
+    };
+    budget
+        .charge(lua, NATIVE_STEPS + pattern.len() as u64 / 2 + (budget.steps_left() - matcher.steps_left))?;
+    let range = match found {
+        Ok(Some(range)) => range,
+        Ok(None) => return Value::Nil.into_lua_multi(lua),
+        Err(Failure::Pattern(message)) => return (false, message).into_lua_multi(lua),
+        Err(Failure::OutOfSteps) => return budget.charge(lua, u64::MAX).map(|()| MultiValue::new()),
+    };
+    let mut values = (range.start + 1, range.end).into_lua_multi(lua)?;
+    for capture in matcher.captures {
+        values.push_back(match capture {
+            Capture::Text(range) => Value::String(new_string(lua, budget, &text[range])?),
+            Capture::Open(at) | Capture::Position(at) => Value::Number((at + 1) as f64),
+        });
+    }
+    Ok(values)
+}
+
+/// `table.concat`: the string, or nothing and the index of an element that is not a string. Lua's own makes much garbage.
+fn join(
+    lua: &Lua,
+    budget: &Budget,
+    (table, separator, first, last): (Table, LuaString, i64, i64),
+) -> mlua::Result<MultiValue> {
+    let (mut out, separator) = (Vec::new(), separator.as_bytes());
+    for index in first..=last {
+        let Some(text) = lua.coerce_string(table.raw_get(index)?)? else {
+            budget.charge_metered(NATIVE_STEPS as usize + out.len() / STEP_BYTES)?;
+            return (Value::Nil, index).into_lua_multi(lua);
+        };
+        let pieces = [&text.as_bytes()[..], if index < last { &separator[..] } else { &[] }].concat();
+        budget.charge(lua, 8 + pieces.len() as u64 / 64)?;
+        out.extend(pieces);
+        if MEMORY_BYTES_MAX < out.len() {
+            return Err(out_of_memory());
+        }
+    }
+    new_string(lua, budget, &out)?.into_lua_multi(lua)
+}
