@@ -23,7 +23,7 @@ use quorate_core::wire::{Batch, Message};
 use quorate_resp::{Op, batch};
 use quorate_sim::full::{Swarm, World};
 use quorate_sim::pbft_cluster;
-use quorate_store::Replies;
+use quorate_store::{Replies, Store};
 use std::collections::BTreeMap;
 use std::hint::black_box;
 
@@ -36,6 +36,7 @@ const CASES: &[Case] = &[
     ("store-set", 16_384, store_set),
     ("store-get", 16_384, store_get),
     ("store-script", 2_048, store_script),
+    ("store-json", 512, store_json),
     ("raft-commit", 2_048, |count| commit(raft_trio(), count, |_, _| {})),
     ("pbft-commit", 2_048, |count| commit(pbft_quartet(), count, Pbft::vouch)),
     ("frame-seal", 1_024, |count| frames(count, quorate_measured, unmeasured)),
@@ -139,21 +140,41 @@ fn store_set(count: u64) -> u64 {
     (batches.len() * BATCH) as u64
 }
 
+/// Applies an entry with one command, and returns its reply.
+fn apply(store: &mut Store, op: Op, args: &[&[u8]], around: fn(&mut dyn FnMut())) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    batch::write(&mut bytes, op, 0, args.iter().copied());
+    let (entry, mut replies) = (entry_after(store, Body::new(bytes.into())), Replies::default());
+    around(&mut || _ = store.apply(&entry, Some(&mut replies)));
+    replies.bytes
+}
+
+/// One operation: a turn is appended to a JSON document with 5,000 or more.
+fn store_json(count: u64) -> u64 {
+    const TURNS: usize = 5_000;
+    let mut store = filled(0).starting_at(level::NEWEST, Default::default());
+    let turn = format!(r#"{{"role":"user","text":"{}"}}"#, "y".repeat(80));
+    let document = format!(r#"{{"turns":[{}]}}"#, vec![&*turn; TURNS].join(","));
+    assert_eq!(apply(&mut store, Op::JsonSet, &[b"chat", b"$", document.as_bytes()], unmeasured), OK);
+    for length in (TURNS + 1..).take(count as usize) {
+        let reply =
+            apply(&mut store, Op::JsonArrappend, &[b"chat", b".turns", turn.as_bytes()], quorate_measured);
+        assert_eq!(reply, format!(":{length}\r\n").as_bytes());
+    }
+    count
+}
+
 /// One operation: an EVALSHA of a rate limiter, which runs two commands.
 fn store_script(count: u64) -> u64 {
     const LIMITER: &[u8] = b"local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('EXPIRE', KEYS[1], 60) end return n";
     let mut store = filled(0).starting_at(level::NEWEST, Default::default());
-    let mut apply = |op, args: &[&[u8]], around: fn(&mut dyn FnMut())| {
-        let mut bytes = Vec::new();
-        batch::write(&mut bytes, op, 0, args.iter().copied());
-        let (entry, mut replies) = (entry_after(&store, Body::new(bytes.into())), Replies::default());
-        around(&mut || _ = store.apply(&entry, Some(&mut replies)));
-        replies.bytes
-    };
-    let loaded = apply(Op::Script, &[b"LOAD", LIMITER], unmeasured);
+    let loaded = apply(&mut store, Op::Script, &[b"LOAD", LIMITER], unmeasured);
     let sha = loaded.strip_prefix(b"$40\r\n").expect("the script compiles").trim_ascii_end();
     for number in 0..count {
-        assert_eq!(apply(Op::Evalsha, &[sha, b"1", &number.to_le_bytes()], quorate_measured), b":1\r\n");
+        assert_eq!(
+            apply(&mut store, Op::Evalsha, &[sha, b"1", &number.to_le_bytes()], quorate_measured),
+            b":1\r\n"
+        );
     }
     count
 }

@@ -104,6 +104,11 @@ pub(crate) fn run_charged(
     outcome
 }
 
+/// Whether a write to this key must be admitted by an index.
+pub(crate) fn is_charged_for(state: &State, key: &[u8]) -> bool {
+    state.search.is_charged && state.search.coverage.of(key).next().is_some()
+}
+
 /// Admits JSON documents, each a key and its text as it is stored. `growth` is that of the records. On success the caller must store them.
 pub(crate) fn admit_json(state: &mut State, documents: &[(&[u8], Vec<u8>)], growth: u64) -> Outcome {
     if !state.search.is_charged {

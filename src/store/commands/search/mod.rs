@@ -41,7 +41,7 @@ mod vectors;
 use super::state::State;
 use crate::table::Table;
 use crate::table::changes::Change;
-pub(crate) use admission::{admit_json, run_charged};
+pub(crate) use admission::{admit_json, is_charged_for, run_charged};
 pub(crate) use commands::{reload, run, work_step};
 pub use prepare::{BatchKind, Prepared};
 use quorate_core::base::{Stamp, level};

@@ -1,5 +1,6 @@
 //! [`Index`]: counts the references to each chunk. It is a function of the records, and is not stored.
 
+use super::outlines::Outlines;
 use super::packed::Packed;
 use super::{CHUNK, HOLD, PREFIX, UPLOAD, reference_in};
 use crate::table::fields::Fields;
@@ -49,6 +50,7 @@ pub(crate) struct Index {
     records: usize,
     expiring: usize,
     recent: Recent,
+    pub outlines: Outlines,
 }
 
 /// What has happened since the last collection. Every entry ends with one, so no snapshot needs this.
@@ -218,6 +220,7 @@ impl Index {
             [HOLD, ..] => _ = self.holds.remove(&(record.deadline, record.key().into())),
             [CHUNK, id @ ..] => {
                 let Ok(id) = id.try_into().map(u64::from_le_bytes) else { return };
+                self.outlines.0.remove(&id);
                 self.recent.created += usize::from(is_added && self.is_active);
                 self.change(id, |usage| {
                     (usage.weight, usage.packed) = (if is_added { record.weight() } else { 0 }, 0)

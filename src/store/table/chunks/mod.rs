@@ -1,6 +1,7 @@
 //! The hidden records that hold the chunks of large values.
 
 pub(crate) mod index;
+pub(crate) mod outlines;
 pub(crate) mod packed;
 
 use super::Table;

@@ -11,6 +11,7 @@ const VISIT_WORK: usize = 4;
 const CONTAINER_WORK: usize = 16;
 /// An argument counts for less than a stored document, because its sender has paid for its bytes already.
 const ARGUMENT_BYTES_PER_WORK: usize = 4;
+const SCANNED_BYTES_PER_WORK: usize = 4;
 const PATH_BYTE_WORK: usize = 4;
 /// The unit of `Reply::looked_at`.
 const LOOK_WORK: usize = 32;
@@ -57,6 +58,9 @@ impl Cost {
         let work = container_work(text).max(text.len() / ARGUMENT_BYTES_PER_WORK);
         self.add(work);
         work
+    }
+    pub fn add_scan(&mut self, bytes: usize, members: usize) {
+        self.add(bytes / SCANNED_BYTES_PER_WORK + VISIT_WORK * members);
     }
     pub fn copy(&mut self, document: &Json) -> Json {
         self.add(VISIT_WORK * document.item_count());

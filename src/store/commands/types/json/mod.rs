@@ -3,9 +3,10 @@
 //! - `value`, `members`: a parsed document.
 //! - `path`, `parser`, `level3`: paths. `select`, `filter`: their evaluation.
 //! - `read`, `write`: the commands. `cost`: their work.
+//! - `scan`, `splice`: writes at a path of names and indexes, which edit the stored text.
 //!
 //! A document is a record of `Kind::Json` with one field, which holds its compact text in square brackets, in chunks if it is large.
-//! With the brackets it is the reply to `JSON.GET key $`, so reading a whole document parses nothing. Any other path parses the text.
+//! With the brackets it is the reply to `JSON.GET key $`, so reading a whole document parses nothing.
 
 mod cost;
 mod filter;
@@ -14,7 +15,11 @@ mod members;
 mod parser;
 mod path;
 mod read;
+mod scan;
 mod select;
+mod splice;
+#[cfg(test)]
+mod splice_tests;
 #[cfg(test)]
 mod tests;
 mod value;

@@ -15,13 +15,13 @@ use quorate_core::wire::Entry;
 const DOCUMENT: &str =
     r#"{"a":[1,2.5,"x",[3,4,5],{"a":1,"b":[]},null],"b":{"a":{"a":2,"b":"x"},"b":true},"c":1}"#;
 
-fn ask(store: &mut Store, words: &[&str]) -> String {
+pub(super) fn ask(store: &mut Store, words: &[&str]) -> String {
     call(store, Stamp(1000), 0, &words.iter().map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>())
 }
 
 const LEVELS: [u64; 2] = [level::GROUPS, level::METERING];
 
-fn store_at(level: u64, document: &str) -> Store {
+pub(super) fn store_at(level: u64, document: &str) -> Store {
     let mut store = Store::new(OPTIONS).starting_at(level, NodeSet::default());
     assert_eq!(ask(&mut store, &["JSON.SET", "d", "$", document]), "+OK");
     store

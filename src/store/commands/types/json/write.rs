@@ -1,7 +1,8 @@
-//! The commands that change documents. Each edits a parsed copy and then stores its text, so one that fails changes nothing.
+//! The commands that change documents. Unless `splice` can do it, each edits a parsed copy and stores its text. One that fails changes nothing.
 
 use super::path::{Segment, Selector};
 use super::select::{Locations, Selection, count, follow};
+use super::splice::Site;
 use super::value::{DEPTH_MAX, Style, Text, too_deep};
 use super::{
     Cost, DOCUMENT_BYTES_MAX, Dialect, FIELD, Json, Path, joined, last_path, load, no_key, no_path, stored,
@@ -49,7 +50,7 @@ pub(super) fn run(
 
 /// How `JSON.SET` or `JSON.MERGE` puts a value at a path.
 #[derive(Clone, Copy, PartialEq)]
-enum Mode {
+pub(super) enum Mode {
     Always,
     IfAbsent,
     IfPresent,
@@ -71,7 +72,7 @@ fn argument(state: &State, arg: &[u8], cost: &mut Cost) -> Result<(Json, Size), 
     Ok((Json::parse(&text)?, size))
 }
 
-fn check_size(bytes: usize) -> Outcome {
+pub(super) fn check_size(bytes: usize) -> Outcome {
     if bytes <= DOCUMENT_BYTES_MAX {
         return Ok(());
     }
@@ -97,11 +98,16 @@ fn set(
         (Some(option), None) if option.eq_ignore_ascii_case(b"XX") => Mode::IfPresent,
         _ => return Err(CommandError::Syntax),
     };
-    let mut document = load_for(state, key, path, mode, cost)?;
-    if put(&mut document, path, value, mode, cost)?
-        && let Some(document) = document
-    {
-        store(state, key, document, if mode == Mode::Merge { "json.merge" } else { "json.set" })?;
+    let event = if mode == Mode::Merge { "json.merge" } else { "json.set" };
+    let is_set = match (Site { state, key, path, cost }).put(&value.0, mode, event)? {
+        Some(is_set) => is_set,
+        None => {
+            let mut document = load_for(state, key, path, mode, cost)?;
+            let is_set = put(&mut document, path, value, mode, cost)?;
+            document.filter(|_| is_set).map(|it| store(state, key, it, event)).transpose()?.is_some()
+        }
+    };
+    if is_set {
         reply.ok();
     } else {
         reply.null();
@@ -408,6 +414,9 @@ fn check_copies(locations: &[&[u32]], depth: usize, size: Size, cost: &mut Cost)
 
 /// JSON.DEL key [path].
 fn del(state: &mut State, key: &[u8], path: &Path, cost: &mut Cost) -> Result<usize, CommandError> {
+    if let Some(removed) = (Site { state, key, path, cost }).delete()? {
+        return Ok(removed);
+    }
     let Some(mut document) = load_for(state, key, path, Mode::Always, cost)? else { return Ok(0) };
     let removed = if path.is_root() {
         1
@@ -453,6 +462,9 @@ fn numincrby(
     cost.add_argument(by);
     let by = Json::parse(by).ok().filter(|by| by.as_f64().is_some());
     let by = by.ok_or(CommandError::text("ERR the increment is not a JSON number"))?;
+    if let Some(sum) = (Site { state, key, path, cost }).increment(&by)? {
+        return reply_sums(path, vec![sum], reply);
+    }
     let mut document = load(state, key, cost)?.ok_or_else(no_key)?;
     let (mut sums, mut integer_arrays) = (Vec::new(), BTreeMap::new());
     let locations = locate(&path.segments, path.dialect, &document, cost)?;
@@ -479,6 +491,10 @@ fn numincrby(
     if sums.iter().any(|sum| *sum != Json::Null) {
         store(state, key, document, "json.numincrby")?;
     }
+    reply_sums(path, sums, reply)
+}
+
+fn reply_sums(path: &Path, sums: Vec<Json>, reply: &mut Reply<'_>) -> Outcome {
     if reply.is_resp3() {
         reply.array(sums.len());
         for sum in &sums {
@@ -509,7 +525,7 @@ fn is_integer_array(value: Option<&Json>) -> bool {
         .is_some_and(|elements| elements.iter().all(|element| element.as_integer().is_some()))
 }
 
-fn sum(left: &Json, right: &Json, is_exact: bool) -> Result<Json, CommandError> {
+pub(super) fn sum(left: &Json, right: &Json, is_exact: bool) -> Result<Json, CommandError> {
     if is_exact && let (Some(left), Some(right)) = (left.as_integer(), right.as_integer()) {
         return Json::of_integer(left + right).ok_or(CommandError::IncrementOverflow);
     }
@@ -534,6 +550,9 @@ fn arrappend(
         values.push(value);
         size.work += work;
     }
+    if let Some(length) = (Site { state, key, path, cost }).append(&values)? {
+        return reply_lengths(path, vec![Some(length)], reply);
+    }
     let mut document = load(state, key, cost)?.ok_or_else(no_key)?;
     let locations = locate(&path.segments, path.dialect, &document, cost)?;
     let is_array = |location: &&[u32]| matches!(document.descend(location), Some(Json::Array(_)));
@@ -554,6 +573,10 @@ fn arrappend(
     if !arrays.is_empty() {
         store(state, key, document, "json.arrappend")?;
     }
+    reply_lengths(path, lengths, reply)
+}
+
+fn reply_lengths(path: &Path, lengths: Vec<Option<usize>>, reply: &mut Reply<'_>) -> Outcome {
     if path.is_legacy() {
         reply.count(lengths.into_iter().flatten().last().ok_or_else(|| no_path(path, " or not an array"))?);
         return Ok(());

@@ -1,0 +1,170 @@
+//! Changes one place of a stored text, and shares the chunks around it.
+//!
+//! Each command returns `None` if it has done nothing, and `write` must edit the parsed document instead. That decides all rare cases.
+
+use super::scan::{Scan, Target};
+use super::value::DEPTH_MAX;
+use super::write::{Mode, check_size, sum};
+use super::{Cost, Dialect, FIELD, Json, Path, stored};
+use crate::commands::channels::Class;
+use crate::commands::search;
+use crate::commands::state::State;
+use crate::commands::types::blob::{Builder, CHUNK_BYTES, Value};
+use crate::error::{CommandError, Outcome};
+use crate::table::record::Kind;
+use quorate_core::base::level;
+use quorate_resp::blob::Reference;
+use std::ops::Range;
+
+type Spliced<T> = Result<Option<T>, CommandError>;
+
+/// The text that replaces a range.
+struct Edit(Range<usize>, String);
+
+/// The place that a command changes.
+pub(super) struct Site<'a> {
+    pub state: &'a mut State,
+    pub key: &'a [u8],
+    pub path: &'a Path,
+    pub cost: &'a mut Cost,
+}
+
+fn parse(scan: &Scan<'_>, range: &Range<usize>, cost: &mut Cost) -> Option<Json> {
+    let text: Vec<u8> = scan.text(range.start).take(range.len()).collect();
+    cost.add_document(&text).and_then(|()| Json::parse(&text)).ok()
+}
+
+/// Adds items to the container that closes at `end`.
+fn extend(scan: &Scan<'_>, end: usize, items: &str) -> Edit {
+    let comma = if matches!(scan.byte(end - 1), Some(b'[' | b'{')) { "" } else { "," };
+    Edit(end..end, [comma, items].concat())
+}
+
+impl Site<'_> {
+    /// Returns whether it has put the value.
+    pub fn put(self, new: &Json, mode: Mode, event: &'static str) -> Spliced<bool> {
+        if self.path.is_root() {
+            return Ok(None);
+        }
+        self.change(new.depth(), event, |scan, target, cost| {
+            let edit = match (target, mode) {
+                (Target::Value { .. }, Mode::IfAbsent) | (Target::NewMember { .. }, Mode::IfPresent) => {
+                    return Some((None, false));
+                }
+                (Target::Value { value, .. }, Mode::Merge) => {
+                    let mut merged = parse(scan, &value, cost)?;
+                    merged.merge(new.clone());
+                    Edit(value, merged.to_text())
+                }
+                (Target::Value { value, .. }, _) => Edit(value, new.to_text()),
+                (Target::NewMember { end, label }, _) => extend(scan, end, &(label + &new.to_text())),
+            };
+            Some((Some(edit), true))
+        })
+    }
+
+    /// Returns the new length.
+    pub fn append(self, new: &[Json]) -> Spliced<usize> {
+        let Some(depth) = new.iter().map(Json::depth).max() else { return Ok(None) };
+        self.change(1 + depth, "json.arrappend", |scan, target, _| match target {
+            Target::Value { value, children, .. } if scan.byte(value.start) == Some(b'[') => {
+                let items: Vec<String> = new.iter().map(Json::to_text).collect();
+                Some((Some(extend(scan, value.end - 1, &items.join(","))), children + new.len()))
+            }
+            _ => None,
+        })
+    }
+
+    /// Returns the sum.
+    pub fn increment(self, by: &Json) -> Spliced<Json> {
+        self.change(0, "json.numincrby", |scan, target, cost| {
+            let Target::Value { value, children: 0, .. } = target else { return None };
+            let old = parse(scan, &value, cost)?;
+            // The sum of a large integer depends on its neighbours.
+            let is_plain = [&old, by].iter().all(|it| matches!(it, Json::Integer(_) | Json::Float(_)));
+            let new = sum(&old, by, true).ok().filter(|_| is_plain)?;
+            Some((Some(Edit(value, new.to_text())), new))
+        })
+    }
+
+    /// Returns the number of deleted values.
+    pub fn delete(self) -> Spliced<usize> {
+        let depth = self.path.segments.len();
+        if depth == 0 {
+            return Ok(None);
+        }
+        self.change(0, "json.del", |scan, target, _| {
+            let Target::Value { item, value, .. } = target else { return Some((None, 0)) };
+            let range = match (scan.byte(item - 1)?, scan.byte(value.end)?) {
+                (b',', _) => item - 1..value.end,
+                (_, b',') => item..value.end + 1,
+                // An emptied root goes with its key.
+                _ if depth == 1 => return None,
+                _ => item..value.end,
+            };
+            Some((Some(Edit(range, String::new())), 1))
+        })
+    }
+
+    /// Makes the edit that `decide` returns, whose text nests `depth` levels.
+    fn change<T>(
+        self,
+        depth: usize,
+        event: &'static str,
+        decide: impl FnOnce(&Scan<'_>, Target, &mut Cost) -> Option<(Option<Edit>, T)>,
+    ) -> Spliced<T> {
+        let Site { state, key, path, cost } = self;
+        // An index parses the whole document anyway.
+        if path.dialect == Dialect::Level3
+            || !path.is_static()
+            || DEPTH_MAX < path.segments.len() + depth
+            || search::is_charged_for(state, key)
+        {
+            return Ok(None);
+        }
+        let mut outlines = std::mem::take(&mut state.table.blobs_mut().outlines);
+        let decided = stored(state, key).ok().flatten().and_then(|text| {
+            let mut scan = Scan::new(&state.table, text, &mut outlines);
+            let target = scan.follow(&path.segments);
+            cost.add_scan(scan.bytes + text.len().min(CHUNK_BYTES), scan.members);
+            decide(&scan, target?, cost)
+        });
+        state.table.blobs_mut().outlines = outlines;
+        let Some((edit, result)) = decided else { return Ok(None) };
+        if let Some(edit) = edit {
+            store(state, key, edit)?;
+            state.notify(Class::Module, event, key);
+        }
+        Ok(Some(result))
+    }
+}
+
+/// The most bytes that an edit copies from chunks which a `COPY` keeps. It also rewrites the neighbours that it merges.
+fn unshared_by(state: &State, reference: Reference<'_>, range: &Range<usize>) -> usize {
+    let start = range.start.saturating_sub(CHUNK_BYTES);
+    let near =
+        reference.whole().slice(start, (range.end + CHUNK_BYTES).min(reference.len()) - start).reference;
+    near.parts().filter(|part| state.table.blobs().is_shared(part.chunk)).map(|part| part.len).sum()
+}
+
+fn store(state: &mut State, key: &[u8], Edit(range, text): Edit) -> Outcome {
+    let (field, copied) = match stored(state, key)? {
+        Some(Value::Inline(bytes)) => (bytes.to_vec(), 0),
+        Some(Value::Large(reference)) => {
+            (Reference::encode(reference.parts()), unshared_by(state, reference, &range))
+        }
+        None => return Err(super::no_key()),
+    };
+    let old = Value::of(&field, level::GROUPS);
+    check_size((old.len() - range.len() + text.len()).saturating_sub(2))?;
+    if state.memory_max != 0 && state.is_full_by((copied + text.len()).saturating_sub(range.len()) as u64) {
+        return Err(CommandError::OutOfMemory);
+    }
+    let mut builder = Builder::default();
+    builder.push_range(state, old, 0, range.start);
+    builder.push(state, text.as_bytes());
+    builder.push_range(state, old, range.end, old.len());
+    let new = builder.finish(state);
+    state.put_object_field(key, Kind::Json, FIELD, &new);
+    Ok(())
+}
