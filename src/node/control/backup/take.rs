@@ -7,7 +7,7 @@ use super::round::{Fetcher, Remaining};
 pub use super::survey::Request;
 use super::survey::{Cluster, Node, survey};
 use super::{ClassShape, Gaps, Progress, failure};
-use crate::control::members::{Failure, Kind};
+use crate::control::members::{Failure, Kind, Pending};
 use crate::sync::env;
 use quorate_core::base::GroupId;
 use quorate_core::crypto::ClusterId;
@@ -32,7 +32,15 @@ pub struct Taken {
 }
 
 /// Writes a backup to the empty `file`, and does not sync it. Apart from its gaps, it holds every write that was acknowledged before the call.
-pub async fn take(
+pub fn take<'a>(
+    request: &'a Request<'_>,
+    file: &'a mut dyn Sink,
+    progress: &'a mut dyn Progress,
+) -> Pending<'a, Result<Taken, Failure>> {
+    Box::pin(write_backup(request, file, progress))
+}
+
+async fn write_backup(
     request: &Request<'_>,
     file: &mut dyn Sink,
     progress: &mut dyn Progress,

@@ -5,7 +5,7 @@ use super::policy::presigned::{Presigned, Replacement};
 use super::signers::Recorder;
 use crate::control::members::nodes::{admins, ask_all};
 use crate::control::members::survey::{Survey, Target};
-use crate::control::members::{Control, Edit, Failure, Joiner, Kind, rehearse};
+use crate::control::members::{Control, Edit, Failure, Joiner, Kind, Pending, rehearse};
 use crate::identity::members::{has_learners, plan};
 use crate::sync::env::{self, Client};
 use quorate_core::base::{NodeId, NodeSet, level};
@@ -32,7 +32,11 @@ pub(crate) struct Approved {
 }
 
 /// Registers a spare, with the approvals that it needs. Returns notes for the operator.
-pub async fn add(control: &Control<'_>, new: &Joiner) -> Result<Vec<String>, Failure> {
+pub fn add<'a>(control: &'a Control<'_>, new: &'a Joiner) -> Pending<'a, Result<Vec<String>, Failure>> {
+    Box::pin(register(control, new))
+}
+
+async fn register(control: &Control<'_>, new: &Joiner) -> Result<Vec<String>, Failure> {
     let (config, now) = (control.config()?, control.members().await?);
     let addresses = control.addresses().await?;
     let answers = ask_all(&addresses, "/members", config).await;
@@ -68,9 +72,11 @@ pub async fn add(control: &Control<'_>, new: &Joiner) -> Result<Vec<String>, Fai
 }
 
 /// Approves the spares again after a change of members, keys or groups, which makes their approvals void. Returns notes for the operator.
-pub async fn renew(control: &Control<'_>) -> Vec<String> {
-    try_renew(control).await.unwrap_or_else(|why| {
-        vec![format!("the approvals of spares were not renewed: {why}; see `quorate ctl healing`")]
+pub fn renew<'a>(control: &'a Control<'_>) -> Pending<'a, Vec<String>> {
+    Box::pin(async {
+        try_renew(control).await.unwrap_or_else(|why| {
+            vec![format!("the approvals of spares were not renewed: {why}; see `quorate ctl healing`")]
+        })
     })
 }
 

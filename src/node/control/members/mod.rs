@@ -50,11 +50,15 @@ pub use submit::{Admitted, Control};
 
 use crate::sync::env;
 use quorate_runtime::http::client::ClientError;
+use std::pin::Pin;
 use std::time::Duration;
 
 const PAUSE: Duration = Duration::from_millis(50);
 /// How long nodes may refuse a step because they have not seen the previous one.
 const LAG_MAX: Duration = Duration::from_secs(3);
+
+/// A running command. With the box, this crate compiles it once, instead of each crate that awaits it.
+pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// Receives the lines that report a change's progress.
 pub type Progress = fn(&str);
