@@ -1,7 +1,7 @@
-//! The keys of one link. They authenticate each frame with a keyed BLAKE3 MAC, and use ChaCha20-Poly1305 if
-//! the operator enables encryption.
+//! The keys of one link. They authenticate each frame with a keyed BLAKE3 MAC, and encrypt it if the operator enables that: with
+//! AES-256-GCM if both sides have it in hardware, and with ChaCha20-Poly1305 otherwise.
 
-use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
+use aws_lc_rs::aead::{AES_256_GCM, Aad, Algorithm, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use zeroize::{Zeroize, Zeroizing};
 
 /// Bytes that encryption adds to what it hides.
@@ -19,11 +19,11 @@ pub struct DirectionKeys {
 struct Cipher(Box<LessSafeKey>, Zeroizing<[u8; 32]>);
 
 impl Cipher {
-    fn new(key: Zeroizing<[u8; 32]>) -> Cipher {
-        let unbound = UnboundKey::new(&CHACHA20_POLY1305, &key[..]).expect("the key has 32 bytes");
+    fn new(algorithm: &'static Algorithm, key: Zeroizing<[u8; 32]>) -> Cipher {
+        let unbound = UnboundKey::new(algorithm, &key[..]).expect("the key has 32 bytes");
         Cipher(Box::new(LessSafeKey::new(unbound)), key)
     }
-    /// The counter as the Noise specification encodes it for this cipher (12.3).
+    /// The counter as the Noise specification encodes it for ChaCha20 (12.3).
     fn nonce(counter: u64) -> Nonce {
         let mut bytes = [0; 12];
         bytes[4..].copy_from_slice(&counter.to_le_bytes());
@@ -40,25 +40,48 @@ pub struct LinkKeys {
     pub receive: DirectionKeys,
 }
 
+/// Whether this processor has instructions for AES-GCM. Without them ChaCha20 is faster.
+pub fn has_hardware_aes() -> bool {
+    #[cfg(target_arch = "x86_64")]
+    return is_x86_feature_detected!("aes") && is_x86_feature_detected!("pclmulqdq");
+    #[cfg(target_arch = "aarch64")]
+    return std::arch::is_aarch64_feature_detected!("aes");
+    #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+    false
+}
+
+/// Switches the cipher of a new link, if it has one, to AES-256-GCM. The peer must do the same.
+pub fn switch_to_aes(keys: LinkKeys) -> LinkKeys {
+    LinkKeys { send: keys.send.with_aes(), receive: keys.receive.with_aes() }
+}
+
 impl DirectionKeys {
     /// Derives them from one direction's half of the handshake's split, never from the handshake hash, which is public.
     pub fn derive(split: &[u8; 32], encrypt: bool) -> DirectionKeys {
         let tag = blake3::derive_key("quorate v1 peer frame tag", split);
         let key = |purpose| Zeroizing::new(blake3::derive_key(purpose, split));
-        let cipher = encrypt.then(|| Cipher::new(key("quorate v1 peer frame cipher")));
+        let cipher = encrypt.then(|| Cipher::new(&CHACHA20_POLY1305, key("quorate v1 peer frame cipher")));
         DirectionKeys { tag, cipher, chain: key("quorate v1 peer key chain") }
     }
     /// The same keys for each lane, with separate successors: an urgent frame can overtake bulk frames that have older keys.
     pub(crate) fn into_lanes(self) -> [DirectionKeys; 2] {
         [0, 1].map(|lane| DirectionKeys {
             tag: self.tag,
-            cipher: self.cipher.as_ref().map(|cipher| Cipher::new(cipher.1.clone())),
+            cipher: self.cipher.as_ref().map(|cipher| Cipher::new(cipher.0.algorithm(), cipher.1.clone())),
             chain: Zeroizing::new(*blake3::keyed_hash(&self.chain, &[lane]).as_bytes()),
         })
     }
     /// The keys that follow these, as after a key update of TLS 1.3 (RFC 8446, 7.2).
     pub(crate) fn renewed(&self) -> DirectionKeys {
-        DirectionKeys::derive(&self.chain, self.encrypts())
+        let next = DirectionKeys::derive(&self.chain, self.encrypts());
+        let is_aes = self.cipher.as_ref().is_some_and(|cipher| *cipher.0.algorithm() == AES_256_GCM);
+        if is_aes { next.with_aes() } else { next }
+    }
+    fn with_aes(mut self) -> DirectionKeys {
+        let key =
+            |old: &Cipher| Zeroizing::new(blake3::derive_key("quorate v1 peer frame AES key", &old.1[..]));
+        self.cipher = self.cipher.as_ref().map(|old| Cipher::new(&AES_256_GCM, key(old)));
+        self
     }
     /// Whether frames of this direction are hidden too.
     pub fn encrypts(&self) -> bool {
@@ -71,9 +94,13 @@ impl DirectionKeys {
     /// Hides `plain` into `out`, which is `CIPHER_OVERHEAD` longer. `nonce` must never be used twice. Panics without a cipher.
     pub fn encrypt(&self, nonce: u64, bound: &[u8], plain: &[u8], out: &mut [u8]) {
         assert_eq!(out.len(), plain.len() + CIPHER_OVERHEAD);
+        out[..plain.len()].copy_from_slice(plain);
+        self.encrypt_in_place(nonce, bound, out);
+    }
+    /// Like `encrypt`, where `bytes` are the plaintext and `CIPHER_OVERHEAD` spare bytes.
+    pub(crate) fn encrypt_in_place(&self, nonce: u64, bound: &[u8], bytes: &mut [u8]) {
         let cipher = self.cipher.as_ref().expect("only encrypted links encrypt");
-        let (text, tag) = out.split_at_mut(plain.len());
-        text.copy_from_slice(plain);
+        let (text, tag) = bytes.split_at_mut(bytes.len() - CIPHER_OVERHEAD);
         let sealed = cipher.0.seal_in_place_separate_tag(Cipher::nonce(nonce), Aad::from(bound), text);
         tag.copy_from_slice(sealed.expect("a frame is far below the cipher's limit").as_ref());
     }
@@ -149,6 +176,17 @@ mod tests {
             noise.encrypt(nonce, b"head", &plain, &mut theirs);
             assert!(ours == theirs && keys.decrypt(nonce, b"head", &theirs, &mut opened) && opened == plain);
         }
+    }
+
+    #[test]
+    fn lanes_and_renewals_keep_the_cipher() {
+        let chacha = || DirectionKeys::derive(&[1; 32], true);
+        let later = |keys: DirectionKeys| keys.into_lanes()[1].renewed().renewed();
+        let (mut sealed, mut plain) = ([0; 5 + CIPHER_OVERHEAD], [0; 5]);
+        later(chacha().with_aes()).encrypt(9, b"head", b"bytes", &mut sealed);
+        assert!(!later(chacha()).decrypt(9, b"head", &sealed, &mut plain));
+        assert!(later(chacha()).with_aes().decrypt(9, b"head", &sealed, &mut plain) && &plain == b"bytes");
+        assert!(!DirectionKeys::derive(&[1; 32], false).with_aes().encrypts());
     }
 
     #[test]

@@ -18,7 +18,7 @@
 //! A sender renews the keys of a lane by skipping [`RENEWAL_STEP`] counters. That frame and all later ones of the lane use the next keys.
 //! Only a peer that supports feature level 3 follows.
 //!
-//! On an encrypted link, everything after the header is one ChaCha20-Poly1305 ciphertext that also
+//! On an encrypted link, everything after the header is one AEAD ciphertext that also
 //! authenticates the header's fields.
 
 use super::Message;

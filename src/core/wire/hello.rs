@@ -24,6 +24,8 @@ const HELLO: usize = 72;
 pub const CAPABILITY_ENCRYPT: u64 = 1;
 /// The sender's keys are post-quantum. Both sides must agree; this bit only gives a mismatch a clear message.
 pub const CAPABILITY_POST_QUANTUM: u64 = 2;
+/// The sender has AES-GCM in hardware. If both sides do, an encrypted link uses it.
+pub const CAPABILITY_AES: u64 = 4;
 /// The capability bits from here to bit 15 hold the highest feature level that the sender supports. Release 0.1.0 leaves them zero.
 pub const CAPABILITY_LEVEL_SHIFT: u32 = 8;
 /// The capability bits from here to bit 23 hold the number of the sender's shard.

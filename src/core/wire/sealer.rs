@@ -174,13 +174,11 @@ impl Draft {
         tag: &[u8; 32],
         keys: &DirectionKeys,
     ) -> Sealed {
-        let mut plain = Vec::with_capacity(header.length);
-        [&self.table[..], &self.heads].iter().for_each(|part| plain.extend_from_slice(part));
-        self.bodies.iter().for_each(|body| plain.extend_from_slice(body));
-        let mut frame = vec![0; header.length];
-        frame[..HEADER_BOUND].copy_from_slice(bound);
-        frame[HEADER_BOUND..HEADER_BYTES].copy_from_slice(tag);
-        keys.encrypt(header.nonce(), bound, &plain, &mut frame[HEADER_BYTES..]);
+        let mut frame = Vec::with_capacity(header.length);
+        [&bound[..], tag, &self.table, &self.heads].iter().for_each(|part| frame.extend_from_slice(part));
+        self.bodies.iter().for_each(|body| frame.extend_from_slice(body));
+        frame.extend_from_slice(&[0; CIPHER_OVERHEAD]);
+        keys.encrypt_in_place(header.nonce(), bound, &mut frame[HEADER_BYTES..]);
         Sealed { parts: vec![Bytes::from(frame)], bytes: header.length, messages: self.messages }
     }
 }

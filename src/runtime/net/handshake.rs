@@ -21,13 +21,14 @@ mod hybrid;
 use super::continuity::{Continuity, Greeting};
 use crate::io::unauthenticated::Source;
 use quorate_core::base::{NodeId, Stamp, level};
+use quorate_core::crypto::tag::{has_hardware_aes, switch_to_aes};
 use quorate_core::crypto::{
     ClusterId, Exchange, Fingerprint, LinkKeys, Noise, NoiseError, PublicKey, SecretKey, Side,
 };
 use quorate_core::limits::is_client;
 use quorate_core::wire::hello::{
-    CAPABILITY_ENCRYPT, CAPABILITY_LEVEL_SHIFT, CAPABILITY_POST_QUANTUM, CAPABILITY_SHARD_SHIFT, Hello,
-    Packet, PacketError, RefusalCode, VERSION,
+    CAPABILITY_AES, CAPABILITY_ENCRYPT, CAPABILITY_LEVEL_SHIFT, CAPABILITY_POST_QUANTUM,
+    CAPABILITY_SHARD_SHIFT, Hello, Packet, PacketError, RefusalCode, VERSION,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
@@ -86,6 +87,7 @@ impl Identity {
             capabilities: (level::NEWEST << CAPABILITY_LEVEL_SHIFT)
                 | (u64::from(shard) << CAPABILITY_SHARD_SHIFT)
                 | if self.secret.is_post_quantum() { CAPABILITY_POST_QUANTUM } else { 0 }
+                | if has_hardware_aes() { CAPABILITY_AES } else { 0 }
                 | if self.encrypt { CAPABILITY_ENCRYPT } else { 0 },
             boot: self.boot,
         }
@@ -508,13 +510,15 @@ impl Handshake {
     fn finish(&mut self, identity: &Identity, noise: Noise) -> Established {
         let hello = self.theirs.expect("a hello came before");
         let encrypt = identity.encrypt || hello.capabilities & CAPABILITY_ENCRYPT != 0;
+        let keys = match &self.exchange {
+            Some(exchange) => exchange.finish(noise, encrypt),
+            None => noise.finish(encrypt),
+        };
+        let is_aes = has_hardware_aes() && hello.capabilities & CAPABILITY_AES != 0;
         Established {
             peer: hello.node,
             boot: hello.boot,
-            keys: match &self.exchange {
-                Some(exchange) => exchange.finish(noise, encrypt),
-                None => noise.finish(encrypt),
-            },
+            keys: if is_aes { switch_to_aes(keys) } else { keys },
             rest: std::mem::take(&mut self.inbox),
             level: hello.level(),
             clock: self.greeting.map(|greeting| greeting.clock),
@@ -790,8 +794,8 @@ mod tests {
             .expect("a good hello");
         // Somebody takes the wish for secrecy out of the acceptor's hello.
         let place = 8 + 56;
-        assert_eq!(to_dialer[place], 1);
-        to_dialer[place] = 0;
+        assert_eq!(u64::from(to_dialer[place]) & !CAPABILITY_AES, CAPABILITY_ENCRYPT);
+        to_dialer[place] ^= CAPABILITY_ENCRYPT as u8;
         dialing
             .receive(&dialer, &Lives::new(), &std::mem::take(&mut to_dialer), &mut to_acceptor)
             .expect("a good hello");
