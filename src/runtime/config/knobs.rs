@@ -504,7 +504,7 @@ pub const KNOBS: &[Knob] = &[
         "raft.tail_bytes",
         size(64 * KIB, 16_384 * MIB),
         Value("32MiB"),
-        "Size of the in-memory cache of recent entries. A follower that is further behind causes disk reads.",
+        "Size of the in-memory cache of recent entries, which a Raft leader fills only while a follower lacks them. A follower that is further behind causes disk reads.",
     ),
     knob(
         "raft.snapshot_threshold",

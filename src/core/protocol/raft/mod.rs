@@ -542,6 +542,13 @@ impl Raft {
         let durable = self.writes.slot();
         self.tail.evict(self.applied.min(durable), cache_entries_max, cache_bytes_max);
         self.tail.evict(durable, unapplied_entries_max, unapplied_bytes_max);
+        // Only a leader has followers to serve. Memory that is freed early is also reused while it is still in the processor's cache.
+        const UNNEEDED_BYTES_MAX: usize = 512 << 10;
+        if UNNEEDED_BYTES_MAX < self.tail.bytes() {
+            let followers = self.peers.iter().filter(|_| self.is_leader());
+            let unneeded = followers.map(|peer| peer.matched).fold(self.applied.min(durable), Slot::min);
+            self.tail.evict(unneeded, cache_entries_max, UNNEEDED_BYTES_MAX);
+        }
     }
 
     fn note_applied(&mut self, slot: Slot) {
