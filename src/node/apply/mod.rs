@@ -89,7 +89,13 @@ pub struct ApplyAgent<M: Observable, S = Applier<M>> {
     schedule: Schedule,
     /// Set if the groups come from a node's directory.
     follower: Option<Follower<M, S>>,
+    /// The last turn with input applied at least `LONG_TURN_BYTES`, so the next probably does too.
+    are_turns_long: bool,
+    has_yielded: bool,
 }
+
+/// Applying this much takes longer than an extra turn of the other agents.
+const LONG_TURN_BYTES: usize = 16 << 10;
 
 impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
     /// An agent for one group. `own` is the origin whose clients wait for replies at this node. The agent publishes its numbers in `status`.
@@ -103,7 +109,18 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
     fn without_groups(own: Origin, ports: Ports) -> (Self, Option<replies::GroupReplies>) {
         let (shared, replies) = Shared::new(own, ports);
         let (groups, dropped, schedule) = (BTreeMap::new(), VecDeque::new(), Schedule::default());
-        (ApplyAgent { groups, dropped, shared, schedule, follower: None }, replies)
+        (
+            ApplyAgent {
+                groups,
+                dropped,
+                shared,
+                schedule,
+                follower: None,
+                are_turns_long: false,
+                has_yielded: false,
+            },
+            replies,
+        )
     }
 
     fn host(&mut self, mut group: Hosted<M, S>) {
@@ -173,7 +190,19 @@ where
         Ok(())
     }
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
-        self.turn_timed(driver.now(), &|| driver.fresh())
+        // Messages and log writes leave first, so that the peers and the disk work while this thread applies entries.
+        if self.are_turns_long && !self.shared.ports.decided.is_empty() {
+            if !std::mem::replace(&mut self.has_yielded, true) {
+                return 1;
+            }
+            driver.start_writes();
+        }
+        let done = self.turn_timed(driver.now(), &|| driver.fresh());
+        if 0 < self.shared.spent.decided {
+            (self.are_turns_long, self.has_yielded) =
+                (LONG_TURN_BYTES <= self.shared.spent.body_bytes, false);
+        }
+        done
     }
     fn deadline(&self) -> Option<Instant> {
         self.next_turn()

@@ -128,8 +128,12 @@ pub(crate) fn assemble(
     let (levels, caller) = first.expect("a node has a shard");
     let safeguards = Safeguards::start(directory, superblock, (peers, levels), events.clone())?;
     let groups = directory.clone();
-    let store_bytes = move || groups.latest().all.values().map(|group| group.store.memory.get()).sum();
-    let _reclaim = (!common.is_embedded).then(|| reclaim::start(store_bytes)).transpose();
+    let stored = move || {
+        groups.latest().all.values().fold((0, 0), |(bytes, keys), group| {
+            (bytes + group.store.memory.get(), keys + group.store.keys.get())
+        })
+    };
+    let _reclaim = (!common.is_embedded).then(|| reclaim::start(stored)).transpose();
     let _reclaim =
         _reclaim.map_err(machine("cannot start the thread that returns free memory", MORE_PROCESSES))?;
     let (status, probe) = (common.status.clone(), probes[0].clone());

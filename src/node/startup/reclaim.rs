@@ -16,18 +16,20 @@ const SERIES_PASSES: u32 = 4;
 /// Ticks between passes otherwise, as long as there is an excess.
 const IDLE_TICKS: u64 = 60;
 
-/// Starts the thread. `store_bytes` sums the logical sizes of all stores. The thread ends when the returned value is dropped.
-pub(crate) fn start(store_bytes: impl Fn() -> u64 + Send + 'static) -> std::io::Result<Sender<()>> {
+/// Starts the thread. `stored` sums the logical bytes and the keys of all stores. The thread ends when the returned value is dropped.
+pub(crate) fn start(stored: impl Fn() -> (u64, u64) + Send + 'static) -> std::io::Result<Sender<()>> {
     let (running, stopped) = bounded(0);
     let body = move || {
-        let excess = || process::resident_bytes() as i64 - 2 * store_bytes() as i64;
+        let excess = || process::resident_bytes() as i64 - 2 * stored().0 as i64;
         let (mut schedule, mut collapser) = (Schedule::new(excess()), Collapser::new());
         while stopped.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
             if schedule.tick(excess()) {
                 heap::release_free();
                 schedule.lowest = excess();
             }
-            collapser.iter_mut().for_each(Collapser::step);
+            // A large collection has one key, and a page for about every 4 KiB.
+            let (bytes, keys) = stored();
+            collapser.iter_mut().for_each(|collapser| collapser.step_for(keys.max(bytes >> 12)));
         }
     };
     std::thread::Builder::new().name("reclaim".into()).stack_size(128 << 10).spawn(body)?;

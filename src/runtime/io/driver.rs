@@ -299,6 +299,8 @@ pub trait Driver {
 
     /// Hands an operation over; it starts at the next `reap` or `park` at the latest, a write to a file at the second `reap`.
     fn submit(&mut self, op: Op, token: Token);
+    /// Starts the submitted writes to files now, because the caller is going to compute for a while.
+    fn start_writes(&mut self) {}
     /// Starts what was submitted and takes the completions that are there. Does not wait.
     fn reap(&mut self, out: &mut Vec<Completion>);
     /// Starts what was submitted and waits until a completion is there, the doorbell rings, or `until` has come.

@@ -12,6 +12,7 @@ use super::process::page_bytes;
 const MADV_COLLAPSE: libc::c_int = 25;
 /// The huge pages that one step looks at. Collapsing one copies it, and accesses to it wait meanwhile.
 const STEP_PAGES: usize = 64;
+const OBJECTS_PER_PAGE: u64 = 128 << 10;
 
 /// Walks the heap in steps, again and again.
 pub struct Collapser {
@@ -28,10 +29,19 @@ impl Collapser {
 
     /// Collapses the dense ones among the next ranges of the heap.
     pub fn step(&mut self) {
-        let Some(heap) = heap() else { return };
+        self.step_pages(STEP_PAGES);
+    }
+
+    /// Like `step`, at a pace that suits a heap with this many objects. A few gain too little to pay for the copy.
+    pub fn step_for(&mut self, objects: u64) {
+        self.step_pages((objects / OBJECTS_PER_PAGE).min(STEP_PAGES as u64) as usize);
+    }
+
+    fn step_pages(&mut self, pages: usize) {
+        let Some(heap) = (0 < pages).then(heap).flatten() else { return };
         let (first, end) = (heap.start.next_multiple_of(HUGE_PAGE), heap.end / HUGE_PAGE * HUGE_PAGE);
         let start = if (first..end).contains(&self.next) { self.next } else { first };
-        self.next = end.min(start + STEP_PAGES * HUGE_PAGE);
+        self.next = end.min(start + pages * HUGE_PAGE);
         for address in (start..self.next).step_by(HUGE_PAGE).filter(|address| is_dense(*address)) {
             // SAFETY: collapsing changes no contents, and fails for a range that is not mapped. Failing leaves the pages small.
             unsafe { libc::madvise(std::ptr::without_provenance_mut(address), HUGE_PAGE, MADV_COLLAPSE) };

@@ -438,6 +438,12 @@ impl Driver for Uring {
         self.start(op, token);
     }
 
+    fn start_writes(&mut self) {
+        if !self.writes.is_empty() {
+            self.enter(0, None);
+        }
+    }
+
     fn reap(&mut self, out: &mut Vec<Completion>) {
         self.counters.rings += u64::from(self.bell.answer());
         if !self.paused.is_empty() && self.resume_at <= self.now {

@@ -1,17 +1,19 @@
 //! Buffers for file reads and writes, chosen by length.
 //!
-//! Short operations use buffers that are registered with the kernel. Longer ones use slices of a huge page,
+//! Short operations use buffers that are registered with the kernel. Longer ones use a huge page or a slice of one,
 //! which a device handles as one segment instead of one per page: sixteen synced writes of 128 KiB took 2.3
 //! ms instead of 4.8 ms. These slices are not registered, because the whole page would count as locked
 //! memory. Anything that fits in neither pool comes from the heap.
 
-use crate::io::aligned::AlignedMemory;
+use crate::io::aligned::{AlignedMemory, HUGE_PAGE};
 use crate::io::driver::Buffer;
 use io_uring::IoUring;
 use std::io;
 
-/// Bytes of a part of the huge page. There are eight: more than a log has in flight.
-const PART_BYTES: usize = 256 << 10;
+/// Bytes of a part of the huge page. It holds a full batch of commands with its headers. There are seven: more than a log has in flight.
+const PART_BYTES: usize = 288 << 10;
+/// Whole huge pages, which are mapped when large values first need them.
+const WHOLE_PAGES_MAX: usize = 4;
 /// Unregistered blocks that are kept for their next use, and the largest that is.
 const SPARE_MAX: usize = 16;
 const SPARE_BYTES_MAX: usize = 1 << 20;
@@ -22,6 +24,8 @@ pub(super) struct Pool {
     bytes_each: usize,
     free: Vec<Buffer>,
     parts: Vec<AlignedMemory>,
+    whole_pages: Vec<AlignedMemory>,
+    whole_pages_mapped: usize,
     spare: Vec<Buffer>,
 }
 
@@ -58,7 +62,15 @@ impl Pool {
         // The first is taken first.
         free.reverse();
         let parts = AlignedMemory::parts_of_huge_page(PART_BYTES);
-        Ok(Pool { addresses, bytes_each, free, parts, spare: Vec::new() })
+        Ok(Pool {
+            addresses,
+            bytes_each,
+            free,
+            parts,
+            whole_pages: Vec::new(),
+            whole_pages_mapped: 0,
+            spare: Vec::new(),
+        })
     }
 
     pub(super) fn registered_bytes(&self) -> usize {
@@ -76,10 +88,23 @@ impl Pool {
         {
             return Buffer { memory, len: 0, registered: None };
         }
+        if (HUGE_PAGE / 2 + 1..=HUGE_PAGE).contains(&capacity)
+            && let Some(memory) = self.take_whole_page()
+        {
+            return Buffer { memory, len: 0, registered: None };
+        }
         match self.spare.iter().position(|buffer| capacity <= buffer.capacity()) {
             Some(index) => self.spare.swap_remove(index),
             None => Buffer::unregistered(capacity),
         }
+    }
+
+    fn take_whole_page(&mut self) -> Option<AlignedMemory> {
+        if self.whole_pages.is_empty() && self.whole_pages_mapped < WHOLE_PAGES_MAX {
+            self.whole_pages = AlignedMemory::parts_of_huge_page(HUGE_PAGE);
+            self.whole_pages_mapped += 1;
+        }
+        self.whole_pages.pop()
     }
 
     pub(super) fn give(&mut self, mut buffer: Buffer) {
@@ -87,6 +112,8 @@ impl Pool {
         if self.index(&buffer).is_some() {
             assert!(self.free.len() < self.addresses.len());
             self.free.push(buffer);
+        } else if buffer.memory.is_part() && buffer.capacity() == HUGE_PAGE {
+            self.whole_pages.push(buffer.memory);
         } else if buffer.memory.is_part() {
             self.parts.push(buffer.memory);
         } else if self.spare.len() < SPARE_MAX && buffer.capacity() <= SPARE_BYTES_MAX {

@@ -533,9 +533,10 @@ fn a_refused_write_gives_its_buffer_back() {
 #[test]
 fn long_buffers_are_parts_of_the_huge_page_while_it_lasts_and_come_back() {
     let mut driver = Bench::new(UringOptions::NODE);
-    for _ in 0..2 {
-        let buffers: Vec<Buffer> = (0..10).map(|_| driver.buffer(65_536)).collect();
-        assert_eq!(buffers.iter().take_while(|buffer| buffer.memory.is_part()).count(), 8);
+    for (bytes, parts) in [(65_536, 7), (260 << 10, 7), (1028 << 10, 4)].repeat(2) {
+        let buffers: Vec<Buffer> = (0..10).map(|_| driver.buffer(bytes)).collect();
+        assert_eq!(buffers.iter().take_while(|buffer| buffer.memory.is_part()).count(), parts);
+        assert!(buffers.iter().all(|buffer| bytes <= buffer.capacity()));
         buffers.into_iter().for_each(|buffer| driver.release(buffer));
     }
 }
