@@ -20,6 +20,8 @@ const URGENT_SPEEDUP: u32 = 8;
 /// A snapshot is due only if the state is at most this many times the log's growth since the previous one. Otherwise small writes would
 /// cause a large state to be written over and over.
 const WRITE_AMPLIFICATION_MAX: u64 = 4;
+/// Nor may the state exceed that growth by more than this. A large state then costs each write about one saved record, not four.
+const STATE_EXCESS_MAX: u64 = 192 << 20;
 /// The approximate bytes that an entry adds to the log besides its body.
 const ENTRY_OVERHEAD: u64 = 128;
 /// An idle group takes a snapshot if its log has grown by this much since the previous one, and by this many times its state.
@@ -123,7 +125,9 @@ impl Snapshots {
     }
     fn is_due(&self, state_bytes: u64) -> bool {
         let enough = self.triggers.entries <= self.entries_since || self.triggers.bytes <= self.bytes_since;
-        let is_worthwhile = enough && state_bytes <= self.bytes_since.saturating_mul(WRITE_AMPLIFICATION_MAX);
+        let log_bytes_min =
+            state_bytes.div_ceil(WRITE_AMPLIFICATION_MAX).max(state_bytes.saturating_sub(STATE_EXCESS_MAX));
+        let is_worthwhile = enough && log_bytes_min <= self.bytes_since;
         is_worthwhile || self.is_requested || self.is_log_long || self.claim.is_made()
     }
 }
