@@ -26,6 +26,8 @@
 //! 3. A write that follows an unanswered read of the other road would overtake it. If that read was parsed in the same burst and has
 //!    not left, it is moved into the log's batch, before the write; otherwise the connection waits until the read is answered.
 //!
+//! Searches have read batches of their own, which other reads may overtake. So a read waits for its connection's unanswered search.
+//!
 //! `TTL`, `PTTL`, `XPENDING` and `XINFO` count as writes here: time passes with the log.
 //!
 //! By 1 and 2 a read takes effect between its arrival and its reply and after everything that was answered before it came, on any

@@ -258,6 +258,8 @@ pub(crate) struct Gather {
     pub reads: Road,
     /// The mode of the gathered reads.
     pub read_mode: ReadMode,
+    /// Whether they are searches. Those get batches of their own, which other reads can overtake.
+    pub has_searches: bool,
     /// When the gathered writes were first found waiting; none while there are none.
     lingering_since: Option<Instant>,
 }
@@ -265,7 +267,14 @@ pub(crate) struct Gather {
 impl Gather {
     pub fn new(lingering: Lingering) -> Gather {
         let read_mode = ReadMode::default();
-        Gather { lingering, writes: Road::new(), reads: Road::new(), read_mode, lingering_since: None }
+        Gather {
+            lingering,
+            writes: Road::new(),
+            reads: Road::new(),
+            read_mode,
+            has_searches: false,
+            lingering_since: None,
+        }
     }
     /// Moves the reads that came after `mark` behind the gathered writes. Returns how many they are.
     pub fn demote(&mut self, mark: &Mark) -> u32 {

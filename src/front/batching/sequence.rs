@@ -14,6 +14,8 @@ pub(crate) struct Newest {
     pub write: u64,
     /// The newest that took a read index.
     pub read: u64,
+    /// Whether that one is a search.
+    pub is_search: bool,
     /// The state of the read batch before the first read of the burst that sent `read`. `None` if an earlier read was still unanswered.
     pub mark: Option<Mark>,
 }

@@ -103,7 +103,7 @@ fn fetch(desk: &mut Desk, handle: Handle, streams: &mut Streams) {
     if road == Road::Read
         && group.gather.read_mode != mode
         && (!desk.has_room()
-            || desk.groups.switch_read_mode(handle, mode, desk.now, &mut desk.demands).is_err())
+            || desk.groups.switch_read_mode(handle, (mode, false), desk.now, &mut desk.demands).is_err())
     {
         return;
     }

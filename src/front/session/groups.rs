@@ -408,11 +408,11 @@ impl Groups {
         Ok(())
     }
 
-    /// Closes the open read batch, because a batch has one mode, and gives the next one `mode`. Fails if it cannot leave yet.
+    /// Closes the open read batch, because a batch has one mode and either only searches or none. Fails if it cannot leave yet.
     pub fn switch_read_mode(
         &mut self,
         handle: Handle,
-        mode: ReadMode,
+        (mode, is_search): (ReadMode, bool),
         now: Instant,
         demands: &mut Vec<(GroupId, Demand)>,
     ) -> Result<(), Stop> {
@@ -422,6 +422,7 @@ impl Groups {
         }
         self.close(handle, Kind::Read, now, demands);
         self[handle].gather.read_mode = mode;
+        self[handle].gather.has_searches = is_search;
         Ok(())
     }
 

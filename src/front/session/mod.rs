@@ -42,7 +42,7 @@ use quorate_core::base::{GroupId, Instant, Latest, Number, Prng, ReadMode, Stamp
 use quorate_core::limits::BULK_BYTES_MAX;
 use quorate_core::wire::hop::Demand;
 use quorate_resp::acl::{Account, PasswordHash, hash_password};
-use quorate_resp::command::{Command, Flags, Kind, Local};
+use quorate_resp::command::{Command, Flags, Group, Kind, Local};
 use quorate_resp::parse::{self, Limits, Parsed, Parser};
 use quorate_resp::reply::{Version, Writer};
 use quorate_resp::{Op, table};
@@ -250,6 +250,15 @@ impl Desk {
     fn make_space(&mut self, batch: (Handle, Road), bytes: usize, reply: u64) -> Result<(), Refusal> {
         let limit = (self.options.batch_bytes_max, self.now);
         self.groups.make_space(batch, (bytes, reply), limit, &mut self.demands).map_err(Refusal::Wait)
+    }
+    /// Closes the read batch unless it has this mode, and searches or none as wanted.
+    #[inline]
+    fn select_read_batch(&mut self, handle: Handle, wanted: (ReadMode, bool)) -> Result<(), Refusal> {
+        let gather = &self.groups[handle].gather;
+        if (gather.read_mode, gather.has_searches) == wanted {
+            return Ok(());
+        }
+        self.groups.switch_read_mode(handle, wanted, self.now, &mut self.demands).map_err(Refusal::Wait)
     }
     /// Adds a command of the front end's own to a batch, and plans its reply.
     pub fn send_internal(
@@ -747,17 +756,17 @@ impl Session {
             return Err(Refusal::Error(OUT_OF_MEMORY.into()));
         }
         let road = if !is_logged && newest.write <= burst.answered && !group.reads_in_log {
-            if group.gather.read_mode != mode {
-                desk.groups
-                    .switch_read_mode(handle, mode, desk.now, &mut desk.demands)
-                    .map_err(Refusal::Wait)?;
+            let is_search = op.group() == Group::Search;
+            if newest.is_search && !is_search && burst.answered < newest.read {
+                return Err(Refusal::Wait(Stop::Waiting));
             }
+            desk.select_read_batch(handle, (mode, is_search))?;
             if newest.read <= burst.planned {
                 newest.mark =
                     (newest.read <= burst.answered).then(|| desk.groups[handle].gather.reads.mark());
             }
             desk.make_space((handle, Road::Read), bytes, reply)?;
-            newest.read = self.planned + 1;
+            (newest.read, newest.is_search) = (self.planned + 1, is_search);
             desk.counters.reads += 1;
             desk.counters.reads_by_mode[mode.index()] += 1;
             Road::Read

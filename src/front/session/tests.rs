@@ -141,6 +141,16 @@ fn ops(demand: &Demand) -> Vec<Op> {
 }
 
 #[test]
+fn searches_get_batches_of_their_own_and_the_next_read_of_the_connection_waits() {
+    let mut client = Client::new();
+    let ran = client.run(b"GET a\r\nFT.SEARCH i *\r\nFT.INFO i\r\nGET b\r\n");
+    assert_eq!((ran.commands, ran.stop), (3, Stop::Waiting));
+    client.answer_all();
+    assert_eq!(client.run(b"GET b\r\n").commands, 1);
+    assert_eq!(short(&client.plans), "r1:0+1 r2:0+2 r3:0+1");
+}
+
+#[test]
 fn a_burst_of_commands_of_one_road_is_one_plan() {
     let mut client = Client::new();
     let ran = client.run(b"SET a 1\r\nINCR a\r\nPING\r\nECHO x\r\nDEL a\r\n");

@@ -9,6 +9,8 @@ use quorate_core::limits::is_client;
 use quorate_core::machine::{Admission, Applier, Replies};
 use quorate_core::wire::hop::{Answer, Decided, Failure};
 use quorate_core::wire::{Entry, EntryKind};
+use quorate_resp::batch::Frames;
+use quorate_resp::command::Group;
 use quorate_store::BatchKind;
 use std::borrow::BorrowMut;
 
@@ -229,12 +231,36 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             let is_ready = self.waiting.front().is_some_and(|(slot, ..)| *slot <= applied);
             let Some((slot, id, body)) = is_ready.then(|| self.waiting.pop_front()).flatten() else { break };
             count += 1;
+            let before = shared.spent.reply_bytes;
             if !self.prepare(shared, &body, BatchKind::Read) {
                 self.waiting.push_front((slot, id, body));
+                // A step of a search takes the whole budget of a turn.
+                let step = std::mem::replace(&mut shared.spent.reply_bytes, before) - before;
+                self.overtake_searches(shared);
+                shared.spent.reply_bytes += step;
                 break;
             }
             self.read(shared, id, &body);
         }
         count
+    }
+
+    /// Answers the reads that wait only for searches. From feature level 4 on, no front end puts one behind a search of its connection.
+    fn overtake_searches(&mut self, shared: &mut Shared) {
+        let mut at = 1;
+        while level::METERING <= self.applier().level()
+            && shared.may_answer(self.id)
+            && let Some((_, _, body)) =
+                self.waiting.get(at).filter(|(slot, ..)| *slot <= self.applier().applied())
+        {
+            if Frames::new(body)
+                .filter_map(|frame| frame.command())
+                .any(|command| command.op.group() == Group::Search)
+            {
+                at += 1;
+            } else if let Some((_, id, body)) = self.waiting.remove(at) {
+                self.read(shared, id, &body);
+            }
+        }
     }
 }

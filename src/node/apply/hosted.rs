@@ -42,7 +42,7 @@ pub(super) struct Hosted<M: Observable, S> {
     /// Set while the machine does the work that its last entry has left: the log time before that entry.
     pub working: Option<Stamp>,
     /// Reads whose slot is not yet applied, and all reads behind them. They are answered in order, so that a read never sees an older
-    /// state than an earlier read of its connection.
+    /// state than an earlier read of its connection. Only searches can be overtaken.
     pub waiting: VecDeque<(Slot, u64, Bytes)>,
     pub snapshots: Snapshots,
     pub restoring: Option<Box<Restoring<M>>>,

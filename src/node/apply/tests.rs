@@ -4,7 +4,7 @@ use super::{ApplyAgent, Observable, Ports, Progress, StoreAgent};
 use crate::groups::status::StoreStatus;
 use crate::groups::triggers::Triggers;
 use quorate_core::base::ring::{Consumer, Producer, ring};
-use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp, Term};
+use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp, Term, level};
 use quorate_core::crypto::{ClusterId, VerifyingKey};
 use quorate_core::machine::{Applier, Buffered, Context, SimpleMachine};
 use quorate_core::wire::hop::{Answer, Decided, Digested, Keep, Load, SnapshotId};
@@ -153,6 +153,23 @@ fn snapshot(origin: Origin, count: u64) -> (SnapshotId, Vec<bytes::Bytes>) {
     let id = store.begin_snapshot();
     while !store.snapshot_step(1 << 20) {}
     (id, std::iter::from_fn(|| store.snapshot_chunk()).collect())
+}
+
+#[test]
+fn reads_overtake_a_long_search_but_neither_their_slot_nor_each_other() {
+    for (level, expected) in [(level::METERING, [2, 4, 1, 3]), (level::GROUPS, [1, 2, 3, 4])] {
+        let mut store = Store::new(OPTIONS).starting_at(level, [NodeId(1)].into_iter().collect());
+        store.apply(&entry(1, ORIGIN, 1, "FT.CREATE i SCHEMA n NUMERIC"), None);
+        for slot in 2..=5000 {
+            store.apply(&entry(slot, ORIGIN, slot, &format!("HSET k{slot} n {slot}")), None);
+        }
+        let mut bench: Bench = connect(store, NEVER, 64);
+        let lines = ["FT.SEARCH i * SORTBY n DESC", "GET a", "FT.INFO i", "GET b", "GET c", "GET d"];
+        (1..).zip(lines).for_each(|(id, line)| bench.read(id, 5000 + u64::from(id == 5), line));
+        let ids =
+            bench.run().into_iter().map(|answer| if let Answer::Read { id, .. } = answer { id } else { 0 });
+        assert_eq!(ids.collect::<Vec<_>>(), expected);
+    }
 }
 
 #[test]
