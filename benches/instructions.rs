@@ -45,7 +45,6 @@ const CASES: &[Case] = &[
     ("cluster-write", 10_000, cluster_write),
 ];
 
-/// Enough for the store to prefetch what a batch will touch.
 const STORE_KEYS: u64 = 40_000;
 const OK: &[u8] = b"+OK\r\n";
 

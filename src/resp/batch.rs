@@ -40,14 +40,18 @@ pub fn creates<'a>(mut args: impl Iterator<Item = &'a [u8]>) -> bool {
 
 /// Upper bound of the logical bytes by which a command of so many bytes and arguments, its name among them, can make a store grow: every
 /// argument may become a record or a field of its own. `offset` is SETRANGE's.
+#[inline(always)]
 pub fn growth_max(bytes: usize, count: usize, offset: Option<&[u8]>) -> u64 {
     /// More than the store's own account of a record, a field, or a number in decimal.
     const EACH: u64 = 96;
     // The string is filled with zeros up to the offset. A bad offset is an error later, and adds nothing; neither does one that no value
     // can reach. It is cut here because a client chose it: the sums of many such must not overflow.
-    let offset =
-        offset.and_then(|text| std::str::from_utf8(text).ok()).and_then(|text| text.parse::<u64>().ok());
-    bytes as u64 + EACH * count as u64 + offset.unwrap_or(0).min(u64::from(u32::MAX))
+    #[inline(never)]
+    fn padding(offset: &[u8]) -> u64 {
+        let offset = std::str::from_utf8(offset).ok().and_then(|text| text.parse::<u64>().ok());
+        offset.unwrap_or(0).min(u64::from(u32::MAX))
+    }
+    bytes as u64 + EACH * count as u64 + offset.map_or(0, padding)
 }
 
 /// Appends a command. `args` are those after the name.
@@ -149,6 +153,7 @@ impl<'a> Command<'a> {
         Command { op, flags: flags | self.flags & FLAG_WIDE, ..*self }
     }
     /// Upper bound of the logical bytes by which it can make a store grow, without the record that COPY copies and the steps of EXEC.
+    #[inline(always)]
     pub fn growth(&self) -> u64 {
         if !self.op.may_grow() {
             return 0;

@@ -24,6 +24,7 @@ impl Class {
     pub const SMALL: Class = Class(0);
 
     /// The class of so many bytes.
+    #[inline]
     pub fn of(bytes: u64) -> Class {
         if bytes <= SMALL_MAX {
             return Class::SMALL;

@@ -37,7 +37,13 @@ macro_rules! commands {
             /// The op of a number, if there is one.
             #[inline]
             pub fn from_u8(number: u8) -> Option<Op> {
-                match number { $($($opcode => Some(Op::$op),)*)* $($i_opcode => Some(Op::$i_op),)* _ => None }
+                static OPS: [Option<Op>; 256] = {
+                    let mut ops = [None; 256];
+                    $($(ops[$opcode] = Some(Op::$op);)*)*
+                    $(ops[$i_opcode] = Some(Op::$i_op);)*
+                    ops
+                };
+                OPS[usize::from(number)]
             }
             /// The command's name, in capitals.
             pub fn name(self) -> &'static str {
@@ -47,7 +53,7 @@ macro_rules! commands {
             pub fn is_internal(self) -> bool {
                 matches!(self, $(Op::$i_op)|*)
             }
-            #[inline]
+            #[inline(always)]
             pub const fn flags(self) -> Flags {
                 match self {
                     $($(Op::$op => const { Flags(0)$(.and(Flags::$flag))* },)*)*
@@ -58,6 +64,7 @@ macro_rules! commands {
             pub const fn arity(self) -> i8 {
                 match self { $($(Op::$op => $arity,)*)* $(Op::$i_op => $i_arity,)* }
             }
+            #[inline]
             pub fn group(self) -> Group {
                 match self { $($(Op::$op => Group::$group,)*)* $(Op::$i_op => Group::Server,)* }
             }

@@ -116,6 +116,7 @@ pub(crate) fn write_error(replies: &mut Replies, error: &CommandError) {
     Writer::new(&mut replies.bytes, Version::Resp2).error(&error.to_string());
 }
 
+#[inline(always)]
 fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outcome {
     let op = command.op;
     if !op.accepts(command.argument_count()) {

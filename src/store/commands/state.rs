@@ -83,6 +83,7 @@ impl State {
         self.table.purge(self.now, count, |key| record(events, Class::Expired, "expired", key));
     }
     /// Whether the command could take the records past their bound: the same at every replica, for it follows from state and entry alone.
+    #[inline(always)]
     pub fn is_full_for(&self, command: &Command<'_>) -> bool {
         if self.memory_max == 0 {
             return false;
@@ -91,7 +92,7 @@ impl State {
         self.is_full_by(self.growth(command) + copied)
     }
     /// The logical bytes that must be free before the command runs.
-    #[inline]
+    #[inline(always)]
     pub fn growth(&self, command: &Command<'_>) -> u64 {
         match command.op {
             op if may_pass_limit(op, command.args()) && level::METERING <= self.level => 0,
@@ -161,7 +162,9 @@ impl State {
     /// its place inherits nothing.
     pub fn settle(&mut self, key: &[u8]) -> (Place, Option<&Record>) {
         let place = self.table.place(key);
-        if self.table.find(place, key).is_some_and(|r| r.is_expired(self.now)) {
+        if 0 < self.table.deadlines().len()
+            && self.table.find(place, key).is_some_and(|r| r.is_expired(self.now))
+        {
             self.table.remove(place, key);
             self.notify(Class::Expired, "expired", key);
         }

@@ -133,14 +133,21 @@ impl Keyspace {
 
     /// The next command that the feature level allows. At level 1 any other ends the batch, as it does on replicas of release 0.1.0.
     /// Above, it gets an error and the batch continues.
-    #[inline]
+    #[inline(always)]
     fn next_command<'a>(
-        &self,
+        &mut self,
         commands: &mut Commands<'a>,
+        may_write: bool,
         mut replies: Option<&mut Replies>,
     ) -> Option<Command<'a>> {
         loop {
-            let (frame, level) = (commands.next(&self.state.table)?, self.state.level);
+            if let Some(keys) = commands.prefetch(&self.state.table)
+                && may_write
+                && self.state.crdt.is_some()
+            {
+                crdt::prefetch(&mut self.state, keys);
+            }
+            let (frame, level) = (commands.next(&mut self.state.table)?, self.state.level);
             let command = frame.command_at(level);
             if command.is_some() || level == level::FIRST {
                 return command;
@@ -179,11 +186,11 @@ impl StateMachine for Keyspace {
             return audit::commands::execute(&mut self.state, frame, true, replies);
         }
         search::begin_entry(&mut self.state, batch);
-        let mut commands = Commands::of(batch, &self.state.table, replies.is_some());
+        let mut commands = Commands::of(batch, replies.is_some());
         let mut has_deferred = false;
-        while let Some(command) = self.next_command(&mut commands, replies.as_deref_mut()) {
+        while let Some(command) = self.next_command(&mut commands, true, replies.as_deref_mut()) {
             if command.op == Op::Scope {
-                let next = self.next_command(&mut commands, replies.as_deref_mut());
+                let next = self.next_command(&mut commands, true, replies.as_deref_mut());
                 acl::scope::run(&mut self.state, (&command, next), Some(batch), replies.as_deref_mut());
             } else if replies.is_some() || !command.op.is_read() {
                 if command.op == Op::Deferred && !std::mem::replace(&mut has_deferred, true) {
@@ -193,6 +200,7 @@ impl StateMachine for Keyspace {
             }
             collect::after_command(&mut self.state);
         }
+        commands.finish(&mut self.state.table);
         crdt::end_entry(&mut self.state);
         pages::step(&mut self.state.table);
         collect::step(&mut self.state);
@@ -211,10 +219,10 @@ impl StateMachine for Keyspace {
             return audit::commands::execute(&mut self.state, frame, false, Some(replies));
         }
         self.state.search.begin_read();
-        let mut reads = Commands::of(batch, &self.state.table, true);
-        while let Some(command) = self.next_command(&mut reads, Some(replies)) {
+        let mut reads = Commands::of(batch, true);
+        while let Some(command) = self.next_command(&mut reads, false, Some(replies)) {
             if command.op == Op::Scope {
-                let next = self.next_command(&mut reads, Some(replies));
+                let next = self.next_command(&mut reads, false, Some(replies));
                 acl::scope::run(&mut self.state, (&command, next), None, Some(replies));
             } else if command.op.is_read() {
                 execute(&mut self.state, &command, Some(replies));
@@ -222,6 +230,7 @@ impl StateMachine for Keyspace {
                 refuse(replies, &CommandError::WriteAmongReads(command.op.name()));
             }
         }
+        reads.finish(&mut self.state.table);
     }
     #[inline]
     fn entry_time(&mut self, previous: Stamp, stamp: Stamp, level: u64) -> Stamp {

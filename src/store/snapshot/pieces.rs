@@ -4,6 +4,7 @@
 
 use crate::table::format::{self, BUCKET, HEADER_BYTES, LENGTH_MAX, STRING};
 use crate::table::record::Kind;
+use siphasher::sip::SipHasher13;
 
 /// The bytes of a bucket's header: its tag, its number and its count of records.
 const BUCKET_HEADER_BYTES: usize = 9;
@@ -39,8 +40,24 @@ pub struct Splitter {
 impl Splitter {
     /// Calls `piece` with each piece that is now complete, and the number of its bucket if it belongs to one.
     pub fn feed(&mut self, chunk: &[u8], mut piece: impl FnMut(Option<u32>, &[u8])) {
-        self.buffer.extend_from_slice(chunk);
-        let mut rest = &self.buffer[..];
+        // The bytes that complete the buffered piece are copied, and the others are read in place.
+        let mut rest = chunk;
+        while !self.buffer.is_empty() && !rest.is_empty() {
+            let mut buffer = std::mem::take(&mut self.buffer);
+            let lacking = measure(self.expect, &buffer)
+                .map_or(RECORD_HEADER_BYTES, |(length, ..)| length - buffer.len());
+            let (now, later) = rest.split_at(lacking.min(rest.len()));
+            buffer.extend_from_slice(now);
+            let used = buffer.len() - self.split(&buffer, &mut piece).len();
+            buffer.drain(..used);
+            (self.buffer, rest) = (buffer, later);
+        }
+        let rest = self.split(rest, &mut piece);
+        self.buffer.extend_from_slice(rest);
+    }
+
+    /// Returns what follows the last whole piece.
+    fn split<'a>(&mut self, mut rest: &'a [u8], piece: &mut impl FnMut(Option<u32>, &[u8])) -> &'a [u8] {
         while !rest.is_empty()
             && let Some((length, bucket, next)) = measure(self.expect, rest)
             && let Some((bytes, after)) = rest.split_at_checked(length)
@@ -48,14 +65,25 @@ impl Splitter {
             piece(bucket, bytes);
             (rest, self.expect) = (after, next);
         }
-        let used = self.buffer.len() - rest.len();
-        self.buffer.drain(..used);
+        rest
     }
 
     /// Returns the bytes that form no whole piece. A valid snapshot has none.
     pub fn finish(self) -> Vec<u8> {
         self.buffer
     }
+}
+
+/// A keyed hash of a piece. This and `compress` run for every byte, so they are compiled in a crate that is optimised for speed.
+#[inline(never)]
+pub fn hash(key: (u64, u64), piece: &[u8]) -> u64 {
+    SipHasher13::new_with_keys(key.0, key.1).hash(piece)
+}
+
+/// The bytes as one LZ4 block.
+#[inline(never)]
+pub fn compress(bytes: &[u8]) -> Vec<u8> {
+    lz4_flex::block::compress(bytes)
 }
 
 /// The length and bucket of the piece that `bytes` begin with, and what follows it. `None` if that takes more bytes.

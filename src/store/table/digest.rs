@@ -1,10 +1,13 @@
 //! The digest of the records, made beside running traffic.
 //!
 //! It is of the records at the moment at which it began. Buckets that have changed since the last one are hashed in steps; one that is
-//! about to change and still waits is hashed first, so no write has to wait for all of them. FLUSHALL hands over the old buckets.
+//! about to change and still waits is hashed first or leaves `originals`, so no write has to wait for all of them.
+//! FLUSHALL hands over the old buckets.
 
 use super::bucket::Bucket;
 use super::merkle::{Tree, leaf_digest};
+use super::originals::Originals;
+use super::record::Record;
 use super::{bucket_at, format, prefetch};
 use quorate_core::base::Digest;
 use quorate_core::base::canary::{self, Canary};
@@ -22,32 +25,46 @@ pub(crate) struct Digesting {
     frozen: Option<Arc<Vec<Bucket>>>,
     /// Bytes of the bucket that is being hashed.
     scratch: Vec<u8>,
+    pub originals: Originals,
 }
 
 impl Digesting {
     /// Of so many empty buckets.
     pub fn new(buckets: usize) -> Digesting {
-        Digesting { tree: Tree::new(buckets), frozen: None, scratch: Vec::new() }
+        Digesting {
+            tree: Tree::new(buckets),
+            frozen: None,
+            scratch: Vec::new(),
+            originals: Originals::default(),
+        }
     }
     /// Begins a digest of the buckets as they are now. The last has been made.
     pub fn begin(&mut self) {
         assert!(self.frozen.is_none(), "one digest at a time");
         self.tree.begin();
     }
-    /// A bucket of the state is going to change. Its bytes, if they had to be written.
-    pub fn before_change(&mut self, at: usize, bucket: &Bucket) -> Option<&[u8]> {
-        let late = canary::on(Canary::DigestAfterChange);
-        let is_hashed = self.lacks(at) && !late;
-        if is_hashed {
-            let (digest, _) = hash(&mut self.scratch, at, bucket);
+    /// The records of a bucket that have this mark, or all of them, are going to change.
+    pub fn before_change(&mut self, at: usize, bucket: &Bucket, mark: Option<u32>) {
+        if self.lacks(at) && !canary::on(Canary::DigestAfterChange) && !self.originals.keep(at, bucket, mark)
+        {
+            let (digest, _) = hash(&mut self.scratch, at, self.originals.take(at).undo(bucket));
             self.tree.settle(at, digest);
         }
+        self.mark(at);
+    }
+    /// The next digest must hash this bucket.
+    #[inline]
+    pub fn mark(&mut self, at: usize) {
         self.tree.mark(at);
-        (is_hashed && !bucket.is_empty()).then_some(&self.scratch)
     }
     /// Whether the bucket has to be hashed before it changes.
     pub fn lacks(&self, at: usize) -> bool {
         self.tree.is_pending(at) && self.frozen.is_none()
+    }
+    /// Starts loading what `mark` changes.
+    #[inline(always)]
+    pub fn prefetch_mark(&self, at: usize) {
+        std::hint::black_box(self.tree.is_marked(at));
     }
     /// See [`Tree::prefetch`].
     pub fn prefetch(&self, at: usize) {
@@ -77,18 +94,23 @@ impl Digesting {
         let buckets = self.frozen.as_ref().map_or(live, |frozen| frozen.as_slice());
         prefetch::whole(self.tree.pending().map(|at| bucket_at(buckets, at)));
         let scratch = &mut self.scratch;
-        let made = self.tree.step(budget, |at| hash(scratch, at, bucket_at(buckets, at)));
+        let made = self
+            .tree
+            .step(budget, |at| hash(scratch, at, self.originals.take(at).undo(bucket_at(buckets, at))));
+        if made.is_some() {
+            self.originals = Originals::default();
+        }
         scratch.shrink_to(SCRATCH_BYTES);
         made
     }
 }
 
 /// A bucket's digest and what it cost.
-fn hash(scratch: &mut Vec<u8>, at: usize, bucket: &Bucket) -> (Digest, usize) {
-    if bucket.is_empty() {
+fn hash(scratch: &mut Vec<u8>, at: usize, records: Vec<&Record>) -> (Digest, usize) {
+    if records.is_empty() {
         return (Digest::default(), 1);
     }
     scratch.clear();
-    format::bucket(scratch, at as u32, bucket);
+    format::bucket(scratch, at as u32, records);
     (leaf_digest(blake3::hash(scratch), scratch.len()), BUCKET_COST + scratch.len())
 }

@@ -22,10 +22,6 @@ const LOOKED_AT_MAX: usize = 1024;
 /// The length of a record's longest string, and its size.
 pub(crate) type Lengths = (u64, u64);
 
-/// Those of a record.
-pub(crate) fn lengths(record: &Record) -> Lengths {
-    (record.longest() as u64, record.size())
-}
 /// No reply has the key of a page.
 fn key_bytes(record: &Record) -> u64 {
     if matches!(record.view(), View::Page(_)) { 0 } else { record.key().len() as u64 }
@@ -83,7 +79,13 @@ impl Extents {
         self.most.key = self.most.key.max(key_bytes(record));
     }
     /// A record has changed, has come (it was nothing before) or gone; `bucket` is what it is now.
+    #[inline(always)]
     pub fn change(&mut self, at: u32, from: Lengths, to: Lengths, bucket: &Bucket) {
+        if from != to {
+            self.resize(at, from, to, bucket);
+        }
+    }
+    fn resize(&mut self, at: u32, from: Lengths, to: Lengths, bucket: &Bucket) {
         self.most.string = self.most.string.max(to.0);
         self.most.record = self.most.record.max(to.1);
         let (from, to) = (classes(from), classes(to));
@@ -148,7 +150,7 @@ impl Extents {
 fn highest(bucket: &Bucket, most: Option<Classes>) -> Classes {
     let mut found = Classes::default();
     for record in bucket {
-        found = found.max(classes(lengths(record)));
+        found = found.max(classes(record.lengths()));
         if Some(found) == most {
             break;
         }

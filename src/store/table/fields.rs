@@ -118,6 +118,10 @@ impl Fields {
         bytes.extend_from_slice(value);
         let field = Field { mark, name_len: name.len() as u32, bytes };
         self.weight += field.weight();
+        if self.items.len() < 2 {
+            // A vector would begin with space for four.
+            self.items.reserve_exact(2 - self.items.len());
+        }
         self.items.push(field);
         let last = self.items.len() - 1;
         match &mut self.index {

@@ -23,9 +23,8 @@
 //! A bucket's bytes are canonical: equal buckets have equal bytes, whatever their history. The last 32 bytes of a snapshot are the
 //! BLAKE3 of all bytes before them, so whoever keeps it can check it without knowing the rest.
 
-use super::bucket::Bucket;
 use super::collection::{Type, pages};
-use super::record::{Kind, View};
+use super::record::{Kind, Record, View};
 use super::watches::Watches;
 use crate::error::Damage;
 use crate::routing::Routing;
@@ -143,9 +142,8 @@ pub(crate) fn head(header: &Header, sessions: &Sessions, watches: &Watches, rout
     out
 }
 
-/// Appends a bucket.
-pub(crate) fn bucket(out: &mut impl BufMut, number: u32, bucket: &Bucket) {
-    let mut records: Vec<_> = bucket.iter().collect();
+/// Appends a bucket with these records.
+pub(crate) fn bucket(out: &mut impl BufMut, number: u32, mut records: Vec<&Record>) {
     if !canary::on(Canary::UnorderedBucket) {
         records.sort_unstable_by_key(|r| r.key());
     }

@@ -3,6 +3,7 @@
 use super::bucket::Bucket;
 use super::deadlines::Deadlines;
 use super::fields::Fields;
+use super::originals::Originals;
 use super::record::Record;
 use std::sync::Arc;
 
@@ -35,6 +36,10 @@ impl Graveyard {
     pub fn bury_buckets(&mut self, buckets: Arc<Vec<Bucket>>) {
         self.buckets.extend(Arc::into_inner(buckets));
     }
+    pub fn bury_originals(&mut self, originals: Originals) {
+        let buckets: Vec<Bucket> = originals.into_records().map(Bucket::Whole).collect();
+        self.buckets.extend((!buckets.is_empty()).then_some(buckets));
+    }
     pub fn bury_deadlines(&mut self, deadlines: Deadlines) {
         if 0 < deadlines.len() {
             self.deadlines.push(deadlines);
@@ -60,7 +65,7 @@ impl Graveyard {
                 match buckets.pop() {
                     Some(bucket) => {
                         done += 1 + bucket.len();
-                        bucket.into_iter().for_each(|record| self.bury_record(record));
+                        bucket.into_records().for_each(|record| self.bury_record(record));
                     }
                     None => {
                         self.buckets.pop();

@@ -32,7 +32,14 @@ impl<'k> Locator<'k> {
     /// Like `Table::update`.
     #[inline]
     pub fn update<R>(&self, table: &mut Table, change: impl FnOnce(&mut Record) -> R) -> Option<R> {
-        table.update_where(self.place, |record| self.matches(record), self.is_known_by_length, change)
+        let (mut change, mut result) = (Some(change), None);
+        self.update_with(table, &mut |record| result = change.take().map(|change| change(record)));
+        result
+    }
+    /// Not generic, so that the table's bookkeeping is compiled once and not for each caller.
+    #[inline(never)]
+    fn update_with(&self, table: &mut Table, change: &mut dyn FnMut(&mut Record)) {
+        table.update_where(self.place, |record| self.matches(record), self.is_known_by_length, change);
     }
     #[inline]
     fn matches(&self, record: &Record) -> bool {

@@ -53,6 +53,10 @@ impl Tree {
     pub fn mark(&mut self, leaf: usize) {
         self.changed.insert(leaf);
     }
+    #[inline(always)]
+    pub fn is_marked(&self, leaf: usize) -> bool {
+        self.changed.contains(leaf)
+    }
     /// All leaves are going to be empty.
     pub fn clear(&mut self) {
         for (at, digest) in self.levels[0].iter().enumerate() {
@@ -84,7 +88,7 @@ impl Tree {
     }
     /// Starts loading a leaf's last digest, which `settle` compares with, into the cache.
     pub fn prefetch(&self, leaf: usize) {
-        prefetch_index::prefetch_index(&self.levels[0], leaf);
+        std::hint::black_box(self.levels[0].get(leaf).map(|digest| digest.0[0]));
     }
     /// The leaves that it lacks, in the order in which `step` takes them.
     pub fn pending(&self) -> impl Iterator<Item = usize> {

@@ -2,7 +2,7 @@
 //!
 //! A key never moves to another bucket, so a bucket's number is a cursor that SCAN can hand out, a leaf that the digest can name, and
 //! a piece that a snapshot can save. Every change of a record goes through [`Table`], which keeps what depends on the records in step:
-//! counts, deadlines, watches, and the digest and the snapshot in the making, which take in a bucket before its first change.
+//! counts, deadlines, watches, and the digest and the snapshot in the making, which keep what they need of a bucket before it changes.
 
 pub(crate) mod audit;
 pub(crate) mod bits;
@@ -20,6 +20,7 @@ pub(crate) mod lazy_free;
 pub(crate) mod locator;
 pub(crate) mod merkle;
 pub(crate) mod model;
+pub(crate) mod originals;
 pub(crate) mod prefetch;
 pub(crate) mod record;
 pub(crate) mod saving;
@@ -31,11 +32,11 @@ pub(crate) mod work;
 use bits::Bits;
 use bucket::Bucket;
 use changes::{Change, Changes};
-use chunks::index::Index;
+use chunks::index::{Before, Index};
 use collection::{Node, pages};
 use deadlines::Deadlines;
 use digest::Digesting;
-use extents::{Extent, Extents, lengths};
+use extents::{Extent, Extents};
 use hidden::Hidden;
 use lazy_free::Graveyard;
 use quorate_core::base::bounds::Bounds;
@@ -99,6 +100,8 @@ pub(super) struct Place {
 /// The records of a state.
 pub(super) struct Table {
     hasher: SipHasher13,
+    /// The address, length and place of the key that `remember` was given.
+    hashed: Option<(usize, usize, Place)>,
     /// By how much a hash is shifted to give its bucket.
     shift: u32,
     /// Allocated by the first insertion. Invariant: none or `bucket_count()`; a record is in the bucket of its place.
@@ -144,6 +147,7 @@ impl Table {
         assert!((1..=24).contains(&bits), "between 2 and 2^24 buckets");
         Table {
             hasher: key.hasher(),
+            hashed: None,
             shift: 64 - bits,
             buckets: Vec::new(),
             len: 0,
@@ -169,6 +173,17 @@ impl Table {
 
     /// Hashes `key` to its bucket and its mark within the bucket.
     pub fn place(&self, key: &[u8]) -> Place {
+        match self.hashed {
+            Some((address, len, place)) if (address, len) == (key.as_ptr().addr(), key.len()) => place,
+            _ => self.hash(key),
+        }
+    }
+    /// Spares `place` hashing this very slice again. The caller must pass `None` before the key's bytes change or are freed.
+    #[inline]
+    pub fn remember(&mut self, key: Option<(&[u8], Place)>) {
+        self.hashed = key.map(|(key, place)| (key.as_ptr().addr(), key.len(), place));
+    }
+    fn hash(&self, key: &[u8]) -> Place {
         let hash = self.hasher.hash(key);
         Place { bucket: (hash >> self.shift) as u32, mark: hash as u32 }
     }
@@ -236,6 +251,7 @@ impl Table {
         self.len - self.hidden.len() - self.hidden.audit.keys.len() - self.blobs.records()
     }
     /// The logical bytes that count against the memory limit.
+    #[inline(always)]
     pub fn used_memory(&self) -> u64 {
         self.memory + self.index_bytes
             - self.hidden.audit.bytes
@@ -276,18 +292,9 @@ impl Table {
     }
 
     /// The records whose keys hash to this place.
+    #[inline]
     pub fn search(&self, place: Place) -> impl Iterator<Item = &Record> {
         self.bucket(place.bucket as usize).with_mark(place.mark).iter()
-    }
-
-    /// The bucket of a place, if all of it has to be hashed before it changes.
-    pub fn unhashed(&self, place: Place) -> Option<&Bucket> {
-        let at = place.bucket as usize;
-        self.digesting.lacks(at).then(|| self.bucket(at))
-    }
-    /// Starts loading that bucket's last digest into the cache.
-    pub fn prefetch_digest(&self, place: Place) {
-        self.digesting.prefetch(place.bucket as usize);
     }
 
     /// Changes the record of `key`, if there is one. `change` leaves its key as it is.
@@ -314,26 +321,33 @@ impl Table {
         is_noted: bool,
         change: impl FnOnce(&mut Record) -> R,
     ) -> Option<R> {
-        self.touch(place.bucket as usize);
+        self.touch(place);
         let bucket = self.buckets.get_mut(place.bucket as usize)?;
         let record = bucket.find_mut(place.mark, which)?;
-        let (before, weight, deadline) = (lengths(record), record.weight(), record.deadline);
-        self.hidden.remove(record);
-        self.timers.remove(record);
-        let references = self.blobs.before_change(record);
-        if !is_noted {
-            self.changes.note(record);
+        let (before, weight, deadline) = (record.lengths(), record.weight(), record.deadline);
+        let (was_plain, mut references) = (record.is_plain(), Before::default());
+        if !was_plain {
+            self.hidden.remove(record);
+            self.timers.remove(record);
+            references = self.blobs.before_change(record);
+            if !is_noted {
+                self.changes.note(record);
+            }
         }
         self.usage.count(record, -1);
         let result = change(record);
         self.usage.count(record, 1);
-        self.blobs.after_change(references, record);
-        self.timers.add(record);
-        self.hidden.add(record);
+        if !(was_plain && record.is_plain()) {
+            self.blobs.after_change(references, record);
+            self.timers.add(record);
+            self.hidden.add(record);
+        }
         self.watches.changed(place);
-        let after = lengths(record);
+        let after = record.lengths();
         self.memory = self.memory - weight + record.weight();
-        self.deadlines.change(place, deadline, record.deadline);
+        if deadline != record.deadline {
+            self.deadlines.change(place, deadline, record.deadline);
+        }
         self.extents.change(place.bucket, before, after, bucket);
         Some(result)
     }
@@ -359,7 +373,7 @@ impl Table {
         key: &[u8],
         change: impl FnOnce(&mut Node) -> R,
     ) -> (R, i64) {
-        self.touch(place.bucket as usize);
+        self.touch(place);
         let record = self.buckets[place.bucket as usize].find_mut(place.mark, |record| record.key() == key);
         let node = record.and_then(Record::node_mut).expect("a branch lists only pages that exist");
         let before = node.encoded_len();
@@ -376,8 +390,8 @@ impl Table {
         if self.buckets.is_empty() {
             self.allocate();
         }
-        self.touch(place.bucket as usize);
-        let lengths = lengths(&record);
+        self.touch(place);
+        let lengths = record.lengths();
         self.watches.changed(place);
         self.changes.note(&record);
         self.hidden.add(&record);
@@ -466,9 +480,9 @@ impl Table {
         while let Some(at) = self.used.first() {
             self.used.remove(at);
             if !self.buckets[at].is_empty() {
-                self.touch(at);
+                self.preserve(at, None);
                 let bucket = std::mem::take(&mut self.buckets[at]);
-                bucket.into_iter().for_each(|record| self.graveyard.bury_record(record));
+                bucket.into_records().for_each(|record| self.graveyard.bury_record(record));
             }
         }
     }
@@ -497,6 +511,7 @@ impl Table {
         if let Some(buckets) = other.digesting.thaw() {
             other.graveyard.bury_buckets(buckets);
         }
+        self.graveyard.bury_originals(other.digesting.originals);
         self.graveyard.join(other.graveyard);
     }
     /// Drops about `count` things that are no longer part of the state; how many.
@@ -544,8 +559,8 @@ impl Table {
     }
     /// Ends the snapshot in the making.
     pub fn abandon_saving(&mut self) {
-        if let Some(buckets) = self.saving.take().and_then(|saving| saving.into_frozen()) {
-            self.graveyard.bury_buckets(buckets);
+        if let Some(saving) = self.saving.take() {
+            saving.abandon(&mut self.graveyard);
         }
     }
 
@@ -555,14 +570,14 @@ impl Table {
     }
     /// Ends the export in progress, and begins `next`.
     pub fn replace_export(&mut self, next: Option<Saving>) {
-        let previous = std::mem::replace(&mut self.export, next.map(Box::new));
-        if let Some(buckets) = previous.and_then(|export| export.into_frozen()) {
-            self.graveyard.bury_buckets(buckets);
+        if let Some(previous) = std::mem::replace(&mut self.export, next.map(Box::new)) {
+            previous.abandon(&mut self.graveyard);
         }
     }
 
     /// Panics when an invariant does not hold.
     pub fn check(&self) {
+        assert!(self.hashed.is_none(), "no batch is running");
         let records = || self.buckets.iter().enumerate().flat_map(|(at, b)| b.iter().map(move |r| (at, r)));
         assert_eq!(self.len, records().count());
         assert_eq!(self.memory, records().map(|(_, r)| r.weight()).sum::<u64>());
@@ -598,15 +613,22 @@ impl Table {
         self.buckets = (0..self.bucket_count()).map(|_| Bucket::new()).collect();
     }
 
-    /// A bucket is going to change.
-    fn touch(&mut self, at: usize) {
-        let Some(bucket) = self.buckets.get(at) else { return };
-        let written = self.digesting.before_change(at, bucket);
-        if let Some(export) = &mut self.export {
-            export.before_change(at, bucket, written);
+    /// The records at this place are going to change.
+    #[inline(always)]
+    fn touch(&mut self, place: Place) {
+        if self.saving.is_some() || self.export.is_some() || self.digesting.waits() {
+            self.preserve(place.bucket as usize, Some(place.mark));
+        } else if !self.buckets.is_empty() {
+            self.digesting.mark(place.bucket as usize);
         }
-        if let Some(saving) = &mut self.saving {
-            saving.before_change(at, bucket, written);
+    }
+    /// The records of a bucket that have this mark, or all of them, are going to change.
+    #[inline(never)]
+    fn preserve(&mut self, at: usize, mark: Option<u32>) {
+        let Some(bucket) = self.buckets.get(at) else { return };
+        self.digesting.before_change(at, bucket, mark);
+        for saving in [&mut self.export, &mut self.saving].into_iter().flatten() {
+            saving.before_change(at, bucket, mark);
         }
     }
 
@@ -615,12 +637,12 @@ impl Table {
     }
 
     fn take_where(&mut self, place: Place, which: impl FnMut(&Record) -> bool) -> Option<Record> {
-        self.touch(place.bucket as usize);
+        self.touch(place);
         let bucket = self.buckets.get_mut(place.bucket as usize)?;
         let record = bucket.remove(place.mark, which)?;
         self.watches.changed(place);
         self.changes.note(&record);
-        let lengths = lengths(&record);
+        let lengths = record.lengths();
         self.hidden.remove(&record);
         self.usage.count(&record, -1);
         self.blobs.remove(&record);

@@ -4,14 +4,13 @@ use super::collection::pages::{self, Page};
 use super::collection::{Collection, Node, Type};
 use super::fields::Fields;
 use super::hidden::is_hidden;
-use prefetch_index::prefetch_index;
+use super::prefetch;
 use quorate_core::base::Stamp;
+use quorate_resp::blob::is_reference;
+use std::hint::black_box;
 
 /// Logical bytes of a record beside its key and value: what it takes in its bucket, in the allocator and in the deadlines, rounded.
 pub(crate) const RECORD_OVERHEAD: u64 = 64;
-
-/// The processor prefetches the rest of a longer string by itself.
-const PREFETCHED_BYTES: usize = 512;
 
 /// A key with its value: one allocation for a string.
 #[derive(Clone)]
@@ -175,13 +174,19 @@ impl Record {
     #[inline]
     pub fn prefetch(&self) {
         match &self.value {
-            Value::String(bytes) => {
-                let last = bytes.len().min(PREFETCHED_BYTES).saturating_sub(1);
-                (0..=last / 64).for_each(|line| prefetch_index(bytes, line * 64));
-                prefetch_index(bytes, last);
+            Value::String(bytes) => prefetch::bytes(bytes),
+            Value::Other(other) => {
+                if let Other::Page(page) = &**other {
+                    black_box((page.key().last().copied(), page.node.len(), page.node.height()));
+                }
             }
-            Value::Other(other) => prefetch_index(std::slice::from_ref(&**other), 0),
         }
+    }
+    /// Starts loading the record itself, which can span two cache lines.
+    #[inline(always)]
+    pub fn prefetch_header(&self) {
+        black_box(self.mark);
+        black_box(matches!(self.value, Value::String(_)));
     }
     #[inline]
     pub fn view(&self) -> View<'_> {
@@ -196,6 +201,13 @@ impl Record {
             },
         }
     }
+    /// Whether it is a client's string without a reference to a large value. The table keeps fewer accounts of such a record.
+    #[inline(always)]
+    pub fn is_plain(&self) -> bool {
+        let Value::String(bytes) = &self.value else { return false };
+        let (key, value) = bytes.split_at(self.key_len as usize);
+        !is_hidden(key) && !is_reference(value)
+    }
     /// Whether it cannot be seen at `now`.
     pub fn is_expired(&self, now: Stamp) -> bool {
         self.deadline != Stamp::ZERO && self.deadline <= now
@@ -205,8 +217,14 @@ impl Record {
         !self.is_expired(now) && !is_hidden(self.key())
     }
     /// Logical bytes.
-    #[inline]
+    #[inline(always)]
     pub fn weight(&self) -> u64 {
+        match &self.value {
+            Value::String(bytes) => bytes.len() as u64 + RECORD_OVERHEAD,
+            Value::Other(_) => self.weight_of_view(),
+        }
+    }
+    fn weight_of_view(&self) -> u64 {
         let value = match self.view() {
             View::String(value) => value.len() as u64,
             View::Hash(fields) | View::Object(_, fields) => fields.weight(),
@@ -237,6 +255,19 @@ impl Record {
             View::Collection(collection) => key_len.max(collection.longest()),
             View::Page(_) => 0,
         }
+    }
+
+    /// Its `longest` and its `size`.
+    #[inline(always)]
+    pub fn lengths(&self) -> (u64, u64) {
+        match &self.value {
+            Value::String(bytes) => (bytes.len() as u64, self.weight()),
+            Value::Other(_) => self.lengths_of_view(),
+        }
+    }
+    #[inline(never)]
+    fn lengths_of_view(&self) -> (u64, u64) {
+        (self.longest() as u64, self.size())
     }
 
     /// Makes it a string; returns the old record unless that was a string.

@@ -1,12 +1,14 @@
 //! A snapshot in the making, beside running traffic.
 //!
 //! It is the state at the slot at which it began. Buckets are written in steps; one that is about to change and has not been written
-//! is written first, so nothing is copied but what is saved. That is all that a write waits for: hashing what was written, and storing it, come
+//! is written first, or leaves its `originals`. That is all that a write waits for: hashing what was written, and storing it, come
 //! when its chunk is taken. FLUSHALL hands over the old buckets, which then no longer change.
 
 use super::bits::Bits;
 use super::bucket::Bucket;
-use super::{bucket_at, format};
+use super::lazy_free::Graveyard;
+use super::originals::Originals;
+use super::{bucket_at, format, prefetch};
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_core::base::canary::{self, Canary};
 use std::collections::VecDeque;
@@ -23,6 +25,7 @@ pub(crate) struct Saving {
     buckets: usize,
     /// The buckets to be saved, once they are no longer those of the state.
     frozen: Option<Arc<Vec<Bucket>>>,
+    originals: Originals,
     records: u64,
     memory: u64,
     complete: bool,
@@ -47,6 +50,7 @@ impl Saving {
             next: 0,
             buckets,
             frozen: None,
+            originals: Originals::default(),
             records: records as u64,
             memory,
             complete: false,
@@ -58,12 +62,17 @@ impl Saving {
         }
     }
 
-    /// A bucket of the state is going to change. `written` are its bytes, if somebody has just needed them.
-    pub fn before_change(&mut self, at: usize, bucket: &Bucket, written: Option<&[u8]>) {
-        let late = canary::on(Canary::SaveAfterChange);
-        if self.frozen.is_none() && at >= self.next && !late && self.saved.insert(at) {
-            self.write(at, bucket, written);
+    /// The records of a bucket that have this mark, or all of them, are going to change.
+    pub fn before_change(&mut self, at: usize, bucket: &Bucket, mark: Option<u32>) {
+        if self.lacks(at) && !canary::on(Canary::SaveAfterChange) && !self.originals.keep(at, bucket, mark) {
+            self.saved.insert(at);
+            self.write(at, bucket);
         }
+    }
+    /// Whether this bucket of the state is still to be saved.
+    #[inline]
+    pub fn lacks(&self, at: usize) -> bool {
+        self.frozen.is_none() && !self.saved.contains(at)
     }
     /// Whether buckets of the state are still to be saved.
     pub fn waits(&self) -> bool {
@@ -86,10 +95,14 @@ impl Saving {
         let mut done = 0;
         while self.next < self.buckets && done < budget {
             let at = self.next;
+            if at.is_multiple_of(prefetch::GROUP_LEN) {
+                let unsaved = (at..at + prefetch::GROUP_LEN).filter(|at| !self.saved.contains(*at));
+                prefetch::whole(unsaved.map(|at| bucket_at(buckets, at)));
+            }
             self.next += 1;
             done += 1;
             if self.saved.insert(at) {
-                done += self.write(at, bucket_at(buckets, at), None);
+                done += self.write(at, bucket_at(buckets, at));
             }
         }
         self.frozen = frozen;
@@ -112,20 +125,20 @@ impl Saving {
     pub fn ready_bytes(&self) -> usize {
         self.chunk_bytes
     }
-    /// Gives back buckets that the state no longer has.
-    pub fn into_frozen(self) -> Option<Arc<Vec<Bucket>>> {
-        self.frozen
+    /// Leaves what it still holds to be freed in steps.
+    pub fn abandon(self, graveyard: &mut Graveyard) {
+        self.frozen.into_iter().for_each(|buckets| graveyard.bury_buckets(buckets));
+        graveyard.bury_originals(self.originals);
     }
 
-    fn write(&mut self, at: usize, bucket: &Bucket, written: Option<&[u8]>) -> usize {
-        if bucket.is_empty() {
+    fn write(&mut self, at: usize, bucket: &Bucket) -> usize {
+        let changed = self.originals.take(at);
+        let records = changed.undo(bucket);
+        if records.is_empty() {
             return 0;
         }
         let before = self.out.len();
-        match written {
-            Some(bytes) => self.out.put_slice(bytes),
-            None => format::bucket(&mut self.out, at as u32, bucket),
-        }
+        format::bucket(&mut self.out, at as u32, records);
         let written = self.out.len() - before;
         while CHUNK_BYTES <= self.out.len() {
             self.cut(CHUNK_BYTES);

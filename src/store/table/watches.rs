@@ -116,10 +116,15 @@ impl Watches {
     }
 
     /// The key at `place` was written or deleted.
-    #[inline]
+    #[inline(always)]
     pub fn changed(&mut self, place: Place) {
-        while !self.is_empty()
-            && let Some(&(key, owner)) = self.by_key.range((place, (0, 0, 0))..).next()
+        if !self.is_empty() {
+            self.remove_watches_of(place);
+        }
+    }
+    #[inline(never)]
+    fn remove_watches_of(&mut self, place: Place) {
+        while let Some(&(key, owner)) = self.by_key.range((place, (0, 0, 0))..).next()
             && key == place
         {
             self.remove(owner);

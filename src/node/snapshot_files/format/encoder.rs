@@ -174,9 +174,13 @@ impl Packer {
         self.layout.bytes += bytes.len() as u64;
         self.layout.literal_bytes += bytes.len() as u64;
         while let Some((now, later)) = bytes.split_at_checked(BLOCK_BYTES - self.literals.len()) {
-            self.literals.extend_from_slice(now);
-            self.layout.put_block(&self.literals, &mut self.output);
-            self.literals.clear();
+            if self.literals.is_empty() {
+                self.layout.put_block(now, &mut self.output);
+            } else {
+                self.literals.extend_from_slice(now);
+                self.layout.put_block(&self.literals, &mut self.output);
+                self.literals.clear();
+            }
             bytes = later;
         }
         self.literals.extend_from_slice(bytes);

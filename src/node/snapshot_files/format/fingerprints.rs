@@ -2,6 +2,7 @@
 //!
 //! Buckets would be too coarse. A million keys put 15 into each, so a change of 1 % of the keys touches 14 % of the buckets.
 
+use quorate_store::snapshot::pieces;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
@@ -10,7 +11,8 @@ use std::sync::LazyLock;
 const SCANNED_MAX: usize = 32;
 
 /// The key is secret and differs in each process, so no client can choose a value that collides with the one that it replaces.
-static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+static KEY: LazyLock<(u64, u64)> =
+    LazyLock::new(|| (RandomState::new().hash_one(0), RandomState::new().hash_one(1)));
 
 /// The hash and length of a piece of a snapshot: a record, a field or a bucket's header.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -22,7 +24,7 @@ pub(super) struct Fingerprint {
 
 impl Fingerprint {
     pub fn of(piece: &[u8]) -> Fingerprint {
-        let hash = HASHER.hash_one(piece);
+        let hash = pieces::hash(*KEY, piece);
         Fingerprint { hash: [hash as u32, (hash >> 32) as u32], length: piece.len() as u32 }
     }
 }

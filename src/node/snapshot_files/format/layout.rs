@@ -17,6 +17,7 @@ use bytes::{Buf, BufMut};
 use quorate_core::base::{Digest, Slot};
 use quorate_core::wire::hop::SnapshotId;
 use quorate_runtime::fs::File;
+use quorate_store::snapshot::pieces::compress;
 use std::io;
 use std::os::unix::fs::FileExt;
 
@@ -97,7 +98,7 @@ impl Layout {
 
     /// Appends the next block to `out`.
     pub fn put_block(&mut self, literals: &[u8], out: &mut Vec<u8>) {
-        let compressed = lz4_flex::block::compress(literals);
+        let compressed = compress(literals);
         let stored = if compressed.len() < literals.len() { &compressed } else { literals };
         self.blocks.push(Block { at: self.blocks_end(), length: stored.len() as u32, hash: hash_of(stored) });
         out.extend_from_slice(stored);
@@ -116,7 +117,7 @@ impl Layout {
             table.put_u64_le(copy.length);
             last = *copy;
         }
-        let (table, mut footer) = (lz4_flex::block::compress(&table), Vec::new());
+        let (table, mut footer) = (compress(&table), Vec::new());
         let (base_slot, base_checksum) = self.base.unwrap_or_default();
         footer.put_u64_le(base_slot.0);
         footer.put_slice(&base_checksum.0);

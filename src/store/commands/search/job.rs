@@ -264,7 +264,13 @@ impl Progress {
         let mut progress = Progress::exact(index);
         let Some((probe, breadth)) = graph_search(index, query, is_exact) else { return progress };
         let vectors = index.vectors(probe.field);
-        if let Some((slots, horizon)) = vectors.and_then(|vectors| vectors.candidates(&probe.vector, breadth))
+        // Without a filter, a few spare candidates cover rounding and deletions.
+        let count = query
+            .knn
+            .filter(|_| matches!(query.root, Node::All))
+            .map_or(breadth, |knn| knn.k + knn.k / 4 + 8);
+        if let Some((slots, horizon)) =
+            vectors.and_then(|vectors| vectors.candidates(&probe.vector, breadth, count))
         {
             budget.spend(GRAPH_COST * breadth);
             progress.candidates = Some(match &query.root {

@@ -4,7 +4,7 @@
 //! keys (`changes`), background steps read them, and a command first reads those that are left. So an index sees every write, and its
 //! replies depend on the records alone. The exception is `graph`, which is never used where replicas compare replies.
 //!
-//! - An index: `schema`, `index`, `dictionary`, `vectors`, `graph`. `source` and `text` turn a record into its values.
+//! - An index: `schema`, `index`, `dictionary`, `vectors`, `rows`, `graph`. `source` and `text` turn a record into its values.
 //! - A search: `request`, `tokens`, `parser`, `query`, `evaluate`, `score`, `job`, `results`. `aggregate` and `expression` add `FT.AGGREGATE`.
 //! - `account` and `admission` count indexes against the limits on memory and work. `coverage` finds the indexes of a key.
 //! - `prepare` lets the host run searches in bounded steps, and `cost` limits their work.
@@ -29,6 +29,7 @@ pub(crate) mod prepare;
 mod query;
 mod request;
 mod results;
+mod rows;
 mod schema;
 mod score;
 mod source;

@@ -1,10 +1,11 @@
 //! [`Vectors`]: the vectors of one field, and which of them are in the field's HNSW graph.
 //!
-//! A changed vector is *pending* until a background step adds it to the graph. A search compares all pending vectors itself, so it sees
-//! every write. The library cannot delete nodes: stale ones are skipped, and a graph with too many of them is built again.
+//! A changed vector is *pending* until a background step moves it into the graph. A search compares all pending vectors itself, so it sees
+//! every write. The nodes of removed vectors are skipped, and a graph with too many of them is emptied and built again.
 
 use super::containment::contain;
-use super::graph::Graph;
+use super::graph::{self, Graph};
+use super::rows::Rows;
 use super::schema::VectorOptions;
 use quorate_learn::distance::{Kernel, Metric, normalize};
 use rustc_apfloat::ieee::{BFloat, Half, Single};
@@ -13,10 +14,8 @@ use std::cell::Cell;
 
 /// Below this many vectors an exact search is as fast as a graph.
 pub(super) const GRAPH_VECTORS_MIN: usize = 1024;
-/// The most values in a page. Pages keep growth from copying all vectors.
-const PAGE_VALUES_MAX: usize = 256 << 10;
-const ABSENT: u32 = u32::MAX;
-const PENDING: u32 = u32::MAX - 1;
+/// A step moves about this many values out of a graph.
+const EMPTIED_VALUES_PER_STEP: usize = 64 << 10;
 
 /// The type of a vector's values in hashes and query parameters, which are little endian.
 #[derive(Clone, Copy)]
@@ -153,28 +152,21 @@ fn from_half(bits: u16) -> f32 {
     if 0x7c00 <= rest { f32::NAN } else { f32::from_bits(sign | (rest << 13)) * bias }
 }
 
+/// Invariant: a vector is in only one of `pending`, `outliers` and `graph`.
 pub(crate) struct Vectors {
     pub options: VectorOptions,
     kernel: Kernel,
-    /// A page holds `1 << page_bits` rows. Rows have no gaps, so a document without a vector takes none.
-    page_bits: u32,
-    pages: Vec<Vec<f32>>,
-    /// By row, if the field `is_double`.
-    doubles: Vec<Box<[f64]>>,
-    /// The row of each slot that has a vector, and the slot of each row.
-    rows: Vec<u32>,
-    owners: Vec<u32>,
-    /// For each slot: `ABSENT`, `PENDING`, or its node in the graph.
-    nodes: Vec<u32>,
-    /// Invariant: how many of `nodes` are `PENDING`.
-    pending: usize,
-    /// Where the search for the next pending slot begins.
-    cursor: usize,
+    /// Without a graph, all vectors stay here.
+    pending: Rows,
+    /// Those that do not fit a graph.
+    outliers: Rows,
     graph: Option<Graph>,
-    /// The library has panicked. The field is searched exactly from then on.
+    /// Set while the graph is being emptied: it has no slot below this.
+    emptied: Option<u32>,
+    /// By slot, if the field `is_double`. Empty for a slot without a vector.
+    doubles: Vec<Box<[f64]>>,
+    /// The library has failed. The field is searched exactly from then on.
     pub has_failed: Cell<bool>,
-    /// For each node of the graph, the slot that it was made for.
-    slots: Vec<u32>,
 }
 
 impl Vectors {
@@ -182,149 +174,112 @@ impl Vectors {
         Vectors {
             options,
             kernel: Kernel::new(options.metric.1),
-            page_bits: (PAGE_VALUES_MAX / options.dimensions).ilog2(),
-            pages: Vec::new(),
-            doubles: Vec::new(),
-            rows: Vec::new(),
-            owners: Vec::new(),
-            nodes: Vec::new(),
-            pending: 0,
-            cursor: 0,
+            pending: Rows::new(options.dimensions),
+            outliers: Rows::new(options.dimensions),
             graph: None,
+            emptied: None,
+            doubles: Vec::new(),
             has_failed: Cell::new(false),
-            slots: Vec::new(),
         }
     }
 
-    /// Of the values, with their copies in the graph.
+    /// Of the values.
     pub fn bytes(&self) -> usize {
-        4 * self.options.dimensions * (self.owners.len() + self.slots.len() + 2 * self.doubles.len())
+        let vectors = self.outside_graph() + self.graph.as_ref().map_or(0, Graph::nodes);
+        vectors * self.options.dimensions * if self.options.is_double { 12 } else { 4 }
+    }
+
+    fn outside_graph(&self) -> usize {
+        self.pending.slots().len() + self.outliers.slots().len()
     }
 
     #[inline]
-    fn locate(&self, slot: usize) -> (usize, std::ops::Range<usize>) {
-        let row = self.rows[slot] as usize;
-        let start = (row & ((1 << self.page_bits) - 1)) * self.options.dimensions;
-        (row >> self.page_bits, start..start + self.options.dimensions)
-    }
-
-    #[inline]
-    fn get(&self, slot: u32) -> Option<&[f32]> {
-        self.nodes.get(slot as usize).filter(|node| **node != ABSENT)?;
-        let (page, range) = self.locate(slot as usize);
-        Some(&self.pages[page][range])
+    fn read<T>(&self, slot: u32, read: impl FnOnce(&[f32]) -> T) -> Option<T> {
+        match self.pending.get(slot).or_else(|| self.outliers.get(slot)) {
+            Some(vector) => Some(read(vector)),
+            None => self.graph.as_ref()?.read(slot, read),
+        }
     }
 
     #[inline]
     pub fn distance(&self, slot: u32, query: &Vector) -> Option<f64> {
-        let singles = self.get(slot)?;
-        Some(if self.options.is_double {
-            double_distance(
-                self.options.metric.1,
-                &query.doubles,
-                &self.doubles[self.rows[slot as usize] as usize],
-            )
-        } else {
-            self.kernel.distance(&query.singles, singles).into()
-        })
+        if self.options.is_double {
+            let doubles = self.doubles.get(slot as usize).filter(|doubles| !doubles.is_empty())?;
+            return Some(double_distance(self.options.metric.1, &query.doubles, doubles));
+        }
+        self.read(slot, |singles| self.kernel.distance(&query.singles, singles).into())
     }
 
     pub fn set(&mut self, slot: u32, vector: Option<Vector>) {
-        self.set_singles(slot, vector.as_ref().map(|vector| &vector.singles[..]));
-        if let Some(vector) = vector.filter(|_| self.options.is_double) {
-            self.doubles.resize_with(self.owners.len(), Box::default);
-            self.doubles[self.rows[slot as usize] as usize] = vector.doubles;
-        }
-    }
-
-    /// An unchanged vector keeps its node.
-    fn set_singles(&mut self, slot: u32, vector: Option<&[f32]>) {
-        if self.get(slot) == vector {
-            return;
-        }
-        let slot = slot as usize;
-        self.nodes.resize(self.nodes.len().max(slot + 1), ABSENT);
-        let old = std::mem::replace(&mut self.nodes[slot], if vector.is_some() { PENDING } else { ABSENT });
-        self.pending = self.pending + usize::from(vector.is_some()) - usize::from(old == PENDING);
-        let Some(vector) = vector else { return self.remove_row(slot) };
-        if old == ABSENT {
-            self.rows.resize(self.nodes.len(), 0);
-            self.rows[slot] = self.owners.len() as u32;
-            self.owners.push(slot as u32);
-        }
-        let (page, range) = self.locate(slot);
-        self.pages.resize_with(self.pages.len().max(page + 1), Vec::new);
-        let page = &mut self.pages[page];
-        page.resize(page.len().max(range.end), 0.0);
-        page[range].copy_from_slice(vector);
-    }
-
-    /// Moves the last row into the gap.
-    fn remove_row(&mut self, slot: usize) {
+        let Vector { singles, doubles } = vector.unwrap_or_default();
         if self.options.is_double {
-            self.doubles.swap_remove(self.rows[slot] as usize);
+            self.doubles.resize_with(self.doubles.len().max(slot as usize + 1), Box::default);
+            self.doubles[slot as usize] = doubles;
         }
-        let last = self.owners.pop().expect("the slot has a row") as usize;
-        let (page, range) = self.locate(last);
-        let page = &mut self.pages[page];
-        let moved: Vec<f32> = page.drain(range).collect();
-        if 4 * page.len() < page.capacity() {
-            page.shrink_to_fit();
+        match self.read(slot, |old| old == singles) {
+            Some(true) => return,
+            Some(false) => {
+                self.pending.remove(slot);
+                self.outliers.remove(slot);
+                self.graph.iter_mut().for_each(|graph| graph.remove(slot));
+            }
+            None => {}
         }
-        if last != slot {
-            self.rows[last] = self.rows[slot];
-            self.owners[self.rows[last] as usize] = last as u32;
-            let (page, range) = self.locate(last);
-            self.pages[page][range].copy_from_slice(&moved);
+        if !singles.is_empty() {
+            let is_outlier = self.options.has_graph() && !graph::fits(&singles);
+            (if is_outlier { &mut self.outliers } else { &mut self.pending }).insert(slot, &singles);
         }
     }
 
-    /// Takes the graph away if it has failed, or most of its nodes are stale.
+    /// Takes the graph away once it has been emptied.
     pub fn take_stale_graph(&mut self) -> Option<Graph> {
-        let graph =
-            self.graph.take_if(|_| self.has_failed.get() || 2 * self.owners.len() < self.slots.len())?;
-        self.nodes.iter_mut().filter(|node| **node != ABSENT).for_each(|node| *node = PENDING);
-        (self.pending, self.slots) = (self.owners.len(), Vec::new());
+        let graph = self.graph.take_if(|graph| self.emptied.is_some() && graph.len() == 0)?;
+        self.emptied = None;
         Some(graph)
     }
 
-    /// Adds one pending vector to the graph. Returns false if there is nothing to do.
+    /// Adds one pending vector to the graph, or takes some out of a stale one. Returns false if there is nothing to do.
     pub fn grow_graph(&mut self) -> bool {
-        if !self.options.has_graph()
-            || self.has_failed.get()
-            || self.owners.len() < GRAPH_VECTORS_MIN
-            || self.pending == 0
+        let count = self.pending.slots().len() + self.graph.as_ref().map_or(0, Graph::len);
+        if let Some(graph) = &mut self.graph
+            && (self.emptied.is_some() || self.has_failed.get() || 2 * count < graph.nodes())
         {
-            return false;
+            let first = self.emptied.unwrap_or(0);
+            let end = first + (EMPTIED_VALUES_PER_STEP / self.options.dimensions.max(64)) as u32;
+            for slot in first..end {
+                if graph.read(slot, |vector| self.pending.insert(slot, vector)).is_some() {
+                    graph.remove(slot);
+                }
+            }
+            self.emptied = Some(end);
+            return true;
         }
-        let mut slots = (self.cursor..self.nodes.len()).chain(0..self.cursor);
-        self.cursor = slots.find(|slot| self.nodes[*slot] == PENDING).expect("a vector is pending");
-        let (page, range) = self.locate(self.cursor);
-        let inserted = contain(|| {
-            let graph = self.graph.get_or_insert_with(|| Graph::new(&self.options));
-            graph.insert(&self.pages[page][range], self.slots.len());
-        });
-        self.has_failed.set(inserted.is_none());
-        self.nodes[self.cursor] = self.slots.len() as u32;
-        self.slots.push(self.cursor as u32);
-        self.pending -= 1;
+        let may_grow = self.options.has_graph() && !self.has_failed.get() && GRAPH_VECTORS_MIN <= count;
+        let Some(&slot) = self.pending.slots().last().filter(|_| may_grow) else { return false };
+        self.graph = self.graph.take().or_else(|| Graph::new(&self.options));
+        match contain(|| self.graph.as_mut()?.insert(slot, self.pending.get(slot)?)).flatten() {
+            Some(()) => self.pending.remove(slot),
+            None => self.has_failed.set(true),
+        }
         true
     }
 
-    /// The slots that the graph finds near `query`, and all pending ones. Other vectors are probably no nearer than the returned
-    /// distance. `None` if an exact search is the better choice.
-    pub fn candidates(&self, query: &Vector, breadth: usize) -> Option<(Vec<u32>, f64)> {
+    /// About `count` slots that the graph finds near `query`, and all that are not in it. Other vectors are probably no nearer than
+    /// the returned distance. `None` if an exact search is the better choice.
+    pub fn candidates(&self, query: &Vector, breadth: usize, count: usize) -> Option<(Vec<u32>, f64)> {
+        let is_useful = |graph: &&Graph| self.outside_graph().max(graph.nodes() / 2) <= graph.len();
         let graph = self
             .graph
             .as_ref()
-            .filter(|_| !self.has_failed.get() && 2 * self.pending <= self.owners.len())?;
-        let found = contain(|| graph.search(&query.singles, breadth));
+            .filter(is_useful)
+            .filter(|_| !self.has_failed.get() && graph::fits(&query.singles))?;
+        let found = contain(|| graph.search(&query.singles, breadth, count)).flatten();
         self.has_failed.set(found.is_none());
-        let is_live = |node: &usize| self.nodes[self.slots[*node] as usize] as usize == *node;
-        let mut slots: Vec<u32> = found?.filter(is_live).map(|node| self.slots[node]).collect();
+        let mut slots = found?;
         let horizon = self.distance(*slots.last()?, query)?;
-        let pending = (0..).zip(&self.nodes).filter(|(_, node)| **node == PENDING).map(|(slot, _)| slot);
-        slots.extend(pending.take(self.pending));
+        slots.extend(self.pending.slots().iter().chain(self.outliers.slots()));
+        // A job takes them from the end, and discards the farther ones sooner if it has the nearest.
+        slots.reverse();
         Some((slots, horizon))
     }
 }

@@ -18,8 +18,11 @@ use quorate_resp::blob::{MAGIC_BYTES, is_reference};
 use std::ops::Range;
 
 /// The next argument. Arity is checked before, so that only damage makes it fail.
+#[inline(always)]
 pub(crate) fn next<'a>(args: &mut Args<'a>) -> Result<&'a [u8], CommandError> {
-    args.next().ok_or(CommandError::Syntax)
+    // `ok_or` would build and drop the error every time.
+    let Some(arg) = args.next() else { return Err(CommandError::Syntax) };
+    Ok(arg)
 }
 
 /// GET key.

@@ -4,6 +4,7 @@ use super::pages::NUMBER_MAX;
 use bytes::{Buf, BufMut};
 use quorate_resp::blob::Reference;
 use siphasher::sip::SipHasher13;
+use std::hint::black_box;
 use std::ops::Range;
 
 /// A node with more entries or more bytes is split.
@@ -131,6 +132,33 @@ impl Node {
         let len = self.data[..slot.at as usize].last_chunk().expect("a length precedes the name");
         let start = slot.at as usize + slot.name_len as usize;
         start..start + u32::from_le_bytes(*len) as usize
+    }
+
+    /// Starts loading the first and the last slot. Unlike `prefetch_slots` it has no loop, so many calls overlap.
+    #[inline(always)]
+    pub(crate) fn prefetch_ends(&self) {
+        if let [first, .., last] = &self.slots[..] {
+            black_box(first.at ^ last.at);
+        }
+    }
+    /// Starts loading what a search reads into the cache.
+    pub(crate) fn prefetch_slots(&self) {
+        let last = self.slots.last().map_or(0, |slot| slot.at);
+        black_box(self.slots.chunks(4).fold(last, |sum, line| sum ^ line[0].at));
+    }
+    /// The entry or child that a search for this order will probably find. It reads no name.
+    pub(crate) fn guess(&self, order: u64) -> usize {
+        self.slots.get(1..).map_or(0, |slots| slots.partition_point(|slot| slot.order <= order))
+    }
+    /// About the bytes of an entry, to be prefetched. This reads none of them.
+    pub(crate) fn bytes_near(&self, index: usize) -> &[u8] {
+        let Some(slot) = self.slots.get(index) else { return &[] };
+        let rest = &self.data[slot.at as usize - LENGTH_BYTES..];
+        &rest[..rest.len().min(self.bytes / self.len())]
+    }
+    /// Whether it needs no split after a value has grown from `old` to `new` bytes.
+    pub(crate) fn has_space(&self, old: usize, new: usize) -> bool {
+        self.len() <= ENTRIES_MAX && self.bytes + new <= BYTES_MAX + old
     }
 
     /// Where the key is in a leaf, or where it belongs.

@@ -7,7 +7,7 @@
 //! its pages become *orphans*. They stop counting against the memory limit at once, and [`step`] frees them in bounded steps as entries
 //! are applied, so all replicas free the same ones. An id is used again only when no page has it.
 
-use super::node::Node;
+use super::node::{Key, Node};
 use super::tree::Reader;
 use super::{Collection, TREES_MAX};
 use crate::table::chunks::PREFIX;
@@ -73,6 +73,13 @@ impl Address {
     pub fn new(table: &Table, id: u64, number: u64) -> Address {
         let key = key_of(id, number);
         Address { place: table.place(&key), key }
+    }
+    /// The leaf at this address and the key's index in it, if the page still exists and holds the key.
+    pub fn find<'t>(&self, table: &'t Table, key: Key<'_>) -> Option<(&'t Node, usize)> {
+        match table.find(self.place, &self.key)?.view() {
+            View::Page(Page { node, .. }) if node.is_leaf() => Some((node, node.search(key).ok()?)),
+            _ => None,
+        }
     }
     pub fn node<'t>(&self, table: &'t Table) -> &'t Node {
         match table.find(self.place, &self.key).map(Record::view) {

@@ -4,6 +4,7 @@ use super::node::{EMPTY, Entry, Key, Node};
 use super::pages::Address;
 use super::{Collection, Type};
 use crate::table::Table;
+use crate::table::prefetch::{self, Group};
 use std::ops::Range;
 
 #[derive(Clone, Copy)]
@@ -51,6 +52,27 @@ impl<'a> Tree<'a> {
             node = self.child(node, node.child_of_key(key));
         }
         node.search(key).ok().map(|index| node.entry(index).value)
+    }
+    /// Prefetches the entries with these orders and the nodes above them, one level at a time. Returns the leaves that probably hold
+    /// them, unless the root is the only one.
+    pub fn prefetch(self, orders: &[u64]) -> Group<Address> {
+        let mut entries: Group<(&Node, usize)> =
+            orders.iter().map(|order| (self.root, self.root.guess(*order))).collect();
+        let mut pages = Group::new();
+        for _ in 0..self.root.height() {
+            pages = entries
+                .iter()
+                .map(|(node, index)| Address::new(self.table, self.id, node.child(*index).page))
+                .collect();
+            prefetch::records(self.table, &pages.iter().map(|page| page.place).collect::<Group<_>>());
+            let nodes: Group<&Node> = pages.iter().map(|page| page.node(self.table)).collect();
+            nodes.iter().for_each(|node| node.prefetch_ends());
+            nodes.iter().for_each(|node| node.prefetch_slots());
+            entries = (0..orders.len()).map(|at| (nodes[at], nodes[at].guess(orders[at]))).collect();
+            let bytes: Group<&[u8]> = entries.iter().map(|(node, index)| node.bytes_near(*index)).collect();
+            bytes.iter().for_each(|bytes| prefetch::bytes(bytes));
+        }
+        pages
     }
     /// The number of entries below the key.
     pub fn rank(self, key: Key<'_>) -> usize {

@@ -92,18 +92,20 @@ fn a_field_whose_graph_panics_is_searched_exactly() {
 
 #[test]
 fn a_graph_takes_extreme_vectors_and_parameters() {
-    let values = [f32::MAX, f32::MIN, 0.0, -0.0, 1e-45, 1.0];
+    let values = [f32::MAX, -1e15, 0.0, 1e15, 1e-45, 1.0];
     for metric in ["L2", "IP", "COSINE"] {
         let options = format!("DISTANCE_METRIC {metric} M 2 EF_CONSTRUCTION 1 INITIAL_CAP {}", u64::MAX);
         let mut store =
             store_with(&[&format!("FT.CREATE i SCHEMA v VECTOR HNSW 12 TYPE FLOAT32 DIM 2 {options}")]);
-        let finite = (0..1030).map(|n| [values[n % 6], values[n / 6 % 6]]);
+        let finite = (0..1600).map(|n| [values[n % 6], values[n / 6 % 6]]);
         for (key, vector) in finite.chain([[f32::NAN, 0.0], [f32::INFINITY, 0.0]]).enumerate() {
             ask(&mut store, &format!("HSET {key} v {}", blob(&vector)));
         }
         while keyspace(&mut store).index_step() || keyspace(&mut store).graph_step() {}
-        let search = format!(r#"FT.SEARCH i "*=>[KNN 5 @v $q]" NOCONTENT PARAMS 2 q {}"#, blob(&values[..2]));
-        assert_eq!(keys(&ask(&mut store, &search)).1.len(), 5);
+        for query in values.windows(2) {
+            let search = format!(r#"FT.SEARCH i "*=>[KNN 5 @v $q]" NOCONTENT PARAMS 2 q {}"#, blob(query));
+            assert_eq!(keys(&ask(&mut store, &search)).1.len(), 5);
+        }
         let info = ask(&mut store, "FT.INFO i");
         assert!(info.contains("+hash_indexing_failures :2") && !info.contains("internal"), "{info}");
     }

@@ -84,6 +84,26 @@ fn a_graph_finds_most_neighbours_and_every_new_vector() {
 }
 
 #[test]
+fn a_graph_keeps_its_recall_while_all_vectors_are_replaced() {
+    let prng = &mut Prng::from_seed(8);
+    let mut store = filled("L2", prng);
+    for key in (0..COUNT).cycle().take(5 * COUNT as usize) {
+        ask(&mut store, &format!("HSET k{key} v {}", point(prng)));
+        while keyspace(&mut store).index_step() || keyspace(&mut store).graph_step() {}
+    }
+    assert_eq!(keyspace(&mut store).take_garbage().len(), 4, "almost half of the fifth graph is stale");
+    let mut exact = restore(&snapshot(&mut store));
+    let equal = (0..200).filter(|_| {
+        let search = format!(r#"FT.SEARCH i "*=>[KNN 10 @v $q]" PARAMS 2 q {}"#, point(prng));
+        while !keyspace(&mut store).prepare(&batch_of(&[&search]), BatchKind::Read).is_ready {}
+        assert!(keyspace(&mut store).state.search.read_uses_graph());
+        ask(&mut store, &search) == ask(&mut exact, &search)
+    });
+    let equal = equal.count();
+    assert!(190 <= equal, "{equal} of 200 replies are exact");
+}
+
+#[test]
 fn documents_are_deleted_in_steps_unless_a_command_follows() {
     for (commands, has_work, left) in
         [(&["FT.DROPINDEX i DD"][..], true, 0), (&["FT.DROPINDEX i DD", "HSET k1 a b"], false, 1)]

@@ -42,7 +42,7 @@ const SHORT_REPLY_BYTES: usize = 64;
 const FLUSH_WORK: u64 = 512;
 
 /// Fails if a command names a reserved key.
-#[inline]
+#[inline(always)]
 pub(crate) fn admit(state: &State, command: &Command<'_>) -> Outcome {
     let is_reserved = match command.op.key_layout() {
         keys::ONE => command.args().next().is_some_and(is_hidden),

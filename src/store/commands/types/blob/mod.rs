@@ -216,9 +216,10 @@ pub(crate) fn set_next_id(state: &mut State, id: u64) {
 }
 
 /// Fails if a client's value could be taken for a reference. `upload` has checked those of a staged command.
-#[inline]
+#[inline(always)]
 pub(crate) fn admit(state: &State, command: &Command<'_>) -> Outcome {
     let is_forged = command.op.may_grow()
+        && command.args().any(is_reference)
         && mark_values(command.op, command.args()).any(|(arg, is_value)| is_value && is_reference(arg));
     if is_forged && state.staged.is_none() && level::GROUPS <= state.level {
         return Err(CommandError::ReservedValue);

@@ -117,6 +117,21 @@ impl<'a> Editor<'a> {
         });
         is_new
     }
+    /// Like `put`, but spares the descent if `leaf`, a page of this tree, holds the key and has space.
+    pub fn put_near(&mut self, leaf: Option<Address>, tree: usize, key: Key<'_>, value: &[u8]) {
+        if let Some(leaf) = leaf
+            && let Some((node, index)) = leaf.find(&self.state.table, key)
+            && node.has_space(node.entry(index).value.len(), value.len())
+        {
+            self.splice(At::Page(leaf), Splice::Replace(index, Entry { key, value }));
+            // The only user is a hidden collection, which nobody watches.
+            if self.page_growth != 0 {
+                self.update(|_| ());
+            }
+        } else {
+            self.put(tree, key, value);
+        }
+    }
     /// Inserts an entry unless its key exists. Returns whether it did.
     pub fn add(&mut self, tree: usize, key: Key<'_>, value: &[u8]) -> bool {
         let entry = Entry { key, value };
@@ -388,5 +403,38 @@ impl<'a> Editor<'a> {
             );
             self.record.update(table, apply).expect("it was just inserted")
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{HashKey, Keyspace, Options};
+    use quorate_core::base::{GROUP_ONE, Prng};
+
+    #[test]
+    fn a_leaf_hint_changes_no_byte_even_if_it_is_outdated() {
+        let digests = [false, true].map(|uses_hints| {
+            let mut keyspace =
+                Keyspace::new(Options { group: GROUP_ONE, key: HashKey([7; 16]), bucket_bits: 4 });
+            let mut editor = Editor::open(&mut keyspace.state, b"h", Type::Hash).unwrap();
+            let prng = &mut Prng::from_seed(1);
+            for _ in 0..200 {
+                let names = [(); 32].map(|()| prng.below(500).to_le_bytes());
+                let leaves = editor.read().tree(0).prefetch(&names.map(|name| Key::hashed(&name).order));
+                for (at, name) in names.iter().enumerate() {
+                    let (key, leaf) = (Key::hashed(name), leaves.get(at).copied().filter(|_| uses_hints));
+                    match prng.below(4) as usize {
+                        0 => _ = editor.remove(0, key),
+                        size => editor.put_near(leaf, 0, key, &vec![at as u8; 20 << (3 * size - 1)]),
+                    }
+                }
+            }
+            let table = &mut keyspace.state.table;
+            table.check();
+            table.begin_digest();
+            table.digest_step(usize::MAX).unwrap()
+        });
+        assert_eq!(digests[0], digests[1]);
     }
 }

@@ -225,13 +225,13 @@ impl Replica {
     }
 
     fn assign(&mut self, state: &mut State, name: Name<'_>, value: &[u8]) {
-        let old = items::get(state, name);
+        let old = self.item(state, name);
         self.write(state, (name, &old), (Content::Value(value.to_vec()), self.clock), |_| false);
     }
 
     /// An increment supersedes only the own previous one, so those of other replicas add up.
     fn add(&mut self, state: &mut State, name: Name<'_>, by: i64) {
-        let (old, me) = (items::get(state, name), self.me);
+        let (old, me) = (self.item(state, name), self.me);
         let own = |version: &Version| version.count().filter(|_| version.dot.node == me);
         let last = old.0.iter().find_map(own).unwrap_or(Count { run: self.next_dot().counter, total: 0 });
         let count = Count { total: last.total.wrapping_add(by), ..last };
@@ -269,6 +269,9 @@ impl Replica {
 
     /// Makes the key's deadline item agree with its record.
     fn record_deadline(&mut self, state: &mut State, key: &[u8]) {
+        if self.deadline_items == 0 && state.table.deadlines().len() == 0 {
+            return;
+        }
         let name = Name::of(key, Kind::Deadline);
         match state.table.find(state.table.place(key), key).map_or(Stamp::ZERO, |record| record.deadline) {
             // The tombstone of an expired deadline stays, because a newer one would defeat a concurrent renewal.
@@ -304,7 +307,12 @@ impl Replica {
     }
 
     fn expire_if_due(&mut self, state: &mut State, key: &[u8]) {
-        if state.table.find(state.table.place(key), key).is_some_and(|record| record.is_expired(state.now)) {
+        if 0 < state.table.deadlines().len()
+            && state
+                .table
+                .find(state.table.place(key), key)
+                .is_some_and(|record| record.is_expired(state.now))
+        {
             state.settle(key);
             self.note_expired(state, key);
         }

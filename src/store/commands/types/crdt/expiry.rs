@@ -112,7 +112,7 @@ impl Replica {
         };
         let deadline = view::deadline(state, name.key);
         if deadline == Stamp::ZERO || state.now.0.saturating_add(margin) < deadline.0 {
-            self.wrongly_expired.push((name.encode(), version.dot));
+            self.wrongly_expired.push((name.encode().to_vec(), version.dot));
         }
     }
 

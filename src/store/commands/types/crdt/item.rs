@@ -12,6 +12,7 @@ use crate::numbers::parse_i64;
 use bytes::{Buf, BufMut};
 use quorate_core::base::NodeId;
 use quorate_core::wire::crdt::{Dot, VersionVector};
+use smallvec::SmallVec;
 use std::borrow::Cow;
 
 /// What an item is. If concurrent writes give a key several types, clients see the first.
@@ -36,8 +37,14 @@ impl<'a> Name<'a> {
         Name { key, kind, element: &[] }
     }
     /// The names of one key sort together, by kind.
-    pub fn encode(self) -> Vec<u8> {
-        [&(self.key.len() as u16).to_be_bytes(), self.key, &[self.kind as u8], self.element].concat()
+    pub fn encode(self) -> SmallVec<[u8; 96]> {
+        let mut out = SmallVec::from_slice(&(self.key.len() as u16).to_be_bytes());
+        out.extend_from_slice(self.key);
+        out.push(self.kind as u8);
+        if !self.element.is_empty() {
+            out.extend_from_slice(self.element);
+        }
+        out
     }
     pub fn decode(mut bytes: &'a [u8]) -> Option<Name<'a>> {
         let length = bytes.try_get_u16().ok()?;
@@ -168,11 +175,13 @@ pub(super) fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
 
 /// Invariant: the dots of the versions rise.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Item(pub Vec<Version>);
+pub(super) struct Item(pub SmallVec<[Version; 1]>);
 
 impl Item {
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::new();
+        let mut out = Vec::with_capacity(
+            self.0.iter().map(|version| 64 + version.value().map_or(0, <[u8]>::len)).sum(),
+        );
         self.0.iter().for_each(|version| version.encode(&mut out));
         out
     }
@@ -203,12 +212,16 @@ impl Item {
     /// What clients read: the last writer's value plus the increments that no write has overwritten. They are ignored if that value is
     /// not an integer.
     pub fn visible(&self) -> Option<Cow<'_, [u8]>> {
-        let base = self.values().into_iter().next().and_then(Version::value);
+        let values = self.0.iter().filter(|one| one.value().is_some() && !self.is_shadowed(one));
+        let base = values.max_by_key(|version| version.priority()).and_then(Version::value);
         let increments = self.0.iter().filter_map(|version| {
             let count = version.count()?;
             Some(count.total.wrapping_sub(self.reset_of(version.dot.node, count.run)))
         });
-        match increments.reduce(i64::wrapping_add).zip(base.map_or(Some(0), parse_i64)) {
+        match increments
+            .reduce(i64::wrapping_add)
+            .and_then(|sum| Some((sum, base.map_or(Some(0), parse_i64)?)))
+        {
             Some((sum, base)) => Some(base.wrapping_add(sum).to_string().into_bytes().into()),
             None => base.map(Cow::Borrowed),
         }
@@ -249,11 +262,16 @@ impl Item {
 
     /// Merges a change from a replica that had the writes in `theirs`, into a replica that has those in `ours`. A version that one of
     /// them has seen and no longer holds was superseded there.
-    pub fn merge(&mut self, change: Change<'_>, theirs: &VersionVector, ours: &VersionVector) {
-        self.0.retain(|version| !theirs.contains(version.dot) || change.dots.contains(&version.dot));
+    pub fn merged(&self, change: Change<'_>, theirs: &VersionVector, ours: &VersionVector) -> Item {
+        let kept = self
+            .0
+            .iter()
+            .filter(|version| !theirs.contains(version.dot) || change.dots.contains(&version.dot));
+        let mut merged = Item(kept.cloned().collect());
         if !ours.contains(change.version.dot) {
-            self.insert(change.version);
+            merged.insert(change.version);
         }
+        merged
     }
 }
 
@@ -261,7 +279,7 @@ impl Item {
 pub(super) struct Change<'a> {
     pub name: Name<'a>,
     /// All versions that the item has at the sender.
-    pub dots: Vec<Dot>,
+    pub dots: SmallVec<[Dot; 2]>,
     pub version: Version,
 }
 

@@ -12,7 +12,9 @@ use super::item::{Change, Content, Item, Kind, Name, Version};
 use crate::commands::state::State;
 use crate::commands::types::collection::editor::Editor;
 use crate::table::chunks::PREFIX;
+use crate::table::collection::pages::Address;
 use crate::table::collection::{Key, Reader, Type};
+use crate::table::prefetch::{GROUP_LEN, Group};
 use bytes::{Buf, BufMut};
 use quorate_core::base::NodeId;
 use quorate_core::wire::crdt::{Dot, VersionVector};
@@ -24,6 +26,8 @@ const KEY: [u8; PREFIX.len() + 1] = {
 };
 pub(super) const ITEMS: usize = 0;
 pub(super) const STAGED: usize = 1;
+/// Enough that few keys of a group share one.
+const LEAF_HINTS: usize = 8 * GROUP_LEN;
 
 pub(super) fn reader(state: &State) -> Reader<'_> {
     crate::commands::types::collection::read(state, &KEY, Type::Hash)
@@ -82,7 +86,7 @@ impl Replica {
             item.dots().for_each(|dot| self.tree.toggle(entry.key.order, dot, before));
             self.tombstones.extend(item.tombstones().map(|version| (version.dot, entry.key.name.into())));
             if let Some(name) = Name::decode(entry.key.name) {
-                self.count_element(entry.key.order, name.kind, &Item::default(), &item);
+                self.count_item(entry.key.order, name.kind, &Item::default(), &item);
                 if name.kind == Kind::Deadline {
                     self.hidden.update(state, name.key);
                 }
@@ -90,12 +94,41 @@ impl Replica {
         }
     }
 
-    /// False if all fields and members of the key are deleted. That spares a walk over their tombstones.
-    pub(super) fn may_have_elements(&self, key: &[u8]) -> bool {
-        self.elements.contains_key(&order(key))
+    pub(super) fn prefetch(&mut self, state: &State, keys: &[&[u8]]) {
+        if 1 < keys.len() {
+            let orders: Group<u64> = keys.iter().map(|key| order(key)).collect();
+            self.tree.prefetch(&orders);
+            for (leaf, order) in reader(state).tree(ITEMS).prefetch(&orders).iter().zip(&orders) {
+                self.leaves.resize(LEAF_HINTS, None);
+                self.leaves[*order as usize % LEAF_HINTS] = Some(*leaf);
+            }
+        }
     }
 
-    fn count_element(&mut self, order: u64, kind: Kind, old: &Item, new: &Item) {
+    fn leaf_hint(&self, order: u64) -> Option<Address> {
+        *self.leaves.get(order as usize % LEAF_HINTS)?
+    }
+
+    /// Like `get`, and faster for an item that exists and was prefetched.
+    pub(super) fn item(&self, state: &State, name: Name<'_>) -> Item {
+        let order = order(name.key);
+        match self.leaf_hint(order).and_then(|leaf| leaf.find(&state.table, Key::new(order, &name.encode())))
+        {
+            Some((leaf, index)) => decode(state, name, leaf.entry(index).value),
+            None => get(state, name),
+        }
+    }
+
+    /// False if all fields and members of the key are deleted. That spares a walk over their tombstones.
+    pub(super) fn may_have_elements(&self, key: &[u8]) -> bool {
+        !self.elements.is_empty() && self.elements.contains_key(&order(key))
+    }
+
+    fn count_item(&mut self, order: u64, kind: Kind, old: &Item, new: &Item) {
+        if kind == Kind::Deadline {
+            self.deadline_items =
+                self.deadline_items + usize::from(old.0.is_empty()) - usize::from(new.0.is_empty());
+        }
         if matches!(kind, Kind::Field | Kind::Member) && old.is_deleted() != new.is_deleted() {
             let count = self.elements.entry(order).or_default();
             *count = if new.is_deleted() { *count - 1 } else { *count + 1 };
@@ -117,14 +150,14 @@ impl Replica {
     /// Replaces the item `old`. Call it before the vector includes the new versions.
     pub(super) fn put(&mut self, state: &mut State, name: Name<'_>, old: &Item, new: &Item) {
         let (order, kind, name, total) = (order(name.key), name.kind, name.encode(), self.vector.total());
-        self.count_element(order, kind, old, new);
+        self.count_item(order, kind, old, new);
         old.dots().chain(new.dots()).for_each(|dot| self.tree.toggle(order, dot, total));
         old.tombstones().for_each(|version| _ = self.tombstones.remove(&version.dot));
         self.tombstones.extend(new.tombstones().map(|version| (version.dot, name[..].into())));
         if new.0.is_empty() {
             editor(state).remove(ITEMS, Key::new(order, &name));
         } else {
-            editor(state).put(ITEMS, Key::new(order, &name), &new.encode());
+            editor(state).put_near(self.leaf_hint(order), ITEMS, Key::new(order, &name), &new.encode());
         }
     }
 

@@ -5,6 +5,7 @@ use super::items::{self, ITEMS};
 use super::with_replica;
 use crate::commands::state::State;
 use quorate_core::base::NodeId;
+use smallvec::SmallVec;
 
 /// Gives `state` every write of `other`. Either may be arbitrarily old. The result is fit only for a new cluster.
 pub(crate) fn join(state: &mut State, other: &State) {
@@ -13,7 +14,7 @@ pub(crate) fn join(state: &mut State, other: &State) {
         // A merge can write. No node has position 0, so a replica that is merged later cannot hold other writes with the same dots.
         (replica.me, replica.is_admitted) = (NodeId(0), None);
         for (name, item) in all_items(other) {
-            let dots: Vec<_> = item.dots().collect();
+            let dots: SmallVec<[_; 2]> = item.dots().collect();
             for version in item.0 {
                 if !replica.vector.contains(version.dot) {
                     replica.merge(state, Change { name, dots: dots.clone(), version }, theirs);
@@ -23,7 +24,7 @@ pub(crate) fn join(state: &mut State, other: &State) {
         // The other replica may have collected a tombstone. Then only its vector shows that a version was deleted.
         let superseded: Vec<_> = all_items(state)
             .filter_map(|(name, item)| {
-                let dots: Vec<_> = items::get(other, name).dots().collect();
+                let dots: SmallVec<[_; 2]> = items::get(other, name).dots().collect();
                 let version =
                     item.0.into_iter().find(|it| theirs.contains(it.dot) && !dots.contains(&it.dot))?;
                 Some((name.encode(), dots, version))

@@ -5,6 +5,7 @@
 use crate::table::collection::Key;
 use quorate_core::wire::crdt::{Dot, Nodes};
 use siphasher::sip::SipHasher13;
+use std::hint::black_box;
 
 /// A node has 2^this children.
 const FANOUT_BITS: u32 = 4;
@@ -23,7 +24,7 @@ pub(super) struct MerkleTree {
 
 /// The number of nodes above `level`, without the root.
 fn start_of(level: u32) -> usize {
-    (1..level).map(|above| FANOUT.pow(above)).sum()
+    ((1 << (FANOUT_BITS * level)) - FANOUT) / (FANOUT - 1)
 }
 
 impl MerkleTree {
@@ -43,6 +44,17 @@ impl MerkleTree {
     /// The lowest order in a leaf.
     pub fn first_order(&self, leaf: u16) -> u64 {
         u64::from(leaf) << (Key::HASH_BITS - FANOUT_BITS * self.depth)
+    }
+
+    /// Starts loading the nodes of the two lowest levels that `toggle` will change.
+    pub fn prefetch(&self, orders: &[u64]) {
+        if 1 < self.depth && !self.hashes.is_empty() {
+            let [parents, leaves] = [self.depth - 1, self.depth].map(|level| &self.hashes[start_of(level)..]);
+            let numbers = orders.iter().map(|order| self.leaf_of(*order) as usize);
+            black_box(
+                numbers.fold(0, |sum, leaf| sum ^ parents[leaf / FANOUT] ^ leaves[leaf] ^ self.changed[leaf]),
+            );
+        }
     }
 
     /// Adds a version, or removes it. `total` is that of the replica's vector before the change.

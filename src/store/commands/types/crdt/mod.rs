@@ -63,6 +63,10 @@ pub(crate) struct Replica {
     pub(crate) tombstones: BTreeMap<Dot, Box<[u8]>>,
     /// Invariant: for each hash of a key, the number of its fields and members that are not deleted, if there are any.
     elements: BTreeMap<u64, usize>,
+    /// Invariant: the number of deadline items, tombstones included. Without any, a write need not look for its key's.
+    deadline_items: usize,
+    /// Hints from `prefetch`: the leaves of recent keys, by their hashes.
+    leaves: Vec<Option<pages::Address>>,
     hidden: expiry::HiddenKeys,
     /// During a merge: the names of the items to restore, each with the dot of its tombstone.
     wrongly_expired: Vec<(Vec<u8>, Dot)>,
@@ -92,6 +96,8 @@ impl Replica {
             tree: MerkleTree::new(state.table.key_check(), state.table.bits()),
             tombstones: BTreeMap::new(),
             elements: BTreeMap::new(),
+            deadline_items: 0,
+            leaves: Vec::new(),
             hidden: Default::default(),
             wrongly_expired: Vec::new(),
             is_admitted: None,
@@ -150,6 +156,12 @@ fn with_replica<T>(state: &mut State, body: impl FnOnce(&mut Replica, &mut State
     let result = body(&mut replica, state);
     state.crdt = Some(replica);
     Some(result)
+}
+
+/// Prefetches what writes to these keys will read besides their records.
+#[inline(never)]
+pub(crate) fn prefetch(state: &mut State, keys: &[&[u8]]) {
+    with_replica(state, |replica, state| replica.prefetch(state, keys));
 }
 
 /// Call it after the last command of an entry.

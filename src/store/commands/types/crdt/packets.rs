@@ -6,7 +6,9 @@ use crate::commands::execute::refuse;
 use crate::commands::state::State;
 use crate::commands::system::catalog;
 use crate::error::CommandError;
+use crate::table::Place;
 use crate::table::collection::pages;
+use crate::table::prefetch::{self, GROUP_LEN, Group};
 use quorate_core::machine::Replies;
 use quorate_core::wire::crdt::control::Control;
 use quorate_core::wire::crdt::{Dot, LANE, Message, Update, VersionVector};
@@ -83,10 +85,24 @@ impl Replica {
             return;
         }
         let Update { mut context, last, mut changes } = update;
-        while let Some(change) = Change::decode(&mut changes) {
-            context.insert(change.version.dot);
-            self.merge(state, change, &context);
+        let mut changes = std::iter::from_fn(|| Change::decode(&mut changes)).fuse();
+        let mut group = Vec::new();
+        loop {
+            group.extend(changes.by_ref().take(GROUP_LEN));
+            if group.is_empty() {
+                break;
+            }
+            let keys: Group<&[u8]> = group.iter().map(|change| change.name.key).collect();
+            let places: Group<Place> = keys.iter().map(|key| state.table.place(key)).collect();
+            prefetch::records(&state.table, &places);
+            self.prefetch(state, &keys);
+            for (change, place) in group.drain(..).zip(places) {
+                state.table.remember(Some((change.name.key, place)));
+                context.insert(change.version.dot);
+                self.merge(state, change, &context);
+            }
         }
+        state.table.remember(None);
         self.vector.insert(last);
         self.restore_wrongly_expired(state);
         self.statistics.updates += 1;
@@ -95,10 +111,9 @@ impl Replica {
     /// Merges a change from a replica that had the writes in `context`.
     pub(super) fn merge(&mut self, state: &mut State, change: Change<'_>, context: &VersionVector) {
         self.clock = self.clock.max(change.version.time);
-        let (name, old) = (change.name, items::get(state, change.name));
+        let (name, old) = (change.name, self.item(state, change.name));
         self.check_expiry(state, name, &old, &change.version);
-        let mut new = old.clone();
-        new.merge(change, context, &self.vector);
+        let new = old.merged(change, context, &self.vector);
         if !new.dots().eq(old.dots()) {
             self.put(state, name, &old, &new);
             view::update(self, state, name, &old, &new);

@@ -32,7 +32,9 @@ pub(super) fn update(replica: &mut Replica, state: &mut State, name: Name<'_>, o
         update_record(replica, state, name, old, new);
         state.now = now;
     }
-    replica.hidden.update(state, name.key);
+    if 0 < replica.deadline_items || name.kind == Kind::Deadline {
+        replica.hidden.update(state, name.key);
+    }
 }
 
 /// Gives a hidden key its record back, unless its deadline has passed.
@@ -68,7 +70,9 @@ fn update_record(replica: &Replica, state: &mut State, name: Name<'_>, old: &Ite
             (None, _) => {}
         }
     }
-    if let Some(current) = state.look(key).map(|record| record.deadline) {
+    if (0 < replica.deadline_items || name.kind == Kind::Deadline)
+        && let Some(current) = state.look(key).map(|record| record.deadline)
+    {
         let wanted = deadline(state, key);
         if wanted != current {
             state.put_deadline(state.table.place(key), key, wanted);

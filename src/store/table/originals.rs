@@ -1,0 +1,111 @@
+//! [`Originals`]: copies of the records that have changed since a digest or a snapshot began, for the buckets that it has yet to read.
+//!
+//! Without them a write would have to wait until its whole bucket is read. In a large table, the first writes would then do all the work
+//! in one burst, and a snapshot would hold a second copy of the state in memory.
+
+use super::bucket::Bucket;
+use super::record::Record;
+
+/// Reading a bucket of at most this many records costs about as much as keeping one.
+const SHORT_MAX: usize = 8;
+/// Copying a larger record would cost as much as reading the rest of its bucket.
+const COPIED_BYTES_MAX: u64 = 16 << 10;
+
+/// By bucket. It is as long as needed.
+#[derive(Default)]
+pub(crate) struct Originals(Vec<Changed>);
+
+/// The marks of one bucket whose records have changed, in rising order, and the records that had those marks before.
+#[derive(Default)]
+pub(crate) struct Changed {
+    marks: Vec<u32>,
+    records: Vec<Record>,
+}
+
+pub(crate) fn is_short(bucket: &Bucket) -> bool {
+    !bucket.is_split() && bucket.len() <= SHORT_MAX
+}
+
+impl Originals {
+    /// Keeps the records with this mark, unless it already has. Returns false if the caller must read the bucket now instead.
+    pub fn keep(&mut self, at: usize, bucket: &Bucket, mark: Option<u32>) -> bool {
+        let Some(mark) = mark.filter(|_| !is_short(bucket)) else { return false };
+        let records = bucket.with_mark(mark);
+        if records.iter().any(|record| COPIED_BYTES_MAX < record.weight()) {
+            return false;
+        }
+        if self.0.len() <= at {
+            self.0.resize_with((at + 1).next_power_of_two(), Changed::default);
+        }
+        let changed = &mut self.0[at];
+        if let Err(position) = changed.marks.binary_search(&mark) {
+            changed.marks.insert(position, mark);
+            changed.records.extend_from_slice(records);
+        }
+        true
+    }
+
+    pub fn take(&mut self, at: usize) -> Changed {
+        self.0.get_mut(at).map(std::mem::take).unwrap_or_default()
+    }
+
+    /// What is left of an abandoned digest or snapshot, to be freed in steps.
+    pub fn into_records(self) -> impl Iterator<Item = Vec<Record>> {
+        self.0.into_iter().map(|changed| changed.records).filter(|records| !records.is_empty())
+    }
+}
+
+impl Changed {
+    /// The records that `bucket` had before the changes.
+    pub fn undo<'a>(&'a self, bucket: &'a Bucket) -> Vec<&'a Record> {
+        let mut records = Vec::with_capacity(bucket.len() + self.records.len());
+        let unchanged = bucket.iter().filter(|record| self.marks.binary_search(&record.mark()).is_err());
+        unchanged.chain(&self.records).for_each(|record| records.push(record));
+        if SHORT_MAX < records.len() {
+            records.iter().for_each(|record| record.prefetch());
+        }
+        records
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::table::record::Record;
+    use crate::table::saving::Saving;
+    use crate::table::{HashKey, Table};
+    use quorate_core::base::{Prng, Stamp};
+
+    fn change(table: &mut Table, prng: &mut Prng) {
+        let (key, value) = (prng.below(3000).to_le_bytes(), prng.below(1 << 40).to_le_bytes());
+        let place = table.place(&key);
+        if prng.chance(1, 3) {
+            table.remove(place, &key);
+        } else if table.update(place, &key, |record| record.set_string(&key, &value)).is_none() {
+            table.insert(place, Record::string(place.mark, &key, &value, Stamp::ZERO));
+        }
+    }
+
+    #[test]
+    fn writes_to_long_buckets_neither_do_nor_disturb_the_work_of_a_digest_and_a_snapshot() {
+        let results = [0, 500].map(|changes| {
+            let (mut table, prng) = (Table::new(HashKey([7; 16]), 3), &mut Prng::from_seed(1));
+            (0..6000).for_each(|_| change(&mut table, prng));
+            table.begin_digest();
+            table.begin_saving(Saving::new(b"", 3, table.len(), table.memory()));
+            for _ in 0..4 {
+                let lacking = table.digest_lacking();
+                (0..changes).for_each(|_| change(&mut table, prng));
+                assert_eq!(table.digest_lacking(), lacking);
+                assert!(table.digest_step(1).is_none() && !table.save_step(1));
+            }
+            table.check();
+            if 0 < changes {
+                table.clear();
+            }
+            assert!(table.save_step(usize::MAX));
+            let chunks: Vec<_> = std::iter::from_fn(|| table.saving()?.next_chunk()).collect();
+            (table.digest_step(usize::MAX).unwrap(), chunks.concat())
+        });
+        assert!(results[0] == results[1]);
+    }
+}
