@@ -4,7 +4,7 @@
 
 use super::reply::Answer;
 use super::workload::{Asked, Workload};
-use quorate_core::base::Instant;
+use quorate_core::base::{Arrange, Instant};
 use std::collections::{HashSet, VecDeque};
 
 /// The outcome of an operation.
@@ -111,7 +111,7 @@ impl<'a> Testimony<'a> {
     /// Keys that anything was asked of, rising.
     pub(super) fn touched(&self) -> Vec<u64> {
         let mut keys: Vec<u64> = self.touched.iter().copied().collect();
-        keys.sort_unstable();
+        keys.arrange();
         keys
     }
 }

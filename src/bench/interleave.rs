@@ -3,6 +3,7 @@
 use super::error::LoadError;
 use super::report::Report;
 use crate::units::{duration, grouped};
+use quorate_core::base::Arrange;
 
 /// The results of one of the compared configurations.
 #[derive(Clone, Debug)]
@@ -34,7 +35,7 @@ impl Standing {
     /// The median of a figure; of an even number the lower of the two in the middle. `None` when no report has it.
     pub fn median(&self, figure: impl Fn(&Report) -> Option<f64>) -> Option<f64> {
         let mut values: Vec<f64> = self.reports.iter().filter_map(figure).collect();
-        values.sort_by(f64::total_cmp);
+        values.arrange_by(f64::total_cmp);
         values.get(values.len().checked_sub(1)? / 2).copied()
     }
 }

@@ -12,6 +12,7 @@ use super::report::{CpuPerOperation, Latency, Report, RoundTrip};
 use super::run::{AsNative, Options, Outcome, Testbed};
 use crate::run::scenario::Scenario;
 use crate::units::{duration, grouped, percent_change};
+use quorate_core::base::Arrange;
 use serde::Serialize;
 
 /// The first steps, in percent of the capacity. Further ones rise by a tenth each.
@@ -192,7 +193,7 @@ impl Climb {
     /// The last attempt at each rate, by rising rate.
     pub fn curve(&self) -> Vec<&Step> {
         let mut steps: Vec<&Step> = self.steps.iter().rev().collect();
-        steps.sort_by_key(|step| step.offered_per_s);
+        steps.arrange_by_key(|step| step.offered_per_s);
         steps.dedup_by_key(|step| step.offered_per_s);
         steps
     }
@@ -240,7 +241,7 @@ impl Ladder {
             format!("{numbers}  {bar:<20} {verdict}\n")
         };
         let mut steps: Vec<&Step> = self.cluster.steps.iter().collect();
-        steps.sort_by_key(|step| step.offered_per_s);
+        steps.arrange_by_key(|step| step.offered_per_s);
         // Four marks for each power of ten above 100 us.
         let bar = |us: f64| "#".repeat((4.0 * (us / 100.0).log10()).clamp(1.0, 20.0) as usize);
         let mut text = line(Step::COLUMNS.map(String::from).into(), "p99.9, log scale".into());

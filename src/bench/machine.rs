@@ -1,5 +1,6 @@
 //! Facts about the machine that a figure means nothing without: kernel, cores, memory, file system, and how far the cores are apart.
 
+use quorate_core::base::Arrange;
 use quorate_runtime::io::driver::{ALIGN, OpenOptions, run_alone};
 use quorate_runtime::io::{Buffer, Driver, Op, Uring, UringOptions, affinity, clock};
 use serde::{Deserialize, Serialize};
@@ -116,7 +117,7 @@ fn sync_write_us(dir: &Path) -> Option<f64> {
     // It goes with its directory at the latest.
     let _ = std::fs::remove_file(&path);
     let mut times = times?;
-    times.sort_by(f64::total_cmp);
+    times.arrange_by(f64::total_cmp);
     Some(times[times.len() / 2].round())
 }
 
@@ -148,7 +149,7 @@ pub fn core_round_trip_ns() -> Option<f64> {
         echo.join().expect("answering does not panic");
         figures
     });
-    figures.sort_by(f64::total_cmp);
+    figures.arrange_by(f64::total_cmp);
     Some(figures[figures.len() / 2].round())
 }
 

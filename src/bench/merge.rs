@@ -6,6 +6,7 @@ use super::report::{CpuPerOperation, Latency, Merged, Moment, OperationReport, R
 use super::saved::{self, Saved};
 use crate::workload::mix::Kind;
 use hdrhistogram::Histogram;
+use quorate_core::base::Arrange;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -84,7 +85,7 @@ fn add_reports(runs: &[Saved], recorder: &Recorder) -> Report {
     let (read_hits, read_misses) = (sum(|report| report.read_hits), sum(|report| report.read_misses));
     let reads = read_hits as f64 + read_misses as f64;
     let mut workloads: Vec<&str> = reports().map(|report| report.workload.as_str()).collect();
-    workloads.sort_unstable();
+    workloads.arrange();
     workloads.dedup();
     let mut error_texts = BTreeMap::<String, u64>::new();
     for (text, count) in reports().flat_map(|report| &report.error_texts) {

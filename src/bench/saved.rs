@@ -8,6 +8,7 @@ use crate::workload::mix::Kind;
 use hdrhistogram::Histogram;
 use hdrhistogram::serialization::Deserializer;
 use hdrhistogram::serialization::interval_log::{IntervalLogIterator, LogEntry};
+use quorate_core::base::Arrange;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -83,7 +84,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<Saved>, LoadError> {
     let entries = std::fs::read_dir(path).map_err(|source| LoadError::file(path, "read it", source))?;
     let mut dirs: Vec<PathBuf> =
         entries.flatten().map(|entry| entry.path()).filter(|dir| dir.join(REPORT).exists()).collect();
-    dirs.sort();
+    dirs.arrange();
     if dirs.is_empty() {
         return Err(invalid(path, "neither it nor a subdirectory has a report.json"));
     }

@@ -1,6 +1,7 @@
 //! Faults on a schedule (`--fault`): their syntax, and how long the cluster took to recover. `injector` applies them.
 
 use super::record::{Recorder, TICK};
+use quorate_core::base::Arrange;
 use quorate_runtime::config::knobs::FLUSH_DELAY_MS_MAX;
 use quorate_runtime::config::units;
 use serde::{Deserialize, Serialize};
@@ -186,7 +187,7 @@ pub(super) fn assess(
         }
     };
     let mut reports: Vec<FaultReport> = faults.iter().zip(injected).map(assess_one).collect();
-    reports.sort_by(|a, b| a.at_ms.total_cmp(&b.at_ms));
+    reports.arrange_by(|a, b| a.at_ms.total_cmp(&b.at_ms));
     reports
 }
 

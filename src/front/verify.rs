@@ -8,11 +8,10 @@
 
 use crate::outcome::Outcome;
 use bytes::Bytes;
-use quorate_core::base::{Digest, Instant, NodeId, NodeSet};
+use quorate_core::base::{Digest, Instant, NodeId, NodeSet, SortedMap};
 use quorate_core::protocol::bft::{Quorum, Tally, replies_needed};
 use quorate_core::wire::hop::Failure;
 use quorate_core::wire::members::Voices;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The settings for verifying replies against other replicas.
@@ -54,7 +53,7 @@ struct Unverified {
 #[derive(Debug)]
 pub(super) struct Verifier {
     settings: Verification,
-    open: BTreeMap<u64, Unverified>,
+    open: SortedMap<u64, Unverified>,
     /// The number of batches whose local reply differed from that of the other replicas.
     pub contradicted: u64,
     /// The number of batches that too few replicas confirmed in time.
@@ -63,7 +62,7 @@ pub(super) struct Verifier {
 
 impl Verifier {
     pub fn new(settings: Verification) -> Verifier {
-        Verifier { settings, open: BTreeMap::new(), contradicted: 0, unconfirmed: 0 }
+        Verifier { settings, open: SortedMap::new(), contradicted: 0, unconfirmed: 0 }
     }
     /// The own store's replies, and where each ends. Gives back what may be answered now.
     pub fn replied(

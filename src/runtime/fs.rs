@@ -13,6 +13,7 @@ pub use file::File;
 pub use mount::{FileSystem, Mount, MountedFile, mount};
 
 use mount::mounted;
+use quorate_core::base::Arrange;
 use std::fs;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
@@ -117,7 +118,7 @@ pub fn read_to_string(path: &Path) -> io::Result<String> {
 pub fn list(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let real = || fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect();
     let mut paths = mounted().map_or_else(real, |files| files.list(directory))?;
-    paths.sort();
+    paths.arrange();
     Ok(paths)
 }
 

@@ -6,7 +6,7 @@ pub use quorate_core::protocol::pbft::attacks::{Attack, Liars, mutate, sign};
 use super::adversary::{Adversary, Fate, Word};
 use super::host::{Common, keys};
 use super::options::{Fault, Options, ProtocolName};
-use quorate_core::base::{Instant, NodeId, NodeSet, Prng};
+use quorate_core::base::{Arrange, Instant, NodeId, NodeSet, Prng};
 use quorate_core::wire::Message;
 
 /// `corrupted` nodes of a cluster, and what they do.
@@ -36,7 +36,7 @@ pub fn draw(mut prng: Prng, common: &Common, options: &Options) -> Option<Liars>
     let any = |_| all[prng.below(all.len() as u64) as usize];
     let mut attacks: Vec<Attack> = (0..count).map(any).collect();
     // Who says nothing tells no other lie.
-    attacks.sort_unstable();
+    attacks.arrange();
     attacks.dedup();
     let seed = prng.next_u64();
     Some(among(Prng::from_seed(seed), common, corrupted, &attacks))

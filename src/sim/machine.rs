@@ -2,7 +2,7 @@
 //! chain over everything, so that two machines at the same slot are equal or a checker says so.
 
 use bytes::Bytes;
-use quorate_core::base::{Body, GroupId, NodeId, Origin, Slot, Stamp, Term};
+use quorate_core::base::{Body, GroupId, NodeId, Origin, Slot, SortedMap, Stamp, Term};
 use quorate_core::crypto::sign::OPERATOR;
 use quorate_core::wire::hop::{SnapshotId, StateHead};
 use quorate_core::wire::members::Members;
@@ -20,7 +20,7 @@ pub struct Machine {
     /// Hash of every applied entry, in order.
     pub chain: u64,
     /// The newest boot of each front, and its newest applied sequence.
-    sessions: BTreeMap<(u8, u8), (u64, u64)>,
+    sessions: SortedMap<(u8, u8), (u64, u64)>,
     /// The slot that wrote each key last.
     pub keys: BTreeMap<u8, u64>,
     /// Who is in the group, where that was changed.

@@ -8,7 +8,8 @@
 
 use quorate_core::base::ring::{Consumer, ring};
 use quorate_core::base::{
-    Body, Digest, GROUP_ONE, Instant, NodeId, NodeSet, Number, Origin, Prng, Slot, Stamp, Term, View,
+    Body, Digest, GROUP_ONE, Instant, NodeId, NodeSet, Number, Origin, Prng, Slot, SortedMap, Stamp, Term,
+    View,
 };
 use quorate_core::crypto::{ClusterId, SigningKey};
 use quorate_core::protocol::bft::{CertificateChain, Quorum, quorum_of};
@@ -22,7 +23,6 @@ use quorate_node::apply::ReplySender;
 use quorate_resp::{Op, batch, read};
 use quorate_store as store;
 use quorate_store::{Admission, HashKey, Replies, Store};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 const WRITER: NodeId = NodeId(64);
@@ -72,9 +72,9 @@ struct Book {
     /// The highest number that an answer to an increment or to a read has shown.
     shown: u64,
     /// By sequence: the answers to increments.
-    written: BTreeMap<u64, u64>,
+    written: SortedMap<u64, u64>,
     /// By id: what had been shown when the read began.
-    reads: BTreeMap<u64, u64>,
+    reads: SortedMap<u64, u64>,
     last_read: u64,
     tale: Tale,
 }

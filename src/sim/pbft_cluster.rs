@@ -6,7 +6,9 @@ use super::host::keys;
 use super::machine::Machine;
 use super::violation::hold;
 use bytes::Bytes;
-use quorate_core::base::{Body, Digest, GROUP_ONE, Instant, NodeId, NodeSet, Origin, Slot, Stamp, Ticket};
+use quorate_core::base::{
+    Body, Digest, GROUP_ONE, Instant, NodeId, NodeSet, Origin, Slot, SortedMap, Stamp, Ticket,
+};
 use quorate_core::protocol::pbft::{Anchor, Options, Pbft, Replay, Setup};
 use quorate_core::protocol::{Fault, Fetched, Input, Outbox, Protocol, Target};
 use quorate_core::wire::members::Membership;
@@ -404,8 +406,8 @@ impl Table {
 
     /// Panics unless these replicas have executed the same, as far as they have come.
     pub fn agree(&self, seats: impl IntoIterator<Item = usize>) {
-        let mut known: std::collections::BTreeMap<Slot, &Entry> = std::collections::BTreeMap::new();
-        let mut states: std::collections::BTreeMap<Slot, u64> = std::collections::BTreeMap::new();
+        let mut known: SortedMap<Slot, &Entry> = SortedMap::new();
+        let mut states: SortedMap<Slot, u64> = SortedMap::new();
         for at in seats {
             let seat = &self.seats[at];
             for entry in &seat.history {

@@ -30,14 +30,13 @@ use super::render::{brief, entry_text, role_name};
 use crate::host::disk::Snapshot;
 use crate::host::ranges::Brought;
 use bytes::Bytes;
-use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Slot, Stamp};
+use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Slot, SortedMap, Stamp};
 use quorate_core::protocol::raft::{Options, Role};
 use quorate_core::protocol::{Engine, Protocol};
 use quorate_core::wire::Message;
 use quorate_core::wire::hop::{Demand, Keep, Opened, Outgoing};
 use quorate_core::wire::members::{Member, MemberId, Membership};
 use quorate_node::replica::{Effects, reads, route};
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
@@ -53,7 +52,7 @@ pub struct Script {
     common: Common,
     hosts: Vec<Host>,
     /// What was sent and has not arrived, by sender and receiver.
-    mail: BTreeMap<(usize, usize), Vec<Message>>,
+    mail: SortedMap<(usize, usize), Vec<Message>>,
     /// Sides between which nothing passes while running, by node.
     sides: Vec<usize>,
     /// Numbers of each node's front, and how many of its writes and reads were answered.
@@ -128,7 +127,7 @@ impl Script {
             clocks: vec![Instant::ZERO; nodes],
             common,
             hosts,
-            mail: BTreeMap::new(),
+            mail: SortedMap::new(),
             sides: vec![0; nodes],
             sequence: vec![0; nodes],
             reads: vec![0; nodes],

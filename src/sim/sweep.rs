@@ -3,6 +3,7 @@
 use super::options::Options;
 use super::violation::Violation;
 use super::{Coverage, Outcome};
+use quorate_core::base::Arrange;
 use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -85,7 +86,7 @@ pub fn sweep(sweep: &Sweep<'_>) -> Tally {
         (0..sweep.jobs.max(1)).for_each(|_| drop(scope.spawn(worker)));
     });
     let mut tally = tally.into_inner().expect("nothing panics while it is held");
-    tally.findings.sort_unstable_by_key(|finding| finding.seed);
+    tally.findings.arrange_by_key(|finding| finding.seed);
     tally
 }
 

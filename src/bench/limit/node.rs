@@ -5,6 +5,7 @@ use super::clients::Clients;
 use super::log::Log;
 use super::pbft::Unspoken;
 use bytes::Bytes;
+use quorate_core::base::Arrange;
 use quorate_runtime::io::driver::{Completion, Doorbell, Driver, Fd, Op, Outcome, Token};
 use quorate_runtime::io::{BufferId, DriverError, Uring, UringOptions};
 use std::io::{Error, ErrorKind};
@@ -272,7 +273,7 @@ impl Node {
     pub(super) fn reached(&self, step: Step, enough: usize) -> u64 {
         let all = self.links.iter().map(|link| &link.said).chain([&self.said]);
         let mut all: Vec<u64> = all.map(|said| said[step as usize]).collect();
-        all.sort_unstable_by(|one, other| other.cmp(one));
+        all.arrange_by(|one, other| other.cmp(one));
         all.get(enough - 1).copied().unwrap_or(0)
     }
 }

@@ -6,6 +6,7 @@ use crate::local::Cluster;
 use crate::node_info;
 use crate::proxy::{Shape, control};
 use clap::Args;
+use quorate_core::base::Arrange;
 use quorate_core::protocol::{Capabilities, Submission};
 use quorate_runtime::io::clock;
 use std::io;
@@ -130,7 +131,7 @@ impl LeaderDelay {
 fn leader(states: &[(u64, bool)], rotates: bool) -> Option<usize> {
     if rotates {
         let mut views: Vec<u64> = states.iter().map(|(view, _)| *view).collect();
-        views.sort_unstable();
+        views.arrange();
         // The others follow once f + 1 nodes have moved to a view.
         let view = views[views.len() - 1 - (views.len() - 1) / 3];
         return Some((view % states.len() as u64) as usize);

@@ -227,7 +227,10 @@ impl Workload {
 
     /// The bytes by which one write's value differs from all others'.
     pub fn fresh(write: u64) -> [u8; FRESH_BYTES] {
-        std::array::from_fn(|place| b'a' + (write >> (4 * place) & 15) as u8)
+        // One letter for each of the eight lowest nibbles.
+        let halves = write & 0xffff | (write & 0xffff_0000) << 16;
+        let bytes = (halves | halves << 8) & 0x00ff_00ff_00ff_00ff;
+        (((bytes | bytes << 4) & 0x0f0f_0f0f_0f0f_0f0f) + u64::from_le_bytes([b'a'; 8])).to_le_bytes()
     }
 
     /// What of a value tells its write: the fresh bytes, if all others are as they were written; else the whole value, which no write

@@ -19,6 +19,8 @@ pub mod prng;
 pub mod read_mode;
 pub mod ring;
 pub mod set;
+#[allow(missing_docs, reason = "its methods are those of the standard library")]
+mod sorted;
 pub mod time;
 pub mod tuning;
 
@@ -29,6 +31,7 @@ pub use number::Number;
 pub use prng::Prng;
 pub use read_mode::ReadMode;
 pub use set::NodeSet;
+pub use sorted::{Arrange, SortedMap, SortedSet};
 pub use time::{Instant, Stamp};
 pub use tuning::Tuning;
 

@@ -35,7 +35,7 @@ impl fmt::Display for Place {
 
 /// The run loop says whose turn it is.
 pub fn enter_agent(agent: &'static str) {
-    HERE.set(Place { agent, ..HERE.get() });
+    HERE.with(|here| here.set(Place { agent, ..here.get() }));
 }
 
 /// An agent says what it is about.

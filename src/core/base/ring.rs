@@ -110,6 +110,12 @@ impl<T> Consumer<T> {
         self.shared.head.store(self.head, Ordering::Release);
         Some(value)
     }
+    /// The values that `pop` would return, without taking them.
+    pub fn waiting(&mut self) -> impl Iterator<Item = &T> {
+        let (indices, shared) = (self.head..self.head + self.len(), &self.shared);
+        // SAFETY: the producer has written these slots, and reuses none before `pop`, which the borrow rules out.
+        indices.map(move |index| unsafe { (*shared.slot(index)).assume_init_ref() })
+    }
 }
 
 /// How many bytes wait in a ring whose values differ in size, as its writing end knows by how many values are left there.

@@ -15,7 +15,7 @@ use super::{
     CATALOG_BYTES_MAX, Catalog, Class, ClassState, DEFAULT_CLASS, Definition, GROUPS_MAX, NAME_BYTES_MAX,
     Placement, SLOTS,
 };
-use crate::base::{GroupId, NodeId, NodeSet, level};
+use crate::base::{Arrange, GroupId, NodeId, NodeSet, level};
 use crate::crypto::VerifyingKey;
 use crate::wire::members::{Member, MemberId, Membership};
 use std::fmt::Write;
@@ -220,7 +220,7 @@ impl Catalog {
             is_longer && other.prefix.starts_with(&class.prefix) && other.state != ClassState::Dropping
         };
         let mut prefixes: Vec<&str> = self.classes.iter().filter(is_below).map(|c| &c.prefix[..]).collect();
-        prefixes.sort_unstable();
+        prefixes.arrange();
         prefixes.dedup_by(|later, earlier| later.starts_with(*earlier));
         prefixes
     }

@@ -23,13 +23,12 @@ use super::switch::{Era, GROUP_IDS_END};
 use super::{
     CATALOG_BYTES_MAX, Catalog, Class, ClassState, Configuration, GROUPS_MAX, Host, Placement, SLOTS,
 };
-use crate::base::{Digest, GROUP_ONE, GroupId, NodeId, NodeSet};
+use crate::base::{Digest, GROUP_ONE, GroupId, NodeId, NodeSet, SortedMap, SortedSet};
 use crate::crypto::{ClusterId, Cosignature, HybridSignature, Signature, SigningKey, VerifyingKey};
 use crate::protocol::ProtocolKind;
 use crate::wire::member_dealing;
 use crate::wire::members::{MemberId, array, text};
 use bytes::BufMut;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 const MAGIC: [u8; 8] = *b"QUOCAT01";
@@ -128,7 +127,7 @@ impl Catalog {
     fn put_moves(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.nodes_changed);
         put_ids(out, &self.departed);
-        let mut classes_by_placement: BTreeMap<Vec<u8>, Vec<GroupId>> = BTreeMap::new();
+        let mut classes_by_placement: SortedMap<Vec<u8>, Vec<GroupId>> = SortedMap::new();
         for (class, placement) in &self.placements {
             classes_by_placement.entry(placement.encode()).or_default().push(*class);
         }
@@ -157,7 +156,7 @@ impl Catalog {
             (class.first_group, class.state) == (GROUP_ONE, ClassState::Active) && class.prefix.is_empty()
         };
         let is_unique = |of: fn(&Class) -> &String| {
-            classes.iter().map(of).collect::<BTreeSet<_>>().len() == classes.len()
+            classes.iter().map(of).collect::<SortedSet<_>>().len() == classes.len()
         };
         let is_placed = |(first, placement): (&GroupId, &Arc<Placement>)| {
             let class = classes.binary_search_by_key(first, |class| class.first_group);

@@ -11,7 +11,7 @@ mod eras;
 use super::change::list;
 use super::placement::{Configuration, Host, Placement};
 use super::{CATALOG_BYTES_MAX, Catalog, Class, ClassState};
-use crate::base::{GROUP_ONE, GroupId, NodeId, NodeSet};
+use crate::base::{Arrange, GROUP_ONE, GroupId, NodeId, NodeSet};
 use crate::crypto::hybrid::slot_owner;
 use crate::crypto::sign::OPERATOR;
 use crate::crypto::{PublicKey, VerifyingKey};
@@ -220,7 +220,7 @@ impl Move {
             if let Some(node) = self.from.filter(|node| !catalog.has_departed(*node)) {
                 next.departed.retain(|last| last.position() != node.position());
                 next.departed.push(node);
-                next.departed.sort_by_key(|last| last.position());
+                next.departed.arrange_by_key(|last| last.position());
                 if !catalog.relies_on_region(node.position()) {
                     next.regions.set(node.position(), None);
                 }
@@ -364,7 +364,7 @@ impl Move {
             return Err(MoveError::Switching { class: class.name.clone(), protocol: class.protocol.name() });
         }
         goal.check(class)?;
-        hosts.sort_by_key(|host| host.node.position());
+        hosts.arrange_by_key(|host| host.node.position());
         Ok(Placement { hosts, current: before.current.clone(), target: Some(goal) })
     }
 }
@@ -426,14 +426,14 @@ impl Configuration {
         self.witnesses.extend((role == MemberRole::Witness).then_some(position));
         self.wide_ids.retain(|id| id.position() != position);
         self.wide_ids.push(member);
-        self.wide_ids.sort_by_key(|id| id.position());
+        self.wide_ids.arrange_by_key(|id| id.position());
         Ok(Host { node, member })
     }
 
     fn set_key(&mut self, node: NodeId, key: VerifyingKey) {
         self.keys.retain(|(other, _)| *other != node);
         self.keys.push((node, key));
-        self.keys.sort_by_key(|(node, _)| *node);
+        self.keys.arrange_by_key(|(node, _)| *node);
     }
 
     /// Refuses a target that no group of the class could reach.

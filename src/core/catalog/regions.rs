@@ -2,11 +2,11 @@
 
 use super::change::list;
 use super::{Catalog, Definition};
-use crate::base::{NodeId, NodeSet};
+use crate::base::{Arrange, NodeId, NodeSet, SortedMap, SortedSet};
 use crate::protocol::Capabilities;
 use crate::wire::members::{MemberId, MemberRole, array, text};
 use bytes::BufMut;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// The length of a region's name.
 pub const REGION_BYTES_MAX: usize = 32;
@@ -14,7 +14,7 @@ pub const REGION_BYTES_MAX: usize = 32;
 /// The region of each node, by position. Empty in a cluster without regions.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Regions(
-    BTreeMap<NodeId, String>,
+    SortedMap<NodeId, String>,
     /// See [`Catalog::sections`]. They are kept here because programs may construct a `Catalog`, which therefore cannot get a new field.
     pub(super) super::sections::Sections,
 );
@@ -100,7 +100,7 @@ impl Regions {
     }
     /// All regions, sorted.
     pub fn names(&self) -> Vec<&str> {
-        self.iter().map(|(_, name)| name).collect::<BTreeSet<_>>().into_iter().collect()
+        self.iter().map(|(_, name)| name).collect::<SortedSet<_>>().into_iter().collect()
     }
     /// `members` by region, in the order of [`Regions::names`]. Regions without a member are left out.
     pub fn split(&self, members: NodeSet) -> Vec<NodeSet> {
@@ -164,7 +164,7 @@ impl Regions {
     /// The most members that the tolerated number of faulty regions can hold. That number counts as at least one.
     pub(super) fn exposed(&self, members: NodeSet) -> usize {
         let mut sizes: Vec<usize> = self.split(members).into_iter().map(NodeSet::len).collect();
-        sizes.sort_unstable();
+        sizes.arrange();
         sizes.iter().rev().take((sizes.len().saturating_sub(1) / 3).max(1)).sum()
     }
 

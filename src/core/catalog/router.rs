@@ -1,7 +1,7 @@
 //! [`Router`]: finds the group of a key.
 
 use super::{Catalog, Class, key_slot};
-use crate::base::GroupId;
+use crate::base::{Arrange, GroupId};
 use std::sync::Arc;
 
 /// An index of a catalog's active classes by prefix. A lookup is one binary search and does not allocate.
@@ -26,7 +26,7 @@ impl Router {
         let classes = &catalog.classes;
         let is_active = |class: &usize| classes[*class].state == super::ClassState::Active;
         let mut sorted: Vec<usize> = (0..classes.len()).filter(is_active).collect();
-        sorted.sort_by_key(|class| &classes[*class].prefix);
+        sorted.arrange_by_key(|class| &classes[*class].prefix);
         let mut rows: Vec<Row> = Vec::with_capacity(sorted.len());
         for class in sorted {
             let mut parent = rows.len().saturating_sub(1);

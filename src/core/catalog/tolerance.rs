@@ -1,7 +1,7 @@
 //! [`Tolerance`]: how many more nodes may fail before a class stops taking writes, whichever nodes those are.
 
 use super::{Catalog, Class, Configuration};
-use crate::base::{GROUP_ONE, NodeSet};
+use crate::base::{Arrange, GROUP_ONE, NodeSet};
 use crate::protocol::ProtocolKind;
 use crate::protocol::bft::Quorum;
 use crate::wire::members::Membership;
@@ -65,7 +65,7 @@ impl Catalog {
         let regions = self.regions.split(voters);
         let to_stop = |region: &NodeSet| region.and(up).len().saturating_sub(region.len() / 2);
         let mut costs: Vec<usize> = regions.iter().map(to_stop).collect();
-        costs.sort_unstable();
+        costs.arrange();
         let needed = Quorum::new(regions.len(), regions.len().saturating_sub(1) / 3)?.strong();
         costs.iter().take(regions.len() - needed + 1).sum::<usize>().checked_sub(1)
     }

@@ -12,11 +12,10 @@
 
 use super::sign::OPERATOR;
 use super::{HexError, Keyring, PublicKey, Signature, SigningKey, VerifyingKey, read_hex, write_hex};
-use crate::base::{Body, NodeId};
+use crate::base::{Body, NodeId, SortedMap};
 use crate::limits::NODES_MAX;
 use bytes::Bytes;
 use ml_dsa::{EncodedVerifyingKey, MlDsa65, Seed};
-use std::collections::BTreeMap;
 use std::fmt;
 use zeroize::Zeroizing;
 
@@ -66,7 +65,7 @@ pub(super) struct Cosigner {
 
 /// The fingerprints in a [`Keyring`], by member. There are none in a classical cluster.
 #[derive(Clone, Default)]
-pub(super) struct Fingerprints(BTreeMap<NodeId, [u8; 32]>);
+pub(super) struct Fingerprints(SortedMap<NodeId, [u8; 32]>);
 
 impl Cosignature {
     /// No cosignature.

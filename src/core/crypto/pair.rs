@@ -11,8 +11,7 @@
 //! both at once.
 
 use super::{SigningKey, VerifyingKey};
-use crate::base::{NodeId, NodeSet};
-use std::collections::BTreeMap;
+use crate::base::{NodeId, NodeSet, SortedMap};
 use std::fmt;
 use std::sync::Arc;
 use zeroize::Zeroizing;
@@ -67,7 +66,7 @@ impl FromIterator<(NodeId, Mac)> for Authenticator {
 }
 
 /// The key shared with each other node.
-pub(super) type Pairs = BTreeMap<NodeId, Pair>;
+pub(super) type Pairs = SortedMap<NodeId, Pair>;
 
 /// What a node shares with another one: a key for each direction, so that no word comes back as the other's.
 #[derive(Clone)]

@@ -11,11 +11,10 @@
 use super::hybrid::{self, Cosigner, Fingerprints, Holder};
 use super::pair::{Authenticator, Mac, Pair, Pairs};
 use super::{HexError, Signer, read_hex, write_hex};
-use crate::base::{NodeId, NodeSet};
+use crate::base::{NodeId, NodeSet, SortedMap};
 use ed25519_dalek::Signer as _;
 use ed25519_zebra::{VerificationKey, batch};
 use rand_core::{CryptoRng, RngCore};
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use zeroize::Zeroizing;
@@ -177,12 +176,12 @@ enum Keys {
         /// Others that this node holds: what it signs with in another epoch.
         spare: Vec<SigningKey>,
         /// Decompressed once, which is a third of the cost of a check.
-        others: BTreeMap<NodeId, VerificationKey>,
+        others: SortedMap<NodeId, VerificationKey>,
         /// What the own key shares with each of them.
         pairs: Pairs,
     },
     /// Stand-in keys, created by [`Keyring::modelled`].
-    Modelled { me: NodeId, own: VerifyingKey, members: BTreeMap<NodeId, VerifyingKey> },
+    Modelled { me: NodeId, own: VerifyingKey, members: SortedMap<NodeId, VerifyingKey> },
 }
 
 impl Keyring {
@@ -380,7 +379,7 @@ impl fmt::Debug for Keyring {
     }
 }
 
-fn pairs(own: &SigningKey, others: &BTreeMap<NodeId, VerificationKey>) -> Pairs {
+fn pairs(own: &SigningKey, others: &SortedMap<NodeId, VerificationKey>) -> Pairs {
     let pair = |(node, key): (&NodeId, &VerificationKey)| {
         Some((*node, Pair::of(own, &VerifyingKey((*key).into()))?))
     };

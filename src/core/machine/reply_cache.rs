@@ -6,11 +6,11 @@
 //! A client has at most [`WINDOW`] batches of a lane in flight, so it never asks for older replies. When a lane's replies are too large,
 //! the oldest are reduced to their digests. Eviction depends only on the applied batches.
 
-use crate::base::{Digest, NodeId, Origin};
+use crate::base::{Digest, NodeId, Origin, SortedMap};
 use crate::limits;
 use crate::wire::members::array;
 use bytes::{BufMut, Bytes};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// The replies cached per lane, which is also the most batches that a client has in flight on it.
 pub const WINDOW: usize = 32;
@@ -49,7 +49,7 @@ struct Lane {
 /// The latest replies to all native clients.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ReplyCache {
-    lanes: BTreeMap<(NodeId, u8), Lane>,
+    lanes: SortedMap<(NodeId, u8), Lane>,
 }
 
 /// Whether replies to batches of this origin are cached.

@@ -3,7 +3,7 @@
 use super::ProtocolKind;
 use super::honeybadger::attacks::ATTACKS;
 use super::pbft::attacks::Attack;
-use std::collections::BTreeSet;
+use crate::base::SortedSet;
 
 /// The attacks that a replica of this protocol can run.
 pub fn attacks_on(protocol: ProtocolKind) -> impl Iterator<Item = Attack> + Clone {
@@ -17,7 +17,8 @@ pub fn attacks_on(protocol: ProtocolKind) -> impl Iterator<Item = Attack> + Clon
 
 /// The attacks on any protocol, each once.
 pub fn all_attacks() -> Vec<Attack> {
-    let all: BTreeSet<Attack> = ProtocolKind::ALL.iter().flat_map(|protocol| attacks_on(*protocol)).collect();
+    let all: SortedSet<Attack> =
+        ProtocolKind::ALL.iter().flat_map(|protocol| attacks_on(*protocol)).collect();
     all.into_iter().collect()
 }
 

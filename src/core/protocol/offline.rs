@@ -5,11 +5,10 @@
 use super::pbft::READ_LANE;
 use super::registry::Settings;
 use super::{Hole, ProtocolKind, hierarchical};
-use crate::base::{Digest, GroupId, Slot, Stamp, Term};
+use crate::base::{Digest, GroupId, Slot, SortedMap, Stamp, Term};
 use crate::wire::hop::SnapshotId;
 use crate::wire::pbft::{self, NULL, Note, Vote};
 use crate::wire::{Entry, Record, honeybadger, paxos};
-use std::collections::BTreeMap;
 
 /// The slot and term of a snapshot from which all members of a new group start.
 pub fn seed_position(protocol: ProtocolKind, settings: &Settings) -> (Slot, Term) {
@@ -73,7 +72,7 @@ pub struct LogTail {
     is_witness: bool,
     /// The commit index, in a log that records one and decides each slot by itself.
     recorded: Option<Slot>,
-    slots: BTreeMap<Slot, Candidates>,
+    slots: SortedMap<Slot, Candidates>,
 }
 
 #[derive(Default)]
@@ -117,7 +116,7 @@ impl LogTail {
             }
             Record::Floor { slot, reset, .. } => {
                 self.floor = self.floor.max(slot);
-                self.slots = if reset { BTreeMap::new() } else { self.slots.split_off(&slot.next()) };
+                self.slots = if reset { SortedMap::new() } else { self.slots.split_off(&slot.next()) };
             }
             Record::Pbft { note: Note::PrePrepared { entry, .. }, .. } => {
                 self.accept(entry.clone(), pbft::digest(&entry), false);

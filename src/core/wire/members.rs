@@ -23,7 +23,7 @@ pub use super::roles::MemberRole;
 
 use super::bft::signed_batch;
 use super::{Batch, member_dealing};
-use crate::base::{Body, Digest, GroupId, NodeId, NodeSet, Origin, Slot};
+use crate::base::{Arrange, Body, Digest, GroupId, NodeId, NodeSet, Origin, Slot};
 use crate::crypto::sign::OPERATOR;
 use crate::crypto::threshold::{DEALING_BYTES_MAX, Dealing};
 use crate::crypto::{
@@ -209,9 +209,9 @@ impl Membership {
         self.retired.remove(member.id);
         self.wide_ids.retain(|wide| wide.position() != member.id);
         self.wide_ids.extend((0 < id.generation()).then_some(id));
-        self.wide_ids.sort_by_key(|wide| wide.position());
+        self.wide_ids.arrange_by_key(|wide| wide.position());
         self.members.push(member);
-        self.members.sort_by_key(|member| member.id);
+        self.members.arrange_by_key(|member| member.id);
     }
     /// The first position at which `next` would let an id be used twice: it forgets a holder, renames one, or admits an id that is not free.
     pub fn reused_by(&self, next: &Membership) -> Option<NodeId> {
@@ -323,8 +323,8 @@ impl Membership {
         // Only group 1 lists link keys, and members sign only where some may be Byzantine.
         links.retain(|key| key.0 != [0; 32]);
         keys.retain(|key| 0 < self.faulty || *key != VerifyingKey::default());
-        keys.sort_unstable();
-        links.sort_unstable();
+        keys.arrange();
+        links.arrange();
         let differ = keys.is_sorted_by(|a, b| a < b) && links.is_sorted_by(|a, b| a < b);
         // One classical key would be the weakest link of a post-quantum cluster.
         let is_uniform = links.iter().all(|key| key.is_post_quantum() == self.operator.is_post_quantum());

@@ -14,7 +14,7 @@
 //! In a post-quantum cluster, a cosignature follows each signature.
 
 use super::pbft::Vote;
-use crate::base::{Body, Digest, GroupId, NodeId, Slot, View};
+use crate::base::{Arrange, Body, Digest, GroupId, NodeId, Slot, View};
 use crate::crypto::{Cosignature, Signature};
 use bytes::{BufMut, Bytes};
 
@@ -184,9 +184,9 @@ impl Change {
         let is_last = |vote: &Vote| last.binary_search_by_key(vote, |accepted| accepted.vote).is_ok();
         let mut others: Vec<Accepted> =
             self.others().filter(|other| !is_last(&other.vote)).copied().collect();
-        others.sort_unstable_by_key(|accepted| (accepted.view, accepted.vote));
+        others.arrange_by_key(|accepted| (accepted.view, accepted.vote));
         others.truncate(surplus);
-        others.sort_unstable();
+        others.arrange();
         self.accepted.retain(|accepted| others.binary_search(accepted).is_err());
         if most < self.bytes() {
             self.prepared.retain(|prepared| is_last(&prepared.vote));
@@ -268,7 +268,7 @@ impl Change {
             return None;
         }
         accepted.extend(others);
-        accepted.sort_unstable();
+        accepted.arrange();
         Some(Change { view, node, stable, checkpoints, prepared, accepted, signature, cosignature })
     }
     /// As the body of a message or record.

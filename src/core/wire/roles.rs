@@ -4,7 +4,7 @@
 //! *joint* configuration (Raft thesis 4.3), and the leader appends its [`Membership::target`] once it is committed.
 
 use super::members::{Amendment, Membership, array};
-use crate::base::{NodeId, NodeSet};
+use crate::base::{Arrange, NodeId, NodeSet};
 use crate::crypto::{ClusterId, HybridSignature};
 use bytes::BufMut;
 
@@ -79,7 +79,7 @@ impl Membership {
             next.retired = next.retired.without(next.leaving);
             next.witnesses = next.witnesses.or(self.witnesses.and(next.leaving));
             next.members.extend(self.members.iter().filter(|m| next.leaving.contains(m.id)).cloned());
-            next.members.sort_by_key(|member| member.id);
+            next.members.arrange_by_key(|member| member.id);
         }
         next
     }

@@ -4,8 +4,7 @@
 //! comment of `front` states the rules.
 
 use super::gather::Mark;
-use quorate_core::base::{GROUP_ONE, GroupId};
-use std::collections::BTreeMap;
+use quorate_core::base::{GROUP_ONE, GroupId, SortedMap};
 
 /// The newest commands of a connection in one group.
 #[derive(Clone, Copy, Debug, Default)]
@@ -36,7 +35,7 @@ pub(crate) struct Sequence {
     /// The newest command that was sent before that group was entered.
     before: u64,
     /// The other groups that may have unanswered commands.
-    others: BTreeMap<GroupId, Newest>,
+    others: SortedMap<GroupId, Newest>,
     /// Answered groups are removed from `others` when it has this many entries.
     prune_at: usize,
 }
@@ -50,7 +49,7 @@ impl Sequence {
             group: GROUP_ONE,
             newest: Newest::default(),
             before: 0,
-            others: BTreeMap::new(),
+            others: SortedMap::new(),
             prune_at: PRUNE_AT_MIN,
         }
     }

@@ -6,10 +6,10 @@ use crate::replies::plan::Plan;
 use crate::shared::caller::Replies;
 use crate::verify::{Verification, Verifier};
 use quorate_core::base::ring::Consumer;
-use quorate_core::base::{GROUP_ONE, GroupId, Instant};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, SortedMap};
 use quorate_core::wire::hop::{Answer, Failure};
 use quorate_runtime::io::agent::FULL_PAUSE;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// How long the batches of a dropped group still wait for their answers. The store discards the replies that it had not produced yet.
@@ -22,9 +22,9 @@ pub struct Collector {
     /// By shard; `None` for this one. A queue in front of a ring holds only answers that the other front end has budgeted for.
     links: Vec<Option<Link<Finished>>>,
     /// The batches without an answer.
-    open: BTreeMap<Key, (Requester, Option<Verification>)>,
+    open: SortedMap<Key, (Requester, Option<Verification>)>,
     /// Only of groups that have a batch under verification.
-    verifiers: BTreeMap<GroupId, Verifier>,
+    verifiers: SortedMap<GroupId, Verifier>,
     /// `None` until the node has a group that verifies replies.
     unverified: Option<Unverified>,
     /// The group that the store's ring and the replica's ring are at.
@@ -64,8 +64,8 @@ impl Collector {
             unverified: verification.as_ref().map(|_| Unverified::default()),
             source: Source::Plans { last: [0; 2], verification },
             links: vec![None],
-            open: BTreeMap::new(),
-            verifiers: BTreeMap::new(),
+            open: SortedMap::new(),
+            verifiers: SortedMap::new(),
             selected: [GROUP_ONE; 2],
             dropped: VecDeque::new(),
             finished: Vec::new(),

@@ -6,12 +6,12 @@ use crate::outcome::Kind;
 use crate::shared::caller::Call;
 use crate::shared::routes::Routes;
 use quorate_core::base::ring::Producer;
-use quorate_core::base::{Body, GroupId, Instant, Latest};
+use quorate_core::base::{Body, GroupId, Instant, Latest, SortedMap};
 use quorate_core::catalog::{GROUPS_MAX, shard_of};
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Demand, Failure};
 use quorate_runtime::io::agent::FULL_PAUSE;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
@@ -50,7 +50,7 @@ struct Shared {
     notices: Queued<Notice>,
     calls: Receiver<Call>,
     /// The last write number and read number of each group that has been used.
-    numbers: BTreeMap<GroupId, [u64; 2]>,
+    numbers: SortedMap<GroupId, [u64; 2]>,
     /// The source that is served next: a shard, or the calls after the last shard.
     source: usize,
 }
@@ -77,7 +77,7 @@ impl Dispatcher {
         notices: Queued<Notice>,
         calls: Receiver<Call>,
     ) -> Dispatcher {
-        let (routes, numbers) = (latest.latest(), BTreeMap::new());
+        let (routes, numbers) = (latest.latest(), SortedMap::new());
         let shared = Shared { latest, seen: 0, routes, links, notices, calls, numbers, source: 0 };
         Dispatcher { shard, shared: Some(shared), ..Dispatcher::alone() }
     }

@@ -32,7 +32,9 @@
 use super::split;
 use bytes::Bytes;
 use quorate_core::base::canary::{self, Canary};
-use quorate_core::base::{Body, Digest, GroupId, Instant, Latency, NodeId, NodeSet, Origin, Prng};
+use quorate_core::base::{
+    Arrange, Body, Digest, GroupId, Instant, Latency, NodeId, NodeSet, Origin, Prng, SortedMap,
+};
 use quorate_core::crypto::{Keyring, SigningKey};
 use quorate_core::protocol::ProtocolKind;
 use quorate_core::protocol::bft::{
@@ -41,7 +43,6 @@ use quorate_core::protocol::bft::{
 use quorate_core::wire::forward::{Message, Refusal, Reply};
 use quorate_core::wire::hop::{Answer, Demand, Failure, Outgoing};
 use quorate_core::wire::{self, Batch};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Most batches of a lane that are not answered: as many replies as every replica keeps.
@@ -195,7 +196,7 @@ impl Pending {
 #[derive(Debug, Default)]
 struct Lane {
     last: u64,
-    open: BTreeMap<u64, Pending>,
+    open: SortedMap<u64, Pending>,
 }
 
 /// What has been done so far.
@@ -245,7 +246,7 @@ pub struct Core {
     ordered: Latency,
     unordered: Latency,
     /// Who leads, as each replica last said.
-    hints: BTreeMap<NodeId, NodeId>,
+    hints: SortedMap<NodeId, NodeId>,
     primary: NodeId,
     /// When all hear of the next batch at once.
     show_at: Instant,
@@ -288,7 +289,7 @@ impl Core {
             fast_reads: lane(),
             ordered: latency.clone(),
             unordered: latency,
-            hints: BTreeMap::new(),
+            hints: SortedMap::new(),
             primary,
             show_at: Instant::ZERO.after(SHOW_EVERY),
             dice,
@@ -447,7 +448,7 @@ impl Core {
             if self.quorum.f() < self.missed.len() {
                 self.missed = NodeSet::default();
             }
-            self.ranked.sort_by_key(|node| {
+            self.ranked.arrange_by_key(|node| {
                 (self.missed.contains(*node), answered.awaited.contains(*node) && is_late(node))
             });
         }

@@ -1,5 +1,6 @@
 //! Where each of several RESP replies ends.
 
+use quorate_core::base::Arrange;
 use quorate_resp::read;
 
 /// The end of each reply in `replies`; `None` unless there is exactly one for each command of `batch`.
@@ -29,7 +30,7 @@ pub fn shorten_replies(bytes: &[u8], bytes_max: usize) -> Vec<u8> {
     let mut rest = bytes;
     let mut replies: Vec<_> = std::iter::from_fn(|| read::reply(&mut rest)).collect();
     let (mut longest, mut total): (Vec<_>, _) = ((0..replies.len()).collect(), bytes.len());
-    longest.sort_by_key(|index| replies[*index].len());
+    longest.arrange_by_key(|index| replies[*index].len());
     while let Some(index) =
         longest.pop().filter(|index| bytes_max < total && error.len() < replies[*index].len())
     {

@@ -14,12 +14,11 @@ use crate::replies::plan::{Dropped, Purpose, Settled};
 use crate::shared::hub::{GRACE, QueueId};
 use crate::shared::users::UserSource;
 use bytes::Buf;
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, level};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, SortedMap, SortedSet, level};
 use quorate_resp::Op;
 use quorate_resp::events::{PEEK_AWAITED, PEEK_CONTENTION};
 use quorate_resp::read::bulk;
 use quorate_resp::waiting::{Contention, LISTED_BYTES_MAX};
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The least time between two requests for a group's awaited keys.
@@ -38,14 +37,14 @@ const OVERTAKEN_MAX: usize = 1024;
 pub(crate) struct RemoteWaiters {
     pub has_groups: bool,
     routes_version: Option<u64>,
-    groups: BTreeMap<GroupId, Awaited>,
+    groups: SortedMap<GroupId, Awaited>,
     /// By `Contention::first`, how often this front end's commands have overtaken that client.
-    losses: BTreeMap<u64, u32>,
+    losses: SortedMap<u64, u32>,
 }
 
 #[derive(Default)]
 struct Awaited {
-    keys: BTreeSet<u64>,
+    keys: SortedSet<u64>,
     list_at: Instant,
     /// The store's time when a client last missed its turn. Its node may be gone, so only those count that were renewed since.
     missed_at: u64,
@@ -55,7 +54,7 @@ struct Awaited {
 #[derive(Debug, Default)]
 pub(crate) struct Inquiry {
     /// The queues that have nothing for an earlier client, and whether they have such a client.
-    settled: BTreeMap<QueueId, bool>,
+    settled: SortedMap<QueueId, bool>,
     /// The store's time at the first answer. Clients that block later do not count.
     began: Option<u64>,
     ask_at: Option<Instant>,

@@ -8,12 +8,11 @@ use super::contention::{Inquiry, Question};
 use super::{Burst, Desk, Session, Stop};
 use crate::arguments::Args;
 use crate::shared::hub::QueueId;
-use quorate_core::base::Instant;
+use quorate_core::base::{Instant, SortedMap};
 use quorate_resp::batch::Frames;
 use quorate_resp::command::{Flags, Group, Kind};
 use quorate_resp::waiting::{ANY_KIND, hash, kind, stream_option};
 use quorate_resp::{Op, table};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A client that polls always has a pop on its way, which would get every element. So while a blocked client that was overtaken waits,
@@ -57,7 +56,7 @@ struct Pipeline {
 #[derive(Default)]
 pub(crate) struct Effect {
     /// The queues that it may take from, with their keys.
-    pub takes: BTreeMap<QueueId, Vec<u8>>,
+    pub takes: SortedMap<QueueId, Vec<u8>>,
     pushes: bool,
     /// It takes without blocking.
     pub is_polling: bool,

@@ -14,12 +14,11 @@ use crate::outcome::Kind;
 use crate::replies::plan::Settled;
 use crate::shared::routes::{GroupView, Routes};
 use bytes::Bytes;
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, Latest, ReadMode, level};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, Latest, ReadMode, SortedMap, level};
 use quorate_core::limits::REPLIES_MADE_MAX;
 use quorate_core::wire::hop::Demand;
 use quorate_resp::Op;
 use quorate_resp::command::level_error;
-use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,14 +83,14 @@ pub(crate) struct Groups {
     is_single: bool,
     are_reads_stopped: bool,
     states: Vec<Group>,
-    handles: BTreeMap<GroupId, Handle>,
+    handles: SortedMap<GroupId, Handle>,
     /// The groups that may have gathered commands.
     open: Vec<GroupId>,
     /// When the first lingering batch must leave.
     due: Option<Instant>,
     /// The last number that a write batch got, and a read batch.
     numbered: [u64; 2],
-    in_flight: [BTreeMap<u64, InFlight>; 2],
+    in_flight: [SortedMap<u64, InFlight>; 2],
     /// The batches that the last `refresh` found answered, each with its latency.
     pub answered: Vec<(Bytes, Duration)>,
     /// The sums of `Gather::pending_bytes` and `Gather::pending_reply` over all groups.
@@ -205,7 +204,7 @@ impl Groups {
             are_reads_stopped: false,
             is_single: true,
             states: vec![first],
-            handles: BTreeMap::new(),
+            handles: SortedMap::new(),
             open: Vec::new(),
             due: None,
             numbered: [0; 2],
@@ -242,7 +241,7 @@ impl Groups {
     }
     /// Whether every batch that left is answered.
     pub fn is_settled(&self) -> bool {
-        self.in_flight.iter().all(BTreeMap::is_empty)
+        self.in_flight.iter().all(SortedMap::is_empty)
     }
     /// When `close_due` must run although nothing has arrived.
     pub fn due(&self) -> Option<Instant> {
@@ -260,10 +259,9 @@ impl Groups {
     pub fn refresh(&mut self, now: Instant, settled: &Settled) {
         self.turn = (self.turn.0 + 1, now);
         for (kind, last) in [(Kind::Write, settled.writes.get()), (Kind::Read, settled.reads.get())] {
-            while let Some(first) = self.in_flight[kind as usize].first_entry()
-                && *first.key() <= last
+            while let Some((_, batch)) =
+                self.in_flight[kind as usize].pop_first_if(|number, _| *number <= last)
             {
-                let batch = first.remove();
                 self.settle(kind, batch);
             }
         }

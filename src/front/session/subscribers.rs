@@ -8,11 +8,12 @@ use crate::replies::outbox::{COPIED_BYTES_MAX, SEND_BYTES_MAX};
 use crate::replies::plan::{Flow, Plan};
 use crate::shared::hub::{Hub, Message, Topic};
 use bytes::Bytes;
+use quorate_core::base::{SortedMap, SortedSet};
 use quorate_resp::acl::Budget;
 use quorate_resp::glob::Pattern;
 use quorate_resp::reply::{Version, Writer};
 use quorate_runtime::config::units::show_size;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -27,7 +28,7 @@ const STEP_WORK: usize = 64;
 struct Subscriber {
     flow: Arc<Flow>,
     /// By `Topic`. Invariant: not all are empty.
-    names: [BTreeSet<Bytes>; 3],
+    names: [SortedSet<Bytes>; 3],
     /// Messages that are not yet plans: first `parts`, then `small`.
     parts: VecDeque<Bytes>,
     small: Vec<u8>,
@@ -65,18 +66,18 @@ impl Subscriber {
 
 #[derive(Default)]
 pub(crate) struct Subscribers {
-    by_seat: BTreeMap<u32, Subscriber>,
+    by_seat: SortedMap<u32, Subscriber>,
     /// The seats that subscribe to each name, by `Topic`.
-    by_name: [BTreeMap<Bytes, BTreeSet<u32>>; 3],
+    by_name: [SortedMap<Bytes, SortedSet<u32>>; 3],
     bytes: usize,
     /// Messages from the hub that are not yet delivered.
     pub messages: VecDeque<Message>,
     /// If the first of them is partly delivered: the last pattern that was tried, and its `encode_tail`.
     progress: Option<(Bytes, Option<Bytes>)>,
     /// The seats that have messages which are not yet plans.
-    pub ready: BTreeSet<u32>,
+    pub ready: SortedSet<u32>,
     /// The seats that are to be disconnected, and why. They get no further message.
-    pub failed: BTreeMap<u32, String>,
+    pub failed: SortedMap<u32, String>,
 }
 
 impl Subscribers {
@@ -87,7 +88,7 @@ impl Subscribers {
     }
     /// The number of a seat's subscriptions, by `Topic`.
     pub fn counts(&self, seat: u32) -> [usize; 3] {
-        self.by_seat.get(&seat).map_or([0; 3], |subscriber| subscriber.names.each_ref().map(BTreeSet::len))
+        self.by_seat.get(&seat).map_or([0; 3], |subscriber| subscriber.names.each_ref().map(SortedSet::len))
     }
     pub fn names(&self, seat: u32, topic: Topic) -> Vec<Bytes> {
         let names = self.by_seat.get(&seat).map(|subscriber| &subscriber.names[topic as usize]);
@@ -125,7 +126,7 @@ impl Subscribers {
         if !subscriber.names[topic as usize].remove(name) {
             return;
         }
-        if subscriber.names.iter().all(BTreeSet::is_empty) {
+        if subscriber.names.iter().all(SortedSet::is_empty) {
             self.by_seat.remove(&seat);
             self.ready.remove(&seat);
             hub.set_has_subscribers(shard, !self.by_seat.is_empty());
@@ -210,9 +211,9 @@ impl Subscribers {
 
 /// One turn of delivering messages.
 struct Delivery<'a> {
-    by_seat: &'a mut BTreeMap<u32, Subscriber>,
-    ready: &'a mut BTreeSet<u32>,
-    failed: &'a mut BTreeMap<u32, String>,
+    by_seat: &'a mut SortedMap<u32, Subscriber>,
+    ready: &'a mut SortedSet<u32>,
+    failed: &'a mut SortedMap<u32, String>,
     directory: &'a [Option<Identity>],
     options: &'a Options,
     unsent: u64,
@@ -222,7 +223,7 @@ struct Delivery<'a> {
 }
 
 impl Delivery<'_> {
-    fn try_pattern(&mut self, message: &Message, name: &[u8], seats: &BTreeSet<u32>) {
+    fn try_pattern(&mut self, message: &Message, name: &[u8], seats: &SortedSet<u32>) {
         let pattern = Pattern::new(name);
         if pattern.matches(&message.channel) {
             self.send(message, Some(name), seats);
@@ -233,7 +234,7 @@ impl Delivery<'_> {
         self.work += STEP_WORK + pattern.steps();
     }
 
-    fn send(&mut self, message: &Message, pattern: Option<&[u8]>, seats: &BTreeSet<u32>) {
+    fn send(&mut self, message: &Message, pattern: Option<&[u8]>, seats: &SortedSet<u32>) {
         let (key, mut heads) = (message.notified_key(), [None, None]);
         for seat in seats {
             self.work += STEP_WORK;

@@ -4,13 +4,12 @@
 //! change goes unnoticed. Blocked pops take turns (`hub::Queues`).
 
 use crate::shared::hub::Hub;
-use quorate_core::base::Instant;
-use std::collections::{BTreeMap, BTreeSet};
+use quorate_core::base::{Instant, SortedMap, SortedSet};
 
 #[derive(Default)]
 struct Waiter {
     /// The hashes of a read's keys.
-    keys: BTreeSet<u64>,
+    keys: SortedSet<u64>,
     has_changed: bool,
     /// An attempt has found nothing. Only then is it shown as blocked, so whoever sees that comes later.
     is_shown: bool,
@@ -18,11 +17,11 @@ struct Waiter {
 
 #[derive(Default)]
 pub(crate) struct Waiters {
-    by_seat: BTreeMap<u32, Waiter>,
-    by_key: BTreeSet<(u64, u32)>,
+    by_seat: SortedMap<u32, Waiter>,
+    by_key: SortedSet<(u64, u32)>,
     /// Invariant: both have the same pairs.
-    parked: BTreeMap<u32, Instant>,
-    timers: BTreeSet<(Instant, u32)>,
+    parked: SortedMap<u32, Instant>,
+    timers: SortedSet<(Instant, u32)>,
     /// The seats that were woken and have not run since.
     pub woken: Vec<u32>,
 }
@@ -37,7 +36,7 @@ impl Waiters {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    pub fn add(&mut self, (hub, shard): (&Hub, u8), seat: u32, keys: BTreeSet<u64>) {
+    pub fn add(&mut self, (hub, shard): (&Hub, u8), seat: u32, keys: SortedSet<u64>) {
         for key in &keys {
             self.by_key.insert((*key, seat));
             hub.set_awaited(shard, *key, true);

@@ -4,10 +4,9 @@ use super::latencies::Latencies;
 use super::outages::Outages;
 use super::partition::Partition;
 use crate::{Hub, Users};
-use quorate_core::base::{GroupId, Latest, Number, lock};
+use quorate_core::base::{GroupId, Latest, Number, SortedMap, lock};
 use quorate_core::protocol::merging::Replication;
 use quorate_learn::detect::Activity;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 
 /// The node-wide state of all front ends. All clones are the same state.
@@ -36,7 +35,7 @@ pub struct Fronts {
     latencies: Arc<Latencies>,
     partition: Arc<Partition>,
     /// What the replicas of eventual groups publish.
-    replications: Arc<Mutex<BTreeMap<GroupId, Weak<Mutex<Replication>>>>>,
+    replications: Arc<Mutex<SortedMap<GroupId, Weak<Mutex<Replication>>>>>,
 }
 
 #[derive(Debug, Default)]

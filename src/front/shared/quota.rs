@@ -3,9 +3,8 @@
 //! A rate is a token bucket that holds one second's worth, kept as the time at which it is full again. A class shares its rate fairly:
 //! once its bucket is empty, it lends another second's worth, but only to clients that have stayed below an equal share.
 
-use quorate_core::base::{Instant, lock};
+use quorate_core::base::{Instant, SortedMap, lock};
 use quorate_resp::acl::Quota;
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -49,7 +48,7 @@ struct Rates {
     limits: [u64; 2],
     buckets: [Bucket; 2],
     /// For each recent client of a class, when it was last seen, and the buckets of its share.
-    clients: BTreeMap<u64, (Instant, [Bucket; 2])>,
+    clients: SortedMap<u64, (Instant, [Bucket; 2])>,
     pruned_at: Instant,
 }
 

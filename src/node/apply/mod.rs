@@ -46,7 +46,7 @@ mod work;
 use crate::groups::triggers::Triggers;
 pub use keyspace::StoreAgent;
 use quorate_core::base::ring::{Consumer, Producer};
-use quorate_core::base::{GroupId, Instant, Origin, incarnation, level};
+use quorate_core::base::{GroupId, Instant, Origin, SortedMap, incarnation, level};
 use quorate_core::machine::Applier;
 use quorate_core::wire::hop::{Answer, Decided, Digested, Keep, Load};
 use quorate_runtime::io::agent::FULL_PAUSE;
@@ -60,7 +60,7 @@ use hosted::Hosted;
 use schedule::Schedule;
 use shared::Shared;
 use std::borrow::BorrowMut;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// The rings of an [`ApplyAgent`].
 pub struct Ports {
@@ -82,7 +82,7 @@ pub struct Ports {
 
 /// Applies the committed entries of one or more groups to state machines `M`. `S` is the applier, or a type that wraps it.
 pub struct ApplyAgent<M: Observable, S = Applier<M>> {
-    groups: BTreeMap<GroupId, Box<Hosted<M, S>>>,
+    groups: SortedMap<GroupId, Box<Hosted<M, S>>>,
     /// Dropped groups whose memory is not yet freed.
     dropped: VecDeque<Box<Hosted<M, S>>>,
     shared: Shared,
@@ -108,7 +108,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
 
     fn without_groups(own: Origin, ports: Ports) -> (Self, Option<replies::GroupReplies>) {
         let (shared, replies) = Shared::new(own, ports);
-        let (groups, dropped, schedule) = (BTreeMap::new(), VecDeque::new(), Schedule::default());
+        let (groups, dropped, schedule) = (SortedMap::new(), VecDeque::new(), Schedule::default());
         (
             ApplyAgent {
                 groups,

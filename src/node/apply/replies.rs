@@ -8,7 +8,9 @@
 use crate::groups::Group;
 use bytes::Bytes;
 use quorate_core::base::ring::Producer;
-use quorate_core::base::{Body, Digest, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Origin};
+use quorate_core::base::{
+    Body, Digest, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Origin, SortedMap,
+};
 use quorate_core::catalog::node_at;
 use quorate_core::limits::{FORWARDED_REPLIES_MAX, is_client};
 use quorate_core::machine::Replies;
@@ -17,7 +19,7 @@ use quorate_core::wire::forward::{Message, Reply};
 use quorate_core::wire::hop::Outgoing;
 use quorate_core::wire::members::Members;
 use quorate_front::native::shorten_replies;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,7 +40,7 @@ const FAST_READ_BYTES_MAX: usize = 16 << 20;
 const FAST_READ_PERIOD: Duration = Duration::from_millis(100);
 
 /// For each node, a number that rises when a message to it may have been lost.
-pub(super) type Losses = Arc<BTreeMap<NodeId, Number>>;
+pub(super) type Losses = Arc<SortedMap<NodeId, Number>>;
 
 /// Another node that waits for reply digests.
 struct Peer {
@@ -55,7 +57,7 @@ struct Peer {
 #[derive(Default)]
 struct Client {
     /// The latest replies of each lane, and their total bytes. Invariant: they are of one incarnation, in ascending order.
-    last: BTreeMap<u8, (VecDeque<Reply>, usize)>,
+    last: SortedMap<u8, (VecDeque<Reply>, usize)>,
     pending: VecDeque<Reply>,
     /// The cost of its fast reads since `period_start`.
     fast_read_bytes: usize,
@@ -109,7 +111,7 @@ pub(super) struct GroupReplies {
     /// Those of them that have been replied to. Invariant: sorted by id.
     peers: Vec<Peer>,
     /// The clients that this replica has replied to.
-    clients: BTreeMap<NodeId, Client>,
+    clients: SortedMap<NodeId, Client>,
 }
 
 impl ReplySender {
@@ -164,7 +166,7 @@ impl GroupReplies {
         (me, first): (NodeId, NodeSet),
         losses: Option<Losses>,
     ) -> GroupReplies {
-        let (peers, clients) = (Vec::new(), BTreeMap::new());
+        let (peers, clients) = (Vec::new(), SortedMap::new());
         GroupReplies {
             group,
             is_byzantine: true,

@@ -2,10 +2,10 @@
 
 use super::shared::DECIDED_PER_TURN;
 use super::{ApplyAgent, Observable};
-use quorate_core::base::{GroupId, Instant};
+use quorate_core::base::{GroupId, Instant, SortedSet};
 use quorate_core::machine::Applier;
 use std::borrow::BorrowMut;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 /// The most groups that a turn visits, and the most timers that it fires.
 const GROUPS_PER_TURN: usize = 64;
@@ -16,7 +16,7 @@ const QUANTUM_MIN: usize = 8;
 #[derive(Default)]
 pub(super) struct Schedule {
     ready: VecDeque<GroupId>,
-    timers: BTreeSet<(Instant, GroupId)>,
+    timers: SortedSet<(Instant, GroupId)>,
 }
 
 /// Where a group is in the [`Schedule`].

@@ -4,9 +4,8 @@
 use crate::context::Context;
 use crate::sync::bell;
 use crate::sync::env;
-use quorate_core::base::{GroupId, NodeId, NodeSet};
+use quorate_core::base::{GroupId, NodeId, NodeSet, SortedMap};
 use quorate_core::catalog::regions::can_pin_leaders;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ const TICKS_BETWEEN_MAX: u32 = 32;
 /// Runs until the admin thread ends.
 pub(crate) async fn run(context: Rc<Context>) {
     // The ticks for which each group has been led from here although it could move.
-    let mut waiting: BTreeMap<GroupId, u32> = BTreeMap::new();
+    let mut waiting: SortedMap<GroupId, u32> = SortedMap::new();
     loop {
         env::sleep(TICK).await;
         let before = std::mem::take(&mut waiting);

@@ -5,7 +5,7 @@
 use super::keys::{Keys, file};
 use super::{ConsensusConfig, Error};
 use quorate_core::base::hex::to_hex;
-use quorate_core::base::{Digest, NodeId};
+use quorate_core::base::{Arrange, Digest, NodeId};
 use quorate_core::crypto::threshold::{DEALING_BYTES_MAX, Dealing, Recipients};
 use quorate_core::limits::NODES_MAX;
 use quorate_runtime::config::text_file;
@@ -18,7 +18,7 @@ const FILE_BYTES_MAX: u64 = (NODES_MAX * DEALING_BYTES_MAX) as u64;
 /// Deals for a cluster that begins with exactly these nodes, unless that has been done.
 pub(super) fn write(directory: &Path, node_ids: &[String]) -> Result<(), Error> {
     let mut members = node_ids.to_vec();
-    members.sort();
+    members.arrange();
     members.dedup();
     if !(1..=NODES_MAX).contains(&members.len()) {
         return Ok(());

@@ -5,12 +5,11 @@
 use super::queue::{Gathered, Kind, Outcome, Queue, Replies};
 use super::{Error, error};
 use crate::startup::wiring::{ClientEnds, Ending};
-use quorate_core::base::{Body, Instant, ReadMode};
+use quorate_core::base::{Body, Instant, ReadMode, SortedMap};
 use quorate_core::wire::hop::{Answer, Demand};
 use quorate_front::Lingering;
 use quorate_runtime::io::{Agent, Driver};
 use quorate_runtime::meter::{Metered, Report};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The most write batches in flight, and the most read batches. The ring to the replica holds more than both together.
@@ -22,9 +21,9 @@ pub(super) struct Front {
     ending: Ending,
     lingering: Lingering,
     /// By sequence number.
-    writes: BTreeMap<u64, InFlight>,
+    writes: SortedMap<u64, InFlight>,
     /// By id.
-    reads: BTreeMap<u64, InFlight>,
+    reads: SortedMap<u64, InFlight>,
     last_write: u64,
     last_read: u64,
     /// When the write batch that is gathering was first seen, and when it is looked at next.

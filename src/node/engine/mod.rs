@@ -49,7 +49,7 @@ use crate::sync::bell::once;
 use guest::{Custom, MakeGuest};
 use key_value::KeyValue;
 use queue::{Kind, Ticket};
-use quorate_core::base::{Slot, Term};
+use quorate_core::base::{Arrange, Slot, Term};
 use quorate_core::machine::Buffered;
 use quorate_core::protocol::rpc::Call;
 use run::Run;
@@ -110,7 +110,7 @@ impl ConsensusEngine {
         let mut peers =
             peers.iter().map(|peer| config::node_id(peer.as_ref())).collect::<Result<Vec<_>, _>>()?;
         peers.retain(|peer| *peer != node_id);
-        peers.sort();
+        peers.arrange();
         peers.dedup();
         let (guest, (started, outcome)) = ((self.0.make_guest)(), once());
         {

@@ -15,7 +15,7 @@ use crate::events::{Event, Field, Level};
 use crate::startup::threads::panic_message;
 use crate::sync::bell::Give;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
-use quorate_core::base::{Slot, lock};
+use quorate_core::base::{Arrange, Slot, lock};
 use quorate_runtime::config::Resolved;
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -173,7 +173,7 @@ impl Supervisor<'_> {
             return self.await_invitation(directory, "join is set");
         }
         let mut members = [peers, std::slice::from_ref(node_id)].concat();
-        members.sort();
+        members.arrange();
         // A node that joins may name any of the members, so its list need not be a valid cluster.
         let fits = members.len() == config.cluster_size;
         let asking = ConsensusConfig {

@@ -4,10 +4,9 @@ use crate::events::{Event, EventSink};
 use crate::groups::Directory;
 use crate::replica::group::ROOM_MIN;
 use crate::status::{LogFacts, Status};
-use quorate_core::base::NodeId;
+use quorate_core::base::{NodeId, SortedSet};
 use quorate_core::wire::hop::LinkEvent;
 use quorate_runtime::log::Told as LogTold;
-use std::collections::BTreeSet;
 
 /// Publishes the state of one shard's log.
 pub struct LogSight {
@@ -48,12 +47,12 @@ pub(crate) fn disk_error(log: &LogTold) -> Option<String> {
 pub struct LinksSight {
     shard: u8,
     /// The peers whose link this shard has logged as down.
-    logged: BTreeSet<NodeId>,
+    logged: SortedSet<NodeId>,
 }
 
 impl LinksSight {
     pub fn new(shard: u8) -> LinksSight {
-        LinksSight { shard, logged: BTreeSet::new() }
+        LinksSight { shard, logged: SortedSet::new() }
     }
 
     pub fn publish(&mut self, status: &Status, events: &EventSink, event: LinkEvent) {

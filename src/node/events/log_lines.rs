@@ -4,8 +4,8 @@
 
 use super::{EventSink, Field, Stamped};
 use crossbeam::channel::{Receiver, Sender, after, bounded, never, select};
+use quorate_core::base::SortedMap;
 use serde_json::{Map, Value, json};
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::{self, Write};
 use std::thread::JoinHandle;
@@ -76,7 +76,7 @@ fn write_all(receiver: &Receiver<Stamped>, ended: &Receiver<()>, mut writer: Wri
 struct Writer {
     format: LogFormat,
     node: u8,
-    kinds: BTreeMap<&'static str, Rate>,
+    kinds: SortedMap<&'static str, Rate>,
 }
 
 /// How many lines of a kind may still come.
@@ -88,7 +88,7 @@ struct Rate {
 
 impl Writer {
     fn new(format: LogFormat, node: u8) -> Writer {
-        Writer { format, node, kinds: BTreeMap::new() }
+        Writer { format, node, kinds: SortedMap::new() }
     }
 
     fn holds_back(&self) -> bool {

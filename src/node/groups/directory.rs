@@ -7,7 +7,7 @@ use super::nodes::Unlogged;
 use crate::identity::members;
 use crate::observations::Detection;
 use crate::sizes::Sizes;
-use quorate_core::base::{GROUP_ONE, GroupId, Latest, Number, lock};
+use quorate_core::base::{GROUP_ONE, GroupId, Latest, Number, SortedSet, lock};
 use quorate_core::catalog::{Catalog, Router};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::protocol::bft::EpochCertificate;
@@ -15,7 +15,7 @@ use quorate_core::wire::roster::Roster;
 use quorate_front::Fronts;
 use quorate_front::shared::routes::Routes;
 use quorate_runtime::config::Resolved;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -29,7 +29,7 @@ pub struct Groups {
     pub all: BTreeMap<GroupId, Arc<Group>>,
     /// The groups whose replica on this node is being deleted. The node starts no new one until [`Directory::release`], so every agent
     /// sees the group without a replica in between, however fast the catalog changes.
-    pub(crate) retiring: BTreeSet<GroupId>,
+    pub(crate) retiring: SortedSet<GroupId>,
 }
 
 impl Groups {
@@ -99,7 +99,7 @@ impl Directory {
     pub fn new(config: &Resolved, sizes: &Sizes, certificate: &EpochCertificate) -> Directory {
         let roster = Roster::new(members::roll(config, sizes, certificate));
         let (config, sizes) = (Arc::new(config.clone()), *sizes);
-        let (groups, routes) = build(Arc::new(config.catalog()), None, BTreeSet::new(), (&config, sizes, 0));
+        let (groups, routes) = build(Arc::new(config.catalog()), None, SortedSet::new(), (&config, sizes, 0));
         groups.first().told.replicas.set(certificate.membership.members.len() as u64);
         let (groups, routes) = (Latest::new(groups), Latest::new(routes));
         let (changing, durable, recovered) = Default::default();
@@ -211,21 +211,29 @@ impl Directory {
     }
 
     /// Records that the next shard builds its replicas from the returned groups. `stale` are its groups with records of an earlier replica.
-    pub(crate) fn recover_shard(&self, stale: &BTreeSet<GroupId>) -> Arc<Groups> {
+    pub(crate) fn recover_shard(&self, stale: &SortedSet<GroupId>) -> Arc<Groups> {
         let _changing = lock(&self.0.changing);
         let current = self.latest();
         if stale.iter().any(|id| current.all.contains_key(id)) {
-            self.publish(current.catalog.clone(), &current, &current.retiring | stale);
+            self.publish(
+                current.catalog.clone(),
+                &current,
+                current.retiring.iter().chain(stale).copied().collect(),
+            );
         }
         self.0.recovered.fetch_add(1, Ordering::AcqRel);
         self.latest()
     }
 
     /// Records that the replicas of these groups are deleted.
-    pub(crate) fn release(&self, deleted: &BTreeSet<GroupId>) {
+    pub(crate) fn release(&self, deleted: &SortedSet<GroupId>) {
         let _changing = lock(&self.0.changing);
         let current = self.latest();
-        self.publish(current.catalog.clone(), &current, &current.retiring - deleted);
+        self.publish(
+            current.catalog.clone(),
+            &current,
+            current.retiring.difference(deleted).copied().collect(),
+        );
     }
 
     /// Whether this node would accept `next` after `current`.
@@ -240,7 +248,7 @@ impl Directory {
         if next.continues(current) { Ok(()) } else { Err(Rejection::Conflict(current.version)) }
     }
 
-    fn publish(&self, catalog: Arc<Catalog>, current: &Groups, retiring: BTreeSet<GroupId>) {
+    fn publish(&self, catalog: Arc<Catalog>, current: &Groups, retiring: SortedSet<GroupId>) {
         let previous = (current, &*self.0.routes.latest());
         let node = (&self.0.config, self.0.sizes, self.0.recovered.load(Ordering::Acquire));
         let (groups, routes) = build(catalog, Some(previous), retiring, node);
@@ -253,7 +261,7 @@ impl Directory {
 fn build(
     catalog: Arc<Catalog>,
     previous: Option<(&Groups, &Routes)>,
-    mut retiring: BTreeSet<GroupId>,
+    mut retiring: SortedSet<GroupId>,
     (config, sizes, recovered): (&Arc<Resolved>, Sizes, u8),
 ) -> (Groups, Routes) {
     let shards = config.cluster.shards;

@@ -5,7 +5,7 @@ use super::status::{StoreStatus, Told};
 use super::triggers::Triggers;
 use crate::identity::members;
 use crate::sizes::Sizes;
-use quorate_core::base::{GROUP_ONE, GroupId, NodeId, NodeSet, Number, Slot, Term, Tuning};
+use quorate_core::base::{Arrange, GROUP_ONE, GroupId, NodeId, NodeSet, Number, Slot, Term, Tuning};
 use quorate_core::catalog::regions::Regions;
 use quorate_core::catalog::{Class, Configuration, Placement, shard_of};
 use quorate_core::crypto::ClusterId;
@@ -391,7 +391,7 @@ pub(super) fn layout(class: &Class, regions: &Regions) -> Vec<NodeSet> {
 fn smallest_quorum(regions: &[NodeSet]) -> Option<usize> {
     let needed = Quorum::new(regions.len(), regions.len().checked_sub(1)? / 3)?.strong();
     let mut majorities: Vec<usize> = regions.iter().map(|nodes| nodes.len() / 2 + 1).collect();
-    majorities.sort_unstable();
+    majorities.arrange();
     Some(majorities[..needed].iter().sum())
 }
 

@@ -2,6 +2,7 @@
 
 use super::{Connectivity, Observation};
 use crate::sync::env;
+use quorate_core::base::Arrange;
 use quorate_core::base::lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -32,7 +33,7 @@ impl Reports {
         reports.retain(|_, (at, _)| env::since(*at) < REPORT_LASTS);
         view.monitors = reports.keys().cloned().collect();
         let mut newest: Vec<_> = reports.values().collect();
-        newest.sort_by_key(|(at, _)| std::cmp::Reverse(*at));
+        newest.arrange_by_key(|(at, _)| std::cmp::Reverse(*at));
         // A report can be seconds old, so it counts only for members that this node's side has no news of.
         let known: BTreeSet<u32> =
             view.observations.iter().flat_map(|row| row.linked.iter().chain([&row.node])).copied().collect();

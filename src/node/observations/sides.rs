@@ -1,5 +1,6 @@
 //! [`Connectivity`]: the sides of a partition, derived from what each member observes. Members are named by their ids.
 
+use quorate_core::base::Arrange;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -91,7 +92,7 @@ impl Connectivity {
             let votes = |node: &u32| neighbours(*node).filter(|other| self.voters.contains(other)).count();
             sides.push(Side { has_quorum: nodes.iter().any(|node| self.quorum <= votes(node)), nodes });
         }
-        sides.sort_by_key(|side| std::cmp::Reverse(side.nodes.len()));
+        sides.arrange_by_key(|side| std::cmp::Reverse(side.nodes.len()));
         let hears = |a: u32, b: u32| rows.get(&a).map(|row| row.hears.contains(&b));
         let cut = |(a, b): (u32, u32)| match (hears(a, b), hears(b, a)) {
             _ if is_linked(a, b) != Some(false) => None,

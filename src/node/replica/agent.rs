@@ -39,7 +39,7 @@ use output::Waiting;
 use progress::Progress;
 use quorate_core::base::ring::{Consumer, Producer};
 use quorate_core::base::{
-    Body, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Origin, Slot, Stamp, Ticket,
+    Body, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Origin, Slot, SortedMap, Stamp, Ticket,
 };
 use quorate_core::catalog::switch::untagged;
 use quorate_core::crypto::SigningKey;
@@ -57,7 +57,7 @@ use quorate_runtime::io::agent::FULL_PAUSE;
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::{Agent, Driver};
 use quorate_runtime::meter::latencies;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
@@ -219,15 +219,15 @@ pub struct ReplicaAgent<E> {
     /// The numbers of group 1 and of the shard as a whole.
     told: Told,
     /// The numbers of each hosted group.
-    progress: BTreeMap<GroupId, Progress>,
+    progress: SortedMap<GroupId, Progress>,
     /// The groups whose store is behind their core, and group 1. Only their stores' numbers are polled.
     applying: Applying,
     /// A replica that runs without a node has only the groups that it was given.
     hosting: Option<Hosting<E>>,
     switches: switching::Switches,
-    backlogs: BTreeMap<GroupId, VecDeque<Demand>>,
+    backlogs: SortedMap<GroupId, VecDeque<Demand>>,
     /// Until when a group ignores a peer that has flooded it.
-    barred: BTreeMap<(GroupId, NodeId), Instant>,
+    barred: SortedMap<(GroupId, NodeId), Instant>,
     effects: Effects,
     waiting: Waiting,
     /// No input was taken then, because a ring was full.
@@ -254,7 +254,7 @@ pub struct ReplicaAgent<E> {
     probes: Vec<(u64, Option<Slot>, Probe)>,
     probe_next: u64,
     /// The leadership transfers in progress, each with its target and the operator's callback.
-    transfers: BTreeMap<GroupId, (Option<NodeId>, Verdict)>,
+    transfers: SortedMap<GroupId, (Option<NodeId>, Verdict)>,
     counts: Counts,
     classes: ClassMetrics,
     /// Nanoseconds that batches of the front waited for a turn.
@@ -283,7 +283,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             told.leaderless.set(seat.capabilities.is_leaderless().into());
             (GROUP_ONE, Progress::of_first(&heard, told.clone(), seat.engine.last()))
         });
-        let progress: BTreeMap<GroupId, Progress> = first.into_iter().collect();
+        let progress: SortedMap<GroupId, Progress> = first.into_iter().collect();
         let lost_seen = heard.peers.iter().map(|(_, numbers)| numbers.lost.get()).collect();
         ReplicaAgent {
             shard,
@@ -295,8 +295,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             progress,
             hosting: None,
             switches: switching::Switches::default(),
-            backlogs: BTreeMap::new(),
-            barred: BTreeMap::new(),
+            backlogs: SortedMap::new(),
+            barred: SortedMap::new(),
             effects: Effects::default(),
             waiting: Waiting::default(),
             blocked_at: None,
@@ -314,7 +314,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             followers_at: None,
             probes: Vec::new(),
             probe_next: PROBE,
-            transfers: BTreeMap::new(),
+            transfers: SortedMap::new(),
             counts: Counts::default(),
             classes: ClassMetrics::default(),
             queue: latencies(),

@@ -1,14 +1,13 @@
 //! [`Applying`]: the groups whose stores the replica waits for.
 
-use quorate_core::base::GroupId;
-use std::collections::BTreeSet;
+use quorate_core::base::{GroupId, SortedSet};
 
 /// The most groups that one turn polls. After a start or a failover thousands wait, and the store gets to only a few of them per turn.
 const POLLS_PER_TURN: usize = 256;
 
 /// A set of groups that are polled in rotation.
 pub(super) struct Applying {
-    groups: BTreeSet<GroupId>,
+    groups: SortedSet<GroupId>,
     /// Where the next poll begins.
     next: GroupId,
 }

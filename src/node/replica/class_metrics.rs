@@ -6,11 +6,10 @@ use super::shard::Effects;
 use super::timings;
 use crate::groups::PerClass;
 use hdrhistogram::Histogram;
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, Origin};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, Origin, SortedMap};
 use quorate_core::catalog::Catalog;
 use quorate_core::wire::hop::{Answer, Decided, Demand, Failure};
 use quorate_runtime::meter::Report;
-use std::collections::BTreeMap;
 
 /// A batch that a snapshot settles is never seen again. So all pending batches are forgotten once there are this many.
 const PENDING_MAX: usize = 16 << 10;
@@ -36,7 +35,7 @@ pub(super) struct ClassMetrics {
     classes: PerClass<Class>,
     remote_commands: PerClass<u64>,
     /// When each write batch without an outcome left the front end, by group and sequence number.
-    pending: BTreeMap<(GroupId, u64), Instant>,
+    pending: SortedMap<(GroupId, u64), Instant>,
 }
 
 impl ClassMetrics {

@@ -1,14 +1,13 @@
 //! The next time-out over all groups of a shard.
 
-use quorate_core::base::{GroupId, Instant};
-use std::collections::{BTreeMap, BTreeSet};
+use quorate_core::base::{GroupId, Instant, SortedMap, SortedSet};
 
 /// Exact: a deadline that has moved wakes nobody. Most slots of a PBFT group have one for a moment, which is soon replaced by a later one.
 #[derive(Default)]
 pub struct Deadlines {
     /// Invariant: the same as `of`, by time.
-    due: BTreeSet<(Instant, GroupId)>,
-    of: BTreeMap<GroupId, Instant>,
+    due: SortedSet<(Instant, GroupId)>,
+    of: SortedMap<GroupId, Instant>,
 }
 
 impl Deadlines {

@@ -4,7 +4,7 @@
 //! Peers keep the reported log position as evidence against a later rollback (`net::continuity`).
 
 use quorate_core::base::level::Levels;
-use quorate_core::base::{Instant, NodeId, NodeSet, Number, Stamp, level};
+use quorate_core::base::{Arrange, Instant, NodeId, NodeSet, Number, Stamp, level};
 use quorate_core::wire::forward::Message;
 use quorate_core::wire::hop::PeerNumbers;
 use quorate_core::wire::level::Vote;
@@ -88,7 +88,7 @@ impl Monitor {
     pub(super) fn compare_clocks(&mut self, now: Instant, clock: Stamp, members: NodeSet, peers: &Peers) {
         let known = peers.iter().filter(|(id, _)| members.contains(*id));
         let mut clocks: Vec<Stamp> = known.filter_map(|(_, peer)| peer.clock(now)).chain([clock]).collect();
-        clocks.sort_unstable_by(|a, b| b.cmp(a));
+        clocks.arrange_by(|a, b| b.cmp(a));
         self.quorum_offset = clocks.get(members.len() / 2).map(|shared| shared.0.wrapping_sub(now.millis()));
         self.ceiling_offset =
             clocks.iter().nth_back(members.len() / 2).map(|ceiling| ceiling.0.wrapping_sub(now.millis()));

@@ -4,10 +4,9 @@ use super::group::Seat;
 use super::reads::{self, Reads};
 use super::stale_reads::StaleReads;
 use bytes::Bytes;
-use quorate_core::base::{GroupId, Instant, ReadMode, Slot};
+use quorate_core::base::{GroupId, Instant, ReadMode, Slot, SortedSet};
 use quorate_core::protocol::{Input, Lead, LeaseCounts, Outbox, ReadClock};
 use quorate_core::wire::hop::{Answer, Decided, Demand, Failure};
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Marks the rounds of lease reads. They are numbered apart, because an index that rests on a lease must serve no other read.
@@ -35,7 +34,7 @@ pub(super) struct ReadPolicy {
     /// Batches of bounded reads that were refused.
     pub refused: u64,
     /// The groups in which a degrading read has fallen back in this burst. The agent empties it.
-    pub degraded: BTreeSet<GroupId>,
+    pub degraded: SortedSet<GroupId>,
 }
 
 /// Reads the monotonic clock anew, and returns it with [`ReadClock::trusted_since`].

@@ -5,7 +5,7 @@
 //! a later state than one that was sent after it on the same connection.
 
 use bytes::Bytes;
-use quorate_core::base::{Instant, Slot};
+use quorate_core::base::{Arrange, Instant, Slot};
 use quorate_core::wire::hop::Failure;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -140,7 +140,7 @@ impl Reads {
         while self.waiting.front().is_some_and(is_served) {
             served.extend(self.waiting.pop_front());
         }
-        served.sort_unstable_by_key(|demand| demand.id);
+        served.arrange_by_key(|demand| demand.id);
         self.granted.extend(served.into_iter().map(|demand| (slot, demand)));
     }
 

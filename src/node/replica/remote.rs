@@ -7,19 +7,18 @@
 use super::read_router::{Read, ReadRouter};
 use super::route::{self, Dispatch, Route};
 use crate::groups::Group;
-use quorate_core::base::{Body, GroupId, Instant, NodeId, NodeSet, Origin};
+use quorate_core::base::{Body, GroupId, Instant, NodeId, NodeSet, Origin, SortedMap};
 use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::wire::forward::{Message, Refusal, Reply, STALE_READ_LANE};
 use quorate_core::wire::hop::{Answer, Demand, Failure, Outgoing};
 use quorate_front::native::{Core, WINDOW, reply_ends};
-use std::collections::BTreeMap;
 
 /// The client of one group. It numbers writes and reads in one sequence, which continues when the group switches protocols.
 pub(super) struct Remote {
     pub link: Link,
     sequence: u64,
     /// The outstanding batches, each with its growth.
-    open: BTreeMap<u64, (Request, Body, u64)>,
+    open: SortedMap<u64, (Request, Body, u64)>,
     /// The answers that an earlier link had not handed over.
     answers: Vec<Answer>,
     pub router: ReadRouter,
@@ -60,7 +59,7 @@ impl Remote {
         Remote {
             link,
             sequence: 0,
-            open: BTreeMap::new(),
+            open: SortedMap::new(),
             answers: Vec::new(),
             router: ReadRouter::default(),
         }
@@ -218,7 +217,7 @@ impl Remote {
 }
 
 /// Turns a link's answer into the one that the front end waits for.
-fn rename(open: &mut BTreeMap<u64, (Request, Body, u64)>, answer: Answer) -> Option<Answer> {
+fn rename(open: &mut SortedMap<u64, (Request, Body, u64)>, answer: Answer) -> Option<Answer> {
     Some(match answer {
         Answer::Write { sequence, replies, ends, made, voices } => match open.remove(&sequence)?.0 {
             Request::Write(sequence) => Answer::Write { sequence, replies, ends, made, voices },
@@ -250,7 +249,7 @@ pub(super) struct Forwarder {
     /// Nothing is sent before this time, because the previous target has just refused.
     paused_until: Option<Instant>,
     /// The same batches as in `route`.
-    open: BTreeMap<u64, Body>,
+    open: SortedMap<u64, Body>,
     answers: Vec<Answer>,
     dispatches: Vec<Dispatch>,
 }
@@ -275,7 +274,7 @@ impl Forwarder {
             may_retry_elsewhere: true,
             waiting_since: Instant::ZERO,
             paused_until: None,
-            open: BTreeMap::new(),
+            open: SortedMap::new(),
             answers: Vec::new(),
             dispatches: Vec::new(),
         }

@@ -5,7 +5,7 @@ use super::group;
 use super::remote::{Forwarder, Link, Remote};
 use super::shard::{Effects, Shard};
 use crate::groups::{Group, Groups};
-use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Origin};
+use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Origin, SortedMap, SortedSet};
 use quorate_core::catalog::node_at;
 use quorate_core::crypto::SigningKey;
 use quorate_core::protocol::Lead;
@@ -14,15 +14,14 @@ use quorate_core::wire::grouped::append_selected;
 use quorate_core::wire::hop::{Answer, Outgoing};
 use quorate_core::wire::members::{Voices, client_position};
 use quorate_front::native::{self, Auth, Core};
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A client is created on first use, and kept while its group exists, because its sequence numbers must keep rising.
 pub(super) struct Remotes {
     origin: Origin,
-    clients: BTreeMap<GroupId, (Arc<Group>, Remote)>,
+    clients: SortedMap<GroupId, (Arc<Group>, Remote)>,
     /// The clients with outstanding batches.
-    busy: BTreeSet<GroupId>,
+    busy: SortedSet<GroupId>,
     touched: Vec<GroupId>,
     deadlines: Deadlines,
     answers: Vec<Answer>,
@@ -35,8 +34,8 @@ impl Remotes {
         Remotes {
             // Both kinds of link use lane 0, and a group has its client on one shard only.
             origin: Origin { node: client_position(node.node), lane: 0, ..node },
-            clients: BTreeMap::new(),
-            busy: BTreeSet::new(),
+            clients: SortedMap::new(),
+            busy: SortedSet::new(),
             touched: Vec::new(),
             deadlines: Deadlines::default(),
             answers: Vec::new(),

@@ -5,7 +5,7 @@
 
 use super::group::Seat;
 use super::read_modes::{FreshClock, ReadPolicy};
-use quorate_core::base::{Body, GroupId, Instant, NodeId, Origin, Slot};
+use quorate_core::base::{Body, GroupId, Instant, NodeId, Origin, Slot, SortedMap};
 use quorate_core::limits::is_client;
 use quorate_core::protocol::{Lead, ReadClock};
 use quorate_core::wire::Entry;
@@ -13,13 +13,13 @@ use quorate_core::wire::forward::STALE_READ_LANE;
 use quorate_core::wire::hop::Decided;
 use quorate_core::wire::sequence::{Verdict, judge};
 use quorate_front::native::WINDOW;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// By the non-member's id as a client.
 #[derive(Default)]
 pub(super) struct RoutedReads {
-    senders: BTreeMap<NodeId, Sender>,
+    senders: SortedMap<NodeId, Sender>,
     is_waiting: bool,
 }
 

@@ -19,7 +19,8 @@ use super::route::{self, Dispatch, Route};
 use super::timings::Timings;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{
-    Body, GROUP_ONE, GroupId, Instant, JobId, NodeId, NodeSet, Origin, Slot, Stamp, Ticket, place,
+    Body, GROUP_ONE, GroupId, Instant, JobId, NodeId, NodeSet, Origin, Slot, SortedMap, SortedSet, Stamp,
+    Ticket, place,
 };
 use quorate_core::crypto::SigningKey;
 use quorate_core::protocol::bft::Conviction;
@@ -34,7 +35,6 @@ use quorate_core::wire::level::Vote;
 use quorate_core::wire::sequence::Verdict;
 use quorate_core::wire::{Batch, EntryKind, Message, Record};
 use quorate_runtime::config::Times;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The most timeouts in one burst. It is well below the messages of a burst, so that an overloaded shard completes the elections that it
 /// has begun before it begins more.
@@ -86,9 +86,9 @@ pub struct Shard<E> {
     options: Options,
     /// If set, each group's time limits follow from these and its protocol, instead of from `options`.
     times: Option<Times>,
-    seats: BTreeMap<GroupId, Seat<E>>,
+    seats: SortedMap<GroupId, Seat<E>>,
     /// The eras of the groups that have switched protocols. A dropped group stays until its last records are handed over.
-    eras: BTreeMap<GroupId, u32>,
+    eras: SortedMap<GroupId, u32>,
     out: Outbox,
     /// Without it, each core runs its own tasks.
     offload: Option<Offload>,
@@ -98,9 +98,9 @@ pub struct Shard<E> {
     /// The peers with a live link, once the host has allowed groups to quiesce.
     linked: Option<NodeSet>,
     /// The groups that were not quiescent when they were last settled.
-    awake: BTreeSet<GroupId>,
+    awake: SortedSet<GroupId>,
     /// Those of them that may wait for a write. Only they get `Input::Durable`, so a sync does not cost a step of every group.
-    writing: BTreeSet<GroupId>,
+    writing: SortedSet<GroupId>,
     durable: Ticket,
     /// The groups that the last `settle` covered.
     settled: Vec<GroupId>,
@@ -136,15 +136,15 @@ impl<E: Lead> Shard<E> {
         Shard {
             options,
             times: None,
-            seats: BTreeMap::new(),
-            eras: BTreeMap::new(),
+            seats: SortedMap::new(),
+            eras: SortedMap::new(),
             out: Outbox::default(),
             offload: None,
             gate: Gate::default(),
             unheard: NodeSet::default(),
             linked: None,
-            awake: BTreeSet::new(),
-            writing: BTreeSet::new(),
+            awake: SortedSet::new(),
+            writing: SortedSet::new(),
             durable: Ticket::ZERO,
             settled: Vec::new(),
             past: Timings::default(),

@@ -1,9 +1,8 @@
 //! The files that keep a replica fenced across a restart. `GROUP.fence` lies beside the group's snapshots, and holds in decimal the slot
 //! that the replica had applied when it was fenced.
 
-use quorate_core::base::{GroupId, Slot};
+use quorate_core::base::{GroupId, Slot, SortedMap};
 use quorate_runtime::fs;
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -17,7 +16,7 @@ pub(crate) fn write(directory: &Path, group: GroupId, slot: Slot) -> io::Result<
 }
 
 /// The fenced groups. A file that cannot be read still fences its group.
-pub(crate) fn survey(directory: &Path) -> io::Result<BTreeMap<GroupId, Slot>> {
+pub(crate) fn survey(directory: &Path) -> io::Result<SortedMap<GroupId, Slot>> {
     let fence = |path: PathBuf| {
         let group = path.file_name()?.to_str()?.strip_suffix(".fence")?.parse().ok()?;
         let slot = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());

@@ -5,7 +5,7 @@ pub mod format;
 pub mod proofs;
 
 use format::Reader;
-use quorate_core::base::{GROUP_ONE, GroupId, Slot};
+use quorate_core::base::{Arrange, GROUP_ONE, GroupId, Slot};
 use quorate_runtime::fs;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -71,7 +71,7 @@ pub fn survey_all(directory: &Path) -> io::Result<BTreeMap<GroupId, Vec<Found>>>
         let Some((group, slot)) = name_of(&path).and_then(parse) else { continue };
         all.entry(group).or_default().push(Found { bytes: fs::size(&path)?, path, slot });
     }
-    all.values_mut().for_each(|found| found.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.slot)));
+    all.values_mut().for_each(|found| found.arrange_by_key(|snapshot| std::cmp::Reverse(snapshot.slot)));
     Ok(all)
 }
 

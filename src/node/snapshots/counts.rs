@@ -2,16 +2,15 @@
 
 use super::compare::Check;
 use crate::groups::Directory;
-use quorate_core::base::{GROUP_ONE, GroupId, lock};
+use quorate_core::base::{GROUP_ONE, GroupId, SortedMap, lock};
 use quorate_runtime::meter::{Metered, Report};
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 /// The counters of a snapshot manager. Only the admin thread touches them, so the lock is always free.
 #[derive(Default)]
 pub struct Counts {
     /// Those of dropped groups stay, for the totals.
-    groups: Mutex<BTreeMap<GroupId, Tally>>,
+    groups: Mutex<SortedMap<GroupId, Tally>>,
     shard: Option<(Directory, u8)>,
 }
 

@@ -9,13 +9,13 @@ use super::install::Staged;
 use crate::sync::bell::Bell;
 use crate::sync::env;
 use glommio::sync::Semaphore;
-use quorate_core::base::GroupId;
 use quorate_core::base::ring::Consumer;
+use quorate_core::base::{GroupId, SortedMap};
 use quorate_core::wire::compare::Report;
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Keep, Kept};
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ struct Inbox {
 
 /// The inboxes of the groups that have requests or unfinished transfers.
 pub(super) struct Inboxes {
-    groups: RefCell<BTreeMap<GroupId, Inbox>>,
+    groups: RefCell<SortedMap<GroupId, Inbox>>,
     bytes: Cell<usize>,
     running: Semaphore,
 }

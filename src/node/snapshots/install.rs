@@ -9,11 +9,10 @@ use super::{Check, Core, FULL_PAUSE};
 use crate::events::Event;
 use crate::sync::env;
 use glommio::sync::Semaphore;
-use quorate_core::base::{Body, GroupId};
+use quorate_core::base::{Body, GroupId, SortedMap};
 use quorate_core::wire::hop::{Kept, Load, SnapshotId, StateHead};
 use quorate_store::snapshot::inspect::Inspection;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -38,12 +37,12 @@ type Pending = (Vec<SnapshotId>, Rc<Semaphore>);
 
 /// The received snapshots that are complete and not yet with the store, and the requests to send one again.
 pub(super) struct Installs {
-    pending: RefCell<BTreeMap<GroupId, Pending>>,
+    pending: RefCell<SortedMap<GroupId, Pending>>,
     turns: Semaphore,
     /// Snapshots that have failed and will be requested again in a moment.
-    retrying: RefCell<BTreeMap<GroupId, SnapshotId>>,
+    retrying: RefCell<SortedMap<GroupId, SnapshotId>>,
     /// What each group requested again last, from which offset and when.
-    asked: RefCell<BTreeMap<GroupId, (SnapshotId, u64, Instant)>>,
+    asked: RefCell<SortedMap<GroupId, (SnapshotId, u64, Instant)>>,
 }
 
 impl Installs {

@@ -6,10 +6,10 @@ use crate::events::Event;
 use crate::sync::bell::Bell;
 use crate::sync::env;
 use quorate_core::base::ring::Consumer;
-use quorate_core::base::{GroupId, level};
+use quorate_core::base::{GroupId, SortedMap, level};
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Keep, Kept, SnapshotId};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::rc::Rc;
 
@@ -20,7 +20,7 @@ struct Own {
 }
 
 /// The chunks of a group that has no snapshot here are ignored: its snapshot failed or is obsolete.
-type Writers = BTreeMap<GroupId, Own>;
+type Writers = SortedMap<GroupId, Own>;
 
 /// How far the store's ring is read ahead in search of newer snapshots.
 const AHEAD_VALUES_MAX: usize = 1024;

@@ -46,7 +46,7 @@ use glommio::sync::Semaphore;
 use inbox::Inboxes;
 use install::Installs;
 use quorate_core::base::ring::{Consumer, Producer};
-use quorate_core::base::{Body, GROUP_ONE, GroupId, NodeId, Slot};
+use quorate_core::base::{Body, GROUP_ONE, GroupId, NodeId, Slot, SortedMap, SortedSet};
 use quorate_core::catalog::shard_of;
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Keep, Kept, Load, SnapshotId};
@@ -57,7 +57,6 @@ use requests::Waiters;
 use retention::{Piece, Replaced, Shelf};
 use source::{PIECE_BYTES_MAX, Readers, Volume};
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -136,7 +135,7 @@ pub struct Keeper {
     limits: Limits,
     directory: Option<Directory>,
     shard: u8,
-    fences: BTreeMap<GroupId, Slot>,
+    fences: SortedMap<GroupId, Slot>,
 }
 
 impl Keeper {
@@ -167,7 +166,7 @@ impl Keeper {
             limits,
             directory,
             shard: 0,
-            fences: BTreeMap::new(),
+            fences: SortedMap::new(),
         }
     }
 
@@ -249,9 +248,9 @@ struct Core {
     comparisons: Comparisons,
     write_pace: Arc<Pace>,
     read_pace: Arc<Pace>,
-    shelves: RefCell<BTreeMap<GroupId, Shelf>>,
+    shelves: RefCell<SortedMap<GroupId, Shelf>>,
     /// The groups whose shelf holds a replaced snapshot.
-    shipping: RefCell<BTreeSet<GroupId>>,
+    shipping: RefCell<SortedSet<GroupId>>,
     inboxes: Inboxes,
     installs: Installs,
     retry_pause: Duration,

@@ -7,11 +7,10 @@ use super::Core;
 use super::source::Volume;
 use crate::status::snapshot_requests::{Callback, REQUESTS_MAX, too_many};
 use crate::sync::env;
-use quorate_core::base::{GroupId, Slot};
+use quorate_core::base::{GroupId, Slot, SortedMap};
 use quorate_core::wire::compare::Command;
 use quorate_core::wire::hop::Load;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -30,9 +29,9 @@ struct Waiter {
 #[derive(Default)]
 pub(super) struct Waiters {
     tickets: Cell<u64>,
-    groups: RefCell<BTreeMap<GroupId, Vec<Waiter>>>,
+    groups: RefCell<SortedMap<GroupId, Vec<Waiter>>>,
     /// Each with the time of its last use.
-    exports: RefCell<BTreeMap<GroupId, (Rc<Volume>, Instant)>>,
+    exports: RefCell<SortedMap<GroupId, (Rc<Volume>, Instant)>>,
 }
 
 impl Core {

@@ -2,9 +2,8 @@
 //! somebody still ships them.
 
 use super::source::Volume;
-use quorate_core::base::{Body, Slot};
+use quorate_core::base::{Body, Slot, SortedSet};
 use quorate_core::wire::hop::SnapshotId;
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -32,7 +31,7 @@ pub(super) struct Replaced {
     /// The snapshot that has left the shelf, if it is still being read.
     pub(super) in_use: Option<Rc<Volume>>,
     /// The files that no snapshot on the shelf needs any more.
-    pub(super) files: BTreeSet<PathBuf>,
+    pub(super) files: SortedSet<PathBuf>,
     /// The one of them that is full, sound and not being read.
     pub(super) reusable: Option<PathBuf>,
 }
@@ -78,7 +77,7 @@ impl Shelf {
             self.older.extend(is_shipped.then_some(retired));
         }
         self.forget_idle(now);
-        replaced.files = &replaced.files - &self.paths();
+        replaced.files = replaced.files.difference(&self.paths()).cloned().collect();
         replaced
     }
 
@@ -119,7 +118,7 @@ impl Shelf {
     }
 
     /// All files that have a name.
-    pub(super) fn paths(&self) -> BTreeSet<PathBuf> {
+    pub(super) fn paths(&self) -> SortedSet<PathBuf> {
         let parts = self.newest.iter().chain(&self.previous).flat_map(|placed| &placed.volume.parts);
         parts.map(|part| &part.path).chain(&self.lost).cloned().collect()
     }

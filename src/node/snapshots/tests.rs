@@ -188,9 +188,9 @@ impl Plane {
         began.map(|id| (id, content))
     }
     /// The bytes that were sent to the store for each group.
-    pub(super) fn loaded_by_group(&mut self) -> BTreeMap<GroupId, Vec<u8>> {
+    pub(super) fn loaded_by_group(&mut self) -> SortedMap<GroupId, Vec<u8>> {
         self.loading.extend(std::iter::from_fn(|| self.load.pop()));
-        let mut loaded = BTreeMap::<_, Vec<u8>>::new();
+        let mut loaded = SortedMap::<_, Vec<u8>>::new();
         for (group, load) in quorate_core::wire::grouped::drain_selected(&mut self.loading) {
             if let Load::Chunk(bytes) = load {
                 loaded.entry(group).or_default().extend_from_slice(&bytes);

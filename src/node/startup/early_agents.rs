@@ -5,6 +5,7 @@ use crate::agent::NodeAgent;
 use crate::error::CoreError;
 use crate::event_loop::{Core, start};
 use crossbeam::channel::{Receiver, TryRecvError};
+use quorate_core::base::Arrange;
 use quorate_core::base::place;
 use quorate_runtime::io::{Completion, Driver};
 
@@ -51,7 +52,7 @@ pub(crate) fn run(
 
 /// What they have begun goes on at the same places: operations under way are named by them.
 fn merge(mut core: Core, mut agents: Vec<Ahead>) -> Core {
-    agents.sort_by_key(|(slot, _)| *slot);
+    agents.arrange_by_key(|(slot, _)| *slot);
     for (slot, agent) in agents {
         core.agents.insert(slot, agent);
         core.begun.push(slot);

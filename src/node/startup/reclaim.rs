@@ -29,7 +29,10 @@ pub(crate) fn start(stored: impl Fn() -> (u64, u64) + Send + 'static) -> std::io
             }
             // A large collection has one key, and a page for about every 4 KiB.
             let (bytes, keys) = stored();
-            collapser.iter_mut().for_each(|collapser| collapser.step_for(keys.max(bytes >> 12)));
+            if let Some(collapser) = &mut collapser {
+                collapser.step_for(keys.max(bytes >> 12));
+                collapser.step_mapped(bytes);
+            }
         }
     };
     std::thread::Builder::new().name("reclaim".into()).stack_size(128 << 10).spawn(body)?;

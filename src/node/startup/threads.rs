@@ -14,7 +14,7 @@ use crate::identity::keys::Secrets;
 use crate::sizes::Sizes;
 use crossbeam::channel::{Receiver, Sender, bounded, select, unbounded};
 use quorate_core::base::place::Place as Work;
-use quorate_core::base::{Number, Origin};
+use quorate_core::base::{Arrange, Number, Origin};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::io::driver::Doorbell;
@@ -130,7 +130,7 @@ impl Threads {
         }
         drop(tell_bell);
         let mut found: Vec<Awake> = bells.iter().take(count).collect();
-        found.sort_by_key(|awake| awake.index);
+        found.arrange_by_key(|awake| awake.index);
         threads.ring = found.first().map(|awake| awake.ring.clone()).unwrap_or_default();
         threads
             .remarks

@@ -1,7 +1,7 @@
 //! [`Shares`]: how many of the bytes that wait for one peer belong to each group.
 
-use quorate_core::base::{GROUP_ONE, GroupId};
-use std::collections::{BTreeMap, VecDeque};
+use quorate_core::base::{GROUP_ONE, GroupId, SortedMap};
+use std::collections::VecDeque;
 
 /// Positions count the bytes that were queued for the peer since the node started. The link sends urgent frames out of order, so a share
 /// can end a few bytes early or late.
@@ -10,7 +10,7 @@ pub(super) struct Shares {
     /// Runs of one group's messages, oldest first: the position of the run's end, the group, and the run's bytes.
     runs: VecDeque<(u64, GroupId, u64)>,
     /// The sums of `runs`. It has no zeros.
-    groups: BTreeMap<GroupId, u64>,
+    groups: SortedMap<GroupId, u64>,
 }
 
 impl Shares {

@@ -4,13 +4,12 @@
 //! with the key by which it does. The replica takes a note for its own look if that is the key that counts for it, and looks for itself
 //! otherwise: its verdicts are the same with a judge and without. What does not hold is noted nowhere, and the replica finds the fault.
 
-use quorate_core::base::{GROUP_ONE, GroupId, NodeId, Number};
+use quorate_core::base::{GROUP_ONE, GroupId, NodeId, Number, SortedMap};
 use quorate_core::catalog::{Class, Placement};
 use quorate_core::crypto::Keyring;
 use quorate_core::protocol::registry;
 use quorate_core::wire::Opened;
 use quorate_core::wire::roster::Roster;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Whoever brings a signature that does not hold has so many of its next messages looked at by the replica alone, which for a while takes
@@ -33,17 +32,17 @@ pub struct Judge {
     /// Who leads, as the replica sees it.
     leader: Number,
     /// How many messages of each are not looked at here.
-    unseen: BTreeMap<NodeId, u32>,
+    unseen: SortedMap<NodeId, u32>,
     /// Without it there is only group 1.
     find_group: Option<FindGroup>,
     /// The keys of classes, by their first group and their epoch.
-    classes: BTreeMap<(GroupId, u64), Keyring>,
+    classes: SortedMap<(GroupId, u64), Keyring>,
 }
 
 impl Judge {
     /// Learns of the keys from the roster.
     pub fn new(roster: Roster, leader: Number) -> Judge {
-        let (keys, unseen, classes) = (Keyring::checking([]), BTreeMap::new(), BTreeMap::new());
+        let (keys, unseen, classes) = (Keyring::checking([]), SortedMap::new(), SortedMap::new());
         Judge { roster, seen: 0, keys, leader, unseen, find_group: None, classes }
     }
 

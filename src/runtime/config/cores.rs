@@ -1,5 +1,6 @@
 //! `placement.cores`: how many threads the data plane has, or which roles each of them plays.
 
+use quorate_core::base::Arrange;
 use quorate_core::limits::CORES_MAX;
 
 /// A role, and the agent that plays it. In the order in which a burst passes through them.
@@ -95,7 +96,7 @@ impl Cores {
                 ));
             }
         }
-        threads.iter_mut().for_each(|roles| roles.sort_unstable());
+        threads.iter_mut().for_each(|roles| roles.arrange());
         Ok(Cores::Roles(threads))
     }
 

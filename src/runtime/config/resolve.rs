@@ -8,7 +8,7 @@ use super::layers::{Layers, Setting, WrittenMember};
 use super::origin::Origin;
 use super::process::*;
 use super::{ConfigError, address, text_file, units};
-use quorate_core::base::{NodeId, level};
+use quorate_core::base::{Arrange, NodeId, level};
 use quorate_core::crypto::{ClusterId, PublicKey, VerifyingKey};
 use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
 use quorate_core::protocol::Capabilities;
@@ -388,7 +388,7 @@ impl Layers {
         }
         let (regions, joined_region) = self.regions(&members)?;
         let groups = self.definitions(&regions, members.iter().map(|member| member.id).collect())?;
-        members.sort_by_key(|m| m.id);
+        members.arrange_by_key(|m| m.id);
         let clients = self.native_clients(&members)?;
         let (joined, operator) = (self.joined(&members)?, self.operator()?);
         let (joined, joined_generation) =
@@ -467,7 +467,7 @@ impl Layers {
             }
             clients.push(client);
         }
-        clients.sort_by_key(|client| client.id);
+        clients.arrange_by_key(|client| client.id);
         Ok(clients)
     }
 

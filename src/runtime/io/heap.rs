@@ -38,10 +38,16 @@ pub fn release_free() {
 
 /// The addresses of the heap that `brk` grows.
 pub(super) fn heap() -> Option<Range<usize>> {
-    let maps = std::fs::read_to_string("/proc/self/maps").ok()?;
-    let ranges = maps.lines().filter(|line| line.ends_with("[heap]")).filter_map(|line| {
-        let (start, end) = line.split(' ').next()?.split_once('-')?;
-        Some(usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?)
-    });
-    ranges.reduce(|first, last| first.start..last.end)
+    mappings("[heap]").into_iter().reduce(|first, last| first.start..last.end)
+}
+
+/// The private writable mappings with this name. Anonymous ones have the empty name.
+pub(super) fn mappings(name: &str) -> Vec<Range<usize>> {
+    let range = |line: &str| {
+        let mut fields = line.split_ascii_whitespace();
+        let ((start, end), mode) = (fields.next()?.split_once('-')?, fields.next()?);
+        let range = usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?;
+        (mode == "rw-p" && fields.nth(3).unwrap_or("") == name).then_some(range)
+    };
+    std::fs::read_to_string("/proc/self/maps").unwrap_or_default().lines().filter_map(range).collect()
 }

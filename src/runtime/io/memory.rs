@@ -8,9 +8,8 @@
 
 use super::driver::{ALIGN, Buffer, BufferId, Doorbell, NoDoorbell, OpenOptions};
 use super::{Completion, Driver, Fd, FileId, Op, Outcome, Token};
-use quorate_core::base::{Instant, Prng, Stamp};
+use quorate_core::base::{Instant, Prng, SortedMap, Stamp};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -25,9 +24,9 @@ const ENOSPC: i32 = 28;
 /// Files that outlive the process.
 #[derive(Default)]
 pub struct Disk {
-    files: BTreeMap<PathBuf, File>,
+    files: SortedMap<PathBuf, File>,
     /// Writes that were submitted and have not completed, oldest first.
-    in_flight: BTreeMap<u64, Pending>,
+    in_flight: SortedMap<u64, Pending>,
     submitted: u64,
     /// Bytes that all files together may hold.
     capacity: Option<u64>,

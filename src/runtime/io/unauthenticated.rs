@@ -3,8 +3,8 @@
 //! The victim is the oldest connection of the source that has the most. A flood from one host therefore displaces only its own
 //! connections, and a flood from many hosts displaces those that have had the longest time to authenticate.
 
+use quorate_core::base::{SortedMap, SortedSet};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 /// An IPv4 address or an IPv6 /64 network, because one host often has all of the latter. `None` for a Unix socket.
@@ -21,15 +21,15 @@ pub(crate) fn source_of(address: &str) -> Source {
 /// Unauthenticated connections, each with a value. Ids must rise with the time of arrival.
 #[derive(Debug)]
 pub struct Strangers<T> {
-    connections: BTreeMap<u64, (Source, T)>,
-    sources: BTreeMap<Source, BTreeSet<u64>>,
+    connections: SortedMap<u64, (Source, T)>,
+    sources: SortedMap<Source, SortedSet<u64>>,
     /// For each source, the number of its connections and the id of its oldest.
-    ranking: BTreeSet<(usize, Reverse<u64>)>,
+    ranking: SortedSet<(usize, Reverse<u64>)>,
 }
 
 impl<T> Default for Strangers<T> {
     fn default() -> Strangers<T> {
-        Strangers { connections: BTreeMap::new(), sources: BTreeMap::new(), ranking: BTreeSet::new() }
+        Strangers { connections: SortedMap::new(), sources: SortedMap::new(), ranking: SortedSet::new() }
     }
 }
 
@@ -69,8 +69,8 @@ impl<T> Strangers<T> {
         self.connections.first_key_value().map(|(id, (_, value))| (*id, value))
     }
 
-    fn update(&mut self, source: Source, change: impl FnOnce(&mut BTreeSet<u64>) -> bool) {
-        let rank = |ids: &BTreeSet<u64>| Some((ids.len(), Reverse(*ids.first()?)));
+    fn update(&mut self, source: Source, change: impl FnOnce(&mut SortedSet<u64>) -> bool) {
+        let rank = |ids: &SortedSet<u64>| Some((ids.len(), Reverse(*ids.first()?)));
         let mut ids = self.sources.remove(&source).unwrap_or_default();
         if let Some(before) = rank(&ids) {
             self.ranking.remove(&before);

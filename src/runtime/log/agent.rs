@@ -163,6 +163,9 @@ impl LogAgent {
     }
 }
 
+/// How many waiting records are looked at to size a batch.
+const BURST_RECORDS_MAX: usize = 16;
+
 impl Agent for LogAgent {
     fn name(&self) -> &'static str {
         "log"
@@ -186,7 +189,8 @@ impl Agent for LogAgent {
         }
         if !self.lingers(driver.now()) {
             let records = &mut self.rings.records;
-            done += self.log.append(driver, &mut || records.pop());
+            let bytes = records.waiting().take(BURST_RECORDS_MAX).map(super::record::record_bytes).sum();
+            done += self.log.append_burst(driver, &mut || records.pop(), bytes);
             (self.write_at, self.is_behind) = (None, !records.is_empty());
         }
         done += self.fetch(driver);

@@ -136,9 +136,10 @@ impl Log {
         let is_far = LEAD * bytes.saturating_sub(room) < u64::from(preparing.filled);
         !self.is_quiet() && !self.disk_full && (is_far || (preparing.ready && self.is_busy()))
     }
+    /// Zeros spare each write a block of metadata, which a long write hardly notices.
     fn is_busy(&self) -> bool {
         let fastest = Duration::from_nanos(BUSY_FACTOR * self.figures.sync.min());
-        fastest + BUSY_BEYOND < self.lately
+        fastest + BUSY_BEYOND < self.lately || (PIECE as usize) < self.mean_write_bytes
     }
     /// Whether the next segment can be begun: it is ready, and no zeros are on their way to it, beside which no record may be written.
     pub(super) fn has_next(&self) -> bool {

@@ -14,10 +14,10 @@ use super::writer::{FETCH, Log};
 use crate::io::driver::ALIGN;
 use crate::io::{Completion, Driver, Op, Outcome};
 use bytes::Bytes;
-use quorate_core::base::{GroupId, Slot};
+use quorate_core::base::{GroupId, Slot, SortedSet};
 use quorate_core::catalog::GROUPS_MAX;
 use quorate_core::wire::hop::{LogFetch, LogFetched, RecordKind, Stored};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 /// How many errands are under way at most, answers that nobody has taken included.
 pub const FETCHES_MAX: usize = 8;
@@ -34,7 +34,7 @@ pub(super) struct Fetches {
     answers: VecDeque<LogFetched>,
     counter: u64,
     /// The groups that were dropped lately, if the log is not durable. It would otherwise wait for their entries.
-    dropped: BTreeSet<GroupId>,
+    dropped: SortedSet<GroupId>,
 }
 
 struct Running {

@@ -3,10 +3,10 @@
 
 use super::record::{self, BATCH_HEADER, Flaw, Head};
 use super::segment::FIRST_BATCH;
-use quorate_core::base::{GROUP_ONE, GroupId, Slot};
+use quorate_core::base::{GROUP_ONE, GroupId, Slot, SortedMap, SortedSet};
 use quorate_core::wire::hop::{RecordKind, Stored};
 use quorate_core::wire::record::CATALOG_RECORDS;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 /// Where a record lies. Locations in segments order as the log does; `archive` describes the others.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -40,7 +40,7 @@ pub(super) struct Usage {
     /// The bytes of all votes and floors.
     pub state_bytes: u64,
     /// How many votes and floors each segment holds. Those of group 1 are in every preamble and do not count.
-    pins: BTreeMap<u32, u32>,
+    pins: SortedMap<u32, u32>,
 }
 
 impl Usage {
@@ -94,7 +94,7 @@ pub struct Group {
     /// Each entry, at twelve bytes per slot.
     entries: VecDeque<Extent>,
     /// Where the newest value of each place lies, of a group whose places are not filled in order. All lie above the floor.
-    values: BTreeMap<Slot, Location>,
+    values: SortedMap<Slot, Location>,
     /// All notes and values above the floor, in the order of the log.
     notes: VecDeque<(Slot, Extent)>,
     /// The archive may hold records of the group.
@@ -199,12 +199,12 @@ impl Group {
 /// All groups of the shard, in the order of their ids.
 #[derive(Clone, Debug, Default)]
 pub struct Index {
-    groups: BTreeMap<GroupId, Group>,
+    groups: SortedMap<GroupId, Group>,
     usage: Usage,
     /// See `is_tombstone`.
-    tombstones: BTreeSet<Location>,
+    tombstones: SortedSet<Location>,
     /// The segments that hold a catalog, and whether they begin with one.
-    catalogs: BTreeMap<u32, bool>,
+    catalogs: SortedMap<u32, bool>,
     /// The newest segment in which a group was dropped.
     dropped_in: u32,
     /// A group other than group 1 has had records.

@@ -10,14 +10,14 @@ use super::index::{self, Location};
 use super::record::{Flaw, Head, Keys};
 use super::scan::{Expected, Source, Step, Survey};
 use bytes::Bytes;
-use quorate_core::base::{GroupId, Slot};
+use quorate_core::base::{GroupId, Slot, SortedMap};
 use quorate_core::wire::hop::{RecordKind, Stored};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// The live records of a log.
 #[derive(Default)]
 pub(super) struct Live {
-    groups: BTreeMap<GroupId, Group>,
+    groups: SortedMap<GroupId, Group>,
     /// The newest catalog.
     pub catalog: Option<Stored>,
     /// The tombstones in the segments (see `Index::is_tombstone`).

@@ -7,9 +7,9 @@
 
 use super::Report;
 use hdrhistogram::Histogram;
+use quorate_core::base::SortedMap;
 use quorate_core::base::lock;
 use serde_json::{Map, Value as Json, json};
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::Mutex;
 
@@ -49,7 +49,7 @@ type Labels = Vec<(&'static str, String)>;
 pub struct Figures {
     /// Put before the labels of every series, such as `node` and `group`.
     base: Labels,
-    families: BTreeMap<&'static str, Family>,
+    families: SortedMap<&'static str, Family>,
     declared: Vec<Declared>,
 }
 
@@ -150,7 +150,7 @@ fn seconds(nanos: u128) -> f64 {
 impl Figures {
     /// No figures yet; `base` goes before the labels of every series.
     pub fn new(base: &[(&'static str, &str)]) -> Figures {
-        Figures { base: owned(base), families: BTreeMap::new(), declared: Vec::new() }
+        Figures { base: owned(base), families: SortedMap::new(), declared: Vec::new() }
     }
 
     /// Forgets the figures and keeps the base labels.

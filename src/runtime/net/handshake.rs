@@ -20,7 +20,7 @@ mod hybrid;
 
 use super::continuity::{Continuity, Greeting};
 use crate::io::unauthenticated::Source;
-use quorate_core::base::{NodeId, Stamp, level};
+use quorate_core::base::{NodeId, SortedMap, Stamp, level};
 use quorate_core::crypto::tag::{has_hardware_aes, switch_to_aes};
 use quorate_core::crypto::{
     ClusterId, Exchange, Fingerprint, LinkKeys, Noise, NoiseError, PublicKey, SecretKey, Side,
@@ -168,7 +168,7 @@ pub struct Handshake {
     /// Where an accepted connection comes from.
     source: Source,
     /// The key of this node that each peer has refused from that source. Without it, `Identity::other_for` chooses the key.
-    refused_keys: Option<BTreeMap<NodeId, PublicKey>>,
+    refused_keys: Option<SortedMap<NodeId, PublicKey>>,
     /// The number of hellos and Noise messages that have been taken.
     step: u8,
 }
@@ -225,7 +225,7 @@ impl Handshake {
         }
     }
     /// For an accepted connection: where it comes from, and which keys have been refused from there.
-    pub(crate) fn coming_from(self, source: Source, refused_keys: BTreeMap<NodeId, PublicKey>) -> Handshake {
+    pub(crate) fn coming_from(self, source: Source, refused_keys: SortedMap<NodeId, PublicKey>) -> Handshake {
         Handshake { source, refused_keys: Some(refused_keys), ..self }
     }
     pub(crate) fn source(&self) -> Source {

@@ -32,7 +32,7 @@ use crate::io::{Agent, Completion, Driver, Entropy, Fd, Op, Outcome, Token};
 use crate::meter::{Metered, Report};
 use bytes::Bytes;
 use quorate_core::base::ring::Producer;
-use quorate_core::base::{Instant, NodeId, NodeSet, Prng};
+use quorate_core::base::{Instant, NodeId, NodeSet, Prng, SortedMap};
 use quorate_core::wire::hop::{Incoming, LinkEvent, LinkId, PeerNumbers, SealLink, SendLink};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -105,7 +105,7 @@ pub struct Rx {
     /// Accepting ended and goes on then.
     accept_at: Option<Instant>,
     /// By a number that rises and is the link's id too. Oldest first.
-    connections: BTreeMap<u64, Connection>,
+    connections: SortedMap<u64, Connection>,
     last_connection: u64,
     peers: BTreeMap<NodeId, Peer>,
     /// Connections whose handshake has something to look at.
@@ -249,7 +249,7 @@ impl Rx {
             listener: None,
             port: None,
             accept_at: None,
-            connections: BTreeMap::new(),
+            connections: SortedMap::new(),
             last_connection: 0,
             peers,
             shaking: VecDeque::new(),

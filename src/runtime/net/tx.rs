@@ -6,7 +6,7 @@ use crate::io::{Agent, Completion, Driver, Fd, Op, Outcome, Token};
 use crate::meter::{Metered, Report};
 use bytes::Bytes;
 use quorate_core::base::ring::Consumer;
-use quorate_core::base::{Instant, NodeId};
+use quorate_core::base::{Instant, NodeId, SortedMap};
 use quorate_core::wire::hop::{LinkId, PeerNumbers, SealedFrame, SendLink};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub struct Tx {
     /// What flows back, for everybody to whom there may ever be a link.
     numbers: BTreeMap<NodeId, PeerNumbers>,
     /// To whom there is a link, or was.
-    peers: BTreeMap<NodeId, Peer>,
+    peers: SortedMap<NodeId, Peer>,
     slot: u8,
     counters: Counters,
 }
@@ -71,7 +71,7 @@ impl Tx {
         links: Consumer<SendLink>,
         numbers: BTreeMap<NodeId, PeerNumbers>,
     ) -> Tx {
-        let peers = BTreeMap::new();
+        let peers = SortedMap::new();
         Tx { stall_max, frames, links, numbers, peers, slot: 0, counters: Counters::default() }
     }
     /// What has been done so far.

@@ -10,9 +10,9 @@ use crate::io::unauthenticated::Strangers;
 use crate::io::{BufferId, Completion, Driver, Fd, Op, Outcome, Token};
 use crate::meter::{Metered, Report};
 use bytes::Bytes;
-use quorate_core::base::Instant;
+use quorate_core::base::{Instant, SortedMap};
 use rustls::{Connection, ServerConnection};
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ pub struct Layer {
     /// The links that the user knows.
     open: HashMap<Fd, u64>,
     /// The user's outstanding `Accept` and `Connect` operations; the latter with their address.
-    origins: BTreeMap<u64, (Token, String)>,
+    origins: SortedMap<u64, (Token, String)>,
     /// The links in the phase `Handshake`, with their deadlines.
     handshakes: Strangers<Instant>,
     /// The links that have `input`.
@@ -46,7 +46,7 @@ pub struct Layer {
     /// The links in the phase `Closing`, by deadline. Some may be gone.
     closing: VecDeque<(Instant, u64)>,
     /// What the user's agents have yet to be told, by `Token::agent`.
-    events: BTreeMap<u8, VecDeque<(Token, Event)>>,
+    events: SortedMap<u8, VecDeque<(Token, Event)>>,
     /// The buffers that the user has not recycled, by `BufferId`.
     lent: Vec<Vec<u8>>,
     free: Vec<u16>,
@@ -88,11 +88,11 @@ impl Layer {
             last_id: 0,
             links: HashMap::new(),
             open: HashMap::new(),
-            origins: BTreeMap::new(),
+            origins: SortedMap::new(),
             handshakes: Strangers::default(),
             waiting: VecDeque::new(),
             closing: VecDeque::new(),
-            events: BTreeMap::new(),
+            events: SortedMap::new(),
             lent: Vec::new(),
             free: Vec::new(),
             counts: Counts::default(),

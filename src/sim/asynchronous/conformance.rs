@@ -1,11 +1,10 @@
 //! [`Conformance`]: checks each message of a correct member against the messages that it had received. It reads no state of the member.
 
 use crate::violation::hold;
-use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::base::{NodeId, NodeSet, SortedMap};
 use quorate_core::crypto::threshold::Combiner;
 use quorate_core::protocol::honeybadger::attacks::{Packet, Target};
 use quorate_core::protocol::honeybadger::{Bits, Content, Vote};
-use std::collections::BTreeMap;
 
 const JUSTIFIED: &str = "hb-justified-votes";
 const COIN_SECRECY: &str = "hb-coin-secrecy";
@@ -18,12 +17,12 @@ type RoundId = (u64, NodeId, u8);
 pub(super) struct Conformance<'a> {
     target: &'a Target,
     /// By receiver.
-    received: BTreeMap<(NodeId, RoundId), Votes>,
+    received: SortedMap<(NodeId, RoundId), Votes>,
     /// The shares that correct members have sent.
-    coins: BTreeMap<RoundId, Combiner>,
-    shares: BTreeMap<Vec<u8>, RoundId>,
+    coins: SortedMap<RoundId, Combiner>,
+    shares: SortedMap<Vec<u8>, RoundId>,
     /// By member and epoch, the proposers on whose proposals it has decided.
-    decided: BTreeMap<(NodeId, u64), NodeSet>,
+    decided: SortedMap<(NodeId, u64), NodeSet>,
 }
 
 /// The senders of each vote, by its value.

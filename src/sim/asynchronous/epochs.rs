@@ -6,12 +6,11 @@ use super::conformance::Conformance;
 use super::scheduler::{Scheduler, Strategy};
 use crate::host::members;
 use crate::violation::hold;
-use quorate_core::base::{Digest, NodeId, NodeSet, Prng};
+use quorate_core::base::{Digest, NodeId, NodeSet, Prng, SortedSet};
 use quorate_core::crypto::threshold::deal;
 use quorate_core::protocol::bft::{Attack, Quorum};
 use quorate_core::protocol::honeybadger::attacks::{Attackers, Packet, Target};
 use quorate_core::protocol::honeybadger::{Content, Epoch, Output, Setup, Violation};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const TERMINATION: &str = "hb-termination";
@@ -178,7 +177,7 @@ impl Run {
     fn check_results(&mut self, epoch: u64, states: &[Epoch]) {
         let is_correct = |id: &NodeId| !self.corrupted.contains(*id);
         let correct = || self.target.members.iter().zip(states).filter(|(id, _)| is_correct(id));
-        let results: BTreeSet<_> = correct().filter_map(|(_, state)| state.result()).collect();
+        let results: SortedSet<_> = correct().filter_map(|(_, state)| state.result()).collect();
         hold!(SAME_SUBSET, results.len() <= 1, "epoch {epoch} has the results {results:?}");
         for (id, state) in correct() {
             hold!(

@@ -16,7 +16,7 @@ pub use scheduler::Strategy;
 use crate::adversary::{Adversary, Fate, Word};
 use crate::host::{Common, members};
 use crate::options::{Fault, Options, ProtocolName};
-use quorate_core::base::{GROUP_ONE, Instant, NodeId, NodeSet, Prng};
+use quorate_core::base::{Arrange, GROUP_ONE, Instant, NodeId, NodeSet, Prng};
 use quorate_core::crypto::ClusterId;
 use quorate_core::protocol::bft::Attack;
 use quorate_core::protocol::honeybadger::attacks::{ATTACKS, Attackers, Packet, Target};
@@ -51,7 +51,7 @@ pub fn draw(mut prng: Prng, common: &Common, options: &Options) -> Option<Box<dy
     let corrupted = choose(&mut prng, target.members, if is_corrupting { count as usize } else { 0 });
     let mut attacks: Vec<Attack> =
         (0..=prng.below(3)).map(|_| ATTACKS[prng.below(ATTACKS.len() as u64) as usize]).collect();
-    attacks.sort_unstable();
+    attacks.arrange();
     attacks.dedup();
     let victim = choose(&mut prng, target.members, 1).iter().next()?;
     let strategy = [

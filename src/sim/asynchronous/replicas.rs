@@ -1,13 +1,12 @@
 //! [`ReplicaChecks`]: the properties of whole HoneyBadger replicas, across epochs and restarts.
 
 use crate::violation::hold;
-use quorate_core::base::{NodeId, Origin, Stamp};
+use quorate_core::base::{NodeId, Origin, SortedMap, SortedSet, Stamp};
 use quorate_core::crypto::sign::OPERATOR;
 use quorate_core::protocol::honeybadger::{HoneyBadger, Proposal, WINDOW};
 use quorate_core::wire::honeybadger::Note;
 use quorate_core::wire::{Entry, EntryKind, Record};
 use quorate_node::replica::Effects;
-use std::collections::{BTreeMap, BTreeSet};
 
 const BOUNDED_EPOCHS: &str = "hb-bounded-epochs";
 const ONCE_PER_EPOCH: &str = "hb-once-per-epoch";
@@ -16,11 +15,11 @@ const AGREED_TIME: &str = "hb-agreed-time";
 #[derive(Default)]
 pub(crate) struct ReplicaChecks {
     /// By epoch, the lowest and the highest clock that a correct replica has proposed.
-    clocks: BTreeMap<u64, (Stamp, Stamp)>,
+    clocks: SortedMap<u64, (Stamp, Stamp)>,
     /// The epoch and the timestamp of the newest entry.
     last: (u64, Stamp),
     /// The batches of that epoch.
-    batches: BTreeSet<(Origin, u64)>,
+    batches: SortedSet<(Origin, u64)>,
 }
 
 impl ReplicaChecks {

@@ -11,11 +11,10 @@
 //! A variant gives the laggard only the coin's value in round 0, so that it decides alone. The Byzantine members then fall silent, and the
 //! others depend on the votes of a member that has decided.
 
-use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::base::{NodeId, NodeSet, SortedMap};
 use quorate_core::crypto::threshold::Combiner;
 use quorate_core::protocol::honeybadger::attacks::{Packet, Target, invalid_share};
 use quorate_core::protocol::honeybadger::{Bits, Content, Message, Vote};
-use std::collections::BTreeMap;
 
 /// The attack forgets its oldest rounds beyond this many.
 const ROUNDS_MAX: usize = 1024;
@@ -28,7 +27,7 @@ pub(super) struct Split {
     laggard: NodeId,
     decides_alone: bool,
     /// By epoch and round.
-    rounds: BTreeMap<(u64, u8), Round>,
+    rounds: SortedMap<(u64, u8), Round>,
 }
 
 /// What the correct members have sent in a round.
@@ -46,7 +45,7 @@ impl Split {
     pub fn new(target: Target, corrupted: NodeSet, decides_alone: bool) -> Split {
         let proposer = corrupted.iter().next().expect("the attack needs a Byzantine member");
         let laggard = target.members.iter().find(|id| !corrupted.contains(*id)).expect("a member is correct");
-        Split { target, corrupted, proposer, laggard, decides_alone, rounds: BTreeMap::new() }
+        Split { target, corrupted, proposer, laggard, decides_alone, rounds: SortedMap::new() }
     }
 
     pub fn concerns(&self, packet: &Packet) -> bool {

@@ -3,6 +3,7 @@
 
 use super::{Calibration, Prediction, Setup, Work};
 use crate::options::ProtocolName;
+use quorate_core::base::Arrange;
 
 const ROUNDS: usize = 3;
 /// How strongly a cost is held near its built-in value, scaled to this host. It decides where the benchmarks cannot tell two costs apart.
@@ -72,7 +73,7 @@ pub fn fit(host: &Calibration, samples: &[Sample]) -> Calibration {
         it.memory_bytes.saturating_sub(it.setup.keys * (it.setup.value_bytes as u64 + host.key_bytes))
     };
     let mut sizes: Vec<u64> = filled.map(process).collect();
-    sizes.sort_unstable();
+    sizes.arrange();
     Calibration { process_bytes: sizes.get(sizes.len() / 2).copied().unwrap_or(host.process_bytes), ..fitted }
 }
 

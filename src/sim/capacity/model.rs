@@ -3,8 +3,8 @@
 use super::load::{Generator, Pipeline};
 use super::node::{self, Input, Node, Turn};
 use super::{Calibration, Link, Prediction, Setup, Utilization, Work};
-use quorate_core::base::{Instant, Prng};
-use std::collections::{BTreeMap, VecDeque};
+use quorate_core::base::{Instant, Prng, SortedMap};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// A link between two hosts of one region.
@@ -57,7 +57,7 @@ pub(super) struct Model<'a> {
     begins: Instant,
     prng: Prng,
     /// By time and order of scheduling, each with its thread.
-    agenda: BTreeMap<(Instant, u64), (usize, Event)>,
+    agenda: SortedMap<(Instant, u64), (usize, Event)>,
     scheduled: u64,
     /// Shard by shard. `threads` has the same order, and then the generator.
     nodes: Vec<Node<'a>>,
@@ -65,9 +65,9 @@ pub(super) struct Model<'a> {
     threads: Vec<Thread>,
     machines: Vec<Machine>,
     /// By the sending and the receiving member.
-    links: BTreeMap<(usize, usize), Channel>,
+    links: SortedMap<(usize, usize), Channel>,
     /// When the last frame between two threads arrives. TCP keeps their order.
-    arrivals: BTreeMap<(usize, usize), Instant>,
+    arrivals: SortedMap<(usize, usize), Instant>,
     work: Work,
     /// The bytes that each member has sent and logged.
     bytes: Vec<[u64; 2]>,
@@ -99,7 +99,7 @@ impl<'a> Model<'a> {
             now: Instant::ZERO,
             begins,
             prng: Prng::from_seed(1),
-            agenda: BTreeMap::new(),
+            agenda: SortedMap::new(),
             scheduled: 0,
             nodes: (0..count).map(|it| Node::new(setup, &common, it % setup.nodes, it as u64)).collect(),
             generator: Generator::new(setup, begins),
@@ -108,8 +108,8 @@ impl<'a> Model<'a> {
                 Some(cores) => (0..=setup.nodes).map(|_| machine(cores)).collect(),
                 None => vec![machine(calibration.cores)],
             },
-            links: BTreeMap::new(),
-            arrivals: BTreeMap::new(),
+            links: SortedMap::new(),
+            arrivals: SortedMap::new(),
             work: Work::default(),
             bytes: vec![[0; 2]; setup.nodes],
         };

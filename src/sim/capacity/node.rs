@@ -4,14 +4,14 @@ use super::load::Pipeline;
 use super::{Setup, Work};
 use crate::host::{Common, Effect, Host};
 use bytes::Bytes;
-use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, ReadMode, Stamp, Ticket};
+use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, ReadMode, SortedMap, Stamp, Ticket};
 use quorate_core::protocol::{Communication, pbft, raft};
 use quorate_core::wire::honeybadger::Note;
 use quorate_core::wire::hop::{Answer, Decided, Demand, Digested, LogFetch, Opened, Outgoing};
 use quorate_core::wire::{EntryKind, Message, Record, codec};
 use quorate_front::Lingering;
 use quorate_node::replica::{Effects, group};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// The defaults of the settings with these names.
@@ -55,10 +55,10 @@ pub(super) struct Node<'a> {
     gathering_since: Option<Instant>,
     gathered_reads: Vec<Pipeline>,
     /// The batches in flight, by their numbers, and the last number used.
-    writes: (BTreeMap<u64, Vec<Pipeline>>, u64),
-    reads: (BTreeMap<u64, Vec<Pipeline>>, u64),
+    writes: (SortedMap<u64, Vec<Pipeline>>, u64),
+    reads: (SortedMap<u64, Vec<Pipeline>>, u64),
     /// The cores never look into a batch, so one body serves for each length.
-    bodies: BTreeMap<usize, Body>,
+    bodies: SortedMap<usize, Body>,
 }
 
 /// The settings of a node that `bench` starts on this network.

@@ -1,15 +1,14 @@
 //! Election Safety: "at most one leader can be elected in a given term" (thesis, figure 3.2).
 
 use crate::violation::hold;
-use quorate_core::base::{NodeId, Term};
-use std::collections::BTreeMap;
+use quorate_core::base::{NodeId, SortedMap, Term};
 
 const PROPERTY: &str = "election-safety";
 
 /// Leaders of all terms.
 #[derive(Default)]
 pub struct ElectionSafety {
-    leaders: BTreeMap<Term, NodeId>,
+    leaders: SortedMap<Term, NodeId>,
     /// Who led last, and in which term: what is asked nearly always.
     newest: Option<(Term, NodeId)>,
 }

@@ -2,10 +2,9 @@
 //! acknowledged took effect where its client was told, and one that was refused as certainly not appended never does.
 
 use crate::violation::hold;
-use quorate_core::base::{Digest, Origin, Slot};
+use quorate_core::base::{Digest, Origin, Slot, SortedMap, SortedSet};
 use quorate_core::wire::Entry;
 use quorate_core::wire::sequence::Verdict;
-use std::collections::{BTreeMap, BTreeSet};
 
 const PROPERTY: &str = "exactly-once";
 const HONESTY: &str = "honest-refusal";
@@ -13,10 +12,10 @@ const HONESTY: &str = "honest-refusal";
 /// What became of every batch.
 #[derive(Default)]
 pub struct ExactlyOnce {
-    applied: BTreeMap<(Origin, u64), Slot>,
+    applied: SortedMap<(Origin, u64), Slot>,
     /// The same by content, which is unique here: numbers may be what is wrong.
-    effects: BTreeMap<(Origin, Digest), Slot>,
-    refused: BTreeSet<(Origin, u64)>,
+    effects: SortedMap<(Origin, Digest), Slot>,
+    refused: SortedSet<(Origin, u64)>,
     /// The number of acknowledged writes.
     pub acknowledged: u64,
 }

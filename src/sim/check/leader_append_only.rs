@@ -2,10 +2,9 @@
 
 use crate::host::replica::Replica;
 use crate::violation::hold;
-use quorate_core::base::{NodeId, Slot, Term};
+use quorate_core::base::{NodeId, Slot, SortedMap, Term};
 use quorate_core::protocol::raft::Raft;
 use quorate_core::wire::Entry;
-use std::collections::BTreeMap;
 
 const PROPERTY: &str = "leader-append-only";
 
@@ -13,7 +12,7 @@ const PROPERTY: &str = "leader-append-only";
 #[derive(Default)]
 pub struct LeaderAppendOnly {
     /// By node: the life, the term that it led, and its newest slot.
-    led: BTreeMap<NodeId, (u64, Term, Slot)>,
+    led: SortedMap<NodeId, (u64, Term, Slot)>,
 }
 
 impl LeaderAppendOnly {

@@ -3,17 +3,16 @@
 
 use crate::machine::digest;
 use crate::violation::hold;
-use quorate_core::base::{Slot, Term};
+use quorate_core::base::{Slot, SortedMap, Term};
 use quorate_core::protocol::raft::Raft;
 use quorate_core::wire::Entry;
-use std::collections::BTreeMap;
 
 const PROPERTY: &str = "log-matching";
 
 /// Every entry that was ever in any log.
 #[derive(Default)]
 pub struct LogMatching {
-    entries: BTreeMap<(Slot, Term), (u64, Option<Term>)>,
+    entries: SortedMap<(Slot, Term), (u64, Option<Term>)>,
 }
 
 impl LogMatching {

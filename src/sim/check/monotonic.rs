@@ -3,9 +3,8 @@
 
 use crate::host::replica::Replica;
 use crate::violation::hold;
-use quorate_core::base::{NodeId, Slot, Term};
+use quorate_core::base::{NodeId, Slot, SortedMap, Term};
 use quorate_core::protocol::raft::Raft;
-use std::collections::BTreeMap;
 
 const PROPERTY: &str = "monotonic";
 
@@ -22,7 +21,7 @@ struct Seen {
 /// Each node as it was seen last.
 #[derive(Default)]
 pub struct Monotonic {
-    seen: BTreeMap<NodeId, Seen>,
+    seen: SortedMap<NodeId, Seen>,
 }
 
 impl Monotonic {

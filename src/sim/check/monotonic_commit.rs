@@ -4,16 +4,15 @@
 use crate::host::Host;
 use crate::host::replica::Replica;
 use crate::violation::hold;
-use quorate_core::base::{NodeId, Slot};
+use quorate_core::base::{NodeId, Slot, SortedMap};
 use quorate_core::protocol::Lead;
-use std::collections::BTreeMap;
 
 const PROPERTY: &str = "monotonic-commit";
 
 /// Each node as it was seen last: life, commit, applied.
 #[derive(Default)]
 pub struct MonotonicCommit {
-    seen: BTreeMap<NodeId, (u64, Slot, Slot)>,
+    seen: SortedMap<NodeId, (u64, Slot, Slot)>,
 }
 
 impl MonotonicCommit {

@@ -3,9 +3,8 @@
 
 use crate::host::replica::Replica;
 use crate::violation::hold;
-use quorate_core::base::{NodeId, Term};
+use quorate_core::base::{NodeId, SortedMap, Term};
 use quorate_core::protocol::raft::Raft;
-use std::collections::BTreeMap;
 
 const PROPERTY: &str = "one-vote";
 
@@ -13,9 +12,9 @@ const PROPERTY: &str = "one-vote";
 #[derive(Default)]
 pub struct OneVote {
     /// Those that were free to leave, of all lives.
-    granted: BTreeMap<(Term, NodeId), NodeId>,
+    granted: SortedMap<(Term, NodeId), NodeId>,
     /// By node: life, term and vote as they were seen last.
-    held: BTreeMap<NodeId, (u64, Term, Option<NodeId>)>,
+    held: SortedMap<NodeId, (u64, Term, Option<NodeId>)>,
 }
 
 impl OneVote {

@@ -6,13 +6,12 @@ use crate::host::acceptor_history::AcceptorHistory;
 use crate::host::replica::Replica;
 use crate::machine::digest;
 use crate::violation::{fail, hold};
-use quorate_core::base::{NodeId, NodeSet, Slot, Stamp};
+use quorate_core::base::{NodeId, NodeSet, Slot, SortedMap, Stamp};
 use quorate_core::protocol::paxos::{self, Acceptor};
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::paxos::{Ballot, Kind, Message, Note};
 use quorate_core::wire::{self, Entry, Record};
 use quorate_node::replica::Effects;
-use std::collections::BTreeMap;
 
 /// An acceptor announces only durable promises and acceptances (2.5).
 const DURABLE: &str = "paxos-durable-before-announced";
@@ -35,9 +34,9 @@ fn value_of(entry: &Entry) -> u64 {
 /// The checkers of one Paxos group.
 #[derive(Default)]
 pub(super) struct PaxosChecks {
-    proposals: BTreeMap<(Slot, Ballot), u64>,
+    proposals: SortedMap<(Slot, Ballot), u64>,
     /// For each committed slot, the lowest ballot that is known to have chosen its value, and that value.
-    chosen: BTreeMap<Slot, (Ballot, u64)>,
+    chosen: SortedMap<Slot, (Ballot, u64)>,
     /// The newest membership in the history, and its slot.
     members: Option<(Slot, Membership)>,
 }

@@ -5,7 +5,7 @@
 use crate::coverage::{Coverage, Reached};
 use crate::host::replica::Replica;
 use crate::violation::{fail, hold};
-use quorate_core::base::{Body, Digest, NodeId, NodeSet, Slot, View};
+use quorate_core::base::{Body, Digest, NodeId, NodeSet, Slot, SortedMap, View};
 use quorate_core::protocol::bft::Quorum;
 use quorate_core::protocol::pbft::new_view::choose;
 use quorate_core::protocol::pbft::slots::{OPEN_OF_BACKUP, VALUES_MAX};
@@ -13,7 +13,6 @@ use quorate_core::protocol::pbft::{Options, Pbft};
 use quorate_core::wire::pbft::{Ballot, Certificate, Change, Collected, Message, Phase, Vote, Words, digest};
 use quorate_core::wire::{Entry, EntryKind, Message as Any};
 use quorate_node::replica::Effects;
-use std::collections::BTreeMap;
 
 const DURABLE: &str = "pbft-durable-before-it-speaks";
 const ONE_VALUE: &str = "pbft-one-value-a-slot";
@@ -26,20 +25,20 @@ const BOUNDED: &str = "pbft-bounded-memory";
 /// The checkers that know PBFT's words. They hear only correct replicas.
 #[derive(Default)]
 pub struct PbftChecks {
-    accepted: BTreeMap<(NodeId, View, Slot), Digest>,
-    assigned: BTreeMap<(View, Slot), Digest>,
-    prepared: BTreeMap<(View, Slot), Digest>,
+    accepted: SortedMap<(NodeId, View, Slot), Digest>,
+    assigned: SortedMap<(View, Slot), Digest>,
+    prepared: SortedMap<(View, Slot), Digest>,
     /// The state at each checkpoint, and who has said so.
-    states: BTreeMap<Slot, (Digest, NodeSet)>,
+    states: SortedMap<Slot, (Digest, NodeSet)>,
     /// Views that have begun, and the checkpoints that they began with, where `f + 1` had forgotten what lies below: whoever enters such a
     /// view knows that a quorum has been there, and vouches for it from then on.
-    begun: BTreeMap<View, Slot>,
+    begun: SortedMap<View, Slot>,
     /// The newest stable checkpoint of each that was looked at.
-    stable: BTreeMap<NodeId, Slot>,
+    stable: SortedMap<NodeId, Slot>,
     liars: NodeSet,
     convicted: NodeSet,
     /// The last slot before each epoch, who is in it, and how many must agree.
-    epochs: BTreeMap<u64, (Slot, NodeSet, Quorum)>,
+    epochs: SortedMap<u64, (Slot, NodeSet, Quorum)>,
 }
 
 impl PbftChecks {
@@ -224,7 +223,7 @@ impl PbftChecks {
     pub fn is_held(&self, hosts: &[impl AsRef<Replica>], entry: &Entry) {
         let quorum = self.quorum_at(entry.slot);
         let most = |prepared: bool| {
-            let mut voices: BTreeMap<(View, Digest), usize> = BTreeMap::new();
+            let mut voices: SortedMap<(View, Digest), usize> = SortedMap::new();
             let of = |host: &Replica| host.disk.voted(entry.slot, prepared).collect::<Vec<_>>();
             self.correct(hosts).flat_map(of).for_each(|value| *voices.entry(value).or_default() += 1);
             voices.values().max().copied().unwrap_or(0)
@@ -264,7 +263,7 @@ fn primary(host: &Replica, members: NodeSet, view: View) -> Option<NodeId> {
 
 /// Two correct replicas never say different digests there.
 fn once<K: Ord + std::fmt::Debug + Copy>(
-    seen: &mut BTreeMap<K, Digest>,
+    seen: &mut SortedMap<K, Digest>,
     key: K,
     digest: Digest,
     node: NodeId,

@@ -6,24 +6,23 @@ use super::{
 };
 use crate::coverage::{Coverage, Reached};
 use crate::host::replica::Replica;
-use quorate_core::base::{NodeId, Slot};
+use quorate_core::base::{NodeId, Slot, SortedMap};
 use quorate_core::protocol::raft::Raft;
 use quorate_core::wire::{Entry, Message, Record, raft};
 use quorate_node::replica::Effects;
-use std::collections::BTreeMap;
 
 /// The checkers that know Raft's words.
 #[derive(Default)]
 pub struct RaftChecks {
     election_safety: election_safety::ElectionSafety,
     /// By generation: a member that takes over a position is not bound by the votes of its predecessor.
-    one_vote: BTreeMap<u32, one_vote::OneVote>,
+    one_vote: SortedMap<u32, one_vote::OneVote>,
     leader_append_only: leader_append_only::LeaderAppendOnly,
     log_matching: log_matching::LogMatching,
     leader_completeness: leader_completeness::LeaderCompleteness,
     monotonic: monotonic::Monotonic,
     /// By node: its life, and the newest slot that it wrote.
-    newest: BTreeMap<NodeId, (u64, Slot)>,
+    newest: SortedMap<NodeId, (u64, Slot)>,
 }
 
 impl RaftChecks {

@@ -4,8 +4,7 @@
 
 use crate::host::replica::Replica;
 use crate::violation::hold;
-use quorate_core::base::Slot;
-use std::collections::BTreeMap;
+use quorate_core::base::{Slot, SortedMap};
 
 const PROPERTY: &str = "equal-state";
 /// Slots whose digests are remembered: a node that lags by more is compared through the slots that follow.
@@ -14,7 +13,7 @@ const REMEMBERED_MAX: usize = 4096;
 /// The state's digest at each slot at which some node has stood.
 #[derive(Default)]
 pub struct StateDigest {
-    seen: BTreeMap<Slot, u64>,
+    seen: SortedMap<Slot, u64>,
 }
 
 impl StateDigest {

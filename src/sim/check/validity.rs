@@ -2,16 +2,15 @@
 //! replica "cannot ... forge" a client's request). What the clients of a liar ask is whatever the liar says.
 
 use crate::violation::hold;
-use quorate_core::base::{Digest, NodeSet, Origin};
+use quorate_core::base::{Digest, NodeSet, Origin, SortedSet};
 use quorate_core::wire::{Entry, EntryKind};
-use std::collections::BTreeSet;
 
 const PROPERTY: &str = "validity";
 
 /// What clients have asked for.
 #[derive(Default)]
 pub struct Validity {
-    asked: BTreeSet<(Origin, Digest)>,
+    asked: SortedSet<(Origin, Digest)>,
 }
 
 impl Validity {

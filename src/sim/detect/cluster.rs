@@ -5,8 +5,8 @@
 use super::conditions::Conditions;
 use super::faults::{Fault, Injection, Target};
 use super::workload::Workload;
+use quorate_core::base::SortedMap;
 use quorate_learn::detect::{Analyst, Cause, DetectorKind, Members, Now, PERIOD_US, Random, Sensor, Subject};
-use std::collections::BTreeMap;
 
 pub(super) const DETECTORS: usize = DetectorKind::ALL.len();
 /// The consensus messages that one node sends another in a period.
@@ -42,7 +42,7 @@ struct Node {
 pub(super) struct Cluster {
     now: u64,
     /// Events and their nodes, by time and serial number.
-    events: BTreeMap<u128, (usize, Event)>,
+    events: SortedMap<u128, (usize, Event)>,
     serial: u64,
     nodes: Vec<Node>,
     members: Members,
@@ -73,7 +73,7 @@ impl Cluster {
         let (all, byzantine) = ((1 << count) - 1, if is_all_to_all { faulty } else { 0 });
         Cluster {
             now: 0,
-            events: BTreeMap::new(),
+            events: SortedMap::new(),
             serial: 0,
             nodes: (0..count).map(node).collect(),
             members: Members { me: 0, nodes: all, voters: all, faulty, byzantine },

@@ -12,6 +12,7 @@ pub use faults::{Fault, Half};
 
 use cluster::{Alarm, Cluster, DETECTORS};
 use faults::{Injection, Target};
+use quorate_core::base::Arrange;
 use quorate_learn::detect::{DetectorKind, Subject};
 use serde::Serialize;
 
@@ -139,7 +140,7 @@ impl Plan {
         }
         outcomes.map(|outcomes| {
             let mut delays: Vec<u64> = outcomes.iter().filter_map(|outcome| outcome.delay_us).collect();
-            delays.sort_unstable();
+            delays.arrange();
             let (detected, false_alarms) =
                 (delays.len() as u64, outcomes.iter().map(|one| one.false_alarms).sum());
             FaultResult {

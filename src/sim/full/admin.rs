@@ -7,10 +7,9 @@ use super::disk::Disk;
 use super::node::{Node, admin_address};
 use super::process::{Dial, Process};
 use super::world::{Event, MS, World};
-use quorate_core::base::{Instant, Stamp};
+use quorate_core::base::{Instant, SortedMap, Stamp};
 use quorate_node::sync::env::{self, Receiver, Sender};
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::rc::Rc;
 use std::time::Duration;
@@ -27,7 +26,7 @@ const WALL_MS: u64 = 1_005_000;
 /// The operator's machine.
 #[derive(Default)]
 pub(super) struct Workstation {
-    commands: BTreeMap<u64, Command>,
+    commands: SortedMap<u64, Command>,
     last_id: u64,
     disk: Disk,
 }

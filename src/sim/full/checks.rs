@@ -14,13 +14,12 @@ use crate::coverage::{Coverage, Reached};
 use crate::history::{History, Limits, Model, Verdict, check};
 use crate::violation::{fail, hold};
 use hdrhistogram::Histogram;
-use quorate_core::base::{GROUP_ONE, GroupId, NodeId, NodeSet};
+use quorate_core::base::{GROUP_ONE, GroupId, NodeId, NodeSet, SortedMap};
 use quorate_core::limits::FRAME_BYTES_AIM;
 use quorate_core::machine::era;
 use quorate_core::wire::hop::SnapshotId;
 use quorate_node::groups::Group;
 use quorate_runtime::meter::Report;
-use std::collections::BTreeMap;
 
 /// Operations on files that a shard has under way at most: batches in flight, reads, the preparation of a segment, rewriting.
 const OPERATIONS_MAX: usize = 4 + 4 + 1 + 1;
@@ -53,12 +52,12 @@ const BOUNDED: &[(&str, f64)] = &[
 pub struct Checks {
     liars: NodeSet,
     /// Who led in each term of each era.
-    leaders: BTreeMap<(GroupId, u32, u64), u64>,
+    leaders: SortedMap<(GroupId, u32, u64), u64>,
     pub(super) seals: Seals,
     /// The digest at each slot, and who made it first.
-    digests: BTreeMap<(GroupId, u64), (u64, usize)>,
+    digests: SortedMap<(GroupId, u64), (u64, usize)>,
     /// The newest slot of each group that any node has applied.
-    applied: BTreeMap<GroupId, u64>,
+    applied: SortedMap<GroupId, u64>,
     looked: u64,
     /// A device has lied: nothing is promised but that nobody panics.
     pub lenient: bool,
@@ -70,10 +69,10 @@ impl Checks {
     pub fn new(liars: NodeSet) -> Checks {
         Checks {
             liars,
-            leaders: BTreeMap::new(),
+            leaders: SortedMap::new(),
             seals: Seals::new(liars.len()),
-            digests: BTreeMap::new(),
-            applied: BTreeMap::new(),
+            digests: SortedMap::new(),
+            applied: SortedMap::new(),
             looked: 0,
             lenient: false,
             changes_members: false,

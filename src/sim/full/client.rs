@@ -9,9 +9,9 @@ use super::mix::GroupMix;
 use crate::history::event::{Builder, Invocation};
 use crate::history::{History, Literal, Outcome, Verb};
 use crate::violation::{fail, hold};
-use quorate_core::base::Prng;
+use quorate_core::base::{Prng, SortedMap};
 use quorate_resp::read;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// The name of the property that each append takes effect exactly once.
 const EXACTLY_ONCE: &str = "exactly once";
@@ -166,7 +166,7 @@ pub struct Account {
     /// Bytes by which some values are longer than need be.
     ballast: u64,
     /// By key, what was appended to it.
-    appended: BTreeMap<String, Vec<(String, Fate)>>,
+    appended: SortedMap<String, Vec<(String, Fate)>>,
     /// All keys that were ever used.
     used: Vec<String>,
     /// Keys to be read at the end.
@@ -192,7 +192,7 @@ impl Account {
             history: Builder::default(),
             value: 0,
             ballast,
-            appended: BTreeMap::new(),
+            appended: SortedMap::new(),
             used: Vec::new(),
             audit: VecDeque::new(),
             acknowledged: 0,
@@ -455,13 +455,13 @@ impl Account {
 }
 
 /// What was appended to each key.
-pub struct Appended(BTreeMap<String, Vec<(String, Fate)>>);
+pub struct Appended(SortedMap<String, Vec<(String, Fate)>>);
 
 impl Appended {
     /// Exactly once: in the last value that was read of each key every acknowledged text stands once, every unknown one at most once,
     /// a refused one not at all, and nothing else does.
     pub fn check(&self, history: &History) {
-        let mut last: BTreeMap<&str, (u64, &str)> = BTreeMap::new();
+        let mut last: SortedMap<&str, (u64, &str)> = SortedMap::new();
         for operation in history.operations.iter().filter(|o| o.verb == Verb::Read) {
             let Some(end) = operation.end else { continue };
             let text = match &operation.result {

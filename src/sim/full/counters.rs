@@ -5,10 +5,9 @@ use super::inspect::Waiter;
 use super::world::World;
 use crate::check::linearizability::Linearizability;
 use crate::check::staleness::Staleness;
-use quorate_core::base::{GroupId, Instant, ReadMode, Slot};
+use quorate_core::base::{GroupId, Instant, ReadMode, Slot, SortedMap};
 use quorate_core::catalog::{Class, key_slot};
 use quorate_core::wire::hop::Failure;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The index of writes in [`Answers`]. Reads have that of their mode.
@@ -44,8 +43,8 @@ pub(super) struct Counter {
 
 #[derive(Default)]
 pub(super) struct Counters {
-    pub groups: BTreeMap<GroupId, Counter>,
-    answers: BTreeMap<(usize, GroupId), Answers>,
+    pub groups: SortedMap<GroupId, Counter>,
+    answers: SortedMap<(usize, GroupId), Answers>,
 }
 
 /// A key of one of a class's groups. Any suffix keeps it there.

@@ -8,8 +8,7 @@ mod mounted;
 
 pub(super) use mounted::{Files, Mounted};
 
-use quorate_core::base::Prng;
-use std::collections::{BTreeMap, BTreeSet};
+use quorate_core::base::{Prng, SortedMap, SortedSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Weak;
@@ -45,7 +44,7 @@ struct File {
     /// Its directory entry is durable.
     named: bool,
     /// Sectors that cannot be read until they are written again.
-    unreadable: BTreeSet<usize>,
+    unreadable: SortedSet<usize>,
     /// When each block of 4 KiB was last written, in milliseconds of the world.
     written_at: Vec<u64>,
     /// Count its open handles and their locks, if the disk is mounted.
@@ -87,7 +86,7 @@ impl Harms {
 #[derive(Clone, Default)]
 pub struct Disk {
     files: Vec<File>,
-    names: BTreeMap<PathBuf, Inode>,
+    names: SortedMap<PathBuf, Inode>,
     pending: Vec<Pending>,
     directories: mounted::Directories,
     /// Bytes that all files together may hold.

@@ -6,11 +6,11 @@
 
 use super::disk::{Disk, EIO, Inode, SECTOR};
 use bytes::Bytes;
-use quorate_core::base::{Instant, Prng, Stamp};
+use quorate_core::base::{Instant, Prng, SortedMap, Stamp};
 use quorate_runtime::io::driver::{ALIGN, Buffer, BufferId, Doorbell, OpenOptions};
 use quorate_runtime::io::progress::{Progress, Step};
 use quorate_runtime::io::{Completion, Driver, Fd, FileId, Op, Outcome, Token};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -133,14 +133,14 @@ pub struct SimDriver {
     prng: Prng,
     mode: Mode,
     files: Vec<Option<Inode>>,
-    operations: BTreeMap<u64, FileOperation>,
+    operations: SortedMap<u64, FileOperation>,
     /// Under way when the node died in the midst of a start.
     cut_short: Vec<FileOperation>,
     /// The token of each file operation, by its id.
-    tokens: BTreeMap<u64, Token>,
+    tokens: SortedMap<u64, Token>,
     operation: u64,
-    sockets: BTreeMap<u32, Socket>,
-    listeners: BTreeMap<u32, Listener>,
+    sockets: SortedMap<u32, Socket>,
+    listeners: SortedMap<u32, Listener>,
     last_fd: u32,
     lent: Vec<Option<Bytes>>,
     free: Vec<u16>,
@@ -167,12 +167,12 @@ impl SimDriver {
             prng: Prng::from_seed(seed),
             mode: Mode::Starting(writes),
             files: Vec::new(),
-            operations: BTreeMap::new(),
+            operations: SortedMap::new(),
             cut_short: Vec::new(),
-            tokens: BTreeMap::new(),
+            tokens: SortedMap::new(),
             operation: 0,
-            sockets: BTreeMap::new(),
-            listeners: BTreeMap::new(),
+            sockets: SortedMap::new(),
+            listeners: SortedMap::new(),
             last_fd: 0,
             lent: vec![None; usize::from(manners.buffers)],
             free: (0..manners.buffers).rev().collect(),

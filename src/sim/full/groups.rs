@@ -10,11 +10,10 @@ use super::world::World;
 use crate::coverage::Reached;
 use crate::violation::{fail, hold};
 use hdrhistogram::Histogram;
-use quorate_core::base::{GROUP_ONE, GroupId, NodeSet};
+use quorate_core::base::{GROUP_ONE, GroupId, NodeSet, SortedMap, SortedSet};
 use quorate_core::catalog::{Catalog, Class, ClassState, Configuration, Router};
 use quorate_runtime::log;
 use quorate_runtime::meter::Report;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 const CATALOG_AGREEMENT: &str = "one catalog per version";
@@ -30,18 +29,18 @@ pub(super) struct GroupRun {
     /// The newest catalog that any node has accepted.
     pub catalog: Arc<Catalog>,
     router: Router,
-    versions: BTreeMap<u64, Arc<Catalog>>,
+    versions: SortedMap<u64, Arc<Catalog>>,
     /// What each node had at its last check.
-    followed: BTreeMap<usize, Arc<Catalog>>,
+    followed: SortedMap<usize, Arc<Catalog>>,
     /// The prefixes that operators have asked for, and those that they have begun to drop. None is used twice.
     pub new_prefixes: Vec<String>,
     pub dropped_prefixes: Vec<String>,
     /// Acknowledged keys under new prefixes that no class has owned yet. Clients never delete them.
-    keys_of_parents: BTreeMap<String, String>,
-    ever_active: BTreeSet<String>,
+    keys_of_parents: SortedMap<String, String>,
+    ever_active: SortedSet<String>,
     stage: Stage,
     /// The nodes at which a group has acknowledged a write in this stage.
-    served: BTreeSet<(usize, GroupId)>,
+    served: SortedSet<(usize, GroupId)>,
     /// The groups that owe a write at the node that `World::wanted` names.
     owing: Vec<GroupId>,
     probes: u64,
@@ -73,14 +72,14 @@ impl GroupRun {
             first: None,
             router: Router::new(catalog.clone()),
             catalog,
-            versions: BTreeMap::new(),
-            followed: BTreeMap::new(),
+            versions: SortedMap::new(),
+            followed: SortedMap::new(),
             new_prefixes: Vec::new(),
             dropped_prefixes: Vec::new(),
-            keys_of_parents: BTreeMap::new(),
-            ever_active: BTreeSet::new(),
+            keys_of_parents: SortedMap::new(),
+            ever_active: SortedSet::new(),
             stage: Stage::Changes,
-            served: BTreeSet::new(),
+            served: SortedSet::new(),
             owing: Vec::new(),
             probes: 0,
         }
@@ -175,7 +174,7 @@ impl GroupRun {
     }
 
     fn enter(&mut self, stage: Stage) {
-        (self.stage, self.served, self.owing) = (stage, BTreeSet::new(), Vec::new());
+        (self.stage, self.served, self.owing) = (stage, SortedSet::new(), Vec::new());
     }
 
     fn has_quorum(&self, class: &Class, nodes: &[usize]) -> bool {

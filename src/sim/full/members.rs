@@ -5,12 +5,11 @@ use super::node::{Common, Down};
 use super::world::{Event, World};
 use crate::coverage::Reached;
 use crate::violation::hold;
-use quorate_core::base::{NodeId, NodeSet, Prng};
+use quorate_core::base::{NodeId, NodeSet, Prng, SortedMap};
 use quorate_core::catalog::Catalog;
 use quorate_core::protocol::bft::{EpochCertificate, Vote};
 use quorate_core::wire::members::{MemberId, Membership};
 use quorate_node::identity::members::{self, plan};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// All nodes follow the same members in one epoch.
@@ -40,7 +39,7 @@ impl MemberMix {
 /// What the checkers know of the members.
 pub(super) struct Members {
     /// Every membership that a node has followed. The last is the newest committed one.
-    epochs: BTreeMap<u64, Membership>,
+    epochs: SortedMap<u64, Membership>,
     /// The newest catalog that any node has accepted.
     pub catalog: Arc<Catalog>,
     /// The nodes that are witnesses, or are to become ones.

@@ -4,7 +4,7 @@
 use super::inspect::index;
 use super::world::{Event, MS, World};
 use crate::render::brief;
-use quorate_core::base::{GroupId, Instant, lock};
+use quorate_core::base::{GroupId, Instant, SortedMap, SortedSet, lock};
 use quorate_core::catalog::switch::untagged;
 use quorate_core::limits::is_client;
 use quorate_core::protocol::Engine;
@@ -13,7 +13,7 @@ use quorate_core::wire::crdt::Packet;
 use quorate_core::wire::hop::{Keep, Opened, Outgoing, SnapshotId};
 use quorate_node::replica::agent::Tap;
 use quorate_node::replica::{Effects, ReplicaAgent};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 /// The cores' invariants are checked after one turn in so many, because that takes time in proportion to their logs.
@@ -51,7 +51,7 @@ pub(super) struct Output {
 pub(super) struct Port {
     output: Output,
     /// By shard.
-    inboxes: BTreeMap<usize, VecDeque<Opened>>,
+    inboxes: SortedMap<usize, VecDeque<Opened>>,
     /// Nothing reaches the node's stores until it restarts.
     pub stalls_stores: bool,
 }
@@ -87,17 +87,17 @@ impl Tap for ShardTap {
 
 #[derive(Default)]
 pub(super) struct Messages {
-    pub ports: BTreeMap<usize, Arc<Mutex<Port>>>,
+    pub ports: SortedMap<usize, Arc<Mutex<Port>>>,
     /// The links with a delay of their own, in milliseconds. `None` loses everything, and neither end notices.
-    pub delays: BTreeMap<(usize, usize), Option<u64>>,
+    pub delays: SortedMap<(usize, usize), Option<u64>>,
     /// Messages of this kind stay in the network.
     pub holds: Option<fn(&Message) -> bool>,
     /// The number of messages that the cores of each group have sent.
-    pub sent: BTreeMap<GroupId, u64>,
+    pub sent: SortedMap<GroupId, u64>,
     /// By time of arrival and receiver, each with its sender.
-    in_flight: BTreeMap<(u64, usize), Vec<(usize, Opened)>>,
+    in_flight: SortedMap<(u64, usize), Vec<(usize, Opened)>>,
     /// The links whose sender has yet to learn of a loss.
-    lossy: BTreeSet<(usize, usize)>,
+    lossy: SortedSet<(usize, usize)>,
 }
 
 impl World {

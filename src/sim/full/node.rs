@@ -6,7 +6,7 @@ use super::pbft::{self, Pbft};
 use super::process::Process;
 use super::snapshots::{self, SimKeeper};
 use super::swarm::Swarm;
-use quorate_core::base::{Instant, NodeId, Number, Prng, Stamp, place};
+use quorate_core::base::{Instant, NodeId, Number, Prng, SortedMap, Stamp, place};
 use quorate_core::crypto::{ClusterId, SecretKey, SigningKey};
 use quorate_core::wire::hop::PeerNumbers;
 use quorate_core::wire::members::Membership;
@@ -258,7 +258,7 @@ pub struct Node {
     /// The wall clock is so many milliseconds ahead.
     pub wall: u64,
     /// The incarnations and log positions that each shard saw of its peers in earlier starts: the files of `node::safeguards`.
-    seen: BTreeMap<(usize, NodeId), (u64, u64)>,
+    seen: SortedMap<(usize, NodeId), (u64, u64)>,
 }
 
 impl Node {
@@ -285,7 +285,7 @@ impl Node {
             rate,
             offset,
             wall,
-            seen: BTreeMap::new(),
+            seen: SortedMap::new(),
         }
     }
     /// The last incarnation and log position that its shard 0 saw of `peer`.

@@ -7,7 +7,7 @@ use super::world::{Event, World};
 use super::{GroupMix, MemberMix, Pbft, Swarm};
 use crate::options::{Fault, Faults, Options, ProtocolName};
 use crate::violation::hold;
-use quorate_core::base::{GroupId, NodeSet, Prng, ReadMode};
+use quorate_core::base::{Arrange, GroupId, NodeSet, Prng, ReadMode};
 use quorate_core::catalog::change::BYZANTINE_MEMBERS_MIN;
 use quorate_core::catalog::{Class, Definition};
 use quorate_core::protocol::ProtocolKind;
@@ -122,7 +122,7 @@ impl Swarm {
                 });
             }
         }
-        classes.sort_by_key(|class| class.protocol.capabilities().is_eventual());
+        classes.arrange_by_key(|class| class.protocol.capabilities().is_eventual());
         classes
     }
 }

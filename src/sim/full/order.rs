@@ -5,14 +5,14 @@
 
 use crate::history::{History, Literal, Operation, Verb};
 use crate::violation::hold;
+use quorate_core::base::SortedMap;
 
 const CONNECTION_ORDER: &str = "order within a connection";
 
 /// Each pair has the first key and the second.
 pub(super) fn check(history: &History, pairs: &[[String; 2]]) {
     let operations = history.by_key();
-    let keys: std::collections::BTreeMap<&str, usize> =
-        history.keys.iter().map(|key| &**key).zip(0..).collect();
+    let keys: SortedMap<&str, usize> = history.keys.iter().map(|key| &**key).zip(0..).collect();
     let answered = |key: &str, verb: Verb| -> Vec<&Operation> {
         let all = keys
             .get(key)

@@ -3,7 +3,7 @@
 //! are of one mind, with the keys of each, and know, as at level 1, what correct nodes tell each other.
 
 use crate::options::{Fault, Options};
-use quorate_core::base::{NodeId, NodeSet, Number, Prng};
+use quorate_core::base::{Arrange, NodeId, NodeSet, Number, Prng};
 use quorate_core::crypto::SecretKey;
 use quorate_core::protocol::bft::Quorum;
 use quorate_core::protocol::pbft::Sizes as PbftSizes;
@@ -107,7 +107,7 @@ impl Pbft {
         let count = 1 + prng.below(3);
         self.attacks = (0..count).map(|_| all[prng.below(all.len() as u64) as usize]).collect();
         // Who says nothing tells no other lie.
-        self.attacks.sort_unstable();
+        self.attacks.arrange();
         self.attacks.dedup();
     }
 

@@ -1,9 +1,8 @@
 //! [`Seals`]: checks what the replicas do while their group switches to another era.
 
 use crate::violation::hold;
-use quorate_core::base::GroupId;
+use quorate_core::base::{GroupId, SortedMap, SortedSet};
 use quorate_node::groups::Group;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// All replicas seal a log at one slot, and the next era begins with the data that they had there.
 const SEALED_STATE: &str = "an era begins with the sealed state";
@@ -11,18 +10,18 @@ const SEALED_STATE: &str = "an era begins with the sealed state";
 const SEALED_QUORUM: &str = "an era begins after a quorum is sealed";
 
 /// The slot of a seal, the keys and bytes of the state there, and the nodes that have reached it.
-type Seal = (u64, (u64, u64), BTreeSet<usize>);
+type Seal = (u64, (u64, u64), SortedSet<usize>);
 
 /// What the checkers know of the switches, by group and the era that they lead to.
 #[derive(Default)]
 pub(super) struct Seals {
     /// The number of Byzantine nodes, whose states are not checked.
     liars: usize,
-    seals: BTreeMap<(GroupId, u32), Seal>,
+    seals: SortedMap<(GroupId, u32), Seal>,
     /// The eras that a core has begun.
-    pub begun: BTreeSet<(GroupId, u32)>,
+    pub begun: SortedSet<(GroupId, u32)>,
     /// The nodes that have begun one without a state.
-    pub left_behind: BTreeSet<(GroupId, u32, usize)>,
+    pub left_behind: SortedSet<(GroupId, u32, usize)>,
 }
 
 impl Seals {
@@ -64,7 +63,7 @@ impl Seals {
         (slot, data): (u64, (u64, u64)),
         is_lenient: bool,
     ) {
-        let seal = self.seals.entry(era).or_insert((slot, data, BTreeSet::new()));
+        let seal = self.seals.entry(era).or_insert((slot, data, SortedSet::new()));
         seal.2.insert(node);
         let is_equal = (seal.0, seal.1) == (slot, data) || is_lenient;
         hold!(

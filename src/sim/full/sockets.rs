@@ -6,8 +6,9 @@
 
 use super::driver::Connection;
 use bytes::Bytes;
+use quorate_core::base::SortedMap;
 use quorate_runtime::io::Fd;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// Who is at one side of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,7 +66,7 @@ pub struct Stream {
 /// The table of all simulated connections.
 #[derive(Default)]
 pub struct Streams {
-    streams: BTreeMap<u64, Stream>,
+    streams: SortedMap<u64, Stream>,
     last: u64,
 }
 

@@ -5,9 +5,9 @@ use super::driver::Connection;
 use super::sockets::{Party, Segment, Stream};
 use super::world::World;
 use crate::render::brief;
+use quorate_core::base::SortedMap;
 use quorate_core::wire::frame::{HEADER_BYTES, Header, MAGIC};
 use quorate_core::wire::peek::peek;
-use std::collections::BTreeMap;
 use std::fmt::Arguments;
 
 /// Longest text of a command or reply.
@@ -17,7 +17,7 @@ const TEXT_MAX: usize = 120;
 pub struct Trace {
     line: Box<dyn FnMut(&str)>,
     /// What has been said and heard over each connection, up to the first frame that is not whole; by side, and whether heard.
-    streams: BTreeMap<(u64, usize, bool), Vec<u8>>,
+    streams: SortedMap<(u64, usize, bool), Vec<u8>>,
     /// How each node stood: term, whether it leads, commit, applied.
     stood: Vec<(u64, bool, u64, u64)>,
 }
@@ -25,7 +25,7 @@ pub struct Trace {
 impl Trace {
     /// Calls `line` with each line.
     pub fn new(line: impl FnMut(&str) + 'static) -> Trace {
-        Trace { line: Box::new(line), streams: BTreeMap::new(), stood: Vec::new() }
+        Trace { line: Box::new(line), streams: SortedMap::new(), stood: Vec::new() }
     }
     fn say(&mut self, now: u64, who: &str, what: Arguments<'_>) {
         let (millis, micros) = (now / 1_000_000, now / 1000 % 1000);

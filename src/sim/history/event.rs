@@ -5,6 +5,7 @@
 
 use super::models::Model;
 use hashbrown::HashMap;
+use quorate_core::base::SortedMap;
 use siphasher::sip::SipHasher13;
 use std::fmt;
 use std::hash::BuildHasherDefault;
@@ -35,9 +36,7 @@ impl Literal {
     }
     /// A hash with these fields; the last of equal names counts.
     pub fn fields(fields: impl IntoIterator<Item = (Box<str>, Literal)>) -> Literal {
-        Literal::Fields(
-            fields.into_iter().collect::<std::collections::BTreeMap<_, _>>().into_iter().collect(),
-        )
+        Literal::Fields(fields.into_iter().collect::<SortedMap<_, _>>().into_iter().collect())
     }
 }
 

@@ -5,7 +5,7 @@
 use super::event::{History, Operation};
 use super::shrink::Offence;
 use super::verdict::Report;
-use std::collections::BTreeMap;
+use quorate_core::base::SortedMap;
 use std::fmt::Write;
 
 /// Neighbours drawn beside a core.
@@ -112,7 +112,7 @@ fn draw(html: &mut String, history: &History, offence: &Offence) {
     let operations: Vec<&Operation> =
         places.iter().map(|place| &history.operations[*place as usize]).collect();
     let times = operations.iter().flat_map(|o| [Some((o.start, false)), o.end.map(|end| (end, true))]);
-    let mut columns: BTreeMap<(u64, bool), usize> = times.flatten().map(|time| (time, 0)).collect();
+    let mut columns: SortedMap<(u64, bool), usize> = times.flatten().map(|time| (time, 0)).collect();
     for (column, place) in columns.values_mut().enumerate() {
         *place = MARGIN + column * EVENT_WIDTH;
     }
@@ -157,7 +157,7 @@ fn draw(html: &mut String, history: &History, offence: &Offence) {
 
 /// A lane for each client, and more where its operations overlap (a pipeline, or an operation never answered).
 fn lanes(operations: &[&Operation]) -> Vec<usize> {
-    let mut of_client: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
+    let mut of_client: SortedMap<u64, Vec<u64>> = SortedMap::new();
     let mut within = Vec::new();
     for operation in operations {
         let ends = of_client.entry(operation.client).or_default();
@@ -170,7 +170,7 @@ fn lanes(operations: &[&Operation]) -> Vec<usize> {
         }
         within.push(lane);
     }
-    let mut first = BTreeMap::new();
+    let mut first = SortedMap::new();
     let mut sum = 0;
     for (client, ends) in &of_client {
         first.insert(*client, sum);

@@ -1,17 +1,16 @@
 //! What a Paxos acceptor has made durable, for the checkers.
 
-use quorate_core::base::Slot;
+use quorate_core::base::{Slot, SortedMap};
 use quorate_core::wire::paxos::{Ballot, Note};
-use std::collections::BTreeMap;
 
 /// All promises and acceptances that have ever become durable on one disk. Compaction does not remove them.
 #[derive(Default)]
 pub(crate) struct AcceptorHistory {
     pub(crate) promised: Ballot,
     /// By slot, including the promises that acceptances imply.
-    pub(crate) promises: BTreeMap<Slot, Ballot>,
+    pub(crate) promises: SortedMap<Slot, Ballot>,
     /// By slot, with rising ballots.
-    accepted: BTreeMap<Slot, Vec<Ballot>>,
+    accepted: SortedMap<Slot, Vec<Ballot>>,
 }
 
 impl AcceptorHistory {

@@ -3,13 +3,13 @@
 use super::acceptor_history::AcceptorHistory;
 use super::ranges;
 use bytes::Bytes;
-use quorate_core::base::{Body, Digest, NodeId, Slot, Term, Ticket, View};
+use quorate_core::base::{Body, Digest, NodeId, Slot, SortedMap, SortedSet, Term, Ticket, View};
 use quorate_core::protocol::raft::Mark;
 use quorate_core::protocol::{Fetched, registry};
 use quorate_core::wire::hop::{RecordKind, SnapshotId};
 use quorate_core::wire::pbft::{Note, Vote, digest};
 use quorate_core::wire::{Entry, Record};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 /// Records that were handed over in one burst.
 struct Write {
@@ -28,7 +28,7 @@ pub struct Snapshot {
 }
 
 /// A value can be read back, the newest of each slot.
-fn see_value(seen: &mut BTreeMap<Slot, Entry>, record: &Record) {
+fn see_value(seen: &mut SortedMap<Slot, Entry>, record: &Record) {
     if let Some(entry) = registry::logged_entry(record) {
         seen.insert(entry.slot, entry.clone());
     }
@@ -55,8 +55,8 @@ fn floor_of(record: &Record) -> Option<(Slot, bool)> {
 }
 
 /// Drops what lies at or below a floor, or everything.
-fn raise<T>(log: &mut BTreeMap<Slot, T>, slot: Slot, reset: bool) {
-    *log = if reset { BTreeMap::new() } else { log.split_off(&slot.next()) };
+fn raise<T>(log: &mut SortedMap<Slot, T>, slot: Slot, reset: bool) {
+    *log = if reset { SortedMap::new() } else { log.split_off(&slot.next()) };
 }
 
 /// What survives a crash, and what is on its way to that.
@@ -66,15 +66,15 @@ pub struct Disk {
     /// Invariant: tickets rise.
     writes: VecDeque<Write>,
     /// The log as a fetch sees it, unfinished writes included.
-    seen: BTreeMap<Slot, Entry>,
+    seen: SortedMap<Slot, Entry>,
     /// The log as a restart would see it: terms are enough.
-    held: BTreeMap<Slot, Term>,
+    held: SortedMap<Slot, Term>,
     /// A witness's newest durable marker.
     marker: Slot,
     /// What a PBFT replica has durably said of each slot: view, digest, and whether it prepared.
-    said: BTreeMap<Slot, BTreeSet<(View, Digest, bool)>>,
+    said: SortedMap<Slot, SortedSet<(View, Digest, bool)>>,
     /// The bodies of values that it holds durably.
-    values: BTreeMap<Slot, Vec<Digest>>,
+    values: SortedMap<Slot, Vec<Digest>>,
     /// The newest view that it has durably entered or asked for.
     view: View,
     /// The newest durable term and vote.
@@ -154,7 +154,7 @@ impl Disk {
     pub fn crash(&mut self, keep: usize) {
         let records: Vec<Record> = self.writes.drain(..).flat_map(|w| w.records).take(keep).collect();
         records.into_iter().for_each(|record| self.keep(record));
-        let mut seen = BTreeMap::new();
+        let mut seen = SortedMap::new();
         for record in &self.stored {
             match record {
                 Record::Entry { entry, .. } if self.held.get(&entry.slot) != Some(&entry.term) => (),

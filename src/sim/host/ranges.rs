@@ -4,9 +4,8 @@
 use super::disk::Snapshot;
 use crate::machine::Machine;
 use bytes::Bytes;
-use quorate_core::base::{Body, Digest};
+use quorate_core::base::{Body, Digest, SortedMap};
 use quorate_core::wire::hop::{Certified, SnapshotId};
-use std::collections::BTreeMap;
 
 /// Bytes of a range.
 const RANGE: usize = 64;
@@ -59,7 +58,7 @@ pub struct Gathered {
     question: Body,
     /// Digests, once they are certified, and the ranges that have come.
     outline: Option<Vec<Digest>>,
-    come: BTreeMap<u32, Bytes>,
+    come: SortedMap<u32, Bytes>,
 }
 
 impl Gathered {

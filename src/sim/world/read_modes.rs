@@ -4,8 +4,7 @@ use super::group::Place;
 use super::{Outcome, World};
 use crate::check::staleness::Staleness;
 use crate::options::Options;
-use quorate_core::base::{Prng, ReadMode, Slot};
-use std::collections::BTreeMap;
+use quorate_core::base::{Prng, ReadMode, Slot, SortedMap};
 use std::time::Duration;
 
 /// The rates of clocks are at most 5 % from the world's, so the slowest is less than 10 % slower than the fastest.
@@ -14,14 +13,14 @@ const DRIFT_PERCENT: u8 = 10;
 pub(super) struct ReadModes {
     dice: Prng,
     /// By the index of the group.
-    staleness: BTreeMap<usize, Staleness>,
+    staleness: SortedMap<usize, Staleness>,
 }
 
 impl World {
     /// Like [`World::run`], with reads in every mode.
     pub fn run_with_read_modes(seed: u64, options: &Options) -> Outcome {
         let mut world = World::new(seed, options);
-        world.read_modes = Some(ReadModes { dice: Prng::from_seed(!seed), staleness: BTreeMap::new() });
+        world.read_modes = Some(ReadModes { dice: Prng::from_seed(!seed), staleness: SortedMap::new() });
         (0..world.nodes.len()).for_each(|node| world.allow_leases(node));
         world.play(options).healed
     }

@@ -6,12 +6,11 @@
 //! another source where it stopped.
 
 use super::{Certified, Vote};
-use crate::base::{Body, Instant, JobId, NodeId, NodeSet, Slot, Stamp, Term};
+use crate::base::{Arrange, Body, Instant, JobId, NodeId, NodeSet, Slot, SortedMap, SortedSet, Stamp, Term};
 use crate::limits::RANGES_MAX;
 use crate::protocol::{FaultKind, Fetch, Fetched, Outbox, Target};
 use crate::wire::Message;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
 use std::time::Duration;
 
@@ -62,7 +61,7 @@ pub(crate) struct Offer {
 
 /// Puts the newest state first. Each replica begins with another source.
 pub(crate) fn sort_offers(offers: &mut [Offer], me: NodeId) {
-    offers.sort_unstable_by_key(|offer| (Reverse(offer.state.slot), offer.source.0.wrapping_sub(me.0)));
+    offers.arrange_by_key(|offer| (Reverse(offer.state.slot), offer.source.0.wrapping_sub(me.0)));
 }
 
 /// The receiving side. Methods that may change the source take the current offers, sorted by [`sort_offers`].
@@ -71,7 +70,7 @@ pub(crate) struct Download<M> {
     current: Option<Current>,
     round: u64,
     /// The sources that lacked a state, sent a false one or were too slow. All others are asked before them.
-    failed: BTreeSet<(Slot, NodeId)>,
+    failed: SortedSet<(Slot, NodeId)>,
     /// The sources that were too slow since the last installed state, and how often that happened.
     slow: NodeSet,
     slow_times: u32,
@@ -249,7 +248,7 @@ impl<M: TransferMessages> Download<M> {
 
 /// The sending side: the pieces that are being read for other replicas, at most one for each.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Uploads(BTreeMap<JobId, (NodeId, u64)>);
+pub(crate) struct Uploads(SortedMap<JobId, (NodeId, u64)>);
 
 impl Uploads {
     /// Whether a request is well formed, and its sender has none in progress.

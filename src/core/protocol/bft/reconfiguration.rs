@@ -6,12 +6,11 @@
 
 use super::{EpochCertificate, Quorum, Vote};
 use crate::base::canary::{self, Canary};
-use crate::base::{GroupId, NodeId, NodeSet};
+use crate::base::{GroupId, NodeId, NodeSet, SortedMap};
 use crate::crypto::{ClusterId, Cosignature, Keyring, Signature};
 use crate::protocol::Unfit;
 use crate::wire::bft::Succession;
 use crate::wire::members::{Amendment, Membership};
-use std::collections::BTreeMap;
 
 /// Each kept certificate stays in memory and is logged again after every compaction. A replica or client that has missed more epochs needs
 /// an exported chain (`ctl members charter`).
@@ -65,7 +64,7 @@ pub(crate) type SignedSuccession = (Succession, Cosignature);
 
 /// The first succession of each member of the current epoch.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Successions(BTreeMap<NodeId, SignedSuccession>);
+pub(crate) struct Successions(SortedMap<NodeId, SignedSuccession>);
 
 /// What [`Successions::add`] has found.
 pub(crate) enum Succeeded {
@@ -126,7 +125,7 @@ fn agree(one: &Succession, other: &Succession) -> bool {
 
 /// The certificates of the newest epochs.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Certificates(BTreeMap<u64, EpochCertificate>);
+pub(crate) struct Certificates(SortedMap<u64, EpochCertificate>);
 
 impl Certificates {
     /// Keeps a certificate, unless it is unsigned.

@@ -2,10 +2,9 @@
 //!
 //! Nothing is sent twice. An update that is lost, or dropped here, leaves a gap that a repair fills.
 
-use crate::base::NodeId;
+use crate::base::{NodeId, SortedMap};
 use crate::limits::MIB;
 use crate::wire::crdt::{Packet, Update, VersionVector};
-use std::collections::BTreeMap;
 
 /// Beyond this, the oldest updates of the fullest queue are dropped. A repair will cover those, and the newest continue from its end.
 const HELD_BYTES_MAX: usize = 16 * MIB;
@@ -17,13 +16,13 @@ pub(super) struct Delivery {
     /// The writes that the store has, or will have once it has applied the log.
     vector: VersionVector,
     /// Invariant: no queue is empty.
-    queues: BTreeMap<NodeId, Queue>,
+    queues: SortedMap<NodeId, Queue>,
 }
 
 /// The updates of one origin, by their last counter. Only the packets have the changes.
 #[derive(Default)]
 struct Queue {
-    updates: BTreeMap<u64, (Update<'static>, Packet)>,
+    updates: SortedMap<u64, (Update<'static>, Packet)>,
     bytes: usize,
 }
 

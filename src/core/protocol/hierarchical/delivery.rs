@@ -3,10 +3,10 @@
 
 use super::journal::{Commit, Located};
 use super::{Hierarchical, Job};
-use crate::base::{Digest, Instant, Slot, Stamp};
+use crate::base::{Digest, Instant, Slot, SortedMap, Stamp};
 use crate::protocol::{Fetch, Fetched, Outbox};
 use crate::wire::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// The entries, and the bytes of their bodies, that may be on their way to the store. One entry always may.
 const UNAPPLIED_ENTRIES_MAX: usize = 4096;
@@ -30,12 +30,12 @@ pub(super) struct Delivery {
     is_fetching: bool,
     /// The store has loaded a state, and has not been asked for its digest yet.
     owes_digest: bool,
-    digests: BTreeMap<Slot, Digest>,
+    digests: SortedMap<Slot, Digest>,
     /// The timestamps of the newest slots at which a snapshot was requested.
-    snapshot_stamps: BTreeMap<Slot, Stamp>,
+    snapshot_stamps: SortedMap<Slot, Stamp>,
 }
 
-fn remember<T>(map: &mut BTreeMap<Slot, T>, slot: Slot, value: T) {
+fn remember<T>(map: &mut SortedMap<Slot, T>, slot: Slot, value: T) {
     map.insert(slot, value);
     if CHECKPOINTS_MAX < map.len() {
         map.pop_first();

@@ -6,11 +6,10 @@
 
 use super::entries::{Decoded, Decoder, Item};
 use super::options::Options;
-use crate::base::{Body, Digest, GroupId, NodeId, Origin, Slot, View};
+use crate::base::{Body, Digest, GroupId, NodeId, Origin, Slot, SortedMap, View};
 use crate::protocol::pbft::{self, READ_LANE};
 use crate::wire::pbft::{Note, digest};
 use crate::wire::{Entry, EntryKind, Record};
-use std::collections::BTreeMap;
 
 /// The bytes of decided values that stay in memory for a takeover. The others are read from the log when a peer needs them.
 const DECIDED_BYTES_MAX: usize = 4 << 20;
@@ -48,12 +47,12 @@ pub(super) struct Journal {
     /// The newest record of a view, and its position.
     view: Option<(Slot, Note)>,
     /// The first position of the items of each place. This map and the next two are bounded by `compact`.
-    places: BTreeMap<Slot, Slot>,
-    values: BTreeMap<Slot, Value>,
+    places: SortedMap<Slot, Slot>,
+    values: SortedMap<Slot, Value>,
     /// Invariant: all are above the last delivered slot.
-    commits: BTreeMap<Slot, Commit>,
+    commits: SortedMap<Slot, Commit>,
     /// The digests of the newest states of which snapshots are due.
-    pub snapshots: BTreeMap<Slot, Digest>,
+    pub snapshots: SortedMap<Slot, Digest>,
     pub has_stable_checkpoint: bool,
     /// The highest slot that a representative has executed.
     executed: Slot,
@@ -71,10 +70,10 @@ impl Journal {
             decoder: Decoder::default(),
             replay: pbft::Replay::new(&of_replay).with_leader_offset(options.leader_offset),
             view: None,
-            places: BTreeMap::new(),
-            values: BTreeMap::new(),
-            commits: BTreeMap::new(),
-            snapshots: BTreeMap::new(),
+            places: SortedMap::new(),
+            values: SortedMap::new(),
+            commits: SortedMap::new(),
+            snapshots: SortedMap::new(),
             has_stable_checkpoint: false,
             executed: Slot::ZERO,
             overlay_floor: Slot::ZERO,

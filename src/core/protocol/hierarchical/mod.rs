@@ -34,7 +34,7 @@ pub(super) use entries::{overlay_records, seed_entries};
 
 use super::raft::Raft;
 use super::{FaultKind, Fetched, Input, Outbox, Protocol, Room};
-use crate::base::{GroupId, Instant, JobId, NodeId, NodeSet, Slot, Stamp, Term, Ticket};
+use crate::base::{GroupId, Instant, JobId, NodeId, NodeSet, Slot, SortedMap, Stamp, Term, Ticket};
 use crate::crypto::{ClusterId, Keyring};
 use crate::wire::hop::StateHead;
 use crate::wire::members::Members;
@@ -45,7 +45,6 @@ use journal::Journal;
 use options::{Layout, Options};
 use overlay::{Representative, ValueRead};
 use requests::Requests;
-use std::collections::BTreeMap;
 use transfer::Transfer;
 
 /// One replica of a hierarchical group. [`Recovery`](super::registry::Recovery) builds it.
@@ -70,7 +69,7 @@ pub struct Hierarchical {
     /// The newest durable snapshot of the own store.
     snapshot: (Slot, Stamp),
     /// The reads from disk that are under way. Each part of this core has a bounded number.
-    jobs: BTreeMap<JobId, Job>,
+    jobs: SortedMap<JobId, Job>,
     last_job: JobId,
     /// Raft's messages wait for this write until it is durable.
     reset_ticket: Option<Ticket>,

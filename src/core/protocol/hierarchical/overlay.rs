@@ -6,14 +6,14 @@
 use super::entries::Item;
 use super::{Hierarchical, Job};
 use crate::base::canary::{self, Canary};
-use crate::base::{Instant, JobId, NodeId, NodeSet, Slot, Stamp, Term, Ticket};
+use crate::base::{Instant, JobId, NodeId, NodeSet, Slot, SortedMap, SortedSet, Stamp, Term, Ticket};
 use crate::protocol::pbft::{self, Pbft};
 use crate::protocol::{
     Commit, Fault, FaultKind, Fetch, Fetched, Input, Outbox, Protocol, Send, Ship, Target,
 };
 use crate::wire::pbft::{Message, Note};
 use crate::wire::{self, Batch, Entry, Record};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 /// The messages that may wait for a regional commit. Further ones are dropped, and the overlay repeats what still matters.
 const HELD_MAX: usize = 4096;
@@ -54,10 +54,10 @@ pub(super) struct Representative {
     /// Inputs for the core's next burst.
     answers: Vec<Input<Message>>,
     /// The checkpoints whose digest the core waits for.
-    wanted_digests: BTreeSet<Slot>,
+    wanted_digests: SortedSet<Slot>,
     /// For each region, the node that last spoke for it.
     pub peers: Vec<Option<NodeId>>,
-    submitted: BTreeMap<(NodeId, u8), Submitted>,
+    submitted: SortedMap<(NodeId, u8), Submitted>,
 }
 
 impl Representative {
@@ -148,9 +148,9 @@ impl Hierarchical {
             held: VecDeque::new(),
             view: self.journal.view_note(),
             answers: Vec::new(),
-            wanted_digests: BTreeSet::new(),
+            wanted_digests: SortedSet::new(),
             peers: vec![None; self.layout.regions.len()],
-            submitted: BTreeMap::new(),
+            submitted: SortedMap::new(),
         }));
         self.step_overlay(now, Input::Clock { clock: self.clock });
         self.step_overlay(now, Input::Applied { slot: self.delivery.applied });

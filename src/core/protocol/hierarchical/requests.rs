@@ -4,14 +4,14 @@
 //! A read is an empty *marker* that is ordered like a write. A read index from the region alone would be stale while the region is cut off.
 
 use super::Hierarchical;
-use crate::base::{Instant, NodeId, Origin, Stamp};
+use crate::base::{Instant, NodeId, Origin, SortedMap, Stamp};
 use crate::protocol::bft::signed_batch;
 use crate::protocol::pbft::READ_LANE;
 use crate::protocol::{FaultKind, Input, Outbox, RefusalKind, Refused, Target};
 use crate::wire::pbft::Message;
 use crate::wire::sequence::{Verdict, judge};
 use crate::wire::{Batch, Entry, EntryKind};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// The batches of one node that may wait, and the bytes of their bodies. A node's own front end has at most half as many.
@@ -33,9 +33,9 @@ struct Queue {
 
 pub(super) struct Requests {
     retry_after: Duration,
-    queues: BTreeMap<Lane, Queue>,
+    queues: SortedMap<Lane, Queue>,
     /// The boot and the sequence number of each lane's last batch that took effect, as in the store's session table.
-    sessions: BTreeMap<Lane, (u64, u64)>,
+    sessions: SortedMap<Lane, (u64, u64)>,
     /// The batches that have arrived in this burst.
     fresh: Vec<Batch>,
     /// The regional leader at the end of the last burst.

@@ -5,9 +5,8 @@
 
 use super::{Bits, Content, InvalidShare, Output, Setup, Violation, Vote};
 use crate::base::canary::{self, Canary};
-use crate::base::{Digest, NodeId, NodeSet};
+use crate::base::{Digest, NodeId, NodeSet, SortedMap};
 use crate::crypto::threshold::{Base, Combiner};
-use std::collections::BTreeMap;
 
 pub(super) struct Agreement {
     /// Distinguishes the coins of this epoch from all others.
@@ -16,7 +15,7 @@ pub(super) struct Agreement {
     /// The round that this member is in, and its estimate there. `None` until it has an input.
     current: Option<(u8, bool)>,
     /// At most 256 rounds. They hold 85 real coins, each of which makes all estimates equal with probability 1/2.
-    rounds: BTreeMap<u8, Round>,
+    rounds: SortedMap<u8, Round>,
     decision: Option<bool>,
     decided: Senders,
 }
@@ -43,7 +42,7 @@ struct Senders([NodeSet; 2]);
 
 /// Each member's first vote.
 #[derive(Default)]
-struct SetVotes(BTreeMap<NodeId, Bits>);
+struct SetVotes(SortedMap<NodeId, Bits>);
 
 impl Agreement {
     pub fn new(epoch: Digest, proposer: NodeId) -> Agreement {

@@ -5,10 +5,9 @@
 
 use super::{Content, Message, Output, Setup, Shard, Violation, erasure};
 use crate::base::canary::{self, Canary};
-use crate::base::{Digest, NodeId};
+use crate::base::{Digest, NodeId, SortedMap};
 use crate::crypto::threshold::CIPHERTEXT_OVERHEAD_BYTES;
 use bytes::Bytes;
-use std::collections::BTreeMap;
 
 pub(super) struct Broadcast {
     proposer: NodeId,
@@ -16,8 +15,8 @@ pub(super) struct Broadcast {
     echoed: Option<Digest>,
     is_ready: bool,
     /// The first valid echo from each position. The bytes are freed at delivery.
-    echoes: BTreeMap<usize, (Digest, Bytes)>,
-    readies: BTreeMap<NodeId, Digest>,
+    echoes: SortedMap<usize, (Digest, Bytes)>,
+    readies: SortedMap<NodeId, Digest>,
     delivered: Option<Option<Bytes>>,
 }
 

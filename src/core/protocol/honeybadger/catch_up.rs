@@ -5,12 +5,11 @@
 
 use super::ledger::READ_ENTRIES_MAX;
 use super::{HoneyBadger, Setup};
-use crate::base::{Body, Digest, Instant, JobId, NodeId, Slot};
+use crate::base::{Body, Digest, Instant, JobId, NodeId, Slot, SortedMap};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::protocol::{Fetch, Fetched, Outbox, Target};
 use crate::wire::Entry;
 use crate::wire::honeybadger::Message;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The most entries in the answer to one `Fetch`.
@@ -25,7 +24,7 @@ pub(super) struct CatchUp {
     round: Option<Round>,
     last_source: NodeId,
     /// The answers that this replica is reading from its log, at most one for each peer.
-    answers: BTreeMap<NodeId, Answer>,
+    answers: SortedMap<NodeId, Answer>,
 }
 
 struct Round {
@@ -35,10 +34,10 @@ struct Round {
     /// The last slot of the source's answer, once it is known.
     last: Option<Slot>,
     /// The bytes of the bodies that each peer has sent.
-    bytes: BTreeMap<NodeId, usize>,
+    bytes: SortedMap<NodeId, usize>,
     /// By slot and sender. On a slow network they come from the source of an earlier round.
-    entries: BTreeMap<(Slot, NodeId), Entry>,
-    digests: BTreeMap<Slot, BTreeMap<NodeId, Digest>>,
+    entries: SortedMap<(Slot, NodeId), Entry>,
+    digests: SortedMap<Slot, SortedMap<NodeId, Digest>>,
     /// Whether `f + 1` peers have contradicted the source.
     is_refuted: bool,
 }
@@ -183,7 +182,9 @@ impl HoneyBadger {
     /// Sends what the log has returned, and reads on.
     pub(super) fn serve(&mut self, job: JobId, found: Fetched, out: &mut Outbox) {
         let peer = self.catch_up.answers.iter().find(|(_, it)| it.job == job).map(|(peer, _)| *peer);
-        let Some((peer, mut answer)) = peer.and_then(|peer| self.catch_up.answers.remove_entry(&peer)) else {
+        let Some((peer, mut answer)) =
+            peer.and_then(|peer| Some((peer, self.catch_up.answers.remove(&peer)?)))
+        else {
             return;
         };
         let Fetched::Entries(entries) = found else {

@@ -6,7 +6,7 @@ use super::job::{Job, Outcome};
 use super::subset::Subset;
 use super::{Content, Message, Output, Setup, Violation, broadcast};
 use crate::base::canary::{self, Canary};
-use crate::base::{Digest, NodeId, NodeSet};
+use crate::base::{Digest, NodeId, NodeSet, SortedMap};
 use crate::crypto::threshold::{Ciphertext, Combiner, Share};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ pub struct Epoch {
     subset: Subset,
     /// Once the subset is fixed, its proposals that are neither decrypted nor found invalid.
     undecrypted: Option<NodeSet>,
-    decryptions: BTreeMap<NodeId, Decryption>,
+    decryptions: SortedMap<NodeId, Decryption>,
     decrypted: BTreeMap<NodeId, Bytes>,
     /// The jobs that the caller has yet to take; `None` if they run in place.
     jobs: Option<Vec<Job>>,

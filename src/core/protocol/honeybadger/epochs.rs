@@ -10,12 +10,12 @@ use super::options::{PIPELINE, WINDOW};
 use super::proposal::Proposal;
 use super::{Content, Epoch, HoneyBadger, Message, Output, Setup, Violation};
 use crate::base::canary::{self, Canary};
-use crate::base::{Body, Digest, GroupId, Instant, NodeId, NodeSet, Slot, Stamp};
+use crate::base::{Body, Digest, GroupId, Instant, NodeId, NodeSet, Slot, SortedMap, Stamp};
 use crate::crypto::ClusterId;
 use crate::protocol::{FaultKind, Outbox, Target};
 use crate::wire::Record;
 use crate::wire::honeybadger::{self as wire, Note, first_epoch, membership_epoch};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use zeroize::Zeroizing;
@@ -26,7 +26,7 @@ const RESEND_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub(super) struct Epochs {
     /// From `retired` to the end of the window.
-    all: BTreeMap<u64, Instance>,
+    all: SortedMap<u64, Instance>,
     /// At least `f + 1` correct replicas have logged the result of each epoch below this one.
     pub retired: u64,
     /// The highest epoch that any member is known to have begun, within the window.
@@ -45,8 +45,8 @@ struct Instance {
     epoch: Option<Epoch>,
     proposal: Option<Body>,
     /// By key and receiver, where `None` stands for all.
-    steps: BTreeMap<(StepKey, Option<NodeId>), Step>,
-    resent_at: BTreeMap<NodeId, Instant>,
+    steps: SortedMap<(StepKey, Option<NodeId>), Step>,
+    resent_at: SortedMap<NodeId, Instant>,
 }
 
 /// A step that this replica has sent.

@@ -1,8 +1,8 @@
 //! Reed-Solomon coding under a Merkle tree. Any `n - 2f` of the `n` shards restore the value.
 
 use super::Shard;
-use crate::base::Digest;
 use crate::base::canary::{self, Canary};
+use crate::base::{Digest, SortedMap};
 use crate::protocol::bft::Quorum;
 use bytes::Bytes;
 
@@ -42,7 +42,7 @@ pub(super) fn decode(quorum: Quorum, root: Digest, shards: &[(usize, Bytes)]) ->
     let needed = shards_needed(quorum);
     let (data, parity): (Vec<_>, Vec<_>) =
         shards.iter().cloned().partition(|(position, _)| *position < needed);
-    let mut pieces = std::collections::BTreeMap::from_iter(data.iter().cloned());
+    let mut pieces = SortedMap::from_iter(data.iter().cloned());
     if data.len() < needed {
         let parity = parity.into_iter().map(|(position, bytes)| (position - needed, bytes));
         let restored = reed_solomon_simd::decode(needed, quorum.n() - needed, data, parity).ok()?;

@@ -9,13 +9,12 @@
 //!
 //! Numbers are little endian. `key` is 0 for the coin of `round`, and 1 for decryption, where `round` is 0.
 
-use crate::base::{Body, GroupId, NodeId};
+use crate::base::{Body, GroupId, NodeId, SortedMap};
 use crate::crypto::threshold::{Base, Share};
 use crate::protocol::bft::{CertificateChain, Claim, Conviction, Verdict};
 use crate::wire::honeybadger::membership_epoch;
 use crate::wire::members::Membership;
 use bytes::{Buf, BufMut, Bytes};
-use std::collections::btree_map::{BTreeMap, Entry};
 
 const MAGIC: &[u8; 16] = b"quorate share 1\n";
 
@@ -42,14 +41,17 @@ pub(super) struct ShareReport {
 
 /// The first report of each kind against each member, so at most two per member.
 #[derive(Default)]
-pub(super) struct Evidence(BTreeMap<(NodeId, &'static str), Body>);
+pub(super) struct Evidence(SortedMap<(NodeId, &'static str), Body>);
 
 impl Evidence {
     /// Keeps the report. Returns it for the node to store, unless it adds nothing.
     pub fn keep(&mut self, report: &ShareReport) -> Option<Conviction> {
         let ShareReport { group, accused, .. } = *report;
-        let Entry::Vacant(place) = self.0.entry((accused, report.kind())) else { return None };
-        let proof = place.insert(Body::new(report.encode())).clone();
+        let key = (accused, report.kind());
+        if self.0.contains_key(&key) {
+            return None;
+        }
+        let proof = self.0.entry(key).or_insert(Body::new(report.encode())).clone();
         Some(Conviction { group, accused, kind: report.kind(), proof })
     }
 

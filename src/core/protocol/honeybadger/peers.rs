@@ -4,10 +4,9 @@
 //! length affects how soon a loss is repaired, and never what is decided.
 
 use super::HoneyBadger;
-use crate::base::{Instant, NodeId, NodeSet};
+use crate::base::{Arrange, Instant, NodeId, NodeSet, SortedMap};
 use crate::protocol::{Outbox, Target};
 use crate::wire::honeybadger::{Message, membership_epoch};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The time without progress after which a replica asks again. It doubles up to `RETRY_DOUBLINGS_MAX` times.
@@ -17,8 +16,8 @@ const RETRY_DOUBLINGS_MAX: u32 = 3;
 #[derive(Default)]
 pub(super) struct Peers {
     /// Each peer's first unfinished epoch, as it last reported since its link came up.
-    next: BTreeMap<NodeId, u64>,
-    missed: BTreeMap<NodeId, Missed>,
+    next: SortedMap<NodeId, u64>,
+    missed: SortedMap<NodeId, Missed>,
     /// `None` until the host reports links.
     pub linked: Option<NodeSet>,
     /// The own `next` in the last status for all peers.
@@ -41,7 +40,7 @@ struct Missed {
 fn reached_by(count: usize, values: impl Iterator<Item = u64>) -> u64 {
     let Some(rank) = count.checked_sub(1) else { return u64::MAX };
     let mut values: Vec<u64> = values.collect();
-    values.sort_unstable_by(|a, b| b.cmp(a));
+    values.arrange_by(|a, b| b.cmp(a));
     values.get(rank).copied().unwrap_or(0)
 }
 

@@ -6,7 +6,7 @@
 //! ```
 
 use crate::base::canary::{self, Canary};
-use crate::base::{Body, GroupId, NodeId, Origin, Stamp};
+use crate::base::{Arrange, Body, GroupId, NodeId, Origin, Stamp};
 use crate::crypto::sign::OPERATOR;
 use crate::crypto::{Keyring, Signature};
 use crate::limits::BATCH_BYTES_MAX;
@@ -101,7 +101,7 @@ impl Proposal {
         let memory_mib_max = median(proposals.iter().map(|proposal| proposal.memory_mib_max));
         let mut batches: Vec<Batch> = proposals.into_iter().flat_map(|proposal| proposal.batches).collect();
         // Of two attempts, the one with the higher floor takes effect in more cases.
-        batches.sort_by_key(|batch| (batch.origin, batch.sequence, Reverse(batch.floor)));
+        batches.arrange_by_key(|batch| (batch.origin, batch.sequence, Reverse(batch.floor)));
         if !canary::on(Canary::ProposalsNotDeduplicated) {
             batches.dedup_by_key(|batch| (batch.origin, batch.sequence));
         }
@@ -111,6 +111,6 @@ impl Proposal {
 
 fn median<T: Ord + Copy + Default>(values: impl Iterator<Item = T>) -> T {
     let mut values: Vec<T> = values.collect();
-    values.sort_unstable();
+    values.arrange();
     values.get(values.len().saturating_sub(1) / 2).copied().unwrap_or_default()
 }

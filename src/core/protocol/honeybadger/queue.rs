@@ -6,12 +6,12 @@
 
 use super::options::{Options, WINDOW};
 use super::proposal::Proposal;
-use crate::base::{NodeId, Origin, Prng};
+use crate::base::{NodeId, Origin, Prng, SortedMap};
 use crate::crypto::sign::OPERATOR;
 use crate::protocol::RefusalKind;
 use crate::wire::sequence::{Verdict, judge};
 use crate::wire::{Batch, Entry, EntryKind};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// The most batches of one origin node that wait.
 const NODE_BATCHES_MAX: usize = 1024;
@@ -24,11 +24,11 @@ type Position = (u64, u64);
 #[derive(Default)]
 pub(super) struct Queue {
     /// The last batch of each lane that took effect. It mirrors the session table, but only guides what this replica proposes.
-    applied: BTreeMap<(NodeId, u8), Position>,
+    applied: SortedMap<(NodeId, u8), Position>,
     /// Invariant: no lane is empty, and its batches lie above its `applied`.
-    lanes: BTreeMap<(NodeId, u8), BTreeMap<Position, Waiting>>,
+    lanes: SortedMap<(NodeId, u8), SortedMap<Position, Waiting>>,
     /// The number of waiting batches of each node, and their bytes.
-    usage: BTreeMap<NodeId, (usize, usize)>,
+    usage: SortedMap<NodeId, (usize, usize)>,
 }
 
 struct Waiting {
@@ -118,7 +118,7 @@ impl Queue {
 
     /// Chooses the batches of a proposal, one of each node in turn. It takes a lane of shared batches with probability `2 / live`.
     pub fn select(&mut self, epoch: u64, live: usize, options: &Options, random: &mut Prng) -> Vec<Batch> {
-        let mut nodes: BTreeMap<NodeId, Vec<Vec<&mut Waiting>>> = BTreeMap::new();
+        let mut nodes: SortedMap<NodeId, Vec<Vec<&mut Waiting>>> = SortedMap::new();
         for (key, lane) in &mut self.lanes {
             let applied = self.applied.get(key).copied().unwrap_or_default();
             let ready: Vec<_> = eligible(applied, lane.values_mut()).filter(|w| w.epoch.is_none()).collect();
@@ -164,9 +164,9 @@ impl Queue {
         let (key, position) = (lane_of(origin), (origin.boot, sequence));
         self.applied.insert(key, position);
         let Some(lane) = self.lanes.get_mut(&key) else { return };
-        while let Some(first) = lane.first_entry().filter(|first| *first.key() <= position) {
+        while let Some((_, first)) = lane.pop_first_if(|first, _| *first <= position) {
             let usage = self.usage.entry(key.0).or_default();
-            *usage = (usage.0 - 1, usage.1 - first.remove().batch.body.len());
+            *usage = (usage.0 - 1, usage.1 - first.batch.body.len());
         }
         if lane.is_empty() {
             self.lanes.remove(&key);
@@ -198,7 +198,7 @@ impl Queue {
 
     /// Makes all batches ready again, because the epochs in which they were proposed are void.
     pub fn forget_proposals(&mut self) {
-        self.lanes.values_mut().flat_map(BTreeMap::values_mut).for_each(|waiting| waiting.epoch = None);
+        self.lanes.values_mut().flat_map(SortedMap::values_mut).for_each(|waiting| waiting.epoch = None);
     }
 
     /// Drops the batches of the other nodes.

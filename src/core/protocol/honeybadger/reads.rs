@@ -5,10 +5,9 @@
 //! replica that names a distant epoch is simply not one of those.
 
 use super::HoneyBadger;
-use crate::base::NodeId;
+use crate::base::{NodeId, SortedMap};
 use crate::protocol::{Outbox, RefusalKind, Refused, Target};
 use crate::wire::honeybadger::Message;
-use std::collections::BTreeMap;
 
 /// The most queries that wait. An answer to one serves all earlier reads.
 const QUERIES_MAX: usize = 64;
@@ -16,7 +15,7 @@ const QUERIES_MAX: usize = 64;
 #[derive(Default)]
 pub(super) struct Reads {
     /// By id, the lowest epoch that each replica has named since the query.
-    queries: BTreeMap<u64, BTreeMap<NodeId, u64>>,
+    queries: SortedMap<u64, SortedMap<NodeId, u64>>,
     /// The newest query, until it is sent.
     unsent: Option<u64>,
 }
@@ -29,7 +28,7 @@ impl Reads {
     }
     /// The answers of an earlier membership prove nothing.
     pub fn restart(&mut self) {
-        self.queries.values_mut().for_each(BTreeMap::clear);
+        self.queries.values_mut().for_each(SortedMap::clear);
         self.unsent = self.queries.keys().next_back().copied();
     }
 }
@@ -60,7 +59,7 @@ impl HoneyBadger {
         }
         // After a reconfiguration request, the next membership may be acknowledging writes already.
         let Some(setup) = self.active().filter(|_| !self.checkpointer.is_fenced()) else { return };
-        let finished = |replies: &BTreeMap<NodeId, u64>| {
+        let finished = |replies: &SortedMap<NodeId, u64>| {
             replies.values().filter(|voted| **voted < self.ledger.delivered_epoch).count()
         };
         if let Some((&id, _)) =

@@ -5,12 +5,11 @@ use super::epochs::Epochs;
 use super::ledger::Ledger;
 use super::options::{Options, WINDOW};
 use super::{HoneyBadger, Message};
-use crate::base::{Prng, Slot, Stamp};
+use crate::base::{Prng, Slot, SortedMap, Stamp};
 use crate::protocol::registry::Settings;
 use crate::protocol::{Hole, Startup};
 use crate::wire::Record;
 use crate::wire::honeybadger::{Note, ends_epoch};
-use std::collections::BTreeMap;
 
 /// What the records of a group add up to.
 #[derive(Default)]
@@ -18,7 +17,7 @@ pub(crate) struct Replay {
     checkpoints: checkpoint::Replay,
     epochs: Epochs,
     /// The timestamp and the epoch of each entry, and whether it ends the epoch.
-    entries: BTreeMap<Slot, (Stamp, u64, bool)>,
+    entries: SortedMap<Slot, (Stamp, u64, bool)>,
 }
 
 impl Replay {

@@ -4,11 +4,10 @@ use super::agreement::Agreement;
 use super::broadcast::Broadcast;
 use super::{Content, Message, Output, Setup};
 use crate::base::canary::{self, Canary};
-use crate::base::{Digest, NodeId};
+use crate::base::{Digest, NodeId, SortedMap};
 use bytes::Bytes;
-use std::collections::BTreeMap;
 
-pub(super) struct Subset(BTreeMap<NodeId, (Broadcast, Agreement)>);
+pub(super) struct Subset(SortedMap<NodeId, (Broadcast, Agreement)>);
 
 impl Subset {
     pub fn new(setup: &Setup, epoch: Digest) -> Subset {

@@ -2,10 +2,9 @@
 
 use super::outline_entry;
 use crate::base::canary::{self, Canary};
-use crate::base::{Slot, Ticket};
+use crate::base::{Slot, SortedMap, Ticket};
 use crate::wire::Entry;
 use crate::wire::paxos::Ballot;
-use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 
 /// An accepted value.
@@ -23,8 +22,8 @@ pub struct Acceptor {
     /// The promise that covers all slots. It only rises.
     promised: Ballot,
     /// The promises for single slots.
-    promises: BTreeMap<Slot, Ballot>,
-    accepted: BTreeMap<Slot, Acceptance>,
+    promises: SortedMap<Slot, Ballot>,
+    accepted: SortedMap<Slot, Acceptance>,
     /// The size of the bodies in `accepted`.
     bytes: usize,
 }

@@ -9,13 +9,13 @@ use super::reads::Reads;
 use super::replica::{Peer, Replica};
 use super::{Replay, Setup, entry_of};
 use crate::base::canary::{self, Canary};
-use crate::base::{Instant, NodeId, Slot, Stamp};
+use crate::base::{Instant, NodeId, Slot, SortedMap, Stamp};
 use crate::crypto::sign::OPERATOR;
 use crate::protocol::raft::Mark;
 use crate::protocol::{Hole, Input, Outbox, Protocol, RefusalKind, Refused, Room, Unfit};
 use crate::wire::paxos::{Ballot, Kind, Message};
 use crate::wire::{Batch, Entry};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 
 /// The most batches that wait to be chosen. The host has at most 256 of its clients' outstanding.
@@ -41,9 +41,9 @@ pub struct Paxos {
     /// In the order in which they must take effect. Those with a slot come first, and their slots rise.
     queue: VecDeque<Pending>,
     /// One proposer for each slot that this replica is trying to decide.
-    proposers: BTreeMap<Slot, Proposer>,
+    proposers: SortedMap<Slot, Proposer>,
     /// The slots above the commit index that are known to be chosen, each with a ballot that chose it.
-    chosen: BTreeMap<Slot, Ballot>,
+    chosen: SortedMap<Slot, Ballot>,
     /// The highest slot that is known to be in use.
     horizon: Slot,
     /// The highest ballot for which a proposal was rejected since the log last had no open slot.
@@ -76,8 +76,8 @@ impl Paxos {
         let mut replica = Replica::recover(setup, now, snapshot, replay)?;
         Ok(Paxos {
             queue: VecDeque::new(),
-            proposers: BTreeMap::new(),
-            chosen: BTreeMap::new(),
+            proposers: SortedMap::new(),
+            chosen: SortedMap::new(),
             horizon: replica.acceptor.last_used().max(replica.commit()),
             rival: Ballot::ZERO,
             losses: 0,

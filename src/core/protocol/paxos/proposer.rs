@@ -2,10 +2,10 @@
 
 use super::outline_entry;
 use crate::base::canary::{self, Canary};
-use crate::base::{NodeId, NodeSet, Slot};
+use crate::base::{NodeId, NodeSet, Slot, SortedMap};
 use crate::wire::Entry;
 use crate::wire::paxos::Ballot;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 
 /// Whether `nodes` holds a majority of `voters`.
@@ -28,7 +28,7 @@ pub struct Proposer {
     /// The acceptors that have promised, and have reported all their values.
     promised: NodeSet,
     /// For each slot without a proposal yet, the reported value with the highest ballot.
-    reported: BTreeMap<Slot, (Ballot, Entry)>,
+    reported: SortedMap<Slot, (Ballot, Entry)>,
     /// The slot of `proposals[0]`.
     first: Slot,
     /// The proposals that were not taken as chosen yet, in consecutive slots.

@@ -7,11 +7,10 @@ use super::peers::{Long, Turn, Word};
 use super::slots::Place;
 use super::{NUMBER_MAX, Pbft};
 use crate::base::canary::{self, Canary};
-use crate::base::{Digest, Instant, NodeId, Slot};
+use crate::base::{Digest, Instant, NodeId, Slot, SortedMap};
 use crate::protocol::{Fetch, Fetched, Outbox, Room, Target};
 use crate::wire::Entry;
 use crate::wire::pbft::{self, Message, NULL, Proposal, Status, Vote};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Most slots in an answer.
@@ -308,7 +307,7 @@ impl Pbft {
         if let Some(last) = entries.last() {
             self.peers.values.told(now, to, last.slot);
         }
-        let decided: BTreeMap<Slot, Digest> =
+        let decided: SortedMap<Slot, Digest> =
             self.past.from(first).take(entries.len()).map(|(slot, digest, _)| (slot, digest)).collect();
         entries.retain(|entry| decided.get(&entry.slot) == Some(&pbft::digest(entry)));
         if !entries.is_empty() {

@@ -5,12 +5,11 @@ use super::options::checkpoints_max;
 use super::slots::{Counted, Tally};
 use super::{NUMBER_MAX, Options, Pbft, Spoken};
 use crate::base::canary::{self, Canary};
-use crate::base::{Digest, NodeId, NodeSet, Slot, Stamp, Term, Ticket};
+use crate::base::{Arrange, Digest, NodeId, NodeSet, Slot, SortedMap, Stamp, Term, Ticket};
 use crate::crypto::HybridSignature;
 use crate::protocol::{FaultKind, Outbox, Room, Target};
 use crate::wire::Record;
 use crate::wire::pbft::{Message, NULL, Note, Proof, Vote, signed_checkpoint};
-use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 
 /// Stable own states at slots of snapshots that are remembered. One may be long in the making, but the store applies no more than the bytes
@@ -31,22 +30,22 @@ pub(super) struct Checkpoints {
     /// The one at the low water mark: `stable`, or a later one that is known to be certified and whose state is not here.
     pub low: Vote,
     /// Own states from `stable` on: digest and stamp.
-    own: BTreeMap<Slot, (Digest, Stamp)>,
+    own: SortedMap<Slot, (Digest, Stamp)>,
     /// Digests that the store was asked for: the stamps of their slots.
-    asked: BTreeMap<Slot, Stamp>,
+    asked: SortedMap<Slot, Stamp>,
     /// Words about slots within the window.
-    votes: BTreeMap<Slot, Tally>,
+    votes: SortedMap<Slot, Tally>,
     /// The newest words of each about states that can be transferred, signed. Several, for whoever holds an older state may not have made
     /// a snapshot of the newest.
-    snapshots: BTreeMap<NodeId, BTreeMap<Slot, (Digest, HybridSignature)>>,
+    snapshots: SortedMap<NodeId, SortedMap<Slot, (Digest, HybridSignature)>>,
     /// Signed words of others about the stable slot and those within the window: what convicts whoever says something else.
-    signed: BTreeMap<Slot, BTreeMap<NodeId, (Digest, HybridSignature)>>,
+    signed: SortedMap<Slot, SortedMap<NodeId, (Digest, HybridSignature)>>,
     /// The newest slots of snapshots, and the own state at each once that is known.
-    kept: BTreeMap<Slot, Option<Digest>>,
+    kept: SortedMap<Slot, Option<Digest>>,
     /// Bytes of the values that were executed since the last slot of a snapshot.
     pub bytes: u64,
     /// What was signed of the own states with the present key: whoever asks again costs no signature.
-    said: BTreeMap<Vote, HybridSignature>,
+    said: SortedMap<Vote, HybridSignature>,
     /// The newest own snapshot on stable storage.
     pub snapshot: Slot,
     /// The newest that the store was asked for.
@@ -65,14 +64,14 @@ impl Checkpoints {
         Checkpoints {
             stable,
             low: stable,
-            own: BTreeMap::new(),
-            asked: BTreeMap::new(),
-            votes: BTreeMap::new(),
-            snapshots: BTreeMap::new(),
-            signed: BTreeMap::new(),
-            kept: BTreeMap::new(),
+            own: SortedMap::new(),
+            asked: SortedMap::new(),
+            votes: SortedMap::new(),
+            snapshots: SortedMap::new(),
+            signed: SortedMap::new(),
+            kept: SortedMap::new(),
             bytes: 0,
-            said: BTreeMap::new(),
+            said: SortedMap::new(),
             snapshot,
             asked_snapshot: snapshot,
             // Only at a snapshot: others are told that they can be given this state.
@@ -97,7 +96,7 @@ impl Checkpoints {
         let mut all: Vec<Vote> =
             self.own.iter().map(|(slot, (digest, _))| Vote { slot: *slot, digest: *digest }).collect();
         all.extend([self.stable, self.low]);
-        all.sort_unstable();
+        all.arrange();
         all.dedup_by_key(|vote| vote.slot);
         all
     }
@@ -145,7 +144,7 @@ impl Checkpoints {
     }
     /// Who has said which state that can be transferred, above `slot`.
     pub fn said_above(&self, slot: Slot) -> impl Iterator<Item = (Vote, NodeId)> {
-        let of = move |(node, words): (&NodeId, &BTreeMap<Slot, (Digest, HybridSignature)>)| {
+        let of = move |(node, words): (&NodeId, &SortedMap<Slot, (Digest, HybridSignature)>)| {
             let vote = |(slot, (digest, _)): (&Slot, &(Digest, HybridSignature))| Vote {
                 slot: *slot,
                 digest: *digest,

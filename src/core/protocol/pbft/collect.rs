@@ -17,11 +17,10 @@ use super::slots::Place;
 use super::timeouts::Patience;
 use super::{Pbft, Vote};
 use crate::base::canary::{self, Canary};
-use crate::base::{Digest, Instant, NodeId, NodeSet, Slot, View};
+use crate::base::{Arrange, Digest, Instant, NodeId, NodeSet, Slot, SortedMap, View};
 use crate::crypto::Mac;
 use crate::protocol::{FaultKind, Outbox, Target};
 use crate::wire::pbft::{Ballot, Certificate, Collected, Message, Phase, tagged_vote};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Most tags in one message: 16 KiB.
@@ -55,7 +54,7 @@ impl Place {
     fn certificate_of_all(&self, vote: Vote, at: usize) -> Certificate {
         let mut macs: Vec<_> =
             self.ballots_for(Phase::Prepare, vote).map(|kept| (kept.from, kept.macs[at])).collect();
-        macs.sort_unstable_by_key(|(node, _)| *node);
+        macs.arrange_by_key(|(node, _)| *node);
         Certificate { vote, macs }
     }
     fn ballots_for(&self, phase: Phase, vote: Vote) -> impl Iterator<Item = &Kept> {
@@ -69,11 +68,11 @@ pub(super) struct Collecting {
     /// While primary: what a quorum has voted, to be passed on when the burst ends.
     pub passes_on: Vec<(Phase, Vote)>,
     /// While primary: what a quorum has voted, and who needs other votes than those that were passed on to believe it.
-    unconvinced: BTreeMap<(Slot, Phase), NodeSet>,
+    unconvinced: SortedMap<(Slot, Phase), NodeSet>,
     /// Slots of which the votes that are being counted have made a quorum.
     agreed: Vec<(Slot, Phase)>,
     /// What a quorum has said to this replica itself, and since when the collector owes the same.
-    owed: BTreeMap<(Slot, Phase), Instant>,
+    owed: SortedMap<(Slot, Phase), Instant>,
     /// How often it was looked for in vain, and when first.
     missed: u32,
     missed_since: Instant,
@@ -89,8 +88,8 @@ impl Collecting {
     /// The collector has its chance.
     pub fn new(now: Instant) -> Collecting {
         let patience = Patience::new(now, DIRECTLY, DIRECTLY_MAX);
-        let (passes_on, agreed, owed, until) = (Vec::new(), Vec::new(), BTreeMap::new(), None);
-        let (unconvinced, spoilt) = (BTreeMap::new(), NodeSet::default());
+        let (passes_on, agreed, owed, until) = (Vec::new(), Vec::new(), SortedMap::new(), None);
+        let (unconvinced, spoilt) = (SortedMap::new(), NodeSet::default());
         Collecting {
             passes_on,
             unconvinced,
@@ -392,7 +391,7 @@ impl Pbft {
             let bytes = tagged_vote(self.group, phase, self.view, &vote);
             macs.extend(self.keys.mac(to, &bytes).map(|mac| (self.me, mac)));
         }
-        macs.sort_unstable_by_key(|(node, _)| *node);
+        macs.arrange_by_key(|(node, _)| *node);
         Some(Certificate { vote, macs })
     }
 }

@@ -20,14 +20,13 @@ use super::options::change_bytes_max;
 use super::peers::Long;
 use super::view_change::is_change_sane;
 use crate::base::canary::{self, Canary};
-use crate::base::{Body, Digest, GroupId, Instant, NodeId, NodeSet, Slot, View};
+use crate::base::{Body, Digest, GroupId, Instant, NodeId, NodeSet, Slot, SortedMap, SortedSet, View};
 use crate::crypto::{Cosignature, Keyring, Signature};
 use crate::protocol::bft::{Conviction, Quorum};
 use crate::protocol::{FaultKind, Outbox, Target};
 use crate::wire::pbft::{
     Accusation, Begun, Change, Message, Proof, Succession, Vote, Words, signed_checkpoint, signed_proposals,
 };
-use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
 /// What a judge knows beside the proof: everything is equal on all replicas, so that all come to one verdict.
@@ -147,21 +146,21 @@ fn clash(one: &Words, other: &Words) -> Option<Slot> {
 /// The proofs at hand: one of each kind a replica is enough, so this stays small.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Evidence {
-    proofs: BTreeMap<(NodeId, &'static str), Body>,
+    proofs: SortedMap<(NodeId, &'static str), Body>,
     convicts: NodeSet,
     /// Who has lied to this replica as a primary, in a way that it cannot prove to others. A life long, or until they have other keys.
     distrusted: NodeSet,
     /// Who has accused others without proof: it is not listened to again. Costs a liar's accusations one check of signatures.
     slanderers: NodeSet,
     /// Who has accused whom of what by words of another epoch that prove nothing by the keys of this one: not looked at again in it.
-    untimely: BTreeSet<(NodeId, NodeId, &'static str)>,
+    untimely: SortedSet<(NodeId, NodeId, &'static str)>,
     /// Whom the primary's signed words were shown in this view: once is enough.
     shown: NodeSet,
     /// Who has shown what the primary signed for it in this view: nobody is heard on that twice.
     heard: NodeSet,
     /// What was judged of the present primary's own words: of each kind one in a view, for it may go on for ever with what looks like proof
     /// and is none.
-    judged: BTreeSet<Judged>,
+    judged: SortedSet<Judged>,
 }
 
 /// What a primary may be judged by in its view.

@@ -10,6 +10,8 @@ use std::collections::VecDeque;
 
 /// While a snapshot is made, this part of the values stays.
 const BESIDE_SNAPSHOT: usize = 8;
+/// While no replica lags, nobody will ask for them. Memory that is freed early is reused while it is still in the processor's cache.
+const UNNEEDED_BYTES_MAX: usize = 512 << 10;
 /// After a start there is room for so many bytes of values, and then for this part of what is executed besides. Memory that is new to a process
 /// is dear: to fill all of it at once, while their stores grew too, took sixteen replicas a quarter of their machine for seconds.
 const FIRST_BYTES: usize = 2 << 20;
@@ -115,7 +117,8 @@ impl Pbft {
     /// memory from the kernel took sixteen replicas a sixth of their machine, for seconds.
     pub(super) fn past_bytes_max(&self) -> usize {
         let is_saving = self.checkpoints.snapshot < self.checkpoints.asked_snapshot;
-        self.options.cache_bytes_max / if is_saving { BESIDE_SNAPSHOT } else { 1 }
+        let bytes_max = self.options.cache_bytes_max / if is_saving { BESIDE_SNAPSHOT } else { 1 };
+        if self.fast.do_all_keep_up() { bytes_max.min(UNNEEDED_BYTES_MAX) } else { bytes_max }
     }
 }
 

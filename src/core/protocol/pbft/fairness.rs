@@ -8,8 +8,7 @@
 //! What counts is what was executed, in the order of the slots: no primary hides by telling of them in another order.
 
 use super::schedule::NOBODY;
-use crate::base::{Instant, NodeId};
-use std::collections::BTreeMap;
+use crate::base::{Instant, NodeId, SortedMap};
 use std::time::Duration;
 
 /// So many turns of another, one after another, are more than one's share.
@@ -29,7 +28,7 @@ struct Served {
 /// Who got slots in this view.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Turns {
-    served: BTreeMap<NodeId, Served>,
+    served: SortedMap<NodeId, Served>,
 }
 
 impl Turns {

@@ -36,6 +36,7 @@ pub(super) struct Fast {
     /// How many slots all had accepted by the time they were decided, since somebody was last waited for in vain, and how many it takes.
     streak: u32,
     needed: u32,
+    was_by_all: bool,
     /// Slots that were decided on the fast path.
     pub count: u64,
     /// How long the round of commits takes, and the slot that it is measured by now.
@@ -47,7 +48,11 @@ impl Fast {
     /// All have their chance. Nothing is held back for longer than `most`.
     pub fn new(most: Duration) -> Fast {
         let (held, round) = (Vec::new(), Latency::new(HOLD_MIN, most));
-        Fast { held, streak: 1, needed: 1, count: 0, round, measured: None }
+        Fast { held, streak: 1, needed: 1, was_by_all: false, count: 0, round, measured: None }
+    }
+    /// Whether all replicas have accepted the last decided slot in time.
+    pub fn do_all_keep_up(&self) -> bool {
+        self.was_by_all
     }
     /// What was held back in the last view is no longer said.
     pub fn leave_view(&mut self) {
@@ -82,6 +87,7 @@ impl Fast {
             self.round.sample(now.since(since));
         }
         // Somebody else may have lost patience first, and commits at once from now on: to wait for that would put one write behind another.
+        self.was_by_all = by_all;
         self.streak = if by_all { self.streak.saturating_add(1) } else { self.streak.min(self.needed - 1) };
         if FORGIVEN_AFTER * self.needed <= self.streak && 1 < self.needed {
             (self.needed, self.streak) = (self.needed / 2, self.needed);

@@ -10,11 +10,10 @@
 
 use super::Pbft;
 use super::peers::Word;
-use crate::base::{Instant, NodeId, NodeSet, Slot, View};
+use crate::base::{Instant, NodeId, NodeSet, Slot, SortedMap, View};
 use crate::protocol::{FaultKind, Outbox};
 use crate::wire::Entry;
 use crate::wire::pbft::{Ballot, Message, Phase};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// For so long a member is barred.
@@ -47,7 +46,7 @@ struct Account {
 /// What the others have wasted lately.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Floods {
-    accounts: BTreeMap<NodeId, Account>,
+    accounts: SortedMap<NodeId, Account>,
     since: Instant,
     /// So much more each may waste, for it was asked.
     asked: usize,

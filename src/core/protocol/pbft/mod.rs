@@ -74,7 +74,7 @@ pub use options::Options;
 pub use recover::{Replay, Setup};
 pub use settings::{Settings, Sizes};
 
-use crate::base::{Digest, GroupId, Instant, JobId, NodeId, NodeSet, Slot, Stamp, Ticket, View};
+use crate::base::{Digest, GroupId, Instant, JobId, NodeId, NodeSet, Slot, SortedMap, Stamp, Ticket, View};
 use crate::crypto::{Check, ClusterId, Keyring};
 use crate::protocol::bft::Quorum;
 use crate::protocol::{Input, Outbox, Protocol, RefusalKind, Room, Target};
@@ -98,7 +98,7 @@ use requests::Requests;
 use schedule::Schedule;
 use signing::Signing;
 use slots::Slots;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use tags::Tags;
 use transfer::Transfer;
 use view_change::Changing;
@@ -146,7 +146,7 @@ pub struct Pbft {
     delivery: Delivery,
     /// Errands to the log for values that have left memory, and for whom: at most one each, this replica's own store among them. With what it
     /// asked for, if not for all that is decided.
-    reading: BTreeMap<JobId, (NodeId, Vec<Vote>)>,
+    reading: SortedMap<JobId, (NodeId, Vec<Vote>)>,
     /// Decided before this life, for the store to apply again; executed in the first burst.
     replayed: Option<VecDeque<(Digest, Entry)>>,
 

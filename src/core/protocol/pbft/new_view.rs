@@ -10,7 +10,7 @@
 //! not all have accepted the other.
 
 use crate::base::canary::{self, Canary};
-use crate::base::{Digest, Slot, View};
+use crate::base::{Arrange, Digest, Slot, View};
 use crate::protocol::bft::Quorum;
 use crate::wire::pbft::{Change, NULL, Vote};
 use std::cmp::Reverse;
@@ -86,7 +86,7 @@ fn checkpoints(changes: &[&Change], quorum: Quorum) -> Vec<Vote> {
         |vote: &&Vote| quorum.weak() <= changes.iter().filter(|c| c.checkpoints.contains(vote)).count();
     let reached = |vote: &&Vote| quorum.strong() <= changes.iter().filter(|c| c.stable <= vote.slot).count();
     let mut all: Vec<Vote> = all.filter(vouched).filter(reached).copied().collect();
-    all.sort_unstable();
+    all.arrange();
     all.dedup();
     all
 }
@@ -97,7 +97,7 @@ fn value(changes: &[&Change], quorum: Quorum, slot: Slot) -> Option<Digest> {
     let mut claims: Vec<(View, Digest)> =
         changes.iter().filter_map(|change| at(change)).map(|(digest, view)| (view, digest)).collect();
     // The newest first: a value prepared in a later view has replaced those of earlier ones.
-    claims.sort_unstable_by(|a, b| (b.0, a.1).cmp(&(a.0, b.1)));
+    claims.arrange_by(|a, b| (b.0, a.1).cmp(&(a.0, b.1)));
     claims.dedup();
     if canary::on(Canary::OlderPreparedWins) {
         claims.reverse();
@@ -145,7 +145,7 @@ fn accepted_last(changes: &[&Change], quorum: Quorum, slot: Slot) -> Option<(Vie
     }
     let said = changes.iter().flat_map(|change| change.accepted_at(slot));
     let mut said: Vec<(Digest, Reverse<View>)> = said.map(|a| (a.vote.digest, Reverse(a.view))).collect();
-    said.sort_unstable();
+    said.arrange();
     let of_value = said.chunk_by(|one, next| one.0 == next.0);
     let vouched = of_value.filter_map(|same| same.get(quorum.weak() - 1));
     vouched.map(|(digest, Reverse(view))| (*view, *digest)).max()

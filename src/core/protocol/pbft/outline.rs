@@ -3,7 +3,7 @@
 
 use super::Pbft;
 use super::slots::Place;
-use crate::base::Slot;
+use crate::base::{Arrange, Slot};
 use std::hash::{Hash, Hasher};
 
 impl Pbft {
@@ -48,10 +48,10 @@ impl Place {
         (self.tagged, self.doubted, self.is_unanimous, self.said.digest()).hash(to);
         let mut values: Vec<_> =
             self.values.iter().map(|(digest, value)| (*digest, value.signature.0)).collect();
-        values.sort_unstable();
+        values.arrange();
         let (mut stored, mut q) = (self.stored.clone(), self.q.clone());
-        stored.sort_unstable();
-        q.sort_unstable();
+        stored.arrange();
+        q.arrange();
         (values, self.stored.last(), stored, q).hash(to);
     }
 }

@@ -3,9 +3,8 @@
 //! A liar may say as often as it likes that it lacks something. What is long, or costs a read of the log, is therefore not told it again at
 //! once: an answer must not cost a correct replica more than the question costs a liar. Whoever does lack it asks others in turn meanwhile.
 
-use crate::base::{Instant, Latency, NodeId, NodeSet, Slot, View};
+use crate::base::{Arrange, Instant, Latency, NodeId, NodeSet, Slot, SortedMap, SortedSet, View};
 use crate::wire::pbft::{Status, Vote};
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Not more often than this is one peer told what it misses.
@@ -86,7 +85,7 @@ pub(super) enum Turn {
 
 /// Up to where each was told something that rises, and when last.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Upto<T>(BTreeMap<NodeId, (T, Instant)>);
+pub(super) struct Upto<T>(SortedMap<NodeId, (T, Instant)>);
 
 impl<T: Copy + Ord> Upto<T> {
     /// Whether this one is told what begins here: beyond what it was told before at once, the same again only after a pause.
@@ -106,12 +105,12 @@ const BELIEVED_TIMES: u32 = 2;
 /// What is known of the others.
 #[derive(Clone, Debug)]
 pub(super) struct Peers {
-    words: BTreeMap<NodeId, Word>,
-    answered: BTreeMap<NodeId, Instant>,
+    words: SortedMap<NodeId, Word>,
+    answered: SortedMap<NodeId, Instant>,
     /// The last slot of the answer to each, if more was decided than fits an answer, and whether it has asked for the rest.
-    cut_short: BTreeMap<NodeId, (Slot, bool)>,
+    cut_short: SortedMap<NodeId, (Slot, bool)>,
     /// When each was told something long last.
-    told: BTreeMap<(NodeId, Long), Instant>,
+    told: SortedMap<(NodeId, Long), Instant>,
     /// Decided values, by slot.
     pub values: Upto<Slot>,
     /// Own prepares on what is open, by slot.
@@ -121,7 +120,7 @@ pub(super) struct Peers {
     /// How epochs began, by their numbers.
     pub charters: Upto<u64>,
     /// Values that each has asked for by their digests and got since the last own status: no more than there are here.
-    given: BTreeMap<NodeId, BTreeSet<Vote>>,
+    given: SortedMap<NodeId, SortedSet<Vote>>,
     /// The regular status is due.
     beat_at: Instant,
     /// Something waits to be executed.
@@ -137,23 +136,23 @@ pub(super) struct Peers {
     /// After which slot it was left out last.
     left_out: Option<Slot>,
     /// Up to where each had executed when a view was left because of it, and how often that was so: it may have lied.
-    disbelieved: BTreeMap<NodeId, (Slot, u32)>,
+    disbelieved: SortedMap<NodeId, (Slot, u32)>,
     /// When `disbelieved` was last updated.
     disbelieved_at: Instant,
     /// Of whom what is long is asked: each in turn, so that one that keeps it back costs a round. Statuses and questions for single values have
     /// turns of their own: of two peers each kind would else ask the same one for ever, as the two take turns.
-    rotors: BTreeMap<Turn, usize>,
+    rotors: SortedMap<Turn, usize>,
     /// Who was asked for them since something was executed last.
     asked: NodeSet,
     /// Who was asked before a standstill, and when that was.
-    vain: BTreeMap<NodeId, Instant>,
+    vain: SortedMap<NodeId, Instant>,
 }
 
 impl Peers {
     /// Nobody has been heard. A standstill is borne for as long as slots take, and for `least` to `most`.
     pub fn new(now: Instant, least: Duration, most: Duration) -> Peers {
-        let (words, answered, disbelieved) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let (told, given) = (BTreeMap::new(), BTreeMap::new());
+        let (words, answered, disbelieved) = (SortedMap::new(), SortedMap::new(), SortedMap::new());
+        let (told, given) = (SortedMap::new(), SortedMap::new());
         let (beat_at, moved_at, executed_at, disbelieved_at) = (now, now, now, now);
         Peers {
             words,
@@ -173,10 +172,10 @@ impl Peers {
             left_out: None,
             disbelieved,
             disbelieved_at,
-            rotors: BTreeMap::new(),
+            rotors: SortedMap::new(),
             asked: NodeSet::default(),
-            vain: BTreeMap::new(),
-            cut_short: BTreeMap::new(),
+            vain: SortedMap::new(),
+            cut_short: SortedMap::new(),
         }
     }
     /// Somebody says where it stands. Gives back the word, with the time since which it stands still.
@@ -291,7 +290,7 @@ impl Peers {
     /// The highest slot that at least one correct replica calls stable.
     pub fn vouched_stable(&self, weak: usize) -> Slot {
         let mut said: Vec<Slot> = self.words.values().map(|word| word.stable).collect();
-        said.sort_unstable_by(|a, b| b.cmp(a));
+        said.arrange_by(|a, b| b.cmp(a));
         said.get(weak - 1).copied().unwrap_or(Slot::ZERO)
     }
     /// Whether somebody says that it has executed more than `executed`, who was not disbelieved within this time.
@@ -321,7 +320,7 @@ impl Peers {
     /// The highest view that at least one correct replica says has begun.
     pub fn vouched_view(&self, weak: usize) -> Option<View> {
         let mut said: Vec<View> = self.words.values().filter(|w| w.active).map(|w| w.view).collect();
-        said.sort_unstable_by(|a, b| b.cmp(a));
+        said.arrange_by(|a, b| b.cmp(a));
         said.get(weak - 1).copied()
     }
     /// Another epoch: only words of these count.

@@ -25,14 +25,16 @@ use super::tags::Tags;
 use super::transfer::Transfer;
 use super::view_change::Changing;
 use crate::base::canary::{self, Canary};
-use crate::base::{Body, Digest, GroupId, Instant, JobId, NodeId, NodeSet, Origin, Slot, Stamp, View};
+use crate::base::{
+    Body, Digest, GroupId, Instant, JobId, NodeId, NodeSet, Origin, Slot, SortedMap, Stamp, View,
+};
 use crate::crypto::sign::OPERATOR;
 use crate::crypto::{ClusterId, Keyring};
 use crate::protocol::{Hole, Outbox, Room};
 use crate::wire::members::{Members, Membership};
 use crate::wire::pbft::{Change, EpochCertificate, NULL, Note, Proposal, SharedView, Vote, digest};
 use crate::wire::{Entry, Record};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// What a replica is made of.
 #[derive(Clone, Debug)]
@@ -66,9 +68,9 @@ pub struct Replay {
     proof: Body,
     slots: Slots,
     /// Assigned in the view of the note: slot, view, digest, whether it prepared.
-    said: BTreeMap<Slot, (View, Digest, bool)>,
+    said: SortedMap<Slot, (View, Digest, bool)>,
     /// Own states, and whether snapshots are made of them.
-    states: BTreeMap<Slot, (Digest, bool)>,
+    states: SortedMap<Slot, (Digest, bool)>,
     stable: Vote,
     /// The newest state that a quorum is known to have come to.
     passed: Vote,
@@ -90,8 +92,8 @@ impl Replay {
             active: true,
             proof: Body::EMPTY,
             slots: Slots::new(Slot::ZERO, options.window),
-            said: BTreeMap::new(),
-            states: BTreeMap::new(),
+            said: SortedMap::new(),
+            states: SortedMap::new(),
             stable: EMPTY,
             passed: EMPTY,
             charters: Vec::new(),
@@ -339,7 +341,7 @@ impl Pbft {
             stamp,
             past,
             delivery: Delivery::default(),
-            reading: BTreeMap::new(),
+            reading: SortedMap::new(),
             replayed: Some(replayed),
             begun: Slot::ZERO,
             bound: Slot::ZERO,

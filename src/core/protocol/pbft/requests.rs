@@ -8,14 +8,14 @@
 use super::fairness::Turns;
 use super::{Admitted, Pbft, READ_LANE};
 use crate::base::canary::{self, Canary};
-use crate::base::{Instant, NodeId, Origin, Slot};
+use crate::base::{Instant, NodeId, Origin, Slot, SortedMap, SortedSet};
 use crate::crypto::Signature;
 use crate::crypto::sign::OPERATOR;
 use crate::protocol::{FaultKind, Outbox, RefusalKind, Refused, Room, Target};
 use crate::wire::pbft::{Message, signed_batch};
 use crate::wire::sequence::{Verdict, judge};
 use crate::wire::{Batch, Entry};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 use std::ops::Bound;
 use std::time::Duration;
@@ -105,20 +105,20 @@ struct Queue {
     heard: VecDeque<Heard>,
     bytes: usize,
     /// Assigned in this view, or about to be, and not executed, with their bytes, and the sum of these.
-    assigned: BTreeMap<Assigned, usize>,
+    assigned: SortedMap<Assigned, usize>,
     assigned_bytes: usize,
     /// The newest boot of each lane, and its newest executed sequence.
-    executed: BTreeMap<u8, (u64, u64)>,
+    executed: SortedMap<u8, (u64, u64)>,
     /// When each has last had a marker ordered again.
-    repeated: BTreeMap<NodeId, Instant>,
+    repeated: SortedMap<NodeId, Instant>,
 }
 
 /// The pending requests of all origins, with one queue per node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Requests {
-    queues: BTreeMap<NodeId, Queue>,
+    queues: SortedMap<NodeId, Queue>,
     /// Reads of this node that wait for their marker, by its number.
-    reads: BTreeSet<u64>,
+    reads: SortedSet<u64>,
     /// Who was served in this view.
     pub turns: Turns,
     /// When others were last told of what waits.
@@ -126,9 +126,9 @@ pub(super) struct Requests {
     /// At a primary: something that waits here found no room when this was executed last, or came since (`KEPT_NOW`).
     pub refused_at: Option<Slot>,
     /// Who has passed on what nobody has signed, when, and for how long it is not listened to.
-    forgers: BTreeMap<NodeId, (Instant, Duration)>,
+    forgers: SortedMap<NodeId, (Instant, Duration)>,
     /// Whose keys changed when this epoch began. A correct replica that is behind passes on what they signed before.
-    rekeyed: BTreeSet<NodeId>,
+    rekeyed: SortedSet<NodeId>,
 }
 
 fn key(entry: &Entry) -> Assigned {
@@ -136,7 +136,7 @@ fn key(entry: &Entry) -> Assigned {
 }
 
 /// Under the batch's floor or a later one, which counts in more cases.
-fn is_assigned(assigned: &BTreeMap<Assigned, usize>, batch: &Batch) -> bool {
+fn is_assigned(assigned: &SortedMap<Assigned, usize>, batch: &Batch) -> bool {
     let at = |floor, slot| (batch.origin.lane, batch.origin.boot, batch.sequence, floor, slot);
     assigned.range(at(batch.floor, Slot::ZERO)..=at(u64::MAX, Slot(u64::MAX))).next().is_some()
 }

@@ -7,9 +7,9 @@
 //! waits.
 
 use super::rounds::Rounds;
-use crate::base::{Instant, NodeId, Slot};
+use crate::base::{Instant, NodeId, Slot, SortedMap};
 use crate::wire::Batch;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Bound;
 
 /// Whose batches carry no commands: they lead to the boundary of an epoch, which waits for that.
@@ -26,7 +26,7 @@ struct Line {
 /// Who waits for a slot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Schedule {
-    lines: BTreeMap<NodeId, Line>,
+    lines: SortedMap<NodeId, Line>,
     /// The node that was served last.
     last: NodeId,
     /// How many wait, and the bytes of their bodies.

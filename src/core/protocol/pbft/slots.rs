@@ -3,7 +3,7 @@
 use super::by_slot::BySlot;
 use super::collect::Kept;
 use crate::base::canary::{self, Canary};
-use crate::base::{Body, Digest, Instant, NodeId, NodeSet, Slot, View};
+use crate::base::{Arrange, Body, Digest, Instant, NodeId, NodeSet, Slot, View};
 use crate::wire::pbft::{Accepted, NULL, Phase, Prepared, Proposal, Vote};
 use smallvec::SmallVec;
 use std::hash::{Hash, Hasher};
@@ -77,7 +77,7 @@ impl Tally {
     pub fn outline(&self, to: &mut impl Hasher) {
         let mut votes: Vec<(Digest, u64)> =
             self.votes.iter().map(|(digest, nodes)| (*digest, nodes.0)).collect();
-        votes.sort_unstable();
+        votes.arrange();
         votes.hash(to);
     }
     /// Whether `node` has voted.
@@ -417,7 +417,7 @@ impl Slots {
             };
             all.extend(place.q.iter().map(one));
         }
-        all.sort_unstable();
+        all.arrange();
         all
     }
     /// Panics when an invariant does not hold.

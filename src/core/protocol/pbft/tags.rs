@@ -11,13 +11,12 @@
 use super::Pbft;
 use super::slots::Place;
 use crate::base::canary::{self, Canary};
-use crate::base::{Instant, NodeId, Slot};
+use crate::base::{Instant, NodeId, Slot, SortedSet};
 use crate::crypto::Signature;
 use crate::crypto::sign::OPERATOR;
 use crate::protocol::Outbox;
 use crate::wire::Batch;
 use crate::wire::pbft::{Proposal, Vote, batch_of, signed_batch};
-use std::collections::BTreeSet;
 
 /// Lanes of a client that are listened to without a signature: more than it has, and a bound for one that lies.
 const LANES_MAX: u8 = 4;
@@ -26,9 +25,9 @@ const LANES_MAX: u8 = 4;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tags {
     /// Clients whose tags have held the group up in this life of the replica.
-    must_sign: BTreeSet<NodeId>,
+    must_sign: SortedSet<NodeId>,
     /// Slots of this view whose batches this replica cannot believe yet.
-    doubts: BTreeSet<Slot>,
+    doubts: SortedSet<Slot>,
 }
 
 impl Pbft {

@@ -10,18 +10,17 @@ use super::slots::VALUES_MAX;
 use super::timeouts::Patience;
 use super::{NUMBER_MAX, Options, Pbft};
 use crate::base::canary::{self, Canary};
-use crate::base::{Instant, NodeId, Slot, View};
+use crate::base::{Arrange, Instant, NodeId, Slot, SortedMap, SortedSet, View};
 use crate::protocol::{FaultKind, Outbox, RefusalKind, Room, Target};
 use crate::wire::pbft::{Change, Message, NULL, NewView, Note, Proof, SharedView, Vote};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
 /// The change of views, as far as it has come.
 #[derive(Clone, Debug)]
 pub(super) struct Changing {
     /// The newest view-change of each, the own one among them, for views not yet begun.
-    changes: BTreeMap<NodeId, Change>,
+    changes: SortedMap<NodeId, Change>,
     /// Running while a quorum wants the view and it has not begun.
     pub deadline: Option<Instant>,
     /// Till then the primary of a view that could begin waits for view-changes that let it begin lower.
@@ -44,7 +43,7 @@ impl Changing {
     /// No change under way.
     pub fn new(now: Instant, options: &Options) -> Changing {
         let patience = Patience::new(now, options.request_timeout, options.request_timeout_max);
-        let (changes, missing) = (BTreeMap::new(), Vec::new());
+        let (changes, missing) = (SortedMap::new(), Vec::new());
         Changing {
             changes,
             deadline: None,
@@ -307,7 +306,7 @@ impl Pbft {
 
     /// The primary orders what it has heard of, as far as there is room.
     pub(super) fn order_heard(&mut self) {
-        let mut full = BTreeSet::new();
+        let mut full = SortedSet::new();
         if !self.is_primary() {
             return;
         }
@@ -337,7 +336,7 @@ impl Pbft {
         let mut choice = choose(&changes)?;
         let is_short = |changes: &[&Change]| self.fits_new_view(changes);
         let mut longest = changes.clone();
-        longest.sort_by_key(|change| Reverse(change.bytes()));
+        longest.arrange_by_key(|change| Reverse(change.bytes()));
         for long in longest {
             if is_short(&changes) {
                 break;

@@ -3,7 +3,7 @@
 use super::progress::{Mode, Progress};
 use super::{Raft, Role};
 use crate::base::canary::{self, Canary};
-use crate::base::{Instant, NodeId, NodeSet, Slot, Term};
+use crate::base::{Arrange, Instant, NodeId, NodeSet, Slot, Term};
 use crate::limits::NODES_MAX;
 use crate::protocol::configuration::Configuration;
 use crate::protocol::{Outbox, Unfit};
@@ -63,7 +63,7 @@ impl Raft {
             let followers = self.peers.iter().filter(|p| voters.contains(p.id)).map(&of);
             let known = followers.chain(voters.contains(self.me).then_some(own));
             values.iter_mut().zip(known).for_each(|(place, value)| *place = value);
-            values.sort_unstable();
+            values.arrange();
             values[(values.len() - 1) / 2]
         };
         self.configurations.latest().voter_sets().map(majority_value).min().unwrap_or_default()
@@ -261,7 +261,7 @@ impl Raft {
             p.is_witness = self.is_witness_peer(id);
             self.peers.push(p);
         }
-        self.peers.sort_by_key(|p| p.id);
+        self.peers.arrange_by_key(|p| p.id);
         self.peers.shrink_to_fit();
     }
 

@@ -13,6 +13,8 @@ use std::collections::VecDeque;
 
 /// Bytes that an entry adds to the log beside its body, about.
 pub(super) const ENTRY_OVERHEAD: u64 = 128;
+/// Only an entry with a large value is longer.
+const ORDINARY_BYTES_MAX: u64 = 256 << 10;
 
 /// An entry without its content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -45,6 +47,8 @@ pub struct Tail {
     bytes: usize,
     /// Bytes that entries have added to the log since this value was made, about: those that were cut and heads included.
     grown: u64,
+    /// The mean bytes of recent bodies.
+    mean_bytes: u64,
     /// The first slot of each term above `floor`. Invariant: both rise; the first run begins at `floor.slot + 1`.
     /// So the term of any slot is known without its entry, and one can go back over a term at a time.
     runs: VecDeque<(Slot, Term)>,
@@ -53,7 +57,15 @@ pub struct Tail {
 impl Tail {
     /// Nothing above `floor`.
     pub fn new(floor: Mark) -> Tail {
-        Tail { floor, base: floor, entries: VecDeque::new(), bytes: 0, grown: 0, runs: VecDeque::new() }
+        Tail {
+            floor,
+            base: floor,
+            entries: VecDeque::new(),
+            bytes: 0,
+            grown: 0,
+            mean_bytes: 0,
+            runs: VecDeque::new(),
+        }
     }
 
     /// What lies at and below it is in a snapshot only.
@@ -79,6 +91,11 @@ impl Tail {
     /// Bytes by which the log has grown, about; a number to be compared with an earlier one.
     pub fn grown(&self) -> u64 {
         self.grown
+    }
+    /// How many entries like the recent ones count as `entries` of ordinary size. It is at least 1.
+    pub(super) fn scaled(&self, entries: u64) -> u64 {
+        entries
+            .div_ceil((self.mean_bytes + ORDINARY_BYTES_MAX / 2).max(ORDINARY_BYTES_MAX) / ORDINARY_BYTES_MAX)
     }
     /// Entries in memory.
     pub fn len(&self) -> usize {
@@ -150,6 +167,7 @@ impl Tail {
             self.runs.push_back((entry.slot, entry.term));
         }
         self.bytes += entry.body.len();
+        self.mean_bytes = (255 * self.mean_bytes + entry.body.len() as u64) / 256;
         self.grown += ENTRY_OVERHEAD + entry.body.len() as u64;
         self.entries.push_back(entry);
     }

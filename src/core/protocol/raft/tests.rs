@@ -761,3 +761,12 @@ fn a_leader_sends_again_what_a_follower_has_lost() {
     assert!(bed.sent().iter().any(|(_, to, message)| *to == B && is_again(message)));
     assert_eq!(bed.raft.commit(), Slot(3));
 }
+
+#[test]
+fn fewer_large_entries_trail_a_snapshot() {
+    for (bytes, trailing) in [(8, 1000), (256 << 10, 1000), (1 << 20, 250)] {
+        let (mut tail, body) = (Tail::new(Mark::ZERO), Body::new(vec![0; bytes].into()));
+        (1..=1000).for_each(|slot| tail.push(Entry { body: body.clone(), ..entry(1, slot) }));
+        assert_eq!((tail.scaled(1000), tail.scaled(1)), (trailing, 1));
+    }
+}

@@ -19,18 +19,23 @@ pub struct Dot {
 
 impl Dot {
     /// `None` if a part is out of range.
+    #[inline]
     pub fn new(node: u8, counter: u64) -> Option<Dot> {
         (usize::from(node) <= NODES_MAX && counter <= COUNTER_MAX)
             .then_some(Dot { node: NodeId(node), counter })
     }
     /// Appends `node u8 · counter u64`.
+    #[inline]
     pub fn encode(self, out: &mut Vec<u8>) {
         out.put_u8(self.node.0);
         out.put_u64_le(self.counter);
     }
     /// Takes a dot off the front.
+    #[inline]
     pub fn decode(bytes: &mut &[u8]) -> Option<Dot> {
-        Dot::new(bytes.try_get_u8().ok()?, bytes.try_get_u64_le().ok()?)
+        let ([node, counter @ ..], rest) = bytes.split_first_chunk::<9>()?;
+        *bytes = rest;
+        Dot::new(*node, u64::from_le_bytes(*counter))
     }
 }
 
@@ -43,10 +48,12 @@ pub struct VersionVector {
 
 impl VersionVector {
     /// The number of included writes of `node`.
+    #[inline]
     pub fn get(&self, node: NodeId) -> u64 {
         self.dots.iter().find(|dot| dot.node == node).map_or(0, |dot| dot.counter)
     }
     /// Whether the write is included.
+    #[inline]
     pub fn contains(&self, dot: Dot) -> bool {
         dot.counter <= self.get(dot.node)
     }
@@ -55,14 +62,17 @@ impl VersionVector {
         other.iter().all(|dot| self.contains(dot))
     }
     /// The number of included writes. It orders the successive vectors of one replica.
+    #[inline]
     pub fn total(&self) -> u64 {
         self.iter().map(|dot| dot.counter).sum()
     }
     /// The last included write of each replica.
+    #[inline]
     pub fn iter(&self) -> impl Iterator<Item = Dot> {
         self.dots.iter().copied()
     }
     /// Includes a write, and all earlier ones of its replica.
+    #[inline]
     pub fn insert(&mut self, dot: Dot) {
         match self.dots.binary_search_by_key(&dot.node, |own| own.node) {
             Ok(at) => self.dots[at] = self.dots[at].max(dot),

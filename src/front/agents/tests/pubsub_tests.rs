@@ -48,7 +48,7 @@ fn a_resp2_subscriber_gets_its_messages_and_may_send_few_commands() {
     assert!(ask(&mut front, other, "CLIENT LIST TYPE PUBSUB").contains("flags=P db=0 sub=2 psub=1"));
     assert_eq!(ask(&mut front, fd, "UNSUBSCRIBE"), "*3 unsubscribe a :2 *3 unsubscribe b :1");
     assert_eq!(ask(&mut front, fd, "RESET\r\nPING"), "+RESET +PONG");
-    assert!(front.take.hub().interests().subscribed.iter().all(BTreeMap::is_empty));
+    assert!(front.take.hub().interests().subscribed.iter().all(|it| it.is_empty()));
 }
 
 #[test]

@@ -10,12 +10,11 @@ use super::stream;
 use crate::outcome::{ChunkError, Kind, Outcome};
 use crate::shared::users::lease::CHANGE_DELAY;
 use bytes::Bytes;
-use quorate_core::base::Instant;
+use quorate_core::base::{Instant, SortedMap};
 use quorate_core::wire::hop::Failure;
 use quorate_resp::blob::UPLOAD_LOST;
 use quorate_runtime::io::Fd;
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// A batch with ranges that are not served.
@@ -31,7 +30,7 @@ struct Batch {
 /// The batches of one road. They are answered and served in any order, so a stalled group keeps only its own batches here.
 #[derive(Debug, Default)]
 pub(crate) struct Road {
-    batches: BTreeMap<u64, Batch>,
+    batches: SortedMap<u64, Batch>,
     /// The highest number that was planned.
     planned: u64,
     /// Every batch up to this number is answered.
@@ -70,15 +69,14 @@ impl Road {
     /// Passes the outcome of a range's batch to `write`, if it is there.
     #[inline]
     fn serve(&mut self, range: &Range, write: impl FnOnce(&Outcome)) -> bool {
-        let Entry::Occupied(mut entry) = self.batches.entry(range.batch) else {
+        let Some(batch) = self.batches.get_mut(&range.batch) else {
             unreachable!("a batch is kept while a range of it is not served")
         };
-        let batch = entry.get_mut();
         let Some(outcome) = &batch.outcome else { return false };
         write(outcome);
         batch.ranges -= 1;
         if batch.ranges == 0 {
-            entry.remove();
+            self.batches.remove(&range.batch);
         }
         true
     }

@@ -3,10 +3,9 @@
 use super::{compose, integer, other_subcommand, read_mode, staleness};
 use crate::arguments::Args;
 use crate::session::{Desk, Identity, Replies, Session, deferred, wrong_number};
-use quorate_core::base::ReadMode;
+use quorate_core::base::{ReadMode, SortedSet};
 use quorate_resp::acl::categories::subcommand;
 use quorate_resp::reply::Version;
-use std::collections::BTreeSet;
 use std::fmt::Write;
 
 /// Longest name, library name and library version, in bytes: all connections' are kept.
@@ -135,7 +134,7 @@ fn reply(session: &mut Session, desk: &mut Desk, args: Args) {
 }
 
 fn list(session: &mut Session, desk: &mut Desk, args: Args) {
-    let mut wanted: Option<BTreeSet<i64>> = None;
+    let mut wanted: Option<SortedSet<i64>> = None;
     let (mut none, mut subscribers) = (false, None);
     if args.is(2, "TYPE") && args.len() == 4 {
         let kinds = ["NORMAL", "MASTER", "REPLICA", "SLAVE", "PUBSUB"];
@@ -146,7 +145,7 @@ fn list(session: &mut Session, desk: &mut Desk, args: Args) {
         subscribers = Some(args.is(3, "PUBSUB"));
         none = !args.is(3, "NORMAL") && !args.is(3, "PUBSUB");
     } else if args.is(2, "ID") && 3 < args.len() {
-        let ids: Option<BTreeSet<i64>> = args.from(3).map(integer).collect();
+        let ids: Option<SortedSet<i64>> = args.from(3).map(integer).collect();
         if ids.is_none() {
             return session.error(desk, "ERR Invalid client ID");
         }

@@ -7,10 +7,9 @@ use super::{compose, other_subcommand};
 use crate::arguments::Args;
 use crate::session::{Desk, Session, wrong_number};
 use crate::shared::view::{Member, View};
-use quorate_core::base::{GROUP_ONE, NodeId, NodeSet};
+use quorate_core::base::{GROUP_ONE, NodeId, NodeSet, SortedMap};
 use quorate_core::catalog::{SLOTS, key_slot};
 use quorate_resp::reply::Writer;
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::ops::RangeInclusive;
 
@@ -31,7 +30,7 @@ struct Topology<'a> {
     /// By rising slots. The first is group 1.
     partitions: Vec<Partition>,
     /// `View::name_of` each member, which takes a hash to compute.
-    names: BTreeMap<NodeId, String>,
+    names: SortedMap<NodeId, String>,
 }
 
 pub(crate) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {

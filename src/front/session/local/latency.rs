@@ -7,17 +7,17 @@ use super::other_subcommand;
 use crate::arguments::Args;
 use crate::session::{Desk, Session};
 use crate::shared::latencies::{BUCKETS, Entry};
+use quorate_core::base::SortedSet;
 use quorate_resp::named::decimal;
 use quorate_resp::reply::Writer;
 use quorate_resp::{Op, table};
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
 const SHOWN: usize = 10;
 
 pub(crate) fn latency(session: &mut Session, desk: &mut Desk, args: Args) {
     if args.is(1, "HISTOGRAM") {
-        let names: BTreeSet<&str> =
+        let names: SortedSet<&str> =
             args.from(2).filter_map(table::find).map(|command| command.name).collect();
         let is_asked = |op: &Op| {
             table::find(op.name().as_bytes())

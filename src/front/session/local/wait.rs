@@ -7,10 +7,9 @@ use super::{NOT_AN_INTEGER, integer};
 use crate::arguments::Args;
 use crate::session::groups::Group;
 use crate::session::{Burst, Desk, Session, Stop, Taken};
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, Slot};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, Slot, SortedMap};
 use quorate_core::protocol::merging::{Replication, Service};
 use quorate_resp::Op;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 const POLL: Duration = Duration::from_millis(10);
@@ -24,7 +23,7 @@ pub(crate) struct Written {
     /// The fewest copies that an acknowledgement of another group has proved.
     fewest: Option<usize>,
     /// The eventual groups.
-    open: BTreeMap<GroupId, LastWrite>,
+    open: SortedMap<GroupId, LastWrite>,
     /// When the current `WAIT` began.
     since: Option<Instant>,
 }

@@ -14,13 +14,13 @@ pub(crate) use queues::{GRACE, QueueId, Queues, Turn};
 
 use super::caller::Caller;
 use bytes::Bytes;
-use quorate_core::base::{GroupId, Number, Slot, Stamp, lock};
+use quorate_core::base::{GroupId, Number, Slot, SortedMap, SortedSet, Stamp, lock};
 use quorate_resp::events::{Class, Event, Events, RelayHead};
 use quorate_resp::glob::Pattern;
 use quorate_resp::waiting::{CONSUMERS, LIST, NOTICE_HEAD, Notice, SORTED_SET, hash};
 use quorate_runtime::io::driver::Doorbell;
 use relay::Relay;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -103,7 +103,7 @@ pub(crate) struct Mail {
     pub messages: VecDeque<Message>,
     bytes: usize,
     /// The hashes of changed keys that reads may wait for.
-    pub changed: BTreeSet<u64>,
+    pub changed: SortedSet<u64>,
     /// The seats that `Queues` has woken, in order.
     pub called: Vec<u32>,
     /// Messages are missing.
@@ -125,7 +125,7 @@ struct Inbox {
 #[derive(Default)]
 pub(crate) struct Interests {
     /// The number of subscribers of each name, by `Topic`.
-    pub subscribed: [BTreeMap<Bytes, usize>; 3],
+    pub subscribed: [SortedMap<Bytes, usize>; 3],
     /// The blocking commands in progress, and those of them that have found nothing.
     pub blocking: usize,
     pub blocked: usize,

@@ -9,9 +9,8 @@
 //! A node without a replica sees neither changes nor other nodes' clients. Its front ends fill *polled* queues with their own, and ask
 //! the store about the others (`contention`).
 
-use quorate_core::base::{GroupId, Instant};
+use quorate_core::base::{GroupId, Instant, SortedMap, SortedSet};
 use quorate_resp::waiting::{ANY_KIND, LIST, Notice, SORTED_SET, Status};
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -39,7 +38,7 @@ struct Waiter {
     group: GroupId,
     /// Rises with each client that begins to wait.
     ticket: u64,
-    queues: BTreeSet<QueueId>,
+    queues: SortedSet<QueueId>,
     is_remote: bool,
 }
 
@@ -53,9 +52,9 @@ struct Local {
 #[derive(Default)]
 struct Queue {
     /// By ticket: the connection, and whether it may take several elements. Invariant: not empty.
-    places: BTreeMap<u64, (u64, bool)>,
+    places: SortedMap<u64, (u64, bool)>,
     /// Those of this node.
-    local: BTreeMap<u64, Address>,
+    local: SortedMap<u64, Address>,
     /// The first `called` places have their turn. They are those with a ticket below `uncalled`.
     called: usize,
     uncalled: u64,
@@ -66,7 +65,7 @@ struct Queue {
     /// Set by the first to ask after the last progress.
     deadline: Option<Instant>,
     /// The commands that wait until no place has a ticket below theirs.
-    held: BTreeSet<(u64, Address)>,
+    held: SortedSet<(u64, Address)>,
     is_polled: bool,
     /// `Queues::changes` after the last change of its key.
     changed_at: u64,
@@ -117,10 +116,10 @@ impl Queue {
 
 #[derive(Default)]
 pub(crate) struct Queues {
-    queues: BTreeMap<QueueId, Queue>,
+    queues: SortedMap<QueueId, Queue>,
     /// Both by connection.
-    waiters: BTreeMap<u64, Waiter>,
-    locals: BTreeMap<u64, Local>,
+    waiters: SortedMap<u64, Waiter>,
+    locals: SortedMap<u64, Local>,
     remote_places: usize,
     next_ticket: u64,
     changes: u64,
@@ -198,7 +197,8 @@ impl Queues {
             Status::Done if old.is_some() => self.remove(notice.connection),
             Status::Done | Status::WrongType => {}
             Status::Waits => {
-                let ids: BTreeSet<QueueId> = notice.keys.iter().map(|(key, _)| (*key, notice.kind)).collect();
+                let ids: SortedSet<QueueId> =
+                    notice.keys.iter().map(|(key, _)| (*key, notice.kind)).collect();
                 if !ids.is_empty() && old.is_none_or(|old| old.queues != ids) {
                     self.remove(notice.connection);
                     self.add(group, notice, ids, is_polled);
@@ -207,7 +207,7 @@ impl Queues {
         }
     }
 
-    fn add(&mut self, group: GroupId, notice: &Notice, ids: BTreeSet<QueueId>, is_polled: bool) {
+    fn add(&mut self, group: GroupId, notice: &Notice, ids: SortedSet<QueueId>, is_polled: bool) {
         let (ticket, local) = (self.next_ticket, self.locals.get(&notice.connection));
         self.next_ticket += 1;
         for id in &ids {

@@ -5,11 +5,11 @@
 use super::{Message, Source, Topic};
 use crate::shared::caller::Caller;
 use bytes::{BufMut, Bytes};
-use quorate_core::base::{GROUP_ONE, GroupId, Slot, lock};
+use quorate_core::base::{GROUP_ONE, GroupId, Slot, SortedMap, lock};
 use quorate_core::wire::hop::Failure;
 use quorate_resp::events::RelayHead;
 use quorate_resp::{Op, batch};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 /// The size of a batch, and of a relayed message with its channel.
@@ -27,7 +27,7 @@ const IS_OMITTED: u8 = 2;
 pub(super) struct Relay {
     outgoing: Mutex<Outgoing>,
     /// The slot and part of the last `RELAY` of each group.
-    received: Mutex<BTreeMap<GroupId, (Slot, u32)>>,
+    received: Mutex<SortedMap<GroupId, (Slot, u32)>>,
 }
 
 #[derive(Default)]

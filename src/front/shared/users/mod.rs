@@ -9,13 +9,12 @@ pub(crate) mod log;
 pub(crate) mod throttle;
 
 use super::quota::{Meter, Subject};
-use quorate_core::base::{Instant, Latest, lock};
+use quorate_core::base::{Instant, Latest, SortedMap, lock};
 use quorate_core::wire::Entry;
 use quorate_resp::Op;
 use quorate_resp::acl::{Listener, Quota, Table};
 use quorate_resp::batch::Frames;
 use quorate_resp::command::Command;
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -47,7 +46,7 @@ pub(crate) struct Shared {
     pub(crate) log: Mutex<log::Log>,
     pub(crate) throttle: Mutex<throttle::Throttle>,
     /// They outlive connections, so that reconnecting does not refill a quota.
-    meters: Mutex<BTreeMap<(Subject, String), Arc<Meter>>>,
+    meters: Mutex<SortedMap<(Subject, String), Arc<Meter>>>,
 }
 
 impl Default for Shared {
@@ -140,7 +139,7 @@ pub(crate) struct Access {
     seen: u64,
     pub(crate) is_confirmed: bool,
     /// The classes that have a quota.
-    pub(crate) groups: BTreeMap<String, (Quota, Arc<Meter>)>,
+    pub(crate) groups: SortedMap<String, (Quota, Arc<Meter>)>,
     /// Until when commands wait for group 1 to load or to elect a leader, and whether it was loading when they began to.
     pub(crate) grace: Option<(Instant, bool)>,
     /// Group 1 has no quorum, so commands that do not need one go by the unconfirmed table.
@@ -158,7 +157,7 @@ impl Access {
             table: Arc::default(),
             seen: 0,
             is_confirmed: true,
-            groups: BTreeMap::new(),
+            groups: SortedMap::new(),
             grace: None,
             has_given_up: false,
             fetched_at: None,

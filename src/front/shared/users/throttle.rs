@@ -3,8 +3,7 @@
 //! The wait comes before the password is compared, and covers all connections of the host. A delay of the error alone would not slow
 //! anybody down, because a missing reply is as good as an error.
 
-use quorate_core::base::Instant;
-use std::collections::BTreeMap;
+use quorate_core::base::{Instant, SortedMap};
 use std::time::Duration;
 
 /// This many failures cost nothing. After each further one the wait doubles, from the minimum to the maximum.
@@ -27,7 +26,7 @@ pub(crate) fn key(peer: &str, user: &[u8]) -> Key {
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
     /// The number of failures, and the time of the last.
-    failures: BTreeMap<Key, (u32, Instant)>,
+    failures: SortedMap<Key, (u32, Instant)>,
 }
 
 impl Throttle {

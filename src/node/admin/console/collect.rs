@@ -8,7 +8,7 @@ use crate::status::groups;
 use crate::status::overview::{
     ClassTotals, GroupView, MemberView, Overview, ReplicaProgress, StageTotals, Summary,
 };
-use quorate_core::base::{GROUP_ONE, NodeId};
+use quorate_core::base::{Arrange, GROUP_ONE, NodeId};
 use quorate_core::limits::NODES_MAX;
 use quorate_core::wire::members::Membership;
 use quorate_runtime::http::message::Response;
@@ -28,7 +28,7 @@ pub(in crate::admin) async fn overview(context: &Context) -> Response {
     let all = others.map(|node| (node, membership.id_at(node).get())).chain([(me, own_id)]);
     let mut members: Vec<_> =
         all.map(|(node, id)| MemberView { id, summary: summaries.remove(&node) }).collect();
-    members.sort_by_key(|member| member.id);
+    members.arrange_by_key(|member| member.id);
     let overview = Overview {
         node: own_id,
         cluster: context.status.facts().cluster,

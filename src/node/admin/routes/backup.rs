@@ -12,7 +12,7 @@ use crate::groups::captures::{Capture, Captures, Marker, Piece};
 use crate::probe::GroupAccess;
 use crate::sync::bell::once;
 use crate::sync::env;
-use quorate_core::base::{Digest, GROUP_ONE, GroupId, Number};
+use quorate_core::base::{Arrange, Digest, GROUP_ONE, GroupId, Number};
 use quorate_core::wire::hop::Failure;
 use quorate_front::shared::caller::Caller;
 use quorate_runtime::http::message::{Request, Response};
@@ -86,7 +86,7 @@ impl Captured {
                 groups.len()
             )));
         }
-        groups.sort_unstable();
+        groups.arrange();
         groups.dedup();
         let (marker, hash) = match role {
             Role::Source(bytes) => (Some(Marker(bytes)), Marker(bytes).hash()),

@@ -1,14 +1,13 @@
 //! Gives the front ends the batch setting of each class: the configured one, or that of the class's bandit.
 
 use super::Tick;
-use quorate_core::base::GroupId;
+use quorate_core::base::{GroupId, SortedMap};
 use quorate_learn::adapt::batching::{Decision, Period, SETTINGS, Tuner};
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// By the class's first group.
 #[derive(Default)]
-pub(super) struct Batching(BTreeMap<GroupId, Tuner>);
+pub(super) struct Batching(SortedMap<GroupId, Tuner>);
 
 impl Batching {
     pub fn step(&mut self, tick: &Tick<'_>) {

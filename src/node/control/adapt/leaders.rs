@@ -3,7 +3,7 @@
 use super::{Tick, positions};
 use crate::groups::Group;
 use crate::sync::bell::once;
-use quorate_core::base::{GroupId, NodeId};
+use quorate_core::base::{Arrange, GroupId, NodeId};
 use quorate_core::catalog::regions::can_pin_leaders;
 use quorate_learn::adapt::placement::{Forecast, Layout, Move, Placer, Site};
 use std::collections::BTreeMap;
@@ -66,7 +66,7 @@ impl Leaders {
                 load.push((group.id.0, forecast.rate().round()));
             }
         }
-        load.sort_by(|a, b| b.1.total_cmp(&a.1));
+        load.arrange_by(|a, b| b.1.total_cmp(&a.1));
         Site {
             rtt_ms: tick
                 .links

@@ -1,9 +1,8 @@
 //! Chooses the replica for the bounded and local reads of each class of which this node has none.
 
 use super::{Tick, positions};
-use quorate_core::base::{GroupId, NodeSet};
+use quorate_core::base::{GroupId, NodeSet, SortedMap};
 use quorate_learn::adapt::placement::choose_replica;
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ const PENALTY: Duration = Duration::from_secs(10);
 
 /// Until when each replica of a class is left out, by the class's first group.
 #[derive(Default)]
-pub(super) struct Reads(BTreeMap<(GroupId, u8), Duration>);
+pub(super) struct Reads(SortedMap<(GroupId, u8), Duration>);
 
 impl Reads {
     pub fn step(&mut self, tick: &Tick<'_>) {

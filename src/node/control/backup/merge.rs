@@ -6,11 +6,11 @@ use super::survey::Node;
 use crate::groups::captures::Piece;
 use crate::sync::env;
 use bytes::Bytes;
-use quorate_core::base::GroupId;
 use quorate_core::base::canary::{self, Canary};
+use quorate_core::base::{GroupId, SortedMap};
 use quorate_runtime::http::token::Token;
 use quorate_store::{BUCKET_BITS, HashKey, Loading, Options, Store, bucket_bits_of, id_of};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 const STEP_BYTES: usize = 1 << 20;
 const ATTEMPTS: usize = 2;
@@ -48,13 +48,13 @@ pub(super) struct Merger<'a> {
     pub token: &'a Token,
     pub key: HashKey,
     pub progress: &'a mut dyn Progress,
-    pub states: BTreeMap<GroupId, Store>,
+    pub states: SortedMap<GroupId, Store>,
 }
 
 impl Merger<'_> {
     /// Adds the replicas of `node`. Returns the groups that it did not deliver, each with the reason.
-    pub async fn add(&mut self, node: &Node, groups: &[GroupId]) -> BTreeMap<GroupId, String> {
-        let mut remaining: BTreeMap<_, _> = groups.iter().map(|group| (*group, String::new())).collect();
+    pub async fn add(&mut self, node: &Node, groups: &[GroupId]) -> SortedMap<GroupId, String> {
+        let mut remaining: SortedMap<_, _> = groups.iter().map(|group| (*group, String::new())).collect();
         for _ in 0..ATTEMPTS {
             if !remaining.is_empty()
                 && let Err(why) = self.attempt(node, &mut remaining).await
@@ -68,7 +68,7 @@ impl Merger<'_> {
     async fn attempt(
         &mut self,
         node: &Node,
-        remaining: &mut BTreeMap<GroupId, String>,
+        remaining: &mut SortedMap<GroupId, String>,
     ) -> Result<(), String> {
         let groups: BTreeSet<GroupId> = remaining.keys().copied().collect();
         let opened =

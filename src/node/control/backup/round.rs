@@ -10,7 +10,7 @@ use super::protocol::{Fingerprint, Fingerprinting, Frame, Role, STALL_MAX, Trans
 use super::survey::Node;
 use crate::groups::captures::{Marker, Piece};
 use crate::sync::env;
-use quorate_core::base::GroupId;
+use quorate_core::base::{Arrange, GroupId, SortedMap};
 use quorate_runtime::http::client::PATIENCE;
 use quorate_runtime::http::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +31,7 @@ pub(super) struct Fetcher<'a> {
     /// The nodes that did not answer as a verifier. The first attempt of a round does not wait for them.
     silent: BTreeSet<Node>,
     /// The nodes whose state differed from a confirmed one, each with one such group.
-    pub differing: BTreeMap<Node, GroupId>,
+    pub differing: SortedMap<Node, GroupId>,
 }
 
 /// The groups that are not in the backup yet, each with the reasons why attempts failed.
@@ -64,7 +64,7 @@ impl<'a> Fetcher<'a> {
     ) -> io::Result<Remaining> {
         let mut remaining: Remaining = groups.iter().map(|group| (*group, BTreeSet::new())).collect();
         let mut sources = members.to_vec();
-        sources.sort_by_key(|node| self.failed.contains(node) || self.silent.contains(node));
+        sources.arrange_by_key(|node| self.failed.contains(node) || self.silent.contains(node));
         for (attempt, source) in sources.iter().cycle().take(attempts).enumerate() {
             let is_asked =
                 |node: &&Node| 1 < needed && *node != source && (0 < attempt || !self.silent.contains(node));
@@ -145,7 +145,7 @@ struct Verifier {
     is_ready: bool,
     has_ended: bool,
     /// `None` for a group that it could not capture.
-    reports: BTreeMap<GroupId, Option<Fingerprint>>,
+    reports: SortedMap<GroupId, Option<Fingerprint>>,
 }
 
 impl Verifiers {
@@ -165,7 +165,7 @@ impl Verifiers {
             })
         };
         let _readers = nodes.iter().enumerate().map(read).collect();
-        let verifier = |node| Verifier { node, is_ready: false, has_ended: false, reports: BTreeMap::new() };
+        let verifier = |node| Verifier { node, is_ready: false, has_ended: false, reports: SortedMap::new() };
         let mut verifiers = Verifiers {
             all: nodes.into_iter().map(verifier).collect(),
             frames,
@@ -249,7 +249,7 @@ impl Verifiers {
         own: Fingerprint,
         needed: usize,
         until: Instant,
-        differing: &mut BTreeMap<Node, GroupId>,
+        differing: &mut SortedMap<Node, GroupId>,
     ) -> Result<(), String> {
         loop {
             let reports: Vec<_> = self.reports(group).chain([(source, own)]).collect();
@@ -283,7 +283,7 @@ mod tests {
     #[test]
     fn a_source_is_given_up_if_it_trickles_or_nobody_can_confirm_it() {
         let (group, node) = (GroupId(1), Node { id: 2, address: String::new() });
-        let all = vec![Verifier { node, is_ready: true, has_ended: false, reports: BTreeMap::new() }];
+        let all = vec![Verifier { node, is_ready: true, has_ended: false, reports: SortedMap::new() }];
         let mut verifiers = Verifiers {
             all,
             frames: env::channel(1).1,

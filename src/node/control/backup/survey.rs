@@ -4,10 +4,10 @@ use super::protocol::{SURVEY_PATH, Survey, SurveyReply};
 use super::{Locations, Manifest, failure};
 use crate::control::members::{Failure, Kind};
 use crate::sync::env;
+use quorate_core::base::{Arrange, SortedMap, SortedSet};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::http::client::ClientError;
 use quorate_runtime::http::token::Token;
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Longer than a node tries to reach group 1.
@@ -38,7 +38,7 @@ pub(super) struct Cluster {
     pub locations: Locations,
     pub nodes: Vec<Node>,
     /// The largest logical size that a node reports, for each group with data.
-    pub sizes: BTreeMap<u32, u64>,
+    pub sizes: SortedMap<u32, u64>,
     pub warnings: Vec<String>,
 }
 
@@ -100,7 +100,7 @@ pub(super) async fn survey(request: &Request<'_>) -> Result<Cluster, Failure> {
         is_byzantine && ids().next().is_some() && ids().all(|listed| listed != id)
     };
     warnings.extend(answers.errors.iter().map(explain));
-    let (mut nodes, mut sizes) = (Vec::new(), BTreeMap::new());
+    let (mut nodes, mut sizes) = (Vec::new(), SortedMap::new());
     for (address, survey) in
         answers.surveys.into_iter().filter(|(_, one)| one.manifest.cluster == manifest.cluster)
     {
@@ -126,7 +126,7 @@ pub(super) async fn survey(request: &Request<'_>) -> Result<Cluster, Failure> {
 
 impl Answers {
     async fn ask(addresses: &[String], token: &Token) -> Answers {
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         let addresses: Vec<&String> = addresses.iter().filter(|address| seen.insert(*address)).collect();
         let replies = env::join_all(addresses.iter().map(|address| ask(address, token))).await;
         let mut answers = Answers { asked: addresses.len(), ..Answers::default() };
@@ -168,7 +168,7 @@ impl Answers {
     /// The number of equal answers that include a correct node's. It uses the median size, which one node cannot choose.
     fn weak_quorum(&self) -> usize {
         let mut sizes: Vec<usize> = self.surveys.iter().map(|(_, one)| one.manifest.nodes().len()).collect();
-        sizes.sort_unstable();
+        sizes.arrange();
         sizes.get(sizes.len() / 2).copied().unwrap_or(0).max(self.asked).saturating_sub(1) / 3 + 1
     }
 

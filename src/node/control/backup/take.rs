@@ -9,10 +9,10 @@ use super::survey::{Cluster, Node, survey};
 use super::{ClassShape, Gaps, Progress, failure};
 use crate::control::members::{Failure, Kind, Pending};
 use crate::sync::env;
-use quorate_core::base::GroupId;
+use quorate_core::base::{Arrange, GroupId, SortedMap};
 use quorate_core::crypto::ClusterId;
 use quorate_store::HashKey;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 
 /// The logical size of the groups that are captured together. A node may have to keep a copy of them until they are sent.
@@ -69,7 +69,7 @@ async fn write_backup(
         }
     }
     let Saver { fetcher, mut gaps, .. } = saver;
-    gaps.missing.sort_by_key(|group| group.id);
+    gaps.missing.arrange_by_key(|group| group.id);
     let mut warnings = [gaps.warnings(&header.manifest), cluster.warnings].concat();
     warnings.extend(fetcher.differing.iter().map(|(Node { address, .. }, group)| {
         format!("{address} reported another state of group {group} than f + 1 members; it may be faulty")
@@ -91,7 +91,7 @@ struct Shape<'a> {
 /// Groups that are captured together.
 struct Round<'a> {
     shape: Shape<'a>,
-    groups: BTreeMap<GroupId, &'a ClassShape>,
+    groups: SortedMap<GroupId, &'a ClassShape>,
     bytes: u64,
 }
 
@@ -106,7 +106,7 @@ impl Round<'_> {
 
 /// The rounds that may lack a quorum come first, so that a backup fails before it has copied much.
 fn rounds(cluster: &Cluster) -> Vec<Round<'_>> {
-    let (mut rounds, mut filling) = (Vec::<Round<'_>>::new(), BTreeMap::new());
+    let (mut rounds, mut filling) = (Vec::<Round<'_>>::new(), SortedMap::new());
     for (group, class) in cluster.manifest.groups() {
         let (bytes, capabilities) = (cluster.sizes.get(&group.0).copied().unwrap_or(0), class.capabilities());
         let shape = Shape {
@@ -122,13 +122,13 @@ fn rounds(cluster: &Cluster) -> Vec<Round<'_>> {
         };
         if !filling.get(&shape).is_some_and(|at: &usize| has_room(&rounds[*at])) {
             filling.insert(shape, rounds.len());
-            rounds.push(Round { shape, groups: BTreeMap::new(), bytes: 0 });
+            rounds.push(Round { shape, groups: SortedMap::new(), bytes: 0 });
         }
         let round = &mut rounds[filling[&shape]];
         round.groups.insert(group, class);
         round.bytes += bytes;
     }
-    rounds.sort_by_key(|round| round.shape.quorum <= cluster.among(round.shape.members).len());
+    rounds.arrange_by_key(|round| round.shape.quorum <= cluster.among(round.shape.members).len());
     rounds
 }
 
@@ -165,7 +165,7 @@ impl<'c> Saver<'_, 'c> {
         let Saver { cluster, fetcher, gaps, .. } = self;
         let key = HashKey::derive(&ClusterId::parse(&cluster.manifest.cluster).unwrap_or_default().0);
         let mut merger =
-            Merger { token: fetcher.token, key, progress: fetcher.progress, states: BTreeMap::new() };
+            Merger { token: fetcher.token, key, progress: fetcher.progress, states: SortedMap::new() };
         let (ids, mut failures) = (round.ids(), Vec::new());
         for position in round.shape.members {
             let failed = match cluster.nodes.iter().find(|node| node.id == *position) {

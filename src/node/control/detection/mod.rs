@@ -11,11 +11,10 @@ use crate::groups::Directory;
 use crate::observations::Topic;
 use crate::sync::env;
 use metrics::Metrics;
-use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::base::{NodeId, NodeSet, SortedMap};
 use quorate_core::catalog::Class;
 use quorate_core::wire::members::Membership;
 use quorate_learn::detect::{Analyst, Cause, DetectorKind, Members, Report, Suspicion, Window};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -28,7 +27,7 @@ pub(crate) struct Driver {
     /// The version of the catalog that was last read, and whether it has a Byzantine-tolerant group.
     catalog: (u64, bool),
     /// The suspicions that were logged, by their subject.
-    logged: BTreeMap<String, Cause>,
+    logged: SortedMap<String, Cause>,
 }
 
 impl Driver {
@@ -45,7 +44,7 @@ impl Driver {
             metrics,
             events: events.clone(),
             catalog: (0, false),
-            logged: BTreeMap::new(),
+            logged: SortedMap::new(),
         })
     }
 

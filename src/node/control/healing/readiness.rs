@@ -8,7 +8,7 @@ use super::{Host, shares};
 use crate::identity::members::plan;
 use crate::status::healing::{Action, Observation};
 use crate::sync::env::{self, Client};
-use quorate_core::base::NodeId;
+use quorate_core::base::{Arrange, NodeId};
 use quorate_core::catalog::regions::region_name;
 use quorate_core::wire::members::{MemberId, Membership};
 use quorate_runtime::config::Resolved;
@@ -104,7 +104,7 @@ impl Readiness<'_> {
         spares.retain(|(id, spare)| {
             spare.id != node && (now.is_free(*id) || is_replica(*id) || Some(spare.id) == interrupted)
         });
-        spares.sort_by_key(|(id, spare)| (now.is_free(*id), Some(spare.id) == interrupted));
+        spares.arrange_by_key(|(id, spare)| (now.is_free(*id), Some(spare.id) == interrupted));
         let mut why =
             "there is no spare; start the node, add a spare with `quorate ctl members add --role spare`"
                 .to_string();

@@ -3,7 +3,7 @@
 use super::policy::state::Warning;
 use crate::groups::Directory;
 use crate::status::Status;
-use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::base::{Arrange, NodeId, NodeSet};
 use quorate_core::catalog::tolerance::Tolerance;
 use quorate_core::wire::members::Membership;
 use quorate_learn::detect::{Cause, Report};
@@ -59,7 +59,7 @@ pub(crate) fn show(status: &Status, directory: &Directory) -> Value {
 /// One warning for all classes that tolerate less than the cluster's size suggests, the weakest first.
 pub(super) fn warning(tolerances: &[Tolerance]) -> Option<Warning> {
     let mut reduced: Vec<&Tolerance> = tolerances.iter().filter(|it| it.is_reduced()).collect();
-    reduced.sort_by_key(|it| it.may_fail);
+    reduced.arrange_by_key(|it| it.may_fail);
     let describe = |Tolerance { class, may_fail, suggested, .. }: &&Tolerance| match may_fail {
         Some(count) => format!("{class:?} tolerates {count} instead of {suggested}"),
         None => format!("{class:?} has no quorum"),

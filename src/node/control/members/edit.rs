@@ -7,7 +7,7 @@ use super::{Failure, Kind};
 use crate::identity::members::plan::{self, Action, Goal, Step};
 use crate::identity::members::{self, approval};
 use crate::sync::env;
-use quorate_core::base::{GROUP_ONE, NodeId, NodeSet};
+use quorate_core::base::{Arrange, GROUP_ONE, NodeId, NodeSet};
 use quorate_core::catalog::operation::{Joiner, NewKeys};
 use quorate_core::crypto::{ClusterId, VerifyingKey};
 use quorate_core::protocol::bft::signed_batch;
@@ -125,7 +125,7 @@ impl Edit {
             Edit::AddClient(client) => {
                 next.clients.retain(|other| other.id != client.id);
                 next.clients.push(client.clone());
-                next.clients.sort_by_key(|client| client.id);
+                next.clients.arrange_by_key(|client| client.id);
             }
             Edit::RemoveClient(id) => next.clients.retain(|client| client.id != *id),
             Edit::Countersign if rules.is_approved(now) => (),

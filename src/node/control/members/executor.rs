@@ -17,6 +17,7 @@ use super::{
 };
 use crate::identity::members::plan::{has_joined, has_left, is_member};
 use crate::sync::env::{self, Client};
+use quorate_core::base::Arrange;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::operation::{Joiner, NodeChange};
@@ -265,7 +266,7 @@ impl<'a> Executor<'a> {
         let (now, Control { token, wait, progress, .. }) = (&self.view.membership, self.control);
         let serving = now.voters().without(now.witnesses).and(self.observed.up());
         let mut members: Vec<_> = now.members.iter().collect();
-        members.sort_by_key(|member| !serving.contains(member.id));
+        members.arrange_by_key(|member| !serving.contains(member.id));
         let mut addresses = Vec::new();
         for member in members {
             let address = self.observed.addresses.get(&member.id).unwrap_or(&member.admin);

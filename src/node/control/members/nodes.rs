@@ -5,6 +5,7 @@ use super::edit::Rules;
 use super::{Failure, Kind};
 use crate::identity::members::{self, stored};
 use crate::sync::env::{self, Client};
+use quorate_core::base::Arrange;
 use quorate_core::base::hex::from_hex;
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::regions::region_name;
@@ -58,7 +59,7 @@ impl Nodes {
         next.extend(config.own_member().admin.clone());
         loop {
             next.extend(admins(&nodes.membership));
-            next.sort();
+            next.arrange();
             next.dedup();
             next.retain(|address| !asked.contains(address) && !nodes.is_lost(address));
             next.truncate(ASKED_MAX - asked.len());

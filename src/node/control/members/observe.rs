@@ -8,11 +8,10 @@ use super::remote::Remote;
 use super::survey::{Survey, Target};
 use super::{Control, Edit, Failure, Kind, PAUSE, Request, patiently};
 use crate::sync::env::{self, Client};
-use quorate_core::base::{NodeId, NodeSet, level};
+use quorate_core::base::{Arrange, NodeId, NodeSet, SortedMap, level};
 use quorate_core::catalog::Class;
 use quorate_core::wire::members::Membership;
 use serde_json::Value;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A node that was started just before the command gets this long to answer.
@@ -31,7 +30,7 @@ impl Control<'_> {
         let nodes =
             &relocated(nodes, if let Request::Edit(Edit::Readdress(moved)) = request { moved } else { &[] });
         let mut addresses = self.askable(admins(nodes).chain(self.endpoints.iter().cloned()));
-        addresses.sort();
+        addresses.arrange();
         addresses.dedup();
         let statuses = by_node(nodes, ask_all(&addresses, "/statusz", config).await);
         let is_lost = |node: &NodeId| {
@@ -128,8 +127,8 @@ pub(super) fn queued_writes(status: &Value) -> u64 {
 }
 
 /// Each member's address and answer. A node at one member's address cannot speak for another.
-fn by_node(nodes: &Membership, answers: Vec<(String, Value)>) -> BTreeMap<NodeId, (String, Value)> {
-    let mut found = BTreeMap::new();
+fn by_node(nodes: &Membership, answers: Vec<(String, Value)>) -> SortedMap<NodeId, (String, Value)> {
+    let mut found = SortedMap::new();
     for (address, answer) in answers {
         let Some(member) = nodes.members.iter().find(|member| answer["node"] == member.id.0) else {
             continue;
@@ -144,7 +143,7 @@ fn by_node(nodes: &Membership, answers: Vec<(String, Value)>) -> BTreeMap<NodeId
 }
 
 /// The nodes with links to a quorum, and those to which enough of them have a link.
-fn linked(observed: &Observed, statuses: &BTreeMap<NodeId, (String, Value)>) -> NodeSet {
+fn linked(observed: &Observed, statuses: &SortedMap<NodeId, (String, Value)>) -> NodeSet {
     let Observed { membership: nodes, rules, .. } = observed;
     let links = |(own, (_, status)): (&NodeId, &(String, Value))| -> (NodeId, NodeSet) {
         let peers = || status["peers"].as_array().into_iter().flatten();
@@ -153,7 +152,7 @@ fn linked(observed: &Observed, statuses: &BTreeMap<NodeId, (String, Value)>) -> 
         (*own, nodes.nodes().iter().filter(is_linked).collect())
     };
     let has_quorum = |(_, links): &(NodeId, NodeSet)| rules.quorum(nodes) <= links.and(nodes.voters()).len();
-    let core: BTreeMap<NodeId, NodeSet> = statuses.iter().map(links).filter(has_quorum).collect();
+    let core: SortedMap<NodeId, NodeSet> = statuses.iter().map(links).filter(has_quorum).collect();
     let faulty = if rules.protocol.is_byzantine() { nodes.faulty.into() } else { 0 };
     if core.len() <= faulty {
         // No side has a quorum, so none of them is the cluster.
@@ -170,7 +169,7 @@ fn linked(observed: &Observed, statuses: &BTreeMap<NodeId, (String, Value)>) -> 
 async fn sole_holders(class: &Class, addresses: &[String], away: NodeSet) -> NodeSet {
     let path = &format!("/groups?group={}", class.name);
     let ask = |address| async move { Client::new(address, ANSWER_WITHIN, None).get(path).await.ok() };
-    let mut by_group: BTreeMap<Option<u64>, NodeSet> = BTreeMap::new();
+    let mut by_group: SortedMap<Option<u64>, NodeSet> = SortedMap::new();
     for reply in env::join_all(addresses.iter().map(String::as_str).map(ask)).await.into_iter().flatten() {
         let answer: Value = serde_json::from_str(&reply.body).unwrap_or_default();
         for row in answer["groups"].as_array().into_iter().flatten() {

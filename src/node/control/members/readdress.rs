@@ -10,6 +10,7 @@ use super::{
 };
 use crate::identity::members::{configured, has_learners, plan};
 use crate::sync::env::{self, Client};
+use quorate_core::base::Arrange;
 use quorate_core::wire::members::{ADDRESS_BYTES_MAX, Member, MemberId, Membership};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::http::client::ClientError;
@@ -123,7 +124,7 @@ impl Control<'_> {
             false => signed::chain(config, &seeds).await.latest().clone(),
         };
         endpoints.extend(admins(&relocated(&listed, moved)));
-        endpoints.sort();
+        endpoints.arrange();
         endpoints.dedup();
         endpoints
     }

@@ -11,12 +11,11 @@ use super::poll::poll;
 use super::{Failure, Kind, rules};
 use crate::sync::env;
 use quorate_core::base::hex::to_hex;
-use quorate_core::base::{GroupId, NodeId, NodeSet};
+use quorate_core::base::{GroupId, NodeId, NodeSet, SortedMap};
 use quorate_core::catalog::{Catalog, Class, Placement};
 use quorate_core::wire::members::MemberId;
 use quorate_runtime::http::client::ClientError;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// The groups that change at one time. Each may be sending a snapshot.
@@ -44,7 +43,7 @@ pub(super) struct Rounds<'a> {
     mover: &'a Mover<'a>,
     driver: &'a Driver,
     /// The addresses that did not answer in time, and when.
-    slow: BTreeMap<String, Instant>,
+    slow: SortedMap<String, Instant>,
 }
 
 /// A group whose members are being changed.
@@ -69,7 +68,7 @@ impl Open<'_> {
 
 impl<'a> Rounds<'a> {
     pub fn new(mover: &'a Mover<'a>) -> Rounds<'a> {
-        Rounds { mover, driver: mover.driver, slow: BTreeMap::new() }
+        Rounds { mover, driver: mover.driver, slow: SortedMap::new() }
     }
 
     /// The nodes that answer, once `awaited` is among them.
@@ -104,7 +103,7 @@ impl<'a> Rounds<'a> {
                 move || Open { class, placement, done: NodeSet::default(), submitted: None, note: None };
             class.placed_ids().map(move |id| (GroupId(id), open()))
         });
-        let (mut open, mut moved, digest) = (BTreeMap::new(), 0, to_hex(&catalog.digest().0));
+        let (mut open, mut moved, digest) = (SortedMap::new(), 0, to_hex(&catalog.digest().0));
         let [mut moved_at, mut shown_at] = [env::now(); 2];
         self.driver.progress(&format!("moved 0 of {total} groups"));
         while moved < total {
@@ -150,7 +149,7 @@ impl<'a> Rounds<'a> {
     async fn round(
         &mut self,
         (catalog, digest): (&Catalog, &str),
-        open: &mut BTreeMap<GroupId, Open<'_>>,
+        open: &mut SortedMap<GroupId, Open<'_>>,
     ) -> Result<bool, Failure> {
         let groups: Vec<_> = open
             .iter_mut()
@@ -191,7 +190,7 @@ impl<'a> Rounds<'a> {
     }
 
     /// What the first open group waits for, as the end of a sentence.
-    fn obstacle(&self, open: &BTreeMap<GroupId, Open<'_>>) -> String {
+    fn obstacle(&self, open: &SortedMap<GroupId, Open<'_>>) -> String {
         let Some((id, group)) = open.first_key_value() else { return String::new() };
         let nodes: Vec<String> =
             self.missing(group).iter().map(|node| self.mover.nodes.id_at(node).to_string()).collect();
@@ -201,7 +200,7 @@ impl<'a> Rounds<'a> {
     }
 
     /// Posts one round to every node, and returns one answer for each that gave one.
-    async fn ask(&mut self, digest: &str, groups: &[(u32, Option<String>)]) -> BTreeMap<NodeId, Value> {
+    async fn ask(&mut self, digest: &str, groups: &[(u32, Option<String>)]) -> SortedMap<NodeId, Value> {
         self.slow.retain(|_, at| env::since(*at) < ANSWER_WITHIN);
         let addresses: Vec<String> = self
             .driver

@@ -5,13 +5,13 @@ use super::nodes::ANSWER_WITHIN;
 use super::poll::{Answers, get, poll};
 use super::{Failure, Kind, Operator, PAUSE, Signing, patiently};
 use crate::sync::env;
+use quorate_core::base::{SortedMap, SortedSet};
 use quorate_core::catalog::change::ChangeError;
 use quorate_core::catalog::quotas::QUOTA_BYTES_MAX;
 use quorate_core::catalog::rotations::{ROTATIONS_MAX, Rotation};
 use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog, Class};
 use quorate_core::crypto::{HybridSignature, VerifyingKey};
 use quorate_runtime::config::units::show_size;
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -189,12 +189,12 @@ pub(super) async fn await_quota(
 }
 
 /// For each group, the number of nodes that enforce its quota of this version of the catalog, or of a later one.
-fn replicas_with_quota(answers: &Answers, version: u64) -> BTreeMap<u64, usize> {
-    let mut counts = BTreeMap::new();
+fn replicas_with_quota(answers: &Answers, version: u64) -> SortedMap<u64, usize> {
+    let mut counts = SortedMap::new();
     for (_, answer) in answers.values.iter().filter(|(_, it)| Some(version) <= it["version"].as_u64()) {
         let rows =
             answer["groups"].as_array().into_iter().flatten().filter(|row| row["maxmemory_applied"] == true);
-        for id in rows.filter_map(|row| row["id"].as_u64()).collect::<BTreeSet<_>>() {
+        for id in rows.filter_map(|row| row["id"].as_u64()).collect::<SortedSet<_>>() {
             *counts.entry(id).or_default() += 1;
         }
     }

@@ -3,7 +3,7 @@
 use super::poll::{Answers, get, poll};
 use super::{Failure, Kind};
 use quorate_core::base::hex::from_hex;
-use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::base::{Arrange, NodeId, NodeSet, SortedMap};
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::change::{Cluster, Nodes};
 use quorate_core::crypto::VerifyingKey;
@@ -102,7 +102,7 @@ impl Survey {
         let ranked = |field: &str| {
             let mut numbers: Vec<u64> =
                 answers.values.iter().filter_map(|(_, value)| value[field].as_u64()).collect();
-            numbers.sort_unstable();
+            numbers.arrange();
             numbers.iter().rev().nth(needed - 1).copied()
         };
         let nodes: NodeSet = listed(agreed).filter_map(|node| id_in(&node["id"])).collect();
@@ -121,7 +121,7 @@ impl Survey {
                 key_in(&node["fingerprint"])?,
             ))
         };
-        let identities: std::collections::BTreeMap<_, _> = listed(agreed).filter_map(identity).collect();
+        let identities: SortedMap<_, _> = listed(agreed).filter_map(identity).collect();
         let cluster = Cluster {
             nodes,
             keys: nodes.iter().filter_map(|id| Some((id, key(id)?))).chain(identities).collect(),
@@ -137,7 +137,7 @@ impl Survey {
             require_all(with_data, target.addresses, answers)?;
         }
         let mut addresses = target.addresses.to_vec();
-        addresses.sort_by_key(|address| answers.values.iter().all(|(other, _)| other != address));
+        addresses.arrange_by_key(|address| answers.values.iter().all(|(other, _)| other != address));
         let member_id = |node: &Value| MemberId::new(node["member_id"].as_u64()?.try_into().ok()?);
         let voters = listed(agreed).filter(|node| node["data_voter"] == true);
         let nodes = Nodes {
@@ -172,7 +172,7 @@ fn needed(
     }
     // The median, so that one node cannot demand more answers than there are nodes.
     let mut sizes: Vec<usize> = answers.values.iter().map(|(_, value)| listed(value).count()).collect();
-    sizes.sort_unstable();
+    sizes.arrange();
     let reported = sizes.get(sizes.len() / 2).copied().unwrap_or_default();
     // Without a configuration, one faulty node could pose as the whole cluster.
     let configured = target.config.map_or(BYZANTINE_NODES_MIN, |config| config.cluster.members.len());

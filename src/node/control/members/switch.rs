@@ -9,14 +9,13 @@ use super::poll::{Answers, get, poll};
 use super::survey::{Survey, Target};
 use super::{Control, Failure, Kind, Options, Outcome, PAUSE, Plan, Step, Stopped, rules};
 use crate::sync::env;
-use quorate_core::base::{NodeId, NodeSet, level};
+use quorate_core::base::{Arrange, NodeId, NodeSet, SortedMap, level};
 use quorate_core::catalog::change::ChangeError;
 use quorate_core::catalog::switch::SwitchError;
 use quorate_core::catalog::{Catalog, Class};
 use quorate_core::crypto::threshold::Dealing;
 use quorate_core::protocol::ProtocolKind;
 use quorate_core::wire::members::{Member, Membership};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
@@ -141,8 +140,8 @@ pub async fn set_protocol(
 }
 
 /// For each member that answers, how many groups of the class it runs in the class's era.
-fn counts(answers: &Answers, class: &Class) -> BTreeMap<NodeId, u64> {
-    let mut counts = BTreeMap::new();
+fn counts(answers: &Answers, class: &Class) -> SortedMap<NodeId, u64> {
+    let mut counts = SortedMap::new();
     for (_, answer) in &answers.values {
         let node = answer["node"].as_u64().and_then(|id| u8::try_from(id).ok()).map(NodeId);
         let count = answer["switched"].as_u64().filter(|_| answer["era"] == class.era.number).unwrap_or(0);
@@ -176,7 +175,7 @@ pub(crate) async fn await_quorum(
     let (total, needed) = (u64::from(class.partitions), class.switch_quorum());
     let done = |answers: &Answers| {
         let mut counts: Vec<u64> = counts(answers, class).into_values().collect();
-        counts.sort_unstable();
+        counts.arrange();
         counts.iter().rev().nth(needed - 1).map_or(0, |count| total.min(*count))
     };
     let (mut shown, mut moved) = (None, env::now());

@@ -13,8 +13,7 @@
 //! ```
 
 use bytes::{Buf, BufMut};
-use quorate_core::base::{NodeId, NodeSet};
-use std::collections::BTreeMap;
+use quorate_core::base::{NodeId, NodeSet, SortedMap};
 use std::time::{Duration, Instant};
 
 /// A link without a heartbeat for this long does not work, and a row without an update no longer counts.
@@ -80,13 +79,13 @@ pub(super) struct Gossip {
     own: Row,
     key: [u8; 32],
     members: NodeSet,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: SortedMap<NodeId, Peer>,
 }
 
 impl Gossip {
     pub fn new(me: NodeId, incarnation: u64, key: [u8; 32]) -> Gossip {
         let own = Row { node: me, stamp: (incarnation, 0), linked: NodeSet(0), hears: NodeSet(0) };
-        Gossip { own, key, members: NodeSet(0), peers: BTreeMap::new() }
+        Gossip { own, key, members: NodeSet(0), peers: SortedMap::new() }
     }
 
     /// Takes the members, and those whose connection is up. Unless `expects_heartbeats`, such a connection counts as working.

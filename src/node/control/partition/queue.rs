@@ -8,10 +8,10 @@
 
 use super::journal::{AppendError, Journal, damage};
 use bytes::{Buf, BufMut, Bytes};
-use quorate_core::base::GroupId;
+use quorate_core::base::{GroupId, SortedMap};
 use quorate_front::shared::partition::Write;
 use quorate_resp::deferred::Outcome;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
 
@@ -40,12 +40,12 @@ pub(super) struct Queue {
     /// The limit of `pending_bytes`. `result_bytes` may reach twice as much, so the results of a full queue of small writes fit.
     pub bytes_max: usize,
     next: u64,
-    pending: BTreeMap<u64, Write>,
+    pending: SortedMap<u64, Write>,
     /// The sequences of `pending` by group. Invariant: each list rises, and none is empty.
-    pub by_group: BTreeMap<GroupId, VecDeque<u64>>,
+    pub by_group: SortedMap<GroupId, VecDeque<u64>>,
     pub pending_bytes: usize,
     /// With the user of each.
-    results: BTreeMap<u64, (Vec<u8>, Outcome)>,
+    results: SortedMap<u64, (Vec<u8>, Outcome)>,
     /// The sequences of `results`, in the order in which they got one.
     finished: VecDeque<u64>,
     result_bytes: usize,

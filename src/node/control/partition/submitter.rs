@@ -11,7 +11,7 @@ use super::queue::{Lookup, Queue, weight};
 use crate::events::{Event, EventSink};
 use crate::probe::GroupAccess;
 use crossbeam::channel::{Receiver, Sender, select, unbounded};
-use quorate_core::base::{GROUP_ONE, GroupId, Number};
+use quorate_core::base::{Arrange, GROUP_ONE, GroupId, Number};
 use quorate_core::limits::CONNECTIONS_MAX;
 use quorate_core::wire::hop::Failure;
 use quorate_front::Fronts;
@@ -242,7 +242,7 @@ impl Submitter {
         let mut idle: Vec<_> =
             self.groups.iter().filter_map(|(group, progress)| Some((progress.due?, *group))).collect();
         let free = CALLS_MAX.saturating_sub(self.groups.len() - idle.len());
-        idle.sort_unstable();
+        idle.arrange();
         idle.truncate(free);
         let due = idle.partition_point(|(at, _)| *at <= now);
         idle[..due].iter().for_each(|(_, group)| self.call(*group));

@@ -11,7 +11,7 @@ mod tracker;
 pub use skips::Skips;
 pub(crate) use tracker::{ShardTracker, Tracker};
 
-use quorate_core::base::{Digest, GroupId, Slot};
+use quorate_core::base::{Arrange, Digest, GroupId, Slot};
 use quorate_core::wire::Entry;
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -76,7 +76,7 @@ pub fn fatal_entries(data: &Path) -> io::Result<Vec<(EntryId, Vec<u8>)>> {
         // The next start writes a torn copy again.
         found.extend((EntryId::of(id.group, id.slot, &body) == id).then_some((id, body)));
     }
-    found.sort_unstable();
+    found.arrange();
     Ok(found)
 }
 

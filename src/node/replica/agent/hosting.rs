@@ -4,7 +4,9 @@ use super::moving::Transitions;
 use super::{Progress, ReplicaAgent};
 use crate::groups::{Directory, Group, Groups, Replicas};
 use crate::replica::remotes::Remotes;
-use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Ticket, level};
+use quorate_core::base::{
+    Body, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, SortedMap, SortedSet, Ticket, level,
+};
 use quorate_core::catalog::{Catalog, node_at};
 use quorate_core::limits::is_client;
 use quorate_core::machine::era::EraState;
@@ -12,7 +14,7 @@ use quorate_core::protocol::{Engine, Lead};
 use quorate_core::wire::hop::{Keep, Opened, Outgoing};
 use quorate_core::wire::members::client_position;
 use quorate_core::wire::{Message, Record, forward};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,18 +50,18 @@ pub(super) struct Hosting<E> {
     pub replicas: Replicas,
     pub into_core: fn(Engine) -> E,
     /// Groups of this shard whose replicas have not started yet.
-    starting: BTreeSet<GroupId>,
+    starting: SortedSet<GroupId>,
     /// Dropped groups whose snapshots are deleted once the ticket is durable.
     dropping: VecDeque<(Ticket, GroupId)>,
     /// The groups in `Groups::retiring` whose drop is logged, and when the last deletion was requested.
-    retired: (BTreeSet<GroupId>, Instant),
+    retired: (SortedSet<GroupId>, Instant),
     pub transitions: Transitions,
     pub remotes: Remotes,
     /// The encoded catalog, unless it is version 0.
     encoded: Option<Body>,
     /// The peers that get the catalog again in the next period, because delivery is unreliable.
     resend: NodeSet,
-    received: BTreeMap<NodeId, u8>,
+    received: SortedMap<NodeId, u8>,
     /// The node has had more than one group since it started.
     pub is_shared: bool,
     /// The next votes for a feature level go to the groups after this one.
@@ -113,13 +115,13 @@ impl ReplicaAgent<Engine> {
             unsynced: None,
             replicas,
             into_core: |engine| engine,
-            starting: BTreeSet::new(),
+            starting: SortedSet::new(),
             dropping: VecDeque::new(),
-            retired: (BTreeSet::new(), Instant::ZERO),
+            retired: (SortedSet::new(), Instant::ZERO),
             transitions: Transitions::default(),
             encoded: None,
             resend: NodeSet::default(),
-            received: BTreeMap::new(),
+            received: SortedMap::new(),
             is_shared: false,
             last_voted: GROUP_ONE,
             last_quota_vote: GroupId(0),
@@ -179,7 +181,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         self.shard.log(std::mem::take(&mut hosting.logged.owed));
         self.switches.follow(&groups);
         let exists = |group: GroupId| groups.all.contains_key(&group);
-        let mut gone: BTreeSet<GroupId> = hosting.logged.leftovers.drain(..).collect();
+        let mut gone: SortedSet<GroupId> = hosting.logged.leftovers.drain(..).collect();
         gone.extend(self.shard.seats().map(|(group, _)| group).filter(|id| !exists(*id)));
         let is_here = |id: &GroupId| groups.all[id].shard == hosting.shard;
         let retiring = groups.retiring.iter().copied().filter(is_here);

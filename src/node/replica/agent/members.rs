@@ -5,7 +5,7 @@
 
 use super::ReplicaAgent;
 use crate::identity::members::plan::{self, Goal, Observed, Rejected, Step};
-use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, NodeSet, Stamp, level};
+use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, NodeSet, SortedMap, Stamp, level};
 use quorate_core::limits::is_client;
 use quorate_core::protocol::bft::Vote;
 use quorate_core::protocol::{Lead, Unfit};
@@ -13,7 +13,6 @@ use quorate_core::wire::hop::Outgoing;
 use quorate_core::wire::members::{Amendment, Member, Membership};
 use quorate_core::wire::roster::{Notice, Roll};
 use quorate_core::wire::{Batch, forward};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long the link to a removed node stays up, so that the node learns of its removal.
@@ -30,7 +29,7 @@ pub(super) struct Following {
     removed: Vec<(Member, Instant)>,
     /// The peers that get the membership again in the next period, because delivery is unreliable.
     resend: NodeSet,
-    received: BTreeMap<NodeId, u8>,
+    received: SortedMap<NodeId, u8>,
     /// Whether this node is a witness. Every shard keeps it up to date.
     pub is_witness: bool,
 }

@@ -8,7 +8,7 @@ use super::ReplicaAgent;
 use crate::groups::{Group, Groups};
 use crate::replica::group::Seat;
 use crate::replica::remote::Remote;
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, Stamp};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, SortedSet, Stamp};
 use quorate_core::catalog::Configuration;
 use quorate_core::crypto::{HybridSignature, SigningKey};
 use quorate_core::protocol::Lead;
@@ -16,7 +16,6 @@ use quorate_core::protocol::merging::Service;
 use quorate_core::wire::hop::{Opened, Outgoing};
 use quorate_core::wire::members::{Amendment, MemberRole, Membership};
 use quorate_core::wire::{Batch, Message, forward};
-use std::collections::BTreeSet;
 
 /// One round of a move, for some groups of a shard.
 pub struct MoveRequest {
@@ -50,13 +49,13 @@ pub(super) enum Path<'a> {
 #[derive(Default)]
 pub(super) struct Transitions {
     /// Those that are moving, and those in which it is a witness.
-    pub groups: BTreeSet<GroupId>,
+    pub groups: SortedSet<GroupId>,
     /// The peers that a joining replica has asked for epoch certificates in this period of the monitor.
-    pub asked: BTreeSet<(GroupId, NodeId)>,
+    pub asked: SortedSet<(GroupId, NodeId)>,
     /// The groups that this node is leaving, and has stopped leading.
-    withdrawn: BTreeSet<GroupId>,
+    withdrawn: SortedSet<GroupId>,
     /// The groups of which this process has deleted a replica.
-    deleted: BTreeSet<GroupId>,
+    deleted: SortedSet<GroupId>,
 }
 
 impl Transitions {

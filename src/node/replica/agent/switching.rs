@@ -15,7 +15,9 @@ use super::ReplicaAgent;
 use crate::groups::{Group, Groups, Start};
 use crate::replica::shard::Shard;
 use crate::replica::switch::{Agreement, Stage};
-use quorate_core::base::{Digest, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Slot, Stamp, Ticket};
+use quorate_core::base::{
+    Digest, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Slot, SortedMap, SortedSet, Stamp, Ticket,
+};
 use quorate_core::catalog::switch::{ready_marker, tagged, untagged};
 use quorate_core::limits::is_client;
 use quorate_core::protocol::Lead;
@@ -23,7 +25,7 @@ use quorate_core::protocol::offline::empty_log;
 use quorate_core::wire::hop::{Decided, Digested, Opened, Outgoing};
 use quorate_core::wire::members::client_position;
 use quorate_core::wire::{Message, Record, codec, forward};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,8 +49,8 @@ pub(super) struct Switches {
     has_eras: bool,
     /// The directory has changed since the last turn.
     has_news: bool,
-    active: BTreeMap<GroupId, Switch>,
-    queued: BTreeSet<GroupId>,
+    active: SortedMap<GroupId, Switch>,
+    queued: SortedSet<GroupId>,
     /// Messages for the next era of their groups, oldest first, each with its size.
     early: VecDeque<(Opened, usize)>,
     early_bytes: usize,

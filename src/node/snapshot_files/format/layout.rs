@@ -27,6 +27,7 @@ pub(super) const BLOCK_BYTES: usize = 32 << 10;
 const BLOCK_ROW_BYTES: u64 = 4 + 16;
 const COPY_ROW_BYTES: u64 = 3 * 8;
 const FOOTER_BYTES: usize = 8 + 32 + 4 * 8 + 32;
+const INCOMPRESSIBLE_RUN: usize = 8;
 /// No LZ4 block expands by more than this factor.
 const EXPANSION_MAX: u64 = 255;
 
@@ -98,8 +99,13 @@ impl Layout {
 
     /// Appends the next block to `out`.
     pub fn put_block(&mut self, literals: &[u8], out: &mut Vec<u8>) {
-        let compressed = compress(literals);
-        let stored = if compressed.len() < literals.len() { &compressed } else { literals };
+        // Embeddings and model parameters do not compress. After a run of such blocks, only every few are tried.
+        let recent = self.blocks.last_chunk::<INCOMPRESSIBLE_RUN>();
+        let is_futile =
+            recent.is_some_and(|blocks| blocks.iter().all(|it| it.length as usize == BLOCK_BYTES));
+        let is_tried = !is_futile || self.blocks.len().is_multiple_of(INCOMPRESSIBLE_RUN);
+        let compressed = is_tried.then(|| compress(literals)).filter(|it| it.len() < literals.len());
+        let stored = compressed.as_deref().unwrap_or(literals);
         self.blocks.push(Block { at: self.blocks_end(), length: stored.len() as u32, hash: hash_of(stored) });
         out.extend_from_slice(stored);
     }

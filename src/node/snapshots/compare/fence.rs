@@ -8,10 +8,9 @@ use crate::events::Event;
 use crate::snapshot_files::fences;
 use crate::snapshots::Core;
 use crate::sync::env;
-use quorate_core::base::{GroupId, Slot};
+use quorate_core::base::{GroupId, Slot, SortedMap};
 use quorate_core::wire::hop::Load;
 use quorate_runtime::fs;
-use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -41,7 +40,7 @@ impl Core {
     }
 
     /// Takes up the fences that the node has started with.
-    pub(in crate::snapshots) async fn resume_fences(self: &Rc<Self>, found: BTreeMap<GroupId, Slot>) {
+    pub(in crate::snapshots) async fn resume_fences(self: &Rc<Self>, found: SortedMap<GroupId, Slot>) {
         for (group, slot) in found {
             let suspect = Suspect { slot, is_stored: true, confirmed: None, retry_at: env::now() };
             self.comparisons.suspects.borrow_mut().insert(group, suspect);

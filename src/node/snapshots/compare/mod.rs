@@ -25,25 +25,24 @@ use crate::sync::env;
 pub(super) use checks::Check;
 use checks::{Checks, Violation, listed};
 use message::{History, Message};
-use quorate_core::base::{Body, GroupId, NodeId, NodeSet, Slot, level};
+use quorate_core::base::{Body, GroupId, NodeId, NodeSet, Slot, SortedMap, SortedSet, level};
 use quorate_core::wire::compare::{Report, StateHolders};
 use quorate_core::wire::hop::Kept;
 use repair::Repairs;
 use rounds::{Effect, Electorate, Rounds, Turn, Verdict};
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 /// The comparisons of a shard's groups.
 #[derive(Default)]
 pub(super) struct Comparisons {
-    groups: RefCell<BTreeMap<GroupId, Rounds>>,
-    checks: RefCell<BTreeMap<GroupId, Checks>>,
+    groups: RefCell<SortedMap<GroupId, Rounds>>,
+    checks: RefCell<SortedMap<GroupId, Checks>>,
     /// Invariant: the deadline of each of `groups` that has one.
-    timers: RefCell<BTreeSet<(Instant, GroupId)>>,
+    timers: RefCell<SortedSet<(Instant, GroupId)>>,
     repairs: Repairs,
-    suspects: RefCell<BTreeMap<GroupId, fence::Suspect>>,
+    suspects: RefCell<SortedMap<GroupId, fence::Suspect>>,
 }
 
 impl Core {

@@ -18,13 +18,14 @@ use crate::sync::bell::Bell;
 use crate::sync::env;
 use bytes::Bytes;
 use glommio::sync::Semaphore;
-use quorate_core::base::{Body, Digest, GroupId, NodeId, NodeSet, Slot, Stamp};
+use quorate_core::base::{
+    Arrange, Body, Digest, GroupId, NodeId, NodeSet, Slot, SortedMap, SortedSet, Stamp,
+};
 use quorate_core::wire::compare::Command;
 use quorate_core::wire::hop::{Kept, Load};
 use quorate_runtime::io::driver::Doorbell;
 use quorate_store::keyspace::transfer::{Next, Then, Took};
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -49,13 +50,13 @@ const POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// The repairs of a shard's groups, and its help for those of other nodes.
 pub(super) struct Repairs {
-    running: RefCell<BTreeMap<GroupId, Rc<Inputs>>>,
+    running: RefCell<SortedMap<GroupId, Rc<Inputs>>>,
     turns: Semaphore,
     requests: Cell<u64>,
     /// When a peer's repair was last assisted, and how many were before that.
-    assisted: RefCell<BTreeMap<(GroupId, NodeId), (Instant, u32)>>,
+    assisted: RefCell<SortedMap<(GroupId, NodeId), (Instant, u32)>>,
     /// The peers for which a piece is being read.
-    serving: RefCell<BTreeSet<(GroupId, NodeId)>>,
+    serving: RefCell<SortedSet<(GroupId, NodeId)>>,
 }
 
 impl Default for Repairs {
@@ -291,7 +292,7 @@ impl Attempt<'_> {
             .unwrap_or(electorate.voters);
         let mut peers: Vec<NodeId> = electorate.others().iter().collect();
         let leader = self.core.group(self.group)?.told.leader.get();
-        peers.sort_by_key(|peer| (!sound.contains(*peer), u64::from(peer.0) == leader));
+        peers.arrange_by_key(|peer| (!sound.contains(*peer), u64::from(peer.0) == leader));
         peers.get(self.number as usize % peers.len().max(1)).copied()
     }
 

@@ -8,7 +8,7 @@ use crate::identity::keys::Secrets;
 use crate::replica::agent::Logged;
 use crate::snapshot_files::{Found, KEEP_NONE};
 use quorate_core::base::incarnation::History;
-use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, Origin, Slot};
+use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, Origin, Slot, SortedMap, SortedSet};
 use quorate_core::catalog::switch::{ready_marker, tagged, untagged};
 use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog, shard_of};
 use quorate_core::machine::Applier;
@@ -24,7 +24,7 @@ use quorate_runtime::log::superblock::Superblock;
 use quorate_runtime::log::{self, Log};
 use quorate_store::{Keyspace, Store};
 use std::borrow::Borrow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -114,7 +114,7 @@ pub fn boot_shard(
     logged.owed.extend(replay.dropped.iter().filter(is_old_era).map(|id| Record::Drop { group: *id }));
     let known_here = replay.dropped.into_iter().map(untagged).chain(found.into_keys().filter(is_here));
     let leftovers =
-        Vec::from_iter(known_here.filter(|group| groups.has_left(*group)).collect::<BTreeSet<_>>());
+        Vec::from_iter(known_here.filter(|group| groups.has_left(*group)).collect::<SortedSet<_>>());
     keep.extend(leftovers.iter().map(|group| (*group, Some(KEEP_NONE))));
     known.oldest_snapshots.append(&mut keep);
     if is_last {
@@ -147,7 +147,7 @@ fn begin_recovery(group: &Group) -> Recovery {
 }
 
 /// By the ids of the log, which have the tags of their eras.
-type Recoveries = BTreeMap<GroupId, Result<Recovery, RunError>>;
+type Recoveries = SortedMap<GroupId, Result<Recovery, RunError>>;
 
 /// The state of a replay.
 struct Replay<'a> {
@@ -159,9 +159,9 @@ struct Replay<'a> {
     /// An error counts only if a later catalog does not drop the group: part of a dropped group's records may be gone.
     recoveries: Recoveries,
     /// Groups that were dropped or have moved away, and whose drop is not in this log.
-    dropped: BTreeSet<GroupId>,
+    dropped: SortedSet<GroupId>,
     /// Eras that the catalog has left behind, and whose drop is not in this log.
-    passed: BTreeSet<GroupId>,
+    passed: SortedSet<GroupId>,
 }
 
 fn replay_log<'a>(

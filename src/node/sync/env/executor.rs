@@ -1,9 +1,9 @@
 //! A single-threaded executor without I/O. [`block_on`] drives it in real time, and the simulator in simulated time.
 
 use futures_lite::future::BoxedLocal;
+use quorate_core::base::SortedMap;
 use quorate_core::base::lock;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -12,8 +12,8 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Instant;
 
-type Tasks = BTreeMap<u64, (BoxedLocal<()>, Arc<TaskWaker>)>;
-type Timers = RefCell<BTreeMap<(Instant, u64), Waker>>;
+type Tasks = SortedMap<u64, (BoxedLocal<()>, Arc<TaskWaker>)>;
+type Timers = RefCell<SortedMap<(Instant, u64), Waker>>;
 
 /// Runs tasks in the order in which they were woken.
 pub struct Executor {
@@ -75,8 +75,8 @@ impl Executor {
     /// Fires the expired timers and polls each ready task once. Returns whether there was any. The executor must be entered.
     pub fn turn(&self) -> bool {
         let now = super::now();
-        while let Some(timer) = self.timers.borrow_mut().first_entry().filter(|timer| timer.key().0 <= now) {
-            timer.remove().wake();
+        while let Some((_, waker)) = self.timers.borrow_mut().pop_first_if(|(at, _), _| *at <= now) {
+            waker.wake();
         }
         let ready = std::mem::take(&mut *lock(&self.queue.ids));
         for id in &ready {

@@ -20,6 +20,7 @@ pub use quorate_runtime::fs;
 use super::bell::{Give, Take, once};
 use crate::sizes::Sizes;
 use futures_lite::future::{self, BoxedLocal};
+use std::any::Any;
 use std::cell::RefCell;
 use std::io;
 use std::pin::{Pin, pin};
@@ -144,8 +145,10 @@ pub async fn yield_if_needed() {
 
 /// Starts a task that nobody waits for. It may begin to run before this call returns.
 pub fn detach(task: impl Future<Output = ()> + 'static) {
+    // Boxed, here and below, so that the executors are compiled once and not for each caller.
+    let task: BoxedLocal<()> = Box::pin(task);
     match executor() {
-        Some(executor) => executor.spawn(Box::pin(task)),
+        Some(executor) => executor.spawn(task),
         None => tasks::detach(task),
     }
 }
@@ -195,6 +198,11 @@ pub async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F:
 
 /// Runs blocking work without holding up other tasks.
 pub async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let result = unblock_boxed(Box::new(|| Box::new(work()))).await;
+    *result.downcast().expect("it is what the work has returned")
+}
+
+async fn unblock_boxed(work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>) -> Box<dyn Any + Send> {
     if simulation().is_some() {
         simulate_work(work).await
     } else if executor().is_some() {

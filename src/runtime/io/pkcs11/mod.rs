@@ -11,9 +11,8 @@ mod uri;
 
 pub use uri::Uri;
 
-use quorate_core::base::{NodeId, lock};
+use quorate_core::base::{NodeId, SortedMap, lock};
 use quorate_core::crypto::{Keyring, Signature, Signer, SigningKey, VerifyingKey};
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use zeroize::Zeroizing;
@@ -105,7 +104,7 @@ struct TokenKey {
     purpose: Purpose,
     on_failure: OnFailure,
     /// Diffie-Hellman products by the peer's point. Every group asks for the same ones in each epoch.
-    products: Mutex<BTreeMap<[u8; 32], Zeroizing<[u8; 32]>>>,
+    products: Mutex<SortedMap<[u8; 32], Zeroizing<[u8; 32]>>>,
 }
 
 impl TokenKey {

@@ -2,8 +2,8 @@
 //! node that waited for it would send no heartbeats, so one host that disappeared along with its DNS name
 //! could stall the others.
 
+use quorate_core::base::SortedMap;
 use quorate_core::base::lock;
-use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::mpsc::sync_channel;
@@ -23,7 +23,7 @@ struct Known {
 
 /// All names that were asked for.
 pub(super) struct Names {
-    known: Arc<Mutex<BTreeMap<String, Known>>>,
+    known: Arc<Mutex<SortedMap<String, Known>>>,
     lookup: Lookup,
     /// The value of `UringOptions::names_within`.
     within: Duration,
@@ -81,7 +81,7 @@ impl Names {
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<String, Known>> {
+    fn known(&self) -> MutexGuard<'_, SortedMap<String, Known>> {
         lock(&self.known)
     }
 }

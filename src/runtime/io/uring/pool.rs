@@ -12,7 +12,7 @@ use std::io;
 
 /// Bytes of a part of the huge page. It holds a full batch of commands with its headers. There are seven: more than a log has in flight.
 const PART_BYTES: usize = 288 << 10;
-/// Whole huge pages, which are mapped when large values first need them.
+/// Whole huge pages, which are mapped when long batches first need them.
 const WHOLE_PAGES_MAX: usize = 4;
 /// Unregistered blocks that are kept for their next use, and the largest that is.
 const SPARE_MAX: usize = 16;
@@ -88,7 +88,7 @@ impl Pool {
         {
             return Buffer { memory, len: 0, registered: None };
         }
-        if (HUGE_PAGE / 2 + 1..=HUGE_PAGE).contains(&capacity)
+        if (PART_BYTES + 1..=HUGE_PAGE).contains(&capacity)
             && let Some(memory) = self.take_whole_page()
         {
             return Buffer { memory, len: 0, registered: None };

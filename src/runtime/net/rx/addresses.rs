@@ -3,7 +3,7 @@
 //! Attempts alternate between the listed address and the other one. The handshake authenticates the peer, so a wrong one only costs time.
 
 use super::Rx;
-use quorate_core::base::{Latest, NodeId};
+use quorate_core::base::{Latest, NodeId, SortedMap};
 use std::collections::BTreeMap;
 
 /// Peer addresses by position.
@@ -11,7 +11,7 @@ pub type Addresses = BTreeMap<NodeId, String>;
 
 #[derive(Default)]
 pub(super) struct Alternatives {
-    by_peer: BTreeMap<NodeId, Alternative>,
+    by_peer: SortedMap<NodeId, Alternative>,
     /// Where further ones come from, and its last version.
     source: Option<(Latest<Addresses>, u64)>,
 }

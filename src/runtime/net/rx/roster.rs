@@ -11,7 +11,7 @@ use crate::io::Driver;
 use crate::net::connection::{Connection, Stage};
 use crate::net::handshake::HandshakeError;
 use crossbeam::channel::Receiver;
-use quorate_core::base::NodeId;
+use quorate_core::base::{NodeId, SortedMap};
 use quorate_core::crypto::{PublicKey, SecretKey};
 use quorate_core::limits::is_client;
 use quorate_core::wire::hello::RefusalCode;
@@ -49,7 +49,7 @@ impl Rx {
         let is_heard = roll.is_linked(me) || is_client(me);
         let may_link = |id| (is_heard || is_client(id)) && following.numbers.contains_key(&id);
         let others = roll.linked().filter(|(id, ..)| may_link(*id));
-        let others: BTreeMap<_, _> = others.map(|(id, key, address)| (id, (key, address))).collect();
+        let others: SortedMap<_, _> = others.map(|(id, key, address)| (id, (key, address))).collect();
         for id in &roll.membership.wide_ids {
             following.numbers.get(&id.position()).inspect(|peer| peer.follow_generation(id.generation()));
         }
@@ -68,7 +68,7 @@ impl Rx {
     /// Ends what there is with those who are in the group no more, or have other keys than they had.
     fn hang_up(
         &mut self,
-        others: &BTreeMap<NodeId, (PublicKey, String)>,
+        others: &SortedMap<NodeId, (PublicKey, String)>,
         roll: &Roll,
         driver: &mut dyn Driver,
     ) {

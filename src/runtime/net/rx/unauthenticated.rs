@@ -7,11 +7,11 @@ use super::Rx;
 use crate::io::unauthenticated::{Source, source_of};
 use crate::net::connection::{Connection, Stage};
 use crate::net::handshake::{Handshake, HandshakeError};
-use quorate_core::base::NodeId;
+use quorate_core::base::{NodeId, SortedMap, SortedSet};
 use quorate_core::crypto::PublicKey;
 use quorate_core::wire::hello::RefusalCode;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::net::IpAddr;
 
 /// A connection from an unknown address counts as this many from a peer's, so that a flood from many addresses cannot displace a peer.
@@ -37,7 +37,7 @@ pub(super) struct RefusedKeys(VecDeque<(Source, NodeId, PublicKey)>);
 
 impl RefusedKeys {
     /// The refusals from one source.
-    pub fn of(&self, source: Source) -> BTreeMap<NodeId, PublicKey> {
+    pub fn of(&self, source: Source) -> SortedMap<NodeId, PublicKey> {
         self.0.iter().filter(|refusal| refusal.0 == source).map(|(_, peer, key)| (*peer, *key)).collect()
     }
     fn add(&mut self, source: Source, peer: NodeId, key: PublicKey) {
@@ -74,8 +74,8 @@ impl Rx {
 }
 
 /// The oldest connection in the fullest step of the heaviest source. `known` has the addresses of peers.
-fn victim(strangers: &[Stranger], known: &BTreeSet<IpAddr>) -> Option<u64> {
-    let (mut by_source, mut by_step) = (BTreeMap::<_, usize>::new(), BTreeMap::<_, usize>::new());
+fn victim(strangers: &[Stranger], known: &SortedSet<IpAddr>) -> Option<u64> {
+    let (mut by_source, mut by_step) = (SortedMap::<_, usize>::new(), SortedMap::<_, usize>::new());
     for Stranger { source, step, .. } in strangers {
         let is_known = source.is_some_and(|address| known.contains(&address));
         *by_source.entry(*source).or_default() += if is_known { 1 } else { UNKNOWN_SOURCE_WEIGHT };
@@ -125,7 +125,7 @@ mod tests {
         for key in 0..=255 {
             refused.add(source_of("10.9.9.9:1"), NodeId(2), PublicKey([key; 32]));
         }
-        assert_eq!(refused.of(member), BTreeMap::from([(NodeId(2), PublicKey([1; 32]))]));
+        assert_eq!(refused.of(member), SortedMap::from([(NodeId(2), PublicKey([1; 32]))]));
         assert_eq!((refused.0.len(), source_of("[::ffff:10.0.0.1]:9")), (2, member));
     }
 }

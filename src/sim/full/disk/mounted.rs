@@ -4,9 +4,8 @@
 //! directory has not synced. A file without a name stays readable while it is open.
 
 use super::{Disk, File, Inode, put};
-use quorate_core::base::{Prng, lock};
+use quorate_core::base::{Prng, SortedMap, SortedSet, lock};
 use quorate_runtime::fs::{self, FileSystem, MountedFile};
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -17,8 +16,8 @@ type Undo = Vec<(PathBuf, Option<Inode>)>;
 
 #[derive(Clone, Default)]
 pub(super) struct Directories {
-    created: BTreeSet<PathBuf>,
-    unsynced: BTreeMap<PathBuf, Vec<Undo>>,
+    created: SortedSet<PathBuf>,
+    unsynced: SortedMap<PathBuf, Vec<Undo>>,
     /// Files that have lost their name, and whose memory is not freed yet.
     unlinked: Vec<Inode>,
 }
@@ -261,7 +260,7 @@ mod tests {
             disk.lose_power([].into_iter(), &mut Prng::from_seed(seed));
             disk.with_files(|| fs::read_to_string(path).unwrap_or("missing".into()))
         };
-        (0..64).map(outcome).collect::<BTreeSet<_>>().into_iter().collect()
+        (0..64).map(outcome).collect::<SortedSet<_>>().into_iter().collect()
     }
 
     fn replace_unsynced(path: &Path) -> io::Result<fs::File> {

@@ -6,9 +6,8 @@
 
 use crate::full::inspect::read;
 use crate::violation::hold;
-use quorate_core::base::{GroupId, NodeId, NodeSet};
+use quorate_core::base::{GroupId, NodeId, NodeSet, SortedMap};
 use quorate_store::Store;
-use std::collections::BTreeMap;
 
 /// A replica that shows a write also shows every write that this one has seen.
 const CAUSALITY: &str = "eventual-causality";
@@ -43,8 +42,8 @@ pub(in crate::full) struct History {
     /// What each operation has seen; `None` unless it was acknowledged.
     pub(super) seen: Vec<Option<Operations>>,
     /// The operations that each node had before any other.
-    origins: BTreeMap<NodeId, Operations>,
-    effects: BTreeMap<Target, Vec<(usize, Effect)>>,
+    origins: SortedMap<NodeId, Operations>,
+    effects: SortedMap<Target, Vec<(usize, Effect)>>,
 }
 
 pub(super) fn parse(members: &str) -> Operations {
@@ -57,7 +56,7 @@ pub(super) fn has(operations: Operations, number: usize) -> bool {
 
 impl History {
     pub(super) fn new(group: GroupId, prefix: String) -> History {
-        History { group, prefix, seen: Vec::new(), origins: BTreeMap::new(), effects: BTreeMap::new() }
+        History { group, prefix, seen: Vec::new(), origins: SortedMap::new(), effects: SortedMap::new() }
     }
     pub(super) fn is_full(&self) -> bool {
         self.seen.len() == Operations::BITS as usize

@@ -10,13 +10,12 @@ use super::inspect::{Waiter, id, read};
 use super::world::World;
 use crate::violation::{fail, hold};
 use history::{Effect, Target};
-use quorate_core::base::{Digest, GroupId, NodeSet, Prng};
+use quorate_core::base::{Digest, GroupId, NodeSet, Prng, SortedMap};
 use quorate_core::machine::Applier;
 use quorate_core::wire::crdt::{Dot, Message, Packet};
 use quorate_store::commands::types::crdt::Statistics;
 use quorate_store::{Keyspace, Store};
 use std::borrow::Borrow;
-use std::collections::BTreeMap;
 
 /// Without faults, all replicas get all writes, become equal, collect their tombstones and stop sending.
 const CONVERGENCE: &str = "eventual-convergence";
@@ -42,10 +41,10 @@ pub(super) struct Call {
 pub(super) struct Eventual {
     pub histories: Vec<History>,
     /// By node and history: the applied slot and the operations at the last check.
-    checked: BTreeMap<(usize, usize), (u64, Operations)>,
-    updates: BTreeMap<(GroupId, Dot), Digest>,
+    checked: SortedMap<(usize, usize), (u64, Operations)>,
+    updates: SortedMap<(GroupId, Dot), Digest>,
     /// Each group's key that is about to expire.
-    pub expiring: BTreeMap<GroupId, String>,
+    pub expiring: SortedMap<GroupId, String>,
     /// Each with the history and the number of its renewal.
     pub renewed: Vec<(usize, usize, String)>,
     /// The nodes whose removal may have warned of a loss.
@@ -118,7 +117,7 @@ fn draw_mixed(prng: &mut Prng, key: &str, number: usize) -> String {
 }
 
 /// All that a client can see of each key.
-fn contents(store: &mut Store) -> BTreeMap<String, [String; 5]> {
+fn contents(store: &mut Store) -> SortedMap<String, [String; 5]> {
     let keys = read(store, "KEYS *");
     let reads = ["TYPE #", "CONFLICT.LIST #", "SMEMBERS #", "PEXPIRETIME #", "HMGET # 0 1 2"];
     keys.split_whitespace()

@@ -6,7 +6,7 @@ use crate::full::inspect::{index, read};
 use crate::full::node::{Common, data};
 use crate::full::{GroupMix, Swarm, World};
 use crate::violation::hold;
-use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Prng, Slot, Stamp};
+use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Prng, Slot, SortedMap, Stamp};
 use quorate_node::control::backup::file::Reader;
 use quorate_node::control::backup::restore::{self, Seeder};
 use quorate_node::control::backup::take::Taken;
@@ -16,7 +16,6 @@ use quorate_node::startup::new_cluster::write_logs;
 use quorate_node::startup::recovery::snapshots;
 use quorate_store::Store;
 use quorate_store::snapshot::import::Imported;
-use std::collections::BTreeMap;
 
 /// A backup has every write that was acknowledged before it began, apart from the gaps that it names.
 const COMPLETE: &str = "backups are complete";
@@ -24,7 +23,7 @@ const RESTORED_NODES: usize = 4;
 
 /// What clients have been told, in the classes of the configuration. A restored cluster gives those the same group ids.
 pub(super) struct Acknowledged {
-    counters: BTreeMap<GroupId, (String, Slot)>,
+    counters: SortedMap<GroupId, (String, Slot)>,
     histories: Vec<(History, Operations)>,
 }
 

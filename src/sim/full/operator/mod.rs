@@ -17,12 +17,11 @@ use crate::coverage::Reached;
 use crate::violation::hold;
 use backup::Acknowledged;
 use commands::{Command, Done, Terminal};
-use quorate_core::base::NodeId;
+use quorate_core::base::{NodeId, SortedSet};
 use quorate_core::catalog::{Catalog, Definition, change};
 use quorate_core::wire::members::{MemberId, MemberRole, Membership};
 use quorate_node::control::members::nodes::admins;
 use quorate_node::control::members::{ClassChange, Kind, Request, Stopped};
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -52,7 +51,7 @@ pub(super) struct Operator {
     class: Option<Definition>,
     use_at: Option<u64>,
     /// The names of the commands that have succeeded.
-    completed: BTreeSet<&'static str>,
+    completed: SortedSet<&'static str>,
 }
 
 /// One process.

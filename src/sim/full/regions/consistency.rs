@@ -1,10 +1,9 @@
 //! A region never contradicts itself: whichever nodes represent it, its messages to other regions are those of one correct PBFT replica.
 
 use crate::violation::hold;
-use quorate_core::base::{Digest, NodeId, Slot, View};
+use quorate_core::base::{Digest, NodeId, Slot, SortedMap, View};
 use quorate_core::wire::Entry;
 use quorate_core::wire::pbft::{Change, Message, Vote, digest};
-use std::collections::BTreeMap;
 
 const PROPERTY: &str = "region-consistency";
 
@@ -21,13 +20,13 @@ enum Statement {
 /// All that the correct regions have sent.
 pub(super) struct Consistency {
     window: u64,
-    digests: BTreeMap<(usize, Slot, Statement), Digest>,
-    changes: BTreeMap<(usize, View), Change>,
+    digests: SortedMap<(usize, Slot, Statement), Digest>,
+    changes: SortedMap<(usize, View), Change>,
 }
 
 impl Consistency {
     pub fn new(window: u64) -> Consistency {
-        Consistency { window, digests: BTreeMap::new(), changes: BTreeMap::new() }
+        Consistency { window, digests: SortedMap::new(), changes: SortedMap::new() }
     }
 
     pub fn sent(&mut self, region: usize, message: &Message, is_local: impl Fn(NodeId) -> bool) {

@@ -10,13 +10,12 @@ use super::messages::Output;
 use super::world::World;
 use crate::violation::hold;
 use consistency::Consistency;
-use quorate_core::base::{GroupId, Slot};
+use quorate_core::base::{GroupId, Slot, SortedMap, SortedSet};
 use quorate_core::catalog::switch::tagged;
 use quorate_core::protocol::hierarchical::Hierarchical;
 use quorate_core::protocol::{Engine, Lead};
 use quorate_core::wire::hop::Outgoing;
 use quorate_core::wire::{Message, raft};
-use std::collections::{BTreeMap, BTreeSet};
 
 const ISOLATION: &str = "group-isolation";
 
@@ -26,12 +25,12 @@ pub(super) struct Regions {
     pub group: Option<GroupId>,
     pub byzantine: Option<Byzantine>,
     /// By the group's id in each era.
-    eras: BTreeMap<GroupId, Consistency>,
-    representatives: BTreeSet<usize>,
+    eras: SortedMap<GroupId, Consistency>,
+    representatives: SortedSet<usize>,
     /// For each node that began to represent its region, whether it lacked a state that it needs.
     pub takeovers: Vec<bool>,
     /// For each node and state that it has fetched, whether the node was a representative.
-    pub transfers: BTreeMap<(usize, Slot), bool>,
+    pub transfers: SortedMap<(usize, Slot), bool>,
     pub regional_snapshots: u64,
     pub log_reads: u64,
 }

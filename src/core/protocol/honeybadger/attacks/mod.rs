@@ -8,13 +8,12 @@ mod proposals;
 
 use super::agreement::coin_base;
 use super::{Bits, Content, Message, Shard, Vote};
-use crate::base::{Body, Digest, GroupId, NodeId, NodeSet, Prng};
+use crate::base::{Body, Digest, GroupId, NodeId, NodeSet, Prng, SortedMap};
 use crate::crypto::ClusterId;
 use crate::crypto::threshold::{Base, Combiner, PublicKeys, Share};
 use crate::protocol::bft::{Attack, Quorum, Word, quorum_of};
 use crate::wire::members::Membership;
 use crate::wire::{self, honeybadger};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The attacks on this protocol.
@@ -72,7 +71,7 @@ pub struct Attackers {
     is_calm: bool,
     invalid_share: Share,
     /// The shards of recently forged proposals, by epoch, proposer and attack.
-    forged: BTreeMap<(u64, NodeId, Attack), Vec<Shard>>,
+    forged: SortedMap<(u64, NodeId, Attack), Vec<Shard>>,
 }
 
 impl Target {
@@ -123,7 +122,7 @@ impl Attackers {
     /// The `corrupted` members play all `attacks` at once. The seed selects their variants.
     pub fn new(seed: u64, target: Target, corrupted: NodeSet, attacks: &[Attack]) -> Attackers {
         assert!(corrupted.len() <= target.quorum.f());
-        let (prng, attacks, forged) = (Prng::from_seed(seed), attacks.to_vec(), BTreeMap::new());
+        let (prng, attacks, forged) = (Prng::from_seed(seed), attacks.to_vec(), SortedMap::new());
         Attackers {
             seed,
             prng,

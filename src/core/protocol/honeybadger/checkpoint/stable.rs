@@ -5,12 +5,11 @@
 
 use super::Checkpointer;
 use super::message::{Checkpoint, Message, Stable};
-use crate::base::{Digest, NodeId, Slot, Term};
+use crate::base::{Digest, NodeId, Slot, SortedMap, Term};
 use crate::crypto::HybridSignature;
 use crate::protocol::bft::Vote;
 use crate::protocol::{FaultKind, Outbox};
 use crate::wire::honeybadger::membership_epoch;
-use std::collections::BTreeMap;
 
 /// The newest signatures that are kept of each member.
 const SIGNATURES_MAX: usize = 32;
@@ -21,13 +20,13 @@ const SNAPSHOTS_MAX: usize = 16;
 #[derive(Clone, Default)]
 pub(super) struct Checkpoints {
     /// The digests that the store owes, with the terms of their slots.
-    requested: BTreeMap<Slot, Term>,
+    requested: SortedMap<Slot, Term>,
     /// A snapshot from before the restart that is not known to be stable. Its digest has yet to be requested.
     restored: Option<Slot>,
     /// Verified signatures of the current membership above the floor, including this replica's.
-    signed: BTreeMap<NodeId, BTreeMap<Slot, (Checkpoint, HybridSignature)>>,
+    signed: SortedMap<NodeId, SortedMap<Slot, (Checkpoint, HybridSignature)>>,
     /// The requested snapshots above the floor.
-    snapshots: BTreeMap<Slot, Snapshot>,
+    snapshots: SortedMap<Slot, Snapshot>,
     /// The newest slot at which this replica's state is known to be correct.
     stable: Slot,
     /// The newest durable snapshot.
@@ -104,7 +103,7 @@ impl Checkpoints {
 
     /// A transferred snapshot is durable. The store computes no digests of earlier slots.
     pub fn installed(&mut self, slot: Slot, term: Term) {
-        (self.requested, self.restored) = (BTreeMap::new(), None);
+        (self.requested, self.restored) = (SortedMap::new(), None);
         self.track(slot, term);
         self.snapshotted(slot);
         self.stable = self.stable.max(slot);
@@ -138,7 +137,7 @@ impl Checkpoints {
     /// The signatures of `me` that a peer may need: on its newest checkpoint, and on its newest snapshot.
     pub fn to_repeat(&self, me: NodeId) -> impl Iterator<Item = (Checkpoint, HybridSignature)> {
         let own = self.signed.get(&me);
-        let newest = own.and_then(BTreeMap::last_key_value).map(|(_, signed)| signed);
+        let newest = own.and_then(SortedMap::last_key_value).map(|(_, signed)| signed);
         let of_snapshot = self.snapshots.keys().next_back().and_then(|slot| own?.get(slot));
         of_snapshot.filter(|signed| Some(*signed) != newest).into_iter().chain(newest).cloned()
     }

@@ -7,13 +7,12 @@
 use super::members::boundary_term;
 use super::message::{Message, Stable, Status};
 use super::{Checkpointer, Event, Position};
-use crate::base::{Instant, JobId, NodeId, NodeSet, Slot, Stamp, Term};
+use crate::base::{Instant, JobId, NodeId, NodeSet, Slot, SortedMap, Stamp, Term};
 use crate::limits::is_client;
 use crate::protocol::bft::{Download, Offer, Piece, PieceRequest, Uploads, sort_offers};
 use crate::protocol::{Fetched, Outbox, Target};
 use crate::wire::hop::StateHead;
 use crate::wire::members::Members;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How often requests are repeated while the replica lags or is fenced.
@@ -36,9 +35,9 @@ pub(super) struct Transfer {
     /// How many sources have timed out since this replica began to lag.
     timeouts: usize,
     /// The newest snapshot that each member has offered.
-    offers: BTreeMap<NodeId, Stable>,
+    offers: SortedMap<NodeId, Stable>,
     /// The newest unanswered status of each node and native client.
-    statuses: BTreeMap<NodeId, Status>,
+    statuses: SortedMap<NodeId, Status>,
     /// The peers that are to get this replica's status.
     to_inform: NodeSet,
     /// The peers that are to get its signatures and its offer.

@@ -8,11 +8,10 @@ use super::super::proposer::is_majority;
 use super::leader::Leader;
 use super::{MultiPaxos, Proposer, Role};
 use crate::base::canary::{self, Canary};
-use crate::base::{NodeId, NodeSet, Slot};
+use crate::base::{NodeId, NodeSet, Slot, SortedMap};
 use crate::protocol::leadership::Preference;
 use crate::protocol::{Cause, Outbox};
 use crate::wire::paxos::{Ballot, Kind};
-use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
@@ -23,7 +22,7 @@ pub(super) struct Candidacy {
     /// The epoch in which it began. In a later one, a position may have another holder.
     epoch: u64,
     /// The acceptors whose reports are incomplete, each with the slot from which it was asked.
-    asked: BTreeMap<NodeId, Slot>,
+    asked: SortedMap<NodeId, Slot>,
     /// The highest commit index of an acceptor that has promised. It reports no values up to there.
     needed: Slot,
     /// The last leader has asked for it.

@@ -10,7 +10,7 @@ use super::super::reads::Reads;
 use super::transfer::Transfer;
 use super::{MultiPaxos, Proposer, Replica, Role};
 use crate::base::canary::{self, Canary};
-use crate::base::{Instant, NodeId, NodeSet, Slot, Stamp};
+use crate::base::{Arrange, Instant, NodeId, NodeSet, Slot, Stamp};
 use crate::crypto::sign::OPERATOR;
 use crate::protocol::leadership::Renewal;
 use crate::protocol::{Cause, FollowerStanding, Outbox, RefusalKind, Refused, Unfit};
@@ -116,7 +116,7 @@ impl Leader {
                 is_quiescent: false,
             });
         }
-        self.followers.sort_by_key(|follower| follower.id);
+        self.followers.arrange_by_key(|follower| follower.id);
     }
     /// The slot that the newest batch has or will get.
     pub fn last(&self) -> Slot {

@@ -1,11 +1,10 @@
 //! The equivocating primary: "assigns the same sequence number to different requests" (Castro and Liskov 1999, 4.2).
 
 use super::{Lie, Scene, Word, word};
-use crate::base::{Digest, NodeId, Slot, View};
+use crate::base::{Digest, NodeId, Slot, SortedMap, View};
 use crate::crypto::Signature;
 use crate::wire::pbft::{Message, Proposal, Vote, digest};
 use crate::wire::{Entry, Message as Any};
-use std::collections::BTreeMap;
 
 /// What was told to whom is remembered of so many slots.
 const TOLD_MAX: usize = 4096;
@@ -14,7 +13,7 @@ const SIGNED: Signature = Signature([1; 64]);
 
 /// An attack in which the primary assigns different values to one slot.
 pub struct Equivocating {
-    told: BTreeMap<(View, Slot, NodeId), Digest>,
+    told: SortedMap<(View, Slot, NodeId), Digest>,
     /// Whoever was told one value is told the other too.
     tells_both: bool,
     /// The other value is a batch with another stamp; else it is no batch.
@@ -29,7 +28,7 @@ impl Equivocating {
     pub fn new(scene: &mut Scene) -> Equivocating {
         let prng = &mut scene.prng;
         Equivocating {
-            told: BTreeMap::new(),
+            told: SortedMap::new(),
             tells_both: prng.chance(1, 3),
             keeps_batch: prng.chance(1, 2),
             of_four: 1 + prng.below(4),

@@ -30,7 +30,7 @@ pub use crate::protocol::bft::{Attack, Fate, Word};
 pub use mutate::mutate;
 
 use super::{NUMBER_MAX, Options, Quorum};
-use crate::base::{GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Prng, View};
+use crate::base::{Arrange, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Prng, View};
 use crate::crypto::{Keyring, Mac, Signature};
 use crate::wire::Message as Any;
 use crate::wire::pbft::{
@@ -336,7 +336,7 @@ fn sign_in(group: GroupId, keys: &Keyring, message: Message) -> Message {
         Message::NewView(view) => {
             let mut view = view.into_inner();
             view.changes.iter_mut().for_each(order);
-            view.changes.sort_by_key(|change| change.node);
+            view.changes.arrange_by_key(|change| change.node);
             view.changes.dedup_by_key(|change| change.node);
             (view.signature, view.cosignature) = keys.sign_both(&view.signed(group));
             Message::NewView(view.into())
@@ -351,11 +351,11 @@ fn sign_in(group: GroupId, keys: &Keyring, message: Message) -> Message {
 
 /// Lists out of order are no message at all: `wire` lets none in.
 fn order(change: &mut Change) {
-    change.checkpoints.sort_unstable();
+    change.checkpoints.arrange();
     change.checkpoints.dedup_by_key(|vote| vote.slot);
-    change.prepared.sort_unstable();
+    change.prepared.arrange();
     change.prepared.dedup_by_key(|prepared| prepared.vote.slot);
-    change.accepted.sort_unstable();
+    change.accepted.arrange();
     change.accepted.dedup_by_key(|accepted| accepted.vote);
 }
 

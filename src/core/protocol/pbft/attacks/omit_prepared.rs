@@ -2,17 +2,16 @@
 //! forged, or that are too few (TOCS 2002, 4.5.2: why backups verify).
 
 use super::{Lie, Scene, Word, word};
-use crate::base::{NodeId, View};
+use crate::base::{Arrange, NodeId, SortedMap, View};
 use crate::crypto::Signature;
 use crate::wire::pbft::{Change, Message, NewView};
-use std::collections::BTreeMap;
 
 /// View-changes of so many views are remembered.
 const VIEWS_MAX: usize = 4;
 
 /// An attack in which a new primary omits prepared values from its new-view.
 pub struct OmitsPrepared {
-    heard: BTreeMap<View, BTreeMap<NodeId, Change>>,
+    heard: SortedMap<View, SortedMap<NodeId, Change>>,
     how: How,
 }
 
@@ -36,13 +35,13 @@ impl OmitsPrepared {
             2 => How::Few,
             _ => How::Twice,
         };
-        OmitsPrepared { heard: BTreeMap::new(), how }
+        OmitsPrepared { heard: SortedMap::new(), how }
     }
 
     fn changes(&self, scene: &Scene, view: View) -> Vec<Change> {
         let Some(heard) = self.heard.get(&view) else { return Vec::new() };
         let mut changes: Vec<Change> = heard.values().cloned().collect();
-        changes.sort_by_key(|change| (change.prepared.len(), change.node));
+        changes.arrange_by_key(|change| (change.prepared.len(), change.node));
         let own = |node: NodeId, like: &Change| {
             let bare = Change { node, prepared: Vec::new(), accepted: Vec::new(), ..like.clone() };
             match scene.signed(node, Message::ViewChange(bare)) {
@@ -74,7 +73,7 @@ impl OmitsPrepared {
                 }
             }
         }
-        changes.sort_by_key(|change| change.node);
+        changes.arrange_by_key(|change| change.node);
         changes
     }
 }

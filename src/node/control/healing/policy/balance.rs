@@ -1,6 +1,6 @@
 //! Plans the moves that spread replicas and leaders evenly. Every move keeps a group's number of replicas.
 
-use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::base::{Arrange, NodeId, NodeSet};
 use std::collections::BTreeMap;
 
 /// A class that may move.
@@ -19,7 +19,7 @@ pub(crate) fn plan_classes(mut classes: Vec<Class>, onto: NodeSet) -> Vec<(Strin
     for class in &classes {
         class.members.iter().for_each(|node| *load.entry(node).or_default() += class.partitions);
     }
-    classes.sort_by_key(|class| std::cmp::Reverse(class.partitions));
+    classes.arrange_by_key(|class| std::cmp::Reverse(class.partitions));
     let mut moves = Vec::new();
     for Class { name, partitions, members, voters } in classes {
         let from = voters.without(onto).iter().max_by_key(|node| load[node]);

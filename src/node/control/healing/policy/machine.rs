@@ -17,6 +17,7 @@
 use super::state::{Fault, Incident, Phase, Running, State};
 use super::view::{Finding, Node, View};
 use crate::status::healing::{Action, Step};
+use quorate_core::base::Arrange;
 use quorate_runtime::config::{Healing, HealingMode};
 use quorate_store::commands::system::audit::{Event, Kind};
 use std::collections::BTreeSet;
@@ -314,7 +315,7 @@ impl Machine<'_> {
         let mut found: Vec<(u32, &Node, &Finding)> =
             view.nodes.iter().filter_map(|(id, node)| Some((*id, node, node.finding.as_ref()?))).collect();
         // Lost redundancy comes first.
-        found.sort_by_key(|(.., finding)| !finding.is_confirmed);
+        found.arrange_by_key(|(.., finding)| !finding.is_confirmed);
         for (id, node, finding) in found {
             let Some(incident) = self.state.incidents.get(&id).filter(|_| !self.is_busy_with(id)) else {
                 continue;

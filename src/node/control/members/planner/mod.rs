@@ -18,7 +18,7 @@ use super::settings::{Setting, check_not_rotating};
 use super::stages::{self, Moves};
 use super::{ClassChange, Failure, Kind, Operator, Options, Request};
 use builder::Builder;
-use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::base::{NodeId, NodeSet, SortedMap};
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::moves::Move;
 use quorate_core::catalog::operation::{Joiner, NewKeys, NodeChange, Operation};
@@ -26,7 +26,6 @@ use quorate_core::catalog::tolerance::Tolerance;
 use quorate_core::protocol::{Capabilities, ProtocolKind};
 use quorate_core::wire::members::{MemberId, MemberRole, Membership};
 use quorate_runtime::config::Resolved;
-use std::collections::BTreeMap;
 use std::fmt;
 
 /// The cluster as the planner gets it.
@@ -41,13 +40,13 @@ pub(crate) struct Observed {
     /// The members whose admin endpoint answers.
     pub answering: NodeSet,
     /// Where each of them answers.
-    pub addresses: BTreeMap<NodeId, String>,
+    pub addresses: SortedMap<NodeId, String>,
     /// The members that are connected to a quorum's side.
     pub linked: NodeSet,
     /// The number of writes in each answering node's queue.
-    pub queued: BTreeMap<NodeId, u64>,
+    pub queued: SortedMap<NodeId, u64>,
     /// For each eventual class, the nodes that are known to have writes which no member that is up has.
-    pub sole_holders: BTreeMap<String, NodeSet>,
+    pub sole_holders: SortedMap<String, NodeSet>,
     /// Whether the node that gets a role answers.
     pub joiner_runs: bool,
     /// The region that it reports.

@@ -6,7 +6,7 @@ use crate::full::inspect::id;
 use crate::full::{Pbft, Swarm, World};
 use crate::options::{Faults, Options};
 use crate::violation::{fail, hold};
-use quorate_core::base::{GroupId, Prng, ReadMode};
+use quorate_core::base::{Arrange, GroupId, Prng, ReadMode};
 use quorate_core::catalog::Definition;
 use quorate_core::protocol::bft::Attack;
 use quorate_core::protocol::{Lead, ProtocolKind, pbft};
@@ -169,7 +169,7 @@ impl Cluster {
         let (slots, view) = (self.applied(0), self.view());
         let World { counters, regions, swarm, .. } = &mut self.world;
         let mut times = counters.groups.remove(&GLOBAL).unwrap_or_default().write_times;
-        times.sort_unstable();
+        times.arrange();
         let regional_times = counters.groups.values().flat_map(|counter| &counter.write_times);
         let transfers = |by: bool| regions.transfers.values().filter(|represents| **represents == by).count();
         Outcome {
