@@ -250,6 +250,11 @@ impl<'a> Frames<'a> {
     pub fn new(bytes: &'a [u8]) -> Frames<'a> {
         Frames { rest: bytes }
     }
+    /// The bytes that have not been read.
+    #[inline]
+    pub fn rest(&self) -> &'a [u8] {
+        self.rest
+    }
     /// Whether all bytes have been read.
     pub fn is_clean(&self) -> bool {
         self.rest.is_empty()

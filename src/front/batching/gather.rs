@@ -94,6 +94,10 @@ pub(crate) struct Road {
     /// Batches that have left and are not settled: number, bytes, cost.
     pending: VecDeque<(u64, usize, Cost)>,
     pending_bytes: u64,
+    /// The bytes of the batches that were answered since the last one left. Their clients probably send as much again.
+    answered_bytes: usize,
+    /// The most bytes of writes that were in flight lately.
+    load_bytes: usize,
     pending_cost: Cost,
 }
 
@@ -123,6 +127,9 @@ impl std::ops::SubAssign for Cost {
 /// A batch is closed when the replies to it may have so many bytes: they are made in one go.
 pub(crate) const REPLIES_AIM: u64 = 2 << 20;
 
+/// A smaller batch gains more by sharing its fixed costs than by overlapping with another.
+const LARGE_BYTES: usize = 64 << 10;
+
 /// How far a road had come, to go back to.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mark {
@@ -145,6 +152,8 @@ impl Road {
             expected: 0,
             pending: VecDeque::new(),
             pending_bytes: 0,
+            answered_bytes: 0,
+            load_bytes: 0,
             pending_cost: Cost::default(),
         }
     }
@@ -184,8 +193,14 @@ impl Road {
     pub fn is_full(&self, bytes: usize, reply: u64, bytes_max: usize) -> bool {
         0 < self.count
             && (self.is_sealed
-                || bytes_max < self.bytes.len() + bytes
+                || bytes_max.min(self.balanced_bytes()) < self.bytes.len() + bytes
                 || REPLIES_AIM < self.cost.reply + reply)
+    }
+    /// A little over half of the load. Clients that wait for their replies otherwise gather in one batch, which leaves the disks idle
+    /// while it is executed, and the cores while it is written.
+    #[inline]
+    fn balanced_bytes(&self) -> usize {
+        if self.load_bytes < 2 * LARGE_BYTES { usize::MAX } else { self.load_bytes / 32 * 17 }
     }
     /// Makes the last command the end of its batch: a group at feature level 1 would drop whatever follows it (`client::level`).
     pub fn seal(&mut self) {
@@ -217,7 +232,7 @@ impl Road {
             return None;
         }
         let mut bytes = std::mem::take(&mut self.bytes);
-        self.expected = bytes.len();
+        (self.expected, self.answered_bytes) = (bytes.len(), 0);
         // A body lives on in the log's tail: what it does not fill is given back when it is much.
         if bytes.len() + bytes.len() / 2 + 4096 < bytes.capacity() {
             bytes.shrink_to_fit();
@@ -238,6 +253,7 @@ impl Road {
         let (_, bytes, cost) = position.and_then(|at| self.pending.remove(at)).expect("a batch settles once");
         self.pending_bytes -= bytes as u64;
         self.pending_cost -= cost;
+        self.answered_bytes += bytes;
         (bytes, cost)
     }
 }
@@ -296,12 +312,22 @@ impl Gather {
             return None;
         }
         self.lingering_since.get_or_insert(now);
-        let due = self.writes.pending.is_empty() || self.due().is_some_and(|at| at <= now);
+        let due =
+            self.writes.pending.is_empty() || self.is_refilled() || self.due().is_some_and(|at| at <= now);
         if due { self.leave_writes(now) } else { None }
+    }
+    /// Whether the clients of the last large batch are back, so that waiting would only leave the group with a single batch to work on.
+    fn is_refilled(&self) -> bool {
+        let Road { pending, answered_bytes, bytes, .. } = &self.writes;
+        pending.len() < self.lingering.open_max.min(2)
+            && (LARGE_BYTES..=bytes.len()).contains(answered_bytes)
+            && self.lingering.few <= self.writes.count
     }
     /// When gathered writes leave although others are on their way. None while there are none, or too many on their way.
     pub fn due(&self) -> Option<Instant> {
         let Lingering { linger, few, linger_few, open_max, .. } = self.lingering;
+        // Many clients need longer to come back.
+        let linger = if LARGE_BYTES <= self.writes.answered_bytes { 2 * linger } else { linger };
         let linger = if self.writes.count < few { linger_few } else { linger };
         self.lingering_since.filter(|_| self.writes.pending.len() < open_max).map(|since| since.after(linger))
     }
@@ -309,6 +335,7 @@ impl Gather {
     pub fn leave_writes(&mut self, now: Instant) -> Option<Demand> {
         let left = self.lingering_since.take().unwrap_or(now);
         let (sequence, bytes, growth) = self.writes.leave()?;
+        self.writes.load_bytes = (self.writes.load_bytes / 64 * 63).max(self.writes.pending_bytes as usize);
         Some(Demand::Write { sequence, body: Body::new(bytes), growth, left })
     }
     /// Closes the read batch, if it holds anything.
@@ -398,6 +425,25 @@ mod tests {
             gather.leave_due_writes(later.after(Lingering::LEADER.linger)).is_some(),
             "it has lingered long enough"
         );
+    }
+
+    #[test]
+    fn clients_that_wait_for_their_replies_settle_into_two_similar_batches_that_do_not_linger() {
+        let (mut gather, value, mut idle) = (Gather::new(Lingering::LEADER), [0; 988], 250);
+        let mut sizes = Vec::new();
+        for _ in 0..20 {
+            for _ in 0..idle {
+                if gather.writes.is_full(1000, 0, 256 << 10) {
+                    gather.leave_writes(Instant::ZERO);
+                }
+                gather.writes.add(Op::Incr, 0, cost(0, 0), std::iter::once(&value[..]));
+            }
+            gather.leave_due_writes(Instant::ZERO);
+            sizes.push(gather.writes.pending.iter().map(|(_, bytes, _)| bytes / 1000).collect::<Vec<_>>());
+            idle = gather.writes.settle(gather.writes.settled() + 1).0 / 1000;
+        }
+        assert_eq!(sizes[0], [250]);
+        assert!(matches!(sizes[19][..], [a, b] if a + b == 250 && a.abs_diff(b) < 20), "{sizes:?}");
     }
 
     #[test]

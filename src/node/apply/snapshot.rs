@@ -22,6 +22,10 @@ const URGENT_SPEEDUP: u32 = 8;
 const WRITE_AMPLIFICATION_MAX: u64 = 4;
 /// Nor may the state exceed that growth by more than this. A large state then costs each write about one saved record, not four.
 const STATE_EXCESS_MAX: u64 = 192 << 20;
+/// A byte threshold in this range rises within it to this many times the state, so that snapshots take little of the disk's bandwidth.
+/// An operator who has set a lower one wants a short log.
+const LONG_LOG_BYTES: std::ops::RangeInclusive<u64> = 256 << 20..=1 << 30;
+const LONG_LOG_RATIO: u64 = 10;
 /// The approximate bytes that an entry adds to the log besides its body.
 const ENTRY_OVERHEAD: u64 = 128;
 /// An idle group takes a snapshot if its log has grown by this much since the previous one, and by this many times its state.
@@ -124,7 +128,11 @@ impl Snapshots {
         (self.phase == Phase::Chunks).then(|| self.pace.next(now))
     }
     fn is_due(&self, state_bytes: u64) -> bool {
-        let enough = self.triggers.entries <= self.entries_since || self.triggers.bytes <= self.bytes_since;
+        let bytes = match self.triggers.bytes {
+            short if short < *LONG_LOG_BYTES.start() => short,
+            long => long.max(state_bytes.saturating_mul(LONG_LOG_RATIO).min(*LONG_LOG_BYTES.end())),
+        };
+        let enough = self.triggers.entries <= self.entries_since || bytes <= self.bytes_since;
         let log_bytes_min =
             state_bytes.div_ceil(WRITE_AMPLIFICATION_MAX).max(state_bytes.saturating_sub(STATE_EXCESS_MAX));
         let is_worthwhile = enough && log_bytes_min <= self.bytes_since;
@@ -238,5 +246,25 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let is_sent = shared.send_to_manager(self.id, message);
         self.is_blocked |= !is_sent;
         is_sent
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_high_byte_threshold_rises_with_the_state() {
+        for (threshold, state, due) in
+            [(256, 1, 256), (256, 50, 500), (256, 500, 1024), (255, 50, 255), (2000, 500, 2000)]
+        {
+            let (bytes, within) = (threshold << 20, std::time::Duration::ZERO);
+            let mut snapshots =
+                Snapshots::new(Triggers { entries: 9, bytes, ahead: 0, beside: 0, every: 9, within });
+            snapshots.count_entry((due - 1) << 20);
+            assert!(!snapshots.is_due(state << 20));
+            snapshots.count_entry(1 << 20);
+            assert!(snapshots.is_due(state << 20));
+        }
     }
 }

@@ -60,7 +60,7 @@ macro_rules! commands {
                     $(Op::$i_op => const { Flags(0)$(.and(Flags::$i_flag))* },)*
                 }
             }
-            #[inline]
+            #[inline(always)]
             pub const fn arity(self) -> i8 {
                 match self { $($(Op::$op => $arity,)*)* $(Op::$i_op => $i_arity,)* }
             }

@@ -45,7 +45,7 @@ impl Op {
         self.flags().has(Flags::DENYOOM) || matches!(self, Op::Rename | Op::Renamenx)
     }
     /// Whether it may have `count` arguments in a batch. Front ends check the arity too; this keeps a forged batch harmless.
-    #[inline]
+    #[inline(always)]
     pub fn accepts(self, count: usize) -> bool {
         match self {
             // The front end gives these five other arguments than the client's.

@@ -268,7 +268,7 @@ enum Line {
 }
 
 /// Reads a number and its line end. As Redis reads it: no plus sign, no spaces, no leading zeros, within 64 bits.
-#[inline]
+#[inline(always)]
 fn number(bytes: &[u8], start: usize) -> Line {
     // Nearly all numbers have one to three digits; the loop is for them, the rest is kept out of the way.
     let mut value = 0i64;

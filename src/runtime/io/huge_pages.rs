@@ -5,7 +5,7 @@
 //! discarded. `MADV_COLLAPSE` (Linux 6.1) does its work on the calling thread, and only where it is asked to.
 
 use super::aligned::HUGE_PAGE;
-use super::heap::heap;
+use super::heap::{heap, mappings};
 use super::process::page_bytes;
 
 /// The C libraries of older systems lack the constant.
@@ -13,18 +13,21 @@ const MADV_COLLAPSE: libc::c_int = 25;
 /// The huge pages that one step looks at. Collapsing one copies it, and accesses to it wait meanwhile.
 const STEP_PAGES: usize = 64;
 const OBJECTS_PER_PAGE: u64 = 128 << 10;
+const STORED_BYTES_PER_PAGE: u64 = 8 << 20;
+const STORED_BYTES_MIN: u64 = 64 << 20;
 
 /// Walks the heap in steps, again and again.
 pub struct Collapser {
     /// The address at which the next step begins.
     next: usize,
+    next_mapped: usize,
 }
 
 impl Collapser {
     /// `None` if the host has turned transparent huge pages off, which `MADV_COLLAPSE` would ignore.
     pub fn new() -> Option<Collapser> {
         let enabled = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled").ok()?;
-        (!enabled.contains("[never]")).then_some(Collapser { next: 0 })
+        (!enabled.contains("[never]")).then_some(Collapser { next: 0, next_mapped: 0 })
     }
 
     /// Collapses the dense ones among the next ranges of the heap.
@@ -37,16 +40,36 @@ impl Collapser {
         self.step_pages((objects / OBJECTS_PER_PAGE).min(STEP_PAGES as u64) as usize);
     }
 
+    /// Like `step` for the memory that is mapped outside the heap, as that of vector graphs is.
+    pub fn step_mapped(&mut self, stored_bytes: u64) {
+        if stored_bytes < STORED_BYTES_MIN {
+            return;
+        }
+        let (start, count) = (
+            std::mem::take(&mut self.next_mapped),
+            STEP_PAGES.min((stored_bytes / STORED_BYTES_PER_PAGE) as usize),
+        );
+        let pages = mappings("")
+            .into_iter()
+            .flat_map(|it| it.start.max(start).div_ceil(HUGE_PAGE)..it.end / HUGE_PAGE);
+        for address in pages.map(|page| page * HUGE_PAGE).filter(|address| is_dense(*address)).take(count) {
+            collapse(address);
+            self.next_mapped = address + HUGE_PAGE;
+        }
+    }
+
     fn step_pages(&mut self, pages: usize) {
         let Some(heap) = (0 < pages).then(heap).flatten() else { return };
         let (first, end) = (heap.start.next_multiple_of(HUGE_PAGE), heap.end / HUGE_PAGE * HUGE_PAGE);
         let start = if (first..end).contains(&self.next) { self.next } else { first };
         self.next = end.min(start + pages * HUGE_PAGE);
-        for address in (start..self.next).step_by(HUGE_PAGE).filter(|address| is_dense(*address)) {
-            // SAFETY: collapsing changes no contents, and fails for a range that is not mapped. Failing leaves the pages small.
-            unsafe { libc::madvise(std::ptr::without_provenance_mut(address), HUGE_PAGE, MADV_COLLAPSE) };
-        }
+        (start..self.next).step_by(HUGE_PAGE).filter(|address| is_dense(*address)).for_each(collapse);
     }
+}
+
+fn collapse(address: usize) {
+    // SAFETY: collapsing changes no contents, and fails for a range that is not mapped. Failing leaves the pages small.
+    unsafe { libc::madvise(std::ptr::without_provenance_mut(address), HUGE_PAGE, MADV_COLLAPSE) };
 }
 
 /// Whether the whole aligned range at `address` is resident. Collapsing any other would bring back pages that were released.

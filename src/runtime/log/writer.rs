@@ -46,6 +46,7 @@ pub struct Log {
     pub(super) cannot_allocate: bool,
     /// How long writes have taken lately.
     pub(super) lately: Duration,
+    pub(super) mean_write_bytes: usize,
     pub(super) disk_full: bool,
     /// What the kernel said when it became so, or what else there was not enough of.
     pub(super) lacking: i32,
@@ -187,6 +188,7 @@ impl Log {
             cannot_allocate: false,
             disk_full: false,
             lately: Duration::ZERO,
+            mean_write_bytes: 0,
             files: Vec::new(),
             file_count: 0,
             named_count: 0,
@@ -308,6 +310,16 @@ impl Log {
 
     /// Takes records from `source` while the window and the prepared segments have room, and submits them. Returns how many.
     pub fn append(&mut self, driver: &mut dyn Driver, source: &mut impl FnMut() -> Option<Stored>) -> usize {
+        self.append_burst(driver, source, 0)
+    }
+    /// Like `append`. If the caller knows that the source has this many `bytes`, several long records share one write and one sync.
+    pub(super) fn append_burst(
+        &mut self,
+        driver: &mut dyn Driver,
+        source: &mut dyn FnMut() -> Option<Stored>,
+        bytes: usize,
+    ) -> usize {
+        let bytes = if bytes == 0 { 0 } else { bytes + self.held.as_ref().map_or(0, record::record_bytes) };
         let mut taken = 0;
         while self.failed.is_none() {
             if self.held.is_none() {
@@ -323,7 +335,7 @@ impl Log {
                 break;
             }
             let need = self.carry.front().or(self.held.as_ref()).map_or(0, record::record_bytes);
-            let Some(building) = self.begin(driver, need) else { break };
+            let Some(building) = self.begin(driver, need, bytes) else { break };
             taken += self.fill_and_submit(driver, building, source);
         }
         taken
@@ -334,7 +346,7 @@ impl Log {
         if self.failed.is_some() || self.sealed || !self.flights.is_empty() {
             return false;
         }
-        let Some(building) = self.begin(driver, 0) else { return false };
+        let Some(building) = self.begin(driver, 0, 0) else { return false };
         self.fill_and_submit(driver, building, &mut || None);
         self.figures.seals += 1;
         true
@@ -346,7 +358,7 @@ impl Log {
     }
 
     /// A buffer for a batch whose first record takes `need` bytes; a new segment if it does not fit. `None` if there is none.
-    fn begin(&mut self, driver: &mut dyn Driver, need: usize) -> Option<Building> {
+    fn begin(&mut self, driver: &mut dyn Driver, need: usize, burst: usize) -> Option<Building> {
         assert!(
             need <= record::batch_bytes(self.options.body_max),
             "a record is larger than `body_max` allows"
@@ -359,10 +371,13 @@ impl Log {
             }
             self.change_segment();
             // The preamble goes first now.
-            return self.begin(driver, self.carry.front().map_or(need, record::record_bytes));
+            return self.begin(driver, self.carry.front().map_or(need, record::record_bytes), burst);
         }
-        let limit = first.max(self.options.batch_bytes).min(self.active().room());
-        let buffer = driver.buffer(first);
+        let burst =
+            (BATCH_HEADER + burst).next_multiple_of(ALIGN).min(record::batch_bytes(self.options.body_max));
+        let expected = first.max(burst).min(self.active().room());
+        let limit = expected.max(self.options.batch_bytes).min(self.active().room());
+        let buffer = driver.buffer(expected);
         let last = self.chain;
         Some(Building { buffer, limit, used: BATCH_HEADER, records: 0, first_ticket: Ticket::ZERO, last })
     }
@@ -379,7 +394,7 @@ impl Log {
         &mut self,
         driver: &mut dyn Driver,
         mut building: Building,
-        source: &mut impl FnMut() -> Option<Stored>,
+        source: &mut dyn FnMut() -> Option<Stored>,
     ) -> usize {
         while let Some(stored) = pop_if(&mut self.carry, |s| building.fits(s)) {
             self.encode(driver, &mut building, stored);
@@ -526,6 +541,7 @@ impl Log {
                 let took = driver.now().since(flight.submitted);
                 self.figures.sync.saturating_record(took.as_nanos() as u64);
                 self.lately = (7 * self.lately + took) / 8;
+                self.mean_write_bytes = (7 * self.mean_write_bytes + buffer.len) / 8;
                 driver.release(buffer);
                 self.advance(driver.now());
             }
