@@ -55,6 +55,39 @@ impl Kernel {
             Metric::Cosine => (1.0 - total).clamp(0.0, 2.0),
         }
     }
+
+    /// The squared Euclidean distance between the upper halves that [`split`] has made of two vectors.
+    pub fn coarse_distance(self, a: &[f32], b: &[f32]) -> f32 {
+        let mut total = 0.0;
+        self.instructions.run(
+            #[inline(always)]
+            || {
+                total = sum(
+                    a,
+                    b,
+                    #[inline(always)]
+                    |a, b| {
+                        let upper = f32::from_bits(a.to_bits() & UPPER) - f32::from_bits(b.to_bits() & UPPER);
+                        let lower = f32::from_bits(a.to_bits() << 16) - f32::from_bits(b.to_bits() << 16);
+                        upper * upper + lower * lower
+                    },
+                )
+            },
+        );
+        total
+    }
+}
+
+const UPPER: u32 = 0xffff_0000;
+
+/// Moves the upper 16 bits of all values into the first half of a vector of even length, and the lower ones into the second.
+/// Doing it again restores the vector.
+pub fn split(vector: &mut [f32]) {
+    let (first, second) = vector.split_at_mut(vector.len() / 2);
+    for (a, b) in first.iter_mut().zip(second) {
+        let (x, y) = (a.to_bits(), b.to_bits());
+        (*a, *b) = (f32::from_bits(x & UPPER | y >> 16), f32::from_bits(x << 16 | y & !UPPER));
+    }
 }
 
 #[inline(always)]
@@ -87,6 +120,19 @@ pub fn normalize(vector: &mut [f32]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_split_vector_gives_nearly_the_same_distance_and_is_restored_exactly() {
+        let mut pair =
+            [0.7, 1.3].map(|step| (0..200).map(|at| (at as f32 * step).sin()).collect::<Vec<f32>>());
+        let (kernel, before) = (Kernel::new(Metric::L2), pair.clone());
+        pair.iter_mut().for_each(|vector| split(vector));
+        let ratio = kernel.coarse_distance(&pair[0][..100], &pair[1][..100])
+            / kernel.distance(&before[0], &before[1]);
+        assert!((ratio - 1.0).abs() < 0.01, "{ratio}");
+        pair.iter_mut().for_each(|vector| split(vector));
+        assert_eq!(pair, before);
+    }
 
     fn vector(len: usize, seed: u64) -> Vec<f32> {
         let mut state = seed;

@@ -1,6 +1,6 @@
 //! From a command in a batch to the function that carries it out.
 
-use super::channels::atomically;
+use super::channels::{Class, atomically};
 use super::reply::Reply;
 use super::state::State;
 use super::system::acl::scope::metered;
@@ -9,10 +9,12 @@ use super::types::{blob, hashes, model, strings};
 use super::work::{self, Cost};
 use super::{expiry, keys, scan, transaction, upload};
 use crate::error::{CommandError, Outcome};
-use quorate_core::base::level;
+use crate::table::hidden::is_hidden;
+use quorate_core::base::{Stamp, level};
 use quorate_core::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
 use quorate_core::machine::Replies;
 use quorate_resp::batch::{Args, Command};
+use quorate_resp::blob::is_reference;
 use quorate_resp::command::Group;
 use quorate_resp::reply::{Version, Writer};
 use quorate_resp::{Op, skip};
@@ -32,6 +34,41 @@ pub(crate) fn execute(state: &mut State, command: &Command<'_>, mut replies: Opt
     if let Some(replies) = replies {
         replies.ends.push(replies.bytes.len() as u32);
     }
+}
+
+/// Does what `execute` would for a `SET` without options, unless a feature that `run` checks is in use. Returns whether it did.
+/// `slot` is a hint for `Table::overwrite`.
+#[inline(always)]
+pub(crate) fn execute_plain_set(
+    state: &mut State,
+    command: &Command<'_>,
+    slot: usize,
+    replies: Option<&mut Replies>,
+) -> bool {
+    if command.op != Op::Set || command.argument_count() != 2 {
+        return false;
+    }
+    let mut args = command.args();
+    let (Some(key), Some(value), None) = (args.next(), args.next(), args.next()) else { return false };
+    let has_features = state.access.scope.is_some()
+        || state.crdt.is_some()
+        || state.search.is_charged
+        || state.routing.has_fences();
+    if has_features || is_hidden(key) || is_reference(value) || state.is_full_for(command) {
+        return false;
+    }
+    let place = state.table.place(key);
+    if !state.table.overwrite((place, slot), key, value) {
+        state.put_string(place, key, value, Stamp::ZERO);
+    }
+    state.notify(Class::String, "set", key);
+    if let Some(replies) = replies {
+        let mut reply = Reply::to(&mut replies.bytes, replies.spent, REPLY_BYTES_MAX, Version::Resp2);
+        reply.ok();
+        replies.spent += reply.spent;
+        replies.ends.push(replies.bytes.len() as u32);
+    }
+    true
 }
 
 /// Like `answer`, within the work limit. A step of a transaction has `step_limit`, the bytes that are left for its reply.

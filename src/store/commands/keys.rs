@@ -164,7 +164,7 @@ fn count_off<'t>(
     let mut later = table.used().skip(first + 1).chain(table.used().take(first + 1));
     // In order, because whether a user's patterns run out of steps depends on it.
     let least =
-        |bucket: &'t Bucket| in_order(bucket).into_iter().filter(visible).min_by_key(|record| record.key());
+        |bucket: Bucket<'t>| in_order(bucket).into_iter().filter(visible).min_by_key(|record| record.key());
     found.or_else(|| later.find_map(least))
 }
 

@@ -29,7 +29,7 @@ impl Limit {
         self.bytes.saturating_add(self.bytes / 4 + MARGIN_BYTES)
     }
     /// The bytes that commands may add at a feature level.
-    #[inline]
+    #[inline(always)]
     pub fn free(self, level: u64) -> u64 {
         let free = self.bytes.saturating_sub(self.used);
         let reserves = 0 < self.reserved.unused && level::METERING <= level && self.covers_models();

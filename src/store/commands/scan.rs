@@ -96,18 +96,18 @@ fn head(reply: &mut Reply<'_>, cursor: usize, len: usize) {
 pub(crate) fn scan(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let start = parse_cursor(next(&mut args)?)?;
     let options = Options::parse(args, true, state.level)?;
-    let buckets = state.table.buckets();
-    let (mut visited, mut end) = (0, start.min(buckets.len()));
-    while end < buckets.len() && visited < options.count {
-        visited += buckets[end].len();
+    let (table, count) = (&state.table, state.table.bucket_count());
+    let (mut records, mut end) = (Vec::new(), start.min(count));
+    while end < count && records.len() < options.count {
+        if 0 < table.bucket(end).len() {
+            records.append(&mut in_order(table.bucket(end)));
+        }
         end += 1;
     }
-    let records = buckets[start.min(end)..end].iter().flat_map(in_order);
-    let found: Vec<_> = records.filter(|r| is_listed(state, r) && options.wants(r)).collect();
-    // Most of a small store's buckets are empty, and take less time. The charge must not depend on whether they are allocated.
-    let passed = if buckets.is_empty() { state.table.bucket_count() } else { end };
-    options.charge(visited + passed.saturating_sub(start) / 32, reply)?;
-    head(reply, if end < buckets.len() { end } else { 0 }, found.len());
+    let found: Vec<_> = records.iter().filter(|r| is_listed(state, r) && options.wants(r)).collect();
+    // Most of a small store's buckets are empty, and take less time.
+    options.charge(records.len() + end.saturating_sub(start) / 32, reply)?;
+    head(reply, if end < count { end } else { 0 }, found.len());
     found.iter().for_each(|record| reply.bulk(record.key()));
     Ok(())
 }

@@ -105,11 +105,18 @@ impl State {
         }
     }
     /// Whether this many more logical bytes would pass a bound that is not 0, or the quota of the command's user.
+    #[inline(always)]
     pub fn is_full_by(&self, growth: u64) -> bool {
-        0 < growth && self.find_limit(|limit| limit.free(self.level) < growth).is_some()
+        0 < growth
+            && self
+                .find_limit(
+                    #[inline(always)]
+                    |limit| limit.free(self.level) < growth,
+                )
+                .is_some()
     }
     /// The group's limit, which must not be 0, or else the quota of the command's user, if it `refuses` the command.
-    #[inline]
+    #[inline(always)]
     pub fn find_limit(&self, refuses: impl Fn(Limit) -> bool) -> Option<Limit> {
         let (used, reserved) = (self.table.used_memory(), self.table.timers().reserved());
         let limit = Limit { bytes: self.memory_max, used, reserved };
@@ -177,10 +184,7 @@ impl State {
     }
     /// Makes `key` a string, whatever it was.
     pub fn put_string(&mut self, place: Place, key: &[u8], value: &[u8], deadline: Stamp) {
-        let replaced = self.table.update(place, key, |record| {
-            record.deadline = deadline;
-            record.set_string(key, value)
-        });
+        let replaced = self.table.update(place, key, |record| record.set_string(key, value, deadline));
         match replaced {
             Some(Some(old)) => self.table.bury(old),
             Some(None) => {}
@@ -203,7 +207,7 @@ impl State {
     /// Changes the deadline of a record that is there.
     pub fn put_deadline(&mut self, place: Place, key: &[u8], deadline: Stamp) {
         let chunks = self.table.update_deadline(place, key, |record| {
-            record.deadline = deadline;
+            record.set_deadline(deadline);
             as_string(record).ok().and_then(Reference::parse).map_or(0, Reference::count)
         });
         self.measure(chunks.unwrap_or(0) as u64);

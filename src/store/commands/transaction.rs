@@ -23,7 +23,7 @@ pub(crate) fn watch(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>
     // A key that has expired is removed now, so that its removal does not count as a change later.
     let settle = |key| {
         let (place, found) = state.settle(key);
-        (place, found.map(|record| record.deadline))
+        (place, found.map(|record| record.deadline()))
     };
     let keys: Vec<_> = args.map(settle).collect();
     state.table.watches_mut().add(state.origin, tickets, state.now, &keys)?;

@@ -7,7 +7,7 @@ use super::error::CommandError;
 use super::routing::Routing;
 use super::table::Table;
 use crate::commands::channels::Events;
-use crate::commands::execute::{execute, refuse};
+use crate::commands::execute::{execute, execute_plain_set, refuse};
 use crate::commands::scripts::Share;
 use crate::commands::search;
 use crate::commands::state::State;
@@ -192,7 +192,9 @@ impl StateMachine for Keyspace {
             if command.op == Op::Scope {
                 let next = self.next_command(&mut commands, true, replies.as_deref_mut());
                 acl::scope::run(&mut self.state, (&command, next), Some(batch), replies.as_deref_mut());
-            } else if replies.is_some() || !command.op.is_read() {
+            } else if !execute_plain_set(&mut self.state, &command, commands.slot(), replies.as_deref_mut())
+                && (replies.is_some() || !command.op.is_read())
+            {
                 if command.op == Op::Deferred && !std::mem::replace(&mut has_deferred, true) {
                     acl::scope::track_quotas(&mut self.state, batch);
                 }

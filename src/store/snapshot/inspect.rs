@@ -135,7 +135,7 @@ pub(crate) struct Counter {
 impl Counter {
     /// Counts a collection or a page.
     pub fn count(&mut self, record: &Record) {
-        self.key(record.key(), record.deadline);
+        self.key(record.key(), record.deadline());
         let summary = &mut self.summary;
         summary.memory += record.weight() - record.key().len() as u64 - RECORD_OVERHEAD;
         let View::Collection(collection) = record.view() else {

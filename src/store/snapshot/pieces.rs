@@ -10,6 +10,8 @@ use siphasher::sip::SipHasher13;
 const BUCKET_HEADER_BYTES: usize = 9;
 /// The bytes of a record before its key: its type, its deadline and the key's length.
 const RECORD_HEADER_BYTES: usize = 13;
+/// A longer record or field is cut into several pieces. They need no large buffer, and a small change rewrites only one of them.
+const PIECE_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Clone, Copy, Default)]
 enum Expect {
@@ -24,6 +26,13 @@ enum Expect {
         bucket: u32,
         records: u32,
         fields: u32,
+    },
+    /// The rest of a long record or field.
+    Rest {
+        bucket: u32,
+        records: u32,
+        fields: u32,
+        bytes: usize,
     },
     /// The trailer, or another format.
     Opaque,
@@ -45,7 +54,7 @@ impl Splitter {
         while !self.buffer.is_empty() && !rest.is_empty() {
             let mut buffer = std::mem::take(&mut self.buffer);
             let lacking = measure(self.expect, &buffer)
-                .map_or(RECORD_HEADER_BYTES, |(length, ..)| length - buffer.len());
+                .map_or(RECORD_HEADER_BYTES, |(length, ..)| length.saturating_sub(buffer.len()));
             let (now, later) = rest.split_at(lacking.min(rest.len()));
             buffer.extend_from_slice(now);
             let used = buffer.len() - self.split(&buffer, &mut piece).len();
@@ -110,12 +119,16 @@ fn measure(expect: Expect, bytes: &[u8]) -> Option<(usize, Option<u32>, Expect)>
         Expect::Field { bucket, records, fields } => {
             (8 + number(0)? as usize + number(4)? as usize, bucket, records, fields - 1)
         }
+        Expect::Rest { bucket, records, fields, bytes } => (bytes, bucket, records, fields),
         Expect::Head | Expect::Section | Expect::Opaque => return opaque,
     };
     let next = match (records, fields) {
+        _ if PIECE_BYTES_MAX < length => {
+            Expect::Rest { bucket, records, fields, bytes: length - PIECE_BYTES_MAX }
+        }
         (0, 0) => Expect::Section,
         (_, 0) => Expect::Record { bucket, records },
         _ => Expect::Field { bucket, records, fields },
     };
-    Some((length, Some(bucket), next))
+    Some((length.min(PIECE_BYTES_MAX), Some(bucket), next))
 }

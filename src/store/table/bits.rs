@@ -25,7 +25,7 @@ impl Bits {
         self.bound
     }
     /// Adds a number; true if it was not there.
-    #[inline]
+    #[inline(always)]
     pub fn insert(&mut self, number: usize) -> bool {
         let (word, bit) = (number / 64, 1 << (number % 64));
         if self.words.len() <= word {

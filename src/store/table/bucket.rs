@@ -1,191 +1,246 @@
-//! [`Bucket`]: the records whose hashes begin alike, sorted by their marks.
+//! [`Buckets`]: the records of a table in the order of their hashes, by ordered linear probing (Amble and Knuth, 1974).
 //!
-//! Marks are uniformly distributed, so a mark's share of the range tells its position to within a few records. A lookup usually reads one
-//! cache line, and the array needs no empty slots.
+//! A hash gives a record's slot to within a few, so a lookup reads one or two adjacent cache lines. A bucket is a range of hashes, and so
+//! a range of slots. The number of buckets is part of the snapshot format. The number of slots follows the number of records.
 //!
-//! The number of buckets is part of the snapshot format. The table grows within them: a long bucket is split into parts by the leading
-//! bits of its marks. Nothing outside this file can see the parts, so replicas may differ in them.
+//! The slots are divided into segments, which are resized and split one at a time (extendible hashing), so no write waits for a whole
+//! table. Nothing outside this file can see slots or segments, and equal replicas may differ in them.
 
-use super::record::Record;
-use std::ops::Range;
+use super::Place;
+use super::record::{RANK_BUCKET_BITS, Record, rank, rank_end};
 
-/// The parts are doubled or halved to keep their mean length in this range.
-const PART_LEN: Range<usize> = 4..40;
-/// A longer part is searched by bisection, which does not depend on the distribution of its marks.
-const WALKED_MAX: usize = 128;
-/// The records around a mark's expected position that are compared first, without branches.
+/// A longer segment is split instead of resized, unless it is a single bucket.
+const SEGMENT_LEN_MAX: usize = 2048;
+/// The slots from a record's home on that are compared first, without branches.
 const WINDOW: usize = 4;
 
-/// The records of one bucket. Those with equal marks are in the order of their insertion, in which equal replicas may differ.
-pub(crate) enum Bucket {
-    Whole(Vec<Record>),
-    /// Invariant: not all parts are empty.
-    Split(Box<[Vec<Record>]>),
+pub(crate) struct Buckets {
+    /// The index of a segment for each `2^shift` buckets.
+    directory: Vec<u32>,
+    shift: u32,
+    segments: Vec<Segment>,
 }
 
-impl Default for Bucket {
-    fn default() -> Bucket {
-        Bucket::new()
+/// The records of `2^bits` consecutive buckets.
+struct Segment {
+    /// Invariant: ranks rise, no record is before its home, and no slot between the two is vacant. Records with equal ranks are in the
+    /// order of their insertion.
+    slots: Vec<Record>,
+    /// The number of slots that can be a record's home. Further ones take the overflow.
+    homes: u32,
+    len: u32,
+    bits: u32,
+}
+
+/// The records of one bucket.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Bucket<'a>(&'a [Record]);
+
+impl<'a> Bucket<'a> {
+    #[inline]
+    pub fn iter(self) -> impl Iterator<Item = &'a Record> {
+        self.0.iter().filter(|slot| !slot.is_vacant())
+    }
+    #[inline]
+    pub fn len(self) -> usize {
+        self.iter().count()
     }
 }
 
-/// The part of a mark, and the mark's share of that part's range in units of 2^-32.
-#[inline(always)]
-fn scale(mark: u32, parts: usize) -> (usize, u32) {
-    let scaled = u64::from(mark) * parts as u64;
-    ((scaled >> 32) as usize, scaled as u32)
-}
-
-#[inline(always)]
-fn window_start(share: u32, len: usize) -> usize {
-    scale(share, len).0.saturating_sub(WINDOW / 2).min(len.saturating_sub(WINDOW))
-}
-
-/// Where the records with this mark are or belong, which is probably near `start`.
-#[inline(never)]
-fn walk(records: &[Record], mark: u32, mut start: usize) -> Range<usize> {
-    if WALKED_MAX < records.len() {
-        start = records.partition_point(|record| record.mark() < mark);
+impl Buckets {
+    pub fn new(bits: u32) -> Buckets {
+        let shift = bits.min(RANK_BUCKET_BITS);
+        let directory: Vec<u32> = (0..1 << (bits - shift)).collect();
+        let segments = directory.iter().map(|_| Segment::of(&mut [], shift)).collect();
+        Buckets { directory, shift, segments }
     }
-    while 0 < start && mark <= records[start - 1].mark() {
-        start -= 1;
+    pub fn get(&self, at: usize) -> Bucket<'_> {
+        let (segment, rank) = (self.segment(at as u32), |mark| rank(Place { bucket: at as u32, mark }));
+        Bucket(&segment.slots[segment.position(rank(0))..segment.position(rank_end(rank(u32::MAX)))])
     }
-    while records.get(start).is_some_and(|record| record.mark() < mark) {
-        start += 1;
+    pub fn records(&self) -> impl Iterator<Item = &Record> {
+        self.segments.iter().flat_map(|segment| Bucket(&segment.slots).iter())
     }
-    start..start + records[start..].iter().take_while(|record| record.mark() == mark).count()
-}
-
-impl Bucket {
-    pub const fn new() -> Bucket {
-        Bucket::Whole(Vec::new())
+    /// The slots of each segment, with the vacant ones.
+    pub fn into_slots(self) -> impl Iterator<Item = Vec<Record>> {
+        self.segments.into_iter().map(|segment| segment.slots)
     }
+    /// The mean length of the buckets around this one. It reads none of them.
     #[inline]
-    pub fn len(&self) -> usize {
-        self.parts().iter().map(Vec::len).sum()
+    pub fn mean_len(&self, bucket: u32) -> u32 {
+        let segment = self.segment(bucket);
+        segment.len >> segment.bits
     }
-    #[inline]
-    pub fn is_empty(&self) -> bool {
-        matches!(self, Bucket::Whole(records) if records.is_empty())
-    }
-    #[inline]
-    pub fn is_split(&self) -> bool {
-        matches!(self, Bucket::Split(_))
-    }
-    #[inline]
-    pub fn iter(&self) -> <&Bucket as IntoIterator>::IntoIter {
-        self.parts().iter().flatten()
-    }
-    pub fn into_records(self) -> impl Iterator<Item = Record> {
-        let (whole, parts) = match self {
-            Bucket::Whole(records) => (records, Box::default()),
-            Bucket::Split(parts) => (Vec::new(), parts),
-        };
-        whole.into_iter().chain(parts.into_iter().flatten())
-    }
-    /// The records with this mark. Finding them reads no key.
-    #[inline]
-    pub fn with_mark(&self, mark: u32) -> &[Record] {
-        let (part, positions) = self.positions(mark);
-        &self.parts()[part][positions]
-    }
-    #[inline]
-    pub fn find(&self, mark: u32, key: &[u8]) -> Option<&Record> {
-        self.with_mark(mark).iter().find(|record| record.key() == key)
-    }
-    #[inline]
-    pub fn find_mut(&mut self, mark: u32, which: impl Fn(&Record) -> bool) -> Option<&mut Record> {
-        let (part, positions) = self.positions(mark);
-        self.part_mut(part)[positions].iter_mut().find(|record| which(record))
-    }
-    pub fn insert(&mut self, record: Record) {
-        let ((part, positions), parts) = (self.positions(record.mark()), self.parts().len());
-        let records = self.part_mut(part);
-        if records.len() == records.capacity() {
-            // Doubling would leave a third of all slots empty.
-            records.reserve_exact(1 + records.len() / 8);
-        }
-        records.insert(positions.end, record);
-        if PART_LEN.end <= records.len() && PART_LEN.end * parts <= self.len() {
-            self.divide(2 * parts);
-        }
-    }
-    /// Removes the first record with this mark that `which` accepts.
-    pub fn remove(&mut self, mark: u32, mut which: impl FnMut(&Record) -> bool) -> Option<Record> {
-        let ((part, mut positions), parts) = (self.positions(mark), self.parts().len());
-        let records = self.part_mut(part);
-        let record = records.remove(positions.find(|at| which(&records[*at]))?);
-        if 4 + 2 * records.len() < records.capacity() {
-            records.shrink_to_fit();
-        }
-        if 1 < parts && records.len() < PART_LEN.start && self.len() < PART_LEN.start * parts {
-            self.divide((self.len() / (2 * PART_LEN.start)).next_power_of_two());
-        }
-        Some(record)
-    }
-    /// The part that would hold `mark`, to be prefetched.
+    /// The records at this place. Finding them reads no key.
     #[inline(always)]
-    pub fn part_of(&self, mark: u32) -> &Vec<Record> {
-        &self.parts()[scale(mark, self.parts().len()).0]
+    pub fn at(&self, place: Place) -> impl Iterator<Item = &Record> + Clone {
+        let (segment, rank) = (self.segment(place.bucket), rank(place));
+        segment.slots[segment.position(rank)..].iter().take_while(move |slot| slot.is_before(rank_end(rank)))
     }
-    /// The records that a search for `mark` will probably read. This reads none of them.
     #[inline(always)]
-    pub fn around(&self, mark: u32) -> &[Record] {
-        let (part, share) = scale(mark, self.parts().len());
-        let records = &self.parts()[part];
-        let first = window_start(share, records.len());
-        &records[first.saturating_sub(1)..records.len().min(first + WINDOW + 1)]
+    pub fn find(&self, place: Place, which: impl FnMut(&Record) -> bool) -> Option<&Record> {
+        let segment = self.segment(place.bucket);
+        segment.slots.get(segment.find(rank(place), which)?)
+    }
+    #[inline(always)]
+    pub fn find_mut(&mut self, place: Place, which: impl FnMut(&Record) -> bool) -> Option<&mut Record> {
+        let index = self.index(place.bucket);
+        let segment = &mut self.segments[index];
+        let at = segment.find(rank(place), which)?;
+        segment.slots.get_mut(at)
+    }
+    /// The first record at this place, and its slot for `in_slot`.
+    #[inline(always)]
+    pub fn first(&self, place: Place) -> Option<(&Record, usize)> {
+        let segment = self.segment(place.bucket);
+        segment.find(rank(place), |_| true).map(|at| (&segment.slots[at], at))
+    }
+    /// The record in a slot that `first` has returned, if it is still one of this place.
+    #[inline(always)]
+    pub fn in_slot(&mut self, place: Place, slot: usize) -> Option<&mut Record> {
+        let index = self.index(place.bucket);
+        self.segments[index].slots.get_mut(slot).filter(|it| it.rank() == rank(place) && !it.is_vacant())
+    }
+    /// The slots that a search reads first. This reads none of them.
+    #[inline(always)]
+    pub fn window(&self, place: Place) -> Option<&[Record; WINDOW]> {
+        let segment = self.segment(place.bucket);
+        segment.slots.get(segment.home(rank(place))..)?.first_chunk()
+    }
+    pub fn insert(&mut self, place: Place, mut record: Record) {
+        record.set_place(place);
+        let index = self.index(place.bucket);
+        let segment = &mut self.segments[index];
+        segment.insert(record);
+        if segment.homes - segment.homes / 5 < segment.len {
+            self.grow(place.bucket);
+        }
+    }
+    /// Removes the first record at this place that `which` accepts.
+    pub fn remove(&mut self, place: Place, which: impl FnMut(&Record) -> bool) -> Option<Record> {
+        let index = self.index(place.bucket);
+        let segment = &mut self.segments[index];
+        Some(segment.remove(segment.find(rank(place), which)?))
     }
 
     #[inline(always)]
-    fn parts(&self) -> &[Vec<Record>] {
-        match self {
-            Bucket::Whole(records) => std::slice::from_ref(records),
-            Bucket::Split(parts) => parts,
-        }
+    fn index(&self, bucket: u32) -> usize {
+        self.directory[(bucket >> self.shift) as usize] as usize
     }
     #[inline(always)]
-    fn part_mut(&mut self, part: usize) -> &mut Vec<Record> {
-        match self {
-            Bucket::Whole(records) => records,
-            Bucket::Split(parts) => &mut parts[part],
-        }
+    fn segment(&self, bucket: u32) -> &Segment {
+        &self.segments[self.index(bucket)]
     }
     #[cold]
-    fn divide(&mut self, count: usize) {
-        let mut lengths = vec![0; count];
-        self.iter().for_each(|record| lengths[scale(record.mark(), count).0] += 1);
-        let mut parts: Vec<Vec<Record>> = lengths.into_iter().map(Vec::with_capacity).collect();
-        std::mem::take(self)
-            .into_records()
-            .for_each(|record| parts[scale(record.mark(), count).0].push(record));
-        *self = if count == 1 { Bucket::Whole(parts.remove(0)) } else { Bucket::Split(parts.into()) };
-    }
-    /// The part of a mark, and where its records are or belong in it.
-    #[inline]
-    fn positions(&self, mark: u32) -> (usize, Range<usize>) {
-        let (part, share) = scale(mark, self.parts().len());
-        let records = &self.parts()[part];
-        let Some(last) = records.len().checked_sub(1) else { return (part, 0..0) };
-        let first = window_start(share, records.len());
-        let (mut below, mut not_above) = (0, 0);
-        for offset in 0..WINDOW {
-            let other = records[last.min(first + offset)].mark();
-            below += usize::from(other < mark);
-            not_above += usize::from(other <= mark);
+    fn grow(&mut self, bucket: u32) {
+        let index = self.index(bucket);
+        let segment = &mut self.segments[index];
+        if segment.len as usize <= SEGMENT_LEN_MAX || segment.bits == 0 {
+            return segment.resize();
         }
-        let is_within = ((first == 0) | (0 < below)) & ((last < first + WINDOW) | (not_above < WINDOW));
-        let (start, end) = (records.len().min(first + below), records.len().min(first + not_above));
-        (part, if is_within { start..end } else { walk(records, mark, start) })
+        let bits = segment.bits - 1;
+        let middle = (bucket >> bits | 1) << bits;
+        let cut = segment.position(rank(Place { bucket: middle, mark: 0 }));
+        let upper = Segment::of(&mut segment.slots[cut..], bits);
+        *segment = Segment::of(&mut segment.slots[..cut], bits);
+        if bits < self.shift {
+            self.directory = (0..2 * self.directory.len()).map(|at| self.directory[at / 2]).collect();
+            self.shift = bits;
+        }
+        self.directory[(middle >> self.shift) as usize..][..1 << (bits - self.shift)]
+            .fill(self.segments.len() as u32);
+        self.segments.push(upper);
     }
 }
 
-impl<'a> IntoIterator for &'a Bucket {
-    type Item = &'a Record;
-    type IntoIter = std::iter::Flatten<std::slice::Iter<'a, Vec<Record>>>;
-    fn into_iter(self) -> Self::IntoIter {
-        self.iter()
+impl Segment {
+    /// Takes the records out of `slots`. Two thirds of the new slots are used, and a segment grows at four fifths.
+    fn of(slots: &mut [Record], bits: u32) -> Segment {
+        let len = Bucket(slots).len() as u32;
+        let homes = if len == 0 { 0 } else { len + len / 2 + 2 };
+        let capacity = if len == 0 { 0 } else { homes as usize + 2 * WINDOW };
+        let mut segment = Segment { slots: Vec::with_capacity(capacity), homes, len, bits };
+        segment.slots.resize_with(capacity, Record::vacant);
+        let mut next = 0;
+        for record in slots.iter_mut().filter(|slot| !slot.is_vacant()) {
+            next = next.max(segment.home(record.rank()));
+            std::mem::swap(segment.slot(next), record);
+            next += 1;
+        }
+        segment
     }
+    fn resize(&mut self) {
+        *self = Segment::of(&mut self.slots, self.bits);
+    }
+    /// The slot may be the one after the last.
+    #[inline]
+    fn slot(&mut self, at: usize) -> &mut Record {
+        if at == self.slots.len() {
+            let more = WINDOW + (at - self.homes as usize);
+            self.slots.reserve_exact(more);
+            self.slots.resize_with(at + more, Record::vacant);
+        }
+        &mut self.slots[at]
+    }
+    #[inline(always)]
+    fn home(&self, rank: u64) -> usize {
+        let share = rank.wrapping_shr(self.bits.wrapping_add(32 - RANK_BUCKET_BITS)) as u32;
+        ((u64::from(share) * u64::from(self.homes)) >> 32) as usize
+    }
+    /// The first slot from the home of `rank` on that is vacant or not before it. No later slot is before it either.
+    #[inline(always)]
+    fn position(&self, rank: u64) -> usize {
+        let home = self.home(rank);
+        let rest = &self.slots[home..];
+        match rest.first_chunk::<WINDOW>() {
+            Some([first, second, third, last]) if !last.is_before(rank) => {
+                let count = |slot: &Record| usize::from(slot.is_before(rank));
+                home + count(first) + count(second) + count(third)
+            }
+            _ => home + gallop(rest, rank),
+        }
+    }
+    #[inline(always)]
+    fn find(&self, rank: u64, mut which: impl FnMut(&Record) -> bool) -> Option<usize> {
+        let mut at = self.position(rank);
+        while !which(self.slots.get(at).filter(|slot| slot.is_before(rank_end(rank)))?) {
+            at += 1;
+        }
+        Some(at)
+    }
+    fn insert(&mut self, mut record: Record) {
+        let mut at = self.position(rank_end(record.rank()));
+        while !record.is_vacant() {
+            std::mem::swap(self.slot(at), &mut record);
+            at += 1;
+        }
+        self.len += 1;
+    }
+    fn remove(&mut self, mut at: usize) -> Record {
+        let record = std::mem::replace(&mut self.slots[at], Record::vacant());
+        while self.slots.get(at + 1).is_some_and(|next| !next.is_vacant() && self.home(next.rank()) <= at) {
+            self.slots.swap(at, at + 1);
+            at += 1;
+        }
+        self.len -= 1;
+        if self.len + 1 < self.homes / 4 {
+            self.resize();
+        }
+        record
+    }
+}
+
+/// The number of slots that are before `rank`. It can be large while a snapshot is loaded, because that arrives in order.
+#[inline(never)]
+fn gallop(slots: &[Record], rank: u64) -> usize {
+    let mut end = 4 * WINDOW;
+    if let Some(near) = slots.iter().take(end).position(|slot| !slot.is_before(rank)) {
+        return near;
+    }
+    while slots.get(end - 1).is_some_and(|slot| slot.is_before(rank)) {
+        end *= 2;
+    }
+    slots[..end.min(slots.len())].partition_point(|slot| slot.is_before(rank))
 }
 
 #[cfg(test)]
@@ -194,39 +249,57 @@ mod tests {
     use quorate_core::base::{Prng, Stamp};
     use std::collections::BTreeSet;
 
+    fn place(hash: u64, bits: u32) -> Place {
+        Place { bucket: (hash >> (64 - bits)) as u32, mark: hash as u32 }
+    }
+
     #[test]
-    fn lookups_agree_with_a_set_however_the_marks_are_distributed() {
-        let distributions: [fn(u32) -> u32; 4] =
-            [|n| n.wrapping_mul(0x9E37_79B9), |n| n / 3, |n| u32::MAX - n % 5, |_| 1 << 31];
-        for mark_of in distributions {
-            let (mut bucket, mut expected, mut prng) = (Bucket::new(), BTreeSet::new(), Prng::from_seed(1));
-            for _ in 0..5_000 {
-                let number = prng.below(260) as u32;
-                let (mark, key) = (mark_of(number), number.to_le_bytes());
-                assert!(bucket.around(mark).len() <= WINDOW + 2);
-                assert_eq!(bucket.find(mark, &key).is_some(), expected.contains(&number));
-                if expected.remove(&number) {
-                    assert_eq!(bucket.remove(mark, |record| record.key() == key).unwrap().key(), key);
+    fn lookups_and_buckets_agree_with_a_set_however_the_hashes_are_distributed() {
+        let uniform: fn(u64) -> u64 = |n| n.wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        let cases = [
+            (uniform, 1, 12_000),
+            (uniform, 16, 12_000),
+            (uniform, 17, 12_000),
+            (|n| n / 3, 4, 300),
+            (|n| u64::MAX - n % 5, 16, 300),
+            (|_| 1 << 63, 4, 300),
+        ];
+        for (hash, bits, keys) in cases {
+            let (mut buckets, mut expected, mut prng) =
+                (Buckets::new(bits), BTreeSet::new(), Prng::from_seed(1));
+            for _ in 0..3 * keys {
+                let number = prng.below(keys);
+                let (place, key) = (place(hash(number), bits), number.to_le_bytes());
+                let is_it = |record: &Record| record.key() == key;
+                assert_eq!(buckets.find(place, is_it).is_some(), expected.contains(&(place, key)));
+                if expected.remove(&(place, key)) {
+                    assert!(is_it(&buckets.remove(place, is_it).unwrap()));
                 } else {
-                    expected.insert(number);
-                    bucket.insert(Record::string(mark, &key, b"", Stamp::ZERO));
+                    expected.insert((place, key));
+                    buckets.insert(place, Record::string(place.mark, &key, b"", Stamp::ZERO));
                 }
-                assert_eq!(bucket.len(), expected.len());
-                assert!(bucket.iter().is_sorted_by_key(Record::mark));
             }
+            let mut listed: Vec<(Place, [u8; 8])> = Vec::new();
+            for bucket in 0..1 << bits {
+                let records = buckets.get(bucket as usize).iter();
+                listed.extend(
+                    records.map(|it| (Place { bucket, mark: it.mark() }, it.key().try_into().unwrap())),
+                );
+            }
+            listed.sort_unstable();
+            assert!(listed.iter().eq(&expected) && buckets.records().count() == listed.len());
         }
     }
 
     #[test]
-    fn capacity_and_parts_follow_the_length() {
-        let capacity = |bucket: &Bucket| bucket.parts().iter().map(Vec::capacity).sum::<usize>();
-        let (mut bucket, marks) = (Bucket::new(), (0..1_000u32).map(|n| n.wrapping_mul(0x9E37_79B9)));
-        for mark in marks.clone() {
-            bucket.insert(Record::string(mark, b"", b"", Stamp::ZERO));
-            assert!(capacity(&bucket) <= bucket.len() + bucket.len() / 8);
-            assert!(bucket.parts().iter().all(|part| part.len() < 2 * PART_LEN.end));
-        }
-        marks.for_each(|mark| assert!(bucket.remove(mark, |_| true).is_some()));
-        assert!(bucket.is_empty() && capacity(&bucket) <= 4);
+    fn memory_follows_the_length_and_segments_stay_short_when_records_come_and_go_in_order() {
+        let capacity = |all: &Buckets| all.segments.iter().map(|it| it.slots.capacity()).sum::<usize>();
+        let (mut buckets, places) = (Buckets::new(16), (0..10_000).map(|n| place(u64::MAX / 10_000 * n, 16)));
+        assert_eq!(capacity(&buckets), 0);
+        places.clone().for_each(|place| buckets.insert(place, Record::string(0, b"", b"", Stamp::ZERO)));
+        assert!(capacity(&buckets) < 16_000);
+        assert!(buckets.segments.iter().all(|segment| segment.slots.len() < 3 * SEGMENT_LEN_MAX));
+        places.for_each(|place| assert!(buckets.remove(place, |_| true).is_some()));
+        assert!(capacity(&buckets) < 200);
     }
 }

@@ -3,6 +3,7 @@
 use super::collection::Type;
 use super::hidden::is_hidden;
 use super::record::{Kind, Record, View};
+use quorate_core::base::Arrange;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What has changed in a record. The greater includes the lesser.
@@ -65,7 +66,7 @@ impl Changes {
 
 /// Sorts prefixes, and removes those that begin with another.
 pub(crate) fn shortest(mut prefixes: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
-    prefixes.sort_unstable();
+    prefixes.arrange();
     prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
     prefixes
 }

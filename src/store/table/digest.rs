@@ -4,11 +4,11 @@
 //! about to change and still waits is hashed first or leaves `originals`, so no write has to wait for all of them.
 //! FLUSHALL hands over the old buckets.
 
-use super::bucket::Bucket;
+use super::bucket::Buckets;
+use super::leaf_hasher::LeafHasher;
 use super::merkle::{Tree, leaf_digest};
 use super::originals::Originals;
-use super::record::Record;
-use super::{bucket_at, format, prefetch};
+use super::{format, prefetch};
 use quorate_core::base::Digest;
 use quorate_core::base::canary::{self, Canary};
 use std::sync::Arc;
@@ -22,9 +22,10 @@ const SCRATCH_BYTES: usize = 1 << 20;
 pub(crate) struct Digesting {
     tree: Tree,
     /// The buckets to be hashed, once they are no longer those of the state.
-    frozen: Option<Arc<Vec<Bucket>>>,
+    frozen: Option<Arc<Buckets>>,
     /// Bytes of the bucket that is being hashed.
     scratch: Vec<u8>,
+    hasher: LeafHasher,
     pub originals: Originals,
 }
 
@@ -35,6 +36,7 @@ impl Digesting {
             tree: Tree::new(buckets),
             frozen: None,
             scratch: Vec::new(),
+            hasher: LeafHasher::default(),
             originals: Originals::default(),
         }
     }
@@ -44,16 +46,15 @@ impl Digesting {
         self.tree.begin();
     }
     /// The records of a bucket that have this mark, or all of them, are going to change.
-    pub fn before_change(&mut self, at: usize, bucket: &Bucket, mark: Option<u32>) {
-        if self.lacks(at) && !canary::on(Canary::DigestAfterChange) && !self.originals.keep(at, bucket, mark)
+    pub fn before_change(&mut self, at: usize, buckets: &Buckets, mark: Option<u32>) {
+        if self.lacks(at) && !canary::on(Canary::DigestAfterChange) && !self.originals.keep(at, buckets, mark)
         {
-            let (digest, _) = hash(&mut self.scratch, at, self.originals.take(at).undo(bucket));
-            self.tree.settle(at, digest);
+            self.hash(at, buckets);
         }
         self.mark(at);
     }
     /// The next digest must hash this bucket.
-    #[inline]
+    #[inline(always)]
     pub fn mark(&mut self, at: usize) {
         self.tree.mark(at);
     }
@@ -71,10 +72,11 @@ impl Digesting {
         self.tree.prefetch(at);
     }
     /// The state drops all its buckets.
-    pub fn freeze(&mut self, buckets: &Arc<Vec<Bucket>>) {
+    pub fn freeze(&mut self, buckets: &Arc<Buckets>) {
         if self.waits() {
             self.frozen = Some(buckets.clone());
         }
+        self.hasher.finish(&mut settle(&mut self.tree));
         self.tree.clear();
     }
     /// Whether buckets of the state are still to be hashed.
@@ -86,31 +88,44 @@ impl Digesting {
         self.tree.lacking()
     }
     /// Gives back buckets that are no longer needed and that the state no longer has.
-    pub fn thaw(&mut self) -> Option<Arc<Vec<Bucket>>> {
+    pub fn thaw(&mut self) -> Option<Arc<Buckets>> {
         self.frozen.take()
     }
     /// Hashes about `budget` bytes of what is lacking; the digest when it is made. `live` are the state's buckets.
-    pub fn step(&mut self, live: &[Bucket], budget: usize) -> Option<Digest> {
-        let buckets = self.frozen.as_ref().map_or(live, |frozen| frozen.as_slice());
-        prefetch::whole(self.tree.pending().map(|at| bucket_at(buckets, at)));
-        let scratch = &mut self.scratch;
-        let made = self
-            .tree
-            .step(budget, |at| hash(scratch, at, self.originals.take(at).undo(bucket_at(buckets, at))));
-        if made.is_some() {
-            self.originals = Originals::default();
+    pub fn step(&mut self, live: &Buckets, mut budget: usize) -> Option<Digest> {
+        let frozen = self.frozen.clone();
+        let buckets = frozen.as_deref().unwrap_or(live);
+        prefetch::whole(buckets, &mut self.tree.pending());
+        while 0 < budget
+            && let Some(at) = self.tree.first_pending()
+        {
+            budget = budget.saturating_sub(self.hash(at, buckets));
         }
-        scratch.shrink_to(SCRATCH_BYTES);
-        made
+        self.scratch.shrink_to(SCRATCH_BYTES);
+        if 0 < self.tree.leaves_lacking() {
+            return None;
+        }
+        self.hasher.finish(&mut settle(&mut self.tree));
+        self.originals = Originals::default();
+        self.tree.step(budget, |_| unreachable!("no leaf is pending"))
+    }
+
+    /// Reads a bucket for its digest, and returns what that cost.
+    fn hash(&mut self, at: usize, buckets: &Buckets) -> usize {
+        let changed = self.originals.take(at);
+        let mut records = changed.undo(buckets.get(at));
+        if records.is_empty() {
+            self.tree.settle(at, Digest::default());
+            return 1;
+        }
+        self.scratch.clear();
+        format::bucket(&mut self.scratch, at as u32, &mut records);
+        self.tree.promise(at);
+        self.hasher.add(at, &self.scratch, &mut settle(&mut self.tree));
+        BUCKET_COST + self.scratch.len()
     }
 }
 
-/// A bucket's digest and what it cost.
-fn hash(scratch: &mut Vec<u8>, at: usize, records: Vec<&Record>) -> (Digest, usize) {
-    if records.is_empty() {
-        return (Digest::default(), 1);
-    }
-    scratch.clear();
-    format::bucket(scratch, at as u32, records);
-    (leaf_digest(blake3::hash(scratch), scratch.len()), BUCKET_COST + scratch.len())
+fn settle(tree: &mut Tree) -> impl FnMut(usize, blake3::Hash, usize) {
+    |at, hash, len| tree.settle(at, leaf_digest(hash, len))
 }

@@ -1,7 +1,6 @@
 //! How large what is stored is: what replies can be long by. It is no part of the state, and no two replicas need agree on it.
 
-use super::bucket::Bucket;
-use super::bucket_at;
+use super::bucket::{Bucket, Buckets};
 use super::record::{Record, View};
 use quorate_core::base::bounds::{Bounds, CLASSES, Class, Classes};
 
@@ -17,7 +16,7 @@ pub struct Extent {
 }
 
 /// A bucket of more records keeps the bound it once had: they are not all looked at for one that leaves.
-const LOOKED_AT_MAX: usize = 1024;
+const LOOKED_AT_MAX: u32 = 1024;
 
 /// The length of a record's longest string, and its size.
 pub(crate) type Lengths = (u64, u64);
@@ -78,14 +77,14 @@ impl Extents {
     pub fn key(&mut self, record: &Record) {
         self.most.key = self.most.key.max(key_bytes(record));
     }
-    /// A record has changed, has come (it was nothing before) or gone; `bucket` is what it is now.
+    /// A record has changed, has come (it was nothing before) or gone.
     #[inline(always)]
-    pub fn change(&mut self, at: u32, from: Lengths, to: Lengths, bucket: &Bucket) {
+    pub fn change(&mut self, at: u32, from: Lengths, to: Lengths, buckets: &Buckets) {
         if from != to {
-            self.resize(at, from, to, bucket);
+            self.resize(at, from, to, buckets);
         }
     }
-    fn resize(&mut self, at: u32, from: Lengths, to: Lengths, bucket: &Bucket) {
+    fn resize(&mut self, at: u32, from: Lengths, to: Lengths, buckets: &Buckets) {
         self.most.string = self.most.string.max(to.0);
         self.most.record = self.most.record.max(to.1);
         let (from, to) = (classes(from), classes(to));
@@ -97,7 +96,11 @@ impl Extents {
         let left = (from.string == known.string && to.string < known.string)
             || (from.record == known.record && to.record < known.record);
         let most = known.max(to);
-        let now = if left && bucket.len() <= LOOKED_AT_MAX { highest(bucket, Some(most)) } else { most };
+        let now = if left && buckets.mean_len(at) <= LOOKED_AT_MAX {
+            highest(buckets.get(at as usize), Some(most))
+        } else {
+            most
+        };
         if now != known {
             self.strings.change(known.string, now.string);
             self.records.change(known.record, now.record);
@@ -126,15 +129,15 @@ impl Extents {
     }
 
     /// Panics when it does not fit the records of these buckets.
-    pub fn check(&self, buckets: &[Bucket]) {
+    pub fn check(&self, buckets: &Buckets) {
         let (mut strings, mut records) = ([0; CLASSES], [0; CLASSES]);
         for at in 0..self.bounds.len() {
-            let bucket = bucket_at(buckets, at);
+            let bucket = buckets.get(at);
             let (known, found) = (self.bounds.get(at), highest(bucket, None));
             assert_eq!(known.max(found), known);
             strings[known.string.0 as usize] += 1;
             records[known.record.0 as usize] += 1;
-            for record in bucket {
+            for record in bucket.iter() {
                 assert!(key_bytes(record) <= self.most.key);
                 assert!(record.longest() as u64 <= self.all().string && record.size() <= self.all().record);
             }
@@ -147,9 +150,9 @@ impl Extents {
 }
 
 /// The highest classes of a bucket's records; the search ends when it has found `most`.
-fn highest(bucket: &Bucket, most: Option<Classes>) -> Classes {
+fn highest(bucket: Bucket<'_>, most: Option<Classes>) -> Classes {
     let mut found = Classes::default();
-    for record in bucket {
+    for record in bucket.iter() {
         found = found.max(classes(record.lengths()));
         if Some(found) == most {
             break;

@@ -143,23 +143,23 @@ pub(crate) fn head(header: &Header, sessions: &Sessions, watches: &Watches, rout
 }
 
 /// Appends a bucket with these records.
-pub(crate) fn bucket(out: &mut impl BufMut, number: u32, mut records: Vec<&Record>) {
+pub(crate) fn bucket(out: &mut impl BufMut, number: u32, records: &mut [&Record]) {
     if !canary::on(Canary::UnorderedBucket) {
-        records.sort_unstable_by_key(|r| r.key());
+        super::sort_by_key(records);
     }
-    out.put_u8(BUCKET);
-    out.put_u32_le(number);
-    out.put_u32_le(records.len() as u32);
+    let header = u128::from(BUCKET) | u128::from(number) << 8 | (records.len() as u128) << 40;
+    out.put_slice(&header.to_le_bytes()[..9]);
     for record in records {
-        out.put_u8(match record.view() {
+        let kind = match record.view() {
             View::String(_) => STRING,
             View::Hash(_) => Kind::Hash as u8,
             View::Object(kind, _) => kind as u8,
             View::Collection(collection) => collection.kind() as u8,
             View::Page(_) => pages::KIND,
-        });
-        out.put_u64_le(record.deadline.0);
-        out.put_u32_le(record.key().len() as u32);
+        };
+        let header =
+            u128::from(kind) | u128::from(record.deadline().0) << 8 | (record.key().len() as u128) << 72;
+        out.put_slice(&header.to_le_bytes()[..13]);
         out.put_slice(record.key());
         match record.view() {
             View::String(value) => {

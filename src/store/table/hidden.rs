@@ -38,7 +38,7 @@ impl Hidden {
     #[inline]
     pub fn add(&mut self, record: &Record) {
         if is_named(record.key()) {
-            self.keys.insert((record.deadline, record.key().into()));
+            self.keys.insert((record.deadline(), record.key().into()));
             self.bytes += record.weight();
         } else if is_audit(record.key()) {
             self.audit.add(record);
@@ -48,7 +48,7 @@ impl Hidden {
     #[inline]
     pub fn remove(&mut self, record: &Record) {
         if !self.keys.is_empty() && is_named(record.key()) {
-            self.keys.remove(&(record.deadline, record.key().into()));
+            self.keys.remove(&(record.deadline(), record.key().into()));
             self.bytes -= record.weight();
         } else if is_audit(record.key()) {
             self.audit.remove(record);

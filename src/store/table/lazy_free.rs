@@ -1,6 +1,6 @@
 //! What is no longer part of the state and still takes memory: dropped in bounded steps, so that FLUSHALL pauses nobody.
 
-use super::bucket::Bucket;
+use super::bucket::Buckets;
 use super::deadlines::Deadlines;
 use super::fields::Fields;
 use super::originals::Originals;
@@ -14,13 +14,13 @@ const FIELDS_AT_ONCE: usize = 64;
 #[derive(Default)]
 pub(crate) struct Graveyard {
     fields: Vec<Fields>,
-    buckets: Vec<Vec<Bucket>>,
+    records: Vec<Vec<Record>>,
     deadlines: Vec<Deadlines>,
 }
 
 impl Graveyard {
     pub fn is_empty(&self) -> bool {
-        self.fields.is_empty() && self.buckets.is_empty() && self.deadlines.is_empty()
+        self.fields.is_empty() && self.records.is_empty() && self.deadlines.is_empty()
     }
     pub fn bury_record(&mut self, record: Record) {
         if let Some(fields) = record.into_fields() {
@@ -33,12 +33,11 @@ impl Graveyard {
         }
     }
     /// Whoever is the last to need these buckets gives them here.
-    pub fn bury_buckets(&mut self, buckets: Arc<Vec<Bucket>>) {
-        self.buckets.extend(Arc::into_inner(buckets));
+    pub fn bury_buckets(&mut self, buckets: Arc<Buckets>) {
+        self.records.extend(Arc::into_inner(buckets).into_iter().flat_map(Buckets::into_slots));
     }
     pub fn bury_originals(&mut self, originals: Originals) {
-        let buckets: Vec<Bucket> = originals.into_records().map(Bucket::Whole).collect();
-        self.buckets.extend((!buckets.is_empty()).then_some(buckets));
+        self.records.extend(originals.into_records());
     }
     pub fn bury_deadlines(&mut self, deadlines: Deadlines) {
         if 0 < deadlines.len() {
@@ -48,11 +47,11 @@ impl Graveyard {
     /// Takes over what another holds.
     pub fn join(&mut self, other: Graveyard) {
         self.fields.extend(other.fields);
-        self.buckets.extend(other.buckets);
+        self.records.extend(other.records);
         self.deadlines.extend(other.deadlines);
     }
 
-    /// Drops about `count` things (at least one bucket); how many it did.
+    /// Drops about `count` things; how many it did.
     pub fn step(&mut self, count: usize) -> usize {
         let mut done = 0;
         while done < count {
@@ -61,15 +60,14 @@ impl Graveyard {
                 if fields.shed(FIELDS_AT_ONCE) == 0 {
                     self.fields.pop();
                 }
-            } else if let Some(buckets) = self.buckets.last_mut() {
-                match buckets.pop() {
-                    Some(bucket) => {
-                        done += 1 + bucket.len();
-                        bucket.into_records().for_each(|record| self.bury_record(record));
+            } else if let Some(records) = self.records.last_mut() {
+                done += 1;
+                match records.pop() {
+                    Some(record) => {
+                        done -= usize::from(record.is_vacant());
+                        self.bury_record(record);
                     }
-                    None => {
-                        self.buckets.pop();
-                    }
+                    None => _ = self.records.pop(),
                 }
             } else if let Some(deadlines) = self.deadlines.last_mut() {
                 done += FIELDS_AT_ONCE;

@@ -50,6 +50,7 @@ impl Tree {
         Tree { levels, changed: Bits::new(leaves), pending: Bits::new(leaves), dirty }
     }
     /// A leaf's content will differ.
+    #[inline(always)]
     pub fn mark(&mut self, leaf: usize) {
         self.changed.insert(leaf);
     }
@@ -93,6 +94,13 @@ impl Tree {
     /// The leaves that it lacks, in the order in which `step` takes them.
     pub fn pending(&self) -> impl Iterator<Item = usize> {
         self.pending.iter()
+    }
+    pub fn first_pending(&mut self) -> Option<usize> {
+        self.pending.first()
+    }
+    /// The leaf has been read. The caller must `settle` it before the next `step` or `clear`.
+    pub fn promise(&mut self, leaf: usize) {
+        self.pending.remove(leaf);
     }
     /// A pending leaf's digest.
     pub fn settle(&mut self, leaf: usize, digest: Digest) {

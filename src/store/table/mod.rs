@@ -17,6 +17,7 @@ pub(crate) mod fields;
 pub(crate) mod format;
 pub(crate) mod hidden;
 pub(crate) mod lazy_free;
+mod leaf_hasher;
 pub(crate) mod locator;
 pub(crate) mod merkle;
 pub(crate) mod model;
@@ -30,7 +31,7 @@ pub(crate) mod watches;
 pub(crate) mod work;
 
 use bits::Bits;
-use bucket::Bucket;
+use bucket::{Bucket, Buckets};
 use changes::{Change, Changes};
 use chunks::index::{Before, Index};
 use collection::{Node, pages};
@@ -56,18 +57,15 @@ const CLEARED_EACH_BYTES: u64 = 1 << 20;
 const PURGED_BYTES: u64 = 8 << 20;
 const PURGED_MIN: usize = 64;
 
-/// A bucket of a table whose buckets may not be allocated yet.
-#[inline]
-pub(super) fn bucket_at(buckets: &[Bucket], at: usize) -> &Bucket {
-    static EMPTY: Bucket = Bucket::new();
-    buckets.get(at).unwrap_or(&EMPTY)
+/// The records of a bucket. Their order in it tells of its past, in which replicas with equal states may differ; their replies must not.
+pub(super) fn in_order(bucket: Bucket<'_>) -> Vec<&Record> {
+    let mut records: Vec<&Record> = bucket.iter().collect();
+    sort_by_key(&mut records);
+    records
 }
 
-/// The records of a bucket. Their order in it tells of its past, in which replicas with equal states may differ; their replies must not.
-pub(super) fn in_order(bucket: &Bucket) -> Vec<&Record> {
-    let mut records: Vec<&Record> = bucket.iter().collect();
+fn sort_by_key(records: &mut [&Record]) {
     records.sort_unstable_by_key(|record| record.key());
-    records
 }
 
 /// What keys are hashed with: the same on all replicas, and hard to guess for clients, who could otherwise fill one bucket.
@@ -91,7 +89,7 @@ pub(super) fn key_check(hasher: &SipHasher13) -> u64 {
 }
 
 /// Where a key's record is, if there is one: the two halves of its hash that are used.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(super) struct Place {
     pub bucket: u32,
     pub mark: u32,
@@ -104,8 +102,7 @@ pub(super) struct Table {
     hashed: Option<(usize, usize, Place)>,
     /// By how much a hash is shifted to give its bucket.
     shift: u32,
-    /// Allocated by the first insertion. Invariant: none or `bucket_count()`; a record is in the bucket of its place.
-    buckets: Vec<Bucket>,
+    buckets: Buckets,
     /// Invariant: number of records.
     len: usize,
     /// Invariant: sum of the records' weights.
@@ -149,7 +146,7 @@ impl Table {
             hasher: key.hasher(),
             hashed: None,
             shift: 64 - bits,
-            buckets: Vec::new(),
+            buckets: Buckets::new(bits),
             len: 0,
             memory: 0,
             extents: Extents::new(Bounds::new(key.hasher(), bits)),
@@ -172,6 +169,7 @@ impl Table {
     }
 
     /// Hashes `key` to its bucket and its mark within the bucket.
+    #[inline]
     pub fn place(&self, key: &[u8]) -> Place {
         match self.hashed {
             Some((address, len, place)) if (address, len) == (key.as_ptr().addr(), key.len()) => place,
@@ -183,6 +181,7 @@ impl Table {
     pub fn remember(&mut self, key: Option<(&[u8], Place)>) {
         self.hashed = key.map(|(key, place)| (key.as_ptr().addr(), key.len(), place));
     }
+    #[inline(never)]
     fn hash(&self, key: &[u8]) -> Place {
         let hash = self.hasher.hash(key);
         Place { bucket: (hash >> self.shift) as u32, mark: hash as u32 }
@@ -211,19 +210,16 @@ impl Table {
     pub fn extent(&self) -> Extent {
         self.extents.all()
     }
-    /// All buckets, or none while they are not allocated. Replicas with equal states can differ in that, and their replies must not.
-    pub fn buckets(&self) -> &[Bucket] {
-        &self.buckets
-    }
     pub fn bucket_count(&self) -> usize {
         1 << self.bits()
     }
-    pub fn bucket(&self, at: usize) -> &Bucket {
-        bucket_at(&self.buckets, at)
+    #[inline]
+    pub fn bucket(&self, at: usize) -> Bucket<'_> {
+        if self.used.contains(at) { self.buckets.get(at) } else { Bucket::default() }
     }
     /// All buckets with records, in order, and some without.
-    pub fn used(&self) -> impl Iterator<Item = &Bucket> {
-        self.used.iter().map(|at| &self.buckets[at])
+    pub fn used(&self) -> impl Iterator<Item = Bucket<'_>> {
+        self.used.iter().map(|at| self.buckets.get(at))
     }
     pub fn deadlines(&self) -> &Deadlines {
         &self.deadlines
@@ -272,7 +268,7 @@ impl Table {
     }
     /// Makes `usage` know these prefixes.
     pub fn track_usage(&mut self, prefixes: &[Vec<u8>]) {
-        self.usage.track(prefixes, self.buckets.iter().flatten());
+        self.usage.track(prefixes, self.buckets.records());
     }
     /// Makes `usage` sum up these prefixes.
     pub fn select_usage(&mut self, prefixes: &[Vec<u8>]) {
@@ -288,13 +284,13 @@ impl Table {
 
     /// The record of `key`, expired or not.
     pub fn find(&self, place: Place, key: &[u8]) -> Option<&Record> {
-        self.buckets.get(place.bucket as usize)?.find(place.mark, key)
+        self.buckets.find(place, |record| record.key() == key)
     }
 
     /// The records whose keys hash to this place.
     #[inline]
     pub fn search(&self, place: Place) -> impl Iterator<Item = &Record> {
-        self.bucket(place.bucket as usize).with_mark(place.mark).iter()
+        self.buckets.at(place)
     }
 
     /// Changes the record of `key`, if there is one. `change` leaves its key as it is.
@@ -306,9 +302,19 @@ impl Table {
     ) -> Option<R> {
         self.update_where(place, |record| record.key() == key, false, change)
     }
+    /// Does what `update` would if `slot` holds this client's key with a string of the same length, which changes no account.
+    #[inline(always)]
+    pub fn overwrite(&mut self, (place, slot): (Place, usize), key: &[u8], value: &[u8]) -> bool {
+        self.touch(place);
+        let string = self.buckets.in_slot(place, slot).and_then(|record| record.plain_string_mut(key));
+        let Some(string) = string.filter(|string| string.len() == value.len()) else { return false };
+        string.copy_from_slice(value);
+        self.watches.changed(place);
+        true
+    }
     /// Tells search indexes that the record of `key` is going to change.
     pub fn note_change(&mut self, place: Place, key: &[u8]) {
-        if let Some(record) = bucket_at(&self.buckets, place.bucket as usize).find(place.mark, key) {
+        if let Some(record) = self.buckets.find(place, |record| record.key() == key) {
             self.changes.note(record);
         }
     }
@@ -322,9 +328,8 @@ impl Table {
         change: impl FnOnce(&mut Record) -> R,
     ) -> Option<R> {
         self.touch(place);
-        let bucket = self.buckets.get_mut(place.bucket as usize)?;
-        let record = bucket.find_mut(place.mark, which)?;
-        let (before, weight, deadline) = (record.lengths(), record.weight(), record.deadline);
+        let record = self.buckets.find_mut(place, which)?;
+        let (before, weight, deadline) = (record.lengths(), record.weight(), record.deadline());
         let (was_plain, mut references) = (record.is_plain(), Before::default());
         if !was_plain {
             self.hidden.remove(record);
@@ -336,6 +341,7 @@ impl Table {
         }
         self.usage.count(record, -1);
         let result = change(record);
+        record.set_place(place);
         self.usage.count(record, 1);
         if !(was_plain && record.is_plain()) {
             self.blobs.after_change(references, record);
@@ -345,10 +351,10 @@ impl Table {
         self.watches.changed(place);
         let after = record.lengths();
         self.memory = self.memory - weight + record.weight();
-        if deadline != record.deadline {
-            self.deadlines.change(place, deadline, record.deadline);
+        if deadline != record.deadline() {
+            self.deadlines.change(place, deadline, record.deadline());
         }
-        self.extents.change(place.bucket, before, after, bucket);
+        self.extents.change(place.bucket, before, after, &self.buckets);
         Some(result)
     }
 
@@ -374,7 +380,7 @@ impl Table {
         change: impl FnOnce(&mut Node) -> R,
     ) -> (R, i64) {
         self.touch(place);
-        let record = self.buckets[place.bucket as usize].find_mut(place.mark, |record| record.key() == key);
+        let record = self.buckets.find_mut(place, |record| record.key() == key);
         let node = record.and_then(Record::node_mut).expect("a branch lists only pages that exist");
         let before = node.encoded_len();
         let result = change(node);
@@ -387,9 +393,7 @@ impl Table {
     /// Puts a record where there is none of its key.
     pub fn insert(&mut self, place: Place, mut record: Record) {
         debug_assert!(self.find(place, record.key()).is_none());
-        if self.buckets.is_empty() {
-            self.allocate();
-        }
+        self.len += 1;
         self.touch(place);
         let lengths = record.lengths();
         self.watches.changed(place);
@@ -402,16 +406,14 @@ impl Table {
         }
         self.blobs.add(&record);
         self.timers.add(&record);
-        self.len += 1;
         self.pages.add(&record);
         self.memory += record.weight();
         self.extents.key(&record);
         self.used.insert(place.bucket as usize);
-        self.deadlines.change(place, Stamp::ZERO, record.deadline);
-        let bucket = &mut self.buckets[place.bucket as usize];
+        self.deadlines.change(place, Stamp::ZERO, record.deadline());
         debug_assert_eq!(record.mark(), place.mark);
-        bucket.insert(record);
-        self.extents.change(place.bucket, (0, 0), lengths, bucket);
+        self.buckets.insert(place, record);
+        self.extents.change(place.bucket, (0, 0), lengths, &self.buckets);
     }
 
     /// Takes the record of `key` out; whether there was one.
@@ -435,7 +437,7 @@ impl Table {
             else {
                 return done;
             };
-            let is_due = |r: &Record| r.deadline == deadline;
+            let is_due = |r: &Record| r.deadline() == deadline;
             let mut due = self.search(place).filter(|r| is_due(r)).map(Record::key);
             let first = due.next().expect("every deadline is a record's");
             // Where hashes are equal too, keys decide: which record a bucket shows first tells of its past.
@@ -454,8 +456,8 @@ impl Table {
         count
     }
 
-    /// Takes all records out. They are dropped in later steps. New buckets take more memory than few records: whoever clears again and again
-    /// must not be ahead of the dropping.
+    /// Takes all records out. They are dropped in later steps. A few are dropped at once, so that repeated clearing cannot outrun
+    /// the dropping.
     pub fn clear(&mut self) {
         let waits = self.digesting.waits() || self.saving.as_ref().is_some_and(|saving| saving.waits());
         let waits = waits || self.export.as_ref().is_some_and(|export| export.waits());
@@ -479,16 +481,18 @@ impl Table {
     fn clear_each(&mut self) {
         while let Some(at) = self.used.first() {
             self.used.remove(at);
-            if !self.buckets[at].is_empty() {
-                self.preserve(at, None);
-                let bucket = std::mem::take(&mut self.buckets[at]);
-                bucket.into_records().for_each(|record| self.graveyard.bury_record(record));
-            }
+            self.preserve(at, None);
         }
+        let records = self.take_buckets().into_slots().flatten();
+        records.for_each(|record| self.graveyard.bury_record(record));
+    }
+    fn take_buckets(&mut self) -> Buckets {
+        let empty = Buckets::new(self.bits());
+        std::mem::replace(&mut self.buckets, empty)
     }
     fn clear_at_once(&mut self) {
         self.used = Bits::new(self.bucket_count());
-        let buckets = Arc::new(std::mem::take(&mut self.buckets));
+        let buckets = Arc::new(self.take_buckets());
         if let Some(saving) = &mut self.saving {
             saving.freeze(&buckets);
         }
@@ -565,7 +569,7 @@ impl Table {
     }
 
     /// The export in progress, and the buckets for its next step.
-    pub fn export(&mut self) -> Option<(&mut Saving, &[Bucket])> {
+    pub fn export(&mut self) -> Option<(&mut Saving, &Buckets)> {
         Some((self.export.as_deref_mut()?, &self.buckets))
     }
     /// Ends the export in progress, and begins `next`.
@@ -578,16 +582,14 @@ impl Table {
     /// Panics when an invariant does not hold.
     pub fn check(&self) {
         assert!(self.hashed.is_none(), "no batch is running");
-        let records = || self.buckets.iter().enumerate().flat_map(|(at, b)| b.iter().map(move |r| (at, r)));
+        let records = || self.used.iter().flat_map(|at| self.buckets.get(at).iter().map(move |r| (at, r)));
         assert_eq!(self.len, records().count());
         assert_eq!(self.memory, records().map(|(_, r)| r.weight()).sum::<u64>());
         for (at, record) in records() {
             let place = self.place(record.key());
             assert_eq!((at as u32, record.mark()), (place.bucket, place.mark));
         }
-        assert!(
-            self.buckets.iter().enumerate().all(|(at, bucket)| bucket.is_empty() || self.used.contains(at))
-        );
+        assert_eq!(self.len, self.buckets.records().count());
         self.extents.check(&self.buckets);
         let mut hidden = Hidden::default();
         records().for_each(|(_, record)| hidden.add(record));
@@ -599,8 +601,8 @@ impl Table {
         records().for_each(|(_, record)| timers.add(record));
         assert_eq!(self.timers, timers);
         let mut expected: Vec<_> = records()
-            .filter(|(_, r)| r.deadline != Stamp::ZERO)
-            .map(|(at, r)| (r.deadline, Place { bucket: at as u32, mark: r.mark() }))
+            .filter(|(_, r)| r.deadline() != Stamp::ZERO)
+            .map(|(at, r)| (r.deadline(), Place { bucket: at as u32, mark: r.mark() }))
             .collect();
         expected.sort_unstable();
         assert_eq!(self.deadlines.first(), expected.first().copied());
@@ -608,27 +610,21 @@ impl Table {
         assert_eq!(self.deadlines.len(), expected.len());
     }
 
-    #[cold]
-    fn allocate(&mut self) {
-        self.buckets = (0..self.bucket_count()).map(|_| Bucket::new()).collect();
-    }
-
     /// The records at this place are going to change.
     #[inline(always)]
     fn touch(&mut self, place: Place) {
         if self.saving.is_some() || self.export.is_some() || self.digesting.waits() {
             self.preserve(place.bucket as usize, Some(place.mark));
-        } else if !self.buckets.is_empty() {
+        } else if 0 < self.len {
             self.digesting.mark(place.bucket as usize);
         }
     }
     /// The records of a bucket that have this mark, or all of them, are going to change.
     #[inline(never)]
     fn preserve(&mut self, at: usize, mark: Option<u32>) {
-        let Some(bucket) = self.buckets.get(at) else { return };
-        self.digesting.before_change(at, bucket, mark);
+        self.digesting.before_change(at, &self.buckets, mark);
         for saving in [&mut self.export, &mut self.saving].into_iter().flatten() {
-            saving.before_change(at, bucket, mark);
+            saving.before_change(at, &self.buckets, mark);
         }
     }
 
@@ -638,8 +634,7 @@ impl Table {
 
     fn take_where(&mut self, place: Place, which: impl FnMut(&Record) -> bool) -> Option<Record> {
         self.touch(place);
-        let bucket = self.buckets.get_mut(place.bucket as usize)?;
-        let record = bucket.remove(place.mark, which)?;
+        let record = self.buckets.remove(place, which)?;
         self.watches.changed(place);
         self.changes.note(&record);
         let lengths = record.lengths();
@@ -650,8 +645,8 @@ impl Table {
         self.len -= 1;
         self.pages.remove(&record);
         self.memory -= record.weight();
-        self.extents.change(place.bucket, lengths, (0, 0), bucket);
-        self.deadlines.change(place, record.deadline, Stamp::ZERO);
+        self.extents.change(place.bucket, lengths, (0, 0), &self.buckets);
+        self.deadlines.change(place, record.deadline(), Stamp::ZERO);
         Some(record)
     }
 }
@@ -690,17 +685,6 @@ mod tests {
             let left = keys.map(|key| table.find(table.place(key.as_bytes()), key.as_bytes()).is_some());
             assert_eq!(left, keys.map(|key| key == one.as_str().max(&other)));
         }
-    }
-
-    #[test]
-    fn only_an_insertion_allocates_the_buckets() {
-        let mut table = table(&[]);
-        let place = table.place(b"a");
-        assert!(table.update(place, b"a", |_| ()).is_none() && !table.remove(place, b"a"));
-        table.clear();
-        table.begin_digest();
-        assert_eq!(table.digest_step(usize::MAX), Some(Digest::default()));
-        assert_eq!((table.buckets.capacity(), table.bucket_count()), (0, 256));
     }
 
     #[test]

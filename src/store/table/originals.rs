@@ -3,8 +3,10 @@
 //! Without them a write would have to wait until its whole bucket is read. In a large table, the first writes would then do all the work
 //! in one burst, and a snapshot would hold a second copy of the state in memory.
 
-use super::bucket::Bucket;
+use super::Place;
+use super::bucket::{Bucket, Buckets};
 use super::record::Record;
+use smallvec::SmallVec;
 
 /// Reading a bucket of at most this many records costs about as much as keeping one.
 const SHORT_MAX: usize = 8;
@@ -22,16 +24,20 @@ pub(crate) struct Changed {
     records: Vec<Record>,
 }
 
-pub(crate) fn is_short(bucket: &Bucket) -> bool {
-    !bucket.is_split() && bucket.len() <= SHORT_MAX
+/// The records of a bucket.
+pub(crate) type Records<'a> = SmallVec<[&'a Record; SHORT_MAX]>;
+
+#[inline]
+pub(crate) fn is_short(buckets: &Buckets, at: usize) -> bool {
+    (buckets.mean_len(at as u32) as usize) < SHORT_MAX
 }
 
 impl Originals {
     /// Keeps the records with this mark, unless it already has. Returns false if the caller must read the bucket now instead.
-    pub fn keep(&mut self, at: usize, bucket: &Bucket, mark: Option<u32>) -> bool {
-        let Some(mark) = mark.filter(|_| !is_short(bucket)) else { return false };
-        let records = bucket.with_mark(mark);
-        if records.iter().any(|record| COPIED_BYTES_MAX < record.weight()) {
+    pub fn keep(&mut self, at: usize, buckets: &Buckets, mark: Option<u32>) -> bool {
+        let Some(mark) = mark.filter(|_| !is_short(buckets, at)) else { return false };
+        let records = buckets.at(Place { bucket: at as u32, mark });
+        if records.clone().any(|record| COPIED_BYTES_MAX < record.weight()) {
             return false;
         }
         if self.0.len() <= at {
@@ -40,7 +46,7 @@ impl Originals {
         let changed = &mut self.0[at];
         if let Err(position) = changed.marks.binary_search(&mark) {
             changed.marks.insert(position, mark);
-            changed.records.extend_from_slice(records);
+            changed.records.extend(records.cloned());
         }
         true
     }
@@ -57,12 +63,12 @@ impl Originals {
 
 impl Changed {
     /// The records that `bucket` had before the changes.
-    pub fn undo<'a>(&'a self, bucket: &'a Bucket) -> Vec<&'a Record> {
-        let mut records = Vec::with_capacity(bucket.len() + self.records.len());
+    pub fn undo<'a>(&'a self, bucket: Bucket<'a>) -> Records<'a> {
+        let mut records = Records::new();
         let unchanged = bucket.iter().filter(|record| self.marks.binary_search(&record.mark()).is_err());
         unchanged.chain(&self.records).for_each(|record| records.push(record));
         if SHORT_MAX < records.len() {
-            records.iter().for_each(|record| record.prefetch());
+            super::prefetch::values(&records);
         }
         records
     }
@@ -80,7 +86,7 @@ mod tests {
         let place = table.place(&key);
         if prng.chance(1, 3) {
             table.remove(place, &key);
-        } else if table.update(place, &key, |record| record.set_string(&key, &value)).is_none() {
+        } else if table.update(place, &key, |record| record.set_string(&key, &value, Stamp::ZERO)).is_none() {
             table.insert(place, Record::string(place.mark, &key, &value, Stamp::ZERO));
         }
     }

@@ -1,12 +1,10 @@
-//! Prefetches what the next commands of a batch will touch.
+//! Prefetches what the next commands of a batch will touch. Skipping this changes no result.
 //!
-//! A command on a large store misses the cache and the TLB three times in a row: bucket, record, value. The commands of a batch do not
-//! depend on each other's addresses, so each of the three is requested for a group of commands in one short loop. The processor overlaps
-//! the page walks only of requests that are that close together. Skipping this changes no result.
-//!
-//! The requests are ordinary loads whose values are discarded. Prefetch instructions were slower, in a virtual machine by a third.
+//! A command on a large store misses the cache and the TLB twice in a row: for the record, then for its value. The processor overlaps only
+//! page walks that are close together, and a prefetch instruction waits for its walk. So each of the two steps requests one line for a whole
+//! group of commands in a short loop. The other cache lines are prefetched while earlier commands run.
 
-use super::bucket::Bucket;
+use super::bucket::Buckets;
 use super::originals::is_short;
 use super::record::Record;
 use super::{Place, Table};
@@ -14,29 +12,69 @@ use quorate_resp::batch::{Frame, Frames};
 use smallvec::SmallVec;
 use std::hint::black_box;
 
-/// The records of so many keys fit the first-level cache.
+/// The pages of so many keys fit the first-level TLB.
 pub(crate) const GROUP_LEN: usize = 32;
+/// A value is prefetched this many commands before its own.
+const AHEAD: usize = 4;
 /// A longer first argument is rarely a key.
 const KEY_BYTES_MAX: usize = 256;
 /// The processor prefetches the rest of a longer string by itself.
 const STRING_BYTES_MAX: usize = 512;
-/// How much of a batch is prefetched for a group. It has waited for its quorum, and has left the cache.
-const BATCH_BYTES_MAX: usize = 12 << 10;
 const LINE_BYTES: usize = 64;
 
 /// One value for each command of a group.
 pub(crate) type Group<T> = SmallVec<[T; GROUP_LEN]>;
 
+/// A range of addresses. It borrows nothing, because prefetching freed memory does no harm.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Lines(usize, usize);
+
+impl Lines {
+    /// The beginning of a value.
+    #[inline(always)]
+    pub fn of<T: ?Sized>(value: &T) -> Lines {
+        let start = std::ptr::from_ref(value).addr();
+        Lines(start, start.wrapping_add(size_of_val(value).min(STRING_BYTES_MAX)))
+    }
+    /// The number of steps depends only on the length, so that it is predicted.
+    #[inline(always)]
+    pub fn prefetch(self) {
+        let Lines(mut at, end) = self;
+        if at < end {
+            while at < end {
+                line(at);
+                at = at.wrapping_add(LINE_BYTES);
+            }
+            line(end - 1);
+        }
+    }
+}
+
+#[inline(always)]
+fn line(address: usize) {
+    // The index may lie outside the slice.
+    let none: &[u8] = &[];
+    prefetch_index::prefetch_index(none, address.wrapping_sub(none.as_ptr().addr()));
+}
+
+/// What is known of a command's first argument before the command runs.
+#[derive(Clone, Copy, Default)]
+struct Found {
+    slot: usize,
+    value: Lines,
+}
+
 /// Iterates over the commands of a batch, and prefetches the record of each command's first argument.
 pub(crate) struct Commands<'a> {
     reader: Frames<'a>,
-    /// The part of the batch that has not been prefetched.
-    cold: &'a [u8],
+    /// The batch has waited for its quorum, and has left the cache. Each command prefetches the part that lies this far ahead of it.
+    group_bytes: usize,
     /// The commands of the current group that have not been returned.
     left: usize,
-    /// The keys of the group, and their places. Those before `next_key` have been returned.
-    keys: Group<&'a [u8]>,
-    places: Group<Place>,
+    /// The keys of the group. Those before `next_key` have been returned.
+    keys: [&'a [u8]; GROUP_LEN],
+    places: [Place; GROUP_LEN],
+    found: [Found; GROUP_LEN],
     next_key: usize,
     /// A replica that owes no replies skips the reads of a batch.
     runs_reads: bool,
@@ -44,106 +82,108 @@ pub(crate) struct Commands<'a> {
 
 impl<'a> Commands<'a> {
     /// Starts reading the commands of an encoded batch. Call `finish` before the batch is freed.
+    #[inline(always)]
     pub fn of(bytes: &'a [u8], runs_reads: bool) -> Commands<'a> {
+        bytes.chunks(STRING_BYTES_MAX).take(GROUP_LEN / 2).for_each(|part| Lines::of(part).prefetch());
         Commands {
             reader: Frames::new(bytes),
-            cold: bytes,
+            group_bytes: 0,
             left: 0,
-            keys: Group::new(),
-            places: Group::new(),
+            keys: [&[]; GROUP_LEN],
+            places: [Place::default(); GROUP_LEN],
+            found: [Found::default(); GROUP_LEN],
             next_key: 0,
             runs_reads,
         }
     }
 
     /// Begins the next group if the current one has ended, and then returns its keys.
-    #[inline]
+    #[inline(always)]
     pub fn prefetch(&mut self, table: &Table) -> Option<&[&'a [u8]]> {
-        (self.left == 0).then(|| self.begin_group(table))
+        (self.left == 0 && !self.reader.is_clean()).then(|| self.begin_group(table))
     }
 
     /// The next command. The table need not hash its key again.
     #[inline(always)]
     pub fn next(&mut self, table: &mut Table) -> Option<Frame<'a>> {
-        let frame = self.reader.next()?;
+        let (rest, frame) = (self.reader.rest(), self.reader.next()?);
+        let length = rest.len() - self.reader.rest().len();
+        if let Some(ahead) = rest.get(self.group_bytes..self.group_bytes + length) {
+            Lines::of(ahead).prefetch();
+        }
         self.left = self.left.saturating_sub(1);
         if let (Some(key), Some(first)) = (self.keys.get(self.next_key), frame.args().next())
             && std::ptr::eq(*key, first)
         {
             table.remember(Some((key, self.places[self.next_key])));
+            if let Some(later) = self.found.get(self.next_key + AHEAD) {
+                later.value.prefetch();
+            }
             self.next_key += 1;
         }
         Some(frame)
     }
 
+    /// The slot in which the record of the last command's key probably is.
+    #[inline(always)]
+    pub fn slot(&self) -> usize {
+        self.found[self.next_key.wrapping_sub(1) % GROUP_LEN].slot
+    }
+
+    #[inline(always)]
     pub fn finish(self, table: &mut Table) {
         table.remember(None);
     }
 
     #[inline(never)]
     fn begin_group(&mut self, table: &Table) -> &[&'a [u8]] {
-        let passed =
-            self.keys.last().map_or(0, |key| key.as_ptr().addr().saturating_sub(self.cold.as_ptr().addr()));
-        let (next, rest) = self.cold[passed..].split_at(BATCH_BYTES_MAX.min(self.cold.len() - passed));
-        lines(next);
-        self.cold = rest;
-        self.keys.clear();
-        let mut ahead = self.reader.clone();
-        while self.keys.len() < GROUP_LEN
+        let (mut ahead, mut count) = (self.reader.clone(), 0);
+        while count < GROUP_LEN
             && let Some(frame) = ahead.next()
         {
             self.left += 1;
             if (self.runs_reads || frame.command().is_some_and(|command| !command.op.is_read()))
                 && let Some(key) = frame.args().next().filter(|key| key.len() <= KEY_BYTES_MAX)
             {
-                self.keys.push(key);
+                (self.keys[count], self.places[count]) = (key, table.hash(key));
+                count += 1;
             }
         }
-        (self.places, self.next_key) = (self.keys.iter().map(|key| table.hash(key)).collect(), 0);
-        records(table, &self.places);
-        &self.keys
+        (self.group_bytes, self.next_key) = (self.reader.rest().len() - ahead.rest().len(), 0);
+        find(table, &self.places[..count], &mut self.found);
+        self.found[..AHEAD].iter().for_each(|found| found.value.prefetch());
+        &self.keys[..count]
     }
-}
-
-#[inline(always)]
-fn lines(bytes: &[u8]) {
-    let (mut sum, mut at) = (bytes.last().copied().unwrap_or(0), 0);
-    while let Some(byte) = bytes.get(at) {
-        (sum, at) = (sum ^ byte, at + LINE_BYTES);
-    }
-    black_box(sum);
-}
-
-/// Prefetches the beginning of a string.
-#[inline(always)]
-pub(crate) fn bytes(bytes: &[u8]) {
-    lines(&bytes[..bytes.len().min(STRING_BYTES_MAX)]);
 }
 
 /// Prefetches the records at the places of a group.
 pub(crate) fn records(table: &Table, places: &[Place]) {
-    let buckets = table.buckets();
-    if buckets.is_empty() || places.len() < 2 {
-        return;
-    }
-    let bucket = |place: &Place| &buckets[place.bucket as usize];
-    for place in places {
-        black_box(bucket(place).is_split());
+    let mut found = [Found::default(); GROUP_LEN];
+    find(table, places, &mut found);
+    found.iter().for_each(|found| found.value.prefetch());
+}
+
+/// Addresses are computed in loops of their own, because few loads overlap if much lies between them.
+fn find(table: &Table, places: &[Place], found: &mut [Found; GROUP_LEN]) {
+    let (buckets, mut windows) = (&table.buckets, [None; GROUP_LEN]);
+    for (window, place) in windows.iter_mut().zip(places) {
+        *window = buckets.window(*place);
         table.digesting.prefetch_mark(place.bucket as usize);
     }
-    if bucket(&places[0]).is_split() {
-        places.iter().for_each(|place| _ = black_box(bucket(place).part_of(place.mark).len()));
+    windows.iter().take(places.len()).flatten().for_each(|window| Lines::of(*window).prefetch());
+    for (found, place) in found.iter_mut().zip(places) {
+        *found = buckets
+            .first(*place)
+            .map_or(Found::default(), |(record, slot)| Found { slot, value: record.lines() });
     }
-    headers(places.iter().map(|place| bucket(place).around(place.mark)));
-    let found: Group<&Record> = places.iter().filter_map(|place| table.search(*place).next()).collect();
-    found.iter().for_each(|record| record.prefetch());
+    found.iter().take(places.len()).filter(|found| found.value.0 != 0).for_each(|found| line(found.value.0));
     if table.digesting.waits() {
         let lacks = marked(places, |at| table.digesting.lacks(at));
         lacks.iter().for_each(|at| table.digesting.prefetch(*at));
-        whole(lacks.iter().map(|at| &buckets[*at]));
+        whole(buckets, &mut lacks.into_iter());
     }
     if let Some(saving) = &table.saving {
-        whole(marked(places, |at| saving.lacks(at)).iter().map(|at| &buckets[*at]));
+        whole(buckets, &mut marked(places, |at| saving.lacks(at)).into_iter());
     }
 }
 
@@ -155,24 +195,22 @@ fn marked(places: &[Place], contains: impl Fn(usize) -> bool) -> Group<usize> {
     buckets.filter(|at| contains(*at)).collect()
 }
 
-/// Prefetches short runs of records. Their addresses are computed first, because few loads overlap if much lies between them.
+/// Prefetches the first line of each range, and then the others.
 #[inline(always)]
-fn headers<'t>(runs: impl Iterator<Item = &'t [Record]>) {
-    let ends: Group<[&Record; 3]> =
-        runs.filter_map(|run| Some([run.first()?, &run[run.len() / 2], run.last()?])).collect();
-    for [first, middle, last] in &ends {
-        first.prefetch_header();
-        black_box(middle.mark());
-        last.prefetch_header();
-    }
+pub(crate) fn all(ranges: impl Iterator<Item = Lines> + Clone) {
+    ranges.clone().for_each(|lines| line(lines.0));
+    ranges.for_each(Lines::prefetch);
+}
+
+pub(super) fn values(records: &[&Record]) {
+    all(records.iter().map(|record| record.lines()));
 }
 
 /// Prefetches the records of the first few buckets, which are about to be read whole. A long bucket is enough for a loop of its own.
-pub(crate) fn whole<'t>(buckets: impl Iterator<Item = &'t Bucket>) {
-    let buckets = buckets.take(GROUP_LEN).filter(|bucket| is_short(bucket));
-    let runs: Group<&[Record]> = buckets.map(|bucket| &bucket.part_of(0)[..]).collect();
-    headers(runs.iter().copied());
+pub(crate) fn whole(buckets: &Buckets, numbers: &mut dyn Iterator<Item = usize>) {
     let mut records: SmallVec<[&Record; 4 * GROUP_LEN]> = SmallVec::new();
-    runs.iter().for_each(|run| run.iter().for_each(|record| records.push(record)));
-    records.iter().for_each(|record| record.prefetch());
+    for at in numbers.take(GROUP_LEN).filter(|at| is_short(buckets, *at)) {
+        buckets.get(at).iter().for_each(|record| records.push(record));
+    }
+    values(&records);
 }

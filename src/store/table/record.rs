@@ -1,51 +1,61 @@
 //! A key with its value.
 
+use super::Place;
 use super::collection::pages::{self, Page};
 use super::collection::{Collection, Node, Type};
 use super::fields::Fields;
 use super::hidden::is_hidden;
-use super::prefetch;
+use super::prefetch::Lines;
 use quorate_core::base::Stamp;
 use quorate_resp::blob::is_reference;
-use std::hint::black_box;
 
 /// Logical bytes of a record beside its key and value: what it takes in its bucket, in the allocator and in the deadlines, rounded.
 pub(crate) const RECORD_OVERHEAD: u64 = 64;
 
+/// How many low bits of its bucket's number a record knows.
+pub(super) const RANK_BUCKET_BITS: u32 = 16;
+const HAS_DEADLINE: u64 = 1 << 15;
+/// The mask of a key's length. No `Value::String` has a key this long, so no head is a `rank_end`.
+const KEY_LEN: u64 = HAS_DEADLINE - 1;
+const DEADLINE_BYTES: usize = 8;
+
 /// A key with its value: one allocation for a string.
 #[derive(Clone)]
 pub(crate) struct Record {
-    /// The low half of the key's hash.
-    mark: u32,
-    key_len: u32,
-    /// When it expires; 0 for never.
-    pub deadline: Stamp,
+    /// Its `rank`. The low bits of a `Value::String` hold `HAS_DEADLINE` and `KEY_LEN`.
+    head: u64,
     value: Value,
 }
 
 #[derive(Clone)]
 enum Value {
-    /// The key, then the string.
+    /// The key, the string, and the deadline if it has had one.
     String(Box<[u8]>),
-    Other(Box<Other>),
+    Other(Box<(Other, Stamp)>),
 }
 
-// Two records fill a cache line. A third variant of `Value` would need a tag, and eight more bytes.
-const _: () = assert!(size_of::<Record>() <= 32);
+// A third variant of `Value` would need a tag, and eight more bytes.
+const _: () = assert!(size_of::<Record>() <= 24);
 
 #[derive(Clone)]
 enum Other {
-    /// Like `Value::String`, with spare capacity, so that repeated appends do not copy it each time.
-    Growing(Vec<u8>),
+    /// The key and the string, and the key's length. It has spare capacity, so that repeated appends do not copy it each time.
+    Growing(Vec<u8>, usize),
     Hash(Hash),
     Collection(Box<[u8]>, Collection),
     Page(Page),
 }
 
-impl From<Other> for Value {
-    fn from(other: Other) -> Value {
-        Value::Other(Box::new(other))
-    }
+/// What records are ordered by.
+#[inline(always)]
+pub(super) fn rank(place: Place) -> u64 {
+    u64::from(place.bucket) << 48 | u64::from(place.mark) << 16
+}
+
+/// The records of this rank are before it, and those of higher ranks are not.
+#[inline(always)]
+pub(super) fn rank_end(rank: u64) -> u64 {
+    rank | HAS_DEADLINE | KEY_LEN
 }
 
 #[derive(Clone)]
@@ -110,26 +120,63 @@ pub(crate) enum View<'a> {
     Page(&'a Page),
 }
 
+impl Other {
+    #[inline(never)]
+    fn key(&self) -> &[u8] {
+        match self {
+            Other::Growing(bytes, key_len) => &bytes[..*key_len],
+            Other::Hash(Hash { key, .. }) | Other::Collection(key, _) => key,
+            Other::Page(page) => page.key(),
+        }
+    }
+    #[inline]
+    fn view(&self) -> View<'_> {
+        match self {
+            Other::Growing(bytes, key_len) => View::String(&bytes[*key_len..]),
+            Other::Hash(hash) if hash.kind == Kind::Hash => View::Hash(&hash.fields),
+            Other::Hash(hash) => View::Object(hash.kind, &hash.fields),
+            Other::Collection(_, collection) => View::Collection(collection),
+            Other::Page(page) => View::Page(page),
+        }
+    }
+}
+
 impl Record {
     pub fn string(mark: u32, key: &[u8], value: &[u8], deadline: Stamp) -> Record {
-        let value = Value::String([key, value].concat().into());
-        Record { mark, key_len: key.len() as u32, deadline, value }
+        if KEY_LEN <= key.len() as u64 {
+            return Record::other(mark, Other::Growing([key, value].concat(), key.len()), deadline);
+        }
+        let expires = deadline != Stamp::ZERO;
+        let mut bytes = Vec::with_capacity(key.len() + value.len() + usize::from(expires) * DEADLINE_BYTES);
+        let mut head = rank(Place { bucket: 0, mark }) | key.len() as u64;
+        bytes.extend_from_slice(key);
+        bytes.extend_from_slice(value);
+        if expires {
+            bytes.extend_from_slice(&deadline.0.to_le_bytes());
+            head |= HAS_DEADLINE;
+        }
+        Record { head, value: Value::String(bytes.into()) }
+    }
+    fn other(mark: u32, other: Other, deadline: Stamp) -> Record {
+        Record { head: rank(Place { bucket: 0, mark }), value: Value::Other(Box::new((other, deadline))) }
+    }
+    /// Fills a slot that has no record. It is before nothing.
+    #[inline]
+    pub(super) fn vacant() -> Record {
+        Record { head: u64::MAX, value: Value::String(Box::default()) }
     }
     pub fn hash(mark: u32, key: &[u8], fields: Fields, deadline: Stamp) -> Record {
         Record::with_fields(Kind::Hash, mark, key, fields, deadline)
     }
     /// A stored record has at least one field.
     pub fn with_fields(kind: Kind, mark: u32, key: &[u8], fields: Fields, deadline: Stamp) -> Record {
-        let hash = Hash { key: key.into(), kind, fields };
-        Record { mark, key_len: key.len() as u32, deadline, value: Other::Hash(hash).into() }
+        Record::other(mark, Other::Hash(Hash { key: key.into(), kind, fields }), deadline)
     }
     pub fn collection(mark: u32, key: &[u8], collection: Collection, deadline: Stamp) -> Record {
-        let value = Other::Collection(key.into(), collection).into();
-        Record { mark, key_len: key.len() as u32, deadline, value }
+        Record::other(mark, Other::Collection(key.into(), collection), deadline)
     }
     pub fn page(mark: u32, page: Page) -> Record {
-        let key_len = page.key().len() as u32;
-        Record { mark, key_len, deadline: Stamp::ZERO, value: Other::Page(page).into() }
+        Record::other(mark, Other::Page(page), Stamp::ZERO)
     }
     /// Reads a collection or a page. `None` for what `format::bucket` cannot have written. Its mark is 0 until `placed`.
     pub fn decode(kind: u8, key: &[u8], bytes: &[u8], deadline: Stamp) -> Option<Record> {
@@ -139,78 +186,105 @@ impl Record {
             None => None,
         }
     }
-    pub fn placed(self, mark: u32) -> Record {
-        Record { mark, ..self }
+    pub fn placed(mut self, mark: u32) -> Record {
+        self.set_place(Place { bucket: 0, mark });
+        self
+    }
+    #[inline(always)]
+    pub(super) fn set_place(&mut self, place: Place) {
+        self.head = rank(place) | self.head & rank_end(0);
     }
 
     /// The same value and deadline under another key.
     pub fn renamed(mut self, mark: u32, key: &[u8]) -> Record {
         if let View::String(value) = self.view() {
-            return Record::string(mark, key, value, self.deadline);
+            return Record::string(mark, key, value, self.deadline());
         }
         match self.other_mut() {
             Some(Other::Hash(Hash { key: own, .. }) | Other::Collection(own, _)) => *own = key.into(),
             _ => unreachable!("no command can name a page"),
         }
-        Record { mark, key_len: key.len() as u32, ..self }
+        self.placed(mark)
     }
 
     #[inline]
     pub fn mark(&self) -> u32 {
-        self.mark
+        (self.head >> 16) as u32
+    }
+    #[inline(always)]
+    pub(super) fn rank(&self) -> u64 {
+        self.head & !rank_end(0)
+    }
+    #[inline(always)]
+    pub(super) fn is_before(&self, rank: u64) -> bool {
+        self.head < rank
+    }
+    #[inline(always)]
+    pub(super) fn is_vacant(&self) -> bool {
+        self.head == u64::MAX
+    }
+    /// Where the string lies in the bytes of a `Value::String`.
+    #[inline(always)]
+    fn string_range(head: u64, bytes: &[u8]) -> std::ops::Range<usize> {
+        (head & KEY_LEN) as usize..bytes.len() - usize::from(head & HAS_DEADLINE != 0) * DEADLINE_BYTES
     }
     #[inline]
     pub fn key(&self) -> &[u8] {
         match &self.value {
-            Value::String(bytes) => &bytes[..self.key_len as usize],
-            Value::Other(other) => match &**other {
-                Other::Growing(bytes) => &bytes[..self.key_len as usize],
-                Other::Hash(Hash { key, .. }) | Other::Collection(key, _) => key,
-                Other::Page(page) => page.key(),
-            },
+            Value::String(bytes) => &bytes[..(self.head & KEY_LEN) as usize],
+            Value::Other(other) => other.0.key(),
         }
     }
-    /// Starts loading the first cache lines of its key and value.
+    /// When it expires; 0 for never.
     #[inline]
-    pub fn prefetch(&self) {
+    pub fn deadline(&self) -> Stamp {
         match &self.value {
-            Value::String(bytes) => prefetch::bytes(bytes),
-            Value::Other(other) => {
-                if let Other::Page(page) = &**other {
-                    black_box((page.key().last().copied(), page.node.len(), page.node.height()));
-                }
-            }
+            Value::String(_) if self.head & HAS_DEADLINE == 0 => Stamp::ZERO,
+            Value::String(bytes) => Stamp(bytes.last_chunk().map_or(0, |last| u64::from_le_bytes(*last))),
+            Value::Other(other) => other.1,
         }
     }
-    /// Starts loading the record itself, which can span two cache lines.
+    pub fn set_deadline(&mut self, deadline: Stamp) {
+        match &mut self.value {
+            Value::String(bytes) if self.head & HAS_DEADLINE != 0 => {
+                *bytes.last_chunk_mut().expect("it ends with a deadline") = deadline.0.to_le_bytes();
+            }
+            Value::String(_) if deadline == Stamp::ZERO => {}
+            Value::String(bytes) => {
+                let mut longer = std::mem::take(bytes).into_vec();
+                longer.reserve_exact(DEADLINE_BYTES);
+                longer.extend_from_slice(&deadline.0.to_le_bytes());
+                (*bytes, self.head) = (longer.into(), self.head | HAS_DEADLINE);
+            }
+            Value::Other(other) => other.1 = deadline,
+        }
+    }
+    /// The memory that a command reads first.
     #[inline(always)]
-    pub fn prefetch_header(&self) {
-        black_box(self.mark);
-        black_box(matches!(self.value, Value::String(_)));
+    pub fn lines(&self) -> Lines {
+        match &self.value {
+            Value::String(bytes) => Lines::of(&**bytes),
+            Value::Other(other) => Lines::of(&**other),
+        }
     }
     #[inline]
     pub fn view(&self) -> View<'_> {
         match &self.value {
-            Value::String(bytes) => View::String(&bytes[self.key_len as usize..]),
-            Value::Other(other) => match &**other {
-                Other::Growing(bytes) => View::String(&bytes[self.key_len as usize..]),
-                Other::Hash(hash) if hash.kind == Kind::Hash => View::Hash(&hash.fields),
-                Other::Hash(hash) => View::Object(hash.kind, &hash.fields),
-                Other::Collection(_, collection) => View::Collection(collection),
-                Other::Page(page) => View::Page(page),
-            },
+            Value::String(bytes) => View::String(&bytes[Record::string_range(self.head, bytes)]),
+            Value::Other(other) => other.0.view(),
         }
     }
     /// Whether it is a client's string without a reference to a large value. The table keeps fewer accounts of such a record.
     #[inline(always)]
     pub fn is_plain(&self) -> bool {
         let Value::String(bytes) = &self.value else { return false };
-        let (key, value) = bytes.split_at(self.key_len as usize);
-        !is_hidden(key) && !is_reference(value)
+        !is_hidden(self.key()) && !is_reference(&bytes[Record::string_range(self.head, bytes)])
     }
     /// Whether it cannot be seen at `now`.
+    #[inline]
     pub fn is_expired(&self, now: Stamp) -> bool {
-        self.deadline != Stamp::ZERO && self.deadline <= now
+        let deadline = self.deadline();
+        deadline != Stamp::ZERO && deadline <= now
     }
     /// Whether `SCAN`, `KEYS` and `RANDOMKEY` may return it at `now`.
     pub fn is_listed(&self, now: Stamp) -> bool {
@@ -220,7 +294,7 @@ impl Record {
     #[inline(always)]
     pub fn weight(&self) -> u64 {
         match &self.value {
-            Value::String(bytes) => bytes.len() as u64 + RECORD_OVERHEAD,
+            Value::String(bytes) => Record::string_range(self.head, bytes).end as u64 + RECORD_OVERHEAD,
             Value::Other(_) => self.weight_of_view(),
         }
     }
@@ -231,7 +305,7 @@ impl Record {
             View::Collection(collection) => collection.encoded_len() as u64,
             View::Page(page) => return pages::weight(&page.node),
         };
-        u64::from(self.key_len) + value + RECORD_OVERHEAD
+        self.key().len() as u64 + value + RECORD_OVERHEAD
     }
 
     /// The logical bytes of the whole value, which a copy adds to the store.
@@ -248,7 +322,7 @@ impl Record {
     /// At least the length of any string that a reply can take from it.
     #[inline]
     pub fn longest(&self) -> usize {
-        let key_len = self.key_len as usize;
+        let key_len = self.key().len();
         match self.view() {
             View::String(value) => key_len + value.len(),
             View::Hash(fields) | View::Object(_, fields) => key_len.max(fields.longest()),
@@ -261,7 +335,7 @@ impl Record {
     #[inline(always)]
     pub fn lengths(&self) -> (u64, u64) {
         match &self.value {
-            Value::String(bytes) => (bytes.len() as u64, self.weight()),
+            Value::String(_) => (self.weight() - RECORD_OVERHEAD, self.weight()),
             Value::Other(_) => self.lengths_of_view(),
         }
     }
@@ -270,25 +344,39 @@ impl Record {
         (self.longest() as u64, self.size())
     }
 
+    /// Its string, if it has this key, has never had a deadline, and is no reference.
+    #[inline(always)]
+    pub(super) fn plain_string_mut(&mut self, key: &[u8]) -> Option<&mut [u8]> {
+        let Value::String(bytes) = &mut self.value else { return None };
+        let (own, string) = bytes.split_at_mut((self.head & KEY_LEN) as usize);
+        (self.head & HAS_DEADLINE == 0 && own == key && !is_reference(string)).then_some(string)
+    }
     /// Makes it a string; returns the old record unless that was a string.
-    #[inline]
-    pub fn set_string(&mut self, key: &[u8], value: &[u8]) -> Option<Record> {
+    #[inline(always)]
+    pub fn set_string(&mut self, key: &[u8], value: &[u8], deadline: Stamp) -> Option<Record> {
         if let Value::String(bytes) = &mut self.value
-            && bytes.len() == key.len() + value.len()
+            && let range = Record::string_range(self.head, bytes)
+            && range.len() == value.len()
         {
-            bytes[key.len()..].copy_from_slice(value);
+            bytes[range].copy_from_slice(value);
+            if self.deadline() != deadline {
+                self.set_deadline(deadline);
+            }
             return None;
         }
-        let old = std::mem::replace(self, Record::string(self.mark, key, value, self.deadline));
+        let old = std::mem::replace(self, Record::string(self.mark(), key, value, deadline));
         (!matches!(old.view(), View::String(_))).then_some(old)
     }
-    /// The key and the string behind it, to be changed behind `Record::key_len`. `None` if it is no string.
+    /// The key with the string behind it, and the key's length. `None` if it is no string.
     pub fn string_mut(&mut self) -> Option<(&mut Vec<u8>, usize)> {
+        let deadline = self.deadline();
         if let Value::String(bytes) = &mut self.value {
-            self.value = Other::Growing(std::mem::take(bytes).into_vec()).into();
+            let (range, mut bytes) =
+                (Record::string_range(self.head, bytes), std::mem::take(bytes).into_vec());
+            bytes.truncate(range.end);
+            *self = Record::other(self.mark(), Other::Growing(bytes, range.start), deadline);
         }
-        let key_len = self.key_len as usize;
-        if let Other::Growing(bytes) = self.other_mut()? { Some((bytes, key_len)) } else { None }
+        if let Other::Growing(bytes, key_len) = self.other_mut()? { Some((bytes, *key_len)) } else { None }
     }
     #[inline]
     pub fn fields_mut(&mut self) -> Option<&mut Fields> {
@@ -304,12 +392,12 @@ impl Record {
     /// The fields, if it consists of fields.
     pub fn into_fields(self) -> Option<Fields> {
         let Value::Other(other) = self.value else { return None };
-        if let Other::Hash(hash) = *other { Some(hash.fields) } else { None }
+        if let Other::Hash(hash) = other.0 { Some(hash.fields) } else { None }
     }
 
     #[inline]
     fn other_mut(&mut self) -> Option<&mut Other> {
-        if let Value::Other(other) = &mut self.value { Some(other) } else { None }
+        if let Value::Other(other) = &mut self.value { Some(&mut other.0) } else { None }
     }
 }
 
@@ -323,8 +411,23 @@ mod tests {
         record.string_mut().unwrap().0.extend_from_slice(b"bc");
         assert_eq!((record.key(), record.weight()), (&b"key"[..], RECORD_OVERHEAD + 6));
         assert!(matches!(record.clone().renamed(1, b"k").view(), View::String(b"abc")));
-        assert!(record.set_string(b"key", b"xyz").is_none());
+        assert!(record.set_string(b"key", b"xyz", Stamp::ZERO).is_none());
         assert!(matches!(record.view(), View::String(b"xyz")));
+    }
+
+    #[test]
+    fn a_deadline_changes_neither_the_string_nor_the_weight() {
+        for key in [0, 3, KEY_LEN - 1, KEY_LEN, 1 << 17].map(|len| vec![b'k'; len as usize]) {
+            let mut record = Record::string(u32::MAX, &key, b"a", Stamp::ZERO);
+            let weight = record.weight();
+            for (step, deadline) in [7, 0, u64::MAX, 3].map(Stamp).into_iter().enumerate() {
+                record.set_deadline(deadline);
+                assert!(step < 2 || record.string_mut().unwrap().1 == key.len());
+                assert!(record.key() == key && matches!(record.view(), View::String(b"a")));
+                assert_eq!((record.deadline(), record.weight(), record.mark()), (deadline, weight, u32::MAX));
+                assert!(record.is_before(rank_end(record.rank())));
+            }
+        }
     }
 
     #[test]
@@ -333,10 +436,10 @@ mod tests {
         fields.set(1, b"f", b"v");
         let mut record = Record::hash(9, b"key", fields, Stamp(5));
         assert_eq!(
-            record.set_string(b"key", b"value").and_then(Record::into_fields).map(|f| f.len()),
+            record.set_string(b"key", b"value", Stamp(5)).and_then(Record::into_fields).map(|f| f.len()),
             Some(1)
         );
-        assert!(record.set_string(b"key", b"other").is_none());
+        assert!(record.set_string(b"key", b"other", Stamp(5)).is_none());
         assert!(
             (record.mark(), record.key()) == (9, b"key") && matches!(record.view(), View::String(b"other"))
         );

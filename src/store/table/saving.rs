@@ -5,10 +5,10 @@
 //! when its chunk is taken. FLUSHALL hands over the old buckets, which then no longer change.
 
 use super::bits::Bits;
-use super::bucket::Bucket;
+use super::bucket::Buckets;
 use super::lazy_free::Graveyard;
 use super::originals::Originals;
-use super::{bucket_at, format, prefetch};
+use super::{format, prefetch};
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_core::base::canary::{self, Canary};
 use std::collections::VecDeque;
@@ -24,7 +24,7 @@ pub(crate) struct Saving {
     next: usize,
     buckets: usize,
     /// The buckets to be saved, once they are no longer those of the state.
-    frozen: Option<Arc<Vec<Bucket>>>,
+    frozen: Option<Arc<Buckets>>,
     originals: Originals,
     records: u64,
     memory: u64,
@@ -63,10 +63,10 @@ impl Saving {
     }
 
     /// The records of a bucket that have this mark, or all of them, are going to change.
-    pub fn before_change(&mut self, at: usize, bucket: &Bucket, mark: Option<u32>) {
-        if self.lacks(at) && !canary::on(Canary::SaveAfterChange) && !self.originals.keep(at, bucket, mark) {
+    pub fn before_change(&mut self, at: usize, buckets: &Buckets, mark: Option<u32>) {
+        if self.lacks(at) && !canary::on(Canary::SaveAfterChange) && !self.originals.keep(at, buckets, mark) {
             self.saved.insert(at);
-            self.write(at, bucket);
+            self.write(at, buckets);
         }
     }
     /// Whether this bucket of the state is still to be saved.
@@ -79,7 +79,7 @@ impl Saving {
         self.frozen.is_none() && !self.complete
     }
     /// The state drops all its buckets: keeps them if they are what is being saved.
-    pub fn freeze(&mut self, buckets: &Arc<Vec<Bucket>>) {
+    pub fn freeze(&mut self, buckets: &Arc<Buckets>) {
         if self.waits() {
             self.frozen = Some(buckets.clone());
         }
@@ -89,20 +89,21 @@ impl Saving {
         self.memory.saturating_sub(self.taken_bytes)
     }
     /// Saves about `budget` bytes of what is left; true when all is saved. `live` are the state's buckets.
-    pub fn step(&mut self, live: &[Bucket], budget: usize) -> bool {
+    pub fn step(&mut self, live: &Buckets, budget: usize) -> bool {
         let frozen = self.frozen.take();
-        let buckets = frozen.as_ref().map_or(live, |frozen| frozen.as_slice());
+        let buckets = frozen.as_deref().unwrap_or(live);
         let mut done = 0;
         while self.next < self.buckets && done < budget {
             let at = self.next;
             if at.is_multiple_of(prefetch::GROUP_LEN) {
-                let unsaved = (at..at + prefetch::GROUP_LEN).filter(|at| !self.saved.contains(*at));
-                prefetch::whole(unsaved.map(|at| bucket_at(buckets, at)));
+                let mut unsaved =
+                    (at..self.buckets.min(at + prefetch::GROUP_LEN)).filter(|at| !self.saved.contains(*at));
+                prefetch::whole(buckets, &mut unsaved);
             }
             self.next += 1;
             done += 1;
             if self.saved.insert(at) {
-                done += self.write(at, bucket_at(buckets, at));
+                done += self.write(at, buckets);
             }
         }
         self.frozen = frozen;
@@ -131,14 +132,14 @@ impl Saving {
         graveyard.bury_originals(self.originals);
     }
 
-    fn write(&mut self, at: usize, bucket: &Bucket) -> usize {
+    fn write(&mut self, at: usize, buckets: &Buckets) -> usize {
         let changed = self.originals.take(at);
-        let records = changed.undo(bucket);
+        let mut records = changed.undo(buckets.get(at));
         if records.is_empty() {
             return 0;
         }
         let before = self.out.len();
-        format::bucket(&mut self.out, at as u32, records);
+        format::bucket(&mut self.out, at as u32, &mut records);
         let written = self.out.len() - before;
         while CHUNK_BYTES <= self.out.len() {
             self.cut(CHUNK_BYTES);

@@ -11,6 +11,7 @@ use super::budget::Budget;
 use super::interpreter::compile;
 use crate::error::CommandError;
 use mlua::{Lua, LuaOptions, StdLib};
+use quorate_core::base::Arrange;
 use quorate_core::limits::KIB;
 use std::ops::Range;
 
@@ -64,7 +65,7 @@ impl Source {
         let mut rewriter = Rewriter { code, tokens: tokens(code)?, at: 0, insertions: Vec::new() };
         rewriter.block();
         // `BASE` is the innermost call at its position.
-        rewriter.insertions.sort_by_key(|(at, insertion)| (*at, *insertion == BASE));
+        rewriter.insertions.arrange_by_key(|(at, insertion)| (*at, *insertion == BASE));
         let (mut text, mut copied) = (OPENING.to_vec(), 0);
         for (at, insertion) in rewriter.insertions {
             text.extend_from_slice(&code[std::mem::replace(&mut copied, at)..at]);

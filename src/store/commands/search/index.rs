@@ -233,7 +233,7 @@ impl Index {
             let bucket = table.bucket(self.next_bucket);
             self.next_bucket += 1;
             budget.spend(5 + 100 * bucket.len());
-            for record in bucket {
+            for record in bucket.iter() {
                 if self.schema.covers(record.key()) && !is_hidden(record.key()) {
                     self.read(table, now, record.key(), budget);
                 }
@@ -257,8 +257,8 @@ impl Index {
         };
         if let (Some(deadline), Some(record)) = (deadline, table.find(table.place(key), key)) {
             let key = Key::from(key);
-            self.deadlines.remove(&(std::mem::replace(deadline, record.deadline), key.clone()));
-            self.deadlines.extend((record.deadline != Stamp::ZERO).then_some((record.deadline, key)));
+            self.deadlines.remove(&(std::mem::replace(deadline, record.deadline()), key.clone()));
+            self.deadlines.extend((record.deadline() != Stamp::ZERO).then_some((record.deadline(), key)));
         }
     }
 
@@ -277,7 +277,7 @@ impl Index {
         let parsed =
             record.filter(|_| self.schema.is_json).map_or(0, |record| json::document_bytes(table, record));
         budget.spend(500 + 100 * self.columns.len() + bytes + 10 * parsed);
-        let deadline = record.map_or(Stamp::ZERO, |record| record.deadline);
+        let deadline = record.map_or(Stamp::ZERO, |record| record.deadline());
         if contain(|| self.replace(key, deadline, inputs, budget)).is_none() {
             self.rebuild_without(key);
         }

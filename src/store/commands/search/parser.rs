@@ -20,6 +20,7 @@ use super::text::{Pattern, is_control, is_word_byte, lowercase, query_stem, stem
 use super::tokens::{IGNORED, bare_tag, binds_tightly, escape_dollars, number_length, term_length, unescape};
 use super::vectors::Vector;
 use crate::error::CommandError;
+use quorate_core::base::Arrange;
 use quorate_core::base::level;
 use quorate_learn::distance::Metric;
 use std::collections::{BTreeMap, BTreeSet};
@@ -149,7 +150,7 @@ fn join(mut clauses: Vec<Clause>, operator: fn(Vec<Node>) -> Node) -> Clause {
     clauses.retain(|clause| is_stopword || !clause.is_stopword);
     let mut nodes: Vec<Node> = clauses.into_iter().map(|clause| clause.node).collect();
     // A distance costs the most, so it is tested last.
-    nodes.sort_by_key(|node| matches!(node, Node::Near { .. }));
+    nodes.arrange_by_key(|node| matches!(node, Node::Near { .. }));
     Clause { node: one_or(nodes, operator), is_stopword }
 }
 
@@ -752,7 +753,7 @@ impl Parser<'_> {
         self.require_dialect_2(
             !self.is_legacy && next.is_some_and(|byte| is_word_byte(*byte) || *byte == b'*'),
         )?;
-        tags.sort_unstable();
+        tags.arrange();
         nodes.extend((!tags.is_empty()).then_some(Node::Tags { field, tags }));
         Ok(self.if_indexed(field, one_or(nodes, Node::Or)))
     }

@@ -7,6 +7,7 @@ use super::parser::{self, Options};
 use super::query::{Node, Query};
 use super::schema::{FIELDS_MAX, FieldKind, Schema};
 use crate::commands::types::json::Path;
+use quorate_core::base::Arrange;
 use quorate_core::base::level;
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
@@ -249,7 +250,7 @@ impl Page {
         let sorted = if let Order::Field { field, .. } = order { Some(field) } else { None };
         self.columns.extend(sorted.filter(|_| self.loads_all).map(|field| Column::implicit(field, schema)));
         let sorted = sorted.map(|field| &schema.fields[field].attribute.name);
-        self.columns.sort_by_key(|column| match column.origin {
+        self.columns.arrange_by_key(|column| match column.origin {
             Origin::Distance(probe) => (0, probe),
             _ => (1, usize::from(Some(&column.name) != sorted)),
         });

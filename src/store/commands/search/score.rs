@@ -5,6 +5,7 @@ use super::index::{Document, Index, Value};
 use super::query::Terms;
 use super::schema::FieldKind;
 use super::source::GAP;
+use quorate_core::base::Arrange;
 use std::collections::BTreeMap;
 
 /// Redis computes parts of the formula in single precision, which shows from the seventh digit on.
@@ -49,7 +50,7 @@ impl Frequencies {
             };
             let mut words: Vec<&Term> = values[at].terms().iter().collect();
             // A dictionary has one copy of each word, and addresses are faster to sort than texts.
-            words.sort_unstable_by_key(|word| word.as_ptr());
+            words.arrange_by_key(|word| word.as_ptr());
             for equal in words.chunk_by(|a, b| Term::ptr_eq(a, b)) {
                 let word = equal[0];
                 if **word == *GAP
@@ -69,7 +70,7 @@ impl Frequencies {
                 }
             }
         }
-        sorted.sort_unstable();
+        sorted.arrange();
         sorted.dedup_by(|next, kept| {
             let is_same = (next.form, next.field, &next.text) == (kept.form, kept.field, &kept.text);
             kept.count = kept.count.saturating_add(if is_same { next.count } else { 0 });

@@ -139,7 +139,8 @@ impl Internal<'_> {
         let start = u32::from_le_bytes(start.try_into().map_err(|_| CommandError::Cursor)?);
         let is_wanted = |record: &&Record| record.key().starts_with(prefix) && !record.is_expired(state.now);
         let mut visited = 0;
-        for (at, bucket) in state.table.buckets().iter().enumerate().skip(start as usize) {
+        for at in start as usize..state.table.bucket_count() {
+            let bucket = state.table.bucket(at);
             // The order within a bucket differs between replicas, and their replies must not.
             if let Some(key) = bucket.iter().filter(is_wanted).map(Record::key).min() {
                 return Ok(Answer::Key(key));

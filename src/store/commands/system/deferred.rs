@@ -18,7 +18,7 @@ use crate::error::{CommandError, Outcome};
 use crate::table::collection::{self, Reader};
 use crate::table::fields::Fields;
 use crate::table::record::{Kind, View};
-use quorate_core::base::{GROUP_ONE, level};
+use quorate_core::base::{Arrange, GROUP_ONE, level};
 use quorate_core::catalog::node_at;
 use quorate_core::limits::is_client;
 use quorate_core::machine::Replies;
@@ -157,7 +157,7 @@ fn forget(state: &mut State, key: &[u8], floor: u64) {
         state.look_object(key, Kind::Audit).ok().flatten().into_iter().flat_map(|fields| fields.items());
     let mut sequences: Vec<u64> =
         fields.filter_map(|field| Some(u64::from_be_bytes(field.name().try_into().ok()?))).collect();
-    sequences.sort_unstable();
+    sequences.arrange();
     let excess = (sequences.len() + 1).saturating_sub(BATCH_WRITES_MAX);
     for sequence in &sequences[..sequences.partition_point(|sequence| *sequence < floor).max(excess)] {
         state.remove_object_field(key, &sequence.to_be_bytes());
@@ -187,10 +187,10 @@ fn version(state: &State, key: &[u8]) -> Result<u64, CommandError> {
     let mut add = |parts: &[&[u8]]| {
         parts.iter().for_each(|part| _ = hasher.update(&(part.len() as u32).to_le_bytes()).update(part));
     };
-    add(&[&record.deadline.0.to_le_bytes()]);
+    add(&[&record.deadline().0.to_le_bytes()]);
     let mut add_fields = |kind: Kind, fields: &Fields| {
         let mut items: Vec<_> = fields.items().iter().map(|field| [field.name(), field.value()]).collect();
-        items.sort_unstable();
+        items.arrange();
         add(&[&[kind as u8]]);
         items.iter().for_each(|item| add(item));
     };

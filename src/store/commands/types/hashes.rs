@@ -16,7 +16,7 @@ use crate::table::collection::{Key, Reader, Tree, Type};
 use crate::table::fields::{Fields, ORDERED_MAX};
 use crate::table::locator::Locator;
 use crate::table::record::{Record, View};
-use quorate_core::base::{Stamp, level};
+use quorate_core::base::{Arrange, Stamp, level};
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
 
@@ -299,10 +299,10 @@ impl<'k> Writer<'k> {
     #[cold]
     fn convert(&mut self, state: &mut State) {
         let record = state.table.take(self.record.place, self.record.key).expect("it was just changed");
-        let deadline = record.deadline;
+        let deadline = record.deadline();
         let fields = record.into_fields().expect("it was just changed");
         let mut sorted: Vec<_> = fields.items().iter().map(|f| (Key::hashed(f.name()), f.value())).collect();
-        sorted.sort_unstable_by_key(|(key, _)| *key);
+        sorted.arrange_by_key(|(key, _)| *key);
         let mut editor = Editor::replacing(state, self.record.key, Type::Hash);
         sorted.into_iter().for_each(|(key, value)| _ = editor.add(FIELDS, key, value));
         state.put_deadline(self.record.place, self.record.key, deadline);

@@ -107,7 +107,7 @@ pub(crate) fn set(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) 
         Err(_) if !options.get && options.only_if_equal.is_none() => Some(&[][..]),
         Err(wrong_type) => return Err(wrong_type),
     };
-    let kept = found.filter(|_| options.keep_deadline).map_or(Stamp::ZERO, |r| r.deadline);
+    let kept = found.filter(|_| options.keep_deadline).map_or(Stamp::ZERO, |r| r.deadline());
     let allowed = options.allow(state, current);
     if options.get {
         reply.value_or_null(current);
@@ -176,7 +176,7 @@ pub(crate) fn getex(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>
     }
     let (now, level) = (state.now, state.level);
     let (place, found) = state.settle(key);
-    let expires = found.is_some_and(|record| record.deadline != Stamp::ZERO);
+    let expires = found.is_some_and(|record| record.deadline() != Stamp::ZERO);
     let Some(value) = found.map(as_string).transpose()? else {
         reply.null();
         return Ok(());
@@ -263,7 +263,7 @@ fn overwrite(
 ) -> Result<usize, CommandError> {
     let level = state.level;
     let (place, found) = state.settle(key);
-    let (stored, deadline) = (found.map(as_string).transpose()?, found.map_or(Stamp::ZERO, |r| r.deadline));
+    let (stored, deadline) = (found.map(as_string).transpose()?, found.map_or(Stamp::ZERO, |r| r.deadline()));
     let (old, new) = (Value::of(stored.unwrap_or_default(), level), Value::of(patch, level));
     let len = old.len();
     if patch.is_empty() && offset.is_some() {
@@ -369,7 +369,7 @@ pub(crate) fn increment(state: &mut State, op: Op, mut args: Args<'_>, reply: &m
     };
     let (place, found) = state.settle(key);
     let (value, deadline) = match found {
-        Some(record) => (parse_i64(as_string(record)?).ok_or(CommandError::NotInteger)?, record.deadline),
+        Some(record) => (parse_i64(as_string(record)?).ok_or(CommandError::NotInteger)?, record.deadline()),
         None => (0, Stamp::ZERO),
     };
     let sum = value.checked_add(by).ok_or(CommandError::IncrementOverflow)?;
@@ -384,7 +384,7 @@ pub(crate) fn incrbyfloat(state: &mut State, mut args: Args<'_>, reply: &mut Rep
     let (key, by) = (next(&mut args)?, next(&mut args)?);
     let (place, found) = state.settle(key);
     let (value, deadline) = match found {
-        Some(record) => (Float::parse(as_string(record)?).ok_or(CommandError::NotFloat)?, record.deadline),
+        Some(record) => (Float::parse(as_string(record)?).ok_or(CommandError::NotFloat)?, record.deadline()),
         None => (Float::ZERO, Stamp::ZERO),
     };
     let sum = value.sum(Float::parse(by).ok_or(CommandError::NotFloat)?)?;

@@ -211,13 +211,13 @@ impl Index {
     fn count_named(&mut self, name: &[u8], record: &Record, change: i64) {
         let is_added = 0 < change;
         self.records = self.records.wrapping_add_signed(change as isize);
-        if record.deadline != Stamp::ZERO {
+        if record.deadline() != Stamp::ZERO {
             self.expiring = self.expiring.wrapping_add_signed(change as isize);
         }
         match name {
             [] if matches!(record.view(), View::Object(Kind::Counter, _)) => self.is_active = is_added,
-            [HOLD, ..] if is_added => _ = self.holds.insert((record.deadline, record.key().into())),
-            [HOLD, ..] => _ = self.holds.remove(&(record.deadline, record.key().into())),
+            [HOLD, ..] if is_added => _ = self.holds.insert((record.deadline(), record.key().into())),
+            [HOLD, ..] => _ = self.holds.remove(&(record.deadline(), record.key().into())),
             [CHUNK, id @ ..] => {
                 let Ok(id) = id.try_into().map(u64::from_le_bytes) else { return };
                 self.outlines.0.remove(&id);

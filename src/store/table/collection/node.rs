@@ -1,10 +1,10 @@
 //! [`Node`]: one node of a collection's tree. Leaves and branches have the same layout.
 
 use super::pages::NUMBER_MAX;
+use crate::table::prefetch::Lines;
 use bytes::{Buf, BufMut};
 use quorate_resp::blob::Reference;
 use siphasher::sip::SipHasher13;
-use std::hint::black_box;
 use std::ops::Range;
 
 /// A node with more entries or more bytes is split.
@@ -134,21 +134,19 @@ impl Node {
         start..start + u32::from_le_bytes(*len) as usize
     }
 
-    /// Starts loading the first and the last slot. Unlike `prefetch_slots` it has no loop, so many calls overlap.
+    /// What a search reads first.
     #[inline(always)]
-    pub(crate) fn prefetch_ends(&self) {
-        if let [first, .., last] = &self.slots[..] {
-            black_box(first.at ^ last.at);
-        }
-    }
-    /// Starts loading what a search reads into the cache.
-    pub(crate) fn prefetch_slots(&self) {
-        let last = self.slots.last().map_or(0, |slot| slot.at);
-        black_box(self.slots.chunks(4).fold(last, |sum, line| sum ^ line[0].at));
+    pub(crate) fn slot_lines(&self) -> Lines {
+        Lines::of(&self.slots[..])
     }
     /// The entry or child that a search for this order will probably find. It reads no name.
     pub(crate) fn guess(&self, order: u64) -> usize {
         self.slots.get(1..).map_or(0, |slots| slots.partition_point(|slot| slot.order <= order))
+    }
+    /// Whether the order lies between those of its first and its last entry.
+    pub(crate) fn spans(&self, order: u64) -> bool {
+        let ends = self.slots.first().zip(self.slots.last());
+        ends.is_some_and(|(first, last)| (first.order..=last.order).contains(&order))
     }
     /// About the bytes of an entry, to be prefetched. This reads none of them.
     pub(crate) fn bytes_near(&self, index: usize) -> &[u8] {
@@ -170,6 +168,12 @@ impl Node {
         self.search_among(&self.slots[1..], key).map_or_else(|after| after, |at| at + 1)
     }
     fn search_among(&self, slots: &[Slot], key: Key<'_>) -> Result<usize, usize> {
+        // Hashed orders are nearly always distinct, and a search by order alone has no branch to mispredict.
+        let at = slots.partition_point(|slot| slot.order < key.order);
+        let Some(first) = slots.get(at).filter(|slot| slot.order == key.order) else { return Err(at) };
+        if self.name(*first) == key.name {
+            return Ok(at);
+        }
         slots.binary_search_by(|slot| slot.order.cmp(&key.order).then_with(|| self.name(*slot).cmp(key.name)))
     }
     /// The child of a branch that holds the rank, and the rank within it. The rank after the last entry belongs to the last child.

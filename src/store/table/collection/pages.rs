@@ -69,7 +69,24 @@ pub(crate) struct Address {
     pub key: [u8; KEY_BYTES],
 }
 
+/// A short form of an [`Address`] within one collection. The page may be gone.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Hint {
+    pub place: Place,
+    number: u32,
+}
+
+impl Hint {
+    #[inline]
+    pub fn address(self, id: u64) -> Address {
+        Address { place: self.place, key: key_of(id, self.number.into()) }
+    }
+}
+
 impl Address {
+    pub fn hint(&self) -> Hint {
+        Hint { place: self.place, number: (&self.key[KEY_BYTES - 8..]).get_u32_le() }
+    }
     pub fn new(table: &Table, id: u64, number: u64) -> Address {
         let key = key_of(id, number);
         Address { place: table.place(&key), key }

@@ -1,10 +1,11 @@
 //! Reads a collection: [`Reader`] gives its trees, and a [`Tree`] finds entries by key or by rank.
 
 use super::node::{EMPTY, Entry, Key, Node};
-use super::pages::Address;
+use super::pages::{Address, Hint};
 use super::{Collection, Type};
 use crate::table::Table;
-use crate::table::prefetch::{self, Group};
+use crate::table::prefetch::{self, Group, Lines};
+use crate::table::record::{Record, View};
 use std::ops::Range;
 
 #[derive(Clone, Copy)]
@@ -66,13 +67,29 @@ impl<'a> Tree<'a> {
                 .collect();
             prefetch::records(self.table, &pages.iter().map(|page| page.place).collect::<Group<_>>());
             let nodes: Group<&Node> = pages.iter().map(|page| page.node(self.table)).collect();
-            nodes.iter().for_each(|node| node.prefetch_ends());
-            nodes.iter().for_each(|node| node.prefetch_slots());
-            entries = (0..orders.len()).map(|at| (nodes[at], nodes[at].guess(orders[at]))).collect();
-            let bytes: Group<&[u8]> = entries.iter().map(|(node, index)| node.bytes_near(*index)).collect();
-            bytes.iter().for_each(|bytes| prefetch::bytes(bytes));
+            entries = prefetch_entries(&nodes, orders);
         }
         pages
+    }
+    /// Like `prefetch`, but tries these leaves instead of descending. Returns the orders that are not within theirs.
+    pub fn prefetch_in(self, leaves: &[Hint], orders: &[u64]) -> Group<u64> {
+        prefetch::records(self.table, &leaves.iter().map(|leaf| leaf.place).collect::<Group<_>>());
+        let node = |leaf: &Hint| match self.table.search(leaf.place).next().map(Record::view) {
+            Some(View::Page(page)) if page.node.is_leaf() => &page.node,
+            _ => &EMPTY,
+        };
+        let nodes: Group<&Node> = leaves.iter().map(node).collect();
+        prefetch_entries(&nodes, orders);
+        let mut missed = Group::new();
+        nodes
+            .iter()
+            .zip(orders)
+            .filter(|(node, order)| !node.spans(**order))
+            .for_each(|(_, order)| missed.push(*order));
+        missed
+    }
+    pub fn id(self) -> u64 {
+        self.id
     }
     /// The number of entries below the key.
     pub fn rank(self, key: Key<'_>) -> usize {
@@ -137,6 +154,16 @@ impl<'a> Tree<'a> {
         };
         (0..children).map(check).sum()
     }
+}
+
+/// Prefetches the entry or child of each node that a search for its order will probably find, and returns those.
+fn prefetch_entries<'a>(nodes: &[&'a Node], orders: &[u64]) -> Group<(&'a Node, usize)> {
+    prefetch::all(nodes.iter().map(|node| node.slot_lines()));
+    let entries: Group<_> =
+        nodes.iter().zip(orders).map(|(node, order)| (*node, node.guess(*order))).collect();
+    let bytes: Group<&[u8]> = entries.iter().map(|(node, index)| node.bytes_near(*index)).collect();
+    prefetch::all(bytes.iter().map(|bytes| Lines::of(*bytes)));
+    entries
 }
 
 /// Descends from the root once for each leaf.

@@ -14,7 +14,7 @@ use crate::error::{CommandError, Outcome};
 use crate::table::audit;
 use crate::table::fields::Fields;
 use crate::table::record::Kind;
-use quorate_core::base::{GROUP_ONE, level};
+use quorate_core::base::{Arrange, GROUP_ONE, level};
 use quorate_core::limits::{KIB, is_client};
 use quorate_resp::acl::{
     ADMIN_BYTES_PER_SECOND_MIN, DEFAULT, DELETE_USERS, GROUP_FIELD, LOGINS, Listener, Logins, Quota,
@@ -75,7 +75,7 @@ pub(crate) fn read(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
         return Ok(());
     }
     let mut pairs: Vec<_> = pairs(state).collect();
-    pairs.sort_unstable();
+    pairs.arrange();
     reply.bulk(&encode_list(&pairs.into_iter().flat_map(|(name, value)| [name, value]).collect::<Vec<_>>()));
     Ok(())
 }

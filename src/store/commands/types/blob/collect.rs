@@ -10,7 +10,7 @@ use crate::commands::state::State;
 use crate::commands::types::strings::next;
 use crate::error::{CommandError, Outcome};
 use crate::table::chunks::{HOLD, PREFIX, chunk_key};
-use quorate_core::base::{Stamp, level};
+use quorate_core::base::{Arrange, Stamp, level};
 use quorate_core::limits::LARGE_VALUE_BYTES_MAX;
 use quorate_resp::batch::Args;
 use quorate_resp::blob::{GRACE_MS, HOLD_MS, Part, Reference};
@@ -61,7 +61,7 @@ fn collect(state: &mut State) {
     let mut retired = recent.released;
     retired.extend(recent.released_before);
     retired.retain(|chunk| state.table.blobs().is_retired(*chunk));
-    retired.sort_unstable();
+    retired.arrange();
     retired.dedup();
     for chunks in retired.chunks(LARGE_VALUE_BYTES_MAX / CHUNK_BYTES) {
         put_hold(state, &Reference::encode(chunks.iter().map(|&chunk| Part { chunk, len: 0 })), GRACE_MS);
@@ -92,6 +92,6 @@ pub(crate) fn hold(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>)
 fn put_hold(state: &mut State, reference: &[u8], duration_ms: u64) {
     let key = [&PREFIX[..], &[HOLD], &blake3::hash(reference).as_bytes()[..16]].concat();
     let deadline = Stamp(state.now.0.saturating_add(duration_ms).min(i64::MAX as u64));
-    let deadline = state.look(&key).map_or(deadline, |hold| hold.deadline.max(deadline));
+    let deadline = state.look(&key).map_or(deadline, |hold| hold.deadline().max(deadline));
     state.put_string(state.table.place(&key), &key, reference, deadline);
 }

@@ -224,11 +224,6 @@ impl Replica {
         self.assign(state, Name::of(key, Kind::String), value);
     }
 
-    fn assign(&mut self, state: &mut State, name: Name<'_>, value: &[u8]) {
-        let old = self.item(state, name);
-        self.write(state, (name, &old), (Content::Value(value.to_vec()), self.clock), |_| false);
-    }
-
     /// An increment supersedes only the own previous one, so those of other replicas add up.
     fn add(&mut self, state: &mut State, name: Name<'_>, by: i64) {
         let (old, me) = (self.item(state, name), self.me);
@@ -273,7 +268,7 @@ impl Replica {
             return;
         }
         let name = Name::of(key, Kind::Deadline);
-        match state.table.find(state.table.place(key), key).map_or(Stamp::ZERO, |record| record.deadline) {
+        match state.table.find(state.table.place(key), key).map_or(Stamp::ZERO, |record| record.deadline()) {
             // The tombstone of an expired deadline stays, because a newer one would defeat a concurrent renewal.
             Stamp::ZERO if items::get(state, name).is_deleted() => {}
             Stamp::ZERO => self.delete(state, name, self.clock),

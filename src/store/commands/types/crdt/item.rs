@@ -10,7 +10,7 @@
 
 use crate::numbers::parse_i64;
 use bytes::{Buf, BufMut};
-use quorate_core::base::NodeId;
+use quorate_core::base::{Arrange, NodeId};
 use quorate_core::wire::crdt::{Dot, VersionVector};
 use smallvec::SmallVec;
 use std::borrow::Cow;
@@ -168,9 +168,11 @@ pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.put_slice(bytes);
 }
 
+#[inline]
 pub(super) fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let length = bytes.try_get_u32_le().ok()?;
-    bytes.split_off(..length as usize)
+    let (length, rest) = bytes.split_first_chunk()?;
+    *bytes = rest;
+    bytes.split_off(..u32::from_le_bytes(*length) as usize)
 }
 
 /// Invariant: the dots of the versions rise.
@@ -205,7 +207,7 @@ impl Item {
     pub fn values(&self) -> Vec<&Version> {
         let mut values: Vec<_> =
             self.0.iter().filter(|one| one.value().is_some() && !self.is_shadowed(one)).collect();
-        values.sort_unstable_by_key(|version| std::cmp::Reverse(version.priority()));
+        values.arrange_by_key(|version| std::cmp::Reverse(version.priority()));
         values
     }
 
@@ -239,7 +241,7 @@ impl Item {
         let earlier = self.0.iter().flat_map(|version| version.resets.iter().copied());
         let mut resets: Vec<_> =
             earlier.chain(self.0.iter().filter_map(|one| Some((one.dot, one.count()?)))).collect();
-        resets.sort_unstable_by_key(|(dot, _)| std::cmp::Reverse(*dot));
+        resets.arrange_by_key(|(dot, _)| std::cmp::Reverse(*dot));
         resets.dedup_by_key(|(dot, _)| dot.node);
         resets
     }
@@ -294,5 +296,62 @@ impl<'a> Change<'a> {
         let name = Name::decode(take_bytes(bytes)?)?;
         let dots = (0..bytes.try_get_u16_le().ok()?).map(|_| Dot::decode(bytes)).collect::<Option<_>>()?;
         Some(Change { name, dots, version: Version::decode(bytes)? })
+    }
+}
+
+/// A version that is a value and resets nothing, read in place.
+pub(super) struct Plain<'a> {
+    pub dot: Dot,
+    pub time: u64,
+    pub value: &'a [u8],
+    pub encoded: &'a [u8],
+}
+
+/// No resets, and the tag of `Content::Value`.
+const PLAIN: [u8; 2] = [0, 1];
+
+impl<'a> Plain<'a> {
+    #[inline(always)]
+    pub fn decode(bytes: &mut &'a [u8]) -> Option<Plain<'a>> {
+        let all = *bytes;
+        let dot = Dot::decode(bytes)?;
+        let (time, rest) = bytes.split_first_chunk()?;
+        *bytes = rest.strip_prefix(&PLAIN)?;
+        let value = take_bytes(bytes)?;
+        Some(Plain { dot, time: u64::from_le_bytes(*time), value, encoded: &all[..all.len() - bytes.len()] })
+    }
+}
+
+/// The usual [`Change`], read in place: a plain version that is its item's only one.
+pub(super) struct Overwrite<'a> {
+    pub name: Name<'a>,
+    pub encoded_name: &'a [u8],
+    pub version: Plain<'a>,
+}
+
+impl<'a> Overwrite<'a> {
+    pub fn encode(out: &mut Vec<u8>, name: Name<'_>, (dot, time): (Dot, u64), value: &[u8]) {
+        put_bytes(out, &name.encode());
+        out.put_u16_le(1);
+        dot.encode(out);
+        dot.encode(out);
+        out.put_u64_le(time);
+        out.put_slice(&PLAIN);
+        put_bytes(out, value);
+    }
+    /// Takes nothing from `bytes` if they begin with another kind of change.
+    pub fn decode(bytes: &mut &'a [u8]) -> Option<Overwrite<'a>> {
+        let mut rest = *bytes;
+        let encoded_name = take_bytes(&mut rest)?;
+        rest = rest.strip_prefix(&1u16.to_le_bytes())?;
+        let (name, only) = (Name::decode(encoded_name)?, Dot::decode(&mut rest)?);
+        let version = Plain::decode(&mut rest).filter(|version| version.dot == only)?;
+        *bytes = rest;
+        Some(Overwrite { name, encoded_name, version })
+    }
+    pub fn to_change(&self) -> Change<'a> {
+        let Plain { dot, time, value, .. } = self.version;
+        let version = Version { dot, time, resets: Vec::new(), content: Content::Value(value.to_vec()) };
+        Change { name: self.name, dots: SmallVec::from_slice(&[dot]), version }
     }
 }

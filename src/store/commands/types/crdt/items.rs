@@ -8,13 +8,15 @@
 //! ```
 
 use super::Replica;
-use super::item::{Change, Content, Item, Kind, Name, Version};
+use super::item::{Change, Content, Item, Kind, Name, Overwrite, Plain, Version};
 use crate::commands::state::State;
 use crate::commands::types::collection::editor::Editor;
 use crate::table::chunks::PREFIX;
-use crate::table::collection::pages::Address;
+use crate::table::collection::node::Entry;
+use crate::table::collection::pages::{Address, Hint};
 use crate::table::collection::{Key, Reader, Type};
-use crate::table::prefetch::{GROUP_LEN, Group};
+use crate::table::prefetch::Group;
+use crate::table::work;
 use bytes::{Buf, BufMut};
 use quorate_core::base::NodeId;
 use quorate_core::wire::crdt::{Dot, VersionVector};
@@ -26,8 +28,8 @@ const KEY: [u8; PREFIX.len() + 1] = {
 };
 pub(super) const ITEMS: usize = 0;
 pub(super) const STAGED: usize = 1;
-/// Enough that few keys of a group share one.
-const LEAF_HINTS: usize = 8 * GROUP_LEN;
+/// There is about one hint for each item, up to this many.
+const LEAF_HINTS_MAX: usize = 1 << 20;
 
 pub(super) fn reader(state: &State) -> Reader<'_> {
     crate::commands::types::collection::read(state, &KEY, Type::Hash)
@@ -45,11 +47,17 @@ fn order(key: &[u8]) -> u64 {
 }
 
 fn decode(state: &State, name: Name<'_>, bytes: &[u8]) -> Item {
-    state.measure(
-        crate::table::work::LOOKUP
-            + crate::table::work::of_bytes(name.key.len() + name.element.len() + bytes.len()),
-    );
+    measure(state, name, bytes);
     Item::decode(bytes)
+}
+
+fn measure(state: &State, name: Name<'_>, bytes: &[u8]) {
+    state.measure(work::LOOKUP + work::of_bytes(name.key.len() + name.element.len() + bytes.len()));
+}
+
+/// Which of `count` equal ranges holds the order.
+fn range_of(order: u64, count: usize) -> usize {
+    (((order >> (Key::HASH_BITS - 32)) * count as u64) >> 32) as usize
 }
 
 pub(super) fn get(state: &State, name: Name<'_>) -> Item {
@@ -95,18 +103,75 @@ impl Replica {
     }
 
     pub(super) fn prefetch(&mut self, state: &State, keys: &[&[u8]]) {
-        if 1 < keys.len() {
-            let orders: Group<u64> = keys.iter().map(|key| order(key)).collect();
-            self.tree.prefetch(&orders);
-            for (leaf, order) in reader(state).tree(ITEMS).prefetch(&orders).iter().zip(&orders) {
-                self.leaves.resize(LEAF_HINTS, None);
-                self.leaves[*order as usize % LEAF_HINTS] = Some(*leaf);
-            }
+        let (tree, (hints, id)) = (reader(state).tree(ITEMS), &mut self.leaves);
+        let count = (tree.len() / 2).next_power_of_two().min(LEAF_HINTS_MAX);
+        if !(count..=4 * count).contains(&hints.len()) {
+            *hints = vec![Hint::default(); count];
+        }
+        *id = tree.id();
+        let (orders, count): (Group<u64>, _) = (keys.iter().map(|key| order(key)).collect(), hints.len());
+        self.tree.prefetch(&orders);
+        let leaves: Group<Hint> = orders.iter().map(|order| hints[range_of(*order, count)]).collect();
+        let missed = tree.prefetch_in(&leaves, &orders);
+        if missed.is_empty() {
+            return;
+        }
+        for (leaf, order) in tree.prefetch(&missed).iter().zip(&missed) {
+            hints[range_of(*order, count)] = leaf.hint();
         }
     }
 
     fn leaf_hint(&self, order: u64) -> Option<Address> {
-        *self.leaves.get(order as usize % LEAF_HINTS)?
+        let (hints, id) = &self.leaves;
+        Some(hints.get(range_of(order, hints.len()))?.address(*id))
+    }
+
+    /// Does what `item` and `put` would, without decoding, if the item's only version is a plain value that `supersedes` accepts.
+    /// Returns whether the value differs, or `None` if it has done nothing.
+    pub(super) fn overwrite(
+        &mut self,
+        state: &mut State,
+        new: &Overwrite<'_>,
+        supersedes: impl Fn(Dot) -> bool,
+    ) -> Option<bool> {
+        let key = Key::new(order(new.name.key), new.encoded_name);
+        let leaf = self.leaf_hint(key.order)?;
+        let (node, index) = leaf.find(&state.table, key)?;
+        let mut rest = node.entry(index).value;
+        let old = Plain::decode(&mut rest).filter(|old| rest.is_empty() && supersedes(old.dot))?;
+        measure(state, new.name, old.encoded);
+        let (total, differs, value) =
+            (self.vector.total(), old.value != new.version.value, new.version.encoded);
+        self.tree.toggle(key.order, old.dot, total);
+        self.tree.toggle(key.order, new.version.dot, total);
+        if old.encoded.len() == value.len() && node.has_space(0, 0) {
+            state.table.update_page(leaf.place, &leaf.key, |node| node.replace(index, Entry { key, value }));
+        } else {
+            editor(state).put_near(Some(leaf), ITEMS, key, value);
+        }
+        Some(differs)
+    }
+
+    /// Gives an item a value that supersedes all its versions.
+    pub(super) fn assign(&mut self, state: &mut State, name: Name<'_>, value: &[u8]) {
+        // The update holds the bytes that the item needs.
+        if let Some((context, mut changes)) =
+            self.unsent.take_if(|(_, all)| all.len() <= super::UPDATE_BYTES_MAX)
+        {
+            let (start, dot) = (changes.len(), self.next_dot());
+            Overwrite::encode(&mut changes, name, (dot, self.clock), value);
+            let change = Overwrite::decode(&mut &changes[start..]);
+            let is_done = change.and_then(|change| self.overwrite(state, &change, |_| true)).is_some();
+            if !is_done {
+                changes.truncate(start);
+            }
+            self.unsent = Some((context, changes));
+            if is_done {
+                return self.vector.insert(dot);
+            }
+        }
+        let old = self.item(state, name);
+        self.write(state, (name, &old), (Content::Value(value.to_vec()), self.clock), |_| false);
     }
 
     /// Like `get`, and faster for an item that exists and was prefetched.

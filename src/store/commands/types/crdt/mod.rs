@@ -65,8 +65,8 @@ pub(crate) struct Replica {
     elements: BTreeMap<u64, usize>,
     /// Invariant: the number of deadline items, tombstones included. Without any, a write need not look for its key's.
     deadline_items: usize,
-    /// Hints from `prefetch`: the leaves of recent keys, by their hashes.
-    leaves: Vec<Option<pages::Address>>,
+    /// Hints from `prefetch`: a leaf for each range of the keys' hashes, and the id of their collection.
+    leaves: (Vec<pages::Hint>, u64),
     hidden: expiry::HiddenKeys,
     /// During a merge: the names of the items to restore, each with the dot of its tombstone.
     wrongly_expired: Vec<(Vec<u8>, Dot)>,
@@ -97,7 +97,7 @@ impl Replica {
             tombstones: BTreeMap::new(),
             elements: BTreeMap::new(),
             deadline_items: 0,
-            leaves: Vec::new(),
+            leaves: Default::default(),
             hidden: Default::default(),
             wrongly_expired: Vec::new(),
             is_admitted: None,

@@ -1,6 +1,6 @@
 //! The entries that hold a packet instead of a client's commands.
 
-use super::item::{Change, Item, Name};
+use super::item::{Change, Item, Kind, Name, Overwrite};
 use super::{Replica, Statistics, items, view, with_replica};
 use crate::commands::execute::refuse;
 use crate::commands::state::State;
@@ -85,27 +85,52 @@ impl Replica {
             return;
         }
         let Update { mut context, last, mut changes } = update;
-        let mut changes = std::iter::from_fn(|| Change::decode(&mut changes)).fuse();
+        let next = || match Overwrite::decode(&mut changes) {
+            Some(change) => Some((change.name.key, change.version.dot, Ok(change))),
+            None => Change::decode(&mut changes).map(|it| (it.name.key, it.version.dot, Err(Box::new(it)))),
+        };
+        let mut changes = std::iter::from_fn(next).fuse();
         let mut group = Vec::new();
         loop {
             group.extend(changes.by_ref().take(GROUP_LEN));
             if group.is_empty() {
                 break;
             }
-            let keys: Group<&[u8]> = group.iter().map(|change| change.name.key).collect();
+            let keys: Group<&[u8]> = group.iter().map(|(key, ..)| *key).collect();
             let places: Group<Place> = keys.iter().map(|key| state.table.place(key)).collect();
             prefetch::records(&state.table, &places);
             self.prefetch(state, &keys);
-            for (change, place) in group.drain(..).zip(places) {
-                state.table.remember(Some((change.name.key, place)));
-                context.insert(change.version.dot);
-                self.merge(state, change, &context);
+            for ((key, dot, change), place) in group.drain(..).zip(places) {
+                state.table.remember(Some((key, place)));
+                context.insert(dot);
+                match change {
+                    Ok(change) => self.merge_overwrite(state, &change, &context),
+                    Err(change) => self.merge(state, *change, &context),
+                }
             }
         }
         state.table.remember(None);
         self.vector.insert(last);
         self.restore_wrongly_expired(state);
         self.statistics.updates += 1;
+    }
+
+    /// Like `merge`. A string without a deadline is shown whatever else its key holds.
+    fn merge_overwrite(&mut self, state: &mut State, change: &Overwrite<'_>, context: &VersionVector) {
+        let Overwrite { name, version, .. } = change;
+        if name.kind == Kind::String
+            && self.deadline_items == 0
+            && !self.vector.contains(version.dot)
+            && let Some(differs) =
+                self.overwrite(state, change, |old| old != version.dot && context.contains(old))
+        {
+            self.clock = self.clock.max(version.time);
+            if differs {
+                view::show(state, *name, version.value);
+            }
+        } else {
+            self.merge(state, change.to_change(), context);
+        }
     }
 
     /// Merges a change from a replica that had the writes in `context`.

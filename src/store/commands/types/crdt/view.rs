@@ -71,7 +71,7 @@ fn update_record(replica: &Replica, state: &mut State, name: Name<'_>, old: &Ite
         }
     }
     if (0 < replica.deadline_items || name.kind == Kind::Deadline)
-        && let Some(current) = state.look(key).map(|record| record.deadline)
+        && let Some(current) = state.look(key).map(|record| record.deadline())
     {
         let wanted = deadline(state, key);
         if wanted != current {
@@ -111,7 +111,7 @@ pub(super) fn deadline_and_dot(state: &State, key: &[u8]) -> Option<(Stamp, Dot)
     Some((Stamp(u64::from_le_bytes(last.value()?.try_into().ok()?)), last.dot))
 }
 
-fn show(state: &mut State, Name { key, kind, element }: Name<'_>, value: &[u8]) {
+pub(super) fn show(state: &mut State, Name { key, kind, element }: Name<'_>, value: &[u8]) {
     match kind {
         Kind::String => {
             state.put_string(state.table.place(key), key, value, Stamp::ZERO);

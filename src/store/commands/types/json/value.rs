@@ -3,6 +3,7 @@
 use super::members::{LISTED_MAX, Member, Members};
 use crate::error::CommandError;
 use indexmap::IndexMap;
+use quorate_core::base::Arrange;
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 
 /// Arrays and objects within each other. This is also the limit of the parser, so every stored document can be read again.
@@ -152,7 +153,7 @@ impl Json {
         });
         if !removed.is_empty() {
             passed += members.len();
-            removed.sort_unstable();
+            removed.arrange();
             self.remove_children(removed.into_iter());
         }
         passed

@@ -16,6 +16,7 @@ use crate::commands::types::strings::next;
 use crate::error::{CommandError, Outcome};
 use crate::table::record::Kind;
 use indexmap::IndexMap;
+use quorate_core::base::Arrange;
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
 use std::collections::BTreeMap;
@@ -163,7 +164,7 @@ fn mset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut
     let repeated =
         rewrites.values().filter(|rewrite| 1 < rewrite.changes_left).map(|rewrite| rewrite.input_bytes);
     if dialect != Dialect::Level3 || DOCUMENT_BYTES_MAX < repeated.sum() {
-        changes.sort_by_key(|(index, ..)| *index);
+        changes.arrange_by_key(|(index, ..)| *index);
     }
     let mut applied = vec![false; changes.len()];
     for of_key in changes.chunk_by(|a, b| a.0 == b.0) {
@@ -303,7 +304,7 @@ fn put_resolved(
 
 /// Sorts the locations, and drops those that lie within another.
 fn outermost(mut locations: Vec<&[u32]>) -> Vec<&[u32]> {
-    locations.sort_unstable();
+    locations.arrange();
     locations.dedup_by(|later, earlier| later.starts_with(earlier));
     locations
 }
@@ -348,7 +349,7 @@ fn put(
         }
         _ => {
             // Descendants come first: once their ancestor has changed, their locations mean something else.
-            locations.sort_unstable_by(|a, b| b.cmp(a));
+            locations.arrange_by(|a, b| b.cmp(a));
             locations.dedup();
             check_copies(&locations, value.depth(), size, cost)?;
             for (location, value) in locations.iter().zip(repeat_n(value, locations.len())) {
@@ -441,7 +442,7 @@ fn remove(root: &mut Json, locations: Vec<&[u32]>) -> usize {
         .filter_map(|location| location.split_last())
         .map(|(at, parent)| (parent, *at))
         .collect();
-    removals.sort_unstable();
+    removals.arrange();
     // In reverse, a container loses its children before any ancestor shifts its position.
     for siblings in removals.chunk_by(|a, b| a.0 == b.0).rev() {
         if let Some(parent) = root.descend(siblings[0].0) {

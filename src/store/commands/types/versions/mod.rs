@@ -10,6 +10,7 @@ use crate::commands::state::State;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::integer;
 use history::{History, Version};
+use quorate_core::base::Arrange;
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
 use quorate_resp::versions::{DATA_BYTES_MAX, LISTED_MAX, NAME_BYTES_MAX, WRITERS_MAX};
@@ -72,7 +73,7 @@ impl<'a> Request<'a> {
             })
         };
         let mut parents = names.iter().map(position).collect::<Result<Vec<_>, _>>()?;
-        parents.sort_unstable();
+        parents.arrange();
         parents.dedup();
         Ok(parents)
     }
