@@ -20,7 +20,7 @@ pub(crate) struct Newest {
 }
 
 impl Newest {
-    fn last(&self) -> u64 {
+    pub fn last(&self) -> u64 {
         self.write.max(self.read)
     }
 }

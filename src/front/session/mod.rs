@@ -581,6 +581,25 @@ impl Session {
         if desk.groups.fits_reply(handle, reply) { Ok(()) } else { Err(Stop::Full) }
     }
 
+    /// The second half of the limit on commands in flight is for connections that have none. A pipeline waits for its replies instead,
+    /// so that a bulk load neither fails when a disk pauses nor shuts other clients out.
+    #[cold]
+    fn admit_near_limit(
+        desk: &mut Desk,
+        handle: Handle,
+        bytes: usize,
+        can_wait: bool,
+    ) -> Result<(), Refusal> {
+        if can_wait {
+            return Err(Refusal::Wait(Stop::Waiting));
+        }
+        if desk.groups.fits_command(handle, bytes, desk.options.pending_bytes_max) {
+            return Ok(());
+        }
+        desk.counters.refused_overload += 1;
+        Err(Refusal::Error("OVERLOADED too many commands are in flight; try again later".into()))
+    }
+
     #[inline]
     fn take(&mut self, desk: &mut Desk, args: Args, burst: &Burst) -> Taken {
         if self.span.is_some()
@@ -745,9 +764,9 @@ impl Session {
         if is_logged && burst.answered < self.sequence.newest.read {
             self.demote(desk, handle, burst)?;
         }
-        if !desk.groups.fits_command(handle, bytes, desk.options.pending_bytes_max) {
-            desk.counters.refused_overload += 1;
-            return Err(Refusal::Error("OVERLOADED too many commands are in flight; try again later".into()));
+        if !desk.groups.fits_command(handle, bytes, desk.options.pending_bytes_max / 2) {
+            let can_wait = !is_part && burst.answered < self.sequence.newest.last();
+            Self::admit_near_limit(desk, handle, bytes, can_wait)?;
         }
         let (group, newest) = (&desk.groups[handle], &mut self.sequence.newest);
         self.partition.last_read.note_class(group, is_read, is_part);

@@ -247,9 +247,7 @@ fn a_full_batch_leaves_and_the_next_begins() {
 }
 
 #[test]
-fn memory_and_flight_have_bounds_with_errors_of_their_own() {
-    let mut client = Client::with(Options { pending_bytes_max: 40, ..Options::at("") });
-    assert_eq!(client.ask("SET a 1\r\nSET a 2\r\nSET a 3\r\nPING").matches("-OVERLOADED").count(), 1);
+fn memory_has_a_bound_with_an_error_of_its_own() {
     let mut client = Client::new();
     client.set_memory_max(1000);
     client.desk.groups[FIRST].memory = 990;

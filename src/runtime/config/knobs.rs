@@ -269,7 +269,7 @@ pub const KNOBS: &[Knob] = &[
         "client.pending_bytes_max",
         size(MIB, 16 * 1024 * MIB),
         Value("64MiB"),
-        "Maximum bytes of commands in progress over all connections; beyond it, commands get `-OVERLOADED`. Uses up to this much memory.",
+        "Maximum bytes of commands in progress over all connections. From half of it, pipelines wait for their replies; beyond it, commands get `-OVERLOADED`. Uses up to this much memory.",
     ),
     knob(
         "client.batch_bytes_max",

@@ -338,6 +338,10 @@ fn a_stalled_group_leaves_the_node_wide_limits_to_the_others() {
     node.stalled.insert(2);
     let value = "v".repeat(10_000);
     (0..120).for_each(|_| drop(node.ask(stuck, &format!("SET a:1 {value}"))));
+    assert!((200_000..=1 << 18).contains(&node.front.take.groups().pending_bytes()));
+    let writers: Vec<_> = (0..30).map(|_| node.front.connect()).collect();
+    let replies: Vec<_> = writers.iter().map(|fd| node.ask(*fd, &format!("SET a:1 {value}"))).collect();
+    assert!(replies[0].is_empty() && replies[29].starts_with("-OVERLOADED"), "{replies:?}");
     assert!((400_000..=1 << 19).contains(&node.front.take.groups().pending_bytes()));
     let readers: Vec<_> = (0..4).map(|_| node.front.connect()).collect();
     readers.iter().for_each(|fd| drop(node.ask(*fd, &"GET a:1; ".repeat(30))));
@@ -347,7 +351,7 @@ fn a_stalled_group_leaves_the_node_wide_limits_to_the_others() {
         assert_eq!(node.ask(reader, "GET b:2"), "$-1");
     }
     node.stalled.clear();
-    assert!(node.replies(stuck).contains("-OVERLOADED"));
+    assert_eq!(node.replies(stuck).matches("+OK").count(), 120, "a pipeline is slowed down, not refused");
     assert_eq!(node.front.take.groups().pending_bytes(), 0);
 }
 
