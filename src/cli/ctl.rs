@@ -696,10 +696,34 @@ fn leader(answers: &[Answered], output: Output) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Asks the leader to let another node lead.
+/// Asks the leader to let another node lead. The nodes' status trails an election, so this waits until it names the real leader.
 fn transfer(nodes: &Nodes, to: Option<u8>, token: Token, output: Output) -> Result<(), Failure> {
-    let answers = nodes.ask()?;
-    let leader = agreed(&answers).ok_or_else(|| no_leader(&answers))?;
+    let begun = std::time::Instant::now();
+    loop {
+        let answers = nodes.ask()?;
+        let Err(failure) = transfer_once(nodes, &answers, to, token.clone(), output) else { return Ok(()) };
+        let has_majority = answers.len() < 2 * answers.iter().filter(|(_, answer)| answer.is_ok()).count();
+        let is_changing = match agreed(&answers) {
+            Some(_) => {
+                ["is the leader; send", "no leader is known"].iter().any(|why| failure.message.contains(why))
+            }
+            None => has_majority && !is_leaderless(&answers),
+        };
+        if !is_changing || PATIENCE <= begun.elapsed() {
+            return Err(failure);
+        }
+        std::thread::sleep(std::time::Duration::from_millis(50));
+    }
+}
+
+fn transfer_once(
+    nodes: &Nodes,
+    answers: &[Answered],
+    to: Option<u8>,
+    token: Token,
+    output: Output,
+) -> Result<(), Failure> {
+    let leader = agreed(answers).ok_or_else(|| no_leader(answers))?;
     let leads = |answered: &&Answered| answered.1.as_ref().is_ok_and(|facts| facts.node == leader);
     let (address, _) = answers.iter().find(leads).ok_or_else(|| {
         let message = format!(

@@ -1,6 +1,6 @@
 //! What an operator asks of a running cluster.
 
-use super::harness::{Cluster, Reply, Run, await_some, await_true, quorate};
+use super::harness::{Cluster, Reply, Run, await_true, quorate};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -60,16 +60,23 @@ fn leadership_moves_as_wished_and_no_client_notices() {
 fn a_wish_that_cannot_come_true_is_refused_with_the_reason() {
     let cluster = Cluster::start("wish", 3);
     cluster.await_leader();
-    // The service planes tell of a leader within a second of its election.
-    let refused = || Some(transfer(&cluster, "9", None)).filter(|(code, _)| *code == Some(4));
-    let (_, said) = await_some(refused, || "the service planes know the leader".to_string());
-    assert!(said.contains("node 9 is not a member of the cluster"), "{said}");
+    let (code, said) = transfer(&cluster, "9", None);
+    assert!(code == Some(4) && said.contains("node 9 is not a member of the cluster"), "{said}");
     let wrong = cluster.dir.join("wrong.token");
     std::fs::write(&wrong, "0".repeat(64)).expect("a file");
     let mode = std::os::unix::fs::PermissionsExt::from_mode(0o600);
     std::fs::set_permissions(&wrong, mode).expect("a file of ours");
     let (code, said) = transfer(&cluster, "2", Some("wrong.token"));
     assert!(code == Some(4) && said.contains("wrong token"), "{code:?} {said}");
+}
+
+#[test]
+fn transfers_without_a_target_follow_each_other_and_pass_over_a_drained_node() {
+    let cluster = Cluster::start("transfers", 3);
+    cluster.await_leader();
+    cluster.ctl_ok("drain --id 3");
+    let leaders: Vec<_> = (0..6).map(|_| cluster.ctl_ok("leader transfer")["from"].clone()).collect();
+    assert!(leaders.iter().all(|leader| *leader == 1 || *leader == 2), "{leaders:?}");
 }
 
 /// The last line on stderr, as JSON.

@@ -253,8 +253,7 @@ pub struct ReplicaAgent<E> {
     followers_at: Option<Instant>,
     probes: Vec<(u64, Option<Slot>, Probe)>,
     probe_next: u64,
-    /// The leadership transfers in progress, each with its target and the operator's callback.
-    transfers: SortedMap<GroupId, (Option<NodeId>, Verdict)>,
+    transfers: SortedMap<GroupId, admin_requests::Transfer>,
     counts: Counts,
     classes: ClassMetrics,
     /// Nanoseconds that batches of the front waited for a turn.
@@ -592,7 +591,9 @@ impl<E: Lead + Send> Agent for ReplicaAgent<E> {
         self.time_log(now);
         self.told.drained.set(u64::from(self.draining && self.is_drained()));
         self.publish_members();
-        self.end_transfers();
+        if !self.transfers.is_empty() && self.end_transfers(now) {
+            self.settle(now, wall, driver);
+        }
         // A time-out alone is work too: what it has brought about is for other agents, perhaps on other cores.
         count.max(1)
     }

@@ -1,11 +1,19 @@
 //! The admin endpoint's requests to the replica agent: readiness probes, leadership transfers and reconfigurations.
 
 use super::{Question, ReplicaAgent, Verdict};
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, Reign, Slot, Stamp, level};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Reign, Slot, Stamp, level};
 use quorate_core::protocol::Lead;
 use quorate_core::wire::Batch;
 use quorate_core::wire::hop::Demand;
 use quorate_core::wire::members::{Amendment, MemberRole, Membership};
+
+/// An operator's leadership transfer in progress.
+pub(super) struct Transfer {
+    to: Option<NodeId>,
+    /// Without a target, the members to ask in turn if the protocol's choice declines, as a drained node does.
+    fallbacks: NodeSet,
+    answer: Verdict,
+}
 
 impl<E: Lead + Send> ReplicaAgent<E> {
     pub(super) fn answer_question(&mut self, now: Instant, clock: Stamp, question: Question) {
@@ -115,13 +123,17 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         if let Some(why) = refusal {
             return answer(Err(why));
         }
+        let is_free_choice = to.is_none() && seat.engine.heir().is_none();
+        let may_lead = |node: &NodeId| role_of(*node).is_none_or(|role| role == MemberRole::Voter);
+        let fallbacks = members.iter().filter(|node| is_free_choice && may_lead(node)).collect();
         self.shard.transfer(now, group, to);
-        self.transfers.insert(group, (to, answer));
+        self.transfers.insert(group, Transfer { to, fallbacks, answer });
     }
 
-    /// Reports the transfers that have ended.
-    pub(super) fn end_transfers(&mut self) {
-        for (group, (to, answer)) in std::mem::take(&mut self.transfers) {
+    /// Reports the transfers that have ended. Returns whether it has stepped a group.
+    pub(super) fn end_transfers(&mut self, now: Instant) -> bool {
+        let mut has_stepped = false;
+        for (group, Transfer { to, fallbacks, answer }) in std::mem::take(&mut self.transfers) {
             let Some(seat) = self.shard.seat(group) else {
                 answer(Err(format!("group {group} was dropped")));
                 continue;
@@ -129,9 +141,16 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             let standing = seat.engine.standing();
             // Between two leaders the outcome is still open.
             let Some(leader) = standing.leader.filter(|_| !seat.engine.is_transferring()) else {
-                self.transfers.insert(group, (to, answer));
+                self.transfers.insert(group, Transfer { to, fallbacks, answer });
                 continue;
             };
+            if let Some(next) = fallbacks.iter().find(|node| *node != leader && seat.engine.is_leader()) {
+                self.shard.transfer(now, group, Some(next));
+                let fallbacks = fallbacks.without(NodeSet::from_iter([next]));
+                self.transfers.insert(group, Transfer { to, fallbacks, answer });
+                has_stepped = true;
+                continue;
+            }
             let leads = format!("node {leader} leads {}", Reign::of(standing.term));
             let wished =
                 to.map_or("no other node took over".to_string(), |to| format!("node {to} did not take over"));
@@ -144,5 +163,6 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 _ => Ok(leads),
             });
         }
+        has_stepped
     }
 }
