@@ -126,6 +126,8 @@ impl Swarm {
             let mut aside = prng.clone();
             swarm.amend = self::often(&mut aside, &[200, 600, 3_000]);
             swarm.common.raft.witness_bytes_max = self::often(&mut aside, &[1, 1_000, 1 << 30, 1 << 30]);
+            // With neither guard, a removed member deposes each leader through a member that lags (thesis 4.2.3). A node has both.
+            swarm.common.raft.check_quorum |= !swarm.common.raft.pre_vote;
         }
         swarm.forbid(options);
         swarm.amends = swarm.amend != 0 && !swarm.changes_members;
