@@ -75,19 +75,21 @@ PEERS = Section(
     tables.PEERS,
 )
 
+# Long enough for a snapshot.
+SUSTAINED = "-t 9s"
 BARE = "The bare machine"
 BASELINES = Section(
     "baselines",
     [
-        Case("writes-old", "", run=bench.old_release, needs=OLD),
-        Case("writes", ""),
+        Case("writes-old", "", SUSTAINED, run=bench.old_release, needs=OLD),
+        Case("writes", "", SUSTAINED),
         Case("mostly-reads", "", "--reads 90"),
         Case("reads", "", "--reads 100"),
         Case("reads-redis", "", "--reads 100", run=peers.redis_with_flags, needs=REDIS),
         Case("limit", "", "--limit"),
         Case("half", "", "--limit --rate {half}"),
-        Case("pbft", "", PBFT4),
-        Case("pbft-old", "", PBFT4, run=bench.old_release, needs=OLD),
+        Case("pbft", "", f"{PBFT4} {SUSTAINED}"),
+        Case("pbft-old", "", f"{PBFT4} {SUSTAINED}", run=bench.old_release, needs=OLD),
     ],
     by_comparison(
         Comparison("Writes/s", "limit", RATE, BARE, "limit", RATE._replace(metric=field("limit_per_s"))),
@@ -146,9 +148,10 @@ VALUE_SIZE = Section(
     [
         Case("16", "16 bytes", "-d 16", "256"),
         Case("256", "256 bytes", "-d 256"),
-        Case("4k", "4 KiB", "-d 4096", "256"),
+        # The log reuses its segments only after the first snapshots.
+        Case("4k", "4 KiB", "-d 4096 --warm-up 6s -t 6s", "256"),
         Case("64k", "64 KiB, 64 in flight", "-d 65536 -P 1", "256"),
-        Case("1m", "1 MiB, 8 in flight, 100 keys", "-d 1048576 -c 8 -P 1 --keys 100", "256"),
+        Case("1m", "1 MiB, 8 in flight, 100 keys", "-d 1048576 -c 8 -P 1 --keys 100 --warm-up 18s -t 12s", "256"),
     ],
     throughput({"Values written": own(Figure(_megabytes_per_second, "MB/s"))}),
     f"{SHORT} --keys 1000",
