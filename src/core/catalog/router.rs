@@ -48,8 +48,10 @@ impl Router {
     pub fn class_of(&self, key: &[u8]) -> &Class {
         let class = |row: &Row| &self.catalog.classes[row.class];
         // Every prefix of the key is also a prefix of the last row that sorts at or before the key.
-        let mut row = &self.rows[self.rows.partition_point(|row| class(row).prefix.as_bytes() <= key) - 1];
-        while !key.starts_with(class(row).prefix.as_bytes()) {
+        // Prefixes are too short to be worth a call of `memcmp`.
+        let prefix = |row: &Row| class(row).prefix.as_bytes().iter();
+        let mut row = &self.rows[self.rows[1..].partition_point(|row| prefix(row).le(key))];
+        while !prefix(row).eq(key.iter().take(prefix(row).len())) {
             row = &self.rows[row.parent];
         }
         class(row)

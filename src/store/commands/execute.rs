@@ -50,15 +50,16 @@ pub(crate) fn execute_plain_set(
     }
     let mut args = command.args();
     let (Some(key), Some(value), None) = (args.next(), args.next(), args.next()) else { return false };
-    let has_features = state.access.scope.is_some()
-        || state.crdt.is_some()
-        || state.search.is_charged
-        || state.routing.has_fences();
+    let has_features = state.access.scope.is_some() || state.search.is_charged || state.routing.has_fences();
     if has_features || is_hidden(key) || is_reference(value) || state.is_full_for(command) {
         return false;
     }
     let place = state.table.place(key);
-    if !state.table.overwrite((place, slot), key, value) {
+    if state.crdt.is_some() {
+        if !super::types::crdt::overwrite(state, (place, slot), key, value) {
+            return false;
+        }
+    } else if !state.table.overwrite((place, slot), key, value) {
         state.put_string(place, key, value, Stamp::ZERO);
     }
     state.notify(Class::String, "set", key);

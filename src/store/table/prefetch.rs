@@ -10,6 +10,7 @@ use super::record::Record;
 use super::{Place, Table};
 use quorate_resp::batch::{Frame, Frames};
 use smallvec::SmallVec;
+use std::cell::Cell;
 use std::hint::black_box;
 
 /// The pages of so many keys fit the first-level TLB.
@@ -55,6 +56,35 @@ fn line(address: usize) {
     // The index may lie outside the slice.
     let none: &[u8] = &[];
     prefetch_index::prefetch_index(none, address.wrapping_sub(none.as_ptr().addr()));
+}
+
+/// Prefetches a value that lies within one line.
+#[inline(always)]
+pub(crate) fn word<T>(value: &T) {
+    line(std::ptr::from_ref(value).addr());
+}
+
+/// What the commands of a group will touch, in their order. Requesting all lines at once would wait for most of them.
+#[derive(Default)]
+pub(crate) struct Upcoming {
+    ranges: Group<Lines>,
+    next: Cell<usize>,
+}
+
+impl Upcoming {
+    pub fn new(ranges: Group<Lines>) -> Upcoming {
+        ranges.iter().filter(|lines| lines.0 < lines.1).for_each(|lines| line(lines.0));
+        ranges.iter().take(AHEAD / 2).for_each(|lines| lines.prefetch());
+        Upcoming { ranges, next: Cell::new(AHEAD / 2) }
+    }
+    /// Call it once for each command.
+    #[inline(always)]
+    pub fn step(&self) {
+        if let Some(lines) = self.ranges.get(self.next.get()) {
+            lines.prefetch();
+            self.next.set(self.next.get() + 1);
+        }
+    }
 }
 
 /// What is known of a command's first argument before the command runs.
@@ -161,6 +191,13 @@ pub(crate) fn records(table: &Table, places: &[Place]) {
     let mut found = [Found::default(); GROUP_LEN];
     find(table, places, &mut found);
     found.iter().for_each(|found| found.value.prefetch());
+}
+
+/// Like `records`, for records with long values. Also returns the slot of each, for `Table::overwrite`.
+pub(crate) fn upcoming(table: &Table, places: &[Place]) -> (Upcoming, [usize; GROUP_LEN]) {
+    let mut found = [Found::default(); GROUP_LEN];
+    find(table, places, &mut found);
+    (Upcoming::new(found.map(|found| found.value).into()), found.map(|found| found.slot))
 }
 
 /// Addresses are computed in loops of their own, because few loads overlap if much lies between them.

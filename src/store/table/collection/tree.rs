@@ -4,7 +4,7 @@ use super::node::{EMPTY, Entry, Key, Node};
 use super::pages::{Address, Hint};
 use super::{Collection, Type};
 use crate::table::Table;
-use crate::table::prefetch::{self, Group, Lines};
+use crate::table::prefetch::{self, Group, Lines, Upcoming};
 use crate::table::record::{Record, View};
 use std::ops::Range;
 
@@ -67,26 +67,27 @@ impl<'a> Tree<'a> {
                 .collect();
             prefetch::records(self.table, &pages.iter().map(|page| page.place).collect::<Group<_>>());
             let nodes: Group<&Node> = pages.iter().map(|page| page.node(self.table)).collect();
-            entries = prefetch_entries(&nodes, orders);
+            entries = guess_entries(&nodes, orders);
+            prefetch::all(entry_lines(&entries).iter().copied());
         }
         pages
     }
-    /// Like `prefetch`, but tries these leaves instead of descending. Returns the orders that are not within theirs.
-    pub fn prefetch_in(self, leaves: &[Hint], orders: &[u64]) -> Group<u64> {
+    /// Like `prefetch`, but tries these leaves instead of descending. Returns the orders that are not within theirs, and the entries.
+    pub fn prefetch_in(self, leaves: &[Hint], orders: &[u64]) -> (Group<u64>, Upcoming) {
         prefetch::records(self.table, &leaves.iter().map(|leaf| leaf.place).collect::<Group<_>>());
         let node = |leaf: &Hint| match self.table.search(leaf.place).next().map(Record::view) {
             Some(View::Page(page)) if page.node.is_leaf() => &page.node,
             _ => &EMPTY,
         };
         let nodes: Group<&Node> = leaves.iter().map(node).collect();
-        prefetch_entries(&nodes, orders);
+        let entries = Upcoming::new(entry_lines(&guess_entries(&nodes, orders)));
         let mut missed = Group::new();
         nodes
             .iter()
             .zip(orders)
             .filter(|(node, order)| !node.spans(**order))
             .for_each(|(_, order)| missed.push(*order));
-        missed
+        (missed, entries)
     }
     pub fn id(self) -> u64 {
         self.id
@@ -156,14 +157,14 @@ impl<'a> Tree<'a> {
     }
 }
 
-/// Prefetches the entry or child of each node that a search for its order will probably find, and returns those.
-fn prefetch_entries<'a>(nodes: &[&'a Node], orders: &[u64]) -> Group<(&'a Node, usize)> {
+/// The entry or child of each node that a search for its order will probably find.
+fn guess_entries<'a>(nodes: &[&'a Node], orders: &[u64]) -> Group<(&'a Node, usize)> {
     prefetch::all(nodes.iter().map(|node| node.slot_lines()));
-    let entries: Group<_> =
-        nodes.iter().zip(orders).map(|(node, order)| (*node, node.guess(*order))).collect();
-    let bytes: Group<&[u8]> = entries.iter().map(|(node, index)| node.bytes_near(*index)).collect();
-    prefetch::all(bytes.iter().map(|bytes| Lines::of(*bytes)));
-    entries
+    nodes.iter().zip(orders).map(|(node, order)| (*node, node.guess(*order))).collect()
+}
+
+fn entry_lines(entries: &[(&Node, usize)]) -> Group<Lines> {
+    entries.iter().map(|(node, index)| Lines::of(node.bytes_near(*index))).collect()
 }
 
 /// Descends from the root once for each leaf.

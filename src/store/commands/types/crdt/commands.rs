@@ -13,6 +13,7 @@ use crate::commands::types::strings::next;
 use crate::commands::work;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::integer;
+use crate::table::Place;
 use quorate_core::base::Stamp;
 use quorate_core::limits::BULK_BYTES_MAX;
 use quorate_core::wire::crdt::VersionVector;
@@ -76,6 +77,24 @@ pub(crate) fn run(
         outcome
     };
     with_replica(state, run).expect("the group is eventual")
+}
+
+/// Does what `run` would for a `SET` without options over a string of the same length, while no key expires. Returns whether it did.
+#[inline(never)]
+pub(crate) fn overwrite(state: &mut State, slot: (Place, usize), key: &[u8], value: &[u8]) -> bool {
+    let overwrite = |replica: &mut Replica, state: &mut State| {
+        let is_plain =
+            replica.deadline_items == 0 && !replica.may_have_elements(key) && state.work < work::MEASURED_MAX;
+        if !is_plain || !state.table.overwrite(slot, key, value) {
+            return false;
+        }
+        state.measured.set(0);
+        replica.clock = replica.clock.saturating_add(1).max(state.now.0 << 16);
+        replica.assign(state, Name::of(key, Kind::String), value);
+        work::end(state, Op::Set, state.work);
+        true
+    };
+    key.len() <= NAME_BYTES_MAX && with_replica(state, overwrite) == Some(true)
 }
 
 /// Whether the command changes items. It fails if the class cannot run the command.

@@ -15,7 +15,7 @@ use crate::table::chunks::PREFIX;
 use crate::table::collection::node::Entry;
 use crate::table::collection::pages::{Address, Hint};
 use crate::table::collection::{Key, Reader, Type};
-use crate::table::prefetch::Group;
+use crate::table::prefetch::{self, Group};
 use crate::table::work;
 use bytes::{Buf, BufMut};
 use quorate_core::base::NodeId;
@@ -91,7 +91,7 @@ impl Replica {
         let before = self.vector.total().saturating_sub(1);
         for entry in reader.tree(ITEMS).iter() {
             let item = Item::decode(entry.value);
-            item.dots().for_each(|dot| self.tree.toggle(entry.key.order, dot, before));
+            self.tree.toggle(entry.key.order, item.dots(), before);
             self.tombstones.extend(item.tombstones().map(|version| (version.dot, entry.key.name.into())));
             if let Some(name) = Name::decode(entry.key.name) {
                 self.count_item(entry.key.order, name.kind, &Item::default(), &item);
@@ -109,10 +109,15 @@ impl Replica {
             *hints = vec![Hint::default(); count];
         }
         *id = tree.id();
-        let (orders, count): (Group<u64>, _) = (keys.iter().map(|key| order(key)).collect(), hints.len());
-        self.tree.prefetch(&orders);
+        let (mut orders, count) = (Group::new(), hints.len());
+        for order in keys.iter().map(|key| order(key)) {
+            prefetch::word(&hints[range_of(order, count)]);
+            self.tree.prefetch(order);
+            orders.push(order);
+        }
         let leaves: Group<Hint> = orders.iter().map(|order| hints[range_of(*order, count)]).collect();
-        let missed = tree.prefetch_in(&leaves, &orders);
+        let missed;
+        (missed, self.upcoming) = tree.prefetch_in(&leaves, &orders);
         if missed.is_empty() {
             return;
         }
@@ -122,6 +127,7 @@ impl Replica {
     }
 
     fn leaf_hint(&self, order: u64) -> Option<Address> {
+        self.upcoming.step();
         let (hints, id) = &self.leaves;
         Some(hints.get(range_of(order, hints.len()))?.address(*id))
     }
@@ -142,8 +148,7 @@ impl Replica {
         measure(state, new.name, old.encoded);
         let (total, differs, value) =
             (self.vector.total(), old.value != new.version.value, new.version.encoded);
-        self.tree.toggle(key.order, old.dot, total);
-        self.tree.toggle(key.order, new.version.dot, total);
+        self.tree.toggle(key.order, [old.dot, new.version.dot], total);
         if old.encoded.len() == value.len() && node.has_space(0, 0) {
             state.table.update_page(leaf.place, &leaf.key, |node| node.replace(index, Entry { key, value }));
         } else {
@@ -216,7 +221,7 @@ impl Replica {
     pub(super) fn put(&mut self, state: &mut State, name: Name<'_>, old: &Item, new: &Item) {
         let (order, kind, name, total) = (order(name.key), name.kind, name.encode(), self.vector.total());
         self.count_item(order, kind, old, new);
-        old.dots().chain(new.dots()).for_each(|dot| self.tree.toggle(order, dot, total));
+        self.tree.toggle(order, old.dots().chain(new.dots()), total);
         old.tombstones().for_each(|version| _ = self.tombstones.remove(&version.dot));
         self.tombstones.extend(new.tombstones().map(|version| (version.dot, name[..].into())));
         if new.0.is_empty() {

@@ -3,9 +3,9 @@
 //! A node's hash is the XOR of the keyed hashes of the dots below it, so a write updates one node per level and reads no other item.
 
 use crate::table::collection::Key;
+use crate::table::prefetch;
 use quorate_core::wire::crdt::{Dot, Nodes};
 use siphasher::sip::SipHasher13;
-use std::hint::black_box;
 
 /// A node has 2^this children.
 const FANOUT_BITS: u32 = 4;
@@ -23,6 +23,7 @@ pub(super) struct MerkleTree {
 }
 
 /// The number of nodes above `level`, without the root.
+#[inline(always)]
 fn start_of(level: u32) -> usize {
     ((1 << (FANOUT_BITS * level)) - FANOUT) / (FANOUT - 1)
 }
@@ -47,27 +48,33 @@ impl MerkleTree {
     }
 
     /// Starts loading the nodes of the two lowest levels that `toggle` will change.
-    pub fn prefetch(&self, orders: &[u64]) {
+    #[inline(always)]
+    pub fn prefetch(&self, order: u64) {
         if 1 < self.depth && !self.hashes.is_empty() {
             let [parents, leaves] = [self.depth - 1, self.depth].map(|level| &self.hashes[start_of(level)..]);
-            let numbers = orders.iter().map(|order| self.leaf_of(*order) as usize);
-            black_box(
-                numbers.fold(0, |sum, leaf| sum ^ parents[leaf / FANOUT] ^ leaves[leaf] ^ self.changed[leaf]),
-            );
+            let leaf = self.leaf_of(order) as usize;
+            [&parents[leaf / FANOUT], &leaves[leaf], &self.changed[leaf]]
+                .into_iter()
+                .for_each(prefetch::word);
         }
     }
 
-    /// Adds a version, or removes it. `total` is that of the replica's vector before the change.
-    pub fn toggle(&mut self, order: u64, dot: Dot, total: u64) {
+    /// Adds these versions of an item, or removes them. `total` is that of the replica's vector before the change.
+    #[inline]
+    pub fn toggle(&mut self, order: u64, dots: impl IntoIterator<Item = Dot>, total: u64) {
+        let encode = |dot: Dot| ((u128::from(dot.node.0) << 64) | u128::from(dot.counter)).to_le_bytes();
+        let Some(hash) = dots.into_iter().map(|dot| self.hasher.hash(&encode(dot))).reduce(|a, b| a ^ b)
+        else {
+            return;
+        };
         if self.hashes.is_empty() {
             (self.hashes, self.changed) =
                 (vec![0; start_of(self.depth + 1)], vec![0; FANOUT.pow(self.depth)]);
         }
-        let hash =
-            self.hasher.hash(&((u128::from(dot.node.0) << 64) | u128::from(dot.counter)).to_le_bytes());
-        let leaf = self.leaf_of(order) as usize;
-        for level in 1..=self.depth {
-            self.hashes[start_of(level) + (leaf >> (FANOUT_BITS * (self.depth - level)))] ^= hash;
+        let (leaf, mut start) = (self.leaf_of(order) as usize, 0);
+        for below in (0..self.depth).rev() {
+            self.hashes[start + (leaf >> (FANOUT_BITS * below))] ^= hash;
+            start = (start + 1) << FANOUT_BITS;
         }
         self.changed[leaf] = total + 1;
     }

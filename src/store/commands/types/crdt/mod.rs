@@ -19,7 +19,7 @@ mod packets;
 mod repair;
 mod view;
 
-pub(crate) use commands::{conflicts, refuse_named, run};
+pub(crate) use commands::{conflicts, overwrite, refuse_named, run};
 pub(crate) use join::join;
 pub(crate) use packets::apply_internal;
 
@@ -67,6 +67,7 @@ pub(crate) struct Replica {
     deadline_items: usize,
     /// Hints from `prefetch`: a leaf for each range of the keys' hashes, and the id of their collection.
     leaves: (Vec<pages::Hint>, u64),
+    upcoming: crate::table::prefetch::Upcoming,
     hidden: expiry::HiddenKeys,
     /// During a merge: the names of the items to restore, each with the dot of its tombstone.
     wrongly_expired: Vec<(Vec<u8>, Dot)>,
@@ -98,6 +99,7 @@ impl Replica {
             elements: BTreeMap::new(),
             deadline_items: 0,
             leaves: Default::default(),
+            upcoming: Default::default(),
             hidden: Default::default(),
             wrongly_expired: Vec::new(),
             is_admitted: None,

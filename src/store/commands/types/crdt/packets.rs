@@ -2,13 +2,14 @@
 
 use super::item::{Change, Item, Kind, Name, Overwrite};
 use super::{Replica, Statistics, items, view, with_replica};
+use crate::commands::channels::Class;
 use crate::commands::execute::refuse;
 use crate::commands::state::State;
 use crate::commands::system::catalog;
 use crate::error::CommandError;
 use crate::table::Place;
 use crate::table::collection::pages;
-use crate::table::prefetch::{self, GROUP_LEN, Group};
+use crate::table::prefetch::{self, GROUP_LEN, Group, Lines};
 use quorate_core::machine::Replies;
 use quorate_core::wire::crdt::control::Control;
 use quorate_core::wire::crdt::{Dot, LANE, Message, Update, VersionVector};
@@ -85,28 +86,39 @@ impl Replica {
             return;
         }
         let Update { mut context, last, mut changes } = update;
-        let next = || match Overwrite::decode(&mut changes) {
-            Some(change) => Some((change.name.key, change.version.dot, Ok(change))),
-            None => Change::decode(&mut changes).map(|it| (it.name.key, it.version.dot, Err(Box::new(it)))),
-        };
-        let mut changes = std::iter::from_fn(next).fuse();
         let mut group = Vec::new();
         loop {
-            group.extend(changes.by_ref().take(GROUP_LEN));
+            let before = changes.len();
+            let next = || {
+                let change = match Overwrite::decode(&mut changes) {
+                    Some(change) => Some((change.name.key, change.version.dot, Ok(change))),
+                    None => Change::decode(&mut changes)
+                        .map(|it| (it.name.key, it.version.dot, Err(Box::new(it)))),
+                };
+                if change.is_none() {
+                    changes = &[];
+                }
+                change
+            };
+            group.extend(std::iter::from_fn(next).take(GROUP_LEN));
             if group.is_empty() {
                 break;
             }
             let keys: Group<&[u8]> = group.iter().map(|(key, ..)| *key).collect();
             let places: Group<Place> = keys.iter().map(|key| state.table.place(key)).collect();
-            prefetch::records(&state.table, &places);
+            let (records, slots) = prefetch::upcoming(&state.table, &places);
+            // The packet has waited for the log, and has left the cache.
+            let mut next_group = changes.chunks(1 + (before - changes.len()) / group.len());
             self.prefetch(state, &keys);
-            for ((key, dot, change), place) in group.drain(..).zip(places) {
+            for (((key, dot, change), place), slot) in group.drain(..).zip(places).zip(slots) {
+                records.step();
                 state.table.remember(Some((key, place)));
                 context.insert(dot);
                 match change {
-                    Ok(change) => self.merge_overwrite(state, &change, &context),
+                    Ok(change) => self.merge_overwrite(state, (&change, slot), &context),
                     Err(change) => self.merge(state, *change, &context),
                 }
+                Lines::of(next_group.next().unwrap_or_default()).prefetch();
             }
         }
         state.table.remember(None);
@@ -116,7 +128,12 @@ impl Replica {
     }
 
     /// Like `merge`. A string without a deadline is shown whatever else its key holds.
-    fn merge_overwrite(&mut self, state: &mut State, change: &Overwrite<'_>, context: &VersionVector) {
+    fn merge_overwrite(
+        &mut self,
+        state: &mut State,
+        (change, slot): (&Overwrite<'_>, usize),
+        context: &VersionVector,
+    ) {
         let Overwrite { name, version, .. } = change;
         if name.kind == Kind::String
             && self.deadline_items == 0
@@ -125,7 +142,10 @@ impl Replica {
                 self.overwrite(state, change, |old| old != version.dot && context.contains(old))
         {
             self.clock = self.clock.max(version.time);
-            if differs {
+            if differs && state.table.overwrite((state.table.place(name.key), slot), name.key, version.value)
+            {
+                state.notify(Class::String, "set", name.key);
+            } else if differs {
                 view::show(state, *name, version.value);
             }
         } else {
