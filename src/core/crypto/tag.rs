@@ -107,9 +107,18 @@ impl DirectionKeys {
     /// Uncovers `hidden` into `out`, which is `CIPHER_OVERHEAD` shorter; false if it is not authentic. Panics without a cipher.
     pub fn decrypt(&self, nonce: u64, bound: &[u8], hidden: &[u8], out: &mut [u8]) -> bool {
         assert_eq!(out.len() + CIPHER_OVERHEAD, hidden.len());
+        let mut bytes = hidden.to_vec();
+        self.decrypt_in_place(nonce, bound, &mut bytes).map(|plain| out.copy_from_slice(plain)).is_some()
+    }
+    /// Like `decrypt`. Returns the plaintext, with which `bytes` then begin.
+    pub(crate) fn decrypt_in_place<'a>(
+        &self,
+        nonce: u64,
+        bound: &[u8],
+        bytes: &'a mut [u8],
+    ) -> Option<&'a mut [u8]> {
         let cipher = self.cipher.as_ref().expect("only encrypted links decrypt");
-        let (text, tag) = hidden.split_at(out.len());
-        cipher.0.open_separate_gather(Cipher::nonce(nonce), Aad::from(bound), text, tag, out).is_ok()
+        cipher.0.open_in_place(Cipher::nonce(nonce), Aad::from(bound), bytes).ok()
     }
 }
 impl Drop for DirectionKeys {

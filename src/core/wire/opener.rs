@@ -10,7 +10,7 @@ use crate::base::canary::{self, Canary};
 use crate::base::{Body, Digest, NodeId};
 use crate::crypto::DirectionKeys;
 use crate::crypto::tag::CIPHER_OVERHEAD;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 /// Whoever keeps a slice keeps the whole frame. So a body stays a slice only of a frame that is at most so many times as long, or short.
 const TIMES_MAX: usize = 4;
@@ -36,7 +36,7 @@ impl Opener {
     /// Opens a whole frame and appends its messages. After an error the link is to be closed: its counters no longer fit.
     pub fn open(&mut self, frame: Bytes, out: &mut Vec<Opened>) -> Result<Header, FrameError> {
         let header = self.header(&frame)?;
-        let payload = self.authenticate(&header, &frame)?;
+        let payload = self.authenticate(&header, frame)?;
         let before = out.len();
         let outcome = self.bodies(&header, &payload).and_then(|()| self.messages(&header, &payload, out));
         if outcome.is_err() {
@@ -62,8 +62,13 @@ impl Opener {
         Ok(header)
     }
     /// Gives table, heads and bodies of an encrypted frame.
-    fn uncover(&self, keys: &DirectionKeys, header: &Header, frame: &[u8]) -> Result<Bytes, FrameError> {
-        let hidden = &frame[HEADER_BYTES..];
+    fn uncover(
+        &self,
+        keys: &DirectionKeys,
+        header: &Header,
+        mut frame: BytesMut,
+    ) -> Result<Bytes, FrameError> {
+        let hidden = &mut frame[HEADER_BYTES..];
         let sections = header.front() + CIPHER_OVERHEAD;
         if hidden.len() < sections {
             return Err(FrameError::Length { sections, length: hidden.len() });
@@ -74,21 +79,22 @@ impl Opener {
                 found: header.counter,
             });
         }
-        let mut plain = Heads::new();
-        plain.resize(hidden.len() - CIPHER_OVERHEAD, 0);
-        if !keys.decrypt(header.nonce(), &header.bound_bytes(), hidden, &mut plain) {
-            return Err(FrameError::Tag);
-        }
-        Ok(Bytes::from_owner(plain))
+        let plain =
+            keys.decrypt_in_place(header.nonce(), &header.bound_bytes(), hidden).ok_or(FrameError::Tag)?;
+        let end = HEADER_BYTES + plain.len();
+        Ok(frame.freeze().slice(HEADER_BYTES..end))
     }
     /// Returns what follows the header. Renewed keys take effect only with a frame that they authenticate.
-    fn authenticate(&mut self, header: &Header, frame: &Bytes) -> Result<Bytes, FrameError> {
+    fn authenticate(&mut self, header: &Header, frame: Bytes) -> Result<Bytes, FrameError> {
         let lane = header.lane as usize;
         let is_renewed = header.counter.checked_sub(self.counters[lane]) == Some(RENEWAL_STEP);
         let renewed = is_renewed.then(|| self.keys[lane].renewed());
         let keys = renewed.as_ref().unwrap_or(&self.keys[lane]);
-        let payload =
-            if header.encrypted { self.uncover(keys, header, frame)? } else { frame.slice(HEADER_BYTES..) };
+        let payload = if header.encrypted {
+            self.uncover(keys, header, frame.into())?
+        } else {
+            frame.slice(HEADER_BYTES..)
+        };
         let mut tagger = keys.tagger();
         tagger.add(&header.bound_bytes());
         tagger.add(&payload[..header.front()]);
@@ -133,7 +139,7 @@ impl Opener {
     }
     fn messages(&mut self, header: &Header, payload: &[u8], out: &mut Vec<Opened>) -> Result<(), FrameError> {
         let heads = &payload[header.bodies * TABLE_LINE..header.front()];
-        // Frames are received into aligned memory; whoever hands in other memory pays one copy of the heads.
+        // The system's allocator aligns frames. Other memory costs one copy of the heads.
         let mut aligned = Heads::new();
         let mut heads = if (heads.as_ptr() as usize).is_multiple_of(HEAD_ALIGN) {
             heads

@@ -1,8 +1,7 @@
-//! Splits a byte stream into frames. Each frame gets its own aligned allocation, which later stages share.
+//! Splits a byte stream into frames. Each frame gets its own allocation, which later stages decrypt in place and share.
 
 use bytes::Bytes;
 use quorate_core::base::NodeId;
-use quorate_core::wire::codec::Heads;
 use quorate_core::wire::frame::{FrameError, HEADER_BYTES, Header, bytes_max};
 
 /// What has come of the frame that is on its way.
@@ -10,7 +9,7 @@ pub struct Assembler {
     /// Bytes of the longest frame that is taken in.
     most: usize,
     /// Invariant: shorter than `wanted`.
-    frame: Heads,
+    frame: Vec<u8>,
     /// Length of the whole frame, once its header is there.
     wanted: Option<usize>,
 }
@@ -18,7 +17,7 @@ pub struct Assembler {
 impl Assembler {
     /// Creates an assembler with the frame size limit that applies to `me`.
     pub fn new(me: NodeId) -> Assembler {
-        Assembler { most: bytes_max(me), frame: Heads::new(), wanted: None }
+        Assembler { most: bytes_max(me), frame: Vec::new(), wanted: None }
     }
     /// How long the frame is that begins so.
     fn length(&self, header: &[u8; HEADER_BYTES]) -> Result<usize, FrameError> {
@@ -41,7 +40,7 @@ impl Assembler {
                 && let Some(header) = bytes.first_chunk()
             {
                 let length = self.length(header)?;
-                (self.frame, self.wanted) = (Heads::with_capacity(length), Some(length));
+                (self.frame, self.wanted) = (Vec::with_capacity(length), Some(length));
             }
             let wanted = self.wanted.unwrap_or(HEADER_BYTES);
             let (head, rest) = bytes.split_at(bytes.len().min(wanted - self.frame.len()));
@@ -57,7 +56,7 @@ impl Assembler {
             }
             if self.wanted == Some(self.frame.len()) {
                 self.wanted = None;
-                take(Bytes::from_owner(std::mem::take(&mut self.frame)));
+                take(Bytes::from(std::mem::take(&mut self.frame)));
             }
         }
         Ok(())

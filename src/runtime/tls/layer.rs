@@ -11,8 +11,9 @@ use crate::io::{BufferId, Completion, Driver, Fd, Op, Outcome, Token};
 use crate::meter::{Metered, Report};
 use bytes::Bytes;
 use quorate_core::base::{Instant, SortedMap};
+use rustc_hash::FxHashMap as HashMap;
 use rustls::{Connection, ServerConnection};
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 
@@ -86,8 +87,8 @@ impl Layer {
         Layer {
             side,
             last_id: 0,
-            links: HashMap::new(),
-            open: HashMap::new(),
+            links: HashMap::default(),
+            open: HashMap::default(),
             origins: SortedMap::new(),
             handshakes: Strangers::default(),
             waiting: VecDeque::new(),
