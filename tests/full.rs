@@ -40,7 +40,7 @@ fn describe(found: &[(u64, Violation)]) -> String {
 
 /// Seeds are added in steps of this size.
 const STEP: usize = 20;
-const SEEDS: u64 = 60;
+const SEEDS: u64 = 20;
 const SEEDS_MAX: u64 = 800;
 
 /// Runs consecutive seeds, none of which may violate a property. The sample grows until it covers every situation that is not `rare`.

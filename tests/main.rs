@@ -35,3 +35,6 @@ fn first_seed() -> u64 {
 fn skip(reason: &str) {
     println!("skipped: {reason}");
 }
+
+#[global_allocator]
+static ALLOCATOR: quorate_runtime::io::allocator::Allocator = quorate_runtime::io::allocator::Allocator;

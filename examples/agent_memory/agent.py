@@ -92,14 +92,18 @@ def wait_until_ready(url: str) -> None:
 
 
 @contextlib.contextmanager
-def cluster(binary: str, base_port: int) -> Iterator[dict[str, "subprocess.Popen[bytes]"]]:
-    """Three Raft nodes in a temporary directory, by their URLs."""
+def cluster(binary: str, base_port: int, native: bool) -> Iterator[dict[str, "subprocess.Popen[bytes]"]]:
+    """The nodes of a cluster in a temporary directory, by their URLs, and then its native client."""
     nodes = {}
     with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
-        init = ["init", "--nodes", "3", "--base-port", str(base_port), "--dir", directory]
+        count, kind = (4, ["--protocol", "pbft", "--clients", "1"]) if native else (3, [])
+        init = ["init", "--nodes", str(count), *kind, "--base-port", str(base_port), "--dir", directory]
         subprocess.run([binary, *init], check=True, stdout=subprocess.DEVNULL)
-        for number in range(1, 4):
-            start = [binary, "start", "--config", f"{directory}/node-{number}.toml"]
+        starts = [[binary, "start", "--config", f"{directory}/node-{number + 1}.toml"] for number in range(count)]
+        if native:
+            files = ["--config", f"{directory}/node-1.toml", "--key-file", f"{directory}/client-64.key"]
+            starts.append([binary, "client", *files, "--listen", f"127.0.0.1:{base_port + count + 1}"])
+        for number, start in enumerate(starts, 1):
             process = stack.enter_context(subprocess.Popen(start, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
             stack.callback(process.kill)
             nodes[f"redis://127.0.0.1:{base_port + number}"] = process
@@ -113,16 +117,18 @@ def main() -> None:
     parser.add_argument("--quorate", default="quorate", help="the quorate binary")
     parser.add_argument("--base-port", type=int, default=7600, help="node K serves clients on this port plus K")
     parser.add_argument("--model", default=MODEL, help="a Hugging Face repository, or a folder with its files")
+    parser.add_argument("--native", action="store_true", help="use four PBFT nodes through `quorate client`")
     arguments = parser.parse_args()
     if not shutil.which(arguments.quorate):
         parser.error(f"{arguments.quorate} is not a program; run `cargo build --release` and pass --quorate")
     embedder = Embedder(arguments.model)
-    with cluster(arguments.quorate, arguments.base_port) as nodes:
-        first, second, _ = nodes
+    with cluster(arguments.quorate, arguments.base_port, arguments.native) as nodes:
+        urls = list(nodes)
+        first, second = [urls[-1]] * 2 if arguments.native else urls[:2]
         print(f"Talking to {first}")
         before = converse(first, embedder, STATEMENTS)
-        nodes[first].kill()
-        print(f"Killed that node. Talking to {second}")
+        nodes[urls[0]].kill()
+        print(f"Killed the node at {urls[0]}. Talking to {second}")
         after = converse(second, embedder, QUESTIONS)
     answers = after[len(before) + 1 :: 2]
     if after[: len(before)] != before or answers != [f"You told me: {text}" for text in STATEMENTS]:

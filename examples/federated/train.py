@@ -27,33 +27,39 @@ LEARNING_RATE = 0.3
 
 
 @contextlib.contextmanager
-def cluster(binary: str, base_port: int) -> Iterator[dict[str, "subprocess.Popen[bytes]"]]:
-    """Four PBFT nodes in a temporary directory, by their client addresses."""
+def cluster(binary: str, base_port: int, native: list[str]) -> Iterator[dict[str, "subprocess.Popen[bytes]"]]:
+    """Four PBFT nodes in a temporary directory, by their client addresses. Native clients listen at `native`."""
     nodes = {}
     with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
         init = ["init", "--protocol", "pbft", "--nodes", "4", "--base-port", str(base_port), "--dir", directory]
-        subprocess.run([binary, *init], check=True, stdout=subprocess.DEVNULL)
+        subprocess.run([binary, *init, "--clients", str(len(native))], check=True, stdout=subprocess.DEVNULL)
         for number in range(1, 5):
             log = stack.enter_context(open(f"{directory}/node-{number}.log", "wb"))
             start = [binary, "start", "--config", f"{directory}/node-{number}.toml"]
             process = stack.enter_context(subprocess.Popen(start, stdout=log, stderr=log))
             stack.callback(process.kill)
             nodes[f"127.0.0.1:{base_port + number}"] = process
+        for number, address in enumerate(native, 64):
+            files = ["--config", f"{directory}/node-1.toml", "--key-file", f"{directory}/client-{number}.key"]
+            start = [binary, "client", *files, "--listen", address]
+            process = stack.enter_context(subprocess.Popen(start, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
+            stack.callback(process.kill)
         yield nodes
 
 
 class Training:
     """One model and its workers."""
 
-    def __init__(self, client: Redis, rule: str, nnm: bool, arguments: argparse.Namespace) -> None:
+    def __init__(self, clients: list[Redis], rule: str, nnm: bool, arguments: argparse.Namespace) -> None:
         self.name = f"NNM + {rule}" if nnm else rule
         random = np.random.default_rng(arguments.seed)
         data, self._test = network.digits(random)
         self._params = network.initial(random)
         method: dict[str, Any] = {"nnm": nnm, "clip": 1.0 if rule == "centered-clip" else None}
         self.model = quorate.Model.create(
-            client, self.name, self._params, workers=WORKERS, faulty=FAULTY, rule=rule, lr=LEARNING_RATE, **method
+            clients[0], self.name, self._params, workers=WORKERS, faulty=FAULTY, rule=rule, lr=LEARNING_RATE, **method
         )
+        self._models = [quorate.Model(clients[worker % len(clients)], self.name) for worker in range(WORKERS)]
         shares = network.split(data, HONEST, arguments.dirichlet, random)
         self._workers = Workers(
             shares, arguments.attack, lambda rows: quorate.aggregate(rows, rule, FAULTY, **method), arguments.seed
@@ -62,7 +68,7 @@ class Training:
 
     def run_round(self, round: int, pool: ThreadPoolExecutor) -> None:
         gradients = self._workers.gradients(self._params)
-        list(pool.map(lambda worker: self.model.push(round, worker, gradients[worker]), range(WORKERS)))
+        list(pool.map(lambda worker: self._models[worker].push(round, worker, gradients[worker]), range(WORKERS)))
         _, self._params = self.model.params(round + 1, timeout=120)
         self.accuracies.append(network.accuracy(self._params, self._test))
 
@@ -89,6 +95,7 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, default=250)
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--plot", type=Path, default=Path("accuracy.png"))
+    parser.add_argument("--native", action="store_true", help="give each worker a `quorate client` of its own")
     arguments = parser.parse_args()
     if shutil.which(arguments.quorate) is None:
         parser.error(f"{arguments.quorate} is not a program; pass --quorate target/release/quorate")
@@ -100,12 +107,14 @@ def main() -> None:
     killed_at = arguments.rounds // 3
     # The attack makes the model of the mean overflow.
     np.seterr(all="ignore")
+    native = [f"127.0.0.1:{arguments.base_port + 10 + worker}" for worker in range(WORKERS) if arguments.native]
     with (
-        cluster(arguments.quorate, arguments.base_port) as nodes,
+        cluster(arguments.quorate, arguments.base_port, native) as nodes,
         Redis(nodes=list(nodes), retry_timeout=120) as client,
         ThreadPoolExecutor(WORKERS) as pool,
     ):
-        trainings = [Training(client, "mean", False, arguments), Training(client, arguments.rule, True, arguments)]
+        clients = [Redis(nodes=[address], retry_timeout=120) for address in native] or [client]
+        trainings = [Training(clients, "mean", False, arguments), Training(clients, arguments.rule, True, arguments)]
         for round in range(arguments.rounds):
             if round == killed_at:
                 primaries = (node for node in nodes if Redis(nodes=[node]).info().get("role") == "master")

@@ -17,7 +17,7 @@ KEYS = 100_000
 PUBLISH_SECONDS = 1.5
 
 
-def _fill(client: Resp, numbers: Iterable[int], value_bytes: int) -> None:
+def fill(client: Resp, numbers: Iterable[int], value_bytes: int) -> None:
     """The values are random, so that compression does not shrink them."""
     writes = [("SET", f"key:{number}", random.randbytes(value_bytes)) for number in numbers]
     for first in range(0, len(writes), 1000):
@@ -31,7 +31,7 @@ def _next_snapshot_bytes(node: Node, client: Resp) -> float:
     before = metrics(node.admin_port)
 
     def written() -> float | None:
-        _fill(client, [0] * 1000, 4096)
+        fill(client, [0] * 1000, 4096)
         time.sleep(PUBLISH_SECONDS)
         now = metrics(node.admin_port)
         count = now["quorate_shard_snapshots_total"] - before["quorate_shard_snapshots_total"]
@@ -45,9 +45,9 @@ def snapshots(setup: Setup, _flags: str) -> Report:
     with sandbox(setup.data_dir) as box:
         (node,) = Cluster(setup, box, start_flags="--set raft.snapshot_threshold_bytes=16MiB", size=1).nodes
         with closing(Resp(node.port)) as client:
-            _fill(client, range(KEYS), 100)
+            fill(client, range(KEYS), 100)
             full = _next_snapshot_bytes(node, client)
-            _fill(client, random.sample(range(KEYS), KEYS // 100), 100)
+            fill(client, random.sample(range(KEYS), KEYS // 100), 100)
             return {"full_bytes": full, "delta_bytes": _next_snapshot_bytes(node, client)}
 
 
@@ -67,7 +67,7 @@ def spare(setup: Setup, _flags: str) -> Report:
         cluster = Cluster(setup, box, size=3)
         leader = cluster.leader()
         with closing(Resp(leader.port)) as client:
-            _fill(client, range(KEYS), 1000)
+            fill(client, range(KEYS), 1000)
         added = cluster.add("spare")
         lost = next(node for node in cluster.nodes if node not in (leader, added))
         lost.child.stop()

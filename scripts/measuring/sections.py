@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from . import bench, flood, maintenance, memory, peers, soak, store, tables
+from . import bench, flood, maintenance, memory, peers, scaling, soak, store, tables
 from .figures import Figure, field
 from .model import Case, Report, Section
 from .tables import (
@@ -118,7 +118,8 @@ PROTOCOLS = Section(
         Case("eventual", "Eventual", "--regions 3 --nodes 1 --across eventual", "raft"),
     ],
     throughput(),
-    SHORT,
+    # The first write of a key costs more than later ones, so the warm-up must reach all keys.
+    "--warm-up 3s -t 3s",
 )
 
 # HoneyBadger's defaults. With PBFT's, commands that only wait in a long queue would count as failed.
@@ -226,12 +227,30 @@ GROUPS = Section(
     [
         Case("one", "One group", "--nodes 3"),
         Case("busy", "16 busy groups", "--nodes 3 --groups 16", "one"),
+        Case("strict", "16 partitions, any key at any node", "--nodes 3 --partitions 16 --spread", "one"),
+        Case("relaxed", "The same in relaxed order", "--nodes 3 --partitions 16 --spread --relaxed-order", "one"),
         Case("idle", "10,000 idle groups beside one", "--nodes 3 --idle-groups 10000 --warm-up 45s", "one", once=True),
         Case("read", "One linearizable read in flight", ONE_READ),
         Case("lease", "The same with a lease", f"{ONE_READ} --read-mode lease", "read"),
     ],
     throughput(),
     SHORT,
+)
+
+NODE_CPU, SHARD_CPU = Figure(field("node_us"), "us"), Figure(field("shard_us"), "us")
+SCALING = Section(
+    "scaling",
+    [
+        Case(f"{nodes}x{shards}", f"{nodes}, {shards}", f"--nodes {nodes} --shards {shards}", base, run=scaling.busiest, once=True)
+        for nodes, shards, base in [(3, 1, ""), (6, 1, "3x1"), (12, 1, "6x1"), (3, 2, "3x1"), (3, 4, "3x2")]
+    ],
+    by_case("Nodes, shards", {"Busiest node": own(NODE_CPU), "Busiest shard": own(SHARD_CPU), "Share": tables.share(SHARD_CPU)}),
+)
+
+RESIZE = Section(
+    "resize",
+    [Case("split", "3 Raft nodes with 1 GB of values, from 1 partition to 4", run=scaling.resize, once=True)],
+    by_case("Resize", {"Duration": own(Figure(field("seconds"), "s")), "Longest wait of a write": own(Figure(field("wait_ms"), "ms"))}),
 )
 
 BATCHING = Section(
@@ -368,6 +387,6 @@ SECTIONS = {
     for section in (
         *(OVERVIEW, PEERS, BASELINES, PROTOCOLS, ASYNCHRONOUS, CLUSTER_SIZE, VALUE_SIZE, KEYS, MEMORY),
         *(WORKLOADS, COLLECTIONS, LARGE, MAINTENANCE, HEALING, SPARE),
-        *(SECURITY, QUOTAS, GROUPS, BATCHING, IO_URING, ATTACKS, SOAK),
+        *(SECURITY, QUOTAS, GROUPS, SCALING, RESIZE, BATCHING, IO_URING, ATTACKS, SOAK),
     )
 }

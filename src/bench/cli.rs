@@ -694,7 +694,6 @@ mod tests {
             "bench --idle-groups 65536",
             "bench --shards 65",
             "bench --groups 2 --endpoints a:1",
-            "bench --relaxed-order",
             "bench --protocol zab",
             "bench --delay-leader --silent-nodes 1",
             "bench --silent-nodes 1 --endpoints a:1",

@@ -42,7 +42,7 @@ pub(super) fn read_back_with(
 ) -> Result<(), LoadError> {
     let mut reader = Reader {
         workload: Workload::over_groups(plan, 0, setup.infixes),
-        relaxed_order: setup.relaxed_order,
+        relaxed_order: setup.relaxed_order || 1 < setup.infixes.len(),
         timeout: setup.timeout,
         // A client of its own: none of the load's connections.
         testimony: Testimony::new(witness, plan.connections + 1),

@@ -41,8 +41,8 @@ pub(super) struct Topology {
     /// With --regions: replicate the keys over all regions, with this protocol
     #[arg(long, value_name = "PROTOCOL", requires = "regions", value_parser = groups::protocol)]
     pub across: Option<ProtocolKind>,
-    /// Send CLIENT ORDER RELAXED on each connection, for --endpoints with several groups
-    #[arg(long, requires = "endpoints")]
+    /// Send CLIENT ORDER RELAXED on each connection; the default is the strict order of a stock client
+    #[arg(long)]
     pub relaxed_order: bool,
     /// How recent the data of --reads must be: linearizable, lease, bounded:MILLISECONDS or local
     #[arg(long, value_name = "MODE", default_value_t)]
@@ -70,6 +70,14 @@ impl Topology {
     /// The number of groups under load. Their ids begin at 1.
     pub fn busy(self) -> u32 {
         self.groups * self.partitions
+    }
+    /// Completes the description of a workload.
+    pub fn order(self) -> &'static str {
+        match self.relaxed_order {
+            true => ", relaxed order",
+            false if 1 < self.busy() => ", strict order",
+            false => "",
+        }
     }
     /// The number of regions, which is 1 in a cluster without any.
     pub fn region_count(self) -> usize {

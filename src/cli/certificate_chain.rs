@@ -4,13 +4,16 @@
 use super::exit::{Exit, Failure};
 use super::output::Output;
 use clap::Args;
-use quorate_core::protocol::bft::CertificateChain;
-use quorate_node::control::members::signed;
+use quorate_core::protocol::bft::{CertificateChain, EpochCertificate};
+use quorate_node::control::members::{Control, signed};
 use quorate_node::identity::members;
 use quorate_node::sync::env::block_on;
 use quorate_runtime::config::Resolved;
+use quorate_runtime::http::token::Token;
 use serde_json::json;
 use std::path::{Path, PathBuf};
+
+const WAIT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// Where to write it.
 #[derive(Args, Debug)]
@@ -51,14 +54,21 @@ pub fn write(
     let config = config.ok_or_else(|| {
         Failure::usage("the certificate chain is verified against the initial members; pass --config FILE")
     })?;
-    let lineage = shown(config, nodes);
-    if lineage.charters().is_empty() {
+    let charters = match members::has_learners(config) {
+        true => {
+            let token = Token::read(&config.admin.token_file)
+                .map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
+            let now = block_on(Control { endpoints: nodes, ..Control::new(config, token, WAIT) }.members())?;
+            Vec::from_iter((0 < now.epoch).then(|| EpochCertificate::unsigned(Default::default(), now)))
+        }
+        false => shown(config, nodes).charters().to_vec(),
+    };
+    let Some(epoch) = charters.last().map(|last| last.membership.epoch) else {
         let message = "no node returned an epoch certificate; if the membership has never changed, the configuration file is all that a client needs";
         return Err(Failure::new(Exit::Unhealthy, message));
-    }
-    members::write(lineage.charters(), &args.to)
-        .map_err(|error| Failure::io(&args.to, "write it", &error))?;
-    let epoch = lineage.latest().epoch;
+    };
+    members::write(&charters, &args.to).map_err(|error| Failure::io(&args.to, "write it", &error))?;
+
     output.print(
         || format!("wrote the certificate chain up to epoch {epoch} to {}", args.to.display()),
         || json!({ "epoch": epoch, "charter": args.to }),

@@ -49,13 +49,6 @@ pub fn run(args: &ClientArgs, output: Output) -> Result<(), Failure> {
     }
     config.tls.take_if(|_| !args.tls && quorate_runtime::config::is_local(&args.listen));
     let needs_certificate = config.tls.as_ref().is_some_and(|tls| tls.client_certs == ClientCerts::Required);
-    if 1 < config.cluster.partitions {
-        let message = format!(
-            "cluster.partitions is {}, but a native client reaches only group 1; connect Redis clients to the nodes instead",
-            config.cluster.partitions
-        );
-        return Err(Failure::usage(message));
-    }
     let secret = read_key(&args.key_file)?;
     if config.client.password.is_none()
         && !config.client.insecure

@@ -7,6 +7,7 @@ use clap::Subcommand;
 use clap::builder::PossibleValuesParser;
 use quorate_node::status::Client;
 use quorate_runtime::config::HealingMode;
+use quorate_runtime::config::units;
 use quorate_runtime::http::client::PATIENCE;
 use quorate_runtime::http::token::Token;
 use serde_json::{Value, json};
@@ -22,6 +23,15 @@ pub(super) enum HealingAsk {
         /// off: do nothing; advise: record and alert; act: also take the steps
         #[arg(value_parser = PossibleValuesParser::new(HealingMode::NAMES))]
         mode: String,
+        /// The admin token [default: admin.token_file of the configuration]
+        #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
+        token_file: Option<PathBuf>,
+    },
+    /// Take in a spare and rebalance when a node holds too much data
+    Grow {
+        /// The limit on a node's used_memory, like 20GiB; 0 for never
+        #[arg(long, value_name = "SIZE", value_parser = units::size)]
+        above: u64,
         /// The admin token [default: admin.token_file of the configuration]
         #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
         token_file: Option<PathBuf>,
@@ -55,14 +65,37 @@ pub(super) fn run(
     token: impl FnOnce(Option<&PathBuf>) -> Result<Token, Failure>,
     output: Output,
 ) -> Result<(), Failure> {
-    let Some(HealingAsk::Mode { mode, token_file }) = ask else {
-        let state = state(addresses)?;
-        output.print(|| describe(&state), || state.clone());
-        return Ok(());
+    let (token_file, path, text, json) = match ask {
+        None | Some(HealingAsk::Status) => {
+            let state = state(addresses)?;
+            output.print(|| describe(&state), || state.clone());
+            return Ok(());
+        }
+        Some(HealingAsk::Mode { mode, token_file }) => (
+            token_file,
+            format!("/healing/mode?to={mode}"),
+            format!("the healing mode is {mode}"),
+            json!({ "mode": mode }),
+        ),
+        Some(&HealingAsk::Grow { above, ref token_file }) => {
+            let text = match above {
+                0 => "no spare joins for lack of memory".into(),
+                _ => format!(
+                    "in the mode act, a spare joins when a node holds more than {}",
+                    units::show_size(above)
+                ),
+            };
+            (
+                token_file,
+                format!("/healing/grow?above={above}"),
+                text,
+                json!({ "grow_above": (0 < above).then_some(above) }),
+            )
+        }
     };
-    let (token, path) = (token(token_file.as_ref())?, format!("/healing/mode?to={mode}"));
+    let token = token(token_file.as_ref())?;
     from_any(addresses, |address| Ok(Client::new(address, 2 * PATIENCE, Some(token.clone())).post(&path)?))?;
-    output.print(|| format!("the healing mode is {mode}"), || json!({ "mode": mode }));
+    output.print(|| text, || json);
     Ok(())
 }
 
@@ -87,6 +120,9 @@ fn describe(state: &Value) -> String {
     let [mode, phase, controller] = ["mode", "state", "controller"].map(|field| cell(&state[field]));
     let mut text = format!("mode: {mode}\nstate: {phase}\ncontroller: {controller}\n");
     text.extend(state["action"]["text"].as_str().map(|action| format!("action: {action}\n")));
+    text.extend(
+        state["grow_above"].as_u64().map(|bytes| format!("grows above: {}\n", units::show_size(bytes))),
+    );
     text.extend(state["unavailable"].as_str().map(|why| format!("unavailable: {why}\n")));
     text.extend(state["drained"].get(0).map(|_| format!("drained: {}\n", cell(&state["drained"]))));
     text += &table("incidents", &state["incidents"], &["node", "cause", "state", "restrictions", "text"]);

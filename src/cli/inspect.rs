@@ -79,7 +79,7 @@ impl Selection {
         if let Ok(id) = name.parse() {
             return Ok(id..=id);
         }
-        match catalog()?.as_ref().and_then(|catalog| catalog.named(name)) {
+        match catalog()?.as_ref().and_then(|catalog| catalog.named(name).map(|class| catalog.whole(class))) {
             Some(class) => Ok(class.ids().start..=class.ids().end - 1),
             None if name == DEFAULT_CLASS => Ok(GROUP_ONE.0..=GROUP_ONE.0),
             None => {

@@ -246,9 +246,14 @@ impl Newcomer {
         }
         let mut text = format!(
             "# Written by `quorate init --join`. [[cluster.members]] lists the initial members, not the current ones.\n\n\
-             [node]\nid = {id}\ndir = \"node-{id}\"\nkey_file = \"node-{id}.key\"\ncharter_file = \"node-{id}.charter\"\n\n\
+             [node]\nid = {id}\ndir = \"node-{id}\"\nkey_file = \"node-{id}.key\"\ncharter_file = \"node-{id}.charter\"\n{shards}\n\
              [admin]\ntoken_file = \"admin.token\"\n{admin}{tls}\n",
             id = self.id,
+            shards = if cluster.initial_shards() < cluster.shards {
+                format!("shards = {}\n", cluster.shards)
+            } else {
+                String::new()
+            },
             admin = sections.remove("admin").unwrap_or_default(),
             tls = self.joining().to_toml(),
         );
@@ -298,7 +303,7 @@ mod tests {
     fn a_newcomer_agrees_with_the_first_members_and_names_itself_apart() {
         let scratch = Scratch::new("join");
         let groups = vec![topology::definition("chat:raft:chat:").unwrap()];
-        let topology = Topology { regions: None, groups, partitions: None, shards: Some(2) };
+        let topology = Topology { regions: None, groups, partitions: None, replicas: None, shards: Some(2) };
         let first = init::create_with(&args(scratch.path(), "pbft", None), &topology).unwrap();
         let text = std::fs::read_to_string(&first.nodes[0].config).unwrap();
         let tuned =

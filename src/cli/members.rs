@@ -21,14 +21,13 @@ use quorate_core::base::NodeId;
 use quorate_core::catalog::Catalog;
 use quorate_core::crypto::{PublicKey, SecretKey, SigningKey, VerifyingKey};
 use quorate_core::protocol::bft::EpochCertificate;
-use quorate_core::protocol::{Capabilities, Reconfiguration};
 use quorate_core::wire::members::{Member, MemberId, MemberRole, Membership};
-use quorate_node::control::members::blocking::write_charters;
+use quorate_node::control::members::blocking::{write_charter, write_charters};
 use quorate_node::control::members::{Control, Edit, Joiner, Options, Outcome, Request, Signer};
 use quorate_node::identity::keys::{check_kind, generate, write};
 use quorate_node::identity::members::{self, joining};
 use quorate_node::sync::env::block_on;
-use quorate_runtime::config::{NativeClient, ProtocolKind, Resolved, units};
+use quorate_runtime::config::{NativeClient, Resolved, units};
 use quorate_runtime::http::token::Token;
 use quorate_runtime::io::pkcs11::Purpose;
 use std::path::{Path, PathBuf};
@@ -258,9 +257,6 @@ pub fn change(
     let read = |node| Newcomer::read(node, located(config, file)?.0);
     match ask {
         MembersAsk::List => unreachable!("the caller lists"),
-        MembersAsk::Charter(_) if config.is_some_and(members::has_learners) => {
-            Err(Failure::usage("only a Byzantine-tolerant cluster has an epoch certificate chain"))
-        }
         MembersAsk::Charter(args) => certificate_chain::write(args, nodes, config, output),
         MembersAsk::Add(AddArgs { node, role: Role::Spare, .. }) => {
             spare::add(&read(node)?, nodes, located(config, file)?, &node.how, output)
@@ -280,9 +276,9 @@ pub fn change(
         }
         MembersAsk::Promote(args) => session(&args.how)?.run(&Request::Promote(args.id), None),
         MembersAsk::Remove(args) => session(&args.how)?.run(&Request::Remove(args.id), None),
-        MembersAsk::AddClient(args) => add_client(&session(&args.how)?.signed()?, args),
+        MembersAsk::AddClient(args) => add_client(&session(&args.how)?, args),
         MembersAsk::RemoveClient(args) => {
-            let session = session(&args.how)?.signed()?;
+            let session = session(&args.how)?;
             let outcome = session.submit(&Request::Edit(Edit::RemoveClient(NodeId(args.id))), None)?;
             session.print(&Outcome { summary: format!("native client {} was removed", args.id), ..outcome });
             Ok(())
@@ -295,18 +291,30 @@ fn add_client(session: &Session<'_>, args: &AddClientArgs) -> Result<(), Failure
     let (key, signing_key) = if is_dry_run && !args.key_file.exists() {
         (PublicKey([0; 32]), VerifyingKey::default())
     } else {
-        let secret = client_key(&args.key_file, session.operator_key()?.is_post_quantum())?;
+        if !members::has_learners(session.config) {
+            session.operator_key()?;
+        }
+        let secret = client_key(
+            &args.key_file,
+            session.config.cluster.operator.is_some_and(|key| key.is_post_quantum()),
+        )?;
         (secret.public(), secret.signing().public())
     };
     let outcome =
         session.submit(&Request::Edit(Edit::AddClient(NativeClient { id, key, signing_key })), None)?;
     let charter = args.key_file.with_extension("charter");
-    if !is_dry_run {
-        write_charters(&outcome.charters, None, &charter)?;
+    match &outcome.charters[..] {
+        _ if is_dry_run => (),
+        [] => write_charter(&outcome.membership, None, &charter)?,
+        charters => write_charters(charters, None, &charter)?,
     }
-    let (key_file, charter) = (args.key_file.display(), charter.display());
-    let summary =
-        format!("native client {id} was added; start it with --key-file {key_file} --charter {charter}");
+    let charter = if outcome.membership.epoch == 0 {
+        String::new()
+    } else {
+        format!(" --charter {}", charter.display())
+    };
+    let key_file = args.key_file.display();
+    let summary = format!("native client {id} was added; start it with --key-file {key_file}{charter}");
     session.print(&Outcome { summary, ..outcome });
     Ok(())
 }
@@ -401,16 +409,6 @@ impl<'a> Session<'a> {
             ..Control::new(config, how.token(config)?, how.wait())
         };
         Ok(Session { control, config, key_file: how.key_file(file), how, output })
-    }
-
-    /// Refuses a cluster whose group 1 does not change by signed requests.
-    fn signed(self) -> Result<Session<'a>, Failure> {
-        let is_signed = |protocol: Capabilities| protocol.reconfiguration == Reconfiguration::OperatorSigned;
-        if is_signed(self.config.group.protocol.capabilities()) {
-            return Ok(self);
-        }
-        let (needed, found) = (ProtocolKind::titles_with(is_signed), self.config.group.protocol.title());
-        Err(Failure::usage(format!("this command needs a {needed} cluster, and this one runs {found}")))
     }
 
     fn run(&self, request: &Request, new: Option<&Newcomer>) -> Result<(), Failure> {

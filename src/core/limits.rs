@@ -15,9 +15,13 @@ pub const MIB: usize = 1024 * KIB;
 /// Members of a cluster. Ids are 1 to this, so that a set of nodes is one word (`base::NodeSet`).
 pub const NODES_MAX: usize = 63;
 
-/// Whether this names a native client, and no member.
+/// Whether this names a client, and no member. See `catalog::clients` for the ids from 192.
 pub fn is_client(node: NodeId) -> bool {
-    (NODES_MAX + 1..=NODES_MAX + CLIENTS_MAX).contains(&usize::from(node.0))
+    (NODES_MAX + 1..=NODES_MAX + CLIENTS_MAX).contains(&usize::from(node.0 % 128)) && node.0 != u8::MAX
+}
+/// Whether this names a native client in a group other than group 1, where the lower ids of clients stand for nodes.
+pub(crate) fn is_native(id: NodeId) -> bool {
+    2 * NODES_MAX < usize::from(id.0) && is_client(id)
 }
 /// Native clients of a cluster. Their ids follow those of the members.
 pub const CLIENTS_MAX: usize = 64;

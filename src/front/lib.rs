@@ -39,6 +39,8 @@
 //! 4. A command waits until the connection's earlier commands for other groups are answered. A command that spans groups waits for all
 //!    earlier commands, and all later ones wait for it.
 //!
+//! The partitions of a class can share a transaction instead (`partitions`, `coordinator`), whose *lane* counts as one more group here.
+//!
 //! An answered command has taken effect, so the next takes effect later. The rule includes reads after reads. Suppose that a writer sets
 //! `data` in one group and then `ready` in another, and that a reader pipelines `GET ready` and `GET data`. If the second read ran first,
 //! the reader could see `ready` without `data`. An error is an answer too: after `-INDETERMINATE` the connection goes on, and the command
@@ -57,6 +59,7 @@
 mod agents;
 mod arguments;
 mod batching;
+mod coordinator;
 pub mod exchange;
 pub mod native;
 mod options;

@@ -15,6 +15,7 @@ pub mod acl;
 pub mod batch;
 pub mod blob;
 pub mod command;
+pub mod coordination;
 pub mod deferred;
 pub mod events;
 pub mod glob;

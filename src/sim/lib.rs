@@ -52,3 +52,7 @@ pub use seeded::{run, run_traced, uses_real_pairings};
 pub use swarm::Swarm;
 pub use violation::Violation;
 pub use world::{Outcome, Siege, World};
+
+#[cfg(test)]
+#[global_allocator]
+static ALLOCATOR: quorate_runtime::io::allocator::Allocator = quorate_runtime::io::allocator::Allocator;

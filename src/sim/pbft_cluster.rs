@@ -57,6 +57,8 @@ pub struct Seat {
     pub writes_wait: bool,
     /// Snapshots are in the making and never whole, as long as this is so.
     pub snapshots_wait: bool,
+    /// The size that it reports of each snapshot.
+    pub state_bytes: u64,
 }
 
 /// What a replica of `nodes` is made of.
@@ -86,6 +88,7 @@ impl Seat {
             writes: Vec::new(),
             writes_wait: false,
             snapshots_wait: false,
+            state_bytes: 1,
         }
     }
 
@@ -275,7 +278,7 @@ impl Seat {
         for (slot, digest) in states {
             self.core.step(now, Input::Digested { slot, digest }, &mut self.out);
             if self.snapshots.back().is_some_and(|kept| kept.0 == slot) {
-                self.core.step(now, Input::Snapshotted { slot, bytes: 1 }, &mut self.out);
+                self.core.step(now, Input::Snapshotted { slot, bytes: self.state_bytes }, &mut self.out);
             }
         }
         if has_applied {

@@ -17,8 +17,10 @@ mod tests;
 #[cfg(test)]
 mod transcript;
 
+#[doc(hidden)]
+pub use commands::resize::source::{CopyOrder, CopyStep};
 pub use commands::search::containment::is_panic_contained;
-pub use commands::search::{BatchKind, Prepared};
+pub use commands::search::{BatchKind, Prepared, scatter};
 pub use error::CommandError;
 pub use error::Damage;
 pub use keyspace::Keyspace;

@@ -173,6 +173,9 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::ExpiryReplicated, room!(operations::renewals_during_outages)),
     (Canary::BackupOfOneReplica, room!(operations::backups_during_a_partition)),
     (Canary::ChangeBeforeCheck, room!(operations::unfit_removals)),
+    (Canary::BackupWithoutBarrier, room!(operations::backups_during_transfers)),
+    (Canary::ResizeSkipsLastRound, room!(operations::resizes_during_transfers)),
+    (Canary::ResizeWithoutFreeze, room!(operations::resizes_during_transfers)),
 ];
 
 /// Found by whole nodes too (level 2). Counted over 100 to 250 seeds.
@@ -216,4 +219,8 @@ pub const FOUND_AT_HOME: &[Canary] = &[
     Canary::QuiescesOnOneReport,
     Canary::SecondLeader,
     Canary::CommitWraps,
+    Canary::ReadIgnoresLocks,
+    Canary::BatchOvertakesLocked,
+    Canary::PreparedAfterAbort,
+    Canary::AbortOnTimeout,
 ];

@@ -369,3 +369,20 @@ fn without_a_quorum_the_other_classes_are_saved_and_eventual_replicas_are_merged
     assert!(forced["risks"].to_string().contains("only node 3,4 held"), "{forced}");
     check(&serve(cluster, &forced), Reply::bulk("v"));
 }
+
+#[test]
+fn partitions_on_different_nodes_are_backed_up_at_one_point() {
+    let (scratch, mut cluster) = (Scratch::new("backup-spread"), Cluster::init("backup-spread", 4).serving());
+    let here = scratch.path();
+    fill(&cluster, "k");
+    cluster.ctl_ok("groups resize --name default --partitions 4 --replicas 3");
+    let backup = format!("ctl backup --config {} --to b", cluster.config_path(1).display());
+    let acknowledged = beside_writes(&cluster, || _ = json(here, &backup));
+    let flags = cluster.retire(&here.join("old"));
+    for command in ["restore --from b", "force-new-cluster --yes --config old/node-1.toml old/node-2.toml"] {
+        cluster = serve(cluster, &json(here, &format!("{command} {flags}")));
+        check_filled(&cluster, 1, "k");
+        check_writes(&cluster, acknowledged);
+        cluster.retire(&here.join(&command[..5]));
+    }
+}

@@ -318,3 +318,15 @@ fn verify_finds_a_changed_export_and_a_changed_replica() {
     let problems = answer["problems"].as_array().expect("a list");
     assert!(problems.len() == 1 && problems[0].to_string().contains(&cluster.admins[2]), "{answer}");
 }
+
+#[test]
+fn a_spare_joins_when_memory_runs_short() {
+    let cluster = Cluster::init_flags("heal-memory", 3, &["--replicas", "3", "--partitions", "4"]);
+    let mut cluster = with(cluster, &[("replace_after", "60s")]).serving();
+    add_spare(&mut cluster, 4);
+    cluster.ctl_ok("healing grow --above 100KiB");
+    (0..4).for_each(|key| _ = cluster.served(1, format!("SETRANGE {key} 30000 v")));
+    await_entry(&cluster, "outcome", "grow", "");
+    let replicas = || [1, 2, 3, 4].map(|node| super::resize::replicas(&cluster, node).len());
+    await_true(|| replicas() == [3; 4], || format!("{:?}", replicas()));
+}

@@ -74,18 +74,28 @@ fn ask_for_long_replies(cluster: Cluster) {
 
 #[test]
 fn memory_returns_to_the_system_after_deletion() {
-    let cluster = Cluster::init("returned", 1).patient();
+    fill_and_delete("returned", 3000);
+}
+
+#[test]
+fn the_memory_of_small_values_returns_too() {
+    fill_and_delete("returned-small", 100_000);
+}
+
+fn fill_and_delete(name: &str, count: usize) {
+    let cluster = Cluster::init(name, 1).patient();
     cluster.set(1, "raft", "tail_bytes", "1MiB");
     let cluster = cluster.serving();
-    let (mut client, value) = (cluster.client(1), "v".repeat(30_000));
+    let (mut client, value) = (cluster.client(1), "v".repeat(90_000_000 / count));
     let resident = || status_bytes(&cluster, 1, "VmRSS:");
     let empty = resident();
     // The keys that stay are spread over the heap, so that it cannot simply shrink from the top.
     let key = |number: usize| format!("k{number}");
-    (0..3000).for_each(|number| client.send(&["SET", &key(number), &value]).expect("it lives"));
-    (0..3000).for_each(|_| assert_eq!(client.reply().expect("it lives"), Reply::ok()));
+    (0..count).for_each(|number| client.send(&["SET", &key(number), &value]).expect("it lives"));
+    (0..count).for_each(|_| assert_eq!(client.reply().expect("it lives"), Reply::ok()));
     let full = resident();
-    let (kept, deleted): (Vec<usize>, Vec<usize>) = (0..3000).partition(|number| number % 50 == 49);
+    let (kept, deleted): (Vec<usize>, Vec<usize>) =
+        (0..count).partition(|number| (number + 1) % (count / 60) == 0);
     deleted.iter().for_each(|number| client.send(&["DEL", &key(*number)]).expect("it lives"));
     deleted.iter().for_each(|_| assert_eq!(client.reply().expect("it lives"), Reply::Integer(1)));
     await_true(

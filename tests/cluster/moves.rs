@@ -50,7 +50,7 @@ fn has_snapshot(cluster: &Cluster, node: usize, group: u32) -> bool {
 }
 
 /// Runs `ctl`, and kills it after the line of progress that begins with `stage`.
-fn interrupt(cluster: &Cluster, words: &str, stage: &str) {
+pub fn interrupt(cluster: &Cluster, words: &str, stage: &str) {
     let mut command = cluster.ctl_command(words);
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("quorate runs");
     let mut lines = BufReader::new(child.stderr.take().expect("it is piped")).lines().map_while(Result::ok);

@@ -1,9 +1,9 @@
 //! Every operation on every kind of class, in one cluster with regions, partitions, two shards, TLS and a user.
 //!
 //! The operations run in the order of the table, each on what the earlier ones have left. After each, every class must have the running
-//! nodes as its members, show all earlier writes on each of them, and take a new write.
+//! nodes as its members, show all earlier writes on each of them and to a native client, and take a new write.
 
-use super::harness::{Cluster, Reply, Run, await_some, await_true, quorate_in};
+use super::harness::{Cluster, Outside, Reply, Run, await_some, await_true, quorate_in};
 use super::members::lifecycle::move_ports;
 use Operation::{OnCluster, OnEachClass};
 use quorate_core::protocol::ProtocolKind;
@@ -53,6 +53,10 @@ const OPERATIONS: [(&str, Operation); 14] = [
 fn every_operation_works_on_every_kind_of_class_or_is_refused() {
     let mut cluster = start();
     write(&cluster, "start");
+    ctl(&cluster, "members add-client --id 64 --key-file client-64.key");
+    ctl(&cluster, "members charter --to members.charter");
+    let charter = cluster.dir.join("members.charter");
+    let mut native = cluster.start_client_with(64, &["--charter", charter.to_str().expect("a path")]);
     for ((name, operation), writes) in OPERATIONS.iter().zip(1..) {
         println!("{name}");
         match operation {
@@ -70,7 +74,12 @@ fn every_operation_works_on_every_kind_of_class_or_is_refused() {
             }
         }
         await_members(&cluster);
-        check(&cluster, writes);
+        // A new cluster has new keys.
+        if !charter.exists() {
+            drop(native);
+            native = cluster.start_client(64);
+        }
+        check(&cluster, &native, writes);
         write(&cluster, name);
     }
 }
@@ -113,9 +122,12 @@ fn write(cluster: &Cluster, field: &str) {
     }
 }
 
-fn check(cluster: &Cluster, fields: i64) {
-    for node in cluster.running() {
-        let (mut client, expected) = (cluster.client(node), Reply::Integer(fields));
+fn check(cluster: &Cluster, native: &Outside, fields: i64) {
+    let (mut native, expected) = (native.client(), Reply::Integer(fields));
+    assert_eq!(native.served("AUTH app secret"), Reply::ok());
+    for (node, mut client) in
+        cluster.running().into_iter().map(|node| (node, cluster.client(node))).chain([(64, native)])
+    {
         for key in keys() {
             let is_final = |reply: &Reply| {
                 if key.starts_with("eventual") { *reply == expected } else { reply.is_served() }

@@ -33,7 +33,12 @@ fn survive_the_leader(mut cluster: Cluster) {
         client.served(["ONCE", &id, "9", "EVAL", RUNAWAY, "1", "{b}n"]).is_error("ERR the script exceeded")
     );
     let stopped_at = client.served(["GET", "{b}n"]);
-    assert!(client.served(["EVALSHA", &sha, "2", "{a}chat", "{b}chat"]).is_error("CROSSSLOT"));
+    let (across, is_byzantine) =
+        (client.served(["EVAL_RO", READ, "2", "{a}chat", "{b}n"]), cluster.nodes.len() == 4);
+    assert!(
+        if is_byzantine { across.is_error("CROSSSLOT") } else { across.texts()[1] == stopped_at.text() },
+        "{across:?}"
+    );
     assert!(client.served(["EVAL", "return redis.call('GET', '{a}x')", "1", "{b}n"]).is_error("CROSSSLOT"));
     // EVAL has loaded it into one group only.
     let only_in_one = client.served(["EVAL_RO", "return redis.sha1hex(ARGV[1])", "0", RUNAWAY]).text();

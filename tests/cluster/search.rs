@@ -26,11 +26,12 @@ fn survive_the_leader(mut cluster: Cluster) {
     let mut client = cluster.client(leader);
     write(&mut client, 1..11);
     // `{a}` and `{b}` are in different groups.
-    for definition in ["idx PREFIX 1 doc:", "{a}idx PREFIX 1 {b}doc:", "{b}idx"] {
+    for definition in ["{a}idx PREFIX 1 {b}doc:", "{b}idx"] {
         assert!(client.served(format!("FT.CREATE {definition} {SCHEMA}")).is_error("CROSSSLOT"));
     }
-    for tag in ["{a}", "{b}"] {
-        let reply = client.served(format!("FT.CREATE {tag}idx PREFIX 1 {tag}doc: {SCHEMA}"));
+    client.served("HSET {a}other parity 1");
+    for definition in ["{a}idx PREFIX 1 {a}doc:", "{b}idx PREFIX 1 {b}doc:", "a"] {
+        let reply = client.served(format!("FT.CREATE {definition} {SCHEMA}"));
         assert!(reply == Reply::ok() || reply.is_error("ERR Index already exists"), "{reply:?}");
     }
     write(&mut client, 11..41);
@@ -50,7 +51,9 @@ fn survive_the_leader(mut cluster: Cluster) {
         let mut client = cluster.client(node);
         assert_nearest_even(&mut client, [100, 96]);
         assert_eq!(client.served("FT.SEARCH {b}idx * LIMIT 0 0"), Reply::Array(vec![Reply::Integer(99)]));
-        assert_eq!(client.served("FT._LIST"), Reply::bulks(&["{b}idx", "{a}idx"]));
+        let odd = vec![Reply::Integer(51), Reply::bulk("{a}other"), Reply::bulk("{b}doc:1")];
+        assert_eq!(client.served("FT.SEARCH a @parity:{1} NOCONTENT LIMIT 0 2"), Reply::Array(odd));
+        assert_eq!(client.served("FT._LIST"), Reply::bulks(&["{b}idx", "a", "{a}idx"]));
     }
     let mut client = cluster.client(leader);
     client.served("FT.DROPINDEX {b}idx DD");

@@ -144,6 +144,7 @@ fn rolls_from_the_first_release(name: &str, count: usize, flags: &[&str]) {
     }
     restart(&mut cluster, count, None);
     await_newest_level(&cluster);
+    cluster.ctl_ok("groups resize --name default --partitions 3");
     load.await_each(ENOUGH);
     load.finish(&cluster);
 

@@ -1,4 +1,4 @@
-"""A cluster of three nodes for each test. QUORATE names the binary, and QUORATE_PROTOCOL another protocol than Raft."""
+"""A cluster of three nodes for each test. QUORATE names the binary, and QUORATE_INIT has further flags for `quorate init`."""
 
 import contextlib
 import functools
@@ -20,20 +20,20 @@ os.environ.update(
 )
 
 BINARY = os.environ.get("QUORATE", "quorate")
-PROTOCOL = os.environ.get("QUORATE_PROTOCOL", "raft")
-SIZE = 4 if PROTOCOL in ("pbft", "honeybadger") else 3
+FLAGS = os.environ.get("QUORATE_INIT", "")
+SIZE = 4 if "pbft" in FLAGS or "honeybadger" in FLAGS else 3
 
 
 def runs_scripts(node):
     with contextlib.suppress(redis.RedisError), redis.Redis("127.0.0.1", node.port) as client:
-        return client.eval("return 1", 0)
+        return client.dbsize() == 0 and client.eval("return 1", 0)
 
 
 class Cluster(LocalCluster):
     """`url` names a follower, which survives `kill_leader`."""
 
-    def __init__(self, box):
-        super().__init__(BINARY, box, SIZE, f"--protocol {PROTOCOL} --segment-bytes 4MiB")
+    def __init__(self, box, flags):
+        super().__init__(BINARY, box, SIZE, f"{FLAGS} {flags} --segment-bytes 4MiB")
         for node in self.nodes:
             wait_for(f"node {node.id} to run scripts", functools.partial(runs_scripts, node))
         self.follower = next(node for node in self.nodes if node.id != self.leader_id(node))
@@ -51,6 +51,6 @@ class Cluster(LocalCluster):
 
 
 @pytest.fixture
-def cluster(tmp_path):
+def cluster(tmp_path, request):
     with sandbox(tmp_path) as box:
-        yield Cluster(box)
+        yield Cluster(box, getattr(request, "param", ""))

@@ -3,6 +3,7 @@
 import threading
 
 import celery
+import pytest
 import redis
 import rq
 from celery.contrib.testing.worker import start_worker
@@ -36,6 +37,13 @@ def test_rq_runs_jobs_and_keeps_failures(cluster):
     rq.SimpleWorker([queue], connection=connection).work(burst=True)
     assert [first.return_value(), second.return_value()] == [3, 4]
     assert queue.failed_job_registry.get_job_ids() == [failing.id]
+
+
+@pytest.mark.parametrize("cluster", ["--group rq:raft:rq:"], indirect=True)
+def test_rq_deletes_a_queue_in_a_class_of_its_own(cluster):
+    """The recipe of docs/CLIENTS.md for a script with undeclared keys."""
+    queue = rq.Queue(connection=redis.Redis.from_url(cluster.url))
     queue.enqueue("math.sqrt", 1)
+    cluster.kill_leader()
     queue.delete()
     assert len(queue) == 0

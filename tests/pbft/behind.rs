@@ -343,3 +343,27 @@ fn values_that_one_replica_alone_shows_find_room_for_two_answers() {
     assert_eq!(group.propose(batch(1)), None);
     assert_eq!(group.batches(1), [(CLIENT, 1)]);
 }
+
+#[test]
+fn a_large_state_is_saved_rarely_and_its_snapshot_stays_attested() {
+    let options = Options { cache_entries_max: 8, ..stories::options() };
+    let (mut table, mut saved) = (Table::of(4, &options), BTreeSet::new());
+    table.seats.iter_mut().for_each(|seat| seat.state_bytes = 1 << 30);
+    for sequence in 1..=62 * options.snapshot_every {
+        let batch = table.seats[1].batch(sequence, b"x");
+        table.ask(&batch, 0..3);
+        table.run(|from, to| from != 3 && to != 3);
+        saved.insert(table.seats[0].snapshot().0 / options.snapshot_every);
+    }
+    assert_eq!(saved, BTreeSet::from([0, 1, 2, 4, 8, 16, 32]));
+    let (snapshot, mut voices) = (table.seats[0].snapshot(), 0);
+    let end = table.now.after(Duration::from_secs(2));
+    while table.now < end && voices < 3 {
+        table.pass();
+        table.run_with(stories::everybody, |_, letter| {
+voices += usize::from(matches!(letter.message, Message::Checkpoint { vote, kept: true, .. } if vote.slot == snapshot));
+Some(letter)
+});
+    }
+    assert!(3 <= voices, "the replica that was away hears of that state {voices} times");
+}

@@ -186,8 +186,10 @@ async def test_byzantine_node_detection(cluster: Cluster) -> None:
         assert [accused(node) for node in nodes] == [[]] * 3
 
         proposals = [asyncio.create_task(primary.propose("left")), asyncio.create_task(twin.propose("right"))]
-        await until(lambda: all(accused(node) for node in nodes), "every correct node to hold a proof")
-        assert [accused(node) for node in nodes] == [[(faulty, "two-proposals")]] * 3
+        proof = (faulty, "two-proposals")
+        await until(lambda: all(proof in accused(node) for node in nodes), "every correct node to hold a proof")
+        # The twins then leave the view with different logs, which can prove the same node faulty once more.
+        assert {found for node in nodes for found in accused(node)} <= {proof, (faulty, "two-view-changes")}
     await cluster.stop_node(faulty)
     acknowledged = [
         entry for entry in await asyncio.gather(*proposals, return_exceptions=True) if isinstance(entry, LogEntry)

@@ -303,7 +303,7 @@ impl Testbed {
         usage.nodes = usage.nodes.filter(|_| !scenario.kills());
         let host = self.host.get_or_insert_with(|| Host::look(under.place.as_ref().map(Place::path))).clone();
         let report = Report {
-            workload: scenario.describe(plan),
+            workload: scenario.describe(plan) + scenario.topology.order(),
             topology: self.groups.map(|groups| TopologyReport { idle_recovery_ms, ..groups }),
             endured: under.attack.as_ref().map(|attack| attack.judge(measured.recorder.ticks())),
             fault: scenario.faults.describe(options.is_leaderless()),
@@ -322,7 +322,7 @@ impl Testbed {
             preload: std::mem::take(&mut self.preload),
             infixes,
             is_bound: 1 < infixes.len() && self.groups.is_some_and(|groups| groups.direct_to_leaders),
-            relaxed_order: 1 < infixes.len() || topology.relaxed_order,
+            relaxed_order: topology.relaxed_order,
             read_mode: topology.read_mode,
             mix,
             arrivals,
@@ -771,9 +771,6 @@ impl Topology {
             }
             _ if keys < u64::from(busy) => {
                 format!("--keys is {keys}, but each of the {busy} groups needs a key; raise it")
-            }
-            Target::Local { native: true, .. } if 1 < busy => {
-                "--native reaches only group 1; omit --groups and --partitions".to_owned()
             }
             _ if self.relaxed_order && options.plan.etcd => {
                 "etcd:// has no CLIENT ORDER; omit --relaxed-order".to_owned()

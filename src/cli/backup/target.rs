@@ -129,6 +129,7 @@ impl<'a> Target<'a> {
             regions: regions.transpose()?.map(RegionNames),
             groups,
             partitions: Some(default_class.partitions),
+            replicas: None,
             shards: Some(args.shards.unwrap_or(manifest.shards)),
         };
         init::check(&init, &topology)?;

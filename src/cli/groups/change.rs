@@ -18,7 +18,7 @@ use quorate_runtime::http::token::Token;
 use serde_json::json;
 
 pub(super) fn run(
-    request: Request,
+    (request, replicas): (Request, Option<u8>),
     target: &Target<'_>,
     access: &AccessArgs,
     token: Token,
@@ -31,12 +31,17 @@ pub(super) fn run(
     let mut witnesses = NodeSet::default();
     if matches!(request, Request::Create(_)) {
         check_not_rotating(&survey.catalog)?;
+        quorate_node::control::members::resize::check_not_resizing(&survey.catalog)?;
         witnesses = block_on(survey.witnesses(access.wait()));
     }
-    let request = request.with_witness(&survey.catalog, &survey.nodes, witnesses);
+    let request = request.with_witness(
+        &survey.catalog,
+        &survey.nodes,
+        if replicas.is_none() { witnesses } else { NodeSet::default() },
+    );
     let change =
         Change::new(request, survey.cluster.clone()).and_then(|change| change.among(survey.nodes.clone()));
-    let mut change = change.map_err(Stopped::from)?;
+    let mut change = change.map_err(Stopped::from)?.with_replicas(replicas).map_err(Failure::usage)?;
     let driver = connect(&survey, target, access, token.clone(), output)?;
     let catalog = driver.carry_out(&mut change, driver.believe(survey.catalog)?)?;
     let result =
@@ -91,7 +96,9 @@ fn finish(
     output: Output,
 ) -> Result<(), Failure> {
     let name = change.request().name();
-    let created = catalog.named(name).filter(|_| matches!(change.request(), Request::Create(_)));
+    let members = |class| catalog.sets_of(class).iter().flat_map(|set| set.members.iter()).collect();
+    let whole = catalog.named(name).map(|class| Class { members: members(class), ..catalog.whole(class) });
+    let created = whole.as_ref().filter(|_| matches!(change.request(), Request::Create(_)));
     debug_assert!(created.is_none_or(|class| class.state == ClassState::Active));
     output.progress()(&match created {
         Some(_) => format!("waiting until {name} serves on every node"),

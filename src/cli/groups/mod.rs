@@ -1,4 +1,4 @@
-//! `quorate ctl groups`: lists, creates and drops groups, and changes their protocols and quotas.
+//! `quorate ctl groups`: lists, creates and drops groups, and changes their protocols, quotas and partitions.
 //!
 //! - `adapt` is `quorate ctl adapt`, which prepares switches.
 //! - `list` merges the nodes' reports.
@@ -6,6 +6,7 @@
 
 pub(super) mod adapt;
 mod change;
+mod layout;
 mod list;
 mod quota;
 mod switch;
@@ -40,6 +41,10 @@ pub(super) enum GroupsAsk {
     SetProtocol(switch::SwitchArgs),
     /// Change the memory quota of a group while it serves
     SetQuota(quota::QuotaArgs),
+    /// Change the partitions or replicas of a group while it serves
+    Resize(layout::ResizeArgs),
+    /// Spread replicas and leaders evenly over the nodes, within their regions
+    Rebalance(layout::HowArgs),
 }
 
 /// The arguments of `quorate ctl groups create`.
@@ -60,6 +65,9 @@ pub(super) struct CreateArgs {
     /// Spread the keys over this many groups by hash slot
     #[arg(long, value_name = "K", default_value_t = 1, value_parser = groups::partitions)]
     partitions: u32,
+    /// Keep each partition on only this many of its nodes [default: all]
+    #[arg(long, value_name = "R", value_parser = crate::init::topology::replicas)]
+    replicas: Option<u8>,
     /// Memory quota of all its partitions together, like 512MiB; 0 for no limit [default: store.maxmemory]
     #[arg(long, value_name = "SIZE", value_parser = units::size)]
     maxmemory: Option<u64>,
@@ -174,6 +182,24 @@ pub(super) fn run(
         Some(GroupsAsk::SetQuota(args)) => {
             return quota::run(args, target, token(args.access.token_file.as_ref())?, output);
         }
+        Some(GroupsAsk::Resize(args)) => {
+            return layout::run(
+                &args.request(),
+                &args.how,
+                target,
+                token(args.how.access.token_file.as_ref())?,
+                output,
+            );
+        }
+        Some(GroupsAsk::Rebalance(how)) => {
+            return layout::run(
+                &members::Request::Rebalance,
+                how,
+                target,
+                token(how.access.token_file.as_ref())?,
+                output,
+            );
+        }
         Some(GroupsAsk::Drop(DropArgs { name, access })) => (Request::Drop(name.clone()), access),
         Some(GroupsAsk::Create(args)) => {
             let definition = Definition {
@@ -193,5 +219,6 @@ pub(super) fn run(
             (Request::Create(definition), &args.access)
         }
     };
-    change::run(request, target, access, token(access.token_file.as_ref())?, output)
+    let replicas = if let Some(GroupsAsk::Create(args)) = ask { args.replicas } else { None };
+    change::run((request, replicas), target, access, token(access.token_file.as_ref())?, output)
 }

@@ -46,7 +46,7 @@ pub struct InitArgs {
     /// PBFT and HoneyBadger: number of Byzantine nodes to tolerate [default: (nodes - 1) / 3, which must be at least 1]
     #[arg(long = "f", value_name = "F")]
     pub faulty: Option<usize>,
-    /// PBFT and HoneyBadger: number of native clients to create; each gets an id (from 64) and a key file
+    /// Number of native clients to create; each gets an id (from 64) and a key file
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub clients: usize,
     /// Create one new node for a running cluster; FILE is the configuration of any existing node
@@ -136,7 +136,11 @@ pub fn create(args: &InitArgs) -> Result<Layout, Failure> {
 }
 
 pub(super) fn create_with(args: &InitArgs, topology: &Topology) -> Result<Layout, Failure> {
-    create_exactly(args, &topology.with_regional_classes())
+    let (protocol, nodes) = (
+        ProtocolKind::named(&args.protocol).unwrap_or(ProtocolKind::DEFAULT),
+        Some(hosts::names(args, 1)?.len()).filter(|hosts| 0 < *hosts).unwrap_or(args.nodes),
+    );
+    create_exactly(args, &topology.with_regional_classes().with_replica_sets(protocol, nodes)?)
 }
 
 /// Like `create_with`, but regions bring no classes of their own.

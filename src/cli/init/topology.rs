@@ -4,7 +4,12 @@ use super::regions::{self, RegionNames};
 use crate::exit::Failure;
 use crate::output::columns;
 use clap::Args;
-use quorate_core::catalog::{Catalog, Class, Definition};
+use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::catalog::regions::Regions;
+use quorate_core::catalog::sets::{check_replicas, spread};
+use quorate_core::catalog::{Catalog, Class, DEFAULT_CLASS, Definition};
+use quorate_core::limits::NODES_MAX;
+use quorate_core::protocol::ProtocolKind;
 use quorate_runtime::config::cluster::SHARDS_MAX;
 use quorate_runtime::config::knobs::GROUPS_KEY;
 use quorate_runtime::config::{Cluster, ConfigError, groups, units};
@@ -19,7 +24,10 @@ pub(crate) struct Topology {
     /// Spread the keys without a matching prefix over K groups by hash slot, 1 to 16384 [default: 1]
     #[arg(long, value_name = "K", value_parser = groups::partitions)]
     pub partitions: Option<u32>,
-    /// Shards per node, each with its own thread, log and links, 1 to 64; cannot be changed later [default: 1]
+    /// Keep each partition of those keys on only R nodes, so that capacity grows with the nodes [default: all; with R, 12 partitions or 2 for each node]
+    #[arg(long, value_name = "R", value_parser = replicas)]
+    pub replicas: Option<u8>,
+    /// Shards per node, each with its own thread, log and links, 1 to 64; node.shards adds more later [default: 1]
     #[arg(long, value_name = "S", value_parser = shards)]
     pub shards: Option<u8>,
     /// Regions of --nodes nodes each [default: 3], as a count or as names like eu,us,ap; each gets a group for the keys that begin with its name and a colon, and four or more share a hierarchical one for global:
@@ -33,7 +41,8 @@ impl Topology {
         Topology {
             groups: cluster.groups.clone(),
             partitions: Some(cluster.partitions),
-            shards: Some(cluster.shards),
+            replicas: None,
+            shards: Some(cluster.initial_shards()),
             regions: RegionNames::of(&cluster.regions),
         }
     }
@@ -42,6 +51,24 @@ impl Topology {
     pub fn with_regional_classes(&self) -> Topology {
         let regional = self.regions.iter().flat_map(RegionNames::classes);
         Topology { groups: self.groups.iter().cloned().chain(regional).collect(), ..self.clone() }
+    }
+
+    /// The same with a table for each replica set of the default class, if it has a number of replicas.
+    pub fn with_replica_sets(mut self, protocol: ProtocolKind, nodes: usize) -> Result<Topology, Failure> {
+        let Some(replicas) = self.replicas.take() else { return Ok(self) };
+        let (all, mut regions): (NodeSet, _) =
+            ((1..=nodes.min(NODES_MAX) as u8).map(NodeId).collect(), Regions::default());
+        all.iter().for_each(|node| {
+            regions.set(node, self.regions.as_ref().map(|it| it.region_of(node, nodes).into()))
+        });
+        let (partitions, class) = (
+            self.partitions.take().unwrap_or(12.max(2 * all.len() as u32)),
+            Definition::new(DEFAULT_CLASS, protocol, ""),
+        );
+        check_replicas(&Definition { partitions, ..class.clone() }, all, replicas).map_err(Failure::usage)?;
+        let sets = spread(all, &regions, replicas).take(partitions as usize);
+        self.groups.extend(sets.map(|nodes| Definition { nodes: Some(nodes), ..class.clone() }));
+        Ok(self)
     }
 
     /// The end of a `[cluster]` section: the settings that differ from their defaults, then the tables of the groups.
@@ -68,9 +95,17 @@ impl Topology {
     /// Its groups as `--group` takes them, sorted; `None` if it has none.
     pub fn group_flags(&self) -> Option<String> {
         let flag = |group: &Definition| format!("{}:{}:{}", group.name, group.protocol.name(), group.prefix);
-        let mut flags: Vec<String> = self.groups.iter().map(flag).collect();
+        let mut flags: Vec<String> =
+            self.groups.iter().filter(|group| !group.prefix.is_empty()).map(flag).collect();
         flags.sort();
         (!flags.is_empty()).then(|| flags.join(" "))
+    }
+}
+
+pub(crate) fn replicas(text: &str) -> Result<u8, String> {
+    match units::integer(text).map_err(|why| why.to_string())? {
+        count if (1..=NODES_MAX as u64).contains(&count) => Ok(count as u8),
+        _ => Err(format!("it must be from 1 to {NODES_MAX}; 3 survive the loss of one node")),
     }
 }
 
@@ -88,6 +123,9 @@ pub(crate) fn definition(text: &str) -> Result<Definition, String> {
         return Err("it needs three parts; write NAME:PROTOCOL:PREFIX, like rules:pbft:rules:".into());
     };
     // Each of these would create a group that never receives the keys that were meant.
+    if prefix.is_empty() && name.trim() == "default" {
+        return Err("the prefix has 0 bytes; give one, like rules:pbft:rules:".into());
+    }
     if prefix.starts_with(char::is_whitespace) {
         return Err("the prefix begins with a space; remove it".into());
     }
@@ -117,12 +155,19 @@ pub(crate) fn to_text(catalog: &Catalog, shards: u8) -> String {
         let head = ["group", "protocol", "keys", "partitions", "nodes"].map(String::from).to_vec();
         let row = |class: &Class| {
             let keys = match class.prefix.as_str() {
-                "" if catalog.active().count() == 1 => "all".to_owned(),
+                _ if !catalog.is_owner(class) => "none".to_owned(),
+                "" if catalog.owners().count() == 1 => "all".to_owned(),
                 "" => "all others".to_owned(),
                 prefix => format!("{prefix}*"),
             };
             let nodes = class.members.iter().map(|id| id.to_string()).collect::<Vec<_>>().join(",");
-            vec![class.name.clone(), class.protocol.name().into(), keys, class.partitions.to_string(), nodes]
+            vec![
+                catalog.title(class),
+                class.protocol.name().into(),
+                keys,
+                class.partitions.to_string(),
+                nodes,
+            ]
         };
         text += "\n";
         text += &columns(&std::iter::once(head).chain(catalog.active().map(row)).collect::<Vec<_>>());

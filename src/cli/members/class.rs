@@ -22,7 +22,7 @@ pub(super) fn change(session: &Session<'_>, ask: &MembersAsk, name: &str) -> Res
 
 fn print(name: &str, outcome: &Outcome, output: Output) -> Result<(), Failure> {
     let (plan, catalog) = (&outcome.plan, outcome.catalog.as_ref().expect("a move reads the catalog"));
-    let class = catalog.active().find(|class| class.name == name);
+    let class = catalog.active_named(name);
     let placement =
         catalog.placement(class.ok_or_else(|| Stopped::from(MoveError::NoSuchClass(name.into())))?);
     let Placement { hosts, current, .. } = &*placement;

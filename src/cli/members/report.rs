@@ -69,7 +69,7 @@ pub(super) fn print_members(outcome: &Outcome, is_byzantine: bool, output: Outpu
     );
 }
 
-pub(super) fn with_warnings(text: String, plan: &Plan) -> String {
+pub(crate) fn with_warnings(text: String, plan: &Plan) -> String {
     plan.warnings.iter().fold(text, |text, warning| format!("{text}\nwarning: {warning}"))
 }
 

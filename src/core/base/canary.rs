@@ -355,6 +355,22 @@ canaries! {
     RegionSpeaksBeforeReplay = "region-speaks-before-replay", "hazard R22; Raft thesis 6.4";
     /// A change of nodes takes its first step before the classes are checked.
     ChangeBeforeCheck = "change-before-check", "MEMBERS.md: a refusal changes nothing";
+
+    // Transactions across partitions.
+    /// A read does not wait for a transaction that has run only in other partitions.
+    ReadIgnoresLocks = "read-ignores-locks", "Bailis et al., RAMP transactions: fractured reads";
+    /// A batch runs while an earlier one of its node waits for a lock.
+    BatchOvertakesLocked = "batch-overtakes-locked", "CLIENTS.md: commands take effect in the order sent";
+    /// A late part gets its locks after recovery has aborted the transaction for lack of it.
+    PreparedAfterAbort = "prepared-after-abort", "Taft et al., CockroachDB: parallel commits";
+    /// A coordinator aborts although every group may have granted its locks.
+    AbortOnTimeout = "abort-on-timeout", "Gray and Lamport, Consensus on Transaction Commit";
+    /// A backup captures each partition at a moment of its own.
+    BackupWithoutBarrier = "backup-without-barrier", "Chandy and Lamport, Distributed Snapshots";
+    /// A resize leaves out the keys that have changed just before the old groups froze.
+    ResizeSkipsLastRound = "resize-skips-last-round", "Clark et al., Live Migration of Virtual Machines, NSDI 2005, 3.3";
+    /// The new groups of a resize take over while the old ones still accept writes.
+    ResizeWithoutFreeze = "resize-without-freeze", "Lamport, Malkhi and Zhou, Reconfiguring a State Machine, 3.1";
 }
 
 impl Canary {

@@ -10,16 +10,17 @@
 //! Each version follows from the catalog that was prepared, and commits only directly after it. So a class becomes active only if its
 //! prefix has been fenced without interruption since the scan, whatever other changes run at the same time.
 
+use super::resize::Phase;
+use super::sets::{SETS_MAX, check_replicas};
 use super::tolerance::Tolerance;
 use super::{
     CATALOG_BYTES_MAX, Catalog, Class, ClassState, DEFAULT_CLASS, Definition, GROUPS_MAX, NAME_BYTES_MAX,
-    Placement, SLOTS,
+    SLOTS,
 };
 use crate::base::{Arrange, GroupId, NodeId, NodeSet, level};
 use crate::crypto::VerifyingKey;
 use crate::wire::members::{Member, MemberId, Membership};
 use std::fmt::Write;
-use std::sync::Arc;
 
 /// The smallest group that tolerates one Byzantine member.
 pub const BYZANTINE_MEMBERS_MIN: usize = 4;
@@ -195,6 +196,7 @@ pub struct Change {
     /// The key because of which the creation is being undone.
     example: Option<Vec<u8>>,
     versions: u32,
+    replicas: Option<u8>,
 }
 
 impl Cluster {
@@ -210,11 +212,18 @@ impl Catalog {
     pub fn parent(&self, prefix: &str) -> &Class {
         let is_above =
             |class: &&Class| class.prefix.len() < prefix.len() && prefix.starts_with(&class.prefix);
-        self.active().filter(is_above).max_by_key(|class| class.prefix.len()).unwrap_or(self.default_class())
+        self.active()
+            .filter(is_above)
+            .filter(|class| self.is_owner(class))
+            .max_by_key(|class| class.prefix.len())
+            .unwrap_or(self.default_class())
     }
 
     /// The prefixes that the groups of `class` refuse, sorted. None begins with another.
     pub fn fences(&self, class: &Class) -> Vec<&str> {
+        if self.is_frozen(class) {
+            return vec![""];
+        }
         let is_below = |other: &&Class| {
             let is_longer = class.prefix.len() < other.prefix.len();
             is_longer && other.prefix.starts_with(&class.prefix) && other.state != ClassState::Dropping
@@ -251,13 +260,14 @@ impl Catalog {
 
     /// The next version, in which a class has another state, or is removed.
     fn with_state(&self, class: &Class, state: Option<ClassState>) -> Catalog {
-        let mut next = self.successor();
+        let (mut next, ids) = (self.successor(), self.whole(class).ids());
         next.classes.retain_mut(|other| {
-            let state = if other.first_group == class.first_group { state } else { Some(other.state) };
+            let state = if ids.contains(&other.first_group.0) { state } else { Some(other.state) };
             state.map(|state| other.state = state).is_some()
         });
         if state == Some(ClassState::Dropping) {
-            next.placements.remove(&class.first_group);
+            next.placements.retain(|first, _| !ids.contains(&first.0));
+            next.sections_mut().resize.take_if(|resize| resize.from == ids);
             next.sections_mut().quotas.remove(&class.first_group);
         }
         next
@@ -307,7 +317,22 @@ pub fn check_genesis(default: &Class, definitions: &[Definition]) -> Result<(), 
     let cluster = Cluster::of(default);
     let mut catalog = Catalog::genesis(crate::crypto::ClusterId([0; 16]), default.clone(), &[]);
     for (index, definition) in definitions.iter().enumerate() {
-        check(&catalog, definition, &cluster).map_err(|error| (index, error))?;
+        let shape = |it: &Definition| it.nodes.map(|_| Definition { nodes: None, ..it.clone() });
+        let is_next_set = definition.nodes.is_some()
+            && definitions[..index].last().and_then(shape) == shape(definition)
+            && catalog.classes.last().is_some_and(|last| {
+                catalog.whole(last).partitions.saturating_add(definition.partitions) <= SETS_MAX
+            });
+        // It leaves only the metadata to group 1.
+        let is_default = (&*definition.name, &*definition.prefix, definition.protocol)
+            == (DEFAULT_CLASS, "", default.protocol)
+            && default.partitions == 1
+            && catalog.is_owner(default);
+        let mut checked = definition.clone();
+        if (is_next_set || is_default) && level::METERING <= default.level {
+            (checked.name, checked.prefix) = ("z".repeat(NAME_BYTES_MAX), "\0".repeat(NAME_BYTES_MAX));
+        }
+        check(&catalog, &checked, &cluster).map_err(|error| (index, error))?;
         catalog.push(definition, default, ClassState::Active);
     }
     Ok(())
@@ -419,7 +444,7 @@ impl Change {
             Request::Drop(name) if name == DEFAULT_CLASS => return Err(ChangeError::DefaultClass),
             Request::Drop(_) => {}
         }
-        Ok(Change { request, cluster, nodes: None, class: None, example: None, versions: 0 })
+        Ok(Change { request, cluster, nodes: None, class: None, example: None, versions: 0, replicas: None })
     }
 
     /// Creates the class on these nodes, and only if no node has joined or begun to leave since they were read.
@@ -429,6 +454,21 @@ impl Change {
             check_settings(definition, &self.cluster)?;
         }
         Ok(Change { nodes: Some(nodes), ..self })
+    }
+
+    /// Gives each partition of a new class this many of its nodes. Call it after [`Change::among`].
+    pub fn with_replicas(self, replicas: Option<u8>) -> Result<Change, String> {
+        if let (Request::Create(definition), Some(replicas)) = (&self.request, replicas) {
+            check_replicas(definition, definition.nodes.unwrap_or(self.cluster.nodes), replicas)?;
+            if self.cluster.level < level::METERING {
+                return Err(format!(
+                    "replicas need feature level {}, but the cluster is at level {}; upgrade every node",
+                    level::METERING,
+                    self.cluster.level
+                ));
+            }
+        }
+        Ok(Change { replicas, ..self })
     }
 
     /// What was asked for.
@@ -452,6 +492,10 @@ impl Change {
             },
         };
         let Some((prefix, fence, scan)) = preparation else { return Ok(None) };
+        // A class that has lost a group cannot finish its cancellation, and can only be dropped.
+        if current.resizing() != class || current.resize().is_some_and(|it| it.phase != Phase::Cancelled) {
+            current.check_beside_resize(prefix)?;
+        }
         let preparation = Preparation { prefix: prefix.clone(), fence, scan };
         if VERSIONS_MAX <= self.versions {
             return Err(ChangeError::Contended);
@@ -483,7 +527,7 @@ impl Change {
         };
         match class.state {
             ClassState::Dropping => Ok(Some((&class.prefix, true, false))),
-            _ if !self.defines(definition, class, &current.placement(class)) => {
+            _ if !self.defines(definition, &current.whole(class), current) => {
                 Err(ChangeError::NameTaken(name.clone()))
             }
             ClassState::Creating => Ok(Some((prefix, true, true))),
@@ -540,11 +584,7 @@ impl Change {
 
     fn with_new_class(&self, current: &Catalog, definition: &Definition) -> Catalog {
         let mut next = current.with_class(definition, &self.cluster, ClassState::Creating);
-        let class = next.classes.last().expect("it was just added");
-        let placement = Placement::initial(class, self.nodes.as_ref().map_or(&[], |nodes| &nodes.ids));
-        if placement != *next.placement(class) {
-            next.placements.insert(class.first_group, Arc::new(placement));
-        }
+        next.place_last(self.replicas, self.nodes.as_ref().map_or(&[], |nodes| &nodes.ids));
         next
     }
 
@@ -552,12 +592,14 @@ impl Change {
         catalog.named(self.request.name()).filter(|class| self.class.is_none_or(|id| id == class.first_group))
     }
 
-    fn defines(&self, definition: &Definition, class: &Class, placement: &Placement) -> bool {
+    fn defines(&self, definition: &Definition, class: &Class, catalog: &Catalog) -> bool {
         let Definition { name: _, protocol, prefix, nodes, partitions, memory_max, locality } = definition;
         let inherits = self.cluster.memory_max.is_some() && protocol.capabilities().is_byzantine();
         (protocol, prefix, partitions) == (&class.protocol, &class.prefix, &class.partitions)
             && *locality == class.locality
-            && nodes.unwrap_or(self.cluster.nodes) == placement.goal().members
+            && self.replicas == catalog.size_of(class).replicas
+            && (self.replicas.is_some()
+                || nodes.unwrap_or(self.cluster.nodes) == catalog.placement(class).goal().members)
             && (*memory_max == class.memory_max || memory_max.is_none() && inherits)
     }
 }

@@ -156,7 +156,9 @@ impl Catalog {
             (class.first_group, class.state) == (GROUP_ONE, ClassState::Active) && class.prefix.is_empty()
         };
         let is_unique = |of: fn(&Class) -> &String| {
-            classes.iter().map(of).collect::<SortedSet<_>>().len() == classes.len()
+            let owners =
+                Vec::from_iter(self.runs().map(|sets| &sets[0]).filter(|set| self.is_owner(set)).map(of));
+            owners.iter().collect::<SortedSet<_>>().len() == owners.len()
         };
         let is_placed = |(first, placement): (&GroupId, &Arc<Placement>)| {
             let class = classes.binary_search_by_key(first, |class| class.first_group);
@@ -166,6 +168,9 @@ impl Catalog {
             && classes.is_sorted_by(|a, b| a.ids().end <= b.first_group.0)
             && classes.iter().all(|class| class.ids().end <= self.next_group.0)
             && classes.iter().map(|class| class.partitions).sum::<u32>() <= GROUPS_MAX
+            && self.runs().all(super::sets::fit_together)
+            && self.resize().is_none_or(|resize| resize.is_valid(self))
+            && classes.iter().all(|class| !class.prefix.is_empty() || class.state == ClassState::Active)
             && is_unique(|class| &class.name)
             && is_unique(|class| &class.prefix)
             && self.departed.is_sorted_by(|a, b| a.position() < b.position())

@@ -4,6 +4,7 @@
 //! catalog is one versioned document that is replaced whole. Version 0 follows from the configuration; later versions are ordered by group 1.
 
 pub mod change;
+pub mod clients;
 mod codec;
 mod dealings;
 pub mod moves;
@@ -11,9 +12,12 @@ pub mod operation;
 mod placement;
 pub mod quotas;
 pub mod regions;
+pub mod resize;
 pub mod rotations;
 mod router;
 pub mod sections;
+pub mod sets;
+pub mod shards;
 mod slot;
 pub mod switch;
 pub mod tolerance;
@@ -76,11 +80,11 @@ pub enum ClassState {
 /// The keys with one prefix, and the groups that replicate them. Only `state` changes, except by a switch of its protocol.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Class {
-    /// Unique in the catalog.
+    /// Only the replica sets of one class, and its groups before and after a resize, share a name.
     pub name: String,
     /// The protocol of its groups.
     pub protocol: ProtocolKind,
-    /// Unique in the catalog, and empty only for the default class.
+    /// As unique as the name, and empty only for the default class.
     pub prefix: String,
     /// The group of partition 0. The others follow it.
     pub first_group: GroupId,
@@ -195,7 +199,8 @@ impl Class {
     pub fn group_memory_max(&self, default: u64) -> u64 {
         self.share_of(self.memory_max.unwrap_or(default))
     }
-    fn share_of(&self, quota: u64) -> u64 {
+    /// The part of a quota that each of its groups gets.
+    pub fn share_of(&self, quota: u64) -> u64 {
         match (quota, u64::from(self.partitions)) {
             (whole @ 0, _) | (whole, 1) => whole,
             (whole, partitions) => (whole / partitions).max(1 << 20),
@@ -261,13 +266,13 @@ impl Catalog {
         self.next_group.0 += partitions;
     }
 
-    /// The class of keys without a matching prefix.
+    /// The class of group 1. It has the keys without a matching prefix while it [owns](Catalog::is_owner) them.
     pub fn default_class(&self) -> &Class {
         &self.classes[0]
     }
-    /// The class with this name, in any state.
+    /// The class with this name, or its first replica set, in any state.
     pub fn named(&self, name: &str) -> Option<&Class> {
-        self.classes.iter().find(|class| class.name == name)
+        self.classes.iter().find(|class| class.name == name && self.is_owner(class))
     }
     /// The classes that serve keys.
     pub fn active(&self) -> impl Iterator<Item = &Class> {
@@ -296,7 +301,17 @@ impl Catalog {
     /// The feature level from which every node understands this version.
     pub fn level_needed(&self) -> u64 {
         let moves_by_era = self.moving().any(|(class, _)| class.is_switching());
-        if moves_by_era || *self.sections() != Default::default() { level::METERING } else { level::GROUPS }
+        let has_client =
+            |class| self.placement(class).goal().keys.iter().any(|(id, _)| clients::is_native(*id));
+        if moves_by_era
+            || self.classes.iter().any(has_client)
+            || self.owners().count() < self.classes.len()
+            || *self.sections() != Default::default()
+        {
+            level::METERING
+        } else {
+            level::GROUPS
+        }
     }
 
     /// Whether this catalog can be a later version of `earlier`: it keeps, switches or drops each class, and revives no group.
@@ -313,7 +328,7 @@ impl Catalog {
             same.is_some_and(|old| old.state as u8 <= class.state as u8)
         };
         // The default class is fixed by each node's configuration, which may lack the keys that were added to the others'.
-        let shape = |class: &Class| (class.protocol, class.partitions);
+        let (first, first_before) = (self.default_class(), earlier.default_class());
         // A class that is being created has no groups, and its version may have lost the compare-and-set. So its ids bind nothing.
         let is_tentative =
             |last: &&Class| last.state == ClassState::Creating && last.ids().end == earlier.next_group.0;
@@ -321,7 +336,14 @@ impl Catalog {
             earlier.classes.last().filter(is_tentative).map_or(earlier.next_group, |last| last.first_group);
         unused <= self.next_group
             && self.sections().rotations.complete.starts_with(&earlier.sections().rotations.complete)
-            && shape(self.default_class()) == shape(earlier.default_class())
+            && self
+                .sections()
+                .shards
+                .strip_prefix(&earlier.sections().shards[..])
+                .is_some_and(|new| new.iter().all(|(first, _)| unused <= *first))
+            && first.protocol == first_before.protocol
+            && (!self.is_owner(first) || earlier.is_owner(first_before))
+            && (first.partitions == first_before.partitions || first.partitions == 1 && !self.is_owner(first))
             && self.classes[1..].iter().all(|class| unused <= class.first_group || is_kept(class))
     }
 

@@ -33,7 +33,7 @@ pub struct Move {
     pub region: Option<String>,
     /// Whether `to` must be a member of the class already, as for a promotion.
     pub must_be_member: bool,
-    /// The signing key of a node or of the [`OPERATOR`], which every affected Byzantine-tolerant class is to have.
+    /// The signing key of a node, a native client or the [`OPERATOR`], which every affected Byzantine-tolerant class is to have.
     pub key: Option<(NodeId, VerifyingKey)>,
     /// That node's link key. The classes of a post-quantum cluster list it too.
     pub link_key: Option<PublicKey>,
@@ -129,10 +129,11 @@ impl Catalog {
         })
     }
 
-    /// Whether a class whose changes the operator signs is moving, or the operator has signed a switch that has not ended.
+    /// Whether a class whose changes the operator signs is moving, or the operator has signed a switch or a resize that has not ended.
     pub fn has_signed_move(&self) -> bool {
         self.moving().any(|(class, _)| class.is_changed_by_signature())
-            || (self.signature.is_some() && self.active().any(Class::is_switching))
+            || (self.signature.is_some()
+                && (self.active().any(Class::is_switching) || self.resize().is_some()))
     }
 
     /// Whether the removal of this node from the cluster has begun or ended.
@@ -192,7 +193,7 @@ impl Move {
     /// Whether a moving class must reach its target for this move to be complete.
     pub fn concerns(&self, class: &Class, placement: &Placement) -> bool {
         if let Some(name) = &self.class {
-            return class.name == *name;
+            return name.split('/').next() == Some(&class.name);
         }
         let mut nodes = self.from.into_iter().chain(self.to.map(|(node, _)| node));
         let lacks_key = |(node, key)| !class.keys.is_empty() && placement.current.key_of(node) != Some(key);
@@ -233,7 +234,7 @@ impl Move {
         }
         for class in self.classes(catalog)? {
             let before = catalog.placement(class);
-            let after = self.place(class, &before, next.version)?;
+            let after = self.place(class, &before, &next)?;
             check_regions(&next, class, &before, &after)?;
             if after != *before {
                 if class.protocol.capabilities().changes_keys_by_era() {
@@ -301,18 +302,18 @@ impl Move {
             }
             return Ok(catalog.active().filter(|class| !class.placed_ids().is_empty()).collect());
         };
-        match catalog.active().find(|class| class.name == *name) {
+        match catalog.active_named(name) {
             None => Err(MoveError::NoSuchClass(name.clone())),
-            Some(class) if class.first_group == GROUP_ONE => Err(MoveError::DefaultClass),
+            Some(class) if catalog.is_on_every_node(class) => Err(MoveError::DefaultClass),
             Some(class) => Ok(vec![class]),
         }
     }
 
-    /// The placement of one class after this move has begun in `version`.
-    fn place(&self, class: &Class, before: &Placement, version: u64) -> Result<Placement, MoveError> {
+    /// The placement of one class after this move has begun in `next`.
+    fn place(&self, class: &Class, before: &Placement, next: &Catalog) -> Result<Placement, MoveError> {
         let (mut hosts, mut goal) = (before.hosts.clone(), before.goal().clone());
         let role_of = |node: MemberId| before.host(node).and_then(|_| before.goal().role_of(node.position()));
-        let is_chosen = self.class.is_some() || class.first_group == GROUP_ONE;
+        let is_chosen = self.class.is_some() || next.is_on_every_node(class);
         let replaced = self.from.and_then(|node| Some((node.position(), role_of(node)?)));
         if let Some((position, _)) = replaced {
             goal.remove(position);
@@ -329,7 +330,7 @@ impl Move {
         if let Some((node, role)) = joins {
             match role_of(node) {
                 None if self.must_be_member => return Err(not_member(node)),
-                None => hosts.push(goal.add(class, before, (node, role), version)?),
+                None => hosts.push(goal.add(class, before, (node, role), next.version)?),
                 Some(MemberRole::Learner) if role == MemberRole::Voter => {
                     goal.learners.remove(node.position())
                 }
@@ -356,8 +357,11 @@ impl Move {
         if goal == *before.goal() {
             return Ok(before.clone());
         }
-        goal.keys
-            .retain(|(node, _)| *node == OPERATOR || self.nodes.or(goal.members).contains(slot_owner(*node)));
+        goal.keys.retain(|(node, _)| {
+            *node == OPERATOR
+                || super::clients::is_native(*node)
+                || self.nodes.or(goal.members).contains(slot_owner(*node))
+        });
         goal.epoch = before.current.epoch + 1;
         goal.dealing = None;
         if class.is_switching() && before.target.is_none() {

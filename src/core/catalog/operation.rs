@@ -115,7 +115,7 @@ impl fmt::Display for NodeChange {
 }
 
 impl Catalog {
-    /// Describes each operation, move and switch that has begun and not ended.
+    /// Describes each operation, move, switch and resize that has begun and not ended.
     pub fn unfinished(&self) -> Vec<String> {
         let operations = self.sections().operations.iter().map(|operation| operation.change.to_string());
         let moves = self.moving().map(|(class, placement)| {
@@ -124,8 +124,8 @@ impl Catalog {
                 hosts.map(|host| host.node.to_string()).collect::<Vec<_>>().join(",")
             };
             match (ids(placement.current.members), ids(placement.goal().members)) {
-                (from, to) if from == to => format!("changing the roles or keys in {}", class.name),
-                (from, to) => format!("moving {} from nodes {from} to {to}", class.name),
+                (from, to) if from == to => format!("changing the roles or keys in {}", self.title(class)),
+                (from, to) => format!("moving {} from nodes {from} to {to}", self.title(class)),
             }
         });
         let switches =
@@ -137,7 +137,7 @@ impl Catalog {
             });
         let rotation =
             self.sections().rotations.pending.iter().map(|_| "rotating the operator key".to_string());
-        operations.chain(rotation).chain(moves).chain(switches).collect()
+        operations.chain(rotation).chain(moves).chain(switches).chain(self.describe_resize()).collect()
     }
 
     /// The next version, unsigned, with these operations.

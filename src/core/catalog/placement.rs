@@ -5,6 +5,7 @@
 //! A node can leave a class and return, so within a class a position's generation is not the node's. It is the version of the catalog
 //! in which the node became a host, or 0 for an initial member.
 
+use super::clients::{client_id, is_native};
 use super::{Catalog, Class};
 use crate::base::{NodeId, NodeSet};
 use crate::crypto::hybrid::{identity_slot, slot_owner};
@@ -12,7 +13,7 @@ use crate::crypto::sign::OPERATOR;
 use crate::crypto::threshold::Dealing;
 use crate::crypto::{PublicKey, VerifyingKey};
 use crate::protocol::merging::Hosts;
-use crate::wire::members::{Member, MemberId, MemberRole, Membership, NativeClient, client_position};
+use crate::wire::members::{Member, MemberId, MemberRole, Membership, NativeClient};
 use std::sync::Arc;
 
 /// The replicas of a class.
@@ -154,7 +155,10 @@ impl Configuration {
 
     /// The signing keys of all nodes, without the fingerprints of a post-quantum cluster.
     pub fn node_keys(&self) -> impl Iterator<Item = (NodeId, VerifyingKey)> {
-        self.keys.iter().copied().filter(|(id, _)| slot_owner(*id) == *id && *id != OPERATOR)
+        self.keys
+            .iter()
+            .copied()
+            .filter(|(id, _)| slot_owner(*id) == *id && *id != OPERATOR && !is_native(*id))
     }
     /// Whether the fingerprint of a node is listed, or need not be.
     pub(super) fn has_identity(&self, class: &Class, position: NodeId) -> bool {
@@ -165,7 +169,7 @@ impl Configuration {
     /// The same as a membership of a group of `class`. Links belong to the nodes, so addresses are empty, and so are link keys unless
     /// they are post-quantum fingerprints.
     ///
-    /// Every node is also a client ([`client_position`]), so that it can send batches while it joins or leaves.
+    /// Every node is also a client ([`client_id`]), so that it can send batches while it joins or leaves.
     pub fn membership(&self, class: &Class) -> Membership {
         let member = |id| Member {
             key: PublicKey(self.key_of(identity_slot(id)).unwrap_or_default().0),
@@ -173,7 +177,7 @@ impl Configuration {
             ..Member::bare(id)
         };
         let client = |(id, signing_key): (NodeId, VerifyingKey)| NativeClient {
-            id: client_position(id),
+            id: client_id(id),
             key: PublicKey([0; 32]),
             signing_key,
         };
@@ -184,7 +188,11 @@ impl Configuration {
             wide_ids: self.wide_ids.clone(),
             operator: self.key_of(OPERATOR).or(class.operator).unwrap_or_default(),
             members: self.members.iter().map(member).collect(),
-            clients: self.node_keys().map(client).collect(),
+            clients: self
+                .node_keys()
+                .chain(self.keys.iter().copied().filter(|(id, _)| is_native(*id)))
+                .map(client)
+                .collect(),
             learners: self.learners,
             witnesses: self.witnesses,
             dealing: self.dealing.clone(),
@@ -234,7 +242,10 @@ impl Configuration {
             && 3 * usize::from(self.faulty) < self.members.len()
             && self.learners.or(self.witnesses).without(self.members).is_empty()
             && self.keys.is_sorted_by(|a, b| a.0 < b.0)
-            && self.keys.iter().all(|(node, _)| *node == OPERATOR || is_position(slot_owner(*node)))
+            && self
+                .keys
+                .iter()
+                .all(|(node, _)| *node == OPERATOR || is_native(*node) || is_position(slot_owner(*node)))
             && (!is_byzantine
                 || self
                     .members

@@ -16,20 +16,42 @@ pub const QUOTA_BYTES_MAX: u64 = 1 << 44;
 impl Catalog {
     /// The present quota of a whole class, as in [`Class::memory_max`].
     pub fn memory_max(&self, class: &Class) -> Option<u64> {
-        self.sections().quotas.get(&class.first_group).map(|quota| quota.bytes).or(class.memory_max)
+        self.sections()
+            .quotas
+            .get(&self.sets_of(class)[0].first_group)
+            .map(|quota| quota.bytes)
+            .or(class.memory_max)
     }
 
     /// The quota of each group of a class, if it has changed.
     pub fn group_quota(&self, class: &Class) -> Option<Quota> {
-        let whole = self.sections().quotas.get(&class.first_group)?;
-        Some(Quota { bytes: class.share_of(whole.bytes), ..*whole })
+        let whole = self.sections().quotas.get(&self.sets_of(class)[0].first_group)?;
+        Some(Quota { bytes: self.whole(class).share_of(whole.bytes), ..*whole })
+    }
+
+    /// The same, but a class with a number of replicas divides its quota among the partitions of its fullest node, so that it holds more on
+    /// more nodes. `default` is `store.maxmemory`.
+    pub fn quota_in_force(&self, class: &Class, default: u64) -> Option<Quota> {
+        let (sets, changed) = (self.sets_of(class), self.group_quota(class));
+        if sets.len() == 1 {
+            return changed;
+        }
+        // Each move raises an epoch, and so the version.
+        let (mut held, mut version) = ([0; 256], changed.map_or(1, |quota| quota.version));
+        for set in sets {
+            let current = &self.placement(set).current;
+            version = version.saturating_add(current.epoch);
+            current.members.iter().for_each(|node| held[usize::from(node.0)] += set.partitions);
+        }
+        let fullest = Class { partitions: held.into_iter().fold(1, u32::max), ..class.clone() };
+        Some(Quota { version, bytes: fullest.share_of(self.memory_max(class).unwrap_or(default)) })
     }
 
     /// The next version, unsigned, in which `class` has a quota of at most [`QUOTA_BYTES_MAX`]. `None` if it has that one.
     pub fn with_quota(&self, class: &Class, bytes: u64) -> Option<Catalog> {
         let mut next = self.successor();
         let quota = Quota { version: next.version, bytes };
-        next.sections_mut().quotas.insert(class.first_group, quota);
+        next.sections_mut().quotas.insert(self.sets_of(class)[0].first_group, quota);
         (self.memory_max(class) != Some(bytes)).then_some(next)
     }
 }

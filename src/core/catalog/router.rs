@@ -8,13 +8,14 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub struct Router {
     catalog: Arc<Catalog>,
+    classes: Vec<Class>,
     /// Sorted by prefix, so the default class comes first.
     rows: Vec<Row>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Row {
-    /// An index into the catalog's classes.
+    /// An index into `classes`.
     class: usize,
     /// The row with the longest proper prefix of this row's prefix.
     parent: usize,
@@ -23,7 +24,7 @@ struct Row {
 impl Router {
     /// Indexes a catalog.
     pub fn new(catalog: Arc<Catalog>) -> Router {
-        let classes = &catalog.classes;
+        let classes = Vec::from_iter(catalog.owners());
         let is_active = |class: &usize| classes[*class].state == super::ClassState::Active;
         let mut sorted: Vec<usize> = (0..classes.len()).filter(is_active).collect();
         sorted.arrange_by_key(|class| &classes[*class].prefix);
@@ -35,7 +36,19 @@ impl Router {
             }
             rows.push(Row { class, parent });
         }
-        Router { catalog, rows }
+        Router { catalog, classes, rows }
+    }
+
+    /// The whole classes that own their prefixes, in any state, by rising id.
+    pub fn classes(&self) -> &[Class] {
+        &self.classes
+    }
+
+    /// The whole active class that serves keys with this group.
+    pub fn class_with(&self, group: GroupId) -> Option<&Class> {
+        let class =
+            self.classes[..self.classes.partition_point(|class| class.first_group <= group)].last()?;
+        (class.state == super::ClassState::Active && class.ids().contains(&group.0)).then_some(class)
     }
 
     /// The indexed catalog.
@@ -46,7 +59,7 @@ impl Router {
     /// The active class with the longest prefix that `key` begins with.
     #[inline]
     pub fn class_of(&self, key: &[u8]) -> &Class {
-        let class = |row: &Row| &self.catalog.classes[row.class];
+        let class = |row: &Row| &self.classes[row.class];
         // Every prefix of the key is also a prefix of the last row that sorts at or before the key.
         // Prefixes are too short to be worth a call of `memcmp`.
         let prefix = |row: &Row| class(row).prefix.as_bytes().iter();

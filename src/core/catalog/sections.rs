@@ -5,9 +5,12 @@
 //! tag 1     count u8 · operation...
 //! tag 2     count u16 · (first group u32 · version u64 · bytes u64)...
 //! tag 3     see `Rotations::encode`
+//! tag 4     resize
+//! tag 5     count u8 · (first group u32 · shards u8)...
 //! ```
 
 use super::operation::{OPERATIONS_MAX, Operation};
+use super::resize::Resize;
 use super::rotations::Rotations;
 use super::{Catalog, quotas};
 use crate::base::GroupId;
@@ -19,6 +22,8 @@ const END: u8 = 0;
 const OPERATIONS: u8 = 1;
 const QUOTAS: u8 = 2;
 const ROTATIONS: u8 = 3;
+const RESIZE: u8 = 4;
+const SHARDS: u8 = 5;
 
 /// The optional parts of a catalog.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -30,6 +35,10 @@ pub struct Sections {
     pub quotas: BTreeMap<GroupId, Quota>,
     /// The history of the operator key.
     pub rotations: Rotations,
+    /// The resize in progress.
+    pub resize: Option<Resize>,
+    /// Each rise in the number of shards, with the first group that it applies to.
+    pub shards: Vec<(GroupId, u8)>,
 }
 
 impl Catalog {
@@ -57,6 +66,16 @@ impl Sections {
             out.push(ROTATIONS);
             out.extend(self.rotations.encode());
         }
+        if let Some(resize) = &self.resize {
+            out.push(RESIZE);
+            resize.put(out);
+        }
+        if !self.shards.is_empty() {
+            out.extend([SHARDS, self.shards.len() as u8]);
+            self.shards
+                .iter()
+                .for_each(|(first, count)| out.extend(first.0.to_le_bytes().into_iter().chain([*count])));
+        }
         out.push(END);
     }
 
@@ -73,6 +92,16 @@ impl Sections {
                 }
                 [QUOTAS] => sections.quotas = quotas::take(bytes)?,
                 [ROTATIONS] => sections.rotations = Rotations::take(bytes)?,
+                [RESIZE] => sections.resize = Some(Resize::take(bytes)?),
+                [SHARDS] => {
+                    for _ in 0..array::<1>(bytes)?[0] {
+                        let (first, least) = (
+                            GroupId(u32::from_le_bytes(array(bytes)?)),
+                            sections.shards.last().map_or(1, |last| last.1),
+                        );
+                        sections.shards.push((first, array(bytes).filter(|[count]| least < *count)?[0]));
+                    }
+                }
                 _ => return None,
             }
         }

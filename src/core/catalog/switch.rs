@@ -8,7 +8,7 @@
 use super::change::{ChangeError, Cluster, check_keys};
 use super::placement::{Configuration, Placement};
 use super::{CATALOG_BYTES_MAX, Catalog, Class};
-use crate::base::{GROUP_ONE, GroupId, NodeSet, level};
+use crate::base::{GroupId, NodeSet, level};
 use crate::protocol::ProtocolKind;
 use crate::wire::members::MemberId;
 use std::sync::Arc;
@@ -194,22 +194,31 @@ impl Catalog {
         protocol: ProtocolKind,
         cluster: &Cluster,
     ) -> Result<Option<Catalog>, SwitchError> {
-        let class = self.active().find(|class| class.name == name);
+        let class = self.active_named(name).filter(|class| class.name == name);
         let class = class.ok_or_else(|| ChangeError::NoSuchClass(name.into()))?;
         if class.protocol == protocol {
             return Ok(None);
-        } else if class.first_group == GROUP_ONE {
+        } else if class.prefix.is_empty() {
             return Err(SwitchError::DefaultClass);
         } else if cluster.level < level::GROUPS {
             return Err(ChangeError::Level { level: cluster.level }.into());
         }
-        let before = self.placement(class);
-        class.check_switch(protocol, &before)?;
-        if protocol.capabilities().needs_regions() {
-            check_keys(protocol.name(), before.current.members, cluster)?;
-            self.regions.check_spread(protocol.name(), before.current.members).map_err(ChangeError::from)?;
+        if self.resizing().is_some_and(|other| other.name == name) {
+            self.check_beside_resize(&class.prefix)?;
         }
-        let next = self.with_switched(class.switched(protocol, &before.current, cluster)?, &before);
+        let mut next = self.clone();
+        for set in self.sets_of(class) {
+            let before = self.placement(set);
+            set.check_switch(protocol, &before)?;
+            if protocol.capabilities().needs_regions() {
+                check_keys(protocol.name(), before.current.members, cluster)?;
+                self.regions
+                    .check_spread(protocol.name(), before.current.members)
+                    .map_err(ChangeError::from)?;
+            }
+            next.version = self.version;
+            next = next.with_switched(set.switched(protocol, &before.current, cluster)?, &before);
+        }
         let bytes = next.signed_len();
         if CATALOG_BYTES_MAX < bytes { Err(ChangeError::TooLarge(bytes).into()) } else { Ok(Some(next)) }
     }

@@ -44,7 +44,7 @@ impl Catalog {
             let all = (class.first_group == GROUP_ONE).then_some(&first).into_iter().chain(placed);
             let weakest = all.min_by_key(|one| self.may_fail(class, one, up)).expect("a class has a group");
             Tolerance {
-                class: class.name.clone(),
+                class: self.title(class),
                 protocol: class.protocol,
                 voters: weakest.voters().len(),
                 reachable: weakest.voters().and(up).len(),
@@ -72,7 +72,7 @@ impl Catalog {
 
     fn suggested(&self, class: &Class, members: &Configuration, voters: NodeSet) -> usize {
         let (capabilities, regions) = (class.protocol.capabilities(), &class.locality.regions);
-        if capabilities.needs_regions() {
+        if capabilities.needs_regions() || self.is_spread(class) {
             return self.may_fail(class, members, members.members).unwrap_or_default();
         }
         let allowed =

@@ -23,7 +23,7 @@ const BYTES_MAX: usize = 64 << 10;
 const LANE_HEAD: usize = 11;
 const REPLY_HEAD: usize = 13;
 /// The size of the largest possible encoding.
-pub(super) const ENCODED_BYTES_MAX: usize = limits::CLIENTS_MAX
+pub(super) const ENCODED_BYTES_MAX: usize = (limits::NODES_MAX + limits::CLIENTS_MAX)
     * LANES_MAX as usize
     * (LANE_HEAD + WINDOW * (REPLY_HEAD + size_of::<Digest>()) + BYTES_MAX);
 

@@ -113,7 +113,11 @@ impl Sessions {
         if !membership.clients.is_empty() {
             let signers: Vec<NodeId> = membership.signing_keys().map(|(node, _)| node).collect();
             let origins = self.lanes.iter().map(|lane| lane.origin.node);
-            self.forget_origins(&origins.filter(|node| !signers.contains(node)).collect::<Vec<_>>());
+            self.forget_origins(
+                &origins
+                    .filter(|node| !signers.contains(node) && !crate::limits::is_native(*node))
+                    .collect::<Vec<_>>(),
+            );
         }
     }
     fn forget_origins(&mut self, origins: &[NodeId]) {

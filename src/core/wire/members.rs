@@ -309,7 +309,9 @@ impl Membership {
         let (members, clients) = (&self.members, &self.clients);
         let rises = members.is_sorted_by(|a, b| a.id < b.id) && clients.is_sorted_by(|a, b| a.id < b.id);
         let known = members.iter().all(|m| (1..IDS).contains(&m.id.0) && !self.retired.contains(m.id))
-            && clients.iter().all(|client| is_client(client.id));
+            && clients
+                .iter()
+                .all(|client| is_client(client.id) && (client.id.0 < 2 * IDS || client.key.0 == [0; 32]));
         // A node can be a member and a client of the same group.
         let is_member = |c: &&NativeClient| {
             members

@@ -129,6 +129,7 @@ pub(crate) const REPLIES_AIM: u64 = 2 << 20;
 
 /// A smaller batch gains more by sharing its fixed costs than by overlapping with another.
 const LARGE_BYTES: usize = 64 << 10;
+const REFILL_WITHIN: Duration = Duration::from_millis(2);
 
 /// How far a road had come, to go back to.
 #[derive(Clone, Copy, Debug)]
@@ -278,6 +279,10 @@ pub(crate) struct Gather {
     pub has_searches: bool,
     /// When the gathered writes were first found waiting; none while there are none.
     lingering_since: Option<Instant>,
+    /// Whether its batches run one after another, so that one large batch is much cheaper than two.
+    pub is_serial: bool,
+    /// Then, the bytes that the batch has once the clients of the last one are back, and how long it waits for them.
+    refill: Option<(usize, Instant)>,
 }
 
 impl Gather {
@@ -290,6 +295,8 @@ impl Gather {
             read_mode,
             has_searches: false,
             lingering_since: None,
+            is_serial: false,
+            refill: None,
         }
     }
     /// Moves the reads that came after `mark` behind the gathered writes. Returns how many they are.
@@ -311,7 +318,14 @@ impl Gather {
         if self.writes.count == 0 {
             return None;
         }
-        self.lingering_since.get_or_insert(now);
+        let has_waited = *self.lingering_since.get_or_insert(now) < now;
+        if self.is_serial && has_waited && self.writes.pending.is_empty() {
+            let Road { bytes, answered_bytes, .. } = &self.writes;
+            let (full, until) = *self
+                .refill
+                .get_or_insert((bytes.len() + answered_bytes / 16 * 15, now.after(REFILL_WITHIN)));
+            return if full <= bytes.len() || until <= now { self.leave_writes(now) } else { None };
+        }
         let due =
             self.writes.pending.is_empty() || self.is_refilled() || self.due().is_some_and(|at| at <= now);
         if due { self.leave_writes(now) } else { None }
@@ -325,6 +339,9 @@ impl Gather {
     }
     /// When gathered writes leave although others are on their way. None while there are none, or too many on their way.
     pub fn due(&self) -> Option<Instant> {
+        if let Some((_, until)) = self.refill {
+            return Some(until);
+        }
         let Lingering { linger, few, linger_few, open_max, .. } = self.lingering;
         // Many clients need longer to come back.
         let linger = if LARGE_BYTES <= self.writes.answered_bytes { 2 * linger } else { linger };
@@ -335,7 +352,12 @@ impl Gather {
     pub fn leave_writes(&mut self, now: Instant) -> Option<Demand> {
         let left = self.lingering_since.take().unwrap_or(now);
         let (sequence, bytes, growth) = self.writes.leave()?;
-        self.writes.load_bytes = (self.writes.load_bytes / 64 * 63).max(self.writes.pending_bytes as usize);
+        if self.is_serial {
+            self.refill = None;
+        } else {
+            self.writes.load_bytes =
+                (self.writes.load_bytes / 64 * 63).max(self.writes.pending_bytes as usize);
+        }
         Some(Demand::Write { sequence, body: Body::new(bytes), growth, left })
     }
     /// Closes the read batch, if it holds anything.

@@ -1,10 +1,11 @@
-//! The front end's part in search. An index lives in the group that its name belongs to, as if the name were a key.
+//! The front end's part in search. An index lives in the class that its name belongs to, as if the name were a key.
 
 use quorate_core::catalog::Router;
 use quorate_resp::Op;
+use quorate_resp::coordination::search::has_hash_tag;
 
-pub(crate) const CROSS_INDEX: &str = "CROSSSLOT An index and all keys that it covers must belong to one group; begin its name and \
-                                      each PREFIX with the prefix of one class, and with one {hash tag} if that has several partitions";
+pub(crate) const CROSS_INDEX: &str = "CROSSSLOT An index and all keys that it covers must belong to one class; begin its name and each \
+    PREFIX with the prefix of that class. Give them all one {hash tag} if the name has one, or with partitions below feature level 4 or above 256";
 /// `RETURN` and the filter usually keep a reply far below what `LIMIT` allows, so more than this is not reserved.
 const RESERVED_BYTES_MAX: u64 = 4 << 20;
 const ROW_BYTES: u64 = 256;
@@ -13,8 +14,12 @@ fn count(text: Option<&[u8]>) -> Option<usize> {
     std::str::from_utf8(text?).ok()?.parse().ok()
 }
 
-/// Whether all keys that an `FT.CREATE` covers belong to the group of its name. `args` follow the command's name.
-pub(crate) fn is_within_one_group<'a>(router: &Router, mut args: impl Iterator<Item = &'a [u8]>) -> bool {
+/// Whether all keys that an `FT.CREATE` covers belong to the group of its name, or its class if `may_span`. `args` follow the command's name.
+pub(crate) fn is_reachable<'a>(
+    router: &Router,
+    may_span: bool,
+    mut args: impl Iterator<Item = &'a [u8]>,
+) -> bool {
     let (group, mut prefixes) = (router.group_of(args.next().unwrap_or_default()), Vec::new());
     while let Some(option) = args.next() {
         match &option.to_ascii_uppercase()[..] {
@@ -32,15 +37,11 @@ pub(crate) fn is_within_one_group<'a>(router: &Router, mut args: impl Iterator<I
     }
     prefixes.into_iter().all(|prefix| {
         let mut classes = router.catalog().classes.iter().map(|class| class.prefix.as_bytes());
-        router.group_of(prefix) == group
-            && (router.class_of(prefix).partitions == 1 || has_hash_tag(prefix))
+        let class = router.class_of(prefix);
+        class.ids().contains(&group.0)
+            && (may_span || class.partitions == 1 || has_hash_tag(prefix) && router.group_of(prefix) == group)
             && !classes.any(|other| prefix.len() < other.len() && other.starts_with(prefix))
     })
-}
-
-fn has_hash_tag(prefix: &[u8]) -> bool {
-    let tag = prefix.iter().skip_while(|byte| **byte != b'{');
-    tag.skip(1).position(|byte| *byte == b'}').is_some_and(|len| 0 < len)
 }
 
 /// An estimate of the reply's bytes, given the largest record and the size of all records.

@@ -4,6 +4,7 @@
 //! comment of `front` states the rules.
 
 use super::gather::Mark;
+use super::lane::Lane;
 use quorate_core::base::{GROUP_ONE, GroupId, SortedMap};
 
 /// The newest commands of a connection in one group.
@@ -13,8 +14,8 @@ pub(crate) struct Newest {
     pub write: u64,
     /// The newest that took a read index.
     pub read: u64,
-    /// Whether that one is a search.
-    pub is_search: bool,
+    /// Its batch, if it is a search.
+    pub search_batch: Option<u64>,
     /// The state of the read batch before the first read of the burst that sent `read`. `None` if an earlier read was still unanswered.
     pub mark: Option<Mark>,
 }
@@ -59,18 +60,28 @@ impl Sequence {
         self.before.max(self.newest.last())
     }
 
+    /// The group or lane that was entered last.
+    pub fn group(&self) -> GroupId {
+        self.group
+    }
+
     /// Whether a command may begin that involves other groups than the last one.
     pub fn may_leave(&self, answered: u64) -> bool {
-        self.is_relaxed || self.last() <= answered
+        (self.is_relaxed && Lane::of(self.group).is_none()) || self.last() <= answered
     }
 
     /// Makes `newest` describe `group`, unless a command for it must wait. The parts of one command do not wait for each other.
     #[inline]
     pub fn enter(&mut self, group: GroupId, answered: u64, is_part: bool) -> bool {
-        if group == self.group {
+        if group == self.group && Lane::of(group) != Some(Lane::Single) {
             return self.before <= answered || self.is_relaxed || is_part;
         }
-        let may_enter = is_part || self.may_leave(answered);
+        // A lane shares its keys with the groups, so relaxed order does not apply to it.
+        let may_enter = if Lane::of(group).is_some() {
+            self.last() <= answered
+        } else {
+            is_part || self.may_leave(answered)
+        };
         if may_enter {
             self.switch(group, answered);
         }

@@ -1,15 +1,18 @@
 //! [`Collector`]: matches the answers of one shard's store and replica with the batches that were submitted, and returns each outcome.
 
-use super::{Link, Notice, Requester};
+use super::gate::{Returned, is_ordered};
+use super::{Link, Notice, Open, Requester};
 use crate::outcome::{Finished, Key, Kind, Outcome};
 use crate::replies::plan::Plan;
 use crate::shared::caller::Replies;
 use crate::verify::{Verification, Verifier};
 use quorate_core::base::ring::Consumer;
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, SortedMap};
-use quorate_core::wire::hop::{Answer, Failure};
+use quorate_core::wire::hop::{Answer, Demand, Failure};
+use quorate_resp::coordination::LOCKED;
 use quorate_runtime::io::agent::FULL_PAUSE;
 use std::collections::VecDeque;
+use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 /// How long the batches of a dropped group still wait for their answers. The store discards the replies that it had not produced yet.
@@ -22,7 +25,7 @@ pub struct Collector {
     /// By shard; `None` for this one. A queue in front of a ring holds only answers that the other front end has budgeted for.
     links: Vec<Option<Link<Finished>>>,
     /// The batches without an answer.
-    open: SortedMap<Key, (Requester, Option<Verification>)>,
+    open: SortedMap<Key, Open>,
     /// Only of groups that have a batch under verification.
     verifiers: SortedMap<GroupId, Verifier>,
     /// `None` until the node has a group that verifies replies.
@@ -39,7 +42,7 @@ pub struct Collector {
 
 /// How a collector learns of batches.
 enum Source {
-    Dispatcher(Consumer<Notice>),
+    Dispatcher(Consumer<Notice>, Sender<(GroupId, Returned)>),
     /// The front end has its replica to itself, so its plans name the batches. `last` has the newest write and the newest read.
     Plans {
         last: [u64; 2],
@@ -76,10 +79,11 @@ impl Collector {
     pub(super) fn new(
         shard: u8,
         links: Vec<Option<Link<Finished>>>,
-        notices: Consumer<Notice>,
+        (notices, returned): (Consumer<Notice>, Sender<(GroupId, Returned)>),
         verifies: bool,
     ) -> Collector {
-        let (source, unverified) = (Source::Dispatcher(notices), verifies.then(Unverified::default));
+        let (source, unverified) =
+            (Source::Dispatcher(notices, returned), verifies.then(Unverified::default));
         Collector { shard, source, links, unverified, ..Collector::alone(None) }
     }
 
@@ -105,7 +109,10 @@ impl Collector {
         let last = &mut last[kind as usize];
         for number in *last + 1..=batch {
             let requester = Requester::Front { shard: 0, kind, number };
-            self.open.insert((GROUP_ONE, kind, number), (requester, verification.clone()));
+            self.open.insert(
+                (GROUP_ONE, kind, number),
+                Open { requester, verification: verification.clone(), copy: None },
+            );
         }
         *last = batch.max(*last);
     }
@@ -113,13 +120,12 @@ impl Collector {
     /// Takes the dispatcher's notices, and the outcomes from other shards. Returns their number. Call it before `answer`.
     pub(crate) fn begin_turn(&mut self, now: Instant) -> usize {
         let mut count = 0;
-        while let Source::Dispatcher(notices) = &mut self.source
+        while let Source::Dispatcher(notices, _) = &mut self.source
             && let Some(notice) = notices.pop()
         {
             match notice {
-                Notice::Submitted(key, requester, verification) => {
-                    self.open.insert(key, (requester, verification));
-                }
+                Notice::Submitted(key, open) => _ = self.open.insert(key, open),
+                Notice::Finished(requester, outcome) => self.deliver(requester, outcome),
                 Notice::Refused(requester, why) => self.deliver(requester, Outcome::Failed(why)),
                 Notice::Dropped(group) => self.dropped.push_back((now.after(DROPPED_WAIT), group)),
             }
@@ -138,7 +144,7 @@ impl Collector {
         let group = self.selected[ring];
         let (write, read) = (|number| (group, Kind::Write, number), |number| (group, Kind::Read, number));
         match answer {
-            Answer::Group(group) if matches!(self.source, Source::Dispatcher(_)) => {
+            Answer::Group(group) if matches!(self.source, Source::Dispatcher(..)) => {
                 self.selected[ring] = group
             }
             Answer::Group(_) => {}
@@ -195,7 +201,7 @@ impl Collector {
 
     /// The verifier of a batch's group, if the batch is open and needs verification.
     fn verifier(&mut self, key: Key) -> Option<&mut Verifier> {
-        let verification = self.open.get(&key)?.1.as_ref()?;
+        let verification = self.open.get(&key)?.verification.as_ref()?;
         self.unverified.get_or_insert_default();
         Some(self.verifiers.entry(key.0).or_insert_with(|| Verifier::new(verification.clone())))
     }
@@ -221,7 +227,7 @@ impl Collector {
     }
 
     fn finish(&mut self, key: Key, outcome: Outcome) {
-        let Some((requester, _)) = self.open.remove(&key) else { return };
+        let Some(Open { requester, copy, .. }) = self.open.remove(&key) else { return };
         if let (group, Kind::Write, number) = key
             && let Some(verifier) = self.verifiers.get_mut(&group)
         {
@@ -233,7 +239,33 @@ impl Collector {
                 self.verifiers.remove(&group);
             }
         }
-        self.deliver(requester, outcome);
+        match (copy, &outcome) {
+            (Some(demand), Outcome::Replies(replies, _)) if replies.starts_with(LOCKED) => {
+                self.give_back(key, *demand, requester)
+            }
+            _ => self.deliver(requester, outcome),
+        }
+    }
+
+    /// Returns a batch that has met a lock to the dispatcher. Later reads may have run before it, so they run again too.
+    #[cold]
+    fn give_back(&mut self, key @ (group, kind, _): Key, demand: Demand, requester: Requester) {
+        let Source::Dispatcher(_, returned) = &self.source else { return };
+        _ = returned.send((group, Returned::Batch(demand, requester)));
+        let follows = |open: &Open| {
+            kind == Kind::Read && open.copy.as_ref().is_some_and(|read| is_ordered(read, &open.requester))
+        };
+        let later: Vec<Key> = self
+            .open
+            .range(key..=(group, kind, u64::MAX))
+            .filter(|(_, open)| follows(open))
+            .map(|(key, _)| *key)
+            .collect();
+        for key in later {
+            if let Some(Open { requester, copy: Some(read), .. }) = self.open.remove(&key) {
+                _ = returned.send((group, Returned::Batch(*read, requester)));
+            }
+        }
     }
 
     fn deliver(&mut self, requester: Requester, outcome: Outcome) {

@@ -1,13 +1,16 @@
 //! [`Dispatcher`]: sends each batch to the shard of its group, and submits the batches of its own shard's groups to the replica.
 
+use super::gate::Gates;
 use super::queued::Queued;
-use super::{Link, Notice, Request, Requester};
+use super::{Link, Notice, Open, Request, Requester};
+use crate::coordinator::Coordinator;
 use crate::outcome::Kind;
 use crate::shared::caller::Call;
 use crate::shared::routes::Routes;
+use crate::shared::transactions::Lane;
 use quorate_core::base::ring::Producer;
-use quorate_core::base::{Body, GroupId, Instant, Latest, SortedMap};
-use quorate_core::catalog::{GROUPS_MAX, shard_of};
+use quorate_core::base::{Body, GroupId, Instant, Latest, NodeId, SortedMap};
+use quorate_core::catalog::GROUPS_MAX;
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Demand, Failure};
 use quorate_runtime::io::agent::FULL_PAUSE;
@@ -49,8 +52,12 @@ struct Shared {
     links: Vec<Option<Link<Request>>>,
     notices: Queued<Notice>,
     calls: Receiver<Call>,
-    /// The last write number and read number of each group that has been used.
-    numbers: SortedMap<GroupId, [u64; 2]>,
+    /// The last write number and read number of each group that has been used, and whether its class has partitions.
+    numbers: SortedMap<GroupId, ([u64; 2], bool)>,
+    /// Whether any has.
+    has_partitions: bool,
+    coordinator: Coordinator<Requester>,
+    gates: Gates,
     /// The source that is served next: a shard, or the calls after the last shard.
     source: usize,
 }
@@ -76,15 +83,36 @@ impl Dispatcher {
         links: Vec<Option<Link<Request>>>,
         notices: Queued<Notice>,
         calls: Receiver<Call>,
+        (coordinator, gates): (Coordinator<Requester>, Gates),
     ) -> Dispatcher {
         let (routes, numbers) = (latest.latest(), SortedMap::new());
-        let shared = Shared { latest, seen: 0, routes, links, notices, calls, numbers, source: 0 };
+        let shared = Shared {
+            latest,
+            seen: 0,
+            routes,
+            links,
+            notices,
+            calls,
+            numbers,
+            has_partitions: false,
+            coordinator,
+            gates,
+            source: 0,
+        };
         Dispatcher { shard, shared: Some(shared), ..Dispatcher::alone() }
     }
 
     /// The number of its shard.
     pub fn shard(&self) -> u8 {
         self.shard
+    }
+
+    /// Tells its coordinator which node it runs on. Returns false if it has none.
+    pub(crate) fn identify(&self, node: NodeId, generation: u64) -> bool {
+        self.shared
+            .as_ref()
+            .inspect(|shared| shared.coordinator.identify(node, self.shard, generation))
+            .is_some()
     }
 
     /// How many more batches the front end should make now. `send` accepts any number. With one group, a busy replica holds the clients
@@ -104,7 +132,8 @@ impl Dispatcher {
             return self.local.push_back((group, demand));
         };
         self.has_sent = true;
-        match &mut links[usize::from(shard_of(group, routes.shards))] {
+        let shard = if Lane::of(group).is_some() { self.shard } else { routes.fronts.shard_map().of(group) };
+        match &mut links[usize::from(shard)] {
             None if self.local.len() < WAITING_MAX => self.local.push_back((group, demand)),
             Some(link) if link.outgoing.waiting() < WAITING_MAX => link.outgoing.push((group, demand)),
             _ => notices.push(Notice::Refused(front(self.shard, &demand), Failure::Overloaded)),
@@ -131,7 +160,17 @@ impl Dispatcher {
             is_blocked |= 0 < link.outgoing.waiting();
         }
         shared.follow_routes();
+        if shared.has_partitions {
+            done += shared.follow_gates(now);
+        }
         done += shared.serve(now, local, selection, replica);
+        if shared.coordinator.has_work(now) {
+            for (requester, outcome) in shared.coordinator.work(now) {
+                shared.notices.push(Notice::Finished(requester, outcome));
+                done += 1;
+            }
+            done += shared.serve(now, local, selection, replica);
+        }
         // The replica and the collector wake this thread when they make space, but other shards do not.
         self.retry_at = is_blocked.then(|| now.after(FULL_PAUSE));
         // The end of a pause counts as work, so that the front end gets another turn.
@@ -144,7 +183,13 @@ impl Dispatcher {
 
     /// When `work` must run although nothing has arrived.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.retry_at.into_iter().chain(self.paused_until).min()
+        let own = self.retry_at.into_iter().chain(self.paused_until).min();
+        match &self.shared {
+            Some(shared) if shared.has_partitions || shared.coordinator.deadline().is_some() => {
+                [own, shared.coordinator.deadline(), shared.gates.deadline()].into_iter().flatten().min()
+            }
+            _ => own,
+        }
     }
 }
 
@@ -160,6 +205,35 @@ impl Shared {
             exists
         });
         self.routes = routes;
+    }
+
+    /// Returns the number of batches that have failed.
+    #[inline(never)]
+    fn follow_gates(&mut self, now: Instant) -> usize {
+        self.gates.work(now);
+        let count = self.gates.failed.len();
+        self.gates
+            .failed
+            .drain(..)
+            .for_each(|(requester, why)| self.notices.push(Notice::Refused(requester, why)));
+        count
+    }
+
+    /// Returns a new batch if it goes to the replica now.
+    #[inline]
+    fn divert(
+        &mut self,
+        group: GroupId,
+        demand: Demand,
+        requester: Requester,
+    ) -> Option<(Demand, Requester)> {
+        match demand {
+            Demand::Write { body, .. } if Lane::of(group).is_some() => {
+                self.coordinator.submit(group, body.bytes().clone(), requester)
+            }
+            _ => return self.gates.pass(group, demand, requester),
+        }
+        None
     }
 
     /// Submits one batch from each source in turn, until all are empty or a ring is full. Returns the number of batches.
@@ -180,11 +254,19 @@ impl Shared {
             }
             let source = self.source;
             self.source = (source + 1) % sources;
-            let Some((group, demand, requester)) = self.take(source, now, local) else {
+            let is_new = self.gates.ready.is_empty();
+            let Some((group, demand, requester)) =
+                (if is_new { self.take(source, now, local) } else { self.gates.ready.pop_front() })
+            else {
                 empty += 1;
                 continue;
             };
             (count, empty) = (count + 1, 0);
+            let Some((demand, requester)) =
+                (if is_new { self.divert(group, demand, requester) } else { Some((demand, requester)) })
+            else {
+                continue;
+            };
             self.follow_routes_for(group);
             // New routes can use up the space that was there, and a batch must not overtake its notice.
             if !selection.has_space(replica, group) || !self.notices.has_space() {
@@ -232,7 +314,13 @@ impl Shared {
 
     /// Gives a batch its group's next number and tells the collector. Returns the batch for the replica, unless its group does not exist.
     fn register(&mut self, group: GroupId, mut demand: Demand, requester: Requester) -> Option<Demand> {
-        let Some(view) = self.routes.groups.get(&group) else {
+        let Some(view) = self
+            .routes
+            .groups
+            .get(&group)
+            .filter(|_| self.links[usize::from(self.routes.fronts.shard_map().of(group))].is_none())
+        else {
+            // A batch for a group that was unknown may also have come to the wrong shard.
             self.notices.push(Notice::Refused(requester, Failure::NoGroup));
             return None;
         };
@@ -241,10 +329,15 @@ impl Shared {
             Demand::Read { id, .. } | Demand::ReadAs { id, .. } => (Kind::Read, id),
             Demand::Group(_) => unreachable!("front ends name the group beside each batch"),
         };
-        let last = &mut self.numbers.entry(group).or_default()[kind as usize];
-        *last += 1;
-        *number = *last;
-        self.notices.push(Notice::Submitted((group, kind, *last), requester, view.verification.clone()));
+        let is_partition =
+            || self.routes.router.catalog().whole_of(group.0).is_some_and(|class| 1 < class.partitions);
+        let (numbers, is_partition) = self.numbers.entry(group).or_insert_with(|| ([0; 2], is_partition()));
+        numbers[kind as usize] += 1;
+        *number = numbers[kind as usize];
+        self.has_partitions |= *is_partition;
+        let (key, copy) = ((group, kind, *number), is_partition.then(|| Box::new(demand.clone())));
+        self.notices
+            .push(Notice::Submitted(key, Open { requester, verification: view.verification.clone(), copy }));
         Some(demand)
     }
 }

@@ -16,10 +16,12 @@
 
 mod collector;
 mod dispatcher;
+mod gate;
 mod queued;
 
 use super::Verification;
-use crate::outcome::{Key, Kind};
+use crate::coordinator::Coordinator;
+use crate::outcome::{Key, Kind, Outcome};
 use crate::shared::caller::{Callback, Caller};
 use crate::shared::routes::Routes;
 pub use collector::Collector;
@@ -45,10 +47,20 @@ enum Requester {
     Call(Callback),
 }
 
+/// A batch without an answer.
+struct Open {
+    requester: Requester,
+    verification: Option<Verification>,
+    /// The batch, if its group can turn it away because of a lock.
+    copy: Option<Box<Demand>>,
+}
+
 /// What a dispatcher tells the collector of its own shard.
 enum Notice {
     /// The batch is going to the replica. The notice is in its ring first, so it arrives before any answer.
-    Submitted(Key, Requester, Option<Verification>),
+    Submitted(Key, Open),
+    /// The coordinator has run the batch.
+    Finished(Requester, Outcome),
     /// The batch did not reach a replica.
     Refused(Requester, Failure),
     /// The group has left the catalog.
@@ -80,15 +92,39 @@ pub fn connect(
     routes: &Latest<Routes>,
     doorbells: &[Arc<dyn Doorbell>],
 ) -> (Vec<(Dispatcher, Collector)>, Caller) {
+    let (halves, caller) = connect_without_stores(capacity, routes, doorbells);
+    routes.latest().fronts.hub().connect(doorbells, Some(caller.clone()));
+    (halves, caller)
+}
+
+/// The same for a native client, which gets no events.
+#[doc(hidden)]
+pub fn connect_without_stores(
+    capacity: usize,
+    routes: &Latest<Routes>,
+    doorbells: &[Arc<dyn Doorbell>],
+) -> (Vec<(Dispatcher, Collector)>, Caller) {
     assert_eq!(doorbells.len(), usize::from(routes.latest().shards), "one doorbell for each shard");
     let verifies = routes.latest().groups.values().any(|view| view.verification.is_some());
-    let (caller, calls) = Caller::new(doorbells);
-    routes.latest().fronts.hub().connect(doorbells, Some(caller.clone()));
+    let (caller, calls) = Caller::new(doorbells, routes.latest().fronts.shard_map().clone());
     let links = mesh(capacity, doorbells).into_iter().zip(mesh(capacity, doorbells));
     let halves = links.zip(calls).zip(0..).map(|(((requests, results), calls), shard)| {
         let (notify, notices) = ring(capacity);
-        let dispatcher = Dispatcher::new(shard, routes.clone(), requests, Queued::new(notify), calls);
-        (dispatcher, Collector::new(shard, results, notices, verifies))
+        let coordinator =
+            Coordinator::new(shard, routes.clone(), caller.clone(), doorbells[usize::from(shard)].clone());
+        let gates = gate::Gates::new();
+        let collector = Collector::new(shard, results, (notices, gates.sender.clone()), verifies);
+        (
+            Dispatcher::new(
+                shard,
+                routes.clone(),
+                requests,
+                Queued::new(notify),
+                calls,
+                (coordinator, gates),
+            ),
+            collector,
+        )
     });
     (halves.collect(), caller)
 }

@@ -5,9 +5,12 @@
 
 use super::order::failure_text;
 use super::scan::{self, Step};
+use quorate_core::base::GROUP_ONE;
 use quorate_core::limits::{MIB, REPLIES_MADE_MAX, REPLY_BYTES_MAX};
 use quorate_core::wire::hop::Failure;
 use quorate_resp::Op;
+use quorate_resp::command::keys;
+use quorate_resp::coordination::KEYS_MOVED;
 use quorate_resp::read::{self, Kind};
 use quorate_resp::reply::{Version, Writer};
 use std::borrow::Cow;
@@ -45,6 +48,8 @@ pub(crate) struct Merge {
     op: Op,
     needs_every_group: bool,
     has_answer: bool,
+    /// Group 1 has replied that it holds no keys.
+    is_first_empty: bool,
     /// Why a group was left out.
     missed: Option<Failure>,
     /// The elements of the arrays, or the reply to `RANDOMKEY`.
@@ -70,6 +75,7 @@ impl Merge {
             op,
             needs_every_group,
             has_answer: false,
+            is_first_empty: false,
             missed: None,
             bytes,
             count: 0,
@@ -99,6 +105,11 @@ impl Merge {
 
     /// Takes the reply to the next part. `others` is the number of bytes that the other merges of this shard hold.
     pub fn add(&mut self, reply: &[u8], is_uncertain: bool, others: usize) {
+        if reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(KEYS_MOVED.as_bytes()))
+            && self.op.key_layout() == keys::EVERY
+        {
+            return self.is_first_empty = true;
+        }
         self.is_uncertain |= is_uncertain;
         self.has_answer = true;
         if reply.starts_with(b"-") {
@@ -169,6 +180,11 @@ impl Merge {
     pub fn finish(mut self, end: &End) -> Vec<u8> {
         if let Some(error) = &end.error {
             self.fail(error);
+        }
+        if self.is_first_empty
+            && matches!(&end.layout, Layout::Scan { step, .. } if step.groups.contains(&GROUP_ONE))
+        {
+            return error(KEYS_MOVED);
         }
         let missed = self.missed.or(matches!(end.layout, Layout::Partial).then_some(Failure::NoLeader));
         // Nil from `RANDOMKEY` would say that all groups are empty. A key has decided the merge already.

@@ -1,8 +1,8 @@
 //! Chooses the groups that `KEYS` and `SCAN` visit, and defines the cursor of `SCAN`.
 //!
 //! A scan visits the groups by rising id. The upper half of a cursor is the group's id minus one, and the lower half is that group's own
-//! cursor. So the cursors of group 1 are the store's, and a cursor means the same on every node. Ids are never reused, and a key stays in
-//! its group for life, so a new or dropped group cannot move a key behind the cursor.
+//! cursor. So the cursors of group 1 are the store's, and a cursor means the same on every node. Ids are never reused, and a resize moves
+//! keys only to higher ones, so no key gets behind the cursor.
 //!
 //! This node's catalog may lag. Before a scan ends, or passes a group that is not active here, it therefore reads from group 1, which orders
 //! the catalog. If the routes have changed by then, the scan repeats the step (`span`).
@@ -54,7 +54,7 @@ pub(crate) fn prefix(op: Op, args: Args) -> Vec<u8> {
 /// The classes that can hold keys which begin with `prefix`, by rising id. It includes those that are being created.
 pub(crate) fn classes<'a>(routes: &'a Routes, prefix: &'a [u8]) -> impl Iterator<Item = &'a Class> {
     let owner = routes.router.class_of(prefix).first_group;
-    routes.router.catalog().classes.iter().filter(move |class| {
+    routes.router.classes().iter().filter(move |class| {
         let is_below = class.prefix.as_bytes().starts_with(prefix);
         let is_coming = class.state == ClassState::Creating && prefix.starts_with(class.prefix.as_bytes());
         class.state != ClassState::Dropping && (class.first_group == owner || is_below || is_coming)
@@ -103,8 +103,11 @@ impl Step {
             }
         }
         // A scan that is confined to another class does not depend on group 1 unless its routes are in doubt.
-        let is_confined = routes.router.class_of(&prefix).first_group != GROUP_ONE;
-        let is_in_doubt = skips || routes.router.catalog().next_group <= from || (after == 0 && !is_confined);
+        let is_confined = !routes.router.class_of(&prefix).prefix.is_empty();
+        let is_in_doubt = skips
+            || routes.router.catalog().resize().is_some()
+            || routes.router.catalog().next_group <= from
+            || (after == 0 && !is_confined);
         Step {
             from,
             within: if groups.first() == Some(&from) { sent as u32 } else { 0 },

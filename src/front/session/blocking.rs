@@ -13,6 +13,7 @@ use super::groups::Handle;
 use super::{Burst, Desk, Refusal, Replies, Session, Stop, Taken};
 use crate::arguments::Args;
 use crate::batching::gather::Cost;
+use crate::batching::lane::Lane;
 use crate::batching::reply_size::SMALL_BYTES;
 use crate::outcome::Kind as Road;
 use crate::replies::order::failure_text;
@@ -371,6 +372,13 @@ impl Session {
             let is_notified = has_replica && !blocked.is_polling && blocked.failing.is_none();
             blocked.retry_at = now.after(if is_notified { RECHECK } else { blocked.pause });
         }
+        // After a resize, it must queue up in the key's new group.
+        let group = Lane::first_group(desk.groups[handle].id);
+        if blocked.popped_group.take_if(|old| Lane::first_group(*old) != group).is_some() {
+            desk.fronts.hub().queues().end(blocked.connection);
+            desk.fronts.hub().queues().begin(blocked.connection, (desk.shard, self.seat));
+            blocked.next = Some(Step::Attempt);
+        }
         // Stale reads succeed during an outage, so they would find nothing for ever.
         let is_idle = has_learned && blocked.has_waited && blocked.failing.is_none() && !blocked.has_seen;
         if is_idle && self.read_mode.allows_stale() && desk.is_down(desk.groups[handle].id) {
@@ -418,7 +426,7 @@ impl Session {
         args: Args,
         burst: &Burst,
     ) -> Result<(), Refusal> {
-        let replies = self.replies;
+        let (replies, handle) = (self.replies, desk.in_lane(handle, Lane::Single));
         if step == Step::Attempt {
             self.attempt(desk, blocked, (handle, op), args, burst)?;
             blocked.popped_group = (!op.is_read()).then_some(desk.groups[handle].id);

@@ -8,17 +8,19 @@
 use super::Stop;
 use crate::View;
 use crate::batching::gather::{Cost, Gather, Lingering, Mark, REPLIES_AIM, Road};
+use crate::batching::lane::Lane;
 use crate::batching::reply_size::Largest;
 use crate::options::Options;
 use crate::outcome::Kind;
 use crate::replies::plan::Settled;
 use crate::shared::routes::{GroupView, Routes};
 use bytes::Bytes;
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, Latest, ReadMode, SortedMap, level};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, Latest, Number, ReadMode, SortedMap, level};
 use quorate_core::limits::REPLIES_MADE_MAX;
 use quorate_core::wire::hop::Demand;
 use quorate_resp::Op;
 use quorate_resp::command::level_error;
+use quorate_resp::coordination::is_transactional;
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +29,8 @@ use std::time::Duration;
 /// than 256, or 32 where the node is not a member. The difference is left to the admin endpoint.
 const MEMBER_BATCHES_MAX: usize = 240;
 const OTHER_BATCHES_MAX: usize = 28;
+/// The same for one front end and `Lane::Single`. The batches of `Lane::Batched` run one by one, so only one waits there.
+const SINGLE_BATCHES_MAX: usize = 128;
 /// A group may have this many bytes of commands, and of replies, in flight although other groups have used up the node's limit.
 const RESERVED_BYTES: u64 = 64 << 10;
 /// How long an idle group keeps its state, unless more than `KEPT_MAX` groups have one.
@@ -51,6 +55,10 @@ pub(crate) struct Group {
     pub is_loading: bool,
     pub is_repairing: bool,
     pub reads_in_log: bool,
+    /// The batched lane of its class, if commands can span the partitions of that.
+    pub lane: Option<GroupId>,
+    /// If it is a lane, those partitions.
+    partitions: Vec<Arc<GroupView>>,
     /// The logical size of its store in bytes.
     pub memory: u64,
     /// The front end's numbers for the open write batch and read batch; 0 while a batch is empty.
@@ -111,6 +119,8 @@ impl Group {
             is_loading: false,
             is_repairing: false,
             reads_in_log: view.verification.is_some(),
+            lane: None,
+            partitions: Vec::new(),
             memory: 0,
             numbers: [0; 2],
             batches_max: usize::MAX,
@@ -122,10 +132,18 @@ impl Group {
 
     /// Call it after the answered batches are accounted for, so that growth is never counted too low.
     fn refresh(&mut self, turn: (u64, Instant), are_reads_stopped: bool) {
+        if !self.partitions.is_empty() {
+            self.sum_up_partitions();
+        }
         let Group { view, gather, .. } = self;
         let lingering = Lingering::of(view.replicas.get());
         let lingering = view.tuning.as_ref().map_or(lingering, |tuning| lingering.tuned(tuning));
         gather.lingering = Lingering { open_max: lingering.open_max.min(self.batches_max), ..lingering };
+        match Lane::of(self.id) {
+            None => {}
+            Some(Lane::Batched) => (gather.lingering.open_max, gather.is_serial) = (1, true),
+            Some(_) => gather.lingering.linger = Duration::ZERO,
+        }
         self.memory = view.extent.memory.get();
         let writes = &gather.writes;
         self.largest.hear(&view.extent, writes.settled(), writes.number(), gather.pending_growth());
@@ -135,8 +153,43 @@ impl Group {
         self.used = turn;
     }
 
-    /// With one group on one shard, the replica holds the front end back through its ring instead.
-    fn limit_batches(&mut self, routes: &Routes) {
+    #[inline(never)]
+    fn sum_up_partitions(&self) {
+        let sizes: [fn(&GroupView) -> &Number; 4] = [
+            |it| &it.extent.longest_key,
+            |it| &it.extent.longest_string,
+            |it| &it.extent.largest_record,
+            |it| &it.extent.memory,
+        ];
+        for size in sizes {
+            size(&self.view).set(self.partitions.iter().map(|view| size(view).get()).max().unwrap_or(0));
+        }
+        self.view.level.set(self.partitions.iter().map(|view| view.level.get()).min().unwrap_or(0));
+        self.view.loaded.set(self.partitions.iter().map(|view| view.loaded.get()).min().unwrap_or(0));
+    }
+
+    fn follow(&mut self, routes: &Routes) {
+        let class = routes.router.class_with(Lane::first_group(self.id));
+        self.lane =
+            class.filter(|class| is_transactional(class)).map(|class| Lane::Batched.id(class.first_group));
+        if let Some(lane) = Lane::of(self.id) {
+            self.partitions = class
+                .into_iter()
+                .flat_map(|class| class.groups())
+                .filter_map(|id| routes.groups.get(&id).cloned())
+                .collect();
+            if let Some(GroupView { availability, .. }) = self.partitions.first().map(|first| &**first) {
+                self.view = Arc::new(GroupView {
+                    is_member: self.partitions.iter().all(|view| view.is_member),
+                    availability: availability.clone(),
+                    ..GroupView::default()
+                });
+            }
+            (self.reads_in_log, self.batches_max) =
+                (true, if lane == Lane::Batched { 2 } else { SINGLE_BATCHES_MAX });
+            return;
+        }
+        // With one group on one shard, the replica holds the front end back through its ring instead.
         let whole = if self.view.is_member { MEMBER_BATCHES_MAX } else { OTHER_BATCHES_MAX };
         let is_alone = routes.groups.len() == 1 && routes.shards == 1;
         self.batches_max = if is_alone { usize::MAX } else { (whole / usize::from(routes.shards)).max(1) };
@@ -189,8 +242,9 @@ impl Groups {
     }
 
     /// The groups of `source`, now and later.
-    pub fn routed(source: Latest<Routes>) -> Groups {
-        let first = Group::new(GROUP_ONE, source.latest().groups[&GROUP_ONE].clone());
+    pub fn routed(source: Latest<Routes>, options: &Options) -> Groups {
+        let mut first = Group::new(GROUP_ONE, source.latest().groups[&GROUP_ONE].clone());
+        first.reads_in_log |= options.reads_in_log;
         let mut groups = Groups { source: Some(source), ..Groups::of(first) };
         groups.follow_routes();
         groups
@@ -235,6 +289,14 @@ impl Groups {
         let others = self.routes.iter().flat_map(|routes| routes.groups.values().skip(1));
         std::iter::once(&self[FIRST].view).chain(others)
     }
+    /// The same without the groups whose keys others own.
+    pub fn serving_views(&self) -> impl Iterator<Item = &Arc<GroupView>> {
+        let routed = self
+            .routes
+            .iter()
+            .flat_map(|it| it.groups.iter().filter(|(id, _)| it.router.class_with(**id).is_some()));
+        routed.map(|(_, view)| view).chain(self.routes.is_none().then_some(&self[FIRST].view))
+    }
     /// Bytes of commands that are gathered or in flight.
     pub fn pending_bytes(&self) -> u64 {
         self.pending_bytes
@@ -242,6 +304,10 @@ impl Groups {
     /// Whether every batch that left is answered.
     pub fn is_settled(&self) -> bool {
         self.in_flight.iter().all(SortedMap::is_empty)
+    }
+    /// Whether these groups and their lanes have no commands.
+    pub fn are_idle(&self, ids: &std::ops::Range<u32>) -> bool {
+        self.states.iter().all(|group| group.is_idle() || !ids.contains(&Lane::first_group(group.id).0))
     }
     /// When `close_due` must run although nothing has arrived.
     pub fn due(&self) -> Option<Instant> {
@@ -255,8 +321,9 @@ impl Groups {
 
     // ---- a turn begins ------------------------------------------------------------------------------------------
 
-    /// Accounts for the answered batches, and adopts new routes.
-    pub fn refresh(&mut self, now: Instant, settled: &Settled) {
+    /// Accounts for the answered batches, and adopts new routes. Returns whether there were any.
+    pub fn refresh(&mut self, now: Instant, settled: &Settled) -> bool {
+        let version = if self.turn.0 == 0 { 0 } else { self.version };
         self.turn = (self.turn.0 + 1, now);
         for (kind, last) in [(Kind::Write, settled.writes.get()), (Kind::Read, settled.reads.get())] {
             while let Some((_, batch)) =
@@ -276,6 +343,7 @@ impl Groups {
         if 1 < self.states.len() {
             self.evict(now);
         }
+        version != self.version
     }
 
     fn settle(&mut self, kind: Kind, InFlight { group, number, body, begun, commands, left }: InFlight) {
@@ -298,10 +366,11 @@ impl Groups {
         for group in &mut self.states {
             // A group gets another view when it moves to this node or away from it.
             if let Some(view) = routes.groups.get(&group.id).filter(|view| !Arc::ptr_eq(view, &group.view)) {
-                group.reads_in_log = view.verification.is_some();
+                group.reads_in_log =
+                    view.verification.is_some() || group.id == GROUP_ONE && group.reads_in_log;
                 (group.largest, group.view) = (Largest::of(&view.extent), view.clone());
             }
-            group.limit_batches(&routes);
+            group.follow(&routes);
         }
         self.routes = Some(routes);
     }
@@ -347,8 +416,9 @@ impl Groups {
     #[cold]
     fn create(&mut self, id: GroupId) -> Handle {
         let routes = self.routes.as_ref().expect("only routes name other groups");
-        let mut group = Group::new(id, routes.groups[&id].clone());
-        group.limit_batches(routes);
+        let mut group =
+            Group::new(id, if Lane::of(id).is_some() { Arc::default() } else { routes.groups[&id].clone() });
+        group.follow(routes);
         group.refresh(self.turn, self.are_reads_stopped);
         let handle = Handle(self.states.len());
         self.states.push(group);
@@ -451,6 +521,7 @@ impl Groups {
         // An index is built, or its documents are deleted, in steps between entries.
         let seals = level::FIRST < op.level()
             && (group.view.level.get() == LEVEL_UNKNOWN || matches!(op, Op::FtCreate | Op::FtDropindex));
+        let seals = seals || (Lane::of(group.id) == Some(Lane::Single) && op != Op::Scope);
         let road = group.road(kind);
         self.pending_bytes += road.add(op, flags, cost, args) as u64;
         self.pending_reply += cost.reply;

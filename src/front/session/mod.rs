@@ -6,12 +6,15 @@ pub(crate) mod acl;
 pub(crate) mod blocking;
 pub(crate) mod contention;
 pub(crate) mod deferred;
+mod errors;
 pub(crate) mod fairness;
 pub(crate) mod fetch;
 pub(crate) mod groups;
 pub(crate) mod local;
 pub(crate) mod named;
 mod outages;
+mod partitions;
+mod pause;
 pub(crate) mod route;
 pub(crate) mod span;
 pub(crate) mod subscribers;
@@ -22,6 +25,7 @@ pub(crate) mod waiters;
 use super::{Fronts, View};
 use crate::arguments::Args;
 use crate::batching::gather::Cost;
+use crate::batching::lane::Lane;
 use crate::batching::reply_size::batch_bytes;
 use crate::batching::sequence::Sequence;
 use crate::options::Options;
@@ -35,6 +39,7 @@ use blocking::Blocked;
 use bytes::Bytes;
 use contention::RemoteWaiters;
 use deferred::Fallback;
+use errors::{protocol_error, unknown, wrong_number};
 use fairness::Fairness;
 use groups::{FIRST, Groups, Handle};
 use local::pubsub;
@@ -43,7 +48,9 @@ use quorate_core::limits::BULK_BYTES_MAX;
 use quorate_core::wire::hop::Demand;
 use quorate_resp::acl::{Account, PasswordHash, hash_password};
 use quorate_resp::command::{Command, Flags, Group, Kind, Local};
-use quorate_resp::parse::{self, Limits, Parsed, Parser};
+use quorate_resp::coordination::locks::FLAG_UNLOCKED;
+use quorate_resp::coordination::search::names_index;
+use quorate_resp::parse::{Limits, Parsed, Parser};
 use quorate_resp::reply::{Version, Writer};
 use quorate_resp::{Op, table};
 use route::Target;
@@ -74,7 +81,7 @@ pub(super) struct Identity {
     pub version: Version,
     /// Commands queued since MULTI.
     pub queued: Option<usize>,
-    /// Whether it has asked for `CLIENT ORDER RELAXED`.
+    /// Whether its order across groups is relaxed.
     pub is_relaxed: bool,
     pub read_mode: ReadMode,
     /// Its user, once it is authenticated.
@@ -125,8 +132,10 @@ pub(super) struct Desk {
     pub loading: bool,
     pub draining: bool,
     pub is_removed: bool,
+    pub has_coordinator: bool,
     /// The newest outages, and their version.
     outages: (Arc<Outages>, u64),
+    pause: Option<pause::Pause>,
     /// Bytes that are made and unsent, of all connections.
     pub unsent: u64,
     /// How many plans and demands the rings take.
@@ -177,7 +186,9 @@ impl Desk {
             loading: false,
             draining: false,
             is_removed: false,
+            has_coordinator: false,
             outages: Default::default(),
+            pause: None,
             unsent: 0,
             plans_room: 0,
             demands_room: 0,
@@ -294,13 +305,15 @@ impl Desk {
     pub fn route_by(&mut self, routes: Latest<Routes>, shard: u8) {
         (self.shard, self.fronts) = (shard, routes.latest().fronts.clone());
         self.options.divide(self.fronts.shards());
-        self.groups = Groups::routed(routes);
+        self.groups = Groups::routed(routes, &self.options);
         pubsub::set_notifications(self, self.options.notify_keyspace_events.as_bytes())
             .expect("the configuration has checked the flags");
     }
     /// Reads what others publish.
     pub fn refresh(&mut self, settled: &Settled) {
-        self.groups.refresh(self.now, settled);
+        if self.groups.refresh(self.now, settled) {
+            self.follow_resize();
+        }
         for (body, latency) in self.groups.answered.drain(..) {
             self.fronts.latencies().record(&body, latency, self.clock);
         }
@@ -382,11 +395,14 @@ pub(super) struct Session {
     /// Their sum, and that of the present run.
     promised: u64,
     pub sequence: Sequence,
+    /// Whether its last `CLIENT ORDER` was `RELAXED`.
+    pub chosen_order: Option<bool>,
     pub written: local::wait::Written,
     pub read_mode: ReadMode,
     /// The last command for a group before `read_mode` was set.
     pub read_mode_after: u64,
     pub partition: Fallback,
+    partitions: partitions::Partitions,
     /// Set while the first command of the input spans groups and is partly submitted.
     pub span: Option<Box<Span>>,
     /// Set while the first command of the input is a blocking one that waits.
@@ -461,10 +477,12 @@ impl Session {
             promises: VecDeque::new(),
             promised: 0,
             sequence: Sequence::new(),
+            chosen_order: None,
             written: Default::default(),
             read_mode: ReadMode::default(),
             read_mode_after: 0,
             partition: Fallback::default(),
+            partitions: Default::default(),
             span: None,
             blocked: None,
             fairness: Fairness::default(),
@@ -517,6 +535,7 @@ impl Session {
             match parser.parse(&bytes[used..], limits) {
                 Ok(Parsed::Command { used: length }) => {
                     let args = Args { parser, bytes: &bytes[used..] };
+                    self.partitions.has_more = used + length < bytes.len();
                     if let Taken::Not(stop) = self.take(desk, args, &burst) {
                         break stop;
                     }
@@ -614,11 +633,8 @@ impl Session {
         }
         match self.probe_outcome(burst.answered) {
             None => return Taken::Not(Stop::Waiting),
-            Some(true) => return Taken::Yes,
-            Some(false) => {}
-        }
-        if args.len() == 0 {
-            return Taken::Yes;
+            Some(is_taken) if is_taken || args.len() == 0 => return Taken::Yes,
+            Some(_) => {}
         }
         let Some(command) = table::find(args.at(0)) else { return self.take_unknown(desk, args) };
         self.last_command = command.name;
@@ -637,6 +653,9 @@ impl Session {
         let is_open = command.flags.has(Flags::NO_AUTH);
         match command.kind {
             _ if !self.authenticated && !is_open => self.reject(desk, Some(command), NO_AUTH),
+            _ if desk.pause.is_some() && self.wait_for_resize(desk, command, args) => {
+                return Taken::Not(Stop::Blocked);
+            }
             _ if self.partition.is_on
                 && let Some(taken) = self.take_with_fallback(desk, command, args, burst) =>
             {
@@ -707,6 +726,9 @@ impl Session {
             _ if self.transaction.is_some() => return self.queue(desk, command, handle, args),
             Op::Watch => return self.watch(desk, handle, args, burst),
             Op::Publish | Op::Spublish => return self.publish(desk, (handle, op), args, burst),
+            _ if names_index(op) && Lane::of(desk.groups[handle].id).is_some() => {
+                return self.take_scattered(desk, (handle, op), args, burst);
+            }
             _ => {}
         }
         let may_block = matches!(op, Op::ModelAggregate | Op::ModelParams | Op::ModelInfo);
@@ -715,7 +737,10 @@ impl Session {
         {
             return taken;
         }
-        let submission = desk.submission(handle, op, args.from(1));
+        let mut submission = desk.submission(handle, op, args.from(1));
+        if desk.groups[handle].lane.is_some() {
+            self.choose_lane(desk, &mut submission, (args, 1), burst);
+        }
         let outcome = self.submit(desk, submission, args.from(1), burst);
         self.taken(desk, outcome)
     }
@@ -751,8 +776,11 @@ impl Session {
     ) -> Result<(), Refusal> {
         let scope_bytes =
             self.login.scope.as_ref().map_or(0, |account| batch_bytes(once(&account.scope[..])));
-        if upload::is_large(submission.bytes + scope_bytes, &args) {
-            return self.submit_large(desk, submission, &args.collect::<Vec<_>>(), burst);
+        if upload::is_large(submission.bytes + scope_bytes, &args)
+            && let Some(outcome) =
+                self.submit_large(desk, submission, &args.clone().collect::<Vec<_>>(), burst)
+        {
+            return outcome;
         }
         let Submission { handle, op, bytes, cost, is_part } = submission;
         let (is_read, reply, bytes) = (op.is_read(), cost.reply, bytes + scope_bytes);
@@ -776,7 +804,9 @@ impl Session {
         }
         let road = if !is_logged && newest.write <= burst.answered && !group.reads_in_log {
             let is_search = op.group() == Group::Search;
-            if newest.is_search && !is_search && burst.answered < newest.read {
+            // Later batches can overtake a search.
+            let running = newest.search_batch.filter(|_| burst.answered < newest.read);
+            if running.is_some() && !is_search {
                 return Err(Refusal::Wait(Stop::Waiting));
             }
             desk.select_read_batch(handle, (mode, is_search))?;
@@ -785,7 +815,11 @@ impl Session {
                     (newest.read <= burst.answered).then(|| desk.groups[handle].gather.reads.mark());
             }
             desk.make_space((handle, Road::Read), bytes, reply)?;
-            (newest.read, newest.is_search) = (self.planned + 1, is_search);
+            let batch = desk.groups[handle].gather.reads.number();
+            if running.is_some_and(|running| running != batch) {
+                return Err(Refusal::Wait(Stop::Waiting));
+            }
+            (newest.read, newest.search_batch) = (self.planned + 1, is_search.then_some(batch));
             desk.counters.reads += 1;
             desk.counters.reads_by_mode[mode.index()] += 1;
             Road::Read
@@ -799,18 +833,32 @@ impl Session {
             Road::Write
         };
         self.promised += reply;
+        let flags = if road == Road::Read && mode.allows_stale() { FLAG_UNLOCKED } else { 0 };
+        self.append(desk, submission, (road, flags), args);
+        Ok(())
+    }
+
+    /// Adds a command to a batch that has space for it, and plans its reply.
+    #[inline(always)]
+    fn append<'a>(
+        &mut self,
+        desk: &mut Desk,
+        submission: Submission,
+        (road, flags): (Road, u8),
+        args: impl Iterator<Item = &'a [u8]> + Clone,
+    ) {
+        let Submission { handle, op, cost, is_part, .. } = submission;
         self.planned += 1;
         if let Some(account) = &self.login.scope {
             // No plan refers to its reply.
             desk.groups.add((handle, road), (Op::Scope, 0, Cost::default()), once(&account.scope[..]));
         }
-        let (batch, first) = desk.groups.add((handle, road), (op, self.version.flags(), cost), args);
+        let (batch, first) = desk.groups.add((handle, road), (op, self.version.flags() | flags, cost), args);
         let range = Range { batch, first, count: 1, silent: !is_part && self.is_silent() };
         match road {
             Road::Read => plan_read(desk, range),
             Road::Write => plan_write(desk, range),
         }
-        Ok(())
     }
 
     /// Moves this burst's reads into the log's batch, unless some unanswered read has left or is older (rule 3 of `front`).
@@ -934,52 +982,6 @@ fn extend(last: &mut Range, next: &Range) -> bool {
         last.batch == next.batch && last.silent == next.silent && last.first + last.count == next.first;
     last.count += if joins { next.count } else { 0 };
     joins
-}
-
-/// The parser's error, and the limit if one was exceeded. `excess` is the length that exceeded it.
-#[cold]
-fn protocol_error(
-    error: parse::Error,
-    excess: Option<usize>,
-    limits: &Limits,
-    is_authenticated: bool,
-) -> String {
-    let (what, limit, setting) = match error {
-        parse::Error::ArrayLength => ("arguments", limits.args_max, "client.arguments_max"),
-        parse::Error::BulkLength => ("bytes", limits.bulk_bytes_max, "client.bulk_bytes_max"),
-        parse::Error::CommandLength(_) if is_authenticated => {
-            return format!("{error}; split it, or raise client.bulk_bytes_max, which this limit follows");
-        }
-        _ => return error.to_string(),
-    };
-    let setting = if is_authenticated { setting } else { "fixed before AUTH" };
-    excess.map_or(error.to_string(), |len| {
-        format!("{error}: {len} {what} exceed the limit of {limit} ({setting})")
-    })
-}
-
-/// Redis's text for a command that it does not know. Quotes at most 128 bytes of the name, and arguments until 128 bytes are quoted.
-#[cold]
-fn unknown(args: Args) -> String {
-    let cut = |bytes: &[u8], max: usize| String::from_utf8_lossy(&bytes[..bytes.len().min(max)]).into_owned();
-    let name = cut(args.at(0), 128);
-    if let Some(error) = table::unsupported(args.at(0)) {
-        return error;
-    }
-    let mut quoted = String::new();
-    for arg in args.from(1) {
-        if 128 <= quoted.len() {
-            break;
-        }
-        quoted.push_str(&format!("'{}' ", cut(arg, 128 - quoted.len())));
-    }
-    format!("ERR unknown command '{name}', with args beginning with: {quoted}")
-}
-
-/// Redis's text. A subcommand is named `client|id`.
-#[cold]
-pub(super) fn wrong_number(name: &str) -> String {
-    format!("ERR wrong number of arguments for '{name}' command")
 }
 
 #[cfg(test)]

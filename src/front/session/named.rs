@@ -5,6 +5,7 @@ use super::route::{CROSS_KEYS, owner};
 use super::{Burst, Desk, Refusal, Session, Submission, Taken, wrong_number};
 use crate::arguments::Args;
 use crate::batching::gather::Cost;
+use crate::batching::lane::Lane;
 use crate::batching::reply_size::batch_bytes;
 use quorate_core::base::{GROUP_ONE, level};
 use quorate_resp::command::{Command, Kind, Local};
@@ -98,12 +99,20 @@ impl Session {
             Some(_) if op == Op::Exec && !desk.groups.is_single() => {
                 self.transaction_group(desk)?.unwrap_or(GROUP_ONE)
             }
-            Some(routes) if !desk.groups.is_single() => owner(&routes.router, op, args.from(COMMAND_AT + 1))
-                .ok_or(if op.key_layout() == quorate_resp::command::keys::EVERY {
-                    SPANS_GROUPS
-                } else {
-                    CROSS_KEYS
-                })?,
+            Some(routes) if !desk.groups.is_single() => {
+                match owner(&routes.router, op, args.from(COMMAND_AT + 1)) {
+                    Some(group) => group,
+                    None if op.key_layout() == quorate_resp::command::keys::EVERY => {
+                        return Err(SPANS_GROUPS);
+                    }
+                    None => {
+                        let group = desk
+                            .lane_for(op, &Vec::from_iter(args.from(COMMAND_AT + 1)))?
+                            .ok_or(CROSS_KEYS)?;
+                        Lane::of(group).map_or(group, |_| Lane::Single.id(group))
+                    }
+                }
+            }
             _ => return Ok(FIRST),
         };
         Ok(desk.groups.select(group))
@@ -128,7 +137,10 @@ impl Session {
         let growth = largest.growth(name.op, (bytes, args.len() - COMMAND_AT), arguments.clone());
         let cost = Cost { growth, reply: largest.reply(name.op, arguments.clone()) };
         largest.note(bytes, name.op, arguments.clone());
-        let inner = Submission { handle, op: name.op, bytes, cost, is_part: false };
+        let mut inner = Submission { handle, op: name.op, bytes, cost, is_part: false };
+        if desk.groups[handle].lane.is_some() {
+            self.choose_lane(desk, &mut inner, (args, COMMAND_AT + 1), burst);
+        }
         match self.submit_as(desk, name, inner, arguments, burst) {
             Ok(()) => {}
             Err(Refusal::Error(error)) => self.error(desk, &error),

@@ -9,6 +9,7 @@ use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_core::catalog::Router;
 use quorate_resp::Op;
 use quorate_resp::command::keys;
+use quorate_resp::coordination::search::{is_scattered, names_index};
 
 pub(crate) const CROSS_KEYS: &str = "CROSSSLOT Keys in request don't belong to the same group; send one command per group, \
                                      or use keys with the same prefix and {hash tag}";
@@ -25,7 +26,7 @@ pub(crate) enum Target {
     Refused(&'static str),
 }
 
-/// The group that owns all keys of a command, or group 1 if it has none. `None` if it concerns several groups. `args` follow the name.
+/// The group that owns all keys of a command, or the first default one if it has none. `None` if it concerns several groups. `args` follow the name.
 #[inline]
 pub(crate) fn owner<'a>(
     router: &Router,
@@ -33,11 +34,20 @@ pub(crate) fn owner<'a>(
     mut args: impl Iterator<Item = &'a [u8]> + Clone,
 ) -> Option<GroupId> {
     match op.key_layout() {
+        keys::ONE
+            if names_index(op)
+                && args.clone().take(1).any(|name| is_scattered(router.class_of(name), name)) =>
+        {
+            None
+        }
         keys::ONE => args.next().map(|key| router.group_of(key)),
         keys::EVERY => None,
         _ => {
             let mut groups = op.keys(args).map(|key| router.group_of(key));
-            let group = groups.next().unwrap_or(GROUP_ONE);
+            let group = groups.next().unwrap_or_else(|| match op {
+                Op::Eval | Op::Evalsha | Op::EvalRo | Op::EvalshaRo => router.class_of(b"").first_group,
+                _ => GROUP_ONE,
+            });
             groups.all(|other| other == group).then_some(group)
         }
     }
@@ -57,26 +67,40 @@ impl Session {
         }
     }
 
-    fn find_group(&mut self, desk: &Desk, op: Op, args: Args) -> Result<Option<GroupId>, &'static str> {
+    fn find_group(&mut self, desk: &mut Desk, op: Op, args: Args) -> Result<Option<GroupId>, &'static str> {
+        let index_lane = if names_index(op) { desk.index_lane(args.at(1)) } else { None };
         let Some(routes) = desk.groups.routes() else { return Ok(Some(GROUP_ONE)) };
         let is_queued = self.transaction.is_some();
+        if op == Op::FtCreate && !search::is_reachable(&routes.router, index_lane.is_some(), args.from(1)) {
+            return Err(search::CROSS_INDEX);
+        }
+        if index_lane.is_some() && !is_queued {
+            return Ok(index_lane);
+        }
         if op == Op::Scan && scan::is_for_group_one(routes, args.at(1), is_queued) {
             return Ok(Some(GROUP_ONE));
         }
         if op == Op::Exec || matches!(op, Op::Watch | Op::Publish | Op::Spublish) && is_queued {
             return Ok(self.transaction_group(desk)?.or(Some(GROUP_ONE)));
         }
-        if op == Op::FtCreate && !search::is_within_one_group(&routes.router, args.from(1)) {
-            return Err(search::CROSS_INDEX);
-        }
         let owner = owner(&routes.router, op, args.from(1));
         let can_split = op.key_layout() == keys::EVERY || matches!(op, Op::Mget | Op::Exists | Op::Touch);
+        let owner = match owner {
+            // A stale read needs no quorum, so it takes no locks.
+            None if is_queued || !can_split || !self.read_mode.allows_stale() => {
+                desk.lane_for(op, &Vec::from_iter(args.from(1)))?
+            }
+            owner => owner,
+        };
         match owner {
             None if !can_split => Err(CROSS_KEYS),
             None if is_queued => Err(SPANS_IN_TRANSACTION),
             Some(group) if is_queued || op == Op::Watch => match self.transaction_group(desk)? {
-                Some(bound) if bound != group => Err(CROSS_TRANSACTION),
-                _ => Ok(owner),
+                Some(bound) => desk
+                    .join(bound, group)
+                    .map(|both| if is_queued { Some(both) } else { owner })
+                    .ok_or(CROSS_TRANSACTION),
+                None => Ok(owner),
             },
             _ => Ok(owner),
         }

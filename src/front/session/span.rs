@@ -15,7 +15,7 @@ use crate::replies::plan::{Plan, SpanPlan};
 use crate::replies::scan::{self, Step};
 use crate::shared::routes::Routes;
 use quorate_core::base::{GROUP_ONE, GroupId, Prng};
-use quorate_core::catalog::ClassState;
+use quorate_core::catalog::{Class, ClassState};
 use quorate_resp::Op;
 use quorate_resp::command::Command;
 use std::borrow::Cow;
@@ -75,10 +75,20 @@ impl Work {
     /// The groups of `routes` that the command concerns and that `visited` lacks.
     fn groups(routes: &Routes, visited: Option<&Routes>, op: Op, args: Args) -> Work {
         let prefix = scan::prefix(op, args);
-        let is_visited = |group| visited.is_some_and(|routes| routes.groups.contains_key(&group));
+        let is_visited = |group| visited.is_some_and(|routes| routes.router.class_with(group).is_some());
         let classes = scan::classes(routes, &prefix);
         let new = classes.filter(|class| class.state == ClassState::Active && !is_visited(class.first_group));
-        Work::Groups(new.map(|class| class.ids()).collect())
+        // Group 1 confirms the routes even if it has no keys.
+        let confirms = visited.is_none()
+            && routes.router.class_with(GROUP_ONE).is_none()
+            && routes.router.class_of(&prefix).prefix.is_empty();
+        Work::Groups(
+            confirms
+                .then_some(GROUP_ONE.0..GROUP_ONE.0 + 1)
+                .into_iter()
+                .chain(new.map(|class| class.ids()))
+                .collect(),
+        )
     }
 
     /// The group of the next part.
@@ -122,7 +132,12 @@ fn keys_of(keys: &[(GroupId, u32)], group: GroupId) -> &[(GroupId, u32)] {
 /// Draws one of some neighbouring groups, weighted by their numbers of keys. A group of unknown size counts like the largest.
 fn draw(routes: &Routes, random: &mut Prng) -> GroupId {
     let start = GroupId(random.below(routes.router.catalog().next_group.0.into()) as u32);
-    let groups = routes.groups.range(start..).chain(routes.groups.range(..start)).take(DRAWN_MAX);
+    let groups = routes
+        .groups
+        .range(start..)
+        .chain(routes.groups.range(..start))
+        .filter(|(id, _)| routes.router.class_with(**id).is_some())
+        .take(DRAWN_MAX);
     let largest = groups.clone().map(|(_, view)| view.keys.get()).max().unwrap_or(0).max(1);
     let (mut drawn, mut total) = (GROUP_ONE, 0);
     for (group, view) in groups {
@@ -231,6 +246,14 @@ impl Session {
                     (span.work, span.routes) = (Work::groups(routes, None, span.op, args), routes.clone());
                 }
                 (None, Work::Groups(_)) if !Arc::ptr_eq(routes, &span.routes) => {
+                    let is_replaced = |old: &Class| {
+                        let new = routes.router.class_of(old.prefix.as_bytes());
+                        new.prefix == old.prefix && new.first_group != old.first_group
+                    };
+                    // Its keys would count twice.
+                    if span.routes.router.classes().iter().any(is_replaced) {
+                        return Err(Refusal::Error(DROPPED.into()));
+                    }
                     span.work = Work::groups(routes, Some(&span.routes), span.op, args);
                     span.routes = routes.clone();
                 }

@@ -145,6 +145,8 @@ fn searches_get_batches_of_their_own_and_the_next_read_of_the_connection_waits()
     let mut client = Client::new();
     let ran = client.run(b"GET a\r\nFT.SEARCH i *\r\nFT.INFO i\r\nGET b\r\n");
     assert_eq!((ran.commands, ran.stop), (3, Stop::Waiting));
+    client.leave();
+    assert_eq!(client.run(b"FT.INFO i\r\n").commands, 0);
     client.answer_all();
     assert_eq!(client.run(b"GET b\r\n").commands, 1);
     assert_eq!(short(&client.plans), "r1:0+1 r2:0+2 r3:0+1");

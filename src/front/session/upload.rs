@@ -6,6 +6,7 @@
 use super::groups::Handle;
 use super::{Burst, Desk, OUT_OF_MEMORY, Refusal, Session, Stop, Submission};
 use crate::batching::gather::Cost;
+use crate::batching::lane::Lane;
 use crate::batching::reply_size::{SMALL_BYTES, batch_bytes};
 use crate::outcome::Kind as Road;
 use crate::replies::plan::Purpose;
@@ -15,6 +16,7 @@ use quorate_core::limits::{ARGUMENTS_MAX, BATCH_BYTES_MAX, BULK_BYTES_MAX, STAGE
 use quorate_resp::Op;
 use quorate_resp::batch::{Frames, write_frame};
 use quorate_resp::blob::{CHUNK_BYTES, Part, RESERVED_VALUE, Reference, UploadId, is_reference, mark_values};
+use quorate_resp::coordination::COMMAND_BYTES_MAX;
 use quorate_resp::named::Name;
 use std::borrow::Cow;
 use std::ops::Range;
@@ -161,9 +163,30 @@ pub(crate) fn not_a_value(len: usize) -> String {
 }
 
 impl Session {
-    /// Like `submit`, for a command that `is_large`. It waits until all chunks are in the log.
+    /// Like `submit`, for a command that `is_large`. `None` if it goes to a lane like any other: the coordinator stages its parts.
     #[cold]
     pub(crate) fn submit_large(
+        &mut self,
+        desk: &mut Desk,
+        command: Submission,
+        args: &[&[u8]],
+        burst: &Burst,
+    ) -> Option<Result<(), Refusal>> {
+        if Lane::of(desk.groups[command.handle].id).is_none() {
+            return Some(self.stage(desk, command, args, burst));
+        }
+        let error = match command.bytes {
+            ..=COMMAND_BYTES_MAX => Layout::of(command.op, 0, args).err()?,
+            bytes => format!(
+                "ERR a command of {bytes} bytes exceeds the fixed limit of {COMMAND_BYTES_MAX} for keys in several partitions; split \
+                 it, or send a pipeline without MULTI"
+            ).into(),
+        };
+        Some(Err(Refusal::Error(error)))
+    }
+
+    /// Submits the command once all its chunks are in the log.
+    fn stage(
         &mut self,
         desk: &mut Desk,
         command: Submission,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_core::base::{GroupId, ReadMode};
-use quorate_core::catalog::shard_of;
+use quorate_core::catalog::shards::ShardMap;
 use quorate_core::wire::hop::Failure;
 use quorate_runtime::io::driver::Doorbell;
 use std::sync::Arc;
@@ -34,19 +34,20 @@ pub(crate) struct Call {
 #[derive(Clone)]
 pub struct Caller {
     shards: Arc<[Mailbox]>,
+    map: ShardMap,
 }
 
 /// One shard's queue of calls, and the doorbell of its dispatcher.
 type Mailbox = (SyncSender<Call>, Arc<dyn Doorbell>);
 
 impl Caller {
-    pub(crate) fn new(doorbells: &[Arc<dyn Doorbell>]) -> (Caller, Vec<Receiver<Call>>) {
+    pub(crate) fn new(doorbells: &[Arc<dyn Doorbell>], map: ShardMap) -> (Caller, Vec<Receiver<Call>>) {
         let connect = |doorbell: &Arc<dyn Doorbell>| {
             let (sender, receiver) = sync_channel(CALLS_MAX);
             ((sender, doorbell.clone()), receiver)
         };
         let (shards, receivers): (Vec<_>, _) = doorbells.iter().map(connect).unzip();
-        (Caller { shards: shards.into() }, receivers)
+        (Caller { shards: shards.into(), map }, receivers)
     }
 
     /// Submits `batch`, in `resp::batch` form, to `group`. A write goes through the log, and claims no memory from the group's quota.
@@ -76,7 +77,7 @@ impl Caller {
     }
 
     fn send(&self, call: Call) {
-        let (calls, doorbell) = &self.shards[usize::from(shard_of(call.group, self.shards.len() as u8))];
+        let (calls, doorbell) = &self.shards[usize::from(self.map.of(call.group))];
         match calls.try_send(call) {
             Ok(()) => doorbell.ring(),
             Err(TrySendError::Full(call)) => (call.callback)(Err(Failure::Overloaded)),

@@ -3,8 +3,10 @@
 use super::latencies::Latencies;
 use super::outages::Outages;
 use super::partition::Partition;
+use super::transactions::Transactions;
 use crate::{Hub, Users};
 use quorate_core::base::{GroupId, Latest, Number, SortedMap, lock};
+use quorate_core::catalog::shards::ShardMap;
 use quorate_core::protocol::merging::Replication;
 use quorate_learn::detect::Activity;
 use std::sync::{Arc, Mutex, Weak};
@@ -31,9 +33,11 @@ pub struct Fronts {
     /// What clients and gradient workers have done, for fault detection.
     pub activity: Activity,
     hub: Hub,
+    shard_map: ShardMap,
     users: Users,
     latencies: Arc<Latencies>,
     partition: Arc<Partition>,
+    transactions: Arc<Transactions>,
     /// What the replicas of eventual groups publish.
     replications: Arc<Mutex<SortedMap<GroupId, Weak<Mutex<Replication>>>>>,
 }
@@ -42,6 +46,8 @@ pub struct Fronts {
 struct Traffic {
     commands: Number,
     bytes_in: Number,
+    /// The first new group of the resize for which the shard has paused.
+    paused: Number,
 }
 
 impl Fronts {
@@ -60,11 +66,30 @@ impl Fronts {
             traffic: (0..shards).map(|_| Traffic::default()).collect(),
             activity: Activity::default(),
             hub: Hub::new(shards),
+            shard_map: ShardMap::new(shards, shards),
             users: Users::default(),
             latencies: Arc::default(),
             partition: Arc::default(),
+            transactions: Arc::default(),
             replications: Arc::default(),
         }
+    }
+
+    /// The same for a node that runs more shards than its cluster began with.
+    #[doc(hidden)]
+    pub fn with_initial_shards(self, initial: u8) -> Fronts {
+        Fronts { shard_map: ShardMap::new(initial, self.shards() as u8), ..self }
+    }
+    /// The shard of each group.
+    #[doc(hidden)]
+    pub fn shard_map(&self) -> &ShardMap {
+        &self.shard_map
+    }
+
+    /// The node's transactions across partitions.
+    #[doc(hidden)]
+    pub fn transactions(&self) -> &Arc<Transactions> {
+        &self.transactions
     }
 
     /// Where a new replica of an eventual group publishes how far its writes have spread, until it drops the value.
@@ -112,7 +137,7 @@ impl Fronts {
     /// From now on the front ends refuse all commands on data, because no other node would learn of a write.
     pub fn set_removed(&self) {
         self.removed.set(1);
-        (0..self.shards()).for_each(|shard| self.hub.ring(shard as u8));
+        self.wake();
     }
     pub(crate) fn outages(&self) -> &Latest<Outages> {
         &self.outages
@@ -165,6 +190,20 @@ impl Fronts {
         let traffic = &self.traffic[usize::from(shard)];
         traffic.commands.set(commands);
         traffic.bytes_in.set(bytes_in);
+    }
+
+    pub(crate) fn set_paused(&self, shard: u8, first_new: u32) {
+        self.traffic[usize::from(shard)].paused.set(first_new.into());
+    }
+    /// Whether no command is in flight for the class whose resize has this first new group.
+    #[doc(hidden)]
+    pub fn has_paused(&self, first_new: u32) -> bool {
+        self.traffic.iter().all(|shard| shard.paused.get() == u64::from(first_new))
+    }
+    /// Makes every front end take a turn.
+    #[doc(hidden)]
+    pub fn wake(&self) {
+        (0..self.shards()).for_each(|shard| self.hub.ring(shard as u8));
     }
 
     pub(crate) fn open(&self) -> u64 {

@@ -8,5 +8,6 @@ pub mod outages;
 pub mod partition;
 pub(crate) mod quota;
 pub mod routes;
+pub mod transactions;
 pub(crate) mod users;
 pub(crate) mod view;

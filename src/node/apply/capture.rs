@@ -1,4 +1,4 @@
-//! Captures a group's state for a backup, at the moment when a [`Marker`] executes on this replica.
+//! Captures a group's state for a backup or a resize, at the moment when a [`Marker`] executes on this replica.
 //!
 //! A marker is an ordinary read of a random key, so it needs no feature level. Sent through the log, it selects the same state on every
 //! member. Sent as a linearizable read, it selects a state that holds every acknowledged write.
@@ -7,21 +7,24 @@
 
 use super::Observable;
 use super::hosted::Hosted;
-use crate::groups::captures::{KEY_SUFFIX, MARKER_BYTES, Piece, Waiting};
+use crate::groups::captures::{KEY_SUFFIX, MARKER_BYTES, Outlet, Piece, Waiting};
 use quorate_core::base::{Digest, Term};
 use quorate_core::machine::Applier;
 use quorate_core::wire::hop::SnapshotId;
-use quorate_store::ExportStep;
+use quorate_store::{CopyStep, ExportStep};
 use std::borrow::BorrowMut;
-use std::sync::mpsc::TrySendError;
+use std::sync::mpsc::{SyncSender, TrySendError};
 
 const EXPORTED_BYTES_PER_TURN: usize = 64 << 10;
 
-/// A capture whose marker has executed.
-pub(super) struct Exporting {
-    capture: Waiting,
-    /// A piece that did not fit into the channel.
-    held: Option<Piece>,
+/// Whether the value has left. `None` if the reader is gone.
+fn offer<T>(sender: &SyncSender<T>, held: &mut Option<T>, value: T) -> Option<bool> {
+    match sender.try_send(value) {
+        Ok(()) => {}
+        Err(TrySendError::Full(value)) => *held = Some(value),
+        Err(TrySendError::Disconnected(_)) => return None,
+    }
+    Some(held.is_none())
 }
 
 impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
@@ -37,9 +40,17 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     fn begin_capture(&mut self, marker_hash: Digest, is_entry: bool) {
         let is_due = |one: &Waiting| one.marker_hash == marker_hash && (is_entry || !one.needs_entry);
         let Some(capture) = M::captures(&self.status).and_then(|all| all.take(is_due)) else { return };
-        if self.exporting.as_ref().is_some_and(|other| other.capture.is_wanted()) {
-            let _ = capture.sender.try_send(Piece::Failed("another backup is reading the group".into()));
+        let is_copy = |one: &Waiting| matches!(one.outlet, Outlet::Copy(..));
+        if let Outlet::Backup(sender, _) = &capture.outlet
+            && self.exporting.iter().any(|other| !is_copy(other) && other.is_wanted())
+        {
+            let _ = sender.try_send(Piece::Failed("another backup is reading the group".into()));
             return;
+        }
+        self.exporting.retain(|other| is_copy(other) != is_copy(&capture));
+        if let Outlet::Copy(.., order) = &capture.outlet {
+            self.applier_mut().machine_mut().set_copy(Some(*order.clone()));
+            return self.exporting.push(capture);
         }
         // The reply must not leave before the export has begun, so a round that closes with this entry is aggregated at once.
         self.applier_mut().finish_work();
@@ -48,34 +59,46 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             SnapshotId { group: self.id, slot: applier.applied(), term: Term::ZERO, stamp: applier.stamp() };
         let sessions = applier.sessions().clone();
         self.applier_mut().machine_mut().begin_export(id, &sessions);
-        self.exporting = Some(Box::new(Exporting { capture, held: None }));
+        self.exporting.push(capture);
     }
 
-    /// Continues the capture in progress, as fast as its reader takes the chunks.
+    /// Continues the captures in progress, as fast as their readers take the pieces.
     pub(super) fn step_capture(&mut self) -> usize {
-        let Some(exporting) = &mut self.exporting else { return 0 };
-        let machine = self.state.borrow_mut().machine_mut();
-        let piece = match exporting.held.take() {
-            Some(piece) => piece,
-            None => match machine.export_step(EXPORTED_BYTES_PER_TURN) {
-                ExportStep::Pending => return 1,
-                ExportStep::Chunk(chunk) => Piece::Chunk(chunk),
-                ExportStep::Done => Piece::End,
-                ExportStep::Abandoned => Piece::Failed("the replica has replaced its state".into()),
-            },
-        };
-        let is_last = !matches!(piece, Piece::Chunk(_));
-        match exporting.capture.sender.try_send(piece) {
-            Ok(()) if !is_last => {}
-            Err(TrySendError::Full(piece)) => {
-                (exporting.held, self.is_blocked) = (Some(piece), true);
-                return 0;
+        let (machine, mut done) = (self.state.borrow_mut().machine_mut(), 0);
+        self.exporting.retain_mut(|capture| {
+            let has_worked = step(machine, &mut capture.outlet);
+            match (has_worked, &capture.outlet) {
+                (Some(true), _) => done += 1,
+                (Some(false), _) => self.is_blocked = true,
+                (None, Outlet::Backup(..)) => machine.end_export(),
+                (None, Outlet::Copy(..)) => machine.set_copy(None),
             }
-            Ok(()) | Err(TrySendError::Disconnected(_)) => {
-                machine.end_export();
-                self.exporting = None;
-            }
-        }
-        1
+            has_worked.is_some()
+        });
+        done
     }
+}
+
+/// Whether it has done anything. `None` once the capture is over.
+#[inline(never)]
+fn step(machine: &mut impl Observable, outlet: &mut Outlet) -> Option<bool> {
+    let (is_last, is_sent) = match outlet {
+        Outlet::Backup(sender, held) => {
+            let piece = match held.take() {
+                Some(piece) => piece,
+                None => match machine.export_step(EXPORTED_BYTES_PER_TURN) {
+                    ExportStep::Pending => return Some(true),
+                    ExportStep::Chunk(chunk) => Piece::Chunk(chunk),
+                    ExportStep::Done => Piece::End,
+                    ExportStep::Abandoned => Piece::Failed("the replica has replaced its state".into()),
+                },
+            };
+            (!matches!(piece, Piece::Chunk(_)), offer(sender, held, piece)?)
+        }
+        Outlet::Copy(sender, held, _) => match held.take().unwrap_or_else(|| machine.copy_step()) {
+            CopyStep::Pending => return Some(true),
+            step => (matches!(step, CopyStep::Done | CopyStep::Failed(_)), offer(sender, held, step)?),
+        },
+    };
+    (!(is_last && is_sent)).then_some(is_sent)
 }

@@ -20,6 +20,7 @@ impl CatalogOffers {
     pub fn offer(&mut self, catalog: &Catalog) {
         if std::mem::replace(&mut self.offered, catalog.version) != catalog.version {
             self.offer_new(catalog);
+            self.warnings.extend(self.directory.shards_used().err());
         }
     }
 

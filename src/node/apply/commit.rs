@@ -245,9 +245,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         count
     }
 
-    /// Answers the reads that wait only for searches. From feature level 4 on, no front end puts one behind a search of its connection.
+    /// Answers the reads that wait only for searches, and gives one of the next searches a step. From feature level 4 on, no front end
+    /// puts a read into a later batch than an unanswered search of its connection.
     fn overtake_searches(&mut self, shared: &mut Shared) {
-        let mut at = 1;
+        let (mut at, mut searches) = (1, [0; BatchKind::READS_MAX - 1]);
+        let mut count = 0;
         while level::METERING <= self.applier().level()
             && shared.may_answer(self.id)
             && let Some((_, _, body)) =
@@ -257,8 +259,20 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 .filter_map(|frame| frame.command())
                 .any(|command| command.op.group() == Group::Search)
             {
+                if let Some(search) = searches.get_mut(count) {
+                    (*search, count) = (at, count + 1);
+                }
                 at += 1;
             } else if let Some((_, id, body)) = self.waiting.remove(at) {
+                self.read(shared, id, &body);
+            }
+        }
+        if 0 < count && shared.may_answer(self.id) {
+            self.searching.turn = (self.searching.turn + 1) % count;
+            let at = searches[self.searching.turn];
+            let (_, id, body) = self.waiting[at].clone();
+            if self.prepare(shared, &body, BatchKind::Read) {
+                self.waiting.remove(at);
                 self.read(shared, id, &body);
             }
         }

@@ -125,7 +125,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         eras.is_verified = group.verifies();
         eras.logs_decisions = group.class.protocol.capabilities().logs_decisions();
         let replies = GroupReplies::of(&group, eras.me, &eras.losses);
-        self.replies = replies.map(|replies| replies.continuing(self.replies.take()));
+        self.replies = Some(replies.continuing(self.replies.take()));
         self.snapshots.restart(self.id, shared);
         self.snapshots = Snapshots::new(group.triggers());
         self.applier_mut().machine_mut().follow_class(&group.class);

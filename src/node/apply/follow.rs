@@ -49,10 +49,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Follower<M, S> {
         let (newest, me) = (self.hosted(id)?, self.directory.config().node.id);
         let state = state.unwrap_or_else(|| (self.factory.state)(newest.earliest()));
         let group = newest.in_era(state.borrow().era().number);
-        let replies = GroupReplies::of(group, me, &self.losses);
+        let replies = Some(GroupReplies::of(group, me, &self.losses));
         let mut hosted = Hosted::new(state, (self.factory.status)(group), group.triggers(), replies);
         hosted.fence = group.told.repairing.clone();
         hosted.applied_quota = group.applied_quota.clone();
+        hosted.applier_mut().machine_mut().connect(id, &self.directory.routes().latest().fronts);
         if id != GROUP_ONE {
             hosted.eras = Some(Box::new(Eras::new(group, me, self.losses.clone())));
             hosted.applier_mut().machine_mut().follow_class(&group.class);

@@ -1,6 +1,5 @@
 //! [`Hosted`]: the state of one group in the agent. It has no rings or histograms, because a shard may have thousands of idle groups.
 
-use super::capture::Exporting;
 use super::commit::Committed;
 use super::compare::Comparing;
 use super::digest::Digests;
@@ -46,7 +45,7 @@ pub(super) struct Hosted<M: Observable, S> {
     pub waiting: VecDeque<(Slot, u64, Bytes)>,
     pub snapshots: Snapshots,
     pub restoring: Option<Box<Restoring<M>>>,
-    pub exporting: Option<Box<Exporting>>,
+    pub exporting: Vec<crate::groups::captures::Waiting>,
     pub digests: Digests,
     pub comparing: Comparing,
     pub replies: Option<GroupReplies>,
@@ -84,7 +83,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             waiting: VecDeque::new(),
             snapshots: Snapshots::new(triggers),
             restoring: None,
-            exporting: None,
+            exporting: Vec::new(),
             replies,
             eras: None,
             idle: Idle::default(),

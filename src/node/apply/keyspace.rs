@@ -11,7 +11,7 @@ use quorate_core::machine::{Sessions, StateMachine};
 use quorate_core::wire::hop::{PeerNumbers, SnapshotId};
 use quorate_resp::events::Events;
 use quorate_runtime::meter::Report;
-use quorate_store::{ExportStep, Keyspace, Store};
+use quorate_store::{CopyOrder, CopyStep, ExportStep, Keyspace, Store};
 use std::collections::BTreeMap;
 
 /// The agent that applies entries to the Redis store.
@@ -51,6 +51,10 @@ impl Observable for Keyspace {
             self.publish_bounds(status.bounds.clone());
         }
     }
+    fn connect(&mut self, group: quorate_core::base::GroupId, fronts: &quorate_front::Fronts) {
+        let transactions = fronts.transactions().clone();
+        self.announce_transactions(std::sync::Arc::new(move || transactions.announce(group)));
+    }
     fn follow_class(&mut self, class: &Class) {
         self.follow_protocol(class);
     }
@@ -88,6 +92,12 @@ impl Observable for Keyspace {
     }
     fn end_export(&mut self) {
         Keyspace::end_export(self);
+    }
+    fn set_copy(&mut self, order: Option<CopyOrder>) {
+        Keyspace::set_copy(self, order);
+    }
+    fn copy_step(&mut self) -> CopyStep {
+        Keyspace::copy_step(self)
     }
     #[inline]
     fn prepare(&mut self, batch: &[u8], kind: quorate_store::BatchKind) -> quorate_store::Prepared {

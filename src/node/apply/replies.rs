@@ -11,7 +11,7 @@ use quorate_core::base::ring::Producer;
 use quorate_core::base::{
     Body, Digest, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Origin, SortedMap,
 };
-use quorate_core::catalog::node_at;
+use quorate_core::catalog::clients::sender_of;
 use quorate_core::limits::{FORWARDED_REPLIES_MAX, is_client};
 use quorate_core::machine::Replies;
 use quorate_core::machine::reply_cache::{CachedReply, WINDOW, is_cached};
@@ -180,12 +180,12 @@ impl GroupReplies {
             clients,
         }
     }
-    /// The replies of node `me` in `group`, unless no other node or client can be waiting for them.
-    pub fn of(group: &Group, me: NodeId, losses: &Losses) -> Option<GroupReplies> {
+    /// The replies of node `me` in `group`.
+    pub fn of(group: &Group, me: NodeId, losses: &Losses) -> GroupReplies {
         let is_byzantine = group.class.protocol.capabilities().is_byzantine();
         let (leader, losses) = (group.told.leader.clone(), group.verifies().then(|| losses.clone()));
         let replies = GroupReplies::new(group.id, leader, (me, group.class.members), losses);
-        (is_byzantine || group.id != GROUP_ONE).then_some(GroupReplies { is_byzantine, ..replies })
+        GroupReplies { is_byzantine, ..replies }
     }
     /// Keeps the replies of the previous era, for the clients that retry across a switch of protocols.
     pub fn continuing(self, previous: Option<GroupReplies>) -> GroupReplies {
@@ -313,7 +313,7 @@ impl GroupReplies {
     pub fn send(&mut self, out: &mut Producer<Outgoing>) -> (usize, bool) {
         let mut count = 0;
         for (id, client) in &mut self.clients {
-            let to = if self.group == GROUP_ONE { *id } else { node_at(*id) };
+            let to = sender_of(self.group, *id);
             while let Some(reply) = client.pending.pop_front() {
                 let message = Message::Replied(reply.clone()).into();
                 if out.push(Outgoing { to, group: self.group, message }).is_err() {

@@ -23,6 +23,8 @@ pub(super) struct Searching {
     pub blocks_entries: bool,
     /// A [`Decided::Ask`] that has left its queue.
     pub fast_read: Option<Decided>,
+    /// Which of the searches behind the oldest had the last step.
+    pub turn: usize,
     graph_step_at: Instant,
 }
 

@@ -20,8 +20,9 @@ const URGENT_SPEEDUP: u32 = 8;
 /// A snapshot is due only if the state is at most this many times the log's growth since the previous one. Otherwise small writes would
 /// cause a large state to be written over and over.
 const WRITE_AMPLIFICATION_MAX: u64 = 4;
-/// Nor may the state exceed that growth by more than this. A large state then costs each write about one saved record, not four.
-const STATE_EXCESS_MAX: u64 = 192 << 20;
+/// Beyond this size, each byte of state needs this many of log. Saving a record of a large table costs about as much as writing it.
+const SMALL_STATE_BYTES: u64 = 192 << 20;
+const LARGE_LOG_RATIO: u64 = 2;
 /// A byte threshold in this range rises within it to this many times the state, so that snapshots take little of the disk's bandwidth.
 /// An operator who has set a lower one wants a short log.
 const LONG_LOG_BYTES: std::ops::RangeInclusive<u64> = 256 << 20..=1 << 30;
@@ -133,8 +134,9 @@ impl Snapshots {
             long => long.max(state_bytes.saturating_mul(LONG_LOG_RATIO).min(*LONG_LOG_BYTES.end())),
         };
         let enough = self.triggers.entries <= self.entries_since || bytes <= self.bytes_since;
-        let log_bytes_min =
-            state_bytes.div_ceil(WRITE_AMPLIFICATION_MAX).max(state_bytes.saturating_sub(STATE_EXCESS_MAX));
+        let log_bytes_min = state_bytes
+            .div_ceil(WRITE_AMPLIFICATION_MAX)
+            .max(state_bytes.saturating_sub(SMALL_STATE_BYTES).saturating_mul(LARGE_LOG_RATIO));
         let is_worthwhile = enough && log_bytes_min <= self.bytes_since;
         is_worthwhile || self.is_requested || self.is_log_long || self.claim.is_made()
     }
@@ -255,9 +257,14 @@ mod tests {
 
     #[test]
     fn only_a_high_byte_threshold_rises_with_the_state() {
-        for (threshold, state, due) in
-            [(256, 1, 256), (256, 50, 500), (256, 500, 1024), (255, 50, 255), (2000, 500, 2000)]
-        {
+        for (threshold, state, due) in [
+            (256, 1, 256),
+            (256, 50, 500),
+            (256, 500, 1024),
+            (255, 50, 255),
+            (2000, 500, 2000),
+            (256, 1192, 2000),
+        ] {
             let (bytes, within) = (threshold << 20, std::time::Duration::ZERO);
             let mut snapshots =
                 Snapshots::new(Triggers { entries: 9, bytes, ahead: 0, beside: 0, every: 9, within });

@@ -46,6 +46,10 @@ pub trait Observable: Digestible {
     /// Is called once before the first entry, for numbers that the machine updates as it applies commands.
     fn attach(&mut self, _status: &Self::Status) {}
 
+    /// Is called once before the first entry, if the node serves Redis clients.
+    #[doc(hidden)]
+    fn connect(&mut self, _group: quorate_core::base::GroupId, _fronts: &quorate_front::Fronts) {}
+
     /// Is called with the class that applies to the state, which changes when the group switches protocols.
     fn follow_class(&mut self, _class: &Class) {}
 
@@ -94,6 +98,12 @@ pub trait Observable: Digestible {
     }
     /// Ends the export, complete or not.
     fn end_export(&mut self) {}
+    #[doc(hidden)]
+    fn set_copy(&mut self, _order: Option<quorate_store::CopyOrder>) {}
+    #[doc(hidden)]
+    fn copy_step(&mut self) -> quorate_store::CopyStep {
+        quorate_store::CopyStep::Failed("its state machine has no partitions".into())
+    }
 }
 
 impl<M: SimpleMachine> Observable for Buffered<M> {

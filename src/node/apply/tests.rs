@@ -156,15 +156,15 @@ fn snapshot(origin: Origin, count: u64) -> (SnapshotId, Vec<bytes::Bytes>) {
 }
 
 #[test]
-fn reads_overtake_a_long_search_but_neither_their_slot_nor_each_other() {
-    for (level, expected) in [(level::METERING, [2, 4, 1, 3]), (level::GROUPS, [1, 2, 3, 4])] {
+fn reads_and_short_searches_overtake_a_long_search_but_not_their_slot() {
+    for (level, expected) in [(level::METERING, [2, 4, 3, 1]), (level::GROUPS, [1, 2, 3, 4])] {
         let mut store = Store::new(OPTIONS).starting_at(level, [NodeId(1)].into_iter().collect());
-        store.apply(&entry(1, ORIGIN, 1, "FT.CREATE i SCHEMA n NUMERIC"), None);
+        store.apply(&entry(1, ORIGIN, 1, "FT.CREATE i SCHEMA n NUMERIC t TAG"), None);
         for slot in 2..=5000 {
             store.apply(&entry(slot, ORIGIN, slot, &format!("HSET k{slot} n {slot}")), None);
         }
         let mut bench: Bench = connect(store, NEVER, 64);
-        let lines = ["FT.SEARCH i * SORTBY n DESC", "GET a", "FT.INFO i", "GET b", "GET c", "GET d"];
+        let lines = ["FT.SEARCH i * SORTBY n DESC", "GET a", "FT.SEARCH i @t:{x}", "GET b", "GET c", "GET d"];
         (1..).zip(lines).for_each(|(id, line)| bench.read(id, 5000 + u64::from(id == 5), line));
         let ids =
             bench.run().into_iter().map(|answer| if let Answer::Read { id, .. } = answer { id } else { 0 });

@@ -1,8 +1,9 @@
-//! Requests to export a group's state for a backup. The apply agent serves them.
+//! Requests to export a group's state for a backup, or to copy it for a resize. The apply agent serves them.
 
 use bytes::Bytes;
 use quorate_core::base::{Digest, lock};
 use quorate_resp::{Op, batch};
+use quorate_store::{CopyOrder, CopyStep};
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
@@ -47,14 +48,26 @@ pub(crate) struct Waiting {
     pub(crate) marker_hash: Digest,
     /// Only a log entry counts. Otherwise a faulty member that knows the marker could send it to a lagging replica as a local read.
     pub(crate) needs_entry: bool,
-    pub(crate) sender: SyncSender<Piece>,
+    pub(crate) outlet: Outlet,
     reader: Weak<()>,
 }
 
+/// Where a capture goes, and the value that did not fit there.
+pub(crate) enum Outlet {
+    Backup(SyncSender<Piece>, Option<Piece>),
+    Copy(SyncSender<CopyStep>, Option<CopyStep>, Box<CopyOrder>),
+}
+
 /// The reading end of a capture. Dropping it cancels the capture.
-pub(crate) struct Capture {
-    pieces: Receiver<Piece>,
+pub(crate) struct Capture<T = Piece> {
+    pieces: Receiver<T>,
     _reader: Arc<()>,
+}
+
+impl<T> Capture<T> {
+    pub fn try_next(&self) -> Result<T, TryRecvError> {
+        self.pieces.try_recv()
+    }
 }
 
 impl Capture {
@@ -73,13 +86,32 @@ impl Captures {
     /// Waits for the marker with this hash. Each admin connection has at most one capture of a group, which bounds the list.
     pub(crate) fn arm(&self, marker_hash: Digest, needs_entry: bool) -> Capture {
         let ((sender, pieces), reader) = (sync_channel(CHUNKS_MAX), Arc::new(()));
-        self.waiting().push(Waiting { marker_hash, needs_entry, sender, reader: Arc::downgrade(&reader) });
+        self.waiting().push(Waiting {
+            marker_hash,
+            needs_entry,
+            outlet: Outlet::Backup(sender, None),
+            reader: Arc::downgrade(&reader),
+        });
+        Capture { pieces, _reader: reader }
+    }
+    /// The same for a resize, which has one copy of a group.
+    pub(crate) fn arm_copy(&self, marker_hash: Digest, order: CopyOrder) -> Capture<CopyStep> {
+        let ((sender, pieces), reader) = (sync_channel(CHUNKS_MAX), Arc::new(()));
+        let outlet = Outlet::Copy(sender, None, Box::new(order));
+        self.waiting().push(Waiting {
+            marker_hash,
+            needs_entry: true,
+            outlet,
+            reader: Arc::downgrade(&reader),
+        });
         Capture { pieces, _reader: reader }
     }
     /// Fails the capture if it still waits for its marker.
     pub(crate) fn give_up(&self, marker_hash: Digest, why: String) {
-        if let Some(waiting) = self.take(|one| one.marker_hash == marker_hash) {
-            let _ = waiting.sender.try_send(Piece::Failed(why));
+        if let Some(Waiting { outlet: Outlet::Backup(sender, _), .. }) =
+            self.take(|one| one.marker_hash == marker_hash)
+        {
+            let _ = sender.try_send(Piece::Failed(why));
         }
     }
     pub(crate) fn take(&self, which: impl Fn(&Waiting) -> bool) -> Option<Waiting> {

@@ -1,6 +1,7 @@
 //! [`Directory`]: the newest catalog that a node has accepted, shared by all its threads.
 
 use super::Group;
+use super::copies::Copying;
 use super::crash_loop::Tracker;
 use super::group::layout;
 use super::nodes::Unlogged;
@@ -89,9 +90,12 @@ struct Shared {
     durable: AtomicU64,
     /// The number of shards that have built their replicas.
     recovered: AtomicU8,
+    /// The most shards that any catalog has asked for.
+    shards_used: AtomicU8,
     flush_delay_nanos: Number,
     detection: Detection,
     tracker: OnceLock<Arc<Tracker>>,
+    copies: Mutex<BTreeMap<GroupId, Copying>>,
 }
 
 impl Directory {
@@ -106,6 +110,7 @@ impl Directory {
         let detection = Detection::new(routes.latest().fronts.activity.clone());
         let flush_delay_nanos = Number::new(config.log.flush_delay.as_nanos() as u64);
         let shared = Shared {
+            shards_used: config.cluster.initial_shards().into(),
             config,
             sizes,
             roster,
@@ -118,6 +123,7 @@ impl Directory {
             flush_delay_nanos,
             detection,
             tracker: OnceLock::new(),
+            copies: Mutex::default(),
         };
         Directory(Arc::new(shared))
     }
@@ -144,6 +150,22 @@ impl Directory {
     /// Finds and skips entries that crash the node. An embedded or simulated node has none.
     pub(crate) fn tracker(&self) -> &OnceLock<Arc<Tracker>> {
         &self.0.tracker
+    }
+    pub(crate) fn shard_of(&self, group: GroupId) -> u8 {
+        self.0.routes.latest().fronts.shard_map().of(group)
+    }
+    /// The number of shards that may have groups. It fails if the node runs fewer, and then the node follows no further catalog.
+    pub(crate) fn shards_used(&self) -> Result<u8, String> {
+        match (self.0.shards_used.load(Ordering::Acquire), self.0.config.cluster.shards) {
+            (used, own) if own < used => Err(format!(
+                "the cluster uses {used} shards, but this node runs {own}: node.shards must be at least {used}"
+            )),
+            (used, _) => Ok(used),
+        }
+    }
+    /// The groups that this node copies for a resize.
+    pub(crate) fn copies(&self) -> &Mutex<BTreeMap<GroupId, Copying>> {
+        &self.0.copies
     }
     /// The newest groups. Takes a lock.
     pub fn latest(&self) -> Arc<Groups> {
@@ -250,10 +272,18 @@ impl Directory {
 
     fn publish(&self, catalog: Arc<Catalog>, current: &Groups, retiring: SortedSet<GroupId>) {
         let previous = (current, &*self.0.routes.latest());
+        self.0.shards_used.fetch_max(catalog.shards(0), Ordering::AcqRel);
+        if !previous.1.fronts.shard_map().follow(&catalog) {
+            return;
+        }
         let node = (&self.0.config, self.0.sizes, self.0.recovered.load(Ordering::Acquire));
         let (groups, routes) = build(catalog, Some(previous), retiring, node);
+        let is_resizing = groups.catalog.resize().or(current.catalog.resize()).is_some();
         self.0.groups.put(groups);
         self.0.routes.put(routes);
+        if is_resizing {
+            previous.1.fronts.wake();
+        }
     }
 }
 
@@ -265,15 +295,20 @@ fn build(
     (config, sizes, recovered): (&Arc<Resolved>, Sizes, u8),
 ) -> (Groups, Routes) {
     let shards = config.cluster.shards;
-    let fronts = previous.map_or_else(|| Fronts::new(shards), |(_, routes)| routes.fronts.clone());
+    let fronts = previous.map_or_else(
+        || Fronts::new(shards).with_initial_shards(config.cluster.initial_shards()),
+        |(_, routes)| routes.fronts.clone(),
+    );
+    fronts.transactions().scatter.get_or_init(|| quorate_store::scatter);
     let (mut all, mut views) = (BTreeMap::new(), BTreeMap::new());
     for class in catalog.active() {
         let (class, placement) = (Arc::new(class.clone()), catalog.placement(class));
+        let whole = Arc::new(catalog.whole(&class));
         let has_same_era = |group: &Group| {
             group.class.era.number == class.era.number && group.class.is_switching() == class.is_switching()
         };
         let wanted = placement.host(config.member_id()).map(|host| host.member);
-        let quota = catalog.group_quota(&class);
+        let quota = catalog.quota_in_force(&class, config.store.maxmemory);
         let complete = |mut group: Group| {
             (group.quota, group.previous) = (quota, None);
             let view = group.view();
@@ -297,8 +332,8 @@ fn build(
                 Some((group, _)) => complete(Group::clone(group)),
                 None => {
                     let mut group = Group::new(
-                        id,
-                        (class.clone(), placement.clone()),
+                        (id, fronts.shard_map().of(id)),
+                        (class.clone(), whole.clone(), placement.clone()),
                         replica,
                         before,
                         (config.clone(), sizes),

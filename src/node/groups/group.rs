@@ -7,7 +7,7 @@ use crate::identity::members;
 use crate::sizes::Sizes;
 use quorate_core::base::{Arrange, GROUP_ONE, GroupId, NodeId, NodeSet, Number, Slot, Term, Tuning};
 use quorate_core::catalog::regions::Regions;
-use quorate_core::catalog::{Class, Configuration, Placement, shard_of};
+use quorate_core::catalog::{Class, Configuration, Placement};
 use quorate_core::crypto::ClusterId;
 use quorate_core::limits::is_client;
 use quorate_core::machine::era;
@@ -61,6 +61,8 @@ pub struct Group {
     pub previous: Option<Arc<Group>>,
     /// How far that replica has come.
     pub handover: Handover,
+    /// Its class with the partitions of all replica sets.
+    pub(crate) whole: Arc<Class>,
     /// Its members by region, if its protocol needs that.
     pub(super) regions: Vec<NodeSet>,
     /// Its quota in the catalog, if that has changed.
@@ -92,13 +94,13 @@ pub(crate) struct NewestSnapshot {
 impl Group {
     /// `replica` is the id of this node's replica. The numbers of `previous` are kept as far as they still apply.
     pub(super) fn new(
-        id: GroupId,
-        (class, placement): (Arc<Class>, Arc<Placement>),
+        (id, shard): (GroupId, u8),
+        (class, whole, placement): (Arc<Class>, Arc<Class>, Arc<Placement>),
         replica: Option<MemberId>,
         previous: Option<&Group>,
         (config, sizes): (Arc<Resolved>, Sizes),
     ) -> Group {
-        let (is_member, shard) = (id == GROUP_ONE || replica.is_some(), shard_of(id, config.cluster.shards));
+        let is_member = id == GROUP_ONE || replica.is_some();
         let forwarded = previous.map(|group| group.forwarded.clone()).unwrap_or_default();
         let new_tuning = || Arc::new(Tuning { routes_reads: config.adapt.reads, ..Tuning::default() });
         let tuning = previous.map_or_else(|| config.adapt.is_on().then(new_tuning), |it| it.tuning.clone());
@@ -118,6 +120,7 @@ impl Group {
         let mut group = Group {
             id,
             class,
+            whole,
             placement,
             shard,
             is_member,
@@ -202,14 +205,14 @@ impl Group {
 
     /// The number of its partition within its class.
     pub fn partition(&self) -> u32 {
-        self.id.0 - self.class.first_group.0
+        self.id.0 - self.whole.first_group.0
     }
     /// Its memory quota in bytes; 0 for none.
     pub fn memory_max(&self) -> u64 {
         self.quota.map_or_else(|| self.initial_memory_max(), |quota| quota.bytes)
     }
     fn initial_memory_max(&self) -> u64 {
-        self.class.group_memory_max(self.config.store.maxmemory)
+        self.whole.share_of(self.class.memory_max.unwrap_or(self.config.store.maxmemory))
     }
     /// Whether this node's replica enforces the catalog's quota, or a later one.
     pub(crate) fn has_applied_quota(&self) -> bool {
@@ -233,7 +236,7 @@ impl Group {
     /// The settings of its store. The partitions of a class share the buckets of one store.
     pub fn store_options(&self) -> store::Options {
         let whole = store_options(&self.config, &self.sizes);
-        let share = whole.bucket_bits.saturating_sub(self.class.partitions.ilog2());
+        let share = whole.bucket_bits.saturating_sub(self.whole.partitions.ilog2());
         store::Options {
             group: self.id,
             bucket_bits: share.max(BUCKET_BITS_MIN.min(whole.bucket_bits)),
@@ -248,7 +251,9 @@ impl Group {
             false => self.class.members,
         };
         let store = Store::new(self.store_options()).starting_at(self.class.level, voters);
-        store.of_class(&self.config.catalog(), &self.class)
+        let Class { first_group, partitions, .. } = *self.whole;
+        store
+            .of_class(&self.config.catalog(), &Class { first_group, partitions, ..Class::clone(&self.class) })
     }
 
     /// The settings of its protocol.
@@ -261,7 +266,7 @@ impl Group {
             memory_mib_max: u32::try_from(self.initial_memory_max().div_ceil(1 << 20))
                 .expect("a quota is validated"),
             verify: self.verifies(),
-            // Native clients talk to group 1 only.
+            // The clients of the other groups sign and order everything.
             fast_reads: whole.fast_reads && is_first,
             client_macs: whole.client_macs && is_first,
             leader_offset: self.leader_offset(),
@@ -307,7 +312,7 @@ impl Group {
                 within: 2 * within,
             };
         }
-        let share = |whole: u64, min: u64| (whole / u64::from(self.class.partitions)).max(min.min(whole));
+        let share = |whole: u64, min: u64| (whole / u64::from(self.whole.partitions)).max(min.min(whole));
         let entries = share(raft.snapshot_threshold, SNAPSHOT_ENTRIES_MIN);
         let bytes = share(raft.snapshot_threshold_bytes, SNAPSHOT_BYTES_MIN);
         Triggers { entries, bytes, ahead, beside: u64::MAX, every: entries, within }
@@ -364,9 +369,11 @@ impl Group {
             // Also without a replica, because a move can hand a batch to a local replica before the front end learns of it.
             verification: self.verifies().then(verification),
         };
-        if self.id == GROUP_ONE || self.is_settled_member() {
-            return view;
-        }
+        if self.id == GROUP_ONE || self.is_settled_member() { view } else { self.without_replica(view) }
+    }
+
+    /// The same where batches are forwarded to the members.
+    pub(crate) fn without_replica(&self, view: GroupView) -> GroupView {
         let Forwarded { longest_string, largest_record, is_ready: loaded, .. } = self.forwarded.clone();
         let extent = Extent { longest_string, largest_record, ..Extent::default() };
         GroupView {

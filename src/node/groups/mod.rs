@@ -3,6 +3,7 @@
 //! Agents never tell each other about groups. Each checks the directory's version once per turn and reconciles its own state with it.
 
 pub mod captures;
+pub(crate) mod copies;
 pub mod crash_loop;
 mod directory;
 pub mod group;

@@ -24,7 +24,11 @@ impl<T: Default> PerClass<T> {
     /// Adds the new classes of `catalog`, and forgets the dropped ones.
     pub fn follow(&mut self, catalog: &Catalog) {
         let mut old = std::mem::take(&mut self.rows);
-        for class in catalog.active().take(CLASSES_MAX) {
+        for class in catalog
+            .owners()
+            .filter(|class| class.state == quorate_core::catalog::ClassState::Active)
+            .take(CLASSES_MAX)
+        {
             let groups = class.ids();
             self.rows.push(match old.iter().position(|row| row.groups == groups) {
                 Some(index) => old.swap_remove(index),

@@ -1,13 +1,16 @@
-//! A native client as a process: Redis clients on one side, every replica of a PBFT group on the other.
+//! A native client as a process: Redis clients on one side, and every node on the other.
 //!
 //! ```text
-//! Redis clients -> take -> client -> seal -> tx -> every replica
-//!                  reply <- client <- open <- rx <- every replica
+//! Redis clients -> take -> router -> seal -> tx -> the members of each group
+//!                  reply <- router <- open <- rx <- the members of each group
 //! ```
-//! It is made of the agents that a node is made of, with `client::ClientAgent` where a node has its replica, log and store. So a Redis
-//! client that has such a process beside it trusts no node.
+//! It has the agents of a node, with the router in place of the replica, the log and the store. It takes a reply of a Byzantine-tolerant
+//! class only from f + 1 members.
 
+mod discovery;
 pub(crate) mod driver;
+mod router;
+mod routes;
 
 use super::agent::NodeAgent;
 use crate::error::{RunError, machine};
@@ -15,6 +18,7 @@ use crate::event_loop::reporting::{MembersSight, Sights, Watch};
 use crate::event_loop::{self, Core as Agents};
 use crate::events::log_lines::{LogFormat, LogLines};
 use crate::events::{Event, EventSink};
+use crate::groups::Directory;
 use crate::identity::members;
 use crate::sizes::Sizes;
 use crate::startup::threads::{DRAIN_PAUSE, ring_options};
@@ -25,23 +29,26 @@ use crate::status::{Facts as StatusFacts, Status};
 use crossbeam::channel::{Receiver, never};
 use driver::Beside;
 use quorate_core::base::bounds::Bounds;
-use quorate_core::base::ring::{Consumer, ring};
-use quorate_core::base::{GROUP_ONE, NodeId, Number, Origin};
+use quorate_core::base::ring::{Consumer, Producer, ring};
+use quorate_core::base::{GROUP_ONE, Latest, NodeId, Number, Origin};
 use quorate_core::crypto::SecretKey;
 use quorate_core::limits::NODES_MAX;
 use quorate_core::protocol::bft::{CertificateChain, EpochCertificate};
-use quorate_core::wire::hop::{LinkEvent, PeerNumbers};
+use quorate_core::wire::hop::{Answer, LinkEvent, Outgoing, PeerNumbers};
+use quorate_core::wire::members::NativeClient;
 use quorate_core::wire::roster::Roster;
 use quorate_front::native::{Auth, ClientAgent, Core, Ports, Settings};
 use quorate_front::replies::plan::Settled;
-use quorate_front::{Extent, Facts, Member, Reply, Take, TakePorts, View};
+use quorate_front::{Extent, Facts, Member, Reply, Take, TakePorts, UserSource, View, exchange};
 use quorate_runtime::auth::Open;
 use quorate_runtime::config::{ClientAuth, LineFormat, Resolved};
 use quorate_runtime::io::driver::Doorbell;
-use quorate_runtime::io::{SystemEntropy, Uring, clock};
+use quorate_runtime::io::port::SharedPort;
+use quorate_runtime::io::{Driver, SystemEntropy, Uring, clock};
 use quorate_runtime::meter::Board;
 use quorate_runtime::net::rx::{Following, Rings as RxRings};
 use quorate_runtime::net::tx::Tx;
+use router::GroupRouter;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -50,6 +57,9 @@ use std::sync::Arc;
 const STRING_BYTES: u64 = 16 << 10;
 /// The assumed maximum key length, in bytes. Like `STRING_BYTES`, it is used to estimate reply sizes.
 const KEY_BYTES: u64 = 1 << 10;
+
+/// Each shard takes four agents, and a thread has at most 255.
+const SHARDS_MAX: u8 = 62;
 
 /// Which client this process is.
 #[derive(Clone, Debug)]
@@ -79,6 +89,15 @@ struct Shared {
     level: Number,
 }
 
+/// The agents of the links, and the rings that only shard 0 has.
+#[derive(Default)]
+struct Network {
+    receivers: Vec<Box<dyn NodeAgent>>,
+    senders: Vec<Box<dyn NodeAgent>>,
+    first_outgoing: Option<Consumer<Outgoing>>,
+    events: Option<Consumer<LinkEvent>>,
+}
+
 impl Outside {
     /// Its name: the key says it.
     pub fn id(&self) -> Option<NodeId> {
@@ -103,8 +122,9 @@ impl Outside {
 
     /// Runs on the calling thread, for whoever uses the driver; there is no orderly end. Its events are told to nobody.
     pub fn beside(&self) -> Result<Beside, RunError> {
-        let core = self.core(self.listed()?, &EventSink::new().0, &Shared::default(), None);
-        Ok(Beside::begin(core, self.driver()?)?)
+        let (id, driver) = (self.listed()?, self.driver()?);
+        let core = self.core(id, &EventSink::new().0, &Shared::default(), None, driver.doorbell());
+        Ok(Beside::begin(core, driver)?)
     }
 
     fn listed(&self) -> Result<NodeId, RunError> {
@@ -114,6 +134,15 @@ impl Outside {
     }
 
     fn driver(&self) -> Result<Uring, RunError> {
+        if SHARDS_MAX < self.config.cluster.shards {
+            let why = format!(
+                "the nodes have {} shards, and it links to at most {SHARDS_MAX}",
+                self.config.cluster.shards
+            );
+            return Err(machine("cannot start a native client", "connect to the nodes")(
+                std::io::Error::other(why),
+            ));
+        }
         Ok(Uring::new(ring_options(&self.config))?)
     }
 
@@ -121,8 +150,8 @@ impl Outside {
         let (signals, shared) = (signals::signals(events, false)?, Shared::default());
         let mut driver = self.driver()?;
         let tls = Reloading::start(&self.config, false, events)?;
-        let core = self.core(id, events, &shared, tls.as_ref());
-        let doorbell = quorate_runtime::io::Driver::doorbell(&driver);
+        let doorbell = driver.doorbell();
+        let core = self.core(id, events, &shared, tls.as_ref(), doorbell.clone());
         let within = self.config.times.drain_within;
         let end = move || end_in_order(&signals, &shared, doorbell.as_ref(), within);
         std::thread::Builder::new()
@@ -135,13 +164,20 @@ impl Outside {
     }
 
     /// Creates and connects all agents of the client's core.
-    fn core(&self, id: NodeId, events: &EventSink, shared: &Shared, tls: Option<&Reloading>) -> Agents {
+    fn core(
+        &self,
+        id: NodeId,
+        events: &EventSink,
+        shared: &Shared,
+        tls: Option<&Reloading>,
+        doorbell: Arc<dyn Doorbell>,
+    ) -> Agents {
         let beginning =
             || EpochCertificate { membership: self.lineage.latest().clone(), ..members::first(&self.config) };
         let known = self.lineage.charters().last().cloned().unwrap_or_else(beginning);
-        let roster = Roster::new(members::roll(&self.config, &Sizes::NODE, &known));
-        let (agents, links) = self.wire(id, &roster, shared, tls);
-        let watch = self.watch(id, events, &agents, links, roster);
+        let directory = Directory::new(&self.config, &Sizes::NODE, &known);
+        let (agents, links) = self.wire(id, &directory, shared, tls, doorbell);
+        let watch = self.watch(id, events, &agents, links, directory.roster().clone());
         Agents { agents, begun: Vec::new(), neighbours: Vec::new(), watch, stop: shared.stop.clone() }
     }
 
@@ -165,61 +201,108 @@ impl Outside {
     fn wire(
         &self,
         id: NodeId,
-        roster: &Roster,
+        directory: &Directory,
         shared: &Shared,
         tls: Option<&Reloading>,
+        doorbell: Arc<dyn Doorbell>,
     ) -> (Vec<Box<dyn NodeAgent>>, Consumer<LinkEvent>) {
-        let (config, sizes) = (&self.config, Sizes::NODE);
-        let origin = Origin { node: id, lane: 0, boot: self.life };
-        // Members come and go.
-        let numbers: BTreeMap<NodeId, PeerNumbers> =
-            (1..=NODES_MAX as u8).map(|id| (NodeId(id), PeerNumbers::default())).collect();
-        let (incoming, seal_links, send_links) = (ring(sizes.ring_values), ring(sizes.few), ring(sizes.few));
-        let (events, opened, demands) = (ring(sizes.few), ring(sizes.ring_values), ring(sizes.ring_values));
-        let (outgoing, sealed, answers) =
-            (ring(sizes.ring_values), ring(sizes.ring_values), ring(sizes.ring_values));
-        let (planned, settled) = (ring(sizes.ring_values), Settled::default());
-        let rings = RxRings { open: incoming.0, seal: seal_links.0, tx: send_links.0, events: events.0 };
-        let identified =
-            Identified { secrets: self.secret.clone().into(), origin, entropy: Box::new(SystemEntropy) };
-        let mut seen = 0;
-        let roll = roster.news(&mut seen).expect("nobody has looked before");
-        let following = Following { roster: roster.clone(), numbers: numbers.clone(), keys: never(), seen };
-        let ports = Ports {
-            demands: demands.1,
-            opened: opened.1,
-            outgoing: outgoing.0,
-            answers: answers.0,
-            drain: shared.drain.clone(),
-            drained: shared.core.clone(),
-            roster: roster.clone(),
-            replicas: shared.replicas.clone(),
-        };
-        let core = Core::new(self.settings(id, origin.boot), self.lineage.clone(), self.secret.signing())
-            .with_protocol(self.config.group.protocol);
-        let take_ports = TakePorts { plans: planned.0, demands: demands.0, settled: settled.clone() };
+        let (config, capacity, view) =
+            (&self.config, Sizes::NODE.ring_values, self.view(id, self.life, shared));
+        let (demands, planned, settled) = (ring(capacity), ring(capacity), Settled::default());
+        let (first_answers, other_answers, first_outgoing) = (ring(capacity), ring(capacity), ring(capacity));
+        let routes = Latest::new(routes::first_only(&directory.latest().catalog, &view.facts));
+        let doorbells = vec![doorbell; config.cluster.shards.into()];
+        let (dispatcher, collector) =
+            exchange::connect_without_stores(capacity, &routes, &doorbells[..1]).0.remove(0);
         let options = quorate_front::Options {
             address: self.listen.clone(),
             reads_in_log: !config.group.fast_reads,
             ..wiring::client_options(config)
         };
-        let outgoing = [outgoing.1, ring(1).1];
-        let take = Box::new(
-            Take::new(options, self.view(id, origin.boot, shared), take_ports)
-                .with_users(quorate_front::UserSource::Remote),
+        let take = Take::new(
+            options,
+            view,
+            TakePorts { plans: planned.0, demands: demands.0, settled: settled.clone() },
         );
-        let reply = Box::new(Reply::new(planned.1, answers.1, ring(1).1, settled, None));
-        let [take, reply] = secure(tls, &self.listen, [take, reply]);
-        let agents: Vec<Box<dyn NodeAgent>> = vec![
-            Box::new(wiring::make_rx(config, identified, &numbers, rings, &roll).following(following)),
-            Box::new(Open::new(incoming.1, opened.0, numbers.clone())),
-            take,
-            Box::new(ClientAgent::new(core, ports).publishing_level(shared.level.clone())),
-            Box::new(wiring::make_seal(config, id, outgoing, seal_links.1, sealed.0, &numbers)),
-            Box::new(Tx::new(wiring::SEND_STALL_MAX, sealed.1, send_links.1, numbers)),
-            reply,
-        ];
-        (agents, events.1)
+        let take = take.routing(routes.clone(), 0).dispatching(dispatcher).with_users(UserSource::Remote);
+        let reply =
+            Reply::new(planned.1, first_answers.1, other_answers.1, settled, None).collecting(collector);
+        let [take, reply] = secure(tls, &self.listen, [Box::new(take), Box::new(reply)]);
+        let mut network = Network { first_outgoing: Some(first_outgoing.1), ..Network::default() };
+        let link = |port| self.link(id, directory.roster(), port, &mut network);
+        let shards = SharedPort::among(&doorbells).into_iter().map(link).collect();
+        let (client, first) =
+            self.first_group(id, directory.roster(), shared, (first_outgoing.0, first_answers.0)).unzip();
+        let ports = router::Ports { demands: demands.1, answers: other_answers.0, shards, first, routes };
+        let me = NativeClient { id, key: self.secret.public(), signing_key: self.secret.signing().public() };
+        let router = GroupRouter::new(me, self.secret.signing(), self.life, directory.clone(), ports);
+        let mut agents = network.receivers;
+        agents
+            .extend([take, Box::new(router)].into_iter().chain(client).chain(network.senders).chain([reply]));
+        (agents, network.events.expect("there is a shard"))
+    }
+
+    /// The agent for group 1 and its inputs, if that group is Byzantine-tolerant.
+    fn first_group(
+        &self,
+        id: NodeId,
+        roster: &Roster,
+        shared: &Shared,
+        (outgoing, answers): (Producer<Outgoing>, Producer<Answer>),
+    ) -> Option<(Box<dyn NodeAgent>, router::Inputs)> {
+        let (protocol, capacity) = (self.config.group.protocol, Sizes::NODE.ring_values);
+        if !protocol.capabilities().native_clients {
+            shared.core.set(1);
+            return None;
+        }
+        let ((demand, demands), (open, opened)) = (ring(capacity), ring(capacity));
+        let Shared { drain, core: drained, replicas, level, .. } = shared.clone();
+        let ports =
+            Ports { demands, opened, outgoing, answers, drain, drained, roster: roster.clone(), replicas };
+        let core = Core::new(self.settings(id, self.life), self.lineage.clone(), self.secret.signing());
+        Some((
+            Box::new(ClientAgent::new(core.with_protocol(protocol), ports).publishing_level(level)),
+            (demand, open),
+        ))
+    }
+
+    /// Adds the agents for the links to one shard.
+    fn link(&self, id: NodeId, roster: &Roster, shard: SharedPort, network: &mut Network) -> router::Links {
+        let (config, Sizes { ring_values, few, .. }) = (&self.config, Sizes::NODE);
+        let origin = Origin { node: id, lane: 0, boot: self.life };
+        // Members come and go.
+        let peers: BTreeMap<NodeId, PeerNumbers> =
+            (1..=NODES_MAX as u8).map(|id| (NodeId(id), PeerNumbers::default())).collect();
+        let (incoming, opened, outgoing, sealed) =
+            (ring(ring_values), ring(ring_values), ring(ring_values), ring(ring_values));
+        let (seal_links, send_links, events) = (ring(few), ring(few), ring(few));
+        let rings = RxRings { open: incoming.0, seal: seal_links.0, tx: send_links.0, events: events.0 };
+        let identified =
+            Identified { secrets: self.secret.clone().into(), origin, entropy: Box::new(SystemEntropy) };
+        let mut seen = 0;
+        let roll = roster.news(&mut seen).expect("nobody has looked before");
+        let following = Following { roster: roster.clone(), numbers: peers.clone(), keys: never(), seen };
+        let rx =
+            wiring::make_rx(config, identified, &peers, rings, &roll).following(following).sharing(shard);
+        network.receivers.push(Box::new(rx));
+        network.receivers.push(Box::new(Open::new(incoming.1, opened.0, peers.clone())));
+        let sources = [outgoing.1, network.first_outgoing.take().unwrap_or_else(|| ring(1).1)];
+        network.senders.push(Box::new(wiring::make_seal(
+            config,
+            id,
+            sources,
+            seal_links.1,
+            sealed.0,
+            &peers,
+        )));
+        network.senders.push(Box::new(Tx::new(
+            wiring::SEND_STALL_MAX,
+            sealed.1,
+            send_links.1,
+            peers.clone(),
+        )));
+        network.events.get_or_insert(events.1);
+        router::Links { opened: opened.1, outgoing: outgoing.0, peers }
     }
 
     fn settings(&self, me: NodeId, boot: u64) -> Settings {

@@ -11,6 +11,7 @@ mod members;
 mod metrics;
 mod monitoring;
 mod moving;
+pub(crate) mod native_clients;
 mod output;
 mod progress;
 mod quotas;
@@ -18,6 +19,8 @@ mod read_clock;
 mod relay;
 mod requests;
 mod switching;
+
+pub(crate) use switching::has_era;
 #[cfg(test)]
 mod tests;
 
@@ -454,6 +457,13 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 | forward::Message::Replied(forward::Reply { lane: LEVEL_LANE, .. })),
             ) if opened.group == GROUP_ONE && self.confirm_level(opened.from, message) => return,
             Message::Forward(_) => (),
+            // A crash-tolerant core takes every sender for a node.
+            _ if quorate_core::limits::is_client(opened.from)
+                && opened.group == GROUP_ONE
+                && self.has_learners() =>
+            {
+                return;
+            }
             _ => self.probing.sensor.count_received(opened.from.0, 1),
         }
         if self.barred.get(&(opened.group, opened.from)).is_some_and(|until| now < *until) {
@@ -514,7 +524,12 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 return;
             }
             if let Some(hosting) = &mut self.hosting {
-                hosting.remotes.settle(now, self.linked, &self.shard, &mut self.effects);
+                hosting.remotes.settle(
+                    now,
+                    self.linked,
+                    |id| self.shard.seat(id).map(|seat| &seat.engine),
+                    &mut self.effects,
+                );
             }
             self.tap.iter_mut().for_each(|tap| tap.observe(&mut self.effects));
             self.classes.observe(now, self.shard.origin(), &self.effects);

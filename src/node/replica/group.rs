@@ -7,8 +7,9 @@ use super::round_trips::Trips;
 use super::route::{self, Route};
 use super::shard::SeatEra;
 use super::timings::{self, Timings};
+use super::window::Window;
 use hdrhistogram::Histogram;
-use quorate_core::base::{Instant, NodeId, NodeSet, Slot, Stamp, Ticket};
+use quorate_core::base::{Instant, NodeId, NodeSet, Origin, Slot, Stamp, Ticket};
 use quorate_core::machine::quota::Quota;
 use quorate_core::protocol;
 use quorate_core::protocol::{
@@ -29,6 +30,16 @@ const ENTRY_COST: u64 = 2 * quorate_runtime::io::driver::ALIGN as u64;
 
 /// With less room than this, the largest write is refused.
 pub const ROOM_MIN: u64 = LOG_RESERVE + quorate_core::limits::BATCH_BYTES_MAX as u64 + ENTRY_COST;
+
+/// The queueing delay where backups time the primary. They complain from twice that.
+const MONITORED_DELAY: Duration = Duration::from_millis(25);
+/// Such a primary throttles an origin that has more than 64 batches open. Each round of reads is one too, and some are repeated.
+const MONITORED_BATCHES_MAX: usize = 44;
+const MONITORED_ROUNDS_MAX: u64 = 8;
+
+fn is_monitored(protocol: Capabilities) -> bool {
+    protocol.is_byzantine() && !protocol.is_asynchronous()
+}
 
 /// What the leader of a group keeps within bounds.
 #[derive(Clone, Copy, Debug)]
@@ -129,13 +140,17 @@ pub struct Seat<E> {
 impl<E: Lead> Seat<E> {
     /// A seat for `engine`, whose front is `route`.
     pub fn new(engine: E, route: Route, reads: reads::Options, guards: Guards) -> Seat<E> {
+        let mut linearizable = Reads::new(reads);
+        if is_monitored(engine.capabilities()) {
+            linearizable.rounds_max = MONITORED_ROUNDS_MAX;
+        }
         Seat {
             capabilities: engine.capabilities(),
             modes: ReadModes::new(reads, engine.last()),
             timed_from: if engine.capabilities().is_eventual() { engine.last() } else { Slot::ZERO },
             engine,
             route,
-            reads: Reads::new(reads),
+            reads: linearizable,
             guards,
             leader: None,
             view: 0,
@@ -418,4 +433,22 @@ pub fn waits(write_wait: Duration, answer_within: Duration) -> (route::Options, 
         ..route::Options::default()
     };
     (route, reads::Options { wait: write_wait, ..reads::Options::default() })
+}
+
+/// The route for a protocol. `may_omit_retries` is false if the caller has chosen `options.retry_after`.
+pub(super) fn route(
+    origin: Origin,
+    options: route::Options,
+    protocol: Capabilities,
+    may_omit_retries: bool,
+) -> Route {
+    // The own core keeps a batch until it is decided, so a retry would only add load to a slow group. Among Byzantine replicas, it
+    // also shares the batch again.
+    let omits_retries = may_omit_retries && protocol.is_leaderless() && !protocol.is_byzantine();
+    let retry_after = if omits_retries { options.answer_within } else { options.retry_after };
+    let window = match is_monitored(protocol) {
+        true => Window::new(MONITORED_DELAY, MONITORED_BATCHES_MAX),
+        false => Window::new(options.answer_within / 8, usize::MAX),
+    };
+    Route::new(origin, route::Options { retry_after, ..options }).with_window(window)
 }

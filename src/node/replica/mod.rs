@@ -23,8 +23,8 @@ pub(crate) mod offload;
 mod read_modes;
 mod read_router;
 pub mod reads;
-mod remote;
-mod remotes;
+pub(crate) mod remote;
+pub(crate) mod remotes;
 mod round_trips;
 pub mod route;
 mod routed_reads;
@@ -32,6 +32,7 @@ pub mod shard;
 mod stale_reads;
 mod switch;
 mod timings;
+mod window;
 
 pub use agent::ReplicaAgent;
 pub use shard::{Effects, Shard};

@@ -55,6 +55,8 @@ pub struct Reads {
     /// A node that loses its leader now may never hear that these are decided: they go to the store only when they are.
     granted: VecDeque<(Slot, Demand)>,
     round: u64,
+    /// While so many rounds are open, reads gather for the next.
+    pub(super) rounds_max: u64,
     pause_until: Instant,
     /// The slot of the first answer in this life.
     first: Option<Slot>,
@@ -71,6 +73,7 @@ impl Reads {
             asked: VecDeque::new(),
             granted: VecDeque::new(),
             round: 0,
+            rounds_max: u64::MAX,
             pause_until: Instant::ZERO,
             first: None,
             begun: None,
@@ -78,7 +81,7 @@ impl Reads {
     }
     /// Continues the reads of an earlier core, under these time limits.
     pub(super) fn take_over(&mut self, earlier: Reads) {
-        *self = Reads { options: self.options, ..earlier };
+        *self = Reads { options: self.options, rounds_max: self.rounds_max, ..earlier };
     }
     /// Whether more may be submitted.
     pub fn has_room(&self) -> bool {
@@ -97,9 +100,14 @@ impl Reads {
         self.waiting.push_back(Demand { id, body, submitted: now, round: self.round + 1 });
     }
 
+    fn wants_round(&self) -> bool {
+        !self.waiting.is_empty()
+            && self.asked.front().is_none_or(|(oldest, ..)| self.round - oldest + 1 < self.rounds_max)
+    }
+
     /// Begins a round for everything that waits.
     pub fn ask(&mut self, now: Instant) -> Option<u64> {
-        if self.waiting.is_empty() || now < self.pause_until {
+        if !self.wants_round() || now < self.pause_until {
             return None;
         }
         self.round += 1;
@@ -198,7 +206,7 @@ impl Reads {
             .map(|(_, at, d)| at.after(self.options.retry_after).min(d.submitted.after(self.options.wait)));
         let unserved = self.waiting.iter().chain(self.granted.iter().map(|(_, demand)| demand));
         let waiting = unserved.map(|d| d.submitted.after(self.options.wait)).min();
-        let pause = (may_read && !self.waiting.is_empty()).then_some(self.pause_until);
+        let pause = (may_read && self.wants_round()).then_some(self.pause_until);
         oldest.into_iter().chain(waiting).chain(pause).min()
     }
 

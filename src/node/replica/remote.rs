@@ -1,27 +1,27 @@
-//! [`Remote`]: how a node submits batches to a group without using a replica of its own.
+//! [`Remote`]: how a node or a native client submits batches to a group without using a replica of its own.
 //!
-//! The node is a client of the group, under the id `catalog::client_position`. Its batches carry sequence numbers, so a retry takes effect
+//! The node is a client of the group, under the id `clients::client_id`. Its batches carry sequence numbers, so a retry takes effect
 //! once, and the members keep the replies to the last [`WINDOW`] batches. Reads go through the log, except those that a
 //! [`ReadRouter`] takes.
 
 use super::read_router::{Read, ReadRouter};
 use super::route::{self, Dispatch, Route};
 use crate::groups::Group;
-use quorate_core::base::{Body, GroupId, Instant, NodeId, NodeSet, Origin, SortedMap};
+use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Origin, SortedMap};
 use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::wire::forward::{Message, Refusal, Reply, STALE_READ_LANE};
 use quorate_core::wire::hop::{Answer, Demand, Failure, Outgoing};
 use quorate_front::native::{Core, WINDOW, reply_ends};
 
 /// The client of one group. It numbers writes and reads in one sequence, which continues when the group switches protocols.
-pub(super) struct Remote {
-    pub link: Link,
+pub(crate) struct Remote {
+    pub(super) link: Link,
     sequence: u64,
     /// The outstanding batches, each with its growth.
     open: SortedMap<u64, (Request, Body, u64)>,
     /// The answers that an earlier link had not handed over.
     answers: Vec<Answer>,
-    pub router: ReadRouter,
+    pub(super) router: ReadRouter,
 }
 
 /// How batches reach the members. To a link, every batch is a write.
@@ -55,7 +55,7 @@ impl Link {
 }
 
 impl Remote {
-    pub fn new(link: Link) -> Remote {
+    pub(super) fn new(link: Link) -> Remote {
         Remote {
             link,
             sequence: 0,
@@ -132,12 +132,19 @@ impl Remote {
     /// The placement of the group has changed.
     pub fn follow(&mut self, now: Instant, group: &Group) {
         match &mut self.link {
+            _ if group.id == GROUP_ONE => (),
             Link::Trusting(forwarder) => forwarder.set_members(group.placement.positions()),
             Link::Voting(core) => core.skip_to(now, group.certificate_chain()),
         }
     }
+    /// The same for a crash-tolerant group 1, which has no placement.
+    pub fn set_members(&mut self, members: NodeSet) {
+        if let Link::Trusting(forwarder) = &mut self.link {
+            forwarder.set_members(members);
+        }
+    }
     /// The group has another protocol. The outstanding batches go again under their numbers, because the old one may have applied them.
-    pub fn switch(&mut self, now: Instant, link: Link) {
+    pub(super) fn switch(&mut self, now: Instant, link: Link) {
         let answers = std::mem::take(self.link.answers());
         self.answers.extend(answers.into_iter().filter_map(|answer| rename(&mut self.open, answer)));
         self.link = link;

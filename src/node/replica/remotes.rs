@@ -3,21 +3,22 @@
 use super::deadlines::Deadlines;
 use super::group;
 use super::remote::{Forwarder, Link, Remote};
-use super::shard::{Effects, Shard};
+use super::shard::Effects;
 use crate::groups::{Group, Groups};
-use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Origin, SortedMap, SortedSet};
-use quorate_core::catalog::node_at;
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Origin, SortedMap, SortedSet};
+use quorate_core::catalog::clients::client_id;
 use quorate_core::crypto::SigningKey;
+use quorate_core::limits::is_client;
 use quorate_core::protocol::Lead;
 use quorate_core::wire::Message;
 use quorate_core::wire::grouped::append_selected;
 use quorate_core::wire::hop::{Answer, Outgoing};
-use quorate_core::wire::members::{Voices, client_position};
+use quorate_core::wire::members::Voices;
 use quorate_front::native::{self, Auth, Core};
 use std::sync::Arc;
 
 /// A client is created on first use, and kept while its group exists, because its sequence numbers must keep rising.
-pub(super) struct Remotes {
+pub(crate) struct Remotes {
     origin: Origin,
     clients: SortedMap<GroupId, (Arc<Group>, Remote)>,
     /// The clients with outstanding batches.
@@ -29,11 +30,11 @@ pub(super) struct Remotes {
 }
 
 impl Remotes {
-    /// `node` is this node's own origin.
+    /// `node` is the own origin of this node or native client.
     pub fn new(node: Origin) -> Remotes {
         Remotes {
             // Both kinds of link use lane 0, and a group has its client on one shard only.
-            origin: Origin { node: client_position(node.node), lane: 0, ..node },
+            origin: Origin { lane: 0, ..node },
             clients: SortedMap::new(),
             busy: SortedSet::new(),
             touched: Vec::new(),
@@ -109,11 +110,12 @@ impl Remotes {
         }
     }
 
-    pub fn settle<E: Lead>(
+    /// `replica` finds this node's replica of a group.
+    pub fn settle<'a, E: Lead + 'a>(
         &mut self,
         now: Instant,
         linked: NodeSet,
-        shard: &Shard<E>,
+        replica: impl Fn(GroupId) -> Option<&'a E>,
         effects: &mut Effects,
     ) {
         self.touched.extend(std::iter::from_fn(|| self.deadlines.pop_due(now)));
@@ -122,14 +124,14 @@ impl Remotes {
         for id in self.touched.drain(..) {
             let Some((group, remote)) = self.clients.get_mut(&id) else { continue };
             // The members would take this node's request for certificates for its replica's, so the client gets them from that replica.
-            let replica = shard.seat(id).map(|seat| &seat.engine);
+            let replica = replica(id);
             if let (Some(replica), Link::Voting(core)) = (replica, &mut remote.link)
                 && core.lineage().latest().epoch < replica.epoch().0
             {
                 replica.charters().iter().for_each(|certificate| core.chartered(now, certificate));
             }
             remote.settle(now, linked, &mut self.outgoing, &mut self.answers);
-            let me = node_at(self.origin.node);
+            let me = self.origin.node;
             let is_sent = |sent: &Outgoing| {
                 sent.to != me && (replica.is_none() || matches!(sent.message, Message::Forward(_)))
             };
@@ -137,7 +139,9 @@ impl Remotes {
             for answer in &mut self.answers {
                 learn_sizes(group, answer);
                 // The client has compared the members' replies, so the front end needs no further confirmation.
-                if let Answer::Write { voices, .. } = answer {
+                if let Answer::Write { voices, .. } = answer
+                    && !is_client(me)
+                {
                     *voices = Some(Voices { epoch: 0, nodes: [me].into_iter().collect(), faulty: 0 });
                 }
             }
@@ -160,6 +164,8 @@ impl Remotes {
 }
 
 fn connect(group: &Group, origin: Origin, keys: &[SigningKey]) -> Link {
+    let origin =
+        if group.id == GROUP_ONE { origin } else { Origin { node: client_id(origin.node), ..origin } };
     let (class, hosts) = (&group.class, group.placement.positions());
     let (write_wait, answer_within) = group.waits();
     let (options, _) = group::waits(write_wait, answer_within);

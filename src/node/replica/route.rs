@@ -5,6 +5,7 @@
 //! the order. What counts is honesty in giving up: a batch that was certainly never appended fails with a retryable answer, one
 //! that may have been appended is *indeterminate*.
 
+use super::window::Window;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{Body, Instant, NodeId, Origin};
 use quorate_core::wire::Batch;
@@ -52,12 +53,20 @@ struct Pending {
     body: Body,
     growth: u64,
     submitted: Instant,
+    /// Its time limits count from here. Waiting for the window does not count while the group makes progress.
+    since: Instant,
+    /// When this leader got it first, and how many bytes were ahead of it.
+    timed: Option<(Instant, usize)>,
     /// To whom, and when; `None` while it waits for a leader.
     sent: Option<(NodeId, Instant)>,
     /// How often it was handed to a leader.
     attempts: u32,
     /// An earlier attempt has neither been refused nor taken effect: it may be in some log.
     loose: bool,
+    /// The floor of the present attempt.
+    floor: u64,
+    /// The present attempt was decided without effect, because an earlier batch was missing.
+    skipped: bool,
 }
 
 impl Pending {
@@ -100,6 +109,9 @@ pub struct Route {
     leader: Option<NodeId>,
     /// Not before then is anything handed to the leader (it has just refused).
     pause_until: Instant,
+    window: Option<Window>,
+    /// The last batches wait for the window.
+    is_held: bool,
 }
 
 impl Route {
@@ -114,12 +126,19 @@ impl Route {
             bytes: 0,
             leader: None,
             pause_until: Instant::ZERO,
+            window: None,
+            is_held: false,
         }
+    }
+
+    /// Holds back the batches that do not fit the window.
+    pub(super) fn with_window(self, window: Window) -> Route {
+        Route { window: Some(window), ..self }
     }
 
     /// Continues the route of an earlier core, under this one's time limits. Its outstanding batches go again.
     pub(super) fn take_over(&mut self, earlier: Route) {
-        *self = Route { options: self.options, ..earlier };
+        *self = Route { options: self.options, window: self.window, ..earlier };
         self.follow(None);
     }
 
@@ -163,6 +182,10 @@ impl Route {
             sent,
             attempts: 0,
             loose: false,
+            since: now,
+            timed: None,
+            floor: 0,
+            skipped: false,
         });
     }
 
@@ -170,7 +193,9 @@ impl Route {
     pub fn follow(&mut self, leader: Option<NodeId>) {
         if self.leader != leader {
             self.leader = leader;
-            self.pause_until = Instant::ZERO;
+            (self.pause_until, self.is_held) = (Instant::ZERO, false);
+            self.window.iter_mut().for_each(Window::reset);
+            self.outstanding.iter_mut().for_each(|pending| pending.timed = None);
             self.outstanding.iter_mut().for_each(Pending::let_go);
         }
     }
@@ -183,6 +208,7 @@ impl Route {
 
     /// Hands over what waits, in order, if somebody leads.
     pub fn dispatch(&mut self, now: Instant, out: &mut Vec<Dispatch>) {
+        self.is_held = false;
         let Some(to) = self.leader else { return };
         if now < self.pause_until {
             return;
@@ -190,11 +216,19 @@ impl Route {
         let Some(floor) = self.outstanding.front().map(|p| p.sequence) else { return };
         let origin = self.origin;
         let Some(first) = self.outstanding.iter().position(|p| p.sent.is_none()) else { return };
-        for pending in self.outstanding.iter_mut().skip(first) {
+        let mut ahead = self.bytes - self.outstanding.range(first..).map(|p| p.body.len()).sum::<usize>();
+        for (index, pending) in self.outstanding.iter_mut().enumerate().skip(first) {
             // Behind a batch that goes again, those after it go again too: without it they had no effect.
             pending.let_go();
+            self.is_held = self.window.is_some_and(|window| !window.admits(index, ahead));
+            if self.is_held {
+                continue;
+            }
+            pending.timed.get_or_insert((now, ahead));
+            ahead += pending.body.len();
             pending.sent = Some((to, now));
             pending.attempts += 1;
+            (pending.floor, pending.skipped) = (floor, false);
             let (sequence, growth, body) = (pending.number(), pending.growth, pending.body.clone());
             let floor = if canary::on(Canary::ForwardRenumbered) { sequence } else { floor };
             let batch = Batch { origin, sequence, floor, growth, body, ..Batch::default() };
@@ -260,14 +294,37 @@ impl Route {
         let verdict = judge(self.applied, sequence, floor);
         if verdict == Verdict::Applied {
             self.settle(sequence);
+        } else if let Ok(index) = self.outstanding.binary_search_by_key(&sequence, |p| p.sequence) {
+            self.outstanding[index].skipped |= self.outstanding[index].floor == floor;
+            self.repeat_skipped();
         }
         verdict
+    }
+
+    /// Adapts the window to a batch that has been decided. Call it before `committed`.
+    pub(super) fn time(&mut self, now: Instant, sequence: u64, floor: u64) {
+        let is_applied = judge(self.applied, sequence, floor) == Verdict::Applied;
+        let Some(window) = self.window.as_mut().filter(|_| is_applied) else { return };
+        if let Some(Pending { timed: Some((sent, ahead)), body, .. }) =
+            self.outstanding.front().filter(|p| p.sequence == sequence)
+        {
+            window.sample(body.len(), *ahead, now.since(*sent));
+        }
+        self.outstanding.iter_mut().rev().take_while(|p| p.sent.is_none()).for_each(|p| p.since = now);
+    }
+
+    /// Sends all again if the oldest batch was skipped for one that is given up. Otherwise each new batch would wait for a skipped one.
+    fn repeat_skipped(&mut self) {
+        let is_stuck = |p: &Pending| p.skipped && judge(self.applied, p.sequence, p.floor) == Verdict::Gap;
+        if self.outstanding.front().is_some_and(is_stuck) {
+            self.outstanding.iter_mut().for_each(Pending::let_go);
+        }
     }
 
     /// Everything up to `sequence` has taken effect or never will.
     pub fn settle(&mut self, sequence: u64) {
         let sequence = if canary::on(Canary::ForwardRenumbered) { sequence % RENUMBERED } else { sequence };
-        self.applied = self.applied.max(sequence);
+        (self.applied, self.is_held) = (self.applied.max(sequence), false);
         while self.outstanding.front().is_some_and(|p| p.sequence <= sequence) {
             self.bytes -= self.outstanding.pop_front().map_or(0, |p| p.body.len());
         }
@@ -277,9 +334,13 @@ impl Route {
     pub fn expire(&mut self, now: Instant, failed: &mut Vec<(u64, Failure)>) {
         let mut index = 0;
         while let Some(pending) = self.outstanding.get(index) {
-            let waited = now.since(pending.submitted);
+            let waited = now.since(pending.since);
             let failure = if pending.certainly_not_appended() {
-                (self.options.write_wait <= waited).then_some(Failure::NoLeader)
+                (self.unsent_wait() <= waited).then_some(if self.is_held {
+                    Failure::Overloaded
+                } else {
+                    Failure::NoLeader
+                })
             } else {
                 (self.options.answer_within <= waited).then_some(Failure::Indeterminate)
             };
@@ -325,23 +386,33 @@ impl Route {
         self.outstanding.drain(..).map(move |pending| (pending.sequence, why(&pending)))
     }
 
+    fn unsent_wait(&self) -> Duration {
+        if self.is_held { self.options.answer_within } else { self.options.write_wait }
+    }
+
     /// When `expire` or `dispatch` has something to do.
     pub fn deadline(&self) -> Option<Instant> {
         let due = self.outstanding.iter().map(|p| match p.sent {
-            None if !p.loose => p.submitted.after(self.options.write_wait),
-            _ => p.submitted.after(self.options.answer_within),
+            None if !p.loose => p.since.after(self.unsent_wait()),
+            _ => p.since.after(self.options.answer_within),
         });
         let retry =
             self.outstanding.front().and_then(|p| p.sent).map(|(_, at)| at.after(self.options.retry_after));
-        let waits = self.outstanding.back().is_some_and(|p| p.sent.is_none()) && self.leader.is_some();
+        let waits = self.outstanding.back().is_some_and(|p| p.sent.is_none())
+            && self.leader.is_some()
+            && !self.is_held;
         due.chain(retry).chain(waits.then_some(self.pause_until)).min()
     }
 
-    /// Later batches were made while this one was alive, and would wait for it: they go again.
+    /// Later batches would wait for this one, so they go again unless the leader has it. Repeating them after each timeout would
+    /// fill a slow leader's log faster than it drains.
     fn give_up(&mut self, index: usize) {
         let gone = self.outstanding.remove(index).expect("the caller found it");
         self.bytes -= gone.body.len();
-        self.outstanding.iter_mut().skip(index).for_each(Pending::let_go);
+        if gone.sent.is_none() {
+            self.outstanding.iter_mut().skip(index).for_each(Pending::let_go);
+        }
+        self.repeat_skipped();
     }
 }
 
@@ -442,6 +513,55 @@ mod tests {
         assert_eq!(r.committed(2, 2), Verdict::Applied);
         assert_eq!(r.committed(3, 2), Verdict::Applied);
         assert!(r.is_empty() && r.deadline().is_none());
+    }
+
+    #[test]
+    fn a_batch_that_was_skipped_for_a_lost_one_goes_again() {
+        for is_decided_first in [true, false] {
+            let options = Options { retry_after: Duration::from_secs(60), ..Options::default() };
+            let mut r = Route::new(route().origin, options);
+            r.follow(Some(LEADER));
+            submit(&mut r, 1);
+            r.submit(Instant(SECOND), 2, Body::new(Bytes::from_static(b"x")), 10);
+            assert_eq!(dispatched(&mut r, SECOND), [(1, 1, 1), (2, 1, 1)]);
+            for decides in [is_decided_first, !is_decided_first] {
+                assert_eq!(dispatched(&mut r, 2 * SECOND), []);
+                match decides {
+                    true => assert_eq!(r.committed(2, 1), Verdict::Gap),
+                    false => r.expire(Instant(2 * SECOND), &mut Vec::new()),
+                }
+            }
+            assert_eq!(dispatched(&mut r, 2 * SECOND), [(2, 2, 2)]);
+        }
+    }
+
+    #[test]
+    fn batches_beyond_the_window_wait_while_the_group_makes_progress_and_are_refused_otherwise() {
+        let (mut r, mut failed) = (route().with_window(Window::new(Duration::ZERO, 1)), Vec::new());
+        r.follow(Some(LEADER));
+        (1..=7).for_each(|sequence| submit(&mut r, sequence));
+        for sequence in 1..=5 {
+            assert_eq!(dispatched(&mut r, (sequence - 1) * SECOND), [(sequence, sequence, 1)]);
+            r.time(Instant(sequence * SECOND), sequence, sequence);
+            assert_eq!(r.committed(sequence, sequence), Verdict::Applied);
+            r.expire(Instant(sequence * SECOND), &mut failed);
+        }
+        assert_eq!((dispatched(&mut r, 5 * SECOND).len(), r.deadline()), (1, Some(Instant(6 * SECOND))));
+        r.expire(Instant(7 * SECOND), &mut failed);
+        assert_eq!(failed, [(6, Failure::Indeterminate), (7, Failure::Overloaded)]);
+    }
+
+    #[test]
+    fn a_slow_leader_gets_few_copies_of_each_batch() {
+        let (mut r, mut attempts) = (route(), 0);
+        r.follow(Some(LEADER));
+        for sequence in 1..500 {
+            let now = sequence * SECOND / 100;
+            r.submit(Instant(now), sequence, Body::new(Bytes::from_static(b"x")), 10);
+            r.expire(Instant(now), &mut Vec::new());
+            attempts = dispatched(&mut r, now).iter().fold(attempts, |most, sent| most.max(sent.2));
+        }
+        assert_eq!(attempts, 3);
     }
 
     #[test]

@@ -15,7 +15,7 @@ use super::group::{self, Guards, LOG_RESERVE, Output, Seat};
 use super::offload::Offload;
 use super::read_modes::{FreshClock, REFRESH_AFTER, ReadPolicy, allows_stale};
 use super::reads;
-use super::route::{self, Dispatch, Route};
+use super::route::{self, Dispatch};
 use super::timings::Timings;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{
@@ -196,13 +196,7 @@ impl<E: Lead> Shard<E> {
             Some((write_wait, answer_within)) => group::waits(write_wait, answer_within),
             None => (self.options.route, self.options.reads),
         };
-        // The own core keeps a batch until it is decided, so a retry would only add load to a slow group. Among Byzantine replicas, it
-        // also shares the batch again.
-        let capabilities = engine.capabilities();
-        let needs_retries =
-            self.times.is_none() || !capabilities.is_leaderless() || capabilities.is_byzantine();
-        let retry_after = if needs_retries { route.retry_after } else { route.answer_within };
-        let route = Route::new(self.origin(), route::Options { retry_after, ..route });
+        let route = group::route(self.origin(), route, engine.capabilities(), self.times.is_some());
         let mut seat = Seat::new(engine, route, reads, Guards { memory_max, ..self.options.guards });
         seat.initial_members = members;
         seat.modes.has_leases =
@@ -860,6 +854,7 @@ impl<E: Lead> Shard<E> {
                 seat.is_forked |= !seat.route.may_have_made(entry.sequence, Some(&entry.body));
                 seat.time_own_batch(now, entry.sequence);
                 if seat.era.is_open() {
+                    seat.route.time(now, entry.sequence, entry.floor);
                     let _: Verdict = seat.route.committed(entry.sequence, entry.floor);
                 }
             }

@@ -47,7 +47,7 @@ use inbox::Inboxes;
 use install::Installs;
 use quorate_core::base::ring::{Consumer, Producer};
 use quorate_core::base::{Body, GROUP_ONE, GroupId, NodeId, Slot, SortedMap, SortedSet};
-use quorate_core::catalog::shard_of;
+
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Keep, Kept, Load, SnapshotId};
 use quorate_runtime::io::driver::Doorbell;
@@ -176,9 +176,10 @@ impl Keeper {
     pub fn for_shard(self, directory: Directory, shard: u8, limits: Limits) -> Keeper {
         let counts = Arc::new(Counts::of_shard(directory.clone(), shard));
         self.status.snapshots.register(shard, self.bell.clone());
+        self.status.snapshots.map.get_or_init(|| directory.routes().latest().fronts.shard_map().clone());
         // Recovery has just listed the directory, and has stopped the node if that failed.
         let mut fences = fences::survey(&self.options.directory).unwrap_or_default();
-        fences.retain(|group, _| shard_of(*group, directory.config().cluster.shards) == shard);
+        fences.retain(|group, _| directory.shard_of(*group) == shard);
         let groups = directory.latest();
         let fenced = fences.keys().filter_map(|group| groups.all.get(group)).filter(|group| group.is_member);
         fenced.for_each(|group| group.told.repairing.set(1));

@@ -173,7 +173,11 @@ impl Writer {
         encoder.feed(bytes);
         let output = encoder.output();
         self.follow_form().await;
-        self.store(&output, pace).await
+        self.store(&output, pace).await?;
+        if let Some(encoder) = self.packing.as_mut().and_then(|packing| packing.encoder.as_mut()) {
+            encoder.reuse(output);
+        }
+        Ok(())
     }
 
     /// Moves to the spare file if the encoder has just chosen a full snapshot. Only the header precedes that, and it is still buffered.

@@ -23,7 +23,7 @@ use crate::{groups, identity, startup};
 use quorate_core::base::NodeId;
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::config::{LineFormat, Resolved};
-use quorate_runtime::io::process;
+use quorate_runtime::io::{clock, process};
 use quorate_runtime::log::{FORMAT_VERSION, superblock};
 use recovery::BootedShard;
 use std::net::SocketAddr;
@@ -141,6 +141,7 @@ fn live(
         Err(error) => Err(error),
         Ok(why) => {
             events.emit(Event::Stop { why: why.into() });
+            finish_transactions(&directory, config.times.drain_within);
             threads.drain(&endings, config.times.drain_within);
             Ok(())
         }
@@ -148,6 +149,14 @@ fn live(
     drop(threads);
     drop(node);
     ended
+}
+
+/// A replica that drains takes no further batch, and transactions across partitions need several.
+fn finish_transactions(directory: &groups::Directory, within: Duration) {
+    let until = clock::monotonic().after(within);
+    while !directory.routes().latest().fronts.transactions().stop() && clock::monotonic() < until {
+        std::thread::sleep(Duration::from_millis(1));
+    }
 }
 
 /// Logs one line for the recovery of all shards, and their warnings.

@@ -5,7 +5,7 @@ use crate::replica::agent::{MoveRequest, Question};
 use crate::sync::bell::Give;
 use crossbeam::channel::Sender;
 use quorate_core::base::{GroupId, NodeId};
-use quorate_core::catalog::shard_of;
+
 use quorate_core::crypto::SecretKey;
 use quorate_runtime::io::driver::Doorbell;
 use std::sync::Arc;
@@ -75,7 +75,7 @@ impl Probe for NodeProbe {
         self.shards[0].ask(ask, answer);
     }
     fn transfer_in(&self, group: GroupId, to: Option<NodeId>, answer: Give<Answer>) {
-        let shard = &self.shards[usize::from(shard_of(group, self.shards.len() as u8))];
+        let shard = &self.shards[usize::from(self.groups.directory.shard_of(group))];
         shard.send(Question::TransferIn { group, to, answer: Box::new(|verdict| answer.give(verdict)) });
     }
     fn advance_moves(&self, shard: u8, request: MoveRequest) {

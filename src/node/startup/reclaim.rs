@@ -27,11 +27,9 @@ pub(crate) fn start(stored: impl Fn() -> (u64, u64) + Send + 'static) -> std::io
                 heap::release_free();
                 schedule.lowest = excess();
             }
-            // A large collection has one key, and a page for about every 4 KiB.
             let (bytes, keys) = stored();
             if let Some(collapser) = &mut collapser {
-                collapser.step_for(keys.max(bytes >> 12));
-                collapser.step_mapped(bytes);
+                collapser.step_for(keys, bytes);
             }
         }
     };

@@ -387,6 +387,12 @@ fn read_back(
     let mut driver = Uring::new(READING)?;
     let mut known = recovery::identify(config, &mut driver)?;
     known.observer = observer;
+    for shard in config.cluster.initial_shards()..config.cluster.shards {
+        let path = quorate_runtime::log::directory(&config.node.dir, shard.into());
+        let made = std::fs::create_dir_all(&path)
+            .and_then(|()| quorate_runtime::fs::sync_directory(path.parent().unwrap_or(&config.node.dir)));
+        made.map_err(|error| RunError::Unreadable { path, error })?;
+    }
     let directory = Directory::new(config, &Sizes::NODE, known.charter());
     let _ = tell.send(Word::Known(known.origin, directory.clone()));
     let (secrets, entropy) = (Secrets::read(config)?, &mut SystemEntropy);

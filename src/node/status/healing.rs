@@ -53,6 +53,8 @@ pub(crate) struct Observation {
     /// Whether an event loop is stalled, or the disk has failed.
     pub is_broken: bool,
     pub queued_writes: u64,
+    /// The logical bytes of its replicas.
+    pub memory: u64,
     /// The spare, the node and the fingerprint of each approval that is current here. Earlier releases do not report them.
     pub approvals: Option<BTreeSet<(u32, u32, String)>>,
 }
@@ -227,11 +229,23 @@ pub(crate) enum Action {
     Rebalance {
         onto: BTreeSet<u32>,
     },
+    /// Adds a voter, and rebalances.
+    Grow {
+        spare: u32,
+    },
 }
 
 impl Action {
-    pub const NAMES: [&'static str; 7] =
-        ["repair", "move_leadership", "stop_reads", "rate_limit", "replace", "add_read_replica", "rebalance"];
+    pub const NAMES: [&'static str; 8] = [
+        "repair",
+        "move_leadership",
+        "stop_reads",
+        "rate_limit",
+        "replace",
+        "add_read_replica",
+        "rebalance",
+        "grow",
+    ];
 
     pub fn name(&self) -> &'static str {
         Action::NAMES[match self {
@@ -239,13 +253,14 @@ impl Action {
             Action::Replace { .. } => 4,
             Action::AddReadReplica { .. } => 5,
             Action::Rebalance { .. } => 6,
+            Action::Grow { .. } => 7,
         }]
     }
     /// The node that it concerns.
     pub fn node(&self) -> Option<u32> {
         match self {
             Action::Restrict { node, .. } | Action::Replace { node, .. } => Some(*node),
-            Action::AddReadReplica { spare } => Some(*spare),
+            Action::AddReadReplica { spare } | Action::Grow { spare } => Some(*spare),
             Action::Rebalance { .. } => None,
         }
     }
@@ -260,6 +275,7 @@ impl Action {
             },
             Action::Replace { node, spare } => format!("replace node {node} with the spare {spare}"),
             Action::AddReadReplica { spare } => format!("add the spare {spare} as a read replica"),
+            Action::Grow { spare } => format!("add the spare {spare}, and rebalance"),
             Action::Rebalance { onto } => {
                 let ids: Vec<String> = onto.iter().map(u32::to_string).collect();
                 format!("rebalance groups and leaders onto node {}", ids.join(", "))

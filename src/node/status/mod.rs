@@ -347,7 +347,9 @@ impl Status {
         let mut facts = lock(&self.facts).clone();
         for (shard, number) in lock(&self.shards).iter().zip(1..) {
             facts.disk_error = facts.disk_error.or_else(|| shard.disk_error.clone());
-            for peer in facts.peers.iter_mut().filter(|peer| peer.up) {
+            // Peers need not run an added shard before it has groups.
+            let is_used = self.snapshots.map.get().is_none_or(|map| number < map.used());
+            for peer in facts.peers.iter_mut().filter(|peer| peer.up && is_used) {
                 let link = shard.links.get(&peer.node).cloned();
                 peer.why = link.unwrap_or_else(|| Err(format!("shard {number} has not connected yet"))).err();
                 peer.up = peer.why.is_none();

@@ -3,7 +3,7 @@
 use crate::snapshot_files::format::Reader;
 use crate::sync::bell::Bell;
 use quorate_core::base::{GroupId, lock};
-use quorate_core::catalog::shard_of;
+use quorate_core::catalog::shards::ShardMap;
 use quorate_runtime::io::driver::Doorbell;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -16,7 +16,11 @@ pub type Callback = Box<dyn FnOnce(Result<Reader, String>) + Send>;
 
 /// The queues of a node's snapshot managers.
 #[derive(Default)]
-pub struct Requests(Mutex<BTreeMap<u8, Queue>>);
+pub struct Requests {
+    queues: Mutex<BTreeMap<u8, Queue>>,
+    /// Unset for a node with one group.
+    pub(crate) map: std::sync::OnceLock<ShardMap>,
+}
 
 struct Queue {
     bell: KeeperBell,
@@ -30,9 +34,8 @@ pub(crate) fn too_many() -> String {
 impl Requests {
     /// Gets a snapshot that includes everything this node has applied to the group so far. `done` is dropped if the node stops first.
     pub fn request(&self, group: GroupId, done: Callback) {
-        let mut queues = lock(&self.0);
-        let shards = queues.len() as u8;
-        let queue = (0 < shards && 0 < group.0).then(|| shard_of(group, shards));
+        let mut queues = lock(&self.queues);
+        let queue = (0 < group.0).then(|| self.map.get().map_or(0, |map| map.of(group)));
         let refusal = match queue.and_then(|shard| queues.get_mut(&shard)) {
             Some(queue) if queue.requests.len() < REQUESTS_MAX => {
                 queue.requests.push((group, done));
@@ -45,10 +48,13 @@ impl Requests {
         done(Err(refusal));
     }
     pub(crate) fn register(&self, shard: u8, bell: KeeperBell) {
-        lock(&self.0).insert(shard, Queue { bell, requests: Vec::new() });
+        lock(&self.queues).insert(shard, Queue { bell, requests: Vec::new() });
     }
     pub(crate) fn take(&self, shard: u8) -> Vec<(GroupId, Callback)> {
-        lock(&self.0).get_mut(&shard).map(|queue| std::mem::take(&mut queue.requests)).unwrap_or_default()
+        lock(&self.queues)
+            .get_mut(&shard)
+            .map(|queue| std::mem::take(&mut queue.requests))
+            .unwrap_or_default()
     }
 }
 

@@ -99,6 +99,8 @@ pub struct User {
     /// The only worker id that it may push as.
     pub worker: Option<u64>,
     pub quota: Quota,
+    /// Whether its connections begin in relaxed order. With `None`, the user `default` decides.
+    pub is_relaxed: Option<bool>,
 }
 
 impl User {
@@ -114,6 +116,7 @@ impl User {
             selectors: vec![Selector::default()],
             worker: None,
             quota: Quota::default(),
+            is_relaxed: None,
         }
     }
 
@@ -156,6 +159,8 @@ impl User {
                 }
                 self.selectors.push(selector);
             }
+            (b"order=default", _) => self.is_relaxed = None,
+            (b"order=strict" | b"order=relaxed", _) => self.is_relaxed = Some(lowercase == b"order=relaxed"),
             (b"worker=any", _) => self.worker = None,
             (other, _) if other.starts_with(b"worker=") => {
                 self.worker = Some(decimal(&other[7..]).ok_or(SYNTAX)?)
@@ -167,6 +172,11 @@ impl User {
             }
         }
         Ok(())
+    }
+
+    /// Whether a rule needs feature level 4.
+    pub fn is_order_rule(rule: &[u8]) -> bool {
+        rule.get(..6).is_some_and(|start| start.eq_ignore_ascii_case(b"order="))
     }
 
     fn reset_passwords(&mut self, has_no_password: bool, configured: Configured) {
@@ -219,7 +229,9 @@ impl User {
         let sanitizing = if self.skips_sanitizing { "skip-sanitize-payload" } else { "sanitize-payload" };
         let flags =
             [Some(if self.is_enabled { "on" } else { "off" }), is_open.then_some("nopass"), Some(sanitizing)];
-        flags.into_iter().flatten().map(Vec::from).collect()
+        let order =
+            self.is_relaxed.map(|is_relaxed| if is_relaxed { "order=relaxed" } else { "order=strict" });
+        flags.into_iter().flatten().chain(order).map(Vec::from).collect()
     }
     /// The rules about what it may do, without those about logging in.
     pub fn permission_rules(&self) -> Vec<Vec<u8>> {

@@ -9,7 +9,7 @@
 //! specifications, one set for each of the first keys; the last set also covers the remaining keys.
 //!
 //! Opcodes are in every log: never reuse one. Those below 64 have feature level 1, those below 83 level 2, and all others level 3.
-//! 240 to 243 belong to `system::catalog`, 244 to 249 to the audit trail, and 254 and 255 to `transaction`.
+//! 237 belongs to `coordination`, 240 to 243 to `system::catalog`, 244 to 249 to the audit trail, and 254 and 255 to `transaction`.
 
 use super::define::{commands, lowercase};
 use super::keys::{self, KeyLayout};

@@ -39,11 +39,11 @@ impl Resolved {
     /// Appends what decides the group and the shard of each key. The defaults append nothing, so that older clusters keep their fingerprint.
     fn put_topology(&self, out: &mut Vec<u8>) {
         let cluster = &self.cluster;
-        if (cluster.shards, cluster.partitions) == (1, 1) && cluster.groups.is_empty() {
+        if (cluster.initial_shards(), cluster.partitions) == (1, 1) && cluster.groups.is_empty() {
             return;
         }
         out.extend_from_slice(b"groups");
-        out.push(cluster.shards);
+        out.push(cluster.initial_shards());
         out.extend_from_slice(&cluster.partitions.to_le_bytes());
         for group in &cluster.groups {
             for text in [&group.name[..], group.protocol.name(), &group.prefix] {
@@ -90,7 +90,7 @@ impl Resolved {
         settings.extend_from_slice(&self.membership().0);
         self.group.protocol.fingerprint(&self.protocol_settings(), &mut settings);
         self.put_byzantine_settings(&mut settings);
-        if self.group.protocol.capabilities().dealt_keys {
+        if self.group.protocol.capabilities().dealt_keys || !self.clients_of_classes().is_empty() {
             // Each replica drops the batches with invalid signatures from what was decided, so all must know the same clients.
             for client in &self.cluster.clients {
                 settings.push(client.id.0);

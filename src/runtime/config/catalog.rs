@@ -1,7 +1,10 @@
 //! The groups with which a cluster begins.
 
 use super::process::Resolved;
+use quorate_core::base::level;
+use quorate_core::catalog::clients::with_client_keys;
 use quorate_core::catalog::{Catalog, Class};
+use quorate_core::wire::members::NativeClient;
 
 impl Resolved {
     /// Version 0 of the catalog. It is equal on all nodes.
@@ -13,25 +16,29 @@ impl Resolved {
     }
 
     pub(super) fn undealt_catalog(&self) -> Catalog {
-        let regions = self.cluster.regions.clone();
+        let regions = self.cluster.regions.clone().with_initial_shards(None);
         Catalog { regions, ..Catalog::genesis(self.cluster.id, self.default_class(), &self.cluster.groups) }
+    }
+
+    /// The native clients that the initial classes list.
+    pub(super) fn clients_of_classes(&self) -> &[NativeClient] {
+        let cluster = &self.cluster;
+        let has_groups = 1 < cluster.partitions || !cluster.groups.is_empty();
+        if has_groups && level::METERING <= cluster.initial_level { &cluster.clients } else { &[] }
     }
 
     /// The default class with the keys of all nodes, from which the other classes take theirs.
     pub(super) fn default_class(&self) -> Class {
         let cluster = &self.cluster;
+        let signing = cluster.members.iter().filter_map(|member| Some((member.id, member.signing_key?)));
+        let identities = cluster.members.iter().filter_map(|member| member.key.identity_entry(member.id));
         Class {
             faulty: if self.group.protocol.capabilities().is_byzantine() {
                 self.group.faulty as u8
             } else {
                 0
             },
-            keys: cluster
-                .members
-                .iter()
-                .filter_map(|member| Some((member.id, member.signing_key?)))
-                .chain(cluster.members.iter().filter_map(|member| member.key.identity_entry(member.id)))
-                .collect(),
+            keys: with_client_keys(signing.chain(identities), self.clients_of_classes()),
             operator: cluster.operator,
             ..Class::new_default(
                 self.group.protocol,

@@ -64,6 +64,11 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// The number of shards with which the cluster began. `shards` has those of this node.
+    pub fn initial_shards(&self) -> u8 {
+        self.regions.initial_shards().unwrap_or(self.shards)
+    }
+
     /// The node at a position: this node if it came later and has that position, or else the initial member.
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         self.joined.iter().chain(&self.members).find(|m| m.id == id)

@@ -40,9 +40,17 @@ impl Layers {
             );
             return Err(self.bad("group.protocol", limit, &cure));
         }
-        if 1 < config.cluster.partitions && !config.cluster.clients.is_empty() {
-            let limit = "native clients reach only group 1".to_owned();
-            return Err(self.bad("cluster.partitions", limit, "use one partition, or no native clients"));
+        let has_left_group_one = config.cluster.groups.iter().any(|group| group.prefix.is_empty());
+        if (1 < config.cluster.partitions || has_left_group_one)
+            && config.clients_of_classes().len() < config.cluster.clients.len()
+        {
+            let limit =
+                "the initial native clients of a cluster of this feature level reach only group 1".to_owned();
+            return Err(self.bad(
+                "cluster.partitions",
+                limit,
+                "remove [[cluster.clients]], and use `quorate ctl members add-client`",
+            ));
         }
         let eventual = config.cluster.groups.iter().find(|group| group.protocol.capabilities().is_eventual());
         if let Some(group) = eventual.filter(|_| !config.protocol_settings().is_durable) {
@@ -74,7 +82,7 @@ impl Layers {
         );
         let cure = "remove it, or create a new cluster with `quorate init`";
         match self.groups.first() {
-            _ if cluster.shards != 1 => Err(self.bad("cluster.shards", limit, cure)),
+            _ if cluster.initial_shards() != 1 => Err(self.bad("cluster.shards", limit, cure)),
             _ if cluster.partitions != 1 => Err(self.bad("cluster.partitions", limit, cure)),
             Some(table) => {
                 let cure = "remove the table, and add the group with `quorate ctl groups create`";

@@ -154,7 +154,7 @@ pub const KNOBS: &[Knob] = &[
         "cluster.shards",
         integer(1, super::cluster::SHARDS_MAX),
         Value("1"),
-        "Number of shards per node. Each has its own threads, log and peer links, and hosts a share of the groups. Cannot be changed after the first start. Must be equal on all nodes.",
+        "Number of shards per node. Each has its own threads, log and peer links, and hosts a share of the groups. Cannot be changed after the first start; node.shards adds more. Must be equal on all nodes.",
     ),
     knob(
         "cluster.partitions",
@@ -179,6 +179,12 @@ pub const KNOBS: &[Knob] = &[
         Path,
         Derived("`key` in node.dir"),
         "The node's private key: 64 hexadecimal digits, mode 0600.",
+    ),
+    knob(
+        "node.shards",
+        integer(1, super::cluster::SHARDS_MAX),
+        Derived("cluster.shards"),
+        "Number of shards that this node runs. Raise it on one node after another; `quorate ctl groups resize` then moves groups onto the new shards. Cannot be lowered after that.",
     ),
     knob(
         "node.charter_file",

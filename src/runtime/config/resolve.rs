@@ -64,12 +64,16 @@ impl Layers {
     fn group(&self, cluster: &Cluster) -> Result<Group, ConfigError> {
         let protocol = self.protocol(cluster)?;
         let capabilities = protocol.capabilities();
-        if let Some(client) = cluster.clients.first().filter(|_| !capabilities.native_clients) {
+        if let Some(client) = cluster.clients.first().filter(|_| {
+            !capabilities.native_clients && cluster.initial_level < quorate_core::base::level::METERING
+        }) {
             let names = ProtocolKind::names_with(|other| other.native_clients);
             let titles = ProtocolKind::titles_with(|other| other.native_clients);
             return Err(ConfigError::Missing {
                 key: format!("group.protocol = \"{names}\" for native client {}", client.id),
-                cure: format!("only {titles} has native clients, so remove [[cluster.clients]]"),
+                cure: format!(
+                    "below feature level 4 only {titles} has native clients, so remove [[cluster.clients]]"
+                ),
             });
         }
         let group = Group {
@@ -394,6 +398,17 @@ impl Layers {
         let (joined, joined_generation) =
             joined.map_or((None, 0), |(member, generation)| (Some(member), generation));
         let initial_level = self.integer("cluster.initial_level")?;
+        let initial = self.integer("cluster.shards")? as u8;
+        let shards =
+            self.text("node.shards").map_or(Ok(initial.into()), |_| self.integer("node.shards"))? as u8;
+        if shards < initial {
+            return Err(self.bad(
+                "node.shards",
+                format!("it must be at least cluster.shards, which is {initial}"),
+                "raise or remove it",
+            ));
+        }
+        let regions = regions.with_initial_shards((initial < shards).then_some(initial));
         self.checked_post_quantum(Cluster {
             id,
             members,
@@ -403,7 +418,7 @@ impl Layers {
             operator,
             post_quantum: self.boolean("cluster.post_quantum")?,
             initial_level,
-            shards: self.integer("cluster.shards")? as u8,
+            shards,
             partitions: self.integer("cluster.partitions")? as u32,
             groups,
             regions,

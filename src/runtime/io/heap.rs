@@ -10,8 +10,11 @@ use std::ops::Range;
 /// Sizes in which free space is collected, largest first. Smaller gaps stay resident and are reused by later allocations.
 const BLOCK_BYTES: [usize; 3] = [1 << 20, 128 << 10, 16 << 10];
 
-/// Discards the pages of the main heap's free blocks. Does nothing where the allocator does not use that heap.
+/// Discards the pages of the main heap's free blocks, and the free pages of small objects.
 pub fn release_free() {
+    if let Some(release) = super::allocator::RELEASE.get() {
+        release();
+    }
     let Some(heap) = heap() else { return };
     let page = page_bytes();
     let mut held = Vec::new();
@@ -37,17 +40,17 @@ pub fn release_free() {
 }
 
 /// The addresses of the heap that `brk` grows.
-pub(super) fn heap() -> Option<Range<usize>> {
-    mappings("[heap]").into_iter().reduce(|first, last| first.start..last.end)
+fn heap() -> Option<Range<usize>> {
+    mappings(&["[heap]"]).into_iter().reduce(|first, last| first.start..last.end)
 }
 
-/// The private writable mappings with this name. Anonymous ones have the empty name.
-pub(super) fn mappings(name: &str) -> Vec<Range<usize>> {
+/// The private writable mappings with one of these names. Anonymous ones have the empty name.
+pub(super) fn mappings(names: &[&str]) -> Vec<Range<usize>> {
     let range = |line: &str| {
         let mut fields = line.split_ascii_whitespace();
         let ((start, end), mode) = (fields.next()?.split_once('-')?, fields.next()?);
         let range = usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?;
-        (mode == "rw-p" && fields.nth(3).unwrap_or("") == name).then_some(range)
+        (mode == "rw-p" && names.contains(&fields.nth(3).unwrap_or(""))).then_some(range)
     };
     std::fs::read_to_string("/proc/self/maps").unwrap_or_default().lines().filter_map(range).collect()
 }

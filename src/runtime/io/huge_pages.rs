@@ -5,14 +5,14 @@
 //! discarded. `MADV_COLLAPSE` (Linux 6.1) does its work on the calling thread, and only where it is asked to.
 
 use super::aligned::HUGE_PAGE;
-use super::heap::{heap, mappings};
+use super::heap::mappings;
 use super::process::page_bytes;
 
 /// The C libraries of older systems lack the constant.
 const MADV_COLLAPSE: libc::c_int = 25;
 /// The huge pages that one step looks at. Collapsing one copies it, and accesses to it wait meanwhile.
-const STEP_PAGES: usize = 64;
-const OBJECTS_PER_PAGE: u64 = 128 << 10;
+const STEP_PAGES: usize = 128;
+const KEYS_PER_PAGE: u64 = 128 << 10;
 const STORED_BYTES_PER_PAGE: u64 = 8 << 20;
 const STORED_BYTES_MIN: u64 = 64 << 20;
 
@@ -20,14 +20,13 @@ const STORED_BYTES_MIN: u64 = 64 << 20;
 pub struct Collapser {
     /// The address at which the next step begins.
     next: usize,
-    next_mapped: usize,
 }
 
 impl Collapser {
     /// `None` if the host has turned transparent huge pages off, which `MADV_COLLAPSE` would ignore.
     pub fn new() -> Option<Collapser> {
         let enabled = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled").ok()?;
-        (!enabled.contains("[never]")).then_some(Collapser { next: 0, next_mapped: 0 })
+        (!enabled.contains("[never]")).then_some(Collapser { next: 0 })
     }
 
     /// Collapses the dense ones among the next ranges of the heap.
@@ -35,35 +34,24 @@ impl Collapser {
         self.step_pages(STEP_PAGES);
     }
 
-    /// Like `step`, at a pace that suits a heap with this many objects. A few gain too little to pay for the copy.
-    pub fn step_for(&mut self, objects: u64) {
-        self.step_pages((objects / OBJECTS_PER_PAGE).min(STEP_PAGES as u64) as usize);
+    /// Like `step`, at a pace that suits so many stored keys and bytes. A few gain too little to pay for the copy.
+    pub fn step_for(&mut self, keys: u64, bytes: u64) {
+        let for_bytes = if bytes < STORED_BYTES_MIN { 0 } else { bytes / STORED_BYTES_PER_PAGE };
+        self.step_pages(STEP_PAGES.min(for_bytes.max(keys / KEYS_PER_PAGE) as usize));
     }
 
-    /// Like `step` for the memory that is mapped outside the heap, as that of vector graphs is.
-    pub fn step_mapped(&mut self, stored_bytes: u64) {
-        if stored_bytes < STORED_BYTES_MIN {
+    fn step_pages(&mut self, count: usize) {
+        if count == 0 {
             return;
         }
-        let (start, count) = (
-            std::mem::take(&mut self.next_mapped),
-            STEP_PAGES.min((stored_bytes / STORED_BYTES_PER_PAGE) as usize),
-        );
-        let pages = mappings("")
-            .into_iter()
-            .flat_map(|it| it.start.max(start).div_ceil(HUGE_PAGE)..it.end / HUGE_PAGE);
+        let (start, mappings) =
+            (std::mem::take(&mut self.next), mappings(&["[heap]", "[anon:mimalloc]", ""]));
+        let pages =
+            mappings.iter().flat_map(|it| it.start.max(start).div_ceil(HUGE_PAGE)..it.end / HUGE_PAGE);
         for address in pages.map(|page| page * HUGE_PAGE).filter(|address| is_dense(*address)).take(count) {
             collapse(address);
-            self.next_mapped = address + HUGE_PAGE;
+            self.next = address + HUGE_PAGE;
         }
-    }
-
-    fn step_pages(&mut self, pages: usize) {
-        let Some(heap) = (0 < pages).then(heap).flatten() else { return };
-        let (first, end) = (heap.start.next_multiple_of(HUGE_PAGE), heap.end / HUGE_PAGE * HUGE_PAGE);
-        let start = if (first..end).contains(&self.next) { self.next } else { first };
-        self.next = end.min(start + pages * HUGE_PAGE);
-        (start..self.next).step_by(HUGE_PAGE).filter(|address| is_dense(*address)).for_each(collapse);
     }
 }
 

@@ -7,6 +7,7 @@
 pub mod affinity;
 pub mod agent;
 mod aligned;
+pub mod allocator;
 pub mod bind_retry;
 pub mod clock;
 pub mod driver;

@@ -100,7 +100,10 @@ pub fn share_memory() {
     #[cfg(target_env = "gnu")]
     // SAFETY: no pointers are passed. Failing only leaves the arenas as they were.
     unsafe {
-        libc::mallopt(libc::M_ARENA_MAX, 1)
+        libc::mallopt(libc::M_ARENA_MAX, 1);
+        // Buffers for frames come and go all the time. Returning each to the kernel would cost a page fault for every 4 KiB.
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 4 << 20);
+        libc::mallopt(libc::M_TRIM_THRESHOLD, 8 << 20)
     };
 }
 

@@ -403,7 +403,7 @@ impl Handshake {
             return Err(refused(
                 RefusalCode::UnknownNode,
                 format!(
-                    "shard {} of node {them} reached shard {} of node {us}; compare `cluster.shards` of both",
+                    "shard {} of node {them} reached shard {} of node {us}; compare `cluster.shards` and `node.shards` of both",
                     hello.shard(),
                     self.shard
                 ),

@@ -85,6 +85,8 @@ pub struct Prediction {
     pub utilization: Utilization,
     /// What limits the throughput: `cpu`, `thread`, `disk`, `network`, `generator`, `latency`, or `none` if the offered rate is met.
     pub bottleneck: &'static str,
+    /// How far the highest term or view has risen under the load.
+    pub leader_changes: u64,
     /// The work of all nodes per command.
     work: Work,
     /// The pipelines that clients send per command.

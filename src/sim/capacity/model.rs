@@ -140,6 +140,9 @@ impl<'a> Model<'a> {
             }
             None => (self.setup.window(), Duration::from_millis(200)),
         };
+        self.advance(self.begins, Duration::ZERO, 0);
+        let term = |model: &Model| model.nodes.iter().map(Node::term).max().unwrap_or(0);
+        let first_term = term(&self);
         self.advance(self.begins, Duration::from_millis(50) + 20 * trips, 3 * windows);
         self.generator.reset();
         (self.work, self.bytes) = (Work::default(), vec![[0; 2]; self.setup.nodes]);
@@ -148,7 +151,7 @@ impl<'a> Model<'a> {
         of_machines.chain(self.links.values_mut()).for_each(|channel| channel.busy_ns = 0);
         let since = self.now;
         self.advance(since, least + 40 * trips, 8 * windows);
-        self.prediction(self.now.since(since))
+        self.prediction(self.now.since(since), term(&self) - first_term)
     }
 
     /// Runs until so much time has passed since `from`, and so many commands have succeeded since the last reset.
@@ -323,7 +326,7 @@ impl<'a> Model<'a> {
         }
     }
 
-    fn prediction(&self, elapsed: Duration) -> Prediction {
+    fn prediction(&self, elapsed: Duration, leader_changes: u64) -> Prediction {
         let (latencies, seconds) = (&self.generator.latencies, elapsed.as_secs_f64());
         let (counted, commands) = (latencies.len() as f64 / seconds, latencies.len().max(1) as f64);
         let per_second = match self.setup.rate {
@@ -353,6 +356,7 @@ impl<'a> Model<'a> {
                 _ => utilization.saturated().unwrap_or("latency"),
             },
             utilization,
+            leader_changes,
             work,
             pipelines: self.generator.answered_pipelines as f64 / commands,
         }

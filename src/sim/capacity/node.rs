@@ -5,7 +5,7 @@ use super::{Setup, Work};
 use crate::host::{Common, Effect, Host};
 use bytes::Bytes;
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, ReadMode, SortedMap, Stamp, Ticket};
-use quorate_core::protocol::{Communication, pbft, raft};
+use quorate_core::protocol::{Communication, Lead, pbft, raft};
 use quorate_core::wire::honeybadger::Note;
 use quorate_core::wire::hop::{Answer, Decided, Demand, Digested, LogFetch, Opened, Outgoing};
 use quorate_core::wire::{EntryKind, Message, Record, codec};
@@ -100,6 +100,11 @@ impl<'a> Node<'a> {
         };
         let (gathered, gathering_since, gathered_reads, writes, reads, bodies) = Default::default();
         Node { setup, host, lingering, gathered, gathering_since, gathered_reads, writes, reads, bodies }
+    }
+
+    pub fn term(&self) -> u64 {
+        let led = self.host.shard.seat(GROUP_ONE).filter(|seat| !seat.engine.capabilities().is_leaderless());
+        led.map_or(0, |seat| seat.engine.standing().term)
     }
 
     pub fn deadline(&self) -> Option<Instant> {

@@ -40,6 +40,20 @@ fn a_narrow_link_bounds_the_throughput() {
 }
 
 #[test]
+fn four_times_the_load_that_fills_the_links_keeps_the_rate_and_the_leader() {
+    let link = Link {
+        latency: Duration::from_millis(75),
+        jitter: Duration::from_millis(10),
+        bandwidth: Some(10_000_000),
+    };
+    for protocol in [ProtocolName::Raft, ProtocolName::MultiPaxos, ProtocolName::Pbft] {
+        let setup = Setup { wan: Some(link), connections: 64, in_flight: 512, ..small(protocol, 4) };
+        let (run, most) = (setup.predict(&Calibration::default()), 10_000_000.0 / setup.command_bytes());
+        assert!(0.8 * most < run.per_second && run.leader_changes == 0, "{protocol:?}: {run:?}");
+    }
+}
+
+#[test]
 fn an_open_loop_falls_behind_on_one_shard_and_keeps_up_on_four() {
     let mut slow = Calibration::default();
     slow.cpu_us.execution = 100.0 / slow.slowdown;

@@ -26,6 +26,7 @@ pub mod pbft;
 pub mod progress;
 pub mod promises;
 pub mod raft;
+pub(crate) mod serializability;
 pub(crate) mod staleness;
 pub mod state_digest;
 pub mod state_machine_safety;

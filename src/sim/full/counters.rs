@@ -61,7 +61,10 @@ impl Counters {
     pub fn answer(&mut self, call: &Call, result: Result<Vec<String>, Failure>, now: u64) {
         let answers = self.answers.entry((call.node, call.group)).or_default();
         answers.refused_stale += u64::from(result == Err(Failure::Stale));
-        let Ok(replies) = result else { return };
+        let Some(replies) = result.ok().filter(|replies| !replies[0].starts_with("-TRYAGAIN the keys "))
+        else {
+            return;
+        };
         let value = Slot(match &*replies[0] {
             "nil" => 0,
             reply => reply.parse().unwrap_or_else(|_| panic!("a counter is answered with {reply}")),
@@ -85,11 +88,22 @@ impl Counters {
 }
 
 impl World {
-    /// Reads a group's counter at a node, or increments it if there is no mode.
+    /// Reads a group's counter at a node, or increments it if there is no mode. The counter outlives a resize of its group.
     pub(super) fn count(&mut self, node: usize, group: GroupId, mode: Option<ReadMode>) {
-        let Some(known) = self.group(node, group) else { return };
-        let new = || Counter { key: key_in(&known.class, group, "count"), ..Counter::default() };
-        let counter = self.counters.groups.entry(group).or_insert_with(new);
+        let Some(routes) = self.routes(node) else { return };
+        if !self.counters.groups.contains_key(&group) {
+            let Some(class) =
+                self.common.config.catalog().whole_of(group.0).or(routes.router.class_with(group).cloned())
+            else {
+                return;
+            };
+            self.counters.groups.insert(
+                group,
+                Counter { key: key_in(&class, group, &format!("count{group}")), ..Counter::default() },
+            );
+        }
+        let counter = self.counters.groups.entry(group).or_default();
+        let owner = routes.router.group_of(counter.key.as_bytes());
         let floor = match mode {
             None | Some(ReadMode::Linearizable | ReadMode::Lease) => counter.order.invoked(),
             Some(ReadMode::Bounded(bound) | ReadMode::Degrade(bound)) => {
@@ -101,6 +115,6 @@ impl World {
         let call = Call { node, group, mode, began: self.now, floor };
         // Nothing is promised to the clients of a Byzantine node.
         let waiter = if self.is_liar(node) { Waiter::Scenario } else { Waiter::Counter(call) };
-        self.submit((node, group), &[&command], mode, waiter);
+        self.submit((node, owner), &[&command], mode, waiter);
     }
 }

@@ -28,6 +28,7 @@ pub(super) struct GroupRun {
     first: Option<Configuration>,
     /// The newest catalog that any node has accepted.
     pub catalog: Arc<Catalog>,
+    pub genesis: Arc<Catalog>,
     router: Router,
     versions: SortedMap<u64, Arc<Catalog>>,
     /// What each node had at its last check.
@@ -70,6 +71,7 @@ impl GroupRun {
         let catalog = Arc::new(catalog);
         GroupRun {
             first: None,
+            genesis: catalog.clone(),
             router: Router::new(catalog.clone()),
             catalog,
             versions: SortedMap::new(),
@@ -131,7 +133,7 @@ impl GroupRun {
     pub fn probe_keys(&mut self) -> Vec<String> {
         let mut keys = Vec::new();
         for group in &self.owing {
-            let Some(class) = self.catalog.class_of(*group) else { continue };
+            let Some(class) = self.router.class_with(*group) else { continue };
             let is_freed = |prefix: &&String| self.router.class_of(prefix.as_bytes()) == class;
             let prefix = self.dropped_prefixes.iter().rfind(is_freed).unwrap_or(&class.prefix);
             let mut candidates = std::iter::repeat_with(|| {
@@ -150,10 +152,9 @@ impl GroupRun {
     /// Finds the first of `nodes` at which groups with a quorum among them owe a write.
     fn find_owing(&mut self, nodes: &[usize]) -> Option<usize> {
         let owed = |node: usize| {
-            let serving = self
-                .catalog
-                .active()
-                .filter(|it| self.has_quorum(it, nodes) && self.has_region(it, node, nodes));
+            let serving = self.catalog.active().filter(|it| {
+                self.catalog.is_owner(it) && self.has_quorum(it, nodes) && self.has_region(it, node, nodes)
+            });
             Vec::from_iter(
                 serving.flat_map(Class::groups).filter(|group| !self.served.contains(&(node, *group))),
             )

@@ -1,7 +1,7 @@
 //! Access to the inside of a running node: its cores and stores, and batches that bypass the client port.
 
 use super::world::World;
-use super::{counters, eventual};
+use super::{bank, counters, eventual};
 use quorate_core::base::{GroupId, NodeId, ReadMode};
 use quorate_core::catalog::shard_of;
 use quorate_core::protocol::Engine;
@@ -17,6 +17,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 /// Who waits for the replies to a batch.
 pub(super) enum Waiter {
+    Bank(bank::Call),
     Counter(counters::Call),
     Eventual(eventual::Call),
     /// A directed scenario, which finds them in [`Calls::last`].
@@ -98,6 +99,11 @@ impl World {
         self.nodes[node].life.as_ref()?.directory.latest().all.get(&group).cloned()
     }
 
+    /// The routes of a node that is up.
+    pub(super) fn routes(&self, node: usize) -> Option<Arc<quorate_front::shared::routes::Routes>> {
+        Some(self.nodes[node].life.as_ref()?.directory.routes().latest())
+    }
+
     /// Gives a batch to a node, unless that is down. Without a mode it is a write.
     pub(super) fn submit(
         &mut self,
@@ -106,14 +112,24 @@ impl World {
         mode: Option<ReadMode>,
         waiter: Waiter,
     ) {
+        self.say_of(node, format_args!("< group {group}: {commands:?} {mode:?}"));
+        self.submit_batch((node, group), encode(commands), mode, waiter);
+    }
+
+    pub(super) fn submit_batch(
+        &mut self,
+        (node, group): (usize, GroupId),
+        batch: Vec<u8>,
+        mode: Option<ReadMode>,
+        waiter: Waiter,
+    ) {
         let Some(life) = &self.nodes[node].life else { return };
-        let (batch, answered) = (encode(commands).into(), self.calls.answered.0.clone());
+        let (batch, answered) = (batch.into(), self.calls.answered.0.clone());
         let answer = move |result| drop(answered.send((waiter, result)));
         match mode {
             Some(mode) => life.caller.read(group, batch, mode, answer),
             None => life.caller.call(group, batch, true, answer),
         }
-        self.say_of(node, format_args!("< group {group}: {commands:?} {mode:?}"));
         self.turn(node);
     }
 
@@ -126,6 +142,7 @@ impl World {
             });
             self.say_of(node, format_args!("> {result:?}"));
             match waiter {
+                Waiter::Bank(call) => self.bank.answer(call, result, self.now),
                 Waiter::Counter(call) => self.counters.answer(&call, result, self.now),
                 Waiter::Eventual(call) => self.eventual.answer(call, &result.unwrap_or_default()),
                 Waiter::Scenario => self.calls.last = Some(result),

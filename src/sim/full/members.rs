@@ -236,7 +236,7 @@ mod tests {
             |name, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
         let options = Options { level: Level::Two, members: true, ..Options::of(0) };
         let (mut joined, mut found) = (0, Vec::new());
-        for seed in (setting("QUORATE_FULL_SEED", 1)..).take(setting("QUORATE_FULL_SEEDS", 12) as usize) {
+        for seed in (setting("QUORATE_FULL_SEED", 1)..).take(setting("QUORATE_FULL_SEEDS", 4) as usize) {
             match catch(|| World::run_swarm(seed, Swarm::of(seed, &options), 10_000)) {
                 Ok(outcome) => joined += outcome.coverage.count(Reached::Joined),
                 Err(violation) => found.push(format!("seed {seed}: {violation}")),

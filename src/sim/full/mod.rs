@@ -13,6 +13,7 @@
 //! every placement.
 
 mod admin;
+mod bank;
 mod checks;
 pub mod client;
 mod counters;

@@ -12,6 +12,7 @@ use quorate_core::catalog::change::BYZANTINE_MEMBERS_MIN;
 use quorate_core::catalog::{Class, Definition};
 use quorate_core::protocol::ProtocolKind;
 use quorate_node::sizes::Sizes;
+use quorate_resp::coordination::is_transactional;
 use quorate_runtime::config::{Healing, HealingMode};
 use std::time::Duration;
 
@@ -136,10 +137,11 @@ fn draw_pbft(prng: &mut Prng, nodes: usize, options: &Options) -> Pbft {
 }
 
 impl World {
-    /// Sends one batch to a class of the configuration. Half of them go to the eventual class.
+    /// Sends one batch to a class of the configuration. Half of them go to the eventual class. Classes with transactions also get transfers.
     pub(super) fn send_load(&mut self) {
         let Some(mix) = self.swarm.groups.as_ref().filter(|_| !self.is_healing) else { return };
-        let (catalog, last) = (self.catalog(), mix.classes.len());
+        let (catalog, last) =
+            (self.groups.as_ref().expect("it has groups").genesis.clone(), mix.classes.len());
         let class = &catalog.classes[last.min(self.prng.below(2 * last as u64) as usize)];
         let (node, group) = (
             self.any_trusted(),
@@ -159,6 +161,14 @@ impl World {
             let mode = self.prng.chance(1, 2).then(|| pick(&mut self.prng, &modes));
             self.count(node, group, mode);
         }
+        let newest = self.catalog();
+        for class in catalog
+            .classes
+            .iter()
+            .filter(|class| newest.named(&class.name).is_some_and(|now| is_transactional(&newest.whole(now))))
+        {
+            (0..pick(&mut self.prng, &[0, 0, 0, 0, 1, 3])).for_each(|_| self.use_bank(class));
+        }
         self.plan_within(LOAD_US, Event::Load);
     }
 
@@ -170,9 +180,17 @@ impl World {
     /// After the faults, every counter continues from its last acknowledged value, and the eventual groups converge.
     pub(super) fn check_groups(&mut self, live: &[usize]) {
         let catalog = self.catalog();
-        let (eventual, ordered): (Vec<&Class>, _) =
-            catalog.active().partition(|class| class.protocol.capabilities().is_eventual());
+        let (eventual, ordered): (Vec<&Class>, _) = catalog
+            .active()
+            .filter(|set| catalog.is_owner(set))
+            .partition(|class| class.protocol.capabilities().is_eventual());
         let (mut waiting, since) = (Vec::from_iter(ordered.into_iter().flat_map(Class::groups)), self.now);
+        waiting.extend(
+            self.counters
+                .groups
+                .keys()
+                .filter(|group| catalog.class_of(**group).is_none_or(|set| !catalog.is_owner(set))),
+        );
         for round in 0.. {
             waiting.retain(|group| self.counters.answers(live[0], *group).began[WRITE] <= since);
             if waiting.is_empty() {
@@ -183,6 +201,7 @@ impl World {
             waiting.iter().for_each(|group| self.count(live[0], *group, None));
             self.run_for(300);
         }
+        self.check_bank(live[0]);
         for class in eventual {
             let members = Vec::from_iter(catalog.placement(class).current.members.iter().map(index));
             if members.iter().all(|node| live.contains(node)) {

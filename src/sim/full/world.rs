@@ -2,6 +2,7 @@
 //!
 //! One thread, one queue of what is going to happen, virtual time that jumps from one event to the next.
 
+use super::bank::Bank;
 use super::checks::{Checks, Lies};
 use super::client::{Account, Client};
 use super::counters::Counters;
@@ -235,6 +236,7 @@ pub struct World {
     pub(super) messages: Messages,
     pub(super) calls: Calls,
     pub(super) counters: Counters,
+    pub(super) bank: Bank,
     pub(super) eventual: Eventual,
     pub(super) regions: Regions,
     pub(super) clients: Vec<Client>,
@@ -324,6 +326,7 @@ impl World {
             messages: Messages::default(),
             calls: Calls::default(),
             counters: Counters::default(),
+            bank: Bank::default(),
             eventual: Eventual::default(),
             regions: Regions::default(),
             clients: (0..swarm.clients).map(Client::new).collect(),

@@ -182,7 +182,7 @@ impl World {
         false
     }
 
-    /// Whether a Paxos core has taken a request that it may still propose. It would change the quorums after the final partition.
+    /// Whether a core has taken a request that it may still propose. It would change the quorums after the final partition.
     fn has_pending_change(&self) -> bool {
         let now = self.configuration();
         let probe = Amendment::immediate(ClusterId::default(), now.change_to(now.target())).batch(1);
@@ -195,8 +195,8 @@ impl World {
         self.until_restarted();
         let all = self.groups[FIRST].members.0 >> 1;
         self.until(FIRST, all, "members do not come to one configuration", |world| {
-            if world.swarm.common.protocol.is_paxos()
-                && (!world.overwrite_open_slots() || world.has_pending_change())
+            if (world.swarm.common.protocol.is_paxos() && !world.overwrite_open_slots())
+                || world.has_pending_change()
             {
                 return false;
             }

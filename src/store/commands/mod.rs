@@ -7,12 +7,14 @@
 
 #[cfg(feature = "canaries")]
 pub(crate) mod canary;
+pub(crate) mod carry;
 pub(crate) mod channels;
 pub(crate) mod execute;
 pub(crate) mod expiry;
 pub(crate) mod keys;
 pub(crate) mod memory;
 pub(crate) mod reply;
+pub(crate) mod resize;
 pub(crate) mod scan;
 pub(crate) mod scripts;
 pub(crate) mod search;

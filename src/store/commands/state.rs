@@ -57,6 +57,31 @@ pub(crate) struct State {
     pub search: super::search::Search,
     /// The rules of the running command's user. No part of the state.
     pub access: super::system::acl::Access,
+    /// How the running commands belong to a transaction across partitions. No part of the state.
+    pub mode: Mode,
+    /// Set while this replica copies the group for a resize. No part of the state.
+    pub source: Option<Box<super::resize::source::Source>>,
+    /// Whether a resize has yet to fill the group. It is a function of the records.
+    pub is_importing: bool,
+}
+
+/// What the commands of a transaction across partitions do differently.
+#[derive(Default)]
+pub(crate) enum Mode {
+    /// They belong to none.
+    #[default]
+    Whole,
+    /// `EXEC` only tells whether it would run.
+    Check,
+    /// `EXEC` has passed that check, and must run because other partitions do.
+    Admitted,
+    /// The same, but `JSON.MSET` stores nothing.
+    Rehearsal,
+    /// `ONCE` only repeats a recorded reply.
+    LookUp,
+    /// `ONCE` records this reply instead of running its command.
+    Record(Vec<u8>),
+    Script(Box<super::scripts::Replay>),
 }
 
 impl State {
@@ -74,13 +99,18 @@ impl State {
     pub fn measure(&self, work: u64) {
         self.measured.set(self.measured.get().saturating_add(work));
     }
-    /// Removes up to `count` expired records.
-    pub fn purge(&mut self, count: usize) {
+    /// Removes up to `count` records that had expired at `time`.
+    pub fn purge(&mut self, time: Stamp, count: usize) {
         if self.crdt.is_some() {
             return super::types::crdt::purge(self, count);
         }
-        let events = &mut self.events;
-        self.table.purge(self.now, count, |key| record(events, Class::Expired, "expired", key));
+        let State { events, routing, table, .. } = self;
+        // The groups that replace a frozen one report its keys.
+        table.purge(time, count, |key| {
+            if !routing.is_frozen() {
+                record(events, Class::Expired, "expired", key)
+            }
+        });
     }
     /// Whether the command could take the records past their bound: the same at every replica, for it follows from state and entry alone.
     #[inline(always)]

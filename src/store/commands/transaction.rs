@@ -2,8 +2,9 @@
 
 use super::execute::{answer_counted, write_error};
 use super::reply::Reply;
-use super::state::State;
-use super::types::blob::collect;
+use super::state::{Mode, State};
+use super::system::named::records;
+use super::types::blob::{self, collect};
 use super::types::strings::next;
 use super::work::{self, Cost};
 use crate::error::{CommandError, Outcome};
@@ -38,6 +39,7 @@ pub(crate) fn exec(state: &mut State, command: &Command<'_>, mut replies: Option
     if let Some(replies) = &mut replies {
         let mut out = Writer::new(&mut replies.bytes, Version::of_flags(command.flags));
         match &admitted {
+            Ok(Some(_)) if matches!(state.mode, Mode::Check) => return out.ok(),
             Ok(Some(steps)) => out.array(steps.clone().count()),
             Ok(None) => out.null_array(),
             // Clients retry on this code, and would not on EXECABORT.
@@ -65,17 +67,33 @@ pub(crate) fn exec(state: &mut State, command: &Command<'_>, mut replies: Option
     state.memory_max = memory_max;
 }
 
-/// The steps to run, or `None` if a watched key has changed. The watch ends either way.
+/// The steps to run, or `None` if a watched key has changed. Except in a check, the watch ends either way.
 fn admit<'a>(state: &mut State, mut args: Args<'a>) -> Result<Option<Frames<'a>>, CommandError> {
     let ticket = Ticket::decode(next(&mut args)?).ok_or(CommandError::Syntax)?;
     let steps = Frames::new(next(&mut args)?);
-    let is_unchanged = ticket.token == 0 || state.table.watches_mut().redeem(state.origin, ticket, state.now);
+    let is_check = matches!(state.mode, Mode::Check);
+    let is_unchanged = match ticket.token {
+        0 => true,
+        _ if is_check => state.table.watches().holds(state.origin, ticket, state.now),
+        _ => state.table.watches_mut().redeem(state.origin, ticket, state.now),
+    };
+    if matches!(state.mode, Mode::Admitted | Mode::Rehearsal) {
+        // The commands of other clients in this entry must not cut it short.
+        state.work = 0;
+        return Ok(Some(steps));
+    }
     let mut unchecked = steps.clone();
     for step in unchecked.by_ref().filter(|step| !matches!(step.opcode, LITERAL | TIME)) {
         match step.command_at(state.level) {
             None => return Err(CommandError::UnknownOpcode { opcode: step.opcode, level: state.level }),
             Some(Command { op: Op::Watch | Op::Exec | Op::Once, .. }) => return Err(CommandError::Syntax),
             Some(command) if command.op.is_internal() => return Err(CommandError::Syntax),
+            // These would refuse one partition's share of a command.
+            Some(command) if is_check => {
+                state.routing.admit(&command)?;
+                records::admit(state, &command)?;
+                blob::admit(state, &command)?;
+            }
             Some(command) => state.routing.admit(&command)?,
         }
     }

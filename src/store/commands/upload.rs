@@ -77,6 +77,24 @@ fn add_chunk(state: &mut State, key: &[u8], index: usize, bytes: &[u8]) -> Outco
     Ok(())
 }
 
+/// Stages a chunk of a transaction's message. A full store takes it too, because the transaction may have begun elsewhere.
+pub(crate) fn add_to_message(state: &mut State, id: &[u8], index: u32, bytes: &[u8]) -> Outcome {
+    let (key, memory_max) = (key_of(state, id)?, std::mem::take(&mut state.memory_max));
+    let outcome = add_chunk(state, &key, index as usize, bytes);
+    state.memory_max = memory_max;
+    outcome
+}
+
+/// Ends the upload of such a message, and returns its bytes.
+pub(crate) fn take_message(state: &mut State, id: &[u8]) -> Option<Vec<u8>> {
+    let key = key_of(state, id).ok()?;
+    let upload =
+        Reference::parse(state.look_string(&key).ok()??).filter(|it| it.len() <= STAGED_COMMAND_BYTES_MAX)?;
+    let message = blob::pieces(&state.table, upload.whole())?.concat();
+    state.remove(&key);
+    Some(message)
+}
+
 /// STAGED upload body fingerprint: runs the command and appends its reply, like `execute`.
 #[inline(never)]
 pub(crate) fn run(state: &mut State, staged: &Command<'_>, replies: Option<&mut Replies>) {

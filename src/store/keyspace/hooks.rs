@@ -1,13 +1,14 @@
 //! What the apply agent connects to a keyspace, and the work that it drives between entries.
 
 use super::Keyspace;
+use crate::commands::resize::source::{self, CopyOrder, CopyStep};
 use crate::commands::search::Budget;
 use crate::commands::search::prepare::{BYTES_PER_NANOSECOND, BatchKind, Prepared, prepare};
 use crate::commands::state::State;
 use crate::commands::system::acl::publish;
 use crate::commands::types::crdt::Statistics;
 use crate::snapshot::export::{ExportStep, begin, step};
-use quorate_core::machine::Sessions;
+use quorate_core::machine::{Sessions, StateMachine};
 use quorate_core::wire::crdt::Packets;
 use quorate_core::wire::hop::SnapshotId;
 use quorate_learn::detect::{self, Queue};
@@ -100,5 +101,21 @@ impl Keyspace {
     /// Ends the export, complete or not.
     pub fn end_export(&mut self) {
         self.state.table.replace_export(None);
+    }
+}
+
+#[doc(hidden)]
+impl Keyspace {
+    /// Begins to copy the group for a resize, or with `None` ends that.
+    pub fn set_copy(&mut self, order: Option<CopyOrder>) {
+        match order {
+            Some(order) => source::begin(&mut self.state, order),
+            None => source::end(&mut self.state),
+        }
+    }
+    /// Copies about one piece.
+    pub fn copy_step(&mut self) -> CopyStep {
+        // The records are consistent only between entries.
+        if self.has_work() { CopyStep::Pending } else { source::step(&mut self.state) }
     }
 }

@@ -1,6 +1,7 @@
 //! The Redis keyspace as a state machine: [`Keyspace`] executes commands, and saves, restores and hashes its records and watches.
 
 pub(crate) mod hooks;
+mod participant;
 pub mod transfer;
 
 use super::error::CommandError;
@@ -25,14 +26,16 @@ use crate::table::format::{self, Header};
 use crate::table::prefetch::Commands;
 use crate::table::saving::Saving;
 use bytes::Bytes;
+use participant::{Announce, Parts};
 use quorate_core::base::bounds::Bounds;
 use quorate_core::base::{Digest, Origin, Prng, Stamp, level};
 use quorate_core::catalog::{Catalog, Class};
+use quorate_core::crypto::VerifyingKey;
 use quorate_core::machine::sessions::SectionLengths;
 use quorate_core::machine::{Context, Digestible, Replies, Sessions, StateMachine};
 use quorate_core::wire::hop::SnapshotId;
 use quorate_resp::Op;
-use quorate_resp::batch::Command;
+use quorate_resp::batch::{Command, Frames};
 use std::sync::Arc;
 
 /// Expired keys that an entry frees, in addition to as many as its commands can create. The rest stay invisible until later entries.
@@ -49,6 +52,12 @@ pub struct Keyspace {
     authority: Option<Authority>,
     /// The digest of the sessions, watches and routing, for the digest in progress.
     head_digest: Digest,
+    /// The operator's key that is in force for the running entry, if the group's members name one.
+    operator: Option<VerifyingKey>,
+    parts: Parts,
+    /// The time of the running entry, which commands do not see while a resize fills the group.
+    log_time: Stamp,
+    announcement: Option<(Announce, Option<Arc<()>>)>,
 }
 
 impl Keyspace {
@@ -76,8 +85,20 @@ impl Keyspace {
             models: Default::default(),
             search: Default::default(),
             access: Default::default(),
+            mode: Default::default(),
+            source: None,
+            is_importing: false,
         };
-        Keyspace { options, state, authority: None, head_digest: Digest::default() }
+        Keyspace {
+            options,
+            state,
+            authority: None,
+            head_digest: Digest::default(),
+            operator: None,
+            parts: Parts::default(),
+            log_time: Stamp::ZERO,
+            announcement: None,
+        }
     }
     /// See [`Store::of_class`](super::Store::of_class).
     pub(crate) fn join_class(&mut self, genesis: &Catalog, class: &Class) {
@@ -129,6 +150,89 @@ impl Keyspace {
     /// Panics when an invariant does not hold.
     pub(crate) fn check(&self) {
         self.state.table.check();
+        assert_eq!(self.parts, Parts::load(&self.state));
+    }
+
+    #[inline(never)]
+    fn run_entry(&mut self, batch: &[u8], mut replies: Option<&mut Replies>) {
+        if self.state.crdt.is_some()
+            && crdt::apply_internal(&mut self.state, batch, true, replies.as_deref_mut())
+        {
+            return;
+        }
+        if let Some(frame) = catalog::only_in(batch, self.state.level) {
+            let in_force =
+                |first: Authority| Authority { operator: self.operator.or(first.operator), ..first };
+            let (group, authority) = (self.options.group, self.authority.map(in_force));
+            let was_importing = self.state.is_importing;
+            Internal { frame, group, authority, may_write: true }.execute(&mut self.state, replies);
+            if was_importing && !self.state.is_importing {
+                self.state.now = self.log_time;
+            }
+            return;
+        }
+        if let Some(frame) = audit::commands::only_in(batch, self.state.level) {
+            return audit::commands::execute(&mut self.state, frame, true, replies);
+        }
+        search::begin_entry(&mut self.state, batch);
+        let mut commands = Commands::of(batch, replies.is_some());
+        let mut has_deferred = false;
+        while let Some(command) = self.next_command(&mut commands, true, replies.as_deref_mut()) {
+            if command.op == Op::Scope {
+                let next = self.next_command(&mut commands, true, replies.as_deref_mut());
+                acl::scope::run(&mut self.state, (&command, next), Some(batch), replies.as_deref_mut());
+            } else if !execute_plain_set(&mut self.state, &command, commands.slot(), replies.as_deref_mut())
+                && (replies.is_some() || !command.op.is_read())
+            {
+                if command.op == Op::Deferred && !std::mem::replace(&mut has_deferred, true) {
+                    acl::scope::track_quotas(&mut self.state, batch);
+                }
+                execute(&mut self.state, &command, replies.as_deref_mut());
+            }
+            collect::after_command(&mut self.state);
+        }
+        commands.finish(&mut self.state.table);
+        crdt::end_entry(&mut self.state);
+        self.end_entry();
+    }
+
+    #[inline]
+    fn end_entry(&mut self) {
+        pages::step(&mut self.state.table);
+        collect::step(&mut self.state);
+    }
+
+    #[inline(never)]
+    fn run_reads(&mut self, batch: &[u8], replies: &mut Replies) {
+        let level = self.state.level;
+        if self.state.crdt.is_some() && crdt::apply_internal(&mut self.state, batch, false, Some(replies)) {
+            return;
+        }
+        if let Some(frame) = catalog::only_in(batch, level) {
+            let command =
+                Internal { frame, group: self.options.group, authority: self.authority, may_write: false };
+            return command.execute(&mut self.state, Some(replies));
+        }
+        if let Some(frame) = audit::commands::only_in(batch, level) {
+            return audit::commands::execute(&mut self.state, frame, false, Some(replies));
+        }
+        if self.state.is_importing {
+            // Only a stale read can get here, and this state was never the class's.
+            return Frames::new(batch).for_each(|_| refuse(replies, &self.state.routing.frozen_error()));
+        }
+        self.state.search.begin_read();
+        let mut reads = Commands::of(batch, true);
+        while let Some(command) = self.next_command(&mut reads, false, Some(replies)) {
+            if command.op == Op::Scope {
+                let next = self.next_command(&mut reads, false, Some(replies));
+                acl::scope::run(&mut self.state, (&command, next), None, Some(replies));
+            } else if command.op.is_read() {
+                execute(&mut self.state, &command, Some(replies));
+            } else {
+                refuse(replies, &CommandError::WriteAmongReads(command.op.name()));
+            }
+        }
+        reads.finish(&mut self.state.table);
     }
 
     /// The next command that the feature level allows. At level 1 any other ends the batch, as it does on replicas of release 0.1.0.
@@ -163,7 +267,7 @@ impl StateMachine for Keyspace {
     type Restore = Loader;
     type Error = Damage;
 
-    fn apply(&mut self, batch: &[u8], context: &Context, mut replies: Option<&mut Replies>) {
+    fn apply(&mut self, batch: &[u8], context: &Context, replies: Option<&mut Replies>) {
         // Replicas compare their replies, so random choices must be a function of the log too.
         self.state.prng = Prng::from_seed(context.slot.0);
         self.state.write_prng = Prng::from_seed(!context.slot.0);
@@ -171,68 +275,12 @@ impl StateMachine for Keyspace {
         self.state.level = context.level;
         self.state.origin = context.origin;
         (self.state.work, self.state.named_reply_bytes) = (0, 0);
-        if self.state.crdt.is_some()
-            && crdt::apply_internal(&mut self.state, batch, true, replies.as_deref_mut())
-        {
-            return;
-        }
-        if let Some(frame) = catalog::only_in(batch, context.level) {
-            let in_force =
-                |first: Authority| Authority { operator: context.operator.or(first.operator), ..first };
-            let (group, authority) = (self.options.group, self.authority.map(in_force));
-            return Internal { frame, group, authority, may_write: true }.execute(&mut self.state, replies);
-        }
-        if let Some(frame) = audit::commands::only_in(batch, context.level) {
-            return audit::commands::execute(&mut self.state, frame, true, replies);
-        }
-        search::begin_entry(&mut self.state, batch);
-        let mut commands = Commands::of(batch, replies.is_some());
-        let mut has_deferred = false;
-        while let Some(command) = self.next_command(&mut commands, true, replies.as_deref_mut()) {
-            if command.op == Op::Scope {
-                let next = self.next_command(&mut commands, true, replies.as_deref_mut());
-                acl::scope::run(&mut self.state, (&command, next), Some(batch), replies.as_deref_mut());
-            } else if !execute_plain_set(&mut self.state, &command, commands.slot(), replies.as_deref_mut())
-                && (replies.is_some() || !command.op.is_read())
-            {
-                if command.op == Op::Deferred && !std::mem::replace(&mut has_deferred, true) {
-                    acl::scope::track_quotas(&mut self.state, batch);
-                }
-                execute(&mut self.state, &command, replies.as_deref_mut());
-            }
-            collect::after_command(&mut self.state);
-        }
-        commands.finish(&mut self.state.table);
-        crdt::end_entry(&mut self.state);
-        pages::step(&mut self.state.table);
-        collect::step(&mut self.state);
+        self.operator = context.operator;
+        self.run_guarded(batch, true, replies);
     }
     fn query(&mut self, batch: &[u8], level: u64, replies: &mut Replies) {
         self.state.level = level;
-        if self.state.crdt.is_some() && crdt::apply_internal(&mut self.state, batch, false, Some(replies)) {
-            return;
-        }
-        if let Some(frame) = catalog::only_in(batch, level) {
-            let command =
-                Internal { frame, group: self.options.group, authority: self.authority, may_write: false };
-            return command.execute(&mut self.state, Some(replies));
-        }
-        if let Some(frame) = audit::commands::only_in(batch, level) {
-            return audit::commands::execute(&mut self.state, frame, false, Some(replies));
-        }
-        self.state.search.begin_read();
-        let mut reads = Commands::of(batch, true);
-        while let Some(command) = self.next_command(&mut reads, false, Some(replies)) {
-            if command.op == Op::Scope {
-                let next = self.next_command(&mut reads, false, Some(replies));
-                acl::scope::run(&mut self.state, (&command, next), None, Some(replies));
-            } else if command.op.is_read() {
-                execute(&mut self.state, &command, Some(replies));
-            } else {
-                refuse(replies, &CommandError::WriteAmongReads(command.op.name()));
-            }
-        }
-        reads.finish(&mut self.state.table);
+        self.run_guarded(batch, false, Some(replies));
     }
     #[inline]
     fn entry_time(&mut self, previous: Stamp, stamp: Stamp, level: u64) -> Stamp {
@@ -242,12 +290,14 @@ impl StateMachine for Keyspace {
         }
     }
     fn advance(&mut self, now: Stamp, entry_bytes: usize) {
+        self.log_time = now;
+        let now = if self.state.is_importing { Stamp::ZERO } else { now };
         self.state.now = now;
         let count = match entry_bytes {
             0 => PURGED_PER_EMPTY,
             bytes => PURGED_PER_ENTRY + bytes / EXPIRING_BYTES_MIN,
         };
-        self.state.purge(count);
+        self.state.purge(self.parts.frozen_time().unwrap_or(now), count);
         if self.state.search.is_charged {
             self.state.search.charge_changes(&mut self.state.table);
         }
@@ -259,11 +309,19 @@ impl StateMachine for Keyspace {
         if self.state.table.blobs().first_unused().is_some() || self.state.table.pages().has_orphans() {
             return Some(self.state.now);
         }
-        let table = &self.state.table;
+        let table = Some(&self.state.table).filter(|_| !self.state.is_importing)?;
         // The host reads this once per entry, possibly before the entry's work has set the next timer. So a timer that is already due
         // asks for one more entry.
         let timer = table.timers().first().map(|(due, _)| due);
-        table.deadlines().first().map(|(deadline, _)| deadline).into_iter().chain(timer).min()
+        let deadline = table.deadlines().first().map(|(deadline, _)| match self.parts.frozen_time() {
+            // No entry can purge this key yet, but other keys still need time to pass. A long wait gets fewer entries.
+            Some(frozen) if frozen < deadline => {
+                let now = self.state.now.0;
+                deadline.max(Stamp(now.saturating_add((now.saturating_sub(frozen.0) / 100).clamp(1, 50))))
+            }
+            _ => deadline,
+        });
+        deadline.into_iter().chain(timer).min()
     }
     #[inline]
     fn has_work(&self) -> bool {
@@ -325,9 +383,12 @@ impl StateMachine for Keyspace {
         let mut old = std::mem::replace(&mut self.state.table, loader.into_table());
         self.state.table.extents().succeed(old.extents());
         self.state.table.inherit(old);
+        crate::commands::resize::target::reload(&mut self.state);
         crdt::reload(&mut self.state);
         search::reload(&mut self.state);
         acl::publish(&self.state);
+        self.parts = Parts::load(&self.state);
+        self.update_announcement();
     }
     fn discard(&mut self, loader: Loader) {
         self.state.table.inherit(loader.into_table());

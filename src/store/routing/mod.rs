@@ -12,6 +12,8 @@ use crate::error::CommandError;
 use bytes::BufMut;
 use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog, Class};
 use quorate_resp::batch::Command;
+use quorate_resp::command::keys;
+use quorate_resp::coordination::{FROZEN, KEYS_MOVED};
 use std::sync::Arc;
 
 /// The longest encoding. The fences are a part of some catalog.
@@ -26,7 +28,7 @@ pub(crate) const ENCODED_BYTES_MAX: usize = 2 * CATALOG_BYTES_MAX;
 pub(crate) struct Routing {
     /// The version of the catalog that the fences come from.
     pub(crate) version: u64,
-    /// Invariant: sorted, not empty, and none begins with another.
+    /// Invariant: sorted, and none begins with another. The empty one freezes the group.
     pub(crate) fences: Vec<String>,
     /// Invariant: its version is `version`.
     pub(crate) catalog: Option<Arc<Catalog>>,
@@ -45,6 +47,9 @@ impl Routing {
     pub fn has_fences(&self) -> bool {
         !self.fences.is_empty()
     }
+    pub fn is_frozen(&self) -> bool {
+        self.fences.first().is_some_and(String::is_empty)
+    }
     pub fn is_fenced(&self, key: &[u8]) -> bool {
         self.fence_of(key).is_some()
     }
@@ -60,12 +65,22 @@ impl Routing {
 
     #[inline(never)]
     fn admit_keys(&self, command: &Command<'_>) -> Result<(), CommandError> {
+        if self.is_frozen() && (command.op.key_layout() == keys::EVERY || command.keys().next().is_some()) {
+            return Err(self.frozen_error());
+        }
         match command.keys().find_map(|key| self.fence_of(key)) {
             Some(prefix) => {
                 Err(CommandError::Fenced { prefix: prefix.as_bytes().escape_ascii().to_string() })
             }
             None => Ok(()),
         }
+    }
+
+    #[cold]
+    pub fn frozen_error(&self) -> CommandError {
+        let has_no_keys =
+            self.version == 0 || self.catalog().is_some_and(|it| !it.is_owner(it.default_class()));
+        CommandError::text(if has_no_keys { KEYS_MOVED } else { FROZEN })
     }
 
     /// A fence around some key that begins with `prefix`.
@@ -104,7 +119,7 @@ impl Routing {
         let (count, mut rest) = rest.split_first_chunk()?;
         let mut fences = Vec::new();
         for _ in 0..u16::from_le_bytes(*count) {
-            let (length, tail) = rest.split_first().filter(|(length, _)| 0 < **length)?;
+            let (length, tail) = rest.split_first()?;
             let (prefix, tail) = tail.split_at_checked(usize::from(*length))?;
             fences.push(String::from_utf8(prefix.to_vec()).ok()?);
             rest = tail;
@@ -116,6 +131,8 @@ impl Routing {
         (is_valid && !routing.is_empty()).then_some(routing)
     }
 }
+
+pub(crate) const IMPORT: u8 = 239;
 
 pub(crate) const GET: u8 = 240;
 

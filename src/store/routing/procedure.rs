@@ -153,6 +153,14 @@ impl Procedure {
         procedure
     }
 
+    /// Gives these groups their fences of a committed catalog. The finding is `Clear` if all have them.
+    pub fn fence(groups: Range<u32>, catalog: Arc<Catalog>) -> Procedure {
+        let first = (FENCE, batch(FENCE, &[&catalog.encode()]));
+        let mut procedure = Procedure::new(Goal::Single, catalog);
+        procedure.begin_visit(groups, first, None);
+        procedure
+    }
+
     fn new(goal: Goal, current: Arc<Catalog>) -> Procedure {
         let (phase, ready, open) = (Phase::Reading { disputed: None }, VecDeque::new(), BTreeMap::new());
         Procedure {
@@ -263,7 +271,11 @@ impl Procedure {
             (false, true) => (FIND, find_batch(&prefix, 0)),
             (false, false) => return self.prepared(Finding::Clear),
         };
-        self.begin_visit(self.current.parent(&prefix).ids(), first, scan.then_some(prefix));
+        self.begin_visit(
+            self.current.whole(self.current.parent(&prefix)).ids(),
+            first,
+            scan.then_some(prefix),
+        );
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! Converts a snapshot for a new cluster. [`Import`] reads it, and [`Imported`] writes the new one.
 //!
 //! A key's bucket depends on the cluster's id, so every record is placed anew. Sessions, cached replies, the membership, level votes,
-//! watches, fences and the catalog belong to the old cluster and are left out. Hidden records are keys, and stay.
+//! watches, locks, fences and the catalog belong to the old cluster and are left out. Other hidden records are keys, and stay.
 
 use super::digest::{head_digest, state_digest};
 use super::export::{self, ExportStep};
@@ -14,7 +14,7 @@ use crate::table::fields::Fields;
 use crate::table::format::Header;
 use crate::table::hidden::is_hidden;
 use crate::table::record::{Kind, Record};
-use crate::table::{Place, Table};
+use crate::table::{Place, Table, audit};
 use bytes::Bytes;
 use quorate_core::base::{Digest, GroupId, Slot, Stamp, Term};
 use quorate_core::catalog::Router;
@@ -111,6 +111,9 @@ impl Builder<'_> {
         let place = self.state.table.place(key);
         if self.state.table.find(place, key).is_some() {
             return Err(Damage::Malformed { at: 0, what: "a key is stored in two buckets" });
+        }
+        if key.strip_prefix(audit::PREFIX).and_then(<[u8]>::first) == Some(&audit::TRANSACTIONS) {
+            return Ok(None);
         }
         Ok((is_hidden(key) || self.router.group_of(key) == self.state.group).then_some(place))
     }

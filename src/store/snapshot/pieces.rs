@@ -89,10 +89,13 @@ pub fn hash(key: (u64, u64), piece: &[u8]) -> u64 {
     SipHasher13::new_with_keys(key.0, key.1).hash(piece)
 }
 
-/// The bytes as one LZ4 block.
+/// Appends the bytes as one LZ4 block.
 #[inline(never)]
-pub fn compress(bytes: &[u8]) -> Vec<u8> {
-    lz4_flex::block::compress(bytes)
+pub fn compress(bytes: &[u8], out: &mut Vec<u8>) {
+    let start = out.len();
+    out.resize(start + lz4_flex::block::get_maximum_output_size(bytes.len()), 0);
+    let length = lz4_flex::block::compress_into(bytes, &mut out[start..]).expect("the longest output fits");
+    out.truncate(start + length);
 }
 
 /// The length and bucket of the piece that `bytes` begin with, and what follows it. `None` if that takes more bytes.

@@ -37,6 +37,11 @@ struct Segment {
 pub(crate) struct Bucket<'a>(&'a [Record]);
 
 impl<'a> Bucket<'a> {
+    /// At least its length. It reads no slot.
+    #[inline]
+    pub fn capacity(self) -> usize {
+        self.0.len()
+    }
     #[inline]
     pub fn iter(self) -> impl Iterator<Item = &'a Record> {
         self.0.iter().filter(|slot| !slot.is_vacant())
@@ -157,7 +162,9 @@ impl Segment {
     /// Takes the records out of `slots`. Two thirds of the new slots are used, and a segment grows at four fifths.
     fn of(slots: &mut [Record], bits: u32) -> Segment {
         let len = Bucket(slots).len() as u32;
-        let homes = if len == 0 { 0 } else { len + len / 2 + 2 };
+        let wanted = if len == 0 { 0 } else { len + len / 2 + 2 };
+        // Freed arrays of thousands of different sizes would make the allocator search long lists.
+        let homes = wanted - wanted % (wanted.next_power_of_two() / 32).max(1);
         let capacity = if len == 0 { 0 } else { homes as usize + 2 * WINDOW };
         let mut segment = Segment { slots: Vec::with_capacity(capacity), homes, len, bits };
         segment.slots.resize_with(capacity, Record::vacant);

@@ -145,7 +145,7 @@ pub(crate) fn head(header: &Header, sessions: &Sessions, watches: &Watches, rout
 /// Appends a bucket with these records.
 pub(crate) fn bucket(out: &mut impl BufMut, number: u32, records: &mut [&Record]) {
     if !canary::on(Canary::UnorderedBucket) {
-        super::sort_by_key(records);
+        super::key_order::sort(records);
     }
     let header = u128::from(BUCKET) | u128::from(number) << 8 | (records.len() as u128) << 40;
     out.put_slice(&header.to_le_bytes()[..9]);

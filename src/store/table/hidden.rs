@@ -16,7 +16,7 @@ pub(crate) fn is_hidden(key: &[u8]) -> bool {
 }
 
 #[inline]
-fn is_named(key: &[u8]) -> bool {
+pub(crate) fn is_named(key: &[u8]) -> bool {
     key.first_chunk() == Some(PREFIX)
 }
 

@@ -16,6 +16,8 @@ pub(crate) mod extents;
 pub(crate) mod fields;
 pub(crate) mod format;
 pub(crate) mod hidden;
+pub(crate) mod journal;
+mod key_order;
 pub(crate) mod lazy_free;
 mod leaf_hasher;
 pub(crate) mod locator;
@@ -60,12 +62,8 @@ const PURGED_MIN: usize = 64;
 /// The records of a bucket. Their order in it tells of its past, in which replicas with equal states may differ; their replies must not.
 pub(super) fn in_order(bucket: Bucket<'_>) -> Vec<&Record> {
     let mut records: Vec<&Record> = bucket.iter().collect();
-    sort_by_key(&mut records);
+    key_order::sort(&mut records);
     records
-}
-
-fn sort_by_key(records: &mut [&Record]) {
-    records.sort_unstable_by_key(|record| record.key());
 }
 
 /// What keys are hashed with: the same on all replicas, and hard to guess for clients, who could otherwise fill one bucket.
@@ -136,6 +134,8 @@ pub(super) struct Table {
     timers: Timers,
     /// Invariant: lists exactly the pages of collections and their owners.
     pages: pages::Index,
+    /// Set while a resize copies the table. `clear` ends it.
+    pub journal: Option<Box<journal::Journal>>,
 }
 
 impl Table {
@@ -165,6 +165,7 @@ impl Table {
             blobs: Index::default(),
             timers: Timers::default(),
             pages: pages::Index::default(),
+            journal: None,
         }
     }
 
@@ -309,6 +310,9 @@ impl Table {
         let string = self.buckets.in_slot(place, slot).and_then(|record| record.plain_string_mut(key));
         let Some(string) = string.filter(|string| string.len() == value.len()) else { return false };
         string.copy_from_slice(value);
+        if let Some(journal) = &mut self.journal {
+            journal.note(place, key);
+        }
         self.watches.changed(place);
         true
     }
@@ -342,6 +346,9 @@ impl Table {
         self.usage.count(record, -1);
         let result = change(record);
         record.set_place(place);
+        if let Some(journal) = &mut self.journal {
+            journal.note(place, record.key());
+        }
         self.usage.count(record, 1);
         if !(was_plain && record.is_plain()) {
             self.blobs.after_change(references, record);
@@ -399,6 +406,9 @@ impl Table {
         self.watches.changed(place);
         self.changes.note(&record);
         self.hidden.add(&record);
+        if let Some(journal) = &mut self.journal {
+            journal.note_replaced(place, record.key());
+        }
         self.usage.count(&record, 1);
         if let Some(fields) = record.fields_mut() {
             fields.take_changes();
@@ -476,7 +486,7 @@ impl Table {
         self.blobs = Index::default();
         self.timers = Timers::default();
         self.pages = pages::Index::default();
-        (self.len, self.memory) = (0, 0);
+        (self.len, self.memory, self.journal) = (0, 0, None);
     }
     fn clear_each(&mut self) {
         while let Some(at) = self.used.first() {
@@ -639,6 +649,9 @@ impl Table {
         self.changes.note(&record);
         let lengths = record.lengths();
         self.hidden.remove(&record);
+        if let Some(journal) = &mut self.journal {
+            journal.note_replaced(place, record.key());
+        }
         self.usage.count(&record, -1);
         self.blobs.remove(&record);
         self.timers.remove(&record);

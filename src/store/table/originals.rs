@@ -5,6 +5,7 @@
 
 use super::Place;
 use super::bucket::{Bucket, Buckets};
+use super::prefetch::{self, Lines};
 use super::record::Record;
 use smallvec::SmallVec;
 
@@ -51,6 +52,16 @@ impl Originals {
         true
     }
 
+    /// Starts loading what `keep` reads and writes for these buckets.
+    pub fn prefetch(&self, buckets: &[usize]) {
+        let all = buckets.iter().filter_map(|at| self.0.get(*at));
+        prefetch::all(all.clone().map(Lines::of));
+        for Changed { marks, records } in all {
+            Lines::of(&marks[..]).prefetch();
+            records.last().into_iter().for_each(prefetch::word);
+        }
+    }
+
     pub fn take(&mut self, at: usize) -> Changed {
         self.0.get_mut(at).map(std::mem::take).unwrap_or_default()
     }
@@ -64,11 +75,12 @@ impl Originals {
 impl Changed {
     /// The records that `bucket` had before the changes.
     pub fn undo<'a>(&'a self, bucket: Bucket<'a>) -> Records<'a> {
-        let mut records = Records::new();
+        let mut records = Records::with_capacity(bucket.capacity() + self.records.len());
         let unchanged = bucket.iter().filter(|record| self.marks.binary_search(&record.mark()).is_err());
         unchanged.chain(&self.records).for_each(|record| records.push(record));
         if SHORT_MAX < records.len() {
-            super::prefetch::values(&records);
+            // For so many records, `prefetch::all` takes twice as long.
+            records.iter().for_each(|record| record.lines().prefetch());
         }
         records
     }

@@ -217,10 +217,13 @@ fn find(table: &Table, places: &[Place], found: &mut [Found; GROUP_LEN]) {
     if table.digesting.waits() {
         let lacks = marked(places, |at| table.digesting.lacks(at));
         lacks.iter().for_each(|at| table.digesting.prefetch(*at));
+        table.digesting.originals.prefetch(&lacks);
         whole(buckets, &mut lacks.into_iter());
     }
     if let Some(saving) = &table.saving {
-        whole(buckets, &mut marked(places, |at| saving.lacks(at)).into_iter());
+        let lacks = marked(places, |at| saving.lacks(at));
+        saving.originals.prefetch(&lacks);
+        whole(buckets, &mut lacks.into_iter());
     }
 }
 
@@ -239,15 +242,11 @@ pub(crate) fn all(ranges: impl Iterator<Item = Lines> + Clone) {
     ranges.for_each(Lines::prefetch);
 }
 
-pub(super) fn values(records: &[&Record]) {
-    all(records.iter().map(|record| record.lines()));
-}
-
 /// Prefetches the records of the first few buckets, which are about to be read whole. A long bucket is enough for a loop of its own.
 pub(crate) fn whole(buckets: &Buckets, numbers: &mut dyn Iterator<Item = usize>) {
     let mut records: SmallVec<[&Record; 4 * GROUP_LEN]> = SmallVec::new();
     for at in numbers.take(GROUP_LEN).filter(|at| is_short(buckets, *at)) {
         buckets.get(at).iter().for_each(|record| records.push(record));
     }
-    values(&records);
+    all(records.iter().map(|record| record.lines()));
 }

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 /// Bytes of a chunk; the last may be shorter.
 pub(crate) const CHUNK_BYTES: usize = 128 << 10;
+const TAKEN_MAX: usize = 16;
 
 /// A snapshot in the making.
 pub(crate) struct Saving {
@@ -25,7 +26,7 @@ pub(crate) struct Saving {
     buckets: usize,
     /// The buckets to be saved, once they are no longer those of the state.
     frozen: Option<Arc<Buckets>>,
-    originals: Originals,
+    pub originals: Originals,
     records: u64,
     memory: u64,
     complete: bool,
@@ -35,6 +36,8 @@ pub(crate) struct Saving {
     chunk_bytes: usize,
     /// Of chunks that were taken.
     taken_bytes: u64,
+    /// The last of them, whose memory is reused. Allocating each in the fragmented heap of a large table took a tenth of a core.
+    taken: VecDeque<Bytes>,
     /// Invariant: of all chunks that were taken; once it is complete, of all.
     hasher: blake3::Hasher,
 }
@@ -58,6 +61,7 @@ impl Saving {
             chunks: VecDeque::new(),
             chunk_bytes: 0,
             taken_bytes: 0,
+            taken: VecDeque::new(),
             hasher: blake3::Hasher::new(),
         }
     }
@@ -119,6 +123,9 @@ impl Saving {
         self.taken_bytes += chunk.len() as u64;
         if !self.complete {
             self.hasher.update(&chunk);
+            if self.taken.len() < TAKEN_MAX {
+                self.taken.push_back(chunk.clone());
+            }
         }
         Some(chunk)
     }
@@ -141,11 +148,9 @@ impl Saving {
         let before = self.out.len();
         format::bucket(&mut self.out, at as u32, &mut records);
         let written = self.out.len() - before;
-        while CHUNK_BYTES <= self.out.len() {
-            self.cut(CHUNK_BYTES);
+        if CHUNK_BYTES <= self.out.len() {
+            self.cut(written);
         }
-        // Growing by itself it would be copied twice.
-        self.out.reserve(CHUNK_BYTES + CHUNK_BYTES / 16 - self.out.len());
         written
     }
     fn finish(&mut self) {
@@ -160,9 +165,23 @@ impl Saving {
         let rest = self.out.split().freeze();
         self.push(rest);
     }
-    fn cut(&mut self, len: usize) {
-        let chunk = self.out.split_to(len).freeze();
-        self.push(chunk);
+    /// Queues the whole chunks, and moves the rest to a buffer that a bucket like the last will not outgrow.
+    fn cut(&mut self, bucket_bytes: usize) {
+        while CHUNK_BYTES <= self.out.len() {
+            let chunk = self.out.split_to(CHUNK_BYTES).freeze();
+            self.push(chunk);
+        }
+        let is_spare = self.taken.len() == TAKEN_MAX || self.taken.front().is_some_and(Bytes::is_unique);
+        let mut next =
+            is_spare.then(|| self.taken.pop_front()?.try_into_mut().ok()).flatten().unwrap_or_default();
+        next.clear();
+        let capacity =
+            CHUNK_BYTES + (2 * bucket_bytes).next_power_of_two().clamp(CHUNK_BYTES / 16, CHUNK_BYTES / 2);
+        if !next.try_reclaim(capacity) || 2 * CHUNK_BYTES < next.capacity() {
+            next = BytesMut::with_capacity(capacity);
+        }
+        next.put_slice(&self.out);
+        self.out = next;
     }
     fn push(&mut self, chunk: Bytes) {
         self.chunk_bytes += chunk.len();

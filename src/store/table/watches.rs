@@ -107,10 +107,15 @@ impl Watches {
         Ok(())
     }
 
-    /// Ends the connection's watch. True if it is the one that the ticket names and none of its keys has changed or expired.
+    /// Ends the connection's watch, and returns whether it held.
     pub fn redeem(&mut self, origin: Origin, ticket: Ticket, now: Stamp) -> bool {
-        let watch = self.remove(owner(origin, ticket));
-        watch.is_some_and(|watch| {
+        let holds = self.holds(origin, ticket, now);
+        self.remove(owner(origin, ticket));
+        holds
+    }
+    /// Whether the connection's watch is the one that the ticket names, and none of its keys has changed or expired.
+    pub fn holds(&self, origin: Origin, ticket: Ticket, now: Stamp) -> bool {
+        self.by_owner.get(&owner(origin, ticket)).is_some_and(|watch| {
             (watch.boot, watch.token) == (origin.boot, ticket.token) && now < watch.deadline
         })
     }

@@ -17,6 +17,7 @@ mod evidence;
 mod quorum;
 mod reconfiguration;
 mod replies;
+pub(super) mod spacing;
 mod transfer;
 
 pub use crate::wire::bft::{EpochCertificate, NULL, Vote, signed_batch, signed_by_origins};

@@ -154,6 +154,10 @@ impl Checkpointer {
         let previous = std::mem::replace(&mut self.epoch_end, slot);
         let passes = |every: u64| previous.0 / every < slot.0 / every;
         let wants_snapshot = passes(self.options.snapshot_every) || self.options.snapshot_bytes <= self.bytes;
+        let (period, newest) = (self.options.snapshot_every, self.checkpoints.snapshot.0);
+        let is_skipped = wants_snapshot
+            && self.bytes < self.options.snapshot_bytes
+            && self.checkpoints.spacing.skips(Slot(newest - newest % period), slot, period, self.bytes);
         if wants_snapshot || is_boundary {
             self.bytes = 0;
         }
@@ -163,7 +167,7 @@ impl Checkpointer {
             self.checkpoints.request(slot, term, true, out);
             self.announce_if_entered();
         } else if is_current && (wants_snapshot || passes(self.options.checkpoint_every)) {
-            let keep = wants_snapshot && self.checkpoints.may_snapshot();
+            let keep = wants_snapshot && !is_skipped && self.checkpoints.may_snapshot();
             self.checkpoints.request(slot, term, keep, out);
         }
     }
@@ -190,7 +194,10 @@ impl Checkpointer {
     pub fn input<M>(&mut self, now: Instant, input: Input<M>, out: &mut Outbox) {
         match input {
             Input::Digested { slot, digest } => self.digested(slot, digest, out),
-            Input::Snapshotted { slot, .. } => self.checkpoints.snapshotted(slot),
+            Input::Snapshotted { slot, bytes } => {
+                self.checkpoints.spacing.state_bytes = bytes;
+                self.checkpoints.snapshotted(slot);
+            }
             Input::Installed { slot, term, stamp, head, .. } => self.installed((slot, term, stamp), head),
             Input::Wanted { slot, ranges } => self.transfer.download.wanted(now, slot, ranges, out),
             Input::Rewound { slot, next } => self.transfer.download.rewound(now, slot, next, out),

@@ -7,6 +7,7 @@ use super::{NUMBER_MAX, Options, Pbft, Spoken};
 use crate::base::canary::{self, Canary};
 use crate::base::{Arrange, Digest, NodeId, NodeSet, Slot, SortedMap, Stamp, Term, Ticket};
 use crate::crypto::HybridSignature;
+use crate::protocol::bft::spacing::{LONG_LIVED_MAX, Spacing, lifetime_end};
 use crate::protocol::{FaultKind, Outbox, Room, Target};
 use crate::wire::Record;
 use crate::wire::pbft::{Message, NULL, Note, Proof, Vote, signed_checkpoint};
@@ -56,6 +57,7 @@ pub(super) struct Checkpoints {
     trailing: Vec<(Slot, u64)>,
     /// Bytes executed since the last of those, without `bytes`.
     earlier_bytes: u64,
+    spacing: Spacing,
 }
 
 impl Checkpoints {
@@ -78,6 +80,7 @@ impl Checkpoints {
             floor: if snapshot <= stable.slot { snapshot } else { floor },
             trailing: Vec::new(),
             earlier_bytes: 0,
+            spacing: Spacing::default(),
         }
     }
     /// Hashes this part of the abstract state that the model checker compares (`Pbft::outline`).
@@ -129,13 +132,14 @@ impl Checkpoints {
     pub fn stable_snapshot(&self) -> Slot {
         self.trailing.last().map_or(self.floor, |(slot, _)| *slot)
     }
-    /// Everybody makes a snapshot at this slot.
-    pub fn keep(&mut self, slot: Slot) {
+    /// Replicas may take a snapshot at this slot. `period` is `Options::snapshot_every`.
+    pub fn keep(&mut self, slot: Slot, period: u64) {
         self.earlier_bytes += std::mem::take(&mut self.bytes);
         let own = self.own(slot);
         self.kept.entry(slot).or_insert(own);
-        while KEPT_MAX < self.kept.range(..=self.stable.slot).count() {
-            self.kept.pop_first();
+        let oldest = self.kept.range(..=self.stable.slot).nth_back(KEPT_MAX - 1).map(|(slot, _)| *slot);
+        if let Some(oldest) = oldest {
+            self.kept.retain(|slot, _| oldest <= *slot || Some(oldest) < lifetime_end(*slot, period));
         }
     }
     /// Whether everybody makes a snapshot there, if it was not long ago.
@@ -203,9 +207,13 @@ impl Pbft {
         if !(ends_epoch || is_long || slot.0.is_multiple_of(snapshot_every)) {
             return false;
         }
-        self.checkpoints.keep(slot);
+        let Checkpoints { spacing, snapshot, bytes, .. } = &mut self.checkpoints;
+        let may_skip = !is_long && self.room == Room::Enough;
+        let is_skipped = may_skip && spacing.skips(*snapshot, slot, snapshot_every, *bytes);
+        self.checkpoints.keep(slot, snapshot_every);
         // Two are kept, and of these one must be stable, or nobody could be given any.
-        let is_made = ends_epoch || self.checkpoints.asked_snapshot <= self.checkpoints.stable.slot;
+        let is_made =
+            ends_epoch || (!is_skipped && self.checkpoints.asked_snapshot <= self.checkpoints.stable.slot);
         if is_made {
             self.checkpoints.asked_snapshot = slot;
         }
@@ -244,7 +252,7 @@ impl Pbft {
 
     /// States that a replica may speak of.
     fn said_max(&self) -> usize {
-        KEPT_MAX + checkpoints_max(self.options.window, self.options.checkpoint_every)
+        KEPT_MAX + LONG_LIVED_MAX + checkpoints_max(self.options.window, self.options.checkpoint_every)
     }
 
     fn sign_checkpoint(&mut self, vote: Vote) -> HybridSignature {
@@ -417,7 +425,8 @@ impl Pbft {
     }
 
     /// An own snapshot is on stable storage.
-    pub(super) fn snapshotted(&mut self, slot: Slot, out: &mut Outbox) {
+    pub(super) fn snapshotted(&mut self, slot: Slot, bytes: u64, out: &mut Outbox) {
+        self.checkpoints.spacing.state_bytes = bytes;
         self.checkpoints.snapshot = self.checkpoints.snapshot.max(slot);
         self.lower_log(out);
     }

@@ -237,7 +237,7 @@ impl Protocol for Pbft {
                 Some((to, votes)) => self.give_read(to, &votes, found, out),
                 None => self.fetched(job, found, out),
             },
-            Input::Snapshotted { slot, .. } => self.snapshotted(slot, out),
+            Input::Snapshotted { slot, bytes } => self.snapshotted(slot, bytes, out),
             Input::Installed { slot, stamp, head, .. } => {
                 self.installed(now, (slot, stamp), &head, out);
             }

@@ -195,17 +195,17 @@ impl Replay {
     }
 
     /// Those of states that this replica has called its own. `snapshot` is the newest that it has whole.
-    fn checkpoints(&mut self, snapshot: Slot) -> Checkpoints {
+    fn checkpoints(&mut self, snapshot: Slot, period: u64) -> Checkpoints {
         let mut checkpoints = Checkpoints::new(self.stable, snapshot, self.floor);
         for (slot, (digest, kept)) in std::mem::take(&mut self.states) {
             checkpoints.know(Vote { slot, digest }, Stamp::ZERO);
             if kept {
-                checkpoints.keep(slot);
+                checkpoints.keep(slot, period);
             }
         }
         // A crash may have come between the snapshot and the note of its state.
         if snapshot != Slot::ZERO {
-            checkpoints.keep(snapshot);
+            checkpoints.keep(snapshot, period);
         }
         checkpoints.trim();
         checkpoints
@@ -326,7 +326,7 @@ impl Pbft {
         let past = replay.past(decided, &options);
         replay.restore_slots(slot);
         Pbft {
-            checkpoints: replay.checkpoints(slot),
+            checkpoints: replay.checkpoints(slot, options.snapshot_every),
             cluster,
             group,
             me,

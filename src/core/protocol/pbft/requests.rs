@@ -27,7 +27,7 @@ const HEARD_BYTES_MAX: usize = 64 << 20;
 /// So many of them are watched. The time of another begins when one of those before it is gone.
 const WATCHED_MAX: usize = 8;
 
-/// No correct client has more batches open at the primary, nor has a node whose cores are all busy.
+/// No correct client or node has more batches open at the primary: their windows are smaller.
 const MODEST_MAX: usize = 64;
 
 /// So many waiting batches of a node at most are shown to the others at a time,

@@ -123,7 +123,7 @@ impl Pbft {
         }
         head.settled.iter().for_each(|(origin, last)| self.requests.recall(*origin, *last));
         self.checkpoints.know(vote, stamp);
-        self.checkpoints.keep(slot);
+        self.checkpoints.keep(slot, self.options.snapshot_every);
         self.learn_members(now, vote, &head.members, out);
         (self.checkpoints.snapshot, self.checkpoints.asked_snapshot) = (slot, slot);
         let vouched = self.peers.vouched_stable(self.quorum.weak());

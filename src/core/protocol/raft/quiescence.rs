@@ -340,6 +340,10 @@ impl Raft {
         if self.linked.is_none() {
             return false;
         }
+        // The leader may take it for quiescent, and no request for votes would correct that.
+        if let Some(leader) = self.leader.filter(|leader| self.is_linked(*leader) && !self.may_campaign()) {
+            self.signal(leader, Signal::Wake, out);
+        }
         // Even a replica without a majority campaigns once: that tells the members that rely on it that it has no leader.
         let has_campaigned = std::mem::replace(&mut self.quiescence.has_campaigned, true);
         let proxy = self.quiescence.proxy;

@@ -138,7 +138,8 @@ impl Take {
     }
 
     /// Connects it to the exchange, through which it reaches every group of the node.
-    pub fn dispatching(self, dispatcher: Dispatcher) -> Take {
+    pub fn dispatching(mut self, dispatcher: Dispatcher) -> Take {
+        self.desk.has_coordinator = dispatcher.identify(self.desk.view.node, self.desk.view.generation);
         Take { dispatcher, ..self }
     }
 
@@ -566,6 +567,7 @@ impl Take {
     /// Publishes the numbers that concern the whole node.
     fn publish(&mut self) {
         let Desk { fronts, view, counters, groups, shard, draining, .. } = &self.desk;
+        self.desk.publish_pause();
         fronts.publish(*shard, counters.commands, counters.bytes_in);
         // All shards add to the same number.
         if self.open != self.open_published {

@@ -6,6 +6,7 @@ mod cluster_tests;
 mod group_tests;
 mod large_tests;
 mod outage_tests;
+mod partitions;
 mod pubsub_tests;
 mod span_tests;
 

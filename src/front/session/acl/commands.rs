@@ -75,7 +75,12 @@ impl Session {
 
     fn change(&mut self, desk: &mut Desk, name: &str, args: Args, burst: &Burst) -> Result<(), Refusal> {
         let refusal = |error: String| Refusal::Error(error.into());
-        if let Some(error) = desk.groups[FIRST].level_refusal(&format!("acl|{name}"), level::GROUPS) {
+        let needed = if name == "setuser" && args.from(3).any(User::is_order_rule) {
+            level::METERING
+        } else {
+            level::GROUPS
+        };
+        if let Some(error) = desk.groups[FIRST].level_refusal(&format!("acl|{name}"), needed) {
             return Err(refusal(error));
         }
         if CHANGE_BYTES_MAX < args.from(0).map(|arg| arg.len() + 4).sum::<usize>() {

@@ -189,6 +189,7 @@ impl Session {
             identity.account = account.clone();
         }
         (self.authenticated, self.login.account, self.login.meter) = (account.is_some(), account, meter);
+        client::set_relaxed(self, desk, self.chosen_order);
     }
 
     /// For `RESET`.

@@ -131,6 +131,9 @@ impl Session {
                 (Op::Keys | Op::Scan, _) => {
                     routes.router.class_of(&scan::prefix(op, args)).first_group == GROUP_ONE
                 }
+                _ if let Some(key) = op.keys(args.from(1)).next() => {
+                    routes.router.class_of(key).first_group == GROUP_ONE
+                }
                 _ => needs_every_group(op, args),
             });
         let may_be_stale = op.is_read() && self.read_mode.allows_stale() && self.transaction.is_none();

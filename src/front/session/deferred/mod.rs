@@ -8,6 +8,7 @@ use super::local::staleness::LastRead;
 use super::route::{CROSS_KEYS, Target, owner};
 use super::{Burst, Desk, REMOVED, Session, Stop, Taken, wrong_number};
 use crate::arguments::Args;
+use crate::batching::lane::Lane;
 use crate::batching::reply_size::batch_bytes;
 use crate::shared::partition::{Request, Responder, Response, Write};
 use quorate_resp::command::{Command, Flags, Kind, Local};
@@ -103,7 +104,10 @@ impl Session {
         if !self.partition.defers || !is_write || has_begun || op == Op::Exec && self.transaction.is_none() {
             return None;
         }
-        let target = if op == Op::Once { Target::Several } else { self.route(desk, op, args) };
+        let target = match if op == Op::Once { Target::Several } else { self.route(desk, op, args) } {
+            Target::Group(handle) if Lane::of(desk.groups[handle].id).is_some() => Target::Several,
+            target => target,
+        };
         let is_committed = self.partition.committed_at == Some(self.planned);
         let error = match target {
             Target::Group(handle) if !is_committed && !must_queue(desk, handle) => return None,

@@ -4,6 +4,7 @@ use super::{compose, integer, other_subcommand, read_mode, staleness};
 use crate::arguments::Args;
 use crate::session::{Desk, Identity, Replies, Session, deferred, wrong_number};
 use quorate_core::base::{ReadMode, SortedSet};
+use quorate_resp::acl::DEFAULT;
 use quorate_resp::acl::categories::subcommand;
 use quorate_resp::reply::Version;
 use std::fmt::Write;
@@ -25,9 +26,11 @@ pub(crate) fn set_name(session: &Session, desk: &mut Desk, name: &[u8]) -> Resul
     Ok(())
 }
 
-/// Sets whether the connection's commands may overtake its earlier ones for other groups.
-pub(crate) fn set_relaxed(session: &mut Session, desk: &mut Desk, is_relaxed: bool) {
-    session.sequence.is_relaxed = is_relaxed;
+/// Sets whether the connection's commands may overtake its earlier ones for other groups. With `None`, its user decides.
+pub(crate) fn set_relaxed(session: &mut Session, desk: &mut Desk, chosen: Option<bool>) {
+    let mut accounts = session.login.account.iter().chain(desk.access.table.users.get(DEFAULT));
+    let is_relaxed = chosen.or_else(|| accounts.find_map(|account| account.user.is_relaxed)) == Some(true);
+    (session.chosen_order, session.sequence.is_relaxed) = (chosen, is_relaxed);
     if let Some(identity) = identity(session, desk) {
         identity.is_relaxed = is_relaxed;
     }
@@ -81,7 +84,7 @@ pub(crate) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
         if !args.is(2, "RELAXED") && !args.is(2, "STRICT") {
             return session.error(desk, "ERR syntax error; use CLIENT ORDER STRICT or CLIENT ORDER RELAXED");
         }
-        set_relaxed(session, desk, args.is(2, "RELAXED"));
+        set_relaxed(session, desk, Some(args.is(2, "RELAXED")));
         session.reply(desk, |out| out.ok());
     } else if args.is(1, "NO-EVICT") || args.is(1, "NO-TOUCH") {
         let known = args.is(2, "ON") || args.is(2, "OFF");

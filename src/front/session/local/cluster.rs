@@ -7,7 +7,7 @@ use super::{compose, other_subcommand};
 use crate::arguments::Args;
 use crate::session::{Desk, Session, wrong_number};
 use crate::shared::view::{Member, View};
-use quorate_core::base::{GROUP_ONE, NodeId, NodeSet, SortedMap};
+use quorate_core::base::{NodeId, NodeSet, SortedMap};
 use quorate_core::catalog::{SLOTS, key_slot};
 use quorate_resp::reply::Writer;
 use std::fmt::Write;
@@ -73,8 +73,8 @@ impl<'a> Topology<'a> {
         let partitions = match desk.groups.routes() {
             None => vec![partition(0..=SLOTS - 1, view.facts.leader.get())],
             Some(routes) => {
-                let class = routes.router.catalog().default_class();
-                let groups = routes.groups.range(GROUP_ONE..).take(class.partitions as usize);
+                let class = routes.router.class_of(b"");
+                let groups = routes.groups.range(class.first_group..).take(class.partitions as usize);
                 groups.map(|(id, group)| partition(class.slots(*id), group.leader.get())).collect()
             }
         };

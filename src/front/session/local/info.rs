@@ -81,14 +81,14 @@ fn clients(desk: &Desk) -> String {
 /// Adds up a number over the groups of which this node has a replica.
 fn sum(desk: &Desk, number: impl Fn(&GroupView) -> u64) -> u64 {
     desk.groups
-        .views()
+        .serving_views()
         .filter(|group| group.is_member)
         .map(|group| number(group))
         .fold(0, u64::saturating_add)
 }
 
 fn memory(desk: &Desk) -> String {
-    let is_limited = desk.groups.views().all(|group| !group.is_member || group.memory_max != 0);
+    let is_limited = desk.groups.serving_views().all(|group| !group.is_member || group.memory_max != 0);
     lines(&[
         ("used_memory", sum(desk, |group| group.extent.memory.get()).to_string()),
         ("maxmemory", if is_limited { sum(desk, |group| group.memory_max) } else { 0 }.to_string()),

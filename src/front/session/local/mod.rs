@@ -236,7 +236,7 @@ fn reset(session: &mut Session, desk: &mut Desk) {
     session.unsubscribe_all(desk);
     session.version = Version::Resp2;
     session.replies = Replies::On;
-    client::set_relaxed(session, desk, false);
+    client::set_relaxed(session, desk, None);
     read_mode::set(session, desk, Default::default());
     session.set_deferring(false);
     session.log_out(desk);

@@ -5,7 +5,7 @@
 //! node before `EXEC`, so one that is refused or discarded has no effect. The store keeps the watched keys; a connection only keeps the token
 //! of its last `WATCH`.
 //!
-//! A transaction runs in one group: that of its watched keys and queued commands, or group 1 if it has no keys.
+//! A transaction runs in the group of its watched keys and queued commands, in group 1 if it has no keys, or in a lane (`partitions`).
 
 use super::acl::commands::is_change;
 use super::groups::{FIRST, Handle};
@@ -15,6 +15,7 @@ use super::upload::is_large;
 use super::{Burst, Desk, OUT_OF_MEMORY, Refusal, Session, Stop, Submission, Taken};
 use crate::arguments::Args;
 use crate::batching::gather::Cost;
+use crate::batching::lane::Lane;
 use crate::batching::reply_size::{self, Largest, batch_bytes};
 use quorate_core::base::{GroupId, Number, level};
 use quorate_core::limits::{ARGUMENTS_MAX, BATCH_BYTES_MAX, REPLY_BYTES_MAX};
@@ -107,23 +108,29 @@ impl Session {
     }
 
     /// The group to which the watched keys and the queued commands bind the transaction. Fails if new routes have separated them.
-    pub(crate) fn transaction_group(&mut self, desk: &Desk) -> Result<Option<GroupId>, &'static str> {
+    pub(crate) fn transaction_group(&mut self, desk: &mut Desk) -> Result<Option<GroupId>, &'static str> {
         let version = desk.groups.version();
         let watched =
             self.watched.filter(|(_, at)| self.watch != 0 && *at == version).map(|(group, _)| group);
-        let (Some(Transaction::Open(queue)), Some(routes)) = (&mut self.transaction, desk.groups.routes())
-        else {
-            return Ok(watched);
-        };
-        if queue.version != version {
-            let mut groups = Frames::new(&queue.steps)
+        let Some(Transaction::Open(queue)) = &mut self.transaction else { return Ok(watched) };
+        if queue.version != version
+            && let Some(routes) = desk.groups.routes().cloned()
+        {
+            let mut bound = None;
+            for step in Frames::new(&queue.steps)
                 .filter_map(|step| step.command().filter(|step| step.op.group() != Group::Pubsub))
-                .map(|step| owner(&routes.router, step.op, step.args()));
-            let first = groups.next();
-            if first.is_some_and(|first| first.is_none() || groups.any(|other| other != first)) {
-                return Err(CROSS_TRANSACTION);
+            {
+                let group = match owner(&routes.router, step.op, step.args()) {
+                    None => desk.lane_for(step.op, &Vec::from_iter(step.args()))?,
+                    group => group,
+                };
+                bound = Some(
+                    group
+                        .and_then(|group| desk.join(bound.unwrap_or(group), group))
+                        .ok_or(CROSS_TRANSACTION)?,
+                );
             }
-            (queue.group, queue.version) = (first.flatten(), version);
+            (queue.group, queue.version) = (bound, version);
         }
         Ok(queue.group.or(watched))
     }
@@ -299,10 +306,17 @@ impl Session {
         }
         self.check_watched_group(desk);
         let ticket = self.ticket(desk, self.watch).encode();
-        let bytes = EXEC_OVERHEAD + queue.steps.len();
-        let cost = cost(&mut desk.groups[handle].largest, &queue.steps);
+        let id = desk.groups[handle].id;
+        let watches = Lane::of(id).map(|_| self.watched_partitions(desk, id));
+        let bytes = EXEC_OVERHEAD + queue.steps.len() + watches.as_ref().map_or(0, Vec::len);
+        let (handle, cost) = if watches.is_some() {
+            let (lane, reply) = desk.plan_exec(handle, &queue.steps, self.watch != 0 || name.is_some());
+            (lane, Cost { growth: 0, reply })
+        } else {
+            (handle, cost(&mut desk.groups[handle].largest, &queue.steps))
+        };
         let exec = Submission { handle, op: Op::Exec, bytes, cost, is_part: false };
-        let args = [&ticket[..], &queue.steps].into_iter();
+        let args = [watches.as_deref().unwrap_or(&ticket), &queue.steps].into_iter();
         let submitted = match name {
             Some(name) => self.submit_as(desk, name, exec, args, burst),
             None => self.submit(desk, exec, args, burst),
@@ -319,14 +333,17 @@ impl Session {
     }
 
     /// A group sees all front ends of a node as one, so the connection's index includes the shard.
-    fn ticket(&self, desk: &Desk, token: u64) -> Ticket {
+    pub(super) fn ticket(&self, desk: &Desk, token: u64) -> Ticket {
         Ticket { connection: u32::from(desk.shard) << 24 | self.seat, token }
     }
 
     pub(crate) fn watch(&mut self, desk: &mut Desk, handle: Handle, args: Args, burst: &Burst) -> Taken {
         self.check_watched_group(desk);
         let token = desk.watches + 1;
-        let tickets = self.ticket(desk, token).encode_after(self.watch);
+        let (tickets, watches) = match desk.groups[handle].lane {
+            Some(_) => self.extend_watches(desk, token, &Vec::from_iter(args.from(1))),
+            None => (self.ticket(desk, token).encode_after(self.watch).to_vec(), Vec::new()),
+        };
         let arguments = once(&tickets[..]).chain(args.from(1).map(|key| -> &[u8] { key }));
         let cost = Cost { growth: 0, reply: reply_size::SMALL_BYTES };
         let bytes = batch_bytes(arguments.clone());
@@ -343,8 +360,13 @@ impl Session {
                 Err(Refusal::Wait(stop)) => return Taken::Not(stop),
             }
         }
+        let (group, earlier) = (desk.groups[handle].id, self.watched.filter(|_| self.watch != 0));
         (desk.watches, self.watch) = (token, token);
-        self.watched = Some((desk.groups[handle].id, desk.groups.version()));
+        self.partitions.watches.extend(watches.into_iter().map(|(group, locks)| (group, (token, locks))));
+        self.watched = Some((
+            earlier.and_then(|(bound, _)| desk.join(bound, group)).unwrap_or(group),
+            desk.groups.version(),
+        ));
         Taken::Yes
     }
 }

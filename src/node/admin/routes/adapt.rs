@@ -41,7 +41,7 @@ fn show(context: &Context, directory: &Directory) -> Value {
     json!({
         "node": config.member_id().get(),
         "parts": { "timeouts": adapt.timeouts, "leaders": adapt.leaders, "reads": adapt.reads, "batching": adapt.batching, "protocol": adapt.protocol },
-        "classes": groups.catalog.active().map(class).collect::<Vec<_>>(),
+        "classes": groups.catalog.active().filter(|it| groups.catalog.named(&it.name) == Some(it)).map(class).collect::<Vec<_>>(),
         "permit": *lock(&context.status.adapt.permit),
     })
 }

@@ -7,14 +7,17 @@ use crate::control::backup::protocol::{
     CaptureRequest, Fingerprinting, Frame, GROUPS_PER_REQUEST_MAX, PAYLOAD_BYTES_MAX, Role, Survey,
     SurveyReply,
 };
-use crate::groups::Group;
 use crate::groups::captures::{Capture, Captures, Marker, Piece};
+use crate::groups::{Directory, Group};
 use crate::probe::GroupAccess;
 use crate::sync::bell::once;
 use crate::sync::env;
-use quorate_core::base::{Arrange, Digest, GROUP_ONE, GroupId, Number};
+use quorate_core::base::canary::{self, Canary};
+use quorate_core::base::{Arrange, Digest, GROUP_ONE, GroupId, Number, level};
 use quorate_core::wire::hop::Failure;
 use quorate_front::shared::caller::Caller;
+use quorate_front::shared::transactions::Lane;
+use quorate_resp::coordination::is_transactional;
 use quorate_runtime::http::message::{Request, Response};
 use std::io;
 use std::sync::Arc;
@@ -28,8 +31,11 @@ const SUBMIT_FOR: Duration = Duration::from_secs(8);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// A capture ends when no marker has executed or the client has read nothing for this long. It holds memory until then.
 const STALL_MAX: Duration = Duration::from_secs(60);
+/// The same while the client may be reading the other partitions of a class from other nodes.
+const QUEUED_MAX: Duration = Duration::from_secs(3600);
 const ALIVE_EVERY: Duration = Duration::from_secs(1);
 const POLL_PAUSE: Duration = Duration::from_millis(1);
+const NO_DATA: &str = "this node does not hold the group's data";
 const REPAIRING: &str = "is being repaired on this node";
 
 fn access(context: &Context) -> Result<&GroupAccess, Response> {
@@ -64,6 +70,18 @@ pub(in crate::admin) async fn survey(context: &Context) -> Response {
     }
 }
 
+/// `POST /backup/barrier?class=ID`: sends the marker in the body to the captures that `?wait` for it.
+pub(in crate::admin) async fn barrier(context: &Context, request: &Request) -> Response {
+    let class = request.parameter("class").and_then(|id| id.parse().ok()).map(GroupId);
+    let (Ok(access), Some(class), Ok(marker)) = (access(context), class, request.body[..].try_into()) else {
+        return Response::text(400, "the request is invalid; use `quorate ctl backup`\n");
+    };
+    match submit(&access.caller, Lane::Barrier.id(class), Marker(marker), true).await {
+        Ok(()) => Response::text(200, ""),
+        Err(why) => Response::text(503, format!("a partition of the class {why}\n")),
+    }
+}
+
 /// The captures of one `POST /backup/capture`. Dropping it cancels them.
 pub(in crate::admin) struct Captured {
     /// Each with the number that is set while its replica differs from a quorum.
@@ -71,7 +89,13 @@ pub(in crate::admin) struct Captured {
     /// The requested groups of which this node has no replica, or one that is known to differ from the others.
     missing: Vec<GroupId>,
     is_source: bool,
+    /// Set if the client expects keys in group 1.
+    directory: Option<Directory>,
+    /// How long the client may read nothing.
+    stall_max: Duration,
     _submissions: Vec<env::Task<()>>,
+    /// Tells whether the captures have begun while no transaction was partly applied, if they must.
+    barrier: Option<env::Receiver<Result<(), &'static str>>>,
 }
 
 impl Captured {
@@ -92,9 +116,19 @@ impl Captured {
             Role::Source(bytes) => (Some(Marker(bytes)), Marker(bytes).hash()),
             Role::Verifier(hash) => (None, Digest(hash)),
         };
+        let (is_source, waits) = (marker.is_some(), request.parameter("wait").is_some());
+        let marker = marker.filter(|_| !waits);
         let GroupAccess { directory, caller } = access(context)?;
         let (known, mut captures, mut missing, mut submissions) =
             (directory.latest(), vec![], vec![], vec![]);
+        let has_level =
+            |id| known.all.get(&id).is_some_and(|group| level::METERING <= group.store.level.get());
+        let whole = known
+            .catalog
+            .active()
+            .find(|class| is_transactional(class) && class.ids().eq(groups.iter().copied()));
+        let whole =
+            whole.filter(|class| class.groups().any(has_level) && !canary::on(Canary::BackupWithoutBarrier));
         for id in groups.into_iter().map(GroupId) {
             let is_usable = |group: &&Arc<Group>| group.is_member && group.told.repairing.get() == 0;
             let Some(group) = known.all.get(&id).filter(is_usable) else {
@@ -103,18 +137,38 @@ impl Captured {
             };
             let is_ordered = group.class.protocol.capabilities().is_byzantine();
             captures.push((id, group.store.captures.arm(hash, is_ordered), group.told.repairing.clone()));
-            if let Some(marker) = marker {
+            if let Some(marker) = marker.filter(|_| whole.is_none()) {
                 let task = trigger(caller.clone(), group.store.captures.clone(), id, marker, is_ordered);
                 submissions.push(env::spawn(task));
             }
         }
-        Ok(Captured { captures, missing, is_source: marker.is_some(), _submissions: submissions })
+        let barrier = whole.zip(marker).map(|(class, marker)| {
+            let ((sender, verdict), caller, lane) =
+                (env::channel(1), caller.clone(), Lane::Barrier.id(class.first_group));
+            let all = Vec::from_iter(captures.iter().map(|(id, ..)| known.all[id].store.captures.clone()));
+            submissions.push(env::spawn(async move {
+                sender.send(submit(&caller, lane, marker, true).await).await;
+                all.iter().for_each(|captures| captures.give_up(hash, NO_DATA.into()));
+            }));
+            verdict
+        });
+        let directory = request.parameter("metadata").is_none().then(|| directory.clone());
+        let stall_max = if waits { QUEUED_MAX } else { STALL_MAX };
+        Ok(Captured {
+            captures,
+            missing,
+            barrier,
+            is_source,
+            directory,
+            stall_max,
+            _submissions: submissions,
+        })
     }
 
     /// Writes the whole response.
     pub(in crate::admin) async fn stream(mut self, stream: &mut dyn Stream) -> io::Result<()> {
         send(stream, RESPONSE_HEAD, STALL_MAX).await?;
-        let mut out = Output { stream, last_sent: env::now() };
+        let mut out = Output { stream, last_sent: env::now(), stall_max: self.stall_max };
         out.send(Frame::Alive).await?;
         for group in std::mem::take(&mut self.missing) {
             out.send(Frame::Failed(
@@ -123,6 +177,18 @@ impl Captured {
             ))
             .await?;
         }
+        while let Some(verdict) = &mut self.barrier {
+            match verdict.try_recv() {
+                None => out.pause().await?,
+                Some(Ok(())) => break,
+                Some(Err(why)) => {
+                    for (group, ..) in self.captures {
+                        out.send(Frame::Failed(group, format!("a partition of the class {why}"))).await?;
+                    }
+                    return Ok(());
+                }
+            }
+        }
         let mut waiting_since = env::now();
         while !self.captures.is_empty() && env::since(waiting_since) < STALL_MAX {
             let begun = self
@@ -130,11 +196,15 @@ impl Captured {
                 .iter()
                 .enumerate()
                 .find_map(|(at, (_, capture, _))| Some((at, capture.next()?)));
-            let Some((at, first)) = begun else {
+            let Some((at, mut first)) = begun else {
                 out.pause().await?;
                 continue;
             };
             let (group, capture, repairing) = self.captures.remove(at);
+            let catalog = self.directory.as_ref().map(|directory| directory.latest().catalog.clone());
+            if group == GROUP_ONE && catalog.is_some_and(|it| !it.is_owner(it.default_class())) {
+                first = Piece::Failed("a resize has moved its keys since the backup began".into());
+            }
             out.group(group, first, &capture, &repairing, self.is_source).await?;
             waiting_since = env::now();
         }
@@ -145,6 +215,7 @@ impl Captured {
 struct Output<'a> {
     stream: &'a mut dyn Stream,
     last_sent: Instant,
+    stall_max: Duration,
 }
 
 impl Output<'_> {
@@ -189,7 +260,7 @@ impl Output<'_> {
 
     async fn send(&mut self, frame: Frame) -> io::Result<()> {
         self.last_sent = env::now();
-        send(self.stream, &frame.encode(), STALL_MAX).await
+        send(self.stream, &frame.encode(), self.stall_max).await
     }
     /// This is also how the node notices that the client has left.
     async fn keep_alive(&mut self) -> io::Result<()> {
@@ -204,7 +275,7 @@ impl Output<'_> {
 /// Submits the marker. If that does not start the capture, it fails the capture.
 async fn trigger(caller: Caller, captures: Captures, group: GroupId, marker: Marker, is_ordered: bool) {
     let why = submit(&caller, group, marker, is_ordered).await.err();
-    let why = why.map_or("this node does not hold the group's data".into(), |why| format!("the group {why}"));
+    let why = why.map_or(NO_DATA.into(), |why| format!("the group {why}"));
     captures.give_up(marker.hash(), why);
 }
 
@@ -225,6 +296,10 @@ async fn submit(
             Some(None | Some(Err(Failure::Draining))) => return Err("is shutting down on this node"),
             Some(Some(Err(Failure::Witness))) => return Err("has only a witness on this node"),
             Some(Some(Err(Failure::Repairing))) => return Err(REPAIRING),
+            // Some captures may have begun, and cannot begin again.
+            Some(Some(Err(Failure::Indeterminate))) if Lane::of(group).is_some() => {
+                return Err("was too slow, or changed its leader");
+            }
             Some(Some(Err(Failure::NoGroup))) => "does not exist on this node",
             Some(Some(Err(Failure::DiskFull))) => "has a full disk",
             Some(Some(Err(Failure::Overloaded))) => "is overloaded",

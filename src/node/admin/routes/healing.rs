@@ -36,6 +36,7 @@ pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Re
     let answer = match request.path.as_str() {
         "/tolerance" => Ok(redundancy::show(&context.status, &access.directory)),
         "/healing/drained" => set_drained(context, access, request).await,
+        "/healing/grow" => set_growth(context, access, request).await,
         "/healing/mode" => set_mode(context, access, request).await,
         "/healing/spares" => add_spare(context, access, request).await,
         "/healing/spares/remove" => remove_spare(context, access, request).await,
@@ -90,6 +91,7 @@ async fn show(context: &Context, access: &GroupAccess, request: &Request) -> Ans
         "incidents": state.incidents.iter().map(incident).collect::<Vec<_>>(),
         "isolated": state.isolated().collect::<Vec<_>>(),
         "drained": state.drained,
+        "grow_above": state.grow_above,
         "spares": state.spares.iter().map(spare).collect::<Vec<_>>(),
         "restrictions": local.restrictions,
         "learned": state.bandit.to_json(),
@@ -132,6 +134,31 @@ async fn set_mode(context: &Context, access: &GroupAccess, request: &Request) ->
     };
     update(context, access, change).await?;
     Ok(json!({ "mode": mode }))
+}
+
+async fn set_growth(context: &Context, access: &GroupAccess, request: &Request) -> Answer {
+    let text = request.parameter("above").unwrap_or_default();
+    let bytes: u64 = text
+        .parse()
+        .map_err(|_| error(400, format!("`above` is {text:?}; give a number of bytes, or 0 for never")))?;
+    let (above, catalog) = ((0 < bytes).then_some(bytes), &access.directory.latest().catalog);
+    if above.is_some() && !catalog.active().any(|set| catalog.is_spread(set)) {
+        return Err(error(
+            409,
+            "no group has a number of replicas, so a new node would relieve none; see `quorate ctl groups resize --replicas`",
+        ));
+    } else if above.is_some() && access.directory.needs_signed_nodes() {
+        return Err(error(
+            409,
+            "a new node needs the operator's signature in this cluster; use `quorate ctl members add` and `groups rebalance`",
+        ));
+    }
+    let change = |state: &mut State| {
+        state.grow_above = above;
+        Ok(())
+    };
+    update(context, access, change).await?;
+    Ok(json!({ "grow_above": above }))
 }
 
 /// `POST /healing/drained?id=N[&undo]`, on behalf of a node that cannot write the register.
@@ -264,6 +291,7 @@ async fn observe(context: &Context, access: &GroupAccess, request: &Request) -> 
         reads,
         is_broken,
         approvals,
+        memory: access.directory.latest().all.values().map(|group| group.store.memory.get()).sum(),
         queued_writes: directory.routes().latest().fronts.partition().queued(),
     }))
 }

@@ -85,7 +85,7 @@ pub(super) struct Writer<'a> {
     file: BufWriter<&'a mut dyn Sink>,
     at: Position,
     /// The end of the last complete group.
-    kept: Position,
+    pub kept: Position,
     block: Vec<u8>,
 }
 
@@ -118,6 +118,11 @@ impl<'a> Writer<'a> {
         self.at = self.kept;
         self.file.seek(SeekFrom::Start(self.at.bytes))?;
         self.file.get_mut().truncate(self.at.bytes)
+    }
+    /// Removes the groups that were completed since `kept` had this value.
+    pub fn rewind(&mut self, kept: Position) -> io::Result<()> {
+        self.kept = kept;
+        self.discard()
     }
     /// Ends the file.
     pub fn finish(mut self, gaps: &Gaps) -> io::Result<Position> {

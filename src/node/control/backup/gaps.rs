@@ -53,9 +53,13 @@ impl Gaps {
     /// One sentence for each class with missing groups, and one for each unreached member.
     pub fn warnings(&self, manifest: &Manifest) -> Vec<String> {
         let missing = manifest.classes.iter().filter_map(|class| {
-            let groups: Vec<_> = self.missing.iter().filter(|group| group.name == class.name).collect();
+            let groups: Vec<_> =
+                self.missing.iter().filter(|group| class.groups().any(|id| id.0 == group.id)).collect();
             let (name, reason) = (&class.name, &groups.first()?.reason);
             let part = match groups.len() {
+                _ if let [first, _, ..] = manifest.sets_of(class) => {
+                    format!("partition {} of ", class.first_group - first.first_group)
+                }
                 count if count == class.partitions as usize => String::new(),
                 count => format!("{count} of the {} partitions of ", class.partitions),
             };

@@ -18,7 +18,7 @@ pub struct Manifest {
     pub shards: u8,
     /// The number of native clients.
     pub clients: usize,
-    /// The active classes by rising `first_group`. The first is the default class, whose members are the nodes of the cluster.
+    /// The replica sets of the active classes by rising `first_group`. The first has group 1, whose members are the nodes of the cluster.
     pub classes: Vec<ClassShape>,
 }
 
@@ -106,7 +106,7 @@ impl Manifest {
                 protocol: class.protocol.name().into(),
                 prefix: class.prefix.clone(),
                 first_group: class.first_group.0,
-                partitions: class.partitions,
+                partitions: if catalog.is_owner(class) { class.partitions } else { 1 },
                 members: members.iter().map(|node| node.0).collect(),
                 faulty: if class.protocol.capabilities().is_byzantine() { faulty } else { 0 },
                 maxmemory: catalog.memory_max(class),
@@ -116,7 +116,11 @@ impl Manifest {
             cluster: config.cluster.id.to_string(),
             shards: config.cluster.shards,
             clients: membership.clients.len(),
-            classes: catalog.active().map(shape).collect(),
+            classes: catalog
+                .active()
+                .filter(|set| set.first_group == GROUP_ONE || catalog.is_owner(set))
+                .map(shape)
+                .collect(),
         }
     }
 
@@ -141,6 +145,13 @@ impl Manifest {
         Ok(())
     }
 
+    /// The replica sets of the class that has this one.
+    pub(super) fn sets_of<'a>(&'a self, set: &'a ClassShape) -> &'a [ClassShape] {
+        let mut classes = self.classes[1..].chunk_by(|one, next| one.name == next.name);
+        classes
+            .find(|sets| set.first_group != GROUP_ONE.0 && sets[0].name == set.name)
+            .unwrap_or(std::slice::from_ref(set))
+    }
     /// The nodes of the cluster, by rising position.
     pub fn nodes(&self) -> &[u8] {
         &self.classes[0].members

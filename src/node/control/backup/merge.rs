@@ -72,7 +72,7 @@ impl Merger<'_> {
     ) -> Result<(), String> {
         let groups: BTreeSet<GroupId> = remaining.keys().copied().collect();
         let opened =
-            Transfer::open(&node.address, self.token, groups, Role::Source(env::random_bytes())).await;
+            Transfer::open((&node.address, ""), self.token, groups, Role::Source(env::random_bytes())).await;
         let (mut transfer, mut current) = (opened.map_err(|error| error.to_string())?, None);
         while let Some((group, piece)) = transfer.next_piece().await? {
             match (piece, current.take()) {

@@ -12,6 +12,7 @@ pub mod merge;
 pub mod protocol;
 pub mod restore;
 mod round;
+mod spread;
 mod survey;
 pub mod take;
 

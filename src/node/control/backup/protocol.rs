@@ -64,6 +64,8 @@ pub(crate) struct SurveyReply {
     pub locations: Locations,
 }
 
+pub(crate) const BARRIER_PATH: &str = "/backup/barrier";
+
 /// Asks a node for the state of some groups at a marker.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CaptureRequest {
@@ -197,7 +199,7 @@ pub(super) struct Transfer {
 
 impl Transfer {
     pub async fn open(
-        address: &str,
+        (address, query): (&str, &str),
         token: &Token,
         groups: BTreeSet<GroupId>,
         role: Role,
@@ -206,7 +208,7 @@ impl Transfer {
         let request = serde_json::to_vec(&request).expect("plain data");
         let client = env::Client::new(address, SILENCE_MAX, Some(token.clone()));
         Ok(Transfer {
-            body: client.post_streaming(CAPTURE_PATH, &request).await?,
+            body: client.post_streaming(&[CAPTURE_PATH, query].concat(), &request).await?,
             expected: groups,
             current: None,
         })

@@ -113,7 +113,14 @@ impl Seeder {
 
 /// The classes other than the default class, for a new cluster of `nodes` nodes without regions.
 pub fn definitions(manifest: &Manifest, nodes: usize) -> Result<Vec<Definition>, Failure> {
-    manifest.classes[1..].iter().map(|class| definition(class, manifest.nodes(), nodes)).collect()
+    let define = |set| {
+        let mut defined = definition(set, manifest.nodes(), nodes)?;
+        if 1 < manifest.sets_of(set).len() {
+            defined.nodes.get_or_insert((1..=set.members.len().min(nodes) as u8).map(NodeId).collect());
+        }
+        Ok(defined)
+    };
+    manifest.classes[1..].iter().map(define).collect()
 }
 
 /// Gives `classes` the regions that they had, and returns the region of each of the `nodes` new nodes.

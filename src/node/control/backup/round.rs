@@ -21,13 +21,17 @@ use std::time::{Duration, Instant};
 const BYTES_PER_SECOND_MIN: u64 = 32 << 10;
 /// The frames of verifiers that wait to be read.
 const FRAMES_MAX: usize = 1024;
+/// Without this query, a node refuses to send a group 1 whose keys have moved.
+const METADATA: &str = "?metadata";
 
 pub(super) struct Fetcher<'a> {
     pub token: &'a Token,
     pub writer: Writer<'a>,
     pub progress: &'a mut dyn Progress,
     /// The nodes that have failed as a source. They are tried last.
-    failed: BTreeSet<Node>,
+    pub failed: BTreeSet<Node>,
+    /// Whether the manifest expects no keys in group 1.
+    pub is_first_empty: bool,
     /// The nodes that did not answer as a verifier. The first attempt of a round does not wait for them.
     silent: BTreeSet<Node>,
     /// The nodes whose state differed from a confirmed one, each with one such group.
@@ -37,7 +41,7 @@ pub(super) struct Fetcher<'a> {
 /// The groups that are not in the backup yet, each with the reasons why attempts failed.
 pub(super) type Remaining = BTreeMap<GroupId, BTreeSet<String>>;
 
-enum AttemptError {
+pub(super) enum AttemptError {
     Source(String),
     File(io::Error),
 }
@@ -51,19 +55,20 @@ impl From<io::Error> for AttemptError {
 impl<'a> Fetcher<'a> {
     pub fn new(token: &'a Token, writer: Writer<'a>, progress: &'a mut dyn Progress) -> Fetcher<'a> {
         let (failed, silent, differing) = Default::default();
-        Fetcher { token, writer, progress, failed, silent, differing }
+        Fetcher { token, writer, progress, failed, is_first_empty: false, silent, differing }
     }
 
     /// Returns the groups that no source could deliver. `needed` of the `members` must have the same state.
+    /// With `is_whole`, all come from one attempt, or none.
     pub async fn fetch(
         &mut self,
-        groups: &[GroupId],
+        (groups, is_whole): (&[GroupId], bool),
         members: &[Node],
         needed: usize,
         attempts: usize,
     ) -> io::Result<Remaining> {
         let mut remaining: Remaining = groups.iter().map(|group| (*group, BTreeSet::new())).collect();
-        let mut sources = members.to_vec();
+        let (mut sources, start) = (members.to_vec(), self.writer.kept);
         sources.arrange_by_key(|node| self.failed.contains(node) || self.silent.contains(node));
         for (attempt, source) in sources.iter().cycle().take(attempts).enumerate() {
             let is_asked =
@@ -79,7 +84,11 @@ impl<'a> Fetcher<'a> {
             if remaining.is_empty() {
                 break;
             }
-            self.writer.discard()?;
+            if is_whole {
+                let reasons: BTreeSet<String> = remaining.into_values().flatten().collect();
+                remaining = groups.iter().map(|group| (*group, reasons.clone())).collect();
+            }
+            self.writer.rewind(if is_whole { start } else { self.writer.kept })?;
             self.failed.insert(source.clone());
         }
         Ok(remaining)
@@ -93,10 +102,26 @@ impl<'a> Fetcher<'a> {
         needed: usize,
     ) -> Result<(), AttemptError> {
         let (marker, groups) = (Marker(env::random_bytes()), remaining.keys().copied().collect());
-        let mut verifiers = Verifiers::start(others, &groups, marker, self.token).await;
+        let verifiers = Verifiers::start(others, &groups, marker, self.token).await;
         self.silent.extend(verifiers.all.iter().filter(|one| !one.is_ready).map(|one| one.node.clone()));
-        let opened = Transfer::open(&source.address, self.token, groups, Role::Source(marker.0)).await;
-        let mut transfer = opened.map_err(|error| AttemptError::Source(error.to_string()))?;
+        let opened = Transfer::open(
+            (&source.address, if self.is_first_empty { METADATA } else { "" }),
+            self.token,
+            groups,
+            Role::Source(marker.0),
+        )
+        .await;
+        let transfer = opened.map_err(|error| AttemptError::Source(error.to_string()))?;
+        self.receive(remaining, (source, transfer), verifiers, needed).await
+    }
+
+    pub async fn receive(
+        &mut self,
+        remaining: &mut Remaining,
+        (source, mut transfer): (&Node, Transfer),
+        mut verifiers: Verifiers,
+        needed: usize,
+    ) -> Result<(), AttemptError> {
         let blame = |why: String| AttemptError::Source(format!("{}: {why}", source.address));
         let (mut begun, mut fingerprinting) = (env::now(), Fingerprinting::default());
         while let Some((group, piece)) = transfer.next_piece().await.map_err(blame)? {
@@ -121,7 +146,6 @@ impl<'a> Fetcher<'a> {
                         .await
                         .map_err(blame)?;
                     self.writer.keep(group)?;
-                    self.progress.step();
                     remaining.remove(&group);
                 }
             }
@@ -132,7 +156,7 @@ impl<'a> Fetcher<'a> {
 }
 
 /// The verifiers of one attempt.
-struct Verifiers {
+pub(super) struct Verifiers {
     all: Vec<Verifier>,
     /// The index of a verifier with its frame, or with `None` when its connection has ended.
     frames: env::Receiver<(usize, Option<Frame>)>,
@@ -150,13 +174,18 @@ struct Verifier {
 
 impl Verifiers {
     /// Returns once the nodes wait for the marker.
-    async fn start(nodes: Vec<Node>, groups: &BTreeSet<GroupId>, marker: Marker, token: &Token) -> Verifiers {
+    pub async fn start(
+        nodes: Vec<Node>,
+        groups: &BTreeSet<GroupId>,
+        marker: Marker,
+        token: &Token,
+    ) -> Verifiers {
         let ((sender, frames), role) = (env::channel(FRAMES_MAX), Role::Verifier(marker.hash().0));
         let read = |(index, node): (usize, &Node)| {
             let (sender, address, token, groups) =
                 (sender.clone(), node.address.clone(), token.clone(), groups.clone());
             env::spawn(async move {
-                if let Ok(mut transfer) = Transfer::open(&address, &token, groups, role).await {
+                if let Ok(mut transfer) = Transfer::open((&address, METADATA), &token, groups, role).await {
                     while let Ok(frame) = transfer.next_frame().await {
                         sender.send((index, Some(frame))).await;
                     }

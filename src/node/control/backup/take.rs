@@ -11,6 +11,7 @@ use crate::control::members::{Failure, Kind, Pending};
 use crate::sync::env;
 use quorate_core::base::{Arrange, GroupId, SortedMap};
 use quorate_core::crypto::ClusterId;
+use quorate_resp::coordination::allows_transactions;
 use quorate_store::HashKey;
 use std::collections::BTreeSet;
 use std::io;
@@ -51,18 +52,20 @@ async fn write_backup(
     let header = Header { started_ms, release: env!("CARGO_PKG_VERSION").into(), manifest, locations };
     let total = header.manifest.groups().count();
     progress.begin(total);
-    let fetcher = Fetcher::new(request.token, Writer::new(file, &header).map_err(unwritable)?, progress);
+    let mut fetcher = Fetcher::new(request.token, Writer::new(file, &header).map_err(unwritable)?, progress);
+    fetcher.is_first_empty = header.manifest.classes[1..].iter().any(|class| class.prefix.is_empty());
     let (gaps, unavailable) = Default::default();
     let mut saver = Saver { cluster: &cluster, fetcher, gaps, unavailable };
     for round in rounds(&cluster) {
         let remaining = match round.shape.is_eventual {
             true => saver.merge(&round).await,
+            false if round.is_whole && request.allows_missing => saver.salvage(&round).await,
             false => saver.copy(&round).await,
         };
+        round.groups.keys().for_each(|_| saver.fetcher.progress.step());
         for (group, reasons) in remaining.map_err(unwritable)? {
             let (class, why) = (round.groups[&group], Vec::from_iter(reasons).join("; "));
             saver.gaps.add_missing(group.0, &class.name, &why);
-            saver.fetcher.progress.step();
             if !request.allows_missing || saver.gaps.missing.len() == total {
                 return Err(incomplete(class, group, &why, request.allows_missing));
             }
@@ -88,16 +91,34 @@ struct Shape<'a> {
     is_by_region: bool,
 }
 
+impl Shape<'_> {
+    fn of(class: &ClassShape) -> Shape<'_> {
+        let capabilities = class.capabilities();
+        Shape {
+            members: &class.members,
+            needed: usize::from(class.faulty) + 1,
+            quorum: capabilities.quorum(class.members.len(), class.faulty),
+            is_eventual: capabilities.is_eventual(),
+            is_by_region: capabilities.needs_regions(),
+        }
+    }
+}
+
 /// Groups that are captured together.
 struct Round<'a> {
     shape: Shape<'a>,
     groups: SortedMap<GroupId, &'a ClassShape>,
     bytes: u64,
+    /// They are the partitions of a class with transactions, so they must be captured at one barrier.
+    is_whole: bool,
 }
 
 impl Round<'_> {
     fn ids(&self) -> Vec<GroupId> {
         self.groups.keys().copied().collect()
+    }
+    fn is_spread(&self) -> bool {
+        self.is_whole && self.groups.values().any(|set| (set.partitions as usize) < self.groups.len())
     }
     fn all_fail(&self, why: &str) -> Remaining {
         self.groups.keys().map(|group| (*group, BTreeSet::from([why.to_owned()]))).collect()
@@ -109,20 +130,20 @@ fn rounds(cluster: &Cluster) -> Vec<Round<'_>> {
     let (mut rounds, mut filling) = (Vec::<Round<'_>>::new(), SortedMap::new());
     for (group, class) in cluster.manifest.groups() {
         let (bytes, capabilities) = (cluster.sizes.get(&group.0).copied().unwrap_or(0), class.capabilities());
-        let shape = Shape {
-            members: &class.members,
-            needed: usize::from(class.faulty) + 1,
-            quorum: capabilities.quorum(class.members.len(), class.faulty),
-            is_eventual: capabilities.is_eventual(),
-            is_by_region: capabilities.needs_regions(),
-        };
-        let has_room = |round: &Round<'_>| {
-            round.groups.len() < GROUPS_PER_REQUEST_MAX
-                && round.bytes.saturating_add(bytes) <= ROUND_BYTES_MAX
+        let sets = cluster.manifest.sets_of(class);
+        let is_whole = allows_transactions(sets.iter().map(|set| set.partitions).sum(), capabilities);
+        let shape = Shape::of(if is_whole { &sets[0] } else { class });
+        let has_room = |round: &Round<'_>| match is_whole {
+            true => group.0 != sets[0].first_group,
+            false => {
+                !round.is_whole
+                    && round.groups.len() < GROUPS_PER_REQUEST_MAX
+                    && round.bytes.saturating_add(bytes) <= ROUND_BYTES_MAX
+            }
         };
         if !filling.get(&shape).is_some_and(|at: &usize| has_room(&rounds[*at])) {
             filling.insert(shape, rounds.len());
-            rounds.push(Round { shape, groups: SortedMap::new(), bytes: 0 });
+            rounds.push(Round { shape, groups: SortedMap::new(), bytes: 0, is_whole });
         }
         let round = &mut rounds[filling[&shape]];
         round.groups.insert(group, class);
@@ -143,6 +164,12 @@ struct Saver<'a, 'c> {
 impl<'c> Saver<'_, 'c> {
     /// Saves one member's state of each group.
     async fn copy(&mut self, round: &Round<'c>) -> io::Result<Remaining> {
+        if round.is_spread() {
+            let groups = Vec::from_iter(
+                round.groups.iter().map(|(group, set)| (*group, self.cluster.among(&set.members))),
+            );
+            return self.fetcher.fetch_spread(&groups).await;
+        }
         let Shape { members, needed, quorum, .. } = round.shape;
         let answered = self.cluster.among(members);
         let ids: Vec<u32> = members.iter().map(|position| self.cluster.locations.id_at(*position)).collect();
@@ -152,12 +179,40 @@ impl<'c> Saver<'_, 'c> {
         }
         // A member may work although this machine cannot reach its admin endpoint, so a minority is asked too, but only once.
         let attempts = if answered.len() < quorum { answered.len() } else { answered.len().max(2) };
-        let mut remaining = self.fetcher.fetch(&round.ids(), &answered, needed, attempts).await?;
+        let mut remaining =
+            self.fetcher.fetch((&round.ids(), round.is_whole), &answered, needed, attempts).await?;
         if answered.len() < quorum && remaining.len() == round.groups.len() {
             self.unavailable.insert(round.shape);
             remaining.values_mut().for_each(|reasons| _ = reasons.insert(too_few.clone()));
         }
         Ok(remaining)
+    }
+
+    /// Like `copy` for a whole class. If a partition is unavailable, it saves the others.
+    async fn salvage(&mut self, round: &Round<'c>) -> io::Result<Remaining> {
+        let (start, mut remaining) = (self.fetcher.writer.kept, Remaining::new());
+        if self.copy(round).await?.is_empty() {
+            return Ok(remaining);
+        }
+        // A node that is asked for all partitions would try the barrier again.
+        for half in round.ids().chunks(if round.is_spread() { 1 } else { round.groups.len().div_ceil(2) }) {
+            let groups = half.iter().map(|group| (*group, round.groups[group])).collect();
+            remaining.extend(
+                self.copy(&Round {
+                    shape: Shape::of(round.groups[&half[0]]),
+                    groups,
+                    is_whole: false,
+                    ..*round
+                })
+                .await?,
+            );
+        }
+        if !remaining.is_empty() {
+            return Ok(remaining);
+        }
+        // The class would look complete, and could hold half of a transaction.
+        self.fetcher.writer.rewind(start)?;
+        self.copy(round).await
     }
 
     /// Saves the merged states of all members of each group.
@@ -185,7 +240,6 @@ impl<'c> Saver<'_, 'c> {
         for (group, store) in states {
             snapshot_of(store).try_for_each(|chunk| fetcher.writer.write(group, &chunk))?;
             fetcher.writer.keep(group)?;
-            fetcher.progress.step();
         }
         Ok(remaining)
     }

@@ -1,22 +1,23 @@
 //! The actions that change members or groups, as requests to the control plane. The next controller repeats an interrupted one.
 
 use super::policy::Spare;
-use super::policy::balance::{self, Class};
+
 use super::policy::presigned::Presigned;
 use super::signers::Replayer;
 use super::survey::is_unfinished;
 use super::{Host, redundancy, shares};
 use crate::control::members::nodes::admins;
-use crate::control::members::{ClassChange, Control, Joiner, Options, Request, Signer};
+use crate::control::members::{ClassChange, Control, Joiner, Options, Request, Signer, balance};
 use crate::identity::members::{has_learners, plan};
 use crate::status::healing::Action;
 use crate::sync::env;
-use quorate_core::base::{GROUP_ONE, NodeId, NodeSet};
+use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::catalog::resize::Phase;
 use quorate_core::crypto::HybridSignature;
-use quorate_core::protocol::ProtocolKind;
+
 use quorate_core::wire::members::{Member, MemberId, MemberRole};
 use quorate_runtime::http::client::PATIENCE;
-use serde::Deserialize;
+
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,6 +25,8 @@ use std::time::Duration;
 
 /// How long a change may make no progress.
 const WAIT: Duration = Duration::from_secs(60);
+/// Clients wait twice as long for a resize before they get errors.
+const ABANDONED_AFTER: Duration = Duration::from_secs(5);
 /// How long the spare of a Byzantine-tolerant cluster may take to fetch the state.
 const STATE_WITHIN: Duration = Duration::from_secs(600);
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
@@ -49,6 +52,12 @@ pub(super) async fn run(
         Action::Restrict { .. } => Err("a restriction is not a job".into()),
         Action::AddReadReplica { spare } => {
             submit(host, &Request::Add(joiner(*spare)?, MemberRole::Learner), Signer::None).await
+        }
+        Action::Grow { spare } => {
+            if let Ok(new) = joiner(*spare) {
+                submit(host, &Request::Add(new, MemberRole::Voter), Signer::None).await?;
+            }
+            submit(host, &Request::Rebalance, Signer::None).await
         }
         Action::Rebalance { onto } => {
             if is_unfinished(host, action) {
@@ -83,6 +92,27 @@ async fn works(host: &Host, id: MemberId) -> bool {
     let client = host.client(&member.admin, ANSWER_WITHIN);
     client.status().await.is_ok_and(|facts| facts.node == member.id.0 && facts.disk_error.is_none())
         && client.get("/livez").await.is_ok()
+}
+
+/// Finishes a resize whose command has stopped while clients wait for it, unless changes need the operator's signature.
+pub(super) async fn finish_abandoned_resizes(host: Host) {
+    let (mut seen, mut since) = (0, env::now());
+    loop {
+        env::sleep(ABANDONED_AFTER / 5).await;
+        let catalog = host.directory().latest().catalog.clone();
+        let me = host.directory().roster().latest().membership.id_at(host.config().node.id).get();
+        if std::mem::replace(&mut seen, catalog.version) != catalog.version {
+            since = env::now();
+        } else if ABANDONED_AFTER <= env::since(since)
+            && catalog.resize().is_some_and(|it| it.phase != Phase::Copying)
+            && !catalog.needs_signature(&catalog)
+            && host.status.healing.lock().controller == Some(me)
+        {
+            // After a failure, `ctl status` still names the resize, and the next round tries again.
+            let _ = submit(&host, &Request::Resume, Signer::None).await;
+            since = env::now();
+        }
+    }
 }
 
 async fn submit(host: &Host, request: &Request, signer: Signer<'_>) -> Result<String, String> {
@@ -184,70 +214,15 @@ async fn rebalance(host: &Host, onto: &BTreeSet<u32>, drained: NodeSet) -> Resul
     let mut moves = Vec::new();
     // Any other cluster needs the operator's signature to move a class.
     if has_learners(host.config()) && !host.directory().needs_signed_nodes() {
-        let catalog = host.directory().latest().catalog.clone();
-        // The operator has chosen the regions of some classes, and with them their nodes. A node that gave up an eventual class
-        // could no longer serve it during a partition.
-        let classes =
-            catalog.active().filter(|it| !it.locality.is_set() && !it.protocol.capabilities().is_eventual());
-        let classes = classes.map(|class| {
-            let (current, is_default) =
-                (catalog.placement(class).current.clone(), class.first_group == GROUP_ONE);
-            // The default class is on every node, so it adds the same load to each.
-            let members = if is_default { NodeSet::default() } else { current.members };
-            let voters = current.voters().without(current.witnesses).and(members);
-            Class { name: class.name.clone(), partitions: class.partitions.into(), members, voters }
-        });
-        moves = balance::plan_classes(classes.collect(), onto.without(drained));
+        let onto = onto.without(drained);
+        moves = balance::plan_replicas(&host.directory().latest().catalog, onto, onto);
     }
     for (name, from, to) in &moves {
         let change = ClassChange::Replace(now.id_at(*from), now.id_at(*to));
         submit(host, &Request::Class(name.clone(), change), Signer::None).await?;
     }
-    let groups = env::join_all(now.members.iter().map(|member| led_by(host, member, drained))).await.concat();
-    let (planned, mut transferred) = (balance::plan_leaders(&groups), 0);
-    for (group, from, to) in &planned {
-        let leader = now.members.iter().find(|member| member.id == *from).expect("a member has reported it");
-        let path = format!("/leader/transfer?to={to}&group={group}");
-        transferred += usize::from(host.client(&leader.admin, PATIENCE).post(&path).await.is_ok());
-    }
-    Ok(format!("moved {} classes, and {transferred} of {} planned leaders", moves.len(), planned.len()))
-}
-
-/// The groups that a node leads and could hand to a chosen member, each with the members that may take it.
-async fn led_by(host: &Host, member: &Member, drained: NodeSet) -> Vec<(u32, NodeId, NodeSet)> {
-    #[derive(Deserialize)]
-    struct List {
-        groups: Vec<Row>,
-    }
-    #[derive(Deserialize)]
-    struct Row {
-        id: u32,
-        protocol: String,
-        leader: Option<u8>,
-        members: Vec<u8>,
-        learners: Vec<u8>,
-        witnesses: Vec<u8>,
-        leader_region: Option<String>,
-    }
-    let reply = host.client(&member.admin, PATIENCE).get("/groups").await.ok();
-    let rows = reply
-        .and_then(|reply| serde_json::from_str::<List>(&reply.body).ok())
-        .map_or(Vec::new(), |list| list.groups);
-    let nodes = host.directory().roster().latest().membership.nodes().without(drained);
-    let is_movable = |row: &Row| {
-        row.leader == Some(member.id.0)
-            && row.leader_region.is_none()
-            && ProtocolKind::named(&row.protocol)
-                .map(ProtocolKind::capabilities)
-                .is_some_and(|it| !it.is_byzantine() && !it.is_leaderless())
-    };
-    let candidates = |row: Row| {
-        let may_lead = |node: &NodeId| {
-            row.members.contains(&node.0)
-                && !row.learners.contains(&node.0)
-                && !row.witnesses.contains(&node.0)
-        };
-        (row.id, member.id, nodes.iter().filter(may_lead).collect())
-    };
-    rows.into_iter().filter(is_movable).map(candidates).collect()
+    let leaders =
+        balance::spread_leaders(now, now.nodes().without(drained), &|address| host.client(address, PATIENCE))
+            .await;
+    Ok(format!("moved {} classes, and {}", moves.len(), leaders.trim_start_matches("moved ")))
 }

@@ -81,7 +81,8 @@ impl Host {
 pub async fn run(status: Arc<Status>, probe: Arc<dyn Probe>, token: Option<Token>) {
     let access = probe.groups().expect("a node's probe reaches its groups").clone();
     let host = Host { status, probe, access, token };
-    or(trail::append_all(&host.status, &host.access), controller::run(host.clone())).await;
+    let control = or(controller::run(host.clone()), jobs::finish_abandoned_resizes(host.clone()));
+    or(trail::append_all(&host.status, &host.access), control).await;
 }
 
 /// Starts the threads of [`run`] and of the webhook. They end when the returned value is dropped.

@@ -5,12 +5,14 @@ use super::policy::state::{Fault, State, Warning};
 use super::policy::view::{Finding, Node, View};
 use super::readiness::{self, Answers, Readiness};
 use super::{Host, redundancy};
+use crate::control::members::balance::plan_replicas;
 use crate::identity::members::{genesis, has_learners, plan};
 use crate::status::audit::now_ms;
 use crate::status::healing::{Action, Instruction, Observation};
 use crate::sync::env;
 use futures_lite::future::zip;
 use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::catalog::Catalog;
 use quorate_core::wire::members::{Member, MemberId, Membership};
 use quorate_learn::detect::{Cause, Report};
 use quorate_runtime::config::Resolved;
@@ -50,11 +52,9 @@ pub(super) fn quorum(config: &Resolved, now: &Membership) -> usize {
     config.group.protocol.capabilities().quorum(now.voters().len(), now.faulty)
 }
 
-/// The spares that could join as read replicas.
+/// The spares that could join without replacing a node.
 fn free_spares<'s>(host: &Host, state: &'s State, now: &Membership) -> Vec<&'s Spare> {
-    let may_join = has_learners(host.config())
-        && !host.directory().needs_signed_nodes()
-        && 0 < host.config().healing.read_rate_max;
+    let may_join = has_learners(host.config()) && !host.directory().needs_signed_nodes();
     state
         .spares
         .iter()
@@ -66,8 +66,10 @@ impl Survey {
     /// One round. It also renews or lifts each member's restrictions.
     pub async fn ask(&mut self, host: &Host, state: &State, now: &Membership) {
         let (me, down) = (host.config().node.id, host.status.healing.lock().down());
-        let (report, wants_reads) =
-            (host.directory().detection().report(), !free_spares(host, state, now).is_empty());
+        let (report, wants_reads) = (
+            host.directory().detection().report(),
+            0 < host.config().healing.read_rate_max && !free_spares(host, state, now).is_empty(),
+        );
         let accused = report.suspects.iter().filter(|suspect| suspect.suspicion.cause != Cause::Unreachable);
         let open = state.incidents.iter().filter(|(_, incident)| incident.fault == Fault::Suspected);
         let probed: NodeSet = accused
@@ -190,6 +192,7 @@ impl Survey {
             has_leaders: groups.catalog.active().any(|class| !class.protocol.capabilities().is_leaderless()),
             is_service_slow: 1 < self.slow_rounds,
             read_replica: ready.map(|spare| spare.id),
+            growth: self.growth(host, state, now),
             newcomers: self.newcomers(host, state, now),
             has_several_groups: 1 < groups.all.len(),
             retired_spares: state.spares.iter().map(|spare| spare.id).filter(has_left).collect(),
@@ -197,6 +200,27 @@ impl Survey {
             is_unfinished: state.interrupted.as_ref().is_some_and(|action| is_unfinished(host, action)),
             job: None,
         }
+    }
+
+    /// See [`View::growth`]. During a change, nodes hold some data twice.
+    fn growth(&self, host: &Host, state: &State, now: &Membership) -> Option<u32> {
+        let (limit, catalog) = (state.grow_above?, &host.directory().latest().catalog);
+        let is_short = |node: NodeId| self.observations.get(&node).is_some_and(|it| limit < it.memory);
+        if !now.nodes().iter().any(is_short) || !catalog.unfinished().is_empty() {
+            return None;
+        }
+        let helps = |spare: &&Spare| {
+            let (Some(id), Some(answer)) = (MemberId::new(spare.id), self.spares.get(&spare.id)) else {
+                return false;
+            };
+            let mut grown = Catalog::clone(catalog);
+            grown.regions.set(id.position(), answer.region.clone().filter(|_| !catalog.regions.is_empty()));
+            let onto = now.voters().without(now.witnesses).iter().chain([id.position()]).collect();
+            let moves = plan_replicas(&grown, onto, NodeSet::default());
+            moves.iter().any(|(_, from, _)| is_short(*from))
+                && moves.iter().any(|(.., to)| *to == id.position())
+        };
+        free_spares(host, state, now).into_iter().find(helps).map(|spare| spare.id)
     }
 
     /// See [`View::warnings`].
@@ -303,6 +327,9 @@ pub(super) fn is_unfinished(host: &Host, action: &Action) -> bool {
     match action {
         Action::Replace { node, spare } => is_recorded(Some(*node), *spare),
         Action::AddReadReplica { spare } => is_recorded(None, *spare),
+        Action::Grow { spare } => {
+            is_recorded(None, *spare) || is_unfinished(host, &Action::Rebalance { onto: [*spare].into() })
+        }
         Action::Rebalance { onto } => {
             let mut hosts = catalog.moving().flat_map(|(_, placement)| &placement.hosts);
             operations.is_empty() && hosts.any(|it| onto.contains(&it.node.get()))

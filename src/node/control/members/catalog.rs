@@ -135,7 +135,7 @@ impl Driver {
     }
 
     /// Posts to as many nodes as it takes to get `needed` answers with equal `fields`.
-    async fn step(&self, path: &'static str, body: Vec<u8>, fields: &[&str]) -> Result<Value, Failure> {
+    pub(super) async fn step(&self, path: &str, body: Vec<u8>, fields: &[&str]) -> Result<Value, Failure> {
         let mut attempts = 0;
         loop {
             let ask = |address| self.post(address, path, &body, self.wait);

@@ -3,6 +3,7 @@
 //! Several executors may work on one operation. Versions of the catalog are compare-and-set, each request to group 1 names its epoch,
 //! and an executor stops when the record of its operation is gone.
 
+use super::balance::spread_leaders;
 use super::catalog::Driver;
 use super::edit::Rules;
 use super::editor::{Editor, View};
@@ -10,6 +11,7 @@ use super::mover::{Mover, stages_max};
 use super::observe::queued_writes;
 use super::planner::{Observed, Plan, Step};
 use super::remote::Remote;
+use super::resize::Resizer;
 use super::settings::await_quota;
 use super::stages::withdrawn;
 use super::{
@@ -152,6 +154,16 @@ impl<'a> Executor<'a> {
             Step::Release { node, accepts_loss } => self.release(*node, *accepts_loss).await?,
             Step::Set(setting) => setting.commit(&driver, &mut self.catalog).await?,
             Step::AwaitQuota(name, replicas) => await_quota(&driver, &self.catalog, name, *replicas).await?,
+            Step::Resize(name, size) => {
+                let (nodes, level, answering) =
+                    (&self.view.membership, self.observed.level, driver.addresses.clone());
+                Resizer { driver: &driver, nodes, level, catalog: &mut self.catalog, answering }
+                    .run(name, *size)
+                    .await?;
+            }
+            Step::SpreadLeaders => driver.progress(
+                &spread_leaders(&self.view.membership, plan.up, &|address| self.client(address)).await,
+            ),
             Step::Finish(change) => self.finish(&driver, change).await?,
             Step::MakeKeys(_) | Step::Switch(..) | Step::Drain { .. } => {
                 unreachable!("`Control::submit` takes this step")

@@ -9,10 +9,12 @@
 //! | group 1 | `edit` | `editor`, through `remote` or an embedded engine's replica |
 //! | the other groups | `stages`, `rules` | `mover`, `rounds` |
 //! | a protocol | [`switch`], [`permit`] | the nodes |
+//! | partitions | `planner` | [`resize`] |
 //! | a quota, the operator key | [`settings`] | the nodes |
 //!
 //! [`nodes`] and [`signed`] find the members, [`survey`] and [`catalog`] read and write the catalog, and [`poll`] asks many nodes at once.
 
+pub(crate) mod balance;
 pub mod blocking;
 pub mod catalog;
 pub mod dealer;
@@ -31,6 +33,7 @@ mod readdress;
 pub mod rekey;
 mod remote;
 mod request;
+pub mod resize;
 mod rounds;
 pub(crate) mod rules;
 pub mod settings;

@@ -63,6 +63,11 @@ impl Control<'_> {
             Request::Promote(id) => nodes.members.iter().find(|member| member.id == id.position()),
             _ => None,
         };
+        let used = observed.catalog.shards(config.cluster.initial_shards());
+        let shards = statuses
+            .iter()
+            .filter_map(|(node, (_, status))| Some((*node, u8::try_from(status["shards"].as_u64()?).ok()?)));
+        observed.added_shards = shards.filter(|(_, count)| used < *count).collect();
         if let Some(joiner) = joiner {
             let may_start = remote.rules.protocol.has_learners() && matches!(request, Request::Add(..));
             let begun = env::now();

@@ -37,6 +37,11 @@ pub fn plan(
     rounds: usize,
 ) -> Result<Vec<(ProtocolKind, Trigger)>, Failure> {
     survey.catalog.begin_switch(name, to, &survey.cluster)?;
+    if survey.catalog.named(name).is_some_and(|class| survey.catalog.is_spread(class)) {
+        return Err(Failure::usage(format!(
+            "the partitions of {name:?} have different members, who cannot share a permit; use `quorate ctl groups set-protocol`"
+        )));
+    }
     let from = survey.catalog.named(name).expect("`begin_switch` has found it").protocol;
     if let Some(other) = [from, to].into_iter().find(|one| !SWITCHABLE.contains(one)) {
         let why = format!(

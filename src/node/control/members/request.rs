@@ -28,6 +28,17 @@ pub enum Request {
     RotateOperator(Box<SigningKey>),
     /// The class with this name gets a memory quota in bytes; 0 for none.
     Quota(String, u64),
+    /// A class gets other partitions. `None` keeps a number as it is.
+    Resize {
+        /// The name of the class.
+        name: String,
+        /// The number of its groups.
+        partitions: Option<u32>,
+        /// The members of each; 0 for all nodes.
+        replicas: Option<u8>,
+    },
+    /// Replicas and leaders spread evenly over the nodes.
+    Rebalance,
     /// A change that concerns only group 1.
     Edit(Edit),
     /// The class with this name gets another protocol.

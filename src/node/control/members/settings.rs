@@ -25,6 +25,8 @@ const GROUPS_PER_PAGE: usize = 256;
 pub enum Setting {
     /// The class with this name gets a memory quota in bytes; 0 for none.
     Quota(String, u64),
+    /// New groups use this many shards.
+    Shards(u8),
     /// The first operator key names the second as its successor.
     BeginRotation(VerifyingKey, VerifyingKey),
     /// This successor comes into force.
@@ -40,13 +42,17 @@ impl Setting {
     ) -> Result<Option<Catalog>, Failure> {
         let rotations = &catalog.sections().rotations;
         let next = match *self {
+            Setting::Shards(count) => (catalog.shards(0) < count).then(|| catalog.with_shards(count)),
             Setting::Quota(_, bytes) if QUOTA_BYTES_MAX < bytes => {
                 let limit = show_size(QUOTA_BYTES_MAX);
                 return Err(Failure::usage(format!(
                     "a quota of {bytes} bytes is above the limit of {limit}; give a smaller one, or 0 for no limit"
                 )));
             }
-            Setting::Quota(ref name, bytes) => catalog.with_quota(active_class(catalog, name)?, bytes),
+            Setting::Quota(ref name, bytes) => {
+                super::resize::check_not_resizing(catalog)?;
+                catalog.with_quota(active_class(catalog, name)?, bytes)
+            }
             Setting::BeginRotation(_, new)
                 if rotations
                     .pending
@@ -109,6 +115,7 @@ impl fmt::Display for Setting {
             Setting::Quota(name, bytes) => {
                 write!(f, "setting the memory quota of {name} to {}", show_size(*bytes))
             }
+            Setting::Shards(count) => write!(f, "taking {count} shards into use"),
             Setting::BeginRotation(..) => write!(f, "recording the new operator key in the catalog"),
             Setting::EndRotation(_) => write!(f, "revoking the old operator key"),
         }
@@ -117,8 +124,8 @@ impl fmt::Display for Setting {
 
 pub(super) fn active_class<'a>(catalog: &'a Catalog, name: &str) -> Result<&'a Class, Failure> {
     catalog
-        .active()
-        .find(|class| class.name == name)
+        .active_named(name)
+        .filter(|class| class.name == name)
         .ok_or_else(|| ChangeError::NoSuchClass(name.into()).into())
 }
 
@@ -162,7 +169,7 @@ pub(super) async fn await_quota(
     name: &str,
     needed: usize,
 ) -> Result<(), Failure> {
-    let (ids, mut done, mut progressed) = (active_class(catalog, name)?.ids(), 0, env::now());
+    let (ids, mut done, mut progressed) = (catalog.whole(active_class(catalog, name)?).ids(), 0, env::now());
     while done < ids.len() {
         let (first, page) = (u64::from(ids.start) + done as u64, GROUPS_PER_PAGE.min(ids.len() - done));
         let count = |answers: &Answers| {

@@ -46,12 +46,13 @@ impl Moves {
         let must_publish = place.is_some_and(|at| !operations[at].is_final)
             || self.fence.is_some_and(|version| catalog.nodes_changed <= version);
         let mut stage = match next(request, catalog, must_publish) {
-            Err(MoveError::Switching { class, .. }) => {
-                catalog.named(&class).map(|class| match catalog.placement(class).target {
+            Err(MoveError::Switching { class, .. }) => catalog
+                .active()
+                .find(|it| it.name == class && it.is_switching())
+                .map(|class| match catalog.placement(class).target {
                     Some(_) => Stage::Reach(vec![class.first_group]),
                     None => end_switch(class),
-                })
-            }
+                }),
             other => other?,
         };
         // In one version, so that a cancellation either comes first or is refused.

@@ -111,7 +111,7 @@ impl<'a> Control<'a> {
             let mut executor = Executor::new(self, &remote, operator, (&observed, view), (request, options))?;
             if let Ended::Complete = executor.run(&plan).await? {
                 let Executor { view: View { membership, charters, .. }, catalog, .. } = executor;
-                let summary = summary(request, &observed, &membership, remote.how_to_start);
+                let summary = summary(request, &observed, (&membership, &catalog), remote.how_to_start);
                 return Ok(Outcome {
                     plan,
                     membership,
@@ -240,7 +240,12 @@ impl<'a> Control<'a> {
     }
 }
 
-fn summary(request: &Request, before: &Observed, now: &Membership, how_to_start: &str) -> String {
+fn summary(
+    request: &Request,
+    before: &Observed,
+    (now, catalog): (&Membership, &Catalog),
+    how_to_start: &str,
+) -> String {
     let (has_learners, unfinished) = (before.rules.protocol.has_learners(), before.catalog.unfinished());
     match request {
         Request::Add(new, _) | Request::Replace(_, new) if !has_learners => match before.has_one_group() {
@@ -263,6 +268,10 @@ fn summary(request: &Request, before: &Observed, now: &Membership, how_to_start:
         Request::Replace(old, new) => {
             format!("node {} has replaced node {old}, which stops by itself if it is running", new.id)
         }
+        Request::Resize { name, .. } if let Some(class) = catalog.named(name) => {
+            format!("{name}: {}", catalog.size_of(class))
+        }
+        Request::Rebalance => super::balance::describe(catalog, now),
         Request::Quota(name, 0) => format!("{name}: no memory quota"),
         Request::Quota(name, bytes) => format!("{name}: the memory quota is {}", show_size(*bytes)),
         Request::RotateKeys(id) => format!("node {id} has new keys; its old ones are revoked"),

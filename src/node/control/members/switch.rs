@@ -39,9 +39,15 @@ impl Control<'_> {
     ) -> Result<Outcome, Stopped> {
         let target = Target { addresses: &self.addresses().await?, config: self.config };
         let survey = Survey::take(&target, to.capabilities().is_byzantine(), self.wait).await?;
-        let class = survey.catalog.active().find(|class| class.name == name);
+        let class = survey.catalog.active_named(name).filter(|class| class.name == name);
         let class = class.ok_or_else(|| Failure::from(ChangeError::NoSuchClass(name.into())))?;
-        let hosts = Class { members: survey.catalog.placement(class).positions(), ..class.clone() };
+        let members = survey
+            .catalog
+            .sets_of(class)
+            .iter()
+            .flat_map(|set| survey.catalog.placement(set).positions().iter())
+            .collect();
+        let hosts = Class { members, ..class.clone() };
         let plan = plan(&survey, class, to, answering(&survey.addresses, &hosts, hosts.members.len()).await)?;
         if options.dry_run {
             return Ok(Outcome { plan, catalog: Some(survey.catalog), ..Outcome::default() });
@@ -65,8 +71,11 @@ impl Control<'_> {
 /// Plays the switch through, after the end of an interrupted one. The members in `up` answer.
 fn plan(survey: &Survey, class: &Class, to: ProtocolKind, up: NodeSet) -> Result<Plan, Failure> {
     super::settings::check_not_rotating(&survey.catalog)?;
+    super::resize::check_not_resizing(&survey.catalog)?;
     let (name, mut catalog, mut steps) = (&class.name, survey.catalog.clone(), Vec::new());
-    if let Some(previous) = &class.era.previous {
+    for (class, previous) in
+        survey.catalog.sets_of(class).iter().filter_map(|set| Some((set, set.era.previous.as_ref()?)))
+    {
         // An era that belongs to a move ends with that move.
         if catalog.placement(class).target.is_some() {
             return Err(SwitchError::Moving(name.clone()).into());
@@ -76,7 +85,7 @@ fn plan(survey: &Survey, class: &Class, to: ProtocolKind, up: NodeSet) -> Result
     }
     if let Some(next) = catalog.begin_switch(name, to, &survey.cluster)? {
         let switched = next.named(name).expect("a switch keeps its class");
-        rules::check_switch(switched, up)?;
+        next.sets_of(switched).iter().try_for_each(|set| rules::check_switch(set, up.and(set.members)))?;
         if switched.counts_regions() && survey.cluster.level < level::METERING {
             return Err(Failure::usage(format!(
                 "this switch needs feature level {}, but the cluster is at level {}; upgrade every node, and see `quorate ctl feature-level`",
@@ -94,8 +103,12 @@ fn plan(survey: &Survey, class: &Class, to: ProtocolKind, up: NodeSet) -> Result
         members: survey.nodes.voters.iter().map(Member::bare).collect(),
         ..Membership::default()
     };
-    let [before, after] = [&survey.catalog, &catalog]
-        .map(|it| it.tolerances(&nodes, up).into_iter().filter(|one| one.class == *name).collect());
+    let [before, after] = [&survey.catalog, &catalog].map(|it| {
+        it.tolerances(&nodes, up)
+            .into_iter()
+            .filter(|one| one.class.split('/').next() == Some(name))
+            .collect()
+    });
     Ok(Plan { steps, warnings: Vec::new(), before, after, up })
 }
 
@@ -107,7 +120,7 @@ pub async fn set_protocol(
     protocol: ProtocolKind,
 ) -> Result<Switched, Failure> {
     let (mut catalog, mut from) = (driver.believe(survey.catalog.clone())?, None);
-    for _ in 0..VERSIONS_MAX {
+    for _ in 0..VERSIONS_MAX + catalog.classes.len() {
         let switching = catalog.active().find(|class| class.name == name && class.is_switching());
         if let Some(class) = switching {
             from = class.era.previous.as_ref().map(|previous| previous.protocol);
@@ -154,7 +167,7 @@ fn counts(answers: &Answers, class: &Class) -> SortedMap<NodeId, u64> {
 }
 
 async fn ask(addresses: &[String], class: &Class, is_enough: impl Fn(&Answers) -> bool) -> Answers {
-    let path = format!("/catalog/switch?group={}", class.name);
+    let path = format!("/catalog/switch?group={}&set={}", class.name, class.first_group);
     let ask = |address| get(address, &path, ANSWER_WITHIN);
     poll(addresses, usize::MAX, Duration::ZERO, ask, is_enough).await
 }

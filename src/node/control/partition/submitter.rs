@@ -34,7 +34,7 @@ const IDLE: Duration = Duration::from_secs(3600);
 const CALLS_MAX: usize = 64;
 /// The most requests that share one sync.
 const REQUESTS_MAX: usize = 1024;
-const DROPPED: &str = "ERR the group of this write was dropped, with its keys";
+const DROPPED: &str = "ERR the group of this write was dropped, with its keys, or replaced by a resize";
 
 /// The next call for a group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -290,8 +290,11 @@ impl Submitter {
     fn hear(&mut self, group: GroupId, answer: Result<Replies, Failure>) {
         let Progress { step, sent, .. } =
             self.groups.remove(&group).expect("a group with a call has a progress");
+        let catalog = &self.access.directory.latest().catalog;
+        let is_gone = catalog.has_dropped(group)
+            || catalog.class_of(group).is_some_and(|class| !catalog.is_owner(class));
         let has_succeeded = match answer {
-            Err(_) if self.access.directory.latest().catalog.has_dropped(group) => {
+            _ if is_gone && (answer.is_err() || step != Step::Submit) => {
                 let fail = |(sequence, _)| (sequence, Outcome::error(Status::Failed, DROPPED));
                 let results: Vec<_> = self.queue.writes_of(group).map(fail).collect();
                 self.finish(&results)

@@ -1,18 +1,19 @@
 //! Keeps the shard's groups equal to the directory's: starts and drops replicas, logs each catalog, and exchanges catalogs with peers.
 
 use super::moving::Transitions;
+use super::native_clients::Versions;
 use super::{Progress, ReplicaAgent};
 use crate::groups::{Directory, Group, Groups, Replicas};
 use crate::replica::remotes::Remotes;
 use quorate_core::base::{
     Body, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, SortedMap, SortedSet, Ticket, level,
 };
-use quorate_core::catalog::{Catalog, node_at};
+use quorate_core::catalog::Catalog;
+use quorate_core::catalog::clients::client_id;
 use quorate_core::limits::is_client;
 use quorate_core::machine::era::EraState;
 use quorate_core::protocol::{Engine, Lead};
 use quorate_core::wire::hop::{Keep, Opened, Outgoing};
-use quorate_core::wire::members::client_position;
 use quorate_core::wire::{Message, Record, forward};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -58,7 +59,9 @@ pub(super) struct Hosting<E> {
     pub transitions: Transitions,
     pub remotes: Remotes,
     /// The encoded catalog, unless it is version 0.
-    encoded: Option<Body>,
+    pub encoded: Option<Body>,
+    /// What each native client was told, and when it asked last.
+    pub native_clients: SortedMap<NodeId, (Versions, Instant)>,
     /// The peers that get the catalog again in the next period, because delivery is unreliable.
     resend: NodeSet,
     received: SortedMap<NodeId, u8>,
@@ -120,6 +123,7 @@ impl ReplicaAgent<Engine> {
             retired: (SortedSet::new(), Instant::ZERO),
             transitions: Transitions::default(),
             encoded: None,
+            native_clients: SortedMap::new(),
             resend: NodeSet::default(),
             received: SortedMap::new(),
             is_shared: false,
@@ -219,6 +223,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         }
         hosting.groups = groups;
         if is_new {
+            self.inform_clients();
             self.send_catalog(self.linked);
         }
         true
@@ -255,13 +260,13 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     /// Takes a message about a group other than group 1. Returns it, with the sender's id in that group, if it is for the local replica.
     pub(super) fn admit(&mut self, now: Instant, mut opened: Opened) -> Option<Opened> {
         let (id, from) = (opened.group, opened.from);
-        if is_client(from) {
+        if is_client(from) && !self.admits_native_clients() {
             return None;
         }
         if self.shard.seat(id).is_none() && self.find(now, id).is_none_or(|group| !group.is_member) {
             // The sender may have a newer catalog. After silence it could not know that its batch was not appended.
             if let Message::Forward(forward::Message::Batch { batch, attempt }) = &opened.message
-                && batch.origin.node == client_position(from)
+                && batch.origin.node == client_id(from)
             {
                 let (boot, lane, sequence) = (batch.origin.boot, batch.origin.lane, batch.sequence);
                 let (attempt, why) = (*attempt, forward::Refusal::NotLeader);
@@ -270,6 +275,13 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             }
             self.show_client(now, &opened);
             return None;
+        }
+        if is_client(from) {
+            // Only Byzantine-tolerant cores expect messages from clients.
+            let is_expected = matches!(opened.message, Message::Forward(_))
+                || self.shard.seat(id)?.capabilities.is_byzantine();
+            opened.from = client_id(from);
+            return is_expected.then_some(opened);
         }
         if self.hosting.as_ref().is_some_and(|hosting| hosting.is_in_transition(id)) {
             self.request_certificates(&opened);
@@ -281,14 +293,14 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let is_from_client = match &opened.message {
             // A member sends as a client while it joins or leaves.
             Message::Forward(forward::Message::Batch { batch, .. }) => {
-                !is_member || batch.origin.node == client_position(from)
+                !is_member || batch.origin.node == client_id(from)
             }
             Message::Forward(_) => !is_member,
             // A crash-tolerant replica that is behind must hear a leader that it does not know yet.
             _ => !is_member && self.shard.seat(id)?.capabilities.is_byzantine(),
         };
         if is_from_client {
-            opened.from = client_position(from);
+            opened.from = client_id(from);
         }
         Some(opened)
     }
@@ -328,10 +340,15 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     /// A peer's catalog. It reaches this node even if a faulty leader of group 1 withholds it. Only a signed one counts,
     /// because any peer could make up another, except at a witness, which has no other source.
     pub(super) fn receive_catalog(&mut self, from: NodeId, body: &Body) {
-        let Some(hosting) = self.hosting.as_mut().filter(|_| !is_client(from)) else { return };
+        let Some(hosting) = self.hosting.as_mut() else { return };
         let received = hosting.received.entry(from).or_default();
         if *received < CATALOGS_PER_PERIOD {
             *received += 1;
+            if is_client(from) {
+                return Versions::decode(body.bytes())
+                    .into_iter()
+                    .for_each(|known| self.inform_client(from, known, self.now));
+            }
             let is_valid = Catalog::decode(body.bytes()).is_some_and(|catalog| {
                 (catalog.signature.is_some() || hosting.directory.is_witness())
                     && hosting.directory.offer(catalog).is_ok()
@@ -339,9 +356,4 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             self.counts.catalogs_rejected += u64::from(!is_valid);
         }
     }
-}
-
-/// The node behind an id in a group. Outside group 1, every client is a node.
-pub(super) fn node_of(group: GroupId, id: NodeId) -> NodeId {
-    if group != GROUP_ONE && is_client(id) { node_at(id) } else { id }
 }

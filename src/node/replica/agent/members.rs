@@ -95,6 +95,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         self.told.replicas.set(roll.membership.members.len() as u64);
         if roll != *self.ports.roster.latest() {
             self.ports.roster.put(roll);
+            self.inform_clients();
         }
     }
 

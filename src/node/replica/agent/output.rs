@@ -3,9 +3,9 @@
 // A full ring gives the value back, and boxing it would allocate.
 #![allow(clippy::result_large_err)]
 
-use super::hosting::node_of;
 use super::{PROBE, ReplicaAgent};
 use quorate_core::base::GroupId;
+use quorate_core::catalog::clients::sender_of;
 use quorate_core::limits::is_client;
 use quorate_core::protocol::{Fault, FaultKind, Lead};
 use quorate_core::wire::Message;
@@ -94,7 +94,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let waiting_max = if self.is_shared() { OUTGOING_PER_GROUP * self.progress.len() } else { 0 };
         let (waiting, ring) = (&mut self.waiting.outgoing, &mut self.ports.outgoing);
         for outgoing in self.effects.outgoing.drain(..) {
-            let outgoing = Outgoing { to: node_of(outgoing.group, outgoing.to), ..outgoing };
+            let outgoing = Outgoing { to: sender_of(outgoing.group, outgoing.to), ..outgoing };
             if !matches!(outgoing.message, Message::Forward(_)) {
                 self.probing.sensor.count_sent(outgoing.to.0, 1);
             }
@@ -120,7 +120,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     fn note_faults(&mut self) {
         let is_shared = self.is_shared();
         for fault in self.effects.faults.drain(..) {
-            let fault = Fault { peer: node_of(fault.group, fault.peer), ..fault };
+            let fault = Fault { peer: sender_of(fault.group, fault.peer), ..fault };
             match (&fault.kind, self.heard.peers.iter().find(|(peer, _)| *peer == fault.peer)) {
                 // The other groups still need the link.
                 (FaultKind::Floods { until }, _) if is_shared && !is_client(fault.peer) => {

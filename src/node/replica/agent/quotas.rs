@@ -4,14 +4,16 @@ use super::ReplicaAgent;
 use super::levels::VOTES_PER_PERIOD;
 use crate::groups::Group;
 use quorate_core::base::{GroupId, Instant, level};
+use quorate_core::catalog::Catalog;
 use quorate_core::protocol::Lead;
 
 impl<E: Lead + Send> ReplicaAgent<E> {
     /// Votes in the next groups whose state has an older quota. They take turns, so those without a quorum hold up no others.
     pub(super) fn vote_for_quotas(&mut self, now: Instant) {
-        let Some(hosting) =
-            self.hosting.as_mut().filter(|it| !it.groups.catalog.sections().quotas.is_empty())
-        else {
+        let has_quotas = |catalog: &Catalog| {
+            !catalog.sections().quotas.is_empty() || catalog.classes.iter().any(|set| catalog.is_spread(set))
+        };
+        let Some(hosting) = self.hosting.as_mut().filter(|it| has_quotas(&it.groups.catalog)) else {
             return;
         };
         let after = std::mem::replace(&mut hosting.last_quota_vote, GroupId(0));

@@ -184,7 +184,7 @@ fn next_era<'a, E: Lead>(id: GroupId, groups: &'a Groups, shard: &Shard<E>) -> O
 }
 
 /// Whether a message means something in one era only. Replies and comparisons are about the state, which outlives its era.
-fn has_era(message: &Message) -> bool {
+pub(crate) fn has_era(message: &Message) -> bool {
     match message {
         Message::Forward(message) => {
             matches!(message, forward::Message::Batch { .. } | forward::Message::Refused { .. })

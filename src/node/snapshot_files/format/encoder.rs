@@ -89,6 +89,12 @@ impl Encoder {
         std::mem::take(&mut self.packer.output)
     }
 
+    /// Takes back the memory of the last output.
+    pub fn reuse(&mut self, mut output: Vec<u8>) {
+        output.clone_from(&self.packer.output);
+        self.packer.output = output;
+    }
+
     /// Decides the form. With `is_whole`, the sample is the whole snapshot.
     pub fn choose(&mut self, is_whole: bool) {
         let Some(sample) = self.sample.take() else { return };

@@ -104,10 +104,16 @@ impl Layout {
         let is_futile =
             recent.is_some_and(|blocks| blocks.iter().all(|it| it.length as usize == BLOCK_BYTES));
         let is_tried = !is_futile || self.blocks.len().is_multiple_of(INCOMPRESSIBLE_RUN);
-        let compressed = is_tried.then(|| compress(literals)).filter(|it| it.len() < literals.len());
-        let stored = compressed.as_deref().unwrap_or(literals);
+        let start = out.len();
+        if is_tried {
+            compress(literals, out);
+        }
+        if !(1..literals.len()).contains(&(out.len() - start)) {
+            out.truncate(start);
+            out.extend_from_slice(literals);
+        }
+        let stored = &out[start..];
         self.blocks.push(Block { at: self.blocks_end(), length: stored.len() as u32, hash: hash_of(stored) });
-        out.extend_from_slice(stored);
     }
 
     /// Appends the table and the footer to `out`, and returns the checksum.
@@ -123,7 +129,8 @@ impl Layout {
             table.put_u64_le(copy.length);
             last = *copy;
         }
-        let (table, mut footer) = (compress(&table), Vec::new());
+        let (plain, mut table, mut footer) = (table, Vec::new(), Vec::new());
+        compress(&plain, &mut table);
         let (base_slot, base_checksum) = self.base.unwrap_or_default();
         footer.put_u64_le(base_slot.0);
         footer.put_slice(&base_checksum.0);

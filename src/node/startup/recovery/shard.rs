@@ -10,7 +10,7 @@ use crate::snapshot_files::{Found, KEEP_NONE};
 use quorate_core::base::incarnation::History;
 use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, Origin, Slot, SortedMap, SortedSet};
 use quorate_core::catalog::switch::{ready_marker, tagged, untagged};
-use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog, shard_of};
+use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog};
 use quorate_core::machine::Applier;
 use quorate_core::machine::era::EraState;
 use quorate_core::protocol::offline::era_records;
@@ -88,7 +88,13 @@ pub fn boot_shard(
 ) -> Result<BootedShard, RunError> {
     let (config, place) = (directory.config(), files.place());
     let unreadable = |error| RunError::Unreadable { path: place.clone(), error };
-    let (log, history, mut replay) = replay_log(known, directory, shard, driver)?;
+    let replayed = replay_log(known, directory, shard, driver);
+    directory.shards_used().map_err(|why| RunError::Machine {
+        what: "cannot recover the shards".into(),
+        error: std::io::Error::other(why),
+        cure: "change the setting, and restart the node",
+    })?;
+    let (log, history, mut replay) = replayed?;
     let is_last = shard + 1 == config.cluster.shards;
     if is_last {
         known.superblock.recovered(driver, &config.node.dir)?;
@@ -107,7 +113,7 @@ pub fn boot_shard(
         keep.insert(group.id, loader.snapshots.get(first).map(|(id, _)| id.slot));
     }
     let Loader { snapshots, passed_over, mut logged, .. } = loader;
-    let is_here = |group: &GroupId| shard_of(*group, config.cluster.shards) == shard;
+    let is_here = |group: &GroupId| directory.shard_of(*group) == shard;
     replay.dropped.extend(replay.recoveries.into_keys().chain(replay.passed));
     // The agent drops a group that has left under its own id. The logs of all other eras go here.
     let is_old_era = |id: &&GroupId| untagged(**id) != **id || !groups.has_left(**id);
@@ -172,8 +178,9 @@ fn replay_log<'a>(
 ) -> Result<(Log, History, Replay<'a>), RunError> {
     let (config, sizes, superblock) = (directory.config(), directory.sizes(), &mut known.superblock);
     let path = log::directory(&config.node.dir, shard.into());
-    let mut options =
-        log::Options::usual(path, known.identity, superblock.generation, superblock.established);
+    // An added shard may begin its log for as long as it has no groups.
+    let is_established = superblock.established && directory.shards_used().is_ok_and(|used| shard < used);
+    let mut options = log::Options::usual(path, known.identity, superblock.generation, is_established);
     options.shard = shard.into();
     options.segment_bytes = config.log.segment_bytes as u32;
     options.durable = config.log.durability == Durability::QuorumSync;
@@ -231,7 +238,7 @@ impl Replay<'_> {
                 if let Some(entry) = logged_entry(&record).filter(|_| id == GROUP_ONE) {
                     self.directory.routes().latest().fronts.users().note_logged(entry);
                 }
-                let (shards, own) = (self.directory.config().cluster.shards, untagged(id));
+                let own = untagged(id);
                 match self.groups.all.get(&own).filter(|group| group.is_member && group.shard == self.shard) {
                     Some(group) => {
                         let mut eras = [&**group, group.earliest()].into_iter();
@@ -244,7 +251,7 @@ impl Replay<'_> {
                             *recovery = Err(hole.into());
                         }
                     }
-                    None if self.groups.has_left(own) && shard_of(own, shards) == self.shard => {
+                    None if self.groups.has_left(own) && self.directory.shard_of(own) == self.shard => {
                         self.dropped.insert(id);
                     }
                     None => return Err(RunError::UnknownGroup { shard: self.shard, group: own }),

@@ -3,14 +3,20 @@
 use crate::full::operator::Operation;
 use crate::full::{GroupMix, Swarm, World};
 use crate::options::{Faults, Options, ProtocolName};
+use quorate_core::base::{GroupId, NodeSet};
 use quorate_core::catalog::Definition;
+use quorate_core::catalog::resize::Phase;
 use quorate_core::protocol::ProtocolKind;
 
 /// A cluster with one class beside the default class, whose operator does nothing yet.
 fn world(nodes: usize, protocol: ProtocolKind) -> World {
+    world_with(nodes, Definition::new("a", protocol, "a:"))
+}
+
+fn world_with(nodes: usize, class: Definition) -> World {
     let options = Options { faults: Faults::NONE, nodes: Some(nodes), ..Options::of(0) };
     let mut swarm = Swarm::of(0, &options.with_operations());
-    let only = GroupMix { switches: true, ..GroupMix::of(vec![Definition::new("a", protocol, "a:")]) };
+    let only = GroupMix { switches: true, ..GroupMix::of(vec![class]) };
     swarm.groups = swarm.groups.map(|mix| GroupMix { pbft: mix.pbft, ..only });
     (swarm.protocol, swarm.pbft, swarm.regions) = (ProtocolName::Raft, None, 0);
     let mut world = World::new(0, swarm);
@@ -55,4 +61,64 @@ pub fn renewals_during_outages() {
         world.run_for(600);
     }
     world.play(0);
+}
+
+/// Three partitions on three of four nodes.
+fn bank(protocol: ProtocolKind) -> World {
+    world_with(
+        4,
+        Definition { partitions: 3, nodes: Some(NodeSet(0b1110)), ..Definition::new("a", protocol, "a:") },
+    )
+}
+
+fn keep_transferring(world: &mut World, millis: u64) {
+    let catalog = world.common.config.catalog();
+    for _ in 0..millis / 20 {
+        world.use_bank(&catalog.classes[1]);
+        world.run_for(20);
+    }
+}
+
+/// Backups are taken while transactions span the partitions.
+pub fn backups_during_transfers() {
+    let mut world = bank(ProtocolKind::Raft);
+    world.operators[0].operations = &[Operation::Backup];
+    keep_transferring(&mut world, 12_000);
+    assert!(world.last_backup.is_some() && 50 < world.bank.transfers, "{} transfers", world.bank.transfers);
+    world.play(0);
+}
+
+/// Classes are resized again and again, while their counters and accounts change.
+pub fn resizes_during_transfers() {
+    let mut world = bank(ProtocolKind::Raft);
+    world.operators[0].operations = &[Operation::Resize, Operation::Resize, Operation::Backup];
+    for _ in 0..3000 {
+        // These writers ignore the pause, like a node that has not heard of it.
+        if world.catalog().resize().is_some_and(|it| it.phase != Phase::Switched) {
+            (1..=4).for_each(|group| world.count(1, GroupId(group), None));
+        }
+        world.run_for(5);
+    }
+    assert!(
+        15 <= world.catalog().version && 20 < world.bank.transfers,
+        "{} transfers in {:?}",
+        world.bank.transfers,
+        world.catalog()
+    );
+    world.play(0);
+}
+
+#[test]
+fn transfers_survive_the_death_of_each_coordinator_under_each_protocol() {
+    for protocol in [ProtocolKind::Raft, ProtocolKind::Paxos, ProtocolKind::MultiPaxos] {
+        let mut world = bank(protocol);
+        for node in 0..4 {
+            keep_transferring(&mut world, 1000);
+            world.stop(node);
+            keep_transferring(&mut world, 1000);
+            world.end_outages();
+        }
+        assert!(30 < world.bank.transfers, "{protocol:?}: {} transfers", world.bank.transfers);
+        world.play(0);
+    }
 }

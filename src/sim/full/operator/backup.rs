@@ -6,7 +6,7 @@ use crate::full::inspect::{index, read};
 use crate::full::node::{Common, data};
 use crate::full::{GroupMix, Swarm, World};
 use crate::violation::hold;
-use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Prng, Slot, SortedMap, Stamp};
+use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Prng, Slot, Stamp};
 use quorate_node::control::backup::file::Reader;
 use quorate_node::control::backup::restore::{self, Seeder};
 use quorate_node::control::backup::take::Taken;
@@ -21,9 +21,9 @@ use quorate_store::snapshot::import::Imported;
 const COMPLETE: &str = "backups are complete";
 const RESTORED_NODES: usize = 4;
 
-/// What clients have been told, in the classes of the configuration. A restored cluster gives those the same group ids.
+/// What clients have been told, in the classes of the configuration.
 pub(super) struct Acknowledged {
-    counters: SortedMap<GroupId, (String, Slot)>,
+    counters: Vec<(GroupId, String, Slot)>,
     histories: Vec<(History, Operations)>,
 }
 
@@ -36,7 +36,7 @@ pub(in crate::full) struct Backup {
 
 impl Acknowledged {
     pub fn check(&self, group: GroupId, store: &mut Store) {
-        if let Some((key, least)) = self.counters.get(&group) {
+        for (_, key, least) in self.counters.iter().filter(|(other, ..)| *other == group) {
             let found = read(store, &format!("GET {key}")).parse().unwrap_or(0);
             hold!(COMPLETE, least.0 <= found, "{key} is restored as {found}, but was {least}");
         }
@@ -100,7 +100,7 @@ impl Backup {
 impl World {
     pub(super) fn acknowledged(&self) -> Acknowledged {
         let counters =
-            self.counters.groups.iter().map(|(group, it)| (*group, (it.key.clone(), it.order.invoked())));
+            self.counters.groups.iter().map(|(group, it)| (*group, it.key.clone(), it.order.invoked()));
         let histories =
             self.eventual.histories.iter().map(|history| (history.clone(), history.acknowledged()));
         Acknowledged { counters: counters.collect(), histories: histories.collect() }
@@ -117,16 +117,32 @@ impl World {
         swarm.heal();
         (swarm.nodes, swarm.members, swarm.regions, swarm.clients) = (RESTORED_NODES, None, 0, 0);
         swarm.pbft.iter_mut().for_each(|pbft| pbft.faulty = 1);
-        swarm.groups = swarm.groups.map(|mix| GroupMix { classes, operators: 0, switches: false, ..mix });
+        swarm.groups = swarm.groups.map(|mix| GroupMix {
+            classes,
+            partitions: taken.header.manifest.classes[0].partitions,
+            operators: 0,
+            switches: false,
+            ..mix
+        });
         let common = Common::new(&swarm, &mut Prng::from_seed(0));
-        let (seeder, backup) =
-            (Seeder::new(&common.config, &common.sizes), Backup { file, swarm, acknowledged });
-        let mut count = taken.gaps.missing.len();
+        let (seeder, router) = (
+            Seeder::new(&common.config, &common.sizes),
+            quorate_core::catalog::Router::new(common.config.catalog().into()),
+        );
+        let ids = seeder.new_ids(&taken.header.manifest);
+        acknowledged.counters.iter_mut().for_each(|(group, key, _)| *group = router.group_of(key.as_bytes()));
+        acknowledged.histories.iter_mut().for_each(|(history, _)| history.group = ids[&history.group]);
+        let backup = Backup { file, swarm, acknowledged };
+        let missing = Vec::from_iter(taken.gaps.missing.iter().map(|group| ids[&GroupId(group.id)]));
+        let (mut count, mut balance) = (missing.len(), 0);
         backup.read(&seeder, |group, state| {
-            backup.acknowledged.check(group, &mut seeder.load(group, state));
+            let store = &mut seeder.load(group, state);
+            backup.acknowledged.check(group, store);
+            balance += self.bank.balance(&router, store, &missing);
             count += 1;
         });
         hold!(COMPLETE, count == seeder.groups().count(), "it has or names only {count} groups");
+        hold!(COMPLETE, balance == 0, "it has part of a transfer: the balances add up to {balance}");
         self.last_backup = Some(backup);
     }
 }

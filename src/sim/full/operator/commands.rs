@@ -62,6 +62,8 @@ impl Command {
                 Request::Switch(..) => "switch",
                 Request::Drain { .. } => "drain",
                 Request::Quota(..) => "quota",
+                Request::Resize { .. } => "resize",
+                Request::Rebalance => "rebalance",
                 Request::Resume => "resume",
                 Request::Cancel => "cancel",
                 _ => "edit",

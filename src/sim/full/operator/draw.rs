@@ -7,7 +7,7 @@ use crate::full::world::World;
 use quorate_core::base::{NodeId, NodeSet};
 use quorate_core::catalog::operation::NodeChange;
 use quorate_core::catalog::switch::SWITCHABLE;
-use quorate_core::catalog::{Class, ClassState, change};
+use quorate_core::catalog::{Class, ClassState, DEFAULT_CLASS, change};
 use quorate_core::protocol::ProtocolKind;
 use quorate_core::wire::members::MemberRole;
 use quorate_node::control::members::{ClassChange, Joiner, Request};
@@ -23,6 +23,8 @@ pub(in crate::full) enum Operation {
     Switch,
     Rotate,
     Quota,
+    Resize,
+    Rebalance,
     /// Drains a node, and restarts it.
     Drain,
     /// Loses a node for good, and replaces it by hand or by a spare.
@@ -84,6 +86,12 @@ impl World {
                 Request::Switch(self.any_class()?.name, self.any_of(targets)?)
             }
             Operation::Quota => Request::Quota(self.any_class()?.name, self.prng.below(4) << 24),
+            Operation::Resize => Request::Resize {
+                name: if self.prng.chance(1, 3) { DEFAULT_CLASS.into() } else { self.any_class()?.name },
+                partitions: Some(1 + self.prng.below(3) as u32),
+                replicas: self.any_of([None, None, Some(0), Some(3), Some(3), Some(4)])?,
+            },
+            Operation::Rebalance => Request::Rebalance,
             Operation::Rotate => Request::RotateKeys(member_id(node)),
             Operation::Drain => Request::Drain { node: Some(member_id(node)), undo: false },
             Operation::Lose => {
@@ -106,10 +114,13 @@ impl World {
             [self.prng.below(4) as usize]
     }
 
-    /// A class of the configuration.
+    /// A replica set of a class of the configuration.
     fn any_class(&mut self) -> Option<Class> {
-        let (catalog, count) = (self.catalog(), self.swarm.groups.as_ref()?.classes.len());
-        self.any_of(&catalog.classes[1..=count]).cloned()
+        let (catalog, genesis) = (self.catalog(), self.groups.as_ref()?.genesis.clone());
+        match catalog.sets_of(catalog.named(&self.any_of(&genesis.classes[1..])?.name)?) {
+            [only] => Some(only.clone()),
+            sets => self.any_of(sets).cloned(),
+        }
     }
 
     fn draw_move(&mut self, nodes: NodeSet) -> Option<Request> {
@@ -123,7 +134,7 @@ impl World {
             (_, _, Some(learner)) => ClassChange::Promote(learner),
             _ => ClassChange::Remove(old?),
         };
-        Some(Request::Class(class.name, change))
+        Some(Request::Class(self.catalog().title(&class), change))
     }
 
     /// A node that has never been used, in the region of `beside`.

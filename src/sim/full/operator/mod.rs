@@ -73,9 +73,10 @@ impl Operator {
         use Operation::*;
         let (count, switches) = swarm.groups.as_ref().map_or((0, false), |mix| (mix.operators, mix.switches));
         let main: Option<&[Operation]> = match (swarm.members.is_some(), switches) {
-            (true, true) => {
-                Some(&[Add, Remove, Replace, Move, Move, Switch, Rotate, Quota, Drain, Lose, Backup, Backup])
-            }
+            (true, true) => Some(&[
+                Add, Remove, Replace, Move, Move, Switch, Rotate, Quota, Resize, Resize, Rebalance, Drain,
+                Lose, Backup, Backup,
+            ]),
             (true, false) => Some(&[Add, Add, Replace, Replace, Remove]),
             (false, _) => switches.then_some(&[Switch]),
         };
@@ -299,7 +300,7 @@ impl World {
         let has_left = |old: MemberId| {
             !now.nodes().contains(old.position()) && !catalog.active().skip(1).any(|class| hosts(class, old))
         };
-        let is_in = |name, node| catalog.named(name).is_some_and(|class| hosts(class, node));
+        let is_in = |name, node| catalog.active_named(name).is_some_and(|class| hosts(class, node));
         catalog.unfinished().is_empty()
             && match request {
                 Request::Add(new, _) => now.nodes().contains(new.member.id),
@@ -313,6 +314,9 @@ impl World {
                 }
                 Request::RotateKeys(_) => now.members != before.members,
                 Request::Switch(name, to) => catalog.named(name).is_some_and(|class| class.protocol == *to),
+                Request::Resize { name, partitions, .. } => {
+                    catalog.named(name).map(|class| catalog.size_of(class).partitions) == *partitions
+                }
                 _ => true,
             }
     }

@@ -19,13 +19,15 @@ fn every_operation_succeeds_beside_all_seven_kinds_of_class() {
     };
     let mut swarm = (0..1000).map(|seed| Swarm::of(seed, &options)).find(has_all).unwrap();
     swarm.nodes += 8;
-    let steps: [(&[Operation], _); 9] = [
+    let steps: [(&[Operation], _); 11] = [
         (&[Lose], "heal"),
         (&[Replace], "replace"),
         (&[Rotate], "rotate"),
         (&[Switch], "switch"),
         (&[Drain], "drain"),
+        (&[Resize], "resize"),
         (&[Add], "add"),
+        (&[Rebalance], "rebalance"),
         (&[Move], "move"),
         (&[Remove], "remove"),
         (&[Backup], "backup"),

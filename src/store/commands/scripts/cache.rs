@@ -77,3 +77,10 @@ pub(super) fn put(state: &mut State, sha: &str, text: &[u8], pins: bool) -> Outc
     evicted.iter().for_each(|name| state.remove_object_field(&key, name));
     Ok(())
 }
+
+/// Adds a field of another group's record. The next `put` restores the limits.
+pub(crate) fn merge(state: &mut State, sha: &[u8], value: &[u8]) {
+    if fields(state).and_then(|all| all.get(state.table.field_mark(sha), sha)) < Some(value) {
+        state.put_object_field(&key(), Kind::Script, sha, value);
+    }
+}

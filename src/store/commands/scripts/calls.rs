@@ -1,10 +1,11 @@
 //! [`Host`]: runs the commands that a script calls.
 
-use super::budget::STEP_BYTES;
+use super::budget::{STEP_BYTES, STEPS_MAX};
 use super::memory::with_overdraft;
 use super::source;
+use crate::commands::carry::inline_values;
 use crate::commands::execute::execute;
-use crate::commands::state::State;
+use crate::commands::state::{Mode, State};
 use crate::commands::system::acl::scope;
 use crate::commands::types::blob::{Builder, collect};
 use crate::error::CommandError;
@@ -16,6 +17,7 @@ use quorate_core::machine::Replies;
 use quorate_resp::batch::{Reader, write};
 use quorate_resp::blob::{RESERVED_VALUE, is_reference, mark_values};
 use quorate_resp::command::{Flags, Kind, Local, keys};
+use quorate_resp::coordination::search::has_hash_tag;
 use quorate_resp::reply::{Version, Writer};
 use quorate_resp::{Op, table};
 use std::borrow::Cow;
@@ -48,7 +50,12 @@ impl Share {
     pub fn part_of(&self, bytes: u64) -> u64 {
         (u128::from(bytes) * self.slots.len() as u128).div_ceil(SLOTS.into()) as u64
     }
-    fn contains(&self, key: &[u8]) -> bool {
+    /// Whether no other partition can have a key that begins with `prefix`.
+    pub fn has_slots_of(&self, prefix: &[u8]) -> bool {
+        self.slots.len() == usize::from(SLOTS)
+            || has_hash_tag(prefix) && self.slots.contains(&key_slot(prefix))
+    }
+    pub fn contains(&self, key: &[u8]) -> bool {
         key.starts_with(self.prefix.as_bytes()) && self.slots.contains(&key_slot(key))
     }
 }
@@ -83,6 +90,10 @@ impl Host<'_> {
         if let Err(error) = self.dispatch(words, &mut replies) {
             Writer::new(&mut replies.bytes, self.run.version).error(&error);
         }
+        // No `pcall` catches the end of the budget.
+        if matches!(&self.state.mode, Mode::Script(replay) if replay.call.is_some()) {
+            return (replies.bytes, STEPS_MAX + 1);
+        }
         let bytes = replies.spent + words.iter().map(|word| word.len() + 8 * STEP_BYTES).sum::<usize>();
         let work = std::mem::take(&mut self.state.work) as usize;
         (replies.bytes, (CALL_STEPS + bytes / STEP_BYTES + work / STEP_WORK) as u64)
@@ -101,7 +112,20 @@ impl Host<'_> {
         scope::check_call(self.state, command, args)?;
         let mut out = Writer::new(&mut replies.bytes, self.run.version);
         match (command.kind, args) {
-            (Kind::Data(op), _) if !command.flags.has(Flags::NOSCRIPT) => return self.run(op, args, replies),
+            (Kind::Data(op), _) if !command.flags.has(Flags::NOSCRIPT) => {
+                if self.run.flags.is_read_only && !op.is_read() {
+                    return Err("ERR Write commands are not allowed from read-only scripts.".into());
+                }
+                match self.state.mode {
+                    Mode::Script(_) => self.run_across_partitions(op, args, replies)?,
+                    _ => self.run(op, args, replies)?,
+                }
+                self.run.has_written |= !op.is_read()
+                    && (!replies.bytes.starts_with(b"-") || replies.bytes.starts_with(b"-INDETERMINATE"));
+            }
+            (Kind::Local(Local::Time), _) if let Mode::Script(replay) = &self.state.mode => {
+                out.time(replay.now.0)
+            }
             (Kind::Local(Local::Time), _) => out.time(self.state.now.0),
             (Kind::Local(Local::Ping), []) => out.simple("PONG"),
             (Kind::Local(Local::Ping | Local::Echo), [text]) => out.bulk(text),
@@ -111,10 +135,55 @@ impl Host<'_> {
         Ok(())
     }
 
-    fn run(&mut self, op: Op, args: &[Vec<u8>], replies: &mut Replies) -> Result<(), Refused> {
-        if self.run.flags.is_read_only && !op.is_read() {
-            return Err("ERR Write commands are not allowed from read-only scripts.".into());
+    /// Repeats the reply to an earlier call, runs the call here, or suspends the script.
+    #[cold]
+    fn run_across_partitions(
+        &mut self,
+        op: Op,
+        args: &[Vec<u8>],
+        replies: &mut Replies,
+    ) -> Result<(), Refused> {
+        let (State { mode: Mode::Script(replay), share, .. }, words) =
+            (&mut *self.state, args.iter().map(Vec::as_slice))
+        else {
+            return Err(NOT_ALLOWED.into());
+        };
+        if let Some(key) = op.keys(words.clone()).find(|key| !replay.declared.contains(*key)) {
+            return Err(format!(
+                "CROSSSLOT Script attempted to access the undeclared key '{}', and its KEYS span partitions; pass that key in KEYS \
+                 too, or give all its keys the same {{hash tag}}",
+                key[..key.len().min(128)].escape_ascii()
+            )
+            .into());
         }
+        if let Some(reply) = replay.next_reply() {
+            (replies.bytes, replies.spent) = (reply.to_vec(), reply.len());
+            return Ok(());
+        }
+        // `run` refuses such a call in any partition.
+        let is_valid = mark_values(op, words.clone())
+            .all(|(arg, is_value)| if is_value { !is_reference(arg) } else { arg.len() <= BULK_BYTES_MAX });
+        if replay.call.is_none()
+            && is_valid
+            && share.as_ref().is_some_and(|share| op.keys(words.clone()).any(|key| !share.contains(key)))
+        {
+            write(replay.call.insert(Vec::new()), op, self.run.version.flags(), words);
+        }
+        if replay.call.is_some() {
+            return Err(NOT_ALLOWED.into());
+        }
+        if let Err(error) = self.run(op, args, replies) {
+            Writer::new(&mut replies.bytes, self.run.version).error(&error);
+        }
+        if let (reply, Mode::Script(replay)) =
+            (inline_values(self.state, &replies.bytes), &mut self.state.mode)
+        {
+            replay.add_reply(reply);
+        }
+        Ok(())
+    }
+
+    fn run(&mut self, op: Op, args: &[Vec<u8>], replies: &mut Replies) -> Result<(), Refused> {
         let args = args.iter().map(Vec::as_slice);
         self.check_keys(op, args.clone())?;
         let may_overdraw = self.run.has_written || self.run.flags.has_shebang;
@@ -157,8 +226,6 @@ impl Host<'_> {
             Reader::new(&frame).for_each(|command| execute(state, &command, Some(replies)));
         });
         self.state.staged = None;
-        self.run.has_written |= !op.is_read()
-            && (!replies.bytes.starts_with(b"-") || replies.bytes.starts_with(b"-INDETERMINATE"));
         Ok(())
     }
 
@@ -182,8 +249,8 @@ impl Host<'_> {
             |key: &&[u8]| routing.is_fenced(key) || share.as_ref().is_some_and(|share| !share.contains(key));
         op.keys(args).find(is_foreign).map_or(Ok(()), |key| {
             Err(format!(
-                "CROSSSLOT Script attempted to access the key '{}' of another group; pass its keys in KEYS, and give them the same \
-                 prefix and {{hash tag}}",
+                "CROSSSLOT Script attempted to access the key '{}' of another group; pass that key in KEYS too, or give all its \
+                 keys the same prefix and {{hash tag}}",
                 key[..key.len().min(128)].escape_ascii()
             )
             .into())

@@ -20,15 +20,17 @@ mod memory_tests;
 mod natives;
 mod pattern;
 mod pool;
+mod replay;
 #[cfg(test)]
 mod reuse_tests;
 mod source;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use cache::key as cache_key;
+pub(crate) use cache::{key as cache_key, merge as merge_cached};
 pub(crate) use calls::Share;
 pub(crate) use memory::overdrawn;
+pub(crate) use replay::Replay;
 
 use self::budget::{Budget, START_STEPS};
 use self::calls::{Host, Run};
@@ -36,7 +38,7 @@ use self::interpreter::Interpreter;
 use self::pool::Script;
 use self::source::{Flags, Source};
 use super::reply::Reply;
-use super::state::State;
+use super::state::{Mode, State};
 use super::types::strings::next;
 use super::work;
 use crate::error::{CommandError, Outcome};
@@ -86,11 +88,19 @@ fn eval(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) ->
     if state.staged.is_none() && args.clone().any(is_reference) {
         return Err(CommandError::ReservedValue);
     }
-    let (sha, mut script) = find(state, op, script, reply)?;
+    let (sha, mut script) = match state.mode {
+        Mode::Script(_) => find_across_partitions(state, (op, script), args.clone().take(count), reply)?,
+        _ => find(state, op, script, reply)?,
+    };
+    let replay = if let Mode::Script(replay) = &state.mode {
+        Some((replay.seed, replay.text.is_some()))
+    } else {
+        None
+    };
     let source = &script.source;
     let flags = Flags { is_read_only: op.is_read() || source.flags.is_read_only, ..source.flags };
     let compile_steps = COMPILE_STEPS * source.text.len() as u64;
-    if is_too_full(state, flags, args.clone()) {
+    if replay.is_none_or(|(_, has_begun)| !has_begun) && is_too_full(state, flags, args.clone()) {
         account(state, op, compile_steps, reply);
         return Err(CommandError::OutOfMemory);
     }
@@ -107,8 +117,10 @@ fn eval(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) ->
     let outer_prng = std::mem::replace(&mut state.prng, Prng::from_seed(seed));
     let (outer_work, staged) = (std::mem::take(&mut state.work), state.staged.take());
 
-    let (budget, mut run) =
-        (Budget::new(state.level, interpreter.steps), Run::new(flags, state.prng.next_u64()));
+    let (budget, mut run) = (
+        Budget::new(state.level, interpreter.steps),
+        Run::new(flags, replay.map_or(state.prng.next_u64(), |(seed, _)| seed)),
+    );
     budget.note_lengths(source.longest_token, source.longest_token);
     let outcome = interpreter.run(&mut Host { state, run: &mut run }, &budget, &sha, (args, count), reply);
     script.keep();
@@ -173,6 +185,25 @@ fn find(
             memory::with_overdraft(state, true, |state| cache::put(state, &sha, script, false));
     }
     Ok((sha, Script::new(script, source)))
+}
+
+/// Like `find`, and prepares the replay.
+#[cold]
+fn find_across_partitions<'a>(
+    state: &mut State,
+    (op, script): (Op, &[u8]),
+    keys: impl Iterator<Item = &'a [u8]>,
+    reply: &mut Reply<'_>,
+) -> Result<(String, Script), CommandError> {
+    let Mode::Script(mut replay) = std::mem::take(&mut state.mode) else { return Err(CommandError::Syntax) };
+    let found = match &replay.text {
+        Some(text) => (sha1(text), Script::take(state.level, text)?),
+        None => find(state, op, script, reply)
+            .inspect(|(sha, _)| replay.begin(cache::get(state, sha).unwrap_or(script)))?,
+    };
+    replay.declared.extend(keys.map(Vec::from));
+    state.mode = Mode::Script(replay);
+    Ok(found)
 }
 
 /// SCRIPT LOAD | EXISTS | FLUSH | KILL | HELP. The front end sends it to every group.

@@ -8,7 +8,7 @@ use super::expression::{Cell, Expression};
 use super::index::Value;
 use super::query::Query;
 use super::request::{Column, Origin, RESULTS_MAX, without_at};
-use super::results::{Context, Found, Loaded, collect_pairs, write_results, write_row};
+use super::results::{Context, Found, Loaded, Pairs, collect_pairs, write_results, write_row};
 use super::schema::Schema;
 use crate::commands::reply::Reply;
 use crate::error::Outcome;
@@ -152,7 +152,7 @@ pub(super) struct Pipeline {
     undeclared: Vec<usize>,
     stages: Vec<Stage>,
     loads_all: bool,
-    is_grouped: bool,
+    pub is_grouped: bool,
     is_legacy: bool,
     instructions: usize,
 }
@@ -173,10 +173,10 @@ enum Stage {
     },
 }
 
-struct Row {
+pub(super) struct Row {
     /// `None` for a group.
-    slot: Option<u32>,
-    cells: Vec<Cell>,
+    pub slot: Option<u32>,
+    pub cells: Vec<Cell>,
 }
 
 impl Pipeline {
@@ -347,12 +347,43 @@ impl Pipeline {
     }
 
     /// Runs the steps on the matches, and writes the reply.
-    pub fn run(
+    pub fn run(&self, reply: &mut Reply<'_>, context: Context<'_>, matches: (usize, &[u32])) -> Outcome {
+        let mut bytes = 0;
+        let (total, rows) =
+            self.rows(matches, context.meter, &mut |slot| self.cells(context, slot, &mut bytes))?;
+        write_results(reply, total, (rows.len(), 1), |reply, at| {
+            let pairs =
+                self.content(rows[at].slot.map(|slot| Found::new(context, slot)).as_ref(), &rows[at].cells)?;
+            write_row(reply, context.evaluator.query, None, None, Some(pairs));
+            Ok(())
+        })
+    }
+
+    pub fn has_scores(&self) -> bool {
+        self.columns.iter().any(|(column, _)| matches!(column.origin, Origin::Score))
+    }
+
+    /// The values of a document that the steps read. Adds what it has copied from the record to `bytes`.
+    pub fn cells(&self, context: Context<'_>, slot: u32, bytes: &mut usize) -> Parsed<Vec<Cell>> {
+        let found = Found::new(context, slot);
+        context.meter.charge(20 * self.columns.len())?;
+        self.columns
+            .iter()
+            .map(
+                |(column, is_read)| {
+                    if *is_read { self.read(column, &found, bytes) } else { Ok(Cell::Missing) }
+                },
+            )
+            .collect()
+    }
+
+    /// The total and the rows of the reply.
+    pub fn rows(
         &self,
-        reply: &mut Reply<'_>,
-        context: Context<'_>,
         (mut total, slots): (usize, &[u32]),
-    ) -> Outcome {
+        meter: &Meter,
+        cells: &mut dyn FnMut(u32) -> Parsed<Vec<Cell>>,
+    ) -> Parsed<(usize, Vec<Row>)> {
         if ROWS_MAX < total {
             return Err(error(format_args!(
                 "the query matches {total} documents, and FT.AGGREGATE takes at most {ROWS_MAX}; narrow the query"
@@ -365,15 +396,10 @@ impl Pipeline {
                 self.instructions
             )));
         }
-        let (mut rows, mut bytes) = (Vec::with_capacity(slots.len()), 0);
-        for slot in slots {
-            let found = Found::new(context, *slot);
-            context.meter.charge(20 * self.columns.len())?;
-            let cells = self.columns.iter().map(|(column, is_read)| {
-                if *is_read { self.read(column, &found, &mut bytes) } else { Ok(Cell::Missing) }
-            });
-            rows.push(Row { slot: Some(*slot), cells: cells.collect::<Parsed<_>>()? });
-        }
+        let mut rows: Vec<Row> = slots
+            .iter()
+            .map(|slot| Ok(Row { slot: Some(*slot), cells: cells(*slot)? }))
+            .collect::<Parsed<_>>()?;
         let is_absent =
             |at: &&usize| !rows.is_empty() && rows.iter().all(|row| matches!(row.cells[**at], Cell::Missing));
         if let Some(at) = self.undeclared.iter().find(is_absent) {
@@ -384,36 +410,47 @@ impl Pipeline {
         }
         for stage in &self.stages {
             let before = rows.len();
-            rows = stage.run(rows, self.columns.len(), context)?;
+            rows = stage.run(rows, self.columns.len(), meter, self.is_legacy)?;
             total = match stage {
                 Stage::Filter(_) if !self.is_legacy => total - (before - rows.len()),
                 Stage::Filter(_) | Stage::Group { .. } => rows.len(),
                 _ => total,
             };
         }
-        write_results(reply, total, (rows.len(), 1), |reply, at| self.write(reply, context, &rows[at]))
+        Ok((total, rows))
     }
 
-    fn write(&self, reply: &mut Reply<'_>, context: Context<'_>, row: &Row) -> Outcome {
-        let found = row.slot.map(|slot| Found::new(context, slot));
+    /// Adds the values that the steps have computed to the `content` which a partition has loaded, if the row has a document.
+    pub fn complete<'a>(&'a self, loaded: Option<Pairs<'a>>, cells: &[Cell]) -> Parsed<Pairs<'a>> {
+        let Some(mut pairs) = loaded else { return self.content(None, cells) };
+        for (pair, position) in pairs.iter_mut().zip(&self.visible) {
+            if matches!(self.columns[*position].0.origin, Origin::Stage) {
+                pair.1 = Loaded::Cell(cells[*position].clone());
+            }
+        }
+        Ok(pairs)
+    }
+
+    /// The values of a row in the reply. Without `cells`, the computed ones are missing.
+    pub fn content<'a>(&'a self, found: Option<&Found<'a>>, cells: &[Cell]) -> Parsed<Pairs<'a>> {
         let mut pairs = collect_pairs(self.visible.iter().map(|position| {
             let Column { name, origin } = &self.columns[*position].0;
-            match (origin, &found) {
-                (Origin::Stage, _) | (_, None) => (&name[..], Ok(Loaded::Cell(row.cells[*position].clone()))),
+            match (origin, found) {
+                (Origin::Stage, _) | (_, None) => {
+                    (&name[..], Ok(Loaded::Cell(cells.get(*position).cloned().unwrap_or(Cell::Missing))))
+                }
                 (_, Some(found)) => (&name[..], found.get(origin)),
             }
         }))?;
-        if let Some(found) = found.as_ref().filter(|_| self.loads_all) {
+        if let Some(found) = found.filter(|_| self.loads_all) {
             let is_field = |at: usize| {
                 matches!(self.columns[self.visible[at]].0.origin, Origin::Field(_) | Origin::SortKey(_))
             };
             found.merge_all(&mut pairs, |at| !self.is_legacy && is_field(at))?;
         }
-        write_row(reply, context.evaluator.query, None, None, Some(pairs));
-        Ok(())
+        Ok(pairs)
     }
 
-    /// Adds what it has copied from the record to `bytes`.
     fn read(&self, column: &Column, found: &Found<'_>, bytes: &mut usize) -> Parsed<Cell> {
         if let Origin::Field(field) = column.origin
             && let Some(cell) = found.indexed(field)
@@ -465,8 +502,7 @@ fn compare(keys: &[(usize, bool)], a: &Row, b: &Row) -> Ordering {
 
 impl Stage {
     /// Sorts are stable and the matches come in a fixed order, so sums are equal on all replicas.
-    fn run(&self, mut rows: Vec<Row>, width: usize, context: Context<'_>) -> Parsed<Vec<Row>> {
-        let (meter, is_legacy) = (context.meter, context.evaluator.query.is_legacy());
+    fn run(&self, mut rows: Vec<Row>, width: usize, meter: &Meter, is_legacy: bool) -> Parsed<Vec<Row>> {
         let (stack, mut results) = (&mut Vec::new(), Vec::new());
         match self {
             Stage::Apply(expression, position) => {

@@ -10,6 +10,7 @@ use super::arguments::{Arguments, Parsed, error, quoted, unsupported};
 use super::containment::contain;
 use super::index::Demand;
 use super::job::Job;
+use super::partitions::{MARKER, Question, spans_partitions};
 use super::schema::Schema;
 use super::{Budget, info};
 use crate::commands::channels::Class;
@@ -41,13 +42,40 @@ const FLAG_METERING: u8 = 0x10;
 /// The index counts against the memory limit. A restored replica needs to know that before it learns the feature level.
 const FLAG_CHARGED: u8 = 0x20;
 
+pub(super) const EXISTS: &str = "Index already exists";
+pub(super) const INTERNAL_ERROR: &str =
+    "the search failed with an internal error; see FT.INFO and the node's log";
+const SPANS_PARTITIONS: &str = "CROSSSLOT the index covers keys of other partitions; send the command to a node without MULTI or ONCE, \
+                                and give the index a name without a {hash tag}";
+
 pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let mut rest = args.clone();
     let name = rest.next().unwrap_or_default();
+    let is_current = level::METERING <= state.level;
+    let question = Question::of(rest.clone(), state.level).filter(|_| op.is_read());
+    let op = if question == Some(Question::Info) { Op::FtInfo } else { op };
+    let is_part = question.is_some()
+        || op == Op::FtDropindex && is_current && rest.clone().next().is_none_or(|first| first == MARKER);
     if let Some(index) = state.search.indexes.get(name).filter(|_| !matches!(op, Op::FtCreate | Op::FtList)) {
         check_index(state, op, &index.schema.prefixes, if op == Op::FtDropindex { WRITE } else { READ })?;
+        if is_current && !is_part && spans_partitions(state.share.as_ref(), &index.schema) {
+            return Err(CommandError::text(SPANS_PARTITIONS));
+        }
+    }
+    if is_part {
+        rest.next();
+    }
+    if question.is_some() {
+        let stored =
+            definitions(state).map_or(&[][..], Fields::items).iter().find(|field| field.name() == name);
+        reply.array(2);
+        reply.bulk(stored.map_or(&[], |field| field.value()));
     }
     match op {
+        _ if question == Some(Question::Definition) => {
+            reply.null();
+            Ok(())
+        }
         Op::FtCreate => create(state, name, args, reply),
         Op::FtDropindex => drop_index(state, name, rest, reply),
         Op::FtList => {
@@ -57,6 +85,8 @@ pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'
                 .iter()
                 .filter(|(_, index)| check_index(state, op, &index.schema.prefixes, READ).is_ok());
             let names = readable.map(|(name, _)| name).filter(|name| state.routing.fence_of(name).is_none());
+            let names = names
+                .filter(|name| !is_current || state.share.as_ref().is_none_or(|share| share.contains(name)));
             reply.array(names.clone().count());
             names.for_each(|name| reply.bulk(name));
             Ok(())
@@ -76,7 +106,7 @@ pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'
             let outcome = if is_broken { None } else { contain(|| search(state, op, args, reply)) };
             outcome.unwrap_or_else(|| {
                 state.search.indexes.get_mut(name).expect("the index exists").failed_searches += 1;
-                Err(error("the search failed with an internal error; see FT.INFO and the node's log"))
+                Err(error(INTERNAL_ERROR))
             })
         }
     }
@@ -99,19 +129,40 @@ fn definitions_key() -> Vec<u8> {
     [&chunks::PREFIX[..], b"indexes"].concat()
 }
 
-fn definitions(state: &State) -> Option<&Fields> {
+pub(crate) fn definitions(state: &State) -> Option<&Fields> {
     state.look_object(&definitions_key(), Kind::Index).ok()?
+}
+
+pub(super) fn schema_of(definition: &[u8]) -> Option<Schema> {
+    let frame = Frames::new(definition).next()?;
+    let mut args = frame.args();
+    args.next();
+    Schema::parse(args, if frame.flags & FLAG_METERING == 0 { level::GROUPS } else { level::METERING }).ok()
+}
+
+pub(crate) fn prefixes_of(definition: &[u8]) -> Vec<Vec<u8>> {
+    schema_of(definition).map_or(Vec::new(), |schema| schema.prefixes)
+}
+
+/// Stores a definition from another group. An empty one drops the index.
+pub(crate) fn replace_definition(state: &mut State, name: &[u8], definition: &[u8]) {
+    let (key, all) = (definitions_key(), definitions(state));
+    match all.and_then(|all| all.get(state.table.field_mark(name), name)) {
+        stored if stored.unwrap_or_default() == definition => return,
+        _ if !definition.is_empty() => state.put_object_field(&key, Kind::Index, name, definition),
+        _ if all.is_some_and(|all| all.len() == 1) => _ = state.remove(&key),
+        _ => state.remove_object_field(&key, name),
+    }
+    reload(state);
+    state.search.complete_accounts(&mut state.table);
 }
 
 /// Discards all indexes, and begins to build those that the records define. Call it after the table was replaced or cleared.
 pub(crate) fn reload(state: &mut State) {
     let parse = |definition: &[u8]| {
-        let frame = Frames::new(definition).next()?;
-        let mut args = frame.args();
-        args.next();
-        let level = if frame.flags & FLAG_METERING == 0 { level::GROUPS } else { level::METERING };
-        let schema = Schema::parse(args, level).ok()?;
-        let account = (frame.flags & FLAG_CHARGED != 0).then(|| Account::new(&schema));
+        let schema = schema_of(definition)?;
+        let account =
+            (Frames::new(definition).next()?.flags & FLAG_CHARGED != 0).then(|| Account::new(&schema));
         Some((schema, account))
     };
     let stored = definitions(state).map_or(&[][..], Fields::items).iter();
@@ -171,7 +222,7 @@ fn create(state: &mut State, name: &[u8], args: Args<'_>, reply: &mut Reply<'_>)
     let mut options = args.clone();
     options.next();
     if state.search.indexes.contains_key(name) {
-        return Err(error("Index already exists"));
+        return Err(error(EXISTS));
     }
     if NAME_BYTES_MAX < name.len() {
         return Err(error(format_args!(

@@ -68,11 +68,16 @@ impl Meter {
             request.query.probes.iter().map(|probe| probe.vector.singles.len() as u64).sum::<u64>();
         let allowance =
             (WORK_PER_DOCUMENT + dimensions) * documents + WORK_PER_BYTE * index.sizes.total as u64;
-        self.limit.set(Some(WORK_MAX + allowance));
+        self.limit_to(request, allowance);
         let scan = scan_work(request, index);
-        self.timeout_ms.set(request.query.timeout_ms);
         self.saved.set(graph_work.map_or(0, |graph| scan.saturating_sub(graph) as u64));
         self.reserve(scan)
+    }
+
+    /// Sets the limits. `allowance` is the work that the size of the index justifies.
+    pub fn limit_to(&self, request: &Request, allowance: u64) {
+        self.limit.set(Some(WORK_MAX + allowance));
+        self.timeout_ms.set(request.query.timeout_ms);
     }
 
     fn check(&self, work: u64) -> Parsed<()> {

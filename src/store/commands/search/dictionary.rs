@@ -121,6 +121,14 @@ impl Dictionary {
         self.postings.get(stem)
     }
 
+    /// The first stem from a bound on, and the number of its documents.
+    pub fn first(&self, from: Bound<&[u8]>) -> Option<(&Term, usize)> {
+        self.postings
+            .range::<[u8], _>((from, Bound::Unbounded))
+            .next()
+            .map(|(stem, postings)| (stem, postings.len()))
+    }
+
     /// The postings of the stem of each word that begins with `prefix`.
     pub fn with_prefix<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = &'a Postings> {
         let words = self.words.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));

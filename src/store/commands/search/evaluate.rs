@@ -2,6 +2,7 @@
 
 use super::dictionary::{Postings, Term};
 use super::index::{Document, Index, Value};
+use super::partitions::corpus::Vocabulary;
 use super::query::{Node, Query, Terms, Word};
 use super::schema::{Field, FieldKind};
 use super::source::GAP;
@@ -57,7 +58,7 @@ impl Evaluator<'_> {
         let unscored = |matches: bool| matches.then_some(0.0);
         match node {
             Node::All if SCORES && !self.query.scores_per_field && self.query.knn.is_none() => {
-                Some(score::bm25(self.index, document, 1.0, 1.0))
+                Some(score::bm25(self, document, 1.0, 1.0))
             }
             Node::All => Some(0.0),
             Node::Text { node, fields, terms } => {
@@ -153,7 +154,7 @@ impl Evaluator<'_> {
             Terms::Stemmed { .. } => 500,
             Terms::Pattern(_) => 300 + document.frequencies.work() / 16,
         });
-        score::of_terms(self.index, document, fields, terms)
+        score::of_terms(self, document, fields, terms)
     }
 
     fn score_tags<'t, const SCORES: bool>(
@@ -169,10 +170,10 @@ impl Evaluator<'_> {
         let (tags, dictionary): (BTreeSet<&Term>, _) = (matched.collect(), self.index.dictionary(field)?);
         budget.spend(200 * tags.len());
         tags.iter()
-            .filter_map(|tag| dictionary.postings(tag))
-            .map(|postings| match self.query.scores_per_field {
+            .filter_map(|tag| Some(((Vocabulary::Tags(field), &tag[..]), dictionary.postings(tag)?)))
+            .map(|(tag, postings)| match self.query.scores_per_field {
                 true => self.idf(postings),
-                false => score::bm25(self.index, document, score::idf(self.index, postings.len()), 1.0),
+                false => score::bm25(self, document, score::idf(self, tag, postings.len()), 1.0),
             })
             .reduce(|a, b| a + b)
     }

@@ -10,6 +10,7 @@ use super::dictionary::Term;
 use super::evaluate::{Evaluator, Seek};
 use super::graph::{BREADTH_MAX, BREADTH_MIN};
 use super::index::{Index, Value};
+use super::partitions::partial::Partial;
 use super::query::{Node, Probe, Query};
 use super::request::{Order, Output, Request};
 use super::results::{Context, fold_case, write_page};
@@ -38,6 +39,7 @@ pub(super) struct Job {
     /// The result must be equal on all replicas.
     pub is_exact: bool,
     progress: Option<Progress>,
+    partial: Option<Partial>,
 }
 
 #[derive(Default)]
@@ -58,15 +60,15 @@ struct Progress {
 
 /// Keys break ties, because slots differ between replicas.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Hit {
-    rank: Rank,
-    key: Rank,
-    slot: u32,
+pub(super) struct Hit {
+    pub rank: Rank,
+    pub key: Rank,
+    pub slot: u32,
 }
 
 /// Lower ranks come first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Rank {
+pub(super) enum Rank {
     Number(i64),
     Ascending(Term),
     Descending(Reverse<Term>),
@@ -85,6 +87,12 @@ impl Rank {
 
     fn text(text: Term, is_descending: bool) -> Rank {
         if is_descending { Rank::Descending(Reverse(text)) } else { Rank::Ascending(text) }
+    }
+
+    /// The rank of a nearest neighbour in another order.
+    pub fn second(evaluator: Evaluator<'_>, order: Order, slot: u32) -> Rank {
+        let budget = &mut Budget::unlimited();
+        Rank::of(evaluator, order, slot, evaluator.score(slot, budget).unwrap_or(0.0), budget)
     }
 
     fn of(evaluator: Evaluator<'_>, order: Order, slot: u32, score: f64, budget: &mut Budget) -> Rank {
@@ -127,7 +135,8 @@ impl Job {
     /// `args` follow the index's name.
     pub fn new(op: Op, args: Args<'_>, index: &Index, level: u64, is_exact: bool) -> Job {
         let meter = Meter::default();
-        let request = Request::parse(op, args, &index.schema, level, &meter);
+        let (request, partial) =
+            Partial::parse(args, level, |args| Request::parse(op, args, &index.schema, level, &meter));
         Job {
             request,
             level,
@@ -136,6 +145,7 @@ impl Job {
             index_id: index.id,
             is_exact,
             progress: None,
+            partial,
         }
     }
 
@@ -158,6 +168,10 @@ impl Job {
             self.estimate = Some((meter.spent(), index.version));
         }
         let Ok(request) = &self.request else { return true };
+        if let Some(is_done) = self.partial.as_mut().and_then(|partial| partial.step(index, request, budget))
+        {
+            return is_done;
+        }
         let evaluator = Evaluator { index, query: &request.query };
         let progress = self.progress.get_or_insert_with(|| Progress::begin(evaluator, self.is_exact, budget));
         progress.advance(index, request, budget)
@@ -175,10 +189,17 @@ impl Job {
 
     /// Does the rest of the search, and writes the reply.
     pub fn answer(mut self, index: &Index, table: &Table, reply: &mut Reply<'_>) -> Outcome {
-        let (meter, progress) = (&Meter::default(), self.progress.take());
+        let (meter, progress, partial) = (&Meter::default(), self.progress.take(), self.partial.take());
         let outcome = self.admit(index, meter).and_then(|request| {
-            let (total, slots) = finish(progress, index, request, self.is_exact);
+            let search = || finish(progress, index, request, self.is_exact);
             let context = Context { evaluator: Evaluator { index, query: &request.query }, table, meter };
+            if let Some(partial) = partial {
+                return partial
+                    .answer(context, request, self.is_exact, search)
+                    .map(|answer| reply.bulk(&answer));
+            }
+            let (total, slots) =
+                arrange(request, search(), &|slot| Rank::second(context.evaluator, request.order, slot));
             match &request.output {
                 Output::Page(page) => write_page(reply, context, page, (total, &slots)),
                 Output::Pipeline(pipeline) => pipeline.run(reply, context, (total, &slots)),
@@ -204,8 +225,8 @@ fn graph_search<'q>(index: &Index, query: &'q Query, is_exact: bool) -> Option<(
     (breadth <= BREADTH_MAX && index.vectors(probe.field)?.options.has_graph()).then_some((probe, breadth))
 }
 
-/// The number of matches, and the slots of the wanted ones in their order.
-fn finish(progress: Option<Progress>, index: &Index, request: &Request, is_exact: bool) -> (usize, Vec<u32>) {
+/// The number of matches, and the wanted ones by their rank.
+fn finish(progress: Option<Progress>, index: &Index, request: &Request, is_exact: bool) -> (usize, Vec<Hit>) {
     let Request { query, order, .. } = request;
     let (evaluator, budget) = (Evaluator { index, query }, &mut Budget::unlimited());
     let mut progress = progress.unwrap_or_else(|| Progress::begin(evaluator, is_exact, budget));
@@ -214,17 +235,21 @@ fn finish(progress: Option<Progress>, index: &Index, request: &Request, is_exact
     if *order == Order::Score && query.knn.is_none() && progress.first_version != index.version {
         progress.score_again(index, request, is_exact, budget);
     }
-    let mut hits: Vec<Hit> = progress.hits.into_iter().take(request.wanted()).collect();
-    let Some(knn) = query.knn else { return (progress.total, hits.iter().map(|hit| hit.slot).collect()) };
-    if *order != (Order::Distance { probe: knn.probe, is_descending: false }) {
-        for hit in &mut hits {
-            let score = evaluator.score(hit.slot, budget).unwrap_or(0.0);
-            hit.rank = Rank::of(evaluator, *order, hit.slot, score, budget);
-        }
+    (progress.total, progress.hits.into_iter().take(request.wanted()).collect())
+}
+
+/// The total of the reply, and the slots of the best hits in their final order. `second` is `Rank::second`.
+pub(super) fn arrange(
+    request: &Request,
+    (total, mut hits): (usize, Vec<Hit>),
+    second: &dyn Fn(u32) -> Rank,
+) -> (usize, Vec<u32>) {
+    if request.ranks_twice() {
+        hits.iter_mut().for_each(|hit| hit.rank = second(hit.slot));
         // Equal scores stay in the order of their distances.
-        hits.sort_by(|a, b| if *order == Order::Score { a.rank.cmp(&b.rank) } else { a.cmp(b) });
+        hits.sort_by(|a, b| if request.order == Order::Score { a.rank.cmp(&b.rank) } else { a.cmp(b) });
     }
-    (hits.len(), hits.iter().map(|hit| hit.slot).collect())
+    (request.query.knn.map_or(total, |_| hits.len()), hits.iter().map(|hit| hit.slot).collect())
 }
 
 impl Progress {

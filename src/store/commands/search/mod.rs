@@ -7,7 +7,7 @@
 //! - An index: `schema`, `index`, `dictionary`, `vectors`, `rows`, `graph`. `source` and `text` turn a record into its values.
 //! - A search: `request`, `tokens`, `parser`, `query`, `evaluate`, `score`, `job`, `results`. `aggregate` and `expression` add `FT.AGGREGATE`.
 //! - `account` and `admission` count indexes against the limits on memory and work. `coverage` finds the indexes of a key.
-//! - `prepare` lets the host run searches in bounded steps, and `cost` limits their work.
+//! - `prepare` lets the host run searches in bounded steps, and `cost` limits their work. `partitions` spreads an index over groups.
 
 mod account;
 mod admission;
@@ -25,6 +25,7 @@ mod index;
 mod info;
 mod job;
 mod parser;
+mod partitions;
 pub(crate) mod prepare;
 mod query;
 mod request;
@@ -43,7 +44,8 @@ use super::state::State;
 use crate::table::Table;
 use crate::table::changes::Change;
 pub(crate) use admission::{admit_json, is_charged_for, run_charged};
-pub(crate) use commands::{reload, run, work_step};
+pub(crate) use commands::{definitions, prefixes_of, reload, replace_definition, run, work_step};
+pub use partitions::scatter;
 pub use prepare::{BatchKind, Prepared};
 use quorate_core::base::{Stamp, level};
 
@@ -98,7 +100,11 @@ pub(crate) struct Search {
     is_exact: bool,
     /// The address after the running entry's body, by which a command can tell that it is the last.
     entry_end: usize,
+    /// The read batch that had the last step, and those that take turns with it.
     read: Preparation,
+    paused_reads: Vec<Preparation>,
+    /// A read lacks only changed keys. Entries wait for those, or they could keep it waiting for ever.
+    is_draining: bool,
     entry: Preparation,
     /// The keys that `FT.DROPINDEX DD` has yet to delete.
     deleting: Option<btree_map::IntoKeys<Key, u32>>,
@@ -197,6 +203,7 @@ impl Search {
 
     fn clear(&mut self) {
         std::mem::take(&mut self.indexes).into_values().for_each(|index| self.discard(index));
+        (self.paused_reads, self.is_draining) = Default::default();
         (self.read, self.entry, self.deleting, self.planned, self.outdated) = Default::default();
     }
 

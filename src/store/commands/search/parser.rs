@@ -62,6 +62,7 @@ pub(super) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>, meter: 
         scores_per_field: schema.level.min(options.level) < level::METERING,
         level: options.level,
         timeout_ms: options.timeout_ms,
+        corpus: None,
     };
     let mut parser = Parser {
         text,

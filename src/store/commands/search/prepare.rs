@@ -8,6 +8,7 @@ use super::containment::contain;
 use super::cost::BATCH_WORK_MAX;
 use super::index::{Demand, Index};
 use super::job::Job;
+use super::partitions::Question;
 use super::request::RESULTS_MAX;
 use super::schema::Schema;
 use super::{Budget, Search};
@@ -27,7 +28,7 @@ const WRAPPERS_MAX: usize = 2;
 /// A host counts work in bytes of replies, which take about an eighth of a nanosecond each.
 pub(crate) const BYTES_PER_NANOSECOND: usize = 8;
 
-/// What a batch is prepared for. One read and one entry can be in preparation at a time.
+/// What a batch is prepared for. One entry and [`BatchKind::READS_MAX`] reads can be in preparation at a time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BatchKind {
     /// A read batch. Entries may be applied between the steps.
@@ -37,6 +38,11 @@ pub enum BatchKind {
         /// Whether this replica will produce the replies.
         has_replies: bool,
     },
+}
+
+impl BatchKind {
+    /// How many read batches can take turns. Their addresses tell them apart.
+    pub const READS_MAX: usize = 8;
 }
 
 /// The result of one step of preparation.
@@ -58,8 +64,8 @@ pub(super) struct Preparation {
     /// The work of their jobs. Beyond its limit the searches of an entry are refused.
     work: u64,
     is_running: bool,
-    /// Only changed keys are left to read. Entries wait for that, or they could keep a read waiting for ever.
-    is_draining: bool,
+    /// The address of the batch.
+    address: usize,
 }
 
 /// The account of an index that the next entry creates. It follows changes like the others.
@@ -137,7 +143,11 @@ impl Preparation {
     fn begin(state: &State, batch: &[u8], has_replies: bool) -> Preparation {
         let mut preparation = Preparation::default();
         preparation.add_all(state, batch, has_replies, WRAPPERS_MAX);
-        Preparation { is_running: !preparation.tasks.is_empty(), ..preparation }
+        Preparation {
+            is_running: !preparation.tasks.is_empty(),
+            address: batch.as_ptr().addr(),
+            ..preparation
+        }
     }
 
     fn add_all(&mut self, state: &State, batch: &[u8], has_replies: bool, wrappers: usize) {
@@ -167,6 +177,7 @@ impl Preparation {
                     }
                 }
                 Op::Exec | Op::Staged => {}
+                Op::FtSearch if is_probe(args.clone(), state.level) => {}
                 // Without DD, dropping an index does not read it.
                 Op::FtDropindex if args.clone().count() <= 1 => {}
                 _ if (has_replies || !op.is_read()) && self.tasks.len() < TASKS_MAX => {
@@ -197,11 +208,32 @@ impl Preparation {
             self.work += task.job.as_ref().map_or(0, Job::work);
             self.next += 1;
         }
-        (self.is_running, self.is_draining) = (!is_current, !is_current);
+        self.is_running = !is_current;
+        if kind == BatchKind::Read {
+            state.search.is_draining = !is_current;
+        }
     }
 }
 
+/// Whether a search only asks for the definition.
+fn is_probe(mut args: Args<'_>, level: u64) -> bool {
+    args.next();
+    Question::of(args, level) == Some(Question::Definition)
+}
+
 impl Search {
+    /// Takes the preparation of this read batch, and pauses that of another.
+    fn take_read(&mut self, batch: &[u8]) -> Preparation {
+        let (last, paused) = (std::mem::take(&mut self.read), &mut self.paused_reads);
+        paused.extend(Some(last).filter(|last| last.is_running));
+        // The host has dropped a batch without executing it.
+        if BatchKind::READS_MAX < paused.len() {
+            paused.remove(0);
+        }
+        let at = paused.iter().position(|read| read.address == batch.as_ptr().addr());
+        at.map(|at| paused.remove(at)).unwrap_or_default()
+    }
+
     /// The account that was begun for this `FT.CREATE`.
     pub(super) fn take_account(&mut self, args: Args<'_>) -> Option<Account> {
         let is_same = |command: &[u8]| Frames::new(command).next().is_some_and(|frame| frame.args().eq(args));
@@ -230,12 +262,12 @@ pub(crate) fn prepare(state: &mut State, batch: &[u8], kind: BatchKind, budget: 
     if !is_read && !state.search.scan_accounts(&mut state.table, budget) {
         return false;
     }
-    if !is_read && (state.search.read.is_draining || BACKLOG_MAX < state.table.changes_mut().keys.len()) {
-        state.search.read.is_draining &= !state.search.refresh(&mut state.table, state.now, budget);
+    if !is_read && (state.search.is_draining || BACKLOG_MAX < state.table.changes_mut().keys.len()) {
+        state.search.is_draining &= !state.search.refresh(&mut state.table, state.now, budget);
         return false;
     }
     let mut preparation =
-        std::mem::take(if is_read { &mut state.search.read } else { &mut state.search.entry });
+        if is_read { state.search.take_read(batch) } else { std::mem::take(&mut state.search.entry) };
     if !preparation.is_running {
         if let Some(unused) = state.search.planned.take_if(|_| !is_read) {
             state.search.free(unused.account.document_count(), unused);

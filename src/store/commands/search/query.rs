@@ -1,5 +1,6 @@
 //! [`Query`]: a parsed query, whose fields are positions in the schema. `parser` makes it, and `evaluate` applies it.
 
+use super::partitions::corpus::Corpus;
 use super::text::Pattern;
 use super::vectors::Vector;
 use quorate_core::base::level;
@@ -19,6 +20,8 @@ pub(super) struct Query {
     pub level: u64,
     /// 0 for none.
     pub timeout_ms: u64,
+    /// The statistics of all partitions, if the index has several.
+    pub corpus: Option<Corpus>,
 }
 
 /// A vector of the query, and the field that it is compared with.

@@ -111,6 +111,30 @@ impl Request {
         Ok(Request { order: default_order(&query), query, output })
     }
 
+    /// Whether scores show in the reply, or in its order.
+    pub fn needs_scores(&self) -> bool {
+        let shows = match &self.output {
+            Output::Page(page) => page.has_scores,
+            Output::Pipeline(pipeline) => pipeline.has_scores(),
+        };
+        0 < self.wanted() && (shows || self.order == Order::Score)
+    }
+
+    /// Whether the reply has values of single documents.
+    pub fn has_content(&self) -> bool {
+        match &self.output {
+            Output::Page(page) => page.has_content,
+            Output::Pipeline(pipeline) => !pipeline.is_grouped,
+        }
+    }
+
+    /// Whether it finds the nearest vectors, and then orders them by something else.
+    pub fn ranks_twice(&self) -> bool {
+        self.query
+            .knn
+            .is_some_and(|knn| self.order != Order::Distance { probe: knn.probe, is_descending: false })
+    }
+
     /// How many of the best matches the reply needs.
     pub fn wanted(&self) -> usize {
         match (self.query.knn, &self.output) {

@@ -305,23 +305,40 @@ pub(super) fn write_page(
     page: &Page,
     (total, slots): (usize, &[u32]),
 ) -> Outcome {
-    let slots = &slots[page.offset.min(slots.len())..slots.len().min(page.offset + page.count)];
-    let (query, columns) = (context.evaluator.query, &page.columns);
-    let width = 1 + usize::from(page.has_scores) + usize::from(page.has_content);
-    write_results(reply, total, (slots.len(), width), |reply, position| {
+    let slots = page.of(slots);
+    write_results(reply, total, (slots.len(), page.width()), |reply, position| {
         let found = Found::new(context, slots[position]);
-        let content = || -> Parsed<Pairs<'_>> {
-            let mut pairs =
-                collect_pairs(columns.iter().map(|column| (&column.name[..], found.get(&column.origin))))?;
-            if page.loads_all && query.is_legacy() {
-                pairs.extend(found.all());
-            } else if page.loads_all {
-                found.merge_all(&mut pairs, |at| !matches!(columns[at].origin, Origin::Distance(_)))?;
-            }
-            Ok(pairs)
-        };
-        let pairs = page.has_content.then(content).transpose()?;
-        write_row(reply, query, Some(&found.document.key), page.has_scores.then(|| found.score()), pairs);
+        let pairs = page.has_content.then(|| page.content(&found)).transpose()?;
+        write_row(
+            reply,
+            context.evaluator.query,
+            Some(&found.document.key),
+            page.has_scores.then(|| found.score()),
+            pairs,
+        );
         Ok(())
     })
+}
+
+impl Page {
+    /// Those of the ordered matches that are on it.
+    pub fn of<'s>(&self, slots: &'s [u32]) -> &'s [u32] {
+        &slots[self.offset.min(slots.len())..slots.len().min(self.offset + self.count)]
+    }
+
+    /// The elements of each result in RESP2.
+    pub fn width(&self) -> usize {
+        1 + usize::from(self.has_scores) + usize::from(self.has_content)
+    }
+
+    pub fn content<'a>(&'a self, found: &Found<'a>) -> Parsed<Pairs<'a>> {
+        let mut pairs =
+            collect_pairs(self.columns.iter().map(|column| (&column.name[..], found.get(&column.origin))))?;
+        if self.loads_all && found.context.evaluator.query.is_legacy() {
+            pairs.extend(found.all());
+        } else if self.loads_all {
+            found.merge_all(&mut pairs, |at| !matches!(self.columns[at].origin, Origin::Distance(_)))?;
+        }
+        Ok(pairs)
+    }
 }

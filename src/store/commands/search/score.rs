@@ -1,12 +1,15 @@
 //! Redis's scorer `BM25STD`, which takes all text fields of a document as one text, and the statistics that it needs.
 
 use super::dictionary::Term;
+use super::evaluate::Evaluator;
 use super::index::{Document, Index, Value};
+use super::partitions::corpus::Vocabulary;
 use super::query::Terms;
 use super::schema::FieldKind;
 use super::source::GAP;
 use quorate_core::base::Arrange;
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 /// Redis computes parts of the formula in single precision, which shows from the seventh digit on.
 const K1: f32 = 1.2;
@@ -101,7 +104,7 @@ impl Frequencies {
 pub(crate) struct Statistics {
     /// For each form, the number of documents that have a term.
     containing: [BTreeMap<Term, u32>; 2],
-    length: u64,
+    pub length: u64,
     frequency_count: usize,
 }
 
@@ -126,6 +129,14 @@ impl Statistics {
         }
     }
 
+    /// The first term from a bound on, and the number of its documents.
+    pub(super) fn first(&self, form: Form, from: Bound<&[u8]>) -> Option<(&Term, usize)> {
+        self.containing[form as usize]
+            .range::<[u8], _>((from, Bound::Unbounded))
+            .next()
+            .map(|(term, count)| (term, *count as usize))
+    }
+
     /// Roughly their memory, with that of the documents' frequencies.
     pub fn bytes(&self) -> usize {
         size_of::<Frequency>() * self.frequency_count
@@ -134,12 +145,28 @@ impl Statistics {
 }
 
 /// The inverse document frequency of a term or a tag. `f64::ln` may differ between systems in its last bit.
-pub(super) fn idf(index: &Index, containing: usize) -> f64 {
-    libm::log((1.0 + ((index.slots.len() - containing) as f32 + 0.5) / (containing as f32 + 0.5)).into())
+pub(super) fn idf(
+    Evaluator { index, query }: Evaluator<'_>,
+    term: (Vocabulary, &[u8]),
+    containing: usize,
+) -> f64 {
+    let (all, containing) = match &query.corpus {
+        Some(corpus) => (corpus.documents, corpus.containing(index, term, containing)),
+        None => (index.slots.len() as u64, containing as u64),
+    };
+    libm::log((1.0 + (all.saturating_sub(containing) as f32 + 0.5) / (containing as f32 + 0.5)).into())
 }
 
-pub(super) fn bm25(index: &Index, document: &Document, idf: f64, frequency: f64) -> f64 {
-    let average = index.statistics.length as f64 / index.slots.len() as f64;
+pub(super) fn bm25(
+    Evaluator { index, query }: Evaluator<'_>,
+    document: &Document,
+    idf: f64,
+    frequency: f64,
+) -> f64 {
+    let average = match &query.corpus {
+        Some(corpus) => corpus.length as f64 / corpus.documents.max(1) as f64,
+        None => index.statistics.length as f64 / index.slots.len() as f64,
+    };
     // Without any text, Redis divides zero by zero.
     let length =
         if average == 0.0 { B.into() } else { f64::from(B * document.frequencies.length as f32) / average };
@@ -147,13 +174,19 @@ pub(super) fn bm25(index: &Index, document: &Document, idf: f64, frequency: f64)
 }
 
 /// The score of a text clause that matches. A term that is in one of the sorted `fields` counts with its occurrences in all.
-pub(super) fn of_terms(index: &Index, document: &Document, fields: &[usize], terms: &Terms) -> f64 {
+pub(super) fn of_terms(
+    evaluator: Evaluator<'_>,
+    document: &Document,
+    fields: &[usize],
+    terms: &Terms,
+) -> f64 {
     let is_searched =
         |term: &[Frequency]| term.iter().any(|one| fields.binary_search(&one.field.into()).is_ok());
     let score = |term: &[Frequency], weight: f64| {
-        let containing = index.statistics.containing[term[0].form as usize][&term[0].text];
+        let containing = evaluator.index.statistics.containing[term[0].form as usize][&term[0].text];
         let frequency = term.iter().map(|one| f64::from(one.count)).sum();
-        bm25(index, document, weight * idf(index, containing as usize), frequency)
+        let idf = idf(evaluator, (Vocabulary::Text(term[0].form), &term[0].text), containing as usize);
+        bm25(evaluator, document, weight * idf, frequency)
     };
     let of = |form, text: &[u8], weight| {
         let term = document.frequencies.find(form, text);

@@ -6,13 +6,15 @@
 //! | [`SET`] | catalog | `+OK` if group 1 now holds it, `+CONFLICT` if it does not directly follow the one that group 1 holds |
 //! | [`FENCE`] | catalog | `+OK` if the group now has its fences, `+CONFLICT` if it keeps others that are not older |
 //! | [`FIND`], a read | prefix, bucket u32 | the beginning of a key with the prefix, or else the next bucket, or 0 at the end |
+//! | [`IMPORT`], from level 4 | a piece of a resize | `+OK` if the group has applied it, `+CONFLICT` if an earlier one is missing |
 //!
 //! They are not [`Op`](quorate_resp::Op)s. A transaction that contains one is discarded, like any with an unknown opcode.
 
 use crate::CommandError;
 use crate::commands::execute::write_error;
+use crate::commands::resize::target;
 use crate::commands::state::State;
-use crate::routing::{CONFLICT, FIND, GET, Routing, SET};
+use crate::routing::{CONFLICT, FIND, GET, IMPORT, Routing, SET};
 use crate::table::record::Record;
 use quorate_core::base::{GROUP_ONE, GroupId, level};
 use quorate_core::catalog::Catalog;
@@ -56,7 +58,9 @@ enum Answer<'a> {
 /// The internal command that is the whole of `batch`, if the feature level allows it.
 #[inline]
 pub(crate) fn only_in(batch: &[u8], level: u64) -> Option<Frame<'_>> {
-    if !matches!(batch.first(), Some(GET..=FIND)) || level < level::GROUPS {
+    if !matches!(batch.first(), Some(IMPORT..=FIND))
+        || level < if batch[0] == IMPORT { level::METERING } else { level::GROUPS }
+    {
         return None;
     }
     let mut frames = quorate_resp::batch::Frames::new(batch);
@@ -71,6 +75,7 @@ impl Internal<'_> {
             GET => Ok(Answer::Catalog(state.routing.catalog().map(|catalog| catalog.encode()))),
             FIND => self.find(state),
             _ if !self.may_write => Err(CommandError::WriteAmongReads("catalog")),
+            IMPORT => target::import(state, self.frame.args()).map(status),
             SET => self.set(state).map(status),
             _ => self.fence(state).map(status),
         };
@@ -102,6 +107,15 @@ impl Internal<'_> {
         if held.is_some_and(|held| !next.continues(held)) {
             return Err(CommandError::Catalog("it redefines an existing or dropped group"));
         }
+        let is_source =
+            |catalog: &Catalog| catalog.resize().is_some_and(|resize| resize.from.start == GROUP_ONE.0);
+        if held.is_some_and(|held| is_source(held))
+            && !is_source(&next)
+            && !next.is_owner(next.default_class())
+        {
+            super::named::records::flush_others(state);
+            crate::commands::search::reload(state);
+        }
         let fences = Routing::of(&next, next.default_class());
         replace(state, Routing { catalog: Some(Arc::new(next)), ..fences });
         Ok(true)
@@ -113,6 +127,9 @@ impl Internal<'_> {
         let offered = Routing::of(&catalog, class);
         // Group 1 takes its fences from the catalog that it holds.
         if state.routing.version < offered.version && self.group != GROUP_ONE {
+            if state.routing.version == 0 {
+                target::open(state, &catalog);
+            }
             replace(state, offered);
             return Ok(true);
         }

@@ -18,9 +18,8 @@ use crate::error::{CommandError, Outcome};
 use crate::table::collection::{self, Reader};
 use crate::table::fields::Fields;
 use crate::table::record::{Kind, View};
-use quorate_core::base::{Arrange, GROUP_ONE, level};
-use quorate_core::catalog::node_at;
-use quorate_core::limits::is_client;
+use quorate_core::base::{Arrange, level};
+use quorate_core::catalog::clients::sender_of;
 use quorate_core::machine::Replies;
 use quorate_resp::Op;
 use quorate_resp::batch::{self, Args, Command, FLAG_RESP3};
@@ -51,6 +50,9 @@ pub fn places(command: &[u8], is_conditional: bool) -> usize {
 /// Executes a `DEFERRED` and appends one reply to `replies.bytes`.
 #[inline(never)]
 pub(crate) fn run(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies>) {
+    if state.routing.is_frozen() {
+        return replies.into_iter().for_each(|replies| write_error(replies, &state.routing.frozen_error()));
+    }
     let mut args = command.args();
     let (head, commands) = (args.next().and_then(Head::decode), args.next().unwrap_or_default());
     let scope = batch::Reader::new(commands).nth(1).filter(|scope| scope.op == Op::Scope);
@@ -65,9 +67,7 @@ pub(crate) fn run(state: &mut State, command: &Command<'_>, replies: Option<&mut
 
 /// The encoded result of the first attempt.
 fn run_once(state: &mut State, head: &Head, command: &Command<'_>, scope: Option<Command<'_>>) -> Vec<u8> {
-    // A node that has no replica of a group is a client of it.
-    let node = state.origin.node;
-    let node = if state.group != GROUP_ONE && is_client(node) { node_at(node) } else { node };
+    let node = sender_of(state.group, state.origin.node);
     let (key, name) =
         ([&crate::table::audit::PREFIX[..], &[b'q', node.0]].concat(), head.sequence.to_be_bytes());
     let last = field(state, &key, LAST).and_then(|last| last.strip_prefix(&head.queue.to_be_bytes()));

@@ -8,6 +8,7 @@ use super::message::{Checkpoint, Message, Stable};
 use crate::base::{Digest, NodeId, Slot, SortedMap, Term};
 use crate::crypto::HybridSignature;
 use crate::protocol::bft::Vote;
+use crate::protocol::bft::spacing::Spacing;
 use crate::protocol::{FaultKind, Outbox};
 use crate::wire::honeybadger::membership_epoch;
 
@@ -31,6 +32,7 @@ pub(super) struct Checkpoints {
     stable: Slot,
     /// The newest durable snapshot.
     pub snapshot: Slot,
+    pub spacing: Spacing,
     /// The slot of the last `Event::Compact`. Invariant: `floor <= announced`.
     announced: Slot,
     pub floor: Slot,

@@ -91,8 +91,8 @@ fn the_log_is_kept_for_a_lagging_peer_within_limits() {
     let mut floor_after = |snapshot, bytes, executed| {
         replica.peers.hear(LIAR, Word { executed: Slot(executed), lags: true, ..Word::default() });
         (replica.checkpoints.stable.slot, replica.checkpoints.bytes) = (Slot(snapshot), bytes);
-        replica.checkpoints.keep(Slot(snapshot));
-        replica.snapshotted(Slot(snapshot), &mut out);
+        replica.checkpoints.keep(Slot(snapshot), replica.options.snapshot_every);
+        replica.snapshotted(Slot(snapshot), 1, &mut out);
         assert_eq!(replica.shippable(), Some(Slot(snapshot)));
         replica.checkpoints.floor.0
     };

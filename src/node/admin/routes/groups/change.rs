@@ -12,7 +12,7 @@ use quorate_store::routing::{Outcome, Procedure, ProcedureError};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-const FIELDS: &str = "`name`, `protocol` and `prefix`, and optionally `nodes` (a list of ids), `partitions`, `maxmemory`, \
+const FIELDS: &str = "`name`, `protocol` and `prefix`, and optionally `nodes` (a list of ids), `partitions`, `replicas`, `maxmemory`, \
      `regions` (a list of names), `witness_region` and `leader_region`";
 
 #[derive(Deserialize)]
@@ -23,6 +23,7 @@ struct Body {
     prefix: String,
     nodes: Option<Vec<u64>>,
     partitions: Option<u32>,
+    replicas: Option<u8>,
     /// Bytes, or a size with a unit.
     maxmemory: Option<Value>,
     #[serde(default)]
@@ -33,7 +34,7 @@ struct Body {
 
 /// Creates a class, and answers when its groups serve: 201, or 200 if an equal class existed.
 pub(super) async fn create(access: &GroupAccess, body: &[u8]) -> Answer {
-    let definition = definition(body).map_err(|why| error(400, why))?;
+    let (definition, replicas) = definition(body).map_err(|why| error(400, why))?;
     if definition.protocol.capabilities().is_byzantine() {
         return Err(refusal(&ProcedureError::Unsigned));
     }
@@ -44,8 +45,9 @@ pub(super) async fn create(access: &GroupAccess, body: &[u8]) -> Answer {
         return Err(error(409, why));
     }
     let name = definition.name.clone();
-    let Outcome { catalog, has_changed, .. } = carry_out(access, Request::Create(definition)).await?;
-    let class = catalog.named(&name).expect("a finished creation leaves its class");
+    let Outcome { catalog, has_changed, .. } =
+        carry_out(access, Request::Create(definition), replicas).await?;
+    let class = &catalog.whole(catalog.named(&name).expect("a finished creation leaves its class"));
     access.probe(class, catalog.clone()).await?;
     let voters = access.directory.roster().latest().membership.voters();
     let answer = json!({
@@ -61,28 +63,33 @@ pub(super) async fn create(access: &GroupAccess, body: &[u8]) -> Answer {
 
 /// Drops a class with its keys.
 pub(super) async fn drop(access: &GroupAccess, name: &str) -> Answer {
-    let outcome = carry_out(access, Request::Drop(name.to_string())).await?;
+    let outcome = carry_out(access, Request::Drop(name.to_string()), None).await?;
     Ok(Response::json(
         200,
         &json!({ "outcome": "dropped", "name": name, "version": outcome.catalog.version }),
     ))
 }
 
-async fn carry_out(access: &GroupAccess, request: Request) -> Result<Outcome, Response> {
+async fn carry_out(
+    access: &GroupAccess,
+    request: Request,
+    replicas: Option<u8>,
+) -> Result<Outcome, Response> {
     access.check_may_change()?;
     let known = access.directory.latest().catalog.clone();
     if known.needs_signature(&known) {
         return Err(refusal(&ProcedureError::Unsigned));
     }
     let nodes = access.nodes(known.version);
-    let request =
-        request.placed(&known, &nodes).map(|it| it.with_witness(&known, &nodes, access.witnesses()));
+    let witnesses = if replicas.is_none() { access.witnesses() } else { Default::default() };
+    let request = request.placed(&known, &nodes).map(|it| it.with_witness(&known, &nodes, witnesses));
     let change = request.and_then(|it| Change::new(it, access.cluster())?.among(nodes));
-    let change = change.map_err(|why| refusal(&why.into()))?;
+    let change =
+        change.map_err(|why| refusal(&why.into()))?.with_replicas(replicas).map_err(|why| error(400, why))?;
     access.run(Procedure::change(change, access.genesis())).await
 }
 
-fn definition(body: &[u8]) -> Result<Definition, String> {
+fn definition(body: &[u8]) -> Result<(Definition, Option<u8>), String> {
     let body: Body = serde_json::from_slice(body)
         .map_err(|why| format!("the body is invalid: {why}; send a JSON object with {FIELDS}"))?;
     let invalid =
@@ -102,7 +109,7 @@ fn definition(body: &[u8]) -> Result<Definition, String> {
         leader_region: body.leader_region.as_deref().map(region).transpose()?,
         ..Locality::default()
     };
-    Ok(Definition {
+    let definition = Definition {
         locality,
         protocol: groups::protocol(&body.protocol).map_err(|why| invalid("protocol", &body.protocol, why))?,
         name: body.name,
@@ -110,7 +117,8 @@ fn definition(body: &[u8]) -> Result<Definition, String> {
         nodes: body.nodes.map(nodes).transpose()?,
         partitions: body.partitions.unwrap_or(1),
         memory_max: body.maxmemory.map(size).transpose()?,
-    })
+    };
+    Ok((definition, body.replicas))
 }
 
 #[cfg(test)]
@@ -121,10 +129,11 @@ mod tests {
 
     #[test]
     fn a_body_is_read_with_its_defaults_and_errors_name_the_field() {
-        let full = definition(EXAMPLE.as_bytes()).unwrap();
+        let full = definition(EXAMPLE.as_bytes()).unwrap().0;
         assert_eq!((full.nodes.unwrap().len(), full.partitions, full.memory_max), (3, 4, Some(1 << 30)));
         let with = |more: &str| {
             definition(format!(r#"{{"name": "a", "protocol": "raft", "prefix": "a:"{more}}}"#).as_bytes())
+                .map(|it| it.0)
         };
         let least = with("").unwrap();
         assert_eq!((least.nodes, least.partitions, least.memory_max), (None, 1, None));

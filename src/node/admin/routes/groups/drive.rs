@@ -48,9 +48,28 @@ impl GroupAccess {
         Ok(())
     }
 
+    /// Brings this node to a committed catalog, and returns its newest.
+    pub(super) async fn adopt(&self, committed: Catalog) -> Result<Arc<Catalog>, Response> {
+        let version = committed.version;
+        if committed.signature.is_some() || self.directory.is_witness() {
+            // The signature is enough, so this works on a node that group 1 does not reach. A witness has no other source.
+            self.directory.offer(committed).map_err(|why| error(409, why))?;
+        } else if self.directory.latest().catalog.version < version {
+            self.run(Procedure::read(self.genesis())).await?;
+        }
+        let catalog = self.directory.latest().catalog.clone();
+        if catalog.version < version {
+            return Err(error(
+                409,
+                format!("version {version} is not committed; the newest is {}", catalog.version),
+            ));
+        }
+        Ok(catalog)
+    }
+
     /// Succeeds once every group of an active class answers a read through this node.
     pub(super) async fn probe(&self, class: &Class, catalog: Arc<Catalog>) -> Result<(), Response> {
-        self.drive(Procedure::probe(class, catalog)).await.map(drop)
+        self.drive(Procedure::probe(&catalog.whole(class), catalog)).await.map(drop)
     }
 
     /// A faulty leader of a crash-tolerant group 1 can report any catalog. The operator must not be led to sign its successor.
@@ -77,7 +96,7 @@ impl GroupAccess {
         Err(error(409, why))
     }
 
-    async fn drive(&self, mut procedure: Procedure) -> Result<Outcome, Response> {
+    pub(super) async fn drive(&self, mut procedure: Procedure) -> Result<Outcome, Response> {
         let times = &self.directory.config().times;
         let wait = times.write_wait.max(times.answer_within_max()) + CALL_GRACE;
         let mut open = VecDeque::new();
@@ -93,7 +112,7 @@ impl GroupAccess {
     }
 }
 
-async fn send(caller: Caller, call: Call, wait: Duration) -> Result<Bytes, Failure> {
+pub(super) async fn send(caller: Caller, call: Call, wait: Duration) -> Result<Bytes, Failure> {
     let until = env::now() + RETRY_FOR;
     loop {
         let (give, take) = once();

@@ -3,7 +3,7 @@
 use super::{Answer, error};
 use crate::groups::{Directory, Groups};
 use quorate_core::base::{GROUP_ONE, GroupId, NodeSet, Number};
-use quorate_core::catalog::{Class, shard_of};
+use quorate_core::catalog::{Catalog, Class};
 use quorate_runtime::http::message::{Request, Response};
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -71,7 +71,7 @@ pub(super) fn list(directory: &Directory, request: &Request) -> Answer {
     let classes = &groups.catalog.classes;
     let wanted = match request.parameter("group") {
         None => 0..u32::MAX,
-        Some(text) => select(classes, text).ok_or_else(|| {
+        Some(text) => select(&groups.catalog, text).ok_or_else(|| {
             error(
                 404,
                 format!("there is no group {text:?}; `quorate ctl groups list` shows the names and ids"),
@@ -87,10 +87,11 @@ pub(super) fn list(directory: &Directory, request: &Request) -> Answer {
     Ok(Response { status: 200, content_type: "application/json", body })
 }
 
-/// `GET /catalog/switch?group=NAME`: the era of a class, and how many of its groups this node runs in that era.
+/// `GET /catalog/switch?group=NAME&set=ID`: the era of a replica set, and how many of its groups this node runs in that era.
 pub(super) fn switched(directory: &Directory, request: &Request) -> Answer {
     let (groups, name) = (directory.latest(), request.parameter("group").unwrap_or_default());
-    let class = groups.catalog.active().find(|class| class.name == name);
+    let set = request.parameter("set").and_then(|id| groups.catalog.class_of(GroupId(id.parse().ok()?)));
+    let class = set.or(groups.catalog.active_named(name));
     let class = class.ok_or_else(|| error(404, format!("no active group is named {name:?}")))?;
     let replicas = class.groups().map(|id| &groups.all[&id]).filter(|group| group.is_member);
     let switched = replicas.filter(|group| group.handover.has_entered(class.era.number)).count();
@@ -98,10 +99,10 @@ pub(super) fn switched(directory: &Directory, request: &Request) -> Answer {
     Ok(Response::json(200, &serde_json::json!({ "node": node, "era": era, "switched": switched })))
 }
 
-fn select(classes: &[Class], text: &str) -> Option<Range<u32>> {
+fn select(catalog: &Catalog, text: &str) -> Option<Range<u32>> {
     match text.parse::<u32>() {
-        Ok(id) => classes.iter().any(|class| class.ids().contains(&id)).then(|| id..id + 1),
-        Err(_) => classes.iter().find(|class| class.name == text).map(Class::ids),
+        Ok(id) => catalog.classes.iter().any(|class| class.ids().contains(&id)).then(|| id..id + 1),
+        Err(_) => catalog.named(text).map(|class| catalog.whole(class).ids()),
     }
 }
 
@@ -118,7 +119,8 @@ fn row<'a>(directory: &Directory, groups: &Groups, class: &'a Class, id: GroupId
     let replica = group.filter(|group| group.is_member);
     let number = |of: fn(&crate::groups::Group) -> &Number| replica.map(|group| of(group).get());
     let replication = directory.routes().latest().fronts.replication(id);
-    let slots = class.slots(id);
+    let whole = group.map_or(class, |group| &group.whole);
+    let slots = whole.slots(id);
     Row {
         name: &class.name,
         id: id.0,
@@ -139,11 +141,16 @@ fn row<'a>(directory: &Directory, groups: &Groups, class: &'a Class, id: GroupId
             .filter(|_| id != GROUP_ONE)
             .map(|target| positions(target.members)),
         leader: group.map(|group| group.told.leader.get()).filter(|leader| *leader != 0),
-        partition: id.0 - class.first_group.0,
-        partitions: class.partitions,
+        partition: id.0 - whole.first_group.0,
+        partitions: whole.partitions,
         slots: [*slots.start(), *slots.end()],
-        shard: shard_of(id, config.cluster.shards),
-        state: class.state.name(),
+        shard: directory.shard_of(id),
+        state: match groups.catalog.resize() {
+            _ if groups.catalog.is_owner(class) => class.state.name(),
+            _ if id == GROUP_ONE => "metadata",
+            Some(resize) if resize.to.contains(&id.0) => "filling",
+            _ => "dropping",
+        },
         maxmemory: group.map_or(class.group_memory_max(config.store.maxmemory), |group| group.memory_max()),
         maxmemory_applied: replica.map(|group| group.has_applied_quota()),
         keys: number(|group| &group.store.keys),

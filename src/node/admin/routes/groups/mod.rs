@@ -4,12 +4,14 @@
 //! - `change`: `POST /groups` and `DELETE /groups/NAME`. The node carries out the whole change, so it cannot need a signature.
 //! - `steps`: the routes under `/catalog`. Each is one step of a change that `quorate ctl groups` drives and signs.
 //! - `moves`: `POST /catalog/move`, with which `quorate ctl members` changes the members of groups other than group 1.
+//! - `resize`: `POST /catalog/resize`, which fences and copies groups.
 //! - `drive`: sends the calls of a procedure.
 
 mod change;
 mod drive;
 mod list;
 mod moves;
+mod resize;
 mod steps;
 
 use super::error;
@@ -17,6 +19,7 @@ use crate::context::Context;
 use crate::probe::GroupAccess;
 use quorate_core::base::{GROUP_ONE, NodeSet, level};
 use quorate_core::catalog::change::{ChangeError, Cluster, Nodes};
+use quorate_core::catalog::clients::with_client_keys;
 use quorate_core::catalog::{Catalog, Class};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::wire::members::{Amendment, Signed};
@@ -35,6 +38,7 @@ pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Re
         (Method::Post, "/catalog/prepare") => steps::prepare(access, &request.body).await,
         (Method::Post, "/catalog/adopt") => steps::adopt(access, request).await,
         (Method::Post, "/catalog/move") => moves::advance(context, access, &request.body).await,
+        (Method::Post, "/catalog/resize") => resize::answer(access, request).await,
         (Method::Delete, path) => change::drop(access, path.strip_prefix("/groups/").unwrap_or(path)).await,
         (_, "/catalog/switch") => list::switched(&access.directory, request),
         (_, "/catalog") => steps::read(access).await,
@@ -106,11 +110,14 @@ impl GroupAccess {
             .chain(roll.membership.members.iter().filter_map(|member| member.key.identity_entry(member.id)));
         // Nodes compare this setting when they connect only if the default class is Byzantine-tolerant.
         let may_differ = !config.group.protocol.capabilities().is_byzantine();
+        let level = self.directory.latest().all[&GROUP_ONE].store.level.get();
+        let clients =
+            if level < quorate_core::base::level::METERING { &[] } else { &roll.membership.clients[..] };
         Cluster {
             nodes: roll.membership.nodes(),
-            keys: keys.filter(|(_, key)| *key != VerifyingKey::default()).collect(),
+            keys: with_client_keys(keys.filter(|(_, key)| *key != VerifyingKey::default()), clients),
             operator: self.directory.operator(),
-            level: self.directory.latest().all[&GROUP_ONE].store.level.get(),
+            level,
             memory_max: may_differ.then_some(config.store.maxmemory),
         }
     }

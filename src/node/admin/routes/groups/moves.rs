@@ -8,7 +8,7 @@ use crate::sync::bell::once;
 use crate::sync::env;
 use quorate_core::base::GroupId;
 use quorate_core::base::hex::{from_hex, to_hex};
-use quorate_core::catalog::shard_of;
+
 use quorate_core::crypto::HybridSignature;
 use quorate_runtime::http::message::Response;
 use serde::Deserialize;
@@ -45,10 +45,7 @@ pub(super) async fn advance(context: &Context, access: &GroupAccess, body: &[u8]
         let decode = |text: String| from_hex(&text).and_then(|bytes| HybridSignature::from_bytes(&bytes));
         let malformed = || invalid(format!("the signature for group {id} is malformed"));
         let signature = signature.map(|text| decode(text).ok_or_else(malformed)).transpose()?;
-        by_shard
-            .entry(shard_of(GroupId(id), config.cluster.shards))
-            .or_default()
-            .push((GroupId(id), signature));
+        by_shard.entry(access.directory.shard_of(GroupId(id))).or_default().push((GroupId(id), signature));
     }
     let ask = |(shard, groups)| {
         let (give, take) = once();

@@ -98,25 +98,13 @@ pub(super) async fn publish(access: &GroupAccess, body: &[u8]) -> Answer {
 pub(super) async fn adopt(access: &GroupAccess, request: &Request) -> Answer {
     let committed = decode(&request.body)?;
     let version = committed.version;
-    if committed.signature.is_some() || access.directory.is_witness() {
-        // The signature is enough, so this works on a node that group 1 does not reach. A witness has no other source.
-        access.directory.offer(committed).map_err(|why| error(409, why))?;
-    } else if access.directory.latest().catalog.version < version {
-        access.run(Procedure::read(access.genesis())).await?;
-    }
-    let catalog = access.directory.latest().catalog.clone();
-    if catalog.version < version {
-        return Err(error(
-            409,
-            format!("version {version} is not committed; the newest is {}", catalog.version),
-        ));
-    }
+    let catalog = access.adopt(committed).await?;
     if request.parameter("durable").is_some() && access.directory.durable_version() < version {
         return Err(error(503, format!("version {version} of the catalog is not on this node's disk yet")));
     }
     let mut answer = json!({ "node": access.directory.config().node.id.0, "version": catalog.version });
     if let Some(name) = request.parameter("group") {
-        let class = catalog.active().find(|class| class.name == name);
+        let class = catalog.active_named(name);
         let class = class.ok_or_else(|| error(404, format!("no active group is named {name:?}")))?;
         match access.directory.is_witness() {
             true => answer["serves"] = json!(false),
@@ -126,7 +114,7 @@ pub(super) async fn adopt(access: &GroupAccess, request: &Request) -> Answer {
     Ok(Response::json(200, &answer))
 }
 
-fn decode(body: &[u8]) -> Result<Catalog, Response> {
+pub(super) fn decode(body: &[u8]) -> Result<Catalog, Response> {
     Catalog::decode(body)
         .ok_or_else(|| error(400, "the body is not an encoded catalog; use `quorate ctl groups`"))
 }

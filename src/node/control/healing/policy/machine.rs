@@ -162,7 +162,9 @@ impl Machine<'_> {
                 }
             }
             // A person has been called, and another attempt would fail in the same way.
-            Action::AddReadReplica { spare } => self.state.spares.retain(|other| other.id != spare),
+            Action::AddReadReplica { spare } | Action::Grow { spare } => {
+                self.state.spares.retain(|other| other.id != spare)
+            }
             Action::Restrict { .. } | Action::Rebalance { .. } => {}
         }
     }
@@ -428,7 +430,7 @@ impl Machine<'_> {
         self.enter(action, phase);
     }
 
-    /// What only a healthy cluster does: it forgets used spares, adds a read replica, and rebalances.
+    /// What only a healthy cluster does: it forgets used spares, adds a read replica or a voter, and rebalances.
     fn maintain(&mut self) {
         let view = self.view;
         let is_healthy = self.state.incidents.is_empty() && view.nodes.values().all(Node::is_healthy);
@@ -452,7 +454,20 @@ impl Machine<'_> {
                 );
                 Action::AddReadReplica { spare }
             }
-            None if view.newcomers.is_empty() => return,
+            None if view.newcomers.is_empty() => {
+                let Some(spare) = view.growth else { return };
+                self.record(
+                    Kind::Anomaly,
+                    "memory-short",
+                    None,
+                    "a node holds more data than `quorate ctl healing grow` allows",
+                );
+                // Advice would otherwise be repeated in every round.
+                if view.mode != HealingMode::Act {
+                    self.state.ended_ms = view.now_ms;
+                }
+                Action::Grow { spare }
+            }
             None => {
                 self.state.balanced =
                     view.nodes.iter().filter(|(_, node)| node.is_voter).map(|(id, _)| *id).collect();

@@ -2,10 +2,9 @@
 //!
 //! - `state` is what the nodes share through the healing register. `view` is what the controller observes.
 //! - `machine` is the state machine: monitor, diagnose, isolate, recover, confirm, or escalate.
-//! - `bandit` learns which reversible step helps for a cause. `balance` plans moves of groups and leaders.
+//! - `bandit` learns which reversible step helps for a cause.
 //! - [`presigned`] holds the operator's advance approval of a replacement in a Byzantine-tolerant cluster.
 
-pub(crate) mod balance;
 pub(crate) mod bandit;
 pub(crate) mod machine;
 pub mod presigned;

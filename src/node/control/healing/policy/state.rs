@@ -38,6 +38,9 @@ pub(crate) struct State {
     /// The last change of members or groups, if it has failed and may be half done.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub interrupted: Option<Action>,
+    /// A spare joins when a node holds more logical bytes than this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub grow_above: Option<u64>,
 }
 
 /// A lack of redundancy that the next failure would expose.

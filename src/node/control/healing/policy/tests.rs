@@ -52,6 +52,7 @@ impl World {
             has_leaders: prng.chance(3, 4),
             is_service_slow: false,
             read_replica: None,
+            growth: None,
             newcomers: BTreeSet::new(),
             has_several_groups: true,
             retired_spares: BTreeSet::new(),
@@ -71,6 +72,7 @@ impl World {
         }
         view.is_service_slow ^= prng.chance(1, 20);
         view.read_replica = prng.chance(1, 50).then_some(spare);
+        view.growth = prng.chance(1, 50).then_some(spare);
         view.newcomers = prng.chance(1, 50).then_some(spare - 1).into_iter().collect();
         for node in view.nodes.values_mut() {
             if !prng.chance(1, 40) {
@@ -177,7 +179,7 @@ fn the_invariants_hold_under_random_faults_and_everything_is_undone_afterwards()
             world.disturb();
             world.step();
         }
-        (world.view.read_replica, world.view.newcomers) = (None, BTreeSet::new());
+        (world.view.read_replica, world.view.growth, world.view.newcomers) = (None, None, BTreeSet::new());
         world.view.nodes.values_mut().for_each(|node| *node = healthy());
         (0..60).for_each(|_| world.step());
         assert_eq!((world.state.phase(), world.state.incidents.len()), (Phase::Monitor, 0), "seed {seed}");

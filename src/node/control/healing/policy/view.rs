@@ -20,6 +20,8 @@ pub(crate) struct View {
     pub is_service_slow: bool,
     /// Under sustained read overload, a spare that could join.
     pub read_replica: Option<u32>,
+    /// If a node is short of memory, a spare that would relieve it.
+    pub growth: Option<u32>,
     /// The voters with data that have joined since the last rebalancing, once members and groups have been unchanged for long enough.
     pub newcomers: BTreeSet<u32>,
     pub has_several_groups: bool,

@@ -1,5 +1,6 @@
 //! [`Builder`]: a plan in the making, with the members and the catalog that its steps so far would leave.
 
+mod layout;
 mod settings;
 
 use super::queue::Queue;
@@ -223,15 +224,14 @@ impl<'a> Builder<'a> {
     }
 
     pub fn edit_alone(&mut self, edit: &Edit) -> Result<(), Failure> {
-        let why = match (self.next_members(edit, self.options.faulty)?, edit) {
-            (None, Edit::Operator(_)) => "that is already the operator key; pass another file with --to",
-            (None, Edit::AddClient(_) | Edit::RemoveClient(_)) => {
-                "this would change nothing; `quorate ctl members` lists the native clients, and `quorate ctl members charter` exports the epoch certificate chain"
+        match (self.next_members(edit, self.options.faulty)?, edit) {
+            (_, Edit::AddClient(client)) => self.set_client(edit, client.id, Some(client.signing_key)),
+            (_, Edit::RemoveClient(id)) => self.set_client(edit, *id, None),
+            (None, Edit::Operator(_)) => {
+                Err(Failure::usage("that is already the operator key; pass another file with --to"))
             }
-            (None, _) => return Ok(()),
-            (Some(_), _) => return self.edit(edit.clone(), self.options.faulty),
-        };
-        Err(Failure::usage(why))
+            _ => self.edit(edit.clone(), self.options.faulty),
+        }
     }
 
     fn check(&mut self, edit: &Edit) {
@@ -286,6 +286,9 @@ impl<'a> Builder<'a> {
         if self.observed.level < level::GROUPS || skips_catalog {
             return Ok(());
         }
+        if let NodeChange::Remove(old) = operation.change {
+            self.hand_over_replicas(old)?;
+        }
         let moves = Moves {
             request: Some(self.move_of(operation)),
             operation: self.is_recorded.then(|| operation.change.clone()),
@@ -310,7 +313,7 @@ impl<'a> Builder<'a> {
         let gets_data = |id: &MemberId| {
             let role = self
                 .catalog
-                .named(&name)
+                .active_named(&name)
                 .and_then(|it| self.catalog.placement(it).goal().role_of(id.position()));
             steps < self.steps.len() && role != Some(MemberRole::Witness)
         };

@@ -22,6 +22,7 @@ use quorate_core::base::{NodeId, NodeSet, SortedMap};
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::moves::Move;
 use quorate_core::catalog::operation::{Joiner, NewKeys, NodeChange, Operation};
+use quorate_core::catalog::resize::{Phase, Size};
 use quorate_core::catalog::tolerance::Tolerance;
 use quorate_core::protocol::{Capabilities, ProtocolKind};
 use quorate_core::wire::members::{MemberId, MemberRole, Membership};
@@ -47,6 +48,8 @@ pub(crate) struct Observed {
     pub queued: SortedMap<NodeId, u64>,
     /// For each eventual class, the nodes that are known to have writes which no member that is up has.
     pub sole_holders: SortedMap<String, NodeSet>,
+    /// The shards of each answering node that runs more than the catalog uses.
+    pub added_shards: SortedMap<NodeId, u8>,
     /// Whether the node that gets a role answers.
     pub joiner_runs: bool,
     /// The region that it reports.
@@ -89,6 +92,10 @@ pub enum Step {
     Set(Setting),
     /// Waits until this many replicas of each group of the named class enforce its quota.
     AwaitQuota(String, usize),
+    /// Gives the named class this size. Without one, takes its resize back.
+    Resize(String, Option<Size>),
+    /// Hands leaderships to the nodes that have fewest.
+    SpreadLeaders,
     /// Lets a node answer its last clients and run its queued writes.
     Release {
         /// The node that leaves.
@@ -125,6 +132,7 @@ impl Observed {
             addresses,
             queued,
             sole_holders,
+            added_shards: SortedMap::new(),
             joiner_runs: true,
             region,
             next_keys,
@@ -171,6 +179,9 @@ fn play(mut builder: Builder<'_>, request: &Request) -> Result<Plan, Failure> {
     if !matches!(request, Request::RotateOperator(_)) {
         check_not_rotating(catalog)?;
     }
+    if matches!(request, Request::Class(..) | Request::Rebalance) {
+        super::resize::check_not_resizing(catalog)?;
+    }
     let located =
         |new: &Joiner| Joiner { region: new.region.clone().or(observed.region.clone()), ..new.clone() };
     let enqueue = |change| queue::enqueue(observed, change, options);
@@ -184,26 +195,26 @@ fn play(mut builder: Builder<'_>, request: &Request) -> Result<Plan, Failure> {
             builder.operate(enqueue(NodeChange::Rekey(keys))?)?;
         }
         Request::Class(name, change) => {
-            if options.faulty.is_some()
-                && catalog.named(name).is_some_and(|it| it.protocol.capabilities().needs_regions())
-            {
-                return Err(Failure::usage(format!(
-                    "the f of the group {name:?} follows from its regions; leave out --f"
-                )));
-            }
+            check_class(catalog, name, options)?;
             builder.move_class(Move { faulty: options.faulty, ..stages::within(nodes, name, *change)? })?
         }
         Request::RotateOperator(key) => builder.rotate_operator(key.public())?,
         Request::Quota(name, bytes) => builder.set_quota(name, *bytes)?,
+        Request::Resize { name, partitions, replicas } => builder.resize(name, *partitions, *replicas)?,
+        Request::Rebalance => builder.rebalance()?,
         Request::Edit(edit) => builder.edit_alone(edit)?,
         Request::Resume => {
             builder.operate(queue::resume(observed, options))?;
             builder.settle()?;
+            builder.end_resize(true)?;
+        }
+        Request::Cancel if catalog.resize().is_some_and(|it| it.phase != Phase::Switched) => {
+            builder.end_resize(false)?
         }
         Request::Cancel if catalog.sections().operations.is_empty() => {
             for (name, joiner) in queue::undo_moves(catalog)? {
-                let request = stages::within(nodes, name, ClassChange::Remove(joiner))?;
-                let faulty = catalog.named(name).map(|class| catalog.placement(class).current.faulty);
+                let request = stages::within(nodes, &name, ClassChange::Remove(joiner))?;
+                let faulty = catalog.active_named(&name).map(|class| catalog.placement(class).current.faulty);
                 builder.move_class(Move { faulty, ..request })?;
             }
         }
@@ -212,6 +223,22 @@ fn play(mut builder: Builder<'_>, request: &Request) -> Result<Plan, Failure> {
         Request::Switch(..) | Request::Drain { .. } => (),
     }
     Ok(builder.into_plan())
+}
+
+fn check_class(catalog: &Catalog, name: &str, options: &Options) -> Result<(), Failure> {
+    if options.faulty.is_some()
+        && catalog.named(name).is_some_and(|it| it.protocol.capabilities().needs_regions())
+    {
+        return Err(Failure::usage(format!(
+            "the f of the group {name:?} follows from its regions; leave out --f"
+        )));
+    }
+    if catalog.named(name).is_some_and(|class| catalog.is_spread(class)) {
+        return Err(Failure::usage(format!(
+            "the partitions of {name:?} have different members; name one, like --group {name}/0, or run `quorate ctl groups rebalance`"
+        )));
+    }
+    Ok(())
 }
 
 /// Refuses the roles and flags that group 1's protocol does not have.
@@ -260,6 +287,9 @@ impl fmt::Display for Step {
             Step::Classes(_, what) => f.write_str(&what.join("; ")),
             Step::Set(setting) => setting.fmt(f),
             Step::AwaitQuota(name, _) => write!(f, "waiting until every group of {name} enforces its quota"),
+            Step::Resize(name, None) => write!(f, "taking back the resize of {name}"),
+            Step::Resize(name, Some(size)) => write!(f, "copying {name} into {size}"),
+            Step::SpreadLeaders => write!(f, "spreading the leaders"),
             Step::Release { node, .. } => write!(f, "letting node {node} finish its clients' writes"),
             Step::Finish(_) => write!(f, "recording that the change is complete"),
             Step::Switch(name, from, to) => {

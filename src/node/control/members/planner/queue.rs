@@ -108,13 +108,13 @@ pub(super) fn cancel(observed: &Observed, options: &Options) -> Result<Queue, Fa
 }
 
 /// The classes that a node is joining, each with that node. A node that has begun to leave cannot return, and neither can an era.
-pub(super) fn undo_moves(catalog: &Catalog) -> Result<Vec<(&str, MemberId)>, Failure> {
+pub(super) fn undo_moves(catalog: &Catalog) -> Result<Vec<(String, MemberId)>, Failure> {
     let mut joins = Vec::new();
     for (class, placement) in catalog.moving() {
         let (current, target) = (placement.current.members, placement.goal().members);
         if current.without(target).is_empty() {
             let joiners = placement.hosts.iter().filter(|host| !current.contains(host.node.position()));
-            joins.extend(joiners.map(|host| (class.name.as_str(), host.node)));
+            joins.extend(joiners.map(|host| (catalog.title(class), host.node)));
         }
     }
     match catalog.unfinished().first() {
@@ -179,7 +179,7 @@ fn is_rekey(operation: &Operation) -> bool {
     matches!(operation.change, NodeChange::Rekey(_))
 }
 
-fn busy(earlier: &Operation) -> Failure {
+pub(super) fn busy(earlier: &Operation) -> Failure {
     let message = format!(
         "another change is unfinished: {}; wait for it, or run `quorate ctl members resume` or `quorate ctl members cancel`",
         earlier.change

@@ -3,7 +3,7 @@
 use super::Observed;
 use crate::control::members::{Failure, Kind, rules};
 use crate::identity::members::plan::is_member;
-use quorate_core::base::{GROUP_ONE, NodeSet};
+use quorate_core::base::NodeSet;
 use quorate_core::catalog::{Catalog, Class};
 use quorate_core::wire::members::{MemberId, Membership};
 
@@ -79,7 +79,8 @@ pub(super) fn redundancy(observed: &Observed, catalog: &Catalog, nodes: &Members
     let before = observed.catalog.tolerances(&observed.membership, observed.membership.nodes());
     let has_grown = observed.membership.voters().len() < nodes.voters().len();
     let mut warnings = Vec::new();
-    for ((class, old), new) in catalog.active().zip(before).zip(catalog.tolerances(nodes, nodes.nodes())) {
+    for (class, new) in catalog.active().zip(catalog.tolerances(nodes, nodes.nodes())) {
+        let old = before.iter().find(|old| old.class == new.class).unwrap_or(&new);
         if !new.is_reduced() || (!has_grown && (old.may_fail, old.suggested) == (new.may_fail, new.suggested))
         {
             continue;
@@ -90,7 +91,7 @@ pub(super) fn redundancy(observed: &Observed, catalog: &Catalog, nodes: &Members
         outside.retain(|node| {
             regions.is_empty() || catalog.regions.of(*node).is_some_and(|it| regions.contains(it))
         });
-        let cure = match outside.last().filter(|_| class.first_group != GROUP_ONE) {
+        let cure = match outside.last().filter(|_| !class.prefix.is_empty()) {
             Some(node) if !nodes.witnesses.contains(*node) => {
                 format!("run `quorate ctl members add --group {name} --id {}`", nodes.id_at(*node))
             }

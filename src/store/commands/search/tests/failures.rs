@@ -64,7 +64,8 @@ fn a_panic_while_searching_fails_that_search() {
     let (mut store, search) = (store_with(LINES), "FT.SEARCH i cat NOCONTENT");
     let before = ask(&mut store, "FT.INFO i");
     FAULT.set(("search", ""));
-    while !keyspace(&mut store).prepare(&batch_of(&[search]), BatchKind::Read).is_ready {}
+    let body = batch_of(&[search]);
+    while !keyspace(&mut store).prepare(&body, BatchKind::Read).is_ready {}
     assert!(ask(&mut store, search).starts_with("-ERR the search failed with an internal error"));
     FAULT.take();
     assert_eq!(ask(&mut store, search), r#"[:1 "bad"]"#);

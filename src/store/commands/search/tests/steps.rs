@@ -66,7 +66,8 @@ fn a_graph_finds_most_neighbours_and_every_new_vector() {
         };
         for _ in 0..20 {
             let search = knn("*", &point(prng));
-            while !keyspace(&mut store).prepare(&batch_of(&[&search]), BatchKind::Read).is_ready {}
+            let body = batch_of(&[&search]);
+            while !keyspace(&mut store).prepare(&body, BatchKind::Read).is_ready {}
             assert!(keyspace(&mut store).state.search.read_uses_graph());
             let truth = keys(&ask(&mut exact, &search)).1;
             found += keys(&ask(&mut store, &search)).1.iter().filter(|key| truth.contains(key)).count();
@@ -95,7 +96,8 @@ fn a_graph_keeps_its_recall_while_all_vectors_are_replaced() {
     let mut exact = restore(&snapshot(&mut store));
     let equal = (0..200).filter(|_| {
         let search = format!(r#"FT.SEARCH i "*=>[KNN 10 @v $q]" PARAMS 2 q {}"#, point(prng));
-        while !keyspace(&mut store).prepare(&batch_of(&[&search]), BatchKind::Read).is_ready {}
+        let body = batch_of(&[&search]);
+        while !keyspace(&mut store).prepare(&body, BatchKind::Read).is_ready {}
         assert!(keyspace(&mut store).state.search.read_uses_graph());
         ask(&mut store, &search) == ask(&mut exact, &search)
     });

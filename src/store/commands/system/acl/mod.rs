@@ -153,6 +153,9 @@ fn set_user(state: &mut State, version: u64, logins: Logins, mut args: Args<'_>)
         return Err(too_long());
     }
     for rule in args {
+        if state.level < level::METERING && User::is_order_rule(rule) {
+            return Err(CommandError::text(rule_error(rule, "Syntax error")));
+        }
         user.apply(rule, false).map_err(|why| CommandError::text(rule_error(rule, why)))?;
     }
     let rules = encode_list(&user.stored_rules());

@@ -16,7 +16,7 @@ pub(crate) mod shapes;
 use self::records::{Lookup, Recorded};
 use crate::commands::channels::{note_attempt, status_of};
 use crate::commands::execute::{execute, write_error};
-use crate::commands::state::State;
+use crate::commands::state::{Mode, State};
 use crate::commands::types::crdt;
 use crate::error::CommandError;
 use quorate_core::base::{Prng, level};
@@ -25,6 +25,7 @@ use quorate_core::machine::Replies;
 use quorate_resp::Op;
 use quorate_resp::batch::{Command, FLAG_RESP3, Frames, write_frame};
 use quorate_resp::blob::is_reference;
+use quorate_resp::coordination::UNRECORDED;
 use quorate_resp::named::Name;
 use quorate_resp::reply::Version;
 use quorate_resp::transaction::LITERAL;
@@ -62,16 +63,27 @@ fn run(
     let fingerprint = fingerprint_at(state.level);
     // The level may have risen since the first attempt.
     let is_same = |first: u64| first == fingerprint || first == fingerprint_at(level::GROUPS);
+    if let Mode::Record(reply) = &mut state.mode {
+        let reply = std::mem::take(reply);
+        // The command has run, so the client gets its reply even if the name has expired meanwhile.
+        if !is_transient(&reply) && matches!(records::look_up(state, &name), Ok(Lookup::New)) {
+            records::put(state, &name, Recorded { sequence: name.sequence, fingerprint, reply: &reply });
+        }
+        return send(&reply, &inner);
+    }
+    let is_lookup = matches!(state.mode, Mode::LookUp);
     match records::look_up(state, &name)? {
         Lookup::Found(first) if !is_same(first.fingerprint) => {
             return Err(CommandError::SequenceReused { sequence: name.sequence });
         }
         Lookup::Found(first) if first.reply.is_empty() => return Err(CommandError::ReplyNotKept),
+        Lookup::Found(first) if is_lookup => return send(first.reply, &inner),
         Lookup::Found(first) => {
             let (status, sent) = (status_of(first.reply), send(first.reply, &inner));
             note_attempt(state, &name, &inner, status);
             return sent;
         }
+        Lookup::New if is_lookup => return send(UNRECORDED, &inner),
         Lookup::New if name.is_full => return Err(CommandError::OutOfMemory),
         Lookup::New => {}
     }
@@ -155,8 +167,8 @@ fn send(
     }
     let start = replies.bytes.len();
     match version {
-        Version::Resp3 => replies.bytes.extend_from_slice(reply),
-        Version::Resp2 => shapes::convert(command, level, reply, &mut replies.bytes),
+        Version::Resp2 if reply != UNRECORDED => shapes::convert(command, level, reply, &mut replies.bytes),
+        _ => replies.bytes.extend_from_slice(reply),
     }
     replies.spent += replies.bytes.len() - start;
     Ok(())

@@ -16,7 +16,7 @@ use crate::error::{CommandError, Outcome};
 use crate::table::chunks;
 use crate::table::fields::Fields;
 use crate::table::hidden::{PREFIX, is_hidden};
-use crate::table::record::{Record, View};
+use crate::table::record::{Kind, Record, View};
 use bytes::Buf;
 use quorate_core::base::{Stamp, level};
 use quorate_resp::batch::Command;
@@ -204,4 +204,32 @@ fn evict(state: &mut State, spared: &[u8]) -> bool {
         state.put_string(state.table.place(PREFIX), PREFIX, &created.0.to_le_bytes(), deadline);
     }
     true
+}
+
+/// Adds a result from another group, or its horizon. Both begin with a number, and the higher one wins.
+pub(crate) fn merge(state: &mut State, (key, deadline): (&[u8], Stamp), slot: &[u8], value: &[u8]) {
+    let (place, number) = (state.table.place(key), |mut bytes: &[u8]| bytes.try_get_u64_le().ok());
+    if key == PREFIX {
+        if horizon(state) < number(value).map(Stamp) {
+            state.put_string(place, key, value, deadline);
+        }
+        return;
+    }
+    let fields = state.look_fields(key).ok().flatten();
+    if fields.and_then(|it| it.get(state.table.field_mark(slot), slot)).and_then(number) < number(value) {
+        state.put_object_field(key, Kind::Hash, slot, value);
+    }
+    if state.look(key).is_some_and(|record| record.deadline() < deadline) {
+        state.put_deadline(place, key, deadline);
+    }
+}
+
+/// Forgets the clients that one of the merged groups may have evicted, because their records could lack its results.
+pub(crate) fn end_merge(state: &mut State) {
+    let Some(horizon) = horizon(state) else { return };
+    for (_, key) in state.table.hidden().keys.clone() {
+        if ClientId::parse(&key[PREFIX.len()..]).is_some_and(|client| client.created <= horizon) {
+            state.remove(&key);
+        }
+    }
 }

@@ -169,7 +169,7 @@ fn extend(state: &mut State, part: Part, more: &[u8]) -> Part {
 }
 
 /// The bytes of a part. Only a reference that was forged below feature level 3 can lack its chunk, which then reads as zeros.
-fn copy(table: &Table, part: Part) -> Vec<u8> {
+pub(crate) fn copy(table: &Table, part: Part) -> Vec<u8> {
     read(table, part).map_or_else(|| vec![0; part.len], <[u8]>::to_vec)
 }
 

@@ -195,7 +195,19 @@ impl<'a> Editor<'a> {
             None => {}
         }
         debug_assert_eq!(self.page_growth, 0, "the root is written last");
+        if self.state.source.is_some() && self.id != 0 {
+            self.note_edit(tree, target);
+        }
         true
+    }
+
+    #[cold]
+    fn note_edit(&mut self, tree: usize, target: Target<'_>) {
+        let rank = match target {
+            Target::Rank(rank) => rank,
+            Target::Key(key) => self.read().tree(tree).rank(key),
+        };
+        crate::commands::resize::source::note_edit(self.state, self.record.key, tree, rank);
     }
 
     fn descend<'e>(

@@ -177,6 +177,10 @@ fn mset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut
             applied[*position] = rewrites[index].change(state, *change, cost)?;
         }
     }
+    if matches!(state.mode, crate::commands::state::Mode::Rehearsal) {
+        reply.ok();
+        return Ok(());
+    }
     let is_complete = rewrites.values().all(|rewrite| !rewrite.has_skipped);
     let changed = rewrites.into_iter().filter(|(_, rewrite)| rewrite.is_changed);
     let texts = changed.map(|(key, rewrite)| (key, rewrite.text)).collect();

@@ -7,7 +7,8 @@ use crate::commands::state::State;
 use crate::commands::types::strings::next;
 use crate::error::Outcome;
 use crate::table::model::{Model, NUMBER_MAX};
-use quorate_core::base::{GROUP_ONE, NodeId, Stamp};
+use quorate_core::base::{NodeId, Stamp};
+use quorate_core::catalog::clients::sender_of;
 use quorate_core::limits::is_client;
 use quorate_resp::batch::Args;
 
@@ -20,9 +21,9 @@ pub(super) fn now(state: &State) -> Stamp {
     state.now.max(AT_ONCE)
 }
 
-/// The native client that sent the entry. In other groups than the first, a client's id stands for a node that is not a member.
+/// The native client that sent the entry.
 pub(super) fn native_client(state: &State) -> Option<NodeId> {
-    Some(state.origin.node).filter(|node| state.group == GROUP_ONE && is_client(*node))
+    Some(sender_of(state.group, state.origin.node)).filter(|node| is_client(*node))
 }
 
 pub(super) fn push(state: &mut State, key: &[u8], mut args: Args<'_>) -> Outcome {

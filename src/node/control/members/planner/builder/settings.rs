@@ -1,10 +1,11 @@
-//! The plans that change a quota or the operator key.
+//! The plans that change a quota, the operator key or a native client.
 
 use super::Builder;
 use crate::control::members::settings::{Setting, active_class};
 use crate::control::members::stages::{self, Moves};
 use crate::control::members::{Edit, Failure, Kind, Step};
-use quorate_core::base::{GROUP_ONE, level};
+use quorate_core::base::{GROUP_ONE, NodeId, level};
+use quorate_core::catalog::clients::client_id;
 use quorate_core::catalog::moves::Move;
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::crypto::sign::OPERATOR;
@@ -12,14 +13,8 @@ use quorate_core::crypto::sign::OPERATOR;
 impl Builder<'_> {
     pub fn set_quota(&mut self, name: &str, bytes: u64) -> Result<(), Failure> {
         let catalog = &self.observed.catalog;
-        let (class, tolerances) = (active_class(catalog, name)?, catalog.tolerances(&self.nodes, self.up()));
-        if let Some(short) = tolerances.iter().find(|it| it.class == name && it.may_fail.is_none()) {
-            let (up, voters) = (short.reachable, short.voters);
-            let message = format!(
-                "the group {name:?} has no quorum: {up} of {voters} voters are reachable; start its members"
-            );
-            return Err(Failure::new(Kind::Unhealthy, message));
-        }
+        let class = active_class(catalog, name)?;
+        self.check_quorum(name)?;
         self.set(Setting::Quota(name.into(), bytes))?;
         let (capabilities, members) = (class.protocol.capabilities(), &catalog.placement(class).current);
         let replicas = if capabilities.is_eventual() {
@@ -63,13 +58,53 @@ impl Builder<'_> {
         self.set(Setting::EndRotation(new))
     }
 
-    fn set(&mut self, setting: Setting) -> Result<(), Failure> {
+    /// Lists a native client's key, or removes it. Group 1 comes first, so that a revoked key loses its links at once.
+    pub(super) fn set_client(
+        &mut self,
+        edit: &Edit,
+        id: NodeId,
+        key: Option<VerifyingKey>,
+    ) -> Result<(), Failure> {
+        if self.has_learners() {
+            self.check_level("a native client beside a crash-tolerant default class")?;
+        }
+        crate::control::members::resize::check_not_resizing(&self.catalog)?;
+        self.edit(edit.clone(), self.options.faulty)?;
+        if level::METERING <= self.observed.level && !self.observed.has_one_group() {
+            let (vacates, key) = (key.is_none(), Some((client_id(id), key.unwrap_or_default())));
+            let request = Move { key, vacates, ..stages::between(&self.nodes, None, None) };
+            self.move_classes(Moves { request: Some(request), ..Moves::default() })?;
+        }
+        let unchanged = "this would change nothing; `quorate ctl members` lists the native clients, and `quorate ctl members charter` exports the epoch certificate chain";
+        if self.steps.is_empty() { Err(Failure::usage(unchanged)) } else { Ok(()) }
+    }
+
+    pub(super) fn check_quorum(&self, name: &str) -> Result<(), Failure> {
+        let mut all = self.catalog.active().zip(self.catalog.tolerances(&self.nodes, self.up()));
+        let Some((_, short)) = all.find(|(set, it)| set.name == name && it.may_fail.is_none()) else {
+            return Ok(());
+        };
+        let (title, up, voters) = (short.class, short.reachable, short.voters);
+        Err(Failure::new(
+            Kind::Unhealthy,
+            format!(
+                "the group {title:?} has no quorum: {up} of {voters} voters are reachable; start its members"
+            ),
+        ))
+    }
+
+    pub(super) fn check_level(&self, what: &str) -> Result<(), Failure> {
         let (needed, level) = (level::METERING, self.observed.level);
         if level < needed {
             return Err(Failure::usage(format!(
-                "{setting} needs feature level {needed}, but the cluster is at level {level}; upgrade every node, and see `quorate ctl feature-level`"
+                "{what} needs feature level {needed}, but the cluster is at level {level}; upgrade every node, and see `quorate ctl feature-level`"
             )));
         }
+        Ok(())
+    }
+
+    pub(super) fn set(&mut self, setting: Setting) -> Result<(), Failure> {
+        self.check_level(&setting.to_string())?;
         let Some(next) = setting.apply(&self.catalog, None)? else { return Ok(()) };
         self.steps.push(Step::Set(setting));
         self.publish(next)

@@ -1,0 +1,144 @@
+//! Transactions whose coordinators contend, pause and die.
+
+use super::*;
+use quorate_core::base::canary::Canary;
+
+fn three() -> (Cluster, [Client; 3]) {
+    let mut cluster = Cluster::new(3, 4);
+    let clients = [0, 1, 2].map(|node| cluster.connect(node));
+    (cluster, clients)
+}
+
+/// The scenario has this result, and another one with the canary.
+fn guards(canary: Canary, expected: &str, scenario: fn() -> String) {
+    assert_eq!(scenario(), expected, "without {canary:?}");
+    #[cfg(feature = "canaries")]
+    assert_ne!(quorate_core::base::canary::with(canary, scenario), expected);
+}
+
+#[test]
+fn a_coordinator_can_stop_between_any_two_messages_and_return_later() {
+    let script = "EVAL redis.call('SET',KEYS[2],redis.call('GETDEL',KEYS[1])) 2 a b";
+    for command in ["MULTI; DEL a; SET b 1; EXEC", "RENAME a b", script, "ONCE 1-c 1 RENAME a b"] {
+        for (rounds, late) in (0..10).flat_map(|rounds| [(rounds, 1), (rounds, 4)]) {
+            let (mut cluster, [first, second, _]) = three();
+            cluster.ask(first, "SET a 1");
+            cluster.send(first, command);
+            cluster.run_for(rounds);
+            cluster.stalled = vec![(0, late)];
+            cluster.run_for(1);
+            cluster.stalled = (1..=4).map(|group| (0, group)).collect();
+            let seen = cluster.ask(second, "GET a; GET b");
+            assert!(
+                ["$1 1 $-1", "$-1 $1 1"].contains(&&*seen) && cluster.now_ms < 400,
+                "{command} {rounds}: {seen} at {}",
+                cluster.now_ms
+            );
+            cluster.stalled.clear();
+            let reply = cluster.wait(first, command.split("; ").count());
+            assert!(!reply.split(' ').any(|word| word.starts_with('-')), "{command} {rounds}: {reply}");
+            assert_eq!(cluster.ask(second, "MGET a b"), "*2 $-1 $1 1");
+            cluster.check();
+        }
+    }
+}
+
+#[test]
+fn a_read_waits_for_a_commit_that_has_reached_another_partition() {
+    guards(Canary::ReadIgnoresLocks, "$1 1$1 1", || {
+        let (mut cluster, [first, second, _]) = three();
+        cluster.send(first, "MSET a 1 b 1");
+        cluster.run_for(1);
+        cluster.stalled = vec![(0, 1)];
+        cluster.run_for(1);
+        cluster.ask(second, "GET a") + &cluster.ask(second, "GET b")
+    });
+}
+
+#[test]
+fn a_write_stays_behind_an_earlier_one_that_waits_for_a_lock() {
+    guards(Canary::BatchOvertakesLocked, "$-1", || {
+        let (mut cluster, [first, second, third]) = three();
+        cluster.stalled = vec![(0, 1), (1, 4)];
+        for (client, command) in [(first, "MSET a 1 b 1"), (second, "SET a 2"), (second, "SET {a}later 2")] {
+            cluster.send(client, command);
+            cluster.run_for(5);
+        }
+        cluster.stalled.pop();
+        cluster.run_for(5);
+        cluster.ask(third, "GET {a}later")
+    });
+}
+
+#[test]
+fn a_part_that_comes_after_the_abort_is_refused() {
+    guards(Canary::PreparedAfterAbort, "+OK*2 $1 1 $1 1", || {
+        let (mut cluster, [first, second, _]) = three();
+        cluster.stalled = vec![(0, 1)];
+        cluster.send(first, "MSET a 1 b 1");
+        cluster.run_for(500);
+        cluster.stalled.clear();
+        cluster.wait(first, 1) + &cluster.ask(second, "MGET a b")
+    });
+}
+
+#[test]
+fn a_coordinator_that_has_lost_an_answer_does_not_run_the_transaction_again() {
+    guards(Canary::AbortOnTimeout, "*2 $1 1 $1 1", || {
+        let (mut cluster, [first, second, _]) = three();
+        cluster.lossy = vec![(0, 1)];
+        cluster.send(first, "MULTI; INCR a; INCR b; EXEC");
+        cluster.run_for(1);
+        (cluster.lossy, cluster.stalled) = (Vec::new(), vec![(0, 1), (0, 4)]);
+        cluster.run_for(500);
+        cluster.stalled.clear();
+        cluster.wait(first, 4);
+        cluster.ask(second, "MGET a b")
+    });
+}
+
+#[test]
+fn an_unavailable_partition_fails_only_the_keys_that_it_keeps_locked() {
+    let (mut cluster, [first, second, _]) = three();
+    cluster.stalled = (0..3).map(|node| (node, 1)).collect();
+    cluster.send(first, "MSET a 1 b 1");
+    cluster.run_for(5);
+    let replies = cluster.ask(second, "INCR a; INCR {a}other");
+    assert!(replies.starts_with("-TRYAGAIN a key is locked") && replies.ends_with(":1"), "{replies}");
+    cluster.stalled.clear();
+    assert_eq!(cluster.wait(first, 1) + &cluster.ask(second, "INCR a"), "+OK:2");
+}
+
+#[test]
+fn contending_clients_all_finish_without_an_error() {
+    let script = "EVAL return(redis.call('INCR',KEYS[1])+redis.call('INCR',KEYS[2])) 2 b a";
+    let commands = [
+        "MULTI; INCR a; INCR b; EXEC",
+        "INCR b; INCR c; GET a; INCR a",
+        script,
+        "INCR d",
+        "MGET a b c d",
+        "GET a",
+    ];
+    for seed in 0..8 {
+        let (mut cluster, prng) = (Cluster::new(3, 4), &mut Prng::from_seed(seed));
+        let mut clients = Vec::from_iter((0..18).map(|at| (cluster.connect(at % 3), commands[at / 3], 10)));
+        clients.iter().for_each(|(client, command, _)| cluster.send(*client, command));
+        while clients.iter().any(|(.., left)| 0 < *left) {
+            cluster.stalled = (0..4).map(|_| (prng.below(3) as usize, 1 + prng.below(4) as u32)).collect();
+            cluster.run_for(1);
+            for (client, command, left) in &mut clients {
+                let Some(reply) = cluster.poll(*client, command.split("; ").count()) else { continue };
+                assert!(!reply.split(' ').any(|word| word.starts_with('-')), "{command}: {reply}");
+                *left -= 1;
+                if 0 < *left {
+                    cluster.send(*client, command);
+                }
+            }
+            assert!(cluster.now_ms < 10_000, "{clients:?}");
+        }
+        cluster.stalled.clear();
+        assert_eq!(cluster.ask(clients[0].0, "MGET a b c d"), "*4 $2 90 $2 90 $2 30 $2 30");
+        cluster.check();
+    }
+}

@@ -1,0 +1,233 @@
+//! Several front ends with their coordinators, over real stores without a log. The test decides when each batch runs.
+
+mod commands;
+mod faults;
+mod search;
+
+use super::group_tests::{catalog, routes};
+use super::*;
+use crate::exchange;
+use quorate_core::base::{Body, GroupId, Latest, NodeId, NodeSet, Origin, Prng, Term, level};
+use quorate_core::wire::{Entry, EntryKind};
+use quorate_resp::read;
+use quorate_store::{HashKey, Replies, Store};
+
+/// A node and one of its connections.
+type Client = (usize, Fd);
+
+struct Member {
+    front: Front,
+    selected: u32,
+    queue: Vec<(u32, Demand)>,
+    _announced: Vec<Arc<()>>,
+}
+
+struct Cluster {
+    members: Vec<Member>,
+    /// Two replicas of each group. The second makes no replies.
+    stores: Vec<[Store; 2]>,
+    now_ms: u64,
+    /// The nodes and groups between which no batch passes.
+    stalled: Vec<(usize, u32)>,
+    /// Those between which writes run, but fail with an unknown outcome.
+    lossy: Vec<(usize, u32)>,
+}
+
+/// Splits at spaces outside double quotes, and decodes backslash escapes.
+fn encode(line: &str) -> Vec<u8> {
+    let (mut words, mut bytes, mut is_quoted) = (vec![Vec::new()], line.bytes(), false);
+    while let Some(byte) = bytes.next() {
+        let word = words.last_mut().unwrap();
+        match byte {
+            b'"' if is_quoted || word.is_empty() => is_quoted = !is_quoted,
+            b' ' if !is_quoted => words.push(Vec::new()),
+            b'\\' => word.push(match bytes.next().unwrap() {
+                b'x' => bytes
+                    .by_ref()
+                    .take(2)
+                    .fold(0, |sum, digit| 16 * sum + char::from(digit).to_digit(16).unwrap() as u8),
+                other => other,
+            }),
+            _ => word.push(byte),
+        }
+    }
+    let bulks =
+        words.iter().flat_map(|word| [format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
+    format!("*{}\r\n", words.len()).bytes().chain(bulks).collect()
+}
+
+fn pick<T: Copy>(prng: &mut Prng, choices: &[T]) -> T {
+    choices[prng.below(choices.len() as u64) as usize]
+}
+
+impl Member {
+    fn new(node: u8, partitions: u32) -> Member {
+        let routes = Latest::new(routes(catalog(partitions, &[]), None));
+        let transactions = routes.latest().fronts.transactions().clone();
+        transactions.scatter.set(quorate_store::scatter).unwrap();
+        let (dispatcher, collector) =
+            exchange::connect(64, &routes, &[Arc::new(NoDoorbell) as Arc<dyn Doorbell>]).0.remove(0);
+        let front = Front::of(Options::at("x"), View { node: NodeId(node), ..view() });
+        let (take, reply) =
+            (front.take.routing(routes, 0).dispatching(dispatcher), front.reply.collecting(collector));
+        let _announced = (1..=partitions).map(|group| transactions.announce(GroupId(group))).collect();
+        Member {
+            front: Front { take, reply, prompt: false, ..front },
+            selected: 1,
+            queue: Vec::new(),
+            _announced,
+        }
+    }
+}
+
+impl Cluster {
+    /// With four partitions, the keys `b`, `c`, `d` and `a` are in groups 1 to 4.
+    fn new(nodes: u8, partitions: u32) -> Cluster {
+        let catalog = catalog(partitions, &[]);
+        let store = |group| {
+            let options =
+                quorate_store::Options { group: GroupId(group), key: HashKey([7; 16]), bucket_bits: 4 };
+            Store::new(options)
+                .starting_at(level::NEWEST, NodeSet(0b1110))
+                .of_class(&catalog, catalog.default_class())
+        };
+        let members = (1..=nodes).map(|node| Member::new(node, partitions)).collect();
+        Cluster {
+            members,
+            stores: (1..=partitions).map(|group| [group; 2].map(store)).collect(),
+            now_ms: 1,
+            stalled: Vec::new(),
+            lossy: Vec::new(),
+        }
+    }
+
+    fn connect(&mut self, node: usize) -> Client {
+        let fd = self.members[node].front.connect();
+        self.members[node].front.driver.at(fd).is_fast = true;
+        (node, fd)
+    }
+
+    fn apply(&mut self, (node, group): (usize, u32), body: Body, out: &mut Replies) {
+        let ([store, silent], origin) =
+            (&mut self.stores[group as usize - 1], Origin { node: NodeId(node as u8 + 1), lane: 0, boot: 1 });
+        let (slot, sequence, stamp) =
+            (store.applied().next(), store.last_sequence(origin) + 1, Stamp(self.now_ms));
+        let entry = Entry {
+            term: Term(1),
+            slot,
+            stamp,
+            kind: EntryKind::Batch,
+            origin,
+            sequence,
+            floor: 1,
+            body,
+            ..Entry::default()
+        };
+        store.apply(&entry, Some(out));
+        silent.apply(&entry, None);
+    }
+
+    fn execute(&mut self, way: (usize, u32), demand: Demand) -> Answer {
+        let mut out = Replies::default();
+        match demand {
+            Demand::Write { sequence, body, .. } => {
+                self.apply(way, body, &mut out);
+                match self.lossy.contains(&way) {
+                    true => Answer::WriteFailed { sequence, why: Failure::Indeterminate },
+                    false => Answer::Write {
+                        sequence,
+                        replies: out.bytes.into(),
+                        ends: out.ends,
+                        made: Instant::ZERO,
+                        voices: None,
+                    },
+                }
+            }
+            Demand::Read { id, body } | Demand::ReadAs { id, body, .. } => {
+                self.stores[way.1 as usize - 1][0].read(&body, &mut out);
+                Answer::Read { id, replies: out.bytes.into(), ends: out.ends }
+            }
+            Demand::Group(_) => unreachable!("`run_for` removes selectors"),
+        }
+    }
+
+    /// In each millisecond, each group runs one batch of each node.
+    fn run_for(&mut self, millis: u64) {
+        for node in (0..self.members.len()).cycle().take(self.members.len() * millis as usize) {
+            self.now_ms += u64::from(node == 0);
+            let Member { front, selected, queue, .. } = &mut self.members[node];
+            front.driver.now = Instant(self.now_ms * 1_000_000);
+            front.run();
+            for demand in front.waiting.drain(..) {
+                match demand {
+                    Demand::Group(group) => *selected = group.0,
+                    demand => queue.push((*selected, demand)),
+                }
+            }
+            for group in 1..=self.stores.len() as u32 {
+                let is_due = |(other, _): &mut (u32, Demand)| {
+                    *other == group && !self.stalled.contains(&(node, group))
+                };
+                let Some((_, demand)) = self.members[node].queue.extract_if(.., is_due).next() else {
+                    continue;
+                };
+                for answer in [Answer::Group(GroupId(group)), self.execute((node, group), demand)] {
+                    self.members[node].front.answers.push(answer).unwrap();
+                }
+            }
+        }
+    }
+
+    /// Sends commands that are separated by semicolons.
+    fn send(&mut self, (node, fd): Client, commands: &str) {
+        self.members[node].front.say(fd, &Vec::from_iter(commands.split("; ").flat_map(encode)));
+    }
+
+    /// So many replies, if they have come, with a space for each line end.
+    fn poll(&mut self, (node, fd): Client, count: usize) -> Option<String> {
+        let output = &mut self.members[node].front.driver.at(fd).output;
+        let mut rest = &output[..];
+        (0..count).try_for_each(|_| read::reply(&mut rest).map(drop))?;
+        Some(String::from_utf8_lossy(&std::mem::take(output)).replace("\r\n", " ").trim_end().to_owned())
+    }
+
+    fn wait(&mut self, client: Client, count: usize) -> String {
+        let next = |_| {
+            self.run_for(1);
+            self.poll(client, count)
+        };
+        (0..30_000).find_map(next).expect("the replies come")
+    }
+
+    fn ask(&mut self, client: Client, commands: &str) -> String {
+        self.send(client, commands);
+        self.wait(client, commands.split("; ").count())
+    }
+
+    fn check(&mut self) {
+        for [store, silent] in &mut self.stores {
+            store.check();
+            assert_eq!(store.digest(), silent.digest());
+        }
+    }
+}
+
+/// One partition and four, which must give the same replies.
+struct Twins([(Cluster, Client); 2]);
+
+impl Twins {
+    fn new(version: u64) -> Twins {
+        Twins([1, 4].map(|partitions| {
+            let mut cluster = Cluster::new(1, partitions);
+            let client = cluster.connect(0);
+            cluster.ask(client, &format!("HELLO {version}"));
+            (cluster, client)
+        }))
+    }
+
+    fn ask(&mut self, commands: &str) -> String {
+        let [one, four] = self.0.each_mut().map(|(cluster, client)| cluster.ask(*client, commands));
+        assert!(one == four, "{commands:.600}\none:  {one:.900}\nfour: {four:.900}");
+        one
+    }
+}

@@ -1,0 +1,116 @@
+//! Finishes the transactions whose coordinators have fallen silent, and removes what committed ones have left.
+
+use super::link::{Link, answer_of, integer, to_all};
+use super::program;
+use super::protocol::{Transaction, Verdict};
+use quorate_core::base::{GroupId, Instant, ReadMode, SortedMap};
+use quorate_resp::coordination::{Id, Message, Verb, decode_groups};
+use quorate_resp::read;
+use std::sync::Arc;
+use std::time::Duration;
+
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+const FORGET_EVERY: Duration = Duration::from_millis(50);
+/// The recoveries that run at a time. Each is repeated only after the part's patience.
+const RECOVERIES_MAX: usize = 32;
+
+/// A part in a local replica.
+struct Listed<'a> {
+    id: Id,
+    /// Negative once it has committed.
+    progress: i64,
+    patience: Duration,
+    groups: &'a [u8],
+}
+
+fn take_listed<'a>(items: &mut &'a [u8]) -> Option<Listed<'a>> {
+    let (id, progress) = (read::item(items)?.bytes.try_into().ok()?, integer(items)?);
+    Some(Listed {
+        id,
+        progress,
+        patience: Duration::from_millis(integer(items)? as u64),
+        groups: read::item(items)?.bytes,
+    })
+}
+
+#[derive(Clone, Copy)]
+struct Seen {
+    progress: i64,
+    since: Instant,
+    is_tried: bool,
+}
+
+/// Looks at the local replicas while they have open parts.
+pub(super) async fn watch(link: Arc<Link>) {
+    let (fronts, mut seen) = (link.routes().fronts.clone(), SortedMap::<(Id, GroupId), Seen>::new());
+    let mut running = Vec::<(Id, Vec<GroupId>)>::new();
+    loop {
+        link.until(&|| !fronts.transactions().announced().is_empty()).await;
+        link.sleep(LOOK_EVERY).await;
+        let (routes, mut groups) = (link.routes(), fronts.transactions().announced());
+        groups.retain(|group| {
+            routes.groups.get(group).is_some_and(|view| view.is_member && view.loaded.get() != 0)
+        });
+        let lists =
+            link.call(to_all(&groups, Message::new(Verb::List, Id::default())), Some(ReadMode::Local)).await;
+        let (now, before, silent) = (link.now(), std::mem::take(&mut seen), link.state().silent.clone());
+        running.retain(|(id, _)| link.state().owned.contains(id));
+        for (group, list) in groups.into_iter().zip(lists) {
+            let Ok((_, items)) = answer_of(list) else { continue };
+            let mut items = &items[..];
+            while let Some(Listed { id, progress, patience, groups }) = take_listed(&mut items) {
+                let unchanged = before.get(&(id, group)).filter(|part| part.progress == progress);
+                let mut part = unchanged.copied().unwrap_or(Seen { progress, since: now, is_tried: false });
+                if link.state().owned.contains(&id) || running.iter().any(|(other, _)| *other == id) {
+                    part.since = now;
+                } else if patience <= now.since(part.since) && running.len() < RECOVERIES_MAX {
+                    // A silent group may be overloaded, so it gets one repetition at a time.
+                    let groups = decode_groups(groups);
+                    let mut asked = running.iter().flat_map(|(_, groups)| groups);
+                    if !part.is_tried || !asked.any(|it| silent.contains(it) && groups.contains(it)) {
+                        link.spawn(Box::pin(recover(link.clone(), id, groups.clone(), progress < 0)));
+                        running.push((id, groups));
+                        (part.since, part.is_tried) = (now, true);
+                    }
+                }
+                seen.insert((id, group), part);
+            }
+        }
+    }
+}
+
+/// `is_old` says that the transaction has committed long ago, so that nobody waits for its replies.
+async fn recover(link: Arc<Link>, id: Id, groups: Vec<GroupId>, is_old: bool) {
+    let (routes, transaction) = (link.routes(), Transaction::new(&link, id, groups));
+    let Some(class) = &transaction.groups.first().and_then(|group| routes.router.catalog().whole_of(group.0))
+    else {
+        return;
+    };
+    if is_old {
+        transaction.commit().await;
+        return;
+    }
+    match transaction.inquire().await {
+        Verdict::Unknown => {}
+        Verdict::Aborted => _ = link.ask(transaction.to_all(Verb::Abort)).await,
+        Verdict::Committed(program) => {
+            if program.is_empty() || program::run(&transaction, class, &program).await.is_some() {
+                link.ask(to_all(
+                    &transaction.groups,
+                    Message { number: 1, ..Message::new(Verb::Commit, id) },
+                ))
+                .await;
+            }
+        }
+    }
+}
+
+/// A group must remember a commit until all others have it too.
+pub(super) async fn forget_committed(link: Arc<Link>) {
+    loop {
+        link.until(&|| !link.state().forgets.is_empty()).await;
+        link.sleep(FORGET_EVERY).await;
+        let forgets = std::mem::take(&mut link.state().forgets);
+        link.post(forgets.into_iter().map(|(group, batch)| (group, batch.into())).collect());
+    }
+}

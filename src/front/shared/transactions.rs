@@ -1,0 +1,71 @@
+//! [`Transactions`]: what the coordinators of a node share with its stores and its main thread, and the [`Lane`]s that lead to them.
+
+pub use crate::batching::lane::Lane;
+
+use quorate_core::base::{GroupId, SortedMap, lock};
+use quorate_resp::coordination::search::Scatter;
+use quorate_runtime::io::driver::Doorbell;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+
+/// Tells a coordinator, from any thread, that it has work.
+pub(crate) struct Signal {
+    pub is_raised: AtomicBool,
+    pub doorbell: Arc<dyn Doorbell>,
+}
+
+impl Signal {
+    pub fn raise(&self) {
+        self.is_raised.store(true, SeqCst);
+        self.doorbell.ring();
+    }
+}
+
+impl std::fmt::Debug for Signal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.is_raised.fmt(f)
+    }
+}
+
+/// The node-wide state of transactions across partitions.
+#[derive(Debug, Default)]
+pub struct Transactions {
+    /// The groups whose local replicas have open parts, as long as their tokens live.
+    groups: Mutex<SortedMap<GroupId, Weak<()>>>,
+    /// That of the coordinator which watches those.
+    pub(crate) watcher: Mutex<Option<Arc<Signal>>>,
+    /// The node sets it, because front ends do not know the store.
+    pub scatter: OnceLock<Scatter>,
+    is_stopping: AtomicBool,
+    running: AtomicUsize,
+}
+
+impl Transactions {
+    /// The local replica of `group` has open parts until the result is dropped.
+    pub fn announce(&self, group: GroupId) -> Arc<()> {
+        let token = Arc::new(());
+        lock(&self.groups).insert(group, Arc::downgrade(&token));
+        lock(&self.watcher).iter().for_each(|signal| signal.raise());
+        token
+    }
+    pub(crate) fn announced(&self) -> Vec<GroupId> {
+        let mut groups = lock(&self.groups);
+        groups.retain(|_, token| 0 < token.strong_count());
+        groups.keys().copied().collect()
+    }
+
+    /// Lets no further transaction begin. Returns whether all have ended.
+    pub fn stop(&self) -> bool {
+        self.is_stopping.store(true, SeqCst);
+        self.running.load(SeqCst) == 0
+    }
+    /// Returns whether the transaction may run. Call `end` either way.
+    pub(crate) fn begin(&self) -> bool {
+        self.running.fetch_add(1, SeqCst);
+        !self.is_stopping.load(SeqCst)
+    }
+    pub(crate) fn end(&self) {
+        self.running.fetch_sub(1, SeqCst);
+    }
+}

@@ -1,0 +1,175 @@
+//! `POST /catalog/resize`: a node's part in a resize. The body is the committed catalog, and the answer a [`Report`].
+//!
+//! `?fence=ID` gives the class with that group its fences. `?copy=ID,...` begins to copy these groups from this node's replicas.
+
+use super::drive::send;
+use super::{Answer, error, steps};
+use crate::groups::Group;
+use crate::groups::captures::Marker;
+use crate::groups::copies::{Copying, Report};
+use crate::probe::GroupAccess;
+use crate::sync::env;
+use quorate_core::base::{GroupId, lock};
+use quorate_core::catalog::change::Finding;
+use quorate_core::catalog::resize::{Phase, Resize};
+use quorate_runtime::http::message::{Request, Response};
+use quorate_store::routing::{Call, Procedure};
+use quorate_store::{CopyOrder, CopyStep};
+use std::sync::Arc;
+use std::sync::mpsc::TryRecvError;
+use std::time::Duration;
+
+const PIECE_BYTES: usize = 256 << 10;
+/// The pieces in flight, of all copies that one request begins. Each has at least one.
+const WINDOW: usize = 8;
+const POLL_PAUSE: Duration = Duration::from_millis(2);
+const CALL_WAIT: Duration = Duration::from_secs(30);
+/// How long a new group may take no piece.
+const STALL_MAX: Duration = Duration::from_secs(30);
+
+pub(super) async fn answer(access: &GroupAccess, request: &Request) -> Answer {
+    let given = steps::decode(&request.body)?;
+    let wanted = given.resize().cloned();
+    let catalog = access.adopt(given).await?;
+    let resize = wanted.filter(|wanted| catalog.resize() == Some(wanted));
+    let resize =
+        resize.ok_or_else(|| error(409, "the catalog has no such resize; see `quorate ctl status`"))?;
+    if let Some(class) = request.parameter("fence").and_then(|id| catalog.whole_of(id.parse().ok()?))
+        && access.drive(Procedure::fence(class.ids(), catalog.clone())).await?.finding != Some(Finding::Clear)
+    {
+        return Err(error(409, "a group has the fences of a later catalog; see `quorate ctl status`"));
+    }
+    let (groups, copies) = (access.directory.latest(), access.directory.copies());
+    lock(copies).retain(|_, copy| copy.resize == resize.to.start);
+    let ids = request.parameter("copy").unwrap_or_default().split(',').filter_map(|id| id.parse().ok());
+    let ids = Vec::from_iter(ids.filter(|id| resize.from.contains(id)).map(GroupId));
+    for group in ids.iter().filter_map(|id| groups.all.get(id)) {
+        let fresh = Copying { group: group.id.0, resize: resize.to.start, ..Copying::default() };
+        let running = lock(copies).contains_key(&group.id);
+        if !running {
+            lock(copies).insert(group.id, fresh);
+
+            env::detach(
+                Pump {
+                    access: access.clone(),
+                    group: group.clone(),
+                    resize: resize.clone(),
+                    window: WINDOW.div_ceil(ids.len()),
+                }
+                .run(),
+            );
+        }
+    }
+    let has_paused = access.directory.routes().latest().fronts.has_paused(resize.to.start);
+    let (node, copies) = (access.directory.config().node.id.0, lock(copies).values().cloned().collect());
+    Ok(Response::json(200, &serde_json::json!(Report { node, has_paused, copies })))
+}
+
+/// Carries the pieces of one replica to the new groups.
+struct Pump {
+    access: GroupAccess,
+    group: Arc<Group>,
+    resize: Resize,
+    window: usize,
+}
+
+impl Pump {
+    async fn run(self) {
+        let error = self.copy().await.err();
+        self.report(|copy| (copy.is_done, copy.error) = (error.is_none(), error));
+    }
+
+    fn report(&self, change: impl FnOnce(&mut Copying)) {
+        if let Some(copy) = lock(self.access.directory.copies())
+            .get_mut(&self.group.id)
+            .filter(|it| it.resize == self.resize.to.start)
+        {
+            change(copy);
+        }
+    }
+
+    fn check(&self) -> Result<(), String> {
+        match self.access.directory.latest().catalog.resize() {
+            _ if self.group.told.repairing.get() != 0 => Err("its replica differs from the others".into()),
+            Some(now) if now.to == self.resize.to && now.phase <= Phase::Frozen => Ok(()),
+            _ => Err("the resize has ended".into()),
+        }
+    }
+
+    async fn copy(&self) -> Result<(), String> {
+        let (directory, marker) = (&self.access.directory, Marker(env::random_bytes()));
+        let order = CopyOrder {
+            from: (*self.group.whole).clone(),
+            to: directory.latest().catalog.whole_of(self.resize.to.start).ok_or("the resize has ended")?,
+            stream: u64::from_le_bytes(*marker.0.first_chunk().expect("it has 32 bytes")),
+            piece_bytes: PIECE_BYTES.min(directory.sizes().body_max / 2),
+        };
+        // The marker shows that the replica is past the freeze of any earlier attempt.
+        let steps = self.group.store.captures.arm_copy(marker.hash(), order);
+        let call = Call { group: self.group.id, batch: marker.batch(), is_write: true };
+        send(self.access.caller.clone(), call, CALL_WAIT)
+            .await
+            .map_err(|_| "it has no leader or no quorum")?;
+        let (mut calls, mut round_began, mut heard) = (Vec::new(), env::now(), env::now());
+        loop {
+            self.check()?;
+            let step = match steps.try_next() {
+                Ok(step) => step,
+                Err(TryRecvError::Empty) if env::since(heard) < STALL_MAX => {
+                    env::sleep(POLL_PAUSE).await;
+                    continue;
+                }
+                Err(_) => return Err("its replica has stopped or left".into()),
+            };
+            match step {
+                CopyStep::Pending => {}
+                CopyStep::Failed(why) => return Err(why),
+                CopyStep::Done => return self.deliver(&mut calls).await.and(self.check()),
+                CopyStep::Piece(group, batch, percent) => {
+                    self.report(|copy| {
+                        (copy.bytes, copy.percent) = (copy.bytes + batch.len() as u64, percent)
+                    });
+                    calls.push(Call { group, batch, is_write: true });
+                    if self.window <= calls.len() {
+                        self.deliver(&mut calls).await?;
+                    }
+                }
+                CopyStep::CaughtUp => {
+                    self.deliver(&mut calls).await?;
+                    let took = env::since(std::mem::replace(&mut round_began, env::now())).as_millis() as u64;
+                    self.report(|copy| {
+                        (copy.percent, copy.rounds, copy.round_ms) = (100, copy.rounds + 1, took)
+                    });
+                    env::sleep(POLL_PAUSE).await;
+                }
+            }
+            heard = env::now();
+        }
+    }
+
+    /// Sends pieces until their groups have applied them.
+    async fn deliver(&self, calls: &mut Vec<Call>) -> Result<(), String> {
+        let begun = env::now();
+        while let Some(first) = calls.first() {
+            self.check()?;
+            if STALL_MAX <= env::since(begun) {
+                return Err(format!("the new group {} takes no writes", first.group));
+            }
+            let replies = env::join_all(
+                calls.iter().map(|call| send(self.access.caller.clone(), call.clone(), CALL_WAIT)),
+            )
+            .await;
+            for (call, reply) in std::mem::take(calls).into_iter().zip(replies) {
+                match reply.as_deref() {
+                    Ok(b"+OK\r\n") => {}
+                    Ok([b'-', why @ ..]) => return Err(String::from_utf8_lossy(why).trim_end().into()),
+                    _ => calls.push(call),
+                }
+            }
+            if !calls.is_empty() {
+                env::sleep(10 * POLL_PAUSE).await;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,158 @@
+//! The plans that change the partitions of a class, or spread its replicas.
+
+use super::Builder;
+use crate::control::members::balance::{heir, plan_replicas};
+use crate::control::members::resize::check_not_resizing;
+use crate::control::members::settings::{Setting, active_class};
+use crate::control::members::{ClassChange, Failure, Kind, Step, stages};
+use quorate_core::base::{GROUP_ONE, NodeSet};
+use quorate_core::catalog::Class;
+use quorate_core::catalog::resize::{Phase, Size};
+use quorate_core::wire::members::MemberId;
+
+impl Builder<'_> {
+    /// `None` keeps a number, and 0 replicas put every partition on all nodes.
+    pub fn resize(
+        &mut self,
+        name: &str,
+        partitions: Option<u32>,
+        replicas: Option<u8>,
+    ) -> Result<(), Failure> {
+        let catalog = &self.observed.catalog;
+        let class = active_class(catalog, name)?;
+        let before = catalog.size_of(class);
+        let size = Size {
+            partitions: partitions.unwrap_or(before.partitions),
+            replicas: replicas.or(before.replicas).filter(|it| 0 < *it),
+        };
+        if catalog.resizing().is_some_and(|other| other.name == name)
+            && self.size_in_progress().is_none_or(|it| it == size)
+        {
+            self.end_resize(true)?;
+        }
+        check_not_resizing(&self.catalog)?;
+        self.use_added_shards()?;
+        let class = &active_class(&self.catalog, name)?.clone();
+        if self.catalog.has_size(class, size) {
+            return Ok(());
+        }
+        self.check_level("a resize")?;
+        let confined = self.nodes.clients.iter().find(|client| self.catalog.class_without(client).is_some());
+        if let Some(id) = confined.map(|client| client.id).filter(|_| class.first_group == GROUP_ONE) {
+            return Err(Failure::usage(format!(
+                "native client {id} reaches only group 1, which a resize would leave without keys; run `quorate ctl members add-client --id {id}` with its key file first"
+            )));
+        }
+        if let Some((node, count)) = self.observed.queued.iter().find(|(_, count)| 0 < **count) {
+            let message = format!(
+                "node {} holds {count} queued writes, which need the present groups; reconnect it",
+                self.nodes.id_at(*node)
+            );
+            return Err(Failure::new(Kind::Unhealthy, message));
+        }
+        self.publish(
+            self.catalog
+                .begin_resize(class, size, &self.nodes, self.observed.level)
+                .map_err(Failure::usage)?,
+        )?;
+        self.check_quorum(name)?;
+        self.warn_of_resize(class, size);
+        self.end_resize(true)
+    }
+
+    fn use_added_shards(&mut self) -> Result<(), Failure> {
+        let added = &self.observed.added_shards;
+        let Some(count) = added.values().min() else { return Ok(()) };
+        let Some(node) = self.nodes.nodes().iter().find(|node| !added.contains_key(node)) else {
+            return self.set(Setting::Shards(*count));
+        };
+        self.warnings.push(format!(
+            "the added shards stay unused, because node {} is down or lacks them; set its node.shards",
+            self.nodes.id_at(node)
+        ));
+        Ok(())
+    }
+
+    fn warn_of_resize(&mut self, class: &Class, size: Size) {
+        let name = &class.name;
+        for id in
+            self.nodes.nodes().without(self.observed.answering).iter().map(|node| self.nodes.id_at(node))
+        {
+            self.warnings.push(format!(
+                "node {id} does not answer; any writes that it has queued for {name} will fail"
+            ));
+        }
+        for id in
+            self.catalog.members_of(class, &self.nodes).learners.iter().map(|node| self.nodes.id_at(node))
+        {
+            self.warnings.push(format!("node {id} is a learner, and gets no replica of the new groups of {name}; add it again for one"));
+        }
+        if class.protocol.capabilities().is_byzantine() && 1 < size.partitions {
+            self.warnings.push(format!(
+                "{name} tolerates Byzantine nodes, so the keys of one command need the same {{hash tag}}"
+            ));
+        }
+    }
+
+    /// `None` if no resize is on its way to a size.
+    fn size_in_progress(&self) -> Option<Size> {
+        Some(self.catalog.size_of(&self.catalog.whole_of(self.catalog.resize()?.to.start)?))
+    }
+
+    /// Finishes the resize in progress, or takes it back.
+    pub fn end_resize(&mut self, finishes: bool) -> Result<(), Failure> {
+        let Some(class) = self.catalog.resizing() else { return Ok(()) };
+        let size = self.size_in_progress().filter(|_| finishes);
+        self.steps.push(Step::Resize(class.name.clone(), size));
+        if size.is_some() {
+            self.publish(self.catalog.with_phase(Some(Phase::Switched)))?;
+        }
+        self.publish(self.catalog.with_phase(None))
+    }
+
+    pub fn rebalance(&mut self) -> Result<(), Failure> {
+        if let Some(operation) = self.catalog.sections().operations.first() {
+            return Err(super::super::queue::busy(operation));
+        }
+        self.settle()?;
+        let onto = self.nodes.voters().without(self.nodes.witnesses).and(self.up());
+        for (title, from, to) in plan_replicas(&self.catalog, onto, NodeSet::default()) {
+            self.move_class(stages::within(
+                &self.nodes,
+                &title,
+                ClassChange::Replace(self.nodes.id_at(from), self.nodes.id_at(to)),
+            )?)?;
+        }
+        self.steps.push(Step::SpreadLeaders);
+        Ok(())
+    }
+
+    /// Hands the replicas of a node that leaves to others, so that each partition keeps its number.
+    pub(super) fn hand_over_replicas(&mut self, old: MemberId) -> Result<(), Failure> {
+        let catalog = self.catalog.clone();
+        let is_hosted = |set: &&Class| {
+            catalog.placement(set).host(old).is_some()
+                && catalog.placement(set).goal().members.contains(old.position())
+        };
+        for set in catalog.active().filter(|set| catalog.is_spread(set)).filter(is_hosted) {
+            check_not_resizing(&catalog)?;
+            let title = catalog.title(set);
+            match heir(
+                &self.catalog,
+                set,
+                old.position(),
+                self.catalog.candidates(set, &self.nodes).and(self.observed.up()),
+            ) {
+                Some(new) => self.move_class(stages::within(
+                    &self.nodes,
+                    &title,
+                    ClassChange::Replace(old, self.nodes.id_at(new)),
+                )?)?,
+                None => {
+                    self.warnings.push(format!("{title} loses a replica, because no other node can take it"))
+                }
+            }
+        }
+        Ok(())
+    }
+}

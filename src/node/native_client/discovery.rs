@@ -1,0 +1,110 @@
+//! [`Discovery`]: how a native client learns the catalog and the nodes without trusting any of them.
+//!
+//! It adopts what the operator has signed, and anything else once more than a third of the voters have sent the same bytes. An old
+//! catalog could route a Byzantine-tolerant key to a weaker class, so the client serves nothing until a majority has no newer one.
+
+use crate::groups::Directory;
+use crate::identity::members::approval;
+use crate::replica::agent::native_clients::Versions;
+use quorate_core::base::{Digest, NodeId, NodeSet, SortedMap, level};
+use quorate_core::catalog::Catalog;
+use quorate_core::wire::forward::Message;
+use quorate_core::wire::roster::{Notice, Roll};
+
+pub(super) struct Discovery {
+    pub directory: Directory,
+    /// What each node has sent last.
+    versions: SortedMap<NodeId, Versions>,
+    catalogs: SortedMap<NodeId, Digest>,
+    memberships: SortedMap<NodeId, Digest>,
+}
+
+impl Discovery {
+    pub fn new(directory: Directory) -> Discovery {
+        let (versions, catalogs, memberships) = Default::default();
+        Discovery { directory, versions, catalogs, memberships }
+    }
+
+    pub fn known(&self) -> Versions {
+        let (groups, roll) = (self.directory.latest(), self.directory.roster().latest());
+        Versions { catalog: groups.catalog.version, epoch: roll.membership.epoch, level: 0 }
+    }
+
+    /// The node runs a release that answers no such question.
+    pub fn skip(&mut self, node: NodeId) {
+        self.versions.insert(node, Versions::default());
+    }
+
+    pub fn receive(&mut self, from: NodeId, message: &Message) {
+        match message {
+            Message::Catalog { body } if let Some(versions) = Versions::decode(body.bytes()) => {
+                self.versions.insert(from, versions);
+            }
+            Message::Catalog { body } if let Some(catalog) = Catalog::decode(body.bytes()) => {
+                self.catalogs.insert(from, body.digest());
+                if catalog.signature.is_some() || self.is_over(3, &self.catalogs, |it| *it == body.digest()) {
+                    let _rejected = self.directory.offer(catalog);
+                }
+            }
+            Message::Members { body } if let Some(Notice(membership)) = Notice::decode(body.bytes()) => {
+                self.memberships.insert(from, body.digest());
+                let (directory, roll) = (&self.directory, self.directory.roster().latest());
+                let is_signed = |key| approval::is_signed(&membership, directory.config().cluster.id, key);
+                let is_attested = self.is_over(3, &self.memberships, |it| *it == body.digest());
+                if directory.has_learners()
+                    && roll.membership.epoch < membership.epoch
+                    && (is_attested && !directory.needs_signed_nodes()
+                        || directory.operator().is_some_and(is_signed))
+                {
+                    directory.roster().put(Roll { membership, ..Roll::clone(&roll) });
+                }
+            }
+            _ => (),
+        }
+    }
+
+    pub fn is_current(&self) -> bool {
+        let known = self.known();
+        self.is_over(2, &self.versions, |it| it.catalog <= known.catalog && it.epoch <= known.epoch)
+    }
+
+    /// Whether the feature level lets native clients use all groups.
+    pub fn has_level(&self) -> bool {
+        level::METERING <= self.directory.config().cluster.initial_level
+            || self.is_over(3, &self.versions, |it| level::METERING <= it.level)
+    }
+
+    /// Whether more than one voter in `share` has sent something that `counts`.
+    fn is_over<T>(&self, share: usize, sent: &SortedMap<NodeId, T>, counts: impl Fn(&T) -> bool) -> bool {
+        let voters: NodeSet = self.directory.roster().latest().membership.voters();
+        voters.len() < share * voters.iter().filter(|node| sent.get(node).is_some_and(&counts)).count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::apply::group_tests::directory;
+    use quorate_core::base::Body;
+    use quorate_core::wire::members::Membership;
+
+    #[test]
+    fn one_node_can_neither_forge_news_nor_hide_them() {
+        let mut discovery = Discovery::new(directory(&[]));
+        let catalog = Catalog { version: 1, ..Catalog::clone(&discovery.directory.latest().catalog) };
+        let membership = Membership { epoch: 1, ..discovery.directory.initial_nodes() };
+        let newest = Versions { catalog: 1, epoch: 1, level: 0 };
+        let news = [
+            Message::Catalog { body: Body::new(catalog.encode().into()) },
+            Message::Members { body: Body::new(Notice::encode(&membership).into()) },
+            newest.message(),
+        ];
+        [4, 5].into_iter().for_each(|node| discovery.receive(NodeId(node), &Versions::default().message()));
+        for (node, known) in
+            [(1, Versions::default()), (1, Versions::default()), (9, Versions::default()), (2, newest)]
+        {
+            news.iter().for_each(|message| discovery.receive(NodeId(node), message));
+            assert_eq!((discovery.known(), discovery.is_current()), (known, known == newest));
+        }
+    }
+}

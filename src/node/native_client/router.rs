@@ -1,0 +1,321 @@
+//! [`GroupRouter`]: passes a native client's batches to their groups, as a node does for the groups that it does not host.
+
+use super::discovery::Discovery;
+use super::routes;
+use crate::groups::{Directory, Groups};
+use crate::replica::Effects;
+use crate::replica::agent::has_era;
+use crate::replica::agent::native_clients::ASK_EVERY;
+use crate::replica::remotes::Remotes;
+use quorate_core::base::ring::{Consumer, Producer};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, Latest, NodeId, NodeSet, Origin, SortedMap, level};
+use quorate_core::catalog::switch::{tagged, untagged};
+use quorate_core::crypto::SigningKey;
+use quorate_core::wire::grouped::{Selection, drain_selected};
+use quorate_core::wire::hop::{Answer, Demand, Failure, Opened, Outgoing, PeerNumbers};
+use quorate_core::wire::members::NativeClient;
+use quorate_core::wire::roster::Roll;
+use quorate_core::wire::{Message, forward};
+use quorate_front::shared::routes::Routes;
+use quorate_runtime::io::agent::FULL_PAUSE;
+use quorate_runtime::io::{Agent, Driver};
+use quorate_runtime::meter::{Metered, Report};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+const BURST_MAX: usize = 256;
+/// The most batches that wait for one group. The front end's budgets bound their bytes.
+const BACKLOG_MAX: usize = 1024;
+
+/// The links to one shard of every node.
+pub(super) struct Links {
+    pub opened: Consumer<Opened>,
+    pub outgoing: Producer<Outgoing>,
+    pub peers: BTreeMap<NodeId, PeerNumbers>,
+}
+
+pub(super) type Inputs = (Producer<Demand>, Producer<Opened>);
+
+pub(super) struct Ports {
+    pub demands: Consumer<Demand>,
+    pub answers: Producer<Answer>,
+    pub shards: Vec<Links>,
+    /// To the agent of a Byzantine-tolerant group 1, which also has fast reads and MACs.
+    pub first: Option<Inputs>,
+    pub routes: Latest<Routes>,
+}
+
+struct Shard {
+    links: Links,
+    remotes: Remotes,
+    linked: NodeSet,
+    /// The sum of the links' `PeerNumbers::lost`.
+    losses: u64,
+}
+
+pub(super) struct GroupRouter {
+    me: NativeClient,
+    keys: [SigningKey; 1],
+    ports: Ports,
+    shards: Vec<Shard>,
+    discovery: Discovery,
+    /// Each with its count of changes.
+    groups: (Arc<Groups>, u64),
+    roll: (Arc<Roll>, u64),
+    is_current: bool,
+    reaches_all: bool,
+    warning: (String, bool),
+    ask_at: Instant,
+    now: Instant,
+    selections: [Selection; 2],
+    backlogs: SortedMap<GroupId, VecDeque<(Demand, Instant)>>,
+    answers: VecDeque<(GroupId, Answer)>,
+    effects: Effects,
+}
+
+impl GroupRouter {
+    pub fn new(
+        me: NativeClient,
+        key: SigningKey,
+        boot: u64,
+        directory: Directory,
+        mut ports: Ports,
+    ) -> GroupRouter {
+        let origin = Origin { node: me.id, lane: 0, boot };
+        let shard =
+            |links| Shard { links, remotes: Remotes::new(origin), linked: NodeSet::default(), losses: 0 };
+        GroupRouter {
+            me,
+            keys: [key],
+            shards: ports.shards.drain(..).map(shard).collect(),
+            ports,
+            groups: (directory.latest(), 0),
+            roll: (directory.roster().latest(), 0),
+            discovery: Discovery::new(directory),
+            is_current: false,
+            reaches_all: false,
+            warning: Default::default(),
+            ask_at: Instant::ZERO,
+            now: Instant::ZERO,
+            selections: Default::default(),
+            backlogs: SortedMap::new(),
+            answers: VecDeque::new(),
+            effects: Effects::default(),
+        }
+    }
+
+    fn follow_links(&mut self) {
+        if let Some(roll) = self.discovery.directory.roster().news(&mut self.roll.1) {
+            self.roll.0 = roll;
+            if self.ports.first.is_none() {
+                let first = self.shards[0].remotes.client(self.groups.0.first(), &self.keys);
+                first.set_members(self.roll.0.membership.nodes());
+            }
+        }
+        let mut asked = if self.ask_at <= self.now { self.shards[0].linked } else { NodeSet::default() };
+        if self.ask_at <= self.now {
+            self.ask_at = self.now.after(ASK_EVERY);
+        }
+        for (index, shard) in self.shards.iter_mut().enumerate() {
+            let (mut linked, mut losses) = (NodeSet::default(), 0);
+            for member in &self.roll.0.membership.members {
+                let peer = &shard.links.peers[&member.id];
+                linked.extend((peer.level.get() != 0).then_some(member.id));
+                losses += peer.lost.get();
+            }
+            if (linked, losses) != (shard.linked, shard.losses) {
+                linked.or(shard.linked).iter().for_each(|peer| shard.remotes.lost(peer));
+                asked.extend(linked.without(shard.linked).iter().filter(|_| index == 0));
+                (shard.linked, shard.losses) = (linked, losses);
+            }
+        }
+        for to in asked.and(self.shards[0].linked).iter() {
+            if self.shards[0].links.peers[&to].level.get() < level::METERING {
+                self.discovery.skip(to);
+                self.follow_catalog();
+            } else {
+                let message = self.discovery.known().message().into();
+                self.effects.outgoing.push(Outgoing { to, group: GROUP_ONE, message });
+            }
+        }
+    }
+
+    fn follow_catalog(&mut self) {
+        let news = self.discovery.directory.news(&mut self.groups.1);
+        if let Some(groups) = &news {
+            self.groups.0 = groups.clone();
+            for shard in &mut self.shards {
+                shard.remotes.follow(self.now, groups, &self.keys, &mut self.effects);
+            }
+        }
+        self.is_current = self.is_current || self.discovery.is_current();
+        if self.reaches_all && news.is_none() || !self.is_current || !self.discovery.has_level() {
+            return;
+        }
+        if let Some(class) = self.groups.0.catalog.class_without(&self.me).filter(|_| !self.reaches_all) {
+            let warning = format!(
+                "this client reaches only group 1, because the class {class:?} does not list its key; \
+                 run `quorate ctl members add-client --id {}` with its key file",
+                self.me.id
+            );
+            if self.warning.0 != warning {
+                self.warning = (warning, true);
+            }
+            return;
+        }
+        let routes = routes::all(&self.groups.0, &self.ports.routes.latest());
+        routes.groups[&GROUP_ONE].level.set(level::NEWEST);
+        self.ports.routes.put(routes);
+        self.reaches_all = true;
+    }
+
+    fn receive(&mut self, shard: usize, opened: Opened) {
+        let id = untagged(opened.group);
+        if let Message::Forward(
+            message @ (forward::Message::Catalog { .. } | forward::Message::Members { .. }),
+        ) = &opened.message
+        {
+            self.discovery.receive(opened.from, message);
+            return self.follow_catalog();
+        }
+        if let Some((_, first)) = self.ports.first.as_mut().filter(|_| opened.group == GROUP_ONE) {
+            // What stays unanswered is sent again.
+            let _dropped = first.push(opened);
+            return;
+        }
+        let Some((group, remote)) = self.groups.0.all.get(&id).zip(self.shards[shard].remotes.existing(id))
+        else {
+            return;
+        };
+        match opened.message {
+            message if has_era(&message) && opened.group != tagged(id, group.class.era.number) => (),
+            Message::Forward(message) => remote.receive(self.now, opened.from, message),
+            message => group
+                .class
+                .protocol
+                .certificate_in(&message)
+                .iter()
+                .for_each(|it| remote.certified(self.now, it)),
+        }
+    }
+
+    /// Gives the batch back if it has to wait.
+    fn submit(&mut self, id: GroupId, demand: Demand, since: Instant) -> Result<(), Demand> {
+        match (self.groups.0.all.get(&id), &mut self.ports.first) {
+            (Some(group), _) if !self.is_current && self.now.since(since) < group.waits().1 => {
+                return Err(demand);
+            }
+            (Some(_), _) if !self.is_current => self.refuse(id, &demand, Failure::NoLeader),
+            (None, _) => self.refuse(id, &demand, Failure::NoGroup),
+            (_, Some((first, _))) if id == GROUP_ONE => first.push(demand)?,
+            (Some(group), _) => match self.shards[usize::from(group.shard)].remotes.client(group, &self.keys)
+            {
+                remote if remote.has_room() => remote.submit(self.now, demand),
+                _ => return Err(demand),
+            },
+        }
+        Ok(())
+    }
+
+    fn refuse(&mut self, group: GroupId, demand: &Demand, why: Failure) {
+        let answer = match *demand {
+            Demand::Write { sequence, .. } => Answer::WriteFailed { sequence, why },
+            Demand::Read { id, .. } | Demand::ReadAs { id, .. } => Answer::ReadFailed { id, why },
+            Demand::Group(_) => unreachable!("`Selection::pop` returns no selector"),
+        };
+        self.answers.push_back((group, answer));
+    }
+
+    fn take_demands(&mut self) -> usize {
+        let mut count = 0;
+        for (group, mut backlog) in std::mem::take(&mut self.backlogs) {
+            while let Some((demand, since)) = backlog.pop_front() {
+                if let Err(demand) = self.submit(group, demand, since) {
+                    backlog.push_front((demand, since));
+                    self.backlogs.insert(group, backlog);
+                    break;
+                }
+                count += 1;
+            }
+        }
+        while count < BURST_MAX
+            && self.answers.is_empty()
+            && let Some((group, demand)) = self.selections[0].pop(&mut self.ports.demands)
+        {
+            count += 1;
+            let waiting = self.backlogs.get(&group).map_or(0, VecDeque::len);
+            match if waiting == 0 { self.submit(group, demand, self.now) } else { Err(demand) } {
+                Err(demand) if BACKLOG_MAX <= waiting => self.refuse(group, &demand, Failure::Overloaded),
+                Err(demand) => self.backlogs.entry(group).or_default().push_back((demand, self.now)),
+                Ok(()) => (),
+            }
+        }
+        count
+    }
+
+    fn hand_over(&mut self) -> usize {
+        let mut count = self.effects.outgoing.len();
+        for mut sent in self.effects.outgoing.drain(..) {
+            let Some(group) = self.groups.0.all.get(&sent.group) else { continue };
+            if has_era(&sent.message) {
+                sent.group = tagged(sent.group, group.class.era.number);
+            }
+            let _dropped = self.shards[usize::from(group.shard)].links.outgoing.push(sent);
+        }
+        self.answers.extend(drain_selected(&mut self.effects.answers));
+        while let Some((group, answer)) = self.answers.pop_front() {
+            if let Err(answer) = self.selections[1].push(&mut self.ports.answers, group, answer) {
+                self.answers.push_front((group, answer));
+                break;
+            }
+            count += 1;
+        }
+        count
+    }
+}
+
+impl Agent for GroupRouter {
+    fn name(&self) -> &'static str {
+        "router"
+    }
+
+    fn work(&mut self, driver: &mut dyn Driver) -> usize {
+        self.now = driver.now();
+        self.follow_links();
+        let mut count = 0;
+        for shard in 0..self.shards.len() {
+            for _ in 0..BURST_MAX {
+                let Some(opened) = self.shards[shard].links.opened.pop() else { break };
+                self.receive(shard, opened);
+                count += 1;
+            }
+        }
+        count += self.take_demands();
+        for shard in &mut self.shards {
+            shard.remotes.settle(
+                self.now,
+                shard.linked,
+                |_| None::<&quorate_core::protocol::Engine>,
+                &mut self.effects,
+            );
+        }
+        count + self.hand_over()
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        let own = if self.answers.is_empty() { self.ask_at } else { self.now.after(FULL_PAUSE) };
+        Some(self.shards.iter().filter_map(|shard| shard.remotes.deadline()).fold(own, Instant::min))
+    }
+
+    fn failure(&self) -> Option<String> {
+        self.discovery.directory.shards_used().err()
+    }
+
+    fn take_warnings(&mut self) -> Vec<String> {
+        Vec::from_iter(std::mem::take(&mut self.warning.1).then(|| self.warning.0.clone()))
+    }
+}
+
+impl Metered for GroupRouter {
+    fn report(&self, _: &mut dyn Report) {}
+}

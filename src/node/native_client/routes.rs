@@ -1,0 +1,43 @@
+//! The groups as the front end of a native client sees them. It has one shard, and shows itself as the leader of all.
+
+use crate::groups::{Group, Groups};
+use quorate_core::base::{GROUP_ONE, Number, level};
+use quorate_core::catalog::{Catalog, Class, Router};
+use quorate_front::shared::routes::{GroupView, Routes};
+use quorate_front::{Facts, Fronts};
+use std::sync::Arc;
+
+/// Sends every key to group 1, which refuses those of other classes.
+pub(super) fn first_only(catalog: &Catalog, facts: &Facts) -> Routes {
+    let Facts { leader, replicas, extent, level, loaded, .. } = facts.clone();
+    let first =
+        GroupView { is_member: true, leader, replicas, extent, level, loaded, ..GroupView::default() };
+    let class = Class { partitions: 1, ..catalog.default_class().clone() };
+    let (router, fronts) =
+        (Router::new(Arc::new(Catalog::genesis(catalog.cluster, class, &[]))), Fronts::new(1));
+    fronts.transactions().scatter.get_or_init(|| quorate_store::scatter);
+    Routes { router, shards: 1, fronts, groups: [(GROUP_ONE, Arc::new(first))].into() }
+}
+
+pub(super) fn all(groups: &Groups, before: &Routes) -> Routes {
+    let first = &before.groups[&GROUP_ONE];
+    let view = |group: &Group| match group.id {
+        GROUP_ONE => GroupView { is_member: groups.all.len() == 1, ..GroupView::clone(first) },
+        _ => GroupView {
+            leader: first.leader.clone(),
+            loaded: first.loaded.clone(),
+            // The replicas check the level.
+            level: Number::new(level::NEWEST),
+            tuning: None,
+            verification: None,
+            ..group.without_replica(group.view())
+        },
+    };
+    let views = groups.all.values().map(|group| (group.id, Arc::new(view(group)))).collect();
+    Routes {
+        router: Router::new(groups.catalog.clone()),
+        shards: 1,
+        fronts: before.fronts.clone(),
+        groups: views,
+    }
+}

@@ -1,0 +1,277 @@
+//! The messages of transactions across the partitions of a class, from feature level 4 on. `docs/internals/TRANSACTIONS.md` has the protocol.
+//!
+//! ```text
+//! message   OPCODE [verb u8 · id · number u32] [extra] [body]
+//! part      0 [priority u64 · patience u32 · is barrier u8] [group u32...] [lock u64...] [commands] [program]
+//! reply     an array of the status and the items
+//! ```
+//! A batch has either only messages or none.
+
+pub mod locks;
+pub mod search;
+
+use super::Op;
+use super::batch::{Command, Frame, Frames, write_frame};
+use super::read::{self, Kind};
+use super::reply::{Version, Writer};
+use bytes::Buf;
+use quorate_core::base::GroupId;
+use quorate_core::catalog::Class;
+use quorate_core::limits::MIB;
+use quorate_core::protocol::Capabilities;
+
+/// It is not an [`Op`], so no transaction or script can contain it.
+pub const OPCODE: u8 = 237;
+/// The error of a group that a resize is replacing or filling.
+pub const FROZEN: &str = "TRYAGAIN the keys are moving to other partitions, and the command was not executed; if this lasts, run \
+                          `quorate ctl members resume`";
+/// The error of group 1 once it holds only metadata.
+pub const KEYS_MOVED: &str =
+    "TRYAGAIN the keys have moved to other partitions, and the command was not executed";
+/// The reply to each command of a batch that has met a lock and has not run. No command can produce it.
+pub const LOCKED: &[u8] = b"!6\r\nLOCKED\r\n";
+/// Begins the reply of a script that needs another partition.
+pub const SUSPENDED: &[u8] = b">2\r\n";
+/// The reply of [`Verb::LookUp`] for a command that has not run.
+pub const UNRECORDED: &[u8] = b">0\r\n";
+/// The error for a command on a key whose transaction cannot end.
+pub const STUCK: &str = "TRYAGAIN a key is locked by a transaction that waits for an unavailable partition; the command was not executed";
+
+/// A backup captures so many groups together.
+pub const PARTITIONS_MAX: u32 = 256;
+/// The size of one command or transaction across partitions.
+pub const COMMAND_BYTES_MAX: usize = 32 * MIB;
+/// The stored data that one command or script carries to another partition.
+pub const CARRIED_BYTES_MAX: usize = 16 * MIB;
+
+/// Whether commands may span the partitions of this class. One node coordinates them, so the class must trust its nodes.
+pub fn is_transactional(class: &Class) -> bool {
+    allows_transactions(class.partitions, class.protocol.capabilities())
+}
+
+/// Like [`is_transactional`].
+pub fn allows_transactions(partitions: u32, capabilities: Capabilities) -> bool {
+    (2..=PARTITIONS_MAX).contains(&partitions) && !capabilities.is_byzantine() && !capabilities.is_eventual()
+}
+
+/// The error for more than [`CARRIED_BYTES_MAX`].
+pub fn too_much_carried() -> String {
+    format!(
+        "ERR the command would carry more than {CARRIED_BYTES_MAX} bytes between partitions; give its keys the same {{hash tag}}"
+    )
+}
+
+/// Names a transaction: the node, shard and start of its coordinator, and then a rising number in big endian.
+pub type Id = [u8; 18];
+/// The bytes of an id that name its coordinator.
+pub const COORDINATOR_BYTES: usize = 10;
+
+/// What a message asks of a group. The numbers are in logs.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Verb {
+    /// Asks for the locks in attempt `number`. The first attempt has the [`Part`] as its body. The items are the log's time, and then the
+    /// index and the error of each refused command.
+    Prepare,
+    /// Runs the part's commands and releases its locks. It records the replies if `number` is 1.
+    Commit,
+    /// Removes a part that has not begun to run.
+    Abort,
+    /// Removes a committed part.
+    Forget,
+    /// Forbids further attempts. The items are the attempt that holds the locks, or 0, and the program.
+    Inquire,
+    /// A read. The items are the id, progress, patience and groups of each part.
+    List,
+    /// Asks whether the sender's batches may run again, and keeps further transactions from locking meanwhile.
+    Resume,
+    /// Ends that reservation.
+    Release,
+    /// Stores the body as chunk `number` of the upload `extra`.
+    Chunk,
+    /// Stands for the message in the upload `extra`.
+    Large,
+    /// Runs the commands of the body. This and all later verbs are *steps*: each runs once for its `number`, and its reply is recorded.
+    Run,
+    /// Like `Run`, and replies with large values themselves.
+    Inline,
+    /// Tells whether an `EXEC` would be admitted.
+    Check,
+    /// Tells whether a `JSON.MSET` would succeed.
+    Rehearse,
+    /// Serializes the keys of a command.
+    Export,
+    /// Like `Run`, with the serialized keys of `extra` as temporary keys.
+    Borrow,
+    /// Deletes the key `extra` without a notification.
+    Remove,
+    /// Repeats the reply to a `ONCE`, if it has one.
+    LookUp,
+    /// Records `extra` as the reply to a `ONCE`.
+    Record,
+    /// Continues the script whose history is `extra`.
+    Script,
+}
+
+#[rustfmt::skip]
+const VERBS: [Verb; 20] = {
+    use Verb::*;
+    [Prepare, Commit, Abort, Forget, Inquire, List, Resume, Release, Chunk, Large, Run, Inline, Check, Rehearse, Export, Borrow, Remove,
+     LookUp, Record, Script]
+};
+
+/// A request to one group. Its [`Verb`] gives the other fields their meaning.
+#[derive(Clone, Copy, Debug)]
+#[expect(missing_docs)]
+pub struct Message<'a> {
+    pub verb: Verb,
+    pub id: Id,
+    pub number: u32,
+    pub extra: &'a [u8],
+    pub body: &'a [u8],
+}
+
+impl<'a> Message<'a> {
+    /// A message without a number or data.
+    pub fn new(verb: Verb, id: Id) -> Message<'a> {
+        Message { verb, id, number: 0, extra: &[], body: &[] }
+    }
+    /// A batch of this message.
+    pub fn encode(&self) -> Vec<u8> {
+        let head = [&[self.verb as u8][..], &self.id, &self.number.to_le_bytes()].concat();
+        frame(OPCODE, 0, &[&head, self.extra, self.body])
+    }
+    /// `None` for a frame that `encode` cannot have written.
+    pub fn decode(frame: &Frame<'a>) -> Option<Message<'a>> {
+        let mut args = (frame.opcode == OPCODE).then(|| frame.args())?;
+        let (verb, rest) = args.next()?.split_first()?;
+        let (id, mut number) = rest.split_first_chunk()?;
+        let (verb, number) = (*VERBS.get(usize::from(*verb))?, number.try_get_u32_le().ok()?);
+        Some(Message { verb, id: *id, number, extra: args.next()?, body: args.next()? })
+    }
+}
+
+/// What one group keeps of a transaction until it commits.
+#[derive(Clone, Copy, Debug)]
+pub struct Part<'a> {
+    /// The lower one gets a contested lock.
+    pub priority: u64,
+    /// After so long without progress, other nodes finish the transaction.
+    pub patience_ms: u32,
+    /// Its locks exclude only other transactions.
+    pub is_barrier: bool,
+    /// All groups of the transaction.
+    pub groups: &'a [u8],
+    /// An encoded [`locks::Locks`].
+    pub locks: &'a [u8],
+    /// What the commit runs.
+    pub commands: &'a [u8],
+    /// In the first group, the command from which the steps follow, if there are any.
+    pub program: &'a [u8],
+}
+
+impl<'a> Part<'a> {
+    /// The body of a first [`Verb::Prepare`].
+    pub fn encode(&self) -> Vec<u8> {
+        let head =
+            [&self.priority.to_le_bytes()[..], &self.patience_ms.to_le_bytes(), &[self.is_barrier.into()]]
+                .concat();
+        frame(0, 0, &[&head, self.groups, self.locks, self.commands, self.program])
+    }
+    /// `None` for bytes that `encode` cannot have written.
+    pub fn decode(bytes: &'a [u8]) -> Option<Part<'a>> {
+        let mut args = Frames::new(bytes).next()?.args();
+        let mut head = args.next().filter(|head| head.len() == 13)?;
+        let (priority, patience_ms, is_barrier) = (head.get_u64_le(), head.get_u32_le(), head.get_u8() != 0);
+        let [groups, locks, commands, program] = [args.next()?, args.next()?, args.next()?, args.next()?];
+        Some(Part { priority, patience_ms, is_barrier, groups, locks, commands, program })
+    }
+}
+
+/// Reads [`Part::groups`].
+pub fn decode_groups(bytes: &[u8]) -> Vec<GroupId> {
+    bytes.as_chunks().0.iter().map(|id| GroupId(u32::from_le_bytes(*id))).collect()
+}
+
+/// How a reply begins. The numbers are in recorded replies.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Status {
+    /// The group has done what was asked.
+    Ok,
+    /// Others hold the locks, or come first.
+    Wait,
+    /// A command of the part cannot be admitted.
+    Refused,
+    /// A transaction that cannot end holds the locks.
+    Stuck,
+    /// The part is unknown, or another node has taken it over.
+    Gone,
+    /// The part has begun to run.
+    Running,
+    /// The part has run, and the reply was not recorded.
+    Committed,
+}
+
+impl Status {
+    /// A reply with `count` encoded items.
+    pub fn reply(self, count: usize, items: &[u8]) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(items.len() + 16);
+        let mut out = Writer::new(&mut bytes, Version::Resp2);
+        out.array(1 + count);
+        out.integer(self as i64);
+        out.raw(items);
+        bytes
+    }
+    /// Takes the status from the front of a reply, which leaves the items.
+    pub fn take(reply: &mut &[u8]) -> Option<Status> {
+        use Status::*;
+        read::expect(reply, Kind::Array)?;
+        let number: usize = read::number(read::expect(reply, Kind::Integer)?.bytes)?;
+        [Ok, Wait, Refused, Stuck, Gone, Running, Committed].get(number).copied()
+    }
+}
+
+/// A batch of one frame.
+pub fn frame(opcode: u8, flags: u8, args: &[&[u8]]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(8 + args.iter().map(|arg| 4 + arg.len()).sum::<usize>());
+    write_frame(&mut out, opcode, flags, args.iter().copied());
+    out
+}
+
+/// A command of a batch, with the `SCOPE` that precedes it.
+#[derive(Clone, Copy, Debug)]
+pub struct Scoped<'a> {
+    /// Both frames.
+    pub bytes: &'a [u8],
+    /// The `SCOPE`, or nothing.
+    pub scope: &'a [u8],
+    /// The command.
+    pub frame: Frame<'a>,
+}
+
+impl<'a> Scoped<'a> {
+    /// The commands of a batch.
+    pub fn all(batch: &'a [u8]) -> impl Iterator<Item = Scoped<'a>> {
+        let mut frames = Frames::new(batch);
+        std::iter::from_fn(move || {
+            let (start, mut frame, mut scope) = (frames.rest(), frames.next()?, &[][..]);
+            if frame.opcode == Op::Scope as u8 {
+                scope = &start[..start.len() - frames.rest().len()];
+                frame = frames.next()?;
+            }
+            Some(Scoped { bytes: &start[..start.len() - frames.rest().len()], scope, frame })
+        })
+    }
+    /// The number of its replies, of which the last is the command's.
+    pub fn replies(&self) -> usize {
+        1 + usize::from(!self.scope.is_empty())
+    }
+}
+
+/// The command that a `ONCE` names, or else the command itself.
+#[inline]
+pub fn unnamed(command: Command<'_>) -> Command<'_> {
+    match (command.op == Op::Once).then(|| super::named::Name::decode(command.args().next()?)).flatten() {
+        Some(name) => command.without_first_argument().as_op(name.op, super::batch::FLAG_RESP3),
+        None => command,
+    }
+}

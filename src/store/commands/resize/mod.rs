@@ -1,0 +1,36 @@
+//! Copies a group's keys to the groups that replace it, while it serves. `docs/internals/RESIZING.md` has the protocol.
+//!
+//! One replica of each old group (`source`) sends a numbered stream of pieces through the log of each new one (`target`).
+//!
+//! ```text
+//! piece    a frame of `routing::IMPORT`: [source u32 · stream u64 · number u64] [operation...]
+//! ```
+//! An operation is a frame of `carry`, which may continue a key (`carry::SPLICE`), or one of those below.
+
+mod outbox;
+pub(crate) mod source;
+pub(crate) mod target;
+#[cfg(test)]
+mod tests;
+
+use quorate_core::base::GroupId;
+use quorate_core::catalog::Class;
+
+/// `[key]`
+const DELETE: u8 = 200;
+/// `[bytes]`: stages a chunk of a large value, or of an operation that no piece can hold.
+const CHUNK: u8 = 201;
+/// `[count u32]`: runs the operation in that many of the last chunks.
+const JOIN: u8 = 202;
+/// `[name] [definition, or nothing to drop the index]`
+const INDEX: u8 = 203;
+/// `[key] [deadline u64] [name] [value]`: one field of a record that several sources may have.
+const MERGE: u8 = 204;
+/// The source is frozen, and has sent everything.
+const END: u8 = 205;
+
+/// The groups of `other` that share hash slots with `group` of `class`.
+fn overlapping(class: &Class, group: GroupId, other: &Class) -> impl Iterator<Item = GroupId> + use<> {
+    let slots = class.slots(group);
+    (other.group_of_slot(*slots.start()).0..=other.group_of_slot(*slots.end()).0).map(GroupId)
+}

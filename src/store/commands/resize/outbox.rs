@@ -1,0 +1,90 @@
+//! [`Outbox`]: the operations for one new group, which it cuts into pieces.
+
+use super::{CHUNK, JOIN};
+use crate::commands::types::blob::{self, CHUNK_BYTES};
+use crate::routing::IMPORT;
+use crate::routing::procedure::batch;
+use crate::table::Table;
+use bytes::Bytes;
+use quorate_core::base::GroupId;
+use quorate_resp::batch::write_frame;
+use quorate_resp::blob::Part;
+use std::collections::VecDeque;
+
+enum Item {
+    /// At most a piece of them.
+    Operations(Vec<u8>),
+    /// It is read when it leaves, so a large value costs no memory here.
+    Chunk(Part),
+}
+
+pub(super) struct Outbox {
+    pub target: GroupId,
+    items: VecDeque<Item>,
+    /// The bytes of the operations.
+    pub held_bytes: usize,
+    piece_bytes: usize,
+    sent: u64,
+    /// What it holds must leave although it fills no piece.
+    pub is_flushed: bool,
+}
+
+impl Outbox {
+    pub fn new(target: GroupId, piece_bytes: usize) -> Outbox {
+        Outbox { target, items: VecDeque::new(), held_bytes: 0, piece_bytes, sent: 0, is_flushed: false }
+    }
+    pub fn flush(&mut self) {
+        self.is_flushed = !self.items.is_empty();
+    }
+    /// Whether the first piece can grow no more.
+    pub fn is_due(&self) -> bool {
+        1 < self.items.len()
+    }
+
+    pub fn push_chunk(&mut self, part: Part) {
+        self.items.push_back(Item::Chunk(part));
+    }
+
+    pub fn push(&mut self, (opcode, flags): (u8, u8), args: &[&[u8]]) {
+        let bytes_max = 16 + args.iter().map(|arg| 8 + arg.len()).sum::<usize>();
+        if self.piece_bytes < bytes_max {
+            let mut whole = Vec::new();
+            write_frame(&mut whole, opcode, flags, args.iter().copied());
+            let chunks = whole.chunks(CHUNK_BYTES.min(self.piece_bytes / 2));
+            chunks.clone().for_each(|chunk| self.push((CHUNK, 0), &[chunk]));
+            return self.push((JOIN, 0), &[&(chunks.len() as u32).to_le_bytes()]);
+        }
+        if !matches!(self.items.back(), Some(Item::Operations(last)) if last.len() + bytes_max <= self.piece_bytes)
+        {
+            self.items.push_back(Item::Operations(Vec::new()));
+        }
+        if let Some(Item::Operations(last)) = self.items.back_mut() {
+            self.held_bytes -= last.len();
+            write_frame(last, opcode, flags, args.iter().copied());
+            self.held_bytes += last.len();
+        }
+    }
+
+    /// The next piece, as a batch. `stream` names the source and its stream.
+    pub fn take(&mut self, table: &Table, stream: &[u8]) -> Bytes {
+        let mut body = Vec::new();
+        while let Some(item) = self.items.front() {
+            let has_room = |bytes: usize| body.is_empty() || body.len() + bytes <= self.piece_bytes;
+            match item {
+                Item::Operations(bytes) if has_room(bytes.len()) => {
+                    self.held_bytes -= bytes.len();
+                    body.extend_from_slice(bytes);
+                }
+                // A chunk that is gone reads as zeros. Its value was replaced, which a later operation repeats.
+                Item::Chunk(part) if has_room(part.len) => {
+                    write_frame(&mut body, CHUNK, 0, [&blob::copy(table, *part)[..]].into_iter())
+                }
+                _ => break,
+            }
+            self.items.pop_front();
+        }
+        self.is_flushed &= !self.items.is_empty();
+        self.sent += 1;
+        batch(IMPORT, &[&[stream, &self.sent.to_le_bytes()].concat(), &body])
+    }
+}

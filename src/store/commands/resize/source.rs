@@ -1,0 +1,353 @@
+//! [`Source`]: sends every key once, and then in rounds those that have changed, until the group is frozen.
+
+use super::outbox::Outbox;
+use super::{DELETE, END, INDEX, MERGE, overlapping};
+use crate::commands::carry::{self, SPLICE, STAGED};
+use crate::commands::scripts::{self, Share};
+use crate::commands::search;
+use crate::commands::state::State;
+use crate::commands::types::blob::Value;
+use crate::table::collection::{Key, Reader};
+use crate::table::hidden::{is_hidden, is_named};
+use crate::table::journal::{Journal, Prefix};
+use crate::table::record::{Record, View};
+use bytes::Bytes;
+use quorate_core::base::canary::{self, Canary};
+use quorate_core::base::{GroupId, SortedMap};
+use quorate_core::catalog::{Class, key_slot};
+use quorate_core::limits::MIB;
+use quorate_resp::coordination::search::is_scattered;
+use smallvec::SmallVec;
+use std::collections::btree_set::IntoIter;
+
+/// With this many bytes of changed keys, they go before the rest of the first pass.
+const DIRTY_BYTES_AIM: usize = 64 * MIB;
+/// The copy fails if the changes that wait take more memory.
+const BACKLOG_BYTES_MAX: usize = 512 * MIB;
+/// An operation ends with the entry that takes it beyond either of these.
+const OPERATION_BYTES: usize = 16 << 10;
+const OPERATION_ENTRIES: usize = 256;
+/// Looking at a key or a bucket costs about as much as copying this many bytes.
+const KEY_WORK: usize = 64;
+
+/// What to copy, and where.
+#[derive(Clone, Debug)]
+pub struct CopyOrder {
+    /// The whole old class.
+    pub from: Class,
+    /// The whole new class.
+    pub to: Class,
+    /// A random number. A new group takes one stream from each old one.
+    pub stream: u64,
+    /// About the size of a batch.
+    pub piece_bytes: usize,
+}
+
+/// The result of one step of a copy.
+#[derive(PartialEq, Debug)]
+pub enum CopyStep {
+    /// It has nothing to send yet.
+    Pending,
+    /// A batch for a new group, and the percentage of the first pass that is done. The group replies `+OK`, also to a repetition.
+    Piece(GroupId, Bytes, u8),
+    /// It has sent all changes from before the previous such step.
+    CaughtUp,
+    /// The group is frozen, and all is sent.
+    Done,
+    /// Why it cannot go on.
+    Failed(String),
+}
+
+pub(crate) struct Source {
+    order: CopyOrder,
+    outboxes: Vec<Outbox>,
+    round: IntoIter<Box<[u8]>>,
+    /// The followed collections of which entries may be left.
+    unfinished: Vec<Box<[u8]>>,
+    /// The definitions as they were sent.
+    indexes: SortedMap<Vec<u8>, Vec<u8>>,
+    is_flushing: bool,
+    has_ended: bool,
+    work: usize,
+}
+
+type Entries<'i, 'a> = &'i mut dyn Iterator<Item = (usize, Key<'a>, &'a [u8])>;
+
+pub(crate) fn begin(state: &mut State, order: CopyOrder) {
+    let outboxes = overlapping(&order.from, state.group, &order.to)
+        .map(|to| Outbox::new(to, order.piece_bytes))
+        .collect();
+    let (round, unfinished, indexes) = Default::default();
+    state.source = Some(Box::new(Source {
+        order,
+        outboxes,
+        round,
+        unfinished,
+        indexes,
+        is_flushing: false,
+        has_ended: false,
+        work: 0,
+    }));
+    state.table.journal = Some(Box::default());
+}
+
+pub(crate) fn end(state: &mut State) {
+    (state.source, state.table.journal) = (None, None);
+}
+
+/// Takes the parts of the copy out of the state for `body`. `None` if the copy has failed.
+fn with_source<T>(state: &mut State, body: impl FnOnce(&mut Source, &mut Journal, &State) -> T) -> Option<T> {
+    let (mut source, mut journal) = state.source.take().zip(state.table.journal.take())?;
+    let result = body(&mut source, &mut journal, state);
+    if journal.dirty_bytes + source.outboxes.iter().map(|outbox| outbox.held_bytes).sum::<usize>()
+        <= BACKLOG_BYTES_MAX
+    {
+        (state.source, state.table.journal) = (Some(source), Some(journal));
+    }
+    Some(result)
+}
+
+pub(crate) fn step(state: &mut State) -> CopyStep {
+    with_source(state, Source::step).unwrap_or_else(|| {
+        let limit = BACKLOG_BYTES_MAX / MIB;
+        CopyStep::Failed(format!(
+            "the group was flushed, its replica was replaced, or writes are {limit} MiB ahead of the copy"
+        ))
+    })
+}
+
+/// One entry at `rank` of a collection with pages was inserted or replaced, or some were removed there.
+#[cold]
+pub(crate) fn note_edit(state: &mut State, key: &[u8], tree: usize, rank: usize) {
+    with_source(state, |source, journal, state| {
+        let (prefix, (record, reader)) = (&mut journal.followed.get_mut(key)?[tree], collection(state, key)?);
+        let (before, len) = (*prefix, reader.tree(tree).len());
+        prefix.len = len;
+        if rank < before.copied || before.copied == before.len {
+            let inserted = usize::from(before.len <= len);
+            let removed = (before.len + inserted - len).min(before.copied - rank);
+            prefix.copied = before.copied + inserted - removed;
+            let entries =
+                &mut reader.tree(tree).range(rank..rank + inserted).map(|it| (tree, it.key, it.value));
+            source.send(state, record, Some([tree, rank, removed]), entries);
+        }
+        Some(())
+    });
+}
+
+fn find<'s>(state: &'s State, key: &[u8]) -> Option<&'s Record> {
+    state.table.find(state.table.place(key), key)
+}
+
+fn collection<'s>(state: &'s State, key: &[u8]) -> Option<(&'s Record, Reader<'s>)> {
+    let record = find(state, key)?;
+    let View::Collection(collection) = record.view() else { return None };
+    Some((record, Reader::new(&state.table, collection)))
+}
+
+impl Source {
+    fn step(&mut self, journal: &mut Journal, state: &State) -> CopyStep {
+        if let Err(why) = self.send_indexes(state) {
+            return CopyStep::Failed(why);
+        }
+        self.work = 0;
+        let mut has_more = !self.has_ended;
+        while has_more && self.work < self.order.piece_bytes && !self.outboxes.iter().any(Outbox::is_due) {
+            has_more = self.advance(journal, state);
+        }
+        if let Some(outbox) = self.outboxes.iter_mut().find(|it| it.is_due() || it.is_flushed) {
+            let stream = [&state.group.0.to_le_bytes()[..], &self.order.stream.to_le_bytes()].concat();
+            let percent = 100 * journal.cursor / state.table.bucket_count();
+            return CopyStep::Piece(outbox.target, outbox.take(&state.table, &stream), percent as u8);
+        }
+        if has_more {
+            return CopyStep::Pending;
+        }
+        // Edits may keep arriving, so each round flushes once.
+        if !std::mem::replace(&mut self.is_flushing, true) {
+            self.outboxes.iter_mut().for_each(Outbox::flush);
+            return CopyStep::Pending;
+        }
+        self.is_flushing = false;
+        if self.has_ended {
+            return CopyStep::Done;
+        }
+        if state.routing.is_frozen() && (journal.dirty.is_empty() || canary::on(Canary::ResizeSkipsLastRound))
+        {
+            // Scripts go last, so that `SCRIPT FLUSH` needs no operation.
+            find(state, &scripts::cache_key()).into_iter().for_each(|scripts| self.send_to_all(scripts));
+            self.outboxes.iter_mut().for_each(|outbox| outbox.push((END, 0), &[]));
+            self.has_ended = true;
+        }
+        self.begin_round(journal);
+        CopyStep::CaughtUp
+    }
+
+    fn begin_round(&mut self, journal: &mut Journal) {
+        (self.round, journal.dirty_bytes) = (std::mem::take(&mut journal.dirty).into_iter(), 0);
+    }
+
+    /// Does a little of this round. Returns false if nothing is left.
+    fn advance(&mut self, journal: &mut Journal, state: &State) -> bool {
+        self.work += KEY_WORK;
+        if let Some(key) = self.unfinished.pop() {
+            if self.continue_collection(journal, state, &key).is_some() {
+                self.unfinished.push(key);
+            }
+        } else if let Some(key) = self.round.next() {
+            match find(state, &key) {
+                Some(record) => self.send_record(journal, state, record),
+                None => {
+                    self.outbox(state, &key).into_iter().for_each(|outbox| outbox.push((DELETE, 0), &[&key]))
+                }
+            }
+        } else if journal.cursor == state.table.bucket_count() {
+            return false;
+        } else if DIRTY_BYTES_AIM < journal.dirty_bytes {
+            self.begin_round(journal);
+        } else {
+            state
+                .table
+                .bucket(journal.cursor)
+                .iter()
+                .for_each(|record| self.send_record(journal, state, record));
+            journal.cursor += 1;
+        }
+        true
+    }
+
+    /// `None` for a hidden key, and for one that a transaction has borrowed from another partition.
+    fn outbox(&mut self, state: &State, key: &[u8]) -> Option<&mut Outbox> {
+        let slot = Some(key_slot(key))
+            .filter(|slot| !is_hidden(key) && self.order.from.group_of_slot(*slot) == state.group)?;
+        let at = self.order.to.group_of_slot(slot).0 - self.outboxes[0].target.0;
+        self.outboxes.get_mut(at as usize)
+    }
+
+    fn send_record(&mut self, journal: &mut Journal, state: &State, record: &Record) {
+        let (key, none) = (record.key(), &mut std::iter::empty());
+        match record.view() {
+            _ if is_named(key) => self.send_to_all(record),
+            _ if is_hidden(key) => {}
+            View::Collection(_) if journal.followed.contains_key(key) => {
+                _ = self.send(state, record, Some([0; 3]), none)
+            }
+            View::Collection(collection) if collection.id != 0 => {
+                let reader = Reader::new(&state.table, collection);
+                let prefixes = std::array::from_fn(|tree| Prefix { copied: 0, len: reader.tree(tree).len() });
+                journal.followed.insert(key.into(), prefixes);
+                self.unfinished.push(key.into());
+                self.send(state, record, None, none);
+            }
+            _ => {
+                let entries = &mut carry::entries(&state.table, record).peekable();
+                let mut count = self.send(state, record, None, entries);
+                while 0 < count && entries.peek().is_some() {
+                    count += self.send(state, record, Some([0, count, 0]), entries);
+                }
+            }
+        }
+    }
+
+    fn continue_collection(&mut self, journal: &mut Journal, state: &State, key: &[u8]) -> Option<()> {
+        let (tree, prefix) =
+            journal.followed.get_mut(key)?.iter_mut().enumerate().find(|(_, it)| it.copied < it.len)?;
+        let (record, reader) = collection(state, key)?;
+        let entries =
+            &mut reader.tree(tree).range(prefix.copied..prefix.len).map(|it| (tree, it.key, it.value));
+        let count = self.send(state, record, Some([tree, prefix.copied, 0]), entries);
+        prefix.copied += count;
+        (0 < count).then_some(())
+    }
+
+    /// Sends one operation with the first of `entries`, and returns their number. Without a `splice` it replaces the key.
+    fn send(
+        &mut self,
+        state: &State,
+        record: &Record,
+        splice: Option<[usize; 3]>,
+        entries: Entries<'_, '_>,
+    ) -> usize {
+        let Some(outbox) = self.outbox(state, record.key()) else { return 0 };
+        let (mut taken, mut bytes) = (SmallVec::<[_; 2]>::new(), record.key().len());
+        for (tree, key, value) in entries.take(OPERATION_ENTRIES) {
+            let mut chunks = None;
+            if let Value::Large(reference) = Value::of(value, state.level) {
+                reference.parts().for_each(|part| outbox.push_chunk(part));
+                chunks = Some((reference.count() as u32).to_le_bytes());
+            }
+            taken.push((
+                carry::head(if chunks.is_some() { STAGED } else { 0 }, tree, key),
+                key.name,
+                value,
+                chunks,
+            ));
+            bytes += key.name.len() + value.len() + 32;
+            if OPERATION_BYTES <= bytes || chunks.is_some() {
+                break;
+            }
+        }
+        let (deadline, (kind, meta)) = (record.deadline().0.to_le_bytes(), carry::kind_and_meta(record));
+        let splice = splice.map(|numbers| numbers.map(|number| (number as u64).to_le_bytes()));
+        let mut args = SmallVec::<[&[u8]; 8]>::from_slice(&[record.key(), &deadline, meta]);
+        args.extend(splice.as_ref().map(|numbers| numbers.as_flattened()));
+        for (head, name, value, chunks) in &taken {
+            args.extend([&head[..], *name, chunks.as_ref().map_or(*value, |count| count)]);
+        }
+        outbox.push((kind, if splice.is_some() { SPLICE } else { 0 }), &args);
+        self.work += bytes;
+        taken.len()
+    }
+
+    /// A script, or a client's `ONCE` record, does not say which keys it is for.
+    fn send_to_all(&mut self, record: &Record) {
+        let deadline = record.deadline().0.to_le_bytes();
+        for outbox in &mut self.outboxes {
+            let mut push =
+                |name: &[u8], value: &[u8]| outbox.push((MERGE, 0), &[record.key(), &deadline, name, value]);
+            match record.view() {
+                View::Hash(fields) | View::Object(_, fields) => {
+                    fields.items().iter().for_each(|it| push(it.name(), it.value()))
+                }
+                View::String(horizon) => push(b"", horizon),
+                _ => {}
+            }
+            self.work += record.weight() as usize;
+        }
+    }
+
+    /// Sends the definitions that have changed. They go first, so the new groups index the documents as those arrive.
+    fn send_indexes(&mut self, state: &State) -> Result<(), String> {
+        let stored = search::definitions(state).map_or(&[][..], |fields| fields.items());
+        let is_sent = |name: &[u8], value: &[u8]| self.indexes.get(name).is_some_and(|sent| sent == value);
+        if stored.len() == self.indexes.len() && stored.iter().all(|it| is_sent(it.name(), it.value())) {
+            return Ok(());
+        }
+        let mut all = std::mem::replace(
+            &mut self.indexes,
+            stored.iter().map(|it| (it.name().into(), it.value().into())).collect(),
+        );
+        all.values_mut().for_each(Vec::clear);
+        all.extend(self.indexes.clone());
+        let CopyOrder { from, to, .. } = &self.order;
+        for (name, definition) in all {
+            let (slot, is_scattered) = (key_slot(&name), is_scattered(to, &name));
+            let (is_own, home) = (from.group_of_slot(slot) == state.group, to.group_of_slot(slot));
+            let is_covered =
+                |prefix: &Vec<u8>| Share::of(to, home).is_none_or(|share| share.has_slots_of(prefix));
+            if is_own && !is_scattered && !search::prefixes_of(&definition).iter().all(is_covered) {
+                return Err(format!(
+                    "the index \"{}\" has a hash tag that its prefixes lack, so it would miss documents; create it under a name without one",
+                    name.escape_ascii()
+                ));
+            }
+            // The definition in the partition of its name counts, so another partition's copy must not get there.
+            for outbox in
+                self.outboxes.iter_mut().filter(|it| if it.target == home { is_own } else { is_scattered })
+            {
+                outbox.push((INDEX, 0), &[&name, &definition]);
+            }
+        }
+        Ok(())
+    }
+}

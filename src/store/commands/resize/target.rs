@@ -1,0 +1,140 @@
+//! A new group's side of a resize. Its log time stands still until every source has ended, so only they expire keys and close rounds.
+//!
+//! ```text
+//! audit::PREFIX · m              a hash: source u32 -> nothing, or stream u64 · last number u64; `ENDED` after the last piece
+//! blob::PREFIX · u · source u32  the staged chunks
+//! ```
+
+use super::{CHUNK, DELETE, END, INDEX, JOIN, MERGE, overlapping};
+use crate::commands::state::State;
+use crate::commands::system::named::records;
+use crate::commands::types::blob::{self, CHUNK_BYTES, collect};
+use crate::commands::{carry, scripts, search};
+use crate::error::CommandError;
+use crate::table::collection::pages;
+use crate::table::fields::Fields;
+use crate::table::hidden::{is_hidden, is_named};
+use crate::table::record::Kind;
+use crate::table::{audit, chunks};
+use bytes::Buf;
+use quorate_core::base::Stamp;
+use quorate_core::catalog::Catalog;
+use quorate_core::catalog::resize::Phase;
+use quorate_resp::batch::{Args, Frame, Frames};
+use quorate_resp::blob::{Part, Reference};
+
+const ENDED: &[u8] = b"ended";
+
+fn key() -> Vec<u8> {
+    [&audit::PREFIX[..], b"m"].concat()
+}
+
+fn sources(state: &State) -> Option<&Fields> {
+    state.look_object(&key(), Kind::Audit).ok()?
+}
+
+/// Sets what follows from the records.
+pub(crate) fn reload(state: &mut State) {
+    state.is_importing = sources(state).is_some();
+    if state.is_importing {
+        state.now = Stamp::ZERO;
+    }
+}
+
+/// Lets the group take pieces, if it is new in this catalog. Call it with the group's first fences.
+pub(crate) fn open(state: &mut State, catalog: &Catalog) -> Option<()> {
+    let resize =
+        catalog.resize().filter(|it| it.phase == Phase::Copying && it.to.contains(&state.group.0))?;
+    for source in
+        overlapping(&catalog.whole_of(state.group.0)?, state.group, &catalog.whole_of(resize.from.start)?)
+    {
+        state.put_object_field(&key(), Kind::Audit, &source.0.to_le_bytes(), &[]);
+    }
+    reload(state);
+    Some(())
+}
+
+/// Applies a piece, unless it has. Returns false if an earlier one is missing.
+pub(crate) fn import(state: &mut State, mut args: Args<'_>) -> Result<bool, CommandError> {
+    let (head, body) =
+        args.next().filter(|head| head.len() == 20).zip(args.next()).ok_or(CommandError::Syntax)?;
+    let (source, position) = head.split_at(4);
+    let last = match sources(state).map(|all| all.get(state.table.field_mark(source), source)) {
+        None if 0 < state.routing.version => return Ok(true),
+        Some(Some(ENDED)) => return Ok(true),
+        Some(Some([])) => 0,
+        Some(Some(known)) if known.len() == 16 && known[..8] == position[..8] => (&known[8..]).get_u64_le(),
+        _ => return Err(CommandError::text("ERR another node has begun to copy this group")),
+    };
+    let number = (&position[8..]).get_u64_le();
+    if number != last + 1 {
+        return Ok(number <= last);
+    }
+    state.put_object_field(&key(), Kind::Audit, source, position);
+    let upload = [&chunks::PREFIX[..], &[chunks::UPLOAD], source].concat();
+    let mut staged =
+        Vec::from_iter(state.look_string(&upload)?.and_then(Reference::parse).unwrap_or_default().parts());
+    search::begin_entry(state, body);
+    for operation in Frames::new(body) {
+        match operation.opcode {
+            JOIN => {
+                let whole = join(state, &operation, &mut staged).unwrap_or_default();
+                Frames::new(&whole).for_each(|inner| _ = apply(state, &inner, &mut staged));
+            }
+            END => state.put_object_field(&key(), Kind::Audit, source, ENDED),
+            _ => _ = apply(state, &operation, &mut staged),
+        }
+    }
+    match staged.is_empty() {
+        true => _ = state.remove(&upload),
+        false => {
+            state.put_string(state.table.place(&upload), &upload, &Reference::encode(staged), Stamp::ZERO)
+        }
+    }
+    if sources(state).is_some_and(|all| all.items().iter().all(|source| source.value() == ENDED)) {
+        if sources(state).is_some_and(|all| 1 < all.len()) {
+            records::end_merge(state);
+        }
+        state.remove(&key());
+        reload(state);
+    }
+    if state.search.is_charged {
+        state.search.charge_changes(&mut state.table);
+    }
+    pages::step(&mut state.table);
+    // Nobody reads here yet, so replaced values need no hold.
+    state.table.blobs_mut().forget_released(usize::MAX);
+    collect::step(state);
+    Ok(true)
+}
+
+fn join(state: &State, operation: &Frame<'_>, staged: &mut Vec<Part>) -> Option<Vec<u8>> {
+    let first = staged.len().checked_sub(operation.args().next()?.try_get_u32_le().ok()? as usize)?;
+    Some(
+        staged
+            .drain(first..)
+            .map(|part| blob::read(&state.table, part))
+            .collect::<Option<Vec<_>>>()?
+            .concat(),
+    )
+}
+
+fn apply(state: &mut State, operation: &Frame<'_>, staged: &mut Vec<Part>) -> Option<()> {
+    let mut args = operation.args();
+    let first = args.next()?;
+    match operation.opcode {
+        DELETE if !is_hidden(first) => _ = state.remove(first),
+        CHUNK if (1..=CHUNK_BYTES).contains(&first.len()) => staged.push(blob::put_chunk(state, first)),
+        INDEX => search::replace_definition(state, first, args.next()?),
+        MERGE => {
+            let (deadline, name, value) =
+                (Stamp(args.next()?.try_get_u64_le().ok()?), args.next()?, args.next()?);
+            match is_named(first) {
+                true => records::merge(state, (first, deadline), name, value),
+                false => scripts::merge_cached(state, name, value),
+            }
+        }
+        _ => _ = carry::import_key(state, operation, staged),
+    }
+    Some(())
+}

@@ -1,0 +1,192 @@
+//! A resize under random writes leaves the new groups with exactly the keys of the old ones.
+
+use super::source::{CopyOrder, CopyStep};
+use crate::commands::carry;
+use crate::routing::FENCE;
+use crate::routing::procedure::batch;
+use crate::table::hidden::is_hidden;
+use crate::tests::support::{OPTIONS, apply_batch, ask, call, keyspace, tick};
+use crate::transcript::words;
+use crate::{Options, Store};
+use quorate_core::base::{GroupId, NodeSet, Prng, Stamp, level};
+use quorate_core::catalog::resize::{Phase, Size};
+use quorate_core::catalog::{Catalog, Class, Definition, key_slot};
+use quorate_core::protocol::ProtocolKind;
+use std::collections::{BTreeMap, BTreeSet};
+
+struct Rig {
+    catalog: Catalog,
+    order: CopyOrder,
+    stores: BTreeMap<GroupId, Store>,
+    now: Stamp,
+}
+
+impl Rig {
+    fn new(from: u32, to: u32) -> Rig {
+        let default = Class::new_default(ProtocolKind::DEFAULT, 1, NodeSet(2), level::NEWEST);
+        let class = Definition { partitions: from, ..Definition::new("a", ProtocolKind::DEFAULT, "a") };
+        let (genesis, size) = (
+            Catalog::genesis(Default::default(), default, &[class]),
+            Size { partitions: to, replicas: None },
+        );
+        let catalog =
+            genesis.begin_resize(&genesis.classes[1], size, &Default::default(), level::NEWEST).unwrap();
+        let store = |group| {
+            (
+                group,
+                Store::new(Options { group, ..OPTIONS }).of_class(&genesis, catalog.class_of(group).unwrap()),
+            )
+        };
+        let order = CopyOrder {
+            from: catalog.classes[1].clone(),
+            to: catalog.classes[2].clone(),
+            stream: 7,
+            piece_bytes: 8 << 10,
+        };
+        Rig { stores: (2..2 + from + to).map(GroupId).map(store).collect(), catalog, order, now: Stamp(1000) }
+    }
+
+    fn store(&mut self, group: GroupId) -> &mut Store {
+        self.stores.get_mut(&group).unwrap()
+    }
+
+    fn send(&mut self, group: GroupId, batch: &[u8]) -> String {
+        let now = self.now;
+        String::from_utf8(apply_batch(self.store(group), now, 0, batch.into()).bytes).unwrap()
+    }
+
+    fn write(&mut self, line: &str) -> String {
+        let (words, now) = (words(line), self.now);
+        let key = words.iter().find(|word| word.starts_with(b"a")).unwrap();
+        call(self.store(self.order.from.group_of_slot(key_slot(key))), now, 0, &words)
+    }
+
+    fn begin(&mut self) {
+        let (fence, order) = (batch(FENCE, &[&self.catalog.encode()]), self.order.clone());
+        order.to.groups().for_each(|group| assert_eq!(self.send(group, &fence), "+OK\r\n"));
+        order.from.groups().for_each(|group| keyspace(self.store(group)).set_copy(Some(order.clone())));
+    }
+
+    /// Every piece arrives twice.
+    fn step(&mut self, group: GroupId) -> CopyStep {
+        let step = keyspace(self.store(group)).copy_step();
+        if let CopyStep::Piece(to, batch, _) = &step {
+            assert_eq!([(); 2].map(|()| self.send(*to, batch)), ["+OK\r\n"; 2]);
+        }
+        step
+    }
+
+    fn finish(&mut self) {
+        let fence = batch(FENCE, &[&self.catalog.with_phase(Some(Phase::Frozen)).encode()]);
+        for group in self.order.from.groups() {
+            assert_eq!(self.send(group, &fence), "+OK\r\n");
+            assert!((0..100_000).any(|_| self.step(group) == CopyStep::Done));
+        }
+    }
+
+    fn contents(&mut self, class: &Class) -> BTreeSet<Vec<u8>> {
+        let mut all = BTreeSet::new();
+        for group in class.groups() {
+            self.store(group).check();
+            let state = &keyspace(self.store(group)).state;
+            for key in state
+                .table
+                .used()
+                .flat_map(|bucket| bucket.iter())
+                .map(|it| it.key())
+                .filter(|key| !is_hidden(key))
+            {
+                assert_eq!(class.group_of_slot(key_slot(key)), group);
+                all.insert(carry::export(state, [key].into_iter()).unwrap());
+            }
+        }
+        all.retain(|key| !key.is_empty());
+        all
+    }
+}
+
+fn random_write(prng: &mut Prng) -> String {
+    let (tag, n, text) = (prng.below(3), prng.below(400), "v".repeat(20 << prng.below(5)));
+    let [list, hash, zset, stream] = ["l", "h", "z", "x"].map(|kind| format!("a{{{tag}}}{kind}"));
+    let any = [&list, &hash, &zset, &stream][prng.below(4) as usize];
+    match prng.below(if n < 20 { 22 } else { 15 }) {
+        0 | 1 => format!("RPUSH {list} {n} {text} {n}{text}"),
+        2 => format!("LPUSH {list} {n}{text}"),
+        3 => format!("{} {list} 2", ["LPOP", "RPOP"][n as usize % 2]),
+        4 => format!("LSET {list} {n} {text}"),
+        5 | 6 => format!("HSET {hash} {n} {text} f{n} {n}"),
+        7 => format!("HDEL {hash} {n}"),
+        8 | 9 => format!("ZADD {zset} {} {n}{text}", prng.below(99)),
+        10 => format!("XADD {stream} MAXLEN 150 * f {text}"),
+        11 => format!("SET a{n} {text} PX {}", 1 + prng.below(3000)),
+        12 => format!("DEL a{n}"),
+        13 => format!("JSON.SET a{n}j $ [{n}]"),
+        14 => format!("XREADGROUP GROUP g c COUNT 2 STREAMS {stream} >"),
+        15 => format!("XGROUP CREATE {stream} g 0 MKSTREAM"),
+        16 => format!("SETRANGE a{tag}big {} {text}", n * 90_000),
+        17 => format!("PEXPIRE {any} 2500"),
+        18 => format!("COPY {any} a{{{tag}}}copy REPLACE"),
+        19 => format!("ZREMRANGEBYRANK {zset} {n} {}", 4 * n),
+        20 => format!("RENAME a{{{tag}}}copy a{{{tag}}}renamed"),
+        _ => format!("LINSERT {list} BEFORE {text} {}", text.repeat(60)),
+    }
+}
+
+#[test]
+fn the_new_groups_get_every_key_as_it_was_last_written() {
+    for (from, to) in [(1, 3), (3, 2), (2, 1)] {
+        let (mut rig, prng) = (Rig::new(from, to), &mut Prng::from_seed(from.into()));
+        (0..3000).for_each(|_| _ = rig.write(&random_write(prng)));
+        rig.begin();
+        for _ in 0..1000 {
+            rig.now.0 += 2;
+            (0..3).for_each(|_| _ = rig.write(&random_write(prng)));
+            rig.step(GroupId(2 + prng.below(from.into()) as u32));
+        }
+        rig.finish();
+        let [old, new] = [rig.order.from.clone(), rig.order.to.clone()].map(|class| rig.contents(&class));
+        assert!(old == new && 200 < old.len(), "{} keys became {}", old.len(), new.len());
+    }
+}
+
+#[test]
+fn a_new_group_expires_nothing_and_answers_nothing_until_it_is_complete() {
+    let (mut rig, [old, new]) = (Rig::new(1, 1), [2, 3].map(GroupId));
+    rig.write(&format!("RPUSH a {}", "element ".repeat(2000)));
+    rig.write("PEXPIRE a 10");
+    rig.begin();
+    while rig.step(old) != CopyStep::CaughtUp {}
+    rig.write("PEXPIRE a 5000");
+    tick(rig.store(new), Stamp(2000));
+    assert!(ask(rig.store(new), "LLEN a").starts_with("-TRYAGAIN"));
+    rig.finish();
+    assert_eq!(["LLEN a", "PTTL a"].map(|line| ask(rig.store(new), line)), [":2000", ":4000"]);
+    assert!(
+        ["LLEN a", "DBSIZE", "FLUSHALL"]
+            .iter()
+            .all(|line| ask(rig.store(old), line).starts_with("-TRYAGAIN"))
+    );
+}
+
+#[test]
+fn a_gap_a_second_stream_and_a_flush_are_noticed() {
+    let (mut rig, [old, new]) = (Rig::new(1, 1), [2, 3].map(GroupId));
+    (0..50).for_each(|n| _ = rig.write(&format!("SET a{n} {}", "v".repeat(1000))));
+    let next = |rig: &mut Rig| loop {
+        if let CopyStep::Piece(_, batch, _) = keyspace(rig.store(old)).copy_step() {
+            return batch;
+        }
+    };
+    rig.begin();
+    let [first, second] = [(); 2].map(|()| next(&mut rig));
+    assert_eq!(
+        [&second, &first, &second].map(|piece| rig.send(new, piece)),
+        ["+CONFLICT\r\n", "+OK\r\n", "+OK\r\n"]
+    );
+    rig.order.stream += 1;
+    rig.begin();
+    let other = next(&mut rig);
+    assert!(rig.send(new, &other).contains("another node"));
+    ask(rig.store(old), "FLUSHALL");
+    assert!(matches!(rig.step(old), CopyStep::Failed(why) if why.contains("flushed")));
+}

@@ -1,0 +1,84 @@
+//! [`Replay`]: lets a script move between partitions. Each partition runs it from the start, gives it the recorded replies of its earlier
+//! calls, and goes on until it calls a key of another partition.
+//!
+//! ```text
+//! history      the time and the script's text, and then the reply to each call, all in RESP
+//! suspension   SUSPENDED · what to append to the history · the call
+//! ```
+
+use quorate_core::base::{Prng, Stamp};
+use quorate_resp::coordination::{CARRIED_BYTES_MAX, Id, SUSPENDED, too_much_carried};
+use quorate_resp::read;
+use quorate_resp::reply::{Version, Writer};
+use quorate_resp::waiting::hash;
+use std::collections::BTreeSet;
+
+pub(crate) struct Replay {
+    /// What `TIME` returns in every partition.
+    pub(super) now: Stamp,
+    pub(super) seed: u64,
+    /// `None` in the first partition, which finds the script as usual.
+    pub(super) text: Option<Vec<u8>>,
+    pub(super) declared: BTreeSet<Vec<u8>>,
+    /// The replies to earlier calls, and how many bytes of them the script has got.
+    replies: (Vec<u8>, usize),
+    /// What this partition adds to the history. `None` if that is too long.
+    added: Option<Vec<u8>>,
+    /// The call that needs another partition.
+    pub(super) call: Option<Vec<u8>>,
+}
+
+impl Replay {
+    pub fn new(id: &Id, mut history: &[u8], now: Stamp) -> Replay {
+        let now = read::item(&mut history).and_then(|time| read::number(time.bytes)).map_or(now, Stamp);
+        Replay {
+            now,
+            seed: Prng::from_seed(hash(id) ^ now.0).next_u64(),
+            text: read::item(&mut history).map(|text| text.bytes.to_vec()),
+            declared: BTreeSet::new(),
+            replies: (history.to_vec(), 0),
+            added: Some(Vec::new()),
+            call: None,
+        }
+    }
+
+    /// Begins the history. With the text in it, no eviction or `SCRIPT FLUSH` can stop the script halfway.
+    pub(super) fn begin(&mut self, text: &[u8]) {
+        let mut out = Writer::new(self.added.insert(Vec::new()), Version::Resp2);
+        out.integer(self.now.0 as i64);
+        out.bulk(text);
+    }
+
+    pub(super) fn next_reply(&mut self) -> Option<&[u8]> {
+        let (replies, given) = &mut self.replies;
+        read::reply(&mut &replies[*given..]).inspect(|reply| *given += reply.len())
+    }
+
+    /// `None` stands for a reply that is too long to carry.
+    pub(super) fn add_reply(&mut self, reply: Option<Vec<u8>>) {
+        match (&mut self.added, reply) {
+            (Some(added), Some(reply))
+                if self.replies.0.len() + added.len() + reply.len() <= CARRIED_BYTES_MAX =>
+            {
+                added.extend(reply)
+            }
+            _ => self.added = None,
+        }
+    }
+
+    /// The reply to the step, unless the script has ended.
+    pub fn suspension(self) -> Option<Vec<u8>> {
+        let (call, mut reply) = (self.call?, Vec::new());
+        let mut out = Writer::new(&mut reply, Version::Resp2);
+        match self.added.filter(|_| call.len() <= CARRIED_BYTES_MAX) {
+            Some(added) => {
+                out.raw(SUSPENDED);
+                out.bulk(&added);
+                out.bulk(&call);
+            }
+            None => out
+                .error(&format!("{}. The script was stopped; its earlier writes remain", too_much_carried())),
+        }
+        Some(reply)
+    }
+}

@@ -1,0 +1,168 @@
+//! [`Corpus`]: the statistics that the scores of one query depend on. [`Census`] collects a partition's part in steps.
+
+use crate::commands::search::Budget;
+use crate::commands::search::dictionary::Term;
+use crate::commands::search::index::Index;
+use crate::commands::search::query::{Node, Query, Terms};
+use crate::commands::search::schema::FieldKind;
+use crate::commands::search::score::Form;
+use crate::commands::search::text::Pattern;
+use bytes::{Buf, BufMut};
+use quorate_core::base::SortedMap;
+use quorate_resp::waiting::hash;
+use std::ops::Bound;
+
+/// A request must fit a batch. The frequency of further terms is estimated.
+const TERMS_MAX: usize = 32 << 10;
+
+/// Where a term is counted.
+#[derive(Clone, Copy)]
+pub(in crate::commands::search) enum Vocabulary {
+    Text(Form),
+    /// Of one field.
+    Tags(usize),
+}
+
+impl Vocabulary {
+    fn id(self, term: &[u8]) -> u64 {
+        let number = match self {
+            Vocabulary::Text(form) => form as u64,
+            Vocabulary::Tags(field) => 2 + field as u64,
+        };
+        hash(term) ^ number.wrapping_mul(0x9E37_79B9_7F4A_7C15)
+    }
+
+    /// The first term from a bound on, and the number of its documents.
+    fn first<'i>(self, index: &'i Index, from: Bound<&[u8]>) -> Option<(&'i Term, usize)> {
+        match self {
+            Vocabulary::Text(form) => index.statistics.first(form, from),
+            Vocabulary::Tags(field) => index.dictionary(field)?.first(from),
+        }
+    }
+}
+
+#[derive(Default)]
+pub(in crate::commands::search) struct Corpus {
+    pub documents: u64,
+    pub length: u64,
+    /// The documents that have each term, by its id.
+    containing: SortedMap<u64, u32>,
+}
+
+impl Corpus {
+    /// The documents with a term that `local` documents of this index have.
+    pub fn containing(&self, index: &Index, (vocabulary, term): (Vocabulary, &[u8]), local: usize) -> u64 {
+        let estimate = || self.documents.saturating_mul(local as u64) / index.slots.len().max(1) as u64;
+        self.containing.get(&vocabulary.id(term)).map_or_else(estimate, |count| (*count).into())
+    }
+
+    pub(super) fn decode(mut bytes: &[u8]) -> Option<Corpus> {
+        let (documents, length) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
+        let terms = std::iter::from_fn(|| bytes.try_get_u64_le().ok().zip(bytes.try_get_u32_le().ok()));
+        Some(Corpus { documents, length, containing: terms.take(TERMS_MAX).collect() })
+    }
+
+    /// Encodes it with only the terms of `part`, which has been added to it.
+    pub(super) fn encode_for(&self, part: &Corpus) -> Vec<u8> {
+        let mut out = [self.documents, self.length].map(u64::to_le_bytes).concat();
+        for id in part.containing.keys() {
+            out.put_u64_le(*id);
+            out.put_u32_le(self.containing[id]);
+        }
+        out
+    }
+
+    pub(super) fn add(&mut self, part: &Corpus) {
+        self.documents = self.documents.saturating_add(part.documents);
+        self.length = self.length.saturating_add(part.length);
+        for (id, count) in part.containing.iter() {
+            let sum = self.containing.entry(*id).or_default();
+            *sum = sum.saturating_add(*count);
+        }
+    }
+
+    fn insert(&mut self, vocabulary: Vocabulary, (term, count): (&Term, usize)) {
+        if self.containing.len() < TERMS_MAX {
+            self.containing.insert(vocabulary.id(term), count as u32);
+        }
+    }
+}
+
+pub(in crate::commands::search) struct Census {
+    /// That of the index at the start.
+    pub(super) version: u64,
+    pub(super) corpus: Corpus,
+    /// The patterns that are left to expand, and the term that the last of them has reached.
+    patterns: Vec<(Vocabulary, Pattern)>,
+    after: Option<Term>,
+}
+
+impl Census {
+    pub(super) fn begin(index: &Index, query: &Query) -> Census {
+        let corpus = Corpus {
+            documents: index.slots.len() as u64,
+            length: index.statistics.length,
+            ..Corpus::default()
+        };
+        let mut census = Census { version: index.version, corpus, patterns: Vec::new(), after: None };
+        census.visit(index, &query.root);
+        census
+    }
+
+    fn visit(&mut self, index: &Index, node: &Node) {
+        let [words, stems] = [Form::Word, Form::Stem].map(Vocabulary::Text);
+        match node {
+            Node::And(nodes) | Node::Or(nodes) => nodes.iter().for_each(|node| self.visit(index, node)),
+            Node::Optional(node) | Node::Weighted(_, node) => self.visit(index, node),
+            Node::Text { terms, .. } => match &**terms {
+                Terms::Exact(all) => all.iter().for_each(|word| self.count(index, words, word)),
+                Terms::Stemmed { word, .. } => {
+                    self.count(index, words, &word.text);
+                    self.count(index, words, &word.stem);
+                    self.count(index, stems, &word.stem);
+                }
+                Terms::Pattern(pattern) => self.patterns.push((words, pattern.clone())),
+            },
+            Node::Tags { field, tags } => {
+                tags.iter().for_each(|tag| self.count(index, Vocabulary::Tags(*field), tag))
+            }
+            Node::Pattern { field, pattern, .. }
+                if matches!(index.schema.fields[*field].kind, FieldKind::Tag { .. }) =>
+            {
+                self.patterns.push((Vocabulary::Tags(*field), pattern.clone()));
+            }
+            _ => {}
+        }
+    }
+
+    fn count(&mut self, index: &Index, vocabulary: Vocabulary, term: &[u8]) {
+        if let Some(found) =
+            vocabulary.first(index, Bound::Included(term)).filter(|(first, _)| ***first == *term)
+        {
+            self.corpus.insert(vocabulary, found);
+        }
+    }
+
+    /// Returns true once all patterns are expanded.
+    pub(super) fn step(&mut self, index: &Index, budget: &mut Budget) -> bool {
+        while let Some((vocabulary, pattern)) = self.patterns.last() {
+            let prefix = if let Pattern::Prefix(prefix) = pattern { &prefix[..] } else { &[] };
+            let after = self.after.take();
+            let next =
+                vocabulary.first(index, after.as_deref().map_or(Bound::Included(prefix), Bound::Excluded));
+            let Some(found @ (term, _)) = next.filter(|(term, _)| term.starts_with(prefix)) else {
+                self.patterns.pop();
+                continue;
+            };
+            if pattern.matches(term) {
+                self.corpus.insert(*vocabulary, found);
+            }
+            self.after = Some(term.clone());
+            budget.spend(200 + pattern.cost(term.len()));
+            if budget.is_spent() {
+                return false;
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,167 @@
+//! Makes one reply of the partitions' answers, with the code that orders and aggregates the matches of a single index.
+
+use super::codec::{self, MATCHES};
+use crate::commands::reply::Reply;
+use crate::commands::search::aggregate::Row;
+use crate::commands::search::arguments::{Parsed, error};
+use crate::commands::search::cost::Meter;
+use crate::commands::search::expression::Cell;
+use crate::commands::search::job::{Hit, arrange};
+use crate::commands::search::request::{Output, Request};
+use crate::commands::search::results::{write_results, write_row};
+use crate::commands::search::schema::Schema;
+use crate::error::CommandError;
+use bytes::{Buf, Bytes};
+use quorate_core::base::{GroupId, level};
+use quorate_core::limits::REPLY_BYTES_MAX;
+use quorate_resp::batch::Command;
+use quorate_resp::read::{self, Kind};
+use quorate_resp::reply::{Version, Writer};
+
+pub(super) fn malformed() -> CommandError {
+    error("a partition sent a malformed reply")
+}
+
+/// A document among the results.
+pub(super) struct Document {
+    pub group: GroupId,
+    pub key: Bytes,
+    /// Empty until it is fetched, and if the document has ceased to match by then.
+    pub content: Bytes,
+}
+
+/// The rows of a reply.
+pub(super) struct Results {
+    request: Request,
+    total: usize,
+    rows: Vec<(Option<Document>, Vec<Cell>)>,
+}
+
+impl Results {
+    pub fn of(command: &Command<'_>, schema: &Schema, answers: &[(GroupId, Bytes)]) -> Parsed<Results> {
+        let meter = &Meter::default();
+        let request = Request::parse(
+            command.op,
+            command.without_first_argument().args(),
+            schema,
+            level::METERING,
+            meter,
+        )?;
+        let (mut total, mut hits, mut matches) = (0usize, Vec::new(), Vec::new());
+        for answer in answers {
+            let mut rest = answer.1.strip_prefix(&[MATCHES]).ok_or_else(malformed)?;
+            total = total.saturating_add(rest.try_get_u64_le().map_err(|_| malformed())? as usize);
+            let mut fields = codec::fields(rest);
+            while let [Some(rank), Some(ranked @ [_, key @ ..]), Some(second), Some(values), Some(content)] =
+                [(); 5].map(|()| fields.next())
+            {
+                hits.push(Hit {
+                    rank: codec::rank(rank),
+                    key: codec::rank(ranked),
+                    slot: matches.len() as u32,
+                });
+                matches.push((answer, key, second, values, content));
+            }
+        }
+        hits.sort();
+        hits.truncate(request.wanted());
+        let (total, slots) =
+            arrange(&request, (total.max(hits.len()), hits), &|slot| codec::rank(matches[slot as usize].2));
+        let cells = |slot: u32| Vec::from_iter(codec::fields(matches[slot as usize].3).map(codec::cell));
+        meter.limit_to(&request, 0);
+        let (total, rows) = match &request.output {
+            Output::Page(page) => (
+                total,
+                page.of(&slots).iter().map(|slot| Row { slot: Some(*slot), cells: cells(*slot) }).collect(),
+            ),
+            Output::Pipeline(pipeline) => {
+                pipeline.rows((total, &slots), meter, &mut |slot| Ok(cells(slot)))?
+            }
+        };
+        let document = |slot: u32| {
+            let ((group, answer), key, _, _, content) = matches[slot as usize];
+            Document { group: *group, key: answer.slice_ref(key), content: answer.slice_ref(content) }
+        };
+        Ok(Results {
+            request,
+            total,
+            rows: rows.into_iter().map(|Row { slot, cells }| (slot.map(document), cells)).collect(),
+        })
+    }
+
+    /// The documents whose contents have yet to be fetched.
+    pub fn incomplete(&mut self) -> Vec<&mut Document> {
+        let documents = self.rows.iter_mut().filter_map(|(document, _)| document.as_mut());
+        documents.filter(|document| self.request.has_content() && document.content.is_empty()).collect()
+    }
+
+    pub fn reply(self, version: Version) -> Parsed<Vec<u8>> {
+        let (Results { request, total, mut rows }, mut bytes) = (self, Vec::new());
+        let others = total.saturating_sub(rows.len());
+        rows.retain(|(document, _)| {
+            !request.has_content() || document.as_ref().is_none_or(|it| !it.content.is_empty())
+        });
+        let width = if let Output::Page(page) = &request.output { page.width() } else { 1 };
+        let reply = &mut Reply::to(&mut bytes, 0, REPLY_BYTES_MAX, version);
+        write_results(reply, others + rows.len(), (rows.len(), width), |reply, at| {
+            let (document, cells) = (rows[at].0.as_ref(), &rows[at].1);
+            // A large value is fetched from the group that has it.
+            reply.group = document.map(|document| document.group);
+            let pairs = document.map(|document| codec::pairs(&document.content));
+            match &request.output {
+                Output::Page(page) => {
+                    let score =
+                        page.has_scores.then(|| cells.first().and_then(Cell::as_number).unwrap_or(0.0));
+                    write_row(
+                        reply,
+                        &request.query,
+                        document.map(|it| &it.key[..]),
+                        score,
+                        pairs.filter(|_| page.has_content),
+                    );
+                }
+                Output::Pipeline(pipeline) => {
+                    write_row(reply, &request.query, None, None, Some(pipeline.complete(pairs, cells)?))
+                }
+            }
+            Ok(())
+        })?;
+        reply.whole(true)?;
+        Ok(bytes)
+    }
+}
+
+/// Merges replies to `FT.INFO`. They have the same items, except that some end with `internal errors`.
+pub(super) fn info(answers: &[(GroupId, Bytes)], version: Version) -> Option<Vec<u8>> {
+    let (mut rests, mut bytes) = (Vec::from_iter(answers.iter().map(|(_, answer)| &answer[..])), Vec::new());
+    let longest =
+        (0..rests.len()).max_by_key(|at| read::item(&mut &*rests[*at]).map(|header| header.children))?;
+    rests.swap(0, longest);
+    let (out, mut label) = (&mut Writer::new(&mut bytes, version), &b""[..]);
+    while let start @ [_, ..] = rests[0] {
+        let count = if label == b"last indexing error" { 3 } else { 1 };
+        let items: Vec<Vec<_>> =
+            rests.iter_mut().filter_map(|rest| (0..count).map(|_| read::item(rest)).collect()).collect();
+        let first = items.first().filter(|_| rests[0].len() < start.len())?[0];
+        let sum = || items.iter().filter_map(|items| read::number::<f64>(items[0].bytes)).sum::<f64>();
+        match label {
+            b"num_docs"
+            | b"num_terms"
+            | b"hash_indexing_failures"
+            | b"indexing failures"
+            | b"failed searches"
+            | b"failed graphs"
+            | b"rebuilds" => out.integer(sum() as i64),
+            b"total_index_memory_sz_mb" => out.double(sum()),
+            b"last indexing error" => {
+                let last = items.iter().max_by_key(|items| (items[0].bytes != b"N/A", items[2].bytes))?;
+                out.bulk(last[0].bytes);
+                out.simple("last indexing error key");
+                out.bulk(last[2].bytes);
+            }
+            _ => out.raw(&start[..start.len() - rests[0].len()]),
+        }
+        label = if first.kind == Kind::Status { first.bytes } else { b"" };
+    }
+    Some(bytes)
+}

@@ -1,0 +1,145 @@
+//! [`Partial`]: one partition's part of a search.
+
+use super::Question;
+use super::codec::{self, CORPUS, MATCHES, put};
+use super::corpus::{Census, Corpus};
+use crate::commands::search::Budget;
+use crate::commands::search::aggregate::ROWS_MAX;
+use crate::commands::search::arguments::Parsed;
+use crate::commands::search::expression::Cell;
+use crate::commands::search::index::Index;
+use crate::commands::search::job::{Hit, Rank};
+use crate::commands::search::request::{Output, Request};
+use crate::commands::search::results::{Context, Found};
+use quorate_core::limits::{KIB, MIB, REPLY_BYTES_MAX};
+use quorate_resp::batch::Args;
+
+/// The first matches come with their contents, which usually saves a round. Most later ones would not be on the page.
+const EAGER_MATCHES_MAX: usize = 128;
+const EAGER_BYTES_MAX: usize = 256 * KIB;
+/// An answer to `Question::Contents` ends here, and the remaining keys are asked for again.
+const CONTENTS_BYTES_MAX: usize = MIB;
+
+pub(in crate::commands::search) enum Partial {
+    Census(Option<Census>),
+    Matches,
+    /// Of these encoded keys.
+    Contents(Vec<u8>),
+}
+
+impl Partial {
+    /// Parses the arguments after an index's name, whether they ask for a part or not.
+    pub fn parse(
+        mut args: Args<'_>,
+        level: u64,
+        parse: impl FnOnce(Args<'_>) -> Parsed<Request>,
+    ) -> (Parsed<Request>, Option<Partial>) {
+        let asked = Question::of(args.clone(), level).map(|question| (question, args.nth(2), args.next()));
+        let mut request = parse(args);
+        let partial = asked.zip(request.as_mut().ok()).map(|((question, corpus, keys), request)| {
+            request.query.corpus = corpus.and_then(Corpus::decode);
+            match question {
+                Question::Contents => Partial::Contents(keys.unwrap_or_default().to_vec()),
+                _ if request.query.corpus.is_none() && request.needs_scores() => Partial::Census(None),
+                _ => Partial::Matches,
+            }
+        });
+        (request, partial)
+    }
+
+    /// Returns whether its work is done, or `None` if that is the search itself.
+    pub fn step(&mut self, index: &Index, request: &Request, budget: &mut Budget) -> Option<bool> {
+        match self {
+            Partial::Census(census) => {
+                Some(census.get_or_insert_with(|| Census::begin(index, &request.query)).step(index, budget))
+            }
+            Partial::Matches => None,
+            Partial::Contents(_) => Some(true),
+        }
+    }
+
+    /// The answer. `search` finishes the search.
+    pub fn answer(
+        self,
+        context: Context<'_>,
+        request: &Request,
+        is_exact: bool,
+        search: impl FnOnce() -> (usize, Vec<Hit>),
+    ) -> Parsed<Vec<u8>> {
+        let index = context.evaluator.index;
+        match self {
+            Partial::Census(begun) => {
+                let begun = begun.filter(|census| !is_exact || census.version == index.version);
+                let mut census = begun.unwrap_or_else(|| Census::begin(index, &request.query));
+                census.step(index, &mut Budget::unlimited());
+                Ok([&[CORPUS][..], &census.corpus.encode_for(&census.corpus)].concat())
+            }
+            Partial::Matches => matches(context, request, search()),
+            Partial::Contents(keys) => contents(context, request, &keys),
+        }
+    }
+}
+
+fn content(context: Context<'_>, request: &Request, slot: u32) -> Parsed<Vec<u8>> {
+    let found = Found::new(context, slot);
+    Ok(codec::content(match &request.output {
+        Output::Page(page) => page.content(&found)?,
+        Output::Pipeline(pipeline) => pipeline.content(Some(&found), &[])?,
+    }))
+}
+
+fn matches(context: Context<'_>, request: &Request, (total, mut hits): (usize, Vec<Hit>)) -> Parsed<Vec<u8>> {
+    let (mut out, mut loaded) = ([&[MATCHES][..], &(total as u64).to_le_bytes()].concat(), 0);
+    // The total is enough to refuse it.
+    if matches!(request.output, Output::Pipeline(_)) && request.query.knn.is_none() && ROWS_MAX < total {
+        hits.clear();
+    }
+    let (mut eager_bytes, mut values) = (0, Vec::new());
+    for (position, hit) in hits.iter().enumerate() {
+        let cells = match &request.output {
+            Output::Page(page) => {
+                Vec::from_iter(page.has_scores.then(|| Cell::of(Found::new(context, hit.slot).score())))
+            }
+            Output::Pipeline(pipeline) => pipeline.cells(context, hit.slot, &mut loaded)?,
+        };
+        let second = if request.ranks_twice() {
+            Rank::second(context.evaluator, request.order, hit.slot)
+        } else {
+            Rank::Missing
+        };
+        [&hit.rank, &hit.key, &second].into_iter().for_each(|rank| codec::put_rank(&mut out, rank));
+        values.clear();
+        cells.iter().for_each(|cell| codec::put_cell(&mut values, cell));
+        put(&mut out, &values);
+        // A document that cannot be loaded fails the search only if it is on the page.
+        let is_eager = request.has_content() && position < EAGER_MATCHES_MAX && eager_bytes < EAGER_BYTES_MAX;
+        let content =
+            if is_eager { content(context, request, hit.slot).unwrap_or_default() } else { Vec::new() };
+        eager_bytes += content.len();
+        put(&mut out, if eager_bytes <= CONTENTS_BYTES_MAX { &content } else { &[] });
+        if REPLY_BYTES_MAX < out.len() {
+            break;
+        }
+    }
+    Ok(out)
+}
+
+fn contents(context: Context<'_>, request: &Request, keys: &[u8]) -> Parsed<Vec<u8>> {
+    let mut out = Vec::new();
+    for key in codec::fields(keys) {
+        let mut budget = Budget::unlimited();
+        let slot = context
+            .evaluator
+            .index
+            .slots
+            .get(key)
+            .filter(|slot| context.evaluator.matches(**slot, &mut budget));
+        context.meter.charge(budget.spent)?;
+        let content = slot.map(|slot| content(context, request, *slot)).transpose()?.unwrap_or_default();
+        if !out.is_empty() && CONTENTS_BYTES_MAX < out.len() + content.len() {
+            break;
+        }
+        put(&mut out, &content);
+    }
+    Ok(out)
+}

@@ -1,0 +1,327 @@
+//! Runs an `FT.*` command over all partitions of a class.
+//!
+//! An index exists from the moment at which its *home*, the partition of its name, has the definition. Whoever finds another partition
+//! without it, or with an older one, copies it there. So an interrupted `FT.CREATE` or `FLUSHALL` never hides documents.
+
+use super::codec::{self, CORPUS};
+use super::corpus::Corpus;
+use super::merge::{self, Document, Results, malformed};
+use super::{MARKER, Question, spans_partitions};
+use crate::commands::scripts::Share;
+use crate::commands::search::arguments::error;
+use crate::commands::search::commands::{EXISTS, INTERNAL_ERROR, schema_of};
+use crate::commands::search::containment::contain;
+use crate::error::CommandError;
+use bytes::Bytes;
+use quorate_core::base::{GroupId, SortedMap};
+use quorate_core::catalog::{Class, key_slot};
+use quorate_core::limits::{BATCH_BYTES_MAX, KIB, REPLY_BYTES_MAX};
+use quorate_core::wire::hop::Failure;
+use quorate_resp::batch::{Command, FLAG_RESP3, Frames, encode};
+use quorate_resp::coordination::frame;
+use quorate_resp::coordination::search::{Access, Partitions, Pending};
+use quorate_resp::reply::{Version, Writer};
+use quorate_resp::{Op, read};
+use std::collections::VecDeque;
+
+const ATTEMPTS_MAX: usize = 3;
+/// The keys whose contents are asked for at once.
+const KEYS_BYTES_MAX: usize = 128 * KIB;
+const CHANGING: &str = "TRYAGAIN the index is being created or dropped; try again";
+
+type Round = Vec<(GroupId, Vec<u8>)>;
+type Answers = Vec<(GroupId, Bytes)>;
+
+/// What ends a command early.
+enum Stop {
+    Reply(Bytes),
+    /// The error of a partition whose definition may differ from the home's.
+    Differs(Bytes),
+    Failed(Failure),
+}
+
+fn error_reply(text: &str) -> Bytes {
+    let mut reply = Vec::new();
+    Writer::new(&mut reply, Version::Resp2).error(text);
+    reply.into()
+}
+
+impl From<CommandError> for Stop {
+    fn from(error: CommandError) -> Stop {
+        Stop::Reply(error_reply(&error.to_string()))
+    }
+}
+
+fn succeeded(result: Result<Bytes, Failure>) -> Result<Bytes, Stop> {
+    match result.map_err(Stop::Failed)? {
+        error if error.starts_with(b"-") => Err(Stop::Reply(error)),
+        reply => Ok(reply),
+    }
+}
+
+/// The definition and the answer in a partition's reply.
+fn split(result: Result<Bytes, Failure>) -> Result<(Bytes, Bytes), Stop> {
+    let reply = succeeded(result)?;
+    let mut rest = reply.strip_prefix(b"*2\r\n").ok_or_else(malformed)?;
+    let definition = read::item(&mut rest).ok_or_else(malformed)?.bytes;
+    Ok((reply.slice_ref(definition), reply.slice_ref(read::bulk(rest).unwrap_or(rest))))
+}
+
+/// The flags of a definition tell only when it was stored.
+fn arguments(definition: &[u8]) -> Vec<&[u8]> {
+    Frames::new(definition).flat_map(|frame| frame.args()).collect()
+}
+
+struct Scatter<'a> {
+    partitions: &'a mut dyn Partitions,
+    class: &'a Class,
+    scope: &'a [u8],
+    command: Command<'a>,
+    name: &'a [u8],
+    /// The home comes first.
+    groups: Vec<GroupId>,
+    /// That of the home, once it has answered.
+    definition: Bytes,
+    /// The encoded corpus for each group, if the search needs one.
+    corpora: SortedMap<GroupId, Vec<u8>>,
+}
+
+/// See [`quorate_resp::coordination::search::Scatter`].
+#[doc(hidden)]
+pub fn scatter<'a>(
+    partitions: &'a mut dyn Partitions,
+    class: &'a Class,
+    scope: &'a [u8],
+    command: Command<'a>,
+) -> Pending<'a, Result<Vec<u8>, Failure>> {
+    let name = command.args().next().unwrap_or_default();
+    let home = class.group_of_slot(key_slot(name));
+    let groups = std::iter::once(home).chain(class.groups().filter(|group| *group != home)).collect();
+    let mut scatter = Scatter {
+        partitions,
+        class,
+        scope,
+        command,
+        name,
+        groups,
+        definition: Bytes::new(),
+        corpora: SortedMap::new(),
+    };
+    Box::pin(async move {
+        let result = match command.op {
+            Op::FtCreate => scatter.create().await,
+            Op::FtDropindex => scatter.drop_index().await,
+            _ => scatter.read().await,
+        };
+        match result {
+            Ok(reply) | Err(Stop::Reply(reply) | Stop::Differs(reply)) => Ok(reply.into()),
+            Err(Stop::Failed(why)) => Err(why),
+        }
+    })
+}
+
+impl Scatter<'_> {
+    /// The client's command, with further arguments after the name.
+    fn request(&self, op: Op, inserted: &[&[u8]]) -> Vec<u8> {
+        let args = [&[self.name], inserted, &Vec::from_iter(self.command.args().skip(1))].concat();
+        [self.scope, &frame(op as u8, self.command.flags & FLAG_RESP3, &args)].concat()
+    }
+
+    fn question(&self, group: GroupId, question: Question, keys: &[u8]) -> (GroupId, Vec<u8>) {
+        let op = if question == Question::Info { Op::FtSearch } else { self.command.op };
+        (
+            group,
+            self.request(
+                op,
+                &[MARKER, &[question as u8], self.corpora.get(&group).map_or(&[], Vec::as_slice), keys],
+            ),
+        )
+    }
+
+    fn is_spanning(&self) -> bool {
+        schema_of(&self.definition)
+            .is_some_and(|schema| spans_partitions(Share::of(self.class, self.groups[0]).as_ref(), &schema))
+    }
+
+    async fn send(&mut self, round: Round, access: Access) -> Result<Vec<Result<Bytes, Failure>>, Stop> {
+        match round.iter().map(|(_, command)| command.len()).max() {
+            None => Ok(Vec::new()),
+            Some(..=BATCH_BYTES_MAX) => Ok(self.partitions.ask(round, access).await),
+            Some(bytes) => Err(error(format_args!(
+                "the command takes {bytes} bytes, and an index across partitions allows {BATCH_BYTES_MAX}; shorten it"
+            ))
+            .into()),
+        }
+    }
+
+    async fn send_home(&mut self, command: Vec<u8>, access: Access) -> Result<Bytes, Stop> {
+        succeeded(self.send(vec![(self.groups[0], command)], access).await?.remove(0))
+    }
+
+    /// Gives the other partitions the home's definition, or none if it has none. Returns whether any had to change.
+    async fn align(&mut self) -> Result<bool, Stop> {
+        let probe = encode(Op::FtSearch, &[self.name, MARKER, &[Question::Definition as u8]]);
+        let mut replies = self
+            .send(self.groups.iter().map(|group| (*group, probe.clone())).collect(), Access::Latest)
+            .await?;
+        self.definition = split(replies.remove(0))?.0;
+        let wanted = if self.is_spanning() { arguments(&self.definition) } else { Vec::new() };
+        let (mut drops, mut creations, mut outcome) = (Vec::new(), Vec::new(), Ok(()));
+        for (group, reply) in self.groups[1..].iter().zip(replies) {
+            match split(reply) {
+                Ok((found, _)) if arguments(&found) != wanted => {
+                    drops
+                        .extend((!found.is_empty()).then(|| (*group, encode(Op::FtDropindex, &[self.name]))));
+                    creations.extend((!wanted.is_empty()).then(|| (*group, encode(Op::FtCreate, &wanted))));
+                }
+                Err(stop) if !wanted.is_empty() => outcome = Err(stop),
+                _ => {}
+            }
+        }
+        let has_changed = !drops.is_empty() || !creations.is_empty();
+        self.send(drops, Access::Write).await?;
+        for result in self.send(creations, Access::Write).await? {
+            match succeeded(result) {
+                Err(Stop::Reply(error)) if error.trim_ascii_end().ends_with(EXISTS.as_bytes()) => {}
+                // The outcome of the client's command is not in doubt.
+                Err(Stop::Failed(Failure::Indeterminate)) => return Err(Stop::Failed(Failure::NoLeader)),
+                other => _ = other?,
+            }
+        }
+        outcome.map(|()| has_changed)
+    }
+
+    async fn create(&mut self) -> Result<Bytes, Stop> {
+        let created = self.send_home(self.request(Op::FtCreate, &[]), Access::Write).await?;
+        let Err(Stop::Reply(refusal)) = self.align().await else { return Ok(created) };
+        if let Err(Stop::Failed(_)) =
+            self.send_home(encode(Op::FtDropindex, &[self.name]), Access::Write).await
+        {
+            return Err(Stop::Failed(Failure::Indeterminate));
+        }
+        _ = self.align().await;
+        Ok(refusal)
+    }
+
+    /// The home comes last, so that the command can be repeated until all documents are deleted.
+    async fn drop_index(&mut self) -> Result<Bytes, Stop> {
+        let (deletes, mut is_partly_done) = (1 < self.command.argument_count(), false);
+        let request = self.request(Op::FtDropindex, &[MARKER][..deletes.into()]);
+        if deletes && self.align().await.map(|_| self.is_spanning())? {
+            let results = self
+                .send(self.groups[1..].iter().map(|group| (*group, request.clone())).collect(), Access::Write)
+                .await?;
+            is_partly_done =
+                results.iter().any(|result| !matches!(result, Ok(reply) if reply.starts_with(b"-")));
+            if let Some(stop) = results.into_iter().find_map(|result| succeeded(result).err()) {
+                return Err(if is_partly_done { Stop::Failed(Failure::Indeterminate) } else { stop });
+            }
+        }
+        match self.send_home(request, Access::Write).await {
+            Err(Stop::Failed(why)) => {
+                Err(Stop::Failed(if is_partly_done { Failure::Indeterminate } else { why }))
+            }
+            outcome => {
+                _ = self.align().await;
+                outcome
+            }
+        }
+    }
+
+    async fn read(&mut self) -> Result<Bytes, Stop> {
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
+            let outcome = self.attempt().await;
+            // Another client may have aligned the partitions since the first attempt.
+            if !matches!(outcome, Err(Stop::Differs(_)))
+                || attempts == ATTEMPTS_MAX
+                || !(self.align().await? || attempts == 1)
+            {
+                return outcome.map(Bytes::from);
+            }
+        }
+    }
+
+    async fn attempt(&mut self) -> Result<Vec<u8>, Stop> {
+        (self.definition, self.corpora) = Default::default();
+        let version = Version::of_flags(self.command.flags);
+        if self.command.op == Op::FtInfo {
+            return Ok(merge::info(&self.ask_all(Question::Info).await?, version).ok_or_else(malformed)?);
+        }
+        let mut answers = self.ask_all(Question::Matches).await?;
+        let decode = |(group, answer): &(GroupId, Bytes)| {
+            Some((*group, Corpus::decode(answer.strip_prefix(&[CORPUS])?)?))
+        };
+        if let Some(parts) = answers.iter().map(decode).collect::<Option<Vec<_>>>() {
+            let mut whole = Corpus::default();
+            parts.iter().for_each(|(_, part)| whole.add(part));
+            self.corpora = parts.iter().map(|(group, part)| (*group, whole.encode_for(part))).collect();
+            answers = self.ask_all(Question::Matches).await?;
+        }
+        let merged = contain(|| {
+            Results::of(&self.command, &schema_of(&self.definition).ok_or_else(malformed)?, &answers)
+        });
+        let mut results = merged.unwrap_or_else(|| Err(error(INTERNAL_ERROR)))?;
+        self.fetch(results.incomplete()).await?;
+        Ok(contain(|| results.reply(version)).unwrap_or_else(|| Err(error(INTERNAL_ERROR)))?)
+    }
+
+    async fn ask_all(&mut self, question: Question) -> Result<Answers, Stop> {
+        self.ask(self.groups.iter().map(|group| self.question(*group, question, &[])).collect()).await
+    }
+
+    async fn ask(&mut self, round: Round) -> Result<Answers, Stop> {
+        let (groups, mut answers) = (Vec::from_iter(round.iter().map(|(group, _)| *group)), Vec::new());
+        for (group, result) in groups.into_iter().zip(self.send(round, Access::Read).await?) {
+            let (definition, answer) = match split(result) {
+                Err(Stop::Reply(error)) if group != self.groups[0] => return Err(Stop::Differs(error)),
+                other => other?,
+            };
+            answers.push((group, answer));
+            if self.definition.is_empty() {
+                self.definition = definition;
+                if !self.is_spanning() {
+                    self.groups.truncate(1);
+                    break;
+                }
+            } else if arguments(&definition) != arguments(&self.definition) {
+                let home = self.groups[0];
+                self.groups.splice(1.., self.class.groups().filter(|group| *group != home));
+                return Err(Stop::Differs(error_reply(CHANGING)));
+            }
+        }
+        Ok(answers)
+    }
+
+    /// Fetches the contents that did not come with the matches.
+    async fn fetch(&mut self, documents: Vec<&mut Document>) -> Result<(), Stop> {
+        let (mut queues, mut bytes) = (SortedMap::<GroupId, VecDeque<&mut Document>>::new(), 0);
+        documents
+            .into_iter()
+            .for_each(|document| queues.entry(document.group).or_default().push_back(document));
+        while !queues.is_empty() {
+            let mut round = Vec::new();
+            for (group, queue) in queues.iter() {
+                let (mut keys, mut documents) = (Vec::new(), queue.iter());
+                while let Some(document) = documents.next().filter(|_| keys.len() < KEYS_BYTES_MAX) {
+                    codec::put(&mut keys, &document.key);
+                }
+                round.push(self.question(*group, Question::Contents, &keys));
+            }
+            for (group, answer) in self.ask(round).await? {
+                codec::fields(&answer).next().ok_or_else(malformed)?;
+                for content in codec::fields(&answer) {
+                    queues.get_mut(&group).and_then(VecDeque::pop_front).ok_or_else(malformed)?.content =
+                        answer.slice_ref(content);
+                }
+                bytes += answer.len();
+            }
+            if 2 * REPLY_BYTES_MAX < bytes {
+                return Err(CommandError::ReplyTooLong { limit: REPLY_BYTES_MAX }.into());
+            }
+            queues.retain(|_, queue| !queue.is_empty());
+        }
+        Ok(())
+    }
+}

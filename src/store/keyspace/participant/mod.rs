@@ -1,0 +1,284 @@
+//! A group's side of transactions across partitions: it answers their messages, and keeps other batches away from their locks.
+
+mod steps;
+mod table;
+#[cfg(test)]
+mod tests;
+
+pub(super) use table::Parts;
+
+use super::Keyspace;
+use crate::commands::execute::refuse;
+use crate::commands::state::Mode;
+use crate::commands::upload;
+use crate::error::CommandError;
+use crate::routing::{FENCE, SET};
+use crate::table::format::LENGTH_MAX;
+use quorate_core::base::canary::{self, Canary};
+use quorate_core::base::level;
+use quorate_core::catalog::clients::sender_of;
+use quorate_core::limits::{BATCH_REPLIES_MAX, MIB};
+use quorate_core::machine::Replies;
+use quorate_resp::Op;
+use quorate_resp::batch::{Frame, Frames};
+use quorate_resp::coordination::{Id, LOCKED, Message, OPCODE, STUCK, Scoped, Status, Verb, locks};
+use quorate_resp::reply::{Version, Writer};
+use std::sync::Arc;
+use table::{Open, Phase};
+
+/// A committed part keeps its replies this long for a slow coordinator.
+const COMMITTED_PATIENCE_MS: u32 = 30_000;
+/// The replies of all groups to one commit, which its coordinator holds at once.
+const COMMIT_REPLIES_MAX: usize = 512 * MIB;
+/// The number under which the reply to a commit is recorded.
+const COMMIT_STEP: u32 = u32::MAX;
+
+/// Tells the node that the group has open parts, for as long as the result lives.
+pub type Announce = Arc<dyn Fn() -> Arc<()> + Send + Sync>;
+
+fn bare(status: Status) -> Vec<u8> {
+    status.reply(0, &[])
+}
+
+fn push(replies: &mut Option<&mut Replies>, reply: &[u8]) {
+    if let Some(replies) = replies {
+        replies.bytes.extend_from_slice(reply);
+        replies.ends.push(replies.bytes.len() as u32);
+    }
+}
+
+fn add_locks(frame: &Frame<'_>, out: &mut Vec<u64>) {
+    match frame.command() {
+        Some(command) => locks::of_command(command, out),
+        // A new fence would refuse a part that has been admitted.
+        None if matches!(frame.opcode, SET | FENCE) => out.push(locks::WHOLE),
+        None => {}
+    }
+}
+
+impl Keyspace {
+    /// From now on, calls `announce` whenever the group gets its first open part.
+    #[doc(hidden)]
+    pub fn announce_transactions(&mut self, announce: Announce) {
+        self.announcement = Some((announce, None));
+        self.update_announcement();
+    }
+
+    pub(super) fn update_announcement(&mut self) {
+        if let Some((announce, token)) = &mut self.announcement {
+            *token = (!self.parts.open.is_empty()).then(|| token.take().unwrap_or_else(|| announce()));
+        }
+    }
+
+    /// Runs a batch of the log or a read batch.
+    #[inline(always)]
+    pub(super) fn run_guarded(&mut self, batch: &[u8], is_entry: bool, replies: Option<&mut Replies>) {
+        if self.parts.is_empty() && batch.first() != Some(&OPCODE) {
+            self.run(batch, is_entry, replies);
+        } else {
+            self.run_beside_parts(batch, is_entry, replies);
+        }
+    }
+
+    #[inline(always)]
+    fn run(&mut self, batch: &[u8], is_entry: bool, replies: Option<&mut Replies>) {
+        match replies {
+            Some(replies) if !is_entry => self.run_reads(batch, replies),
+            _ => self.run_entry(batch, replies),
+        }
+    }
+
+    #[inline(never)]
+    fn run_beside_parts(&mut self, batch: &[u8], is_entry: bool, mut replies: Option<&mut Replies>) {
+        if self.state.level < level::METERING || batch.is_empty() || self.state.crdt.is_some() {
+            return self.run(batch, is_entry, replies);
+        }
+        if batch.first() == Some(&OPCODE) {
+            for frame in Frames::new(batch) {
+                let message =
+                    Message::decode(&frame).filter(|message| is_entry || message.verb == Verb::List);
+                let reply = message.and_then(|message| self.receive(message, replies.is_some()));
+                push(&mut replies, &reply.unwrap_or_else(|| bare(Status::Gone)));
+            }
+            if is_entry {
+                self.end_entry();
+            }
+            return self.update_announcement();
+        }
+        let (now, node, mut needed) = (self.state.now, self.sender(), Vec::new());
+        if self.parts.open.values().any(Open::holds_locks)
+            && (is_entry || !canary::on(Canary::ReadIgnoresLocks))
+        {
+            Frames::new(batch).for_each(|frame| add_locks(&frame, &mut needed));
+        }
+        let meets = |is_stuck| self.parts.held(now, is_stuck).any(|held| held.excludes(&needed));
+        if meets(false)
+            || (is_entry && self.parts.is_stopped(node) && !canary::on(Canary::BatchOvertakesLocked))
+        {
+            if is_entry {
+                self.parts.reserve(&mut self.state, node, true);
+            }
+            Frames::new(batch).for_each(|_| push(&mut replies, LOCKED));
+        } else if meets(true) {
+            self.run_unless_stuck(batch, is_entry, replies);
+        } else {
+            self.run(batch, is_entry, replies);
+        }
+    }
+
+    #[cold]
+    fn run_unless_stuck(&mut self, batch: &[u8], is_entry: bool, mut replies: Option<&mut Replies>) {
+        let (mut start, mut end) = (0, 0);
+        for command in Scoped::all(batch) {
+            let mut needed = Vec::new();
+            add_locks(&command.frame, &mut needed);
+            if self.parts.held(self.state.now, true).any(|held| held.excludes(&needed)) {
+                self.run(&batch[start..end], is_entry, replies.as_deref_mut());
+                start = end + command.bytes.len();
+                if let Some(replies) = &mut replies {
+                    (0..command.replies()).for_each(|_| refuse(replies, &CommandError::text(STUCK)));
+                }
+            }
+            end += command.bytes.len();
+        }
+        self.run(&batch[start..], is_entry, replies);
+    }
+
+    /// The node or the native client that has submitted the entry.
+    fn sender(&self) -> u8 {
+        sender_of(self.state.group, self.state.origin.node).0
+    }
+
+    /// The reply to a message. `None` stands for `Status::Gone`.
+    fn receive(&mut self, message: Message<'_>, is_answered: bool) -> Option<Vec<u8>> {
+        let (Message { verb, id, number, extra, body }, node) = (message, self.sender());
+        let phase = self.parts.open.get(&id).map(|open| open.phase);
+        // Any member could have forged the message, so such a group only finishes what an earlier protocol has begun.
+        if self.authority.is_some_and(|authority| authority.is_byzantine) && self.parts.is_empty() {
+            return matches!(verb, Verb::Resume | Verb::Release).then(|| bare(Status::Ok));
+        }
+        match verb {
+            Verb::Prepare if self.state.routing.is_frozen() => return Some(bare(Status::Stuck)),
+            Verb::Prepare => return self.prepare_part(id, number, body),
+            Verb::Inquire => return self.inquire(id),
+            Verb::List => return Some(self.list_parts()),
+            Verb::Abort if phase? < Phase::Running => self.parts.delete(&mut self.state, &id),
+            Verb::Forget if phase? == Phase::Committed => self.parts.delete(&mut self.state, &id),
+            Verb::Abort | Verb::Forget => return Some(bare(Status::Running)),
+            Verb::Resume => {
+                let must_wait = self.parts.held(self.state.now, false).next().is_some();
+                self.parts.reserve(&mut self.state, node, must_wait);
+                return Some(bare(if must_wait { Status::Wait } else { Status::Ok }));
+            }
+            Verb::Release => self.parts.release(&mut self.state, node),
+            Verb::Chunk => upload::add_to_message(&mut self.state, extra, number, body).ok()?,
+            Verb::Large => {
+                let Some(whole) = upload::take_message(&mut self.state, extra) else {
+                    return Some(Vec::from(b"_\r\n"));
+                };
+                let inner = Frames::new(&whole).next().and_then(|frame| Message::decode(&frame));
+                return match inner.filter(|inner| inner.verb != Verb::Large) {
+                    Some(inner) => self.receive(inner, is_answered),
+                    None => Some(Vec::from(b"_\r\n")),
+                };
+            }
+            _ => return self.advance_part(message, is_answered),
+        }
+        Some(bare(Status::Ok))
+    }
+
+    /// A new attempt shows that the previous one has failed, so the part may lose its locks here.
+    fn prepare_part(&mut self, id: Id, attempt: u32, encoded: &[u8]) -> Option<Vec<u8>> {
+        let mut open = match self.parts.open.get(&id) {
+            None if self.authority.is_some_and(|authority| authority.is_byzantine) => return None,
+            None => Open::create(&mut self.state, &id, encoded)?,
+            Some(open) if open.is_taken_over || Phase::Running <= open.phase || attempt <= open.attempt => {
+                return None;
+            }
+            Some(_) => self.parts.open.remove(&id)?,
+        };
+        let (mut status, mut count, mut items) =
+            (self.parts.judge(&id, &open, self.state.now), 1, Vec::new());
+        let mut out = Writer::new(&mut items, Version::Resp2);
+        out.integer(self.state.now.0 as i64);
+        let commands = table::part(&self.state, &id)
+            .filter(|_| status == Status::Ok)
+            .map_or(&[][..], |part| part.commands);
+        let atomic =
+            Scoped::all(commands).enumerate().filter(|(_, command)| command.frame.opcode == Op::Exec as u8);
+        for (index, exec) in atomic.map(|(index, exec)| (index, exec.bytes.to_vec())).collect::<Vec<_>>() {
+            let verdict = self.run_one(Mode::Check, &exec);
+            if verdict != b"+OK\r\n" {
+                out.integer(index as i64);
+                out.raw(&verdict);
+                (status, count) = (Status::Refused, count + 2);
+            }
+        }
+        open.phase = if status == Status::Ok { Phase::Locked } else { Phase::Waiting };
+        (open.attempt, open.changed) = (attempt, self.state.now);
+        self.parts.save(&mut self.state, id, open);
+        Some(status.reply(count, &items))
+    }
+
+    fn inquire(&mut self, id: Id) -> Option<Vec<u8>> {
+        let Some(open) = self.parts.open.remove(&id) else {
+            if !canary::on(Canary::PreparedAfterAbort) {
+                table::fence(&mut self.state, &id);
+            }
+            return None;
+        };
+        let status = [Status::Wait, Status::Ok, Status::Running, Status::Committed][open.phase as usize];
+        let mut items = Vec::new();
+        let mut out = Writer::new(&mut items, Version::Resp2);
+        out.integer(if open.holds_locks() { open.attempt.into() } else { 0 });
+        out.bulk(table::part(&self.state, &id).map_or(&[], |part| part.program));
+        self.parts.save(&mut self.state, id, Open { is_taken_over: true, ..open });
+        Some(status.reply(2, &items))
+    }
+
+    fn list_parts(&self) -> Vec<u8> {
+        let mut items = Vec::new();
+        let mut out = Writer::new(&mut items, Version::Resp2);
+        for (id, open) in self.parts.open.iter() {
+            let is_committed = open.phase == Phase::Committed;
+            out.bulk(id);
+            out.integer(if is_committed { -1 } else { i64::from(open.attempt) + i64::from(open.step) });
+            out.integer(if is_committed { COMMITTED_PATIENCE_MS } else { open.terms.patience_ms }.into());
+            out.bulk(&open.groups);
+        }
+        Status::Ok.reply(4 * self.parts.open.len(), &items)
+    }
+
+    /// Runs a step or the commit, unless another node has.
+    fn advance_part(&mut self, message: Message<'_>, is_answered: bool) -> Option<Vec<u8>> {
+        let (id, is_commit) = (message.id, message.verb == Verb::Commit);
+        let step = if is_commit { COMMIT_STEP } else { message.number };
+        if step <= self.parts.open.get(&id).filter(|open| open.phase != Phase::Waiting)?.step {
+            return Some(
+                table::recorded(&self.state, &id, step).map_or_else(|| bare(Status::Committed), Vec::from),
+            );
+        }
+        let mut open = self.parts.open.remove(&id)?;
+        let now = self.state.now;
+        open.began = open.frozen_time().unwrap_or(now);
+        (open.phase, open.step, open.changed, self.state.now) = (Phase::Running, step, now, open.began);
+        let (is_recorded, mut made) = (!is_commit || message.number == 1, Replies::default());
+        let reply = if is_commit {
+            let commands = table::part(&self.state, &id).map_or(Vec::new(), |part| part.commands.to_vec());
+            open.commit(&mut self.state, &id);
+            made.spent =
+                BATCH_REPLIES_MAX.saturating_sub(COMMIT_REPLIES_MAX / (open.groups.len() / 4).max(1));
+            self.run_as(Mode::Admitted, &commands, (is_recorded || is_answered).then_some(&mut made));
+            Status::Ok.reply(made.ends.len(), &made.bytes)
+        } else {
+            Status::Ok.reply(1, &self.run_step(message))
+        };
+        self.state.now = now;
+        // A commit without replies is not recorded, so a barrier's coordinator learns that another node has ended it.
+        if is_recorded && reply.len() <= LENGTH_MAX && !(is_commit && made.ends.is_empty()) {
+            table::record(&mut self.state, &id, step, &reply);
+        }
+        self.parts.save(&mut self.state, id, open);
+        Some(reply)
+    }
+}

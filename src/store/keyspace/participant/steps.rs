@@ -1,0 +1,104 @@
+//! Runs the commands and steps of a transaction that holds its locks.
+
+use super::Keyspace;
+use crate::commands::scripts::Replay;
+use crate::commands::state::{Mode, State};
+use crate::commands::{carry, search};
+use crate::error::CommandError;
+use quorate_core::base::Prng;
+use quorate_core::machine::Replies;
+use quorate_resp::batch::Frames;
+use quorate_resp::coordination::{Message, Verb, too_much_carried};
+use quorate_resp::reply::{Version, Writer};
+
+fn reply_of(write: impl FnOnce(&mut Writer<'_>)) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    write(&mut Writer::new(&mut bytes, Version::Resp2));
+    bytes
+}
+
+fn error(text: &str) -> Vec<u8> {
+    reply_of(|out| out.error(text))
+}
+
+/// Indexes charge for a key when it changes, and no command has changed these.
+fn charge_indexes(state: &mut State) {
+    if state.search.is_charged {
+        state.search.charge_changes(&mut state.table);
+    }
+}
+
+impl Keyspace {
+    pub(super) fn run_as(&mut self, mode: Mode, commands: &[u8], replies: Option<&mut Replies>) {
+        let runs = matches!(mode, Mode::Admitted | Mode::Rehearsal | Mode::Script(_));
+        let chunked = runs.then(|| carry::chunk_values(&mut self.state, commands)).flatten();
+        // Replies may be recorded, and only some replicas have run the reads that came before.
+        self.state.prng = Prng::from_seed(self.state.write_prng.next_u64());
+        self.state.mode = mode;
+        self.run_entry(chunked.as_deref().unwrap_or(commands), replies);
+        if chunked.is_some() {
+            carry::release_values(&mut self.state);
+        }
+        if !matches!(self.state.mode, Mode::Script(_)) {
+            self.state.mode = Mode::Whole;
+        }
+    }
+
+    /// The reply to a command, which may have a `SCOPE`.
+    pub(super) fn run_one(&mut self, mode: Mode, command: &[u8]) -> Vec<u8> {
+        let mut made = Replies::default();
+        self.run_as(mode, command, Some(&mut made));
+        made.bytes.drain(..made.ends.iter().nth_back(1).map_or(0, |end| *end as usize));
+        made.bytes
+    }
+
+    pub(super) fn run_step(&mut self, Message { verb, id, extra, body, .. }: Message<'_>) -> Vec<u8> {
+        search::begin_entry(&mut self.state, body);
+        match verb {
+            Verb::Check => self.run_one(Mode::Check, body),
+            Verb::Rehearse => self.run_one(Mode::Rehearsal, body),
+            Verb::LookUp => self.run_one(Mode::LookUp, body),
+            Verb::Record => self.run_one(Mode::Record(extra.into()), body),
+            Verb::Inline => {
+                let reply = self.run_one(Mode::Admitted, body);
+                carry::inline_values(&self.state, &reply).unwrap_or_else(|| error(&too_much_carried()))
+            }
+            Verb::Export => {
+                match carry::export(&self.state, Frames::new(body).flat_map(|frame| frame.args())) {
+                    Ok(keys) => reply_of(|out| out.bulk(&keys)),
+                    Err(why) => error(&why.to_string()),
+                }
+            }
+            Verb::Borrow => self.run_with(extra, body),
+            Verb::Remove => {
+                self.state.remove(extra);
+                charge_indexes(&mut self.state);
+                reply_of(|out| out.ok())
+            }
+            Verb::Script => {
+                let reply =
+                    self.run_one(Mode::Script(Box::new(Replay::new(&id, extra, self.state.now))), body);
+                match std::mem::take(&mut self.state.mode) {
+                    Mode::Script(replay) => replay.suspension().unwrap_or(reply),
+                    _ => reply,
+                }
+            }
+            _ => self.run_one(Mode::Admitted, body),
+        }
+    }
+
+    /// The borrowed keys belong to other partitions, so they replace none, and no other command can see them.
+    fn run_with(&mut self, keys: &[u8], command: &[u8]) -> Vec<u8> {
+        let is_write =
+            Frames::new(command).filter_map(|frame| frame.command()).any(|command| !command.op.is_read());
+        if is_write && self.state.memory_max != 0 && self.state.is_full_by(keys.len() as u64) {
+            return error(&CommandError::OutOfMemory.to_string());
+        }
+        let borrowed = carry::import(&mut self.state, keys);
+        charge_indexes(&mut self.state);
+        let reply = self.run_one(Mode::Admitted, command);
+        borrowed.into_iter().for_each(|key| _ = self.state.table.remove(self.state.table.place(key), key));
+        charge_indexes(&mut self.state);
+        reply
+    }
+}

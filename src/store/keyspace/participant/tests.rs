@@ -1,0 +1,66 @@
+//! One group's side of a transaction, message by message.
+
+use crate::Store;
+use crate::tests::support::{OPTIONS, apply_batch, ask, command, tick};
+use crate::tests::transactions::restore;
+use quorate_core::base::Stamp;
+use quorate_core::base::hex::from_hex;
+use quorate_resp::coordination::locks::{Locks, of_key};
+use quorate_resp::coordination::{LOCKED, Message, Part, Status, Verb};
+
+fn batch(line: &str) -> Vec<u8> {
+    let mut body = Vec::new();
+    command(&mut body, 0, &Vec::from_iter(line.split(' ').map(Vec::from)));
+    body
+}
+
+fn send(store: &mut Store, ms: u64, (id, verb, number): (u8, Verb, u32), body: &[u8]) -> Vec<u8> {
+    let message = Message { number, body, ..Message::new(verb, [id; 18]) };
+    apply_batch(store, Stamp(ms), 0, message.encode()).bytes
+}
+
+/// A part that locks one key.
+fn part(key: &str, commands: &[u8]) -> Vec<u8> {
+    let (groups, locks) =
+        (&[1, 0, 0, 0, 2, 0, 0, 0], &Locks::new(vec![of_key(key.as_bytes(), true)]).encode());
+    Part { priority: 7, patience_ms: 200, is_barrier: false, groups, locks, commands, program: &[] }.encode()
+}
+
+/// Transaction 1 has incremented `a` at 1000 ms. That key and `other` expire at 1050 ms.
+fn after_one_step() -> Store {
+    let mut store = Store::new(OPTIONS);
+    apply_batch(&mut store, Stamp(1000), 0, [batch("SET a 5 PX 50"), batch("SET other 5 PX 50")].concat());
+    send(&mut store, 1000, (1, Verb::Prepare, 1), &part("a", &[]));
+    assert_eq!(send(&mut store, 1000, (1, Verb::Run, 1), &batch("INCR a")), Status::Ok.reply(1, b":6\r\n"));
+    store
+}
+
+/// Otherwise the second `INCR` would make a counter that never expires.
+#[test]
+fn no_key_expires_between_the_steps_of_a_transaction() {
+    let mut store = after_one_step();
+    tick(&mut store, Stamp(9100));
+    assert_eq!(ask(&mut store, "EXISTS other"), ask(&mut store, "EXISTS absent"));
+    assert!(Some(Stamp(9100)) < store.next_deadline(), "the leader would log empty entries without a pause");
+    assert_eq!(send(&mut store, 9100, (1, Verb::Run, 2), &batch("INCR a")), Status::Ok.reply(1, b":7\r\n"));
+    send(&mut store, 9100, (1, Verb::Commit, 0), &[]);
+    tick(&mut store, Stamp(9101));
+    assert_eq!(store.len(), 0);
+}
+
+/// The fixture has a snapshot with each kind of record, and then the log entry that commits transaction 2. Never regenerate it.
+#[test]
+fn stored_transactions_can_be_finished() {
+    let mut lines = include_str!("transactions.hex").lines().map(|line| from_hex(line).unwrap());
+    let mut store = restore(&lines.next().unwrap());
+    assert_eq!(apply_batch(&mut store, Stamp(1100), 0, batch("SET unlocked 1")).bytes, LOCKED);
+    assert_eq!(send(&mut store, 1100, (3, Verb::Prepare, 1), &part("c", &[])), Status::Gone.reply(0, &[]));
+    for (step, reply) in [(1, b":6\r\n"), (2, b":7\r\n")] {
+        assert_eq!(
+            send(&mut store, 1100, (1, Verb::Run, step), &batch("INCR a")),
+            Status::Ok.reply(1, reply)
+        );
+    }
+    let committed = apply_batch(&mut store, Stamp(1100), 0, lines.next().unwrap());
+    assert_eq!(committed.bytes, Status::Ok.reply(1, b":9\r\n"));
+}

@@ -1,0 +1,40 @@
+//! [`Journal`]: what has changed in a table since a resize has copied it. Only the replica that copies has one.
+
+use super::collection::TREES_MAX;
+use super::{Place, audit, chunks};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How much of one tree the copy has. Invariant: it equals the first `copied` entries.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Prefix {
+    pub copied: usize,
+    pub len: usize,
+}
+
+#[derive(Default)]
+pub(crate) struct Journal {
+    /// The buckets before this one have been copied.
+    pub cursor: usize,
+    pub dirty: BTreeSet<Box<[u8]>>,
+    /// About the memory of `dirty`.
+    pub dirty_bytes: usize,
+    /// The collections with pages whose edits are sent one by one.
+    pub followed: BTreeMap<Box<[u8]>, [Prefix; TREES_MAX]>,
+}
+
+impl Journal {
+    /// The key was created or deleted.
+    #[inline(never)]
+    pub fn note_replaced(&mut self, place: Place, key: &[u8]) {
+        self.followed.remove(key);
+        self.note(place, key);
+    }
+
+    #[inline(never)]
+    pub fn note(&mut self, place: Place, key: &[u8]) {
+        let is_internal = key.starts_with(chunks::PREFIX) || audit::is_audit(key);
+        if (place.bucket as usize) < self.cursor && !is_internal && self.dirty.insert(key.into()) {
+            self.dirty_bytes += key.len() + 48;
+        }
+    }
+}
