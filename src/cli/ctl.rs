@@ -151,7 +151,7 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
         Ask::Members { what: None | Some(MembersCommand::Change(MembersAsk::List)) } => nodes.members(output),
         Ask::Members { what: Some(what) } => {
             let (config, file) = (nodes.config.as_ref(), args.config.as_deref());
-            let class = nodes.group.as_ref().map(|group| group.first.name.as_str());
+            let class = args.group.as_deref().map(str::trim);
             members::run(what, class, &nodes.addresses, (config, file), output)
         }
         Ask::Drain(what) => {
@@ -311,12 +311,10 @@ impl CtlArgs {
                         | MembersAsk::Remove(_)
                         | MembersAsk::Replace(_),
                     )),
-            } => match self
-                .group
-                .as_ref()
-                .is_some_and(|group| group.contains('/') || group.parse::<u32>().is_ok())
-            {
-                true => "all partitions of a group have the same members; pass its name alone to --group",
+            } => match self.group.as_ref().is_some_and(|group| group.parse::<u32>().is_ok()) {
+                true => {
+                    "pass the name of the group to --group, or NAME/PARTITION if it has a number of replicas"
+                }
                 false => return Ok(()),
             },
             _ => "this command applies to the whole cluster; leave out --group",

@@ -146,7 +146,7 @@ fn a_native_client_spans_partitions_and_follows_new_and_resized_classes() {
     let outside = cluster.start_client(64);
     let mut client = outside.client();
     cluster.ctl_ok("groups create --name late --protocol pbft --prefix late:");
-    for line in ["MSET {a} 1 {b} 2", "SET late:a 3", "FT.CREATE index PREFIX 1 rules: SCHEMA t TEXT"] {
+    for line in ["MSET {a} 1 {b} 2", "SET late:a 3", "FT.CREATE rules:index PREFIX 1 rules: SCHEMA t TEXT"] {
         assert_eq!(client.served(line), Reply::ok(), "{line}");
     }
     assert_eq!(client.call("HSET rules:a t tea"), Reply::Integer(1));
@@ -155,7 +155,7 @@ fn a_native_client_spans_partitions_and_follows_new_and_resized_classes() {
         cluster.ctl_ok(format!("groups resize --name {name} --partitions 3"));
     }
     assert_eq!(client.served("MGET {a} {b} late:a"), Reply::bulks(&["1", "2", "3"]));
-    assert_eq!(client.served("FT.SEARCH index tea LIMIT 0 0"), Reply::Array(vec![Reply::Integer(1)]));
+    assert_eq!(client.served("FT.SEARCH rules:index tea LIMIT 0 0"), Reply::Array(vec![Reply::Integer(1)]));
     assert_eq!(client.served("DBSIZE"), cluster.served(1, "DBSIZE"));
     cluster.ctl_ok("members remove-client --id 64");
     assert!(!client.call("DEL rules:a").is_served());

@@ -18,7 +18,7 @@ use std::time::Duration;
 const GRACE: Duration = Duration::from_secs(2);
 /// The smallest cluster that tolerates a Byzantine node.
 const BYZANTINE_NODES_MIN: usize = 4;
-const AGREED: &[&str] = &["catalog", "nodes", "operator"];
+const AGREED: &[&str] = &["catalog", "nodes", "operator", "clients"];
 
 /// The cluster to survey.
 pub struct Target<'a> {
@@ -121,10 +121,12 @@ impl Survey {
                 key_in(&node["fingerprint"])?,
             ))
         };
-        let identities: SortedMap<_, _> = listed(agreed).filter_map(identity).collect();
+        let client = |pair: &Value| Some((NodeId(pair[0].as_u64()?.try_into().ok()?), key_in(&pair[1])?));
+        let clients = agreed["clients"].as_array().into_iter().flatten().filter_map(client);
+        let others: SortedMap<_, _> = listed(agreed).filter_map(identity).chain(clients).collect();
         let cluster = Cluster {
             nodes,
-            keys: nodes.iter().filter_map(|id| Some((id, key(id)?))).chain(identities).collect(),
+            keys: nodes.iter().filter_map(|id| Some((id, key(id)?))).chain(others).collect(),
             operator: key_in(&agreed["operator"]),
             level: ranked("feature_level").unwrap_or_default(),
             memory_max: default_quota(answers, needed),

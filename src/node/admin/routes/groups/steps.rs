@@ -7,6 +7,7 @@ use quorate_core::base::level;
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::change::{Cluster, Finding, Nodes, Preparation};
 use quorate_core::crypto::SecretKey;
+use quorate_core::limits::is_native;
 use quorate_core::wire::members::MemberId;
 use quorate_runtime::config::text_file;
 use quorate_runtime::http::message::{Request, Response};
@@ -52,6 +53,11 @@ pub(super) async fn read(access: &GroupAccess) -> Answer {
                 "fingerprint": listed(quorate_core::crypto::hybrid::identity_slot(position)) })
     };
     answer["nodes"] = ids.iter().map(node).collect();
+    let clients =
+        Vec::from_iter(keys.iter().filter(|(id, _)| is_native(*id)).map(|(id, key)| (id.0, key.to_string())));
+    if !clients.is_empty() {
+        answer["clients"] = json!(clients);
+    }
     answer["witnesses"] = access.witnesses().iter().map(|node| node.0).collect();
     answer["operator"] = json!(operator.map(|key| key.to_string()));
     answer["feature_level"] = json!(level);

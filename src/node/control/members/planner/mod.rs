@@ -233,6 +233,11 @@ fn check_class(catalog: &Catalog, name: &str, options: &Options) -> Result<(), F
             "the f of the group {name:?} follows from its regions; leave out --f"
         )));
     }
+    if name.contains('/') && catalog.active_named(name).is_none() {
+        return Err(Failure::usage(
+            "all partitions of this group have the same members; pass its name alone to --group",
+        ));
+    }
     if catalog.named(name).is_some_and(|class| catalog.is_spread(class)) {
         return Err(Failure::usage(format!(
             "the partitions of {name:?} have different members; name one, like --group {name}/0, or run `quorate ctl groups rebalance`"
