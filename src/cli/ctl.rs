@@ -104,6 +104,11 @@ enum Ask {
         #[command(subcommand)]
         what: Option<groups::adapt::AdaptAsk>,
     },
+    /// Turn on zero trust, and sign the users, client rules and healing mode of such a cluster
+    Trust {
+        #[command(subcommand)]
+        what: Option<groups::trust::TrustAsk>,
+    },
     /// List or verify the audit trail of anomalies, actions, outcomes and administrative commands
     Audit {
         #[command(subcommand)]
@@ -165,6 +170,9 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
         }
         Ask::Adapt { what } => {
             groups::adapt::run(what.as_ref(), &nodes.target(args), |file| nodes.token(file), output)
+        }
+        Ask::Trust { what } => {
+            groups::trust::run(what.as_ref(), &nodes.target(args), |file| nodes.token(file), output)
         }
         Ask::Keys { what } => members::change_keys(
             what,
@@ -237,7 +245,7 @@ impl Nodes {
             let message = "no nodes to query; pass --endpoints HOST:PORT or --config FILE";
             return Err(Failure::usage(message));
         }
-        let token_file = config.as_ref().map(|config| config.admin.token_file.clone());
+        let token_file = config.as_ref().map(crate::files::token_file);
         let group = args.group.as_ref().map(|typed| ChosenGroup::find(&addresses, typed)).transpose()?;
         Ok(Nodes { addresses, token_file, config, group })
     }

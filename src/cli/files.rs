@@ -2,6 +2,7 @@
 
 use crate::exit::Failure;
 use quorate_core::base::NodeId;
+use quorate_runtime::config::Resolved;
 use quorate_runtime::fs as durable;
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
@@ -37,4 +38,18 @@ pub struct NodeLayout {
     pub peer: String,
     /// The address of the admin endpoint.
     pub admin: String,
+}
+
+pub(crate) const OPERATOR_TOKEN: &str = "operator.token";
+
+/// Where the operator of a zero-trust cluster keeps its token.
+pub(crate) fn operator_token_file(config: &Resolved) -> PathBuf {
+    config.admin.token_file.with_file_name(OPERATOR_TOKEN)
+}
+
+/// The token that commands use by default: the operator's, if it is there.
+pub(crate) fn token_file(config: &Resolved) -> PathBuf {
+    Some(operator_token_file(config))
+        .filter(|file| file.exists())
+        .unwrap_or_else(|| config.admin.token_file.clone())
 }

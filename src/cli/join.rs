@@ -16,9 +16,10 @@ use quorate_core::protocol::Capabilities;
 use quorate_core::wire::members::MemberId;
 use quorate_node::control::members::blocking::write_charter;
 use quorate_node::control::members::nodes::Nodes;
+use quorate_node::groups::token_key;
 use quorate_node::identity::members::{has_learners, plan};
 use quorate_runtime::config::{self, Layers, ProtocolKind, Resolved};
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::token::{Token, key_in};
 use quorate_runtime::io::entropy::random_bytes;
 use quorate_runtime::log::{Identity, superblock};
 use serde_json::json;
@@ -211,6 +212,13 @@ impl Newcomer {
         let identity = Identity { cluster: self.group.cluster.id.0, node: self.node.id };
         superblock::create(&self.node.data_dir(), identity, self.group.cluster.shards.into())
             .map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
+        if let Some(key) =
+            Token::read(&crate::files::operator_token_file(&self.group)).ok().as_ref().and_then(key_in)
+        {
+            let data = self.node.data_dir();
+            token_key::write(&data, key.public())
+                .map_err(|error| Failure::io(&data, "write to it", &error))?;
+        }
         write_new(&self.node.config, &text, 0o644)?;
         Ok(self.node)
     }
@@ -263,6 +271,7 @@ impl Newcomer {
         if let Some(operator) = &cluster.operator {
             text += &format!("operator = \"{operator}\"\n");
         }
+        text.extend(cluster.regions.token_key().map(|key| format!("zero_trust = \"{key}\"\n")));
         text += &config::dealings::to_toml(&cluster.dealings);
         text += &Topology::of(cluster).to_toml();
         for member in &cluster.members {
@@ -303,7 +312,7 @@ mod tests {
     fn a_newcomer_agrees_with_the_first_members_and_names_itself_apart() {
         let scratch = Scratch::new("join");
         let groups = vec![topology::definition("chat:raft:chat:").unwrap()];
-        let topology = Topology { regions: None, groups, partitions: None, replicas: None, shards: Some(2) };
+        let topology = Topology { groups, shards: Some(2), ..Topology::default() };
         let first = init::create_with(&args(scratch.path(), "pbft", None), &topology).unwrap();
         let text = std::fs::read_to_string(&first.nodes[0].config).unwrap();
         let tuned =

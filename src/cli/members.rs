@@ -197,7 +197,7 @@ fn member_id(text: &str) -> Result<MemberId, String> {
 
 impl HowArgs {
     fn token(&self, config: &Resolved) -> Result<Token, Failure> {
-        let file = self.token_file.as_ref().unwrap_or(&config.admin.token_file);
+        let file = &self.token_file.clone().unwrap_or_else(|| crate::files::token_file(config));
         Token::read(file).map_err(|error| Failure::new(Exit::Io, error.to_string()))
     }
     /// `config` is the path of the configuration.

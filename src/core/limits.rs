@@ -20,7 +20,7 @@ pub fn is_client(node: NodeId) -> bool {
     (NODES_MAX + 1..=NODES_MAX + CLIENTS_MAX).contains(&usize::from(node.0 % 128)) && node.0 != u8::MAX
 }
 /// Whether this names a native client in a group other than group 1, where the lower ids of clients stand for nodes.
-pub(crate) fn is_native(id: NodeId) -> bool {
+pub fn is_native(id: NodeId) -> bool {
     2 * NODES_MAX < usize::from(id.0) && is_client(id)
 }
 /// Native clients of a cluster. Their ids follow those of the members.

@@ -74,6 +74,7 @@ pub use agents::take::{Take, TakePorts};
 pub use batching::gather::Lingering;
 pub use batching::reply_size::Extent;
 pub use options::Options;
+pub use session::acl::commands::acl_change;
 pub use shared::fronts::Fronts;
 pub use shared::hub::{Hub, Source};
 pub use shared::users::{UserSource, Users};

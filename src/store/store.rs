@@ -8,6 +8,7 @@ use crate::table::extents::Extent;
 use bytes::Bytes;
 use quorate_core::base::bounds::Bounds;
 use quorate_core::base::{Digest, GroupId, NodeSet, Origin, Slot, Stamp};
+use quorate_core::catalog::policy::Writers;
 use quorate_core::catalog::{Catalog, Class};
 use quorate_core::machine::{Admission, Applier, Digestible, Replies, Restoring, Sessions, StateMachine};
 use quorate_core::wire::Entry;
@@ -43,6 +44,19 @@ impl Store {
     pub fn of_class(mut self, genesis: &Catalog, class: &Class) -> Store {
         assert_eq!(self.applied(), Slot::ZERO, "no entry has been applied");
         self.0.machine_mut().join_class(genesis, class);
+        self
+    }
+    /// The empty store of a group that is created in a zero-trust cluster. Its replicas may start from different versions of the catalog,
+    /// so it takes no writes until it has one in its log.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn closed(mut self) -> Store {
+        self.0
+            .machine_mut()
+            .state
+            .routing
+            .writers
+            .get_or_insert(Box::new(Writers { is_closed: true, ..Writers::default() }));
         self
     }
     /// The empty store of an eventual group that belongs to no class. It passes the packets for its core to `packets`.

@@ -174,6 +174,7 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::BackupOfOneReplica, room!(operations::backups_during_a_partition)),
     (Canary::ChangeBeforeCheck, room!(operations::unfit_removals)),
     (Canary::BackupWithoutBarrier, room!(operations::backups_during_transfers)),
+    (Canary::ForwardedWriteTrusted, room!(operations::zero_trust)),
     (Canary::ResizeSkipsLastRound, room!(operations::resizes_during_transfers)),
     (Canary::ResizeWithoutFreeze, room!(operations::resizes_during_transfers)),
 ];

@@ -69,3 +69,4 @@ mod types;
 mod upgrade;
 mod users;
 mod verify;
+mod zero_trust;

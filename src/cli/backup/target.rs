@@ -130,6 +130,7 @@ impl<'a> Target<'a> {
             groups,
             partitions: Some(default_class.partitions),
             replicas: None,
+            token_key: None,
             shards: Some(args.shards.unwrap_or(manifest.shards)),
         };
         init::check(&init, &topology)?;

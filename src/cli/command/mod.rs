@@ -51,6 +51,9 @@ enum Command {
         /// With --join: the region of the new node, in a cluster with regions
         #[arg(long, value_name = "NAME", requires = "join", value_parser = quorate_runtime::config::regions::name)]
         region: Option<String>,
+        /// Let no node change a Byzantine-tolerant group: only native clients write to it. Creates at least one
+        #[arg(long, conflicts_with = "join")]
+        zero_trust: bool,
     },
     /// Create a new cluster from a backup
     Restore(backup::restore::RestoreArgs),
@@ -151,18 +154,20 @@ impl Cli {
 
     fn run(&self) -> Result<(), Failure> {
         match &self.command {
-            Command::Init { args, topology, region } => match (&args.join, &topology.regions) {
-                (Some(of), _) => join::run_in(region.as_deref(), &self.typed, args, of, self.output),
-                (None, Some(regions)) => {
-                    let args =
-                        regions.with_all_nodes(args, self.typed.contains(&"nodes").then_some(args.nodes))?;
-                    init::run_with(&args, topology, self.output)
+            Command::Init { args, topology, region, zero_trust } => {
+                let (args, topology) = &init::with_trust(args, topology, *zero_trust);
+                match (&args.join, &topology.regions) {
+                    (Some(of), _) => join::run_in(region.as_deref(), &self.typed, args, of, self.output),
+                    (None, Some(regions)) => {
+                        let args = regions
+                            .with_all_nodes(args, self.typed.contains(&"nodes").then_some(args.nodes))?;
+                        init::run_with(&args, topology, self.output)
+                    }
+                    _ if self.typed.contains(&"nodes") => init::hosts::check_count(args)
+                        .and_then(|()| init::run_with(args, topology, self.output)),
+                    _ => init::run_with(args, topology, self.output),
                 }
-                _ if self.typed.contains(&"nodes") => {
-                    init::hosts::check_count(args).and_then(|()| init::run_with(args, topology, self.output))
-                }
-                _ => init::run_with(args, topology, self.output),
-            },
+            }
             Command::Restore(args) => backup::restore::run(args, self.output),
             Command::ForceNewCluster(args) => backup::force::run(args, self.output),
             Command::Keygen(args) => keygen::run(args, self.output),

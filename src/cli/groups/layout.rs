@@ -5,6 +5,7 @@ use crate::exit::Failure;
 use crate::members::report::{print_plan, with_warnings};
 use crate::output::Output;
 use clap::Args;
+use quorate_core::wire::members::MemberId;
 use quorate_node::control::members::Request;
 use quorate_runtime::config::groups;
 use quorate_runtime::http::token::Token;
@@ -22,16 +23,19 @@ pub(crate) struct ResizeArgs {
     /// Keep each partition on this many nodes, or on `all` [default: as it is]
     #[arg(long, value_name = "R", value_parser = replicas)]
     replicas: Option<u8>,
+    /// With zero trust: the nodes that may copy the keys of a Byzantine-tolerant group, comma-separated
+    #[arg(long, value_name = "IDS", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..))]
+    trust_nodes: Vec<u32>,
     #[command(flatten)]
     pub(super) how: HowArgs,
 }
 
-/// The arguments of `quorate ctl groups rebalance`, which `resize` has too.
+/// The arguments of `quorate ctl groups rebalance`, which `resize` and `ctl trust` have too.
 #[derive(Args, Debug)]
 pub(crate) struct HowArgs {
     /// Print the steps; change nothing
     #[arg(long)]
-    dry_run: bool,
+    pub(super) dry_run: bool,
     #[command(flatten)]
     pub(super) access: AccessArgs,
 }
@@ -42,7 +46,13 @@ fn replicas(text: &str) -> Result<u8, String> {
 
 impl ResizeArgs {
     pub(super) fn request(&self) -> Request {
-        Request::Resize { name: self.name.clone(), partitions: self.partitions, replicas: self.replicas }
+        let trusted = self.trust_nodes.iter().copied().filter_map(MemberId::new).collect();
+        Request::Resize {
+            name: self.name.clone(),
+            partitions: self.partitions,
+            replicas: self.replicas,
+            trusted,
+        }
     }
 }
 

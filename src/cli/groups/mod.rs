@@ -1,6 +1,7 @@
 //! `quorate ctl groups`: lists, creates and drops groups, and changes their protocols, quotas and partitions.
 //!
 //! - `adapt` is `quorate ctl adapt`, which prepares switches.
+//! - `trust` is `quorate ctl trust`.
 //! - `list` merges the nodes' reports.
 //! - `change` drives a change step by step and signs each version, because no node has the operator's key.
 
@@ -10,6 +11,7 @@ mod layout;
 mod list;
 mod quota;
 mod switch;
+pub(super) mod trust;
 
 use super::exit::Failure;
 use super::output::Output;

@@ -9,7 +9,7 @@ pub(crate) mod topology;
 use super::exit::{Exit, Failure};
 use super::output::{Output, columns};
 use super::tls::Security;
-use crate::files::{NodeLayout, make_dir, sync_dir, write_new};
+use crate::files::{NodeLayout, OPERATOR_TOKEN, make_dir, sync_dir, write_new};
 use clap::Args;
 use quorate_core::base::NodeId;
 use quorate_core::base::hex::to_hex;
@@ -18,7 +18,7 @@ use quorate_core::crypto::{ClusterId, SecretKey, SigningKey};
 use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
 use quorate_core::protocol::Capabilities;
 use quorate_runtime::config::{self, ProtocolKind, units};
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::token::{self, Token};
 use quorate_runtime::io::entropy::{Entropy, SystemEntropy, random_bytes};
 use quorate_runtime::log::{Identity, superblock};
 use serde_json::json;
@@ -128,6 +128,15 @@ pub(super) fn run_with(args: &InitArgs, topology: &Topology, output: Output) -> 
         },
     );
     Ok(())
+}
+
+/// The arguments with what `--zero-trust` implies.
+pub(super) fn with_trust(args: &InitArgs, topology: &Topology, zero_trust: bool) -> (InitArgs, Topology) {
+    let token_key = zero_trust.then(|| SigningKey::from_entropy(random_bytes()));
+    (
+        InitArgs { clients: args.clients.max(zero_trust.into()), ..args.clone() },
+        Topology { token_key, ..topology.clone() },
+    )
 }
 
 /// Writes a whole cluster. Fails before the first write when anything is in the way.
@@ -331,7 +340,13 @@ impl Plan {
     /// What a node will be told when it starts, the operator is told now.
     fn check(&self) -> Result<(), Failure> {
         for place in 0..self.layout.nodes.len() {
-            self.layers(place)?.resolve().map_err(Topology::blame)?;
+            let config = self.layers(place)?.resolve().map_err(Topology::blame)?;
+            if self.topology.token_key.is_some() && !config.catalog().has_byzantine_group() {
+                let names = ProtocolKind::names_with(Capabilities::is_byzantine);
+                return Err(Failure::usage(format!(
+                    "--zero-trust needs a Byzantine-tolerant group; choose {names} with --protocol or --group"
+                )));
+            }
         }
         Ok(())
     }
@@ -350,7 +365,14 @@ impl Plan {
         let files = files.chain(self.layout.clients.iter().map(|client| client.key_file.clone()));
         let files = files.chain(self.layout.operator_file.clone().filter(|_| self.is_operator_new));
         let files = files.chain(self.security.files(&self.layout.dir, &self.layout.nodes));
-        match files.chain([self.layout.token_file.clone(), self.password_file()]).find(|f| f.exists()) {
+        match files
+            .chain([
+                self.layout.token_file.clone(),
+                self.layout.dir.join(OPERATOR_TOKEN),
+                self.password_file(),
+            ])
+            .find(|f| f.exists())
+        {
             None => Ok(()),
             Some(file) => Err(Failure::usage(format!(
                 "{} exists, and init never overwrites keys or data; choose another --dir or remove it",
@@ -364,7 +386,12 @@ impl Plan {
         let mut entropy = SystemEntropy;
         let mut random = [0; 32];
         entropy.fill(&mut random);
+        let for_operator = |shared: Token| match &self.topology.token_key {
+            Some(key) => token::write(&self.layout.dir.join(OPERATOR_TOKEN), token::with_key(&shared, key)),
+            None => Ok(shared),
+        };
         Token::create(&self.layout.token_file, random)
+            .and_then(for_operator)
             .map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
         if !self.together {
             entropy.fill(&mut random);
@@ -426,6 +453,9 @@ impl Plan {
         text += &format!("initial_level = {}\n", quorate_core::base::level::NEWEST);
         text += self.security.cluster_toml();
         text += &format!("operator = \"{}\"\n", self.operator.public());
+        text.extend(
+            self.topology.token_key.as_ref().map(|key| format!("zero_trust = \"{}\"\n", key.public())),
+        );
         text += &config::dealings::to_toml(&self.dealings);
         text += &self.topology.to_toml();
         for (member, key) in self.layout.nodes.iter().zip(&self.keys) {

@@ -8,6 +8,7 @@ use quorate_core::base::{NodeId, NodeSet};
 use quorate_core::catalog::regions::Regions;
 use quorate_core::catalog::sets::{check_replicas, spread};
 use quorate_core::catalog::{Catalog, Class, DEFAULT_CLASS, Definition};
+use quorate_core::crypto::SigningKey;
 use quorate_core::limits::NODES_MAX;
 use quorate_core::protocol::ProtocolKind;
 use quorate_runtime::config::cluster::SHARDS_MAX;
@@ -33,6 +34,9 @@ pub(crate) struct Topology {
     /// Regions of --nodes nodes each [default: 3], as a count or as names like eu,us,ap; each gets a group for the keys that begin with its name and a colon, and four or more share a hierarchical one for global:
     #[arg(long, value_name = "R", value_parser = regions::parse)]
     pub regions: Option<RegionNames>,
+    /// The key of the operator's token, in a zero-trust cluster.
+    #[arg(skip)]
+    pub token_key: Option<SigningKey>,
 }
 
 impl Topology {
@@ -44,6 +48,7 @@ impl Topology {
             replicas: None,
             shards: Some(cluster.initial_shards()),
             regions: RegionNames::of(&cluster.regions),
+            token_key: None,
         }
     }
 
@@ -140,7 +145,7 @@ pub(crate) fn definition(text: &str) -> Result<Definition, String> {
     Ok(Definition::new(name.trim(), groups::protocol(protocol).map_err(|why| why.to_string())?, prefix))
 }
 
-/// A table of the classes and a line on the shards, each after an empty line. Empty for one group on one shard.
+/// A table of the classes and lines on trust and on the shards, each after an empty line, as far as they apply.
 pub(crate) fn to_text(catalog: &Catalog, shards: u8) -> String {
     let mut text = String::new();
     for region in catalog.regions.names() {
@@ -172,6 +177,7 @@ pub(crate) fn to_text(catalog: &Catalog, shards: u8) -> String {
         text += "\n";
         text += &columns(&std::iter::once(head).chain(catalog.active().map(row)).collect::<Vec<_>>());
     }
+    text += trust_line(catalog);
     if 1 < shards {
         text += &format!("\nEach node runs {shards} shards.\n");
     }
@@ -188,8 +194,22 @@ pub(crate) fn add_to_json(object: &mut Value, catalog: &Catalog, shards: u8) {
     };
     let region = |name| json!({"name": name, "nodes": catalog.regions.nodes(name).iter().map(|id| id.0).collect::<Vec<_>>()});
     object["regions"] = catalog.regions.names().into_iter().map(region).collect();
+    object["zero_trust"] = json!(catalog.policy().is_some());
     object["shards"] = json!(shards);
     object["groups"] = catalog.active().map(group).collect();
+}
+
+/// Says whether a cluster with Byzantine-tolerant groups trusts its nodes.
+fn trust_line(catalog: &Catalog) -> &'static str {
+    match catalog.policy() {
+        Some(_) => {
+            "\nZero trust is on: only native clients write to Byzantine-tolerant groups. Keep operator.token and client-*.key off the nodes.\n"
+        }
+        None if catalog.has_byzantine_group() => {
+            "\nZero trust is off: any one node can write all keys and change users. See `init --zero-trust` or `ctl trust enable`.\n"
+        }
+        None => "",
+    }
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ mod dealings;
 pub mod moves;
 pub mod operation;
 mod placement;
+pub mod policy;
 pub mod quotas;
 pub mod regions;
 pub mod resize;
@@ -341,6 +342,9 @@ impl Catalog {
                 .shards
                 .strip_prefix(&earlier.sections().shards[..])
                 .is_some_and(|new| new.iter().all(|(first, _)| unused <= *first))
+            && earlier
+                .policy()
+                .is_none_or(|old| self.policy().is_some_and(|new| new.first_group == old.first_group))
             && first.protocol == first_before.protocol
             && (!self.is_owner(first) || earlier.is_owner(first_before))
             && (first.partitions == first_before.partitions || first.partitions == 1 && !self.is_owner(first))
@@ -351,7 +355,9 @@ impl Catalog {
     /// change does, so that no node can take keys from that class or fork the catalog.
     pub fn needs_signature(&self, next: &Catalog) -> bool {
         let is_byzantine = |class: &Class| class.protocol.capabilities().is_byzantine();
-        self.signature.is_some() || self.classes.iter().chain(&next.classes).any(is_byzantine)
+        self.signature.is_some()
+            || next.policy().is_some()
+            || self.classes.iter().chain(&next.classes).any(is_byzantine)
     }
 }
 

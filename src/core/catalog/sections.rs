@@ -7,9 +7,11 @@
 //! tag 3     see `Rotations::encode`
 //! tag 4     resize
 //! tag 5     count u8 · (first group u32 · shards u8)...
+//! tag 6     policy
 //! ```
 
 use super::operation::{OPERATIONS_MAX, Operation};
+use super::policy::Policy;
 use super::resize::Resize;
 use super::rotations::Rotations;
 use super::{Catalog, quotas};
@@ -24,6 +26,7 @@ const QUOTAS: u8 = 2;
 const ROTATIONS: u8 = 3;
 const RESIZE: u8 = 4;
 const SHARDS: u8 = 5;
+const POLICY: u8 = 6;
 
 /// The optional parts of a catalog.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -39,6 +42,8 @@ pub struct Sections {
     pub resize: Option<Resize>,
     /// Each rise in the number of shards, with the first group that it applies to.
     pub shards: Vec<(GroupId, u8)>,
+    /// Present in a zero-trust cluster.
+    pub policy: Option<Box<Policy>>,
 }
 
 impl Catalog {
@@ -76,6 +81,10 @@ impl Sections {
                 .iter()
                 .for_each(|(first, count)| out.extend(first.0.to_le_bytes().into_iter().chain([*count])));
         }
+        if let Some(policy) = &self.policy {
+            out.push(POLICY);
+            policy.put(out);
+        }
         out.push(END);
     }
 
@@ -93,6 +102,7 @@ impl Sections {
                 [QUOTAS] => sections.quotas = quotas::take(bytes)?,
                 [ROTATIONS] => sections.rotations = Rotations::take(bytes)?,
                 [RESIZE] => sections.resize = Some(Resize::take(bytes)?),
+                [POLICY] => sections.policy = Some(Box::new(Policy::take(bytes)?)),
                 [SHARDS] => {
                     for _ in 0..array::<1>(bytes)?[0] {
                         let (first, least) = (

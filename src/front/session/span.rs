@@ -16,7 +16,9 @@ use crate::replies::scan::{self, Step};
 use crate::shared::routes::Routes;
 use quorate_core::base::{GROUP_ONE, GroupId, Prng};
 use quorate_core::catalog::{Class, ClassState};
+use quorate_core::limits::is_client;
 use quorate_resp::Op;
+use quorate_resp::acl::{UNSIGNED, client_refusal, client_user};
 use quorate_resp::command::Command;
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -124,6 +126,28 @@ pub(crate) fn needs_every_group(op: Op, args: Args) -> bool {
     }
 }
 
+/// The error with which zero trust would stop a flush, after it has emptied the other classes.
+fn refused_flush(desk: &Desk, routes: &Routes, (command, op): (&Command, Op), args: Args) -> Option<String> {
+    let catalog = routes.router.catalog();
+    let policy = catalog
+        .policy()
+        .filter(|_| !op.is_read() && needs_every_group(op, args) && catalog.has_byzantine_group())?;
+    if !is_client(desk.view.node) {
+        return Some(UNSIGNED.into());
+    }
+    let user = client_user(desk.view.node, policy.writers.rules.get(&desk.view.node)?);
+    user.check(command, args.from(1)).err().map(|denial| client_refusal(&user, &denial))
+}
+
+/// With zero trust, a script that is loaded at a node is meant for the crash-tolerant classes, if there are any.
+fn skips_scripts(desk: &Desk, routes: &Routes, group: GroupId) -> bool {
+    let is_open =
+        |class: &Class| class.state == ClassState::Active && !class.protocol.capabilities().is_byzantine();
+    routes.router.catalog().is_guarded(group)
+        && !is_client(desk.view.node)
+        && routes.router.classes().iter().any(is_open)
+}
+
 /// The keys of `group`, which come first.
 fn keys_of(keys: &[(GroupId, u32)], group: GroupId) -> &[(GroupId, u32)] {
     &keys[..keys.partition_point(|(other, _)| *other == group)]
@@ -163,6 +187,9 @@ impl Session {
             return Taken::Not(Stop::Waiting);
         }
         let routes = desk.groups.routes().expect("only routes name several groups").clone();
+        if let Some(error) = refused_flush(desk, &routes, (command, op), args) {
+            return self.refuse(desk, command, &error);
+        }
         let work = Work::new(&routes, op, args, &mut desk.random);
         desk.flush_replies();
         desk.plans.push(Plan::Span(SpanPlan::begin(op, needs_every_group(op, args))));
@@ -229,6 +256,9 @@ impl Session {
                 (Some(group), _) if desk.is_down(group) && !needs_every_group(span.op, args) => {
                     span.work.advance(group);
                     span.has_skipped = true;
+                }
+                (Some(group), _) if span.op == Op::Script && skips_scripts(desk, routes, group) => {
+                    span.work.advance(group)
                 }
                 (Some(group), _) if routes.groups.contains_key(&group) => {
                     self.submit_part(desk, span, group, args, burst)?;

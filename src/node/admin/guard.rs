@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::sync::env;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::http::message::{Request, Response};
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::token::{Token, is_signed_for};
 use quorate_runtime::tls::{Credentials, TlsError};
 use serde_json::json;
 
@@ -63,10 +63,19 @@ impl Guard {
 
     /// The handler of a request that has the right of its route.
     pub(super) fn admit(&self, context: &Context, request: &Request) -> Result<Handler, Response> {
+        let is_operator = shows_operator_token(context, request);
+        if is_operator == Some(true) {
+            return Ok(table::find(request)?.handler);
+        }
         self.check(request)?;
         let route = table::find(request)?;
-        if route.right == Right::Admin {
+        if matches!(route.right, Right::Peer | Right::Admin) {
             check_admin_token(context, request)?;
+        }
+        if route.right == Right::Admin && is_operator.is_some() {
+            let why = "in a zero-trust cluster this needs the file operator.token, and the admin address that the node's configuration lists; \
+                       pass --token-file, or see `quorate ctl trust token`\n";
+            return Err(Response::text(403, why));
         }
         Ok(route.handler)
     }
@@ -103,4 +112,17 @@ pub(super) fn check_admin_token(context: &Context, request: &Request) -> Result<
             Err(Response::text(401, "send the token that `quorate init` wrote as: Authorization: Bearer\n"))
         }
     }
+}
+
+/// `None` unless the cluster is a zero-trust one.
+pub(super) fn shows_operator_token(context: &Context, request: &Request) -> Option<bool> {
+    let directory = &context.probe.groups()?.directory;
+    let (key, address) = (directory.token_key()?, directory.config().own_member().admin.as_ref());
+    Some(
+        request
+            .bearer
+            .as_ref()
+            .zip(address)
+            .is_some_and(|(bearer, address)| is_signed_for(bearer, key, address)),
+    )
 }

@@ -1,6 +1,6 @@
 //! The HTTP server: connections on glommio, a bounded number of them, each with bounded memory and bounded patience.
 
-use super::guard::{Guard, check_admin_token};
+use super::guard::{Guard, check_admin_token, shows_operator_token};
 use super::routes::backup::Captured;
 use super::routes::table::Handler;
 use crate::context::Context;
@@ -237,7 +237,8 @@ async fn converse(stream: &mut dyn Stream, place: &Place, limits: Limits) -> io:
                 return refuse(stream, &Response::text(why.status(), format!("{why}\n")), limits).await;
             }
         };
-        let is_admin = check_admin_token(context, &request).is_ok();
+        let is_admin = check_admin_token(context, &request).is_ok()
+            || shows_operator_token(context, &request) == Some(true);
         if is_admin || guard.knows(&request) {
             strangers.borrow_mut().remove(place.id);
         }

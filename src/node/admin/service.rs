@@ -233,6 +233,10 @@ async fn watch(context: Rc<Context>, keepers: Vec<KeeperBell>, events: EventSink
     let mut known = Vec::new();
     loop {
         env::sleep(WATCH_PAUSE).await;
+        if let Some(access) = context.probe.groups() {
+            // A full disk is reported elsewhere, and the next round tries again.
+            let _ = access.directory.store_token_key().await;
+        }
         let stalled = context.status.stalled();
         for (core, still) in &stalled {
             if !known.contains(core) {

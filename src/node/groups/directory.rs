@@ -96,6 +96,7 @@ struct Shared {
     detection: Detection,
     tracker: OnceLock<Arc<Tracker>>,
     copies: Mutex<BTreeMap<GroupId, Copying>>,
+    token_file: Mutex<Option<Option<VerifyingKey>>>,
 }
 
 impl Directory {
@@ -124,6 +125,7 @@ impl Directory {
             detection,
             tracker: OnceLock::new(),
             copies: Mutex::default(),
+            token_file: Mutex::default(),
         };
         Directory(Arc::new(shared))
     }
@@ -166,6 +168,10 @@ impl Directory {
     /// The groups that this node copies for a resize.
     pub(crate) fn copies(&self) -> &Mutex<BTreeMap<GroupId, Copying>> {
         &self.0.copies
+    }
+    /// What the file `token-key` holds, once it has been read.
+    pub(super) fn token_file(&self) -> &Mutex<Option<Option<VerifyingKey>>> {
+        &self.0.token_file
     }
     /// The newest groups. Takes a lock.
     pub fn latest(&self) -> Arc<Groups> {
@@ -300,6 +306,7 @@ fn build(
         |(_, routes)| routes.fronts.clone(),
     );
     fronts.transactions().scatter.get_or_init(|| quorate_store::scatter);
+    fronts.users().follow(&catalog);
     let (mut all, mut views) = (BTreeMap::new(), BTreeMap::new());
     for class in catalog.active() {
         let (class, placement) = (Arc::new(class.clone()), catalog.placement(class));
@@ -340,6 +347,7 @@ fn build(
                     );
                     group.store.activity = fronts.activity.clone();
                     group.regions = layout(&class, &catalog.regions);
+                    group.starts_closed = catalog.policy().is_some_and(|policy| policy.first_group <= id);
                     group.store.users = Some(fronts.users().clone());
                     complete(group)
                 }

@@ -69,6 +69,8 @@ pub struct Group {
     pub(crate) quota: Option<Quota>,
     /// The version of the quota that its state has.
     pub(crate) applied_quota: Number,
+    /// Whether it was created in a zero-trust cluster.
+    pub(super) starts_closed: bool,
     config: Arc<Resolved>,
     sizes: Sizes,
 }
@@ -133,6 +135,7 @@ impl Group {
             previous: None,
             handover,
             regions: Vec::new(),
+            starts_closed: false,
             quota: None,
             applied_quota: kept.map(|group| group.applied_quota.clone()).unwrap_or_default(),
             config,
@@ -252,8 +255,15 @@ impl Group {
         };
         let store = Store::new(self.store_options()).starting_at(self.class.level, voters);
         let Class { first_group, partitions, .. } = *self.whole;
-        store
-            .of_class(&self.config.catalog(), &Class { first_group, partitions, ..Class::clone(&self.class) })
+        let store = store.of_class(
+            &self.config.catalog(),
+            &Class { first_group, partitions, ..Class::clone(&self.class) },
+        );
+        if self.starts_closed && !self.class.protocol.capabilities().is_eventual() {
+            store.closed()
+        } else {
+            store
+        }
     }
 
     /// The settings of its protocol.

@@ -14,6 +14,7 @@ mod per_class;
 pub(crate) mod permit;
 mod replicas;
 pub mod status;
+pub mod token_key;
 pub mod triggers;
 
 pub use directory::{Directory, Groups, Rejection};

@@ -144,6 +144,7 @@ impl GroupRouter {
         let news = self.discovery.directory.news(&mut self.groups.1);
         if let Some(groups) = &news {
             self.groups.0 = groups.clone();
+            self.ports.routes.latest().fronts.users().follow(&groups.catalog);
             for shard in &mut self.shards {
                 shard.remotes.follow(self.now, groups, &self.keys, &mut self.effects);
             }
@@ -152,7 +153,9 @@ impl GroupRouter {
         if self.reaches_all && news.is_none() || !self.is_current || !self.discovery.has_level() {
             return;
         }
-        if let Some(class) = self.groups.0.catalog.class_without(&self.me).filter(|_| !self.reaches_all) {
+        // With zero trust, a crash-tolerant group 1 must never answer for the keys of another class.
+        let may_confine = !self.reaches_all && self.groups.0.catalog.policy().is_none();
+        if let Some(class) = self.groups.0.catalog.class_without(&self.me).filter(|_| may_confine) {
             let warning = format!(
                 "this client reaches only group 1, because the class {class:?} does not list its key; \
                  run `quorate ctl members add-client --id {}` with its key file",

@@ -15,6 +15,7 @@ pub(super) fn first_only(catalog: &Catalog, facts: &Facts) -> Routes {
     let class = Class { partitions: 1, ..catalog.default_class().clone() };
     let (router, fronts) =
         (Router::new(Arc::new(Catalog::genesis(catalog.cluster, class, &[]))), Fronts::new(1));
+    fronts.users().follow(catalog);
     fronts.transactions().scatter.get_or_init(|| quorate_store::scatter);
     Routes { router, shards: 1, fronts, groups: [(GROUP_ONE, Arc::new(first))].into() }
 }

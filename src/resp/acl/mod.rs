@@ -3,6 +3,7 @@
 //! ```text
 //! SETACL   ["user"] [name] [rule]...  |  ["group"] [class] [rule]...  |  ["delete"] [name]...
 //!          from feature level 4 on, ["logins"] [bits u8] may come first
+//!          with zero trust only ["replace"] [list of all fields], whose digest is the newest in the catalog
 //! USERS    [version u64]?     returns +OK, or the list of all fields if a version is given and the stored one differs
 //! SCOPE    [list of a user's name and rules]     restricts the next command of the batch
 //! fields   "version" -> u64  |  "u" · name -> version at its creation u64 · list of rules  |  "g" · class -> list of rules
@@ -21,6 +22,7 @@ pub use user::{ADMIN_BYTES_PER_SECOND_MIN, DEFAULT, PasswordHash, Quota, User, h
 
 use super::Op;
 use super::batch::{Args, Frames, write, write_frame};
+use quorate_core::base::{Digest, NodeId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -29,6 +31,9 @@ pub const SET_USER: &[u8] = b"user";
 pub const SET_GROUP: &[u8] = b"group";
 pub const DELETE_USERS: &[u8] = b"delete";
 
+pub const REPLACE: &[u8] = b"replace";
+/// Random bytes, so that a digest does not help to guess passwords.
+pub const SALT_FIELD: &[u8] = b"salt";
 pub const VERSION_FIELD: &[u8] = b"version";
 pub const USER_FIELD: u8 = b'u';
 pub const GROUP_FIELD: u8 = b'g';
@@ -37,6 +42,14 @@ pub const GROUP_FIELD: u8 = b'g';
 pub trait Listener: Send + Sync {
     /// Group 1 holds this table. The call precedes the reply to the command that made it.
     fn changed(&self, table: Table);
+    /// The same for the list of all fields.
+    #[doc(hidden)]
+    fn changed_to(&self, fields: &[u8]) {
+        Table::decode(fields).into_iter().for_each(|table| self.changed(table));
+    }
+    /// A zero-trust group has refused a write of this node or native client, at this time of the log.
+    #[doc(hidden)]
+    fn refused_write(&self, _sender: NodeId, _time_ms: u64) {}
     /// A rule has stopped a command that a script called, at this time of the log.
     fn denied_in_script(&self, user: &str, reason: &'static str, object: &[u8], time_ms: u64);
 }
@@ -156,4 +169,26 @@ pub fn decode_quota(value: &[u8]) -> Quota {
     let mut quota = Quota::default();
     decode_list(value).into_iter().flatten().for_each(|rule| _ = quota.apply(rule));
     quota
+}
+
+/// The digest of the sorted list of all fields. It is zero for the initial table.
+pub fn digest(fields: &[u8]) -> Digest {
+    match decode_list(fields).map(|mut list| list.next()) {
+        Some(None) => Digest::default(),
+        _ => Digest::of(fields),
+    }
+}
+
+/// The reply to a write that a node has submitted to a Byzantine-tolerant class of a zero-trust cluster.
+pub const UNSIGNED: &str = "NOPERM this class takes only writes that a native client has signed; start `quorate client --config FILE --key-file client-64.key` beside the application, and connect to that";
+
+/// The rules that the operator has given a native client. Unreadable ones allow nothing.
+pub fn client_user(client: NodeId, rules: &[u8]) -> User {
+    let name = format!("client-{client}");
+    decode_list(rules).and_then(|rules| User::of_rules(&name, rules)).unwrap_or_else(|| User::blank(&name))
+}
+
+/// The reply to a write that those rules forbid.
+pub fn client_refusal(client: &User, denial: &Denial) -> String {
+    format!("NOPERM {}; see `quorate ctl trust`", denial.text(&client.name, true))
 }

@@ -258,7 +258,7 @@ impl User {
         [self.flags(self.is_open(configured)), hashes, self.permission_rules()].concat()
     }
 
-    pub(super) fn is_restricted(&self) -> bool {
+    pub fn is_restricted(&self) -> bool {
         self.worker.is_some() || !self.selectors.iter().any(Selector::allows_everything)
     }
 

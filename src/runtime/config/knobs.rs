@@ -133,6 +133,12 @@ pub const KNOBS: &[Knob] = &[
         "The initial operator public key, which authorizes changes of members, keys and groups wherever PBFT or HoneyBadger is used. A Raft cluster can get one later (`quorate keygen`). Do not edit it after a rotation. Must be equal on all nodes.",
     ),
     knob(
+        "cluster.zero_trust",
+        Text,
+        Derived("none: nodes are trusted until `quorate ctl trust enable`"),
+        "The initial public key of `operator.token`, which `quorate init --zero-trust` writes. Do not add or edit it later. Must be equal on all nodes.",
+    ),
+    knob(
         "cluster.dealings",
         Text,
         Derived("none"),

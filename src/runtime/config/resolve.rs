@@ -394,7 +394,7 @@ impl Layers {
         let groups = self.definitions(&regions, members.iter().map(|member| member.id).collect())?;
         members.arrange_by_key(|m| m.id);
         let clients = self.native_clients(&members)?;
-        let (joined, operator) = (self.joined(&members)?, self.operator()?);
+        let (joined, operator) = (self.joined(&members)?, self.public_key("cluster.operator")?);
         let (joined, joined_generation) =
             joined.map_or((None, 0), |(member, generation)| (Some(member), generation));
         let initial_level = self.integer("cluster.initial_level")?;
@@ -408,7 +408,9 @@ impl Layers {
                 "raise or remove it",
             ));
         }
-        let regions = regions.with_initial_shards((initial < shards).then_some(initial));
+        let token_key = self.token_key(operator, initial_level)?;
+        let regions =
+            regions.with_initial_shards((initial < shards).then_some(initial)).with_token_key(token_key);
         self.checked_post_quantum(Cluster {
             id,
             members,
@@ -450,14 +452,31 @@ impl Layers {
         }
     }
 
-    fn operator(&self) -> Result<Option<VerifyingKey>, ConfigError> {
-        let Some(text) = self.text("cluster.operator") else { return Ok(None) };
+    fn token_key(
+        &self,
+        operator: Option<VerifyingKey>,
+        initial_level: u64,
+    ) -> Result<Option<VerifyingKey>, ConfigError> {
+        let token_key = self.public_key("cluster.zero_trust")?;
+        if token_key.is_some() && (operator.is_none() || initial_level < quorate_core::base::level::METERING)
+        {
+            let limit = "it needs cluster.operator, and a cluster.initial_level of at least 4".into();
+            return Err(self.bad(
+                "cluster.zero_trust",
+                limit,
+                "remove it, and run `quorate ctl trust enable`",
+            ));
+        }
+        Ok(token_key)
+    }
+
+    fn public_key(&self, name: &'static str) -> Result<Option<VerifyingKey>, ConfigError> {
+        let Some(text) = self.text(name) else { return Ok(None) };
         let cure = "copy it from another node's configuration; `quorate init` wrote it";
-        let key = VerifyingKey::parse(&text)
-            .map_err(|error| self.bad("cluster.operator", error.to_string(), cure))?;
+        let key = VerifyingKey::parse(&text).map_err(|error| self.bad(name, error.to_string(), cure))?;
         match key.is_valid() || key.is_post_quantum() {
             true => Ok(Some(key)),
-            false => Err(self.bad("cluster.operator", "it is not a valid Ed25519 public key".into(), cure)),
+            false => Err(self.bad(name, "it is not a valid Ed25519 public key".into(), cure)),
         }
     }
 

@@ -3,7 +3,7 @@
 
 use super::connection::Connection;
 use super::message::HEAD_BYTES_MAX;
-use super::token::Token;
+use super::token::{Token, bearer};
 use crate::tls::{self, Certificate, Connector};
 use quorate_core::base::lock;
 use serde::de::DeserializeOwned;
@@ -213,7 +213,7 @@ impl<S: DeserializeOwned> ClientOf<S> {
         let mut request =
             Request::builder().method(method).header("Host", &self.address).header("Connection", "close");
         if let Some(token) = token {
-            request = request.header("Authorization", format!("Bearer {}", token.reveal()));
+            request = request.header("Authorization", format!("Bearer {}", bearer(token, &self.address)));
         }
         let request = uri.and_then(|uri| request.uri(uri).body(body));
         let request = request.map_err(|error| self.unreachable(io::Error::other(error)))?;

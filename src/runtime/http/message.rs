@@ -135,7 +135,9 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Request, usize)>, Malformed> {
     }
     let keep_alive = if minor == 1 { !fields.close } else { fields.keep_alive && !fields.close };
     let body_bytes = fields.length.unwrap_or(0);
-    if BODY_BYTES_MAX < body_bytes && !matches!(&path[..], "/catalog" | "/catalog/adopt") {
+    if BODY_BYTES_MAX < body_bytes
+        && !matches!(&path[..], "/catalog" | "/catalog/adopt" | "/catalog/resize" | "/catalog/users")
+    {
         return Err(Malformed::BodyTooLarge);
     }
     // A browser repeats Basic credentials even in a request that another site has caused, so they must change nothing.

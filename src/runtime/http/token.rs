@@ -1,7 +1,16 @@
 //! The bearer token that lets a request change something. It lives in a file that only its owner may read.
+//!
+//! In a zero-trust cluster the operator's file also holds a signing key. Each endpoint is shown the signature of its own address, which
+//! is useless at any other. The shared token comes first in both, for a node that does not know the key yet.
+//!
+//! ```text
+//! operator.token   SHARED~key~SEED
+//! bearer           SHARED~signed~SIGNATURE
+//! ```
 
 use crate::config::text_file;
-use quorate_core::base::hex::to_hex;
+use quorate_core::base::hex::{from_hex, to_hex};
+use quorate_core::crypto::{HybridSignature, SigningKey, VerifyingKey};
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
@@ -17,6 +26,8 @@ pub struct Token {
 /// Shortest token that is accepted, in characters: 128 bits in hexadecimal.
 const TEXT_BYTES_MIN: usize = 32;
 const TEXT_BYTES_MAX: usize = 512;
+const BEFORE_KEY: &str = "~key~";
+const BEFORE_SIGNATURE: &str = "~signed~";
 
 /// Why there is no token.
 #[derive(thiserror::Error, Debug)]
@@ -55,12 +66,7 @@ pub fn from_entropy(random: [u8; 32]) -> Token {
 impl Token {
     /// Writes a token made of 32 random bytes into a new file of mode 0600.
     pub fn create(path: &Path, random: [u8; 32]) -> Result<Token, TokenError> {
-        let Token { text } = from_entropy(random);
-        let failed = |error| TokenError::Io { path: path.to_path_buf(), error };
-        let mut file =
-            OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;
-        writeln!(file, "{}", text.as_str()).and_then(|()| file.sync_all()).map_err(failed)?;
-        Ok(Token { text })
+        write(path, from_entropy(random))
     }
 
     /// Reads the token, if nobody but the owner can.
@@ -72,7 +78,7 @@ impl Token {
         }
         let raw = text_file::read(path, text_file::SECRET_BYTES_MAX).map_err(failed)?;
         let text = Zeroizing::new(raw.trim().to_string());
-        let sound = (TEXT_BYTES_MIN..=TEXT_BYTES_MAX).contains(&text.len());
+        let sound = (TEXT_BYTES_MIN..=TEXT_BYTES_MAX).contains(&shared_part(&text).len());
         if !sound || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(TokenError::Malformed { path: path.to_path_buf(), len: text.len() });
         }
@@ -82,7 +88,8 @@ impl Token {
     /// Whether `other` is the token. Takes the same time wherever they differ, and whatever the length of the token: digests under
     /// a fixed key are compared whole.
     pub fn matches(&self, other: &str) -> bool {
-        let (mine, theirs) = (blake3::hash(self.text.as_bytes()), blake3::hash(other.as_bytes()));
+        let [mine, theirs] =
+            [self.text.as_str(), other].map(|text| blake3::hash(shared_part(text).as_bytes()));
         // blake3's equality is constant-time.
         mine == theirs
     }
@@ -97,6 +104,47 @@ impl std::fmt::Debug for Token {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Token(..)")
     }
+}
+
+/// Writes a token into a new file of mode 0600.
+pub fn write(path: &Path, Token { text }: Token) -> Result<Token, TokenError> {
+    let failed = |error| TokenError::Io { path: path.to_path_buf(), error };
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;
+    writeln!(file, "{}", text.as_str()).and_then(|()| file.sync_all()).map_err(failed)?;
+    Ok(Token { text })
+}
+
+/// The operator's token of a zero-trust cluster.
+pub fn with_key(shared: &Token, key: &SigningKey) -> Token {
+    Token { text: Zeroizing::new(format!("{}{BEFORE_KEY}{}", shared_part(&shared.text), *key.to_hex())) }
+}
+
+/// The signing key in an operator's token.
+pub fn key_in(token: &Token) -> Option<SigningKey> {
+    SigningKey::parse(token.text.rsplit_once(BEFORE_KEY)?.1).ok()
+}
+
+/// What to show to the endpoint at `address`.
+pub fn bearer(token: &Token, address: &str) -> String {
+    let signature =
+        key_in(token).map(|key| format!("{BEFORE_SIGNATURE}{}", to_hex(&key.sign(&statement(address)).0)));
+    format!("{}{}", shared_part(&token.text), signature.unwrap_or_default())
+}
+
+/// Whether the holder of `key` has made this bearer for `address`.
+pub fn is_signed_for(bearer: &str, key: VerifyingKey, address: &str) -> bool {
+    let signature = bearer
+        .rsplit_once(BEFORE_SIGNATURE)
+        .and_then(|(_, hex)| HybridSignature::from_bytes(&from_hex(hex)?));
+    signature.is_some_and(|signature| key.is_valid() && signature.is_by(key, &statement(address)))
+}
+
+fn statement(address: &str) -> [u8; 32] {
+    blake3::derive_key("quorate v1 admin endpoint", address.to_ascii_lowercase().as_bytes())
+}
+
+fn shared_part(text: &str) -> &str {
+    text.rsplit_once(BEFORE_KEY).or(text.rsplit_once(BEFORE_SIGNATURE)).map_or(text, |(shared, _)| shared)
 }
 
 #[cfg(test)]

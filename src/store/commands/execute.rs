@@ -3,6 +3,7 @@
 use super::channels::{Class, atomically};
 use super::reply::Reply;
 use super::state::State;
+use super::system::acl::author;
 use super::system::acl::scope::metered;
 use super::system::named;
 use super::types::{blob, hashes, model, strings};
@@ -50,7 +51,10 @@ pub(crate) fn execute_plain_set(
     }
     let mut args = command.args();
     let (Some(key), Some(value), None) = (args.next(), args.next(), args.next()) else { return false };
-    let has_features = state.access.scope.is_some() || state.search.is_charged || state.routing.has_fences();
+    let has_features = state.access.scope.is_some()
+        || state.access.author.is_some()
+        || state.search.is_charged
+        || state.routing.has_fences();
     if has_features || is_hidden(key) || is_reference(value) || state.is_full_for(command) {
         return false;
     }
@@ -161,6 +165,7 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
         return Err(wrong_arity(state, command));
     }
     state.routing.admit(command)?;
+    author::admit(state, command)?;
     named::records::admit(state, command)?;
     blob::admit(state, command)?;
     if state.access.scope.is_some() {

@@ -3,6 +3,7 @@
 use super::execute::{answer_counted, write_error};
 use super::reply::Reply;
 use super::state::{Mode, State};
+use super::system::acl::author;
 use super::system::named::records;
 use super::types::blob::{self, collect};
 use super::types::strings::next;
@@ -94,7 +95,7 @@ fn admit<'a>(state: &mut State, mut args: Args<'a>) -> Result<Option<Frames<'a>>
                 records::admit(state, &command)?;
                 blob::admit(state, &command)?;
             }
-            Some(command) => state.routing.admit(&command)?,
+            Some(command) => state.routing.admit(&command).and_then(|()| author::admit(state, &command))?,
         }
     }
     if !unchecked.is_clean() {

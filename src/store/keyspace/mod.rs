@@ -6,7 +6,7 @@ pub mod transfer;
 
 use super::error::CommandError;
 use super::routing::Routing;
-use super::table::Table;
+use super::table::{HashKey, Table};
 use crate::commands::channels::Events;
 use crate::commands::execute::{execute, execute_plain_set, refuse};
 use crate::commands::scripts::Share;
@@ -28,7 +28,7 @@ use crate::table::saving::Saving;
 use bytes::Bytes;
 use participant::{Announce, Parts};
 use quorate_core::base::bounds::Bounds;
-use quorate_core::base::{Digest, Origin, Prng, Stamp, level};
+use quorate_core::base::{Digest, GROUP_ONE, Origin, Prng, Stamp, level};
 use quorate_core::catalog::{Catalog, Class};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::machine::sessions::SectionLengths;
@@ -263,6 +263,17 @@ impl Keyspace {
     }
 }
 
+/// The list of all fields of the users after a `SETACL` with these arguments, for the operator of a zero-trust cluster to sign.
+pub fn edit_users(
+    fields: &[u8],
+    words: &[Vec<u8>],
+    now: Stamp,
+    salt: [u8; 32],
+) -> Result<Vec<u8>, CommandError> {
+    let options = Options { group: GROUP_ONE, key: HashKey::derive(&salt), bucket_bits: 4 };
+    acl::approved::edited(&mut Keyspace::new(options).state, fields, words, now, salt)
+}
+
 impl StateMachine for Keyspace {
     type Restore = Loader;
     type Error = Damage;
@@ -276,6 +287,9 @@ impl StateMachine for Keyspace {
         self.state.origin = context.origin;
         (self.state.work, self.state.named_reply_bytes) = (0, 0);
         self.operator = context.operator;
+        if self.state.routing.writers.is_some() {
+            acl::author::begin_entry(&mut self.state, self.authority.is_some_and(|it| it.is_byzantine));
+        }
         self.run_guarded(batch, true, replies);
     }
     fn query(&mut self, batch: &[u8], level: u64, replies: &mut Replies) {

@@ -10,6 +10,7 @@ pub use procedure::{CALLS_OPEN_MAX, Call, Outcome, Procedure, ProcedureError};
 
 use crate::error::CommandError;
 use bytes::BufMut;
+use quorate_core::catalog::policy::Writers;
 use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog, Class};
 use quorate_resp::batch::Command;
 use quorate_resp::command::keys;
@@ -18,11 +19,12 @@ use std::sync::Arc;
 
 /// The longest encoding. The fences are a part of some catalog.
 pub(crate) const ENCODED_BYTES_MAX: usize = 2 * CATALOG_BYTES_MAX;
+const HAS_WRITERS: u16 = 1 << 15;
 
 /// Which keys a group refuses because they belong to other groups.
 ///
 /// ```text
-/// version u64 · fences u16 · (length u8 · prefix)... · the catalog, in group 1 from version 1 on
+/// version u64 · fences u16 · (length u8 · prefix)... · writers, if the top bit of `fences` is set · the catalog, in group 1 from version 1 on
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Routing {
@@ -32,17 +34,20 @@ pub(crate) struct Routing {
     pub(crate) fences: Vec<String>,
     /// Invariant: its version is `version`.
     pub(crate) catalog: Option<Arc<Catalog>>,
+    /// Present in a zero-trust cluster. They apply while the group is Byzantine-tolerant.
+    pub(crate) writers: Option<Box<Writers>>,
 }
 
 impl Routing {
     /// The fences that `catalog` gives the groups of `class`.
     pub fn of(catalog: &Catalog, class: &Class) -> Routing {
         let fences = catalog.fences(class).into_iter().map(String::from).collect();
-        Routing { version: catalog.version, fences, catalog: None }
+        let writers = catalog.policy().map(|policy| Box::new(policy.writers.clone()));
+        Routing { version: catalog.version, fences, catalog: None, writers }
     }
     /// Whether there is nothing to save or to hash.
     pub fn is_empty(&self) -> bool {
-        self.version == 0 && self.fences.is_empty()
+        self.version == 0 && self.fences.is_empty() && self.writers.is_none()
     }
     pub fn has_fences(&self) -> bool {
         !self.fences.is_empty()
@@ -101,11 +106,12 @@ impl Routing {
             return out;
         }
         out.put_u64_le(self.version);
-        out.put_u16_le(self.fences.len() as u16);
+        out.put_u16_le(self.fences.len() as u16 | if self.writers.is_some() { HAS_WRITERS } else { 0 });
         for prefix in &self.fences {
             out.put_u8(prefix.len() as u8);
             out.put_slice(prefix.as_bytes());
         }
+        self.writers.iter().for_each(|writers| writers.put(&mut out));
         out.extend(self.catalog.iter().flat_map(|catalog| catalog.encode()));
         out
     }
@@ -117,15 +123,16 @@ impl Routing {
         }
         let (version, rest) = bytes.split_first_chunk()?;
         let (count, mut rest) = rest.split_first_chunk()?;
-        let mut fences = Vec::new();
-        for _ in 0..u16::from_le_bytes(*count) {
+        let (count, mut fences) = (u16::from_le_bytes(*count), Vec::new());
+        for _ in 0..count & !HAS_WRITERS {
             let (length, tail) = rest.split_first()?;
             let (prefix, tail) = tail.split_at_checked(usize::from(*length))?;
             fences.push(String::from_utf8(prefix.to_vec()).ok()?);
             rest = tail;
         }
+        let writers = if count & HAS_WRITERS == 0 { None } else { Some(Box::new(Writers::take(&mut rest)?)) };
         let catalog = if rest.is_empty() { None } else { Some(Arc::new(Catalog::decode(rest)?)) };
-        let routing = Routing { version: u64::from_le_bytes(*version), fences, catalog };
+        let routing = Routing { version: u64::from_le_bytes(*version), fences, catalog, writers };
         let is_valid = routing.fences.is_sorted_by(|a, b| a < b && !b.starts_with(a))
             && routing.catalog.as_ref().is_none_or(|catalog| catalog.version == routing.version);
         (is_valid && !routing.is_empty()).then_some(routing)

@@ -17,3 +17,4 @@ mod streams;
 pub(crate) mod support;
 pub(crate) mod transactions;
 mod versions;
+mod zero_trust;

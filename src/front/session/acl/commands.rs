@@ -86,11 +86,17 @@ impl Session {
         if CHANGE_BYTES_MAX < args.from(0).map(|arg| arg.len() + 4).sum::<usize>() {
             return Err(refusal(format!("ERR an ACL command may have {CHANGE_BYTES_MAX} bytes; split it")));
         }
-        let words = match name {
-            "setuser" => set_user(desk, args).map_err(refusal)?,
-            "setgroup" => set_group(desk, args).map_err(refusal)?,
-            _ => std::iter::once(DELETE_USERS.to_vec()).chain(args.from(2).map(Vec::from)).collect(),
+        let configured =
+            desk.secret.filter(|_| desk.access.table.users[DEFAULT].user.takes_configured_password());
+        // The quota of a dropped class can still be removed.
+        let is_class = |name: &str| {
+            desk.access.groups.contains_key(name)
+                || desk
+                    .groups
+                    .routes()
+                    .map_or(name == DEFAULT, |routes| routes.router.catalog().named(name).is_some())
         };
+        let words = acl_change(&Vec::from_iter(args.from(1)), configured, &is_class).map_err(refusal)?;
         let logins = Logins {
             has_configured_password: desk.secret.is_some(),
             has_certificates: self.login.certificate.is_some(),
@@ -115,22 +121,35 @@ impl Session {
     }
 }
 
+/// The arguments of `SETACL` for the words after `ACL`. `configured` is `client.password`, if the user `default` has it.
+pub fn acl_change(
+    words: &[&[u8]],
+    configured: Option<PasswordHash>,
+    is_class: &dyn Fn(&str) -> bool,
+) -> Result<Vec<Vec<u8>>, String> {
+    let verb = words.first().map(|verb| verb.to_ascii_lowercase()).unwrap_or_default();
+    match (&verb[..], words) {
+        (b"setuser", [_, name, rules @ ..]) => set_user(name, rules, configured),
+        (b"setgroup", [_, name, rules @ ..]) => set_group(quoted(name), rules, is_class),
+        (b"deluser", [_, names @ ..]) if !names.is_empty() => {
+            Ok([DELETE_USERS].iter().chain(names).map(|word| word.to_vec()).collect())
+        }
+        _ => Err("ERR give SETUSER NAME RULE..., DELUSER NAME... or SETGROUP CLASS RULE...".into()),
+    }
+}
+
 /// The arguments of `SETACL` for `ACL SETUSER`.
-fn set_user(desk: &Desk, args: Args) -> Result<Vec<Vec<u8>>, String> {
-    if args.at(2).iter().any(|byte| byte.is_ascii_whitespace() || *byte == 0) {
+fn set_user(name: &[u8], rules: &[&[u8]], configured: Option<PasswordHash>) -> Result<Vec<Vec<u8>>, String> {
+    if name.iter().any(|byte| byte.is_ascii_whitespace() || *byte == 0) {
         return Err("ERR Usernames can't contain spaces or null characters".to_string());
     }
     let is_valid =
         |name: &&str| (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control);
-    let name = std::str::from_utf8(args.at(2)).ok().filter(is_valid).ok_or_else(|| {
-        format!(
-            "ERR invalid user name '{}'; use 1 to {NAME_BYTES_MAX} bytes of UTF-8 text",
-            quoted(args.at(2))
-        )
+    let name = std::str::from_utf8(name).ok().filter(is_valid).ok_or_else(|| {
+        format!("ERR invalid user name '{}'; use 1 to {NAME_BYTES_MAX} bytes of UTF-8 text", quoted(name))
     })?;
-    let takes_configured =
-        name == DEFAULT && desk.access.table.users[DEFAULT].user.takes_configured_password();
-    let (mut words, mut rules) = (vec![SET_USER.to_vec(), name.into()], args.from(3));
+
+    let (mut words, mut rules) = (vec![SET_USER.to_vec(), name.into()], rules.iter());
     while let Some(first) = rules.next() {
         let mut rule = first.to_vec();
         while rule.starts_with(b"(") && !rule.ends_with(b")") {
@@ -139,7 +158,7 @@ fn set_user(desk: &Desk, args: Args) -> Result<Vec<Vec<u8>>, String> {
             rule.push(b' ');
             rule.extend_from_slice(rules.next().ok_or_else(unmatched)?);
         }
-        let stored = stored_rule(name, &rule, desk.secret.filter(|_| takes_configured));
+        let stored = stored_rule(name, &rule, configured.filter(|_| name == DEFAULT));
         words.push(stored.map_err(|why| rule_error(&rule, &why))?);
     }
     Ok(words)
@@ -176,16 +195,12 @@ fn quota_rule(rule: &[u8]) -> Option<Result<Vec<u8>, String>> {
 }
 
 /// The arguments of `SETACL` for `ACL SETGROUP`.
-fn set_group(desk: &Desk, args: Args) -> Result<Vec<Vec<u8>>, String> {
-    let name = quoted(args.at(2));
-    let exists =
-        desk.groups.routes().map_or(name == DEFAULT, |routes| routes.router.catalog().named(&name).is_some());
-    // The quota of a dropped class can still be removed.
-    if !exists && !desk.access.groups.contains_key(&name) {
+fn set_group(name: String, rules: &[&[u8]], is_class: &dyn Fn(&str) -> bool) -> Result<Vec<Vec<u8>>, String> {
+    if !is_class(&name) {
         return Err(format!("ERR there is no class '{name}'; `quorate ctl groups list` shows the classes"));
     }
     let mut words = vec![SET_GROUP.to_vec(), name.into_bytes()];
-    for rule in args.from(3) {
+    for rule in rules {
         let stored = match quota_rule(rule) {
             Some(Ok(stored)) if stored.starts_with(Quota::MEMORY.as_bytes()) => {
                 Err("a class gets its memory quota from `quorate ctl groups create --maxmemory`".to_string())

@@ -25,7 +25,7 @@ impl Users {
     }
     /// Records that one has.
     pub fn confirm(&self) {
-        self.0.is_confirmed.store(true, Ordering::Release);
+        self.0.confirm();
     }
 
     /// The command of a queued write, followed by its user's `SCOPE` if it needs one. `None` if the newest rules forbid it.

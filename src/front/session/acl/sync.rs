@@ -18,10 +18,9 @@ use crate::session::{Burst, Desk, LOADING, REMOVED, Refusal, Session, Stop, Subm
 use crate::shared::users::UserSource;
 use quorate_core::base::{GROUP_ONE, ReadMode, level};
 use quorate_core::wire::hop::Failure;
-use quorate_resp::acl::{Listener, Table};
+use quorate_resp::acl::{Listener, decode_list};
 use quorate_resp::command::{Command, Kind, Local};
 use quorate_resp::{Op, read};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How long commands wait for a starting node to load group 1 and to find its leader, and how often they look.
@@ -32,6 +31,8 @@ const FAILURE_KEPT_FOR: Duration = Duration::from_millis(50);
 /// One connection of a native client reads the table again at this age. At the maximum, all wait for that.
 const REFETCH_AFTER: Duration = Duration::from_secs(1);
 const FETCHED_AGE_MAX: Duration = Duration::from_secs(3);
+
+const UNAPPROVED: &str = "TRYAGAIN group 1 does not have the users that the operator has signed; if that lasts, run `quorate ctl trust acl --reset`";
 
 /// Whether a command can reveal or change anything that a rule should protect.
 fn needs_users(command: &Command, args: Args) -> bool {
@@ -92,7 +93,9 @@ impl Session {
             UserSource::Remote => {
                 let can_wait =
                     desk.now < access.asked_at.after(REFETCH_AFTER) || burst.answered < self.sequence.last();
-                can_wait && access.fetched_at.is_some_and(|at| desk.now < at.after(FETCHED_AGE_MAX))
+                can_wait
+                    && access.is_confirmed
+                    && access.fetched_at.is_some_and(|at| desk.now < at.after(FETCHED_AGE_MAX))
             }
             _ if self.needs_leader(desk, command, args, first)
                 || !desk.fronts.users().is_as_logged(desk.view.facts.applied.get()) =>
@@ -112,6 +115,9 @@ impl Session {
         };
         match failure {
             _ if may_go_on => Ok(()),
+            Some(Failure::Behind) if !desk.fronts.users().is_approved() => {
+                Err(Refusal::Error(UNAPPROVED.into()))
+            }
             Some(why) => Err(refusal(why)),
             None => Err(self.start_probe(desk, burst)),
         }
@@ -219,14 +225,15 @@ impl Session {
         }
         let users = desk.fronts.users();
         let outcome = match self.flow.dropped().take() {
-            Some(Dropped::Reply(reply)) => {
-                read_reply(&reply).map(|table| table.into_iter().for_each(|table| users.0.changed(table)))
-            }
+            Some(Dropped::Reply(reply)) => read_reply(&reply).and_then(|fields| {
+                fields.into_iter().for_each(|fields| users.0.changed_to(fields));
+                users.is_approved().then_some(()).ok_or(Failure::Behind)
+            }),
             Some(Dropped::Failed(why)) => Err(why),
             None => return,
         };
         if outcome.is_ok() {
-            users.0.is_confirmed.store(true, Ordering::Release);
+            users.confirm();
             desk.access.fetched_at = (desk.access.source == UserSource::Remote).then_some(desk.now);
             desk.access.refresh(users);
         }
@@ -235,11 +242,13 @@ impl Session {
 }
 
 /// The table in the reply to a probe, if it has a new one.
-fn read_reply(reply: &[u8]) -> Result<Option<Table>, Failure> {
+fn read_reply(reply: &[u8]) -> Result<Option<&[u8]>, Failure> {
     const OLD_CLUSTER: &[u8] = b"feature level";
     match reply.first() {
         Some(b'+' | b':') => Ok(None),
-        Some(b'$') => read::bulk(reply).and_then(Table::decode).map(Some).ok_or(Failure::Behind),
+        Some(b'$') => {
+            read::bulk(reply).filter(|fields| decode_list(fields).is_some()).map(Some).ok_or(Failure::Behind)
+        }
         // Below feature level 3 there are no users.
         _ if reply.windows(OLD_CLUSTER.len()).any(|text| text == OLD_CLUSTER) => Ok(None),
         _ => Err(Failure::Behind),

@@ -4,12 +4,13 @@
 //!
 //! A connection that no rule or quota restricts skips all of this with one branch.
 
+mod approval;
 pub(crate) mod lease;
 pub(crate) mod log;
 pub(crate) mod throttle;
 
 use super::quota::{Meter, Subject};
-use quorate_core::base::{Instant, Latest, SortedMap, lock};
+use quorate_core::base::{Instant, Latest, NodeId, SortedMap, lock};
 use quorate_core::wire::Entry;
 use quorate_resp::Op;
 use quorate_resp::acl::{Listener, Quota, Table};
@@ -43,6 +44,8 @@ pub(crate) struct Shared {
     /// Whether the log had entries of group 1 at the start, and the slot of the last one that changes users.
     has_log: AtomicBool,
     last_change: AtomicU64,
+    approval: Mutex<approval::Approval>,
+    refusals: Mutex<SortedMap<NodeId, u64>>,
     pub(crate) log: Mutex<log::Log>,
     pub(crate) throttle: Mutex<throttle::Throttle>,
     /// They outlive connections, so that reconnecting does not refill a quota.
@@ -56,6 +59,8 @@ impl Default for Shared {
             table: Latest::new(Table::default()),
             is_confirmed,
             leased_until: AtomicU64::new(0),
+            approval: Mutex::default(),
+            refusals: Mutex::default(),
             has_log,
             last_change,
             log,
@@ -65,18 +70,39 @@ impl Default for Shared {
     }
 }
 
-impl Listener for Shared {
+impl Shared {
     /// A replica that is being repaired goes back in time. The users must not.
-    fn changed(&self, table: Table) {
-        if self.table.latest().version < table.version {
-            lock(&self.meters).retain(|(subject, name), _| match subject {
-                Subject::User => table.users.contains_key(name),
-                Subject::Group => table.groups.contains_key(name),
-            });
-            self.table.put(table);
-        }
+    fn is_newer(&self, table: &Table) -> bool {
+        self.table.latest().version < table.version
     }
 
+    fn adopt(&self, table: Table) {
+        lock(&self.meters).retain(|(subject, name), _| match subject {
+            Subject::User => table.users.contains_key(name),
+            Subject::Group => table.groups.contains_key(name),
+        });
+        self.table.put(table);
+    }
+
+    /// Call it after a linearizable read of group 1.
+    pub(crate) fn confirm(&self) {
+        let approval = lock(&self.approval);
+        self.is_confirmed.store(approval.holds(), Ordering::Release);
+    }
+}
+
+impl Listener for Shared {
+    fn changed(&self, table: Table) {
+        if self.is_newer(&table) {
+            self.adopt(table);
+        }
+    }
+    fn changed_to(&self, fields: &[u8]) {
+        self.offer(fields);
+    }
+    fn refused_write(&self, sender: NodeId, time_ms: u64) {
+        lock(&self.refusals).insert(sender, time_ms);
+    }
     fn denied_in_script(&self, user: &str, reason: &'static str, object: &[u8], time_ms: u64) {
         // Before that, the entry may be one that the node replays.
         if self.is_confirmed.load(Ordering::Acquire) {
@@ -105,7 +131,8 @@ impl Users {
 
     /// Whether a replica that has applied this slot knows the users as well as the node ever did.
     pub(crate) fn is_as_logged(&self, applied: u64) -> bool {
-        (0 < applied || self.0.has_log.load(Ordering::Relaxed))
+        self.is_approved()
+            && (0 < applied || self.0.has_log.load(Ordering::Relaxed))
             && self.0.last_change.load(Ordering::Relaxed) <= applied
     }
 
@@ -174,8 +201,10 @@ impl Access {
     #[inline]
     pub fn refresh(&mut self, users: &Users) {
         // In this order: a table that is read after the confirmation is at least the confirmed one.
-        if !self.is_confirmed && users.0.is_confirmed.load(Ordering::Acquire) {
-            (self.is_confirmed, self.epoch) = (true, self.epoch + 1);
+        if self.is_confirmed != users.0.is_confirmed.load(Ordering::Acquire)
+            && self.source != UserSource::None
+        {
+            (self.is_confirmed, self.epoch) = (!self.is_confirmed, self.epoch + 1);
         }
         if let Some(table) = users.0.table.news(&mut self.seen) {
             self.adopt(users, table);

@@ -145,7 +145,7 @@ async fn check_lost(context: &Context, access: &GroupAccess, id: MemberId) -> Re
     // A released share cannot be taken back, so maintenance must not release any.
     match local_state(access).await {
         Some(state) if state.drained.contains(&id.get()) => Err(format!("node {id} is drained")),
-        Some(state) if state.mode_or(healing.mode) != HealingMode::Act => {
+        Some(state) if state.mode_in(&access.directory) != HealingMode::Act => {
             Err("the healing mode is not act".into())
         }
         _ => Ok(()),

@@ -82,7 +82,7 @@ async fn show(context: &Context, access: &GroupAccess, request: &Request) -> Ans
     let local = context.status.healing.lock();
     Ok(json!({
         "node": config.member_id().get(),
-        "mode": state.mode_or(config.healing.mode).name(),
+        "mode": state.mode_in(&access.directory).name(),
         "state": state.phase(),
         "unavailable": payload.err(),
         "controller": local.controller,
@@ -125,6 +125,12 @@ async fn update(
 }
 
 async fn set_mode(context: &Context, access: &GroupAccess, request: &Request) -> Answer {
+    if access.directory.latest().catalog.policy().is_some() {
+        return Err(error(
+            409,
+            "in a zero-trust cluster the operator signs the mode; run `quorate ctl trust healing MODE`",
+        ));
+    }
     let name = request.parameter("to").unwrap_or_default();
     let invalid = || error(400, format!("`to` is {name:?}; give off, advise or act"));
     let mode = HealingMode::named(name).ok_or_else(invalid)?.name();

@@ -8,10 +8,11 @@ use super::policy::machine;
 use super::policy::state::{Phase, Running, State};
 use super::survey::{self, Survey};
 use super::{Host, jobs, redundancy};
-use crate::status::audit::Kind;
+use crate::status::audit::{Kind, now_ms};
 use crate::status::healing::Action;
 use crate::sync::env::{self, Task};
 use quorate_core::base::{NodeId, NodeSet, ReadMode};
+use quorate_core::limits::is_client;
 use quorate_core::wire::members::{MemberId, Membership};
 use quorate_learn::detect::{Cause, Report};
 use quorate_runtime::config::HealingMode;
@@ -100,6 +101,7 @@ impl Controller {
         }
         self.watch_quorum(has_quorum, first == Some(me)).await;
         self.note(&report, now, first == Some(me)).await;
+        self.note_refusals(now);
         if has_quorum && first == Some(me) {
             return self.control(now, troubled).await;
         }
@@ -175,7 +177,7 @@ impl Controller {
     async fn is_off(&mut self) -> bool {
         // Without a readable register, the last known mode applies.
         let _ = self.read_register(Duration::ZERO).await;
-        self.state.mode_or(self.host.config().healing.mode) == HealingMode::Off
+        self.state.mode_in(self.host.directory()) == HealingMode::Off
     }
 
     /// Without a quorum nothing can be committed or healed, so this alert bypasses the state machine.
@@ -220,6 +222,26 @@ impl Controller {
                     None,
                     text + "; see `quorate ctl suspects`",
                 );
+            }
+        }
+    }
+
+    /// Records whose writes zero trust has refused. Older refusals come from entries that the node replays.
+    fn note_refusals(&mut self, now: &Membership) {
+        let refusals = self.host.directory().routes().latest().fronts.users().take_refusals();
+        for (sender, _) in
+            refusals.iter().filter(|(_, at)| now_ms().abs_diff(**at) < NOTE_AGAIN_AFTER.as_millis() as u64)
+        {
+            let node = (!is_client(*sender)).then(|| now.id_at(*sender).get());
+            let text = match node {
+                Some(id) => {
+                    format!("node {id} has submitted a write that no native client or operator has signed")
+                }
+                None => format!("native client {sender} has submitted a write that it may not make"),
+            };
+            if !self.notes.contains_key(&text) {
+                self.notes.insert(text.clone(), env::now());
+                self.host.status.audit.record(Kind::Anomaly, "refused_write", node, text);
             }
         }
     }
@@ -270,7 +292,7 @@ impl Controller {
     fn is_round_due(&mut self, now: &Membership, troubled: NodeSet) -> bool {
         let Controller { host, state, survey, .. } = self;
         let has_newcomers = !survey.newcomers(host, state, now).is_empty();
-        let is_on = state.mode_or(host.config().healing.mode) != HealingMode::Off;
+        let is_on = state.mode_in(host.directory()) != HealingMode::Off;
         let is_open =
             state.running.is_some() || !state.incidents.is_empty() || (!is_on && !state.warnings.is_empty());
         let reduced = redundancy::warning(&host.status.healing.lock().tolerances);

@@ -186,7 +186,7 @@ impl Survey {
         let has_left = |id: &u32| MemberId::new(*id).is_none_or(|id| plan::has_left(id, now));
         View {
             now_ms: now_ms(),
-            mode: state.mode_or(config.healing.mode),
+            mode: state.mode_in(host.directory()),
             nodes,
             quorum: quorum(config, now),
             has_leaders: groups.catalog.active().any(|class| !class.protocol.capabilities().is_leaderless()),

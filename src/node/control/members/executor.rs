@@ -152,6 +152,7 @@ impl<'a> Executor<'a> {
                 mover.run(moves, &mut self.catalog).await?;
             }
             Step::Release { node, accepts_loss } => self.release(*node, *accepts_loss).await?,
+            Step::Trust(change) => change.commit(&driver, &mut self.catalog).await?,
             Step::Set(setting) => setting.commit(&driver, &mut self.catalog).await?,
             Step::AwaitQuota(name, replicas) => await_quota(&driver, &self.catalog, name, *replicas).await?,
             Step::Resize(name, size) => {

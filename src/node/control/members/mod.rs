@@ -11,6 +11,7 @@
 //! | a protocol | [`switch`], [`permit`] | the nodes |
 //! | partitions | `planner` | [`resize`] |
 //! | a quota, the operator key | [`settings`] | the nodes |
+//! | the policy of zero trust | [`Trust`] | the nodes |
 //!
 //! [`nodes`] and [`signed`] find the members, [`survey`] and [`catalog`] read and write the catalog, and [`poll`] asks many nodes at once.
 
@@ -42,6 +43,7 @@ mod stages;
 mod submit;
 pub mod survey;
 pub mod switch;
+mod trust;
 
 pub use edit::Edit;
 pub use operator::{Operator, Signer, Signing};
@@ -50,6 +52,7 @@ pub use quorate_core::catalog::operation::Joiner;
 pub use readdress::Location;
 pub use request::{ClassChange, Options, Outcome, Request, Stopped};
 pub use submit::{Admitted, Control};
+pub use trust::Trust;
 
 use crate::sync::env;
 use quorate_runtime::http::client::ClientError;

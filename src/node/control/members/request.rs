@@ -1,6 +1,6 @@
 //! What a caller gives to [`Control::submit`](super::Control::submit), and what it gets back.
 
-use super::{Edit, Failure, Plan};
+use super::{Edit, Failure, Plan, Trust};
 use quorate_core::base::NodeId;
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::operation::Joiner;
@@ -36,7 +36,11 @@ pub enum Request {
         partitions: Option<u32>,
         /// The members of each; 0 for all nodes.
         replicas: Option<u8>,
+        /// With zero trust, the nodes that may copy the keys of a Byzantine-tolerant class.
+        trusted: Vec<MemberId>,
     },
+    /// The policy of zero trust changes.
+    Trust(Trust),
     /// Replicas and leaders spread evenly over the nodes.
     Rebalance,
     /// A change that concerns only group 1.

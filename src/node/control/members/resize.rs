@@ -152,10 +152,22 @@ impl Resizer<'_> {
     async fn ask(&mut self, asks_all: bool) -> Vec<Report> {
         let addresses = if asks_all { self.driver.addresses.clone() } else { self.answering.clone() };
         let reports = env::join_all(addresses.iter().map(|address| self.post(address, String::new()))).await;
-        let (answering, reports) =
+        let (answering, mut reports): (Vec<String>, Vec<Report>) =
             addresses.into_iter().zip(reports).filter_map(|(address, it)| Some((address, it?))).unzip();
+        for (_, report) in answering.iter().zip(&mut reports).filter(|(address, _)| !self.may_copy(address)) {
+            report.copies.clear();
+        }
         self.answering = answering;
         reports
+    }
+
+    /// It goes by the address, because a node could claim the id of another.
+    fn may_copy(&self, address: &str) -> bool {
+        let is_guarded =
+            self.catalog.resizing().is_some_and(|class| self.catalog.is_guarded(class.first_group));
+        self.catalog.policy().filter(|_| is_guarded).is_none_or(|policy| {
+            self.nodes.members.iter().any(|it| it.admin == address && policy.writers.copiers.contains(it.id))
+        })
     }
 
     async fn post(&self, address: &str, query: String) -> Option<Report> {
@@ -182,7 +194,7 @@ impl Resizer<'_> {
             let rank =
                 |at: &usize| (orders[*at].len(), (*at + self.catalog.version as usize / 2) % reports.len());
             let at = (0..reports.len())
-                .filter(has_data)
+                .filter(|at| has_data(at) && self.may_copy(&self.answering[*at]))
                 .min_by_key(rank)
                 .ok_or(format!("no member of group {id} answers"))?;
             orders[at].push(id.to_string());

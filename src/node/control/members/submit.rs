@@ -271,6 +271,7 @@ fn summary(
         Request::Resize { name, .. } if let Some(class) = catalog.named(name) => {
             format!("{name}: {}", catalog.size_of(class))
         }
+        Request::Trust(super::Trust::Enable(_)) => "zero trust is on".into(),
         Request::Rebalance => super::balance::describe(catalog, now),
         Request::Quota(name, 0) => format!("{name}: no memory quota"),
         Request::Quota(name, bytes) => format!("{name}: the memory quota is {}", show_size(*bytes)),

@@ -56,10 +56,14 @@ impl Control<'_> {
         let driver = self.catalog_driver(&survey).await?;
         let Switched { catalog, from } =
             set_protocol(&driver, &survey, name, to).await.map_err(Stopped::midway)?;
-        let unreached = driver
-            .distribute(&catalog, &format!("?group={name}"), driver.needed)
-            .await
-            .missing(&survey.addresses);
+        let answers = driver.distribute(&catalog, &format!("?group={name}"), driver.needed).await;
+        if catalog.is_guarded(class.first_group) && answers.confirmations() < driver.needed {
+            let why = answers.failure(driver.needed).message;
+            let message =
+                format!("{name} has switched, but may still take unsigned writes: {why}; repeat the command");
+            return Err(Stopped::midway(Failure::new(Kind::Unknown, message)));
+        }
+        let unreached = answers.missing(&survey.addresses);
         let summary = match from {
             Some(from) => format!("{name}: switched from {} to {}", from.name(), to.name()),
             None => format!("{name}: already runs {}", to.name()),

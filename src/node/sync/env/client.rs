@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures_lite::stream::{self, BoxedLocal, StreamExt};
 use futures_lite::{AsyncRead, AsyncReadExt, future};
 use quorate_runtime::http::client::{self as blocking, Access, ClientError, Reply};
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::token::{Token, bearer};
 use std::io::{self, ErrorKind, Read};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -113,7 +113,11 @@ impl Client {
         let (address, path, length, began) =
             (self.address.clone(), blocking::escape(path), body.len(), now());
         let mut head = format!("{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n");
-        head.extend(self.token.iter().map(|token| format!("Authorization: Bearer {}\r\n", token.reveal())));
+        head.extend(
+            self.token
+                .iter()
+                .map(|token| format!("Authorization: Bearer {}\r\n", bearer(token, &self.address))),
+        );
         let request = [format!("{head}Content-Length: {length}\r\n\r\n").as_bytes(), body].concat();
         let connected = within(self.wait, simulation.connect(&address, request)).await;
         let chunks = connected.map_err(|error| ClientError::Connect { address, error })?;

@@ -1,12 +1,17 @@
 //! Short runs of `--operations` with one operation and one fault. Each finds a canary, and panics with what it finds.
 
-use crate::full::operator::Operation;
+use crate::full::inspect::{Waiter, id};
+use crate::full::members::member_id;
+use crate::full::node::operator_key;
+use crate::full::operator::{Command, Operation};
 use crate::full::{GroupMix, Swarm, World};
 use crate::options::{Faults, Options, ProtocolName};
-use quorate_core::base::{GroupId, NodeSet};
-use quorate_core::catalog::Definition;
+use crate::violation::hold;
+use quorate_core::base::{GROUP_ONE, GroupId, NodeSet, ReadMode};
 use quorate_core::catalog::resize::Phase;
+use quorate_core::catalog::{Definition, change};
 use quorate_core::protocol::ProtocolKind;
+use quorate_node::control::members::{ClassChange, Request, Trust};
 
 /// A cluster with one class beside the default class, whose operator does nothing yet.
 fn world(nodes: usize, protocol: ProtocolKind) -> World {
@@ -19,6 +24,7 @@ fn world_with(nodes: usize, class: Definition) -> World {
     let only = GroupMix { switches: true, ..GroupMix::of(vec![class]) };
     swarm.groups = swarm.groups.map(|mix| GroupMix { pbft: mix.pbft, ..only });
     (swarm.protocol, swarm.pbft, swarm.regions) = (ProtocolName::Raft, None, 0);
+
     let mut world = World::new(0, swarm);
     world.operators[0].operations = &[];
     world.run_for(1200);
@@ -106,6 +112,66 @@ pub fn resizes_during_transfers() {
         world.catalog()
     );
     world.play(0);
+}
+
+/// Every node, member or not, keeps writing to two PBFT classes of a zero-trust cluster while they are created, resized and moved.
+pub fn zero_trust() {
+    const SIGNED: &str = "only signed writes";
+    let mut world = world(5, ProtocolKind::Raft);
+    let create = |name: &str| {
+        let class = Definition::new(name, ProtocolKind::Pbft, format!("{name}:"));
+        Command::Groups(change::Request::Create(Definition { nodes: Some(NodeSet(0b11110)), ..class }))
+    };
+    let call = |world: &mut World, node, line: &str, mode| {
+        if let Some(routes) = world.routes(node) {
+            let group = routes.router.group_of(line.split(' ').nth(1).unwrap_or_default().as_bytes());
+            if group != GROUP_ONE {
+                world.submit((node, group), &[line], mode, Waiter::Scenario);
+            }
+        }
+    };
+    let attack = |world: &mut World| {
+        (0..5).for_each(|node| {
+            ["SET old:k forged", "SET new:k forged"]
+                .into_iter()
+                .for_each(|line| call(world, node, line, None))
+        });
+    };
+    world.carry_out(create("old"), |_| {});
+    call(&mut world, 0, "SET old:k true", None);
+    world.run_for(1000);
+    world.stop(3);
+    world.carry_out(Command::Submit(Request::Trust(Trust::Enable(operator_key().public()))), |_| {});
+    world.end_outages();
+    let [first, last] = [0, 4].map(|node| member_id(id(node)));
+    for command in [
+        create("new"),
+        Command::Submit(Request::Resize {
+            name: "old".into(),
+            partitions: Some(2),
+            replicas: None,
+            trusted: vec![first],
+        }),
+        Command::Submit(Request::Class("new".into(), ClassChange::Replace(first, last))),
+    ] {
+        world.carry_out(command, attack);
+        world.run_for(1000);
+        for (line, value) in [("GET old:k", "true"), ("GET new:k", "nil")] {
+            call(&mut world, 1, line, Some(ReadMode::Linearizable));
+            world.run_for(500);
+            let found = world.calls.last.take();
+            hold!(SIGNED, found == Some(Ok(vec![value.into()])), "{line} is answered with {found:?}");
+        }
+    }
+}
+
+#[cfg(feature = "canaries")]
+#[test]
+fn a_forwarded_write_that_takes_effect_is_a_violation() {
+    use quorate_core::base::canary::{self, Canary};
+    crate::violation::violates("only signed writes", || {
+        canary::with(Canary::ForwardedWriteTrusted, zero_trust)
+    });
 }
 
 #[test]

@@ -10,6 +10,7 @@ use quorate_node::control::members::survey::{Survey, Target};
 use quorate_node::control::members::{Control, Failure, Joiner, Kind, Options, Request, Signer, Stopped};
 use quorate_node::sync::env;
 use quorate_runtime::config::Resolved;
+use quorate_runtime::http::token::with_key;
 use std::cell::{Cell, RefCell};
 use std::io::Cursor;
 use std::sync::Arc;
@@ -44,6 +45,8 @@ pub(super) enum Done {
 pub(super) struct Terminal {
     /// `--accept-data-loss`.
     pub accepts_loss: bool,
+    /// Whether it has `operator.token`, whose key is the operator's here.
+    pub has_token_key: bool,
     /// The content of the new node's charter file.
     pub charter: RefCell<Option<(Vec<EpochCertificate>, Option<Catalog>)>>,
     pub result: Cell<Option<Result<Done, Stopped>>>,
@@ -96,11 +99,13 @@ impl Command {
             terminal.charter.replace(Some((charters.to_vec(), catalog.cloned())));
             Ok(())
         };
+        let token =
+            if terminal.has_token_key { with_key(&admin_token(), &operator_key()) } else { admin_token() };
         let control = Control {
             endpoints: addresses,
             signer: Signer::Key(Arc::new(operator_key())),
             admitted: Some(&admitted),
-            ..Control::new(config, admin_token(), WAIT)
+            ..Control::new(config, token, WAIT)
         };
         let interrupted = |failure| Stopped { failure, has_begun: true };
         match self {

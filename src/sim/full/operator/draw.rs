@@ -90,6 +90,7 @@ impl World {
                 name: if self.prng.chance(1, 3) { DEFAULT_CLASS.into() } else { self.any_class()?.name },
                 partitions: Some(1 + self.prng.below(3) as u32),
                 replicas: self.any_of([None, None, Some(0), Some(3), Some(3), Some(4)])?,
+                trusted: Vec::new(),
             },
             Operation::Rebalance => Request::Rebalance,
             Operation::Rotate => Request::RotateKeys(member_id(node)),

@@ -16,7 +16,8 @@ use super::world::{Event, World};
 use crate::coverage::Reached;
 use crate::violation::hold;
 use backup::Acknowledged;
-use commands::{Command, Done, Terminal};
+pub(super) use commands::Command;
+use commands::{Done, Terminal};
 use quorate_core::base::{NodeId, SortedSet};
 use quorate_core::catalog::{Catalog, Definition, change};
 use quorate_core::wire::members::{MemberId, MemberRole, Membership};
@@ -105,6 +106,18 @@ impl World {
         self.operators.iter().any(has_work) || dead.any(|node| self.joiner(Some(node)).is_some())
     }
 
+    /// Has the first operator repeat a command until it succeeds. `meanwhile` runs every 100 ms.
+    pub(super) fn carry_out(&mut self, command: Command, mut meanwhile: impl FnMut(&mut World)) {
+        self.operators[0].completed.clear();
+        let has_succeeded = (0..600).any(|_| {
+            self.operators[0].command.get_or_insert_with(|| command.clone());
+            meanwhile(self);
+            self.run_for(100);
+            self.operators[0].completed.contains(command.name())
+        });
+        hold!(FINISHES, has_succeeded, "{command:?}: {}", self.operators[0].failure);
+    }
+
     /// Healing has taken too long.
     pub(super) fn check_finished(&self) {
         let last = Vec::from_iter(
@@ -156,8 +169,14 @@ impl World {
         }
         self.say_of_network(format_args!("operator {index} runs {command:?}"));
         let accepts_loss = leaver(&command).is_some_and(|old| self.members.destroyed.contains(old));
-        let (terminal, config) =
-            (Rc::new(Terminal { accepts_loss, ..Terminal::default() }), self.common.config.clone());
+        let (terminal, config) = (
+            Rc::new(Terminal {
+                accepts_loss,
+                has_token_key: before.1.policy().is_some(),
+                ..Terminal::default()
+            }),
+            self.common.config.clone(),
+        );
         let (own, shared, addresses) = (command.clone(), terminal.clone(), Vec::from_iter(admins(&before.0)));
         let process = self.spawn_process(async move {
             shared.result.set(Some(own.run(&config, &addresses, &shared).await));

@@ -10,6 +10,7 @@
 //!
 //! They are not [`Op`](quorate_resp::Op)s. A transaction that contains one is discarded, like any with an unknown opcode.
 
+use super::acl::author;
 use crate::CommandError;
 use crate::commands::execute::write_error;
 use crate::commands::resize::target;
@@ -75,7 +76,9 @@ impl Internal<'_> {
             GET => Ok(Answer::Catalog(state.routing.catalog().map(|catalog| catalog.encode()))),
             FIND => self.find(state),
             _ if !self.may_write => Err(CommandError::WriteAmongReads("catalog")),
-            IMPORT => target::import(state, self.frame.args()).map(status),
+            IMPORT => {
+                author::admit_copy(state).and_then(|()| target::import(state, self.frame.args())).map(status)
+            }
             SET => self.set(state).map(status),
             _ => self.fence(state).map(status),
         };
@@ -133,7 +136,7 @@ impl Internal<'_> {
             replace(state, offered);
             return Ok(true);
         }
-        Ok(state.routing.fences == offered.fences)
+        Ok(state.routing.fences == offered.fences && state.routing.writers == offered.writers)
     }
 
     /// The catalog in the first argument, if this group may act on it.

@@ -57,7 +57,10 @@ pub(crate) fn run(state: &mut State, command: &Command<'_>, replies: Option<&mut
     let (head, commands) = (args.next().and_then(Head::decode), args.next().unwrap_or_default());
     let scope = batch::Reader::new(commands).nth(1).filter(|scope| scope.op == Op::Scope);
     let write = head.zip(deferred::command_of(commands));
-    let result = write.map(|(head, inner)| run_once(state, &head, &inner.as_op(inner.op, FLAG_RESP3), scope));
+    let result = write.map(|(head, inner)| match acl::author::admit(state, command) {
+        Ok(()) => run_once(state, &head, &inner.as_op(inner.op, FLAG_RESP3), scope),
+        Err(error) => deferred::Outcome::error(Status::Failed, &error.to_string()).encode(),
+    });
     match (replies, result) {
         (Some(replies), Some(result)) => Writer::new(&mut replies.bytes, Version::Resp2).bulk(&result),
         (Some(replies), None) => write_error(replies, &CommandError::Syntax),

@@ -6,6 +6,7 @@ use crate::probe::GroupAccess;
 use crate::sync::bell::once;
 use crate::sync::env;
 use bytes::Bytes;
+use quorate_core::catalog::change::Finding;
 use quorate_core::catalog::{Catalog, Class};
 use quorate_core::wire::hop::Failure;
 use quorate_front::shared::caller::Caller;
@@ -70,6 +71,22 @@ impl GroupAccess {
     /// Succeeds once every group of an active class answers a read through this node.
     pub(super) async fn probe(&self, class: &Class, catalog: Arc<Catalog>) -> Result<(), Response> {
         self.drive(Procedure::probe(&catalog.whole(class), catalog)).await.map(drop)
+    }
+
+    /// Puts the policy of a zero-trust cluster into the logs of a class. A crash-tolerant one needs it only after a switch, which repeats this.
+    pub(super) async fn hand_out_policy(
+        &self,
+        class: &Class,
+        catalog: &Arc<Catalog>,
+    ) -> Result<(), Response> {
+        if catalog.policy().is_none() || catalog.version == 0 || class.protocol.capabilities().is_eventual() {
+            return Ok(());
+        }
+        let outcome = self.drive(Procedure::fence(catalog.whole(class).ids(), catalog.clone())).await;
+        match !catalog.is_guarded(class.first_group) || outcome?.finding == Some(Finding::Clear) {
+            true => Ok(()),
+            false => Err(error(503, format!("a group of {} has the policy of another catalog", class.name))),
+        }
     }
 
     /// A faulty leader of a crash-tolerant group 1 can report any catalog. The operator must not be led to sign its successor.

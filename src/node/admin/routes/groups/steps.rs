@@ -2,6 +2,7 @@
 
 use super::{Answer, error};
 use crate::probe::GroupAccess;
+use crate::sync::env;
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::level;
 use quorate_core::catalog::Catalog;
@@ -100,7 +101,7 @@ pub(super) async fn publish(access: &GroupAccess, body: &[u8]) -> Answer {
 }
 
 /// `POST /catalog/adopt`: brings this node to a committed catalog. With `?group=NAME` it answers once that class serves here,
-/// and with `?durable` once the catalog would survive a crash.
+/// with `?durable` once the catalog would survive a crash, and with `?policy` once all Byzantine-tolerant groups have its policy.
 pub(super) async fn adopt(access: &GroupAccess, request: &Request) -> Answer {
     let committed = decode(&request.body)?;
     let version = committed.version;
@@ -114,8 +115,25 @@ pub(super) async fn adopt(access: &GroupAccess, request: &Request) -> Answer {
         let class = class.ok_or_else(|| error(404, format!("no active group is named {name:?}")))?;
         match access.directory.is_witness() {
             true => answer["serves"] = json!(false),
-            false => access.probe(class, catalog.clone()).await?,
+            false => {
+                access.hand_out_policy(class, &catalog).await?;
+                access.probe(class, catalog.clone()).await?
+            }
         }
+    }
+    if request.parameter("policy").is_some() {
+        let stored = access.directory.store_token_key().await;
+        stored.map_err(|why| {
+            error(503, format!("cannot store the file token-key: {why}; check the data directory"))
+        })?;
+        answer["serves"] = json!(!access.directory.is_witness());
+        let classes = catalog
+            .active()
+            .filter(|class| !access.directory.is_witness() && catalog.named(&class.name) == Some(class));
+        env::join_all(classes.map(|class| access.hand_out_policy(class, &catalog)))
+            .await
+            .into_iter()
+            .collect::<Result<(), _>>()?;
     }
     Ok(Response::json(200, &answer))
 }

@@ -1,6 +1,7 @@
 //! [`State`]: the value of the healing register, as JSON. Any node can continue from it. Nodes are named by their ids.
 
 use super::bandit::Bandit;
+use crate::groups::Directory;
 use crate::status::healing::{Action, Step};
 use quorate_core::catalog::operation::Joiner;
 use quorate_core::crypto::{PublicKey, VerifyingKey};
@@ -67,8 +68,15 @@ impl State {
     pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("plain data")
     }
-    pub fn mode_or(&self, configured: HealingMode) -> HealingMode {
-        self.mode.as_deref().and_then(HealingMode::named).unwrap_or(configured)
+    pub fn mode_in(&self, directory: &Directory) -> HealingMode {
+        // Any node can write this state, so with zero trust the mode is in the catalog.
+        let name = match directory.latest().catalog.policy() {
+            Some(policy) => {
+                policy.healing.and_then(|mode| HealingMode::NAMES.get(usize::from(mode)).copied())
+            }
+            None => self.mode.as_deref(),
+        };
+        name.and_then(HealingMode::named).unwrap_or(directory.config().healing.mode)
     }
     /// The phase of the action in progress, or else the most advanced one of any incident.
     pub fn phase(&self) -> Phase {

@@ -16,7 +16,7 @@ mod warnings;
 use super::edit::{Edit, Rules};
 use super::settings::{Setting, check_not_rotating};
 use super::stages::{self, Moves};
-use super::{ClassChange, Failure, Kind, Operator, Options, Request};
+use super::{ClassChange, Failure, Kind, Operator, Options, Request, Trust};
 use builder::Builder;
 use quorate_core::base::{NodeId, NodeSet, SortedMap};
 use quorate_core::catalog::Catalog;
@@ -103,6 +103,8 @@ pub enum Step {
         /// Whether it may leave with queued writes.
         accepts_loss: bool,
     },
+    /// Changes the policy of zero trust.
+    Trust(Trust),
     /// Deletes the record of an operation.
     Finish(NodeChange),
     /// Switches the class with this name from one protocol to another.
@@ -200,7 +202,10 @@ fn play(mut builder: Builder<'_>, request: &Request) -> Result<Plan, Failure> {
         }
         Request::RotateOperator(key) => builder.rotate_operator(key.public())?,
         Request::Quota(name, bytes) => builder.set_quota(name, *bytes)?,
-        Request::Resize { name, partitions, replicas } => builder.resize(name, *partitions, *replicas)?,
+        Request::Resize { name, partitions, replicas, trusted } => {
+            builder.resize(name, *partitions, *replicas, trusted)?
+        }
+        Request::Trust(change) => builder.trust(change.clone())?,
         Request::Rebalance => builder.rebalance()?,
         Request::Edit(edit) => builder.edit_alone(edit)?,
         Request::Resume => {
@@ -291,6 +296,7 @@ impl fmt::Display for Step {
             }
             Step::Classes(_, what) => f.write_str(&what.join("; ")),
             Step::Set(setting) => setting.fmt(f),
+            Step::Trust(change) => change.fmt(f),
             Step::AwaitQuota(name, _) => write!(f, "waiting until every group of {name} enforces its quota"),
             Step::Resize(name, None) => write!(f, "taking back the resize of {name}"),
             Step::Resize(name, Some(size)) => write!(f, "copying {name} into {size}"),

@@ -3,6 +3,8 @@
 //! `resp::acl` has the formats. `scope` applies a user's rules to what only the store can see. The limits and error texts of this module
 //! are replicated behaviour. Changing one needs a new feature level.
 
+pub(crate) mod approved;
+pub(crate) mod author;
 pub(crate) mod scope;
 #[cfg(test)]
 mod tests;
@@ -18,7 +20,7 @@ use quorate_core::base::{Arrange, GROUP_ONE, level};
 use quorate_core::limits::{KIB, is_client};
 use quorate_resp::acl::{
     ADMIN_BYTES_PER_SECOND_MIN, DEFAULT, DELETE_USERS, GROUP_FIELD, LOGINS, Listener, Logins, Quota,
-    SET_GROUP, SET_USER, Table, USER_FIELD, User, VERSION_FIELD, decode_number, decode_quota, decode_user,
+    SET_GROUP, SET_USER, USER_FIELD, User, VERSION_FIELD, decode_number, decode_quota, decode_user,
     encode_list, rule_error,
 };
 use quorate_resp::batch::Args;
@@ -38,6 +40,9 @@ pub(crate) struct Access {
     /// The last scope, kept so that a user's next command need not parse it again.
     last: Option<Box<scope::Scope>>,
     pub(crate) listener: Option<Arc<dyn Listener>>,
+    /// Whether zero trust applies to the running entry, and what it leaves to the submitter.
+    is_guarded: bool,
+    pub author: Option<author::Author>,
 }
 
 /// Like the audit trail, the record survives `FLUSHALL` and does not count against the memory limit.
@@ -64,7 +69,7 @@ fn pairs(state: &State) -> impl Iterator<Item = (&[u8], &[u8])> {
 /// Call it after the record may have changed.
 pub(crate) fn publish(state: &State) {
     if let Some(listener) = state.access.listener.as_ref().filter(|_| state.group == GROUP_ONE) {
-        listener.changed(Table::of_fields(pairs(state)));
+        listener.changed_to(&encoded(state));
     }
 }
 
@@ -74,16 +79,23 @@ pub(crate) fn read(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
         reply.ok();
         return Ok(());
     }
-    let mut pairs: Vec<_> = pairs(state).collect();
-    pairs.arrange();
-    reply.bulk(&encode_list(&pairs.into_iter().flat_map(|(name, value)| [name, value]).collect::<Vec<_>>()));
+    reply.bulk(&encoded(state));
     Ok(())
 }
 
+fn encoded(state: &State) -> Vec<u8> {
+    let mut pairs: Vec<_> = pairs(state).collect();
+    pairs.arrange();
+    encode_list(&pairs.into_iter().flat_map(|(name, value)| [name, value]).collect::<Vec<_>>())
+}
+
 /// SETACL. A change takes effect as a whole or not at all.
-pub(crate) fn change(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+pub(crate) fn change(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if state.group != GROUP_ONE {
         return Err(CommandError::Syntax);
+    }
+    if state.routing.writers.is_some() {
+        return approved::replace(state, args).map(|()| reply.ok());
     }
     // A native client can submit any batch, and may belong to a worker that nobody trusts.
     if is_client(state.origin.node) {
@@ -91,6 +103,10 @@ pub(crate) fn change(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_
             "NOPERM a native client cannot change users or quotas; connect to a node",
         ));
     }
+    edit(state, args, reply)
+}
+
+fn edit(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let version = version(state).saturating_add(1).max(state.now.0);
     let (mut verb, mut logins) = (next(&mut args)?, Logins::default());
     if verb == LOGINS && level::METERING <= state.level {
@@ -113,6 +129,10 @@ fn field_name(kind: u8, name: &[u8]) -> Vec<u8> {
 
 /// Fails if these users are the only ones who can log in and change users. Deciding this here, in log order, covers concurrent changes.
 fn keep_administrator(state: &State, logins: Logins, losing: &BTreeSet<&[u8]>) -> Outcome {
+    // With zero trust, the operator is the administrator.
+    if state.routing.writers.is_some() {
+        return Ok(());
+    }
     let is_administrator = |name: &[u8]| {
         let (text, stored) = (String::from_utf8_lossy(name), field(state, &field_name(USER_FIELD, name)));
         stored

@@ -18,7 +18,7 @@ use quorate_resp::{Op, table};
 use std::collections::BTreeSet;
 
 /// So many steps of matching are one unit of `work`.
-const STEPS_PER_WORK: u64 = 2;
+pub(super) const STEPS_PER_WORK: u64 = 2;
 
 pub(crate) struct Scope {
     encoded: Vec<u8>,
@@ -158,16 +158,28 @@ pub(crate) fn check_call(state: &mut State, command: &Row, args: &[Vec<u8>]) -> 
 
 /// Fails unless one selector of the user allows `op`, and `access` to all keys with these prefixes.
 pub(crate) fn check_index(state: &State, op: Op, prefixes: &[Vec<u8>], access: u8) -> Outcome {
-    let Some(scope) = &state.access.scope else { return Ok(()) };
+    super::author::admit_index(state, op, prefixes, access)?;
+    state
+        .access
+        .scope
+        .as_ref()
+        .map_or(Ok(()), |scope| check_prefixes((&scope.user, &scope.budget), op, prefixes, access))
+}
+
+pub(super) fn check_prefixes(
+    (user, budget): (&User, &Budget),
+    op: Op,
+    prefixes: &[Vec<u8>],
+    access: u8,
+) -> Outcome {
     let command = table::find(op.name().as_bytes()).ok_or(CommandError::Syntax)?;
-    let mut selectors = scope.user.selectors.iter().filter(|selector| selector.allows_command(command, None));
-    if selectors
-        .any(|selector| prefixes.iter().all(|prefix| selector.allows_prefix(prefix, access, &scope.budget)))
+    let mut selectors = user.selectors.iter().filter(|selector| selector.allows_command(command, None));
+    if selectors.any(|selector| prefixes.iter().all(|prefix| selector.allows_prefix(prefix, access, budget)))
     {
         return Ok(());
     }
     Err(CommandError::text(format!(
         "NOPERM User {} has no permissions to access all keys that the index covers; give the index a PREFIX within the user's keys",
-        scope.user.name
+        user.name
     )))
 }

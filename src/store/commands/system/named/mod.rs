@@ -54,6 +54,7 @@ fn run(
     if state.crdt.is_some() {
         return Err(crdt::refuse_named(command));
     }
+    super::acl::author::admit(state, command)?;
     let name = command.args().next().and_then(Name::decode).ok_or(CommandError::Syntax)?;
     let inner = command.without_first_argument().as_op(name.op, FLAG_RESP3);
     // A reply can hold more than the command names, so a restricted user must not get one that was made for somebody else.

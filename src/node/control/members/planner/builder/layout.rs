@@ -4,7 +4,8 @@ use super::Builder;
 use crate::control::members::balance::{heir, plan_replicas};
 use crate::control::members::resize::check_not_resizing;
 use crate::control::members::settings::{Setting, active_class};
-use crate::control::members::{ClassChange, Failure, Kind, Step, stages};
+use crate::control::members::{ClassChange, Failure, Kind, Step, Trust, stages};
+use crate::identity::members::plan::position_of;
 use quorate_core::base::{GROUP_ONE, NodeSet};
 use quorate_core::catalog::Class;
 use quorate_core::catalog::resize::{Phase, Size};
@@ -17,6 +18,7 @@ impl Builder<'_> {
         name: &str,
         partitions: Option<u32>,
         replicas: Option<u8>,
+        trusted: &[MemberId],
     ) -> Result<(), Failure> {
         let catalog = &self.observed.catalog;
         let class = active_class(catalog, name)?;
@@ -50,6 +52,9 @@ impl Builder<'_> {
             );
             return Err(Failure::new(Kind::Unhealthy, message));
         }
+        if self.catalog.is_guarded(class.first_group) {
+            self.trust_copiers(class, trusted)?;
+        }
         self.publish(
             self.catalog
                 .begin_resize(class, size, &self.nodes, self.observed.level)
@@ -58,6 +63,22 @@ impl Builder<'_> {
         self.check_quorum(name)?;
         self.warn_of_resize(class, size);
         self.end_resize(true)
+    }
+
+    /// One replica copies each group, and the others cannot check what it sends.
+    fn trust_copiers(&mut self, class: &Class, trusted: &[MemberId]) -> Result<(), Failure> {
+        let position = |id: &MemberId| position_of(*id, &self.nodes).map_err(Failure::usage);
+        let copiers: NodeSet = trusted.iter().map(position).collect::<Result<_, _>>()?;
+        let lacks_one = |set: &&Class| {
+            self.catalog.members_of(set, &self.nodes).voters().and(copiers).and(self.up()).is_empty()
+        };
+        if let Some(set) = self.catalog.sets_of(class).iter().find(lacks_one) {
+            return Err(Failure::usage(format!(
+                "one member copies the keys of {}, and could change them; name a running one that you trust with --trust-nodes ID",
+                self.catalog.title(set)
+            )));
+        }
+        self.trust(Trust::Copiers(copiers))
     }
 
     fn use_added_shards(&mut self) -> Result<(), Failure> {

@@ -1,10 +1,11 @@
-//! The plans that change a quota, the operator key or a native client.
+//! The plans that change a quota, the policy, the operator key or a native client.
 
 use super::Builder;
 use crate::control::members::settings::{Setting, active_class};
 use crate::control::members::stages::{self, Moves};
-use crate::control::members::{Edit, Failure, Kind, Step};
+use crate::control::members::{Edit, Failure, Kind, Step, Trust};
 use quorate_core::base::{GROUP_ONE, NodeId, level};
+use quorate_core::catalog::ClassState;
 use quorate_core::catalog::clients::client_id;
 use quorate_core::catalog::moves::Move;
 use quorate_core::crypto::VerifyingKey;
@@ -77,6 +78,48 @@ impl Builder<'_> {
         }
         let unchanged = "this would change nothing; `quorate ctl members` lists the native clients, and `quorate ctl members charter` exports the epoch certificate chain";
         if self.steps.is_empty() { Err(Failure::usage(unchanged)) } else { Ok(()) }
+    }
+
+    pub fn trust(&mut self, change: Trust) -> Result<(), Failure> {
+        self.check_level("zero trust")?;
+        crate::control::members::resize::check_not_resizing(&self.catalog)?;
+        let policy = change.apply(&self.catalog)?;
+        if self.catalog.policy().is_none() {
+            self.check_may_distrust()?;
+        }
+        if let Trust::Rules(id, _) = change
+            && self.nodes.clients.iter().all(|client| client.id != id)
+        {
+            self.warnings
+                .push(format!("there is no native client {id} yet; the rules apply once it is added"));
+        } else if matches!(change, Trust::Enable(_)) && self.nodes.clients.is_empty() {
+            self.warnings.push("nobody can write to the Byzantine-tolerant groups until you run `quorate ctl members add-client`".into());
+        }
+        for id in self.nodes.nodes().without(self.up()).iter().map(|node| self.nodes.id_at(node)) {
+            self.warnings
+                .push(format!("node {id} is down or cut off, and follows the change once it has caught up"));
+        }
+        self.steps.push(Step::Trust(change));
+        self.publish(self.catalog.with_policy(policy))
+    }
+
+    fn check_may_distrust(&self) -> Result<(), Failure> {
+        let (catalog, clients) = (&self.catalog, &self.nodes.clients);
+        let why = if let Some(what) = catalog.unfinished().first() {
+            format!("{what} is unfinished; run `quorate ctl members resume` first")
+        } else if let Some(class) = catalog.classes.iter().find(|class| class.state != ClassState::Active) {
+            format!("the group {:?} is {}; repeat that command first", class.name, class.state.name())
+        } else if !catalog.has_byzantine_group() {
+            "zero trust protects Byzantine-tolerant groups, and the cluster has none; see `quorate ctl groups create`".into()
+        } else if let Some(client) = clients.iter().find(|client| catalog.class_without(client).is_some()) {
+            format!(
+                "native client {0} reaches only group 1; run `quorate ctl members add-client --id {0}` with its key file first",
+                client.id
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Failure::usage(why))
     }
 
     pub(super) fn check_quorum(&self, name: &str) -> Result<(), Failure> {

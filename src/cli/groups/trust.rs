@@ -1,0 +1,160 @@
+//! `quorate ctl trust`: turns on zero trust, and signs what nodes may then no longer change.
+
+use super::Target;
+use super::layout::{self, HowArgs};
+use crate::exit::{Exit, Failure};
+use crate::files::{operator_token_file, sync_dir};
+use crate::output::Output;
+use clap::Subcommand;
+use clap::builder::PossibleValuesParser;
+use quorate_core::base::NodeId;
+use quorate_core::crypto::SigningKey;
+use quorate_node::control::members::survey::{self, Survey};
+use quorate_node::control::members::{Request, Trust};
+use quorate_resp::acl::{decode_list, hash_password};
+use quorate_runtime::config::HealingMode;
+use quorate_runtime::http::client::PATIENCE;
+use quorate_runtime::http::token::{self, Token};
+use quorate_runtime::io::entropy::random_bytes;
+use serde_json::{Value, json};
+use std::path::PathBuf;
+
+/// The subcommands of `quorate ctl trust`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum TrustAsk {
+    /// Show whether zero trust is on, and the rules of the native clients
+    Status,
+    /// Turn on zero trust for good: Byzantine-tolerant groups then refuse the writes of nodes. Without an operator.token, it makes a new one
+    Enable(HowArgs),
+    /// Replace the rules that limit a native client's writes
+    Client {
+        #[command(flatten)]
+        how: HowArgs,
+        /// The id of the client, 64 to 127
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(64..128))]
+        id: u8,
+        /// Rules as in ACL SETUSER, like '~rules:*' +@all; put -- before them if one begins with a hyphen
+        #[arg(required = true)]
+        rules: Vec<String>,
+    },
+    /// Change users or quotas
+    Acl {
+        #[command(flatten)]
+        how: HowArgs,
+        /// First delete all users and quotas
+        #[arg(long)]
+        reset: bool,
+        /// SETUSER NAME RULE..., DELUSER NAME... or SETGROUP CLASS RULE...; put -- before them if one begins with a hyphen
+        #[arg(required_unless_present = "reset")]
+        words: Vec<String>,
+    },
+    /// Set the healing mode
+    Healing {
+        #[command(flatten)]
+        how: HowArgs,
+        /// off: do nothing; advise: record and alert; act: also take the steps
+        #[arg(value_parser = PossibleValuesParser::new(HealingMode::NAMES))]
+        mode: String,
+    },
+    /// Print the bearer token of each admin endpoint, for other HTTP clients
+    Token {
+        /// The operator's token [default: operator.token beside admin.token_file]
+        #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
+        token_file: Option<PathBuf>,
+    },
+}
+
+pub(crate) fn run(
+    ask: Option<&TrustAsk>,
+    target: &Target<'_>,
+    token: impl Fn(Option<&PathBuf>) -> Result<Token, Failure>,
+    output: Output,
+) -> Result<(), Failure> {
+    let (change, how) = match ask {
+        None | Some(TrustAsk::Status) => return status(target, output),
+        Some(TrustAsk::Token { token_file }) => {
+            let token = token(token_file.as_ref())?;
+            let all =
+                || target.addresses.iter().map(|address| (address.clone(), token::bearer(&token, address)));
+            output.print(
+                || all().map(|(address, bearer)| format!("{address} {bearer}\n")).collect(),
+                || all().collect(),
+            );
+            return Ok(());
+        }
+        Some(TrustAsk::Enable(how)) => {
+            return enable(how, target, token(how.access.token_file.as_ref())?, output);
+        }
+        Some(TrustAsk::Client { how, id, rules }) => (Trust::rules(NodeId(*id), &as_bytes(rules))?, how),
+        Some(TrustAsk::Acl { how, reset, words }) => {
+            let password = target.config.and_then(|config| config.client.password.as_ref());
+            (Trust::users(&as_bytes(words), password.map(|it| hash_password(it.0.as_bytes())), *reset)?, how)
+        }
+        Some(TrustAsk::Healing { how, mode }) => {
+            (Trust::Healing(HealingMode::named(mode).expect("clap has checked it")), how)
+        }
+    };
+    layout::run(&Request::Trust(change), how, target, token(how.access.token_file.as_ref())?, output)
+}
+
+fn as_bytes(words: &[String]) -> Vec<&[u8]> {
+    words.iter().map(String::as_bytes).collect()
+}
+
+fn enable(how: &HowArgs, target: &Target<'_>, mut token: Token, output: Output) -> Result<(), Failure> {
+    let known = token::key_in(&token);
+    let key = known.clone().unwrap_or_else(|| SigningKey::from_entropy(random_bytes()));
+    let request = Request::Trust(Trust::Enable(key.public()));
+    if let Some(config) = target.config.filter(|_| known.is_none() && !how.dry_run) {
+        // A refusal must leave no file, because later commands would show it to nodes of an older release.
+        if target.submit(&request, true, (&how.access, token.clone()), output)?.membership.clients.is_empty()
+        {
+            return Err(Failure::usage(
+                "only native clients could then write, and there is none; run `quorate ctl members add-client` first",
+            ));
+        }
+        let file = operator_token_file(config);
+        if file.exists() {
+            return Err(Failure::usage(format!(
+                "{} exists; pass it with --token-file, or delete it to get a new one",
+                file.display()
+            )));
+        }
+        token = token::write(&file, token::with_key(&token, &key))
+            .map_err(|why| Failure::new(Exit::Io, why.to_string()))?;
+        sync_dir(&file.with_file_name("."))?;
+        eprintln!("wrote {}, which is to administer the nodes; keep it off them", file.display());
+    }
+    layout::run(&request, how, target, token, output)
+}
+
+fn status(target: &Target<'_>, output: Output) -> Result<(), Failure> {
+    let cluster = survey::Target { addresses: target.addresses, config: target.config };
+    let catalog = Survey::ask_before(&cluster, false, PATIENCE)?.catalog;
+    let text = |rules: &[u8]| {
+        Vec::from_iter(decode_list(rules).into_iter().flatten().map(|it| it.escape_ascii().to_string()))
+            .join(" ")
+    };
+    let rules = || {
+        catalog
+            .policy()
+            .into_iter()
+            .flat_map(|it| it.writers.rules.iter())
+            .map(|(id, rules)| (id.to_string(), text(rules)))
+    };
+    let mut groups = Vec::from_iter(
+        catalog.active().filter(|it| catalog.is_guarded(it.first_group)).map(|it| &it.name[..]),
+    );
+    groups.dedup();
+    output.print(
+        || match catalog.policy() {
+            None => "zero trust is off: every node can write all keys and change users".into(),
+            Some(_) => {
+                let lines: String = rules().map(|(id, rules)| format!("client {id}: {rules}\n")).collect();
+                format!("zero trust is on: only native clients write to {}\n{lines}clients without rules may write all keys", groups.join(", "))
+            }
+        },
+        || json!({ "zero_trust": catalog.policy().is_some(), "groups": groups, "rules": rules().collect::<Value>() }),
+    );
+    Ok(())
+}

@@ -1,0 +1,96 @@
+//! [`Author`]: what the submitter of an entry may change in a Byzantine-tolerant group of a zero-trust cluster.
+//!
+//! The protocol has verified the entry's origin. A node may only read, and a native client may write within its rules. The check sits
+//! below transactions, scripts, `ONCE` and uploads, so it sees every command that runs.
+
+use super::scope::{STEPS_PER_WORK, check_prefixes};
+use crate::commands::state::State;
+use crate::error::{CommandError, Outcome};
+use quorate_core::base::NodeId;
+use quorate_core::base::canary::{self, Canary};
+use quorate_core::catalog::clients::sender_of;
+use quorate_core::limits::is_client;
+use quorate_resp::acl::{Budget, UNSIGNED, User, client_refusal, client_user};
+use quorate_resp::batch::Command;
+use quorate_resp::{Op, table};
+
+const CLOSED: &str = "TRYAGAIN this class does not have the rules of the native clients yet; if that lasts, run `quorate ctl trust enable`";
+
+/// `Access::author` is `None` where any write is allowed.
+pub(crate) enum Author {
+    Node,
+    /// A native client in a group that does not know its rules.
+    Unknown,
+    Client(Box<User>),
+}
+
+fn sender(state: &State) -> NodeId {
+    sender_of(state.group, state.origin.node)
+}
+
+/// Call it before each entry of a group that has writers.
+#[inline(never)]
+pub(crate) fn begin_entry(state: &mut State, is_byzantine: bool) {
+    let (sender, writers) = (sender(state), state.routing.writers.as_ref().filter(|_| is_byzantine));
+    state.access.is_guarded = writers.is_some();
+    state.access.author = writers.and_then(|writers| match writers.rules.get(&sender) {
+        _ if canary::on(Canary::ForwardedWriteTrusted) && is_client(state.origin.node) => None,
+        _ if !is_client(sender) => Some(Author::Node),
+        _ if writers.is_closed => Some(Author::Unknown),
+        rules => Some(Author::Client(Box::new(client_user(sender, rules?)))),
+    });
+}
+
+/// Fails if the command may change what the entry's author must not.
+#[inline(always)]
+pub(crate) fn admit(state: &mut State, command: &Command<'_>) -> Outcome {
+    if state.access.author.is_none() { Ok(()) } else { check(state, command) }
+}
+
+#[inline(never)]
+fn check(state: &mut State, command: &Command<'_>) -> Outcome {
+    let serves_reads = match command.op {
+        Op::Watch | Op::Hold | Op::Relay => true,
+        Op::Script => command.args().next().is_some_and(|verb| verb.eq_ignore_ascii_case(b"EXISTS")),
+        op => op.is_read(),
+    };
+    // Users have a check of their own.
+    let user = match state.access.author.as_ref().filter(|_| !serves_reads && command.op != Op::SetAcl) {
+        None => return Ok(()),
+        Some(Author::Node) => return refuse(state, UNSIGNED),
+        Some(Author::Unknown) => return Err(CommandError::text(CLOSED)),
+        Some(Author::Client(user)) => user,
+    };
+    // The other internal commands only wrap one that is checked in turn.
+    let Some(row) = table::find(command.op.name().as_bytes()) else { return Ok(()) };
+    let budget = Budget::default();
+    let verdict = user.check_within(row, command.args(), &budget);
+    state.work += budget.taken() / STEPS_PER_WORK;
+    verdict.or_else(|denial| refuse(state, &client_refusal(user, &denial)))
+}
+
+/// Fails unless the author may create or drop an index over these prefixes.
+pub(super) fn admit_index(state: &State, op: Op, prefixes: &[Vec<u8>], access: u8) -> Outcome {
+    match &state.access.author {
+        Some(Author::Client(user)) if !op.is_read() => {
+            check_prefixes((user, &Budget::default()), op, prefixes, access)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Fails unless the author may send the pieces of a resize.
+pub(crate) fn admit_copy(state: &State) -> Outcome {
+    match state.routing.writers.as_ref().filter(|_| state.access.is_guarded) {
+        Some(writers) if writers.copiers.iter().all(|node| node != sender(state)) => {
+            refuse(state, "NOPERM the operator has not trusted this node to copy keys")
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Reports the attempt, and fails.
+pub(super) fn refuse(state: &State, why: &str) -> Outcome {
+    state.access.listener.iter().for_each(|listener| listener.refused_write(sender(state), state.now.0));
+    Err(CommandError::text(why.to_owned()))
+}
