@@ -128,13 +128,12 @@ fn verify_in(catalog: &Catalog, group: GroupId, config: &Resolved, proof: &[u8])
         Some(class) if !class.protocol.capabilities().is_byzantine() => Verdict::Fails(0),
         Some(class) => {
             let current = catalog.placement(class).current.membership(class);
-            let verify = |members| {
-                registry::verify_evidence(
-                    &config.protocol_settings(),
-                    &CertificateChain::new(group, members),
-                    proof,
-                )
-            };
+            let mut settings = config.protocol_settings();
+            if class.protocol.capabilities().needs_regions() {
+                settings.regions = catalog.regions.split(class.members);
+            }
+            let verify =
+                |members| registry::verify_evidence(&settings, &CertificateChain::new(group, members), proof);
             if current.epoch == 0 {
                 return verify(current);
             }

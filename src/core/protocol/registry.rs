@@ -26,7 +26,7 @@ macro_rules! with_protocols {
             /// Eventual consistency: crash faults, no quorum, and replicas that merge their writes.
             Eventual(crate::protocol::eventual::Eventual): [Status, Control, Merging],
             /// Hierarchical consensus: Raft within each region, and PBFT among the regions.
-            Hierarchical(crate::protocol::hierarchical::Hierarchical): [Status, Control, Signing],
+            Hierarchical(crate::protocol::hierarchical::Hierarchical): [Status, Control, Signing, Evidence],
         }
     };
 }

@@ -37,6 +37,7 @@ const EVIDENCE_KINDS: &[&str] = &[
     "two-successions",
     "bad-coin-share",
     "bad-decryption-share",
+    quorate_core::protocol::bft::FAULTY_REGION,
 ];
 
 /// `members` includes this node, which reports itself when its state diverges.

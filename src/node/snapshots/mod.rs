@@ -47,6 +47,7 @@ use inbox::Inboxes;
 use install::Installs;
 use quorate_core::base::ring::{Consumer, Producer};
 use quorate_core::base::{Body, GROUP_ONE, GroupId, NodeId, Slot, SortedMap, SortedSet};
+use quorate_core::protocol::bft::FAULTY_REGION;
 
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Keep, Kept, Load, SnapshotId};
@@ -293,6 +294,12 @@ impl Core {
             self.disk_error(group, "storing evidence", &error);
         }
         self.emit(group, Event::Convicted { peer: accused.0, kind: kind.into() });
+        if kind == FAULTY_REGION {
+            let text = format!(
+                "there is proof that a node in the region of node {accused} is Byzantine; see `quorate ctl evidence`, and replace that region's nodes"
+            );
+            self.status.audit.alert("escalation", None, text);
+        }
         self.status.convict_in(group, Convicted { node: accused.0, kind: kind.into() }, proof.clone());
     }
 

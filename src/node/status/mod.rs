@@ -16,6 +16,7 @@ use crossbeam::utils::CachePadded;
 use model_quality::ModelQuality;
 use overview::Summaries;
 use quorate_core::base::{GROUP_ONE, GroupId, Reign, lock};
+use quorate_core::protocol::bft::FAULTY_REGION;
 use quorate_runtime::http::client::ClientError;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -331,7 +332,7 @@ impl Status {
     pub(crate) fn convict_in(&self, group: GroupId, convicted: Convicted, proof: Bytes) {
         lock(&self.proofs).insert((convicted.clone(), group), proof);
         self.update(|facts| {
-            if !facts.convicted.contains(&convicted) {
+            if convicted.kind != FAULTY_REGION && !facts.convicted.contains(&convicted) {
                 facts.convicted.push(convicted);
             }
         });

@@ -4,6 +4,9 @@ use super::CertificateChain;
 use crate::base::{Body, GroupId, NodeId};
 use crate::wire::members::Membership;
 
+/// The kind of any proof against a region of several nodes. It names the lowest of them, which may itself be correct.
+pub const FAULTY_REGION: &str = "faulty-region";
+
 /// A proof that a replica is faulty, for the node to store and to show to operators.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Conviction {

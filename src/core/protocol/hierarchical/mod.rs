@@ -11,7 +11,7 @@
 //! - `options`: the regions, and the options of both cores.
 //! - `entries`: how the overlay's records and commits become regional entries.
 //! - `region`: drives the Raft core. `journal`: what the committed regional entries add up to, on every node.
-//! - `overlay`: drives the PBFT core, on the representative.
+//! - `overlay`: drives the PBFT core, on the representative. `evidence`: its proofs.
 //! - `delivery`: hands the overlay's commits to the store. `transfer`: fetches a state when the regional log has a gap.
 //! - `era`: how a core with new signing keys continues from the state of the previous one.
 //! - `requests`: the batches and reads of this node, until they are ordered.
@@ -20,6 +20,7 @@
 mod delivery;
 mod entries;
 mod era;
+mod evidence;
 mod journal;
 mod options;
 mod overlay;
@@ -63,6 +64,8 @@ pub struct Hierarchical {
     representative: Option<Box<Representative>>,
     /// The term in which the overlay could not be recovered from the regional log.
     failed_term: Option<Term>,
+    /// At most one against each region.
+    proofs: Vec<super::bft::Conviction>,
     delivery: Delivery,
     requests: Requests,
     transfer: Transfer,

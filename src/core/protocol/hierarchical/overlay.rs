@@ -135,6 +135,7 @@ impl Hierarchical {
             return out.fault(self.me, FaultKind::Malformed);
         };
         self.requests.sessions().for_each(|(origin, last)| core.recall_settled(origin, last));
+        self.proofs.iter().for_each(|known| core.recall(&known.proof));
         core.set_room(self.room);
         let mut own = Outbox::default();
         own.enter(self.group);
@@ -297,8 +298,11 @@ impl Hierarchical {
             out.fault(node.unwrap_or(peer), kind);
         }
         out.installs.append(&mut it.out.installs);
-        // A proof names a region, but the host would hold it against one node. The core keeps it, and avoids that region as primary.
-        it.out.convictions.clear();
+        it.out
+            .convictions
+            .drain(..)
+            .filter_map(|found| self.keep_proof(found))
+            .for_each(|new| out.convict(new));
         it.out.refuse.clear();
         it.out.reads.clear();
     }

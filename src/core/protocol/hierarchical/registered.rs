@@ -82,6 +82,7 @@ impl Registered for Hierarchical {
             journal: Journal::new(&options, replay.floor.slot),
             representative: None,
             failed_term: None,
+            proofs: Vec::new(),
             delivery,
             requests,
             transfer: Default::default(),

@@ -132,8 +132,14 @@ impl Registered for Pbft {
             accusation.proof.view().map_or_else(|| chain.epoch_of(accusation.proof.slot()), View::epoch);
         let Options { window, checkpoint_every, .. } = Options::from_settings(settings);
         Some(Verdict::in_epoch(chain, epoch, accusation.accused, |membership| {
-            let (members, quorum) = (membership.nodes(), quorum_of(membership));
-            let keys = &Keyring::checking(membership.signing_keys());
+            let (members, quorum) = match &settings.regions[..] {
+                [] => (membership.nodes(), quorum_of(membership)),
+                regions => (
+                    regions.iter().filter_map(|nodes| nodes.iter().next()).collect(),
+                    crate::protocol::bft::Quorum::most(regions.len()),
+                ),
+            };
+            let keys = &Keyring::checking(membership.signing_keys()).with_delegates(&settings.regions);
             Rules { group: chain.group(), members, keys, quorum, window, checkpoint_every }
                 .convict(&accusation)
         }))

@@ -133,7 +133,7 @@ pub(super) async fn release(context: &Context, access: &GroupAccess, request: &R
 async fn check_lost(context: &Context, access: &GroupAccess, id: MemberId) -> Result<(), String> {
     let (healing, now) = (&access.directory.config().healing, &access.directory.roster().latest().membership);
     let position = plan::position_of(id, now)?;
-    if redundancy::convicted(&context.status, now).contains(position) {
+    if redundancy::convicted(&context.status, &access.directory).contains(position) {
         return Ok(());
     }
     let is_lost = |(node, time): (NodeId, Duration)| node == position && healing.replace_after <= time;

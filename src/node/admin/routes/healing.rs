@@ -281,7 +281,7 @@ async fn observe(context: &Context, access: &GroupAccess, request: &Request) -> 
     let is_broken =
         facts.disk_error.is_some() || (!facts.role.is_empty() && !context.status.stalled().is_empty());
     let approvals = Some(approvals::current(directory).await);
-    let convicted = redundancy::convicted(&context.status, &directory.roster().latest().membership);
+    let convicted = redundancy::convicted(&context.status, directory);
     let local = healing.lock();
     Ok(json!(Observation {
         id,

@@ -118,8 +118,8 @@ impl Controller {
         let (facts, me) = (status.facts(), self.host.config().node.id);
         let cause =
             |node: NodeId| report.suspects.iter().find(|it| it.node == node.0).map(|it| it.suspicion.cause);
-        let is_accused =
-            |node: &NodeId| cause(*node).is_some() || facts.convicted.iter().any(|it| it.node == node.0);
+        let convicted = redundancy::convicted(status, &access.directory);
+        let is_accused = |node: &NodeId| cause(*node).is_some() || convicted.contains(*node);
         let (down, is_diverged): (NodeSet, _) =
             (redundancy::down(status, report, now), !facts.diverged_groups.is_empty());
         status.healing.end_expired_lease(&**probe, &access.directory);
@@ -135,7 +135,7 @@ impl Controller {
 
     fn count_tolerances(&mut self, now: &Membership, report: &Report) {
         let (status, catalog) = (&self.host.status, &self.host.directory().latest().catalog);
-        let sound = redundancy::sound(status, report, now);
+        let sound = redundancy::sound(status, self.host.directory(), report, now);
         let input = (catalog.version, now.epoch, sound);
         if now.nodes().contains(self.host.config().node.id) && self.counted.replace(input) != Some(input) {
             status.healing.lock().tolerances = catalog.tolerances(now, sound);
@@ -262,11 +262,10 @@ impl Controller {
         self.survey.ask(host, &self.state, now).await;
         self.round = Some((env::now(), troubled));
         // If only the link to a lower node is broken, both take themselves for the controller. The higher one yields.
-        let (report, facts) = (host.directory().detection().report(), host.status.facts());
-        let is_accused = |node: u8| {
-            report.suspects.iter().any(|it| it.node == node)
-                || facts.convicted.iter().any(|it| it.node == node)
-        };
+        let (report, convicted) =
+            (host.directory().detection().report(), redundancy::convicted(&host.status, host.directory()));
+        let is_accused =
+            |node: u8| report.suspects.iter().any(|it| it.node == node) || convicted.contains(NodeId(node));
         if self.survey.observations.range(..me).any(|(node, it)| it.is_controller && !is_accused(node.0)) {
             return;
         }

@@ -87,7 +87,7 @@ fn member(host: &Host, id: MemberId) -> Option<Member> {
 
 /// Whether this member's process works, as far as its word counts.
 async fn works(host: &Host, id: MemberId) -> bool {
-    let convicted = redundancy::convicted(&host.status, &host.directory().roster().latest().membership);
+    let convicted = redundancy::convicted(&host.status, host.directory());
     let Some(member) = member(host, id).filter(|it| !convicted.contains(it.id)) else { return false };
     let client = host.client(&member.admin, ANSWER_WITHIN);
     client.status().await.is_ok_and(|facts| facts.node == member.id.0 && facts.disk_error.is_none())

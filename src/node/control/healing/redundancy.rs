@@ -3,8 +3,11 @@
 use super::policy::state::Warning;
 use crate::groups::Directory;
 use crate::status::Status;
-use quorate_core::base::{Arrange, NodeId, NodeSet};
+use bytes::Bytes;
+use quorate_core::base::{Arrange, GROUP_ONE, NodeId, NodeSet};
 use quorate_core::catalog::tolerance::Tolerance;
+use quorate_core::protocol::bft::{CertificateChain, Claim, FAULTY_REGION, Verdict};
+use quorate_core::protocol::registry;
 use quorate_core::wire::members::Membership;
 use quorate_learn::detect::{Cause, Report};
 use serde_json::{Value, json};
@@ -30,22 +33,46 @@ pub(super) fn has_lost(report: &Report, me: NodeId, node: NodeId) -> bool {
         && own.flat_map(|row| &row.opinions).any(|it| it.node == node.0 && it.cause == Cause::Unreachable)
 }
 
-/// The members against which this node holds proof. Proof names a position, so it may be against an earlier holder, if there was one.
-pub(crate) fn convicted(status: &Status, now: &Membership) -> NodeSet {
-    let first_holders = now.nodes().iter().filter(|node| now.id_at(*node).generation() == 0);
-    let proven = status.facts().convicted;
-    first_holders.filter(|node| proven.iter().any(|it| it.node == node.0)).collect()
+/// The members against which this node holds proof. Proof names a position, so where that has had an earlier holder, it must verify
+/// with the present one's key.
+pub(crate) fn convicted(status: &Status, directory: &Directory) -> NodeSet {
+    let now = &directory.roster().latest().membership;
+    let proofs = status
+        .proofs()
+        .into_iter()
+        .filter(|(it, _)| it.kind != FAULTY_REGION)
+        .map(|(it, proof)| (NodeId(it.node), proof));
+    let holds = |(node, proof): &(NodeId, Bytes)| {
+        now.nodes().contains(*node)
+            && (now.id_at(*node).generation() == 0 || is_against_present(directory, now, proof) == Some(true))
+    };
+    proofs.filter(holds).map(|(node, _)| node).collect()
+}
+
+fn is_against_present(directory: &Directory, now: &Membership, proof: &[u8]) -> Option<bool> {
+    let Claim { group, accused, .. } = registry::read_evidence(proof)?;
+    let group = directory.latest().all.get(&group)?.clone();
+    let members =
+        if group.id == GROUP_ONE { now.clone() } else { group.placement.current.membership(&group.class) };
+    let key_in = |members: &Membership| members.signing_keys().find(|(node, _)| *node == accused);
+    let is_listed = key_in(&members)? == key_in(now)?;
+    let verdict = registry::verify_evidence(
+        &group.protocol_settings(),
+        &CertificateChain::new(group.id, members),
+        proof,
+    );
+    Some(is_listed && matches!(verdict, Verdict::Convicts(_) | Verdict::Unsigned(_)))
 }
 
 /// The members that a quorum can count on.
-pub(super) fn sound(status: &Status, report: &Report, now: &Membership) -> NodeSet {
-    now.nodes().without(down(status, report, now)).without(convicted(status, now))
+pub(super) fn sound(status: &Status, directory: &Directory, report: &Report, now: &Membership) -> NodeSet {
+    now.nodes().without(down(status, report, now)).without(convicted(status, directory))
 }
 
 /// The answer to `GET /tolerance`.
 pub(crate) fn show(status: &Status, directory: &Directory) -> Value {
     let (now, catalog) = (&directory.roster().latest().membership, &directory.latest().catalog);
-    let tolerances = catalog.tolerances(now, sound(status, &directory.detection().report(), now));
+    let tolerances = catalog.tolerances(now, sound(status, directory, &directory.detection().report(), now));
     let row = |it: &Tolerance| {
         json!({ "name": it.class, "protocol": it.protocol.name(), "voters": it.voters, "reachable": it.reachable,
                 "may_fail": it.may_fail, "suggested": it.suggested, "reduced": it.is_reduced() })

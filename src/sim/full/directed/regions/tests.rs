@@ -28,3 +28,24 @@ fn two_regions_of_four_serve_no_global_keys() {
         cluster.await_service(|region| 2 <= region);
     });
 }
+
+#[test]
+fn a_proof_against_a_region_verifies_and_survives_a_restart() {
+    use quorate_core::protocol::bft::{CertificateChain, FAULTY_REGION, Verdict};
+    use quorate_core::protocol::{Lead, registry};
+    let mut cluster = Cluster::new(0, Scenario::RegionAttacks(Attack::FalseCheckpoints));
+    cluster.run(3000);
+    let world = &mut cluster.world;
+    let held = |world: &mut crate::full::World, node| {
+        world.core(node, GLOBAL).and_then(|core| core.evidence().pop())
+    };
+    let node =
+        (0..world.nodes.len()).find(|node| !world.is_liar(*node) && held(world, *node).is_some()).unwrap();
+    world.run_for(500);
+    world.crash(node, false);
+    world.start(node);
+    let ((_, kind, proof), group) = (held(world, node).unwrap(), world.group(node, GLOBAL).unwrap());
+    let chain = CertificateChain::new(GLOBAL, group.class.membership());
+    let verdict = registry::verify_evidence(&group.protocol_settings(), &chain, proof.bytes());
+    assert_eq!((kind, verdict), (FAULTY_REGION, Verdict::Convicts(0)));
+}
