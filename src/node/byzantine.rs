@@ -2,7 +2,8 @@
 //! they do in the simulated world. Everything else of the node is what it always is: links, tags, log. A simulated node that is correct has
 //! such a [`Mouth`] too where others lie, and says all as it is: so they see what correct nodes tell each other.
 //!
-//! A HoneyBadger group gets the attacks of [`quorate_core::protocol::honeybadger::attacks`] in the same way.
+//! A HoneyBadger group gets the attacks of [`quorate_core::protocol::honeybadger::attacks`] in the same way. Each group in which the
+//! nodes are a tolerated minority is attacked, except hierarchical ones: `quorate_sim` makes whole regions attack those.
 //!
 //! `quorate start` makes one only where the cargo feature `byzantine` is built in.
 
@@ -10,10 +11,13 @@ pub use quorate_core::protocol::pbft::attacks::Attack;
 
 use super::agent::NodeAgent;
 use super::sizes::Sizes;
+use crate::groups::{Directory, Group};
 use crate::identity::members::genesis;
 use quorate_core::base::ring::{Consumer, Producer, ring};
-use quorate_core::base::{GROUP_ONE, Instant, NodeId, NodeSet, Number, Prng, lock};
-use quorate_core::crypto::{Keyring, SecretKey};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Prng, SortedMap, lock};
+use quorate_core::catalog::switch::{tagged, untagged};
+use quorate_core::crypto::{ClusterId, Keyring, SecretKey, SigningKey};
+use quorate_core::protocol::attacks::attacks_on;
 use quorate_core::protocol::honeybadger::attacks::{Attackers, Target};
 use quorate_core::protocol::pbft;
 use quorate_core::protocol::pbft::attacks::{Fate, Liars, Word};
@@ -71,9 +75,60 @@ pub fn liars(
 pub struct Gang(Arc<Mutex<Mind>>);
 
 struct Mind {
-    liars: Faulty,
+    /// By the id that messages carry, which includes the era. `None` for a group that is not attacked.
+    groups: SortedMap<GroupId, Option<Faulty>>,
+    /// Without it, only group 1 is attacked.
+    plan: Option<Plan>,
     /// Words of others than whoever thought of them.
-    errands: Vec<Word>,
+    errands: Vec<(GroupId, Word)>,
+}
+
+/// What it takes to attack a further group.
+struct Plan {
+    cluster: ClusterId,
+    keys: Vec<(NodeId, SigningKey)>,
+    seed: u64,
+    attacks: Vec<Attack>,
+    is_calm: bool,
+}
+
+impl Plan {
+    fn against(&self, group: &Group) -> Option<Faulty> {
+        let (membership, protocol) = (group.class.membership(), group.class.protocol);
+        let own = || self.keys.iter().filter(|(id, _)| membership.nodes().contains(*id));
+        let attacks = Vec::from_iter(attacks_on(protocol).filter(|attack| self.attacks.contains(attack)));
+        if protocol.capabilities().needs_regions()
+            || !(1..=usize::from(membership.faulty)).contains(&own().count())
+        {
+            return None;
+        }
+        let (seed, settings) = (self.seed ^ u64::from(group.id.0), group.protocol_settings());
+        let mut faulty = match Target::new(self.cluster, group.id, &membership) {
+            Some(target) => Faulty::HoneyBadger(Box::new(Attackers::new(
+                seed,
+                target,
+                own().map(|(id, _)| *id).collect(),
+                &attacks,
+            ))),
+            None => {
+                let keys = own()
+                    .map(|(id, key)| (*id, Keyring::new(key.clone(), membership.signing_keys())))
+                    .collect();
+                let liars = Liars::among(
+                    Prng::from_seed(seed),
+                    membership.nodes(),
+                    pbft::Options::from_settings(&settings),
+                    keys,
+                    &attacks,
+                );
+                Faulty::Pbft(Box::new(liars.in_group(group.id).with_leader_offset(settings.leader_offset)))
+            }
+        };
+        if self.is_calm {
+            faulty.calm();
+        }
+        Some(faulty)
+    }
 }
 
 /// The fault injection of a group's protocol.
@@ -95,6 +150,12 @@ impl Faulty {
             Faulty::HoneyBadger(attackers) => attackers.instead(word, out),
         }
     }
+    fn calm(&mut self) {
+        match self {
+            Faulty::Pbft(liars) => liars.calm(),
+            Faulty::HoneyBadger(attackers) => attackers.calm(),
+        }
+    }
     /// Only the attacks on PBFT react to what other nodes send.
     fn reacting(&mut self) -> Option<&mut Liars> {
         if let Faulty::Pbft(liars) = self { Some(liars) } else { None }
@@ -106,7 +167,7 @@ impl Gang {
     pub fn new(liars: Liars) -> Gang {
         Gang::of(Faulty::Pbft(Box::new(liars)))
     }
-    /// These nodes play these attacks together on group 1, whichever Byzantine protocol it runs.
+    /// These nodes play these attacks together, whichever Byzantine protocol a group runs.
     pub fn playing(
         config: &Resolved,
         sizes: &Sizes,
@@ -115,21 +176,27 @@ impl Gang {
         attacks: &[Attack],
     ) -> Gang {
         // Only HoneyBadger has threshold keys.
-        let Some(target) = Target::new(config.cluster.id, GROUP_ONE, &genesis(config)) else {
-            return Gang::new(liars(config, sizes, secrets, seed, attacks));
+        let gang = match Target::new(config.cluster.id, GROUP_ONE, &genesis(config)) {
+            None => Gang::new(liars(config, sizes, secrets, seed, attacks)),
+            Some(target) => {
+                let corrupted = secrets.iter().map(|(id, _)| *id).collect();
+                Gang::of(Faulty::HoneyBadger(Box::new(Attackers::new(seed, target, corrupted, attacks))))
+            }
         };
-        let corrupted = secrets.iter().map(|(id, _)| *id).collect();
-        Gang::of(Faulty::HoneyBadger(Box::new(Attackers::new(seed, target, corrupted, attacks))))
+        let keys = secrets.iter().map(|(id, secret)| (*id, secret.signing())).collect();
+        gang.mind().plan =
+            Some(Plan { cluster: config.cluster.id, keys, seed, attacks: attacks.to_vec(), is_calm: false });
+        gang
     }
     /// Ends the attacks that give correct nodes work without end.
     pub fn calm(&self) {
-        match &mut self.mind().liars {
-            Faulty::Pbft(liars) => liars.calm(),
-            Faulty::HoneyBadger(attackers) => attackers.calm(),
-        }
+        let mut mind = self.mind();
+        mind.plan.iter_mut().for_each(|plan| plan.is_calm = true);
+        mind.groups.values_mut().flatten().for_each(Faulty::calm);
     }
-    fn of(liars: Faulty) -> Gang {
-        Gang(Arc::new(Mutex::new(Mind { liars, errands: Vec::new() })))
+    fn of(first: Faulty) -> Gang {
+        let groups = [(GROUP_ONE, Some(first))].into_iter().collect();
+        Gang(Arc::new(Mutex::new(Mind { groups, plan: None, errands: Vec::new() })))
     }
     fn mind(&self) -> MutexGuard<'_, Mind> {
         lock(&self.0)
@@ -137,9 +204,25 @@ impl Gang {
 }
 
 impl Mind {
+    fn faulty(&mut self, group: GroupId) -> Option<&mut Faulty> {
+        self.groups.get_mut(&group)?.as_mut()
+    }
+    /// Begins to attack a group, once this node knows its era.
+    fn meet(&mut self, id: GroupId, directory: Option<&Directory>) {
+        if let Some((plan, directory)) =
+            self.plan.as_ref().zip(directory).filter(|_| !self.groups.contains_key(&id))
+            && let Some(group) = directory
+                .latest()
+                .all
+                .get(&untagged(id))
+                .filter(|it| tagged(it.id, it.class.era.number) == id)
+        {
+            self.groups.insert(id, plan.against(group));
+        }
+    }
     /// A peer has said something to `me`. What that one's replica hears of it.
-    fn hears(&mut self, now: Instant, me: NodeId, Opened { from, message, .. }: &Opened) -> Fate {
-        let Some(liars) = self.liars.reacting() else { return Fate::Pass };
+    fn hears(&mut self, now: Instant, me: NodeId, Opened { from, message, group, .. }: &Opened) -> Fate {
+        let Some(liars) = self.faulty(*group).and_then(Faulty::reacting) else { return Fate::Pass };
         let heard = liars.hears(now, *from, message);
         if heard == Fate::Pass && !liars.corrupted().contains(*from) {
             liars.fate(now, *from, me, message);
@@ -147,8 +230,10 @@ impl Mind {
         heard
     }
     /// A correct node says something. If it is to one of the liars, that one will hear it.
-    fn overhears(&mut self, now: Instant, from: NodeId, Outgoing { to, message, .. }: &Outgoing) {
-        if let Some(liars) = self.liars.reacting().filter(|liars| !liars.corrupted().contains(*to)) {
+    fn overhears(&mut self, now: Instant, from: NodeId, Outgoing { to, message, group }: &Outgoing) {
+        if let Some(liars) =
+            self.faulty(*group).and_then(Faulty::reacting).filter(|liars| !liars.corrupted().contains(*to))
+        {
             liars.fate(now, from, *to, message);
         }
     }
@@ -216,6 +301,7 @@ pub struct Mouth {
     held: VecDeque<(Instant, usize, Outgoing)>,
     words: Vec<Word>,
     lies: u64,
+    directory: Option<Directory>,
 }
 
 impl Mouth {
@@ -231,7 +317,12 @@ impl Mouth {
         let opened = std::mem::replace(opened, to_replica);
         let ways = [replica, store].map(Way::tap);
         let (late, held, words) = (VecDeque::new(), VecDeque::new(), Vec::new());
-        Mouth { gangs, turn, me, opened, heard, late, ways, held, words, lies: 0 }
+        Mouth { gangs, turn, me, opened, heard, late, ways, held, words, lies: 0, directory: None }
+    }
+
+    /// Attacks the other groups too.
+    pub(crate) fn in_all_groups(self, directory: &Directory) -> Mouth {
+        Mouth { directory: Some(directory.clone()), ..self }
     }
 
     /// Returns the Byzantine behaviour that is currently active, if any.
@@ -239,9 +330,14 @@ impl Mouth {
         let turn = self.turn.get() as usize;
         turn.checked_sub(1).and_then(|place| self.gangs.get(place))
     }
-    /// With whom it lies now, if it does.
-    fn gang(&self) -> Option<Gang> {
-        self.liars().filter(|gang| gang.mind().liars.corrupted().contains(self.me)).cloned()
+    /// With whom it lies in this group now, if it does.
+    fn gang(&self, group: GroupId) -> Option<Gang> {
+        let lies = |gang: &&Gang| {
+            let mut mind = gang.mind();
+            mind.meet(group, self.directory.as_ref());
+            mind.faulty(group).is_some_and(|faulty| faulty.corrupted().contains(self.me))
+        };
+        self.liars().filter(lies).cloned()
     }
 
     /// What peers said goes to the replica, if it is to hear of it.
@@ -255,7 +351,7 @@ impl Mouth {
                 continue;
             }
             let Some(opened) = self.opened.pop() else { return count - 1 };
-            let gang = self.gang().filter(|_| opened.group == GROUP_ONE);
+            let (group, gang) = (opened.group, self.gang(opened.group));
             let heard = gang.map_or(Fate::Pass, |gang| gang.mind().hears(now, self.me, &opened));
             self.lies += u64::from(heard != Fate::Pass);
             match heard {
@@ -266,7 +362,7 @@ impl Mouth {
                 }
                 Fate::Hold(_) | Fate::Lose => (),
             }
-            self.blurt(now);
+            self.blurt(now, group);
         }
         count
     }
@@ -289,11 +385,8 @@ impl Mouth {
     }
 
     fn twist(&mut self, now: Instant, way: usize, outgoing: Outgoing) {
-        // Only group 1 is attacked, because forging messages needs the members and keys of the group.
-        if outgoing.group != GROUP_ONE {
-            return self.ways[way].send(outgoing);
-        }
-        let Some(gang) = self.gang() else {
+        let group = outgoing.group;
+        let Some(gang) = self.gang(group) else {
             if let Some(liars) = self.liars() {
                 liars.mind().overhears(now, self.me, &outgoing);
             }
@@ -302,35 +395,39 @@ impl Mouth {
         let (from, mut words) = (self.me, std::mem::take(&mut self.words));
         let Outgoing { to, message, .. } = outgoing;
         let wanted = Word { from, to, message, after: Duration::ZERO };
-        gang.mind().liars.instead(now, wanted.clone(), &mut words);
+        gang.mind().faulty(group).expect("the gang attacks it").instead(now, wanted.clone(), &mut words);
         self.lies += u64::from(words != [wanted]);
-        words.drain(..).for_each(|word| self.say(now, way, word));
+        words.drain(..).for_each(|word| self.say(now, (way, group), word));
         self.words = words;
-        self.blurt(now);
+        self.blurt(now, group);
     }
 
     /// What the attacks say of their own accord, and what others have thought of for this node.
-    fn blurt(&mut self, now: Instant) {
+    fn blurt(&mut self, now: Instant, group: GroupId) {
         let mut words = std::mem::take(&mut self.words);
-        if let Some(gang) = self.gang() {
+        if let Some(gang) = self.gang(group) {
             let mut mind = gang.mind();
-            if let Some(liars) = mind.liars.reacting() {
+            if let Some(liars) = mind.faulty(group).and_then(Faulty::reacting) {
                 liars.unasked(&mut words);
             }
-            words.extend(mind.errands.extract_if(.., |word| word.from == self.me));
+            words.extend(
+                mind.errands
+                    .extract_if(.., |(id, word)| (*id, word.from) == (group, self.me))
+                    .map(|(_, word)| word),
+            );
         }
         self.lies += words.len() as u64;
-        words.drain(..).for_each(|word| self.say(now, 0, word));
+        words.drain(..).for_each(|word| self.say(now, (0, group), word));
         self.words = words;
     }
 
-    fn say(&mut self, now: Instant, way: usize, Word { from, to, message, after }: Word) {
+    fn say(&mut self, now: Instant, (way, group): (usize, GroupId), Word { from, to, message, after }: Word) {
         if from != self.me {
             // Links are authentic: nobody speaks as another.
-            if let Some(gang) = self.gang() {
+            if let Some(gang) = self.gang(group) {
                 let errands = &mut gang.mind().errands;
                 if errands.len() < HELD_MAX {
-                    errands.push(Word { from, to, message, after });
+                    errands.push((group, Word { from, to, message, after }));
                 }
             }
             return;
@@ -338,7 +435,7 @@ impl Mouth {
         if to == self.me {
             return;
         }
-        let outgoing = Outgoing { to, group: GROUP_ONE, message };
+        let outgoing = Outgoing { to, group, message };
         if after.is_zero() || HELD_MAX <= self.held.len() {
             return self.ways[way].send(outgoing);
         }
@@ -474,7 +571,7 @@ mod tests {
             let (mut hears, mut speaks) = (rig_in(ME, gang.clone()), rig_in(other, gang));
             hears.open.push(Opened::assumed(NodeId(1), GROUP_ONE, prepare())).expect("room");
             hears.mouth.listen(Instant::ZERO);
-            speaks.mouth.blurt(Instant::ZERO);
+            speaks.mouth.blurt(Instant::ZERO, GROUP_ONE);
             speaks.seal.pop().is_some()
         };
         // Some dice have it that they say nothing of their own accord.
@@ -490,7 +587,7 @@ mod tests {
             correct.from_replica.push(said.clone()).expect("room");
             correct.mouth.speak(Instant::ZERO);
             assert_eq!((correct.seal.pop(), correct.seal.pop(), correct.mouth.lies), (Some(said), None, 0));
-            liar.mouth.blurt(Instant::ZERO);
+            liar.mouth.blurt(Instant::ZERO, GROUP_ONE);
             liar.seal.pop().is_some()
         };
         assert!((1..20).any(speaks));

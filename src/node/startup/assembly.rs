@@ -103,7 +103,7 @@ pub(crate) fn assemble(
         is_embedded: embedding.is_some(),
         tls,
     };
-    let mut liars = lies.map(|lies| common.lying(&lies)).transpose()?;
+    let liars = lies.map(|lies| common.lying(&lies)).transpose()?;
     // Only the last shard's copy says that the logs exist.
     let superblock = booted.last().expect("a node has a shard").rest.superblock;
     let (mut cores, mut keepers, mut probes, mut peers) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
@@ -111,8 +111,7 @@ pub(crate) fn assemble(
     for ((begun, booted), shard) in begun.into_iter().zip(booted).zip(0..) {
         let (bell, snapshots, is_direct) =
             (KeeperBell::default(), booted.snapshots.clone(), !booted.log.is_buffered());
-        // The attacks concern group 1, so they run on shard 0.
-        let mut wired = common.wire(shard, (begun, booted), &bell, liars.take(), embedding.take());
+        let mut wired = common.wire(shard, (begun, booted), &bell, liars.clone(), embedding.take());
         let sights = sights(&wired, shard, is_direct);
         let agents = std::mem::take(&mut wired.agents);
         let Wired { keeper, probe, keys: maker, sight, links, peers: numbers, levels, caller, .. } = wired;

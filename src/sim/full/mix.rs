@@ -39,7 +39,7 @@ impl GroupMix {
     /// `first` has the settings of group 1 if that is Byzantine-tolerant.
     pub(super) fn draw(prng: &mut Prng, nodes: usize, first: Option<&Pbft>, options: &Options) -> GroupMix {
         let is_mixed = BYZANTINE_MEMBERS_MIN <= nodes && prng.chance(3, 4);
-        // Only group 1 is attacked.
+        // Nodes are Byzantine only where group 1 tolerates that.
         let draw_pbft =
             || is_mixed.then(|| Pbft::draw(prng, nodes, &Options { faults: Faults::NONE, ..*options }));
         let pbft = first.cloned().or_else(draw_pbft);

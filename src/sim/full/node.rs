@@ -408,13 +408,12 @@ impl Node {
         let origin = shards[0].origin;
         let mut begun = begin_shards(&directory, origin, &doorbells).into_iter();
         let (mut agents, mut peers, mut first) = (Vec::new(), Vec::new(), None);
-        let services = Services::start(&directory, shards, admin_token(), events, |shard, booted, bell| {
+        let services = Services::start(&directory, shards, admin_token(), events, |_, booted, bell| {
             let around = Surroundings {
                 doorbells: &|_| Arc::new(Silent),
                 keeper: Arc::new(bell),
                 entropy: Box::new(Seeded(Prng::from_seed(entropy.seed()))),
-                liars: (shard == 0 && !common.gangs.is_empty())
-                    .then(|| (common.gangs.clone(), self.turn.clone())),
+                liars: (!common.gangs.is_empty()).then(|| (common.gangs.clone(), self.turn.clone())),
                 judges: common.pbft.as_ref().is_some_and(|pbft| pbft.judges),
             };
             let mut wired =

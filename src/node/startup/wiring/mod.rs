@@ -164,7 +164,7 @@ pub(crate) fn wire_embedded(
     let (peer_port, store_told) = (begun.peer_port, begun.store_told);
     let Surroundings { doorbells, keeper: bell, entropy, liars, judges } = around;
     let (config, sizes, roster) = (directory.config(), directory.sizes(), directory.roster().clone());
-    let (rings, mouth) = Rings::new(sizes).around(config.node.id, liars);
+    let (rings, mouth) = Rings::new(sizes).around(&directory, liars);
     let BootedShard { origin, log, rest, .. } = booted;
     let (ask, questions) = crossbeam::channel::bounded(sizes.errands_max);
     let (ends, keeper) = rings.connect(front, questions, &roster, bell, doorbells);

@@ -4,12 +4,13 @@ use super::Doorbells;
 use super::front::FrontEnds;
 use crate::apply::Ports as StorePorts;
 use crate::byzantine::{Gang, Mouth};
+use crate::groups::Directory;
 use crate::replica::agent::{Ports as ReplicaPorts, Question};
 use crate::sizes::Sizes;
 use crate::snapshots;
 use crossbeam::channel::Receiver;
+use quorate_core::base::Number;
 use quorate_core::base::ring::{Consumer, Producer, ring};
-use quorate_core::base::{NodeId, Number};
 use quorate_core::wire::hop::{
     Decided, Digested, Incoming, Keep, Kept, LinkEvent, Load, LogFetch, LogFetched, Opened, Outgoing,
     SealLink, SealedFrame, SendLink, Stored,
@@ -81,9 +82,15 @@ impl Rings {
         }
     }
     /// Routes the messages between this shard and its peers through the Byzantine behaviours, if there are any.
-    pub fn around(mut self, me: NodeId, liars: Option<(Vec<Gang>, Number)>) -> (Rings, Option<Mouth>) {
+    pub fn around(
+        mut self,
+        directory: &Directory,
+        liars: Option<(Vec<Gang>, Number)>,
+    ) -> (Rings, Option<Mouth>) {
         let (opened, ways) = (&mut self.opened.1, [&mut self.outgoing.0, &mut self.vouched.0]);
-        let mouth = liars.map(|(gangs, turn)| Mouth::between(me, gangs, turn, opened, ways));
+        let mouth = liars.map(|(gangs, turn)| {
+            Mouth::between(directory.config().node.id, gangs, turn, opened, ways).in_all_groups(directory)
+        });
         (self, mouth)
     }
 

@@ -82,15 +82,16 @@ pub struct Scene {
     pub quorum: Quorum,
     /// The newest view that a correct node has spoken of.
     pub view: View,
+    members: NodeSet,
     keys: BTreeMap<NodeId, Keyring>,
     leader_offset: usize,
     group: GroupId,
 }
 
 impl Scene {
-    /// Iterates over the ids of all nodes, from 1.
+    /// Iterates over the ids of all members.
     pub fn all(&self) -> impl Iterator<Item = NodeId> + use<> {
-        (1..=self.nodes as u8).map(NodeId)
+        self.members.iter()
     }
     /// Those that are not corrupted.
     pub fn correct(&self) -> impl Iterator<Item = NodeId> + use<> {
@@ -99,7 +100,9 @@ impl Scene {
     }
     /// Returns the primary of `view`.
     pub fn primary_of(&self, view: View) -> NodeId {
-        NodeId(super::primary_index(view, self.leader_offset, self.nodes) as u8 + 1)
+        self.all()
+            .nth(super::primary_index(view, self.leader_offset, self.nodes))
+            .expect("the index is a member's")
     }
     /// One of the corrupted.
     pub fn any_liar(&mut self) -> NodeId {
@@ -195,7 +198,19 @@ impl Liars {
         keys: BTreeMap<NodeId, Keyring>,
         attacks: &[Attack],
     ) -> Liars {
-        let quorum = options.quorum(nodes);
+        Liars::among(prng, (1..=nodes as u8).map(NodeId).collect(), options, keys, attacks)
+    }
+
+    /// The same for a group with any members.
+    #[doc(hidden)]
+    pub fn among(
+        prng: Prng,
+        members: NodeSet,
+        options: Options,
+        keys: BTreeMap<NodeId, Keyring>,
+        attacks: &[Attack],
+    ) -> Liars {
+        let (nodes, quorum) = (members.len(), options.quorum(members.len()));
         let corrupted: NodeSet = keys.keys().copied().collect();
         assert!(!corrupted.is_empty() && corrupted.len() <= quorum.f());
         let (now, view) = (Instant::ZERO, View::ZERO);
@@ -208,6 +223,7 @@ impl Liars {
             quorum,
             view,
             keys,
+            members,
             leader_offset: 0,
             group: GROUP_ONE,
         };
