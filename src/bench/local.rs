@@ -347,7 +347,7 @@ fn spawn(
     let delay = setting(&options.set, "log.flush_delay").and_then(|delay| units::parse_duration(&delay));
     let mut shape = options.wan.unwrap_or_default();
     shape.latency += delay.unwrap_or_default();
-    for (key, value) in wan::settings(&shape) {
+    for (key, value) in wan::timeouts(&shape) {
         command.arg("--set").arg(format!("{key}={value}"));
     }
     for setting in &options.set {

@@ -106,8 +106,6 @@ pub fn settings(shape: &Shape) -> Vec<(&'static str, String)> {
     vec![
         ("raft.election_min", units::show_duration(election)),
         ("raft.election_max", units::show_duration(2 * election)),
-        // A write takes up to five delays, and backups complain at a quarter of the timeout.
-        ("group.request_timeout", units::show_duration(4 * election)),
     ]
 }
 
@@ -128,6 +126,15 @@ pub fn redirect(config: &Path, via: impl Fn(u8) -> Option<String>) -> Result<(),
     std::fs::write(config, table.to_string()).map_err(file)
 }
 
+/// [`settings`], and the view-change timeout: a write takes up to five delays, and backups complain at a quarter of it.
+pub fn timeouts(shape: &Shape) -> Vec<(&'static str, String)> {
+    let mut all = settings(shape);
+    if !all.is_empty() {
+        all.push(("group.request_timeout", units::show_duration(20 * (shape.latency + shape.jitter))));
+    }
+    all
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -140,11 +147,7 @@ mod tests {
         let far = settings(&Shape::parse("latency=50ms,jitter=50ms").unwrap());
         assert_eq!(
             far,
-            [
-                ("raft.election_min", "500ms".to_string()),
-                ("raft.election_max", "1s".to_string()),
-                ("group.request_timeout", "2s".to_string())
-            ]
+            [("raft.election_min", "500ms".to_string()), ("raft.election_max", "1s".to_string())]
         );
         let default = quorate_runtime::config::knobs::find("raft.election_min").unwrap().fallback;
         assert_eq!(default, quorate_runtime::config::knobs::Fallback::Value("150ms"));

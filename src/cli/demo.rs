@@ -83,7 +83,7 @@ pub fn run(args: &DemoArgs, output: Output) -> Result<(), Failure> {
     let config = layout.first_config()?;
     tls::install_for(&config)?;
     let _proxy = args.wan.map(|shape| slow_down(&program, &mut layout, &config, &shape)).transpose()?;
-    let timeouts = args.wan.iter().flat_map(wan::settings);
+    let timeouts = args.wan.iter().flat_map(wan::timeouts);
     flags.extend(timeouts.map(|(key, value)| format!("--set={key}={value}")));
     let mut children = Children::start(&program, &layout, &flags)?;
     refuse_changed(&layout, &config)?;
