@@ -135,7 +135,12 @@ fn a_primary_that_is_late_for_one_alone_while_others_ask_for_much() {
         let (outcome, complaints) = behind(seed, |_, _, _, _| Fate::Pass);
         let is_busy = 1_000 < outcome.acknowledged && (outcome.term, complaints) == (0, 0);
         assert!(is_busy, "seed {seed} is another world now, take one that is busy and calm: {outcome:?}");
-        let (outcome, complaints) = behind(seed, LATE_FOR_ONE);
+        // Links keep their order, so holding the copies that backups relay would make the primary late for those backups too.
+        let (outcome, complaints) =
+            behind(seed, |timeout, from, to, message| match from != VICTIM && is_victims(to, message) {
+                true => Fate::Lose,
+                false => LATE_FOR_ONE(timeout, from, to, message),
+            });
         assert!(0 < outcome.term, "seed {seed}: the primary stays: {complaints} {outcome:?}");
         assert!(outcome.served.contains(VICTIM), "seed {seed}: {outcome:?}");
     }
