@@ -52,6 +52,16 @@ fn who_floods_is_not_heard_for_a_while_and_no_more_than_f_are() {
     assert!(is_answered(&mut table));
 }
 
+#[test]
+fn the_backlog_of_a_silent_link_is_no_flood() {
+    let mut table = acquainted(4, &options());
+    table.pass_for(BAR, |from, _| from != 3);
+    flood(&mut table, 1, &[4]);
+    assert!(barred(&table, 1).is_empty());
+    flood(&mut table, 1, &[4]);
+    assert_eq!(barred(&table, 1), [4]);
+}
+
 /// It may have been away, and this is the first link that has come up.
 #[test]
 fn who_has_heard_no_quorum_bars_nobody() {

@@ -254,8 +254,7 @@ impl Report for Look<'_> {
         }
         let is_liar = |text: &str| text.parse().is_ok_and(|id| self.liars.contains(NodeId(id)));
         let accused = labels.iter().find(|(label, _)| *label == "peer").map(|(_, peer)| *peer);
-        let may_lag = self.changes_members
-            && ["NotMember", "BadSignature"].iter().any(|kind| labels.contains(&("kind", *kind)));
+        let may_lag = self.changes_members && labels.contains(&("kind", "BadSignature"));
         let is_right = accused.is_some_and(is_liar) || self.lenient || may_lag;
         hold!(ACCUSATION, is_right, "node {} accuses {labels:?}", self.index + 1);
         self.coverage.saw(Reached::Accused);

@@ -37,8 +37,8 @@ impl World {
     /// A correct node accuses another of a misdeed: a liar, or something is wrong with the accuser.
     pub(super) fn accuse(&mut self, place: Place, Fault { peer, kind, .. }: &Fault) {
         let is_liar = self.groups[place.group].corrupted.contains(*peer);
-        // Who is in another epoch signs with another key, or is no member yet: that is no lie.
-        let is_of_epochs = matches!(kind, FaultKind::BadSignature | FaultKind::NotMember);
+        // A node in another epoch may sign with another key.
+        let is_of_epochs = *kind == FaultKind::BadSignature;
         if (self.is_amended() || self.is_joint_group(place.group)) && is_of_epochs && !is_liar {
             return;
         }

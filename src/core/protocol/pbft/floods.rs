@@ -27,6 +27,8 @@ const SPAN: Duration = Duration::from_secs(1);
 /// So much anybody may waste in it, and so many times what a correct replica does beside that.
 const WASTE_MAX: usize = 256;
 const TIMES_MAX: usize = 8;
+/// A link that was silent may deliver the waste of that time at once, of this many spans at most.
+const SILENT_SPANS_MAX: u64 = 30;
 /// A message counts once, and once more for so many bytes, but so often at most: a few long ones are no flood.
 const BYTES_PER_WEIGHT: usize = 4 << 10;
 const WEIGHT_MAX: usize = 16;
@@ -41,6 +43,19 @@ struct Account {
     /// The newest that it has accepted, committed, executed and made a checkpoint of.
     newest: [(View, Slot); 4],
     barred_until: Instant,
+    heard: Option<Instant>,
+    /// The waste that its last silence excuses, and until when.
+    backlog: (usize, Instant),
+}
+
+impl Account {
+    fn hear(&mut self, now: Instant) {
+        let Some(before) = self.heard.replace(now).map(|at| at.max(self.barred_until)) else { return };
+        if before.after(SPAN) <= now {
+            let spans = (now.since(before).as_secs() / SPAN.as_secs()).min(SILENT_SPANS_MAX);
+            self.backlog = (WASTE_MAX * spans as usize, now.after(SPAN));
+        }
+    }
 }
 
 /// What the others have wasted lately.
@@ -85,6 +100,10 @@ impl Floods {
     fn charge(&mut self, now: Instant, node: NodeId, weight: usize, faulty: usize) -> bool {
         self.renew(now);
         let account = self.accounts.entry(node).or_default();
+        if now < account.backlog.1 && weight <= account.backlog.0 {
+            account.backlog.0 -= weight;
+            return false;
+        }
         account.waste += weight;
         let Some(surplus) = account.waste.checked_sub(WASTE_MAX + self.asked) else { return false };
         let is_alike = |other: &&Account| now < other.barred_until || surplus <= TIMES_MAX * other.waste;
@@ -141,9 +160,11 @@ impl Pbft {
 
     /// Takes a member's message, unless it is barred, and bars it if that was one too many.
     pub(super) fn weigh(&mut self, now: Instant, from: NodeId, message: Message, out: &mut Outbox) {
-        if now < self.floods.accounts.entry(from).or_default().barred_until {
+        let account = self.floods.accounts.entry(from).or_default();
+        if now < account.barred_until {
             return;
         }
+        account.hear(now);
         if self.is_due(now, from, &message) || self.goes_on(from, &message) {
             return self.on_message(now, from, message, out);
         }

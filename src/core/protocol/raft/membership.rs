@@ -128,9 +128,6 @@ impl Raft {
             self.signal(id, Signal::Welcome { generation }, out);
         }
     }
-    pub(super) fn is_retired(&self, node: NodeId) -> bool {
-        self.membership().is_some_and(|(_, membership)| membership.retired.contains(node))
-    }
 }
 
 /// Validation of a request.

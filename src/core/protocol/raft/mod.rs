@@ -303,8 +303,8 @@ impl Raft {
             return;
         }
         if from == self.me || !(self.members().contains(from) || self.hears_non_member(from, &message)) {
-            // A removed member may not know that it is.
-            if !self.is_retired(from) {
+            // A removed member may not know that it is, and this replica may not know a new one yet.
+            if from == self.me || !(1..=crate::limits::NODES_MAX).contains(&usize::from(from.0)) {
                 out.fault(from, FaultKind::NotMember);
             }
             return;

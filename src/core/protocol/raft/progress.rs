@@ -44,6 +44,8 @@ pub struct Progress {
     inflight: VecDeque<(Slot, usize)>,
     /// Sum of their bytes.
     inflight_bytes: usize,
+    /// The follower has refused an append, so only an acknowledgement of the probed slot ends the probe. A lower one may be late.
+    pub(super) has_refused: bool,
     /// Entries or a piece that were asked from disk for it.
     pub fetch: Option<JobId>,
     /// When the follower last replied.
@@ -76,6 +78,7 @@ impl Progress {
             mode: Mode::Replicate,
             inflight: VecDeque::new(),
             inflight_bytes: 0,
+            has_refused: false,
             fetch: None,
             heard: now,
             round: 0,
@@ -148,7 +151,7 @@ impl Progress {
 
     /// Sends whatever it can get, from `next` on.
     pub fn replicate(&mut self) {
-        self.mode = Mode::Replicate;
+        (self.mode, self.has_refused) = (Mode::Replicate, false);
     }
 
     /// What is on its way may be lost or does not fit: asks whether the logs agree just before `next`.
@@ -171,7 +174,7 @@ impl Progress {
         assert!(matches!(self.mode, Mode::Snapshot(_)));
         self.next = self.matched.next();
         self.fetch = None;
-        self.mode = Mode::Replicate;
+        self.replicate();
     }
 
     /// Frees unused capacity.
@@ -182,7 +185,7 @@ impl Progress {
     /// Everything but times and names of errands.
     pub fn outline(&self, to: &mut impl Hasher) {
         let mode = match &self.mode {
-            Mode::Probe { asked } => (0, u64::from(*asked), 0),
+            Mode::Probe { asked } => (0, u64::from(*asked), self.has_refused.into()),
             Mode::Replicate => (1, 0, 0),
             Mode::Snapshot(shipping) => shipping.outline(),
         };

@@ -213,6 +213,7 @@ impl Raft {
                     let agrees = if is_known { self.tail.back_to(hint, term) } else { hint };
                     let p = &mut self.peers[peer];
                     p.probe(agrees.max(p.matched).next());
+                    p.has_refused = true;
                 }
             }
             // Its term is ours, so it did not say so to this leader.
@@ -229,6 +230,7 @@ impl Raft {
         p.acknowledged(slot);
         match &p.mode {
             Mode::Replicate => (),
+            Mode::Probe { .. } if p.has_refused && slot.next() < p.next => (),
             Mode::Probe { .. } => p.replicate(),
             Mode::Snapshot(_) if floor <= p.matched => p.shipped(),
             // The log has moved on while the snapshot travelled: a newer one follows.

@@ -232,6 +232,20 @@ fn what_was_lost_is_found_by_one_question_and_sent_once() {
 }
 
 #[test]
+fn a_late_acknowledgement_does_not_answer_a_probe() {
+    let (mut bed, peer) = (Bed::leader(Options::default()), NodeId(2));
+    (1..=4).for_each(|sequence| bed.propose(sequence));
+    let outcome = AppendOutcome::Conflict { prev_slot: Slot(4), slot: Slot(3), term: Term(1) };
+    bed.hear(peer, Message::AppendReply { term: Term(1), outcome, round: 0 });
+    bed.sent();
+    for (slot, resent) in [(2, vec![]), (3, vec![4, 5])] {
+        bed.acknowledge(peer, slot, 0);
+        let sent = bed.sent().into_iter().filter(|(_, to, _)| *to == peer);
+        assert_eq!(Vec::from_iter(sent.flat_map(|(.., message)| entries_of(&message))), resent);
+    }
+}
+
+#[test]
 fn a_window_bounds_what_is_on_its_way_and_heartbeats_pass_it() {
     let options = Options { max_log_entries_per_append: 1, window_appends_max: 2, ..Options::default() };
     let mut bed = Bed::leader(options);
