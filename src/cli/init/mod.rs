@@ -438,9 +438,16 @@ impl Plan {
             tls = self.security.to_toml(node),
             segment = units::show_size(self.segment_bytes),
         );
-        if !self.protocol.is_default() {
-            let faulty = self.layout.faulty.map(|f| format!("f = {f}\n")).unwrap_or_default();
-            text += &format!("[group]\nprotocol = \"{}\"\n{faulty}\n", self.protocol.name());
+        let protocol =
+            (!self.protocol.is_default()).then(|| format!("protocol = \"{}\"\n", self.protocol.name()));
+        // It bounds how early a faulty primary can expire keys.
+        let skew = self.topology.token_key.as_ref().map(|_| "clock_skew_max = \"1s\"\n".into());
+        let group: String = [protocol, self.layout.faulty.map(|f| format!("f = {f}\n")), skew]
+            .into_iter()
+            .flatten()
+            .collect();
+        if !group.is_empty() {
+            text += &format!("[group]\n{group}\n");
         }
         if self.shares_its_host(node) {
             // Several nodes on one machine: pinned to the same cores they would only wait for each other.
