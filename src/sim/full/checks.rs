@@ -61,7 +61,6 @@ pub struct Checks {
     looked: u64,
     /// A device has lied: nothing is promised but that nobody panics.
     pub lenient: bool,
-    changes_members: bool,
 }
 
 impl Checks {
@@ -75,12 +74,7 @@ impl Checks {
             applied: SortedMap::new(),
             looked: 0,
             lenient: false,
-            changes_members: false,
         }
-    }
-    /// While members change, a replica that lags can get a message from a member, or under a key, that it does not know yet.
-    pub(super) fn with_changing_members(self, changes_members: bool) -> Checks {
-        Checks { changes_members, ..self }
     }
     /// The slots that were applied, summed over all groups, without the gaps between eras.
     pub fn applied(&self) -> u64 {
@@ -119,8 +113,8 @@ impl Checks {
         }
         if self.looked + LOOK_EVERY <= events {
             self.looked = events;
-            let Checks { liars, lenient, changes_members, .. } = *self;
-            life.report(&mut Look { index, liars, lenient, changes_members, coverage });
+            let Checks { liars, lenient, .. } = *self;
+            life.report(&mut Look { index, liars, lenient, coverage });
         }
     }
 
@@ -242,7 +236,6 @@ impl Report for Lies<'_> {
 struct Look<'a> {
     index: usize,
     lenient: bool,
-    changes_members: bool,
     liars: NodeSet,
     coverage: &'a mut Coverage,
 }
@@ -254,8 +247,7 @@ impl Report for Look<'_> {
         }
         let is_liar = |text: &str| text.parse().is_ok_and(|id| self.liars.contains(NodeId(id)));
         let accused = labels.iter().find(|(label, _)| *label == "peer").map(|(_, peer)| *peer);
-        let may_lag = self.changes_members && labels.contains(&("kind", "BadSignature"));
-        let is_right = accused.is_some_and(is_liar) || self.lenient || may_lag;
+        let is_right = accused.is_some_and(is_liar) || self.lenient;
         hold!(ACCUSATION, is_right, "node {} accuses {labels:?}", self.index + 1);
         self.coverage.saw(Reached::Accused);
     }
@@ -298,13 +290,7 @@ mod tests {
     #[test]
     fn a_figure_beyond_its_limit_is_told() {
         let mut coverage = Coverage::default();
-        let mut look = Look {
-            index: 0,
-            lenient: false,
-            changes_members: false,
-            liars: liars(),
-            coverage: &mut coverage,
-        };
+        let mut look = Look { index: 0, lenient: false, liars: liars(), coverage: &mut coverage };
         look.gauge("quorate_client_connections", "", &[], 64.0);
         look.gauge("quorate_store_keys", "", &[], 1e9);
         violates("bounded memory", || look.gauge("quorate_client_connections", "", &[], 65.0));
@@ -313,13 +299,7 @@ mod tests {
     #[test]
     fn a_correct_node_that_is_accused_is_told() {
         let mut coverage = Coverage::default();
-        let mut look = Look {
-            index: 0,
-            lenient: false,
-            changes_members: false,
-            liars: liars(),
-            coverage: &mut coverage,
-        };
+        let mut look = Look { index: 0, lenient: false, liars: liars(), coverage: &mut coverage };
         let mut accuse = |peer| look.counter("quorate_faults_total", "", &[("peer", peer)], 1);
         accuse("4");
         violates("no correct node is accused", || accuse("2"));

@@ -341,7 +341,7 @@ impl World {
             wanted: None,
             queue: BinaryHeap::new(),
             serial: 0,
-            checks: Checks::new(swarm.liars()).with_changing_members(swarm.members.is_some()),
+            checks: Checks::new(swarm.liars()),
             events: 0,
             transcript: seed,
             failures: 0,

@@ -37,11 +37,6 @@ impl World {
     /// A correct node accuses another of a misdeed: a liar, or something is wrong with the accuser.
     pub(super) fn accuse(&mut self, place: Place, Fault { peer, kind, .. }: &Fault) {
         let is_liar = self.groups[place.group].corrupted.contains(*peer);
-        // A node in another epoch may sign with another key.
-        let is_of_epochs = *kind == FaultKind::BadSignature;
-        if (self.is_amended() || self.is_joint_group(place.group)) && is_of_epochs && !is_liar {
-            return;
-        }
         hold!(ACCUSATION, is_liar, "node {} accuses {peer} of {kind:?}", place.node + 1);
         self.accused.insert(*peer);
         self.saw(Reached::Accused);

@@ -1,7 +1,9 @@
 //! Evidence of Byzantine behaviour, independent of the format of any protocol's proofs.
 
 use super::CertificateChain;
-use crate::base::{Body, GroupId, NodeId};
+use crate::base::{Body, GROUP_ONE, GroupId, NodeId};
+use crate::limits::{is_client, is_native};
+use crate::protocol::{FaultKind, Outbox};
 use crate::wire::members::Membership;
 
 /// The kind of any proof against a region of several nodes. It names the lowest of them, which may itself be correct.
@@ -62,5 +64,13 @@ impl Verdict {
             Some(false) if epoch == latest.epoch && !latest.nodes().contains(accused) => Verdict::Unknown,
             Some(false) => Verdict::Fails(epoch),
         }
+    }
+}
+
+/// Reports a request whose signature does not verify, unless a node has sent it. A request names no epoch, so a correct node may know
+/// another key than this replica does.
+pub(crate) fn report_bad_request(group: GroupId, from: NodeId, out: &mut Outbox) {
+    if is_native(from) || group == GROUP_ONE && is_client(from) {
+        out.fault(from, FaultKind::BadSignature);
     }
 }

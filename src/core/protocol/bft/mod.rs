@@ -25,6 +25,7 @@ pub use attack::{Attack, Fate, Word};
 pub(super) use chain::is_signed;
 pub use chain::{CertificateChain, quorum_of};
 pub(super) use download::{Download, Offer, Piece, PieceRequest, TransferMessages, Uploads, sort_offers};
+pub(crate) use evidence::report_bad_request;
 pub use evidence::{Claim, Conviction, FAULTY_REGION, Verdict};
 pub use quorum::Quorum;
 pub(super) use reconfiguration::{

@@ -15,9 +15,10 @@ use super::reads::Reads;
 use crate::base::{GroupId, Instant, JobId, NodeId, NodeSet, Origin, Prng, Stamp};
 use crate::crypto::sign::OPERATOR;
 use crate::crypto::{Check, ClusterId, Signature};
+use crate::protocol::bft::report_bad_request;
 use crate::protocol::bft::{quorum_of, signed_batch};
 use crate::protocol::task::Tasks;
-use crate::protocol::{FaultKind, Input, Outbox, Protocol, RefusalKind, Refused, Target};
+use crate::protocol::{Input, Outbox, Protocol, RefusalKind, Refused, Target};
 use crate::wire::Batch;
 use crate::wire::honeybadger::{Message, membership_epoch};
 use std::sync::Arc;
@@ -205,7 +206,7 @@ impl HoneyBadger {
                 return Err(RefusalKind::Unsigned);
             }
             if !self.is_signed(&batch) {
-                out.fault(from, FaultKind::BadSignature);
+                report_bad_request(self.group, from, out);
                 return Err(RefusalKind::Void);
             }
         }

@@ -286,8 +286,8 @@ impl Pbft {
         // What is not signed convicts nobody, so it is not listened to either; the same word again was checked before.
         let is_known = known.as_ref().is_some_and(|(before, _)| *before == vote);
         if !is_known && !self.keys.verify_hybrid(from, &signed_checkpoint(self.group, &vote), &signature) {
-            // What lies below the epoch may have been said with a key of the last one.
-            if self.epochs.number == 0 || self.epochs.base.slot < vote.slot {
+            // What lies below the epoch may have been said with a key of the last one, and what lies above the window with the next.
+            if is_within && (self.epochs.number == 0 || self.epochs.base.slot < vote.slot) {
                 out.fault(from, FaultKind::BadSignature);
             }
             return;

@@ -6,6 +6,7 @@ use crate::base::canary::{self, Canary};
 use crate::base::{Body, Digest, Instant, NodeId, NodeSet, Origin, Slot, Term, View};
 use crate::crypto::Signature;
 use crate::crypto::sign::OPERATOR;
+use crate::protocol::bft::report_bad_request;
 use crate::protocol::{FaultKind, Outbox, RefusalKind, Room};
 use crate::wire::members::Amendment;
 use crate::wire::pbft::{self, Message, NULL, Note, Phase, Proposal, Vote};
@@ -37,7 +38,7 @@ impl Pbft {
         if !is_authentic && !canary::on(Canary::ProposeUnchecked) {
             // Whoever sent it could make no other replica believe it: nothing is assigned to it, and nobody waits for it (B11).
             self.requests.forged(now, batch.origin.node, batch.origin.node);
-            out.fault(batch.origin.node, FaultKind::BadSignature);
+            report_bad_request(self.group, batch.origin.node, out);
             return Err(RefusalKind::Void);
         }
         self.order(now, batch)

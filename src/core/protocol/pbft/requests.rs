@@ -11,7 +11,8 @@ use crate::base::canary::{self, Canary};
 use crate::base::{Instant, NodeId, Origin, Slot, SortedMap, SortedSet};
 use crate::crypto::Signature;
 use crate::crypto::sign::OPERATOR;
-use crate::protocol::{FaultKind, Outbox, RefusalKind, Refused, Room, Target};
+use crate::protocol::bft::report_bad_request;
+use crate::protocol::{Outbox, RefusalKind, Refused, Room, Target};
 use crate::wire::pbft::{Message, signed_batch};
 use crate::wire::sequence::{Verdict, judge};
 use crate::wire::{Batch, Entry};
@@ -525,7 +526,7 @@ impl Pbft {
         if !is_authentic && !canary::on(Canary::ProposeUnchecked) {
             // Whoever passes it on should have looked; its origin may never have heard of it.
             self.requests.forged(now, from, batch.origin.node);
-            out.fault(from, FaultKind::BadSignature);
+            report_bad_request(self.group, from, out);
             return;
         }
         self.watch(now, batch, out);
