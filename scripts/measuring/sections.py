@@ -167,7 +167,8 @@ KEYS = Section(
         Case("reads-10x", "1,000,000 keys, 90 % reads", "--keys 1000000 --reads 90", "reads"),
     ],
     throughput({"Memory per node": own(Figure(field("memory_bytes_per_node", 1e-6), "MB"))}),
-    "--preload always --warm-up 1s -t 3s",
+    # A virtual machine can stall while it gives back the gigabytes of the case before. The warm-up outlasts that.
+    "--preload always --warm-up 4s -t 3s",
 )
 
 PER_KEY = Figure(field("bytes_per_key"), "bytes")
