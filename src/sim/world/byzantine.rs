@@ -9,8 +9,8 @@ use crate::coverage::Reached;
 use crate::options::{Faults, Options, ProtocolName};
 use crate::violation::hold;
 use quorate_core::base::{NodeId, NodeSet, Prng};
+use quorate_core::protocol::Fault;
 use quorate_core::protocol::bft::Attack;
-use quorate_core::protocol::{Fault, FaultKind};
 use quorate_core::wire::{Message, pbft};
 use std::time::Duration;
 
