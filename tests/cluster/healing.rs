@@ -330,3 +330,16 @@ fn a_spare_joins_when_memory_runs_short() {
     let replicas = || [1, 2, 3, 4].map(|node| super::resize::replicas(&cluster, node).len());
     await_true(|| replicas() == [3; 4], || format!("{:?}", replicas()));
 }
+
+#[test]
+fn a_zero_trust_cluster_heals_over_its_peer_links() {
+    let flags = ["--zero-trust", "--group", "bank:pbft:bank:"];
+    let mut cluster = with(Cluster::init_flags("heal-zero-trust", 4, &flags), &[]).serving();
+    add_spare(&mut cluster, 5);
+    assert_eq!(cluster.start_client(64).client().served("SET bank:1 1"), Reply::ok());
+    std::fs::remove_file(cluster.dir.join("operator.key")).expect("init wrote it");
+    cluster.kill(1);
+    await_entry(&cluster, "outcome", "replace", "node 5 has replaced node 1");
+    cluster.kill(2);
+    assert_eq!(cluster.served(5, "GET bank:1"), Reply::bulk("1"));
+}

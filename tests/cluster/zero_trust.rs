@@ -59,7 +59,16 @@ fn attack(cluster: &Cluster) {
     }
     let shown = cluster.ctl_ok("trust token")[&cluster.admins[3]].as_str().unwrap().to_string();
     assert_eq!(post(cluster, 4, "/flush-delay?to=0s", &shown), "200");
-    for path in ["/flush-delay?to=1s", "/leader/transfer", "/keys/next", "/healing/spares/remove?id=5"] {
+    for path in [
+        "/flush-delay?to=1s",
+        "/leader/transfer",
+        "/keys/next",
+        "/healing/spares/remove?id=5",
+        "/healing/drained?id=2",
+        "/healing/observe",
+        "/healing/share",
+        "/healing/refresh",
+    ] {
         assert_eq!(post(cluster, 1, path, &shown), "403", "{path}");
     }
 
@@ -68,9 +77,12 @@ fn attack(cluster: &Cluster) {
     assert_eq!(cluster.ctl_ok("groups list")["version"], version);
     assert_ne!(cluster.ctl_ok("healing")["mode"], "off");
     let trail = || cluster.ctl("audit list").1.to_string();
-    for entry in
-        ["node 4 has submitted a write", "POST /flush-delay?to=1s answered 403", "POST /drain answered 403"]
-    {
+    for entry in [
+        "node 4 has submitted a write",
+        "POST /flush-delay?to=1s answered 403",
+        "POST /drain answered 403",
+        "POST /healing/observe answered 403",
+    ] {
         await_true(|| trail().contains(entry), trail);
     }
 }

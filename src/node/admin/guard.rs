@@ -69,10 +69,10 @@ impl Guard {
         }
         self.check(request)?;
         let route = table::find(request)?;
-        if matches!(route.right, Right::Peer | Right::Admin) {
+        if matches!(route.right, Right::Signed | Right::Peer | Right::Admin) {
             check_admin_token(context, request)?;
         }
-        if route.right == Right::Admin && is_operator.is_some() {
+        if matches!(route.right, Right::Peer | Right::Admin) && is_operator.is_some() {
             let why = "in a zero-trust cluster this needs the file operator.token, and the admin address that the node's configuration lists; \
                        pass --token-file, or see `quorate ctl trust token`\n";
             return Err(Response::text(403, why));

@@ -223,6 +223,9 @@ pub(crate) fn start_tasks(
     let context = Rc::new(context);
     detection.into_iter().for_each(|driver| driver.start(context.clone()));
     env::detach(super::console::serve_peers(context.clone()));
+    if has_endpoint {
+        env::detach(super::peers::serve(context.clone()));
+    }
     env::detach(leader_regions::run(context.clone()));
     env::detach(watch(context.clone(), bells, events));
     (context, counts)

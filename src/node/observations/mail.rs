@@ -8,7 +8,7 @@ use quorate_runtime::io::driver::Doorbell;
 use std::sync::Mutex;
 
 /// These messages share the priority queue with votes, so they must be small.
-const PAYLOAD_BYTES_MAX: usize = 16 << 10;
+pub(super) const PAYLOAD_BYTES_MAX: usize = 16 << 10;
 /// The limit is per sender and topic, so that one peer cannot displace the others' messages.
 const WAITING_MAX: usize = 32;
 
@@ -19,7 +19,7 @@ pub enum Topic {
     Probe = 0,
     /// Scores and model updates.
     Detection = 1,
-    /// The response to faults.
+    /// The requests of healing in a zero-trust cluster, and their replies.
     Healing = 2,
     /// The console.
     Console = 3,

@@ -1,5 +1,6 @@
 //! What the data plane and the admin thread share for fault detection. The algorithms are in `quorate_learn::detect`.
 
+pub(crate) mod calls;
 pub(crate) mod history;
 mod mail;
 mod monitors;
@@ -20,6 +21,7 @@ use std::time::Duration;
 pub struct Detection {
     /// Messages from the admin threads of other nodes.
     pub mail: Mail,
+    pub(crate) calls: calls::Calls,
     /// From the replica agent of shard 0, which rings `measured`. It probes only if the queue has a consumer.
     pub(crate) windows: Queue<Window>,
     /// The same for adaptation.
@@ -39,6 +41,7 @@ impl Detection {
             mail,
             windows,
             adapt_windows: Queue::default(),
+            calls: calls::Calls::default(),
             measured,
             activity,
             posted,

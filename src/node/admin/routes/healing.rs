@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::control::audit::trail::Trail;
 use crate::control::healing::policy::Spare;
 use crate::control::healing::policy::state::{Incident, Running, State};
-use crate::control::healing::{redundancy, shares};
+use crate::control::healing::{redundancy, requests, shares};
 use crate::identity::members::plan;
 use crate::probe::{Ask, GroupAccess};
 use crate::status::audit::now_ms;
@@ -209,8 +209,8 @@ pub(super) async fn record_drain(context: &Context, is_drained: bool) -> bool {
     // This node may be a witness, or cut off.
     let path = &format!("/healing/drained?id={id}{}", if is_drained { "" } else { "&undo" });
     let others = roll.membership.members.iter().filter(|member| member.id != id.position());
-    let clients = others.map(|member| env::Client::new(&member.admin, RECORD_WITHIN, context.token.clone()));
-    env::join_all(clients.map(|client| async move { client.post(path).await.is_ok() })).await.contains(&true)
+    let post = |member| requests::post(&*context.probe, &context.token, member, path, &[], RECORD_WITHIN);
+    env::join_all(others.map(post)).await.iter().any(Result::is_ok)
 }
 
 async fn add_spare(context: &Context, access: &GroupAccess, request: &Request) -> Answer {

@@ -5,7 +5,7 @@ use super::{
 };
 use crate::admin::console;
 use crate::context::Context;
-use Right::{Admin, Anyone, Peer, Reader};
+use Right::{Admin, Anyone, Peer, Reader, Signed};
 use quorate_runtime::http::message::Method::{self, Delete, Get, Head, Post};
 use quorate_runtime::http::message::{Request, Response};
 use std::pin::Pin;
@@ -17,7 +17,9 @@ pub(in crate::admin) enum Right {
     Anyone,
     /// Either token, unless `admin.open_reads` is set.
     Reader,
-    /// The admin token, which nodes hold too. The route does nothing that a member could not do over its links.
+    /// The admin token, which nodes hold too. In a zero-trust cluster the route changes only what the operator has signed.
+    Signed,
+    /// Like `Admin`, and any member over its peer link.
     Peer,
     /// The admin token, or in a zero-trust cluster the operator's.
     Admin,
@@ -94,7 +96,7 @@ static ROUTES: &[Route] = &[
     route(Admin, Post, "/healing/grow?above=N", HEALING, "add a spare when a node holds more bytes; 0 for never"),
     route(Admin, Post, "/healing/spares", HEALING, "register a spare, for `quorate ctl members`"),
     route(Admin, Post, "/leader/transfer?to=N", call!(|c, r| node::transfer(c, r).await), "transfer leadership (&group=ID for another group than 1)"),
-    route(Peer, Post, "/members", call!(|c, r| members::amend(c, r).await), "submit a reconfiguration request"),
+    route(Signed, Post, "/members", call!(|c, r| members::amend(c, r).await), "submit a reconfiguration request"),
     route(Admin, Post, "/members/leave?id=N", call!(|c, r| members::leave(c, r)), "stop serving clients before a removal, for `quorate ctl members`"),
     route(Admin, Post, "/members/addresses", call!(|c, r| addresses::announce(c, r)), "try new peer addresses, for `quorate ctl members readdress`"),
     route(Admin, Post, "/drain", call!(|c, r| members::drain(c, r).await), "hand over every leadership (?undo ends that)"),
@@ -109,12 +111,12 @@ static ROUTES: &[Route] = &[
     route(Admin, Post, "/tls/certificate", Handler::Renewal, "install the certificate for that key"),
     route(Admin, Post, "/groups", GROUPS, "create a group from JSON"),
     route(Admin, Delete, "/groups/NAME", GROUPS, "drop a group with its keys"),
-    route(Peer, Post, "/catalog", GROUPS, "publish the next catalog, for `quorate ctl groups`"),
+    route(Signed, Post, "/catalog", GROUPS, "publish the next catalog, for `quorate ctl groups`"),
     route(Admin, Post, "/catalog/prepare", GROUPS, "fence and scan a prefix, for `quorate ctl groups`"),
-    route(Peer, Post, "/catalog/move", GROUPS, "change the members of other groups, for `quorate ctl members`"),
+    route(Signed, Post, "/catalog/move", GROUPS, "change the members of other groups, for `quorate ctl members`"),
     route(Admin, Post, "/catalog/resize", GROUPS, "fence and copy groups, for `quorate ctl groups resize`"),
-    route(Peer, Post, "/catalog/adopt", GROUPS, "adopt a committed catalog, for `quorate ctl groups`"),
-    route(Peer, Post, "/catalog/users", call!(|c, r| users::exchange(c, r).await.unwrap_or_else(|refusal| refusal)), "read the users, or store signed ones, for `quorate ctl trust`"),
+    route(Signed, Post, "/catalog/adopt", GROUPS, "adopt a committed catalog, for `quorate ctl groups`"),
+    route(Signed, Post, "/catalog/users", call!(|c, r| users::exchange(c, r).await.unwrap_or_else(|refusal| refusal)), "read the users, or store signed ones, for `quorate ctl trust`"),
     route(Admin, Post, "/backup/survey", call!(|c, _| backup::survey(c).await), "the cluster's shape, for `quorate ctl backup`"),
     route(Admin, Post, "/backup/capture", Handler::Capture, "stream the state of groups, for `quorate ctl backup`"),
     route(Reader, Get, "/", call!(|_, _| Response::text(200, index())), ""),
@@ -164,7 +166,7 @@ fn index() -> String {
         format!(
             "{call:29} {}{}\n",
             route.help,
-            if matches!(route.right, Peer | Admin) { " (bearer token)" } else { "" }
+            if matches!(route.right, Signed | Peer | Admin) { " (bearer token)" } else { "" }
         )
     };
     ROUTES.iter().filter(|route| !route.help.is_empty()).map(line).collect()
@@ -181,7 +183,7 @@ mod tests {
             let head = format!("{} {} HTTP/1.1\r\nHost: a\r\n\r\n", route.method_name(), route.usage);
             let (request, _) = parse(head.as_bytes()).unwrap().unwrap();
             assert!(find(&request).is_ok_and(|found| std::ptr::eq(found, route)), "{head}");
-            assert_eq!(matches!(route.right, Peer | Admin), route.method != Get, "{head}");
+            assert_eq!(matches!(route.right, Signed | Peer | Admin), route.method != Get, "{head}");
         }
     }
 }

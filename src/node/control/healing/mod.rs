@@ -14,6 +14,7 @@ mod jobs;
 pub mod policy;
 mod readiness;
 pub(crate) mod redundancy;
+pub(crate) mod requests;
 pub(crate) mod shares;
 mod signers;
 pub mod spares;
@@ -71,7 +72,7 @@ impl Host {
         wait: Duration,
     ) -> BTreeMap<NodeId, Result<Reply, ClientError>> {
         let post = |(member, body): (&'m Member, Vec<u8>)| async move {
-            (member.id, self.client(&member.admin, wait).post_body(path, &body).await)
+            (member.id, requests::post(&*self.probe, &self.token, member, path, &body, wait).await)
         };
         env::join_all(requests.map(post)).await.into_iter().collect()
     }

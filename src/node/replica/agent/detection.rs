@@ -80,7 +80,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
 
     /// Sends a message of the admin thread to those of `to` that are linked.
     pub(super) fn send_admin(&mut self, to: NodeSet, body: &Body) {
-        if self.has_admin_messages() {
+        // A witness does not see the level rise. Healing sends only under zero trust, which needs a higher one.
+        if self.has_admin_messages() || matches!(Topic::unwrap(body), Some((Topic::Healing, _))) {
             self.effects.outgoing.extend(to.and(self.linked).iter().map(|to| outgoing(to, body.clone())));
         }
     }

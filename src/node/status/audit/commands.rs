@@ -74,7 +74,8 @@ impl Audit {
             Method::Get | Method::Head => return,
         };
         let is_dry_run = request.path == "/members" && request.parameter("dry_run").is_some();
-        if matches!(status, 404 | 405) || is_dry_run || UNRECORDED.contains(&request.path.as_str()) {
+        let is_routine = status != 403 && UNRECORDED.contains(&request.path.as_str());
+        if matches!(status, 404 | 405) || is_dry_run || is_routine {
             return;
         }
         let name = match request.path.starts_with("/groups/") {

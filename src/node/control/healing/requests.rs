@@ -1,0 +1,41 @@
+//! How healing asks a member. The admin token does not say who asks, and a removed node keeps it. So a zero-trust cluster uses the
+//! peer links. Any other uses the admin endpoint, which releases before feature level 4 serve too.
+
+use crate::observations::Topic;
+use crate::probe::Probe;
+use crate::replica::agent::Question;
+use crate::sync::env::{self, Client};
+use quorate_core::base::NodeId;
+use quorate_core::wire::members::Member;
+use quorate_runtime::http::client::{ClientError, Reply, accept};
+use quorate_runtime::http::token::Token;
+use std::io::ErrorKind;
+use std::time::Duration;
+
+pub(crate) async fn post(
+    probe: &dyn Probe,
+    token: &Option<Token>,
+    to: &Member,
+    path: &str,
+    body: &[u8],
+    wait: Duration,
+) -> Result<Reply, ClientError> {
+    let Some(access) = probe.groups().filter(|access| access.directory.token_key().is_some()) else {
+        return Client::new(&to.admin, wait, token.clone()).post_body(path, body).await;
+    };
+    let call =
+        access.directory.detection().calls.post(to.id, path, body, |message| send(probe, to.id, message));
+    let lost = || ClientError::Unknown { address: to.peer.clone(), error: ErrorKind::TimedOut.into() };
+    accept(&to.peer, env::timeout(wait, call).await.flatten().ok_or_else(lost)?)
+}
+
+/// `to` may be this node.
+pub(crate) fn send(probe: &dyn Probe, to: NodeId, message: &[u8]) {
+    match probe.groups().filter(|access| access.directory.config().node.id == to) {
+        Some(own) => own.directory.detection().mail.deliver(to, Topic::Healing, message),
+        None => probe.question(
+            0,
+            Question::Send { to: [to].into_iter().collect(), body: Topic::Healing.wrap(message) },
+        ),
+    }
+}
