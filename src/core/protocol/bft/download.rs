@@ -71,6 +71,8 @@ pub(crate) struct Download<M> {
     round: u64,
     /// The sources that lacked a state, sent a false one or were too slow. All others are asked before them.
     failed: SortedSet<(Slot, NodeId)>,
+    /// Set in every other pass over the offers. A source that has restarted may name a state that it lacks, and have another.
+    asks_for_each: bool,
     /// The sources that were too slow since the last installed state, and how often that happened.
     slow: NodeSet,
     slow_times: u32,
@@ -106,8 +108,8 @@ impl Current {
 
 impl<M> Default for Download<M> {
     fn default() -> Download<M> {
-        let (current, round, failed, slow, slow_times, messages) = Default::default();
-        Download { current, round, failed, slow, slow_times, messages }
+        let (current, round, failed, asks_for_each, slow, slow_times, messages) = Default::default();
+        Download { current, round, failed, asks_for_each, slow, slow_times, messages }
     }
 }
 
@@ -168,14 +170,19 @@ impl<M: TransferMessages> Download<M> {
         if let Some(Current { offer: last, .. }) = self.current.take() {
             let is_denied = |offer: &&Offer| offer.source == last.source && Some(offer.state.slot) != has;
             self.failed.insert(key(&last));
-            self.failed.extend(offers.iter().filter(is_denied).map(key));
+            if has.is_none() || !self.asks_for_each {
+                self.failed.extend(offers.iter().filter(is_denied).map(key));
+            }
         }
         self.failed.retain(|failed| offers.iter().any(|offer| key(offer) == *failed));
         let open = offers.iter().filter(|offer| !self.failed.contains(&key(offer)));
         // A source that was slow with one state comes last with the next too.
         match open.min_by_key(|offer| (self.slow.contains(offer.source), Some(offer.state) != begun)) {
             Some(offer) => self.begin(now, *offer, out),
-            None => self.failed.clear(),
+            None => {
+                self.asks_for_each ^= !self.failed.is_empty();
+                self.failed.clear();
+            }
         }
     }
 
@@ -276,5 +283,27 @@ impl Uploads {
             }
         };
         out.send(Target::One(to), M::piece(piece));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::{Digest, GROUP_ONE};
+
+    #[test]
+    fn every_state_is_requested_of_a_source_that_names_the_wrong_one() {
+        let offer = |slot| Offer {
+            state: Vote { slot: Slot(slot), digest: Digest::of(b"") },
+            term: Term::ZERO,
+            source: NodeId(1),
+        };
+        let (mut download, mut out) = (Download::<crate::wire::pbft::Message>::default(), Outbox::default());
+        out.enter(GROUP_ONE);
+        let asked = [(); 5].map(|()| {
+            download.choose_source(Instant::ZERO, Some(Slot(96)), &[192, 144, 96].map(offer), &mut out);
+            download.target().map(|state| state.slot.0)
+        });
+        assert_eq!(asked, [Some(192), Some(96), None, Some(192), Some(144)]);
     }
 }
