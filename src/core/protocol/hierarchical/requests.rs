@@ -5,9 +5,9 @@
 
 use super::Hierarchical;
 use crate::base::{Instant, NodeId, Origin, SortedMap, Stamp};
-use crate::protocol::bft::signed_batch;
+use crate::protocol::bft::{report_bad_request, signed_batch};
 use crate::protocol::pbft::READ_LANE;
-use crate::protocol::{FaultKind, Input, Outbox, RefusalKind, Refused, Target};
+use crate::protocol::{Input, Outbox, RefusalKind, Refused, Target};
 use crate::wire::pbft::Message;
 use crate::wire::sequence::{Verdict, judge};
 use crate::wire::{Batch, Entry, EntryKind};
@@ -142,7 +142,7 @@ impl Hierarchical {
         let added = if origin.lane == READ_LANE {
             Err(RefusalKind::Void)
         } else if origin.node != self.me && !is_signed() {
-            out.fault(origin.node, FaultKind::BadSignature);
+            report_bad_request(self.group, origin.node, out);
             Err(RefusalKind::Void)
         } else {
             self.requests.add(now, batch.clone())

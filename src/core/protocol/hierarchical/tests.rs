@@ -52,13 +52,14 @@ fn the_overlay_of_a_later_era_begins_at_its_base_and_in_its_epoch() {
 
 #[test]
 fn the_overlay_refuses_the_signing_key_of_an_earlier_era() {
-    for (generation, expected) in [(0, vec![(NodeId(3), FaultKind::BadSignature)]), (1, vec![])] {
+    for (generation, is_accepted) in [(0, false), (1, true)] {
         let mut out = Outbox::default();
         let mut core = representative(&mut out);
         let signature = Keyring::new(key(3, generation), []).sign_hybrid(&signed_checkpoint(GROUP, &BASE));
         let message = pbft::Message::checkpoint(BASE, signature, true).into();
         core.step(LATER, Input::Receive { from: NodeId(3), message }, &mut out);
         core.settle(LATER, &mut out);
-        assert_eq!(out.faults.drain(..).map(|fault| (fault.peer, fault.kind)).collect::<Vec<_>>(), expected);
+        let member = core.layout.member(core.layout.region_of(NodeId(3)).unwrap());
+        assert_eq!(core.overlay().unwrap().has_checkpoint_of(member, BASE.slot), is_accepted);
     }
 }

@@ -286,10 +286,7 @@ impl Pbft {
         // What is not signed convicts nobody, so it is not listened to either; the same word again was checked before.
         let is_known = known.as_ref().is_some_and(|(before, _)| *before == vote);
         if !is_known && !self.keys.verify_hybrid(from, &signed_checkpoint(self.group, &vote), &signature) {
-            // What lies below the epoch may have been said with a key of the last one, and what lies above the window with the next.
-            if is_within && (self.epochs.number == 0 || self.epochs.base.slot < vote.slot) {
-                out.fault(from, FaultKind::BadSignature);
-            }
+            // No fault: a checkpoint names no epoch, and a correct replica in another one may sign it with another key.
             return;
         }
         if let Some((before, first)) = known.filter(|(before, _)| *before != vote) {
@@ -470,7 +467,12 @@ impl Pbft {
         out.append(Record::Floor { group: self.group, slot, term: Term::ZERO, stamp, reset: false });
     }
 
-    /// The newest own state that others can be given whole.
+    #[cfg(test)]
+    pub(crate) fn has_checkpoint_of(&self, node: NodeId, slot: Slot) -> bool {
+        self.checkpoints.word(node, slot).is_some()
+    }
+
+    /// The newest own state that others can be given whole. After a restart it may be an older one, which is gone.
     pub(super) fn shippable(&self) -> Option<Slot> {
         let slot = self.checkpoints.snapshot.min(self.checkpoints.stable_snapshot());
         (slot != Slot::ZERO).then_some(slot)

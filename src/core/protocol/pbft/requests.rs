@@ -720,10 +720,10 @@ mod tests {
         assert_eq!(kept.count(), HEARD_MAX);
         let unsigned = Batch { signature: Signature([7; 64]), ..batch(2, 1000) };
         assert_eq!(replica.propose(now, unsigned.clone(), &mut out), Err(RefusalKind::Overloaded));
-        assert_eq!(out.faults.len(), 0);
+        assert!(!replica.requests.is_forger(now, NodeId(2)));
         replica.requests.executed(now, &entry(1, &batch(2, 1)));
         assert_eq!(replica.propose(now, unsigned, &mut out), Err(RefusalKind::Void));
-        assert_eq!(out.faults.len(), 1, "there is room for one");
+        assert!(replica.requests.is_forger(now, NodeId(2)), "there is room for one");
     }
 
     /// Who asks for more than a group can do could have every primary suspected.
