@@ -189,7 +189,8 @@ impl Hierarchical {
 
     fn receive(&mut self, now: Instant, from: NodeId, message: Message, out: &mut Outbox) {
         let Some(region) = self.layout.region_of(from).filter(|_| from != self.me) else {
-            return out.fault(from, FaultKind::NotMember);
+            // No fault: it may be a member in an era that this replica has not reached.
+            return;
         };
         let is_local = region == self.layout.own;
         match message {
