@@ -450,5 +450,7 @@ pub(super) fn route(
         true => Window::new(MONITORED_DELAY, MONITORED_BATCHES_MAX),
         false => Window::new(options.answer_within / 8, usize::MAX),
     };
-    Route::new(origin, route::Options { retry_after, ..options }).with_window(window)
+    Route::new(origin, route::Options { retry_after, ..options })
+        .with_window(window)
+        .trusting_leader(!protocol.is_byzantine())
 }

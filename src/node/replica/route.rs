@@ -112,6 +112,10 @@ pub struct Route {
     window: Option<Window>,
     /// The last batches wait for the window.
     is_held: bool,
+    /// Whether a leader that is late is taken to be busy. A Byzantine one could use that to keep retries from the other replicas.
+    trusts_leader: bool,
+    /// Silence causes no retry before then. A leader that decides batches after their time limit has a backlog, which copies would sustain.
+    busy_until: Instant,
 }
 
 impl Route {
@@ -128,6 +132,8 @@ impl Route {
             pause_until: Instant::ZERO,
             window: None,
             is_held: false,
+            trusts_leader: false,
+            busy_until: Instant::ZERO,
         }
     }
 
@@ -136,9 +142,18 @@ impl Route {
         Route { window: Some(window), ..self }
     }
 
+    pub(super) fn trusting_leader(self, trusts_leader: bool) -> Route {
+        Route { trusts_leader, ..self }
+    }
+
     /// Continues the route of an earlier core, under this one's time limits. Its outstanding batches go again.
     pub(super) fn take_over(&mut self, earlier: Route) {
-        *self = Route { options: self.options, window: self.window, ..earlier };
+        *self = Route {
+            options: self.options,
+            window: self.window,
+            trusts_leader: self.trusts_leader,
+            ..earlier
+        };
         self.follow(None);
     }
 
@@ -193,7 +208,7 @@ impl Route {
     pub fn follow(&mut self, leader: Option<NodeId>) {
         if self.leader != leader {
             self.leader = leader;
-            (self.pause_until, self.is_held) = (Instant::ZERO, false);
+            (self.pause_until, self.busy_until, self.is_held) = (Instant::ZERO, Instant::ZERO, false);
             self.window.iter_mut().for_each(Window::reset);
             self.outstanding.iter_mut().for_each(|pending| pending.timed = None);
             self.outstanding.iter_mut().for_each(Pending::let_go);
@@ -301,8 +316,13 @@ impl Route {
         verdict
     }
 
-    /// Adapts the window to a batch that has been decided. Call it before `committed`.
+    /// Adapts the window and the retries to a batch that has been decided. Call it before `committed`.
     pub(super) fn time(&mut self, now: Instant, sequence: u64, floor: u64) {
+        let is_late =
+            self.applied < sequence && self.outstanding.front().is_none_or(|p| sequence < p.sequence);
+        if is_late && self.trusts_leader {
+            self.busy_until = now.after(self.options.answer_within);
+        }
         let is_applied = judge(self.applied, sequence, floor) == Verdict::Applied;
         let Some(window) = self.window.as_mut().filter(|_| is_applied) else { return };
         if let Some(Pending { timed: Some((sent, ahead)), body, .. }) =
@@ -352,8 +372,7 @@ impl Route {
                 None => index += 1,
             }
         }
-        let silent = |p: &Pending| p.sent.is_some_and(|(_, at)| self.options.retry_after <= now.since(at));
-        if self.outstanding.front().is_some_and(silent) {
+        if self.retry_at().is_some_and(|at| at <= now) {
             self.outstanding.iter_mut().for_each(Pending::let_go);
         }
     }
@@ -386,6 +405,11 @@ impl Route {
         self.outstanding.drain(..).map(move |pending| (pending.sequence, why(&pending)))
     }
 
+    fn retry_at(&self) -> Option<Instant> {
+        let (_, sent) = self.outstanding.front()?.sent?;
+        Some(sent.after(self.options.retry_after).max(self.busy_until))
+    }
+
     fn unsent_wait(&self) -> Duration {
         if self.is_held { self.options.answer_within } else { self.options.write_wait }
     }
@@ -396,12 +420,11 @@ impl Route {
             None if !p.loose => p.since.after(self.unsent_wait()),
             _ => p.since.after(self.options.answer_within),
         });
-        let retry =
-            self.outstanding.front().and_then(|p| p.sent).map(|(_, at)| at.after(self.options.retry_after));
+
         let waits = self.outstanding.back().is_some_and(|p| p.sent.is_none())
             && self.leader.is_some()
             && !self.is_held;
-        due.chain(retry).chain(waits.then_some(self.pause_until)).min()
+        due.chain(self.retry_at()).chain(waits.then_some(self.pause_until)).min()
     }
 
     /// Later batches would wait for this one, so they go again unless the leader has it. Repeating them after each timeout would
@@ -466,6 +489,24 @@ mod tests {
         r.expire(Instant(2 * SECOND), &mut failed);
         assert_eq!(failed[1..], [(1, Failure::Indeterminate)]);
         assert!(r.is_empty());
+    }
+
+    #[test]
+    fn a_trusted_leader_with_a_backlog_gets_no_copies() {
+        for (is_trusted, copies) in [(true, 0), (false, 1)] {
+            let (mut r, late) = (route().trusting_leader(is_trusted), Instant(2 * SECOND));
+            r.follow(Some(LEADER));
+            submit(&mut r, 1);
+            dispatched(&mut r, 0);
+            r.expire(late, &mut Vec::new());
+            r.submit(late, 2, Body::EMPTY, 0);
+            assert_eq!(dispatched(&mut r, late.0), [(2, 2, 1)]);
+            r.time(late, 1, 1);
+            assert_eq!(r.committed(1, 1), Verdict::Applied);
+            r.expire(Instant(3 * SECOND), &mut Vec::new());
+            assert_eq!(dispatched(&mut r, 3 * SECOND).len(), copies);
+            assert_eq!(r.deadline(), Some(Instant(4 * SECOND)));
+        }
     }
 
     #[test]
