@@ -45,9 +45,10 @@ fn checkpoints_and_the_evidence_made_of_them_need_cosignatures() {
         (vote, sign(4, signed_checkpoint(GROUP_ONE, &vote)))
     };
     let (mut two, (vote, signature)) = (replica(2), checkpoint(1));
-    let out = tell(&mut two, 4, Message::Checkpoint { vote, signature: signature.classical, kept: false });
-    assert_eq!(out.faults.len(), 1);
+    tell(&mut two, 4, Message::Checkpoint { vote, signature: signature.classical, kept: false });
+    assert!(!two.has_checkpoint_of(NodeId(4), vote.slot));
     assert!(tell(&mut two, 4, Message::checkpoint(vote, signature, false)).faults.is_empty());
+    assert!(two.has_checkpoint_of(NodeId(4), vote.slot));
     let (vote, signature) = checkpoint(2);
     let Some(Message::Accuse { proof }) =
         accusation(&tell(&mut two, 4, Message::checkpoint(vote, signature, false)))

@@ -234,8 +234,8 @@ fn lying_checkpoint_is_convicted_by_a_quorum_of_others_in_whatever_order_they_co
     tell(&mut one, 7, checkpoint(7, 2));
     assert_eq!(kinds(&one), [(7, "two-checkpoints")]);
     let Message::Checkpoint { vote, .. } = checkpoint(6, 1) else { unreachable!("it is one") };
-    let out = tell(&mut one, 6, Message::Checkpoint { vote, signature: Signature::NONE, kept: false });
-    assert_eq!(out.faults[0].kind, FaultKind::BadSignature);
+    tell(&mut one, 6, Message::Checkpoint { vote, signature: Signature::NONE, kept: false });
+    assert!(!one.has_checkpoint_of(NodeId(6), vote.slot) && one.has_checkpoint_of(NodeId(7), vote.slot));
 }
 
 #[test]
