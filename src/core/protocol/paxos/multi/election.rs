@@ -18,6 +18,8 @@ use std::time::Duration;
 /// Phase 1 in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Candidacy {
+    /// When it last told the voters whose promises are complete that it is still reading those of others.
+    reminded: crate::base::Instant,
     pub proposer: Proposer,
     /// The epoch in which it began. In a later one, a position may have another holder.
     epoch: u64,
@@ -241,7 +243,14 @@ impl MultiPaxos {
         let promise = Kind::Promise { slot, accepted: Ballot::ZERO, entries: Vec::new(), has_more: false };
         replica.reply(replica.me, ballot, promise, out);
         let (epoch, asked) = (replica.roles.current().epoch, voters.iter().map(|id| (id, slot)).collect());
-        let candidacy = Candidacy { proposer, epoch, asked, needed: Slot::ZERO, is_handed_over };
+        let candidacy = Candidacy {
+            reminded: self.replica.now,
+            proposer,
+            epoch,
+            asked,
+            needed: Slot::ZERO,
+            is_handed_over,
+        };
         self.role = Role::Candidate(Box::new(candidacy));
     }
 
@@ -296,6 +305,12 @@ impl MultiPaxos {
         if let Some(slot) = rest {
             candidacy.asked.insert(from, slot);
             self.replica.send(from, ballot, candidacy.prepare(slot), out);
+            // Long promises can take longer than an election timeout, and a voter with a short one would then depose every candidate.
+            if self.replica.options.heartbeat <= self.replica.now.since(candidacy.reminded) {
+                candidacy.reminded = self.replica.now;
+                let done = self.replica.voters().iter().filter(|voter| !candidacy.asked.contains_key(voter));
+                self.replica.broadcast(done.collect(), ballot, &candidacy.prepare(slot), out);
+            }
         } else {
             candidacy.asked.remove(&from);
             candidacy.proposer.on_promise(from);
