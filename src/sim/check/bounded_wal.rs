@@ -3,6 +3,7 @@
 
 use crate::host::Common;
 use crate::host::replica::Replica;
+use crate::options::ProtocolName;
 use crate::violation::hold;
 use quorate_core::base::{GroupId, NodeId};
 use quorate_core::protocol::StateTransfer;
@@ -16,6 +17,12 @@ pub fn slots_max(common: &Common, snapshot_every: u64) -> usize {
         StateTransfer::Certified => common.pbft.snapshot_every + common.pbft.window,
     };
     slots as usize
+}
+
+/// How long Paxos keeps what a peer has fetched, in case that peer asks again.
+pub(crate) fn held_for(common: &Common) -> std::time::Duration {
+    common.raft.election_max
+        * if matches!(common.protocol, ProtocolName::Paxos | ProtocolName::MultiPaxos) { 4 } else { 0 }
 }
 
 /// Whether a replica is within the limit. A crash or a lagging follower can hold the floor back until the next snapshot, so the replica

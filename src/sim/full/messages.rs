@@ -8,9 +8,9 @@ use quorate_core::base::{GroupId, Instant, SortedMap, SortedSet, lock};
 use quorate_core::catalog::switch::untagged;
 use quorate_core::limits::is_client;
 use quorate_core::protocol::Engine;
-use quorate_core::wire::Message;
 use quorate_core::wire::crdt::Packet;
 use quorate_core::wire::hop::{Keep, Opened, Outgoing, SnapshotId};
+use quorate_core::wire::{Message, forward};
 use quorate_node::replica::agent::Tap;
 use quorate_node::replica::{Effects, ReplicaAgent};
 use std::collections::VecDeque;
@@ -131,7 +131,16 @@ impl World {
     }
 
     /// Sends a message after `hold` nanoseconds.
-    pub(super) fn transmit(&mut self, from: usize, to: usize, outgoing: Outgoing, hold: u64) {
+    pub(super) fn transmit(&mut self, from: usize, to: usize, mut outgoing: Outgoing, hold: u64) {
+        // On a real link, the handshake first tells which incarnation the position belongs to.
+        if let Message::Forward(forward::Message::Report { position, .. }) = &mut outgoing.message
+            && self.nodes[from]
+                .life
+                .as_ref()
+                .is_none_or(|life| self.nodes[to].seen(self.nodes[from].id()).0 < life.incarnation)
+        {
+            *position = 0;
+        }
         let delay = match self.messages.delays.get(&(from, to)) {
             Some(None) => return,
             Some(Some(millis)) => millis * MS,

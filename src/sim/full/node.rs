@@ -291,7 +291,7 @@ impl Node {
     /// The last incarnation and log position that its shard 0 saw of `peer`.
     pub(super) fn seen(&self, peer: NodeId) -> (u64, u64) {
         match &self.life {
-            Some(life) => life.peers[0][&peer].seen(),
+            Some(life) => life.peers[0].get(&peer).map_or((0, 0), |it| it.seen()),
             None => self.seen.get(&(0, peer)).copied().unwrap_or_default(),
         }
     }

@@ -53,6 +53,7 @@ impl World {
         self.nodes[node].disk().go_back_to(log);
         self.nodes[node].shelf.go_back_to(snapshots);
         self.outside[node].is_rolled_back = true;
+        self.checks.rolled_back.insert(id);
         self.coverage.saw(Reached::RolledBack);
         self.say_of(node, format_args!("its disks go back to the copy"));
     }

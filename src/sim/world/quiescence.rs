@@ -78,13 +78,15 @@ impl World {
         let held = if self.groups[group].corrupted.is_empty() { 0 } else { 16 };
         let slots_max = slots_max + held * self.groups[group].common.pbft.snapshot_every as usize;
         for place in self.places(group, correct) {
-            let mut writes = 0;
-            while !bounded_wal::is_within(self.replica(place), slots_max, writes) {
+            let (mut writes, mut recent) = (0, Vec::new());
+            while !bounded_wal::is_within(self.replica(place), slots_max + recent.len(), writes) {
+                recent.push(self.now);
                 self.until_writes(place, correct);
                 self.until(group, correct, "a snapshot does not end", |world| {
                     !world.store(place).is_snapshotting && world.replica(place).disk.unfinished() == 0
                 });
-                writes += 1;
+                let held_for = bounded_wal::held_for(&self.groups[group].common);
+                writes += recent.extract_if(.., |at| held_for <= self.now.since(*at)).count();
             }
         }
     }

@@ -28,3 +28,8 @@ fn a_renewed_key_that_is_gone_is_noticed() {
     world.eventual.renewed.push((0, 0, "e:k".into()));
     violates("renewed keys stay", || converge(world));
 }
+
+#[test]
+fn a_report_that_overtakes_its_handshake_stops_no_node() {
+    assert!(0 < run(6_152_486_756_839).updates);
+}
