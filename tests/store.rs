@@ -360,3 +360,13 @@ fn random_command(prng: &mut Prng) -> Vec<Vec<u8>> {
     }
     words.into_iter().map(String::into_bytes).collect()
 }
+
+/// `QUORATE_REWRITE=1` updates the page.
+#[test]
+fn the_page_of_redis_commands_is_up_to_date() {
+    let (path, page) = (concat!(env!("CARGO_MANIFEST_DIR"), "/docs/REDIS.md"), quorate_resp::manual::page());
+    if std::env::var_os("QUORATE_REWRITE").is_some() {
+        std::fs::write(path, &page).unwrap();
+    }
+    assert_eq!(std::fs::read_to_string(path).unwrap(), page);
+}

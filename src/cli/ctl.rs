@@ -426,7 +426,7 @@ impl Told {
 
 /// Whom to ask where only a configuration says so. It lists with whom the group began; who has come since is known by what follows from
 /// that, as long as one of those is there whom it names.
-fn present(config: &Resolved) -> Vec<String> {
+pub(crate) fn present(config: &Resolved) -> Vec<String> {
     let named = config.cluster.members.iter().chain(&config.cluster.joined);
     let named: Vec<String> = named.filter_map(|member| member.admin.clone()).collect();
     if quorate_node::identity::members::has_learners(config) {

@@ -14,6 +14,11 @@ pub const FLAG_RESP3: u8 = 1;
 /// The command has more arguments than its count can say. It is ignored below feature level 3.
 pub const FLAG_WIDE: u8 = 2;
 
+/// These bits hold the selected database, from feature level 4 on.
+pub const FLAGS_DATABASE: u8 = 0xf0;
+/// The flags that describe the client's connection, which the parts of a command keep.
+pub const FLAGS_CONNECTION: u8 = FLAG_RESP3 | FLAGS_DATABASE;
+
 const HEAD: usize = 8;
 
 /// The text of a floating-point number is shorter than this, as in Redis. A few bytes of input (`1e4000`) can give a result near it.
@@ -148,9 +153,9 @@ impl<'a> Command<'a> {
         args.next();
         Command { count: self.count.saturating_sub(1), args: args.rest, ..*self }
     }
-    /// The same command with another opcode and other flags.
+    /// The same command with another opcode and other flags. It keeps its database.
     pub fn as_op(&self, op: Op, flags: u8) -> Command<'a> {
-        Command { op, flags: flags | self.flags & FLAG_WIDE, ..*self }
+        Command { op, flags: flags | self.flags & (FLAG_WIDE | FLAGS_DATABASE), ..*self }
     }
     /// Upper bound of the logical bytes by which it can make a store grow, without the record that COPY copies and the steps of EXEC.
     #[inline(always)]

@@ -59,6 +59,7 @@ pub enum Class {
     ShardMessage = 1 << 11,
     /// The two arguments of a `RELAY`.
     Relayed = 1 << 12,
+    Evicted = 1 << 13,
 }
 
 /// The entry that relayed messages come from, and which part of its messages they are.

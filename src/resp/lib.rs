@@ -4,6 +4,7 @@
 //!   all commands, whose lines are in `rows`. `keys`: which arguments are keys.
 //! - [`batch`]: the encoding of commands from a front end through the log to every store.
 //! - [`parse`]: the command parser. [`reply`]: the reply writer. [`read`]: the reply reader.
+//! - [`database`]: how keys and commands carry their database. [`rdb`]: Redis's serialization. [`support`]: what differs from Redis.
 //! - [`acl`]: users, their rules and quotas.
 //! - [`events`]: the messages and changes of keys that go from a store to the front ends. `waiting`: who is blocked.
 //! - `transaction`: `WATCH` and `EXEC` in a batch. `named`: `ONCE` in a batch. `blob`: large values.
@@ -16,15 +17,20 @@ pub mod batch;
 pub mod blob;
 pub mod command;
 pub mod coordination;
+pub mod database;
 pub mod deferred;
 pub mod events;
 pub mod glob;
+pub mod manual;
 pub mod named;
 pub mod parse;
+pub mod rdb;
 pub mod read;
 pub mod reply;
 #[doc(hidden)]
 pub mod skip;
+pub mod statistics;
+pub mod support;
 pub mod table;
 pub mod transaction;
 pub mod versions;

@@ -3,40 +3,6 @@
 use super::command::Command;
 pub use crate::command::rows::COMMANDS;
 
-/// Commands that Redis knows and this server does not run: what is not supported, and the names.
-static UNSUPPORTED: [(&str, &str); 10] = [
-    (
-        "geo commands are not supported",
-        "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore",
-    ),
-    ("bitmaps are not supported", "bitcount bitfield bitfield_ro bitop bitpos getbit setbit"),
-    ("HyperLogLog is not supported; count with a set", "pfadd pfcount pfdebug pfmerge pfselftest"),
-    ("functions are not supported; use EVAL", "fcall fcall_ro function"),
-    (
-        "vector sets are not supported; use FT.CREATE with a VECTOR field",
-        "vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim",
-    ),
-    ("there is only database 0; separate data by key prefix", "move swapdb"),
-    (
-        "fields cannot expire; use EXPIRE on the key",
-        "hexpire hexpireat hexpiretime hpersist hpexpire hpexpireat hpexpiretime hpttl httl",
-    ),
-    (
-        "use JSON.GET and JSON.SET, in a script if they must be atomic",
-        "json.arrindex json.arrinsert json.arrpop json.arrtrim json.clear json.debug json.forget json.nummultby json.objlen \
-         json.resp json.strappend json.strlen json.toggle",
-    ),
-    (
-        "modules are not supported",
-        "bf.add bf.exists bf.reserve cf.add cms.incrby tdigest.add topk.add ts.add ts.create ts.range",
-    ),
-    (
-        "",
-        "asking bgrewriteaof bgsave debug dump failover lastsave lcs memory migrate monitor object psync replicaof restore save \
-         shutdown slaveof sort sort_ro substr sync waitaof",
-    ),
-];
-
 /// Whether Redis knows a command of this name that this server does not carry out. Searches; for errors.
 pub fn is_unsupported(name: &[u8]) -> bool {
     unsupported(name).is_some()
@@ -44,10 +10,7 @@ pub fn is_unsupported(name: &[u8]) -> bool {
 
 /// The error for such a command.
 pub fn unsupported(name: &[u8]) -> Option<String> {
-    let is_named = |names: &str| names.split(' ').any(|known| known.as_bytes().eq_ignore_ascii_case(name));
-    let (advice, _) = UNSUPPORTED.iter().find(|(_, names)| is_named(names))?;
-    let (name, colon) = (name.escape_ascii(), if advice.is_empty() { "" } else { ": " });
-    Some(format!("ERR unknown command '{name}', this server does not support it{colon}{advice}"))
+    crate::support::refusal(name, quorate_core::base::level::NEWEST).filter(|_| find(name).is_none())
 }
 
 /// A name as two words that differ for different names of the same length. All letters are made capital by clearing a bit; that maps

@@ -8,7 +8,7 @@ import urllib.request
 
 import pytest
 import redis
-from local_cluster import LocalCluster, sandbox, wait_for
+from local_cluster import LocalCluster, free_ports, sandbox, wait_for
 
 # No library may report to its maker or fetch anything.
 os.environ.update(
@@ -16,6 +16,7 @@ os.environ.update(
     FEAST_USAGE="False",
     LANGSMITH_TRACING="false",
     LITELLM_LOCAL_MODEL_COST_MAP="True",
+    MEM0_TELEMETRY="False",
     OPENAI_AGENTS_DISABLE_TRACING="1",
 )
 
@@ -54,3 +55,31 @@ class Cluster(LocalCluster):
 def cluster(tmp_path, request):
     with sandbox(tmp_path) as box:
         yield Cluster(box, getattr(request, "param", ""))
+
+
+def connect(port, kind=redis.Connection, **options):
+    """A function that runs a line and further words on one connection, and returns the plain reply."""
+    connection = kind(host="127.0.0.1", port=port, protocol=2, decode_responses=True, socket_timeout=60, **options)
+
+    def call(line, *words):
+        connection.send_command(*line.split(), *words)
+        try:
+            return connection.read_response()
+        except redis.ResponseError as error:
+            return f"error: {error}"
+
+    return call
+
+
+@pytest.fixture
+def start_redis(tmp_path):
+    """Starts a real server in `tmp_path`, and returns its port."""
+
+    def start(*flags, server="REDIS"):
+        variable, port = f"QUORATE_{server}_SERVER", free_ports(1)
+        program = os.environ.get(variable) or pytest.skip(f"{variable} names no server")
+        box.spawn("redis", [program, "--bind", "127.0.0.1", "--port", port, "--dir", tmp_path, "--save", "", *flags]).expect("eady to accept")
+        return port
+
+    with sandbox(tmp_path) as box:
+        yield start

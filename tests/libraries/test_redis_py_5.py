@@ -1,4 +1,4 @@
-"""Feast and LlamaIndex's key-value store. They need redis-py 5, and so an environment of their own."""
+"""Feast, mem0 and LlamaIndex's key-value store. They need redis-py 5 or RedisVL 0.26, and so an environment of their own."""
 
 import datetime
 
@@ -6,6 +6,7 @@ import feast
 import pandas
 from feast.types import Int64
 from llama_index.storage.kvstore.redis import RedisKVStore
+from words import DIMENSIONS, WORDS, embed
 
 
 def test_feast_online_store(cluster, tmp_path):
@@ -35,3 +36,22 @@ def test_llamaindex_key_value_store(cluster):
     cluster.kill_leader()
     assert store.delete("b")
     assert (store.get("a"), store.get_all()) == ({"n": 1}, {"a": {"n": 1}})
+
+
+def test_mem0_vector_store(cluster, tmp_path, monkeypatch):
+    # The import creates this directory.
+    monkeypatch.setenv("MEM0_DIR", str(tmp_path))
+    from mem0.utils.factory import VectorStoreFactory
+
+    def payload(text, user):
+        return {"data": text, "hash": text, "user_id": user, "created_at": "2026-01-01T00:00:00+00:00"}
+
+    def recall(text):
+        return [found.payload["data"] for found in store.search(text, embed(text), 5, {"user_id": "u1"})]
+
+    store = VectorStoreFactory.create("redis", {"redis_url": cluster.url, "collection_name": "m", "embedding_model_dims": DIMENSIONS})
+    store.insert([embed(word) for word in WORDS], list(map(payload, WORDS, ["u1", "u1", "u2"])), list(WORDS))
+    cluster.kill_leader()
+    assert recall("cat rain") == ["cat", "pizza"]
+    store.delete("cat")
+    assert (recall("cat"), store.get("rain").payload["user_id"]) == (["pizza"], "u2")

@@ -8,7 +8,7 @@ const PURE: &[&str] = &["protocol", "machine", "crypto", "wire", "resp", "store"
 /// Rooms that meet only in `node`, through values of `wire::hop`.
 const ROLES: &[&str] = &["front", "auth", "net", "log", "store", "replica"];
 /// Rooms that may read clocks and wait: they meet the kernel, or are no part of the data plane.
-const CLOCKS: &[&str] = &["io", "http", "bench", "cli", "node"];
+const CLOCKS: &[&str] = &["io", "http", "bench", "import", "cli", "node"];
 
 /// Whether `name` is `path` or lies inside it.
 fn within(name: &str, path: &str) -> bool {

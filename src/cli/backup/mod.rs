@@ -4,7 +4,7 @@
 //! - `restore` and `force`: `restore` and `force-new-cluster`. Both write through `target`.
 
 pub mod force;
-mod progress;
+pub(crate) mod progress;
 pub mod restore;
 pub mod take;
 mod target;
@@ -27,6 +27,6 @@ fn warning_lines(warnings: &[String]) -> String {
 }
 
 /// Like "1 group" and "2 groups".
-fn count(number: usize, noun: &str) -> String {
+pub(crate) fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

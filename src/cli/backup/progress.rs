@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 const LINE_EVERY: Duration = Duration::from_secs(10);
 
 /// Counts steps, such as groups, and the bytes that they have processed.
-pub(super) struct Progress {
+pub(crate) struct Progress {
     bar: ProgressBar,
     bytes: u64,
     /// When the next line is due. `None` with a bar, and with JSON output, whose standard error is for the error alone.
@@ -22,6 +22,12 @@ impl Progress {
         let bar = progress_bar(steps as u64, "{prefix} [{bar:30}] {pos} of {len} {msg}").with_prefix(what);
         let line_at = (!is_terminal && output == Output::Text).then(|| Instant::now() + LINE_EVERY);
         Progress { bar, bytes: 0, line_at }
+    }
+
+    pub fn advance(&mut self, steps: usize, bytes: u64) {
+        self.bar.inc(steps as u64);
+        self.bar.set_length(self.bar.position().max(self.bar.length().unwrap_or(0)));
+        backup::Progress::add_bytes(self, bytes as usize);
     }
 }
 

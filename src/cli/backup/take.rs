@@ -47,9 +47,8 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let partial = args.create_partial()?;
     let mut file = durable::File::from(partial.reopen().map_err(|error| args.unwritable(error))?);
-    let request = Request { addresses: &distinct(addresses), config, token, allows_missing: args.partial };
     let Taken { header, end, gaps, warnings } =
-        env::block_on(take(&request, &mut file, &mut Progress::new("saving groups", 0, output)))?;
+        save(&mut file, (addresses, config, token), args.partial, output)?;
     file.sync_all().map_err(|error| args.unwritable(error))?;
     args.publish(partial)?;
     let (id, checksum, total) =
@@ -71,6 +70,16 @@ pub(crate) fn run(
     Ok(())
 }
 
+pub(crate) fn save(
+    file: &mut durable::File,
+    (addresses, config, token): (&[String], Option<&Resolved>, &Token),
+    allows_missing: bool,
+    output: Output,
+) -> Result<Taken, Failure> {
+    let request = Request { addresses: &distinct(addresses), config, token, allows_missing };
+    Ok(env::block_on(take(&request, file, &mut Progress::new("saving groups", 0, output)))?)
+}
+
 /// Leaves out each address that resolves to an earlier one.
 fn distinct(addresses: &[String]) -> Vec<String> {
     let mut seen = BTreeSet::new();
@@ -83,12 +92,16 @@ fn distinct(addresses: &[String]) -> Vec<String> {
 }
 
 impl BackupArgs {
+    pub(crate) fn file(to: PathBuf, force: bool) -> BackupArgs {
+        BackupArgs { to, force, partial: false, token_file: None }
+    }
+
     fn directory(&self) -> &Path {
         durable::parent(&self.to)
     }
 
     /// A file beside the final one that only its owner can read. It is removed if the command fails or is interrupted.
-    fn create_partial(&self) -> Result<NamedTempFile, Failure> {
+    pub(crate) fn create_partial(&self) -> Result<NamedTempFile, Failure> {
         let typed = self.to.to_string_lossy();
         let found = self.to.symlink_metadata().ok();
         if typed == "-" || typed.ends_with('/') || self.to.exists() && !self.to.is_file() {
@@ -117,7 +130,7 @@ impl BackupArgs {
         Ok(partial)
     }
 
-    fn publish(&self, partial: NamedTempFile) -> Result<(), Failure> {
+    pub(crate) fn publish(&self, partial: NamedTempFile) -> Result<(), Failure> {
         let publish = if self.force { durable::publish } else { durable::publish_new };
         match publish(partial, &self.to) {
             Ok(_) => Ok(()),
@@ -126,7 +139,7 @@ impl BackupArgs {
         }
     }
 
-    fn unwritable(&self, error: std::io::Error) -> Failure {
+    pub(crate) fn unwritable(&self, error: std::io::Error) -> Failure {
         Failure::io(&self.to, "write it", &error)
     }
 

@@ -43,7 +43,7 @@ pub fn verify_backup(path: &Path) -> Result<(), Failure> {
     verify(path, Output::Json).map(drop)
 }
 
-pub(super) fn open(path: &Path) -> Result<Reader<BufReader<File>>, Failure> {
+pub(crate) fn open(path: &Path) -> Result<Reader<BufReader<File>>, Failure> {
     let io = |error| Failure::io(path, "read it", &error);
     if !path.metadata().map_err(io)?.is_file() {
         let message =

@@ -59,6 +59,10 @@ enum Command {
     Restore(backup::restore::RestoreArgs),
     /// Create a new cluster from a survivor's data, after a quorum is lost for good
     ForceNewCluster(backup::force::ForceArgs),
+    /// Copy a Redis or Valkey server, or an RDB file, into a cluster; exit 7 if anything is left out
+    Import(crate::import::ImportArgs),
+    /// Write a cluster's keys to an RDB file for Redis; exit 7 if anything is left out
+    Export(crate::export::ExportArgs),
     /// Create an operator key, which a cluster needs before it can get PBFT groups
     Keygen(keygen::KeygenArgs),
     /// Create a CA, and issue, renew or revoke TLS certificates
@@ -170,6 +174,8 @@ impl Cli {
             }
             Command::Restore(args) => backup::restore::run(args, self.output),
             Command::ForceNewCluster(args) => backup::force::run(args, self.output),
+            Command::Import(args) => crate::import::run(args, self.output),
+            Command::Export(args) => crate::export::run(args, self.output),
             Command::Keygen(args) => keygen::run(args, self.output),
             Command::Tls(command) => tls::run(command, self.output),
             Command::Start(args) => start::run(args, self.output),

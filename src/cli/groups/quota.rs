@@ -5,6 +5,8 @@ use crate::exit::Failure;
 use crate::members::report::print_plan;
 use crate::output::Output;
 use clap::Args;
+use clap::builder::PossibleValuesParser;
+use quorate_core::machine::quota::Eviction;
 use quorate_node::control::members::{Request, Step};
 use quorate_runtime::config::units;
 use quorate_runtime::http::token::Token;
@@ -19,6 +21,9 @@ pub(crate) struct QuotaArgs {
     /// Memory quota of all its partitions together, like 512MiB; 0 for no limit
     #[arg(long, value_name = "SIZE", value_parser = units::size)]
     maxmemory: u64,
+    /// Which keys a full group deletes [default: as before, at first noeviction]
+    #[arg(long, value_name = "POLICY", value_parser = PossibleValuesParser::new(Eviction::ALL.map(|it| it.1)))]
+    maxmemory_policy: Option<String>,
     /// Print the steps; change nothing
     #[arg(long)]
     dry_run: bool,
@@ -32,9 +37,16 @@ pub(super) fn run(
     token: Token,
     output: Output,
 ) -> Result<(), Failure> {
-    let QuotaArgs { name, maxmemory, dry_run, access } = args;
-    let outcome =
-        target.submit(&Request::Quota(name.clone(), *maxmemory), *dry_run, (access, token), output)?;
+    let QuotaArgs { name, maxmemory, maxmemory_policy, dry_run, access } = args;
+    let policy = maxmemory_policy
+        .as_ref()
+        .and_then(|typed| Eviction::ALL.iter().find(|it| it.1.eq_ignore_ascii_case(typed)));
+    let outcome = target.submit(
+        &Request::Quota(name.clone(), *maxmemory, policy.map(|it| it.0)),
+        *dry_run,
+        (access, token),
+        output,
+    )?;
     if *dry_run {
         print_plan(&outcome.plan, output);
         return Ok(());

@@ -26,12 +26,15 @@ pub(crate) struct ConnectArgs {
     key: Option<PathBuf>,
     /// The admin token, or for reads the read-only token [default: that of --config]
     #[arg(long, global = true, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
-    token_file: Option<PathBuf>,
+    pub token_file: Option<PathBuf>,
 }
 
 impl ConnectArgs {
-    /// Makes all later connections of this process follow the flags, and else `config`. `wants_tls` is what the endpoints or flags imply.
-    pub fn install(&self, config: Option<&Resolved>, wants_tls: bool) -> Result<(), Failure> {
+    pub fn connector(
+        &self,
+        config: Option<&Resolved>,
+        wants_tls: bool,
+    ) -> Result<Option<Connector>, Failure> {
         if self.key.is_some() && self.cert.is_none() {
             return Err(Failure::usage("--key needs its certificate; pass --cert FILE"));
         }
@@ -47,7 +50,12 @@ impl ConnectArgs {
                 ..trust
             })
         };
-        let tls = configured.or_else(|| is_asked.then(Trust::default)).map(connector).transpose()?;
+        Ok(configured.or_else(|| is_asked.then(Trust::default)).map(connector).transpose()?)
+    }
+
+    /// Makes all later connections of this process follow the flags, and else `config`. `wants_tls` is what the endpoints or flags imply.
+    pub fn install(&self, config: Option<&Resolved>, wants_tls: bool) -> Result<(), Failure> {
+        let tls = self.connector(config, wants_tls)?;
         let closed = config.map(|config| &config.admin).filter(|admin| !admin.open_reads);
         let configured = closed.map(|admin| {
             admin.read_token_file.as_ref().filter(|file| file.exists()).unwrap_or(&admin.token_file)

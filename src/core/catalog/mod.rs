@@ -6,6 +6,8 @@
 pub mod change;
 pub mod clients;
 mod codec;
+#[doc(hidden)]
+pub mod database;
 mod dealings;
 pub mod moves;
 pub mod operation;

@@ -5,6 +5,7 @@
 
 use super::{Catalog, Class};
 use crate::base::GroupId;
+use crate::machine::quota::Eviction;
 use crate::machine::quota::Quota;
 use crate::wire::members::array;
 use bytes::BufMut;
@@ -21,6 +22,14 @@ impl Catalog {
             .get(&self.sets_of(class)[0].first_group)
             .map(|quota| quota.bytes)
             .or(class.memory_max)
+    }
+
+    /// The eviction policy of a class.
+    pub fn eviction(&self, class: &Class) -> Eviction {
+        self.sections()
+            .quotas
+            .get(&self.sets_of(class)[0].first_group)
+            .map_or(Eviction::Never, |quota| quota.eviction)
     }
 
     /// The quota of each group of a class, if it has changed.
@@ -44,15 +53,19 @@ impl Catalog {
             current.members.iter().for_each(|node| held[usize::from(node.0)] += set.partitions);
         }
         let fullest = Class { partitions: held.into_iter().fold(1, u32::max), ..class.clone() };
-        Some(Quota { version, bytes: fullest.share_of(self.memory_max(class).unwrap_or(default)) })
+        Some(Quota {
+            version,
+            bytes: fullest.share_of(self.memory_max(class).unwrap_or(default)),
+            eviction: self.eviction(class),
+        })
     }
 
     /// The next version, unsigned, in which `class` has a quota of at most [`QUOTA_BYTES_MAX`]. `None` if it has that one.
-    pub fn with_quota(&self, class: &Class, bytes: u64) -> Option<Catalog> {
+    pub fn with_quota(&self, class: &Class, bytes: u64, eviction: Eviction) -> Option<Catalog> {
         let mut next = self.successor();
-        let quota = Quota { version: next.version, bytes };
+        let quota = Quota { version: next.version, bytes, eviction };
         next.sections_mut().quotas.insert(self.sets_of(class)[0].first_group, quota);
-        (self.memory_max(class) != Some(bytes)).then_some(next)
+        (self.memory_max(class) != Some(bytes) || self.eviction(class) != eviction).then_some(next)
     }
 }
 
@@ -61,15 +74,16 @@ pub(super) fn put(quotas: &BTreeMap<GroupId, Quota>, out: &mut Vec<u8>) {
     for (class, quota) in quotas {
         out.put_u32_le(class.0);
         out.put_u64_le(quota.version);
-        out.put_u64_le(quota.bytes);
+        out.put_u64_le(quota.eviction.pack(quota.bytes));
     }
 }
 
 pub(super) fn take(bytes: &mut &[u8]) -> Option<BTreeMap<GroupId, Quota>> {
     let one = |bytes: &mut &[u8]| {
         let class = GroupId(u32::from_le_bytes(array(bytes)?));
-        let quota =
-            Quota { version: u64::from_le_bytes(array(bytes)?), bytes: u64::from_le_bytes(array(bytes)?) };
+        let version = u64::from_le_bytes(array(bytes)?);
+        let (eviction, bytes) = Eviction::unpack(u64::from_le_bytes(array(bytes)?))?;
+        let quota = Quota { version, bytes, eviction };
         (quota.bytes <= QUOTA_BYTES_MAX).then_some((class, quota))
     };
     (0..u16::from_le_bytes(array(bytes)?)).map(|_| one(bytes)).collect()

@@ -181,6 +181,13 @@ impl Catalog {
         next.next_group.0 += partitions;
         next.sections_mut().resize =
             Some(Resize { phase: Phase::Copying, from: self.whole(old).ids(), to: new.ids() });
+        // A class has no field for its policy.
+        let cache = self
+            .sections()
+            .quotas
+            .get(&self.whole(old).first_group)
+            .filter(|it| it.eviction != Default::default());
+        next.sections_mut().quotas.extend(cache.map(|quota| (new.first_group, *quota)));
         next.classes.push(new);
         next.place_last(replicas, &Vec::from_iter(nodes.nodes().iter().map(|node| nodes.id_at(node))));
         match next.signed_len() {

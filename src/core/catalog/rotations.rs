@@ -163,7 +163,7 @@ mod tests {
     fn quotas_and_rotations_have_a_fixed_encoding() {
         let (old, new, signature) = (VerifyingKey([5; 32]), VerifyingKey([6; 32]), Signature([7; 64]).into());
         let catalog = genesis()
-            .with_quota(genesis().default_class(), 6 << 20)
+            .with_quota(genesis().default_class(), 6 << 20, Default::default())
             .unwrap()
             .begin_rotation(Rotation { old, new, signature });
         let quotas = [2, 1, 0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x60, 0, 0, 0, 0, 0];

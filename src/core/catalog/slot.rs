@@ -13,7 +13,7 @@ pub fn key_slot(key: &[u8]) -> u16 {
         let close = rest.iter().position(|b| *b == b'}')?;
         (0 < close).then(|| &rest[..close])
     });
-    CRC16.checksum(tag.unwrap_or(key)) % SLOTS
+    CRC16.checksum(tag.unwrap_or_else(|| super::database::name(key))) % SLOTS
 }
 
 #[cfg(test)]

@@ -219,6 +219,7 @@ impl<M: StateMachine> Applier<M> {
         if admission != Admission::Applied {
             return admission;
         }
+        self.quota.iter().for_each(|quota| self.machine.set_eviction(quota.eviction));
         let context = Context {
             slot: entry.slot,
             now: self.now,

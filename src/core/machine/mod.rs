@@ -88,6 +88,10 @@ pub trait StateMachine {
     /// Only some replicas see a query, so it must not change replicated state. Answer a write with an error reply.
     fn query(&mut self, batch: &[u8], level: u64, replies: &mut Replies);
 
+    /// Is called before `apply` if the memory quota has ever changed.
+    #[doc(hidden)]
+    fn set_eviction(&mut self, _policy: quota::Eviction) {}
+
     /// The log's time at an entry with this timestamp, if it was `previous` before. It may go back only where no other replica shares the log.
     #[doc(hidden)]
     #[inline]

@@ -9,7 +9,7 @@ use crate::base::{NodeId, NodeSet, Origin};
 use crate::crypto::sign::OPERATOR;
 use crate::wire::Batch;
 
-/// The lane of the votes. The incarnation field holds the version, and the sequence number the MiB plus one.
+/// The lane of the votes. The incarnation field holds the version, and the sequence number the MiB plus one, and the policy.
 pub const LANE: u8 = 251;
 
 /// A memory quota that was set in a running cluster.
@@ -19,13 +19,70 @@ pub struct Quota {
     pub version: u64,
     /// The limit; 0 for none.
     pub bytes: u64,
+    /// What happens at the limit.
+    pub eviction: Eviction,
+}
+
+/// Which keys a full group deletes, as in Redis's `maxmemory-policy`. Its number is stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[allow(missing_docs)]
+pub enum Eviction {
+    #[default]
+    Never,
+    AllLru,
+    AllLfu,
+    AllRandom,
+    VolatileLru,
+    VolatileLfu,
+    VolatileRandom,
+    VolatileTtl,
+}
+
+impl Eviction {
+    /// Each policy with its name, in the order of their numbers.
+    pub const ALL: [(Eviction, &str); 8] = [
+        (Eviction::Never, "noeviction"),
+        (Eviction::AllLru, "allkeys-lru"),
+        (Eviction::AllLfu, "allkeys-lfu"),
+        (Eviction::AllRandom, "allkeys-random"),
+        (Eviction::VolatileLru, "volatile-lru"),
+        (Eviction::VolatileLfu, "volatile-lfu"),
+        (Eviction::VolatileRandom, "volatile-random"),
+        (Eviction::VolatileTtl, "volatile-ttl"),
+    ];
+    /// A policy is stored in the top byte of a size.
+    const SHIFT: u32 = 56;
+
+    /// Redis's name for it.
+    pub fn name(self) -> &'static str {
+        Eviction::ALL[self as usize].1
+    }
+
+    /// Whether it goes by the use of keys.
+    #[inline]
+    pub fn follows_use(self) -> bool {
+        matches!(self, Eviction::AllLru | Eviction::AllLfu | Eviction::VolatileLru | Eviction::VolatileLfu)
+    }
+
+    pub(crate) fn pack(self, size: u64) -> u64 {
+        (self as u64) << Eviction::SHIFT | size
+    }
+
+    pub(crate) fn unpack(packed: u64) -> Option<(Eviction, u64)> {
+        Some((
+            Eviction::ALL.get((packed >> Eviction::SHIFT) as usize)?.0,
+            packed & ((1 << Eviction::SHIFT) - 1),
+        ))
+    }
 }
 
 impl Quota {
     /// A member's vote for it, as an unsigned batch. It rounds up to whole MiB, as entries do.
     pub fn vote(self, voter: NodeId) -> Batch {
-        let (origin, sequence) =
-            (Origin { node: voter, lane: LANE, boot: self.version }, self.bytes.div_ceil(1 << 20) + 1);
+        let (origin, sequence) = (
+            Origin { node: voter, lane: LANE, boot: self.version },
+            self.eviction.pack(self.bytes.div_ceil(1 << 20) + 1),
+        );
         Batch { origin, sequence, floor: sequence, ..Batch::default() }
     }
 
@@ -47,7 +104,11 @@ impl Quota {
 
 fn votes(sessions: &Sessions) -> impl Iterator<Item = (NodeId, Quota)> {
     let rows = sessions.lanes().filter(|(origin, _)| origin.lane == LANE);
-    rows.map(|(origin, last)| {
-        (origin.node, Quota { version: origin.boot, bytes: last.saturating_sub(1).saturating_mul(1 << 20) })
+    rows.filter_map(|(origin, last)| {
+        let (eviction, size) = Eviction::unpack(last)?;
+        Some((
+            origin.node,
+            Quota { version: origin.boot, bytes: size.saturating_sub(1).saturating_mul(1 << 20), eviction },
+        ))
     })
 }

@@ -180,7 +180,7 @@ fn a_quota_needs_equal_votes_of_a_third_of_the_members_and_survives_a_snapshot()
     use quota::Quota;
     let at_level = |level| replica().starting_at(level, NodeSet(0b11110));
     let vote = |replica: &mut Replica, voter, version, mib: u64| {
-        let batch = Quota { version, bytes: mib << 20 }.vote(NodeId(voter));
+        let batch = Quota { version, bytes: mib << 20, eviction: Default::default() }.vote(NodeId(voter));
         replica.apply(
             &Entry { floor: batch.floor, ..next_entry(replica, batch.origin, batch.sequence, b"x") },
             None,
@@ -198,5 +198,5 @@ fn a_quota_needs_equal_votes_of_a_third_of_the_members_and_survives_a_snapshot()
     assert!(new.snapshot_step(usize::MAX));
     std::iter::from_fn(|| new.snapshot_chunk()).for_each(|chunk| restoring.feed(&chunk).unwrap());
     assert!(restored.finish_restore(restoring).unwrap());
-    assert_eq!(restored.quota(), Some(Quota { version: 7, bytes: 0 }));
+    assert_eq!(restored.quota(), Some(Quota { version: 7, bytes: 0, eviction: Default::default() }));
 }

@@ -26,6 +26,8 @@ pub struct Reply {
     slot: u8,
     sends: u64,
     bytes_out: u64,
+    /// The part of them that the statistics of the node lack.
+    unreported_bytes: u64,
     /// When the replies of this turn were made, a value a batch of writes.
     made: Vec<Instant>,
     /// Nanoseconds from there to the end of the turn, in which they went to the kernel.
@@ -51,6 +53,7 @@ impl Reply {
             slot: 0,
             sends: 0,
             bytes_out: 0,
+            unreported_bytes: 0,
             made: Vec::new(),
             reply: latencies(),
         }
@@ -130,6 +133,7 @@ impl Agent for Reply {
                 let was_under_way = line.sent(bytes as u64);
                 line.outbox.give_back(parts);
                 self.bytes_out += bytes as u64;
+                self.unreported_bytes += bytes as u64;
                 self.order.sent(was_under_way);
                 self.order.list(seat);
             }
@@ -141,6 +145,15 @@ impl Agent for Reply {
     }
 
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
+        if let Some(statistics) = self.settled.statistics.get() {
+            self.order.statistics.get_or_insert_with(|| statistics.clone());
+            if 0 < self.unreported_bytes {
+                statistics.bytes_out.fetch_add(
+                    std::mem::take(&mut self.unreported_bytes),
+                    std::sync::atomic::Ordering::Relaxed,
+                );
+            }
+        }
         let mut done = self.hear(driver.now());
         while let Some(seat) = self.order.next_ready() {
             self.act(seat, driver);

@@ -51,7 +51,7 @@ pub(crate) fn reply_bytes<'a>(op: Op, args: impl Iterator<Item = &'a [u8]>, reco
             let mut limit = args.skip(2).skip_while(|arg| !arg.eq_ignore_ascii_case(b"LIMIT"));
             count(limit.nth(2)).unwrap_or(10) as u64
         }
-        Op::FtAggregate => 100,
+        Op::FtAggregate | Op::FtHybrid | Op::FtCursor => 100,
         Op::FtInfo | Op::FtList => 4,
         _ => 0,
     };

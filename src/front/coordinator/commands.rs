@@ -3,7 +3,7 @@
 use super::program::Program;
 use super::split::{OK, each_stream, group_of, is_separable, steps_of};
 use quorate_core::base::{GroupId, SortedMap};
-use quorate_resp::batch::{Command, FLAG_RESP3, encode};
+use quorate_resp::batch::{Command, FLAGS_CONNECTION, encode};
 use quorate_resp::coordination::{CARRIED_BYTES_MAX, Verb, frame, too_much_carried};
 use quorate_resp::{Op, read};
 
@@ -16,7 +16,7 @@ fn is_error(reply: &[u8]) -> bool {
 
 /// A command that replies in the version of another.
 fn like(command: &Command<'_>, op: Op, args: &[&[u8]]) -> Vec<u8> {
-    frame(op as u8, command.flags & FLAG_RESP3, args)
+    frame(op as u8, command.flags & FLAGS_CONNECTION, args)
 }
 
 /// Whether a move takes from the right end, and whether it adds there. `None` if the store would refuse its arguments.

@@ -103,7 +103,8 @@ impl Program<'_> {
     async fn run_steps(&mut self, steps: &[u8], is_named: bool) -> Option<Vec<Vec<u8>>> {
         let (mut replies, mut waiting) = (Vec::new(), Vec::new());
         for step in Frames::new(steps) {
-            let flags = if is_named { FLAG_RESP3 } else { step.flags & FLAG_RESP3 };
+            let flags =
+                step.flags & quorate_resp::batch::FLAGS_CONNECTION | if is_named { FLAG_RESP3 } else { 0 };
             let Some(command) = step.command().filter(|_| is_dependent(self.class, &step)) else {
                 write_frame(&mut waiting, step.opcode, flags, step.args());
                 continue;

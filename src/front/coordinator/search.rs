@@ -3,10 +3,12 @@
 use super::link::{Link, last_reply, pause_after};
 use super::program::Program;
 use bytes::Bytes;
+use quorate_core::base::lock;
 use quorate_core::base::{GroupId, ReadMode};
 use quorate_core::catalog::Class;
 use quorate_core::wire::hop::Failure;
 use quorate_resp::batch::{Command, Reader};
+use quorate_resp::coordination::search::Cursor;
 use quorate_resp::coordination::search::{Access, Partitions, Pending};
 use quorate_resp::coordination::{Verb, frame};
 use quorate_resp::read;
@@ -23,6 +25,14 @@ struct Direct<'a>(&'a Link, ReadMode);
 struct Steps<'a, 'p>(Option<&'a mut Program<'p>>);
 
 impl Partitions for Direct<'_> {
+    fn keep(&mut self, cursor: Cursor) -> Result<u64, String> {
+        lock(&self.0.routes().fronts.cursors).keep(self.0.now(), cursor)
+    }
+
+    fn take(&mut self, id: u64, scope: &[u8]) -> Option<Cursor> {
+        lock(&self.0.routes().fronts.cursors).take(self.0.now(), id, scope)
+    }
+
     fn ask(&mut self, commands: Vec<(GroupId, Vec<u8>)>, access: Access) -> Pending<'_, Results> {
         let mode = (access != Access::Write).then_some(if access == Access::Read {
             self.1

@@ -7,7 +7,7 @@ use super::protocol::Share;
 use quorate_core::base::{GroupId, SortedMap};
 use quorate_core::catalog::{Class, key_slot};
 use quorate_resp::Op;
-use quorate_resp::batch::{Command, FLAG_RESP3, Frame, Frames, write_frame};
+use quorate_resp::batch::{Command, FLAGS_CONNECTION, Frame, Frames, write_frame};
 use quorate_resp::command::Group;
 use quorate_resp::coordination::locks::{self, Locks};
 use quorate_resp::coordination::search::{is_scattered, names_index};
@@ -49,7 +49,7 @@ pub(super) fn steps_of(command: &Command<'_>) -> Vec<u8> {
     let mut steps = Vec::new();
     match command.op {
         Op::Exec => steps.extend_from_slice(command.args().nth(1).unwrap_or_default()),
-        op => write_frame(&mut steps, op as u8, command.flags & FLAG_RESP3, command.args()),
+        op => write_frame(&mut steps, op as u8, command.flags & FLAGS_CONNECTION, command.args()),
     }
     steps
 }
@@ -161,7 +161,7 @@ impl<'a> Atomic<'a> {
     }
 
     fn push(&mut self, group: GroupId, (opcode, flags): (u8, u8), args: &[&[u8]]) -> GroupId {
-        write_frame(&mut self.share(group).commands, opcode, flags & FLAG_RESP3, args.iter().copied());
+        write_frame(&mut self.share(group).commands, opcode, flags & FLAGS_CONNECTION, args.iter().copied());
         group
     }
 
@@ -220,7 +220,7 @@ impl<'a> Atomic<'a> {
         write_frame(
             &mut out,
             Op::Exec as u8,
-            flags & FLAG_RESP3,
+            flags & FLAGS_CONNECTION,
             [ticket, &self.shares[&group].commands].into_iter(),
         );
         out

@@ -223,6 +223,8 @@ pub struct Settled {
     pub broken: Number,
     /// From take: 1 while the node is cut off from a quorum, so that errors can say so.
     pub(crate) cut_off: Number,
+    /// From take: where errors and bytes are counted.
+    pub(crate) statistics: Arc<std::sync::OnceLock<Arc<crate::shared::statistics::Statistics>>>,
     /// Batches that were answered before one with a lower number. No more than are in flight.
     pub(crate) early: Arc<Mailbox<(Kind, u64)>>,
     /// Seats that have large values to be fetched. No more than are open.

@@ -17,6 +17,7 @@ use crate::shared::routes::{GroupView, Routes};
 use bytes::Bytes;
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, Latest, Number, ReadMode, SortedMap, level};
 use quorate_core::limits::REPLIES_MADE_MAX;
+use quorate_core::machine::quota::Eviction;
 use quorate_core::wire::hop::Demand;
 use quorate_resp::Op;
 use quorate_resp::command::level_error;
@@ -55,6 +56,9 @@ pub(crate) struct Group {
     pub is_loading: bool,
     pub is_repairing: bool,
     pub reads_in_log: bool,
+    eviction: Eviction,
+    /// Whether it evicts by the use of keys, and may soon have to.
+    pub samples_reads: bool,
     /// The batched lane of its class, if commands can span the partitions of that.
     pub lane: Option<GroupId>,
     /// If it is a lane, those partitions.
@@ -119,6 +123,8 @@ impl Group {
             is_loading: false,
             is_repairing: false,
             reads_in_log: view.verification.is_some(),
+            eviction: Eviction::Never,
+            samples_reads: false,
             lane: None,
             partitions: Vec::new(),
             memory: 0,
@@ -145,6 +151,9 @@ impl Group {
             Some(_) => gather.lingering.linger = Duration::ZERO,
         }
         self.memory = view.extent.memory.get();
+        self.samples_reads = self.eviction.follows_use()
+            && 0 < view.memory_max
+            && (!view.is_member || view.memory_max / 2 < self.memory);
         let writes = &gather.writes;
         self.largest.hear(&view.extent, writes.settled(), writes.number(), gather.pending_growth());
         self.largest.is_unmetered = (level::FIRST..level::METERING).contains(&view.level.get());
@@ -170,6 +179,7 @@ impl Group {
 
     fn follow(&mut self, routes: &Routes) {
         let class = routes.router.class_with(Lane::first_group(self.id));
+        self.eviction = class.map_or(Eviction::Never, |class| routes.router.catalog().eviction(class));
         self.lane =
             class.filter(|class| is_transactional(class)).map(|class| Lane::Batched.id(class.first_group));
         if let Some(lane) = Lane::of(self.id) {
@@ -206,7 +216,10 @@ impl Group {
     #[inline]
     pub fn is_full_by(&self, growth: u64) -> bool {
         let memory_max = self.view.memory_max;
-        0 < growth && 0 < memory_max && memory_max < self.memory + self.gather.pending_growth() + growth
+        0 < growth
+            && 0 < memory_max
+            && memory_max < self.memory + self.gather.pending_growth() + growth
+            && self.eviction == Eviction::Never
     }
 
     #[inline]
@@ -520,7 +533,8 @@ impl Groups {
         let group = &mut self.states[handle.0];
         // An index is built, or its documents are deleted, in steps between entries.
         let seals = level::FIRST < op.level()
-            && (group.view.level.get() == LEVEL_UNKNOWN || matches!(op, Op::FtCreate | Op::FtDropindex));
+            && (group.view.level.get() == LEVEL_UNKNOWN
+                || matches!(op, Op::FtAlter | Op::FtCreate | Op::FtDropindex));
         let seals = seals || (Lane::of(group.id) == Some(Lane::Single) && op != Op::Scope);
         let road = group.road(kind);
         self.pending_bytes += road.add(op, flags, cost, args) as u64;
@@ -601,7 +615,7 @@ impl Groups {
 
 impl Index<Handle> for Groups {
     type Output = Group;
-    #[inline]
+    #[inline(always)]
     fn index(&self, handle: Handle) -> &Group {
         &self.states[handle.0]
     }

@@ -5,7 +5,9 @@
 pub(crate) mod acl;
 pub(crate) mod blocking;
 pub(crate) mod contention;
+mod databases;
 pub(crate) mod deferred;
+mod desk;
 mod errors;
 pub(crate) mod fairness;
 pub(crate) mod fetch;
@@ -20,6 +22,7 @@ pub(crate) mod span;
 pub(crate) mod subscribers;
 pub(crate) mod transaction;
 pub(crate) mod upload;
+mod uses;
 pub(crate) mod waiters;
 
 use super::{Fronts, View};
@@ -64,270 +67,7 @@ use transaction::{Transaction, ends_transaction};
 use upload::Upload;
 use waiters::Waiters;
 
-/// Who a connection says it is: what CLIENT LIST shows. Kept apart from the session, for any connection may ask about all.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Identity {
-    /// Rises by one a connection.
-    pub id: u64,
-    pub peer: String,
-    pub local: String,
-    pub name: Vec<u8>,
-    pub library: Vec<u8>,
-    pub library_version: Vec<u8>,
-    pub since: Instant,
-    /// When it last said something, and what its last command was.
-    pub active: Instant,
-    pub command: &'static str,
-    pub version: Version,
-    /// Commands queued since MULTI.
-    pub queued: Option<usize>,
-    /// Whether its order across groups is relaxed.
-    pub is_relaxed: bool,
-    pub read_mode: ReadMode,
-    /// Its user, once it is authenticated.
-    pub account: Option<Arc<Account>>,
-}
-
-/// What take has counted since the start.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Counters {
-    pub connections: u64,
-    pub connections_refused: u64,
-    pub connections_abandoned: u64,
-    pub commands: u64,
-    pub writes: u64,
-    pub reads: u64,
-    /// `reads` by `ReadMode::index`.
-    pub reads_by_mode: [u64; ReadMode::NAMES.len()],
-    pub reads_in_log: u64,
-    pub batches: u64,
-    /// Commands that went through the log in chunks.
-    pub staged: u64,
-    pub bytes_in: u64,
-    pub protocol_errors: u64,
-    pub refused_memory: u64,
-    pub refused_overload: u64,
-    pub refused_permission: u64,
-    pub refused_quota: u64,
-    pub authentications_failed: u64,
-}
-
-/// What all sessions of a take share: what they read, and where they leave their work.
-pub(super) struct Desk {
-    pub options: Options,
-    /// The hash of `Options::password`.
-    pub secret: Option<PasswordHash>,
-    pub access: Access,
-    pub view: View,
-    pub shard: u8,
-    pub fronts: Fronts,
-    pub groups: Groups,
-    /// The identity of each open connection, indexed by seat number.
-    pub directory: Vec<Option<Identity>>,
-    pub counters: Counters,
-    pub now: Instant,
-    pub clock: Stamp,
-    pub started: Instant,
-    /// Whether the node is loading its data. Commands for the store go by their own group instead.
-    pub loading: bool,
-    pub draining: bool,
-    pub is_removed: bool,
-    pub has_coordinator: bool,
-    /// The newest outages, and their version.
-    outages: (Arc<Outages>, u64),
-    pause: Option<pause::Pause>,
-    /// Bytes that are made and unsent, of all connections.
-    pub unsent: u64,
-    /// How many plans and demands the rings take.
-    pub plans_room: usize,
-    pub demands_room: usize,
-    /// Plans of the session that runs. Handed on before `demands`, so that reply knows of a batch before its answer can come.
-    pub plans: Vec<Plan>,
-    /// Batches that were closed because they are full.
-    pub demands: Vec<(GroupId, Demand)>,
-    /// Local replies that are not yet a plan, and how many commands they answer.
-    pub replies: Vec<u8>,
-    pub replied: u32,
-    /// Bytes of local replies that the run has composed, whether anybody is to see them or not.
-    pub composed: usize,
-    /// Bytes that all connections have queued since MULTI.
-    pub queued_bytes: Number,
-    /// The last token given to a WATCH.
-    pub watches: u64,
-    /// How many uploads have begun.
-    pub uploads: u64,
-    /// How often a part of a large command has been queued after MULTI. It shows that a turn has done work.
-    pub queued_parts: u64,
-    /// Draws the group for `RANDOMKEY`.
-    pub random: Prng,
-    pub subscribers: Subscribers,
-    pub waiters: Waiters,
-    pub remote_waiters: RemoteWaiters,
-    /// Numbers the named attempts of blocking commands.
-    pub attempts: u64,
-}
-
-impl Desk {
-    pub fn new(options: Options, view: View) -> Desk {
-        Desk {
-            secret: options.password.as_ref().map(|p| hash_password(p.as_bytes())),
-            access: Access::new(),
-            groups: Groups::alone(&options, &view),
-            random: Prng::from_seed(view.generation << 8 | u64::from(view.node.0)),
-            options,
-            view,
-            shard: 0,
-            fronts: Fronts::new(1),
-            directory: Vec::new(),
-            counters: Counters::default(),
-            now: Instant::ZERO,
-            clock: Stamp::ZERO,
-            started: Instant::ZERO,
-            loading: false,
-            draining: false,
-            is_removed: false,
-            has_coordinator: false,
-            outages: Default::default(),
-            pause: None,
-            unsent: 0,
-            plans_room: 0,
-            demands_room: 0,
-            plans: Vec::new(),
-            demands: Vec::new(),
-            replies: Vec::new(),
-            replied: 0,
-            composed: 0,
-            queued_bytes: Number::default(),
-            watches: 0,
-            uploads: 0,
-            queued_parts: 0,
-            subscribers: Subscribers::default(),
-            waiters: Waiters::default(),
-            remote_waiters: RemoteWaiters::default(),
-            attempts: 0,
-        }
-    }
-    /// Why a group does not take this command now.
-    #[inline]
-    pub fn refusal(&self, handle: Handle, command: &Command, op: Op) -> Option<Cow<'static, str>> {
-        let group = &self.groups[handle];
-        match op {
-            _ if self.is_removed => Some(REMOVED.into()),
-            _ if group.is_loading && !command.flags.has(Flags::LOADING) => Some(LOADING.into()),
-            _ if self.draining => Some(DRAINING.into()),
-            _ if group.is_repairing && op.is_read() => Some(REPAIRING.into()),
-            // `exec` first reports a missing or failed MULTI.
-            Op::Exec => None,
-            _ => group.level_refusal(command.name, op.level()).map(Cow::Owned),
-        }
-    }
-    /// Describes a command for the store. `args` follow its name.
-    #[inline]
-    pub fn submission<'a>(
-        &self,
-        handle: Handle,
-        op: Op,
-        args: impl Iterator<Item = &'a [u8]> + Clone,
-    ) -> Submission {
-        let (bytes, largest) = (batch_bytes(args.clone()), &self.groups[handle].largest);
-        let growth = largest.growth(op, (bytes, 1 + args.size_hint().0), args.clone());
-        Submission {
-            handle,
-            op,
-            bytes,
-            cost: Cost { growth, reply: largest.reply(op, args) },
-            is_part: false,
-        }
-    }
-    /// Whether one more command, which may close a batch, can be handed on.
-    #[inline]
-    pub fn has_room(&self) -> bool {
-        // Two demands are kept for the batches that are still being gathered, two more for those that one command can close.
-        self.plans.len() + 3 <= self.plans_room && self.demands.len() + 4 <= self.demands_room
-    }
-    /// Counts a look at every group like a long reply, so that a run ends after a few such commands.
-    pub fn count_groups_as_work(&mut self) {
-        self.composed += 32 * self.groups.routes().map_or(0, |routes| routes.groups.len() - 1);
-    }
-    /// Makes a plan of the local replies so far.
-    pub fn flush_replies(&mut self) {
-        if 0 < self.replied {
-            let bytes = Bytes::from(std::mem::take(&mut self.replies));
-            self.plans.push(Plan::Local { bytes, count: std::mem::take(&mut self.replied) });
-        }
-    }
-    /// Closes a batch if it is too full for so many bytes of commands, with replies of so many.
-    #[inline]
-    fn make_space(&mut self, batch: (Handle, Road), bytes: usize, reply: u64) -> Result<(), Refusal> {
-        let limit = (self.options.batch_bytes_max, self.now);
-        self.groups.make_space(batch, (bytes, reply), limit, &mut self.demands).map_err(Refusal::Wait)
-    }
-    /// Closes the read batch unless it has this mode, and searches or none as wanted.
-    #[inline]
-    fn select_read_batch(&mut self, handle: Handle, wanted: (ReadMode, bool)) -> Result<(), Refusal> {
-        let gather = &self.groups[handle].gather;
-        if (gather.read_mode, gather.has_searches) == wanted {
-            return Ok(());
-        }
-        self.groups.switch_read_mode(handle, wanted, self.now, &mut self.demands).map_err(Refusal::Wait)
-    }
-    /// Adds a command of the front end's own to a batch, and plans its reply.
-    pub fn send_internal(
-        &mut self,
-        (handle, kind): (Handle, Road),
-        purpose: Purpose,
-        cost: Cost,
-        args: &[&[u8]],
-    ) -> Result<(), Stop> {
-        let bytes = batch_bytes(args.iter().copied());
-        let fits = self.groups.fits_command(handle, bytes, self.options.pending_bytes_max)
-            && self.groups.fits_reply(handle, cost.reply);
-        if !fits || !self.has_room() || self.make_space((handle, kind), bytes, cost.reply).is_err() {
-            return Err(Stop::Full);
-        }
-        let op = match purpose {
-            Purpose::Chunk => Op::Stage,
-            Purpose::Fetch => Op::Fetch,
-            Purpose::Hold => Op::Hold,
-            Purpose::Notice => Op::Relay,
-            Purpose::Awaited | Purpose::Overtaking => Op::Peek,
-        };
-        let (batch, first) = self.groups.add((handle, kind), (op, 0, cost), args.iter().copied());
-        let range = Range { batch, first, count: 1, silent: true };
-        self.flush_replies();
-        self.plans.push(Plan::Internal(InternalPlan { kind, range, purpose }));
-        Ok(())
-    }
-    /// Moves the batches that are due to `demands`.
-    pub fn close_due_batches(&mut self) {
-        self.groups.close_due(self.now, &mut self.demands);
-    }
-    pub fn route_by(&mut self, routes: Latest<Routes>, shard: u8) {
-        (self.shard, self.fronts) = (shard, routes.latest().fronts.clone());
-        self.options.divide(self.fronts.shards());
-        self.groups = Groups::routed(routes, &self.options);
-        pubsub::set_notifications(self, self.options.notify_keyspace_events.as_bytes())
-            .expect("the configuration has checked the flags");
-    }
-    /// Reads what others publish.
-    pub fn refresh(&mut self, settled: &Settled) {
-        if self.groups.refresh(self.now, settled) {
-            self.follow_resize();
-        }
-        for (body, latency) in self.groups.answered.drain(..) {
-            self.fronts.latencies().record(&body, latency, self.clock);
-        }
-        self.access.refresh(self.fronts.users());
-        self.refresh_remote_waiters(settled);
-        self.unsent = settled.unsent.get();
-        settled.cut_off.set(self.fronts.partition().is_node_cut_off().into());
-        self.loading = self.view.facts.loaded.get() == 0;
-        self.is_removed = self.fronts.is_removed();
-        if let Some(outages) = self.fronts.outages().news(&mut self.outages.1) {
-            self.follow_outages(outages);
-        }
-    }
-}
+pub(crate) use desk::{Counters, Desk, Identity};
 
 /// Bytes of local replies after which a run ends: CLIENT LIST among thousands of connections is as much work as thousands of commands.
 const COMPOSED_BYTES_MAX: usize = 256 << 10;
@@ -380,6 +120,9 @@ pub(super) struct Session {
     pub flow: Arc<Flow>,
     pub version: Version,
     pub authenticated: bool,
+    pub database: u8,
+    /// The request to the other shards that its `CLIENT LIST` or `KILL` waits for.
+    pub census: Option<u64>,
     pub login: Login,
     pub replies: Replies,
     /// The last command that was known.
@@ -468,6 +211,8 @@ impl Session {
             flow,
             version: Version::Resp2,
             authenticated,
+            database: 0,
+            census: None,
             login: Login::default(),
             replies: Replies::On,
             last_command: "",
@@ -534,6 +279,9 @@ impl Session {
             let limits = if self.authenticated { &desk.options.limits } else { &Limits::UNAUTHENTICATED };
             match parser.parse(&bytes[used..], limits) {
                 Ok(Parsed::Command { used: length }) => {
+                    if self.database != 0 {
+                        databases::qualify_keys(parser, &bytes[used..], self.database);
+                    }
                     let args = Args { parser, bytes: &bytes[used..] };
                     self.partitions.has_more = used + length < bytes.len();
                     if let Taken::Not(stop) = self.take(desk, args, &burst) {
@@ -678,17 +426,27 @@ impl Session {
             _ if let Some(arg) = args.from(1).find(|arg| BULK_BYTES_MAX < arg.len()) => {
                 self.reject(desk, Some(command), &upload::not_a_value(arg.len()));
             }
+            Kind::Local(Local::Client) if !local::connections::is_ready(self, desk, args) => {
+                return Taken::Not(Stop::Full);
+            }
             _ if self.transaction.is_some() && !ends_transaction(command) => {
                 return self.queue(desk, command, FIRST, args);
             }
-            Kind::Local(Local::Wait) => return local::wait::take(self, desk, args, burst),
-            Kind::Local(Local::Acl) => return self.take_acl(desk, args, burst),
-            Kind::Local(what @ (Local::Auth | Local::Hello)) => {
-                return local::log_in(what, self, desk, args, burst);
-            }
-            Kind::Local(what) => local::answer(what, self, desk, args),
+            Kind::Local(what) => return self.take_local(desk, what, args, burst),
         }
         Taken::Yes
+    }
+
+    fn take_local(&mut self, desk: &mut Desk, what: Local, args: Args, burst: &Burst) -> Taken {
+        match what {
+            Local::Wait => local::wait::take(self, desk, args, burst),
+            Local::Acl => self.take_acl(desk, args, burst),
+            Local::Auth | Local::Hello => local::log_in(what, self, desk, args, burst),
+            _ => {
+                local::answer(what, self, desk, args);
+                Taken::Yes
+            }
+        }
     }
 
     #[cold]
@@ -774,6 +532,12 @@ impl Session {
         args: impl Iterator<Item = &'a [u8]> + Clone,
         burst: &Burst,
     ) -> Result<(), Refusal> {
+        if self.database != 0
+            && let Some(error) =
+                desk.groups[submission.handle].level_refusal("select", quorate_core::base::level::METERING)
+        {
+            return Err(Refusal::Error(error.into()));
+        }
         let scope_bytes =
             self.login.scope.as_ref().map_or(0, |account| batch_bytes(once(&account.scope[..])));
         if upload::is_large(submission.bytes + scope_bytes, &args)
@@ -789,6 +553,8 @@ impl Session {
         }
         self.room_for(desk, handle, reply).map_err(Refusal::Wait)?;
         let (mode, is_logged) = self.choose_way(&desk.groups[handle], op, burst.answered)?;
+        let is_sampled = desk.groups[handle].samples_reads && !is_logged && !mode.allows_stale();
+        let is_logged = is_logged || is_sampled && desk.uses.is_due(desk.now, op, args.clone());
         if is_logged && burst.answered < self.sequence.newest.read {
             self.demote(desk, handle, burst)?;
         }
@@ -803,25 +569,7 @@ impl Session {
             return Err(Refusal::Error(OUT_OF_MEMORY.into()));
         }
         let road = if !is_logged && newest.write <= burst.answered && !group.reads_in_log {
-            let is_search = op.group() == Group::Search;
-            // Later batches can overtake a search.
-            let running = newest.search_batch.filter(|_| burst.answered < newest.read);
-            if running.is_some() && !is_search {
-                return Err(Refusal::Wait(Stop::Waiting));
-            }
-            desk.select_read_batch(handle, (mode, is_search))?;
-            if newest.read <= burst.planned {
-                newest.mark =
-                    (newest.read <= burst.answered).then(|| desk.groups[handle].gather.reads.mark());
-            }
-            desk.make_space((handle, Road::Read), bytes, reply)?;
-            let batch = desk.groups[handle].gather.reads.number();
-            if running.is_some_and(|running| running != batch) {
-                return Err(Refusal::Wait(Stop::Waiting));
-            }
-            (newest.read, newest.search_batch) = (self.planned + 1, is_search.then_some(batch));
-            desk.counters.reads += 1;
-            desk.counters.reads_by_mode[mode.index()] += 1;
+            self.enter_read_batch(desk, (handle, op, mode), (bytes, reply), burst)?;
             Road::Read
         } else {
             desk.make_space((handle, Road::Write), bytes, reply)?;
@@ -832,9 +580,42 @@ impl Session {
             desk.counters.reads_in_log += u64::from(is_read);
             Road::Write
         };
+        if is_sampled && is_logged {
+            desk.uses.note(desk.now, op, args.clone());
+        }
         self.promised += reply;
         let flags = if road == Road::Read && mode.allows_stale() { FLAG_UNLOCKED } else { 0 };
         self.append(desk, submission, (road, flags), args);
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn enter_read_batch(
+        &mut self,
+        desk: &mut Desk,
+        (handle, op, mode): (Handle, Op, ReadMode),
+        (bytes, reply): (usize, u64),
+        burst: &Burst,
+    ) -> Result<(), Refusal> {
+        let newest = &mut self.sequence.newest;
+        let is_search = op.group() == Group::Search;
+        // Later batches can overtake a search.
+        let running = newest.search_batch.filter(|_| burst.answered < newest.read);
+        if running.is_some() && !is_search {
+            return Err(Refusal::Wait(Stop::Waiting));
+        }
+        desk.select_read_batch(handle, (mode, is_search))?;
+        if newest.read <= burst.planned {
+            newest.mark = (newest.read <= burst.answered).then(|| desk.groups[handle].gather.reads.mark());
+        }
+        desk.make_space((handle, Road::Read), bytes, reply)?;
+        let batch = desk.groups[handle].gather.reads.number();
+        if running.is_some_and(|running| running != batch) {
+            return Err(Refusal::Wait(Stop::Waiting));
+        }
+        (newest.read, newest.search_batch) = (self.planned + 1, is_search.then_some(batch));
+        desk.counters.reads += 1;
+        desk.counters.reads_by_mode[mode.index()] += 1;
         Ok(())
     }
 
@@ -853,7 +634,7 @@ impl Session {
             // No plan refers to its reply.
             desk.groups.add((handle, road), (Op::Scope, 0, Cost::default()), once(&account.scope[..]));
         }
-        let (batch, first) = desk.groups.add((handle, road), (op, self.version.flags() | flags, cost), args);
+        let (batch, first) = desk.groups.add((handle, road), (op, self.flags() | flags, cost), args);
         let range = Range { batch, first, count: 1, silent: !is_part && self.is_silent() };
         match road {
             Road::Read => plan_read(desk, range),
@@ -939,6 +720,7 @@ impl Session {
 
     /// Answers a command with an error.
     pub fn error(&mut self, desk: &mut Desk, text: &str) {
+        desk.fronts.statistics().count_error(text.as_bytes(), 1);
         self.reply(desk, |out| out.error(text));
     }
 }

@@ -87,7 +87,10 @@ impl Session {
             return Err(IN_TRANSACTION.into());
         }
         let handle = self.route_named(desk, op, args)?;
-        if let Some(error) = desk.refusal(handle, command, Op::Once) {
+        if let Some(error) = desk
+            .refusal(handle, command, Op::Once)
+            .or_else(|| desk.groups[handle].level_refusal(inner.name, op.level()).map(Cow::Owned))
+        {
             return Err(error);
         }
         let quota = desk.groups[handle].view.memory_max;

@@ -5,7 +5,7 @@
 
 use super::{Desk, REMOVED};
 use crate::replies::scan;
-use crate::shared::hub::{KEYEVENT_PREFIX, KEYSPACE_PREFIX, Topic};
+use crate::shared::hub::{KEYEVENT_PREFIX, KEYSPACE_PREFIX, Topic, after_database};
 use crate::shared::outages::Outages;
 use crate::shared::routes::Routes;
 use quorate_core::base::{GROUP_ONE, GroupId, NodeSet};
@@ -23,12 +23,12 @@ fn sources(routes: &Routes, topic: Topic, name: &[u8]) -> Vec<Range<u32>> {
     let only = |group: GroupId| Vec::from_iter(Some(group.0..group.0 + 1));
     let below = |prefix: &[u8]| scan::classes(routes, prefix).map(|class| class.ids()).collect();
     match topic {
-        Topic::Channel if let Some(key) = name.strip_prefix(KEYSPACE_PREFIX) => {
+        Topic::Channel if let Some(key) = after_database(name, KEYSPACE_PREFIX) => {
             only(routes.router.group_of(key))
         }
         Topic::Channel if name.starts_with(KEYEVENT_PREFIX) => below(b""),
         Topic::Pattern if name.starts_with(NOTIFICATION_PREFIX) => {
-            let keys = name.strip_prefix(KEYSPACE_PREFIX).or_else(|| name.strip_prefix(b"__keyspace@*__:"));
+            let keys = after_database(name, KEYSPACE_PREFIX);
             below(&keys.map(literal_prefix).unwrap_or_default())
         }
         _ => only(GROUP_ONE),

@@ -15,6 +15,7 @@ use quorate_resp::Op;
 use quorate_resp::batch::Frames;
 use quorate_resp::command::{Flags, Group};
 use quorate_resp::coordination::locks::{self, Locks};
+use quorate_resp::coordination::search::needs_coordinator;
 use quorate_resp::coordination::search::{is_scattered, names_index};
 
 /// A connection's state for classes with partitions.
@@ -76,9 +77,10 @@ impl Desk {
     }
 
     /// The lane for an index that may span partitions. It needs no transactions.
-    pub(super) fn index_lane(&mut self, name: &[u8]) -> Option<GroupId> {
+    pub(super) fn index_lane(&mut self, op: Op, args: Args) -> Option<GroupId> {
+        let name = args.at(1 + usize::from(op == Op::FtCursor));
         let class = self.groups.routes()?.router.class_of(name);
-        let id = (self.has_coordinator && is_scattered(class, name))
+        let id = (self.has_coordinator && (is_scattered(class, name) || needs_coordinator(op, args.from(1))))
             .then(|| Lane::Single.id(class.first_group))?;
         let lane = self.groups.select(id);
         self.has_level(lane).then_some(id)
@@ -142,6 +144,8 @@ impl Session {
     ) -> Taken {
         let (mode, mut words) = (self.read_mode.to_string(), Vec::from_iter(args.from(1)));
         words.push(mode.as_bytes());
+        // The name of the index comes first.
+        words.swap(0, usize::from(op == Op::FtCursor));
         let outcome =
             self.submit(desk, desk.submission(lane, op, words.iter().copied()), words.iter().copied(), burst);
         let home = desk.groups.routes().map(|routes| routes.router.group_of(words[0]));

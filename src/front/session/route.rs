@@ -57,7 +57,8 @@ impl Session {
     /// Routes a command for the store whose number of arguments is valid.
     #[inline]
     pub(crate) fn route(&mut self, desk: &mut Desk, op: Op, args: Args) -> Target {
-        if desk.groups.is_single() && op != Op::Scan {
+        if desk.groups.is_single() && !matches!(op, Op::Scan | Op::FtAggregate | Op::FtHybrid | Op::FtCursor)
+        {
             return Target::Group(FIRST);
         }
         match self.find_group(desk, op, args) {
@@ -68,7 +69,7 @@ impl Session {
     }
 
     fn find_group(&mut self, desk: &mut Desk, op: Op, args: Args) -> Result<Option<GroupId>, &'static str> {
-        let index_lane = if names_index(op) { desk.index_lane(args.at(1)) } else { None };
+        let index_lane = if names_index(op) { desk.index_lane(op, args) } else { None };
         let Some(routes) = desk.groups.routes() else { return Ok(Some(GROUP_ONE)) };
         let is_queued = self.transaction.is_some();
         if op == Op::FtCreate && !search::is_reachable(&routes.router, index_lane.is_some(), args.from(1)) {

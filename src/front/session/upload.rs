@@ -239,7 +239,7 @@ impl Session {
             desk.counters.refused_memory += 1;
             return Err(Refusal::Error(OUT_OF_MEMORY.into()));
         }
-        let layout = Layout::of(op, self.version.flags(), args).map_err(Refusal::Error)?;
+        let layout = Layout::of(op, self.flags(), args).map_err(Refusal::Error)?;
         let value_bytes: usize = layout.values.iter().map(|(_, range)| range.len()).sum();
         desk.uploads += 1;
         let mut id = UploadId::default();

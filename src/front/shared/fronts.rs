@@ -1,8 +1,10 @@
 //! [`Fronts`]: the few numbers that the front ends of a node's shards share.
 
+use super::census::Census;
 use super::latencies::Latencies;
 use super::outages::Outages;
 use super::partition::Partition;
+use super::statistics::Statistics;
 use super::transactions::Transactions;
 use crate::{Hub, Users};
 use quorate_core::base::{GroupId, Latest, Number, SortedMap, lock};
@@ -36,6 +38,9 @@ pub struct Fronts {
     shard_map: ShardMap,
     users: Users,
     latencies: Arc<Latencies>,
+    statistics: Arc<Statistics>,
+    census: Arc<Census>,
+    pub(crate) cursors: Arc<Mutex<super::cursors::Cursors>>,
     partition: Arc<Partition>,
     transactions: Arc<Transactions>,
     /// What the replicas of eventual groups publish.
@@ -69,6 +74,9 @@ impl Fronts {
             shard_map: ShardMap::new(shards, shards),
             users: Users::default(),
             latencies: Arc::default(),
+            statistics: Arc::default(),
+            cursors: Arc::default(),
+            census: Arc::new(Census::new(shards)),
             partition: Arc::default(),
             transactions: Arc::default(),
             replications: Arc::default(),
@@ -146,6 +154,17 @@ impl Fronts {
     /// Which groups this node is cut off from, and the way to its queue of writes.
     pub fn partition(&self) -> &Partition {
         &self.partition
+    }
+    pub(crate) fn statistics(&self) -> &Arc<Statistics> {
+        &self.statistics
+    }
+    pub(crate) fn census(&self) -> &Census {
+        &self.census
+    }
+    /// Where a new replica reports what `INFO` shows, until it drops the value.
+    #[doc(hidden)]
+    pub fn observer(&self, group: GroupId) -> Arc<dyn quorate_resp::statistics::Observer> {
+        self.statistics.observer(group)
     }
     pub(crate) fn latencies(&self) -> &Latencies {
         &self.latencies

@@ -3,6 +3,7 @@
 use quorate_core::base::{Stamp, lock};
 use quorate_resp::Op;
 use quorate_resp::batch::{Command, Reader};
+use quorate_resp::coordination::unnamed;
 use quorate_resp::named::decimal;
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
@@ -34,6 +35,8 @@ const ARGUMENT_BYTES_MAX: usize = 128;
 pub(crate) struct Latencies {
     /// By opcode.
     pub(crate) histograms: Box<[[AtomicU64; BUCKETS]]>,
+    /// The sum of the latencies in microseconds, by opcode.
+    pub(crate) micros: Box<[AtomicU64]>,
     /// Negative if the slow log is off.
     slower_than_us: AtomicI64,
     entries_max: AtomicU64,
@@ -60,6 +63,7 @@ impl Default for Latencies {
     fn default() -> Latencies {
         Latencies {
             histograms: (0..=u8::MAX).map(|_| Default::default()).collect(),
+            micros: (0..=u8::MAX).map(|_| Default::default()).collect(),
             slower_than_us: SLOWER_THAN_US.into(),
             entries_max: ENTRIES.into(),
             slow: Mutex::default(),
@@ -72,10 +76,17 @@ impl Latencies {
     pub fn record(&self, body: &[u8], latency: Duration, clock: Stamp) {
         let micros = latency.as_micros() as u64;
         let bucket = (micros.next_power_of_two().ilog2() as usize).min(BUCKETS - 1);
-        let mut ops = Reader::new(body).map(|command| command.op).peekable();
+        let add = |op: Op, run: usize| {
+            self.histograms[op as usize][bucket].fetch_add(run as u64, Relaxed);
+            self.micros[op as usize].fetch_add(run as u64 * micros, Relaxed);
+        };
+        let (mut ops, mut has_named) = (Reader::new(body).map(|it| it.op).peekable(), false);
         while let Some(op) = ops.next() {
             let run = 1 + std::iter::from_fn(|| ops.next_if_eq(&op)).count();
-            self.histograms[op as usize][bucket].fetch_add(run as u64, Relaxed);
+            if op == Op::Once { has_named = true } else { add(op, run) }
+        }
+        if has_named {
+            Reader::new(body).filter(|it| it.op == Op::Once).for_each(|it| add(unnamed(it).op, 1));
         }
         if (0..=micros as i64).contains(&self.slower_than_us.load(Relaxed)) {
             self.log_slow(body, micros as i64, clock);
@@ -85,7 +96,9 @@ impl Latencies {
     #[cold]
     fn log_slow(&self, body: &[u8], micros: i64, at: Stamp) {
         let mut log = self.slow();
-        for command in Reader::new(body).filter(|it| !it.op.is_internal()).take(ENTRIES_PER_BATCH_MAX) {
+        for command in
+            Reader::new(body).map(unnamed).filter(|it| !it.op.is_internal()).take(ENTRIES_PER_BATCH_MAX)
+        {
             let id = log.next_id;
             log.next_id += 1;
             log.entries.push_front(Entry { id, at, micros, words: shortened(&command) });
@@ -127,7 +140,7 @@ impl Latencies {
 
     /// For `CONFIG RESETSTAT`.
     pub fn reset_histograms(&self) {
-        self.histograms.iter().flatten().for_each(|count| count.store(0, Relaxed));
+        self.histograms.iter().flatten().chain(&self.micros).for_each(|count| count.store(0, Relaxed));
     }
 }
 
@@ -143,5 +156,8 @@ fn shortened(command: &Command) -> Vec<Vec<u8>> {
     };
     let name = command.op.name().as_bytes().to_vec();
     let rest = (shown < count).then(|| format!("... ({} more arguments)", count - shown).into_bytes());
-    std::iter::once(name).chain(command.args().take(shown).map(shorten)).chain(rest).collect()
+    std::iter::once(name)
+        .chain(command.args().take(shown).map(quorate_resp::database::name).map(shorten))
+        .chain(rest)
+        .collect()
 }

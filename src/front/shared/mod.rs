@@ -1,6 +1,8 @@
 //! What the front ends of a node's shards share with each other and with the node.
 
 pub mod caller;
+pub(crate) mod census;
+mod cursors;
 pub(crate) mod fronts;
 pub(crate) mod hub;
 pub(crate) mod latencies;
@@ -8,6 +10,7 @@ pub mod outages;
 pub mod partition;
 pub(crate) mod quota;
 pub mod routes;
+pub(crate) mod statistics;
 pub mod transactions;
 pub(crate) mod users;
 pub(crate) mod view;

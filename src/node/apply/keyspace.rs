@@ -52,6 +52,7 @@ impl Observable for Keyspace {
         }
     }
     fn connect(&mut self, group: quorate_core::base::GroupId, fronts: &quorate_front::Fronts) {
+        self.report_to(fronts.observer(group));
         let transactions = fronts.transactions().clone();
         self.announce_transactions(std::sync::Arc::new(move || transactions.announce(group)));
     }
@@ -61,6 +62,7 @@ impl Observable for Keyspace {
     fn publish(&self, status: &StoreStatus) {
         status.keys.set(self.keys() as u64);
         status.expiring.set(self.expiring() as u64);
+        self.report_statistics();
         let extent = self.extent();
         status.longest_key.set(extent.key);
         status.longest_string.set(extent.string);

@@ -214,6 +214,14 @@ impl Group {
     pub fn memory_max(&self) -> u64 {
         self.quota.map_or_else(|| self.initial_memory_max(), |quota| quota.bytes)
     }
+    /// The size above which its leader refuses batches; 0 for none, as in a cache.
+    pub(crate) fn admitted_memory_max(&self) -> u64 {
+        if self.quota.is_some_and(|quota| quota.eviction != Default::default()) {
+            0
+        } else {
+            self.memory_max()
+        }
+    }
     fn initial_memory_max(&self) -> u64 {
         self.whole.share_of(self.class.memory_max.unwrap_or(self.config.store.maxmemory))
     }

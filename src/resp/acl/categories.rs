@@ -45,8 +45,8 @@ const CONTAINERS: [Subcommands; 15] = [
     (
         "client",
         "getname getredir help id info no-touch:3 order:3 readmode:-2 reply:3 setinfo:4 setname:3 staleness writemode:-2",
-        "list:-2 no-evict:3",
-        "caching kill pause tracking trackinginfo unblock unpause",
+        "kill:-3 list:-2 no-evict:3",
+        "caching pause tracking trackinginfo unblock unpause",
     ),
     (
         "cluster",
@@ -58,7 +58,7 @@ const CONTAINERS: [Subcommands; 15] = [
     ("config", "help", "get:-3 resetstat rewrite set:-4", ""),
     ("function", "", "", "delete dump flush help kill list load restore stats"),
     ("latency", "help", "histogram:-2 history:3 latest reset:-2", "doctor graph"),
-    ("memory", "", "", "doctor help malloc-stats purge stats usage"),
+    ("memory", "help usage:-3", "", "doctor malloc-stats purge stats"),
     ("module", "help", "list", "load loadex unload"),
     ("object", "", "", "encoding freq help idletime refcount"),
     ("pubsub", "channels:-2 help numpat numsub:-2 shardchannels:-2 shardnumsub:-2", "", ""),
@@ -105,6 +105,11 @@ pub fn subcommands(command: &str) -> impl Iterator<Item = Subcommand> {
     container(command).into_iter().flat_map(|row| parse(row.1).chain(parse(row.2)))
 }
 
+/// The subcommands that only Redis runs, with spaces between them.
+pub(crate) fn absent_subcommands(command: &str) -> &'static str {
+    container(command).map_or("", |row| row.3)
+}
+
 pub fn subcommand(command: &str, name: &[u8]) -> Option<Subcommand> {
     subcommands(command).find(|known| known.name.as_bytes().eq_ignore_ascii_case(name))
 }
@@ -114,7 +119,10 @@ pub(super) fn is_known(command: &str, first: Option<&str>, allows: bool) -> bool
     match (container(command), first) {
         (Some(row), Some(first)) => [row.1, row.2, row.3].iter().any(|names| lists(names, first.as_bytes())),
         (_, Some(first)) if !allows || first.contains('|') => false,
-        _ => table::find(command.as_bytes()).is_some() || table::is_unsupported(command.as_bytes()),
+        _ => {
+            table::find(command.as_bytes()).is_some()
+                || crate::support::refusal(command.as_bytes(), quorate_core::base::level::GROUPS).is_some()
+        }
     }
 }
 
@@ -137,14 +145,16 @@ pub fn of(command: &Command, first: Option<&[u8]>) -> u32 {
         Some((row, first)) => lists(row.2, first) || has(Flags::ADMIN) && !lists(row.1, first),
         None => has(Flags::ADMIN) || command.kind == Kind::Local(Local::Role),
     };
-    let is_dangerous =
-        matches!(command.kind, Kind::Data(Op::Flushall | Op::Flushdb | Op::Keys) | Kind::Local(Local::Info));
+    let is_dangerous = matches!(
+        command.kind,
+        Kind::Data(Op::Flushall | Op::Flushdb | Op::Keys | Op::Restore) | Kind::Local(Local::Info)
+    );
     let is_of_connection = matches!(
         command.kind,
         Kind::Local(Local::Command | Local::Wait | Local::Readonly | Local::Readwrite)
     );
     let applies: [bool; NAMES.len()] = [
-        is_data && matches!(group, Group::Generic | Group::Server),
+        is_data && matches!(group, Group::Generic | Group::Server) && command.kind != Kind::Data(Op::Memory),
         has(Flags::READONLY) && group != Group::Scripting,
         has(Flags::WRITE),
         group == Group::Set,

@@ -210,6 +210,7 @@ impl Selector {
             .map(|(pattern, _)| &pattern[..])
     }
     pub fn allows_key(&self, key: &[u8], access: u8, budget: &Budget) -> bool {
+        let key = crate::database::name(key);
         budget.take(1 + self.keys.len()) && self.patterns(access).any(|pattern| budget.matches(pattern, key))
     }
     /// Whether it allows every key that begins with `prefix`.
@@ -258,7 +259,7 @@ impl Selector {
             Kind::Data(Op::Flushall | Op::Flushdb) => {
                 (Reason::Key, (!self.allows_prefix(b"", WRITE, budget)).then_some(&b"*"[..]))
             }
-            Kind::Data(op) => (Reason::Key, self.refused_key(op, args, budget)),
+            Kind::Data(op) => (Reason::Key, self.refused_key(op, args, budget).map(crate::database::name)),
             Kind::Local(_) => return Ok(()),
         };
         refused.map_or(Ok(()), |object| Err(Denial::new(reason, object)))

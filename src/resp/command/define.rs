@@ -64,7 +64,7 @@ macro_rules! commands {
             pub const fn arity(self) -> i8 {
                 match self { $($(Op::$op => $arity,)*)* $(Op::$i_op => $i_arity,)* }
             }
-            #[inline]
+            #[inline(always)]
             pub fn group(self) -> Group {
                 match self { $($(Op::$op => Group::$group,)*)* $(Op::$i_op => Group::Server,)* }
             }

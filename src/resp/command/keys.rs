@@ -56,6 +56,16 @@ impl Op {
     where
         I: Iterator<Item = &'a [u8]> + Clone,
     {
+        let (destinations, skipped, span, step) = self.key_span(args.clone());
+        args.clone().take(destinations).chain(args.skip(skipped).take(span).step_by(step))
+    }
+
+    /// How many destinations come first, how many arguments precede the other keys, over how many those are spread, and their distance.
+    #[inline(always)]
+    pub(crate) fn key_span<'a>(
+        self,
+        args: impl Iterator<Item = &'a [u8]> + Clone,
+    ) -> (usize, usize, usize, usize) {
         let layout = self.key_layout();
         let (skipped, span) = match layout {
             KeyLayout::None | KeyLayout::Every => (0, 0),
@@ -71,9 +81,7 @@ impl Op {
             }
             KeyLayout::Streams => streams(args.clone()),
         };
-        let destinations = usize::from(layout == STORED);
-        let step = layout.fixed().step.max(1) as usize;
-        args.clone().take(destinations).chain(args.skip(skipped).take(span).step_by(step))
+        (usize::from(layout == STORED), skipped, span, layout.fixed().step.max(1) as usize)
     }
 }
 

@@ -25,14 +25,14 @@ impl Op {
     /// The lowest feature level at which a replica executes it.
     #[inline]
     pub fn level(self) -> u64 {
-        if self < Op::Watch {
-            level::FIRST
-        } else if self < Op::Once {
-            level::TRANSACTIONS
-        } else {
-            level::GROUPS
+        match self as u8 {
+            ..=33 | 40..=51 => level::FIRST,
+            64..=82 => level::TRANSACTIONS,
+            34..=39 | 52..=63 | 89..=97 => level::METERING,
+            _ => level::GROUPS,
         }
     }
+
     /// Whether it changes nothing.
     #[inline]
     pub fn is_read(self) -> bool {

@@ -8,7 +8,7 @@
 //! The arity counts the name; a negative one is a minimum. The key layouts are in `keys`. Key access flags are those of Redis's key
 //! specifications, one set for each of the first keys; the last set also covers the remaining keys.
 //!
-//! Opcodes are in every log: never reuse one. Those below 64 have feature level 1, those below 83 level 2, and all others level 3.
+//! Opcodes are in every log: never reuse one. `Op::level` gives the feature level of each.
 //! 237 belongs to `coordination`, 240 to 243 to `system::catalog`, 244 to 249 to the audit trail, and 254 and 255 to `transaction`.
 
 use super::define::{commands, lowercase};
@@ -62,11 +62,15 @@ commands! {
         Copy = 78 "COPY" -3 [WRITE DENYOOM] TWO "RO access, OW update" "6.2.0" "Copies the value and expiry of a key to another key.";
         Touch = 79 "TOUCH" -2 [READONLY FAST] ALL "RO" "3.2.1" "Returns how many of the keys exist.";
         Keyversion = 236 "KEYVERSION" 2 [READONLY] ONE "RO access" "1.0.0" "Returns the version of a key, for IFVERSION.";
+        Dump = 34 "DUMP" 2 [READONLY] ONE "RO access" "2.6.0" "Returns the value of a key in Redis's serialization format.";
+        Restore = 35 "RESTORE" -4 [WRITE DENYOOM] ONE "OW update" "2.6.0" "Creates a key from the reply to DUMP.";
+        Move = 36 "MOVE" 3 [WRITE FAST] ONE "RW access update" "1.0.0" "Moves a key to another database.";
     }
     data Server {
         Dbsize = 32 "DBSIZE" 1 [READONLY FAST] EVERY "" "1.0.0" "Returns the number of keys.";
         Flushall = 33 "FLUSHALL" -1 [WRITE] EVERY "" "1.0.0" "Removes all keys.";
-        Flushdb = 71 "FLUSHDB" -1 [WRITE] EVERY "" "1.0.0" "Removes all keys.";
+        Flushdb = 71 "FLUSHDB" -1 [WRITE] EVERY "" "1.0.0" "Removes the keys of the selected database.";
+        Memory = 37 "MEMORY" -2 [READONLY] SECOND "RO" "4.0.0" "Returns the memory that a key takes.";
     }
     data Hash {
         Hset = 40 "HSET" -4 [WRITE DENYOOM FAST] ONE "RW update" "2.0.0" "Sets fields of a hash.";
@@ -224,6 +228,16 @@ commands! {
         JsonArrappend = 220 "JSON.ARRAPPEND" -4 [WRITE DENYOOM] ONE "RW insert" "1.0.0" "Appends values to the arrays at a path.";
         JsonArrlen = 221 "JSON.ARRLEN" -2 [READONLY] ONE "RO access" "1.0.0" "Returns the lengths of the arrays at a path.";
         JsonObjkeys = 222 "JSON.OBJKEYS" -2 [READONLY] ONE "RO access" "1.0.0" "Returns the member names of the objects at a path.";
+        JsonForget = 52 "JSON.FORGET" -2 [WRITE] ONE "RW delete" "1.0.0" "Deletes the JSON values at a path.";
+        JsonClear = 53 "JSON.CLEAR" -2 [WRITE] ONE "RW delete" "2.0.0" "Empties the containers and zeroes the numbers at a path.";
+        JsonToggle = 54 "JSON.TOGGLE" 3 [WRITE] ONE "RW access update" "2.0.0" "Negates the booleans at a path.";
+        JsonArrpop = 55 "JSON.ARRPOP" -2 [WRITE] ONE "RW access delete" "1.0.0" "Removes and returns an element of the arrays at a path.";
+        JsonArrinsert = 56 "JSON.ARRINSERT" -5 [WRITE DENYOOM] ONE "RW insert" "1.0.0" "Inserts values into the arrays at a path.";
+        JsonArrtrim = 57 "JSON.ARRTRIM" 5 [WRITE] ONE "RW delete" "1.0.0" "Keeps only a range of the arrays at a path.";
+        JsonStrappend = 58 "JSON.STRAPPEND" -3 [WRITE DENYOOM] ONE "RW insert" "1.0.0" "Appends to the strings at a path.";
+        JsonArrindex = 59 "JSON.ARRINDEX" -4 [READONLY] ONE "RO access" "1.0.0" "Returns the index of a value in the arrays at a path.";
+        JsonObjlen = 60 "JSON.OBJLEN" -2 [READONLY] ONE "RO access" "1.0.0" "Returns the sizes of the objects at a path.";
+        JsonStrlen = 61 "JSON.STRLEN" -2 [READONLY] ONE "RO access" "1.0.0" "Returns the lengths of the strings at a path.";
     }
     data Search {
         FtCreate = 223 "FT.CREATE" -5 [WRITE DENYOOM NOSCRIPT] ONE "" "1.0.0" "Creates an index over hashes or JSON documents.";
@@ -232,6 +246,12 @@ commands! {
         FtInfo = 226 "FT.INFO" 2 [READONLY NOSCRIPT] ONE "" "1.0.0" "Describes an index.";
         FtDropindex = 227 "FT.DROPINDEX" -2 [WRITE NOSCRIPT] ONE "" "2.0.0" "Deletes an index.";
         FtList = 228 "FT._LIST" 1 [READONLY NOSCRIPT] EVERY "" "2.0.0" "Returns the names of all indexes.";
+        FtAlter = 89 "FT.ALTER" -6 [WRITE DENYOOM NOSCRIPT] ONE "" "1.0.0" "Adds fields to an index.";
+        FtAliasadd = 90 "FT.ALIASADD" -3 [WRITE DENYOOM NOSCRIPT] ONE "" "1.0.0" "Gives an index another name.";
+        FtAliasupdate = 91 "FT.ALIASUPDATE" -3 [WRITE DENYOOM NOSCRIPT] ONE "" "1.0.0" "Creates an alias, or points it to another index.";
+        FtAliasdel = 92 "FT.ALIASDEL" 2 [WRITE NOSCRIPT] ONE "" "1.0.0" "Deletes an alias.";
+        FtCursor = 93 "FT.CURSOR" -4 [READONLY NOSCRIPT] ONE "" "1.1.0" "Returns further rows of an aggregation, or ends it.";
+        FtHybrid = 94 "FT.HYBRID" -7 [READONLY NOSCRIPT] ONE "" "8.4.0" "Combines a text search with a vector search.";
     }
     internal {
         Stage = 84 "STAGE" 4 [];
@@ -260,7 +280,7 @@ commands! {
         Ifversion "ifversion" -4 [LOADING WRITE] Generic "1.0.0" "Queues a write that runs only if its key has this version.";
         Info "info" -1 [LOADING] Server "1.0.0" "Returns information and statistics about the server.";
         Latency "latency" -2 [LOADING ADMIN] Server "2.8.13" "Returns or resets latency reports.";
-        Module "module" -2 [LOADING ADMIN] Server "4.0.0" "Returns an empty list of modules.";
+        Module "module" -2 [LOADING ADMIN] Server "4.0.0" "Lists the modules whose commands are built in.";
         Ping "ping" -1 [FAST] Connection "1.0.0" "Returns PONG, or its argument.";
         Quit "quit" -1 [LOADING NO_AUTH FAST] Connection "1.0.0" "Closes the connection after all pending replies.";
         Readonly "readonly" 1 [LOADING FAST] Cluster "3.0.0" "Has no effect: every node serves linearizable reads.";
@@ -268,7 +288,7 @@ commands! {
         Receipt "receipt" 2 [LOADING FAST] Connection "1.0.0" "Returns the result of a queued write.";
         Reset "reset" 1 [LOADING NO_AUTH FAST] Connection "6.2.0" "Resets the connection to its initial state.";
         Role "role" 1 [LOADING FAST] Server "2.8.12" "Returns the replication role of this node.";
-        Select "select" 2 [LOADING FAST] Connection "1.0.0" "Accepts database 0.";
+        Select "select" 2 [LOADING FAST] Connection "1.0.0" "Selects the database of the connection.";
         Slowlog "slowlog" -2 [LOADING ADMIN] Server "2.2.12" "Returns or resets the log of slow commands.";
         Time "time" 1 [LOADING FAST] Server "2.6.0" "Returns the wall-clock time of this node.";
         Wait "wait" 3 [] Generic "3.0.0" "Returns how many other nodes have made the connection's earlier writes durable.";

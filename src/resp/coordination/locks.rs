@@ -12,10 +12,10 @@ pub const WHOLE: u64 = u64::MAX;
 /// A flag of a read that may be stale, and so waits for no lock.
 pub const FLAG_UNLOCKED: u8 = 4;
 
-/// The lock on a key.
+/// The lock on a key in all databases, because `MOVE` and `COPY` reach into another.
 #[inline]
 pub fn of_key(key: &[u8], is_write: bool) -> u64 {
-    hash(key) << 1 | u64::from(is_write)
+    hash(crate::database::name(key)) << 1 | u64::from(is_write)
 }
 
 /// Adds the locks of a command that runs within one group. Listings and searches take none.

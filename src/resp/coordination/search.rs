@@ -9,6 +9,8 @@ use quorate_core::catalog::Class;
 use quorate_core::wire::hop::Failure;
 use std::pin::Pin;
 
+pub const NEEDS_COORDINATOR: &str = "ERR FT.HYBRID and cursors need feature level 4, and do not run in MULTI or ONCE; send the command by itself";
+
 /// A future that a coordinator polls.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
@@ -31,6 +33,14 @@ pub trait Partitions: Send {
         commands: Vec<(GroupId, Vec<u8>)>,
         access: Access,
     ) -> Pending<'_, Vec<Result<Bytes, Failure>>>;
+    /// Keeps a cursor, and returns its id.
+    fn keep(&mut self, _cursor: Cursor) -> Result<u64, String> {
+        Err(NEEDS_COORDINATOR.into())
+    }
+    /// Removes the cursor with this id, if it has this `SCOPE`.
+    fn take(&mut self, _id: u64, _scope: &[u8]) -> Option<Cursor> {
+        None
+    }
 }
 
 /// Runs a command that `is_scattered` under an encoded `SCOPE`, which may be empty.
@@ -44,7 +54,31 @@ pub type Scatter = for<'a> fn(
 /// Whether the command's first argument names an index.
 #[inline]
 pub fn names_index(op: Op) -> bool {
-    matches!(op, Op::FtCreate | Op::FtSearch | Op::FtAggregate | Op::FtInfo | Op::FtDropindex)
+    op.group() == crate::command::Group::Search && op != Op::FtList
+}
+
+/// Whether the command needs a coordinator even in a class of one partition. `args` follow its name.
+pub fn needs_coordinator<'a>(op: Op, args: impl Iterator<Item = &'a [u8]>) -> bool {
+    matches!(op, Op::FtHybrid | Op::FtCursor)
+        || op == Op::FtAggregate && args.skip(2).any(|arg| arg.eq_ignore_ascii_case(b"WITHCURSOR"))
+}
+
+/// What a node keeps of an aggregation between two pages.
+#[derive(Debug, Default)]
+pub struct Cursor {
+    /// 0 until it has been kept.
+    pub id: u64,
+    /// The `SCOPE` and the command that have begun it, as in a batch.
+    pub scope: Vec<u8>,
+    pub command: Vec<u8>,
+    /// The rows of a page.
+    pub count: usize,
+    pub idle_ms_max: u64,
+    pub total: Option<usize>,
+    /// Those that are yet to be sent, in RESP.
+    pub rows: std::collections::VecDeque<Vec<u8>>,
+    /// Where the search goes on, unless it is complete.
+    pub position: Option<Vec<u8>>,
 }
 
 /// Whether the index of this name may span the partitions of its class. A hash tag keeps it in one.

@@ -96,6 +96,8 @@ pub struct Parser {
     spans: Vec<Span>,
     /// The arguments of an inline command, which may have lost quotes and escapes.
     unquoted: Vec<u8>,
+    /// The arguments of `replace`. The span of one is reversed, so that the bounds check of the others finds it at no cost.
+    replaced: Vec<u8>,
     inline: bool,
     excess: Option<usize>,
 }
@@ -123,9 +125,33 @@ impl Parser {
     /// An argument of the command that was found last. `bytes` are those that it was found in.
     #[inline]
     pub fn arg<'a>(&'a self, bytes: &'a [u8], index: usize) -> &'a [u8] {
-        let Span { start, end } = self.spans[index];
         let source = if self.inline { &self.unquoted } else { bytes };
-        &source[start as usize..end as usize]
+        self.slice(source, &self.spans[index])
+    }
+
+    #[inline(always)]
+    fn slice<'a>(&'a self, source: &'a [u8], span: &Span) -> &'a [u8] {
+        source.get(span.start as usize..span.end as usize).unwrap_or_else(|| self.replacement(span))
+    }
+
+    #[cold]
+    #[inline]
+    fn replacement(&self, span: &Span) -> &[u8] {
+        self.replaced.get(span.end as usize..span.start as usize).unwrap_or_default()
+    }
+
+    /// Gives the arguments of the last command at these positions the form of keys in `database`, which is not 0.
+    #[doc(hidden)]
+    pub fn replace(&mut self, bytes: &[u8], positions: impl Iterator<Item = usize>, database: u8) {
+        let mut replaced = std::mem::take(&mut self.replaced);
+        replaced.clear();
+        replaced.shrink_to(INLINE_BYTES_MAX);
+        for position in positions {
+            let end = replaced.len() as u32;
+            replaced.extend_from_slice(&crate::database::stored(self.arg(bytes, position), database));
+            self.spans[position] = Span { start: replaced.len() as u32, end };
+        }
+        self.replaced = replaced;
     }
 
     /// The arguments of the command that was found last, from `first` on.
@@ -136,9 +162,7 @@ impl Parser {
         first: usize,
     ) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
         let source = if self.inline { &self.unquoted } else { bytes };
-        self.spans[first.min(self.spans.len())..]
-            .iter()
-            .map(move |s| &source[s.start as usize..s.end as usize])
+        self.spans[first.min(self.spans.len())..].iter().map(move |span| self.slice(source, span))
     }
 
     /// Looks for a command at the beginning of `bytes`. After `Partial`, `bytes` must begin with the same bytes.

@@ -114,6 +114,17 @@ pub fn sharpen_timers() {
     unsafe { libc::prctl(libc::PR_SET_TIMERSLACK, slack) };
 }
 
+/// The CPU time of this process in user mode and in the kernel, and its highest resident memory in bytes.
+pub fn usage() -> ([Duration; 2], u64) {
+    // SAFETY: a rusage consists of integers.
+    let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
+    // SAFETY: `usage` is valid and outlives the call.
+    unsafe { libc::getrusage(libc::RUSAGE_SELF, &mut usage) };
+    let times = [usage.ru_utime, usage.ru_stime]
+        .map(|time| Duration::new(time.tv_sec as u64, 1000 * time.tv_usec as u32));
+    (times, 1024 * usage.ru_maxrss as u64)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -17,6 +17,7 @@ use quorate_core::machine::Replies;
 use quorate_resp::batch::{Args, Command};
 use quorate_resp::blob::is_reference;
 use quorate_resp::command::Group;
+use quorate_resp::database;
 use quorate_resp::reply::{Version, Writer};
 use quorate_resp::{Op, skip};
 
@@ -54,6 +55,7 @@ pub(crate) fn execute_plain_set(
     let has_features = state.access.scope.is_some()
         || state.access.author.is_some()
         || state.search.is_charged
+        || state.cache.follows_use
         || state.routing.has_fences();
     if has_features || is_hidden(key) || is_reference(value) || state.is_full_for(command) {
         return false;
@@ -135,7 +137,11 @@ fn answer(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies
     }
     let mut reply = Reply::to(&mut replies.bytes, replies.spent, limit, Version::of_flags(command.flags));
     reply.group = (level::GROUPS <= state.level).then_some(state.group);
+    let absent = state.statistics.absent.get();
     let outcome = run(state, command, &mut reply).and_then(|()| reply.whole(is_read));
+    if is_read {
+        state.statistics.count_read(command, absent);
+    }
     replies.spent += reply.spent;
     if let Err(error) = outcome {
         if is_read && reply.is_too_long() {
@@ -173,6 +179,9 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
     }
     if state.is_full_for(command) {
         return Err(CommandError::OutOfMemory);
+    }
+    if state.cache.follows_use && !op.is_read() {
+        super::eviction::note_use(state, command);
     }
     if state.crdt.is_some() {
         return super::types::crdt::run(state, command, reply, dispatch);
@@ -215,10 +224,6 @@ fn dispatch(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> 
         Expire | Pexpire | Expireat | Pexpireat => expiry::expire(state, op, args, reply),
         Ttl | Pttl | Expiretime | Pexpiretime => expiry::ttl(state, op, args, reply),
         Persist => expiry::persist(state, args, reply),
-        Scan => metered(state, op, reply, |state, reply| scan::scan(state, args, reply)),
-        Randomkey => metered(state, op, reply, keys::randomkey),
-        Dbsize => keys::dbsize(state, reply),
-        Flushall | Flushdb => keys::flushall(state, args, reply),
         Hset | Hmset => hashes::hset(state, op, args, reply),
         Hsetnx => hashes::hsetnx(state, args, reply),
         Hget => hashes::hget(state, args, reply),
@@ -234,7 +239,7 @@ fn dispatch(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> 
         Setnx => strings::msetnx(state, args, reply),
         Getset => strings::getset(state, args, reply),
         Incrbyfloat => strings::incrbyfloat(state, args, reply),
-        Keys => metered(state, op, reply, |state, reply| scan::keys(state, args, reply)),
+
         Rename | Renamenx => keys::rename(state, op, args, reply),
         Copy => keys::copy(state, args, reply),
         Hstrlen => hashes::hstrlen(state, args, reply),
@@ -243,13 +248,28 @@ fn dispatch(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> 
         Stage => upload::stage(state, args, reply),
         Fetch => blob::fetch(state, args, reply),
         Hold => blob::collect::hold(state, args, reply),
-        _ => run_rare(state, op, args, reply),
+        _ => run_rare(state, command, reply),
     }
 }
 
 #[inline(never)]
-fn run_rare(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn run_rare(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (op, args, database) = (command.op, command.args(), database::of_flags(command.flags, state.level));
     match op {
+        Op::Scan => metered(state, op, reply, |state, reply| scan::scan(state, database, args, reply)),
+        Op::Keys => metered(state, op, reply, |state, reply| scan::keys(state, database, args, reply)),
+        Op::Randomkey => metered(state, op, reply, |state, reply| keys::randomkey(state, database, reply)),
+        Op::Dbsize => keys::dbsize(state, database, reply),
+        Op::Flushall | Op::Flushdb => {
+            keys::flush(state, (op == Op::Flushdb).then_some(database), args, reply)
+        }
+        Op::Move => keys::move_key(state, args, reply),
+        Op::Memory => keys::memory(state, args, reply),
+        Op::Dump => super::dump::dump(state, args, reply),
+        Op::Restore => super::dump::restore(state, args, reply, dispatch),
+        Op::FtCreate if database != 0 => {
+            Err(CommandError::text("ERR Cannot create index on db != 0; select database 0"))
+        }
         Op::Keyversion => super::system::deferred::keyversion(state, args, reply),
         Op::Peek => super::channels::peek(state, args, reply),
         Op::Relay => super::channels::relay(state, args, reply),
@@ -257,12 +277,12 @@ fn run_rare(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) ->
         Op::SetAcl => super::system::acl::change(state, args, reply),
         // The callers handle these, and a transaction cannot contain them.
         Op::Exec | Op::Once | Op::Staged | Op::Scope => Err(CommandError::Syntax),
-        _ => run_group(state, op, args, reply),
+        _ => run_group(state, (op, database), args, reply),
     }
 }
 
 /// Runs a command of a type whose module dispatches its own commands.
-fn run_group(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn run_group(state: &mut State, (op, database): (Op, u8), args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     reply.counts_looks = op.is_read() || state.level < level::METERING;
     match op.group() {
         _ if matches!(op, Op::ConflictList | Op::ConflictResolve) => {
@@ -279,7 +299,9 @@ fn run_group(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -
         Group::Connection | Group::Cluster => Err(CommandError::Syntax),
         Group::Search => metered(state, op, reply, |state, reply| super::search::run(state, op, args, reply)),
         Group::Generic | Group::String | Group::Hash | Group::Server => Err(CommandError::Syntax),
-        Group::Scripting => atomically(state, |state| super::scripts::run(state, op, args, reply)),
+        Group::Scripting => {
+            atomically(state, |state| super::scripts::run(state, (op, database), args, reply))
+        }
         Group::Json => super::types::json::run(state, op, args, reply),
     }
 }

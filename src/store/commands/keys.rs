@@ -5,6 +5,7 @@ use super::reply::Reply;
 use super::state::State;
 use super::system::acl::scope::is_listed;
 use super::system::named::records::flush_others;
+use super::types::collection::args::is;
 use super::types::model;
 use super::types::strings::next;
 use super::{memory, work};
@@ -12,12 +13,19 @@ use crate::error::{CommandError, Outcome};
 use crate::numbers::integer;
 use crate::table::bucket::Bucket;
 use crate::table::collection::pages;
+use crate::table::collection::{Reader, TREES_MAX};
+use crate::table::hidden::is_hidden;
 use crate::table::record::{Record, View};
+use crate::table::usage;
 use crate::table::{Table, in_order};
 use quorate_core::base::Prng;
 use quorate_core::base::bounds::SMALL_MAX;
+use quorate_core::base::level;
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
+use quorate_resp::blob::Reference;
+use quorate_resp::database;
+use std::borrow::Cow;
 use std::cell::Cell;
 
 /// DEL key..., UNLINK key...: large values are dropped in later steps either way.
@@ -60,19 +68,20 @@ pub(crate) fn rename(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut 
     Ok(())
 }
 
-/// COPY source destination [DB 0] [REPLACE]. The copy has the same expiry.
+/// COPY source destination [DB database] [REPLACE]. The copy has the same expiry.
 pub(crate) fn copy(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (from, to) = (next(&mut args)?, next(&mut args)?);
+    let (from, mut to) = (next(&mut args)?, Cow::from(next(&mut args)?));
     let mut replace = false;
     while let Some(option) = args.next() {
         if option.eq_ignore_ascii_case(b"REPLACE") {
             replace = true;
         } else if !option.eq_ignore_ascii_case(b"DB") {
             return Err(CommandError::Syntax);
-        } else if integer(next(&mut args)?)? != 0 {
-            return Err(CommandError::Database);
+        } else {
+            to = in_database(state, &to, next(&mut args)?)?.into();
         }
     }
+    let to = &*to;
     if from == to {
         return Err(CommandError::SameKey);
     }
@@ -90,6 +99,76 @@ pub(crate) fn copy(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>)
         state.put_record(to, record);
         state.notify(Class::Generic, "copy_to", to);
     }
+    Ok(())
+}
+
+/// The key of the same name in another database.
+fn in_database(state: &State, key: &[u8], number: &[u8]) -> Result<Vec<u8>, CommandError> {
+    let number =
+        database::of_number(integer(number)?).filter(|it| *it == 0 || level::METERING <= state.level);
+    let name = database::name(key);
+    // In database 0 such a name would stand for another key, in another hash slot.
+    if database::name(name) != name {
+        return Err(CommandError::text(database::RESERVED_KEY));
+    }
+    Ok(database::stored(name, number.ok_or(CommandError::Database)?).into())
+}
+
+/// MOVE key database.
+pub(crate) fn move_key(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let from = next(&mut args)?;
+    let to = &in_database(state, from, next(&mut args)?)?[..];
+    if from == to {
+        return Err(CommandError::SameKey);
+    }
+    let moves = state.look(from).is_some() && state.look(to).is_none();
+    if moves && let Some(record) = state.table.take(state.table.place(from), from) {
+        state.measure(record.weight());
+        state.put_record(to, record);
+        state.notify(Class::Generic, "move_from", from);
+        state.notify(Class::Generic, "move_to", to);
+    }
+    reply.integer(moves.into());
+    Ok(())
+}
+
+/// MEMORY USAGE key [SAMPLES count]: the bytes that count against the memory limit. A collection does not know the size of its large
+/// values, so that is estimated from its first elements.
+pub(crate) fn memory(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    const SAMPLES: usize = 128;
+    let verb = next(&mut args)?;
+    if is(verb, "HELP") {
+        reply.array(2);
+        reply.simple("USAGE <key> [SAMPLES <count>]");
+        reply.simple("    Return the bytes of a key and its value.");
+        return Ok(());
+    } else if !is(verb, "USAGE") {
+        let shown = verb[..verb.len().min(128)].escape_ascii();
+        return Err(CommandError::text(format!("ERR unknown subcommand '{shown}'. Try MEMORY HELP.")));
+    }
+    let (key, mut samples) = (args.next().ok_or(CommandError::Arity("memory|usage".into()))?, SAMPLES);
+    while let Some(option) = args.next() {
+        samples = match integer(args.next().filter(|_| is(option, "SAMPLES")).ok_or(CommandError::Syntax)?)? {
+            ..0 => return Err(CommandError::Syntax),
+            0 => usize::MAX,
+            count => SAMPLES.max(count as usize),
+        };
+    }
+    let Some(record) = state.look(key) else {
+        reply.null();
+        return Ok(());
+    };
+    let mut bytes = usage::size(record) as usize;
+    if let View::Collection(collection) = record.view() {
+        for tree in (0..TREES_MAX).map(|at| Reader::new(&state.table, collection).tree(at)) {
+            let seen = tree.len().clamp(1, samples);
+            let large: usize =
+                tree.iter().take(seen).filter_map(|it| Reference::parse(it.value)).map(Reference::len).sum();
+            bytes += large.saturating_mul(tree.len()) / seen;
+            reply.looked_at(seen);
+        }
+    }
+    reply.count(bytes);
     Ok(())
 }
 
@@ -116,19 +195,27 @@ const DRAWS_MAX: usize = 1024;
 
 /// RANDOMKEY: draws places, as Redis does, until one holds a key to be seen. Where keys are few and buckets many that may take long: then
 /// the key of a drawn number is looked for.
-pub(crate) fn randomkey(state: &mut State, reply: &mut Reply<'_>) -> Outcome {
+pub(crate) fn randomkey(state: &mut State, database: u8, reply: &mut Reply<'_>) -> Outcome {
     let (table, mut prng, looked_at) = (&state.table, state.prng.clone(), Cell::new(0));
     let visible = |record: &&Record| {
         looked_at.set(looked_at.get() + 1);
-        is_listed(state, record)
+        is_listed(state, database, record)
     };
     let drawn = (0..DRAWS_MAX).find_map(|_| draw(table, &mut prng).filter(visible));
-    match drawn.or_else(|| count_off(table, visible, &mut prng)) {
-        Some(record) => reply.bulk(record.key()),
+    match drawn.or_else(|| {
+        if database == 0 {
+            count_off(table, visible, &mut prng)
+        } else {
+            nearest(table, database, visible, &mut prng)
+        }
+    }) {
+        Some(record) => reply.bulk(database::name(record.key())),
         None => reply.null(),
     }
     state.measure(
-        work::VISIT * if drawn.is_some() { looked_at.get() } else { table.len() + looked_at.get() } as u64,
+        work::VISIT
+            * if drawn.is_some() || database != 0 { looked_at.get() } else { table.len() + looked_at.get() }
+                as u64,
     );
     // A user who may see few keys makes it read many.
     if state.access.scope.is_some() {
@@ -168,17 +255,42 @@ fn count_off<'t>(
     found.or_else(|| later.find_map(least))
 }
 
+/// The first key of a database from a drawn bucket on.
+fn nearest<'t>(
+    table: &'t Table,
+    database: u8,
+    visible: impl Fn(&&Record) -> bool,
+    prng: &mut Prng,
+) -> Option<&'t Record> {
+    let later = table.databases.buckets(database, prng.below(table.bucket_count() as u64) as usize);
+    later.chain(table.buckets_of(database)).flat_map(|at| in_order(table.bucket(at))).find(visible)
+}
+
 /// DBSIZE: as in Redis, keys that are expired count until they are purged.
-pub(crate) fn dbsize(state: &State, reply: &mut Reply<'_>) -> Outcome {
-    reply.count(state.keys());
+pub(crate) fn dbsize(state: &State, database: u8, reply: &mut Reply<'_>) -> Outcome {
+    reply.count(state.table.keys_of(database));
     Ok(())
 }
 
 /// FLUSHALL or FLUSHDB [ASYNC | SYNC]: the memory is given back in later steps either way.
-pub(crate) fn flushall(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+pub(crate) fn flush(
+    state: &mut State,
+    only: Option<u8>,
+    mut args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Outcome {
     let known = |mode: &[u8]| mode.eq_ignore_ascii_case(b"ASYNC") || mode.eq_ignore_ascii_case(b"SYNC");
     if args.next().is_some_and(|mode| !known(mode)) || args.next().is_some() {
         return Err(CommandError::Syntax);
+    }
+    // Indexes belong to database 0.
+    let spares = |only: &u8| {
+        state.table.keys_of(*only) < state.keys() || *only != 0 && !state.search.indexes.is_empty()
+    };
+    if let Some(only) = only.filter(spares) {
+        flush_one(state, only);
+        reply.ok();
+        return Ok(());
     }
     // Once a record is not small, the size bounds of all buckets are reset.
     if SMALL_MAX < state.table.used_memory() {
@@ -188,4 +300,23 @@ pub(crate) fn flushall(state: &mut State, mut args: Args<'_>, reply: &mut Reply<
     super::search::reload(state);
     reply.ok();
     Ok(())
+}
+
+fn flush_one(state: &mut State, only: u8) {
+    if only == 0 {
+        super::search::drop_all(state);
+    }
+    if state.table.keys_of(only) == 0 {
+        return;
+    }
+    for at in Vec::from_iter(state.table.buckets_of(only)) {
+        let all = in_order(state.table.bucket(at));
+        let keys = all
+            .iter()
+            .map(|record| record.key())
+            .filter(|key| database::split(key).1 == only && !is_hidden(key));
+        let keys = Vec::from_iter(keys.map(Vec::from));
+        state.measure(work::VISIT * all.len() as u64);
+        keys.iter().for_each(|key| _ = state.table.remove(state.table.place(key), key));
+    }
 }

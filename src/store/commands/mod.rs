@@ -3,12 +3,15 @@
 //! - `execute` dispatches a command. `work` and `memory` are its limits, and `reply` takes its result.
 //! - `keys`, `expiry`, `scan`: commands on keys of any type. `types`: the commands of each type.
 //! - `search`: indexes and queries. `scripts`: Lua. `transaction`: `WATCH` and `EXEC`. `channels`: `PUBLISH`.
+//! - `dump`: Redis's serialization. `eviction`: a class as a cache. `statistics`: the counts of `INFO`.
 //! - `upload`: commands that do not fit a log entry. `system`: commands on the records that clients do not see.
 
 #[cfg(feature = "canaries")]
 pub(crate) mod canary;
 pub(crate) mod carry;
 pub(crate) mod channels;
+pub(crate) mod dump;
+pub(crate) mod eviction;
 pub(crate) mod execute;
 pub(crate) mod expiry;
 pub(crate) mod keys;
@@ -19,6 +22,7 @@ pub(crate) mod scan;
 pub(crate) mod scripts;
 pub(crate) mod search;
 pub(crate) mod state;
+pub(crate) mod statistics;
 pub mod system;
 pub(crate) mod transaction;
 pub mod types;

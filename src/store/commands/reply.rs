@@ -159,6 +159,11 @@ impl<'a> Reply<'a> {
     pub fn double(&mut self, number: f64) {
         self.write(40, |w| w.double(number));
     }
+    /// An element that is already in RESP.
+    pub fn raw(&mut self, bytes: &[u8]) {
+        self.write(bytes.len(), |w| w.raw(bytes));
+    }
+
     /// An error as an element of the reply.
     pub fn error(&mut self, text: &str) {
         self.write(text.len() + 3, |w| w.error(text));

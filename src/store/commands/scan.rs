@@ -21,6 +21,7 @@ use crate::table::in_order;
 use crate::table::record::Record;
 use quorate_core::base::level;
 use quorate_resp::batch::Args;
+use quorate_resp::database;
 use quorate_resp::glob::Pattern;
 use quorate_resp::reply::double_text;
 
@@ -77,7 +78,7 @@ impl<'a> Options<'a> {
     }
     fn wants(&self, record: &Record) -> bool {
         let of_kind = |kind: &[u8]| kind.eq_ignore_ascii_case(kind_name(record.view()).as_bytes());
-        self.matches(record.key()) && self.kind.is_none_or(of_kind)
+        self.matches(database::name(record.key())) && self.kind.is_none_or(of_kind)
     }
 }
 
@@ -93,7 +94,7 @@ fn head(reply: &mut Reply<'_>, cursor: usize, len: usize) {
 }
 
 /// SCAN cursor [MATCH pattern] [COUNT n] [TYPE type].
-pub(crate) fn scan(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+pub(crate) fn scan(state: &State, database: u8, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let start = parse_cursor(next(&mut args)?)?;
     let options = Options::parse(args, true, state.level)?;
     let (table, count) = (&state.table, state.table.bucket_count());
@@ -102,27 +103,34 @@ pub(crate) fn scan(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
         if 0 < table.bucket(end).len() {
             records.append(&mut in_order(table.bucket(end)));
         }
-        end += 1;
+        end = if database == 0 {
+            end + 1
+        } else {
+            table.databases.buckets(database, end + 1).next().unwrap_or(count)
+        };
     }
-    let found: Vec<_> = records.iter().filter(|r| is_listed(state, r) && options.wants(r)).collect();
+    let found: Vec<_> =
+        records.iter().filter(|r| is_listed(state, database, r) && options.wants(r)).collect();
     // Most of a small store's buckets are empty, and take less time.
     options.charge(records.len() + end.saturating_sub(start) / 32, reply)?;
     head(reply, if end < count { end } else { 0 }, found.len());
-    found.iter().for_each(|record| reply.bulk(record.key()));
+    found.iter().for_each(|record| reply.bulk(database::name(record.key())));
     Ok(())
 }
 
 /// KEYS pattern, in the order of SCAN.
-pub(crate) fn keys(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+pub(crate) fn keys(state: &State, database: u8, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let pattern = Some(next(&mut args)?).filter(|pattern| *pattern != b"*").map(Pattern::new);
     let options = Options { pattern, ..Options::new() };
     // Sorted before they are matched: whether a pattern runs out of steps depends on the order.
-    let records = state.table.used().flat_map(in_order);
-    let found: Vec<_> = records.filter(|r| is_listed(state, r) && options.wants(r)).collect();
+    let records = state.table.buckets_of(database).flat_map(|at| in_order(state.table.bucket(at)));
+    let mut seen = 0;
+    let records = records.inspect(|_| seen += 1);
+    let found: Vec<_> = records.filter(|r| is_listed(state, database, r) && options.wants(r)).collect();
     // `used` can hold emptied buckets. Their number differs after a snapshot load, so all buckets are charged, as in SCAN.
-    options.charge(state.table.len() + state.table.bucket_count() / 32, reply)?;
+    options.charge(seen + state.table.bucket_count() / 32, reply)?;
     reply.array(found.len());
-    found.iter().for_each(|record| reply.bulk(record.key()));
+    found.iter().for_each(|record| reply.bulk(database::name(record.key())));
     Ok(())
 }
 

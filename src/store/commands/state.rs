@@ -12,6 +12,7 @@ use quorate_core::base::{GroupId, Origin, Prng, Stamp, level};
 use quorate_resp::Op;
 use quorate_resp::batch::{Command, may_pass_limit};
 use quorate_resp::blob::Reference;
+use quorate_resp::statistics::Count;
 use std::cell::Cell;
 
 /// The records at a moment of the log.
@@ -63,6 +64,10 @@ pub(crate) struct State {
     pub source: Option<Box<super::resize::source::Source>>,
     /// Whether a resize has yet to fill the group. It is a function of the records.
     pub is_importing: bool,
+    /// How the running entry evicts. No part of the state.
+    pub cache: super::eviction::Cache,
+    /// No part of the state.
+    pub statistics: super::statistics::Statistics,
 }
 
 /// What the commands of a transaction across partitions do differently.
@@ -89,9 +94,17 @@ impl State {
     pub fn keys(&self) -> usize {
         self.table.keys()
     }
+    /// How many of them expire.
+    pub fn expiring(&self) -> usize {
+        self.table.deadlines().len().saturating_sub(self.table.hidden().len() + self.table.blobs().expiring())
+    }
+
     /// Reports a change of `key` under Redis's name for it. This feeds keyspace notifications, and wakes the clients that wait for the key.
     #[inline]
     pub fn notify(&mut self, class: Class, event: &'static str, key: &[u8]) {
+        if class == Class::Expired {
+            self.statistics.add(Count::Expired, u64::from(!is_hidden(key)));
+        }
         record(&mut self.events, class, event, key);
     }
     /// Reports work of the running command. In a write it must not depend on whether, or how far, the reply is made.
@@ -104,10 +117,11 @@ impl State {
         if self.crdt.is_some() {
             return super::types::crdt::purge(self, count);
         }
-        let State { events, routing, table, .. } = self;
+        let State { events, routing, table, statistics, .. } = self;
         // The groups that replace a frozen one report its keys.
         table.purge(time, count, |key| {
             if !routing.is_frozen() {
+                statistics.add(Count::Expired, u64::from(!is_hidden(key)));
                 record(events, Class::Expired, "expired", key)
             }
         });
@@ -161,7 +175,11 @@ impl State {
     }
     /// The record of `key`, if it can be seen.
     pub fn look(&self, key: &[u8]) -> Option<&Record> {
-        self.table.find(self.table.place(key), key).filter(|r| !r.is_expired(self.now))
+        let found = self.table.find(self.table.place(key), key).filter(|r| !r.is_expired(self.now));
+        if found.is_none() {
+            self.statistics.absent.update(|count| count + 1);
+        }
+        found
     }
     /// The string of `key`.
     pub fn look_string(&self, key: &[u8]) -> Result<Option<&[u8]>, CommandError> {

@@ -116,7 +116,15 @@ fn grows_with_data(op: Op) -> bool {
     use Op::*;
     matches!(
         op,
-        Copy | Rename | Renamenx | Smove | Xreadgroup | Xclaim | Xautoclaim | ModelCreate | ModelPush
+        Copy | Rename
+            | Renamenx
+            | Restore
+            | Smove
+            | Xreadgroup
+            | Xclaim
+            | Xautoclaim
+            | ModelCreate
+            | ModelPush
     ) || work::stores_result(op)
         || Cost::of(op) == Cost::Metered
 }

@@ -106,6 +106,17 @@ impl Keyspace {
 
 #[doc(hidden)]
 impl Keyspace {
+    /// Names who gets the statistics.
+    pub fn report_to(&mut self, observer: Arc<dyn quorate_resp::statistics::Observer>) {
+        self.state.statistics.observer = Some(observer);
+        self.report_statistics();
+    }
+
+    /// Passes on the statistics.
+    pub fn report_statistics(&self) {
+        self.state.statistics.report(&self.state.table);
+    }
+
     /// Begins to copy the group for a resize, or with `None` ends that.
     pub fn set_copy(&mut self, order: Option<CopyOrder>) {
         match order {

@@ -8,6 +8,7 @@ use super::error::CommandError;
 use super::routing::Routing;
 use super::table::{HashKey, Table};
 use crate::commands::channels::Events;
+use crate::commands::eviction;
 use crate::commands::execute::{execute, execute_plain_set, refuse};
 use crate::commands::scripts::Share;
 use crate::commands::search;
@@ -31,6 +32,7 @@ use quorate_core::base::bounds::Bounds;
 use quorate_core::base::{Digest, GROUP_ONE, Origin, Prng, Stamp, level};
 use quorate_core::catalog::{Catalog, Class};
 use quorate_core::crypto::VerifyingKey;
+use quorate_core::machine::quota::Eviction;
 use quorate_core::machine::sessions::SectionLengths;
 use quorate_core::machine::{Context, Digestible, Replies, Sessions, StateMachine};
 use quorate_core::wire::hop::SnapshotId;
@@ -88,6 +90,8 @@ impl Keyspace {
             mode: Default::default(),
             source: None,
             is_importing: false,
+            cache: Default::default(),
+            statistics: Default::default(),
         };
         Keyspace {
             options,
@@ -131,8 +135,7 @@ impl Keyspace {
     }
     /// The number of keys that expire. Keys with the same deadline and the same hash count once.
     pub fn expiring(&self) -> usize {
-        let table = &self.state.table;
-        table.deadlines().len().saturating_sub(table.hidden().len() + table.blobs().expiring())
+        self.state.expiring()
     }
     /// The sizes of the largest key, string and record, which bound the length of replies.
     pub fn extent(&self) -> Extent {
@@ -175,6 +178,9 @@ impl Keyspace {
             return audit::commands::execute(&mut self.state, frame, true, replies);
         }
         search::begin_entry(&mut self.state, batch);
+        if self.state.cache.follows_use {
+            eviction::note_reads(&mut self.state, batch);
+        }
         let mut commands = Commands::of(batch, replies.is_some());
         let mut has_deferred = false;
         while let Some(command) = self.next_command(&mut commands, true, replies.as_deref_mut()) {
@@ -194,6 +200,13 @@ impl Keyspace {
         commands.finish(&mut self.state.table);
         crdt::end_entry(&mut self.state);
         self.end_entry();
+    }
+
+    #[inline(never)]
+    fn run_in_cache(&mut self, batch: &[u8], replies: Option<&mut Replies>) {
+        eviction::before_entry(&mut self.state, &self.parts.locks());
+        self.run_guarded(batch, true, replies);
+        eviction::after_entry(&mut self.state, &self.parts.locks(), batch.len());
     }
 
     #[inline]
@@ -290,11 +303,19 @@ impl StateMachine for Keyspace {
         if self.state.routing.writers.is_some() {
             acl::author::begin_entry(&mut self.state, self.authority.is_some_and(|it| it.is_byzantine));
         }
+        if self.state.cache.policy != Eviction::Never || !self.state.table.blobs().uses.is_empty() {
+            return self.run_in_cache(batch, replies);
+        }
         self.run_guarded(batch, true, replies);
+    }
+
+    fn set_eviction(&mut self, policy: Eviction) {
+        self.state.cache.policy = policy;
     }
     fn query(&mut self, batch: &[u8], level: u64, replies: &mut Replies) {
         self.state.level = level;
         self.run_guarded(batch, false, Some(replies));
+        self.report_statistics();
     }
     #[inline]
     fn entry_time(&mut self, previous: Stamp, stamp: Stamp, level: u64) -> Stamp {

@@ -20,6 +20,7 @@ use quorate_core::base::{Digest, GroupId, Slot, Stamp, Term};
 use quorate_core::catalog::Router;
 use quorate_core::machine::Sessions;
 use quorate_core::wire::hop::SnapshotId;
+use quorate_resp::{database, rdb};
 
 const STEP_BYTES: usize = 1 << 20;
 
@@ -38,7 +39,7 @@ pub struct Imported {
 }
 
 struct Builder<'a> {
-    router: &'a Router,
+    router: Option<&'a Router>,
     state: Imported,
     /// Counts the skipped records too, as the snapshot's trailer does.
     counter: Counter,
@@ -61,7 +62,18 @@ impl<'a> Import<'a> {
         };
         Import {
             parser: Parser::new(),
-            builder: Builder { router, state, counter: Counter::default(), hash: None },
+            builder: Builder { router: Some(router), state, counter: Counter::default(), hash: None },
+        }
+    }
+
+    /// Begins a state that keeps all keys, to be [converted](Imported::to_redis).
+    #[doc(hidden)]
+    pub fn whole(group: GroupId, bucket_bits: u32) -> Import<'a> {
+        let table = Table::new(crate::table::HashKey::derive(&[]), bucket_bits);
+        let state = Imported { group, table, routing: Routing::default(), stamp: Stamp::ZERO };
+        Import {
+            parser: Parser::new(),
+            builder: Builder { router: None, state, counter: Counter::default(), hash: None },
         }
     }
     /// Reads the next bytes, in chunks of any size.
@@ -79,6 +91,29 @@ impl Imported {
     pub fn keys(&self) -> usize {
         self.table.keys()
     }
+    /// Each key that has not expired, the name of its type, and its value if Redis has that type.
+    #[doc(hidden)]
+    pub fn to_redis(&self) -> impl Iterator<Item = (rdb::Key, &'static str, Option<rdb::write::Value>)> {
+        self.table.used().flat_map(|bucket| bucket.iter()).filter(|record| record.is_listed(self.stamp)).map(
+            |record| {
+                let ((name, database), deadline) =
+                    (database::split(record.key()), Some(record.deadline().0).filter(|at| *at != 0));
+                let key = rdb::Key { database: database.into(), name: name.into(), deadline };
+                (
+                    key,
+                    crate::commands::keys::kind_name(record.view()),
+                    crate::commands::dump::encode(&self.table, record, usize::MAX).ok(),
+                )
+            },
+        )
+    }
+
+    /// The commands that create its indexes.
+    #[doc(hidden)]
+    pub fn index_commands(&self) -> Vec<Vec<Vec<u8>>> {
+        crate::commands::search::creating_commands(&self.table)
+    }
+
     /// Whether a group that starts without a snapshot has the same data.
     pub fn is_empty(&self) -> bool {
         self.table.len() == 0
@@ -115,7 +150,8 @@ impl Builder<'_> {
         if key.strip_prefix(audit::PREFIX).and_then(<[u8]>::first) == Some(&audit::TRANSACTIONS) {
             return Ok(None);
         }
-        Ok((is_hidden(key) || self.router.group_of(key) == self.state.group).then_some(place))
+        Ok((is_hidden(key) || self.router.is_none_or(|it| it.group_of(key) == self.state.group))
+            .then_some(place))
     }
 }
 

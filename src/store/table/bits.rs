@@ -52,9 +52,16 @@ impl Bits {
     }
     /// Iterates over the members in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = usize> {
-        let words = self.words.iter().enumerate().skip(self.first).filter(|(_, word)| **word != 0);
-        words.flat_map(|(at, word)| {
-            (0..64).filter(move |bit| word >> bit & 1 == 1).map(move |bit| at * 64 + bit)
+        self.from(0)
+    }
+    /// The same from `start` on.
+    pub fn from(&self, start: usize) -> impl Iterator<Item = usize> {
+        let words =
+            self.words.iter().enumerate().skip(self.first.max(start / 64)).filter(|(_, word)| **word != 0);
+        words.flat_map(move |(at, word)| {
+            (start.saturating_sub(at * 64)..64)
+                .filter(move |bit| word >> bit & 1 == 1)
+                .map(move |bit| at * 64 + bit)
         })
     }
     /// The smallest member.

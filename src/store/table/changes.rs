@@ -41,7 +41,7 @@ impl Changes {
             View::Collection(collection) => collection.kind() == Type::Hash,
             view => matches!(view, View::Hash(_) | View::Object(Kind::Json, _)),
         };
-        if !is_document || is_hidden(key) {
+        if !is_document || is_hidden(key) || quorate_resp::database::split(key).1 != 0 {
             return;
         }
         let after = self.prefixes.partition_point(|prefix| &prefix[..] <= key);

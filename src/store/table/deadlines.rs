@@ -32,6 +32,10 @@ impl Deadlines {
     pub fn first(&self) -> Option<(Stamp, Place)> {
         self.counts.first_key_value().map(|(k, _)| *k)
     }
+    /// The places of the keys that expire, the earliest first.
+    pub fn places(&self) -> impl Iterator<Item = Place> {
+        self.counts.keys().map(|(_, place)| *place)
+    }
     /// Forgets up to `count`; whether any are left.
     pub fn shed(&mut self, count: usize) -> bool {
         (0..count).for_each(|_| {

@@ -10,6 +10,7 @@ pub(crate) mod bucket;
 pub(crate) mod changes;
 pub(crate) mod chunks;
 pub(crate) mod collection;
+pub(crate) mod databases;
 pub(crate) mod deadlines;
 pub(crate) mod digest;
 pub(crate) mod extents;
@@ -126,6 +127,8 @@ pub(super) struct Table {
     has_fields: bool,
     /// Invariant: each sum covers exactly the records with its prefix.
     usage: Usage,
+    /// Invariant: counts exactly the keys outside database 0.
+    pub databases: databases::Databases,
     /// Invariant: lists exactly the records of named commands.
     hidden: Hidden,
     /// Invariant: counts exactly the references in the records.
@@ -161,6 +164,7 @@ impl Table {
             index_bytes: 0,
             has_fields: false,
             usage: Usage::default(),
+            databases: Default::default(),
             hidden: Hidden::default(),
             blobs: Index::default(),
             timers: Timers::default(),
@@ -221,6 +225,26 @@ impl Table {
     /// All buckets with records, in order, and some without.
     pub fn used(&self) -> impl Iterator<Item = Bucket<'_>> {
         self.used.iter().map(|at| self.buckets.get(at))
+    }
+    /// The buckets with records, from `start` on and then from the first.
+    pub fn buckets_around(&self, start: usize) -> impl Iterator<Item = (usize, Bucket<'_>)> {
+        let numbers = self.used.from(start).chain(self.used.iter().take_while(move |at| *at < start));
+        numbers.map(|at| (at, self.buckets.get(at))).filter(|(_, bucket)| 0 < bucket.len())
+    }
+    /// The buckets that can have keys of a database, in order.
+    pub fn buckets_of(&self, database: u8) -> impl Iterator<Item = usize> {
+        let all = (database == 0).then(|| self.used.iter());
+        all.into_iter().flatten().chain(self.databases.buckets(database, 0))
+    }
+    /// Like `keys`, for one database.
+    pub fn keys_of(&self, database: u8) -> usize {
+        let keys = self
+            .databases
+            .sizes()
+            .filter(|size| database == 0 || size.0 == database)
+            .map(|size| size.1 as usize)
+            .sum();
+        if database == 0 { self.keys() - keys } else { keys }
     }
     pub fn deadlines(&self) -> &Deadlines {
         &self.deadlines
@@ -360,6 +384,7 @@ impl Table {
         self.memory = self.memory - weight + record.weight();
         if deadline != record.deadline() {
             self.deadlines.change(place, deadline, record.deadline());
+            self.databases.change_deadline(record, deadline);
         }
         self.extents.change(place.bucket, before, after, &self.buckets);
         Some(result)
@@ -410,6 +435,7 @@ impl Table {
             journal.note_replaced(place, record.key());
         }
         self.usage.count(&record, 1);
+        self.databases.count(place.bucket, &record, 1);
         if let Some(fields) = record.fields_mut() {
             fields.take_changes();
             self.has_fields = true;
@@ -483,6 +509,7 @@ impl Table {
         self.watches.flushed();
         self.hidden = Hidden::default();
         self.usage.clear();
+        self.databases = Default::default();
         self.blobs = Index::default();
         self.timers = Timers::default();
         self.pages = pages::Index::default();
@@ -604,6 +631,9 @@ impl Table {
         let mut hidden = Hidden::default();
         records().for_each(|(_, record)| hidden.add(record));
         assert_eq!(self.hidden, hidden);
+        let mut databases = databases::Databases::default();
+        records().for_each(|(at, record)| databases.count(at as u32, record, 1));
+        assert_eq!(self.databases, databases);
         self.usage.check(records().map(|(_, record)| record));
         self.blobs.check(records().map(|(_, record)| record));
         pages::check(self, records().map(|(_, record)| record));
@@ -653,6 +683,7 @@ impl Table {
             journal.note_replaced(place, record.key());
         }
         self.usage.count(&record, -1);
+        self.databases.count(place.bucket, &record, -1);
         self.blobs.remove(&record);
         self.timers.remove(&record);
         self.len -= 1;

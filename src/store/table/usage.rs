@@ -120,7 +120,7 @@ impl Usage {
 }
 
 /// The logical bytes of a key with its value, and with the chunks of its large values.
-fn size(record: &Record) -> u64 {
+pub(crate) fn size(record: &Record) -> u64 {
     let large: usize = match record.view() {
         View::String(bytes) => Reference::parse(bytes).map_or(0, Reference::len),
         View::Hash(fields) | View::Object(_, fields) => fields.referenced_bytes(),

@@ -5,6 +5,7 @@ mod collections;
 mod conversations;
 mod costs;
 mod eventual;
+mod eviction;
 pub(crate) mod fences;
 mod memory;
 mod models;

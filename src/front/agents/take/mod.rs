@@ -3,6 +3,7 @@
 //! A receive buffer is parsed in place; only what is cut or cannot go on yet is copied. A connection that cannot go on is looked at
 //! once a turn (`watched`); one that can costs nothing but its own bytes.
 
+mod census;
 mod events;
 mod unauthenticated;
 mod users;
@@ -88,6 +89,8 @@ pub struct Take {
     activity: Activity,
     /// The `Access::epoch` that all seats have followed.
     users_epoch: u64,
+    /// The last request of the `Census` that it has answered.
+    census: u64,
 }
 
 /// The token value that identifies the accept operation.
@@ -134,6 +137,7 @@ impl Take {
             receive: latencies(),
             activity: Activity::default(),
             users_epoch: 0,
+            census: 0,
         }
     }
 
@@ -679,7 +683,7 @@ impl Agent for Take {
         self.follow_users(driver);
         self.search(driver);
         let done = self.attend(driver) + self.follow_events(driver) + self.fetch_values(driver);
-        let done = done + self.hand_demands(driver) + seated;
+        let done = done + self.answer_census(driver) + self.hand_demands(driver) + seated;
         self.publish();
         self.activity.publish(&self.desk);
         done

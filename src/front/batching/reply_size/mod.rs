@@ -191,6 +191,7 @@ impl Largest {
             Hmget => string() * (1 + args.clone().count()) as u64,
             Mget => args.map(|key| self.string(key) + SMALL_BYTES).sum(),
             Hgetall | Hkeys | Hvals | Hscan => self.record(key()) + SMALL_BYTES,
+            Dump => self.record(key()) + 4 * SMALL_BYTES,
             ModelAggregate | ModelParams => string() + 8 * SMALL_BYTES,
             // Only an estimate: a key can have a value from each member.
             ConflictList => 2 * string() + 8 * SMALL_BYTES,
@@ -199,7 +200,9 @@ impl Largest {
                 quorate_resp::versions::reply_bytes_max(op)
             }
             Incrbyfloat | Hincrbyfloat => FLOAT_BYTES_MAX as u64 + SMALL_BYTES,
-            JsonGet | JsonType | JsonArrlen | JsonObjkeys | JsonNumincrby | JsonArrappend => string(),
+            JsonGet | JsonType | JsonArrlen | JsonObjkeys | JsonNumincrby | JsonArrappend | JsonArrpop => {
+                string()
+            }
             JsonMget => args.map(|key| self.string(key) + SMALL_BYTES).sum(),
             // Only an estimate: a script can return anything.
             Eval | Evalsha | EvalRo | EvalshaRo => {
@@ -208,7 +211,7 @@ impl Largest {
             Xrange | Xrevrange | Xread | Xreadgroup | Xpending | Xclaim | Xautoclaim | Xinfo => {
                 self.entries(op, args)
             }
-            FtSearch | FtAggregate | FtInfo | FtList => {
+            FtSearch | FtAggregate | FtInfo | FtList | FtHybrid | FtCursor => {
                 super::search::reply_bytes(op, args, self.record, self.memory + self.growth)
             }
             Randomkey => self.key + SMALL_BYTES + self.work(op, args),

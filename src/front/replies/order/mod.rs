@@ -8,6 +8,7 @@ use super::outbox::Outbox;
 use super::plan::{Boundary, Dropped, Flow, InternalPlan, Plan, Purpose, Range, Settled, SpanPlan};
 use super::stream;
 use crate::outcome::{ChunkError, Kind, Outcome};
+use crate::shared::statistics::Statistics;
 use crate::shared::users::lease::CHANGE_DELAY;
 use bytes::Bytes;
 use quorate_core::base::{Instant, SortedMap};
@@ -120,16 +121,30 @@ impl Outcome {
         let may_retry = matches!(self, Outcome::Failed(Failure::Indeterminate | Failure::NoLeader));
         flow.chunk_error().get_or_insert((position, ChunkError { text, may_retry }));
     }
-    fn write(&self, range: &Range, outbox: &mut Outbox, flow: &Flow, is_cut_off: bool) {
+    fn write(
+        &self,
+        range: &Range,
+        outbox: &mut Outbox,
+        flow: &Flow,
+        is_cut_off: bool,
+        statistics: Option<&Statistics>,
+    ) {
         let (first, count) = (range.first as usize, range.count as usize);
+        if let (Outcome::Failed(why), Some(statistics)) = (self, statistics) {
+            statistics.count_error(&failure_text(*why).as_bytes()[1..], count);
+        }
         match self {
             Outcome::Replies(replies, ends) => {
                 let start = if first == 0 { 0 } else { ends[first - 1] as usize };
                 let (ends, mut at) = (&ends[first..first + count], start);
-                let may_have_large = |end: &u32| {
-                    stream::may_have_large(&replies[std::mem::replace(&mut at, *end as usize)..*end as usize])
-                };
-                if ends.iter().any(may_have_large) {
+                let mut may_have_large = false;
+                for end in ends {
+                    match (&replies[std::mem::replace(&mut at, *end as usize)..*end as usize], statistics) {
+                        ([b'-', text @ ..], Some(statistics)) => statistics.count_error(text, 1),
+                        (reply, _) => may_have_large = may_have_large || stream::may_have_large(reply),
+                    }
+                }
+                if may_have_large {
                     stream::push_replies(outbox, flow, replies, start..ends[count - 1] as usize);
                 } else {
                     outbox.push(replies, start, ends[count - 1] as usize);
@@ -291,6 +306,7 @@ impl Line {
 
 /// All connections, and what they wait for.
 pub(crate) struct Order {
+    pub statistics: Option<Arc<Statistics>>,
     pub writes: Road,
     pub reads: Road,
     lines: Vec<Option<Line>>,
@@ -320,6 +336,7 @@ pub(crate) struct Order {
 impl Order {
     pub fn new() -> Order {
         Order {
+            statistics: None,
             writes: Road::default(),
             reads: Road::default(),
             lines: Vec::new(),
@@ -340,7 +357,8 @@ impl Order {
 
     /// Tells `take` how far things are. Returns how much has changed: `take`, which works before `reply`, must look again.
     pub fn publish(&mut self, settled: &Settled) -> usize {
-        let Settled { writes, reads, unsent, broken, cut_off, early, streaming, peeked } = settled;
+        let Settled { writes, reads, unsent, broken, cut_off, early, streaming, peeked, statistics: _ } =
+            settled;
         self.is_cut_off = cut_off.get() != 0;
         let mut changed =
             self.early.len() + self.streaming.len() + self.peeked.len() + std::mem::take(&mut self.fetched);
@@ -535,6 +553,7 @@ impl Order {
         let Some(line) = self.lines[seat as usize].as_mut() else { return };
         line.listed = false;
         let (before, mut parts) = ((line.outbox.bytes, line.answered), 0);
+        let statistics = self.statistics.as_deref();
         while let Some(plan) = line.waiting.front() {
             let outbox = (!line.broken).then_some(&mut line.outbox);
             let count = match plan {
@@ -562,7 +581,7 @@ impl Order {
                             *line.flow.dropped() = Some(dropped);
                             parts += 1;
                         } else if let Some(outbox) = outbox.filter(|_| !range.silent) {
-                            outcome.write(range, outbox, &line.flow, self.is_cut_off);
+                            outcome.write(range, outbox, &line.flow, self.is_cut_off, statistics);
                         }
                     });
                     if !is_served {
@@ -571,10 +590,8 @@ impl Order {
                     range.count
                 }
                 Plan::Internal(InternalPlan { range, .. }) => {
-                    if !self
-                        .writes
-                        .serve(range, |outcome| outcome.note_chunk(range, &line.flow, line.answered))
-                    {
+                    let note = |outcome: &Outcome| outcome.note_chunk(range, &line.flow, line.answered);
+                    if !self.writes.serve(range, note) {
                         break;
                     }
                     parts += 1;

@@ -7,6 +7,7 @@ use crate::shared::users::log::Event;
 use quorate_core::base::Instant;
 use quorate_resp::acl::{Account, Budget, DEFAULT, Denial};
 use quorate_resp::command::{Command, Flags, Group, Kind, Local};
+use quorate_resp::database;
 use quorate_resp::waiting::hash;
 use quorate_resp::{Op, table};
 use std::time::Duration;
@@ -119,6 +120,13 @@ impl Session {
             desk.counters.refused_permission += 1;
             self.log(desk, Event::new(denial.reason.name(), context, &denial.object, name.as_bytes()));
             return Err(Refusal::Error(format!("NOPERM {}", denial.text(name, false)).into()));
+        }
+        // Such a name would reach another database without `SELECT`.
+        if account.is_restricted
+            && self.database == 0
+            && matches!(command.kind, Kind::Data(op) if op.keys(args.from(first)).any(|key| database::split(key).1 != 0))
+        {
+            return Err(Refusal::Error(database::RESERVED_KEY.into()));
         }
         self.login.scope = needs_scope(account, command).then(|| account.clone());
         Ok(())

@@ -260,7 +260,13 @@ impl Session {
 
     pub(crate) fn log(&self, desk: &Desk, event: Event) {
         let identity = desk.directory.get(self.seat as usize).and_then(Option::as_ref);
-        let client = identity.map(|identity| client::line(self.seat, identity, desk));
+        let client = identity.map(|identity| {
+            client::line(
+                self.seat,
+                &crate::session::Identity { command: self.last_command, ..identity.clone() },
+                desk,
+            )
+        });
         lock(&desk.fronts.users().0.log).add(event, client.unwrap_or_default(), desk.clock.0);
     }
 }

@@ -1,9 +1,9 @@
 //! CLIENT: who is connected, and what this connection is called and sent.
 
-use super::{compose, integer, other_subcommand, read_mode, staleness};
+use super::{other_subcommand, read_mode, staleness};
 use crate::arguments::Args;
 use crate::session::{Desk, Identity, Replies, Session, deferred, wrong_number};
-use quorate_core::base::{ReadMode, SortedSet};
+use quorate_core::base::ReadMode;
 use quorate_resp::acl::DEFAULT;
 use quorate_resp::acl::categories::subcommand;
 use quorate_resp::reply::Version;
@@ -71,7 +71,9 @@ pub(crate) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
         let line = identity(session, desk).cloned().map(|identity| line(session.seat, &identity, desk));
         session.reply(desk, |out| out.verbatim(&line.unwrap_or_default()));
     } else if args.is(1, "LIST") {
-        list(session, desk, args);
+        super::connections::list(session, desk, args);
+    } else if args.is(1, "KILL") {
+        super::connections::kill(session, desk, args);
     } else if args.is(1, "REPLY") {
         reply(session, desk, args);
     } else if args.is(1, "READMODE") {
@@ -136,37 +138,6 @@ fn reply(session: &mut Session, desk: &mut Desk, args: Args) {
     }
 }
 
-fn list(session: &mut Session, desk: &mut Desk, args: Args) {
-    let mut wanted: Option<SortedSet<i64>> = None;
-    let (mut none, mut subscribers) = (false, None);
-    if args.is(2, "TYPE") && args.len() == 4 {
-        let kinds = ["NORMAL", "MASTER", "REPLICA", "SLAVE", "PUBSUB"];
-        if !kinds.iter().any(|kind| args.is(3, kind)) {
-            let kind = String::from_utf8_lossy(&args.at(3)[..args.at(3).len().min(128)]);
-            return session.error(desk, &format!("ERR Unknown client type '{kind}'"));
-        }
-        subscribers = Some(args.is(3, "PUBSUB"));
-        none = !args.is(3, "NORMAL") && !args.is(3, "PUBSUB");
-    } else if args.is(2, "ID") && 3 < args.len() {
-        let ids: Option<SortedSet<i64>> = args.from(3).map(integer).collect();
-        if ids.is_none() {
-            return session.error(desk, "ERR Invalid client ID");
-        }
-        wanted = ids;
-    } else if args.len() != 2 {
-        return session.error(desk, "ERR syntax error");
-    }
-    desk.composed += desk.directory.len();
-    compose(session, desk, |desk, out| {
-        let shown = |i: &&Identity| !none && wanted.as_ref().is_none_or(|ids| ids.contains(&(i.id as i64)));
-        let is_of_type =
-            |seat| subscribers.is_none_or(|wanted| wanted == (desk.subscribers.counts(seat) != [0; 3]));
-        let seats = (0u32..).zip(&desk.directory).filter(|(seat, _)| is_of_type(*seat));
-        let lines = seats.filter_map(|(seat, i)| Some(line(seat, i.as_ref().filter(shown)?, desk)));
-        out.verbatim(&lines.collect::<String>());
-    });
-}
-
 /// A line of CLIENT LIST. None of its names has a space.
 pub(crate) fn line(seat: u32, identity: &Identity, desk: &Desk) -> String {
     let (now, subscriptions) = (desk.now, desk.subscribers.counts(seat));
@@ -175,7 +146,7 @@ pub(crate) fn line(seat: u32, identity: &Identity, desk: &Desk) -> String {
     let mut line = String::new();
     let written = writeln!(
         line,
-        "id={} addr={} laddr={} name={} age={} idle={} flags={} db=0 sub={} psub={} multi={} cmd={} user={} redir=-1 \
+        "id={} addr={} laddr={} name={} age={} idle={} flags={} db={} sub={} psub={} multi={} cmd={} user={} redir=-1 \
          resp={} lib-name={} lib-ver={}{}{}",
         identity.id,
         identity.peer,
@@ -189,6 +160,7 @@ pub(crate) fn line(seat: u32, identity: &Identity, desk: &Desk) -> String {
             None if subscriptions != [0; 3] => "P",
             None => "N",
         },
+        identity.database,
         subscriptions[0],
         subscriptions[1],
         identity.queued.map_or(-1, |queued| queued as i64),

@@ -31,8 +31,12 @@ const HELPS: [(&str, &[Line]); 9] = [
             ("ID", "Return the ID of this connection."),
             ("INFO", "Return information about this connection."),
             (
+                "KILL <ip:port> | (ID|TYPE|USER|ADDR|LADDR|SKIPME|MAXAGE <value>)...",
+                "Close the connections of this node that match all filters.",
+            ),
+            (
                 "LIST [TYPE NORMAL|MASTER|REPLICA|PUBSUB] [ID <id> [<id> ...]]",
-                "Return information about the connections of this node, or of this shard if it has several.",
+                "Return information about the connections of this node.",
             ),
             ("NO-EVICT ON|OFF", "No effect: a client that reads its replies is never evicted."),
             ("NO-TOUCH ON|OFF", "No effect: keys have no access time."),
@@ -86,7 +90,7 @@ const HELPS: [(&str, &[Line]); 9] = [
         &[
             ("GET <pattern> [<pattern> ...]", "Return the settings that match."),
             ("SET <name> <value>", "Change one of the few run-time settings. The others need a restart."),
-            ("RESETSTAT", "Reset the histograms of LATENCY HISTOGRAM."),
+            ("RESETSTAT", "Reset the statistics of commands, errors and keys."),
         ],
     ),
     (

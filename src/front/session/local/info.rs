@@ -6,8 +6,13 @@ use crate::session::{Desk, Session, wrong_number};
 use crate::shared::routes::GroupView;
 use crate::shared::view::REDIS_VERSION;
 use quorate_core::base::{NodeId, Reign};
+use quorate_core::machine::quota::Eviction;
+use quorate_resp::command::Kind;
 use quorate_resp::glob::Pattern;
+use quorate_resp::statistics::Count;
+use quorate_runtime::io::process;
 use std::fmt::Write;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The steps of matching that all patterns of one `CONFIG GET` may take.
 const MATCHING_STEPS_MAX: usize = 1 << 24;
@@ -15,24 +20,28 @@ const MATCHING_STEPS_MAX: usize = 1 << 24;
 type Section = (&'static str, fn(&Desk) -> String);
 
 /// In the order of Redis.
-const SECTIONS: [Section; 8] = [
+const SECTIONS: [Section; 12] = [
     ("Server", server),
     ("Clients", clients),
     ("Memory", memory),
     ("Persistence", persistence),
     ("Stats", stats),
     ("Replication", replication),
+    ("CPU", cpu),
+    ("Modules", modules),
+    ("Commandstats", commands),
+    ("Errorstats", errors),
     ("Cluster", cluster),
     ("Keyspace", keyspace),
 ];
 
 pub(crate) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
-    let every = ["default", "all", "everything"];
-    let all = args.len() == 1 || (1..args.len()).any(|at| every.iter().any(|name| args.is(at, name)));
+    let names = |name| (1..args.len()).any(|at| args.is(at, name));
+    let (all, default) = (names("all") || names("everything"), args.len() == 1 || names("default"));
     compose(session, desk, |desk, out| {
         let mut text = String::new();
         for (name, write) in SECTIONS {
-            if all || (1..args.len()).any(|at| args.is(at, name)) {
+            if all || names(name) || default && name != "Commandstats" {
                 let gap = if text.is_empty() { "" } else { "\r\n" };
                 line(&mut text, format_args!("{gap}# {name}"));
                 text.push_str(&write(desk));
@@ -89,11 +98,69 @@ fn sum(desk: &Desk, number: impl Fn(&GroupView) -> u64) -> u64 {
 
 fn memory(desk: &Desk) -> String {
     let is_limited = desk.groups.serving_views().all(|group| !group.is_member || group.memory_max != 0);
-    lines(&[
-        ("used_memory", sum(desk, |group| group.extent.memory.get()).to_string()),
-        ("maxmemory", if is_limited { sum(desk, |group| group.memory_max) } else { 0 }.to_string()),
-        ("maxmemory_policy", "noeviction".to_string()),
-    ])
+    let sizes = [
+        ("used_memory", sum(desk, |group| group.extent.memory.get())),
+        ("used_memory_rss", process::resident_bytes()),
+        ("used_memory_rss_peak", process::usage().1),
+        ("maxmemory", if is_limited { sum(desk, |group| group.memory_max) } else { 0 }),
+    ];
+    let mut text = String::new();
+    for (name, bytes) in sizes {
+        let power = (bytes.max(1).ilog2() / 10).min(4);
+        let (scaled, digits, unit) = (
+            bytes as f64 / 1024f64.powi(power as i32),
+            2 * usize::from(0 < power),
+            ["B", "K", "M", "G", "T"][power as usize],
+        );
+        line(&mut text, format_args!("{name}:{bytes}\r\n{name}_human:{scaled:.digits$}{unit}"));
+    }
+    text + &lines(&[("maxmemory_policy", eviction(desk).name().into())])
+}
+
+/// The policy of the default class.
+fn eviction(desk: &Desk) -> Eviction {
+    desk.groups.routes().map_or(Eviction::Never, |it| it.router.catalog().eviction(it.router.class_of(b"")))
+}
+
+fn cpu(_: &Desk) -> String {
+    let [user, system] = process::usage().0.map(|time| format!("{:.6}", time.as_secs_f64()));
+    lines(&[("used_cpu_sys", system), ("used_cpu_user", user)])
+}
+
+fn modules(_: &Desk) -> String {
+    lines(&super::MODULES.map(|(name, version)| {
+        ("module", format!("name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]"))
+    }))
+}
+
+fn commands(desk: &Desk) -> String {
+    let (latencies, mut text) = (desk.fronts.latencies(), String::new());
+    for command in quorate_resp::table::COMMANDS {
+        let (calls, micros) = match command.kind {
+            Kind::Data(op) => (
+                latencies.histograms[op as usize].iter().map(|it| it.load(Relaxed)).sum(),
+                latencies.micros[op as usize].load(Relaxed),
+            ),
+            Kind::Local(what) => (desk.fronts.statistics().local_calls(what), 0),
+        };
+        if 0 < calls {
+            let (name, each) = (command.name, micros as f64 / calls as f64);
+            line(
+                &mut text,
+                format_args!("cmdstat_{name}:calls={calls},usec={micros},usec_per_call={each:.2}"),
+            );
+        }
+    }
+    text
+}
+
+fn errors(desk: &Desk) -> String {
+    desk.fronts
+        .statistics()
+        .errors()
+        .iter()
+        .map(|(code, count)| format!("errorstat_{code}:count={count}\r\n"))
+        .collect()
 }
 
 fn persistence(desk: &Desk) -> String {
@@ -104,12 +171,19 @@ fn stats(desk: &Desk) -> String {
     let Desk { counters, fronts, .. } = desk;
     let [channels, patterns, shard_channels] =
         fronts.hub().interests().subscribed.each_ref().map(|names| names.len());
+    let count = |what| fronts.statistics().count(what).to_string();
     let (commands, bytes_in) = fronts.traffic_beside(desk.shard);
     lines(&[
         ("total_connections_received", (fronts.served() + fronts.refused()).to_string()),
         ("total_commands_processed", (counters.commands + commands).to_string()),
         ("total_net_input_bytes", (counters.bytes_in + bytes_in).to_string()),
+        ("total_net_output_bytes", fronts.statistics().bytes_out.load(Relaxed).to_string()),
         ("rejected_connections", fronts.refused().to_string()),
+        ("expired_keys", count(Count::Expired)),
+        ("evicted_keys", count(Count::Evicted)),
+        ("keyspace_hits", count(Count::Hits)),
+        ("keyspace_misses", count(Count::Misses)),
+        ("total_error_replies", fronts.statistics().errors().values().sum::<u64>().to_string()),
         ("pubsub_channels", channels.to_string()),
         ("pubsub_patterns", patterns.to_string()),
         ("pubsubshard_channels", shard_channels.to_string()),
@@ -160,13 +234,13 @@ fn cluster(_: &Desk) -> String {
 }
 
 fn keyspace(desk: &Desk) -> String {
-    match sum(desk, |group| group.keys.get()) {
-        0 => String::new(),
-        keys => {
-            let expires = sum(desk, |group| group.expiring.get());
-            lines(&[("db0", format!("keys={keys},expires={expires},avg_ttl=0"))])
-        }
-    }
+    let is_serving =
+        |group| desk.groups.routes().is_none_or(|routes| routes.router.class_with(group).is_some());
+    let mut sizes = desk.fronts.statistics().sizes(is_serving);
+    let totals = [sum(desk, |group| group.keys.get()), sum(desk, |group| group.expiring.get())];
+    sizes[0] = [0, 1].map(|at| totals[at].saturating_sub(sizes.iter().map(|size| size[at]).sum()));
+    let used = sizes.iter().enumerate().filter(|(_, [keys, _])| 0 < *keys);
+    used.map(|(at, [keys, expires])| format!("db{at}:keys={keys},expires={expires},avg_ttl=0\r\n")).collect()
 }
 
 /// ROLE: a leader tells of its followers, a follower of its leader.
@@ -208,6 +282,7 @@ pub(crate) fn config(session: &mut Session, desk: &mut Desk, args: Args) {
     }
     if args.is(1, "RESETSTAT") {
         desk.fronts.latencies().reset_histograms();
+        desk.fronts.statistics().reset();
         return session.reply(desk, |out| out.ok());
     }
     if !args.is(1, "GET") {
@@ -243,6 +318,9 @@ const FIXED: &str =
 fn config_set(session: &mut Session, desk: &mut Desk, args: Args) {
     let outcome = match args.len() {
         4 if args.is(2, "notify-keyspace-events") => Some(super::pubsub::set_notifications(desk, args.at(3))),
+        4 if args.is(2, "maxmemory") || args.is(2, "maxmemory-policy") => {
+            Some(Err("ERR this is a setting of a whole class; use `quorate ctl groups set-quota`".into()))
+        }
         4 => desk.fronts.latencies().set(args.at(2), args.at(3)),
         _ => None,
     };
@@ -260,12 +338,12 @@ fn settings(desk: &Desk) -> [(&'static str, String); 13] {
         ("appendonly", "yes".to_string()),
         ("bind", own.map_or(String::new(), |m| m.host.clone())),
         ("cluster-enabled", "no".to_string()),
-        ("databases", "1".to_string()),
+        ("databases", quorate_resp::database::COUNT.to_string()),
         // Hashes keep the order of their fields up to this size, as Redis's listpacks do.
         ("hash-max-listpack-entries", "128".to_string()),
         ("maxclients", desk.options.connections_max.to_string()),
         ("maxmemory", desk.groups.views().next().map_or(0, |first| first.memory_max).to_string()),
-        ("maxmemory-policy", "noeviction".to_string()),
+        ("maxmemory-policy", eviction(desk).name().into()),
         ("notify-keyspace-events", desk.fronts.hub().interests().notifications.text()),
         ("port", own.map_or(0, |m| m.port).to_string()),
         ("proto-max-bulk-len", desk.options.limits.bulk_bytes_max.to_string()),

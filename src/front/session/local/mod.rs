@@ -3,6 +3,7 @@
 pub(crate) mod client;
 pub(crate) mod cluster;
 pub(crate) mod command;
+pub(crate) mod connections;
 pub(crate) mod help;
 pub(crate) mod info;
 pub(crate) mod latency;
@@ -20,6 +21,7 @@ use quorate_resp::reply::{Version, Writer};
 
 /// Answers a command of the node's own.
 pub(crate) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: Args) {
+    desk.fronts.statistics().count_local(what);
     match what {
         Local::Acl => super::acl::commands::answer(session, desk, args),
         Local::Auth => auth(session, desk, args),
@@ -42,7 +44,7 @@ pub(crate) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: 
         Local::Readonly | Local::Readwrite => session.reply(desk, |out| out.ok()),
         Local::Reset => reset(session, desk),
         Local::Role => info::role(session, desk),
-        Local::Select => select(session, desk, args),
+        Local::Select => session.select(desk, args),
         Local::Slowlog => latency::slowlog(session, desk, args),
         Local::Subscribe
         | Local::Unsubscribe
@@ -94,7 +96,7 @@ pub(crate) fn integer(arg: &[u8]) -> Option<i64> {
 }
 
 pub(crate) const COSTLY_PATTERN: &str = "ERR comparing this pattern takes too long; use a shorter one";
-const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
+pub(crate) const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 const NO_PASSWORD_SET: &str = "ERR AUTH <password> called without any password configured for the default user. Are \
                                you sure your configuration is correct?";
 const HELLO_NEEDS_AUTH: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \
@@ -214,7 +216,7 @@ fn hello(session: &mut Session, desk: &mut Desk, args: Args) {
         out.bulk(b"role");
         out.bulk(if desk.view.leads() { b"master" } else { b"replica" });
         out.bulk(b"modules");
-        out.array(0);
+        write_modules(out);
     });
 }
 
@@ -239,6 +241,7 @@ fn reset(session: &mut Session, desk: &mut Desk) {
     client::set_relaxed(session, desk, None);
     read_mode::set(session, desk, Default::default());
     session.set_deferring(false);
+    session.set_database(desk, 0);
     session.log_out(desk);
     if let Some(identity) = client::identity(session, desk) {
         identity.name.clear();
@@ -247,22 +250,28 @@ fn reset(session: &mut Session, desk: &mut Desk) {
     session.reply(desk, |out| out.simple("RESET"));
 }
 
-fn select(session: &mut Session, desk: &mut Desk, args: Args) {
-    match integer(args.at(1)) {
-        Some(0) => session.reply(desk, |out| out.ok()),
-        Some(_) => session.error(desk, "ERR DB index is out of range"),
-        None => session.error(desk, NOT_AN_INTEGER),
-    }
-}
-
 fn time(session: &mut Session, desk: &mut Desk) {
     let millis = desk.clock.0;
     session.reply(desk, |out| out.time(millis));
 }
 
+/// The modules of Redis whose commands are built in, with the versions that libraries may assume.
+const MODULES: [(&str, i64); 2] = [("search", 21_000), ("ReJSON", 20_800)];
+
+fn write_modules(out: &mut Writer) {
+    out.array(MODULES.len());
+    for (name, version) in MODULES {
+        out.map(4);
+        ["name", name, "ver"].iter().for_each(|word| out.bulk(word.as_bytes()));
+        out.integer(version);
+        ["path", "", "args"].iter().for_each(|word| out.bulk(word.as_bytes()));
+        out.array(0);
+    }
+}
+
 fn module(session: &mut Session, desk: &mut Desk, args: Args) {
     if args.is(1, "LIST") && args.len() == 2 {
-        return session.reply(desk, |out| out.array(0));
+        return session.reply(desk, write_modules);
     }
     if ["LOAD", "LOADEX", "UNLOAD"].iter().any(|name| args.is(1, name)) {
         return session.error(desk, "ERR modules are not supported; the JSON and FT commands are built in");

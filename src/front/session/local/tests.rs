@@ -13,17 +13,17 @@ fn with_password() -> Client {
 #[test]
 fn simple_answers() {
     let mut client = Client::new();
+    assert!(["search", "ReJSON"].iter().all(|name| client.ask("MODULE LIST").contains(name)));
     let cases = [
         ("PING", "+PONG\r\n"),
         ("PING hi", "$2\r\nhi\r\n"),
         ("PING a b", "-ERR wrong number of arguments for 'ping' command\r\n"),
         ("ECHO x", "$1\r\nx\r\n"),
         ("SELECT 0", "+OK\r\n"),
-        ("SELECT 1", "-ERR DB index is out of range\r\n"),
+        ("SELECT 16", "-ERR DB index is out of range\r\n"),
         ("SELECT x", "-ERR value is not an integer or out of range\r\n"),
         ("READONLY", "+OK\r\n"),
         ("READWRITE", "+OK\r\n"),
-        ("MODULE LIST", "*0\r\n"),
         ("ACL WHOAMI", "$7\r\ndefault\r\n"),
         ("ACL NOSUCH", "-ERR unknown subcommand 'NOSUCH'. Try ACL HELP.\r\n"),
         ("SLOWLOG LEN", ":0\r\n"),

@@ -217,12 +217,17 @@ impl Session {
     /// The reply to a local command, to be sent as part of the reply to `EXEC`.
     fn rehearse(&mut self, desk: &mut Desk, what: Local, args: Args) -> Result<Vec<u8>, String> {
         // These change the connection or its messages. Only the store knows whether the transaction runs, so they could not be part of it.
-        let sets_client = ["SETNAME", "SETINFO", "REPLY", "ORDER"].iter().any(|name| args.is(1, name))
-            || (args.is(1, "READMODE") || args.is(1, "WRITEMODE")) && 2 < args.len();
+        let sets_client =
+            ["SETNAME", "SETINFO", "REPLY", "ORDER", "KILL"].iter().any(|name| args.is(1, name))
+                || (args.is(1, "READMODE") || args.is(1, "WRITEMODE")) && 2 < args.len();
         let sets_events = what == Local::Config && args.is(1, "SET") && args.is(2, "notify-keyspace-events");
         let subscribes = pubsub::change_of(what).is_some() || sets_events;
         let sets_user = matches!(what, Local::Auth | Local::Hello) || what == Local::Acl && is_change(args);
-        if sets_user || subscribes || what == Local::Client && sets_client {
+        let selects = what == Local::Select
+            && local::integer(args.at(1))
+                .and_then(quorate_resp::database::of_number)
+                .is_some_and(|it| it != self.database);
+        if sets_user || subscribes || selects || what == Local::Client && sets_client {
             return Err(NOT_ALLOWED.to_string());
         }
         self.captured = Some(Vec::new());
@@ -241,6 +246,7 @@ impl Session {
         opcode: u8,
         args: impl Iterator<Item = &'a [u8]> + Clone,
     ) -> Result<(), String> {
+        let flags = self.flags();
         let Some(Transaction::Open(queue)) = &mut self.transaction else { return Ok(()) };
         let bytes = batch_bytes(args.clone()) - queue.partial;
         let (limit, why) = match desk.groups[FIRST].view.level.get() {
@@ -266,7 +272,7 @@ impl Session {
         // The reply to a local command could differ in the next turn.
         let copied = if opcode == LITERAL { bytes } else { bytes.min(COPIED_BYTES_MAX) };
         let part = queue.partial..queue.partial + copied;
-        write_frame_part(&mut queue.steps, (opcode, self.version.flags()), args, part.clone());
+        write_frame_part(&mut queue.steps, (opcode, flags), args, part.clone());
         queue.total.add(copied as u64);
         queue.partial = if copied < bytes { part.end } else { 0 };
         queue.count += usize::from(copied == bytes);

@@ -9,7 +9,7 @@ mod notifications;
 mod queues;
 mod relay;
 
-pub(crate) use notifications::{KEYEVENT_PREFIX, KEYSPACE_PREFIX, Notifications};
+pub(crate) use notifications::{KEYEVENT_PREFIX, KEYSPACE_PREFIX, Notifications, after_database};
 pub(crate) use queues::{GRACE, QueueId, Queues, Turn};
 
 use super::caller::Caller;

@@ -6,17 +6,21 @@ use quorate_resp::events::{Class, Event};
 
 const KEYSPACE: u64 = 1 << 32;
 const KEYEVENT: u64 = 1 << 33;
-/// Keys are never evicted, so this class has no events.
-const EVICTED: u64 = 1 << 34;
+pub(crate) const KEYSPACE_PREFIX: &[u8] = b"__keyspace@";
+pub(crate) const KEYEVENT_PREFIX: &[u8] = b"__keyevent@";
 
-pub(crate) const KEYSPACE_PREFIX: &[u8] = b"__keyspace@0__:";
-pub(crate) const KEYEVENT_PREFIX: &[u8] = b"__keyevent@0__:";
+/// What follows one of those prefixes and its database in a channel, or in a pattern for any database.
+pub(crate) fn after_database<'a>(channel: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
+    let rest = channel.strip_prefix(prefix)?;
+    rest[rest.iter().take_while(|byte| byte.is_ascii_digit() || **byte == b'*').count()..]
+        .strip_prefix(b"__:")
+}
 
 impl Message {
     /// The key that it is about, if it is a notification.
     pub fn notified_key(&self) -> Option<&[u8]> {
         let in_payload = self.payload.as_deref().filter(|_| self.channel.starts_with(KEYEVENT_PREFIX));
-        in_payload.or_else(|| self.channel.strip_prefix(KEYSPACE_PREFIX))
+        in_payload.or_else(|| after_database(&self.channel, KEYSPACE_PREFIX))
     }
 }
 
@@ -29,7 +33,7 @@ const FLAGS: [(u8, u64); 12] = [
     (b'h', Class::Hash as u64),
     (b'z', Class::SortedSet as u64),
     (b'x', Class::Expired as u64),
-    (b'e', EVICTED),
+    (b'e', Class::Evicted as u64),
     (b't', Class::Stream as u64),
     (b'd', Class::Module as u64),
     (b'K', KEYSPACE),
@@ -78,10 +82,11 @@ impl Notifications {
         Event { class, subject: key, body: name }: Event<'_>,
         out: &mut Vec<Message>,
     ) {
+        let (key, database) = quorate_resp::database::split(key);
         let forms = [(KEYSPACE, KEYSPACE_PREFIX, key, name), (KEYEVENT, KEYEVENT_PREFIX, name, key)];
         for (form, prefix, suffix, payload) in forms {
             if self.0 & form != 0 && self.0 & class as u64 != 0 {
-                let channel = Bytes::from([prefix, suffix].concat());
+                let channel = Bytes::from([prefix, format!("{database}__:").as_bytes(), suffix].concat());
                 out.push(Message {
                     topic: Topic::Channel,
                     channel,

@@ -5,6 +5,7 @@ use quorate_core::base::NodeId;
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::operation::Joiner;
 use quorate_core::crypto::SigningKey;
+use quorate_core::machine::quota::Eviction;
 use quorate_core::protocol::ProtocolKind;
 use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::wire::members::{MemberId, MemberRole, Membership};
@@ -26,8 +27,8 @@ pub enum Request {
     RotateKeys(MemberId),
     /// This key replaces the operator's in all groups. The signer has the old one, also when the request is repeated.
     RotateOperator(Box<SigningKey>),
-    /// The class with this name gets a memory quota in bytes; 0 for none.
-    Quota(String, u64),
+    /// The class with this name gets a memory quota in bytes; 0 for none. `None` keeps its eviction policy.
+    Quota(String, u64, Option<Eviction>),
     /// A class gets other partitions. `None` keeps a number as it is.
     Resize {
         /// The name of the class.

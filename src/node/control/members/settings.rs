@@ -11,6 +11,7 @@ use quorate_core::catalog::quotas::QUOTA_BYTES_MAX;
 use quorate_core::catalog::rotations::{ROTATIONS_MAX, Rotation};
 use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog, Class};
 use quorate_core::crypto::{HybridSignature, VerifyingKey};
+use quorate_core::machine::quota::Eviction;
 use quorate_runtime::config::units::show_size;
 use std::fmt;
 use std::time::Duration;
@@ -23,8 +24,8 @@ const GROUPS_PER_PAGE: usize = 256;
 /// A change of the catalog that the nodes follow by themselves.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Setting {
-    /// The class with this name gets a memory quota in bytes; 0 for none.
-    Quota(String, u64),
+    /// The class with this name gets a memory quota in bytes; 0 for none. `None` keeps its eviction policy.
+    Quota(String, u64, Option<Eviction>),
     /// New groups use this many shards.
     Shards(u8),
     /// The first operator key names the second as its successor.
@@ -43,15 +44,23 @@ impl Setting {
         let rotations = &catalog.sections().rotations;
         let next = match *self {
             Setting::Shards(count) => (catalog.shards(0) < count).then(|| catalog.with_shards(count)),
-            Setting::Quota(_, bytes) if QUOTA_BYTES_MAX < bytes => {
+            Setting::Quota(_, bytes, _) if QUOTA_BYTES_MAX < bytes => {
                 let limit = show_size(QUOTA_BYTES_MAX);
                 return Err(Failure::usage(format!(
                     "a quota of {bytes} bytes is above the limit of {limit}; give a smaller one, or 0 for no limit"
                 )));
             }
-            Setting::Quota(ref name, bytes) => {
+            Setting::Quota(ref name, bytes, eviction) => {
                 super::resize::check_not_resizing(catalog)?;
-                catalog.with_quota(active_class(catalog, name)?, bytes)
+                let class = active_class(catalog, name)?;
+                let eviction = eviction.unwrap_or(catalog.eviction(class));
+                if eviction != Eviction::Never && class.protocol.capabilities().is_eventual() {
+                    return Err(Failure::usage(format!(
+                        "{name} is eventual, so its replicas cannot agree on what {} evicts; give its keys expiry times, or use another class",
+                        eviction.name()
+                    )));
+                }
+                catalog.with_quota(class, bytes, eviction)
             }
             Setting::BeginRotation(_, new)
                 if rotations
@@ -111,8 +120,8 @@ impl Setting {
 impl fmt::Display for Setting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Setting::Quota(name, 0) => write!(f, "lifting the memory quota of {name}"),
-            Setting::Quota(name, bytes) => {
+            Setting::Quota(name, 0, _) => write!(f, "lifting the memory quota of {name}"),
+            Setting::Quota(name, bytes, _) => {
                 write!(f, "setting the memory quota of {name} to {}", show_size(*bytes))
             }
             Setting::Shards(count) => write!(f, "taking {count} shards into use"),

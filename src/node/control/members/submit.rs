@@ -273,8 +273,11 @@ fn summary(
         }
         Request::Trust(super::Trust::Enable(_)) => "zero trust is on".into(),
         Request::Rebalance => super::balance::describe(catalog, now),
-        Request::Quota(name, 0) => format!("{name}: no memory quota"),
-        Request::Quota(name, bytes) => format!("{name}: the memory quota is {}", show_size(*bytes)),
+        Request::Quota(name, 0, _) => format!("{name}: no memory quota"),
+        Request::Quota(name, bytes, Some(policy)) => {
+            format!("{name}: the memory quota is {}, with {}", show_size(*bytes), policy.name())
+        }
+        Request::Quota(name, bytes, None) => format!("{name}: the memory quota is {}", show_size(*bytes)),
         Request::RotateKeys(id) => format!("node {id} has new keys; its old ones are revoked"),
         Request::Resume | Request::Cancel if unfinished.is_empty() => "no change is unfinished".into(),
         Request::Resume => format!("finished {}", unfinished.join("; ")),

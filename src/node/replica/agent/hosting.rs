@@ -202,7 +202,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         for group in groups.all.values().filter(|group| group.shard == hosting.shard) {
             group.forwarded.is_ready.set(1);
             self.shard.set_hosts(group.id, &group.placement);
-            group.quota.iter().for_each(|quota| self.shard.set_memory_max(group.id, quota.bytes));
+            self.shard.set_memory_max(group.id, group.admitted_memory_max());
             match self.shard.seat(group.id) {
                 _ if !group.is_member => group.told.loaded.set(1),
                 Some(_) if self.progress.contains_key(&group.id) => {
@@ -235,7 +235,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             let (newest, group) = (&hosting.groups.all[&id], hosting.groups.all[&id].earliest());
             let core = (hosting.into_core)(hosting.replicas.start(group, now));
             self.progress.insert(id, Progress::of(group, &hosting.directory, core.last()));
-            self.shard.add_with(id, core, group.class.members, group.memory_max());
+            self.shard.add_with(id, core, group.class.members, group.admitted_memory_max());
             self.shard.set_hosts(id, &group.placement);
             self.shard.set_era(id, group.class.era.number, EraState::default());
             group.handover.set_core_era(group.class.era.number);

@@ -432,7 +432,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         self.shard.replace_core(
             id,
             ((hosting.into_core)(engine), records),
-            (next.class.members, next.memory_max()),
+            (next.class.members, next.admitted_memory_max()),
         );
         self.shard.log(switch.unmark());
         self.shard.set_era(id, era, next.handover.state());

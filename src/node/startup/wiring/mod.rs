@@ -256,7 +256,7 @@ fn make_shard(
     for Recovered { group: id, engine, store } in replicas {
         match groups.all.get(&id) {
             Some(group) => {
-                shard.add_with(id, engine, group.class.members, group.memory_max());
+                shard.add_with(id, engine, group.class.members, group.admitted_memory_max());
                 stores.push(store);
             }
             // Another shard's log had a newer catalog. The agent drops the group before it runs.

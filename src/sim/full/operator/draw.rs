@@ -85,7 +85,7 @@ impl World {
                     all.iter().copied().filter(|it| may_be_byzantine || !it.capabilities().is_byzantine());
                 Request::Switch(self.any_class()?.name, self.any_of(targets)?)
             }
-            Operation::Quota => Request::Quota(self.any_class()?.name, self.prng.below(4) << 24),
+            Operation::Quota => Request::Quota(self.any_class()?.name, self.prng.below(4) << 24, None),
             Operation::Resize => Request::Resize {
                 name: if self.prng.chance(1, 3) { DEFAULT_CLASS.into() } else { self.any_class()?.name },
                 partitions: Some(1 + self.prng.below(3) as u32),

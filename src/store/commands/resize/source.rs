@@ -342,9 +342,13 @@ impl Source {
                 ));
             }
             // The definition in the partition of its name counts, so another partition's copy must not get there.
-            for outbox in
-                self.outboxes.iter_mut().filter(|it| if it.target == home { is_own } else { is_scattered })
-            {
+            for outbox in self.outboxes.iter_mut().filter(|it| {
+                if it.target == home {
+                    is_own
+                } else {
+                    is_scattered && search::alias_target(&definition).is_none()
+                }
+            }) {
                 outbox.push((INDEX, 0), &[&name, &definition]);
             }
         }

@@ -20,6 +20,7 @@ use quorate_resp::command::{Flags, Kind, Local, keys};
 use quorate_resp::coordination::search::has_hash_tag;
 use quorate_resp::reply::{Version, Writer};
 use quorate_resp::{Op, table};
+use quorate_resp::{database, support};
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
 
@@ -71,6 +72,7 @@ pub(super) struct Run {
     pub version: Version,
     flags: source::Flags,
     pub has_written: bool,
+    database: u8,
     /// For `math.random`.
     pub random: Prng,
 }
@@ -78,8 +80,12 @@ pub(super) struct Run {
 type Refused = Cow<'static, str>;
 
 impl Run {
-    pub fn new(flags: source::Flags, seed: u64) -> Run {
-        Run { version: Version::Resp2, flags, has_written: false, random: Prng::from_seed(seed) }
+    pub fn new(flags: source::Flags, database: u8, seed: u64) -> Run {
+        Run { version: Version::Resp2, flags, database, has_written: false, random: Prng::from_seed(seed) }
+    }
+
+    fn command_flags(&self) -> u8 {
+        self.version.flags() | database::flags(self.database)
     }
 }
 
@@ -102,8 +108,11 @@ impl Host<'_> {
     fn dispatch(&mut self, words: &[Vec<u8>], replies: &mut Replies) -> Result<(), Refused> {
         let (name, args) =
             words.split_first().ok_or("ERR Please specify at least one argument for this redis lib call")?;
-        let Some(command) = table::find(name) else {
-            return Err(table::unsupported(name)
+        let level = self.state.level;
+        let Some(command) =
+            table::find(name).filter(|it| !matches!(it.kind, Kind::Data(op) if level < op.level()))
+        else {
+            return Err(support::refusal(name, level)
                 .map_or("ERR Unknown Redis command called from script".into(), Cow::from));
         };
         if !command.accepts(words.len()) {
@@ -116,6 +125,7 @@ impl Host<'_> {
                 if self.run.flags.is_read_only && !op.is_read() {
                     return Err("ERR Write commands are not allowed from read-only scripts.".into());
                 }
+                let args = &self.with_database(op, args)?;
                 match self.state.mode {
                     Mode::Script(_) => self.run_across_partitions(op, args, replies)?,
                     _ => self.run(op, args, replies)?,
@@ -127,12 +137,30 @@ impl Host<'_> {
                 out.time(replay.now.0)
             }
             (Kind::Local(Local::Time), _) => out.time(self.state.now.0),
+            (Kind::Local(Local::Select), [number]) if level::METERING <= level => {
+                let number = crate::numbers::integer(number).map_err(|error| error.to_string())?;
+                self.run.database = database::of_number(number).ok_or(database::OUT_OF_RANGE)?;
+                out.ok();
+            }
             (Kind::Local(Local::Ping), []) => out.simple("PONG"),
             (Kind::Local(Local::Ping | Local::Echo), [text]) => out.bulk(text),
             (Kind::Local(Local::Ping), _) => return Err(WRONG_NUMBER.into()),
             _ => return Err(NOT_ALLOWED.into()),
         }
         Ok(())
+    }
+
+    /// Gives the keys among `args` their stored form.
+    fn with_database<'a>(&self, op: Op, args: &'a [Vec<u8>]) -> Result<Cow<'a, [Vec<u8>]>, Refused> {
+        let (words, mut stored) = (args.iter().map(Vec::as_slice), Cow::from(args));
+        if self.run.database != 0 {
+            for at in database::key_positions(op, words) {
+                stored.to_mut()[at] = database::stored(&args[at], self.run.database).into();
+            }
+        } else if self.state.access.scope.is_some() && op.keys(words).any(|key| database::split(key).1 != 0) {
+            return Err(database::RESERVED_KEY.into());
+        }
+        Ok(stored)
     }
 
     /// Repeats the reply to an earlier call, runs the call here, or suspends the script.
@@ -148,7 +176,9 @@ impl Host<'_> {
         else {
             return Err(NOT_ALLOWED.into());
         };
-        if let Some(key) = op.keys(words.clone()).find(|key| !replay.declared.contains(*key)) {
+        if let Some(key) =
+            op.keys(words.clone()).map(database::name).find(|key| !replay.declared.contains(*key))
+        {
             return Err(format!(
                 "CROSSSLOT Script attempted to access the undeclared key '{}', and its KEYS span partitions; pass that key in KEYS \
                  too, or give all its keys the same {{hash tag}}",
@@ -167,7 +197,7 @@ impl Host<'_> {
             && is_valid
             && share.as_ref().is_some_and(|share| op.keys(words.clone()).any(|key| !share.contains(key)))
         {
-            write(replay.call.insert(Vec::new()), op, self.run.version.flags(), words);
+            write(replay.call.insert(Vec::new()), op, self.run.command_flags(), words);
         }
         if replay.call.is_some() {
             return Err(NOT_ALLOWED.into());
@@ -219,7 +249,7 @@ impl Host<'_> {
             });
         }
         let mut frame = Vec::new();
-        write(&mut frame, op, self.run.version.flags(), encoded.iter().map(|arg| &**arg));
+        write(&mut frame, op, self.run.command_flags(), encoded.iter().map(|arg| &**arg));
         // As in a staged command, the references among the values are genuine.
         self.state.staged = Some(0);
         with_overdraft(self.state, may_overdraw, |state| {
@@ -247,7 +277,7 @@ impl Host<'_> {
         }
         let is_foreign =
             |key: &&[u8]| routing.is_fenced(key) || share.as_ref().is_some_and(|share| !share.contains(key));
-        op.keys(args).find(is_foreign).map_or(Ok(()), |key| {
+        op.keys(args).find(is_foreign).map(database::name).map_or(Ok(()), |key| {
             Err(format!(
                 "CROSSSLOT Script attempted to access the key '{}' of another group; pass that key in KEYS too, or give all its \
                  keys the same prefix and {{hash tag}}",

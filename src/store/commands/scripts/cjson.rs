@@ -5,14 +5,20 @@ use super::convert::as_number;
 use crate::commands::types::json::Json;
 use mlua::{Lua, Table, Value};
 
-const DEPTH_MAX: usize = 127;
+pub(super) const DEPTH_MAX: usize = 127;
 /// Converting one value.
-const VALUE_STEPS: u64 = 16;
+pub(super) const VALUE_STEPS: u64 = 16;
 
 pub(super) enum Failure {
     /// The script can catch this.
     Invalid(String),
     Fatal(mlua::Error),
+}
+
+impl From<&str> for Failure {
+    fn from(message: &str) -> Failure {
+        Failure::Invalid(message.into())
+    }
 }
 
 impl From<mlua::Error> for Failure {

@@ -66,6 +66,9 @@ impl Interpreter {
         let sandbox = sandbox.into_function().expect("the sandbox loads");
         let natives = natives::all(&lua).expect("there is no memory limit yet");
         let main = sandbox.call(natives.clone()).expect("the sandbox runs");
+        if budget.is_metered() {
+            super::libraries::add(&lua, &source.text).expect("there is no memory limit yet");
+        }
         let checkpoint = budget.is_metered().then(|| {
             // A run that adds these could resize the table.
             ["KEYS", "ARGV"].into_iter().try_for_each(|name| lua.globals().raw_set(name, false)).ok()?;
@@ -101,7 +104,8 @@ impl Interpreter {
     ) -> Outcome {
         let lua = &self.lua;
         let ended: mlua::Result<(bool, Value)> = budget.start(lua).and_then(|()| {
-            let keys = strings(lua, budget, host, args.clone().take(count))?;
+            let keys =
+                strings(lua, budget, host, args.clone().take(count).map(quorate_resp::database::name))?;
             let argv = strings(lua, budget, host, args.skip(count))?;
             natives::serve(lua, budget, host, || self.main.call((&self.chunk, keys, argv)))
         });

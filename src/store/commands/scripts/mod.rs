@@ -4,6 +4,7 @@
 //! - `interpreter`: a script in a Lua state that `sandbox.lua` and `natives` prepare. `pool`: keeps those between runs.
 //! - `budget`: the limits of a run. `memory`: the rules of a full store.
 //! - `calls`: `redis.call`. `convert`: between replies and Lua values. `cjson`, `pattern`: library functions that count their work.
+//! - `libraries`: `bit`, with `msgpack` for `cmsgpack` and `structs` for `struct`.
 //!
 //! What a script can observe, and the point at which a budget ends it, are functions of the log. So any change to the sandbox, to a
 //! price in `budget` or `quorate_lua`, or to the version of Lua or `mlua` can split a group of mixed releases, and needs a new feature level.
@@ -14,9 +15,11 @@ mod calls;
 mod cjson;
 mod convert;
 mod interpreter;
+mod libraries;
 mod memory;
 #[cfg(test)]
 mod memory_tests;
+mod msgpack;
 mod natives;
 mod pattern;
 mod pool;
@@ -24,6 +27,7 @@ mod replay;
 #[cfg(test)]
 mod reuse_tests;
 mod source;
+mod structs;
 #[cfg(test)]
 mod tests;
 
@@ -65,11 +69,16 @@ const HELP: [&str; 11] = [
     "    Print this help.",
 ];
 
-pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+pub(crate) fn run(
+    state: &mut State,
+    (op, database): (Op, u8),
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Outcome {
     if !op.is_read() {
         work::admit_metered(state)?;
     }
-    if op == Op::Script { script(state, args, reply) } else { eval(state, op, args, reply) }
+    if op == Op::Script { script(state, args, reply) } else { eval(state, (op, database), args, reply) }
 }
 
 fn sha1(bytes: &[u8]) -> String {
@@ -77,7 +86,7 @@ fn sha1(bytes: &[u8]) -> String {
 }
 
 /// EVAL script numkeys key... argument...
-fn eval(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn eval(state: &mut State, (op, database): (Op, u8), mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (script, count) = (next(&mut args)?, integer(next(&mut args)?)?);
     let count =
         usize::try_from(count).map_err(|_| CommandError::text("ERR Number of keys can't be negative"))?;
@@ -119,7 +128,7 @@ fn eval(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) ->
 
     let (budget, mut run) = (
         Budget::new(state.level, interpreter.steps),
-        Run::new(flags, replay.map_or(state.prng.next_u64(), |(seed, _)| seed)),
+        Run::new(flags, database, replay.map_or(state.prng.next_u64(), |(seed, _)| seed)),
     );
     budget.note_lengths(source.longest_token, source.longest_token);
     let outcome = interpreter.run(&mut Host { state, run: &mut run }, &budget, &sha, (args, count), reply);
@@ -201,7 +210,7 @@ fn find_across_partitions<'a>(
         None => find(state, op, script, reply)
             .inspect(|(sha, _)| replay.begin(cache::get(state, sha).unwrap_or(script)))?,
     };
-    replay.declared.extend(keys.map(Vec::from));
+    replay.declared.extend(keys.map(quorate_resp::database::name).map(Vec::from));
     state.mode = Mode::Script(replay);
     Ok(found)
 }

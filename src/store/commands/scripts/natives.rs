@@ -16,7 +16,7 @@ use scoped_tls_hkt::{ReborrowMut, scoped_thread_local};
 
 pub(super) const CHUNK_NAME: &str = "@user_script";
 /// Entering a native function.
-const NATIVE_STEPS: u64 = 32;
+pub(super) const NATIVE_STEPS: u64 = 32;
 /// The values that a library function of Lua can return.
 const VALUES_MAX: usize = 8000;
 
@@ -45,7 +45,7 @@ pub(super) fn serve<R>(
     BUDGET.set(budget, || HOST.set(host.reborrow_mut(), body))
 }
 
-fn native<A: FromLuaMulti, R: IntoLuaMulti>(
+pub(super) fn native<A: FromLuaMulti, R: IntoLuaMulti>(
     lua: &Lua,
     body: impl Fn(&Lua, &Budget, A) -> mlua::Result<R> + 'static,
 ) -> mlua::Result<Function> {
@@ -131,14 +131,14 @@ fn elementary(name: &[u8], x: f64, y: f64) -> f64 {
     }
 }
 
-fn new_string(lua: &Lua, budget: &Budget, bytes: &[u8]) -> mlua::Result<LuaString> {
+pub(super) fn new_string(lua: &Lua, budget: &Budget, bytes: &[u8]) -> mlua::Result<LuaString> {
     budget.note_string(bytes);
     budget.charge(lua, NATIVE_STEPS + (bytes.len() / STEP_BYTES) as u64)?;
     lua.create_string(bytes)
 }
 
 /// `true` and a value, or `false` and a message.
-fn catchable(lua: &Lua, result: Result<Value, cjson::Failure>) -> mlua::Result<MultiValue> {
+pub(super) fn catchable(lua: &Lua, result: Result<Value, cjson::Failure>) -> mlua::Result<MultiValue> {
     match result {
         Ok(value) => (true, value).into_lua_multi(lua),
         Err(cjson::Failure::Invalid(message)) => (false, message).into_lua_multi(lua),

@@ -99,6 +99,7 @@ pub(super) fn value_bytes(field: &Field, value: Value<'_>) -> u64 {
     match (field.kind, value) {
         _ if INDEXED_BYTES_MAX < value.len() => 0,
         (FieldKind::Numeric, _) => NUMBER_BYTES,
+        (FieldKind::Geo, _) => 2 * NUMBER_BYTES,
         (FieldKind::Vector(options), _) => vector_bytes(&options, value.len()),
         (FieldKind::Tag { separator: None }, _) => TERM_BYTES + 2 * len,
         (FieldKind::Tag { separator: Some(separator) }, Value::Inline(tags))

@@ -195,7 +195,8 @@ fn rewritten_bytes(table: &Table, schema: &Schema, hash: Hash<'_>, written: &Wri
         let (old, new) =
             (hash.get(&field.attribute.identifier), written.get(&field.attribute.identifier[..]));
         old_len += old.map_or(0, |old| Value::of(old, level::GROUPS).len());
-        let may_repair = new.is_some() && matches!(field.kind, FieldKind::Numeric | FieldKind::Vector(_));
+        let may_repair =
+            new.is_some() && matches!(field.kind, FieldKind::Numeric | FieldKind::Geo | FieldKind::Vector(_));
         if INDEXED_BYTES_MAX < old_len
             || (may_repair && old.is_some_and(|old| from_hash(field, table, old, &mut 0).is_err()))
         {

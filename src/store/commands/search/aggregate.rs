@@ -2,16 +2,18 @@
 //!
 //! Every name has a position in the rows. A value of a document that no step reads is fetched only for the rows of the reply.
 
-use super::arguments::{Arguments, Parsed, choose, error, quoted, unsupported};
+use super::arguments::{Arguments, Parsed, error, quoted, unsupported};
 use super::cost::Meter;
 use super::expression::{Cell, Expression};
 use super::index::Value;
 use super::query::Query;
+use super::reducers::{Reducer, Reduction};
 use super::request::{Column, Origin, RESULTS_MAX, without_at};
 use super::results::{Context, Found, Loaded, Pairs, collect_pairs, write_results, write_row};
 use super::schema::Schema;
 use crate::commands::reply::Reply;
 use crate::error::Outcome;
+use quorate_core::base::level;
 use quorate_resp::Op;
 use quorate_resp::blob::is_reference;
 use std::cmp::Ordering;
@@ -26,40 +28,35 @@ const OPERATIONS_MAX: usize = 1_000_000;
 const LOADED_BYTES_MAX: usize = 32 << 20;
 /// The rows that `SORTBY` keeps without `MAX` or `LIMIT`.
 const SORTED_ROWS: usize = 10;
-const REDUCERS: &[(&str, Reducer)] = &[
-    ("COUNT", Reducer::Count),
-    ("COUNT_DISTINCT", Reducer::CountDistinct),
-    ("SUM", Reducer::Sum),
-    ("AVG", Reducer::Average),
-    ("MIN", Reducer::Min),
-    ("MAX", Reducer::Max),
-];
-
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Reducer {
-    Count,
-    CountDistinct,
-    Sum,
-    Average,
-    Min,
-    Max,
-}
-
 /// A step as it was sent. Its names can be resolved only after the query, whose parameters may come last.
 #[derive(Clone)]
 pub(super) enum Step<'a> {
+    /// The first values of a row, which a coordinator fills in. One with an empty name is hidden.
+    Given(Vec<&'a [u8]>),
     AddScores,
     LoadAll,
     Load(Vec<&'a [u8]>),
-    Apply { expression: &'a [u8], name: &'a [u8] },
+    Apply {
+        expression: &'a [u8],
+        name: &'a [u8],
+    },
     Filter(&'a [u8]),
-    Group { keys: Vec<&'a [u8]>, reducers: Vec<Reduction<'a>> },
-    Sort { words: Vec<&'a [u8]>, max: usize },
-    Limit { offset: usize, count: usize },
+    Group {
+        keys: Vec<&'a [u8]>,
+        reducers: Vec<Reduction<'a>>,
+    },
+    Sort {
+        words: Vec<&'a [u8]>,
+        max: usize,
+    },
+    Limit {
+        offset: usize,
+        count: usize,
+    },
 }
 
 impl<'a> Step<'a> {
-    pub fn parse(keyword: &[u8], sent: &[u8], args: &mut Arguments<'a>) -> Parsed<Step<'a>> {
+    pub fn parse(keyword: &[u8], sent: &[u8], args: &mut Arguments<'a>, level: u64) -> Parsed<Step<'a>> {
         Ok(match keyword {
             b"ADDSCORES" => Step::AddScores,
             b"LOAD" if args.take("*") => Step::LoadAll,
@@ -68,11 +65,16 @@ impl<'a> Step<'a> {
                 let expression = args.value("APPLY")?;
                 Step::Apply { expression, name: if args.take("AS") { args.value("AS")? } else { expression } }
             }
+            b"WITHCURSOR" if level::METERING <= level => {
+                return Err(crate::error::CommandError::text(
+                    quorate_resp::coordination::search::NEEDS_COORDINATOR,
+                ));
+            }
             b"FILTER" => Step::Filter(args.value("FILTER")?),
             b"GROUPBY" => {
                 let (keys, mut reducers) = (args.list("GROUPBY", NAMES_MAX)?, Vec::new());
                 while args.take("REDUCE") {
-                    reducers.push(parse_reducer(args)?);
+                    reducers.push(Reduction::parse(args, level)?);
                 }
                 Step::Group { keys, reducers }
             }
@@ -96,19 +98,6 @@ impl<'a> Step<'a> {
             }
         })
     }
-}
-
-/// A reducer, its argument, and the name of its result.
-type Reduction<'a> = (Reducer, Option<&'a [u8]>, Vec<u8>);
-
-fn parse_reducer<'a>(args: &mut Arguments<'a>) -> Parsed<Reduction<'a>> {
-    let (function, reducer) = choose("the reducer", args.value("REDUCE")?, REDUCERS)?;
-    let count = usize::from(reducer != Reducer::Count);
-    args.count(&format!("the count after {function}"), count, count)?;
-    let argument = if count == 1 { Some(without_at(args.value(function)?)) } else { None };
-    let generated = [b"__generated_alias", function.as_bytes(), argument.unwrap_or_default()].concat();
-    let name = if args.take("AS") { args.value("AS")?.to_vec() } else { generated.to_ascii_lowercase() };
-    Ok((reducer, argument, name))
 }
 
 /// Between two `GROUPBY`s, all `SORTBY` and `LIMIT` are one step, in the place of the first. It sorts, and then applies the last count.
@@ -160,10 +149,10 @@ pub(super) struct Pipeline {
 enum Stage {
     Apply(Expression, usize),
     Filter(Expression),
-    /// Each key is copied from one position to another. Each reducer reads one, unless it counts, and writes one.
+    /// Each key is copied from one position to another. Each reducer reads some, and writes one.
     Group {
         keys: Vec<(usize, usize)>,
-        reducers: Vec<(Reducer, Option<usize>, usize)>,
+        reducers: Vec<(Reducer, Vec<usize>, usize)>,
     },
     /// Positions, and whether each is descending.
     Sort(Vec<(usize, bool)>),
@@ -289,6 +278,10 @@ impl Pipeline {
     fn add(&mut self, step: &Step<'_>, schema: &Schema, query: &Query) -> Parsed<()> {
         match step {
             Step::AddScores => {}
+            Step::Given(names) => {
+                names.iter().try_for_each(|name| self.define(name, Origin::Stage).map(drop))?;
+                self.visible.retain(|at| !self.columns[*at].0.name.is_empty());
+            }
             Step::LoadAll | Step::Load(_) if self.is_grouped => {
                 return Err(error("LOAD must come before GROUPBY"));
             }
@@ -312,8 +305,9 @@ impl Pipeline {
             Step::Group { keys, reducers } => {
                 let mut read = |name: &[u8]| self.resolve(without_at(name), schema, query);
                 let sources: Vec<usize> = keys.iter().map(|key| read(key)).collect::<Parsed<_>>()?;
-                let arguments = reducers.iter().map(|(_, argument, _)| argument.map(&mut read).transpose());
-                let arguments: Vec<Option<usize>> = arguments.collect::<Parsed<_>>()?;
+                let arguments =
+                    reducers.iter().map(|it| it.arguments.iter().map(|name| read(name)).collect());
+                let arguments: Vec<Vec<usize>> = arguments.collect::<Parsed<_>>()?;
                 (self.is_grouped, self.visible) = (true, Vec::new());
                 let keys = sources
                     .into_iter()
@@ -321,7 +315,7 @@ impl Pipeline {
                     .map(|(from, key)| Ok((from, self.define(without_at(key), Origin::Stage)?)));
                 let keys = keys.collect::<Parsed<_>>()?;
                 let reducers = reducers.iter().zip(arguments);
-                let reducers = reducers.map(|((reducer, _, name), from)| {
+                let reducers = reducers.map(|(Reduction { reducer, name, .. }, from)| {
                     let name = if self.is_legacy { without_at(name) } else { name };
                     Ok((*reducer, from, self.define(name, Origin::Stage)?))
                 });
@@ -489,7 +483,7 @@ fn reserve_sort(meter: &Meter, rows: &[Row], mut positions: impl Iterator<Item =
 }
 
 /// Missing values come last in either direction.
-fn compare(keys: &[(usize, bool)], a: &Row, b: &Row) -> Ordering {
+pub(super) fn compare(keys: &[(usize, bool)], a: &Row, b: &Row) -> Ordering {
     let mut orders =
         keys.iter().map(|(position, is_descending)| match (&a.cells[*position], &b.cells[*position]) {
             (a, b) if !is_descending || matches!(a, Cell::Missing) || matches!(b, Cell::Missing) => {
@@ -522,7 +516,9 @@ impl Stage {
                 reserve_sort(
                     meter,
                     &rows,
-                    keys.iter().map(|key| key.0).chain(reducers.iter().filter_map(|reducer| reducer.1)),
+                    keys.iter()
+                        .map(|key| key.0)
+                        .chain(reducers.iter().flat_map(|reducer| reducer.1.iter().copied())),
                 )?;
                 for (from, _) in keys.iter().filter(|_| !is_legacy) {
                     let cells = rows.iter_mut().map(|row| &mut row.cells[*from]);
@@ -533,7 +529,7 @@ impl Stage {
                     let mut cells = vec![Cell::Missing; width];
                     keys.iter().for_each(|(from, to)| cells[*to] = group[0].cells[*from].clone());
                     for (reducer, from, to) in reducers {
-                        cells[*to] = reducer.reduce(group, *from, is_legacy)?;
+                        cells[*to] = reducer.reduce(group, from, is_legacy)?;
                     }
                     results.push(Row { slot: None, cells });
                 }
@@ -550,30 +546,5 @@ impl Stage {
             Stage::Limit { offset, count } => results.extend(rows.into_iter().skip(*offset).take(*count)),
         }
         Ok(results)
-    }
-}
-
-impl Reducer {
-    fn reduce(self, group: &[Row], from: Option<usize>, is_legacy: bool) -> Parsed<Cell> {
-        let Some(from) = from else { return Ok(Cell::of(group.len() as f64)) };
-        let mut cells: Vec<&Cell> = group.iter().map(|row| &row.cells[from]).collect();
-        cells.retain(|cell| !matches!(cell, Cell::Nil | Cell::Missing));
-        if self == Reducer::CountDistinct {
-            cells.sort_by(|a, b| a.order(b));
-            return Ok(Cell::of(cells.chunk_by(|a, b| a.order(b).is_eq()).count() as f64));
-        }
-        let number =
-            |cell: &&Cell| if is_legacy { cell.number().transpose() } else { cell.as_number().map(Ok) };
-        let numbers: Vec<f64> = cells.iter().filter_map(number).collect::<Parsed<_>>()?;
-        let (sum, all) = (numbers.iter().fold(0.0, |sum, number| sum + number), numbers.iter().copied());
-        Ok(Cell::of(match self {
-            Reducer::Sum if is_legacy => sum,
-            _ if is_legacy && numbers.is_empty() => return Ok(Cell::Missing),
-            Reducer::Min => all.reduce(f64::min).unwrap_or(f64::INFINITY),
-            Reducer::Max => all.reduce(f64::max).unwrap_or(f64::NEG_INFINITY),
-            _ if numbers.is_empty() => f64::NAN,
-            Reducer::Average => sum / numbers.len() as f64,
-            _ => sum,
-        }))
     }
 }

@@ -1,11 +1,13 @@
 //! The `FT.*` commands, and the record that holds the definitions of a group's indexes.
 //!
 //! ```text
-//! blob::PREFIX · "indexes"   a record of `Kind::Index`: index name -> its FT.CREATE command, as in a batch, with the flags below
+//! blob::PREFIX · "indexes"   a record of `Kind::Index`: index name -> its FT.CREATE command, as in a batch, with the flags below;
+//!                            alias -> its FT.ALIASADD
 //! ```
 
 use super::account::Account;
 use super::admission::admit_index;
+use super::aliases;
 use super::arguments::{Arguments, Parsed, error, quoted, unsupported};
 use super::containment::contain;
 use super::index::Demand;
@@ -54,7 +56,12 @@ pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'
     let is_current = level::METERING <= state.level;
     let question = Question::of(rest.clone(), state.level).filter(|_| op.is_read());
     let op = if question == Some(Question::Info) { Op::FtInfo } else { op };
+    let alias = op.is_read().then(|| aliases::resolve(state, name)).flatten();
+    // A coordinator asks the partitions again, with the name of the index.
+    let question = question.map(|asked| if alias.is_some() { Question::Definition } else { asked });
+    let name = alias.as_deref().filter(|_| question.is_none()).unwrap_or(name);
     let is_part = question.is_some()
+        || op == Op::FtAlter && rest.clone().next() == Some(MARKER)
         || op == Op::FtDropindex && is_current && rest.clone().next().is_none_or(|first| first == MARKER);
     if let Some(index) = state.search.indexes.get(name).filter(|_| !matches!(op, Op::FtCreate | Op::FtList)) {
         check_index(state, op, &index.schema.prefixes, if op == Op::FtDropindex { WRITE } else { READ })?;
@@ -66,29 +73,28 @@ pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'
         rest.next();
     }
     if question.is_some() {
-        let stored =
-            definitions(state).map_or(&[][..], Fields::items).iter().find(|field| field.name() == name);
         reply.array(2);
-        reply.bulk(stored.map_or(&[], |field| field.value()));
+        reply.bulk(definition(state, name).unwrap_or_default());
     }
     match op {
         _ if question == Some(Question::Definition) => {
             reply.null();
             Ok(())
         }
-        Op::FtCreate => create(state, name, args, reply),
+        Op::FtCreate if definition(state, name).is_some() => Err(error(EXISTS)),
+        Op::FtCreate => create(state, op, args, reply),
+        Op::FtAlter => {
+            Frames::new(&altered(state, args)?).try_for_each(|new| create(state, op, new.args(), reply))
+        }
+        Op::FtAliasadd | Op::FtAliasupdate | Op::FtAliasdel => {
+            aliases::change(state, op, name, rest).map(|()| reply.ok())
+        }
+        Op::FtHybrid | Op::FtCursor => {
+            Err(CommandError::text(quorate_resp::coordination::search::NEEDS_COORDINATOR))
+        }
         Op::FtDropindex => drop_index(state, name, rest, reply),
         Op::FtList => {
-            let readable = state
-                .search
-                .indexes
-                .iter()
-                .filter(|(_, index)| check_index(state, op, &index.schema.prefixes, READ).is_ok());
-            let names = readable.map(|(name, _)| name).filter(|name| state.routing.fence_of(name).is_none());
-            let names = names
-                .filter(|name| !is_current || state.share.as_ref().is_none_or(|share| share.contains(name)));
-            reply.array(names.clone().count());
-            names.for_each(|name| reply.bulk(name));
+            list(state, reply);
             Ok(())
         }
         Op::FtInfo => {
@@ -103,7 +109,7 @@ pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'
         _ => {
             complete(state, name)?;
             let is_broken = state.search.indexes[name].is_broken();
-            let outcome = if is_broken { None } else { contain(|| search(state, op, args, reply)) };
+            let outcome = if is_broken { None } else { contain(|| search(state, (op, name), args, reply)) };
             outcome.unwrap_or_else(|| {
                 state.search.indexes.get_mut(name).expect("the index exists").failed_searches += 1;
                 Err(error(INTERNAL_ERROR))
@@ -112,11 +118,11 @@ pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'
     }
 }
 
-fn search(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn search(state: &mut State, (op, name): (Op, &[u8]), args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     #[cfg(test)]
     super::tests::failures::inject("search", b"");
     let mut rest = args.clone();
-    let name = rest.next().unwrap_or_default();
+    rest.next();
     let prepared = state.search.take_job(op, args);
     let index = &state.search.indexes[name];
     check_fences(state, &index.schema)?;
@@ -133,8 +139,59 @@ pub(crate) fn definitions(state: &State) -> Option<&Fields> {
     state.look_object(&definitions_key(), Kind::Index).ok()?
 }
 
+pub(super) fn definition<'s>(state: &'s State, name: &[u8]) -> Option<&'s [u8]> {
+    definitions(state)?.get(state.table.field_mark(name), name)
+}
+
+/// An empty definition removes the stored one, which must exist.
+pub(super) fn put_definition(state: &mut State, name: &[u8], definition: &[u8]) {
+    match definitions(state) {
+        _ if !definition.is_empty() => {
+            state.put_object_field(&definitions_key(), Kind::Index, name, definition)
+        }
+        Some(all) if all.len() == 1 => _ = state.remove(&definitions_key()),
+        _ => state.remove_object_field(&definitions_key(), name),
+    }
+}
+
+/// The words of the commands that have made the indexes and aliases in a table.
+pub(crate) fn creating_commands(table: &crate::table::Table) -> Vec<Vec<Vec<u8>>> {
+    let record = table.find(table.place(&definitions_key()), &definitions_key());
+    let commands = record
+        .into_iter()
+        .flat_map(|it| crate::commands::carry::entries(table, it))
+        .flat_map(|it| batch::Reader::new(it.2));
+    commands
+        .map(|it| [it.op.name().as_bytes()].into_iter().chain(it.args()).map(Vec::from).collect())
+        .collect()
+}
+
+/// The definition after `FT.ALTER name [MARKER] (SCHEMA ADD field... | MARKER definition...)`. The latter aligns a partition.
+pub(super) fn altered(state: &State, args: Args<'_>) -> Parsed<Vec<u8>> {
+    let (mut words, is) = (Vec::from_iter(args), crate::commands::types::collection::args::is);
+    if words.get(1) == Some(&MARKER) {
+        words.remove(1);
+    }
+    let name = words.first().copied().unwrap_or_default();
+    let old = definition(state, name)
+        .filter(|_| state.search.indexes.contains_key(name))
+        .ok_or_else(|| unknown_index(name))?;
+    let new = match &words[..] {
+        [_, MARKER, whole @ ..] => [&[name], whole].concat(),
+        [_, schema, add, fields @ ..] if is(schema, "SCHEMA") && is(add, "ADD") => {
+            Frames::new(old).flat_map(|it| it.args()).chain(fields.iter().copied()).collect()
+        }
+        _ => return Err(error("FT.ALTER takes SCHEMA ADD and the new fields")),
+    };
+    Ok(batch::encode(Op::FtCreate, &new))
+}
+
+pub(super) fn unknown_index(name: &[u8]) -> CommandError {
+    error(format_args!("Unknown index name {}: no such index", quoted(name)))
+}
+
 pub(super) fn schema_of(definition: &[u8]) -> Option<Schema> {
-    let frame = Frames::new(definition).next()?;
+    let frame = Frames::new(definition).next().filter(|frame| frame.opcode == Op::FtCreate as u8)?;
     let mut args = frame.args();
     args.next();
     Schema::parse(args, if frame.flags & FLAG_METERING == 0 { level::GROUPS } else { level::METERING }).ok()
@@ -146,15 +203,17 @@ pub(crate) fn prefixes_of(definition: &[u8]) -> Vec<Vec<u8>> {
 
 /// Stores a definition from another group. An empty one drops the index.
 pub(crate) fn replace_definition(state: &mut State, name: &[u8], definition: &[u8]) {
-    let (key, all) = (definitions_key(), definitions(state));
-    match all.and_then(|all| all.get(state.table.field_mark(name), name)) {
-        stored if stored.unwrap_or_default() == definition => return,
-        _ if !definition.is_empty() => state.put_object_field(&key, Kind::Index, name, definition),
-        _ if all.is_some_and(|all| all.len() == 1) => _ = state.remove(&key),
-        _ => state.remove_object_field(&key, name),
+    if self::definition(state, name).unwrap_or_default() == definition {
+        return;
     }
+    put_definition(state, name, definition);
     reload(state);
     state.search.complete_accounts(&mut state.table);
+}
+
+pub(crate) fn drop_all(state: &mut State) {
+    state.remove(&definitions_key());
+    reload(state);
 }
 
 /// Discards all indexes, and begins to build those that the records define. Call it after the table was replaced or cleared.
@@ -196,7 +255,7 @@ fn definitions_changed(state: &mut State) {
 /// Does whatever is left to bring an index up to date. After `Keyspace::prepare` that is little.
 fn complete(state: &mut State, name: &[u8]) -> Parsed<()> {
     let (State { search, table, now, .. }, budget) = (state, &mut Budget::unlimited());
-    let unknown = || error(format_args!("Unknown index name {}: no such index", quoted(name)));
+    let unknown = || unknown_index(name);
     search.indexes.get_mut(name).ok_or_else(unknown)?.demand = Demand::Used;
     search.refresh(table, *now, budget);
     search.indexes.get_mut(name).ok_or_else(unknown)?.build(table, *now, budget);
@@ -214,16 +273,30 @@ fn check_fences(state: &State, schema: &Schema) -> Outcome {
     }
 }
 
-fn create(state: &mut State, name: &[u8], args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+/// Creates an index, or replaces the one of the same name.
+fn create(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let mut definition = Vec::new();
     let is_charged = level::METERING <= state.level;
     let flags = if is_charged { FLAG_METERING | FLAG_CHARGED } else { 0 };
     batch::write(&mut definition, Op::FtCreate, flags, args.clone());
     let mut options = args.clone();
-    options.next();
-    if state.search.indexes.contains_key(name) {
-        return Err(error(EXISTS));
+    let name = options.next().unwrap_or_default();
+    admit_definition(state, name, &definition)?;
+    let schema = Schema::parse(options, state.level.min(level::METERING))?;
+    check_index(state, op, &schema.prefixes, READ)?;
+    check_fences(state, &schema)?;
+    let account = is_charged.then(|| open_account(state, &schema, args, definition.len())).transpose()?;
+    put_definition(state, name, &definition);
+    if let Some(old) = state.search.indexes.remove(name) {
+        state.search.discard(old);
     }
+    state.search.add(name, schema, account);
+    definitions_changed(state);
+    reply.ok();
+    Ok(())
+}
+
+pub(super) fn admit_definition(state: &State, name: &[u8], definition: &[u8]) -> Outcome {
     if NAME_BYTES_MAX < name.len() {
         return Err(error(format_args!(
             "an index's name may have {NAME_BYTES_MAX} bytes, not {}",
@@ -231,19 +304,13 @@ fn create(state: &mut State, name: &[u8], args: Args<'_>, reply: &mut Reply<'_>)
         )));
     }
     let (count, bytes) = definitions(state).map_or((0, 0), |fields| (fields.len(), fields.weight()));
-    if INDEXES_MAX <= count || DEFINITIONS_BYTES_MAX < bytes + definition.len() as u64 {
+    if INDEXES_MAX <= count && self::definition(state, name).is_none()
+        || DEFINITIONS_BYTES_MAX < bytes + definition.len() as u64
+    {
         return Err(error(format_args!(
             "a group holds at most {INDEXES_MAX} indexes, with {DEFINITIONS_BYTES_MAX} bytes of definitions; drop one"
         )));
     }
-    let schema = Schema::parse(options, state.level.min(level::METERING))?;
-    check_index(state, Op::FtCreate, &schema.prefixes, READ)?;
-    check_fences(state, &schema)?;
-    let account = is_charged.then(|| open_account(state, &schema, args, definition.len())).transpose()?;
-    state.put_object_field(&definitions_key(), Kind::Index, name, &definition);
-    state.search.add(name, schema, account);
-    definitions_changed(state);
-    reply.ok();
     Ok(())
 }
 
@@ -273,11 +340,8 @@ fn drop_index(state: &mut State, name: &[u8], args: Args<'_>, reply: &mut Reply<
         complete(state, name)?;
     }
     let mut index = state.search.indexes.remove(name).expect("the index exists");
-    if state.search.indexes.is_empty() {
-        state.remove(&definitions_key());
-    } else {
-        state.remove_object_field(&definitions_key(), name);
-    }
+    put_definition(state, name, &[]);
+    aliases::remove_all(state, name);
     definitions_changed(state);
     state.search.deleting = deletes.then(|| index.take_keys());
     state.search.discard(index);
@@ -308,4 +372,18 @@ pub(crate) fn work_step(state: &mut State) {
         pages::step(&mut state.table);
         collect::step(state);
     }
+}
+
+fn list(state: &State, reply: &mut Reply<'_>) {
+    let (op, is_current) = (Op::FtList, level::METERING <= state.level);
+    let readable = state
+        .search
+        .indexes
+        .iter()
+        .filter(|(_, index)| check_index(state, op, &index.schema.prefixes, READ).is_ok());
+    let names = readable.map(|(name, _)| name).filter(|name| state.routing.fence_of(name).is_none());
+    let names =
+        names.filter(|name| !is_current || state.share.as_ref().is_none_or(|share| share.contains(name)));
+    reply.array(names.clone().count());
+    names.for_each(|name| reply.bulk(name));
 }

@@ -186,6 +186,7 @@ fn clause_work(node: &Node, query: &Query, index: &Index, tested: usize, texts: 
             })
         }
         Node::Numeric { field, .. } => bytes(field) / 4,
+        Node::Geo { field, .. } => bytes(field) / 16 * super::geo::DISTANCE_WORK,
         Node::Tags { field, tags } => {
             let scoring = (16 * bytes(field)).min(bytes(field) * 4 + 200 * tested * tags.len());
             bytes(field) * (1 + tags.len().ilog2() as usize) + usize::from(query.scores_tags) * scoring

@@ -32,7 +32,8 @@ impl Coverage {
 
     /// The names of the indexes, each once.
     pub fn of(&self, key: &[u8]) -> impl Iterator<Item = &Arc<[u8]>> {
-        self.matches(key).map(|at| &self.0[at].index)
+        let is_indexed = quorate_resp::database::split(key).1 == 0;
+        self.matches(key).filter(move |_| is_indexed).map(|at| &self.0[at].index)
     }
 
     /// Every prefix of a key is also one of the key's predecessor in the sorted list.

@@ -1,10 +1,12 @@
 //! Applies a query to documents. [`Evaluator`] decides whether one matches, and scores it. [`Seek`] skips those that cannot match.
 
 use super::dictionary::{Postings, Term};
+use super::geo;
 use super::index::{Document, Index, Value};
 use super::partitions::corpus::Vocabulary;
 use super::query::{Node, Query, Terms, Word};
 use super::schema::{Field, FieldKind};
+use super::score::Scorer;
 use super::source::GAP;
 use super::text::Pattern;
 use super::{Budget, score};
@@ -29,6 +31,7 @@ impl Evaluator<'_> {
         budget.spend(20);
         let score = self.test::<true>(&self.query.root, slot, self.index.document(slot)?, budget)?;
         let factor = self.index.schema.score;
+        let score = if self.query.scorer == Scorer::Document { 1.0 } else { score };
         Some(score * if self.query.scores_per_field { factor } else { f64::from(factor as f32) })
     }
 
@@ -58,7 +61,7 @@ impl Evaluator<'_> {
         let unscored = |matches: bool| matches.then_some(0.0);
         match node {
             Node::All if SCORES && !self.query.scores_per_field && self.query.knn.is_none() => {
-                Some(score::bm25(self, document, 1.0, 1.0))
+                Some(score::of_term(self, document, 1.0, 1.0))
             }
             Node::All => Some(0.0),
             Node::Text { node, fields, terms } => {
@@ -71,7 +74,7 @@ impl Evaluator<'_> {
             Node::Or(nodes) => nodes
                 .iter()
                 .filter_map(|node| self.test::<SCORES>(node, slot, document, budget))
-                .reduce(|a, b| a + b),
+                .reduce(|a, b| self.query.scorer.of_alternatives(a, b)),
             Node::Not(node) => unscored(self.test::<false>(node, slot, document, budget).is_none()),
             Node::Optional(node) => self.test::<SCORES>(node, slot, document, budget).or(Some(0.0)),
             // The limit keeps nested weights from making a score infinite, and then NaN.
@@ -83,6 +86,9 @@ impl Evaluator<'_> {
                 let Value::Numbers(numbers) = &document.values[*field] else { return None };
                 budget.spend(numbers.len());
                 unscored(numbers.iter().any(|number| range.contains(number)))
+            }
+            Node::Geo { field, center, radius } => {
+                unscored(geo::is_within(&document.values[*field], *center, *radius, budget))
             }
             Node::Tags { field, tags } => {
                 let terms = document.values[*field].terms();
@@ -98,24 +104,33 @@ impl Evaluator<'_> {
                 self.test_phrase(*field, (words, *skips_stopwords), slot, document, budget)
             }
             Node::Pattern { field, pattern, skips_stopwords } => {
-                let terms = document.values[*field].terms();
-                budget.spend(terms.iter().map(|term| pattern.cost(term.len())).sum());
-                let definition = &self.index.schema.fields[*field];
-                let matched = terms
-                    .iter()
-                    .filter(|term| pattern.matches(term) && can_expand_to(pattern, term, definition));
-                if matches!(definition.kind, FieldKind::Tag { .. }) {
-                    let first = matched.min();
-                    return self.score_tags::<SCORES>(*field, first.into_iter(), document, budget);
-                }
-                let is_skipped = |term: &[u8]| *skips_stopwords && self.index.schema.is_stopword(term);
-                let count = matched.filter(|term| !is_skipped(term)).count();
-                (0 < count).then(|| self.saturated(*field, count, document))
+                self.test_pattern::<SCORES>(*field, (pattern, *skips_stopwords), document, budget)
             }
             Node::Near { probe } => {
                 unscored(self.distance(*probe, slot, budget)? <= self.query.probes[*probe].radius)
             }
         }
+    }
+
+    fn test_pattern<const SCORES: bool>(
+        self,
+        field: usize,
+        (pattern, skips_stopwords): (&super::text::Pattern, bool),
+        document: &Document,
+        budget: &mut Budget,
+    ) -> Option<f64> {
+        let terms = document.values[field].terms();
+        budget.spend(terms.iter().map(|term| pattern.cost(term.len())).sum());
+        let definition = &self.index.schema.fields[field];
+        let matched =
+            terms.iter().filter(|term| pattern.matches(term) && can_expand_to(pattern, term, definition));
+        if matches!(definition.kind, FieldKind::Tag { .. }) {
+            let first = matched.min();
+            return self.score_tags::<SCORES>(field, first.into_iter(), document, budget);
+        }
+        let is_skipped = |term: &[u8]| skips_stopwords && self.index.schema.is_stopword(term);
+        let count = matched.filter(|term| !is_skipped(term)).count();
+        (0 < count).then(|| self.saturated(field, count, document))
     }
 
     fn test_stem(
@@ -173,7 +188,7 @@ impl Evaluator<'_> {
             .filter_map(|tag| Some(((Vocabulary::Tags(field), &tag[..]), dictionary.postings(tag)?)))
             .map(|(tag, postings)| match self.query.scores_per_field {
                 true => self.idf(postings),
-                false => score::bm25(self, document, score::idf(self, tag, postings.len()), 1.0),
+                false => score::of_term(self, document, score::idf(self, tag, postings.len()), 1.0),
             })
             .reduce(|a, b| a + b)
     }

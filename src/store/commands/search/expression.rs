@@ -3,6 +3,7 @@
 use super::arguments::{Parsed, choose, error, parse_number, quoted};
 use super::cost::Meter;
 use super::dictionary::Term;
+use super::functions::{self, Function};
 use super::text::take_word;
 use super::tokens::unescape;
 use crate::error::CommandError;
@@ -62,6 +63,7 @@ pub(super) enum Cell {
     Nil,
     Number(f64),
     Text(Term),
+    List(std::sync::Arc<[Cell]>),
     Missing,
 }
 
@@ -70,6 +72,7 @@ impl Cell {
         match self {
             Cell::Number(number) => *number != 0.0,
             Cell::Text(text) => !text.is_empty(),
+            Cell::List(cells) => !cells.is_empty(),
             Cell::Nil | Cell::Missing => false,
         }
     }
@@ -78,7 +81,7 @@ impl Cell {
         match self {
             Cell::Number(number) => Some(*number),
             Cell::Text(text) => parse_number(text),
-            Cell::Nil | Cell::Missing => None,
+            Cell::List(_) | Cell::Nil | Cell::Missing => None,
         }
     }
 
@@ -96,9 +99,13 @@ impl Cell {
         Cell::Number(if number.is_nan() { f64::NAN.abs() } else { number + 0.0 })
     }
 
-    /// The bytes of a text.
+    /// The bytes of a text or a list.
     pub fn size(&self) -> usize {
-        if let Cell::Text(text) = self { text.len() } else { 0 }
+        match self {
+            Cell::Text(text) => text.len(),
+            Cell::List(cells) => cells.iter().map(|cell| 64 + cell.size()).sum(),
+            _ => 0,
+        }
     }
 
     pub fn order(&self, other: &Cell) -> Ordering {
@@ -106,7 +113,16 @@ impl Cell {
             (Cell::Number(a), Cell::Number(b)) => a.total_cmp(b),
             (Cell::Text(a), Cell::Text(b)) => a.cmp(b),
             (Cell::Nil, Cell::Nil) | (Cell::Missing, Cell::Missing) => Ordering::Equal,
-            (Cell::Nil, _) | (Cell::Number(_), Cell::Text(_)) | (_, Cell::Missing) => Ordering::Less,
+            (Cell::List(a), Cell::List(b)) => a
+                .iter()
+                .zip(b.iter())
+                .map(|(a, b)| a.order(b))
+                .find(|it| it.is_ne())
+                .unwrap_or(a.len().cmp(&b.len())),
+            (Cell::Number(_) | Cell::Text(_), Cell::List(_))
+            | (Cell::Nil, _)
+            | (Cell::Number(_), Cell::Text(_))
+            | (_, Cell::Missing) => Ordering::Less,
             _ => Ordering::Greater,
         }
     }
@@ -165,6 +181,8 @@ enum Instruction {
     Cell(usize),
     Unary(Unary),
     Binary(Binary),
+    /// With this many arguments.
+    Call(Function, usize),
     /// Goes on at `end` if the left operand of a logical operator decides it.
     Shortcut {
         decisive: bool,
@@ -210,6 +228,9 @@ impl Expression {
                 Instruction::Binary(operator) => {
                     let (right, left) = (pop(stack), pop(stack));
                     operator.apply(&left, &right, is_legacy(&left) || is_legacy(&right))?
+                }
+                Instruction::Call(function, count) => {
+                    function.call(&stack.split_off(stack.len() - count), meter)?
                 }
                 Instruction::Shortcut { decisive, end } => {
                     let is_true = pop(stack).is_true();
@@ -284,17 +305,34 @@ impl Parser<'_, '_> {
         } else if let Some(quote) = ["'", "\""].into_iter().find(|quote| self.take(quote)) {
             Instruction::Constant(self.string(quote.as_bytes()[0])?)
         } else if self.rest.first().is_some_and(u8::is_ascii_alphabetic) {
-            let (_, function) = choose("the function", &take_word(&mut self.rest), FUNCTIONS)?;
-            if !self.take("(") {
-                return Err(self.expected("'('"));
-            }
-            self.enclosed(depth)?;
-            Instruction::Unary(function)
+            self.call(depth)?
         } else {
             Instruction::Constant(self.number()?)
         };
         self.program.push(instruction);
         Ok(())
+    }
+
+    fn call(&mut self, depth: usize) -> Parsed<Instruction> {
+        let later = functions::ALL.iter().filter(|_| !self.is_legacy).map(|it| (it.0, Err(*it)));
+        let known = Vec::from_iter(FUNCTIONS.iter().map(|it| (it.0, Ok(it.1))).chain(later));
+        let (_, function) = choose("the function", &take_word(&mut self.rest), &known)?;
+        if !self.take("(") {
+            return Err(self.expected("'('"));
+        }
+        let (name, min, max, function) = match function {
+            Ok(unary) => return self.enclosed(depth).map(|()| Instruction::Unary(unary)),
+            Err(other) => other,
+        };
+        let mut count = 0;
+        while count == 0 || self.take(",") {
+            self.level(0, depth)?;
+            count += 1;
+        }
+        if !(min..=max).contains(&count) {
+            return Err(error(format_args!("{name} takes from {min} to {max} arguments, not {count}")));
+        }
+        if self.take(")") { Ok(Instruction::Call(function, count)) } else { Err(self.expected("')'")) }
     }
 
     fn string(&mut self, quote: u8) -> Parsed<Cell> {

@@ -130,7 +130,7 @@ impl Index {
             FieldKind::Tag { .. } | FieldKind::Text { .. } => {
                 Column::Terms(Dictionary::new(schema.stemming(at)))
             }
-            FieldKind::Numeric => Column::Numbers,
+            FieldKind::Numeric | FieldKind::Geo => Column::Numbers,
             FieldKind::Vector(options) => Column::Vectors(Box::new(Vectors::new(options))),
         };
         Index {

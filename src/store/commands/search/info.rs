@@ -97,7 +97,7 @@ fn write_field_statistics(reply: &mut Reply<'_>, index: &Index) {
 
 fn write_field(reply: &mut Reply<'_>, field: &Field, is_legacy: bool) {
     let pairs = 3 + match field.kind {
-        FieldKind::Numeric => 0,
+        FieldKind::Numeric | FieldKind::Geo => 0,
         FieldKind::Tag { .. } | FieldKind::Text { .. } => 1,
         FieldKind::Vector(options) => 4 + 3 * usize::from(options.is_hnsw),
     };
@@ -110,7 +110,7 @@ fn write_field(reply: &mut Reply<'_>, field: &Field, is_legacy: bool) {
     text(reply, "attribute", &field.attribute.name);
     text(reply, "type", field.kind.name().as_bytes());
     match field.kind {
-        FieldKind::Numeric => {}
+        FieldKind::Numeric | FieldKind::Geo => {}
         FieldKind::Tag { separator } => text(reply, "SEPARATOR", separator.as_slice()),
         FieldKind::Text { weight } if reply.is_resp3() && !is_legacy => {
             reply.simple("WEIGHT");

@@ -85,6 +85,13 @@ impl Rank {
         Rank::Number(if is_descending { !ordered } else { ordered })
     }
 
+    /// What `number` was given.
+    pub fn value(&self, is_descending: bool) -> f64 {
+        let Rank::Number(rank) = *self else { return f64::NAN };
+        let ordered = if is_descending { !rank } else { rank };
+        f64::from_bits(if ordered < 0 { ordered ^ i64::MAX } else { ordered } as u64)
+    }
+
     fn text(text: Term, is_descending: bool) -> Rank {
         if is_descending { Rank::Descending(Reverse(text)) } else { Rank::Ascending(text) }
     }
@@ -377,19 +384,26 @@ impl Progress {
         slot: u32,
         budget: &mut Budget,
     ) {
-        let rank = match evaluator.query.knn {
-            // Without a filter, the loop reads nothing but the vectors.
-            Some(knn) if matches!(evaluator.query.root, Node::All) || evaluator.matches(slot, budget) => {
-                evaluator.distance(knn.probe, slot, budget).map(|distance| Rank::number(distance, false))
-            }
-            Some(_) => None,
-            None if order != Order::Score => {
-                evaluator.matches(slot, budget).then(|| Rank::of(evaluator, order, slot, 0.0, budget))
-            }
-            None => {
-                evaluator.score(slot, budget).map(|score| Rank::of(evaluator, order, slot, score, budget))
-            }
-        };
+        let rank =
+            match evaluator.query.knn {
+                // Without a filter, the loop reads nothing but the vectors.
+                Some(knn) if matches!(evaluator.query.root, Node::All) || evaluator.matches(slot, budget) => {
+                    evaluator.distance(knn.probe, slot, budget).map(|distance| Rank::number(distance, false))
+                }
+                Some(_) => None,
+                None if evaluator.query.after.as_deref().is_some_and(|after| {
+                    evaluator.index.document(slot).is_none_or(|it| *it.key <= *after)
+                }) =>
+                {
+                    None
+                }
+                None if order != Order::Score => {
+                    evaluator.matches(slot, budget).then(|| Rank::of(evaluator, order, slot, 0.0, budget))
+                }
+                None => {
+                    evaluator.score(slot, budget).map(|score| Rank::of(evaluator, order, slot, score, budget))
+                }
+            };
         let Some(rank) = rank.filter(|_| !self.mark(slot, true)) else { return };
         self.total += 1;
         if 0 < wanted && self.cutoff.as_ref().is_none_or(|cutoff| rank <= cutoff.rank) {

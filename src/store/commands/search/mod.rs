@@ -5,13 +5,15 @@
 //! replies depend on the records alone. The exception is `graph`, which is never used where replicas compare replies.
 //!
 //! - An index: `schema`, `index`, `dictionary`, `vectors`, `rows`, `graph`. `source` and `text` turn a record into its values.
-//! - A search: `request`, `tokens`, `parser`, `query`, `evaluate`, `score`, `job`, `results`. `aggregate` and `expression` add `FT.AGGREGATE`.
+//! - A search: `request`, `tokens`, `parser`, `query`, `evaluate`, `score`, `job`, `results`.
+//! - `FT.AGGREGATE`: `aggregate`, `reducers`, `expression`, `functions`. `geo`: points on the earth. `aliases`: other names of indexes.
 //! - `account` and `admission` count indexes against the limits on memory and work. `coverage` finds the indexes of a key.
 //! - `prepare` lets the host run searches in bounded steps, and `cost` limits their work. `partitions` spreads an index over groups.
 
 mod account;
 mod admission;
 mod aggregate;
+mod aliases;
 mod arguments;
 mod commands;
 pub(crate) mod containment;
@@ -20,6 +22,8 @@ mod coverage;
 mod dictionary;
 mod evaluate;
 mod expression;
+mod functions;
+mod geo;
 mod graph;
 mod index;
 mod info;
@@ -28,6 +32,7 @@ mod parser;
 mod partitions;
 pub(crate) mod prepare;
 mod query;
+mod reducers;
 mod request;
 mod results;
 mod rows;
@@ -44,7 +49,10 @@ use super::state::State;
 use crate::table::Table;
 use crate::table::changes::Change;
 pub(crate) use admission::{admit_json, is_charged_for, run_charged};
-pub(crate) use commands::{definitions, prefixes_of, reload, replace_definition, run, work_step};
+pub(crate) use aliases::alias_target;
+pub(crate) use commands::{
+    creating_commands, definitions, drop_all, prefixes_of, reload, replace_definition, run, work_step,
+};
 pub use partitions::scatter;
 pub use prepare::{BatchKind, Prepared};
 use quorate_core::base::{Stamp, level};

@@ -13,6 +13,7 @@
 
 use super::arguments::{Parsed, choose, error, parse_count, parse_factor, parse_number, quoted, unsupported};
 use super::cost::Meter;
+use super::geo;
 use super::query::{Knn, Node, Probe, Query, Terms, Word};
 use super::request::RESULTS_MAX;
 use super::schema::{FieldKind, Schema, VectorOptions};
@@ -59,6 +60,8 @@ pub(super) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>, meter: 
         knn: None,
         is_scored: false,
         scores_tags: false,
+        scorer: Default::default(),
+        after: None,
         scores_per_field: schema.level.min(options.level) < level::METERING,
         level: options.level,
         timeout_ms: options.timeout_ms,
@@ -832,6 +835,15 @@ impl Parser<'_> {
     }
 
     fn range(&mut self, name: &[u8]) -> Parsed<Node> {
+        if let Some(field) =
+            self.schema.position(name).filter(|at| matches!(self.schema.fields[*at].kind, FieldKind::Geo))
+        {
+            let (center, radius) =
+                (geo::checked([self.number()?, self.number()?]).map_err(error)?, self.number()?);
+            self.require(0.0 < radius, "the radius must be above 0")?;
+            let radius = radius * choose("the unit", self.value("a unit")?, geo::UNITS)?.1;
+            return Ok(self.if_indexed(field, Node::Geo { field, center, radius }));
+        }
         let field = self.field(name, Some("NUMERIC"))?;
         let bound = |parser: &mut Self| {
             let bound = if parser.take("(") { Excluded } else { Included };

@@ -91,7 +91,9 @@ impl Task {
     /// Adds up what the entry's first new index would be charged. Returns true when that is done.
     fn plan(&self, state: &mut State, budget: &mut Budget) -> bool {
         let mut args = self.args();
-        let is_new = args.next().is_some_and(|name| !state.search.indexes.contains_key(name));
+        let is_new = args
+            .next()
+            .is_some_and(|name| self.op == Op::FtAlter || !state.search.indexes.contains_key(name));
         if is_new
             && level::METERING <= state.level
             && state.search.planned.is_none()
@@ -107,10 +109,12 @@ impl Task {
 
     /// Returns true when it is done. Errors are left to the command.
     fn step(&mut self, state: &mut State, job_kind: Option<bool>, budget: &mut Budget) -> bool {
-        if self.op == Op::FtCreate {
+        if matches!(self.op, Op::FtCreate | Op::FtAlter) {
             return self.plan(state, budget);
         }
-        let Some(index) = self.args().next().and_then(|name| state.search.indexes.get_mut(name)) else {
+        let name = self.args().next().unwrap_or_default();
+        let alias = super::aliases::resolve(state, name);
+        let Some(index) = state.search.indexes.get_mut(alias.as_deref().unwrap_or(name)) else {
             return true;
         };
         index.demand = Demand::Used;
@@ -151,8 +155,16 @@ impl Preparation {
     }
 
     fn add_all(&mut self, state: &State, batch: &[u8], has_replies: bool, wrappers: usize) {
-        const OPS: [Op; 7] =
-            [Op::FtSearch, Op::FtAggregate, Op::FtInfo, Op::FtCreate, Op::FtDropindex, Op::Exec, Op::Staged];
+        const OPS: [Op; 8] = [
+            Op::FtAlter,
+            Op::FtSearch,
+            Op::FtAggregate,
+            Op::FtInfo,
+            Op::FtCreate,
+            Op::FtDropindex,
+            Op::Exec,
+            Op::Staged,
+        ];
         let mut uploads = BTreeSet::new();
         for frame in Frames::new(batch) {
             let mut args = frame.args();
@@ -177,6 +189,14 @@ impl Preparation {
                     }
                 }
                 Op::Exec | Op::Staged => {}
+                Op::FtAlter if self.tasks.is_empty() => {
+                    self.tasks.extend(super::commands::altered(state, args).map(|command| Task {
+                        op,
+                        command,
+                        job: None,
+                    }))
+                }
+                Op::FtAlter => {}
                 Op::FtSearch if is_probe(args.clone(), state.level) => {}
                 // Without DD, dropping an index does not read it.
                 Op::FtDropindex if args.clone().count() <= 1 => {}

@@ -14,6 +14,9 @@ pub(super) struct Query {
     /// Whether it asks for a ranking: it has words, or tags beside `~` or `$weight`. Otherwise it is a plain filter.
     pub is_scored: bool,
     pub scores_tags: bool,
+    pub scorer: super::score::Scorer,
+    /// Only greater keys match.
+    pub after: Option<Vec<u8>>,
     /// An index from below `level::METERING` scores each field as a text of its own. Others use `score`.
     pub scores_per_field: bool,
     /// The feature level by whose rules it is read and answered.
@@ -88,6 +91,12 @@ pub(super) enum Node {
         field: usize,
         range: (Bound<f64>, Bound<f64>),
     },
+    /// Any point within `radius` meters.
+    Geo {
+        field: usize,
+        center: super::geo::Point,
+        radius: f64,
+    },
     /// Any of the tags, which are sorted.
     Tags {
         field: usize,
@@ -120,7 +129,11 @@ impl Node {
     /// The number of clauses that add to the score, if they add the same to all matches of equal length.
     pub fn uniform_clauses(&self) -> Option<usize> {
         match self {
-            Node::Not(_) | Node::Missing { .. } | Node::Numeric { .. } | Node::Near { .. } => Some(0),
+            Node::Not(_)
+            | Node::Missing { .. }
+            | Node::Numeric { .. }
+            | Node::Geo { .. }
+            | Node::Near { .. } => Some(0),
             Node::All => Some(1),
             Node::Tags { tags, .. } if tags.len() == 1 => Some(1),
             Node::And(nodes) => nodes.iter().map(Node::uniform_clauses).sum(),

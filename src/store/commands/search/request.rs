@@ -4,8 +4,10 @@ use super::aggregate::{Pipeline, ROWS_MAX, Step};
 use super::arguments::{Arguments, Parsed, choose, error, quoted, unsupported};
 use super::cost::Meter;
 use super::parser::{self, Options};
+use super::partitions::MARKER;
 use super::query::{Node, Query};
 use super::schema::{FIELDS_MAX, FieldKind, Schema};
+use super::score::Scorer;
 use crate::commands::types::json::Path;
 use quorate_core::base::Arrange;
 use quorate_core::base::level;
@@ -32,6 +34,17 @@ pub(super) struct Request {
     pub query: Query,
     pub order: Order,
     pub output: Output,
+    /// An aggregation takes only so many of its first matches.
+    pub window: Option<usize>,
+}
+
+/// What a coordinator wants of an aggregation. It sends `MARKER`, one of these, the number of matches, and their further arguments.
+pub(super) mod window {
+    /// The next by key, if the steps allow that. The argument is empty, or any byte and the last key.
+    pub const PAGE: &[u8] = b"page";
+    /// The best, or the nearest. The arguments name the three scores of `FT.HYBRID`.
+    pub const TEXT: &[u8] = b"text";
+    pub const VECTOR: &[u8] = b"vector";
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -99,16 +112,44 @@ impl Request {
         if op == Op::FtSearch {
             return parse_search(text, args, options, schema, meter);
         }
-        let mut steps = Vec::new();
+        let (mut steps, mut asked) = (Vec::new(), None);
         while let Some((keyword, sent)) = args.keyword() {
-            if !parse_option(&keyword, &mut args, &mut options, schema)? {
-                steps.push(Step::parse(&keyword, sent, &mut args)?);
+            if sent == MARKER && level::METERING <= level {
+                asked = Some((
+                    args.value("a window")?,
+                    args.count("WINDOW", 0, ROWS_MAX)?,
+                    args.list("a window", 3)?,
+                ));
+            } else if !parse_option(&keyword, &mut args, &mut options, schema)? {
+                steps.push(Step::parse(&keyword, sent, &mut args, level)?);
             }
         }
-        let query = parser::parse(text, schema, &options, meter)?;
-        check_scorer(&options, steps.iter().any(|step| matches!(step, Step::AddScores)))?;
+        let mut query = parser::parse(text, schema, &options, meter)?;
+        let shows_scores = steps.iter().any(|step| matches!(step, Step::AddScores))
+            || matches!(asked, Some((window::TEXT, ..)));
+        query.scorer = scorer(&options, &query, shows_scores)?;
+        let is_by_row = query.knn.is_none()
+            && !steps
+                .iter()
+                .any(|it| matches!(it, Step::Group { .. } | Step::Sort { .. } | Step::Limit { .. }));
+        let (order, window) = match asked {
+            Some((window::PAGE, count, position)) if is_by_row => {
+                query.after = position.first().and_then(|it| it.get(1..)).map(Vec::from);
+                (Order::Key, Some(count))
+            }
+            Some((kind @ (window::TEXT | window::VECTOR), count, names)) => {
+                query.probes.iter_mut().for_each(|probe| probe.name = None);
+                steps.insert(0, Step::Given(names));
+                let probe = query.probes.len().checked_sub(1).filter(|_| kind == window::VECTOR);
+                (
+                    probe.map_or(Order::Score, |probe| Order::Distance { probe, is_descending: false }),
+                    Some(count),
+                )
+            }
+            _ => (default_order(&query), None),
+        };
         let output = Output::Pipeline(Pipeline::new(steps, schema, &query)?);
-        Ok(Request { order: default_order(&query), query, output })
+        Ok(Request { order, query, output, window })
     }
 
     /// Whether scores show in the reply, or in its order.
@@ -141,20 +182,21 @@ impl Request {
             (Some(knn), _) => knn.k,
             (None, Output::Page(page)) if page.count == 0 => 0,
             (None, Output::Page(page)) => page.offset + page.count,
-            (None, Output::Pipeline(_)) => ROWS_MAX,
+            (None, Output::Pipeline(_)) => self.window.unwrap_or(ROWS_MAX),
         }
     }
 }
 
 /// redis-py names `TFIDF` in every aggregation, so a scorer is refused only where it would show.
-fn check_scorer(options: &Options<'_>, uses_scores: bool) -> Parsed<()> {
+fn scorer(options: &Options<'_>, query: &Query, uses_scores: bool) -> Parsed<Scorer> {
+    let names = if query.scores_per_field { &Scorer::NAMES[..1] } else { Scorer::NAMES };
     let is_unknown = |name: &[u8]| {
         level::METERING <= options.level
             && SCORERS.iter().all(|known| !name.eq_ignore_ascii_case(known.as_bytes()))
     };
     match options.scorer.filter(|name| uses_scores || is_unknown(name)) {
-        Some(scorer) => choose("the SCORER", scorer, &[("BM25STD", ())]).map(drop),
-        None => Ok(()),
+        Some(scorer) => choose("the SCORER", scorer, names).map(|it| it.1),
+        None => Ok(Scorer::Standard),
     }
 }
 
@@ -248,8 +290,8 @@ fn parse_search<'a>(
             }
         }
     }
-    let query = parser::parse(text, schema, &options, meter)?;
-    check_scorer(&options, page.has_scores || query.is_scored)?;
+    let mut query = parser::parse(text, schema, &options, meter)?;
+    query.scorer = scorer(&options, &query, page.has_scores || query.is_scored)?;
     page.has_content &= returned.as_ref().is_none_or(|names| !names.is_empty());
     page.loads_all = returned.is_none();
     page.columns = match returned {
@@ -259,13 +301,16 @@ fn parse_search<'a>(
     let order = match sort {
         Some((name, is_descending)) => sort_order(name, is_descending, schema, &query)?,
         None if query.is_scored && !query.is_legacy() => Order::Score,
-        None if check_scorer(&options, true).is_ok() => filter_order(&query, schema, page.has_scores),
+        None if query.scorer != Scorer::Standard => Order::Score,
+        None if matches!(scorer(&options, &query, true), Ok(Scorer::Standard)) => {
+            filter_order(&query, schema, page.has_scores)
+        }
         None => default_order(&query),
     };
     if !query.is_legacy() {
         page.arrange_columns(order, schema);
     }
-    Ok(Request { query, order, output: Output::Page(page) })
+    Ok(Request { query, order, output: Output::Page(page), window: None })
 }
 
 impl Page {
@@ -356,7 +401,11 @@ impl Column {
     /// A field that is used without being loaded.
     pub fn implicit(at: usize, schema: &Schema) -> Column {
         let field = &schema.fields[at];
-        let origin = if field.has("SORTABLE") { Origin::SortKey(at) } else { Origin::Field(at) };
+        let origin = if field.has("SORTABLE") && !matches!(field.kind, FieldKind::Geo) {
+            Origin::SortKey(at)
+        } else {
+            Origin::Field(at)
+        };
         Column { name: field.attribute.name.clone(), origin }
     }
 

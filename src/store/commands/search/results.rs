@@ -90,6 +90,14 @@ impl<'a> Found<'a> {
     pub fn indexed(&self, field: usize) -> Option<Cell> {
         match &self.document.values[field] {
             Value::Missing | Value::Null => Some(Cell::Missing),
+            Value::Numbers(_)
+                if matches!(
+                    self.context.evaluator.index.schema.fields[field].kind,
+                    super::schema::FieldKind::Geo
+                ) =>
+            {
+                None
+            }
             Value::Numbers(numbers) => Some(Cell::of(numbers[0])),
             Value::Terms { first, .. } => Some(Cell::Text(first.clone())),
             Value::Vector => None,
@@ -283,18 +291,26 @@ pub(super) fn write_row(
             reply.bulk(name);
             match value {
                 Loaded::Stored(stored) => reply.value(stored),
-                Loaded::Cell(Cell::Text(text)) => reply.bulk(&text),
-                Loaded::Cell(Cell::Number(number)) if query.is_legacy() => {
-                    reply.bulk(number_text(number).as_bytes())
-                }
-                Loaded::Cell(Cell::Number(number)) => reply.bulk(short_number_text(number).as_bytes()),
-                Loaded::Cell(Cell::Nil | Cell::Missing) => reply.null(),
+                Loaded::Cell(cell) => write_cell(reply, query, &cell),
             }
         }
     }
     if reply.is_resp3() {
         reply.simple("values");
         reply.array(0);
+    }
+}
+
+fn write_cell(reply: &mut Reply<'_>, query: &Query, cell: &Cell) {
+    match cell {
+        Cell::Text(text) => reply.bulk(text),
+        Cell::Number(number) if query.is_legacy() => reply.bulk(number_text(*number).as_bytes()),
+        Cell::Number(number) => reply.bulk(short_number_text(*number).as_bytes()),
+        Cell::List(cells) => {
+            reply.array(cells.len());
+            reply.each(cells.iter(), |reply, cell| write_cell(reply, query, cell));
+        }
+        Cell::Nil | Cell::Missing => reply.null(),
     }
 }
 

@@ -20,13 +20,13 @@ const METRICS: &[(&str, Metric)] =
 /// begins the next field.
 const FLAGS: &[(&str, &[&str])] = &[
     ("CASESENSITIVE", &["TAG"]),
-    ("SORTABLE", &["TAG", "TEXT", "NUMERIC"]),
-    ("UNF", &["TAG", "TEXT", "NUMERIC"]),
+    ("SORTABLE", &["TAG", "TEXT", "NUMERIC", "GEO"]),
+    ("UNF", &["TAG", "TEXT", "NUMERIC", "GEO"]),
     ("NOSTEM", &["TEXT"]),
-    ("NOINDEX", &["TAG", "TEXT", "NUMERIC"]),
+    ("NOINDEX", &["TAG", "TEXT", "NUMERIC", "GEO"]),
     ("WITHSUFFIXTRIE", &["TAG", "TEXT"]),
     ("INDEXEMPTY", &["TAG", "TEXT"]),
-    ("INDEXMISSING", &["TAG", "TEXT", "NUMERIC", "VECTOR"]),
+    ("INDEXMISSING", &["TAG", "TEXT", "NUMERIC", "GEO", "VECTOR"]),
 ];
 /// The options of an index that take no value, in the order of `FT.INFO`.
 pub(super) const OPTIONS: &[&str] = &["NOFIELDS", "NOOFFSETS", "NOHL", "MAXTEXTFIELDS"];
@@ -66,9 +66,15 @@ pub(crate) struct Field {
 
 #[derive(Clone, Copy)]
 pub(crate) enum FieldKind {
-    Tag { separator: Option<u8> },
-    Text { weight: f64 },
+    Tag {
+        separator: Option<u8>,
+    },
+    Text {
+        weight: f64,
+    },
     Numeric,
+    /// Its values are numbers, two for each point.
+    Geo,
     Vector(VectorOptions),
 }
 
@@ -157,6 +163,7 @@ impl Schema {
 
     pub fn covers(&self, key: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+            && quorate_resp::database::split(key).1 == 0
     }
 
     pub fn position(&self, name: &[u8]) -> Option<usize> {
@@ -184,6 +191,7 @@ impl FieldKind {
             FieldKind::Tag { .. } => "TAG",
             FieldKind::Text { .. } => "TEXT",
             FieldKind::Numeric => "NUMERIC",
+            FieldKind::Geo => "GEO",
             FieldKind::Vector(_) => "VECTOR",
         }
     }
@@ -201,7 +209,9 @@ impl Field {
             b"TEXT" => FieldKind::Text { weight: 1.0 },
             b"NUMERIC" => FieldKind::Numeric,
             b"VECTOR" => FieldKind::Vector(VectorOptions::parse(args, is_legacy)?),
-            _ => return Err(unsupported("the field type", sent, "TAG, TEXT, NUMERIC, VECTOR")),
+            _ if is_legacy => return Err(unsupported("the field type", sent, "TAG, TEXT, NUMERIC, VECTOR")),
+            b"GEO" => FieldKind::Geo,
+            _ => return Err(unsupported("the field type", sent, "TAG, TEXT, NUMERIC, GEO, VECTOR")),
         };
         let selects_many = if is_legacy {
             identifier.iter().any(|byte| b"*?".contains(byte))

@@ -1,4 +1,4 @@
-//! Redis's scorer `BM25STD`, which takes all text fields of a document as one text, and the statistics that it needs.
+//! Redis's scorers, which take all text fields of a document as one text, and the statistics that they need.
 
 use super::dictionary::Term;
 use super::evaluate::Evaluator;
@@ -16,6 +16,32 @@ const K1: f32 = 1.2;
 const B: f32 = 0.75;
 /// The share of its field's weight with which a word counts for its stem.
 const STEM_FACTOR: f64 = 0.2;
+
+#[derive(Clone, Copy, PartialEq, Default)]
+pub(super) enum Scorer {
+    #[default]
+    Standard,
+    Bm25,
+    Tfidf,
+    TfidfByLength,
+    Maximum,
+    Document,
+}
+
+impl Scorer {
+    pub const NAMES: &[(&str, Scorer)] = &[
+        ("BM25STD", Scorer::Standard),
+        ("BM25", Scorer::Bm25),
+        ("TFIDF", Scorer::Tfidf),
+        ("TFIDF.DOCNORM", Scorer::TfidfByLength),
+        ("DISMAX", Scorer::Maximum),
+        ("DOCSCORE", Scorer::Document),
+    ];
+
+    pub fn of_alternatives(self, a: f64, b: f64) -> f64 {
+        if self == Scorer::Maximum { a.max(b) } else { a + b }
+    }
+}
 
 /// A word that differs from its stem counts as two terms, one of each form.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,6 +65,8 @@ pub(crate) struct Frequencies {
     sorted: Box<[Frequency]>,
     /// The weighted number of words.
     pub length: u32,
+    /// The weighted occurrences of its most frequent term.
+    highest: u32,
 }
 
 impl Frequencies {
@@ -79,7 +107,10 @@ impl Frequencies {
             kept.count = kept.count.saturating_add(if is_same { next.count } else { 0 });
             is_same
         });
-        Frequencies { sorted: sorted.into(), length }
+        let all = Frequencies { sorted: sorted.into(), length, highest: 0 };
+        let highest =
+            all.terms().map(|term| term.iter().fold(0, |sum, one| one.count.saturating_add(sum))).max();
+        Frequencies { highest: highest.unwrap_or(0), ..all }
     }
 
     /// About how many nanoseconds it takes to count them in or out.
@@ -154,10 +185,16 @@ pub(super) fn idf(
         Some(corpus) => (corpus.documents, corpus.containing(index, term, containing)),
         None => (index.slots.len() as u64, containing as u64),
     };
-    libm::log((1.0 + (all.saturating_sub(containing) as f32 + 0.5) / (containing as f32 + 0.5)).into())
+    match query.scorer {
+        Scorer::Standard => libm::log(
+            (1.0 + (all.saturating_sub(containing) as f32 + 0.5) / (containing as f32 + 0.5)).into(),
+        ),
+        Scorer::Maximum | Scorer::Document => 1.0,
+        _ => (all.saturating_add(1) / containing.max(1)).saturating_add(1).ilog2().into(),
+    }
 }
 
-pub(super) fn bm25(
+pub(super) fn of_term(
     Evaluator { index, query }: Evaluator<'_>,
     document: &Document,
     idf: f64,
@@ -170,7 +207,16 @@ pub(super) fn bm25(
     // Without any text, Redis divides zero by zero.
     let length =
         if average == 0.0 { B.into() } else { f64::from(B * document.frequencies.length as f32) / average };
-    idf * frequency * f64::from(K1 + 1.0) / (frequency + f64::from(K1) * (f64::from(1.0 - B) + length))
+    match query.scorer {
+        Scorer::Standard => {
+            idf * frequency * f64::from(K1 + 1.0)
+                / (frequency + f64::from(K1) * (f64::from(1.0 - B) + length))
+        }
+        Scorer::Bm25 => idf * frequency / (frequency + f64::from(K1) * (0.5 + 0.5 * average)),
+        Scorer::Tfidf => idf * frequency / f64::from(document.frequencies.highest.max(1)),
+        Scorer::TfidfByLength => idf * frequency / f64::from(document.frequencies.length.max(1)),
+        Scorer::Maximum | Scorer::Document => idf * frequency,
+    }
 }
 
 /// The score of a text clause that matches. A term that is in one of the sorted `fields` counts with its occurrences in all.
@@ -186,7 +232,7 @@ pub(super) fn of_terms(
         let containing = evaluator.index.statistics.containing[term[0].form as usize][&term[0].text];
         let frequency = term.iter().map(|one| f64::from(one.count)).sum();
         let idf = idf(evaluator, (Vocabulary::Text(term[0].form), &term[0].text), containing as usize);
-        bm25(evaluator, document, weight * idf, frequency)
+        of_term(evaluator, document, weight * idf, frequency)
     };
     let of = |form, text: &[u8], weight| {
         let term = document.frequencies.find(form, text);
@@ -196,7 +242,11 @@ pub(super) fn of_terms(
         Terms::Exact(words) => words.iter().map(|word| of(Form::Word, word, 1.0)).sum(),
         Terms::Stemmed { word, weight } => {
             let bare_stem = if word.stem == word.text { 0.0 } else { of(Form::Word, &word.stem, 1.0) };
-            of(Form::Word, &word.text, *weight) + of(Form::Stem, &word.stem, 1.0) + bare_stem
+            [of(Form::Stem, &word.stem, 1.0), bare_stem]
+                .into_iter()
+                .fold(of(Form::Word, &word.text, *weight), |a, b| {
+                    evaluator.query.scorer.of_alternatives(a, b)
+                })
         }
         Terms::Pattern(pattern) => {
             let mut words = document.frequencies.terms().take_while(|term| term[0].form == Form::Word);

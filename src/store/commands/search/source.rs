@@ -150,6 +150,7 @@ pub(super) fn from_hash(
                 None => Err(format!("{} is not a number", quoted(&value))),
             }
         }
+        FieldKind::Geo => super::geo::parse(&value).map(|point| Input::Numbers(point.into())),
         FieldKind::Vector(options) => options.decode(&value).map(Input::Vector),
     }
 }
@@ -186,6 +187,12 @@ fn from_json(field: &Field, selected: &[&Json], bytes: &mut usize) -> Result<Inp
             _ => Err("the value is not an array of numbers".into()),
         },
         _ if values.is_empty() => Ok(Input::Missing),
+        FieldKind::Geo => {
+            let points = values
+                .iter()
+                .map(|value| super::geo::parse(value.as_str().ok_or("a value is not a string")?.as_bytes()));
+            Ok(Input::Numbers(points.collect::<Result<Vec<_>, _>>()?.concat()))
+        }
         FieldKind::Numeric => {
             Ok(Input::Numbers(numbers().map(|n| n.map(|n| n + 0.0)).collect::<Result<_, _>>()?))
         }

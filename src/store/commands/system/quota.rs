@@ -80,13 +80,16 @@ impl MemoryQuota {
 /// A collection does not know the size of its values that are stored in chunks, so a user with a quota cannot store such values in one.
 #[inline(never)]
 pub(crate) fn admit(state: &State, command: &Command<'_>) -> Outcome {
-    let Some(scope) = state.access.scope.as_ref().filter(|scope| scope.memory.is_some()) else {
-        return Ok(());
-    };
     let is_collection = matches!(command.op.group(), Group::Hash | Group::List | Group::Stream);
-    if is_collection
-        && mark_values(command.op, command.args()).any(|(arg, is_value)| is_value && is_reference(arg))
-    {
+    let is_large = |(arg, is_value)| is_value && is_reference(arg);
+    if is_collection && mark_values(command.op, command.args()).any(is_large) {
+        admit_large_element(state)?;
+    }
+    Ok(())
+}
+
+pub(crate) fn admit_large_element(state: &State) -> Outcome {
+    if let Some(scope) = state.access.scope.as_ref().filter(|scope| scope.memory.is_some()) {
         return Err(CommandError::text(format!(
             "QUOTA user '{}' has the quota {}={}, so a large command cannot store a value of more than {CHUNK_BYTES} bytes in a hash, \
              list or stream; store it as a string",

@@ -47,10 +47,14 @@ const fn classify(op: Op) -> Cost {
         Hold | Relay | ConflictResolve => Cost::Proportional,
 
         Exec | Once | Staged | Deferred | Scope => Cost::Delegated,
-        EvalRo | EvalshaRo | JsonGet | JsonMget | JsonType | JsonArrlen | JsonObjkeys | FtSearch
-        | FtAggregate | FtInfo | FtList => Cost::Delegated,
+        EvalRo | EvalshaRo | JsonGet | JsonMget | JsonType | JsonArrlen | JsonObjkeys | JsonArrindex
+        | JsonObjlen | JsonStrlen | FtSearch | FtAggregate | FtInfo | FtList | FtHybrid | FtCursor => {
+            Cost::Delegated
+        }
 
-        Scan | Keys | Randomkey | Keyversion | ConflictList | Fetch | Peek | Users => Cost::Read,
+        Scan | Keys | Randomkey | Keyversion | ConflictList | Fetch | Peek | Users | Dump | Memory => {
+            Cost::Read
+        }
         Hgetall | Hkeys | Hvals | Hscan | Hrandfield | Lrange | Lpos | Smembers | Srandmember | Sscan
         | Sinter | Sintercard | Sunion | Sdiff => Cost::Read,
         Zrange | Zrevrange | Zrangebyscore | Zrevrangebyscore | Zrangebylex | Zrevrangebylex
@@ -62,9 +66,10 @@ const fn classify(op: Op) -> Cost {
         Append | Getex | Expire | Pexpire | Expireat | Pexpireat | Persist | Stage | ModelCreate
         | ModelPush => Cost::Measured,
         // These read all definitions, and the documents of one index.
-        FtCreate | FtDropindex => Cost::Measured,
+        FtCreate | FtDropindex | FtAlter | FtAliasadd | FtAliasupdate | FtAliasdel => Cost::Measured,
         // It publishes all users again.
         SetAcl => Cost::Measured,
+        Move | Restore => Cost::Measured,
         // Any change of a collection can move long keys or references to another page.
         Hset | Hmset | Hsetnx | Hdel | Hincrby | Sadd | Srem | Spop | Smove => Cost::Measured,
         Lpush | Rpush | Lpushx | Rpushx | Lpop | Rpop | Lset | Linsert | Lrem | Ltrim | Lmove | Rpoplpush
@@ -77,7 +82,8 @@ const fn classify(op: Op) -> Cost {
         | Sunionstore | Sinterstore | Sdiffstore | Zunionstore | Zinterstore | Zdiffstore => Cost::Estimated,
 
         Zrangestore | Eval | Evalsha | Script | JsonSet | JsonMset | JsonDel | JsonMerge | JsonNumincrby
-        | JsonArrappend => Cost::Metered,
+        | JsonArrappend | JsonForget | JsonClear | JsonToggle | JsonArrpop | JsonArrinsert | JsonArrtrim
+        | JsonStrappend => Cost::Metered,
     }
 }
 

@@ -258,3 +258,10 @@ impl Parts {
         }
     }
 }
+
+impl Parts {
+    /// All locks that are held.
+    pub fn locks(&self) -> Vec<&Locks> {
+        [false, true].into_iter().flat_map(|is_stuck| self.held(Stamp::ZERO, is_stuck)).collect()
+    }
+}

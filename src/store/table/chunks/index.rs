@@ -31,6 +31,8 @@ struct Usage {
 /// The chunks, uploads and holds of a table.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub(crate) struct Index {
+    /// The keys of a cache's usage records.
+    pub uses: BTreeSet<Box<[u8]>>,
     /// Whether the counter exists. Below feature level 3 it cannot, and records that look like chunks are then a client's.
     is_active: bool,
     /// Invariant: no entry is all zeros.
@@ -218,6 +220,8 @@ impl Index {
             [] if matches!(record.view(), View::Object(Kind::Counter, _)) => self.is_active = is_added,
             [HOLD, ..] if is_added => _ = self.holds.insert((record.deadline(), record.key().into())),
             [HOLD, ..] => _ = self.holds.remove(&(record.deadline(), record.key().into())),
+            [super::USES, ..] if is_added => _ = self.uses.insert(record.key().into()),
+            [super::USES, ..] => _ = self.uses.remove(record.key()),
             [CHUNK, id @ ..] => {
                 let Ok(id) = id.try_into().map(u64::from_le_bytes) else { return };
                 self.outlines.0.remove(&id);

@@ -44,6 +44,7 @@ struct Row<'a> {
     shard: u8,
     state: &'static str,
     maxmemory: u64,
+    maxmemory_policy: &'static str,
     keys: Option<u64>,
     /// False from a change of the quota until it has gone through this replica's log.
     maxmemory_applied: Option<bool>,
@@ -152,6 +153,7 @@ fn row<'a>(directory: &Directory, groups: &Groups, class: &'a Class, id: GroupId
             _ => "dropping",
         },
         maxmemory: group.map_or(class.group_memory_max(config.store.maxmemory), |group| group.memory_max()),
+        maxmemory_policy: groups.catalog.eviction(class).name(),
         maxmemory_applied: replica.map(|group| group.has_applied_quota()),
         keys: number(|group| &group.store.keys),
         memory: number(|group| &group.store.memory),

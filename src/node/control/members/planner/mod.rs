@@ -201,7 +201,7 @@ fn play(mut builder: Builder<'_>, request: &Request) -> Result<Plan, Failure> {
             builder.move_class(Move { faulty: options.faulty, ..stages::within(nodes, name, *change)? })?
         }
         Request::RotateOperator(key) => builder.rotate_operator(key.public())?,
-        Request::Quota(name, bytes) => builder.set_quota(name, *bytes)?,
+        Request::Quota(name, bytes, eviction) => builder.set_quota(name, *bytes, *eviction)?,
         Request::Resize { name, partitions, replicas, trusted } => {
             builder.resize(name, *partitions, *replicas, trusted)?
         }

@@ -339,8 +339,9 @@ fn a_rotation_of_the_operator_key_reaches_every_class_wherever_it_was_interrupte
 
 #[test]
 fn a_quota_is_published_once_and_only_for_a_class_that_can_apply_it() {
-    let (start, quota) =
-        (cluster("raft", 3, &[("paxos", &[3])]), |name: &str, bytes| Request::Quota(name.into(), bytes));
+    let (start, quota) = (cluster("raft", 3, &[("paxos", &[3])]), |name: &str, bytes| {
+        Request::Quota(name.into(), bytes, None)
+    });
     let end = start.after(&quota("paxos", 1 << 30));
     assert_eq!(end.catalog.memory_max(&end.catalog.classes[1]), Some(1 << 30));
     assert!(end.states(&quota("paxos", 1 << 30)).is_empty());

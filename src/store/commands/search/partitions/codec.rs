@@ -58,7 +58,8 @@ pub(super) fn put_cell(out: &mut Vec<u8>, cell: &Cell) {
         Cell::Number(number) => put_tagged(out, 0, &number.to_le_bytes()),
         Cell::Text(text) => put_tagged(out, 1, text),
         Cell::Nil => put_tagged(out, 2, &[]),
-        Cell::Missing => put(out, &[]),
+        // Only a step makes a list, and those run after the matches are merged.
+        Cell::Missing | Cell::List(_) => put(out, &[]),
     }
 }
 

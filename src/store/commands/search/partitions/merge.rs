@@ -6,6 +6,7 @@ use crate::commands::search::aggregate::Row;
 use crate::commands::search::arguments::{Parsed, error};
 use crate::commands::search::cost::Meter;
 use crate::commands::search::expression::Cell;
+use crate::commands::search::job::Rank;
 use crate::commands::search::job::{Hit, arrange};
 use crate::commands::search::request::{Output, Request};
 use crate::commands::search::results::{write_results, write_row};
@@ -23,6 +24,7 @@ pub(super) fn malformed() -> CommandError {
 }
 
 /// A document among the results.
+#[derive(Clone)]
 pub(super) struct Document {
     pub group: GroupId,
     pub key: Bytes,
@@ -33,19 +35,31 @@ pub(super) struct Document {
 /// The rows of a reply.
 pub(super) struct Results {
     request: Request,
-    total: usize,
+    pub total: usize,
     rows: Vec<(Option<Document>, Vec<Cell>)>,
 }
 
-impl Results {
-    pub fn of(command: &Command<'_>, schema: &Schema, answers: &[(GroupId, Bytes)]) -> Parsed<Results> {
-        let meter = &Meter::default();
+pub(super) struct Match {
+    pub document: Document,
+    pub rank: Rank,
+    pub cells: Vec<Cell>,
+}
+
+/// The best matches of all partitions, in order.
+pub(super) struct Matches {
+    pub request: Request,
+    pub total: usize,
+    pub best: Vec<Match>,
+}
+
+impl Matches {
+    pub fn of(command: &Command<'_>, schema: &Schema, answers: &[(GroupId, Bytes)]) -> Parsed<Matches> {
         let request = Request::parse(
             command.op,
             command.without_first_argument().args(),
             schema,
             level::METERING,
-            meter,
+            &Meter::default(),
         )?;
         let (mut total, mut hits, mut matches) = (0usize, Vec::new(), Vec::new());
         for answer in answers {
@@ -60,28 +74,44 @@ impl Results {
                     key: codec::rank(ranked),
                     slot: matches.len() as u32,
                 });
-                matches.push((answer, key, second, values, content));
+                matches.push((answer, key, second, values, content, rank));
             }
         }
         hits.sort();
         hits.truncate(request.wanted());
         let (total, slots) =
             arrange(&request, (total.max(hits.len()), hits), &|slot| codec::rank(matches[slot as usize].2));
-        let cells = |slot: u32| Vec::from_iter(codec::fields(matches[slot as usize].3).map(codec::cell));
+        let found = |slot: u32| {
+            let ((group, answer), key, _, values, content, rank) = matches[slot as usize];
+            let document =
+                Document { group: *group, key: answer.slice_ref(key), content: answer.slice_ref(content) };
+            Match {
+                document,
+                rank: codec::rank(rank),
+                cells: codec::fields(values).map(codec::cell).collect(),
+            }
+        };
+        Ok(Matches { request, total, best: slots.into_iter().map(found).collect() })
+    }
+}
+
+impl Results {
+    pub fn of(Matches { request, total, mut best }: Matches) -> Parsed<Results> {
+        let (meter, slots) = (&Meter::default(), Vec::from_iter(0..best.len() as u32));
+        let mut cells = |slot: u32| std::mem::take(&mut best[slot as usize].cells);
         meter.limit_to(&request, 0);
         let (total, rows) = match &request.output {
             Output::Page(page) => (
                 total,
                 page.of(&slots).iter().map(|slot| Row { slot: Some(*slot), cells: cells(*slot) }).collect(),
             ),
-            Output::Pipeline(pipeline) => {
-                pipeline.rows((total, &slots), meter, &mut |slot| Ok(cells(slot)))?
-            }
+            Output::Pipeline(pipeline) => pipeline.rows(
+                (request.window.map_or(total, |_| slots.len()), &slots),
+                meter,
+                &mut |slot| Ok(cells(slot)),
+            )?,
         };
-        let document = |slot: u32| {
-            let ((group, answer), key, _, _, content) = matches[slot as usize];
-            Document { group: *group, key: answer.slice_ref(key), content: answer.slice_ref(content) }
-        };
+        let document = |slot: u32| best[slot as usize].document.clone();
         Ok(Results {
             request,
             total,
@@ -129,6 +159,18 @@ impl Results {
         reply.whole(true)?;
         Ok(bytes)
     }
+}
+
+/// The rows in the reply to an aggregation.
+pub(super) fn rows_of(mut reply: &[u8]) -> Option<Vec<&[u8]>> {
+    let mut count = read::item(&mut reply)?;
+    if count.kind == Kind::Map {
+        while read::item(&mut reply)?.bytes != b"results" {}
+        count = read::item(&mut reply)?;
+    } else {
+        count.children = read::item(&mut reply).and(count.children.checked_sub(1))?;
+    }
+    (0..count.children).map(|_| read::reply(&mut reply)).collect()
 }
 
 /// Merges replies to `FT.INFO`. They have the same items, except that some end with `internal errors`.

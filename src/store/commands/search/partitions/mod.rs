@@ -1,6 +1,7 @@
 //! An index that spans partitions. Each indexes its own documents, and the one that the name belongs to has the definition that counts.
 //!
 //! `scatter` asks them on the client's node, `partial` answers in each, and `merge` makes the reply. Scores use the `corpus` of all.
+//! `hybrid` and `cursors` build on that, also in a class of one partition.
 //!
 //! ```text
 //! request   FT.SEARCH | FT.AGGREGATE  name  MARKER  question u8  corpus  keys  the client's other arguments
@@ -9,6 +10,8 @@
 
 mod codec;
 pub(super) mod corpus;
+mod cursors;
+mod hybrid;
 mod merge;
 pub(super) mod partial;
 mod scatter;

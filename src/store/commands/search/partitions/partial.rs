@@ -91,7 +91,11 @@ fn content(context: Context<'_>, request: &Request, slot: u32) -> Parsed<Vec<u8>
 fn matches(context: Context<'_>, request: &Request, (total, mut hits): (usize, Vec<Hit>)) -> Parsed<Vec<u8>> {
     let (mut out, mut loaded) = ([&[MATCHES][..], &(total as u64).to_le_bytes()].concat(), 0);
     // The total is enough to refuse it.
-    if matches!(request.output, Output::Pipeline(_)) && request.query.knn.is_none() && ROWS_MAX < total {
+    if matches!(request.output, Output::Pipeline(_))
+        && request.query.knn.is_none()
+        && request.window.is_none()
+        && ROWS_MAX < total
+    {
         hits.clear();
     }
     let (mut eager_bytes, mut values) = (0, Vec::new());

@@ -5,10 +5,13 @@
 
 use super::codec::{self, CORPUS};
 use super::corpus::Corpus;
+use super::merge::Matches;
 use super::merge::{self, Document, Results, malformed};
 use super::{MARKER, Question, spans_partitions};
 use crate::commands::scripts::Share;
+use crate::commands::search::alias_target;
 use crate::commands::search::arguments::error;
+use crate::commands::search::commands::unknown_index;
 use crate::commands::search::commands::{EXISTS, INTERNAL_ERROR, schema_of};
 use crate::commands::search::containment::contain;
 use crate::error::CommandError;
@@ -17,9 +20,11 @@ use quorate_core::base::{GroupId, SortedMap};
 use quorate_core::catalog::{Class, key_slot};
 use quorate_core::limits::{BATCH_BYTES_MAX, KIB, REPLY_BYTES_MAX};
 use quorate_core::wire::hop::Failure;
-use quorate_resp::batch::{Command, FLAG_RESP3, Frames, encode};
+use quorate_resp::batch::Reader;
+use quorate_resp::batch::{Command, FLAGS_CONNECTION, Frames, encode};
 use quorate_resp::coordination::frame;
 use quorate_resp::coordination::search::{Access, Partitions, Pending};
+use quorate_resp::coordination::search::{is_scattered, needs_coordinator};
 use quorate_resp::reply::{Version, Writer};
 use quorate_resp::{Op, read};
 use std::collections::VecDeque;
@@ -33,10 +38,12 @@ type Round = Vec<(GroupId, Vec<u8>)>;
 type Answers = Vec<(GroupId, Bytes)>;
 
 /// What ends a command early.
-enum Stop {
+pub(super) enum Stop {
     Reply(Bytes),
     /// The error of a partition whose definition may differ from the home's.
     Differs(Bytes),
+    /// The name is an alias of this index.
+    Alias(Vec<u8>),
     Failed(Failure),
 }
 
@@ -59,6 +66,10 @@ fn succeeded(result: Result<Bytes, Failure>) -> Result<Bytes, Stop> {
     }
 }
 
+fn contained<T>(work: impl FnOnce() -> Result<T, CommandError>) -> Result<T, Stop> {
+    Ok(contain(work).unwrap_or_else(|| Err(error(INTERNAL_ERROR)))?)
+}
+
 /// The definition and the answer in a partition's reply.
 fn split(result: Result<Bytes, Failure>) -> Result<(Bytes, Bytes), Stop> {
     let reply = succeeded(result)?;
@@ -72,12 +83,18 @@ fn arguments(definition: &[u8]) -> Vec<&[u8]> {
     Frames::new(definition).flat_map(|frame| frame.args()).collect()
 }
 
-struct Scatter<'a> {
-    partitions: &'a mut dyn Partitions,
+/// The command that replaces a partition's definition with the one of these arguments.
+fn replacement(arguments: &[&[u8]]) -> Vec<u8> {
+    encode(Op::FtAlter, &[&[arguments[0], MARKER, MARKER], &arguments[1..]].concat())
+}
+
+pub(super) struct Scatter<'a> {
+    pub partitions: &'a mut dyn Partitions,
     class: &'a Class,
-    scope: &'a [u8],
-    command: Command<'a>,
-    name: &'a [u8],
+    pub scope: &'a [u8],
+    /// What the partitions get, as in a batch. `name` replaces its first argument.
+    command: Vec<u8>,
+    name: Vec<u8>,
     /// The home comes first.
     groups: Vec<GroupId>,
     /// That of the home, once it has answered.
@@ -94,41 +111,71 @@ pub fn scatter<'a>(
     scope: &'a [u8],
     command: Command<'a>,
 ) -> Pending<'a, Result<Vec<u8>, Failure>> {
-    let name = command.args().next().unwrap_or_default();
-    let home = class.group_of_slot(key_slot(name));
-    let groups = std::iter::once(home).chain(class.groups().filter(|group| *group != home)).collect();
+    let (name, groups, definition, corpora) = Default::default();
     let mut scatter = Scatter {
         partitions,
         class,
         scope,
-        command,
+        command: frame(command.op as u8, command.flags, &Vec::from_iter(command.args())),
         name,
         groups,
-        definition: Bytes::new(),
-        corpora: SortedMap::new(),
+        definition,
+        corpora,
     };
+    scatter.aim(command.args().next().unwrap_or_default());
     Box::pin(async move {
         let result = match command.op {
             Op::FtCreate => scatter.create().await,
             Op::FtDropindex => scatter.drop_index().await,
+            Op::FtAlter => scatter.alter().await,
+            Op::FtAliasadd | Op::FtAliasupdate | Op::FtAliasdel => scatter.change_alias().await,
+            Op::FtHybrid => scatter.hybrid(&command).await,
+            Op::FtCursor => scatter.continue_cursor(&command).await,
+            op if needs_coordinator(op, command.args()) => scatter.begin_cursor(&command).await,
             _ => scatter.read().await,
         };
         match result {
             Ok(reply) | Err(Stop::Reply(reply) | Stop::Differs(reply)) => Ok(reply.into()),
             Err(Stop::Failed(why)) => Err(why),
+            Err(Stop::Alias(name)) => Ok(error_reply(&unknown_index(&name).to_string()).into()),
         }
     })
 }
 
 impl Scatter<'_> {
+    fn command(&self) -> Command<'_> {
+        Reader::new(&self.command).next().expect("it was encoded here")
+    }
+
+    /// Turns to the index of this name.
+    fn aim(&mut self, name: &[u8]) {
+        let home = self.class.group_of_slot(key_slot(name));
+        let others = self.class.groups().filter(|group| *group != home && is_scattered(self.class, name));
+        (self.groups, self.name) = (std::iter::once(home).chain(others).collect(), name.into());
+    }
+
+    /// From now on the partitions get an aggregation with these arguments after the name.
+    pub fn aggregate(&mut self, args: &[&[u8]]) {
+        self.command =
+            frame(Op::FtAggregate as u8, self.command().flags, &[&[&self.name[..]], args].concat());
+    }
+
+    pub fn version(&self) -> Version {
+        Version::of_flags(self.command().flags)
+    }
+
+    pub fn schema(&self) -> Result<crate::commands::search::schema::Schema, CommandError> {
+        schema_of(&self.definition).ok_or_else(malformed)
+    }
+
     /// The client's command, with further arguments after the name.
     fn request(&self, op: Op, inserted: &[&[u8]]) -> Vec<u8> {
-        let args = [&[self.name], inserted, &Vec::from_iter(self.command.args().skip(1))].concat();
-        [self.scope, &frame(op as u8, self.command.flags & FLAG_RESP3, &args)].concat()
+        let args = [&[&self.name[..]], inserted, &Vec::from_iter(self.command().args().skip(1))].concat();
+        [self.scope, &frame(op as u8, self.command().flags & FLAGS_CONNECTION, &args)].concat()
     }
 
     fn question(&self, group: GroupId, question: Question, keys: &[u8]) -> (GroupId, Vec<u8>) {
-        let op = if question == Question::Info { Op::FtSearch } else { self.command.op };
+        let op = if question == Question::Info { Op::FtSearch } else { self.command().op };
         (
             group,
             self.request(
@@ -160,7 +207,7 @@ impl Scatter<'_> {
 
     /// Gives the other partitions the home's definition, or none if it has none. Returns whether any had to change.
     async fn align(&mut self) -> Result<bool, Stop> {
-        let probe = encode(Op::FtSearch, &[self.name, MARKER, &[Question::Definition as u8]]);
+        let probe = encode(Op::FtSearch, &[&self.name[..], MARKER, &[Question::Definition as u8]]);
         let mut replies = self
             .send(self.groups.iter().map(|group| (*group, probe.clone())).collect(), Access::Latest)
             .await?;
@@ -169,11 +216,12 @@ impl Scatter<'_> {
         let (mut drops, mut creations, mut outcome) = (Vec::new(), Vec::new(), Ok(()));
         for (group, reply) in self.groups[1..].iter().zip(replies) {
             match split(reply) {
-                Ok((found, _)) if arguments(&found) != wanted => {
-                    drops
-                        .extend((!found.is_empty()).then(|| (*group, encode(Op::FtDropindex, &[self.name]))));
-                    creations.extend((!wanted.is_empty()).then(|| (*group, encode(Op::FtCreate, &wanted))));
-                }
+                Ok((found, _)) if arguments(&found) != wanted => match wanted.is_empty() {
+                    true => drops.push((*group, encode(Op::FtDropindex, &[&self.name]))),
+                    false if found.is_empty() => creations.push((*group, encode(Op::FtCreate, &wanted))),
+                    // Dropping the index would drop its aliases.
+                    false => creations.push((*group, replacement(&wanted))),
+                },
                 Err(stop) if !wanted.is_empty() => outcome = Err(stop),
                 _ => {}
             }
@@ -195,7 +243,7 @@ impl Scatter<'_> {
         let created = self.send_home(self.request(Op::FtCreate, &[]), Access::Write).await?;
         let Err(Stop::Reply(refusal)) = self.align().await else { return Ok(created) };
         if let Err(Stop::Failed(_)) =
-            self.send_home(encode(Op::FtDropindex, &[self.name]), Access::Write).await
+            self.send_home(encode(Op::FtDropindex, &[&self.name[..]]), Access::Write).await
         {
             return Err(Stop::Failed(Failure::Indeterminate));
         }
@@ -205,7 +253,7 @@ impl Scatter<'_> {
 
     /// The home comes last, so that the command can be repeated until all documents are deleted.
     async fn drop_index(&mut self) -> Result<Bytes, Stop> {
-        let (deletes, mut is_partly_done) = (1 < self.command.argument_count(), false);
+        let (deletes, mut is_partly_done) = (1 < self.command().argument_count(), false);
         let request = self.request(Op::FtDropindex, &[MARKER][..deletes.into()]);
         if deletes && self.align().await.map(|_| self.is_spanning())? {
             let results = self
@@ -228,26 +276,77 @@ impl Scatter<'_> {
         }
     }
 
-    async fn read(&mut self) -> Result<Bytes, Stop> {
-        let mut attempts = 0;
+    /// The home decides. If another partition has no memory for the new fields, the old definition returns.
+    async fn alter(&mut self) -> Result<Bytes, Stop> {
+        self.align().await?;
+        let old = self.definition.clone();
+        let altered = self.send_home(self.request(Op::FtAlter, &[MARKER]), Access::Write).await?;
+        let (Err(Stop::Reply(refusal)), false) = (self.align().await, old.is_empty()) else {
+            return Ok(altered);
+        };
+        self.send_home(replacement(&arguments(&old)), Access::Write)
+            .await
+            .map_err(|_| Stop::Failed(Failure::Indeterminate))?;
+        _ = self.align().await;
+        Ok(refusal)
+    }
+
+    async fn change_alias(&mut self) -> Result<Bytes, Stop> {
+        let (op, index) = (self.command().op, self.command().args().nth(1).map(Vec::from));
+        if let Some(index) = &index {
+            let probe = encode(Op::FtSearch, &[index, MARKER, &[Question::Definition as u8]]);
+            let found = self
+                .send(vec![(self.class.group_of_slot(key_slot(index)), probe)], Access::Latest)
+                .await?
+                .remove(0);
+            schema_of(&split(found)?.0).ok_or_else(|| unknown_index(index))?;
+        }
+        self.send_home(self.request(op, &[MARKER][..index.is_some().into()]), Access::Write).await
+    }
+
+    pub async fn read(&mut self) -> Result<Bytes, Stop> {
+        if self.command().op == Op::FtInfo {
+            return Ok(merge::info(&self.answers().await?, self.version()).ok_or_else(malformed)?.into());
+        }
+        let matches = self.matches().await?;
+        Ok(self.finish(matches).await?.1.into())
+    }
+
+    pub async fn matches(&mut self) -> Result<Matches, Stop> {
+        let answers = self.answers().await?;
+        contained(|| Matches::of(&self.command(), &self.schema()?, &answers))
+    }
+
+    /// The total and the reply.
+    pub async fn finish(&mut self, matches: Matches) -> Result<(usize, Vec<u8>), Stop> {
+        let mut results = contained(|| Results::of(matches))?;
+        self.fetch(results.incomplete()).await?;
+        Ok((results.total, contained(|| results.reply(self.version()))?))
+    }
+
+    async fn answers(&mut self) -> Result<Answers, Stop> {
+        let (mut attempts, mut is_resolved) = (0, false);
         loop {
-            attempts += 1;
-            let outcome = self.attempt().await;
-            // Another client may have aligned the partitions since the first attempt.
-            if !matches!(outcome, Err(Stop::Differs(_)))
-                || attempts == ATTEMPTS_MAX
-                || !(self.align().await? || attempts == 1)
-            {
-                return outcome.map(Bytes::from);
+            match self.attempt().await {
+                Err(Stop::Alias(index)) if !is_resolved => {
+                    self.aim(&index);
+                    is_resolved = true;
+                }
+                // Another client may have aligned the partitions since the first attempt.
+                Err(Stop::Differs(_))
+                    if attempts + 1 < ATTEMPTS_MAX && (self.align().await? || attempts == 0) =>
+                {
+                    attempts += 1
+                }
+                outcome => return outcome,
             }
         }
     }
 
-    async fn attempt(&mut self) -> Result<Vec<u8>, Stop> {
+    async fn attempt(&mut self) -> Result<Answers, Stop> {
         (self.definition, self.corpora) = Default::default();
-        let version = Version::of_flags(self.command.flags);
-        if self.command.op == Op::FtInfo {
-            return Ok(merge::info(&self.ask_all(Question::Info).await?, version).ok_or_else(malformed)?);
+        if self.command().op == Op::FtInfo {
+            return self.ask_all(Question::Info).await;
         }
         let mut answers = self.ask_all(Question::Matches).await?;
         let decode = |(group, answer): &(GroupId, Bytes)| {
@@ -259,12 +358,7 @@ impl Scatter<'_> {
             self.corpora = parts.iter().map(|(group, part)| (*group, whole.encode_for(part))).collect();
             answers = self.ask_all(Question::Matches).await?;
         }
-        let merged = contain(|| {
-            Results::of(&self.command, &schema_of(&self.definition).ok_or_else(malformed)?, &answers)
-        });
-        let mut results = merged.unwrap_or_else(|| Err(error(INTERNAL_ERROR)))?;
-        self.fetch(results.incomplete()).await?;
-        Ok(contain(|| results.reply(version)).unwrap_or_else(|| Err(error(INTERNAL_ERROR)))?)
+        Ok(answers)
     }
 
     async fn ask_all(&mut self, question: Question) -> Result<Answers, Stop> {
@@ -278,6 +372,9 @@ impl Scatter<'_> {
                 Err(Stop::Reply(error)) if group != self.groups[0] => return Err(Stop::Differs(error)),
                 other => other?,
             };
+            if let Some(index) = alias_target(&definition) {
+                return Err(Stop::Alias(index.into()));
+            }
             answers.push((group, answer));
             if self.definition.is_empty() {
                 self.definition = definition;

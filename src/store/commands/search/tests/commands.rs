@@ -109,10 +109,10 @@ fn what_is_not_supported_is_an_error() {
         ("FT.INFO x", "Unknown index name"),
         ("FT.DROPINDEX x", "no such index"),
         ("FT.CREATE i SCHEMA t TEXT", "Index already exists"),
-        ("FT.CREATE x SCHEMA p GEO", "'GEO' is not supported"),
+        ("FT.CREATE x SCHEMA p GEOSHAPE", "'GEOSHAPE' is not supported"),
         ("FT.CREATE x FILTER 1 SCHEMA t TEXT", "'FILTER' is not supported"),
         ("FT.SEARCH i dog HIGHLIGHT", "'HIGHLIGHT' is not supported"),
-        ("FT.SEARCH i dog SCORER TFIDF", "'TFIDF' is not supported"),
+        ("FT.SEARCH i dog SCORER HAMMING", "'HAMMING' is not supported"),
         ("FT.SEARCH i dog DIALECT 3", "'3' is not supported"),
         (r#"FT.SEARCH i "-dog run""#, "add DIALECT 2"),
         ("FT.SEARCH i (dog)=>{$slop:1}", "'SLOP' is not supported"),
@@ -120,7 +120,7 @@ fn what_is_not_supported_is_an_error() {
         ("FT.SEARCH i @n:{1}", "needs a TAG field"),
         ("FT.SEARCH i @g:{a", "Syntax error at offset 4"),
         (r#"FT.SEARCH i "*=>[KNN 1 @v $q]" PARAMS 2 q abc"#, "has 3 bytes"),
-        ("FT.AGGREGATE i * WITHCURSOR", "'WITHCURSOR' is not supported"),
+        ("FT.AGGREGATE i * WITHCURSOR", "send the command by itself"),
         (&format!("FT.SEARCH i {}", "(".repeat(100_000)), "levels of nesting"),
     ] {
         let reply = ask(&mut store, command);

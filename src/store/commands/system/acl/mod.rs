@@ -112,6 +112,9 @@ fn edit(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
     if verb == LOGINS && level::METERING <= state.level {
         (logins, verb) = (Logins::decode(next(&mut args)?), next(&mut args)?);
     }
+    if verb == SET_USER && state.level < level::METERING {
+        args.clone().try_for_each(|rule| check_level(rule, state.level))?;
+    }
     match verb {
         SET_USER => set_user(state, version, logins, args).map(|()| reply.ok()),
         SET_GROUP => set_group(state, version, args).map(|()| reply.ok()),
@@ -239,4 +242,26 @@ fn remove(state: &mut State, version: u64, name: &[u8]) -> bool {
         state.remove_object_field(&key(), name);
     }
     exists
+}
+
+/// Older replicas refuse a rule for a command that they have never heard of.
+fn check_level(rule: &[u8], level: u64) -> Outcome {
+    let words = rule
+        .split(|byte| b" ()|".contains(byte))
+        .filter_map(|word| word.strip_prefix(b"+").or(word.strip_prefix(b"-")));
+    for command in words
+        .filter(|name| quorate_resp::support::refusal(name, level).is_none())
+        .filter_map(quorate_resp::table::find)
+    {
+        if let quorate_resp::command::Kind::Data(op) = command.kind
+            && level < op.level()
+        {
+            return Err(CommandError::text(quorate_resp::command::level_error(
+                command.name,
+                op.level(),
+                level,
+            )));
+        }
+    }
+    Ok(())
 }

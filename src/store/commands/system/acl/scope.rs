@@ -135,8 +135,9 @@ pub(crate) fn metered(
 
 /// Whether `SCAN`, `KEYS` and `RANDOMKEY` may return the record to the running command.
 #[inline]
-pub(crate) fn is_listed(state: &State, record: &Record) -> bool {
+pub(crate) fn is_listed(state: &State, database: u8, record: &Record) -> bool {
     record.is_listed(state.now)
+        && quorate_resp::database::split(record.key()).1 == database
         && state.access.scope.as_ref().is_none_or(|scope| scope.user.may_read(record.key(), &scope.budget))
 }
 

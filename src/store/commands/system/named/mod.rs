@@ -55,7 +55,12 @@ fn run(
         return Err(crdt::refuse_named(command));
     }
     super::acl::author::admit(state, command)?;
-    let name = command.args().next().and_then(Name::decode).ok_or(CommandError::Syntax)?;
+    let name = command
+        .args()
+        .next()
+        .and_then(Name::decode)
+        .filter(|it| it.op.level() <= state.level)
+        .ok_or(CommandError::Syntax)?;
     let inner = command.without_first_argument().as_op(name.op, FLAG_RESP3);
     // A reply can hold more than the command names, so a restricted user must not get one that was made for somebody else.
     let user = state.access.scope.as_ref().map_or(0, |scope| scope.fingerprint);
@@ -124,7 +129,12 @@ fn with_resp3_steps(command: &Command<'_>) -> Option<Vec<u8>> {
     let (ticket, mut steps) = (args.next()?, Frames::new(args.next()?));
     let (mut rewritten, mut frame) = (Vec::new(), Vec::new());
     for step in steps.by_ref() {
-        write_frame(&mut rewritten, step.opcode, FLAG_RESP3, step.args());
+        write_frame(
+            &mut rewritten,
+            step.opcode,
+            FLAG_RESP3 | step.flags & quorate_resp::batch::FLAGS_DATABASE,
+            step.args(),
+        );
     }
     write_frame(&mut frame, Op::Exec as u8, FLAG_RESP3, [ticket, &rewritten].into_iter());
     steps.is_clean().then_some(frame)

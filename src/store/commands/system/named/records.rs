@@ -159,11 +159,13 @@ pub(super) fn look_up<'s>(state: &'s State, name: &Name<'_>) -> Result<Lookup<'s
 
 /// Records the result of a command that `look_up` found to be new, and keeps the records within their limits.
 pub(super) fn put(state: &mut State, name: &Name<'_>, result: Recorded<'_>) {
-    let bytes_max =
-        match [state.memory_max, name.quota].into_iter().find(|quota| !matches!(*quota, 0 | UNLIMITED)) {
-            Some(quota) => BYTES_MAX.min(quota / QUOTA_DIVISOR),
-            None => BYTES_MAX,
-        };
+    let bytes_max = match [state.cache.bytes, state.memory_max, name.quota]
+        .into_iter()
+        .find(|quota| !matches!(*quota, 0 | UNLIMITED))
+    {
+        Some(quota) => BYTES_MAX.min(quota / QUOTA_DIVISOR),
+        None => BYTES_MAX,
+    };
     let client_bytes_max = CLIENT_BYTES_MAX.min(bytes_max / 2);
     let mut buffer = [0; _];
     let key = key_of(name.client, &mut buffer);

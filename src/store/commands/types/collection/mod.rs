@@ -30,6 +30,6 @@ pub(crate) fn begin_pop<'a, 'k: 'a>(
     };
     let editor = Editor::open(state, key, kind)?;
     reply.array(reply_len);
-    reply.bulk(key);
+    reply.bulk(quorate_resp::database::name(key));
     Ok(Some(editor))
 }

@@ -20,6 +20,7 @@ use quorate_core::wire::crdt::VersionVector;
 use quorate_resp::batch::{Args, Command};
 use quorate_resp::blob::{CHUNK_BYTES, is_reference};
 use quorate_resp::command::{Flags, Group};
+use quorate_resp::database;
 use quorate_resp::{Op, named};
 
 /// The most bytes of a key and its field or member. A repair's cursor holds such a name, beside a value of the largest size.
@@ -65,7 +66,7 @@ pub(crate) fn run(
         replica.clock = replica.clock.saturating_add(1).max(state.now.0 << 16);
         command.keys().for_each(|key| replica.expire_if_due(state, key));
         let outcome = match command.op {
-            Op::Flushall | Op::Flushdb => replica.flush_all(state, command.args(), reply),
+            Op::Flushall | Op::Flushdb => replica.flush_keys(state, command, reply),
             Op::ConflictResolve => replica.resolve(state, command.args(), reply),
             op => execute(state, command, reply).and_then(|()| replica.record(state, op, command.args())),
         };
@@ -332,8 +333,11 @@ impl Replica {
         }
     }
 
-    /// FLUSHALL [ASYNC | SYNC]: deletes the keys that this replica has, one by one.
-    fn flush_all(&mut self, state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    /// FLUSHALL or FLUSHDB [ASYNC | SYNC]: deletes the keys that this replica has, one by one.
+    fn flush_keys(&mut self, state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outcome {
+        let (mut args, selected) = (command.args(), database::of_flags(command.flags, state.level));
+        let is_flushed =
+            |name: &Name<'_>| command.op == Op::Flushall || database::split(name.key).1 == selected;
         if args.next().is_some_and(|mode| !is(mode, "ASYNC") && !is(mode, "SYNC")) || args.next().is_some() {
             return Err(CommandError::Syntax);
         }
@@ -341,12 +345,14 @@ impl Replica {
         // A deletion replaces an item, so the ranks stay.
         for rank in 0..items::reader(state).len() {
             let encoded = items::reader(state).tree(ITEMS).at(rank).map(|entry| entry.key.name.to_vec());
-            if let Some(name) = encoded.as_deref().and_then(Name::decode) {
+            if let Some(name) = encoded.as_deref().and_then(Name::decode).filter(is_flushed) {
                 state.table.remove(state.table.place(name.key), name.key);
                 self.delete(state, name, self.clock);
+                if self.hidden.contains(name.key) {
+                    self.hidden.update(state, name.key);
+                }
             }
         }
-        self.hidden = Default::default();
         reply.ok();
         Ok(())
     }

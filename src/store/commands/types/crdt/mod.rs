@@ -27,6 +27,7 @@ use crate::commands::channels::Class;
 use crate::commands::state::State;
 use crate::table::collection::pages;
 use crate::table::hidden::is_hidden;
+pub(crate) use commands::Execute;
 use merkle::MerkleTree;
 use quorate_core::base::{NodeId, Stamp, level};
 use quorate_core::limits::BULK_BYTES_MAX;

@@ -2,13 +2,14 @@
 //!
 //! - `value`, `members`: a parsed document.
 //! - `path`, `parser`, `level3`: paths. `select`, `filter`: their evaluation.
-//! - `read`, `write`: the commands. `cost`: their work.
+//! - `read`, `write`, `edit`: the commands. `cost`: their work.
 //! - `scan`, `splice`: writes at a path of names and indexes, which edit the stored text.
 //!
 //! A document is a record of `Kind::Json` with one field, which holds its compact text in square brackets, in chunks if it is large.
 //! With the brackets it is the reply to `JSON.GET key $`, so reading a whole document parses nothing.
 
 mod cost;
+mod edit;
 mod filter;
 mod level3;
 mod members;
@@ -27,7 +28,7 @@ mod write;
 
 pub(crate) use path::Path;
 pub(crate) use value::Json;
-pub(crate) use write::sums_text;
+pub(crate) use write::{normalize, put_text, sums_text};
 
 use super::blob::Value;
 use crate::commands::reply::Reply;
@@ -74,6 +75,12 @@ pub(crate) fn document_bytes(table: &Table, record: &Record) -> usize {
         View::Object(Kind::Json, fields) => stored_in(table, fields).len(),
         _ => 0,
     }
+}
+
+/// The compact text of a document.
+pub(crate) fn text(table: &Table, fields: &Fields) -> Vec<u8> {
+    let bracketed = joined(table, stored_in(table, fields));
+    bracketed.get(1..bracketed.len().saturating_sub(1)).unwrap_or_default().into()
 }
 
 fn stored_in<'a>(table: &Table, fields: &'a Fields) -> Value<'a> {

@@ -1,4 +1,4 @@
-//! `JSON.GET`, `JSON.MGET`, `JSON.TYPE`, `JSON.ARRLEN` and `JSON.OBJKEYS`.
+//! The commands that only read documents.
 
 use super::select::Selection;
 use super::value::{Style, Text};
@@ -8,6 +8,7 @@ use crate::commands::state::State;
 use crate::commands::types::blob::Value;
 use crate::commands::types::strings::next;
 use crate::error::{CommandError, Outcome};
+use crate::numbers::integer;
 use indexmap::IndexMap;
 use quorate_core::limits::REPLY_BYTES_MAX;
 use quorate_resp::Op;
@@ -27,6 +28,7 @@ pub(super) fn run(
     match op {
         Op::JsonGet => return get(state, args, reply, cost),
         Op::JsonMget => return mget(state, args, reply, cost),
+        Op::JsonArrindex => return arrindex(state, args, reply, cost),
         _ => {}
     }
     let key = next(&mut args)?;
@@ -48,11 +50,13 @@ pub(super) fn run(
         });
     }
     match (op, selection.values().next()) {
-        (Op::JsonArrlen, None) => return Err(no_path(&path, "")),
+        (Op::JsonArrlen | Op::JsonStrlen, None) => return Err(no_path(&path, "")),
         (_, None) => reply.null(),
         (Op::JsonType, Some(value))
         | (Op::JsonArrlen, Some(value @ Json::Array(_)))
-        | (Op::JsonObjkeys, Some(value @ Json::Object(_))) => describe(op, value, reply),
+        | (Op::JsonStrlen, Some(value @ Json::String(_)))
+        | (Op::JsonObjkeys | Op::JsonObjlen, Some(value @ Json::Object(_))) => describe(op, value, reply),
+        (Op::JsonStrlen, _) => return Err(no_path(&path, " or not a string")),
         (Op::JsonArrlen, _) => return Err(no_path(&path, " or not an array")),
         _ => return Err(no_path(&path, " or not an object")),
     }
@@ -63,6 +67,8 @@ fn describe(op: Op, value: &Json, reply: &mut Reply<'_>) {
     match (op, value) {
         (Op::JsonType, _) => reply.bulk(value.type_name().as_bytes()),
         (Op::JsonArrlen, Json::Array(elements)) => reply.count(elements.len()),
+        (Op::JsonStrlen, Json::String(text)) => reply.count(text.len()),
+        (Op::JsonObjlen, Json::Object(members)) => reply.count(members.len()),
         (Op::JsonObjkeys, Json::Object(members)) => {
             reply.array(members.len());
             members.iter().for_each(|(name, _)| reply.bulk(name.as_bytes()));
@@ -201,4 +207,41 @@ fn send(text: &Text<'_>, reply: &mut Reply<'_>, cost: &mut Cost) -> Outcome {
         cost.add(text.bytes.len());
     }
     reply.whole(true)
+}
+
+/// JSON.ARRINDEX key path value [start [stop]]. `stop` is excluded, and 0 stands for the end.
+fn arrindex(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut Cost) -> Outcome {
+    let (key, path, text) = (next(&mut args)?, cost.parse_path(next(&mut args)?)?, next(&mut args)?);
+    cost.add_argument(text);
+    let (wanted, start, stop) =
+        (Json::parse(text)?, args.next().map_or(Ok(0), integer)?, args.next().map_or(Ok(0), integer)?);
+    if args.next().is_some() {
+        return Err(CommandError::Arity("json.arrindex".into()));
+    }
+    let document = load(state, key, cost)?.ok_or_else(|| no_path(&path, ""))?;
+    let selection = Selection::of(&path.segments, path.dialect, &document, &mut cost.visits)?;
+    if !path.is_legacy() {
+        reply.array(selection.values().len());
+    } else if selection.values().next().and_then(Json::as_array).is_none() {
+        return Err(no_path(&path, " or not an array"));
+    }
+    for value in selection.values().take(if path.is_legacy() { 1 } else { usize::MAX }) {
+        let Some(elements) = value.as_array() else {
+            reply.null();
+            continue;
+        };
+        super::select::count(
+            &mut cost.visits,
+            elements.len() * (1 + text.len() / super::select::VISIT_BYTES),
+        )?;
+        let at =
+            |index| super::edit::from_start(index, elements.len()).clamp(0, elements.len() as i64) as usize;
+        let mut range = at(start).min(elements.len().saturating_sub(1))..if stop == 0 {
+            elements.len()
+        } else {
+            at(stop)
+        };
+        reply.integer(range.find(|at| elements[*at] == wanted).map_or(-1, |at| at as i64));
+    }
+    Ok(())
 }

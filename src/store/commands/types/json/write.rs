@@ -36,7 +36,18 @@ pub(super) fn run(
         return mset(state, args, reply, cost);
     }
     let key = next(&mut args)?;
-    if op == Op::JsonDel {
+    if matches!(
+        op,
+        Op::JsonClear
+            | Op::JsonToggle
+            | Op::JsonArrpop
+            | Op::JsonArrinsert
+            | Op::JsonArrtrim
+            | Op::JsonStrappend
+    ) {
+        return super::edit::run(state, (op, key), args, reply, cost);
+    }
+    if matches!(op, Op::JsonDel | Op::JsonForget) {
         let deleted = del(state, key, &last_path(args, op, cost)?, cost)?;
         reply.count(deleted);
         return Ok(());
@@ -60,7 +71,7 @@ pub(super) enum Mode {
 
 /// The length of an argument's text, and the work of copying its value.
 #[derive(Clone, Copy)]
-struct Size {
+pub(super) struct Size {
     bytes: usize,
     work: usize,
 }
@@ -71,6 +82,23 @@ fn argument(state: &State, arg: &[u8], cost: &mut Cost) -> Result<(Json, Size), 
     let text = joined(&state.table, value);
     let size = Size { bytes: value.len(), work: cost.add_argument(&text) };
     Ok((Json::parse(&text)?, size))
+}
+
+pub(super) fn arguments(
+    state: &State,
+    args: Args<'_>,
+    cost: &mut Cost,
+) -> Result<(Vec<Json>, Size), CommandError> {
+    let mut size =
+        Size { bytes: args.clone().map(|arg| Value::of(arg, state.level).len() + 1).sum(), work: 0 };
+    check_size(size.bytes)?;
+    let mut values = Vec::new();
+    for arg in args {
+        let (value, Size { work, .. }) = argument(state, arg, cost)?;
+        values.push(value);
+        size.work += work;
+    }
+    Ok((values, size))
 }
 
 pub(super) fn check_size(bytes: usize) -> Outcome {
@@ -307,7 +335,7 @@ fn put_resolved(
 }
 
 /// Sorts the locations, and drops those that lie within another.
-fn outermost(mut locations: Vec<&[u32]>) -> Vec<&[u32]> {
+pub(super) fn outermost(mut locations: Vec<&[u32]>) -> Vec<&[u32]> {
     locations.arrange();
     locations.dedup_by(|later, earlier| later.starts_with(earlier));
     locations
@@ -394,7 +422,7 @@ fn add(root: &mut Json, path: &Path, value: Json, cost: &mut Cost) -> Result<boo
     }
 }
 
-fn locate(
+pub(super) fn locate(
     segments: &[Segment],
     dialect: Dialect,
     root: &Json,
@@ -404,7 +432,7 @@ fn locate(
 }
 
 /// Checks the limits before a value of this depth and size is copied to each location.
-fn check_copies(locations: &[&[u32]], depth: usize, size: Size, cost: &mut Cost) -> Outcome {
+pub(super) fn check_copies(locations: &[&[u32]], depth: usize, size: Size, cost: &mut Cost) -> Outcome {
     if locations.iter().any(|location| DEPTH_MAX < location.len() + depth) {
         return Err(too_deep());
     }
@@ -546,15 +574,7 @@ fn arrappend(
     reply: &mut Reply<'_>,
     cost: &mut Cost,
 ) -> Outcome {
-    let mut size =
-        Size { bytes: args.clone().map(|arg| Value::of(arg, state.level).len() + 1).sum(), work: 0 };
-    check_size(size.bytes)?;
-    let mut values = Vec::new();
-    for arg in args {
-        let (value, Size { work, .. }) = argument(state, arg, cost)?;
-        values.push(value);
-        size.work += work;
-    }
+    let (values, size) = arguments(state, args, cost)?;
     if let Some(length) = (Site { state, key, path, cost }).append(&values)? {
         return reply_lengths(path, vec![Some(length)], reply);
     }
@@ -603,7 +623,7 @@ fn bracketed(document: &Json) -> Vec<u8> {
     text.bytes
 }
 
-fn store(state: &mut State, key: &[u8], document: Json, event: &'static str) -> Outcome {
+pub(super) fn store(state: &mut State, key: &[u8], document: Json, event: &'static str) -> Outcome {
     let text = bracketed(&document);
     drop(document);
     store_all(state, vec![(key, text)], |state, key| state.notify(Class::Module, event, key))
@@ -635,11 +655,23 @@ fn store_all(state: &mut State, texts: Vec<(&[u8], Vec<u8>)>, notify: impl Fn(&m
     }
     search::admit_json(state, &texts, added.saturating_sub(freed) as u64)?;
     for (key, text) in texts {
-        let mut builder = Builder::default();
-        builder.push(state, &text);
-        let value = builder.finish(state);
-        state.put_object_field(key, Kind::Json, FIELD, &value);
+        put_text(state, key, &text);
         notify(state, key);
     }
     Ok(())
+}
+
+/// Stores a text that is `bracketed`.
+pub(crate) fn put_text(state: &mut State, key: &[u8], text: &[u8]) {
+    let mut builder = Builder::default();
+    builder.push(state, text);
+    let value = builder.finish(state);
+    state.put_object_field(key, Kind::Json, FIELD, &value);
+}
+
+/// Turns any JSON text into one for `put_text`.
+pub(crate) fn normalize(text: &mut Vec<u8>) -> Outcome {
+    check_size(text.len())?;
+    *text = bracketed(&Json::parse(text)?);
+    check_size(text.len() - 2)
 }

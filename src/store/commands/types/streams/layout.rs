@@ -124,6 +124,15 @@ pub(super) fn id_of(entry: Entry<'_>) -> Id {
     Id::new(entry.key.order, take_u64(&mut { entry.key.name }))
 }
 
+fn unpack(mut packed: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
+    std::iter::from_fn(move || {
+        let (len, rest) = packed.split_first_chunk()?;
+        let (item, rest) = rest.split_at_checked(u32::from_be_bytes(*len) as usize)?;
+        packed = rest;
+        Some(item)
+    })
+}
+
 fn owned_name(consumer: u64, id: Id) -> [u8; 24] {
     let mut name = [0; 24];
     name[..8].copy_from_slice(&consumer.to_be_bytes());
@@ -156,7 +165,11 @@ pub(super) struct Stream<'s> {
 impl<'s> Stream<'s> {
     pub fn read(state: &'s State, key: &[u8]) -> Result<Option<Stream<'s>>, CommandError> {
         let reader = crate::commands::types::collection::read(state, key, Type::Stream)?;
-        Ok(reader.map(|reader| Stream { reader, meta: Meta::decode(reader.meta()) }))
+        Ok(reader.map(Stream::of))
+    }
+
+    pub fn of(reader: Reader<'s>) -> Stream<'s> {
+        Stream { reader, meta: Meta::decode(reader.meta()) }
     }
 
     pub fn entries(self) -> Tree<'s> {
@@ -202,6 +215,11 @@ impl<'s> Stream<'s> {
         tree.range(ranks).map(|item| item.value)
     }
 
+    /// The fields and values of any entry, as they are stored.
+    pub fn words(self, entry: Entry<'s>) -> impl Iterator<Item = &'s [u8]> {
+        unpack(entry.value.get(1..).unwrap_or_default()).chain(self.items(entry))
+    }
+
     /// Writes an entry's id, and its fields and values.
     pub fn write_entry(self, entry: Entry<'s>, reply: &mut Reply<'_>) {
         reply.array(2);
@@ -209,17 +227,12 @@ impl<'s> Stream<'s> {
         if !reply.is_wanted() || reply.is_too_long() {
             return;
         }
-        let Some((&PACKED, mut packed)) = entry.value.split_first() else {
+        let Some((&PACKED, packed)) = entry.value.split_first() else {
             let items = self.items(entry);
             reply.array(items.len());
             return reply.each(items, Reply::value);
         };
-        let items = std::iter::from_fn(move || {
-            let (len, rest) = packed.split_first_chunk()?;
-            let (item, rest) = rest.split_at_checked(u32::from_be_bytes(*len) as usize)?;
-            packed = rest;
-            Some(item)
-        });
+        let items = unpack(packed);
         reply.array(items.clone().count());
         reply.each(items, Reply::bulk);
     }
@@ -355,6 +368,11 @@ impl<'s> Writer<'s> {
     /// Adds an entry whose id is above all earlier ones.
     pub fn append(&mut self, id: Id, items: Args<'_>) {
         self.change_meta(|meta| (meta.last, meta.added) = (id, meta.added.saturating_add(1)));
+        self.put_entry(id, items);
+    }
+
+    /// The stream must have no entry with this id.
+    pub fn put_entry<'a>(&mut self, id: Id, items: impl Iterator<Item = &'a [u8]> + Clone) {
         let sequence = id.sequence().to_be_bytes();
         let bytes = 1 + items.clone().map(|item| 4 + item.len()).sum::<usize>();
         if bytes <= PACKED_BYTES_MAX && !items.clone().any(is_reference) {

@@ -4,6 +4,7 @@
 //! - `entries` adds, lists and deletes entries. `read` has `XREAD` and `XREADGROUP`, which never wait here (`front::blocking` does).
 //! - `groups` manages groups and consumers, `pending` their unacknowledged entries, and `info` describes all of these.
 
+pub(crate) mod dump;
 mod entries;
 mod groups;
 mod id;
@@ -49,12 +50,12 @@ fn quoted(arg: &[u8]) -> std::borrow::Cow<'_, str> {
 
 /// `context` ends the text.
 fn no_key_or_group(key: &[u8], group: &[u8], context: &str) -> CommandError {
-    let (key, group) = (quoted(key), quoted(group));
+    let (key, group) = (quoted(quorate_resp::database::name(key)), quoted(group));
     CommandError::text(format!("NOGROUP No such key '{key}' or consumer group '{group}'{context}"))
 }
 
 fn no_group(key: &[u8], group: &[u8]) -> CommandError {
-    let (key, group) = (quoted(key), quoted(group));
+    let (key, group) = (quoted(quorate_resp::database::name(key)), quoted(group));
     CommandError::text(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
 }
 

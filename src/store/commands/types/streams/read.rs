@@ -91,7 +91,7 @@ fn write_key(key: &[u8], reply: &mut Reply<'_>) {
     if !reply.is_resp3() {
         reply.array(2);
     }
-    reply.bulk(key);
+    reply.bulk(quorate_resp::database::name(key));
 }
 
 /// XREAD [COUNT count] [BLOCK ms] STREAMS key... id...

@@ -10,13 +10,14 @@ use quorate_core::catalog::clients::client_id;
 use quorate_core::catalog::moves::Move;
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::crypto::sign::OPERATOR;
+use quorate_core::machine::quota::Eviction;
 
 impl Builder<'_> {
-    pub fn set_quota(&mut self, name: &str, bytes: u64) -> Result<(), Failure> {
+    pub fn set_quota(&mut self, name: &str, bytes: u64, eviction: Option<Eviction>) -> Result<(), Failure> {
         let catalog = &self.observed.catalog;
         let class = active_class(catalog, name)?;
         self.check_quorum(name)?;
-        self.set(Setting::Quota(name.into(), bytes))?;
+        self.set(Setting::Quota(name.into(), bytes, eviction))?;
         let (capabilities, members) = (class.protocol.capabilities(), &catalog.placement(class).current);
         let replicas = if capabilities.is_eventual() {
             members.members.and(self.up()).len()

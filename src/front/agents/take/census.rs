@@ -1,0 +1,41 @@
+//! What [`Take`] does for `CLIENT LIST` and `CLIENT KILL`.
+
+use super::Take;
+use crate::replies::plan::Plan;
+use crate::session::local::connections::describe;
+use quorate_core::base::lock;
+use quorate_runtime::io::Driver;
+
+impl Take {
+    /// Returns 1 if there was a request.
+    #[inline]
+    pub(super) fn answer_census(&mut self, driver: &mut dyn Driver) -> usize {
+        let request = self.desk.fronts.census().requested.get();
+        usize::from(request != self.census && self.close_and_describe(request, driver))
+    }
+
+    /// Returns false if it has to wait for space among the plans.
+    #[cold]
+    fn close_and_describe(&mut self, request: u64, driver: &mut dyn Driver) -> bool {
+        let fronts = self.desk.fronts.clone();
+        let mut shard = lock(&fronts.census().shards[usize::from(self.desk.shard)]);
+        for index in 0..self.seats.len() {
+            let identity = self.desk.directory[index].as_mut().filter(|it| shard.killed.contains(&it.id));
+            if let Some((identity, seat)) =
+                identity.zip(self.seats[index].as_mut().filter(|seat| !seat.finished))
+            {
+                if self.ports.plans.room() == 0 {
+                    return false;
+                }
+                (identity.is_killed, seat.ended) = (true, true);
+                self.finish(index as u32, Plan::Abandon);
+                self.follow_up(index as u32, driver);
+            }
+        }
+        (shard.answered, shard.connections, shard.killed, self.census) =
+            (request, describe(&self.desk), Default::default(), request);
+        drop(shard);
+        fronts.wake();
+        true
+    }
+}

@@ -1,0 +1,53 @@
+//! `SELECT`, and how the commands of a connection get its database (`resp::database`).
+
+use super::acl::guard::named;
+use super::groups::FIRST;
+use super::local::{NOT_AN_INTEGER, client, integer};
+use super::{Desk, Session};
+use crate::arguments::Args;
+use quorate_core::base::level;
+use quorate_resp::command::Kind;
+use quorate_resp::parse::Parser;
+use quorate_resp::{database, table};
+
+/// Gives the keys of the parsed command their stored form, so that nothing after the parser needs to know of databases.
+#[inline(never)]
+pub(super) fn qualify_keys(parser: &mut Parser, bytes: &[u8], database: u8) {
+    let Some(outer) = parser.args(bytes, 0).next().and_then(table::find) else { return };
+    let (command, first) = named(outer, parser.args(bytes, 1));
+    if let Kind::Data(op) = command.kind {
+        let positions = database::key_positions(op, parser.args(bytes, first));
+        parser.replace(bytes, positions.map(|at| first + at), database);
+    }
+}
+
+impl Session {
+    /// The flags of its commands in a batch.
+    #[inline]
+    pub(super) fn flags(&self) -> u8 {
+        self.version.flags() | database::flags(self.database)
+    }
+
+    pub(super) fn select(&mut self, desk: &mut Desk, args: Args) {
+        match integer(args.at(1)).map(database::of_number) {
+            None => self.error(desk, NOT_AN_INTEGER),
+            Some(None) => self.error(desk, database::OUT_OF_RANGE),
+            // A node that is loading has not reached the current level yet. Each command checks again.
+            Some(Some(1..))
+                if !desk.loading
+                    && let Some(error) = desk.groups[FIRST].level_refusal("select", level::METERING) =>
+            {
+                self.error(desk, &error)
+            }
+            Some(Some(database)) => {
+                self.set_database(desk, database);
+                self.reply(desk, |out| out.ok());
+            }
+        }
+    }
+
+    pub(super) fn set_database(&mut self, desk: &mut Desk, database: u8) {
+        self.database = database;
+        client::identity(self, desk).into_iter().for_each(|identity| identity.database = database);
+    }
+}

@@ -1,0 +1,38 @@
+//! [`Census`]: the connections of all shards. A shard describes its own only when another asks, so commands pay nothing for it.
+
+use quorate_core::base::{Number, SortedSet, lock};
+use std::sync::{Arc, Mutex};
+
+#[derive(Debug)]
+pub(crate) struct Connection {
+    pub id: u64,
+    pub is_subscriber: bool,
+    /// As in `CLIENT LIST`.
+    pub line: String,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Shard {
+    /// The last request that it has answered.
+    pub answered: u64,
+    pub connections: Arc<[Connection]>,
+    /// The ids of those that it is to close.
+    pub killed: SortedSet<u64>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Census {
+    /// The number of the last request.
+    pub requested: Number,
+    pub shards: Box<[Mutex<Shard>]>,
+}
+
+impl Census {
+    pub fn new(shards: u8) -> Census {
+        Census { requested: Number::default(), shards: (0..shards).map(|_| Mutex::default()).collect() }
+    }
+
+    pub fn has_answers(&self, request: u64, asking: u8) -> bool {
+        (0..).zip(&self.shards).all(|(at, shard)| at == asking || request <= lock(shard).answered)
+    }
+}

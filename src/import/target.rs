@@ -1,0 +1,225 @@
+//! [`Target`]: sends commands to the cluster in batches, and repeats them through failovers. Each must be idempotent.
+
+use super::link::{Link, Reply, Server, TIMEOUT, encode};
+use super::report::{Report, show};
+use quorate_node::control::members::Failure;
+use quorate_resp::rdb::Key;
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+const BATCH_COMMANDS: usize = 16 << 10;
+const BATCH_BYTES: usize = 4 << 20;
+const REFUSALS_MAX: usize = 10_000;
+const PAUSE: Duration = Duration::from_millis(100);
+/// How far the clocks of the source, the cluster and this host may differ, in milliseconds.
+pub const CLOCK_SKEW: u64 = 1000;
+
+pub fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64)
+}
+
+fn is_transient(error: &str) -> bool {
+    ["CLUSTERDOWN", "OVERLOADED", "LOADING", "TRYAGAIN", "INDETERMINATE", "QUOTA"]
+        .iter()
+        .any(|code| error.starts_with(code))
+}
+
+struct Step {
+    key: Rc<Key>,
+    bytes: Range<usize>,
+    accepts: Box<dyn Fn(&Reply) -> bool>,
+}
+
+#[derive(Default)]
+pub struct Target {
+    /// The first is in use.
+    servers: Vec<Server>,
+    link: Option<Link>,
+    bytes: Vec<u8>,
+    steps: Vec<Step>,
+    /// The size of the replies that the steps expect.
+    pub reply_bytes: usize,
+    /// Once there is one, nothing more is sent.
+    failure: Option<Failure>,
+    /// The errors of writes, which explain what the comparison finds.
+    refusals: BTreeMap<String, String>,
+    last_reported: Option<Rc<Key>>,
+    is_comparing: bool,
+    warn: Option<fn(&str)>,
+    pub report: Report,
+}
+
+impl Target {
+    pub fn connect(servers: Vec<Server>, warn: fn(&str)) -> Result<Target, Failure> {
+        let mut target = Target { servers, warn: Some(warn), ..Target::default() };
+        for left in (0..target.servers.len()).rev() {
+            match target.link(0).map(drop) {
+                Err(error) if error.kind() != ErrorKind::Other && 0 < left => target.servers.rotate_left(1),
+                Err(error) if !is_transient(&error.to_string()) => {
+                    return Err(target.servers[0].failure(&error));
+                }
+                _ => break,
+            }
+        }
+        Ok(target)
+    }
+
+    fn link(&mut self, database: u64) -> io::Result<&mut Link> {
+        let link = match self.link.take() {
+            Some(link) => link,
+            None => {
+                let mut link = self.servers[0].connect()?;
+                match link.ask(&[b"CLIENT", b"ORDER", b"RELAXED"])? {
+                    Reply::Error(text) if text.starts_with("NOAUTH") => return Err(io::Error::other(text)),
+                    // Strict order is only slower.
+                    _ => link,
+                }
+            }
+        };
+        let link = self.link.insert(link);
+        link.select(database).map(|()| link)
+    }
+
+    /// Changes to the next node, unless the error is final.
+    fn recover(&mut self, error: &io::Error, progress_at: Instant) -> Result<(), Failure> {
+        if error.kind() == ErrorKind::Other && !is_transient(&error.to_string())
+            || 2 * TIMEOUT < progress_at.elapsed()
+        {
+            return Err(self.servers[0].failure(error));
+        }
+        // An eventual class has the latest writes only on the node that took them, so a busy node is kept.
+        if error.kind() != ErrorKind::Other || 30 * PAUSE < progress_at.elapsed() {
+            self.link = None;
+            self.servers.rotate_left(1);
+        }
+        std::thread::sleep(PAUSE);
+        Ok(())
+    }
+
+    /// Runs one command after all earlier ones.
+    pub fn ask(&mut self, database: u64, words: &[&[u8]]) -> Result<Reply, Failure> {
+        self.flush()?;
+        let start = Instant::now();
+        loop {
+            match self.link(database).and_then(|link| link.ask(words)) {
+                Ok(Reply::Error(text)) if is_transient(&text) => {
+                    self.recover(&io::Error::other(text), start)?
+                }
+                Err(error) => self.recover(&error, start)?,
+                Ok(reply) => return Ok(reply),
+            }
+        }
+    }
+
+    pub fn write(&mut self, key: &Rc<Key>, command: &str, args: &[&[u8]]) {
+        self.expect(key, command, args, |_| true);
+    }
+
+    /// Queues `command key args...`. The key is reported unless `accepts` holds for the reply.
+    pub fn expect(
+        &mut self,
+        key: &Rc<Key>,
+        command: &str,
+        args: &[&[u8]],
+        accepts: impl Fn(&Reply) -> bool + 'static,
+    ) {
+        if self.failure.is_some() {
+            return;
+        }
+        let (start, words) = (self.bytes.len(), command.split(' ').map(str::as_bytes).chain([&key.name[..]]));
+        encode(&mut self.bytes, &Vec::from_iter(words.chain(args.iter().copied())));
+        self.steps.push(Step {
+            key: key.clone(),
+            bytes: start..self.bytes.len(),
+            accepts: Box::new(accepts),
+        });
+        if BATCH_COMMANDS <= self.steps.len() || BATCH_BYTES <= self.bytes.len() + self.reply_bytes {
+            self.failure = self.flush().err();
+        }
+    }
+
+    pub fn check(&mut self) -> Result<(), Failure> {
+        self.failure.take().map_or(Ok(()), Err)
+    }
+
+    pub fn flush(&mut self) -> Result<(), Failure> {
+        self.check()?;
+        let mut steps = std::mem::take(&mut self.steps);
+        steps.sort_by_key(|step| step.key.database);
+        for steps in steps.chunk_by(|a, b| a.key.database == b.key.database) {
+            let mut keys = Vec::from_iter(steps.chunk_by(|a, b| Rc::ptr_eq(&a.key, &b.key)));
+            let (mut left, mut progress_at) = (keys.len(), Instant::now());
+            while let Err(error) = self.attempt(&mut keys) {
+                if keys.len() < left {
+                    (left, progress_at) = (keys.len(), Instant::now());
+                }
+                self.recover(&error, progress_at)?;
+            }
+        }
+        self.bytes.clear();
+        self.reply_bytes = 0;
+        Ok(())
+    }
+
+    /// Sends the steps of some keys, and keeps the keys that have to be repeated.
+    fn attempt(&mut self, keys: &mut Vec<&[Step]>) -> io::Result<()> {
+        let commands =
+            Vec::from_iter(keys.iter().copied().flatten().map(|step| &self.bytes[step.bytes.clone()]));
+        let (count, bytes) = (commands.len(), commands.concat());
+        let link = self.link(keys[0][0].key.database)?;
+        link.send(&bytes)?;
+        // After a protocol error the node closes the connection, and would do so again.
+        let read = |_| match link.reply()? {
+            Reply::Error(text) if ["OOM", "ERR Protocol"].iter().any(|code| text.starts_with(code)) => {
+                Err(io::Error::other(text))
+            }
+            reply => Ok(reply),
+        };
+        let replies = (0..count).map(read).collect::<io::Result<Vec<_>>>()?;
+        let (mut replies, mut transient) = (replies.iter(), None);
+        keys.retain(|steps| {
+            let (mut repeats, mut problem) = (false, None);
+            for (step, reply) in steps.iter().zip(&mut replies) {
+                match reply {
+                    Reply::Error(text) if is_transient(text) => (repeats, transient) = (true, Some(text)),
+                    Reply::Error(text) => problem = problem.or(Some(&text[..])),
+                    _ if (step.accepts)(reply) => {}
+                    _ => problem = problem.or(Some("differs; if the source takes writes, use --follow")),
+                }
+            }
+            problem.filter(|_| !repeats).into_iter().for_each(|reason| self.reject(&steps[0].key, reason));
+            repeats
+        });
+        transient.map_or(Ok(()), |text| Err(io::Error::other(text.clone())))
+    }
+
+    /// Reports a key, unless it has expired meanwhile.
+    pub fn reject(&mut self, key: &Rc<Key>, reason: &str) {
+        let is_repeated = self.last_reported.replace(key.clone()).is_some_and(|last| Rc::ptr_eq(&last, key));
+        if is_repeated || key.deadline.is_some_and(|deadline| deadline <= now_ms() + CLOCK_SKEW) {
+            return;
+        }
+        let name = show(key);
+        if !self.is_comparing && self.refusals.len() < REFUSALS_MAX {
+            self.refusals.insert(name.clone(), reason.into());
+        }
+        let reason = self.refusals.get(&name).map_or(reason, String::as_str).to_owned();
+        self.problem(&reason, name);
+    }
+
+    pub fn problem(&mut self, reason: &str, name: String) {
+        if self.report.add(reason, name.clone())
+            && let Some(warn) = self.warn.filter(|_| !self.is_comparing)
+        {
+            warn(&format!("warning: {name}: {reason}"));
+        }
+    }
+
+    /// The comparison finds again every problem that still exists.
+    pub fn begin_comparison(&mut self) {
+        (self.is_comparing, self.report) = (true, Report::default());
+    }
+}

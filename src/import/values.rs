@@ -1,0 +1,245 @@
+//! The commands that copy a value, and those that compare it. The latter are plain reads, so they share no code with `RESTORE`.
+
+use super::link::Reply;
+use super::target::{Target, now_ms};
+use quorate_core::limits::LARGE_VALUE_BYTES_MAX;
+use quorate_node::control::members::Failure;
+use quorate_resp::database;
+use quorate_resp::rdb::{Collection, Consumer, Counters, Group, Key, Piece, Sink, write};
+use quorate_resp::read::number;
+use std::rc::Rc;
+
+#[derive(Clone, Copy)]
+pub enum Pass {
+    /// Only reads the source.
+    Validate,
+    Copy,
+    /// Expiry times may differ by so many milliseconds.
+    Compare(u64),
+}
+
+/// How far a value has been read.
+#[derive(Default)]
+struct Position {
+    is_begun: bool,
+    is_string: bool,
+    collection: Option<Collection>,
+    elements: usize,
+}
+
+impl Pass {
+    /// Handles the value that `read` passes on. It passes nothing for a key that does not exist.
+    pub fn visit(
+        self,
+        target: &mut Target,
+        key: Key,
+        read: &mut dyn FnMut(Sink<'_>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let (key, mut at, mut is_omitted) = (Rc::new(key), Position::default(), false);
+        if matches!(self, Pass::Validate) {
+            return read(&mut drop);
+        }
+        if database::COUNT as u64 <= key.database {
+            target.reject(&key, "not supported: a database above 15");
+            return read(&mut drop);
+        }
+        let is_expired = key.deadline.is_some_and(|deadline| deadline <= now_ms());
+        read(&mut |piece| match admit(piece) {
+            _ if is_expired => {}
+            Piece::Omitted(what) => {
+                is_omitted = true;
+                target.reject(&key, &format!("not supported: {what}"));
+            }
+            piece => {
+                let next = at.after(&piece);
+                if matches!(self, Pass::Copy) {
+                    copy(target, &key, &at, piece)
+                } else {
+                    compare(target, &key, &at, piece)
+                }
+                at = next;
+            }
+        })?;
+        match (self, key.deadline) {
+            (Pass::Copy, _) if !at.is_begun && !is_omitted => target.write(&key, "UNLINK", &[]),
+            (Pass::Copy, Some(deadline)) if at.is_begun && !at.is_string => {
+                target.write(&key, "PEXPIREAT", &[&digits(deadline)])
+            }
+            (Pass::Compare(tolerance), _) if at.is_begun => compare_whole(target, &key, &at, tolerance),
+            _ => {}
+        }
+        target.check()
+    }
+}
+
+impl Position {
+    fn after(&self, piece: &Piece) -> Position {
+        let (collection, added) = match piece {
+            Piece::Elements(collection, words) => (Some(*collection), words.len() / collection.width()),
+            Piece::Entries(entries) => (None, entries.len()),
+            _ => (None, 0),
+        };
+        Position {
+            is_begun: true,
+            is_string: matches!(piece, Piece::String(_)),
+            collection,
+            elements: self.elements + added,
+        }
+    }
+}
+
+fn sizes(piece: &Piece) -> impl Iterator<Item = usize> {
+    let (words, entries): (&[_], &[_]) = match piece {
+        Piece::String(bytes) | Piece::Json(bytes) => (std::slice::from_ref(bytes), &[]),
+        Piece::Elements(_, words) => (words, &[]),
+        Piece::Entries(entries) => (&[], entries),
+        _ => (&[], &[]),
+    };
+    words.iter().chain(entries.iter().flat_map(|entry| &entry.1)).map(Vec::len)
+}
+
+/// A node would close the connection on a larger value.
+fn admit(piece: Piece) -> Piece {
+    let fits = sizes(&piece).all(|len| len <= LARGE_VALUE_BYTES_MAX);
+    if fits { piece } else { Piece::Omitted(format!("a value above {LARGE_VALUE_BYTES_MAX} bytes")) }
+}
+
+fn digits(number: impl ToString) -> Vec<u8> {
+    number.to_string().into()
+}
+
+fn id(id: u128) -> Vec<u8> {
+    format!("{}-{}", id >> 64, id as u64).into()
+}
+
+pub fn slices(words: &[Vec<u8>]) -> Vec<&[u8]> {
+    words.iter().map(Vec::as_slice).collect()
+}
+
+fn copy(target: &mut Target, key: &Rc<Key>, at: &Position, piece: Piece) {
+    if !at.is_begun && !matches!(piece, Piece::String(_)) {
+        target.write(key, "UNLINK", &[]);
+    }
+    let (mut entries, mut counters, mut groups) = (Vec::new(), Counters::default(), Vec::new());
+    match (piece, key.deadline) {
+        (Piece::String(value), None) => return target.write(key, "SET", &[&value]),
+        (Piece::String(value), Some(deadline)) => {
+            return target.write(key, "SET", &[&value, b"PXAT", &digits(deadline)]);
+        }
+        (Piece::Json(text), _) => return target.write(key, "JSON.SET", &[b"$", &text]),
+        (Piece::Elements(collection, words), _) => {
+            if collection == Collection::List && 0 < at.elements {
+                // Undoes an earlier attempt.
+                target.write(key, "LTRIM", &[b"0", &digits(at.elements - 1)]);
+            }
+            return target.write(key, collection.command().name(), &slices(&words));
+        }
+        (Piece::Entries(some), _) => {
+            (counters.last, entries) = (some.last().map_or(0, |entry| entry.0), some)
+        }
+        (Piece::Counters(all), _) => counters = all,
+        (Piece::Group(group, consumer), _) => groups.push((group, Vec::from_iter(consumer))),
+        (Piece::Omitted(_), _) => return,
+    }
+    let payload = write::Value::stream(&mut entries.into_iter(), counters, &groups, true).payload();
+    target.write(key, "RESTORE", &[b"0", &payload, b"APPEND"]);
+}
+
+fn each<T>(reply: &Reply, expected: &[T], matches: impl Fn(&Reply, &T) -> bool) -> bool {
+    reply.items().len() == expected.len()
+        && reply.items().iter().zip(expected).all(|(item, it)| matches(item, it))
+}
+
+fn lists(reply: &Reply, words: &[Vec<u8>]) -> bool {
+    each(reply, words, |item, word| item.is(word))
+}
+
+fn compare(target: &mut Target, key: &Rc<Key>, at: &Position, piece: Piece) {
+    let parse = |text: &[u8]| serde_json::from_slice::<serde_json::Value>(text).ok();
+    let columns = |words: Vec<Vec<u8>>| -> (Vec<_>, Vec<_>) {
+        let mut words = words.into_iter();
+        std::iter::from_fn(|| words.next().zip(words.next())).unzip()
+    };
+    target.reply_bytes += sizes(&piece).map(|len| len + size_of::<Reply>()).sum::<usize>();
+    let before = at.elements;
+    match piece {
+        Piece::String(value) => target.expect(key, "GET", &[], move |reply| reply.is(&value)),
+        Piece::Json(text) => target.expect(key, "JSON.GET", &[], move |reply| {
+            reply.is(&text) || parse(&text).is_some_and(|value| parse(reply.text()) == Some(value))
+        }),
+        Piece::Elements(Collection::List, words) => {
+            target.expect(
+                key,
+                "LRANGE",
+                &[&digits(before), &digits(before + words.len() - 1)],
+                move |reply| lists(reply, &words),
+            );
+        }
+        Piece::Elements(Collection::Set, members) => {
+            let count = members.len();
+            target.expect(key, "SMISMEMBER", &slices(&members), move |reply| {
+                reply.items().iter().filter(|it| it.is("1")).count() == count
+            });
+        }
+        Piece::Elements(Collection::Hash, words) => {
+            let (fields, values) = columns(words);
+            target.expect(key, "HMGET", &slices(&fields), move |reply| lists(reply, &values));
+        }
+        Piece::Elements(Collection::SortedSet, words) => {
+            let (scores, members) = columns(words);
+            target.expect(key, "ZMSCORE", &slices(&members), move |reply| {
+                each(reply, &scores, |item, score| item.number::<f64>() == number(score))
+            });
+        }
+        Piece::Entries(entries) => target.expect(
+            key,
+            "XRANGE",
+            &[&id(entries[0].0), &id(entries[entries.len() - 1].0)],
+            move |reply| {
+                each(reply, &entries, |item, entry| item.at(0).is(id(entry.0)) && lists(item.at(1), &entry.1))
+            },
+        ),
+        Piece::Counters(counters) => target.expect(key, "XINFO STREAM", &[], move |reply| {
+            reply.field("length").is(digits(before))
+                && reply.field("last-generated-id").is(id(counters.last))
+                && reply.field("max-deleted-entry-id").is(id(counters.deleted_max))
+                && reply.field("entries-added").is(digits(counters.added))
+        }),
+        Piece::Group(group, consumer) => compare_group(target, key, group, consumer),
+        Piece::Omitted(_) => {}
+    }
+}
+
+fn compare_group(target: &mut Target, key: &Rc<Key>, group: Group, consumer: Option<Consumer>) {
+    // These replies list all groups, or up to a piece of pending entries.
+    target.reply_bytes += 16 << 10;
+    let Some(Consumer { name, pending, .. }) = consumer else {
+        return target.expect(key, "XINFO GROUPS", &[], move |reply| {
+            reply.items().iter().any(|it| {
+                it.field("name").is(&group.name) && it.field("last-delivered-id").is(id(group.last))
+            })
+        });
+    };
+    let (first, count) = (id(pending.first().map_or(0, |it| it.id)), digits(pending.len().max(1)));
+    target.expect(key, "XPENDING", &[&group.name, &first, b"+", &count, &name], move |reply| {
+        each(reply, &pending, |item, it| item.at(0).is(id(it.id)) && item.at(3).is(digits(it.deliveries)))
+    });
+}
+
+fn compare_whole(target: &mut Target, key: &Rc<Key>, end: &Position, tolerance: u64) {
+    let (len, deadline) = (end.elements, key.deadline);
+    if let Some(collection) = end.collection {
+        let command = match collection {
+            Collection::List => "LLEN",
+            Collection::Set => "SCARD",
+            Collection::SortedSet => "ZCARD",
+            Collection::Hash => "HLEN",
+        };
+        target.expect(key, command, &[], move |reply| reply.number() == Some(len));
+    }
+    target.expect(key, "PEXPIRETIME", &[], move |reply| match deadline {
+        Some(deadline) => reply.number().is_some_and(|found| deadline.abs_diff(found) <= tolerance),
+        None => reply.is("-1"),
+    });
+    target.report.keys += 1;
+}

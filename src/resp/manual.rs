@@ -1,0 +1,102 @@
+//! Makes `docs/REDIS.md` of the command table.
+
+use crate::acl::categories::absent_subcommands;
+use crate::command::Group;
+use crate::support::{ABSENT, ABSENT_AT_LEVEL_3, lists};
+use crate::table::{COMMANDS, find};
+use quorate_core::base::SortedMap;
+
+/// How supported commands differ from those of Redis 8, and their names.
+static DIFFERENT: &[(&str, &str)] = &[
+    (
+        "Has [quotas, and replicates users](USERS.md). The log also records unknown subcommands that a user may not run.",
+        "acl",
+    ),
+    ("`LIST` and `KILL` cover the answering node.", "client"),
+    ("Describes [partitions](CLIENTS.md#cluster-clients), and works without cluster mode.", "cluster"),
+    ("Works without cluster mode, and changes nothing.", "readonly readwrite"),
+    (
+        "`SET` changes only `slowlog-log-slower-than`, `slowlog-max-len` (at most 4,096) and `notify-keyspace-events`, one at a \
+         time, on one node until it restarts. `RESETSTAT` resets only the statistics of commands, errors and keys.",
+        "config",
+    ),
+    (
+        "Says version 7.4. Counts are those of the answering node. The time in `commandstats` includes \
+         consensus, and is 0 for commands that reach no store. `errorstats` has only codes of letters and digits.",
+        "info",
+    ),
+    (
+        "Has only the commands that reach a store, with [the time of their batch](CLIENTS.md#differences-from-redis).",
+        "latency slowlog",
+    ),
+    ("`USAGE` is what the key counts against `maxmemory`.", "memory"),
+    ("Lists search and JSON, which are built in.", "module"),
+    ("[Counts the copies in a class](CLIENTS.md#differences-from-redis).", "wait"),
+    ("Cannot change the [database](CLIENTS.md#databases) in a transaction or a script.", "select"),
+    ("A value may have 32 MiB.", "dump"),
+    (
+        "A value may have 128 MiB when decoded. `IDLETIME` and `FREQ` are ignored. `APPEND` merges a stream into the stored one.",
+        "restore",
+    ),
+    ("A watch [can also be lost](CLIENTS.md#transactions).", "exec watch"),
+    (
+        "Scripts are deterministic and have [budgets](SCRIPTS.md#differences-from-redis).",
+        "eval eval_ro evalsha evalsha_ro script",
+    ),
+    ("A client can predict the member.", "spop"),
+    ("See [JSON](JSON.md#differences-from-redisjson).", "json.mset json.numincrby"),
+    (
+        "Has the options of [search](SEARCH.md#commands), in database 0.",
+        "ft.aggregate ft.alter ft.create ft.cursor ft.hybrid ft.search",
+    ),
+    ("Only queries and `FT.INFO` take an alias.", "ft.aliasadd ft.aliasupdate"),
+    ("Has fewer fields.", "ft.info"),
+    ("Is in the ACL category `@read`.", "ft._list ft.info"),
+];
+
+/// The commands that Redis does not have, beside those on models.
+const OWN: &str = "conflict.list conflict.resolve ifversion keyversion once receipt";
+
+fn table(heading: &str, rows: impl Iterator<Item = (String, &'static str)>) -> String {
+    let mut merged = SortedMap::<String, Vec<String>>::new();
+    rows.for_each(|(text, name)| merged.entry(text).or_default().push(format!("`{}`", name.to_uppercase())));
+    let row = |(text, mut names): (String, Vec<String>)| {
+        names.sort();
+        format!("| {} | {text} |\n", names.join(" "))
+    };
+    let mut rows = Vec::from_iter(merged.into_iter().map(row));
+    rows.sort();
+    format!("| commands | {heading} |\n|---|---|\n{}", rows.concat())
+}
+
+/// The text of `docs/REDIS.md`.
+pub fn page() -> String {
+    let difference = |name: &str| {
+        let notes = DIFFERENT
+            .iter()
+            .filter(|(_, names)| lists(names, name.as_bytes()))
+            .map(|(note, _)| note.to_string());
+        let absent = Some(absent_subcommands(name)).filter(|names| !names.is_empty());
+        Vec::from_iter(notes.chain(absent.map(|names| format!("No `{}`.", names.to_uppercase())))).join(" ")
+    };
+    let shared = COMMANDS.iter().filter(|it| it.group != Group::Model && !lists(OWN, it.name.as_bytes()));
+    let same = shared
+        .clone()
+        .filter(|it| difference(it.name).is_empty())
+        .map(|it| (it.group.name().into(), it.name));
+    let different = shared.map(|it| (difference(it.name), it.name)).filter(|(note, _)| !note.is_empty());
+    let mut absent = SortedMap::new();
+    for (advice, names) in ABSENT_AT_LEVEL_3.iter().chain(&ABSENT) {
+        absent.extend(
+            names.split(' ').filter(|name| find(name.as_bytes()).is_none()).map(|name| (name, *advice)),
+        );
+    }
+    format!(
+        "# Redis's commands\n\n<!-- Generated from src/resp/manual.rs. -->\n\n\
+         Every command of Redis 8.8, and of its search and JSON modules. [Limits](CLIENTS.md#limits) apply to all of them, and an\n\
+         [eventual class](EVENTUAL.md) runs fewer. Options are those of Redis 7.4.\n\n## Supported\n\n{}\n## Different\n\n{}\n## Absent\n\n{}",
+        table("group", same),
+        table("difference", different),
+        table("note", absent.into_iter().map(|(name, advice)| (advice.into(), name))),
+    )
+}

@@ -1,0 +1,168 @@
+//! Redis's serialization: RDB files, and the payload of `DUMP` and `RESTORE`. It reads Redis 2.6 to 8.8 and Valkey, and writes for Redis 7.0.
+//!
+//! - `input`: lengths and strings. `packed`: the compact encodings within a string.
+//! - `value` and `stream` pass a value on in [`Piece`]s, so that memory does not grow with the size of a collection. [`File`] finds the keys.
+//! - [`mod@write`] is the other direction.
+//!
+//! The crate `rdb` skips streams, and `librdb` reads neither Valkey 9 nor a lone payload. Replicas run this code for `RESTORE`, so a change to
+//! what it accepts needs a new feature level.
+
+mod file;
+mod input;
+mod packed;
+mod stream;
+#[cfg(test)]
+mod tests;
+mod value;
+pub mod write;
+
+pub use file::{File, Key, Next};
+pub use input::Input;
+
+pub static CRC: crc::Crc<u64, crc::Table<16>> = crc::Crc::<u64, crc::Table<16>>::new(&crc::CRC_64_REDIS);
+
+/// The id of the module type `ReJSON-RL`, without its version in the low 10 bits.
+const JSON_MODULE: u64 = 0x45e2_5238_df91_2c00;
+
+/// The first byte of a value, or of another part of a file.
+mod code {
+    pub const STRING: u8 = 0;
+    pub const LIST: u8 = 1;
+    pub const SET: u8 = 2;
+    pub const SORTED_SET_TEXT: u8 = 3;
+    pub const HASH: u8 = 4;
+    pub const SORTED_SET: u8 = 5;
+    pub const MODULE: u8 = 7;
+    pub const LIST_ZIPLIST: u8 = 10;
+    pub const INTSET: u8 = 11;
+    pub const SORTED_SET_ZIPLIST: u8 = 12;
+    pub const HASH_ZIPLIST: u8 = 13;
+    pub const LIST_ZIPLISTS: u8 = 14;
+    pub const STREAM: u8 = 15;
+    pub const HASH_LISTPACK: u8 = 16;
+    pub const SORTED_SET_LISTPACK: u8 = 17;
+    pub const LIST_LISTPACKS: u8 = 18;
+    pub const STREAM_COUNTERS: u8 = 19;
+    pub const SET_LISTPACK: u8 = 20;
+    pub const STREAM_ACTIVITY: u8 = 21;
+    pub const HASH_EXPIRING_VALKEY: u8 = 22;
+    pub const HASH_EXPIRING: u8 = 24;
+    pub const HASH_EXPIRING_LISTPACK: u8 = 25;
+    pub const STREAM_PRODUCERS: u8 = 26;
+    pub const STREAM_RELEASED: u8 = 27;
+    pub const ARRAY: u8 = 28;
+    pub const KEY_METADATA: u8 = 243;
+    pub const SLOT: u8 = 244;
+    pub const FUNCTION: u8 = 245;
+    pub const MODULE_STATE: u8 = 247;
+    pub const IDLE: u8 = 248;
+    pub const FREQUENCY: u8 = 249;
+    pub const PROPERTY: u8 = 250;
+    pub const SIZES: u8 = 251;
+    pub const DEADLINE_MS: u8 = 252;
+    pub const DEADLINE_SECONDS: u8 = 253;
+    pub const DATABASE: u8 = 254;
+    pub const END: u8 = 255;
+}
+
+fn is_known_version(version: u16) -> bool {
+    // Valkey counts from 80.
+    matches!(version, 1..=14 | 80)
+}
+
+/// Whether a payload ends with a known version and its checksum.
+pub fn is_intact(payload: &[u8]) -> bool {
+    payload.split_last_chunk().is_some_and(|(body, sum)| {
+        body.last_chunk().is_some_and(|version| is_known_version(u16::from_le_bytes(*version)))
+            && CRC.checksum(body) == u64::from_le_bytes(*sum)
+    })
+}
+
+/// Why bytes cannot be read.
+#[derive(Debug, thiserror::Error)]
+#[error("at offset {offset}: {what}")]
+pub struct Damage {
+    pub offset: u64,
+    pub what: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Collection {
+    List,
+    Set,
+    SortedSet,
+    Hash,
+}
+
+impl Collection {
+    /// The command that adds `Piece::Elements`.
+    pub fn command(self) -> crate::Op {
+        match self {
+            Collection::List => crate::Op::Rpush,
+            Collection::Set => crate::Op::Sadd,
+            Collection::SortedSet => crate::Op::Zadd,
+            Collection::Hash => crate::Op::Hset,
+        }
+    }
+
+    /// The words of one element.
+    pub fn width(self) -> usize {
+        if matches!(self, Collection::List | Collection::Set) { 1 } else { 2 }
+    }
+}
+
+/// A value, or a part of one.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Piece {
+    String(Vec<u8>),
+    Json(Vec<u8>),
+    /// The arguments of `Collection::command` after the key.
+    Elements(Collection, Vec<Vec<u8>>),
+    /// Entries of a stream, by rising id.
+    Entries(Vec<Entry>),
+    /// Follows the last entries.
+    Counters(Counters),
+    /// A group alone, and then with each consumer. A consumer with many pending entries comes several times.
+    Group(Group, Option<Consumer>),
+    /// Describes something that no other piece can hold.
+    Omitted(String),
+}
+
+/// An id, and fields alternating with values.
+pub type Entry = (u128, Vec<Vec<u8>>);
+
+#[derive(Clone, Copy, PartialEq, Debug, Default)]
+pub struct Counters {
+    pub last: u128,
+    pub deleted_max: u128,
+    pub added: u64,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct Group {
+    pub name: Vec<u8>,
+    pub last: u128,
+    pub read: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct Consumer {
+    pub name: Vec<u8>,
+    pub seen_at: u64,
+    pub active_at: Option<u64>,
+    pub pending: Vec<Pending>,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct Pending {
+    pub id: u128,
+    pub delivered_at: u64,
+    pub deliveries: u64,
+}
+
+pub type Sink<'a> = &'a mut dyn FnMut(Piece);
+
+/// A piece ends once it has this weight.
+const PIECE_WEIGHT: usize = 64 << 10;
+/// What a word weighs beside its bytes.
+const WORD_WEIGHT: usize = 48;

@@ -1,0 +1,119 @@
+//! The encodings that Redis stores within one string: LZF, listpacks, ziplists and sets of integers. `None` means damage.
+
+use bytes::Buf;
+
+const END: u8 = 0xff;
+
+/// Decompresses LZF.
+pub(super) fn expand(mut stored: &[u8], len: usize) -> Option<Vec<u8>> {
+    let mut out = Vec::new();
+    while let Some(control) = stored.split_off_first().map(|byte| usize::from(*byte)) {
+        let count = match control >> 5 {
+            0 => {
+                out.extend_from_slice(stored.split_off(..control + 1)?);
+                continue;
+            }
+            7 => 9 + usize::from(*stored.split_off_first()?),
+            short => 2 + short,
+        };
+        let distance = 1 + ((control & 0x1f) << 8 | usize::from(*stored.split_off_first()?));
+        let (start, end) =
+            (out.len().checked_sub(distance)?, Some(out.len() + count).filter(|end| *end <= len)?);
+        while out.len() < end {
+            out.extend_from_within(start..out.len().min(start + end - out.len()));
+        }
+    }
+    (out.len() == len).then_some(out)
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Format {
+    Listpack,
+    Ziplist,
+    Intset,
+}
+
+/// The elements of such a string, with integers as decimal text.
+pub(super) struct Packed<'a> {
+    format: Format,
+    rest: &'a [u8],
+    /// The bytes of each integer of an intset.
+    width: usize,
+}
+
+/// How many bytes repeat the length of a listpack's element behind it.
+pub(super) fn back_length_bytes(len: usize) -> usize {
+    1 + [128, 16_383, 2_097_151, 268_435_455].iter().filter(|least| **least <= len).count()
+}
+
+impl<'a> Packed<'a> {
+    pub fn new(format: Format, bytes: &'a [u8]) -> Option<Packed<'a>> {
+        let first = u32::from_le_bytes(*bytes.first_chunk()?) as usize;
+        let rest = match format {
+            Format::Intset => bytes.get(8..).filter(|_| matches!(first, 2 | 4 | 8)),
+            _ if first != bytes.len() => None,
+            Format::Listpack => bytes.get(6..)?.strip_suffix(&[END]),
+            Format::Ziplist => bytes.get(10..)?.strip_suffix(&[END]),
+        };
+        Some(Packed { format, rest: rest?, width: first })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.rest.is_empty()
+    }
+
+    pub fn word(&mut self) -> Option<Vec<u8>> {
+        match self.format {
+            Format::Listpack => self.of_listpack(),
+            Format::Ziplist => self.of_ziplist(),
+            Format::Intset => self.integer(self.width),
+        }
+    }
+
+    fn byte(&mut self) -> Option<usize> {
+        self.rest.split_off_first().map(|byte| usize::from(*byte))
+    }
+
+    fn integer(&mut self, bytes: usize) -> Option<Vec<u8>> {
+        let unused = 64 - 8 * bytes;
+        Some(((self.rest.try_get_uint_le(bytes).ok()? << unused) as i64 >> unused).to_string().into_bytes())
+    }
+
+    fn text(&mut self, len: usize) -> Option<Vec<u8>> {
+        self.rest.split_off(..len).map(Vec::from)
+    }
+
+    fn of_listpack(&mut self) -> Option<Vec<u8>> {
+        let before = self.rest.len();
+        let word = match self.byte()? {
+            small @ ..0x80 => small.to_string().into_bytes(),
+            first @ 0x80..0xc0 => self.text(first & 0x3f)?,
+            first @ 0xc0..0xe0 => (((first << 8 | self.byte()?) << 3) as i16 >> 3).to_string().into_bytes(),
+            first @ 0xe0..0xf0 => self.byte().and_then(|low| self.text((first & 0x0f) << 8 | low))?,
+            0xf0 => self.rest.try_get_u32_le().ok().and_then(|len| self.text(len as usize))?,
+            first => self.integer(*[2, 3, 4, 8].get(first - 0xf1)?)?,
+        };
+        // Servers differ in how many bytes they take for a length just below a power of 128. The longer form begins with a 0.
+        let len = before - self.rest.len();
+        let bytes = len.ilog2() as usize / 7 + 1 + usize::from(*self.rest.first()? == 0);
+        self.rest.split_off(..bytes).map(|_| word)
+    }
+
+    fn of_ziplist(&mut self) -> Option<Vec<u8>> {
+        if self.byte()? == 0xfe {
+            self.rest.split_off(..4)?;
+        }
+        match self.byte()? {
+            len @ ..0x40 => self.text(len),
+            first @ 0x40..0x80 => self.byte().and_then(|low| self.text((first & 0x3f) << 8 | low)),
+            0x80 => self.rest.try_get_u32().ok().and_then(|len| self.text(len as usize)),
+            0xfe => self.integer(1),
+            0xc0 => self.integer(2),
+            0xf0 => self.integer(3),
+            0xd0 => self.integer(4),
+            0xe0 => self.integer(8),
+            small @ 0xf1..=0xfd => Some((small - 0xf1).to_string().into_bytes()),
+            _ => None,
+        }
+    }
+}

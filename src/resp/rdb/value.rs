@@ -1,0 +1,199 @@
+//! Reads one value of any type but a stream.
+
+use super::Collection::{self, Hash, List, Set, SortedSet};
+use super::input::Decoded;
+use super::packed::{Format, Packed};
+use super::{Input, JSON_MODULE, PIECE_WEIGHT, Piece, Sink, WORD_WEIGHT, code};
+use crate::read::number;
+use crate::reply::double_text;
+
+/// Gathers the elements of a collection into pieces.
+struct Elements<'s> {
+    collection: Collection,
+    words: Vec<Vec<u8>>,
+    weight: usize,
+    has_deadlines: bool,
+    sink: Sink<'s>,
+}
+
+impl Elements<'_> {
+    fn add<const N: usize>(&mut self, words: [Vec<u8>; N]) {
+        let weight: usize = words.iter().map(|word| WORD_WEIGHT + word.len()).sum();
+        if PIECE_WEIGHT < self.weight + weight {
+            self.flush();
+        }
+        self.weight += weight;
+        self.words.extend(words);
+    }
+
+    fn add_scored(&mut self, input: &Input<'_>, member: Vec<u8>, score: Option<f64>) -> Decoded<()> {
+        let score =
+            score.filter(|score| !score.is_nan()).ok_or_else(|| input.damage("a score is not a number"))?;
+        // The sum turns -0 into 0, as `ZADD` does.
+        self.add([double_text(score + 0.0).into_bytes(), member]);
+        Ok(())
+    }
+
+    fn flush(&mut self) {
+        if 0 < std::mem::take(&mut self.weight) {
+            (self.sink)(Piece::Elements(self.collection, std::mem::take(&mut self.words)));
+        }
+    }
+}
+
+pub(super) fn module_name(id: u64) -> String {
+    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    (0..9).map(|at| char::from(LETTERS[(id >> (58 - 6 * at)) as usize & 63])).collect()
+}
+
+impl Input<'_> {
+    /// Reads the reply to a `DUMP`. After an error, the pieces so far are not to be trusted.
+    pub fn payload(&mut self, sink: Sink<'_>) -> Decoded<()> {
+        let first = self.byte()?;
+        let kind = self.kind_after(first)?;
+        self.value(kind, sink)?;
+        self.array::<2>()?;
+        self.check()
+    }
+
+    /// The type of a value. What modules have attached to the key may come first.
+    pub(super) fn kind_after(&mut self, first: u8) -> Decoded<u8> {
+        if first != code::KEY_METADATA {
+            return Ok(first);
+        }
+        for _ in 0..self.length()? {
+            self.array::<4>()?;
+            self.module_fields()?;
+        }
+        self.byte()
+    }
+
+    pub(super) fn value(&mut self, kind: u8, sink: Sink<'_>) -> Decoded<()> {
+        use code::*;
+        let (collection, format) = match kind {
+            STRING => return self.string().map(|bytes| sink(Piece::String(bytes))),
+            MODULE => return self.module_value().map(sink),
+            ARRAY => {
+                return self.skip_array().map(|()| sink(Piece::Omitted("a value of the type array".into())));
+            }
+            STREAM | STREAM_COUNTERS | STREAM_ACTIVITY | STREAM_PRODUCERS | STREAM_RELEASED => {
+                return self.stream(kind, sink);
+            }
+            LIST | LIST_ZIPLISTS | LIST_LISTPACKS => (List, None),
+            LIST_ZIPLIST => (List, Some(Format::Ziplist)),
+            SET => (Set, None),
+            INTSET => (Set, Some(Format::Intset)),
+            SET_LISTPACK => (Set, Some(Format::Listpack)),
+            SORTED_SET | SORTED_SET_TEXT => (SortedSet, None),
+            SORTED_SET_ZIPLIST => (SortedSet, Some(Format::Ziplist)),
+            SORTED_SET_LISTPACK => (SortedSet, Some(Format::Listpack)),
+            HASH | HASH_EXPIRING | HASH_EXPIRING_VALKEY => (Hash, None),
+            HASH_ZIPLIST => (Hash, Some(Format::Ziplist)),
+            HASH_LISTPACK | HASH_EXPIRING_LISTPACK => (Hash, Some(Format::Listpack)),
+            _ => return Err(self.damage(format!("{kind} is not a known type"))),
+        };
+        if matches!(kind, HASH_EXPIRING | HASH_EXPIRING_LISTPACK) {
+            self.time()?;
+        }
+        let mut elements = Elements { collection, words: Vec::new(), weight: 0, has_deadlines: false, sink };
+        match format {
+            Some(format) => self.packed(kind, format, &mut elements)?,
+            None => (0..self.length()?).try_for_each(|_| self.element(kind, &mut elements))?,
+        }
+        elements.flush();
+        if elements.has_deadlines {
+            (elements.sink)(Piece::Omitted("the expiry times of hash fields".into()));
+        }
+        Ok(())
+    }
+
+    fn element(&mut self, kind: u8, elements: &mut Elements<'_>) -> Decoded<()> {
+        const PLAIN_NODE: u64 = 1;
+        match kind {
+            code::LIST_ZIPLISTS => self.packed(kind, Format::Ziplist, elements)?,
+            code::LIST_LISTPACKS if self.length()? != PLAIN_NODE => {
+                self.packed(kind, Format::Listpack, elements)?
+            }
+            code::SORTED_SET => {
+                let (member, score) = (self.string()?, f64::from_le_bytes(self.array()?));
+                elements.add_scored(self, member, Some(score))?;
+            }
+            code::SORTED_SET_TEXT => {
+                let member = self.string()?;
+                let score = match self.byte()? {
+                    253 => None,
+                    254 => Some(f64::INFINITY),
+                    255 => Some(f64::NEG_INFINITY),
+                    len => number(&self.bytes(len.into())?),
+                };
+                elements.add_scored(self, member, score)?;
+            }
+            _ if elements.collection == Hash => {
+                elements.has_deadlines |= kind == code::HASH_EXPIRING && self.length()? != 0;
+                elements.add([self.string()?, self.string()?]);
+                elements.has_deadlines |= kind == code::HASH_EXPIRING_VALKEY && self.time()? != u64::MAX;
+            }
+            _ => elements.add([self.string()?]),
+        }
+        Ok(())
+    }
+
+    pub(super) fn unpack<'b>(&self, format: Format, bytes: &'b [u8]) -> Decoded<Packed<'b>> {
+        Packed::new(format, bytes).ok_or_else(|| self.damage("a packed value has an invalid header"))
+    }
+
+    pub(super) fn word(&mut self, packed: &mut Packed<'_>) -> Decoded<Vec<u8>> {
+        self.spend(WORD_WEIGHT)?;
+        packed.word().ok_or_else(|| self.damage("a packed value has an invalid element"))
+    }
+
+    fn packed(&mut self, kind: u8, format: Format, elements: &mut Elements<'_>) -> Decoded<()> {
+        let bytes = self.string()?;
+        let packed = &mut self.unpack(format, &bytes)?;
+        while !packed.is_empty() {
+            let first = self.word(packed)?;
+            match elements.collection {
+                List | Set => elements.add([first]),
+                Hash => elements.add([first, self.word(packed)?]),
+                SortedSet => {
+                    self.word(packed).and_then(|score| elements.add_scored(self, first, number(&score)))?
+                }
+            }
+            elements.has_deadlines |= kind == code::HASH_EXPIRING_LISTPACK && self.word(packed)? != b"0";
+        }
+        Ok(())
+    }
+
+    fn module_value(&mut self) -> Decoded<Piece> {
+        let id = self.length()?;
+        Ok(match self.module_fields()? {
+            // Versions 0 and 1 hold a tree instead of the text.
+            Some(text) if matches!(id ^ JSON_MODULE, 2 | 3) => Piece::Json(text),
+            _ => Piece::Omitted(format!("a value of the module type {}", module_name(id))),
+        })
+    }
+
+    /// Reads what a module has written, and returns its first string.
+    pub(super) fn module_fields(&mut self) -> Decoded<Option<Vec<u8>>> {
+        let mut first = None;
+        loop {
+            match self.length()? {
+                0 => return Ok(first),
+                1 | 2 => _ = self.length()?,
+                3 => _ = self.array::<4>()?,
+                4 => _ = self.array::<8>()?,
+                5 => _ = first.get_or_insert(self.string()?),
+                other => return Err(self.damage(format!("{other} is not a known field of a module"))),
+            }
+        }
+    }
+
+    fn skip_array(&mut self) -> Decoded<()> {
+        let (count, has_cursor) = (self.length()?, self.length()? != 0);
+        self.skip_lengths(has_cursor.into())?;
+        (0..count).try_for_each(|_| match (self.length()?, self.length()?) {
+            (_, 1 | 2) => self.array::<8>().map(drop),
+            _ => self.string().map(drop),
+        })
+    }
+}

@@ -1,0 +1,192 @@
+//! Writes values in their oldest encodings, which the most servers read. A server packs small values when it loads them.
+
+use super::packed::back_length_bytes;
+use super::{CRC, Collection, Consumer, Counters, Entry, Group, JSON_MODULE, Key, code};
+use bytes::BufMut;
+
+/// The first bytes of a file, and the last before its checksum.
+pub const FILE_HEAD: &[u8] = b"REDIS0010";
+pub const FILE_END: &[u8] = &[code::END];
+/// A node of a stream ends once it has this size, as in Redis.
+const NODE_BYTES: usize = 4096;
+
+/// An encoded value, with its type in the first byte.
+pub struct Value(Vec<u8>);
+
+impl Value {
+    pub fn string(bytes: &[u8]) -> Value {
+        let mut value = Value(vec![code::STRING]);
+        value.word(bytes);
+        value
+    }
+
+    /// In version 3 of RedisJSON's type: one string.
+    pub fn json(text: &[u8]) -> Value {
+        let mut value = Value(vec![code::MODULE]);
+        value.lengths([JSON_MODULE | 3, 5]);
+        value.word(text);
+        value.lengths([0]);
+        value
+    }
+
+    /// The caller adds `len` elements. A score follows its member.
+    pub fn collection(collection: Collection, len: usize) -> Value {
+        let mut value = Value(vec![match collection {
+            Collection::List => code::LIST,
+            Collection::Set => code::SET,
+            Collection::SortedSet => code::SORTED_SET,
+            Collection::Hash => code::HASH,
+        }]);
+        value.lengths([len as u64]);
+        value
+    }
+
+    pub fn word(&mut self, bytes: &[u8]) {
+        self.lengths([bytes.len() as u64]);
+        self.0.put_slice(bytes);
+    }
+
+    pub fn score(&mut self, score: f64) {
+        self.0.put_f64_le(score);
+    }
+
+    fn lengths<const N: usize>(&mut self, numbers: [u64; N]) {
+        for number in numbers {
+            match number {
+                ..0x40 => self.0.put_u8(number as u8),
+                0x40..0x4000 => self.0.put_u16(0x4000 | number as u16),
+                0x4000..0x1_0000_0000 => self.0.put_uint(0x80 << 32 | number, 5),
+                _ => self.0.extend([0x81].into_iter().chain(number.to_be_bytes())),
+            }
+        }
+    }
+
+    fn id(&mut self, id: u128) {
+        self.lengths([(id >> 64) as u64, id as u64]);
+    }
+
+    /// With `has_activity` it keeps `Consumer::active_at`, and needs Redis 7.2.
+    pub fn stream(
+        entries: &mut dyn Iterator<Item = Entry>,
+        counters: Counters,
+        groups: &[(Group, Vec<Consumer>)],
+        has_activity: bool,
+    ) -> Value {
+        let (mut entries, mut nodes, mut count, mut len) = (entries.peekable(), Value(Vec::new()), 0, 0);
+        let first = entries.peek().map_or(0, |entry| entry.0);
+        while let Some(base) = entries.peek().map(|entry| entry.0) {
+            let (mut node, before) = (Listpack::default(), len);
+            while let Some(entry) = entries.next_if(|_| node.bytes.len() < NODE_BYTES) {
+                node.entry(base, &entry);
+                len += 1;
+            }
+            nodes.word(&base.to_be_bytes());
+            nodes.word(&node.finish(len - before));
+            count += 1;
+        }
+        let mut value = Value(vec![if has_activity { code::STREAM_ACTIVITY } else { code::STREAM_COUNTERS }]);
+        value.lengths([count]);
+        value.0.append(&mut nodes.0);
+        value.lengths([len]);
+        [counters.last, first, counters.deleted_max].into_iter().for_each(|id| value.id(id));
+        value.lengths([counters.added, groups.len() as u64]);
+        groups.iter().for_each(|(group, consumers)| value.group(group, consumers, has_activity));
+        value
+    }
+
+    fn group(&mut self, group: &Group, consumers: &[Consumer], has_activity: bool) {
+        let mut all = Vec::from_iter(consumers.iter().flat_map(|consumer| &consumer.pending));
+        all.sort_unstable_by_key(|pending| pending.id);
+        self.word(&group.name);
+        self.id(group.last);
+        self.lengths([group.read.unwrap_or(u64::MAX), all.len() as u64]);
+        for pending in all {
+            self.0.put_u128(pending.id);
+            self.0.put_u64_le(pending.delivered_at);
+            self.lengths([pending.deliveries]);
+        }
+        self.lengths([consumers.len() as u64]);
+        for consumer in consumers {
+            self.word(&consumer.name);
+            self.0.put_u64_le(consumer.seen_at);
+            if has_activity {
+                self.0.put_u64_le(consumer.active_at.unwrap_or(u64::MAX));
+            }
+            self.lengths([consumer.pending.len() as u64]);
+            consumer.pending.iter().for_each(|pending| self.0.put_u128(pending.id));
+        }
+    }
+
+    /// The reply to `DUMP`, with the lowest version that has its type.
+    pub fn payload(self) -> Vec<u8> {
+        let mut bytes = self.0;
+        bytes.put_u16_le(match bytes[0] {
+            code::STREAM_ACTIVITY => 11,
+            code::STREAM_COUNTERS => 10,
+            _ => 9,
+        });
+        bytes.put_u64_le(CRC.checksum(&bytes));
+        bytes
+    }
+
+    /// The bytes of a key in a file.
+    pub fn record(mut self, key: &Key) -> Vec<u8> {
+        let mut head = Value(vec![code::DATABASE]);
+        head.lengths([key.database]);
+        if let Some(deadline) = key.deadline {
+            head.0.put_u8(code::DEADLINE_MS);
+            head.0.put_u64_le(deadline);
+        }
+        head.0.put_u8(self.0[0]);
+        head.word(&key.name);
+        self.0.splice(..1, head.0);
+        self.0
+    }
+}
+
+/// A node of a stream, without shared fields.
+#[derive(Default)]
+struct Listpack {
+    bytes: Vec<u8>,
+    elements: usize,
+}
+
+impl Listpack {
+    fn element(&mut self, head: &[u8], body: &[u8]) {
+        let len = head.len() + body.len();
+        let count = back_length_bytes(len);
+        self.bytes.put_slice(head);
+        self.bytes.put_slice(body);
+        self.bytes.extend(
+            (0..count).rev().map(|at| (len >> (7 * at)) as u8 & 0x7f | u8::from(at + 1 < count) << 7),
+        );
+        self.elements += 1;
+    }
+
+    fn integer(&mut self, number: u64) {
+        match number {
+            ..0x80 => self.element(&[number as u8], &[]),
+            _ => self.element(&[0xf4], &number.to_le_bytes()),
+        }
+    }
+
+    fn entry(&mut self, base: u128, (id, words): &Entry) {
+        let (ms, sequence) = (((id >> 64) - (base >> 64)) as u64, (*id as u64).wrapping_sub(base as u64));
+        [0, ms, sequence, words.len() as u64 / 2].into_iter().for_each(|number| self.integer(number));
+        for word in words {
+            match (word.len() as u32).to_le_bytes() {
+                [len @ ..0x40, 0, 0, 0] => self.element(&[0x80 | len], word),
+                [a, b, c, d] => self.element(&[0xf0, a, b, c, d], word),
+            }
+        }
+        self.integer(4 + words.len() as u64);
+    }
+
+    fn finish(self, entries: u64) -> Vec<u8> {
+        let mut head = Listpack::default();
+        [entries, 0, 0, 0].into_iter().for_each(|number| head.integer(number));
+        let len = (7 + head.bytes.len() + self.bytes.len()) as u32;
+        let elements = u16::try_from(head.elements + self.elements).unwrap_or(u16::MAX);
+        [&len.to_le_bytes()[..], &elements.to_le_bytes(), &head.bytes, &self.bytes, &[0xff]].concat()
+    }
+}

@@ -1,0 +1,236 @@
+//! `DUMP` and `RESTORE`, and the values of an export, in Redis's serialization (`resp::rdb`).
+
+use super::carry;
+use super::reply::Reply;
+use super::state::State;
+use super::system::quota;
+use super::types::blob::{Builder, Value};
+use super::types::collection::args::{at_least, is};
+use super::types::crdt::Execute;
+use super::types::sorted_sets::score;
+use super::types::{json, streams};
+use super::work::WORK_MAX;
+use crate::commands::types::strings::next;
+use crate::error::{CommandError, Outcome};
+use crate::numbers::integer;
+use crate::table::Table;
+use crate::table::collection::{Reader, Type};
+use crate::table::record::{Kind, Record, View};
+use quorate_core::base::{Stamp, level};
+use quorate_core::limits::{BULK_BYTES_MAX, REPLY_BYTES_MAX};
+use quorate_resp::batch::{self, Args};
+use quorate_resp::blob::{is_reference, is_value};
+use quorate_resp::events::Class;
+use quorate_resp::rdb::{self, Collection, Input, Piece, write};
+use std::borrow::Cow;
+use std::cell::Cell;
+
+/// What decoding a payload may allocate. Changing it needs a new feature level.
+const DECODED_BYTES_MAX: u64 = 2 * WORK_MAX;
+
+fn joined<'a>(table: &'a Table, stored: &'a [u8]) -> Cow<'a, [u8]> {
+    match Value::of(stored, level::NEWEST) {
+        Value::Inline(bytes) => bytes.into(),
+        large => Vec::from_iter(large.chunks(table)).concat().into(),
+    }
+}
+
+/// Fails if Redis has no such type, or if the value has more than about `bytes_max` bytes.
+pub(crate) fn encode(table: &Table, record: &Record, bytes_max: usize) -> Result<write::Value, CommandError> {
+    let too_large = || {
+        CommandError::text(format!(
+            "ERR the value exceeds {bytes_max} bytes, the limit of DUMP; use `quorate export`"
+        ))
+    };
+    if (bytes_max as u64) < record.size() {
+        return Err(too_large());
+    }
+    let left = Cell::new(Some(bytes_max));
+    let load = |stored: &[u8]| {
+        left.update(|left| left?.checked_sub(Value::of(stored, level::NEWEST).len()));
+        left.get().map_or(Vec::new(), |_| joined(table, stored).into())
+    };
+    let elements = |collection, len| {
+        let mut out = write::Value::collection(collection, len);
+        for (_, key, stored) in carry::entries(table, record).take(len) {
+            if collection != Collection::List {
+                out.word(key.name);
+            }
+            match collection {
+                Collection::List | Collection::Hash => out.word(&load(stored)),
+                Collection::SortedSet => out.score(score::decode(stored)),
+                Collection::Set => {}
+            }
+        }
+        out
+    };
+    let value = match record.view() {
+        View::String(stored) => write::Value::string(&load(stored)),
+        View::Hash(fields) => elements(Collection::Hash, fields.len()),
+        View::Object(Kind::Json, fields) => write::Value::json(&json::text(table, fields)),
+        View::Collection(collection) => match collection.kind() {
+            Type::List => elements(Collection::List, collection.len()),
+            Type::Set => elements(Collection::Set, collection.len()),
+            Type::SortedSet => elements(Collection::SortedSet, collection.len()),
+            Type::Hash => elements(Collection::Hash, collection.len()),
+            Type::Stream => streams::dump::encode(Reader::new(table, collection), &load),
+        },
+        other => {
+            let kind = super::keys::kind_name(other);
+            return Err(CommandError::text(format!(
+                "ERR Redis has no type {kind}; use `quorate ctl backup`"
+            )));
+        }
+    };
+    left.get().map(|_| value).ok_or_else(too_large)
+}
+
+/// DUMP key.
+pub(crate) fn dump(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let Some(record) = state.look(next(&mut args)?) else {
+        reply.null();
+        return Ok(());
+    };
+    let encoded = encode(&state.table, record, REPLY_BYTES_MAX);
+    let payload = encoded.inspect_err(|_| state.measure(REPLY_BYTES_MAX as u64))?.payload();
+    state.measure(payload.len() as u64);
+    reply.bulk(&payload);
+    Ok(())
+}
+
+/// RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ count] [APPEND].
+///
+/// `APPEND` is our own. It merges a stream into the stored one, so that an import can send one of any size, and repeat any part.
+pub(crate) fn restore(
+    state: &mut State,
+    mut args: Args<'_>,
+    reply: &mut Reply<'_>,
+    execute: Execute,
+) -> Outcome {
+    let (key, ttl, payload) = (next(&mut args)?, next(&mut args)?, next(&mut args)?);
+    let (mut replaces, mut appends, mut base) = (false, false, state.now.0);
+    while let Some(option) = args.next() {
+        match () {
+            _ if is(option, "REPLACE") => replaces = true,
+            _ if is(option, "APPEND") => appends = true,
+            _ if is(option, "ABSTTL") => base = 0,
+            _ if is(option, "IDLETIME") => {
+                _ = at_least(next(&mut args)?, 0, "ERR Invalid IDLETIME value, must be >= 0")?
+            }
+            _ if !is(option, "FREQ") => return Err(CommandError::Syntax),
+            _ if (0..256).contains(&integer(next(&mut args)?)?) => {}
+            _ => return Err(CommandError::text("ERR Invalid FREQ value, must be >= 0 and <= 255")),
+        }
+    }
+    if !replaces && !appends && state.look(key).is_some() {
+        return Err(CommandError::text("BUSYKEY Target key name already exists."));
+    }
+    let ttl = u64::try_from(integer(ttl)?)
+        .map_err(|_| CommandError::text("ERR Invalid TTL value, must be >= 0"))?;
+    let deadline = (0 < ttl).then(|| Stamp((base + ttl).min(i64::MAX as u64)));
+    let mut pieces = decode(state, payload)?;
+    if deadline.is_some_and(|deadline| deadline <= state.now) {
+        if state.remove(key) {
+            state.notify(Class::Generic, "del", key);
+        }
+        reply.ok();
+        return Ok(());
+    }
+    if appends && !pieces.iter().any(|piece| matches!(piece, Piece::Counters(_))) {
+        return Err(CommandError::text("ERR APPEND takes only a stream; use REPLACE"));
+    }
+    pieces.iter_mut().try_for_each(|piece| prepare(state, piece))?;
+    if !appends {
+        state.remove(key);
+    }
+    // No part may fail now, and only the whole is announced.
+    let outer = (std::mem::take(&mut state.events), std::mem::take(&mut state.memory_max));
+    let outcome = pieces.iter().try_for_each(|piece| store(state, key, piece, execute));
+    (state.events, state.memory_max) = outer;
+    outcome?;
+    deadline.into_iter().for_each(|deadline| state.put_deadline(state.table.place(key), key, deadline));
+    state.notify(Class::Generic, "restore", key);
+    reply.ok();
+    Ok(())
+}
+
+fn decode(state: &State, payload: &[u8]) -> Result<Vec<Piece>, CommandError> {
+    let too_large = || {
+        CommandError::text(format!(
+            "ERR the value exceeds {DECODED_BYTES_MAX} bytes when it is decoded; use `quorate import`"
+        ))
+    };
+    if DECODED_BYTES_MAX < Value::of(payload, state.level).len() as u64 {
+        return Err(too_large());
+    }
+    let (payload, mut pieces) = (joined(&state.table, payload), Vec::new());
+    if !rdb::is_intact(&payload) {
+        return Err(CommandError::text("ERR DUMP payload version or checksum are wrong"));
+    }
+    let mut rest = &payload[..];
+    let mut input = Input::new(&mut rest, DECODED_BYTES_MAX);
+    let outcome = input.payload(&mut |piece| pieces.push(piece));
+    state.measure(input.spent());
+    match outcome {
+        _ if DECODED_BYTES_MAX < input.spent() => Err(too_large()),
+        Ok(()) if state.memory_max != 0 && state.is_full_by(input.spent()) => Err(CommandError::OutOfMemory),
+        Ok(()) if !pieces.is_empty() => Ok(pieces),
+        _ => Err(CommandError::text("ERR Bad data format")),
+    }
+}
+
+/// Finds every reason to refuse a piece, and moves its large values into chunks. Unused chunks are freed after the command.
+fn prepare(state: &mut State, piece: &mut Piece) -> Outcome {
+    let check_name = |name: &[u8]| match name.len() {
+        ..=BULK_BYTES_MAX => Ok(()),
+        len => Err(CommandError::text(format!(
+            "ERR a name has {len} bytes, above the limit of {BULK_BYTES_MAX}; shorten it"
+        ))),
+    };
+    let mut chunk = |value: &mut Vec<u8>, is_element| {
+        if BULK_BYTES_MAX < value.len() || is_reference(value) {
+            if is_element {
+                quota::admit_large_element(state)?;
+            }
+            let mut builder = Builder::default();
+            builder.push(state, value);
+            *value = builder.finish(state);
+        }
+        Ok(())
+    };
+    match piece {
+        Piece::String(value) => chunk(value, false),
+        Piece::Json(text) => json::normalize(text),
+        Piece::Elements(collection, words) => words.iter_mut().zip(1..).try_for_each(|(word, at)| {
+            if is_value(collection.command(), at, &[]) { chunk(word, true) } else { check_name(word) }
+        }),
+        Piece::Entries(entries) => {
+            entries.iter_mut().flat_map(|entry| &mut entry.1).try_for_each(|word| chunk(word, true))
+        }
+        Piece::Counters(_) => Ok(()),
+        Piece::Group(group, consumer) => check_name(consumer.as_ref().map_or(&group.name, |it| &it.name)),
+        Piece::Omitted(what) => {
+            Err(CommandError::text(format!("ERR the payload has {what}, which this server does not support")))
+        }
+    }
+}
+
+fn store(state: &mut State, key: &[u8], piece: &Piece, execute: Execute) -> Outcome {
+    match piece {
+        Piece::String(value) => state.put_string(state.table.place(key), key, value, Stamp::ZERO),
+        Piece::Json(text) => json::put_text(state, key, text),
+        Piece::Elements(collection, words) => {
+            let mut frame = Vec::new();
+            batch::write(
+                &mut frame,
+                collection.command(),
+                0,
+                [key].into_iter().chain(words.iter().map(Vec::as_slice)),
+            );
+            batch::Reader::new(&frame)
+                .try_for_each(|command| execute(state, &command, &mut Reply::nowhere()))?;
+        }
+        _ => streams::dump::merge(state, key, piece)?,
+    }
+    Ok(())
+}

@@ -1,0 +1,229 @@
+//! A class as a cache. Each entry deletes keys until the group is within its limit, and chooses them by the state and the entry alone.
+//!
+//! As in Redis, a victim is the worst of a few sampled keys. The use of keys lies in hidden records, as one array of cells that keys share by
+//! their hash. Reads count only if they are in the log, where the front ends put a sample of them. Changing a rule needs a new feature level.
+//!
+//! ```text
+//! chunks::PREFIX · r · number u32   CELLS times u32. LRU: the time of the last use. LFU: its period u16 · uses u16
+//! ```
+
+use super::memory::Limit;
+use super::state::State;
+use super::system::acl::author::Author;
+use super::types::blob::collect;
+use crate::table::hidden::is_hidden;
+use crate::table::record::Record;
+use crate::table::{Place, chunks, in_order};
+use quorate_core::base::Stamp;
+use quorate_core::machine::quota::Eviction::{self, *};
+use quorate_resp::Op;
+use quorate_resp::batch::{Command, Reader};
+use quorate_resp::coordination::locks::{self, Locks};
+use quorate_resp::coordination::unnamed;
+use quorate_resp::events::Class;
+use quorate_resp::statistics::Count;
+
+const CELLS: usize = 128;
+/// There is one cell for so many bytes of the limit.
+const BYTES_PER_CELL: u64 = 256;
+/// The unit of LRU's time. It wraps after 199 days.
+const TICK_MS: u64 = 4;
+/// LFU halves its counts after each period.
+const PERIOD_MS: u64 = 4 * 60 * 1000;
+const SAMPLES: usize = 8;
+/// A sample ends after so many records, if it has a key.
+const SAMPLED_MAX: usize = 256;
+/// The records that an entry may examine, and as many more as it has bytes. Later entries do the rest.
+const EXAMINED_MAX: usize = 32 << 10;
+/// The blocks of cells that an entry frees after the limit or the policy has changed.
+const FREED_MAX: usize = 1024;
+
+#[derive(Default)]
+pub(crate) struct Cache {
+    pub policy: Eviction,
+    /// The limit, while an entry of a cache runs; else 0.
+    pub bytes: u64,
+    /// Whether the running entry records the use of keys.
+    pub follows_use: bool,
+}
+
+impl Cache {
+    fn blocks(&self) -> u64 {
+        if self.policy.follows_use() { self.bytes.div_ceil(BYTES_PER_CELL * CELLS as u64) } else { 0 }
+    }
+}
+
+type BlockKey = [u8; chunks::PREFIX.len() + 5];
+
+fn block_key(number: u32) -> BlockKey {
+    let mut key = [chunks::USES; _];
+    key[..chunks::PREFIX.len()].copy_from_slice(chunks::PREFIX);
+    key[chunks::PREFIX.len() + 1..].copy_from_slice(&number.to_be_bytes());
+    key
+}
+
+/// The block and the cell of a key. Neighbouring buckets share a block, so a sample reads few.
+fn locate(state: &State, place: Place) -> (BlockKey, usize) {
+    let position = u128::from(place.bucket) << 32 | u128::from(place.mark);
+    let number = (position * u128::from(state.cache.blocks())) >> (32 + state.table.bits());
+    (block_key(number as u32), place.mark as usize % CELLS)
+}
+
+fn block<'s>(state: &'s State, key: &BlockKey) -> &'s [[u8; 4]; CELLS] {
+    state
+        .look_string(key)
+        .ok()
+        .flatten()
+        .and_then(|bytes| bytes.as_chunks().0.try_into().ok())
+        .unwrap_or(&[[0; 4]; CELLS])
+}
+
+fn change_cell(state: &mut State, place: Place, change: impl FnOnce(u32) -> u32) {
+    let (key, at) = locate(state, place);
+    let cells = block(state, &key);
+    let new = change(u32::from_le_bytes(cells[at])).to_le_bytes();
+    if new != cells[at] {
+        let mut cells = *cells;
+        cells[at] = new;
+        state.put_string(state.table.place(&key), &key, cells.as_flattened(), Stamp::ZERO);
+    }
+}
+
+fn uses(cell: u32, now: Stamp) -> u16 {
+    let periods = ((now.0 / PERIOD_MS) as u16).wrapping_sub((cell >> 16) as u16);
+    (cell as u16).checked_shr(periods.into()).unwrap_or(0)
+}
+
+pub(crate) fn note_use(state: &mut State, command: &Command<'_>) {
+    let (now, policy) = (state.now, state.cache.policy);
+    for key in command.keys() {
+        change_cell(state, state.table.place(key), |cell| match policy {
+            AllLru | VolatileLru => (now.0 / TICK_MS) as u32,
+            _ => ((now.0 / PERIOD_MS) as u32) << 16 | u32::from(uses(cell, now).saturating_add(1)),
+        });
+    }
+}
+
+/// Only one replica runs a read, so all note the reads of a batch beforehand.
+pub(crate) fn note_reads(state: &mut State, batch: &[u8]) {
+    for command in Reader::new(batch).map(unnamed) {
+        let steps = command.args().nth(1).filter(|_| command.op == Op::Exec).unwrap_or_default();
+        Reader::new(steps)
+            .chain([command])
+            .filter(|it| it.op.is_read())
+            .for_each(|read| note_use(state, &read));
+    }
+}
+
+/// The key with the lowest goes first.
+fn worth(state: &State, place: Place, record: &Record) -> u64 {
+    let cell = || {
+        let (key, at) = locate(state, place);
+        u32::from_le_bytes(block(state, &key)[at])
+    };
+    match state.cache.policy {
+        _ if record.is_expired(state.now) => 0,
+        AllLru | VolatileLru => match cell() {
+            0 => 0,
+            used => (!((state.now.0 / TICK_MS) as u32).wrapping_sub(used)).into(),
+        },
+        AllLfu | VolatileLfu => uses(cell(), state.now).into(),
+        VolatileTtl => record.deadline().0,
+        Never | AllRandom | VolatileRandom => 0,
+    }
+}
+
+fn is_volatile(policy: Eviction) -> bool {
+    matches!(policy, VolatileLru | VolatileLfu | VolatileRandom | VolatileTtl)
+}
+
+/// Adds the records that it has looked at to `examined`.
+fn choose(state: &State, held: &[&Locks], random: u64, examined: &mut usize) -> Option<Vec<u8>> {
+    let (table, needs_deadline, before) = (&state.table, is_volatile(state.cache.policy), *examined);
+    let may_go = |record: &Record| {
+        !is_hidden(record.key())
+            && (!needs_deadline || record.deadline() != Stamp::ZERO)
+            && !held.iter().any(|locks| locks.excludes(&[locks::of_key(record.key(), true)]))
+    };
+    let mut sample = Vec::new();
+    for (at, bucket) in table.buckets_around((random >> 32) as usize % table.bucket_count()) {
+        // The order within a bucket differs between replicas.
+        let (mut records, rank) =
+            (Vec::from_iter(bucket.iter()), |record: &Record| record.mark() ^ random as u32);
+        records.sort_unstable_by(|a, b| rank(a).cmp(&rank(b)).then_with(|| a.key().cmp(b.key())));
+        let found = records.into_iter().inspect(|_| *examined += 1).filter(|record| may_go(record));
+        sample.extend(
+            found.take(SAMPLES - sample.len()).map(|it| (Place { bucket: at as u32, mark: it.mark() }, it)),
+        );
+        if sample.len() == SAMPLES
+            || SAMPLED_MAX <= *examined - before && (needs_deadline || !sample.is_empty())
+        {
+            break;
+        }
+    }
+    let worst = sample.into_iter().min_by_key(|(place, record)| worth(state, *place, record)).map(|it| it.1);
+    // If few keys expire, a sample finds none.
+    let earliest = || {
+        let buckets = table.deadlines().places().map(|place| table.bucket(place.bucket as usize));
+        buckets.flat_map(in_order).inspect(|_| *examined += 1).find(|record| may_go(record))
+    };
+    worst.or_else(earliest).map(|record| record.key().into())
+}
+
+/// Returns false if the group is above its limit, and has no key that could ever go.
+fn evict(state: &mut State, held: &[&Locks], examined_max: usize) -> bool {
+    // A resize needs both its ends to hold the same keys.
+    let must_wait = state.is_importing
+        || state.routing.is_frozen()
+        || held.iter().any(|it| it.as_slice().last() == Some(&locks::WHOLE));
+    let mut examined = 0;
+    while state.cache.bytes < state.table.used_memory() && examined < examined_max && !must_wait {
+        if 0 == if is_volatile(state.cache.policy) { state.expiring() } else { state.keys() } {
+            return false;
+        }
+        let random = state.write_prng.next_u64();
+        let Some(key) = choose(state, held, random, &mut examined) else { break };
+        if state.remove(&key) {
+            state.notify(Class::Evicted, "evicted", &key);
+            state.statistics.add(Count::Evicted, 1);
+        }
+        // Or the next key in this cell would inherit the count.
+        if matches!(state.cache.policy, AllLfu | VolatileLfu) {
+            change_cell(state, state.table.place(&key), |_| 0);
+        }
+        collect::after_command(state);
+        if state.search.is_charged {
+            state.search.charge_changes(&mut state.table);
+        }
+    }
+    true
+}
+
+/// Lets the entry pass the limit, if keys can be evicted afterwards. No key under the `held` locks is evicted.
+pub(crate) fn before_entry(state: &mut State, held: &[&Locks]) {
+    // With zero trust, a node must not influence which keys go.
+    if matches!(state.access.author, Some(Author::Node)) {
+        return;
+    }
+    state.cache.bytes = if state.cache.policy == Never { 0 } else { state.memory_max };
+    state.cache.follows_use = 0 < state.cache.blocks();
+    let end = block_key(state.cache.blocks() as u32);
+    let unused = state.table.blobs().uses.iter().rev().take_while(|key| end[..] <= key[..]).take(FREED_MAX);
+    Vec::from_iter(unused.cloned()).iter().for_each(|key| _ = state.remove(key));
+    // The size of the indexes must be the same on all replicas.
+    super::search::begin_entry(state, &[]);
+    let before = state.table.used_memory();
+    if 0 < state.cache.bytes && evict(state, held, EXAMINED_MAX) {
+        let limit = Limit { bytes: state.cache.bytes, used: 0, reserved: Default::default() };
+        // After the limit was lowered, the entry may use half of what has just been freed.
+        state.memory_max = limit.ceiling().max(before.midpoint(state.table.used_memory()));
+    }
+}
+
+pub(crate) fn after_entry(state: &mut State, held: &[&Locks], entry_bytes: usize) {
+    // Work that the entry has left expects its keys.
+    if 0 < state.cache.bytes && !state.search.has_work() && !super::types::model::has_work(state) {
+        evict(state, held, EXAMINED_MAX + entry_bytes);
+    }
+    (state.cache.bytes, state.cache.follows_use) = (0, false);
+}

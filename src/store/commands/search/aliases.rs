@@ -1,0 +1,62 @@
+//! Other names under which an index can be read. An alias lies among the definitions, in the partition of its own name.
+
+use super::arguments::{error, quoted};
+use super::commands::{admit_definition, definition, definitions, put_definition, unknown_index};
+use super::partitions::MARKER;
+use crate::commands::state::State;
+use crate::commands::system::acl::scope::check_index;
+use crate::error::{CommandError, Outcome};
+use quorate_resp::Op;
+use quorate_resp::acl::READ;
+use quorate_resp::batch::{Args, Reader, encode};
+
+/// The name of the index, if this is the definition of an alias.
+pub(crate) fn alias_target(definition: &[u8]) -> Option<&[u8]> {
+    Reader::new(definition).next().filter(|command| command.op == Op::FtAliasadd)?.args().nth(1)
+}
+
+/// The name of the index, if `name` is an alias.
+pub(super) fn resolve(state: &State, name: &[u8]) -> Option<Vec<u8>> {
+    if state.search.indexes.contains_key(name) {
+        None
+    } else {
+        alias_target(definition(state, name)?).map(Vec::from)
+    }
+}
+
+/// FT.ALIASADD, FT.ALIASUPDATE and FT.ALIASDEL. After `MARKER`, a coordinator has found the index.
+pub(super) fn change(state: &mut State, op: Op, name: &[u8], args: Args<'_>) -> Outcome {
+    let (old, new) = (
+        resolve(state, name),
+        match Vec::from_iter(args)[..] {
+            [] => None,
+            [MARKER, index] => Some(index),
+            [index] if state.search.indexes.contains_key(index) => Some(index),
+            [index] => return Err(unknown_index(index)),
+            _ => return Err(CommandError::Arity(op.name().to_ascii_lowercase())),
+        },
+    );
+    for index in old.as_deref().into_iter().chain(new).filter_map(|name| state.search.indexes.get(name)) {
+        check_index(state, op, &index.schema.prefixes, READ)?;
+    }
+    let stored = new.map_or(Vec::new(), |index| encode(Op::FtAliasadd, &[name, index]));
+    match op {
+        Op::FtAliasdel if old.is_none() => return Err(error("Alias does not exist")),
+        Op::FtAliasdel => {}
+        Op::FtAliasadd if old.is_some() => return Err(error("Alias already exists")),
+        _ if state.search.indexes.contains_key(name) => {
+            return Err(error(format_args!("{} is the name of an index; choose another", quoted(name))));
+        }
+        _ => admit_definition(state, name, &stored)?,
+    }
+    put_definition(state, name, &stored);
+    Ok(())
+}
+
+pub(super) fn remove_all(state: &mut State, index: &[u8]) {
+    let own = definitions(state)
+        .into_iter()
+        .flat_map(|all| all.items())
+        .filter(|it| alias_target(it.value()) == Some(index));
+    Vec::from_iter(own.map(|it| it.name().to_vec())).iter().for_each(|name| put_definition(state, name, &[]));
+}

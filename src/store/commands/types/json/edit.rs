@@ -1,0 +1,156 @@
+//! The writes that change each matching value of one type in place: `JSON.CLEAR`, `TOGGLE`, `STRAPPEND`, `ARRPOP`, `ARRINSERT` and `ARRTRIM`.
+
+use super::write::{arguments, check_copies, locate, outermost, store};
+use super::{Cost, Json, load, no_key, no_path};
+use crate::commands::reply::Reply;
+use crate::commands::state::State;
+use crate::commands::types::collection::args::too_many;
+use crate::commands::types::strings::next;
+use crate::error::{CommandError, Outcome};
+use crate::numbers::integer;
+use quorate_resp::Op;
+use quorate_resp::batch::Args;
+use std::collections::BTreeMap;
+
+enum Edit {
+    Clear,
+    Toggle,
+    Append(Box<str>),
+    Pop(i64),
+    Insert(i64, Vec<Json>),
+    Trim(i64, i64),
+}
+
+/// What an edit has done to one value.
+enum Edited {
+    Nothing,
+    Length(usize),
+    Boolean(bool),
+    Popped(String),
+}
+
+/// An index that may count from the end.
+pub(super) fn from_start(index: i64, len: usize) -> i64 {
+    if index < 0 { index + len as i64 } else { index }
+}
+
+impl Edit {
+    /// Its event, and how an error names the type that it needs.
+    fn names(&self) -> (&'static str, &'static str) {
+        match self {
+            Edit::Clear => ("json.clear", ""),
+            Edit::Toggle => ("json.toggle", " or not a bool"),
+            Edit::Append(_) => ("json.strappend", " or not a string"),
+            Edit::Pop(_) => ("json.arrpop", " or not an array"),
+            Edit::Insert(..) => ("json.arrinsert", " or not an array"),
+            Edit::Trim(..) => ("json.arrtrim", " or not an array"),
+        }
+    }
+
+    /// `None` if the value has another type.
+    fn apply(&self, value: &mut Json) -> Result<Option<Edited>, CommandError> {
+        Ok(Some(match (self, value) {
+            (Edit::Clear, value) => {
+                match (value.child_count(), value.as_f64()) {
+                    (Some(count @ 1..), _) => value.remove_children(0..count),
+                    (_, Some(number)) if number != 0.0 => *value = Json::Integer(0),
+                    _ => return Ok(None),
+                }
+                Edited::Length(0)
+            }
+            (Edit::Toggle, Json::Bool(value)) => {
+                *value = !*value;
+                Edited::Boolean(*value)
+            }
+            (Edit::Append(tail), Json::String(text)) => {
+                *text = [&**text, tail].concat().into();
+                Edited::Length(text.len())
+            }
+            (Edit::Pop(_), Json::Array(elements)) if elements.is_empty() => Edited::Nothing,
+            (Edit::Pop(index), Json::Array(elements)) => {
+                let at = from_start(*index, elements.len()).clamp(0, elements.len() as i64 - 1);
+                Edited::Popped(elements.remove(at as usize).to_text())
+            }
+            (Edit::Insert(index, values), Json::Array(elements)) => {
+                let at = usize::try_from(from_start(*index, elements.len()))
+                    .ok()
+                    .filter(|at| *at <= elements.len());
+                let at = at.ok_or(CommandError::text("ERR index out of bounds"))?;
+                elements.splice(at..at, values.iter().cloned());
+                Edited::Length(elements.len())
+            }
+            (Edit::Trim(start, stop), Json::Array(elements)) => {
+                let [start, stop] =
+                    [start, stop].map(|index| from_start(*index, elements.len()).max(0) as usize);
+                elements.truncate(stop + 1);
+                elements.drain(..start.min(elements.len()));
+                Edited::Length(elements.len())
+            }
+            _ => return Ok(None),
+        }))
+    }
+}
+
+pub(super) fn run(
+    state: &mut State,
+    (op, key): (Op, &[u8]),
+    mut args: Args<'_>,
+    reply: &mut Reply<'_>,
+    cost: &mut Cost,
+) -> Outcome {
+    let has_path = usize::from(op == Op::JsonStrappend) < args.clone().count();
+    let path = cost.parse_path(if has_path { next(&mut args)? } else { b"." })?;
+    let counted = match op {
+        Op::JsonArrtrim => 2,
+        Op::JsonArrpop | Op::JsonArrinsert => 1,
+        _ => 0,
+    };
+    let indexes = args.by_ref().take(counted).map(integer).collect::<Result<Vec<_>, _>>()?;
+    let (values, size) = arguments(state, args, cost)?;
+    let depth =
+        values.iter().map(|value| value.depth() + usize::from(op == Op::JsonArrinsert)).max().unwrap_or(0);
+    let edit = match (op, &indexes[..], &values[..]) {
+        (Op::JsonClear, _, []) => Edit::Clear,
+        (Op::JsonToggle, _, []) => Edit::Toggle,
+        (Op::JsonStrappend, _, [Json::String(tail)]) => Edit::Append(tail.clone()),
+        (Op::JsonStrappend, _, [_]) => {
+            return Err(CommandError::text("ERR the value is not a JSON string; put it in double quotes"));
+        }
+        (Op::JsonArrpop, index, []) => Edit::Pop(index.first().copied().unwrap_or(-1)),
+        (Op::JsonArrinsert, [index], _) => Edit::Insert(*index, values),
+        (Op::JsonArrtrim, [start, stop], []) => Edit::Trim(*start, *stop),
+        _ => return Err(too_many(op)),
+    };
+    let mut document = load(state, key, cost)?.ok_or_else(no_key)?;
+    let found = locate(&path.segments, path.dialect, &document, cost)?;
+    let locations =
+        if op == Op::JsonClear { outermost(found.iter().collect()) } else { found.iter().collect() };
+    check_copies(&locations, depth, size, cost)?;
+    let mut results = BTreeMap::from_iter(locations.iter().map(|location| (*location, None)));
+    // Descendants come first: once their ancestor has changed, their locations mean something else.
+    for (location, result) in results.iter_mut().rev() {
+        *result = document.descend(location).map(|value| edit.apply(value)).transpose()?.flatten();
+    }
+    let (changed, (event, needed)) =
+        (results.values().flatten().filter(|it| !matches!(it, Edited::Nothing)).count(), edit.names());
+    if 0 < changed {
+        store(state, key, document, event)?;
+    }
+    let write = |reply: &mut Reply<'_>, result: Option<&Edited>| match result {
+        None | Some(Edited::Nothing) => reply.null(),
+        Some(Edited::Length(len)) => reply.count(*len),
+        Some(Edited::Boolean(value)) if path.is_legacy() => reply.bulk(value.to_string().as_bytes()),
+        Some(Edited::Boolean(value)) => reply.integer((*value).into()),
+        Some(Edited::Popped(text)) => reply.bulk(text.as_bytes()),
+    };
+    let each = locations.iter().map(|location| results[location].as_ref());
+    if op == Op::JsonClear {
+        reply.count(changed);
+    } else if path.is_legacy() {
+        write(reply, Some(each.flatten().next_back().ok_or_else(|| no_path(&path, needed))?));
+    } else {
+        reply.array(each.len());
+        reply.each(each, write);
+    }
+    Ok(())
+}
