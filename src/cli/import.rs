@@ -79,7 +79,7 @@ pub(crate) fn run(args: &ImportArgs, output: Output) -> Result<(), Failure> {
     let indexes = if report.indexes == 0 { String::new() } else { format!("; indexes: {}", report.indexes) };
     finish(
         report,
-        &format!("Copied and compared {} in {:.1?}{indexes}.", count(report.keys, "key"), start.elapsed()),
+        &format!("Compared {}; the import took {:.1?}{indexes}.", count(report.keys, "key"), start.elapsed()),
         output,
     )
 }

@@ -78,7 +78,9 @@ def start_redis(tmp_path):
     def start(*flags, server="REDIS"):
         variable, port = f"QUORATE_{server}_SERVER", free_ports(1)
         program = os.environ.get(variable) or pytest.skip(f"{variable} names no server")
-        box.spawn("redis", [program, "--bind", "127.0.0.1", "--port", port, "--dir", tmp_path, "--save", "", *flags]).expect("eady to accept")
+        box.spawn(
+            "redis", [program, "--bind", "127.0.0.1", "--port", port, "--dir", tmp_path, "--save", "", *flags]
+        ).expect("eady to accept")
         return port
 
     with sandbox(tmp_path) as box:

@@ -28,7 +28,9 @@ def fill(port):
         for n in range(size):
             pipe.xadd("stream", {f"f{n % 3}": n}, f"{n + 1}-{n % 2}")
         pipe.xgroup_create("stream", "g", 0).xreadgroup("g", "first", {"stream": ">"}, size // 2 + 1)
-        pipe.xclaim("stream", "g", "second", 0, ["1-0"]).xdel("stream", "2-1").xgroup_createconsumer("stream", "g", "idle")
+        pipe.xclaim("stream", "g", "second", 0, ["1-0"]).xdel("stream", "2-1").xgroup_createconsumer(
+            "stream", "g", "idle"
+        )
         pipe.xgroup_create("no entries", "g", "7-7", mkstream=True).execute()
 
 
@@ -59,7 +61,10 @@ def contents(port):
             pipe.get(key).pttl(key)
         replies = pipe.execute(raise_on_error=False)
         for key, value, ttl in zip(keys, replies[::2], replies[1::2], strict=True):
-            found[database, key] = (value if isinstance(value, bytes) else READERS[client.type(key)](client, key), ttl > 0)
+            found[database, key] = (
+                value if isinstance(value, bytes) else READERS[client.type(key)](client, key),
+                ttl > 0,
+            )
     return found
 
 
@@ -93,7 +98,10 @@ def test_a_file_and_a_server_come_in_whole(cluster, start_redis, tmp_path, serve
     cluster.kill_leader()
     for change in ["DEL set", "SET hash 1", "LPOP list", "PERSIST list"]:
         source(change)
-    assert "Only in the cluster: 1 key" in succeed(cluster, "import", "--from", f"redis://127.0.0.1:{port}", "--prune")["notes"][0]
+    assert (
+        "Only in the cluster: 1 key"
+        in succeed(cluster, "import", "--from", f"redis://127.0.0.1:{port}", "--prune")["notes"][0]
+    )
     assert differences(port, cluster.port) == []
 
 
@@ -103,7 +111,7 @@ def test_payloads_and_exports_go_both_ways(cluster, start_redis, tmp_path):
     before = contents(port)
     for database in (0, 1, 15):
         theirs, ours = (redis.Redis(port=it, db=database) for it in (port, cluster.port))
-        for key in theirs.keys("[^s]*") + ["string:2", "set", "scores", "stream"]:
+        for key in [*theirs.keys("[^s]*"), "string:2", "set", "scores", "stream"]:
             deadline = max(0, theirs.pexpiretime(key))
             ours.restore(key, deadline, theirs.dump(key), absttl=True)
             theirs.restore(key, deadline, ours.dump(key), absttl=True, replace=True)
@@ -149,7 +157,13 @@ def test_follow_keeps_up_through_a_failover_and_a_lost_stream(cluster, start_red
     wait_for("the deletion", lambda: target("EXISTS old") == 0 or None)
     fill(port)
     cluster.kill_leader()
-    for line in ["MOVE moved 4", "RENAME renamed new", "COPY new copy DB 5", "SETBIT bits 9 1", "SORT numbers STORE sorted"]:
+    for line in [
+        "MOVE moved 4",
+        "RENAME renamed new",
+        "COPY new copy DB 5",
+        "SETBIT bits 9 1",
+        "SORT numbers STORE sorted",
+    ]:
         source(line)
     source("EVAL", "redis.call('xgroup', 'create', 'by script', 'g', '0', 'mkstream')", 0)
     child.process.send_signal(signal.SIGINT)
@@ -205,11 +219,15 @@ def test_tls_a_user_and_every_kind_of_class(start_redis, tmp_path):
             source(line.format(prefix))
     source("CONFIG SET requirepass p@ss")
     with sandbox(tmp_path) as box:
-        cluster = LocalCluster(BINARY, box, 4, "--tls --group ev:eventual:ev: --group bft:pbft:bft: --segment-bytes 4MiB")
+        cluster = LocalCluster(
+            BINARY, box, 4, "--tls --group ev:eventual:ev: --group bft:pbft:bft: --segment-bytes 4MiB"
+        )
         admin = connect(cluster.nodes[0].port, redis.SSLConnection, ssl_ca_certs=cluster.dir / "ca.crt")
         wait_for("a leader", lambda: admin("ACL SETUSER app on >pw ~a:* ~ev:* ~bft:* +@all") == "OK" or None)
         assert "NOAUTH" in tool(cluster, "import", "--from", f"127.0.0.1:{port}")[1]["error"]
-        code, report = tool(cluster, "import", "--from", f"redis://:p%40ss@127.0.0.1:{port}", "--user", "app", "--password", "pw")
+        code, report = tool(
+            cluster, "import", "--from", f"redis://:p%40ss@127.0.0.1:{port}", "--user", "app", "--password", "pw"
+        )
         names = sorted(name.split('"')[1] for problem in report["problems"] for name in problem["names"])
         assert (code, names) == (7, ["denied:1", "denied:2", "denied:3", "denied:4", "ev:4"]), report
         assert succeed(cluster, "export", "--to", tmp_path / "out.rdb")["keys"] == 11

@@ -21,7 +21,9 @@ def test_llamaindex_vector_store(cluster):
         return embed(text) + [0.0] * (1536 - DIMENSIONS)
 
     def nearest(text):
-        return [node.text for node in store.query(VectorStoreQuery(query_embedding=padded(text), similarity_top_k=5)).nodes]
+        return [
+            node.text for node in store.query(VectorStoreQuery(query_embedding=padded(text), similarity_top_k=5)).nodes
+        ]
 
     store = RedisVectorStore(redis_url=cluster.url)
     store.add([TextNode(id_=word, text=word, embedding=padded(word)) for word in WORDS])

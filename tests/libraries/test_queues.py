@@ -51,7 +51,9 @@ def test_rq_deletes_a_queue_in_a_class_of_its_own(cluster):
     assert len(queue) == 0
 
 
-@pytest.mark.parametrize(("cluster", "name"), [("", "{mail}"), ("--group bull:raft:bull:", "mail")], indirect=["cluster"])
+@pytest.mark.parametrize(
+    ("cluster", "name"), [("", "{mail}"), ("--group bull:raft:bull:", "mail")], indirect=["cluster"]
+)
 def test_bullmq_runs_delayed_and_repeated_jobs(cluster, name):
     """Its scripts make up keys, so a queue needs a hash tag or a class with one partition."""
 

@@ -26,7 +26,11 @@ def test_random_commands_in_several_databases_get_the_replies_of_redis(cluster, 
         WATCH @|MULTI|SET @ 5|EXISTS @|EXEC; WATCH a|DEL @|MULTI|EXEC"""
     ours, theirs, choose, history = connect(cluster.port), connect(start_redis()), random.Random(1).choice, []
     for _ in range(1200):
-        lines = re.sub("[@#]", lambda it: choose(["a", "b", "c", "{a}d"] if it[0] == "@" else ["0", "1", "15"]), choose(forms.split(";")))
+        lines = re.sub(
+            "[@#]",
+            lambda it: choose(["a", "b", "c", "{a}d"] if it[0] == "@" else ["0", "1", "15"]),
+            choose(forms.split(";")),
+        )
         for line in lines.strip().split("|"):
             history.append(line)
             normal = sorted if line.startswith("KEYS") else str
@@ -47,7 +51,9 @@ def test_a_database_has_its_own_events_waiters_and_listings_and_follows_acl_rule
     app = connect(cluster.port, db=1, username="app", password="pw")
     assert [app("SET exact 1"), app("EVAL return(redis.call('get',KEYS[1])) 1 exact")] == ["OK", "1"]
     assert "permissions" in app("GET other")
-    assert [zero("SET ev:k 0"), one("SET ev:k 1"), one("SET large", "v" * (2 << 20)), len(one("GET large"))] == ["OK"] * 3 + [2 << 20]
+    assert [zero("SET ev:k 0"), one("SET ev:k 1"), one("SET large", "v" * (2 << 20)), len(one("GET large"))] == [
+        "OK"
+    ] * 3 + [2 << 20]
     client = redis.Redis(port=cluster.port, db=1, decode_responses=True)
     assert sorted(client.scan_iter()) == ["ev:k", "exact", "large"]
     assert one("RANDOMKEY") in one("KEYS *")
@@ -138,7 +144,10 @@ def test_a_cache_evicts_the_same_keys_on_every_node(cluster, policy):
     assert 700 < client.dbsize() < 1050
     wait_for("the count of evictions", lambda: client.info()["evicted_keys"] + client.dbsize() == 3002 or None)
     cluster.restart(next(node for node in cluster.nodes if node.child.process.poll() is not None))
-    wait_for("equal replicas", lambda: all(local_keys(node) == local_keys(cluster.follower) for node in cluster.nodes) or None)
+    wait_for(
+        "equal replicas",
+        lambda: all(local_keys(node) == local_keys(cluster.follower) for node in cluster.nodes) or None,
+    )
     if policy == "allkeys-lru" and "pbft" not in FLAGS:
         ctl("resize --name default --partitions 2")
         write(range(3000, 4000))

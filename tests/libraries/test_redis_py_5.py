@@ -49,7 +49,9 @@ def test_mem0_vector_store(cluster, tmp_path, monkeypatch):
     def recall(text):
         return [found.payload["data"] for found in store.search(text, embed(text), 5, {"user_id": "u1"})]
 
-    store = VectorStoreFactory.create("redis", {"redis_url": cluster.url, "collection_name": "m", "embedding_model_dims": DIMENSIONS})
+    store = VectorStoreFactory.create(
+        "redis", {"redis_url": cluster.url, "collection_name": "m", "embedding_model_dims": DIMENSIONS}
+    )
     store.insert([embed(word) for word in WORDS], list(map(payload, WORDS, ["u1", "u1", "u2"])), list(WORDS))
     cluster.kill_leader()
     assert recall("cat rain") == ["cat", "pizza"]

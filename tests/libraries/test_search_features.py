@@ -19,7 +19,9 @@ def rows(reply):
 @pytest.fixture
 def call(cluster):
     call = connect(cluster.port)
-    assert call("FT.CREATE i SCHEMA t TEXT n NUMERIC at GEO v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2") == "OK"
+    assert (
+        call("FT.CREATE i SCHEMA t TEXT n NUMERIC at GEO v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2") == "OK"
+    )
     for n, (name, place) in enumerate(PLACES.items(), 1):
         call(f"HSET {name} n {n} at {place} name {name} t", "cat " * n + "dog " * (5 - n), "v", vector(n))
     return call
@@ -32,7 +34,12 @@ def test_geo_scorers_reducers_and_functions(call):
     assert call("FT.SEARCH i cat NOCONTENT WITHSCORES SCORER TFIDF LIMIT 3 1") == [4, "paris", "0.25"]
     reducers = "TOLIST 1 @n AS l REDUCE FIRST_VALUE 4 @name BY @n DESC AS f REDUCE QUANTILE 2 @n 1 AS q REDUCE STDDEV 1 @n AS s"
     [row] = rows(call(f"FT.AGGREGATE i * LOAD 2 n name GROUPBY 0 REDUCE {reducers}")[1:])
-    assert (sorted(row["l"]), row["f"], row["q"], float(row["s"])) == (list("1234"), "rome", "4", pytest.approx(1.2909944))
+    assert (sorted(row["l"]), row["f"], row["q"], float(row["s"])) == (
+        list("1234"),
+        "rome",
+        "4",
+        pytest.approx(1.2909944),
+    )
     steps = "APPLY timefmt(951827696) AS a APPLY year(951827696) AS b APPLY dayofweek(951827696) AS c APPLY month(951827696) AS d"
     assert call(f"FT.AGGREGATE i * {steps} LIMIT 0 1")[1][1::2] == ["2000-02-29T12:34:56Z", "2000", "2", "949363200"]
 

@@ -453,7 +453,7 @@ impl Groups {
 
     /// Shares a node-wide limit among the groups. A group may hold no more than it leaves free, so one stalled group takes at most half,
     /// and each further one at most half of the rest. Small amounts may also draw on an eighth beyond the limit.
-    #[inline]
+    #[inline(always)]
     fn fits(&self, own: impl FnOnce() -> u64, total: u64, more: u64, max: u64) -> bool {
         let after = total + more;
         if self.is_single || total == 0 {

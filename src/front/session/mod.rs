@@ -339,7 +339,7 @@ impl Session {
     }
 
     /// Whether a reply of so many bytes has room: beside the connection's others, and beside all that are being made.
-    #[inline]
+    #[inline(always)]
     fn room_for(&self, desk: &Desk, handle: Handle, reply: u64) -> Result<(), Stop> {
         let own = self.flow.unsent() + self.promised;
         if 0 < own && desk.options.unsent_bytes_max < own + reply {
@@ -460,7 +460,7 @@ impl Session {
     }
 
     /// Takes a valid command for the store.
-    #[inline]
+    #[inline(always)]
     fn take_data(
         &mut self,
         desk: &mut Desk,

@@ -55,7 +55,7 @@ pub(crate) fn owner<'a>(
 
 impl Session {
     /// Routes a command for the store whose number of arguments is valid.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn route(&mut self, desk: &mut Desk, op: Op, args: Args) -> Target {
         if desk.groups.is_single() && !matches!(op, Op::Scan | Op::FtAggregate | Op::FtHybrid | Op::FtCursor)
         {

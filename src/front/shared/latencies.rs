@@ -80,14 +80,15 @@ impl Latencies {
             self.histograms[op as usize][bucket].fetch_add(run as u64, Relaxed);
             self.micros[op as usize].fetch_add(run as u64 * micros, Relaxed);
         };
-        let (mut ops, mut has_named) = (Reader::new(body).map(|it| it.op).peekable(), false);
-        while let Some(op) = ops.next() {
-            let run = 1 + std::iter::from_fn(|| ops.next_if_eq(&op)).count();
-            if op == Op::Once { has_named = true } else { add(op, run) }
+        let (mut last, mut run) = (Op::Get, 0);
+        for command in Reader::new(body) {
+            let op = if command.op == Op::Once { unnamed(command).op } else { command.op };
+            if op != last && 0 < run {
+                add(last, std::mem::take(&mut run));
+            }
+            (last, run) = (op, run + 1);
         }
-        if has_named {
-            Reader::new(body).filter(|it| it.op == Op::Once).for_each(|it| add(unnamed(it).op, 1));
-        }
+        add(last, run);
         if (0..=micros as i64).contains(&self.slower_than_us.load(Relaxed)) {
             self.log_slow(body, micros as i64, clock);
         }

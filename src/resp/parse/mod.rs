@@ -155,7 +155,7 @@ impl Parser {
     }
 
     /// The arguments of the command that was found last, from `first` on.
-    #[inline]
+    #[inline(always)]
     pub fn args<'a>(
         &'a self,
         bytes: &'a [u8],

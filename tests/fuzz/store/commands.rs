@@ -31,7 +31,7 @@ pub fn check(replicas: &mut Replicas, input: &[u8]) -> bool {
             b"BATCH" => missing = count.min(16),
             b"SLEEP" => replicas.advance(count),
             b"FILL" => fill(replicas, count),
-            b"RESTORE" => replicas.restore(),
+            b"RESTORE" if words.len() == 1 => replicas.restore(),
             b"UPGRADE" => replicas.upgrade(),
             b"MULTI" => connection.transaction = Some(Vec::new()),
             _ => {

@@ -73,9 +73,13 @@ const MODEL_INFO_BYTES: u64 = 80 * quorate_learn::aggregate::VECTORS_MAX as u64 
 const SCAN_EXCESS: u64 = 1024;
 
 /// Bytes of a command with these arguments in a batch.
-#[inline]
+#[inline(always)]
 pub(crate) fn batch_bytes<'a>(args: impl Iterator<Item = &'a [u8]>) -> usize {
-    8 + args.map(|arg| 4 + arg.len()).sum::<usize>()
+    let mut bytes = 8;
+    for arg in args {
+        bytes += 4 + arg.len();
+    }
+    bytes
 }
 
 /// Whether SETRANGE could make a value so long: else the store refuses it, and while that is on its way it must count for nothing, or one
