@@ -134,6 +134,17 @@ impl MultiPaxos {
         }
     }
 
+    fn is_campaign_futile(&self) -> bool {
+        !self.may_campaign() || !self.replica.has_linked_majority() || self.informant.is_some()
+    }
+
+    /// A replica that has given up may learn of other voters while it catches up, and be the only one that can lead.
+    pub(super) fn resume_campaign(&mut self) {
+        if self.is_stopped && self.leader.is_none() && !self.is_campaign_futile() {
+            self.schedule_election();
+        }
+    }
+
     pub(super) fn on_timeout(&mut self, out: &mut Outbox) {
         if self.leading().is_some() {
             return self.on_heartbeat_timeout(out);
@@ -144,9 +155,7 @@ impl MultiPaxos {
         }
         self.step_down(Cause::Silence, out);
         self.draw_timeout();
-        let is_futile =
-            !self.may_campaign() || !self.replica.has_linked_majority() || self.informant.is_some();
-        if has_tried && is_futile && self.replica.is_at_rest() {
+        if has_tried && self.is_campaign_futile() && self.replica.is_at_rest() {
             self.is_stopped = true;
             return;
         }

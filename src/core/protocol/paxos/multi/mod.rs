@@ -279,6 +279,7 @@ impl Protocol for MultiPaxos {
             self.epoch = self.replica.roles.current().epoch;
             self.placement.choose(self.replica.roles.current().incoming);
         }
+        self.resume_campaign();
         self.claim_leadership(out);
         // Accepts arrive in order, so a value above an undecided slot of a leader's commit index shows that one is missing.
         let commit = self.replica.commit();
