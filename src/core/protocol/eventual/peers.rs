@@ -137,11 +137,15 @@ impl Peers {
             return;
         }
         (peer.is_recognized, peer.epoch) = (true, peer.epoch.max(status.epoch));
+        let is_newest = status.vector.covers(&peer.vector);
         peer.vector.merge(&status.vector);
         peer.wants_reply |= status.wants_reply;
         if status.epoch == epoch {
             // A clock that is ahead can be corrected, and its replica then accepts renewals again.
-            peer.time = peer.time.max(status.time.min(clock));
+            // So a time counts only with the writes that were reported with it.
+            if is_newest {
+                peer.time = status.time.min(clock);
+            }
             peer.stage = peer.stage.max(status.stage);
             peer.acknowledged = peer.acknowledged.max(status.acknowledged);
             peer.acknowledged_stage = peer.acknowledged_stage.max(status.acknowledged_stage);

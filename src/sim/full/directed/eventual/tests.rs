@@ -33,3 +33,8 @@ fn a_renewed_key_that_is_gone_is_noticed() {
 fn a_report_that_overtakes_its_handshake_stops_no_node() {
     assert!(0 < run(6_152_486_756_839).updates);
 }
+
+#[test]
+fn a_key_that_is_set_after_most_clocks_went_back_is_not_deleted_early() {
+    assert!(0 < run(17_164_917_029_552).updates);
+}
