@@ -13,6 +13,8 @@ const PATTERN: &str = "Noise_XX_25519_ChaChaPoly_BLAKE2s";
 
 /// Largest handshake message, in bytes: two keys of 32, two tags of 16, and up to 32 of payload.
 pub const NOISE_MAX: usize = 128;
+/// From feature level 4 on, a message also has an incarnation and a log position for each shard.
+pub(crate) const MESSAGE_BYTES_MAX: usize = NOISE_MAX + 16 * crate::limits::CORES_MAX;
 
 /// A node's role in the handshake, which decides who sends first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,7 +63,7 @@ impl Noise {
     /// The next message with a payload. Messages 2 and 3 encrypt and authenticate it.
     pub fn write_with(&mut self, payload: &[u8]) -> Vec<u8> {
         assert!(self.state.is_my_turn() && !self.is_finished());
-        let mut message = vec![0; NOISE_MAX];
+        let mut message = vec![0; MESSAGE_BYTES_MAX];
         let len =
             self.state.write_message(payload, &mut message).expect("the state allows a message that fits");
         message.truncate(len);
@@ -75,9 +77,9 @@ impl Noise {
     /// Takes the peer's next message and returns its payload.
     pub fn read_payload(&mut self, message: &[u8]) -> Result<Vec<u8>, NoiseError> {
         self.messages += 1;
-        let mut payload = [0; NOISE_MAX];
+        let mut payload = [0; MESSAGE_BYTES_MAX];
         let error = NoiseError { message: self.messages };
-        if self.is_finished() || self.state.is_my_turn() || NOISE_MAX < message.len() {
+        if self.is_finished() || self.state.is_my_turn() || MESSAGE_BYTES_MAX < message.len() {
             return Err(error);
         }
         self.state.read_message(message, &mut payload).map(|len| payload[..len].to_vec()).map_err(|_| error)

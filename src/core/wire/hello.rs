@@ -130,6 +130,7 @@ const KIND_PROOF: u8 = 6;
 
 fn content_max(kind: u8) -> usize {
     match kind {
+        KIND_NOISE => crate::crypto::noise::MESSAGE_BYTES_MAX,
         KIND_SHARE => SHARE_BYTES_MAX,
         KIND_PROOF => COSIGNATURE_BYTES,
         _ => CONTENT_MAX,

@@ -6,11 +6,14 @@
 
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::incarnation::History;
-use quorate_core::base::level::Levels;
+use quorate_core::base::level::{self, Levels};
 use quorate_core::base::{NodeId, Number, Stamp};
+use quorate_core::wire::hop::PeerNumbers;
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
 
 /// What two members that support it tell each other in the handshake.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Greeting {
     /// The receiver's last incarnation that the sender saw; 0 for none.
     pub incarnation: u64,
@@ -18,16 +21,61 @@ pub(crate) struct Greeting {
     pub position: u64,
     /// The sender's wall clock.
     pub clock: Stamp,
+    /// The incarnation and position that each of the sender's shards saw, if it has several.
+    pub shards: Vec<(u64, u64)>,
 }
 
 impl Greeting {
-    pub fn encode(&self) -> Vec<u8> {
-        [self.incarnation, self.position, self.clock.0].map(u64::to_le_bytes).concat()
+    /// For a receiver that supports `level`. Below level 4, it refuses a longer message.
+    pub fn encode(&self, level: u64) -> Vec<u8> {
+        let shards =
+            self.shards.iter().filter(|_| level::METERING <= level).flat_map(|seen| <[u64; 2]>::from(*seen));
+        [self.incarnation, self.position, self.clock.0]
+            .into_iter()
+            .chain(shards)
+            .flat_map(u64::to_le_bytes)
+            .collect()
     }
-    /// Later releases may append fields.
     pub fn decode(bytes: &[u8]) -> Option<Greeting> {
-        let [incarnation, position, clock] = bytes.as_chunks().0.first_chunk()?.map(u64::from_le_bytes);
-        Some(Greeting { incarnation, position, clock: Stamp(clock) })
+        let (head, rest) = bytes.as_chunks().0.split_first_chunk()?;
+        let [incarnation, position, clock] = head.map(u64::from_le_bytes);
+        let shards = rest.as_chunks::<2>().0.iter().map(|seen| seen.map(u64::from_le_bytes).into()).collect();
+        Some(Greeting { incarnation, position, clock: Stamp(clock), shards })
+    }
+}
+
+/// What one shard shows the others. A shard that has lost too little to tell must not vote while another can tell, so each handshake
+/// carries and checks the evidence of all.
+pub(crate) struct ShardState {
+    pub own: Continuity,
+    pub peers: BTreeMap<NodeId, PeerNumbers>,
+}
+
+/// The states of a node's shards, which are set before the first link. An only shard has none.
+#[derive(Clone, Default)]
+pub struct Shards(pub(crate) Arc<[OnceLock<ShardState>]>);
+
+impl Shards {
+    /// For a node with `count` shards.
+    pub fn new(count: usize) -> Shards {
+        Shards((0..count).map(|_| OnceLock::new()).collect())
+    }
+
+    /// What each saw of `peer`. A shard that still knows an earlier holder of the position has no evidence against this one.
+    pub(crate) fn seen(&self, peer: NodeId, generation: u64) -> Vec<(u64, u64)> {
+        let seen = |shard: &OnceLock<ShardState>| {
+            let numbers = shard.get()?.peers.get(&peer)?;
+            let is_same = || numbers.generation.get() == generation;
+            is_same().then(|| numbers.seen()).filter(|_| is_same())
+        };
+        self.0.iter().map(|shard| seen(shard).unwrap_or_default()).collect()
+    }
+
+    pub(crate) fn contradiction(&self, me: NodeId, peer: NodeId, greeting: &Greeting) -> Option<String> {
+        self.0
+            .iter()
+            .zip(&greeting.shards)
+            .find_map(|(shard, seen)| shard.get()?.own.contradiction(me, peer, *seen))
     }
 }
 
@@ -51,8 +99,12 @@ impl Continuity {
     }
 
     /// The evidence, if the greeting of `peer` shows that `me` has lost durable state.
-    pub(crate) fn contradiction(&self, me: NodeId, peer: NodeId, greeting: &Greeting) -> Option<String> {
-        let Greeting { incarnation, position, .. } = *greeting;
+    pub(crate) fn contradiction(
+        &self,
+        me: NodeId,
+        peer: NodeId,
+        (incarnation, position): (u64, u64),
+    ) -> Option<String> {
         let reached = self.history.end_of(incarnation).unwrap_or(self.position.get());
         if canary::on(Canary::RollbackUnnoticed) {
             None
@@ -80,9 +132,10 @@ mod tests {
         history.recovered(|_| 5);
         let own = Continuity { history, position: Number::new(9), ..Continuity::default() };
         let is_lost = |(incarnation, position)| {
-            let greeting = Greeting { incarnation, position, clock: Stamp(1) };
-            assert_eq!(Greeting::decode(&greeting.encode()), Some(greeting));
-            own.contradiction(NodeId(1), NodeId(2), &greeting).is_some()
+            let greeting = Greeting { incarnation, position, clock: Stamp(1), shards: vec![(2, 3)] };
+            assert_eq!(greeting.encode(level::GROUPS).len(), 24);
+            assert_eq!(Greeting::decode(&greeting.encode(level::METERING)), Some(greeting));
+            own.contradiction(NodeId(1), NodeId(2), (incarnation, position)).is_some()
         };
         assert_eq!([(0, 0), (10, 5), (20, 9)].map(is_lost), [false; 3]);
         assert_eq!([(15, 0), (10, 6), (20, 10)].map(is_lost), [true; 3]);

@@ -18,7 +18,7 @@
 
 mod hybrid;
 
-use super::continuity::{Continuity, Greeting};
+use super::continuity::{Continuity, Greeting, Shards};
 use crate::io::unauthenticated::Source;
 use quorate_core::base::{NodeId, SortedMap, Stamp, level};
 use quorate_core::crypto::tag::{has_hardware_aes, switch_to_aes};
@@ -141,6 +141,7 @@ pub struct Established {
 /// What a member brings to a handshake beside its identity.
 pub(crate) struct Member<'a> {
     pub own: &'a Continuity,
+    pub shards: &'a Shards,
     /// Makes the greeting for a peer.
     pub greeting: &'a dyn Fn(NodeId) -> Greeting,
 }
@@ -448,7 +449,8 @@ impl Handshake {
         if !is_hybrid {
             self.judge_greeting(identity, member)?;
         }
-        let payload = member.map(|member| (member.greeting)(theirs.node).encode()).unwrap_or_default();
+        let payload =
+            member.map(|member| (member.greeting)(theirs.node).encode(theirs.level())).unwrap_or_default();
         match (self.side, noise.is_finished()) {
             // Message 2 has come.
             (Side::Dialer, _) => {
@@ -478,10 +480,12 @@ impl Handshake {
     /// Refuses the link if the greeting of the authenticated peer shows that this node has lost durable state.
     fn judge_greeting(&mut self, identity: &Identity, member: Option<&Member>) -> Result<(), HandshakeError> {
         let them = self.theirs.expect("a hello came before").node;
-        let judge = |(member, greeting): (&Member, Greeting)| {
-            member.own.contradiction(identity.node, them, &greeting)
+        let judge = |(member, greeting): (&Member, &Greeting)| {
+            let own =
+                member.own.contradiction(identity.node, them, (greeting.incarnation, greeting.position));
+            own.or_else(|| member.shards.contradiction(identity.node, them, greeting))
         };
-        let Some(evidence) = member.zip(self.greeting).and_then(judge) else { return Ok(()) };
+        let Some(evidence) = member.zip(self.greeting.as_ref()).and_then(judge) else { return Ok(()) };
         self.is_contradicted = true;
         Err(refused(RefusalCode::Life, evidence))
     }
@@ -521,7 +525,7 @@ impl Handshake {
             keys: if is_aes { switch_to_aes(keys) } else { keys },
             rest: std::mem::take(&mut self.inbox),
             level: hello.level(),
-            clock: self.greeting.map(|greeting| greeting.clock),
+            clock: self.greeting.as_ref().map(|greeting| greeting.clock),
         }
     }
 }

@@ -23,7 +23,7 @@ pub use roster::Following;
 
 use super::backoff::Backoff;
 use super::connection::{Connection, Stage};
-use super::continuity::Continuity;
+use super::continuity::{Continuity, Shards};
 use super::handshake::{Identity, Lives};
 use crate::io::driver::listen_for;
 use crate::io::port::SharedPort;
@@ -122,6 +122,7 @@ pub struct Rx {
     following: Option<Following>,
     /// Of a member; a native client has none.
     continuity: Option<Continuity>,
+    shards: Shards,
     /// Whether a group of the node tolerates Byzantine members now, although group 1 may not.
     has_byzantine_group: Box<dyn Fn() -> bool + Send>,
     /// The address to dial in place of a peer's own.
@@ -260,6 +261,7 @@ impl Rx {
             refused_keys: Default::default(),
             following: None,
             continuity: None,
+            shards: Shards::default(),
             has_byzantine_group: Box::new(|| false),
             redirects: BTreeMap::new(),
             alternatives: Default::default(),

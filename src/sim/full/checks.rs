@@ -61,8 +61,6 @@ pub struct Checks {
     looked: u64,
     /// A device has lied: nothing is promised but that nobody panics.
     pub lenient: bool,
-    /// The nodes whose disks have gone back. A shard that has lost too little for its peers to tell may contradict its earlier votes.
-    pub(super) rolled_back: NodeSet,
 }
 
 impl Checks {
@@ -72,7 +70,7 @@ impl Checks {
             liars,
             leaders: SortedMap::new(),
             seals: Seals::new(liars.len()),
-            rolled_back: NodeSet::default(),
+
             digests: SortedMap::new(),
             applied: SortedMap::new(),
             looked: 0,
@@ -116,7 +114,7 @@ impl Checks {
         }
         if self.looked + LOOK_EVERY <= events {
             self.looked = events;
-            let (liars, lenient) = (NodeSet(self.liars.0 | self.rolled_back.0), self.lenient);
+            let (liars, lenient) = (self.liars, self.lenient);
             life.report(&mut Look { index, liars, lenient, coverage });
         }
     }
@@ -151,7 +149,7 @@ impl Checks {
 
     /// A correct node has proof against another.
     fn convicts(&self, index: usize, accused: NodeId) {
-        let is_right = self.liars.contains(accused) || self.rolled_back.contains(accused) || self.lenient;
+        let is_right = self.liars.contains(accused) || self.lenient;
         hold!(ACCUSATION, is_right, "node {} has proof against node {accused}", index + 1);
     }
     fn digest(&mut self, group: GroupId, slot: u64, digest: u64, node: usize) {

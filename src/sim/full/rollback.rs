@@ -53,7 +53,7 @@ impl World {
         self.nodes[node].disk().go_back_to(log);
         self.nodes[node].shelf.go_back_to(snapshots);
         self.outside[node].is_rolled_back = true;
-        self.checks.rolled_back.insert(id);
+
         self.coverage.saw(Reached::RolledBack);
         self.say_of(node, format_args!("its disks go back to the copy"));
     }
@@ -63,8 +63,11 @@ impl World {
         let Some(life) = self.nodes[node].life.as_ref().filter(|_| self.outside[node].is_rolled_back) else {
             return;
         };
-        let linked =
-            life.peers[0].iter().find(|(id, peer)| peer.level.get() != 0 && !self.liars.contains(**id));
+        let linked = life
+            .peers
+            .iter()
+            .flatten()
+            .find(|(id, peer)| peer.level.get() != 0 && !self.liars.contains(**id));
         hold!(
             NO_VOTE,
             linked.is_none(),

@@ -174,7 +174,6 @@ pub(crate) fn wire_embedded(
     let replicas = Replicas::new(config.cluster.id, origin, &secrets);
     let (rx, keys) =
         make_links(&directory, Identified { secrets, origin, entropy }, &numbers, ends.rx, &probe);
-    let rx = peer_port.into_iter().fold(rx, |rx, port| rx.sharing(port.waking(doorbells(Role::Rx))));
     let first = directory.latest().first().clone();
     let (continuity, monitor) = own_state(config, &rest.superblock, rest.history, &log_told, &first.store);
     let (levels, peers) = (continuity.levels.clone(), numbers.clone());
@@ -199,7 +198,9 @@ pub(crate) fn wire_embedded(
             Application::redis(store, clients)
         }
     };
-    let (rx, log) = (rx.checking(continuity), make_log(log, ends.log, directory.clone()));
+    let rx =
+        peer_port.into_iter().fold(rx.checking(continuity), |rx, port| port.give_to(rx, doorbells(Role::Rx)));
+    let log = make_log(log, ends.log, directory.clone());
     let agents = Agents { rx, open, replica, mouth, log, seal, tx }.around(application);
     let (links, store) = (ends.links, store_told);
     Wired {

@@ -2,12 +2,15 @@
 
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::port::SharedPort;
+use quorate_runtime::net::continuity::Shards;
+use quorate_runtime::net::rx::Rx;
 use std::sync::{Arc, OnceLock};
 
 /// One shard's end of the peer address. The ends of all shards are made together, before the doorbells of their receivers are known.
 pub(super) struct PeerPort {
     port: SharedPort,
     doorbell: Arc<LateDoorbell>,
+    shards: Shards,
 }
 
 #[derive(Default)]
@@ -23,10 +26,10 @@ impl Doorbell for LateDoorbell {
 }
 
 impl PeerPort {
-    /// The port, for the receiver that `doorbell` wakes.
-    pub fn waking(self, doorbell: Arc<dyn Doorbell>) -> SharedPort {
+    /// Gives the port to the receiver that `doorbell` wakes.
+    pub fn give_to(self, rx: Rx, doorbell: Arc<dyn Doorbell>) -> Rx {
         self.doorbell.0.get_or_init(|| doorbell);
-        self.port
+        rx.sharing(self.port).among(self.shards)
     }
 }
 
@@ -37,9 +40,11 @@ pub(super) fn share(fronts: &[Arc<dyn Doorbell>]) -> Vec<Option<(SharedPort, Pee
     }
     let late: Vec<Arc<LateDoorbell>> = fronts.iter().map(|_| Arc::default()).collect();
     let doorbells: Vec<Arc<dyn Doorbell>> = late.iter().map(|doorbell| doorbell.clone() as _).collect();
-    let peers = SharedPort::among(&doorbells)
-        .into_iter()
-        .zip(late)
-        .map(|(port, doorbell)| PeerPort { port, doorbell });
+    let shards = Shards::new(fronts.len());
+    let peers = SharedPort::among(&doorbells).into_iter().zip(late).map(|(port, doorbell)| PeerPort {
+        port,
+        doorbell,
+        shards: shards.clone(),
+    });
     SharedPort::among(fronts).into_iter().zip(peers).map(Some).collect()
 }

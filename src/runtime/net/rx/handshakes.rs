@@ -35,10 +35,14 @@ impl Rx {
         let bytes = std::mem::take(inbox);
         let clock = driver.clock();
         let greeting = |peer| {
-            let (incarnation, position) = self.peers.get(&peer).map_or((0, 0), |peer| peer.numbers.seen());
-            Greeting { incarnation, position, clock }
+            let numbers = self.peers.get(&peer).map(|peer| &peer.numbers);
+            let (incarnation, position) = numbers.map_or((0, 0), |numbers| numbers.seen());
+            let shards =
+                numbers.map_or(Vec::new(), |numbers| self.shards.seen(peer, numbers.generation.get()));
+            Greeting { incarnation, position, clock, shards }
         };
-        let member = self.continuity.as_ref().map(|own| Member { own, greeting: &greeting });
+        let member =
+            self.continuity.as_ref().map(|own| Member { own, shards: &self.shards, greeting: &greeting });
         match handshake.receive_as(
             &self.identity,
             member.as_ref(),

@@ -7,6 +7,7 @@ use super::{Kind, Rx};
 use crate::io::port::SharedPort;
 use crate::io::{Driver, Op};
 use crate::net::connection::{Receiving, Stage};
+use crate::net::continuity::{ShardState, Shards};
 use quorate_core::wire::hello::Packet;
 
 impl Rx {
@@ -15,6 +16,19 @@ impl Rx {
     pub fn sharing(mut self, port: SharedPort) -> Rx {
         self.port = Some(port);
         self
+    }
+
+    /// Shares the evidence of rollbacks with the other shards. Call it after `sharing`, `checking` and `following`.
+    #[must_use]
+    pub fn among(self, shards: Shards) -> Rx {
+        let peers = match &self.following {
+            Some(following) => following.numbers.clone(),
+            None => self.peers.iter().map(|(id, peer)| (*id, peer.numbers.clone())).collect(),
+        };
+        if let Some(own) = self.continuity.clone() {
+            shards.0[usize::from(self.shard())].get_or_init(|| ShardState { own, peers });
+        }
+        Rx { shards, ..self }
     }
 
     pub(super) fn shard(&self) -> u8 {
