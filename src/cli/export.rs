@@ -128,6 +128,8 @@ fn convert(
         }
         progress.step();
     }
+    // An alias needs its index.
+    indexes.sort_by_key(|line| !line.to_ascii_uppercase().starts_with("\"FT.CREATE"));
     report.notes.extend(has_json.then(|| "It has JSON documents, so Redis needs its JSON module.".into()));
     reader
         .gaps()

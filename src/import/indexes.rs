@@ -21,6 +21,7 @@ pub fn copy(live: &mut Live, target: &mut Target) -> Result<(), Failure> {
         let (wanted, counts) = (clauses(&info), counts(&info));
         let created = target.ask(0, &command(name, &wanted, &counts))?;
         let copy = target.ask(0, &[b"FT.INFO", name])?;
+        copy_aliases(live, target, name)?;
         let reason = match (&info, &created, &copy) {
             (Reply::Error(text), ..) | (_, Reply::Error(text), Reply::Error(_)) => text,
             (_, Reply::Error(_), _) if !covers(&clauses(&copy), &wanted) => {
@@ -35,6 +36,25 @@ pub fn copy(live: &mut Live, target: &mut Target) -> Result<(), Failure> {
             }
         };
         target.problem(reason, format!("index \"{}\"", name.escape_ascii()));
+    }
+    Ok(())
+}
+
+fn copy_aliases(live: &mut Live, target: &mut Target, index: &[u8]) -> Result<(), Failure> {
+    let aliases = live.ask(&[b"FT.ALIASLIST", index])?;
+    let name = || format!("the aliases of the index \"{}\"", index.escape_ascii());
+    match &aliases {
+        Reply::Error(text) if text.contains("unknown command") => target
+            .report
+            .notes
+            .push(format!("the source cannot list {}; if there are any, add them with FT.ALIASADD", name())),
+        Reply::Error(text) => target.problem(text, name()),
+        _ => {}
+    }
+    for alias in words(&aliases) {
+        if let Reply::Error(text) = target.ask(0, &[b"FT.ALIASUPDATE", alias, index])? {
+            target.problem(&text, format!("alias \"{}\"", alias.escape_ascii()));
+        }
     }
     Ok(())
 }

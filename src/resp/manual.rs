@@ -52,6 +52,7 @@ static DIFFERENT: &[(&str, &str)] = &[
     ("Only queries and `FT.INFO` take an alias.", "ft.aliasadd ft.aliasupdate"),
     ("Has fewer fields.", "ft.info"),
     ("Is in the ACL category `@read`.", "ft._list ft.info"),
+    ("Returns an array, which is empty for an unknown index.", "ft.aliaslist"),
 ];
 
 /// The commands that Redis does not have, beside those on models.

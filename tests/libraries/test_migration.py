@@ -196,7 +196,8 @@ def test_json_and_indexes_come_and_go(cluster, tmp_path):
         fields = "$.t AS t TEXT WEIGHT 2 SORTABLE $.g[*] AS g TAG $.v AS v VECTOR HNSW 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC IP INDEXMISSING"
         source(f"FT.CREATE docs ON JSON PREFIX 2 doc: d: STOPWORDS 1 the SCHEMA {fields}")
         source("FT.CREATE all SCHEMA n NUMERIC at GEO g TAG SEPARATOR |")
-        questions = ["FT.INFO docs", "FT.INFO all", "FT.SEARCH docs cat"]
+        source("FT.ALIASADD latest docs")
+        questions = ["FT.INFO docs", "FT.INFO all", "FT.SEARCH latest cat", "FT.ALIASLIST docs"]
         expected = [source(line)[:10] for line in questions]
         for _ in range(2):
             assert succeed(cluster, "import", "--from", other.url)["indexes"] == 2

@@ -52,7 +52,7 @@ pub(crate) fn reply_bytes<'a>(op: Op, args: impl Iterator<Item = &'a [u8]>, reco
             count(limit.nth(2)).unwrap_or(10) as u64
         }
         Op::FtAggregate | Op::FtHybrid | Op::FtCursor => 100,
-        Op::FtInfo | Op::FtList => 4,
+        Op::FtInfo | Op::FtList | Op::FtAliaslist => 4,
         _ => 0,
     };
     ROW_BYTES + rows.saturating_mul(record + ROW_BYTES).min(4 * memory).min(RESERVED_BYTES_MAX)

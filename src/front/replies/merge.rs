@@ -151,7 +151,7 @@ impl Merge {
                 self.is_decided = read::bulk(reply).is_some();
                 self.bytes = reply.to_vec();
             }
-            Op::Mget | Op::Keys | Op::FtList => self.append_array(reply)?,
+            Op::Mget | Op::Keys | Op::FtList | Op::FtAliaslist => self.append_array(reply)?,
             // The read that confirms the routes.
             Op::Scan if reply.starts_with(b":") => {}
             Op::Scan => {
@@ -216,7 +216,7 @@ impl Merge {
                 out.array(values.len());
                 values.into_iter().for_each(|value| out.raw(value));
             }
-            (Op::Keys | Op::Scan | Op::FtList, layout) => {
+            (Op::Keys | Op::Scan | Op::FtList | Op::FtAliaslist, layout) => {
                 if let Layout::Scan { step, has_new_routes } = layout {
                     out.array(2);
                     out.bulk(self.cursor(step, *has_new_routes).to_string().as_bytes());

@@ -54,7 +54,7 @@ pub type Scatter = for<'a> fn(
 /// Whether the command's first argument names an index.
 #[inline]
 pub fn names_index(op: Op) -> bool {
-    op.group() == crate::command::Group::Search && op != Op::FtList
+    op.group() == crate::command::Group::Search && !matches!(op, Op::FtList | Op::FtAliaslist)
 }
 
 /// Whether the command needs a coordinator even in a class of one partition. `args` follow its name.

@@ -215,7 +215,7 @@ impl Largest {
             Xrange | Xrevrange | Xread | Xreadgroup | Xpending | Xclaim | Xautoclaim | Xinfo => {
                 self.entries(op, args)
             }
-            FtSearch | FtAggregate | FtInfo | FtList | FtHybrid | FtCursor => {
+            FtSearch | FtAggregate | FtInfo | FtList | FtAliaslist | FtHybrid | FtCursor => {
                 super::search::reply_bytes(op, args, self.record, self.memory + self.growth)
             }
             Randomkey => self.key + SMALL_BYTES + self.work(op, args),

@@ -3,6 +3,7 @@
 use super::arguments::{error, quoted};
 use super::commands::{admit_definition, definition, definitions, put_definition, unknown_index};
 use super::partitions::MARKER;
+use crate::commands::reply::Reply;
 use crate::commands::state::State;
 use crate::commands::system::acl::scope::check_index;
 use crate::error::{CommandError, Outcome};
@@ -53,10 +54,26 @@ pub(super) fn change(state: &mut State, op: Op, name: &[u8], args: Args<'_>) -> 
     Ok(())
 }
 
+fn of(state: &State, index: &[u8]) -> Vec<Vec<u8>> {
+    let all = definitions(state).into_iter().flat_map(|all| all.items());
+    all.filter(|it| alias_target(it.value()) == Some(index)).map(|it| it.name().to_vec()).collect()
+}
+
+/// FT.ALIASLIST: the aliases that lie in this partition.
+pub(super) fn list(state: &State, index: &[u8], reply: &mut Reply<'_>) -> Outcome {
+    if let Some(index) = state.search.indexes.get(index) {
+        check_index(state, Op::FtAliaslist, &index.schema.prefixes, READ)?;
+    }
+    let mut names = of(state, index);
+    names.retain(|name| {
+        state.routing.fence_of(name).is_none()
+            && state.share.as_ref().is_none_or(|share| share.contains(name))
+    });
+    reply.array(names.len());
+    names.iter().for_each(|name| reply.bulk(name));
+    Ok(())
+}
+
 pub(super) fn remove_all(state: &mut State, index: &[u8]) {
-    let own = definitions(state)
-        .into_iter()
-        .flat_map(|all| all.items())
-        .filter(|it| alias_target(it.value()) == Some(index));
-    Vec::from_iter(own.map(|it| it.name().to_vec())).iter().for_each(|name| put_definition(state, name, &[]));
+    of(state, index).iter().for_each(|name| put_definition(state, name, &[]));
 }

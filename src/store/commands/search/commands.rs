@@ -53,6 +53,9 @@ const SPANS_PARTITIONS: &str = "CROSSSLOT the index covers keys of other partiti
 pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let mut rest = args.clone();
     let name = rest.next().unwrap_or_default();
+    if op == Op::FtAliaslist {
+        return aliases::list(state, name, reply);
+    }
     let is_current = level::METERING <= state.level;
     let question = Question::of(rest.clone(), state.level).filter(|_| op.is_read());
     let op = if question == Some(Question::Info) { Op::FtInfo } else { op };
