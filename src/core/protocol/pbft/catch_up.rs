@@ -199,7 +199,7 @@ impl Pbft {
             self.answer_view(now, to, asked, out);
         }
         if word.executed < self.executed {
-            self.answer_decided(now, to, word.executed, asked == Asked::Bodies, out);
+            self.answer_decided(now, to, word.executed, asked, out);
         }
         // Also those that are not stable yet: the words that would make them so may be lost.
         if word.stable < self.executed {
@@ -244,14 +244,18 @@ impl Pbft {
         (self.changing.patience.span() / 8).min(usual.max(self.peers.stall_after()))
     }
 
-    fn answer_decided(&mut self, now: Instant, to: NodeId, executed: Slot, bodies: bool, out: &mut Outbox) {
+    fn answer_decided(&mut self, now: Instant, to: NodeId, executed: Slot, asked: Asked, out: &mut Outbox) {
         // Perhaps too far behind for single values, at this replica or at another whose voice is needed: a state as a whole. It need not
         // be here; whoever has it needs this voice.
-        for vote in self.checkpoints.kept(executed) {
-            self.say_checkpoint(Target::One(to), vote, out);
+        let kept = self.checkpoints.kept(executed);
+        if !kept.is_empty() && self.may_tell(now, to, Long::Snapshots, asked) {
+            for vote in kept {
+                self.say_checkpoint(Target::One(to), vote, out);
+            }
         }
         let first = executed.next();
-        let bodies = bodies && self.peers.values.may_tell(now, to, first, self.repeat_after());
+        let bodies =
+            asked == Asked::Bodies && self.peers.values.may_tell(now, to, first, self.repeat_after());
         let (mut entries, mut votes, mut bytes, mut shed) = (Vec::<Entry>::new(), Vec::new(), 0, None);
         for (slot, digest, entry) in self.past.from(first).take(self.answer_max()) {
             if bodies && digest != NULL {

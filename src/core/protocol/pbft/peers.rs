@@ -72,6 +72,8 @@ pub(super) enum Long {
     Proposals,
     /// Signatures that it lacks: each answer costs one.
     Signatures,
+    /// The checkpoints that have a snapshot. Each is a signed message, and a peer would take repeats for a flood.
+    Snapshots,
 }
 
 /// What one peer in turn is asked for.
