@@ -13,7 +13,9 @@ const BURST_FACTOR: u64 = 3;
 const QUIET_DIVISOR: u64 = 2;
 
 /// How commands are spread over time.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum, serde::Serialize, serde::Deserialize,
+)]
 pub(super) enum Arrivals {
     /// At equal intervals
     #[default]

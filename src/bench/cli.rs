@@ -1,6 +1,7 @@
 //! `quorate bench` and the hidden `quorate limit-node`: arguments, progress, files.
 
 mod modes;
+mod remote;
 
 pub use modes::{Summary, run_mode};
 
@@ -24,6 +25,7 @@ use crate::run::faults::Faults;
 use crate::run::scenario::Scenario;
 use crate::units::grouped;
 use crate::workload::mix::Mix;
+use crate::workload::script::Script;
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -42,25 +44,27 @@ use std::time::Duration;
 
 /// What to measure, and how.
 #[derive(Args, Clone, Debug)]
-#[command(args_conflicts_with_subcommands = true)]
+#[command(args_conflicts_with_subcommands = true, group = clap::ArgGroup::new("remote").args(["endpoints", "config"]).multiple(true))]
 pub struct BenchArgs {
     #[command(subcommand)]
     tool: Option<modes::Tool>,
+    #[command(flatten)]
+    remote: remote::Remote,
     /// Load these RESP servers instead of a local cluster (repeatable or comma-separated). With etcd://HOST:PORT, load etcd with Put
     /// requests
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT|PATH")]
     pub endpoints: Vec<String>,
     /// Process ids of these servers, if they run on this machine, to report their CPU time and memory
-    #[arg(long, value_delimiter = ',', requires = "endpoints", value_name = "PID")]
+    #[arg(long, value_delimiter = ',', requires = "remote", value_name = "PID")]
     pub processes: Vec<u32>,
-    /// Admin endpoints of these servers, to report their time by stage
-    #[arg(long, value_delimiter = ',', requires = "endpoints", value_name = "HOST:PORT")]
+    /// Admin endpoints of these servers, to report their hardware, CPU, memory and time by stage
+    #[arg(long, value_delimiter = ',', requires = "remote", value_name = "HOST:PORT")]
     admins: Vec<String>,
     /// Password for these servers
-    #[arg(long, env = "QUORATE_PASSWORD", hide_env_values = true, requires = "endpoints")]
+    #[arg(long, env = "QUORATE_PASSWORD", hide_env_values = true, requires = "remote")]
     pub password: Option<String>,
     /// Protocol of the local cluster [default: raft; pbft with --native or --attack]
-    #[arg(long, value_name = "NAME", value_parser = ProtocolKind::NAMES)]
+    #[arg(long, value_name = "NAME", value_parser = default_class_protocols())]
     pub protocol: Option<String>,
     /// Number of nodes in the local cluster; with --regions, in each region, and 3 by default
     #[arg(
@@ -84,22 +88,22 @@ pub struct BenchArgs {
     #[arg(long)]
     pub spread: bool,
     /// Use the native client of a Byzantine-tolerant protocol, which accepts a result once f+1 nodes return it
-    #[arg(long, conflicts_with_all = ["endpoints", "wan", "spread"])]
+    #[arg(long, conflicts_with_all = ["remote", "wan", "spread"])]
     pub native: bool,
     /// Override a setting of the local nodes (repeatable)
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub set: Vec<String>,
     /// Add this time to every log sync of the local nodes, to imitate slower disks
-    #[arg(long, value_name = "TIME", value_parser = parse_flush_delay, conflicts_with_all = ["endpoints", "limit"])]
+    #[arg(long, value_name = "TIME", value_parser = parse_flush_delay, conflicts_with_all = ["remote", "limit"])]
     flush_delay: Option<Duration>,
     /// Let the leader have only one append in flight to each follower (raft, multi-paxos)
-    #[arg(long, conflicts_with = "endpoints")]
+    #[arg(long, conflicts_with = "remote")]
     no_pipelining: bool,
     /// Give each command a log entry of its own, and each entry an append of its own
-    #[arg(long, conflicts_with = "endpoints")]
+    #[arg(long, conflicts_with = "remote")]
     no_batching: bool,
     /// Simulate a network between the local nodes: rack, region, continent, world, or a one-way delay such as 50ms (50 ms +- 50 ms)
-    #[arg(long, value_name = "NETWORK", value_parser = profile::parse, conflicts_with = "endpoints")]
+    #[arg(long, value_name = "NETWORK", value_parser = profile::parse, conflicts_with = "remote")]
     pub wan: Option<Shape>,
     /// Commands per second (open loop: latency counts from when a command is due), or `max` (closed loop)
     #[arg(long, default_value = "max", value_parser = parse_rate, value_name = "N|max")]
@@ -107,9 +111,9 @@ pub struct BenchArgs {
     /// How commands are spread over time [default: even; bursty for --workload context]
     #[arg(long, value_enum, value_name = "HOW")]
     arrivals: Option<Arrivals>,
-    /// A named mix of operations, in place of --reads and --distribution
-    #[arg(long, value_enum, value_name = "NAME", conflicts_with_all = ["reads", "distribution"])]
-    workload: Option<Mix>,
+    /// ycsb-a, -b, -c, -d or -f; context; agent-memory (JSON and scripts); vector-search (with its recall); or a TOML file. In place of --reads
+    #[arg(long, value_parser = parse_workload, value_name = "NAME|FILE", conflicts_with = "reads")]
+    workload: Option<Chosen>,
     /// Raise the rate until --slo is missed, and report the highest rate that meets it
     #[arg(long, conflicts_with_all = ["rate", "verify", "attack", "kill_leader_at", "schedule", "delay_leader"])]
     ladder: bool,
@@ -126,17 +130,17 @@ pub struct BenchArgs {
     /// Commands in flight per connection
     #[arg(long, short = 'P', default_value_t = 16)]
     pub in_flight: usize,
-    /// Size of a value in bytes
-    #[arg(long, short = 'd', default_value_t = 256)]
+    /// Size of a value, like 256 or 1KiB
+    #[arg(long, short = 'd', default_value_t = 256, value_parser = |text: &str| units::size(text).map(|bytes| bytes as usize))]
     pub value_bytes: usize,
-    /// Number of distinct keys
-    #[arg(long, default_value_t = 100_000)]
+    /// Number of distinct keys; 10000 by default for vector-search
+    #[arg(long, default_value_t = 100_000, value_parser = units::integer, default_value_if("workload", "vector-search", "10000"))]
     pub keys: u64,
     /// How keys are chosen
     #[arg(long, value_enum, default_value_t = Distribution::Uniform)]
     pub distribution: Distribution,
     /// Percentage of commands that are reads
-    #[arg(long, default_value_t = 0, value_name = "PERCENT")]
+    #[arg(long, default_value_t = 0, value_name = "PERCENT", value_parser = units::percent)]
     pub reads: u8,
     /// When to write every key before the run, so that reads find values. Existing values are kept
     #[arg(long, value_enum, default_value_t = Preload::Auto, value_name = "WHEN")]
@@ -164,14 +168,14 @@ pub struct BenchArgs {
     /// Inject a fault while measuring, such as kill@3s+2s or pause:follower@5s (repeatable). KIND is kill, pause, partition or
     /// slow-disk[=DELAY]; NODE is leader (the default), follower or an id. Without LENGTH it lasts to the end
     #[arg(long = "fault", value_name = "KIND[:NODE]@TIME[+LENGTH]", value_parser = Fault::parse, value_delimiter = ',')]
-    #[arg(conflicts_with_all = ["endpoints", "attack", "kill_leader_at", "silent_nodes", "delay_leader"])]
+    #[arg(conflicts_with_all = ["remote", "attack", "kill_leader_at", "silent_nodes", "delay_leader"])]
     schedule: Vec<Fault>,
     #[command(flatten)]
     faults: Faults,
     /// Make f nodes Byzantine during the middle third of the run, while the load goes through the others. With several names or `all`,
     /// each attack gets a new cluster. Needs a binary built with the cargo feature `byzantine`
     #[arg(long, value_name = "NAME,...|all", value_parser = attack_parser(), value_delimiter = ',')]
-    #[arg(conflicts_with_all = ["endpoints", "kill_leader_at"])]
+    #[arg(conflicts_with_all = ["remote", "kill_leader_at"])]
     pub attack: Vec<String>,
     /// Record the history, read every key back, and check linearizability (exit 7: violation, 8: undecided). Add --reads to detect stale
     /// reads
@@ -193,7 +197,7 @@ pub struct BenchArgs {
 
 /// The arguments that would change what `--check` tests.
 const FIXED_BY_CHECK: [&str; 25] = [
-    "endpoints",
+    "remote",
     "protocol",
     "nodes",
     "groups",
@@ -219,6 +223,25 @@ const FIXED_BY_CHECK: [&str; 25] = [
     "attack",
     "verify",
 ];
+
+/// `eventual` is accepted only to explain why the default class cannot have it.
+#[doc(hidden)]
+pub fn default_class_protocols() -> PossibleValuesParser {
+    let is_eventual = |name| ProtocolKind::named(name).is_some_and(|kind| kind.capabilities().is_eventual());
+    PossibleValuesParser::new(
+        ProtocolKind::NAMES.map(|name| clap::builder::PossibleValue::new(name).hide(is_eventual(name))),
+    )
+}
+
+#[derive(Clone, Debug)]
+enum Chosen {
+    Mix(Mix),
+    Script(Script),
+}
+
+fn parse_workload(text: &str) -> Result<Chosen, String> {
+    clap::ValueEnum::from_str(text, true).map(Chosen::Mix).or_else(|_| Script::find(text).map(Chosen::Script))
+}
 
 fn parse_flush_delay(text: &str) -> Result<Duration, String> {
     let max = Duration::from_millis(FLUSH_DELAY_MS_MAX);
@@ -279,17 +302,28 @@ impl BenchArgs {
     fn needs_byzantine(&self) -> bool {
         self.native || !self.attack.is_empty()
     }
-    fn scenario(&self) -> Scenario {
-        let usual = if self.workload == Some(Mix::Context) { Arrivals::Bursty } else { Arrivals::Even };
-        Scenario {
+    fn mix(&self) -> Option<Mix> {
+        if let Some(Chosen::Mix(mix)) = self.workload { Some(mix) } else { None }
+    }
+
+    fn script(&self) -> Option<&Script> {
+        if let Some(Chosen::Script(script)) = &self.workload { Some(script) } else { None }
+    }
+
+    fn scenario(&self) -> Result<Scenario, LoadError> {
+        let usual = if self.mix() == Some(Mix::Context) { Arrivals::Bursty } else { Arrivals::Even };
+        Ok(Scenario {
             preload: self.preload,
             topology: self.topology,
             faults: self.faults,
             schedule: self.schedule.clone(),
-            mix: self.workload,
+            mix: self.mix(),
             arrivals: self.arrivals.unwrap_or(usual),
             admins: self.admins.clone(),
-        }
+            script: self.script().cloned(),
+            user: self.remote.user.clone(),
+            team: self.remote.team()?,
+        })
     }
     /// Refuses flags that would have no effect.
     fn check_effects(&self) -> Result<(), String> {
@@ -304,6 +338,10 @@ impl BenchArgs {
             ))
         } else if self.topology.regions.is_some() && (self.faults.delay_leader || !self.schedule.is_empty()) {
             Err("--fault and --delay-leader do not apply to --regions; use --kill-leader-at".into())
+        } else if self.protocol_kind().capabilities().is_eventual() {
+            Err("--protocol cannot be eventual, which only a class of its own can have; load such a class with --config FILE --prefix PREFIX".into())
+        } else if self.mix().is_some() && self.distribution != Distribution::Uniform {
+            Err("this --workload chooses its keys itself; omit --distribution".into())
         } else if delays_syncs && self.durability == "none" {
             Err("a slow disk has no effect with --durability none; omit that".into())
         } else {
@@ -376,7 +414,7 @@ impl BenchArgs {
             keys: self.keys,
             key_prefix: self.key_prefix(),
             distribution: self.distribution,
-            read_percent: self.workload.map_or(self.reads, Mix::read_percent),
+            read_percent: self.mix().map_or(self.reads, Mix::read_percent),
             rate: match self.rate {
                 Rate::Max => None,
                 Rate::PerSecond(rate) => Some(rate),
@@ -403,9 +441,16 @@ impl BenchArgs {
 impl BenchArgs {
     /// Keys of a history begin absent. Of servers that ran before only keys of a name that nobody used are known to be.
     fn key_prefix(&self) -> String {
-        match self.verify && !self.endpoints.is_empty() {
-            true => format!("verify:{:016x}:", SystemEntropy.seed()),
-            false => KEY_PREFIX.to_string(),
+        let namespace = self.remote.namespace();
+        match self.script() {
+            // Other workloads leave other types, and other sizes leave vectors that would spoil the recall.
+            Some(script) => {
+                format!("{}{}-{}:", namespace.unwrap_or(KEY_PREFIX.into()), script.name, self.keys)
+            }
+            None if self.verify && !self.endpoints.is_empty() => {
+                format!("{}verify:{:016x}:", namespace.unwrap_or_default(), SystemEntropy.seed())
+            }
+            None => namespace.unwrap_or(KEY_PREFIX.into()),
         }
     }
 }
@@ -438,7 +483,7 @@ pub fn run(
     args.check()?;
     let mut progress = Progress::new(&args.turn);
     let mut outcome =
-        run::run_scenario(&args.options(), &args.scenario(), &mut progress, witness, as_native)?;
+        run::run_scenario(&args.options(), &args.scenario()?, &mut progress, witness, as_native)?;
     if let Some(objective) = &args.slo {
         let missed =
             objective.missed(&outcome.report, args.duration.as_secs_f64(), outcome.measured.succeeded);
@@ -473,6 +518,7 @@ static INTERRUPTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| {
 
 impl Progress {
     fn new(turn: &str) -> Progress {
+        quorate_runtime::io::backend::take_warning().inspect(|what| eprintln!("quorate: warning: {what}"));
         let bar =
             if std::io::stderr().is_terminal() { ProgressBar::new(1000) } else { ProgressBar::hidden() };
         let style = ProgressStyle::with_template("{msg:>12} [{bar:20}] {percent:>3} %  {prefix}");
@@ -633,7 +679,7 @@ mod tests {
         };
         let cases = ["bench", "bench --ladder", "bench --ladder -t 1s"];
         assert_eq!(cases.map(times), [[2000, 10_000], [500, 3000], [500, 1000]]);
-        assert_eq!(parse("bench --workload context").unwrap().scenario().arrivals, Arrivals::Bursty);
+        assert_eq!(parse("bench --workload context").unwrap().scenario().unwrap().arrivals, Arrivals::Bursty);
         assert_eq!(parse("bench --check").unwrap().check, Some(Vec::new()));
     }
 
@@ -649,7 +695,7 @@ mod tests {
             ("--workload ycsb-a --endpoints etcd://a:1", "omit --workload"),
         ] {
             let args = parse(&format!("bench {flags}")).unwrap();
-            let error = args.check().and_then(|()| args.scenario().check(&args.options())).unwrap_err();
+            let error = args.check().and_then(|()| args.scenario()?.check(&args.options())).unwrap_err();
             assert!(error.to_string().contains(expected), "{flags}: {error}");
         }
     }

@@ -11,8 +11,16 @@ use std::collections::VecDeque;
 /// Lets the commands of one connection overtake each other if they go to different groups.
 pub(super) const RELAXED_ORDER: &[u8] = b"*3\r\n$6\r\nCLIENT\r\n$5\r\nORDER\r\n$7\r\nRELAXED\r\n";
 
-pub(super) fn auth_command(password: &str) -> String {
-    format!("*2\r\n$4\r\nAUTH\r\n${}\r\n{password}\r\n", password.len())
+pub(super) fn command(words: &[&[u8]]) -> Vec<u8> {
+    let mut out = format!("*{}\r\n", words.len()).into_bytes();
+    words
+        .iter()
+        .for_each(|word| out.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat()));
+    out
+}
+
+pub(super) fn auth_command(user: Option<&str>, password: Option<&str>) -> Option<Vec<u8>> {
+    Some(command(&Vec::from_iter(["AUTH"].into_iter().chain(user).chain([password?]).map(str::as_bytes))))
 }
 
 /// The state of a connection.
@@ -130,10 +138,10 @@ impl Connection {
     }
 
     /// Takes the next step from `Down` to `Ready`, and writes its command.
-    pub(super) fn prepare(&mut self, password: Option<&str>, relaxed_order: bool, read_mode: ReadMode) {
-        self.state = match (self.state, password) {
-            (State::Down, Some(password)) => {
-                self.out.put_slice(auth_command(password).as_bytes());
+    pub(super) fn prepare(&mut self, login: Option<&[u8]>, relaxed_order: bool, read_mode: ReadMode) {
+        self.state = match (self.state, login) {
+            (State::Down, Some(login)) => {
+                self.out.put_slice(login);
                 State::Authenticating
             }
             (State::Down | State::Authenticating, _) if relaxed_order => {

@@ -17,11 +17,13 @@ use super::reply::{Answer, Errors, Replies, ReplyReader};
 use super::report::Preloaded;
 use super::workload::Workload;
 use crate::dispatch::Deal;
-use crate::error::GenerateError;
+use crate::error::{GenerateError, LoadError};
 use crate::history::{Testimony, Witness};
 use crate::workload::mix::Mix;
 use quorate_core::base::{Instant, ReadMode};
 use quorate_runtime::io::driver::{Completion, Driver, Fd, Op, Outcome, Token};
+use quorate_runtime::io::process::thread_cpu_time;
+use quorate_runtime::io::{Uring, UringOptions};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -132,6 +134,9 @@ pub(super) struct Generator<'a> {
     is_burst: bool,
     /// The read-modify-writes whose read was just answered: when each was due, and its key.
     modifying: Vec<(Instant, u64)>,
+    login: Option<Vec<u8>>,
+    /// The thread's CPU time when measuring began.
+    cpu_before: Duration,
 }
 
 /// What a load does before and after its plan.
@@ -154,6 +159,12 @@ pub(super) struct Setup<'a> {
     pub arrivals: Arrivals,
     /// Record the times without a successful command.
     pub records_pauses: bool,
+    pub script: Option<&'a crate::workload::script::Script>,
+    pub user: Option<&'a str>,
+    /// The number of its first connection among those of all generators.
+    pub first_connection: usize,
+    /// Called when all is ready. The load begins when it returns true.
+    pub start: Option<&'a dyn Fn() -> bool>,
 }
 
 impl Setup<'_> {
@@ -167,6 +178,10 @@ impl Setup<'_> {
         mix: None,
         arrivals: Arrivals::Even,
         records_pauses: false,
+        script: None,
+        user: None,
+        first_connection: 0,
+        start: None,
     };
 }
 
@@ -200,6 +215,13 @@ pub(super) fn generate_with(
         if setup.preload {
             generator.measured.preloaded = Some(generator.preload(observer)?);
         }
+        if let Some(start) = setup.start {
+            if !start() {
+                return Ok(());
+            }
+            // Only to refresh its clock.
+            generator.driver.park(Some(Instant::ZERO));
+        }
         generator.run(observer)
     });
     generator.close();
@@ -215,17 +237,22 @@ impl<'a> Generator<'a> {
         killed_at: KilledAt,
         testimony: Option<Testimony<'a>>,
     ) -> Generator<'a> {
-        let mut connections: Vec<Connection> =
-            (0..plan.connections).map(|index| Connection::new(index, endpoints.len())).collect();
+        let mut connections: Vec<Connection> = (0..plan.connections)
+            .map(|index| Connection::new(setup.first_connection + index, endpoints.len()))
+            .collect();
         for (index, connection) in connections.iter_mut().enumerate() {
             connection.replies = reader(&testimony);
-            connection.bound_as = setup.is_bound.then_some(index);
+            connection.bound_as = setup.is_bound.then_some(setup.first_connection + index);
         }
-        let workload = match setup.mix {
-            Some(mix) => Workload::named(mix, plan, setup.infixes),
-            None => Workload::over_groups(plan, 0, setup.infixes),
+        let workload = match (setup.script, setup.mix) {
+            (Some(script), _) => Workload::scripted(script, plan),
+            (_, Some(mix)) => Workload::named(mix, plan, setup.infixes),
+            _ => Workload::over_groups(plan, 0, setup.infixes),
         };
         let mut measured = Measured::default();
+        setup.script.inspect(|script| {
+            measured.recorder.name_kinds(script.operations.iter().map(|it| it.name.clone()))
+        });
         if setup.records_pauses {
             measured.recorder.record_pauses();
         }
@@ -254,6 +281,8 @@ impl<'a> Generator<'a> {
             timetable: plan.rate.map(|rate| Timetable::new(setup.arrivals, rate, plan.seed)),
             is_burst: setup.arrivals.is_burst(Duration::ZERO),
             modifying: Vec::new(),
+            login: crate::connection::auth_command(setup.user, plan.password.as_deref()),
+            cpu_before: Duration::ZERO,
         }
     }
 
@@ -347,6 +376,7 @@ impl<'a> Generator<'a> {
         if phase == Phase::WarmUp && self.measure <= now {
             phase = Phase::Measure;
             observer.phase(phase);
+            self.cpu_before = thread_cpu_time();
         }
         while phase == Phase::Measure && self.tick_ends <= now && self.tick_ends <= self.end {
             self.measured.recorder.end_tick();
@@ -358,6 +388,8 @@ impl<'a> Generator<'a> {
         }
         if phase == Phase::Measure && self.end <= now {
             phase = Phase::Drain;
+            let busy = (thread_cpu_time() - self.cpu_before).div_duration_f64(self.plan.duration);
+            self.measured.recorder.details.generators = vec![("this host".into(), busy)];
             observer.phase(phase);
         }
         phase
@@ -531,7 +563,7 @@ impl<'a> Generator<'a> {
 
     fn prepare(&mut self, index: usize) {
         let connection = &mut self.connections[index];
-        connection.prepare(self.plan.password.as_deref(), self.relaxed_order, self.read_mode);
+        connection.prepare(self.login.as_deref(), self.relaxed_order, self.read_mode);
         self.ready += usize::from(connection.state == State::Ready);
     }
 
@@ -610,4 +642,17 @@ impl<'a> Generator<'a> {
 /// Answers are kept only for somebody who holds them against what was asked.
 fn reader(testimony: &Option<Testimony<'_>>) -> ReplyReader {
     if testimony.is_some() { ReplyReader::keeping() } else { ReplyReader::default() }
+}
+
+/// For one load: what is left in it goes with it.
+pub(super) fn own_driver() -> Result<Box<dyn Driver>, LoadError> {
+    // One buffer for each of many connections that are answered together.
+    let options = UringOptions {
+        receive_buffers: 64,
+        receive_bytes: 4096,
+        write_buffers: 0,
+        names_within: Duration::from_secs(10),
+        ..UringOptions::NODE
+    };
+    Ok(Box::new(Uring::new(options)?))
 }

@@ -77,20 +77,21 @@ pub(super) trait Announce: Observer {
     fn announce(&mut self, name: &str);
 }
 
+/// Also returns the run at the highest rate that has met the objective, or else the closed loop.
 pub(super) fn run(
     options: &Options,
     scenario: &Scenario,
     objective: &Objective,
     progress: &mut impl Announce,
     as_native: AsNative,
-) -> Result<Ladder, LoadError> {
+) -> Result<(Ladder, Outcome), LoadError> {
     scenario.check(options)?;
     let before = core_round_trip_ns();
     let mut climb_on = |name: &str, start: &dyn Fn(&dyn Observer) -> Result<Testbed, LoadError>| {
         let mut testbed = start(progress)?;
         climb_testbed(&mut testbed, name, objective, progress, as_native)
     };
-    let (cluster, report) = climb_on("", &|observer| Testbed::start(options, scenario, observer))?;
+    let (cluster, (report, best)) = climb_on("", &|observer| Testbed::start(options, scenario, observer))?;
     let twin = scenario.uniform_twin();
     let twin =
         twin.map(|twin| climb_on("uniform twin, ", &|observer| Testbed::start(options, &twin, observer)));
@@ -102,9 +103,10 @@ pub(super) fn run(
     let report = Report { workload, core_round_trip_ns, ..report };
     let mut setup = report.setup_rows();
     setup.push(("machine", report.machine()));
+    setup.extend(best.measured.recorder.details.rows(report.topology.is_none()));
     let Report { protocol, nodes, workload, host, command, .. } = report;
     let (slo, objective) = (objective.to_string(), objective.clone());
-    Ok(Ladder {
+    let ladder = Ladder {
         slo,
         cluster,
         baseline,
@@ -116,31 +118,42 @@ pub(super) fn run(
         command,
         setup,
         objective,
-    })
+    };
+    Ok((ladder, best))
 }
 
-/// Returns the ladder, and the report of its closed loop.
+/// Returns the ladder, the report of its closed loop, and its best run.
 fn climb_testbed(
     testbed: &mut Testbed,
     name: &str,
     objective: &Objective,
     progress: &mut impl Announce,
     as_native: AsNative,
-) -> Result<(Climb, Report), LoadError> {
+) -> Result<(Climb, (Report, Outcome)), LoadError> {
     let plan = testbed.plan().clone();
     progress.announce(&format!("{name}closed loop"));
     let first = Plan { rate: None, warm_up: plan.warm_up * FIRST_WARM_UP_FACTOR, ..plan.clone() };
-    let report = testbed.load(&first, progress, None, as_native)?.report;
+    let mut best = testbed.load(&first, progress, None, as_native)?;
+    let (report, mut warnings) = (best.report.clone(), Vec::new());
     let climb = climb(report.achieved_per_s, |rate| {
         progress.announce(&format!("{name}{}/s", grouped(rate as f64)));
         let plan = Plan { rate: Some(rate), ..plan.clone() };
-        let Outcome { report, measured, .. } = testbed.load(&plan, progress, None, as_native)?;
-        let missed = objective.missed(&report, plan.duration.as_secs_f64(), measured.succeeded);
-        let Report { achieved_per_s, latency_us, cpu_us_per_op, .. } = report;
+        let outcome = testbed.load(&plan, progress, None, as_native)?;
+        let Outcome { report, measured, .. } = &outcome;
+        let missed = objective.missed(report, plan.duration.as_secs_f64(), measured.succeeded);
+        let Report { achieved_per_s, latency_us, cpu_us_per_op, .. } = *report;
         let within_slo = missed.is_none();
+        match within_slo {
+            true => best = outcome,
+            false => warnings = measured.recorder.details.warnings(),
+        }
         Ok(Step { offered_per_s: rate, achieved_per_s, latency_us, cpu_us_per_op, within_slo, missed })
     })?;
-    Ok((climb, report))
+    // The step that has ended the ladder shows best whether the generator was the limit.
+    if best.measured.recorder.details.warnings().is_empty() {
+        best.measured.recorder.details.gaps = warnings;
+    }
+    Ok((climb, (report, best)))
 }
 
 fn climb(capacity: f64, mut measure: impl FnMut(u64) -> Result<Step, LoadError>) -> Result<Climb, LoadError> {

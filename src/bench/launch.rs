@@ -3,6 +3,7 @@
 //! A [`Process`] is a node, a proxy or a native client. Each prints one line on its standard output when it is ready.
 
 use super::error::LoadError;
+use quorate_runtime::io::backend;
 use quorate_runtime::io::{clock, process};
 use std::io::{self, BufRead, BufReader};
 use std::net::TcpListener;
@@ -45,6 +46,10 @@ pub fn init(
 pub fn node_command(program: &Path, config: &Path) -> Command {
     let mut command = Command::new(program);
     command.args(["start", "--config"]).arg(config).arg("--stop-with-stdin").stdin(Stdio::piped());
+    if backend::refusal().is_some() {
+        backend::take_warning().inspect(|what| eprintln!("quorate: warning: {what}"));
+        command.env(backend::VARIABLE, "epoll");
+    }
     // In its own process group, so that Ctrl-C in the terminal reaches only the parent.
     command.process_group(0);
     command

@@ -2,7 +2,8 @@
 //! without protocol logic.
 //!
 //! [`run`](run::run) starts a cluster of real processes or uses given endpoints.
-//! [`generate`](generator::generate) produces the load on one thread and one ring. [`Report`] holds the
+//! [`generate`](generator::generate) produces the load on one thread and one ring, and `team` on several.
+//! [`Report`] holds the
 //! result. The harness is not part of the data plane, and treats nodes only as processes that speak RESP.
 
 pub mod cli;
@@ -47,11 +48,15 @@ mod diff;
 mod groups;
 mod injector;
 mod ladder;
+mod ladder_page;
 mod merge;
+mod nodes;
 mod objective;
 mod saved;
 mod schedule;
-mod stages;
+mod team;
+mod upkeep;
+
 #[cfg(test)]
 mod stall_tests;
 #[cfg(test)]

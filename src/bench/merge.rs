@@ -4,7 +4,7 @@ use super::error::LoadError;
 use super::record::{Recorder, TICK, Tick, histogram};
 use super::report::{CpuPerOperation, Latency, Merged, Moment, OperationReport, Report};
 use super::saved::{self, Saved};
-use crate::workload::mix::Kind;
+
 use hdrhistogram::Histogram;
 use quorate_core::base::Arrange;
 use std::collections::BTreeMap;
@@ -48,10 +48,10 @@ fn check(runs: &[Saved], output: Option<&Path>) -> Result<(), String> {
 }
 
 /// The timelines are aligned at their starts, because the hosts' clocks may differ.
-fn add_latencies(runs: &[Saved]) -> Recorder {
+pub(super) fn add_latencies(runs: &[Saved]) -> Recorder {
     const FITS: &str = "`saved` has checked the bounds";
     let (mut ticks, mut seconds) = (Vec::<Tick>::new(), Vec::<Histogram<u64>>::new());
-    let mut kinds: [Option<Histogram<u64>>; Kind::ALL.len()] = Default::default();
+    let mut kinds = quorate_core::base::SortedMap::<String, Option<Histogram<u64>>>::new();
     for run in runs {
         ticks.resize(ticks.len().max(run.report.timeline.len()), Tick::default());
         for (place, (tick, moment)) in ticks.iter_mut().zip(&run.report.timeline).enumerate() {
@@ -70,10 +70,10 @@ fn add_latencies(runs: &[Saved]) -> Recorder {
         seconds.resize_with(seconds.len().max(run.seconds.len()), empty);
         seconds.iter_mut().zip(&run.seconds).for_each(|(sum, nanos)| sum.add(nanos).expect(FITS));
         for (kind, nanos) in &run.kinds {
-            kinds[*kind as usize].get_or_insert_with(histogram).add(nanos).expect(FITS);
+            kinds.entry(kind.clone()).or_default().get_or_insert_with(histogram).add(nanos).expect(FITS);
         }
     }
-    Recorder::assemble(ticks, &seconds, kinds)
+    Recorder::assemble(ticks, &seconds, kinds.into_iter().collect())
 }
 
 /// What concerns only one host, such as its faults or its baseline, is left out.

@@ -1,16 +1,16 @@
 //! Asking a node one thing, in the way of any Redis client: who leads.
 
-use quorate_resp::read::{Item, Kind};
+use crate::connection::{auth_command, command};
+use quorate_resp::read::{self, Kind};
 use quorate_runtime::http::client::Access;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 /// A node that takes longer is not the one to ask.
 const PATIENCE: Duration = Duration::from_millis(500);
-/// `INFO` is a few kilobytes.
-const REPLY_MAX: usize = 1 << 20;
+const REPLY_MAX: usize = 16 << 20;
 
 pub(super) trait Stream: Read + Write {}
 impl<T: Read + Write> Stream for T {}
@@ -23,7 +23,7 @@ pub(super) fn connect(endpoint: &str) -> io::Result<Box<dyn Stream>> {
 /// A connection to a server under test, over TLS if the bench uses that. It waits at most `timeout` for an answer.
 pub(super) fn connect_with(endpoint: &str, timeout: Duration) -> io::Result<Box<dyn Stream>> {
     let stream = connect_plain(endpoint, timeout)?;
-    match Access::current().tls {
+    match Access::current().tls.filter(|_| !endpoint.contains('/')) {
         Some(connector) => Ok(Box::new(connector.connect(endpoint, stream)?)),
         None => Ok(stream),
     }
@@ -35,46 +35,52 @@ fn connect_plain(endpoint: &str, timeout: Duration) -> io::Result<Box<dyn Stream
         stream.set_read_timeout(Some(timeout))?;
         return Ok(Box::new(stream));
     }
-    let mut last = io::ErrorKind::NotFound.into();
+    let stream = connect_tcp(endpoint, timeout.min(10 * PATIENCE))?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(timeout))?;
+    Ok(Box::new(stream))
+}
+
+pub(super) fn connect_tcp(endpoint: &str, timeout: Duration) -> io::Result<TcpStream> {
+    let mut found = Err(io::ErrorKind::NotFound.into());
     for address in endpoint.to_socket_addrs()? {
-        match TcpStream::connect_timeout(&address, PATIENCE) {
-            Ok(stream) => {
-                stream.set_nodelay(true)?;
-                stream.set_read_timeout(Some(timeout))?;
-                return Ok(Box::new(stream));
-            }
-            Err(error) => last = error,
-        }
+        found = found.or_else(|_| TcpStream::connect_timeout(&address, timeout));
     }
-    Err(last)
+    found
 }
 
 /// The text of `INFO` from an endpoint.
 pub fn info(endpoint: &str, password: Option<&str>) -> io::Result<String> {
-    let mut stream = connect_with(endpoint, PATIENCE)?;
-    if let Some(password) = password {
-        stream.write_all(super::connection::auth_command(password).as_bytes())?;
-    }
-    stream.write_all(b"*1\r\n$4\r\nINFO\r\n")?;
-    let mut reader = BufReader::new(stream);
-    if password.is_some() {
-        read_text(&mut reader)?;
-    }
-    read_text(&mut reader)?.ok_or_else(|| io::Error::other("the reply to INFO is not a string"))
+    let reply =
+        Session::open(endpoint, auth_command(None, password), PATIENCE)?.call(&command(&[b"INFO"]))?;
+    let text = read::bulk(&reply).ok_or_else(|| io::Error::other("the reply to INFO is not a string"))?;
+    String::from_utf8(text.into()).map_err(io::Error::other)
 }
 
-/// Reads a reply. `None` for a status.
-fn read_text(reader: &mut impl BufRead) -> io::Result<Option<String>> {
-    let mut line = String::new();
-    reader.take(REPLY_MAX as u64).read_line(&mut line)?;
-    let mut text = match Item::header(line.as_bytes()) {
-        Some((_, Some(length @ ..=REPLY_MAX))) => vec![0; length],
-        Some((Item { kind: Kind::Status, .. }, _)) => return Ok(None),
-        _ if line.is_empty() => return Err(io::ErrorKind::UnexpectedEof.into()),
-        _ => return Err(io::Error::other(line.trim_start_matches('-').trim_end())),
-    };
-    reader.read_exact(&mut text)?;
-    String::from_utf8(text).map(Some).map_err(io::Error::other)
+/// A connection for one command at a time.
+pub(super) struct Session(Box<dyn Stream>);
+
+impl Session {
+    pub fn open(endpoint: &str, login: Option<Vec<u8>>, timeout: Duration) -> io::Result<Session> {
+        let mut session = Session(connect_with(endpoint, timeout)?);
+        login.map(|login| session.call(&login)).transpose().map(|_| session)
+    }
+
+    /// An error reply has the kind `Other`.
+    pub fn call(&mut self, command: &[u8]) -> io::Result<Vec<u8>> {
+        self.0.write_all(command)?;
+        let (mut reply, mut chunk) = (Vec::new(), [0; 16 << 10]);
+        while read::reply(&mut &reply[..]).is_none() {
+            match self.0.read(&mut chunk)? {
+                len @ 1.. if reply.len() < REPLY_MAX => reply.extend_from_slice(&chunk[..len]),
+                _ => return Err(io::ErrorKind::UnexpectedEof.into()),
+            }
+        }
+        match read::expect(&mut &reply[..], Kind::Error) {
+            Some(error) => Err(io::Error::other(String::from_utf8_lossy(error.bytes))),
+            None => Ok(reply),
+        }
+    }
 }
 
 /// Which of the endpoints leads: the first whose `INFO` says `role:master`, and the last answer if none does.

@@ -1,10 +1,11 @@
 //! Results as HTML pages that need no other file: tables, and charts as inline SVG.
 
 use super::chart::{Axis, Chart};
-use super::ladder::{Climb, Ladder, Step};
 use super::record::{Recorder, TICK, Tick};
 use super::report::{FaultReport, Latency, OperationReport, Report, StageReport, per_second};
+use crate::nodes::{Details, quantile};
 use crate::units::{duration, grouped};
+use quorate_runtime::meter::Stage;
 use std::collections::BTreeMap;
 
 const HEAD: &str = "<!doctype html><html lang=en><head><meta charset=utf-8>\
@@ -26,34 +27,25 @@ path{fill:none;stroke-width:1.6;stroke-linecap:round;stroke-linejoin:round}circl
 /// Renders the report as an HTML page.
 pub fn page(report: &Report, recorder: &Recorder) -> String {
     let mut lead = format!("{} commands per second", grouped(report.achieved_per_s));
-    lead += &format!(", p99.9 {}", duration(report.latency_us.p999));
+    if 0.0 < report.latency_us.max {
+        lead += &format!(", p99.9 {}", duration(report.latency_us.p999));
+    }
     if 0 < report.unanswered {
         lead += &format!(", {} commands unanswered", grouped(report.unanswered as f64));
     }
     let sections = [
-        summary(&report.rows(false)),
+        summary(&[report.rows(false), recorder.details.rows(true)].concat()),
         latency_table(report),
         percentiles(report, recorder),
         throughput(report, recorder),
         latency_over_time(report, recorder),
         fault_table(report),
         stage_table(&report.stages),
+        stages_by_node(&recorder.details),
+        stages_over_time(report, recorder),
+        settings(&recorder.details),
     ];
     document(&lead, &sections, &report.command)
-}
-
-pub(super) fn ladder_page(ladder: &Ladder) -> String {
-    let lead = match ladder.cluster.max_rate_within_slo {
-        Some(rate) => format!("{} commands per second within {}", grouped(rate as f64), ladder.slo),
-        None => format!("No rate meets {}", ladder.slo),
-    };
-    let rows: Vec<Vec<String>> = ladder.cluster.steps.iter().map(|step| escape_all(step.cells())).collect();
-    let sections = [
-        summary(&[&ladder.result_rows()[..], &ladder.setup[..]].concat()),
-        ladder_chart(ladder),
-        table("Steps, in the order in which they ran", "numbers wide", &Step::COLUMNS, &rows),
-    ];
-    document(&lead, &sections, &ladder.command)
 }
 
 /// The predicted throughput of one protocol.
@@ -97,23 +89,24 @@ pub fn scaling_page(
     )
 }
 
-fn document(lead: &str, sections: &[String], command: &str) -> String {
+pub(super) fn document(lead: &str, sections: &[String], command: &str) -> String {
     let (lead, body, command) = (escape(lead), sections.join("\n"), escape(command));
     format!(
         "{HEAD}<p class=lead>{lead}</p>\n{body}\n<p class=small><code>{command}</code></p></body></html>\n"
     )
 }
 
-fn escape(text: &str) -> String {
+/// Text as HTML or XML.
+pub fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-fn escape_all(cells: impl IntoIterator<Item = String>) -> Vec<String> {
+pub(super) fn escape_all(cells: impl IntoIterator<Item = String>) -> Vec<String> {
     cells.into_iter().map(|cell| escape(&cell)).collect()
 }
 
 /// The cells are HTML, and the first of each row is its heading. Without rows there is no table.
-fn table(title: &str, class: &str, columns: &[&str], rows: &[Vec<String>]) -> String {
+pub(super) fn table(title: &str, class: &str, columns: &[&str], rows: &[Vec<String>]) -> String {
     if rows.is_empty() {
         return String::new();
     }
@@ -129,7 +122,7 @@ fn table(title: &str, class: &str, columns: &[&str], rows: &[Vec<String>]) -> St
     )
 }
 
-fn summary(rows: &[(&str, String)]) -> String {
+pub(super) fn summary(rows: &[(&str, String)]) -> String {
     let rows: Vec<Vec<String>> = rows.iter().map(|(name, text)| vec![escape(name), escape(text)]).collect();
     table("Summary", "summary", &[], &rows)
 }
@@ -267,38 +260,97 @@ fn latency_over_time(report: &Report, recorder: &Recorder) -> String {
     for (place, (class, name)) in [("c", "max"), ("b", "p99"), ("a", "p50")].into_iter().enumerate() {
         chart.line(class, name, ticks.iter().map(|tick| Some((middle(tick), micros(tick)?[place]))));
     }
+    mark_events(&mut chart, recorder);
     chart.finish("Latency over time")
 }
 
-fn ladder_chart(ladder: &Ladder) -> String {
-    let others = [("d", "uniform twin", &ladder.uniform_twin), ("c", "bare machine", &ladder.baseline)];
-    let others = others.into_iter().filter_map(|(class, name, climb)| Some((class, name, climb.as_ref()?)));
-    let climbs: Vec<(&str, &str, &Climb)> =
-        [("a", "cluster", &ladder.cluster)].into_iter().chain(others).collect();
-    let steps = || climbs.iter().flat_map(|(.., climb)| climb.curve());
-    let limits = || ladder.objective.limits_us();
-    let micros = steps().flat_map(|step| [step.latency_us.p50, step.latency_us.p999]);
-    let x = Axis::rates(steps().map(|step| step.offered_per_s as f64).fold(1.0, f64::max));
-    let y = Axis::latencies(micros.chain(limits().map(|(_, us)| us)));
-    let mut chart = Chart::new(x, y, "commands per second, offered");
-    for (name, us) in limits() {
-        chart.level("b dashed", &format!("limit of {name}"), us);
+fn stages_by_node(details: &Details) -> String {
+    let mut rows = Vec::new();
+    for (stage, node) in
+        Stage::ALL.into_iter().flat_map(|stage| details.nodes.iter().map(move |node| (stage, node)))
+    {
+        let nanos = node.stages[stage as usize].total();
+        let head = [stage.name().into(), node.id.to_string(), grouped(nanos.len() as f64)];
+        rows.extend((!nanos.is_empty()).then(|| {
+            head.into_iter()
+                .chain([0.5, 0.9, 0.99, 0.999, 1.0].map(|it| duration(quantile(&nanos, it))))
+                .collect()
+        }));
     }
-    for (class, name, climb) in &climbs {
-        let curve = climb.curve();
-        let tail = |step: &Step| (step.offered_per_s as f64, step.latency_us.p999);
-        let medians = curve.iter().map(|step| Some((step.offered_per_s as f64, step.latency_us.p50)));
-        chart.line(class, &format!("{name} p99.9"), curve.iter().map(|step| Some(tail(step))));
-        chart.line(&format!("{class} dashed"), "p50", medians);
-        for step in curve {
-            let class = format!("{class}{}", if step.within_slo { "" } else { " missed" });
-            chart.dot(&class, tail(step), &escape(&step.cells().join(" | ")));
+    table(
+        "Stages by node",
+        "numbers",
+        &["stage", "node", "batches", "p50", "p90", "p99", "p99.9", "max"],
+        &rows,
+    )
+}
+
+fn stages_over_time(report: &Report, recorder: &Recorder) -> String {
+    let (mut charts, end) = (String::new(), TICK.as_secs_f64() * recorder.ticks().len() as f64);
+    for stage in Stage::ALL {
+        let mut lines = Vec::new();
+        for (node, class) in recorder
+            .details
+            .nodes
+            .iter()
+            .zip(["a", "b", "d", "c", "a dashed", "b dashed", "d dashed"].into_iter().cycle())
+        {
+            let steps = node.stages[stage as usize].over_time().flat_map(|(time, nanos)| {
+                [time.start, time.end].map(|at| (at.clamp(0.0, end), quantile(&nanos, 0.99)))
+            });
+            lines.extend(Some((class, node.id, Vec::from_iter(steps))).filter(|it| !it.2.is_empty()));
+        }
+        if lines.is_empty() {
+            continue;
+        }
+        let mut chart =
+            timeline(report, recorder, Axis::latencies(lines.iter().flat_map(|it| &it.2).map(|it| it.1)));
+        lines.into_iter().for_each(|(class, id, points)| {
+            chart.line(class, &format!("node {id}"), points.into_iter().map(Some))
+        });
+        mark_events(&mut chart, recorder);
+        charts += &chart.finish(&format!("Stage {}: p99 over time", stage.name()));
+    }
+    charts
+}
+
+/// Events of one kind that are close together share a label.
+fn mark_events(chart: &mut Chart, recorder: &Recorder) {
+    let end = TICK.as_secs_f64() * recorder.ticks().len() as f64;
+    for (kind, row) in [("election", 2), ("snapshot", 3), ("stall", 4)] {
+        let mut marked: Vec<(f64, bool)> = Vec::new();
+        for (id, at) in recorder.details.nodes.iter().flat_map(|node| {
+            node.events.iter().filter(|it| it.0 == kind).map(|it| (node.id, it.1.start.clamp(0.0, end)))
+        }) {
+            if marked.iter().all(|it| end / 100.0 < (it.0 - at).abs()) {
+                let has_room = marked.iter().all(|it| !it.1 || end / 6.0 < (it.0 - at).abs());
+                chart.mark(
+                    "c dashed",
+                    at,
+                    row,
+                    &if has_room { format!("{kind}, node {id}") } else { String::new() },
+                );
+                marked.push((at, has_room));
+            }
         }
     }
-    if let Some(rate) = ladder.cluster.max_rate_within_slo.map(|rate| rate as f64) {
-        chart.mark("a dashed", rate, 0, &format!("{}/s", grouped(rate)));
-    }
-    chart.finish("Latency against throughput") + "<p class=small>Filled points missed the objective.</p>"
+}
+
+fn settings(details: &Details) -> String {
+    let row = |node: &crate::nodes::Node| {
+        let pairs = node.description["settings"]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(key, value)| format!("{key}={:.40}", value.as_str().unwrap_or_default()));
+        escape_all([format!("node {}", node.id), Vec::from_iter(pairs).join(", ")])
+    };
+    table(
+        "Settings that the nodes do not leave to the defaults",
+        "summary small",
+        &[],
+        &Vec::from_iter(details.nodes.iter().map(row)),
+    )
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// The distribution from which keys are drawn.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum, serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Distribution {
     /// Every key is equally likely
@@ -24,7 +24,7 @@ pub(super) enum Preload {
 }
 
 /// The load. What is not said here is measured elsewhere.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Plan {
     /// Connections, spread over the endpoints in turn.
     pub connections: usize,

@@ -56,7 +56,7 @@ pub(super) fn read_back_with(
         while !left.is_empty() {
             let address = &endpoints[endpoint % endpoints.len()];
             endpoint += 1;
-            match reader.read(address, plan.password.as_deref(), &left) {
+            match reader.read(address, auth_command(setup.user, plan.password.as_deref()), &left) {
                 Ok(again) => left = again,
                 Err(error) => last = format!("{address}: {error}"),
             }
@@ -82,11 +82,11 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     /// Reads these keys; those that were refused.
-    fn read(&mut self, endpoint: &str, password: Option<&str>, keys: &[u64]) -> std::io::Result<Vec<u64>> {
+    fn read(&mut self, endpoint: &str, login: Option<Vec<u8>>, keys: &[u64]) -> std::io::Result<Vec<u64>> {
         let mut stream = node_info::connect_with(endpoint, self.timeout)?;
         let mut out = BytesMut::new();
-        if let Some(password) = password {
-            out.extend_from_slice(auth_command(password).as_bytes());
+        if let Some(login) = &login {
+            out.extend_from_slice(login);
         }
         if self.relaxed_order {
             out.extend_from_slice(RELAXED_ORDER);
@@ -94,7 +94,7 @@ impl Reader<'_> {
         keys.iter().for_each(|key| self.workload.read(*key, &mut out));
         let start = clock::monotonic();
         stream.write_all(&out)?;
-        let expected = keys.len() + usize::from(password.is_some()) + usize::from(self.relaxed_order);
+        let expected = keys.len() + usize::from(login.is_some()) + usize::from(self.relaxed_order);
         let mut replies = ReplyReader::keeping();
         let (mut answers, mut buffer) = (Vec::new(), vec![0; 64 << 10]);
         while answers.len() < expected {

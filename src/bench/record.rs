@@ -47,7 +47,9 @@ pub struct Recorder {
     ok: u64,
     bad: u64,
     /// The latencies of each kind of operation that has occurred, by `Kind`.
-    kinds: [Option<Histogram<u64>>; Kind::ALL.len()],
+    kinds: Vec<(String, Option<Histogram<u64>>)>,
+    /// What was seen beside the latencies.
+    pub(super) details: crate::nodes::Details,
     /// When a command last succeeded; `None` unless pauses are recorded.
     last_success: Option<Duration>,
     pauses: Vec<Range<Duration>>,
@@ -67,7 +69,8 @@ impl Default for Recorder {
             intervals: Vec::new(),
             ok: 0,
             bad: 0,
-            kinds: Default::default(),
+            kinds: Kind::NAMES.map(|name| (name.into(), None)).into(),
+            details: Default::default(),
             last_success: None,
             pauses: Vec::new(),
         }
@@ -83,12 +86,16 @@ impl Recorder {
     /// The same for operations of a known kind.
     pub(super) fn latency_of(&mut self, kind: Kind, nanos: u64, count: u64) {
         self.latency(nanos, count);
-        self.kinds[kind as usize].get_or_insert_with(histogram).saturating_record_n(nanos.max(1), count);
+        self.kinds[kind.index()].1.get_or_insert_with(histogram).saturating_record_n(nanos.max(1), count);
     }
 
     /// The latencies of each kind that has occurred.
-    pub(super) fn kinds(&self) -> impl Iterator<Item = (Kind, &Histogram<u64>)> {
-        Kind::ALL.into_iter().zip(&self.kinds).filter_map(|(kind, nanos)| Some((kind, nanos.as_ref()?)))
+    pub(super) fn kinds(&self) -> impl Iterator<Item = (&str, &Histogram<u64>)> {
+        self.kinds.iter().filter_map(|(name, nanos)| Some((name.as_str(), nanos.as_ref()?)))
+    }
+
+    pub(super) fn name_kinds(&mut self, names: impl Iterator<Item = String>) {
+        self.kinds = names.map(|name| (name, None)).collect();
     }
 
     pub(super) fn record_pauses(&mut self) {
@@ -111,7 +118,7 @@ impl Recorder {
     pub(super) fn assemble(
         ticks: Vec<Tick>,
         intervals: &[Histogram<u64>],
-        kinds: [Option<Histogram<u64>>; Kind::ALL.len()],
+        kinds: Vec<(String, Option<Histogram<u64>>)>,
     ) -> Recorder {
         let mut recorder = Recorder { ticks, kinds, ..Recorder::default() };
         for interval in intervals {
@@ -182,7 +189,7 @@ impl Recorder {
     /// Writes a log of the same format with one histogram for each kind of operation, which is its tag.
     pub(super) fn write_kinds_hlog(&self, start: SystemTime, to: &mut impl Write) -> io::Result<()> {
         let length = TICK * self.ticks.len() as u32;
-        let lines = self.kinds().map(|(kind, nanos)| (Duration::ZERO, length, Tag::new(kind.name()), nanos));
+        let lines = self.kinds().map(|(kind, nanos)| (Duration::ZERO, length, Tag::new(kind), nanos));
         write_log(start, lines, to)
     }
 
@@ -221,9 +228,9 @@ impl Recorder {
 }
 
 /// Each line is a histogram with its start, its length and its tag.
-fn write_log<'a>(
+pub(super) fn write_log<'a>(
     start: SystemTime,
-    lines: impl Iterator<Item = (Duration, Duration, Option<Tag<'a>>, &'a Histogram<u64>)>,
+    lines: impl Iterator<Item = (Duration, Duration, Option<Tag<'a>>, impl std::borrow::Borrow<Histogram<u64>>)>,
     to: &mut impl Write,
 ) -> io::Result<()> {
     let mut serializer = V2DeflateSerializer::new();
@@ -232,7 +239,7 @@ fn write_log<'a>(
     builder.with_start_time(start).with_base_time(start).with_max_value_divisor(1_000_000.0);
     let mut log = builder.begin_log_with(to, &mut serializer)?;
     for (at, length, tag, nanos) in lines {
-        log.write_histogram(nanos, at, length, tag)
+        log.write_histogram(nanos.borrow(), at, length, tag)
             .map_err(|error| io::Error::other(format!("{error:?}")))?;
     }
     Ok(())

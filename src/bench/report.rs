@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+pub use super::nodes::StageReport;
 pub use super::schedule::FaultReport;
-pub use super::stages::StageReport;
 
 /// The result of a run.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -183,7 +183,7 @@ impl OperationReport {
     pub(super) fn all(recorder: &Recorder) -> BTreeMap<String, OperationReport> {
         let report =
             |nanos: &Histogram<u64>| OperationReport { count: nanos.len(), latency_us: Latency::of(nanos) };
-        recorder.kinds().map(|(kind, nanos)| (kind.name().to_string(), report(nanos))).collect()
+        recorder.kinds().map(|(kind, nanos)| (kind.to_string(), report(nanos))).collect()
     }
 }
 
@@ -600,6 +600,9 @@ impl CpuPerOperation {
 impl Latency {
     fn to_text(self) -> String {
         let Latency { p50, p90, p99, p999, max } = self;
+        if max == 0.0 {
+            return "none: no command succeeded".into();
+        }
         let [p50, p90, p99, p999, max] = [p50, p90, p99, p999, max].map(duration);
         format!("p50 {p50}  p90 {p90}  p99 {p99}  p99.9 {p999}  max {max}")
     }

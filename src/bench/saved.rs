@@ -4,7 +4,7 @@ use super::error::LoadError;
 use super::page::page;
 use super::record::{Recorder, histogram};
 use super::report::Report;
-use crate::workload::mix::Kind;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use hdrhistogram::Histogram;
 use hdrhistogram::serialization::Deserializer;
 use hdrhistogram::serialization::interval_log::{IntervalLogIterator, LogEntry};
@@ -18,6 +18,7 @@ const REPORT: &str = "report.json";
 const PAGE: &str = "report.html";
 const LOG: &str = "latency.hlog";
 const PERCENTILES: &str = "latency.hgrm";
+const STAGES_LOG: &str = "stages.hlog";
 const KINDS_LOG: &str = "operations.hlog";
 
 /// One run, as read from its files.
@@ -29,7 +30,7 @@ pub(super) struct Saved {
     /// The latencies of each second. They fit `record::histogram`.
     pub seconds: Vec<Histogram<u64>>,
     /// Empty for a run of release 0.1.0.
-    pub kinds: Vec<(Kind, Histogram<u64>)>,
+    pub kinds: Vec<(String, Histogram<u64>)>,
 }
 
 pub(super) fn write(
@@ -38,18 +39,23 @@ pub(super) fn write(
     recorder: &Recorder,
     started: SystemTime,
 ) -> Result<(), LoadError> {
-    write_report(dir, report, &page(report, recorder))?;
+    write_report(dir, &recorder.details.added_to(report.to_json()), &page(report, recorder))?;
+    if !recorder.details.nodes.is_empty() {
+        write_file(dir, STAGES_LOG, |to| {
+            crate::record::write_log(started, recorder.details.stage_log(), to)
+        })?;
+    }
     write_file(dir, LOG, |to| recorder.write_hlog(started, to))?;
     write_file(dir, KINDS_LOG, |to| recorder.write_kinds_hlog(started, to))?;
     write_file(dir, PERCENTILES, |to| recorder.write_hgrm(to))
 }
 
 /// Writes the JSON and HTML forms, and removes the histograms of an earlier run, which would not match them.
-pub(super) fn write_report(dir: &Path, report: &impl serde::Serialize, page: &str) -> Result<(), LoadError> {
+pub(super) fn write_report(dir: &Path, report: &serde_json::Value, page: &str) -> Result<(), LoadError> {
     std::fs::create_dir_all(dir).map_err(|source| LoadError::file(dir, "create it", source))?;
     let json = serde_json::to_string_pretty(report).expect("names are strings and numbers are finite");
     write_file(dir, REPORT, |to| writeln!(to, "{json}"))?;
-    for name in [LOG, KINDS_LOG, PERCENTILES] {
+    for name in [LOG, KINDS_LOG, STAGES_LOG, PERCENTILES] {
         // Usually there is none.
         let _ = std::fs::remove_file(dir.join(name));
     }
@@ -99,6 +105,20 @@ fn invalid(path: &Path, why: &str) -> LoadError {
 }
 
 impl Saved {
+    /// The latencies that a thread or an agent has sent, in the form of the two logs.
+    pub fn of_logs(timeline: Vec<crate::report::Moment>, [seconds, kinds]: &[String; 2]) -> Option<Saved> {
+        let (Log { started, lines }, kinds) =
+            (Log::parse(seconds.as_bytes())?, Log::parse(kinds.as_bytes())?.tagged());
+        let report = Report { timeline, ..Report::default() };
+        Some(Saved {
+            dir: PathBuf::new(),
+            report,
+            started,
+            seconds: lines.into_iter().map(|(_, nanos)| nanos).collect(),
+            kinds,
+        })
+    }
+
     fn read(dir: &Path) -> Result<Saved, LoadError> {
         let bytes =
             |path: &Path| std::fs::read(path).map_err(|source| LoadError::file(path, "read it", source));
@@ -118,7 +138,7 @@ impl Saved {
         if kinds_path.exists() {
             let log =
                 Log::parse(&bytes(&kinds_path)?).ok_or_else(|| invalid(&kinds_path, "it is damaged"))?;
-            kinds.extend(log.lines.into_iter().filter_map(|(kind, nanos)| Some((kind?, nanos))));
+            kinds = log.tagged();
         }
         Ok(Saved { dir: dir.to_path_buf(), report, started, seconds, kinds })
     }
@@ -128,10 +148,14 @@ impl Saved {
 struct Log {
     started: Duration,
     /// Each histogram with the kind that its tag names.
-    lines: Vec<(Option<Kind>, Histogram<u64>)>,
+    lines: Vec<(Option<String>, Histogram<u64>)>,
 }
 
 impl Log {
+    fn tagged(self) -> Vec<(String, Histogram<u64>)> {
+        self.lines.into_iter().filter_map(|(kind, nanos)| Some((kind?, nanos))).collect()
+    }
+
     fn parse(bytes: &[u8]) -> Option<Log> {
         let (mut started, mut lines, mut bounds) = (None, Vec::new(), histogram());
         for entry in IntervalLogIterator::new(bytes) {
@@ -142,8 +166,7 @@ impl Log {
                     let encoded = decode_base64(line.encoded_histogram())?;
                     let nanos: Histogram<u64> = Deserializer::new().deserialize(&mut &encoded[..]).ok()?;
                     bounds.add(&nanos).ok()?;
-                    let tag = line.tag().map(|tag| tag.as_str());
-                    lines.push((Kind::ALL.into_iter().find(|kind| Some(kind.name()) == tag), nanos));
+                    lines.push((line.tag().map(|tag| tag.as_str().into()), nanos));
                 }
             }
         }
@@ -153,16 +176,7 @@ impl Log {
 }
 
 pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    const DIGITS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut bytes = Vec::new();
-    for four in text.trim_end().trim_end_matches('=').as_bytes().chunks(4) {
-        let mut bits = 0u32;
-        for (place, digit) in four.iter().enumerate() {
-            bits |= (DIGITS.iter().position(|known| known == digit)? as u32) << (18 - 6 * place);
-        }
-        bytes.extend_from_slice(&bits.to_be_bytes()[1..four.len()]);
-    }
-    Some(bytes)
+    BASE64_STANDARD.decode(text.trim_end()).ok()
 }
 
 #[cfg(test)]
@@ -175,7 +189,7 @@ pub(super) mod tests {
     pub fn write_run(dir: &Path, start: u64, seconds: &[(u64, u64)]) -> PathBuf {
         let mut recorder = Recorder::default();
         for (count, us) in seconds.iter().flat_map(|second| [second; 10]) {
-            recorder.latency_of(Kind::Read, us * 1000, *count);
+            recorder.latency_of(crate::workload::mix::Kind::Read, us * 1000, *count);
             recorder.answered(*count, 0);
             recorder.end_tick();
         }
@@ -199,7 +213,7 @@ pub(super) mod tests {
         assert_eq!(read(place.path()).unwrap().len(), 2);
         let run = read(&a.join(REPORT)).unwrap().remove(0);
         assert_eq!(run.seconds.iter().map(Histogram::len).collect::<Vec<_>>(), [50, 70]);
-        assert_eq!((run.started.as_secs(), run.kinds[0].0, run.report.nodes), (1000, Kind::Read, 5));
+        assert_eq!((run.started.as_secs(), &*run.kinds[0].0, run.report.nodes), (1000, "read", 5));
         let log = std::fs::read_to_string(a.join(LOG)).unwrap();
         let without_last_line = &log[..=log.trim_end().rfind('\n').unwrap()];
         for damaged in [&log[..log.len() - 9], without_last_line, &log.replace("HIST", "H?ST"), ""] {

@@ -6,7 +6,7 @@ use super::limit::pbft::MESSAGE_BYTES;
 use super::plan::{Distribution, Plan};
 use super::workload::{KEY_PREFIX, Workload};
 use crate::history::{Ended, Seen, Witness};
-use crate::workload::mix::{Kind, Mix};
+use crate::workload::mix::Mix;
 use quorate_core::base::{GROUP_ONE, View};
 use quorate_core::wire::codec::{self, Heads};
 use quorate_core::wire::{Message, frame, pbft};
@@ -148,7 +148,7 @@ fn a_read_modify_write_is_one_operation_and_writes_only_after_its_read_has_succe
             assert_eq!((measured.errors, writes), (300, 0));
         } else {
             let counts: Vec<_> = measured.recorder.kinds().map(|(kind, nanos)| (kind, nanos.len())).collect();
-            assert_eq!(counts, [(Kind::Read, 300 - writes), (Kind::ReadModifyWrite, writes)]);
+            assert_eq!(counts, [("read", 300 - writes), ("read-modify-write", writes)]);
             assert!(measured.succeeded == 300 && measured.ok <= 300);
         }
     }

@@ -21,22 +21,22 @@ pub(super) const LOAD_CLASS: &str = "load";
 #[derive(Args, Clone, Copy, Debug)]
 pub(super) struct Topology {
     /// Spread the load over N groups, each with a key prefix of its own
-    #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "endpoints")]
+    #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "remote")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(CLASSES_MAX)))]
     pub groups: u32,
     /// Split each of these groups into K partitions by hash slot
-    #[arg(long, value_name = "K", default_value_t = 1, value_parser = groups::partitions, conflicts_with = "endpoints")]
+    #[arg(long, value_name = "K", default_value_t = 1, value_parser = groups::partitions, conflicts_with = "remote")]
     pub partitions: u32,
     /// Add M groups that get no load, and measure the nodes at rest first; 0 measures the baseline
-    #[arg(long, value_name = "M", value_parser = parse_idle, conflicts_with = "endpoints")]
+    #[arg(long, value_name = "M", value_parser = parse_idle, conflicts_with = "remote")]
     pub idle_groups: Option<u32>,
     /// Shards per node
-    #[arg(long, value_name = "S", default_value_t = 1, conflicts_with = "endpoints")]
+    #[arg(long, value_name = "S", default_value_t = 1, conflicts_with = "remote")]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=SHARDS_MAX as i64))]
     pub shards: u8,
     /// Regions of --nodes nodes each; the clients and their keys are in the first, and --wan slows only the links between regions
     #[arg(long, value_name = "R", value_parser = clap::value_parser!(u8).range(2..=63))]
-    #[arg(conflicts_with_all = ["endpoints", "groups", "partitions", "idle_groups", "native", "attack"])]
+    #[arg(conflicts_with_all = ["remote", "groups", "partitions", "idle_groups", "native", "attack"])]
     pub regions: Option<u8>,
     /// With --regions: replicate the keys over all regions, with this protocol
     #[arg(long, value_name = "PROTOCOL", requires = "regions", value_parser = groups::protocol)]

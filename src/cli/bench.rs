@@ -13,6 +13,15 @@ use std::path::Path;
 
 /// Runs the command.
 pub fn run(args: &BenchArgs, output: Output) -> Result<(), Failure> {
+    let outcome = load(args, output);
+    if outcome.as_ref().is_err_and(|failure| failure.exit == Exit::Usage) {
+        return outcome;
+    }
+    let cleaned = args.clean().map(|said| said.into_iter().for_each(|text| output.progress()(&text)));
+    outcome.and(cleaned.map_err(Failure::from))
+}
+
+fn load(args: &BenchArgs, output: Output) -> Result<(), Failure> {
     if let Some(summary) = cli::run_mode(args, client::beside)? {
         output.print(|| summary.text, || summary.json);
         return summary.missed.map_or(Ok(()), |why| Err(Failure::new(Exit::CheckFailed, why)));
@@ -60,7 +69,7 @@ fn run_one(args: &BenchArgs, output: Output) -> Result<(), Failure> {
     if let Some(dir) = results {
         cli::write_files(dir, &outcome)?;
     }
-    output.print(|| outcome.report.to_text(), || outcome.report.to_json());
+    output.print(|| outcome.to_text(), || outcome.to_json());
     let verdict = judgement.and_then(|judgement| judgement.outcome().err());
     let missed =
         outcome.report.slo.and_then(|slo| Some(format!("{} was missed: {}", slo.objective, slo.missed?)));

@@ -56,6 +56,10 @@ enum Ask {
     Top(TopArgs),
     /// Measure the latency of each stage, and name the slowest stage and peer
     Latency(LatencyArgs),
+    /// Sample a running node's CPU, and write a flame graph
+    Profile(crate::diagnostics::ProfileArgs),
+    /// Collect what a bug report needs from all nodes, without secrets or values
+    DebugBundle(crate::diagnostics::DebugArgs),
     /// List the members with their roles and links, or add, promote, remove or replace a node
     Members {
         #[command(subcommand)]
@@ -146,10 +150,13 @@ impl From<ClientError> for Failure {
 /// Runs the command.
 pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
     let nodes = Nodes::of(args)?;
+    let token = || nodes.token(args.connect.token_file.as_ref());
     match &args.what {
         Ask::Evidence(what) => {
             evidence::run_for(what, &nodes.addresses, nodes.config.as_ref(), nodes.group.as_ref(), output)
         }
+        Ask::Profile(what) => crate::diagnostics::profile(what, &nodes.addresses, token()?, output),
+        Ask::DebugBundle(what) => crate::diagnostics::collect(what, &nodes.addresses, token().ok(), output),
         Ask::Top(what) => top::run(what, &nodes.addresses, output),
         Ask::Latency(what) => latency::run(what, &nodes.addresses, output),
         Ask::Status => status(&nodes.ask()?, nodes.group_id()?, output),
@@ -358,7 +365,7 @@ fn of_members(mut answers: Vec<Answered>, members: &[u8]) -> Result<Vec<Answered
 /// The admin endpoints that `--endpoints` names, each once: a node that is named twice must not count twice towards a majority.
 fn admin_endpoints(typed: &[String]) -> Result<Vec<String>, Failure> {
     let mut found = Vec::new();
-    for endpoint in address::endpoints("--endpoints", typed).map_err(Failure::usage)? {
+    for endpoint in address::admin_endpoints("--endpoints", typed).map_err(Failure::usage)? {
         if endpoint.contains('/') {
             return Err(Failure::usage(format!(
                 "--endpoints: `{endpoint}` is not an admin endpoint; write host:port, like 127.0.0.1:7201"

@@ -107,6 +107,18 @@ impl From<SuperblockError> for Failure {
 }
 impl From<LogError> for Failure {
     fn from(error: LogError) -> Failure {
+        if let LogError::Io { file: path, error: source } = &error
+            && path.ends_with("superblock")
+            && matches!(source.kind(), std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory)
+        {
+            return Failure::new(
+                Exit::Io,
+                format!(
+                    "{} is not a node's data directory, because it has no superblock; name the one in node.dir, like node-1",
+                    quorate_runtime::fs::parent(path).display()
+                ),
+            );
+        }
         let exit = if matches!(error, LogError::Io { .. }) { Exit::Io } else { Exit::CheckFailed };
         Failure::new(exit, error.to_string())
     }

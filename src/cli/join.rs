@@ -52,6 +52,10 @@ pub(super) fn run_in(
     }));
     warnings.extend(Joining { config: &cluster, node: &node, dir: &args.dir }.warning());
     let next = match has_learners(&cluster) {
+        true if !args.hosts.is_empty() => format!(
+            "Install it on its host, or run `{start}`. Then add it to the cluster (or use `members replace --id OLD`):\n{}  {add}",
+            crate::bundle::command(&node, &crate::bundle::of_node(&node)?)
+        ),
         true => format!(
             "Start it, then add it to the cluster (or use `members replace --id OLD`):\n  {start}\n  {add}"
         ),
@@ -114,7 +118,10 @@ fn create_in(
     }
     let dir = std::path::absolute(&args.dir).map_err(|e| Failure::io(&args.dir, "resolve the path", &e))?;
     let host = hosts.first().map_or("127.0.0.1", String::as_str).to_owned();
-    let node = NodeLayout::new(&dir, id, &InitArgs { hosts: vec![host; id.into()], ..args.clone() });
+    let mut node = NodeLayout::new(&dir, id, &InitArgs { hosts: vec![host; id.into()], ..args.clone() });
+    if !typed.contains(&"base_port") {
+        crate::init::hosts::inherit_ports(&mut node, &group.cluster.members);
+    }
     let node = NodeLayout { config: dir.join(format!("node-{member_id}.toml")), ..node };
     let mut layers = super::settings::file_and_environment(of)?;
     if typed.contains(&"segment_bytes") {

@@ -17,7 +17,7 @@ pub(crate) fn read_key(path: &Path) -> Result<SigningKey, Failure> {
         Failure::new(Exit::Io, message)
     };
     let mode = std::fs::metadata(path).map_err(io)?.permissions().mode() & 0o7777;
-    if mode & 0o077 != 0 {
+    if !quorate_runtime::config::text_file::is_private(mode) {
         let path = path.display();
         let message = format!(
             "the operator key {path} is accessible to other users (mode {mode:04o}); run: chmod 600 {path}"

@@ -40,7 +40,7 @@ pub(super) fn examine(config: &Resolved) -> Findings {
             .read_token_file
             .iter()
             .try_for_each(|file| Token::read(file).map(drop))
-            .map_err(|error| error.to_string()),
+            .map_err(|error| quorate_runtime::http::token::about_read_token(&error)),
         crate::tls::check(config, &mut notes),
         members::charters(config).map(drop).map_err(|error| error.to_string()),
         data(config, &mut notes),

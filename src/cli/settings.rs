@@ -50,9 +50,11 @@ impl Settings {
         self.over.add_to(&mut layers)?;
         Ok(layers)
     }
-    /// Resolves the layers into a validated configuration.
+    /// Resolves the layers into a validated configuration, and applies the settings that hold for the whole process.
     pub fn resolve(&self) -> Result<Resolved, Failure> {
-        Ok(self.layers()?.resolve()?)
+        let layers = self.layers()?;
+        quorate_node::startup::reload::configure_process(&layers)?;
+        Ok(layers.resolve()?)
     }
     /// Whether lines on standard error are to be JSON, as far as that can be told of settings that perhaps do not hold.
     pub fn logs_json(&self) -> bool {

@@ -10,7 +10,7 @@ use quorate_node::identity::members;
 use quorate_node::sync::env;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::tls::Credentials;
-use sd_notify::NotifyState;
+
 use serde_json::json;
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -40,7 +40,7 @@ pub(super) fn wait(config: &Resolved, output: Output) -> Result<(), Failure> {
         || format!("quorate node {id} ready as a spare: it starts when it has become a member"),
         || json!({ "ready": true, "standby": true, "node": id.get(), "admin": admin }),
     );
-    let _ = sd_notify::notify(&[NotifyState::Ready, NotifyState::Status("waiting as a spare")]);
+    crate::systemd::notify_ready("waiting as a spare");
     let (is_done, epoch, mut follower) = (AtomicBool::new(false), AtomicU64::new(0), Follower::new(config));
     std::thread::scope(|scope| {
         scope.spawn(|| endpoint::serve(&listener, config, &guard, (&epoch, &is_done)));

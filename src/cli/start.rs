@@ -12,7 +12,7 @@ use quorate_node::error::RunError;
 use quorate_node::startup::Ready;
 use quorate_runtime::config::{ProtocolKind, Resolved, units};
 use quorate_runtime::io::{clock, process};
-use sd_notify::NotifyState;
+
 use serde_json::json;
 use std::io::Read;
 
@@ -90,7 +90,7 @@ fn parse_skew(text: &str) -> Result<i64, String> {
 /// Runs the command.
 pub fn run(args: &StartArgs, output: Output) -> Result<(), Failure> {
     process::share_memory();
-    let config = args.settings.resolve()?;
+    let (layers, config) = (args.settings.layers()?, args.settings.resolve()?);
     let lies = lies(args, &config)?;
     super::sim::may_run(args.canary, cfg!(feature = "canaries"))?;
     #[cfg(feature = "canaries")]
@@ -103,7 +103,10 @@ pub fn run(args: &StartArgs, output: Output) -> Result<(), Failure> {
     }
     clock::skew_wall(args.clock_skew);
     let scheme = crate::tls::scheme(&config);
-    quorate_node::startup::run(config, lies, |ready| announce(ready, scheme, output)).map_err(Failure::from)
+    let read = || args.settings.layers().map_err(|failure| failure.message);
+    let source = quorate_node::startup::reload::Source { layers, read: &read };
+    quorate_node::startup::run_reloading(config, Some(source), lies, |ready| announce(ready, scheme, output))
+        .map_err(Failure::from)
 }
 
 /// The one line on standard output that supervisors and people wait for.
@@ -114,11 +117,7 @@ fn announce(Ready { node, clients, peers, admin }: &Ready, scheme: &str, output:
         },
         || json!({"ready": true, "node": node.0, "clients": clients, "peers": peers, "admin": admin.to_string()}),
     );
-    // Without systemd this does nothing.
-    let status = format!("clients {clients}, peers {peers}");
-    if let Err(error) = sd_notify::notify(&[NotifyState::Ready, NotifyState::Status(&status)]) {
-        eprintln!("quorate: cannot tell systemd that the node is ready ({error}); check NOTIFY_SOCKET");
-    }
+    crate::systemd::notify_ready(&format!("clients {clients}, peers {peers}"));
 }
 
 impl StartArgs {

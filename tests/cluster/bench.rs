@@ -1,6 +1,7 @@
 //! The small form of the bench harness: a cluster of its own under load, and a report with the names that scripts rely on.
 
 mod modes;
+mod running;
 
 use super::harness::{Cluster, Reply, Run, has, quorate, quorate_in};
 use std::path::Path;

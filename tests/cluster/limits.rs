@@ -66,7 +66,7 @@ fn twenty_nodes_of_one_user_fit_into_what_a_user_may_lock() {
 }
 
 /// Forbids io_uring to the process as containers do.
-fn without_io_uring() -> io::Result<()> {
+pub(super) fn without_io_uring() -> io::Result<()> {
     let load_number = libc::BPF_LD | libc::BPF_W | libc::BPF_ABS;
     let is_setup = libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K;
     let answer = libc::BPF_RET | libc::BPF_K;
@@ -89,7 +89,7 @@ fn without_io_uring() -> io::Result<()> {
 
 #[test]
 fn where_a_filter_refuses_io_uring_a_node_says_so_and_how_to_lift_it() {
-    let cluster = Cluster::init("filtered", 1);
+    let cluster = Cluster::init("filtered", 1).with("io", "backend", "uring");
     let mut command = cluster.configured(1, "start");
     // SAFETY: the closure makes two system calls and allocates nothing.
     let (code, _, said) = unsafe { command.pre_exec(without_io_uring) }.run();
@@ -98,6 +98,27 @@ fn where_a_filter_refuses_io_uring_a_node_says_so_and_how_to_lift_it() {
         said.contains("seccomp") && said.contains("io_uring_setup"),
         "it names the rule and the cure: {said}"
     );
+}
+
+#[test]
+fn without_io_uring_nodes_warn_once_and_lose_nothing_in_crashes_and_snapshots() {
+    let mut cluster = Cluster::init_flags("epoll", 3, &["--shards", "2", "--partitions", "2"])
+        .with("raft", "snapshot_threshold", 100)
+        .with("raft", "snapshot_keep", 10)
+        .with("raft", "snapshot_threshold_bytes", "64KiB");
+    // SAFETY: the closure makes two system calls and allocates nothing.
+    let filter = |command: &mut Command| _ = unsafe { command.pre_exec(without_io_uring) };
+    (1..=3).for_each(|node| cluster.start_prepared(node, filter));
+    let load = super::load::Load::start(&cluster);
+    load.await_more(200);
+    assert_eq!(cluster.stderr(1).matches("using epoll").count(), 1);
+    cluster.await_log(1, "snapshotted");
+    let mut fault = load.fault("all nodes on epoll are killed");
+    cluster.kill_all();
+    (1..=3).for_each(|node| cluster.start_prepared(node, filter));
+    fault.majority_is_back();
+    fault.recovered(200);
+    load.finish(&cluster);
 }
 
 #[test]
@@ -155,9 +176,9 @@ fn without_a_network_a_node_exits_with_a_code_that_the_systemd_unit_restarts() {
 }
 
 #[test]
-fn sighup_and_the_user_signals_are_logged_and_do_not_stop_a_node() {
+fn the_user_signals_are_logged_and_do_not_stop_a_node() {
     let mut cluster = Cluster::start("hangup", 1);
-    for (signal, name) in [(libc::SIGHUP, "SIGHUP"), (libc::SIGUSR1, "SIGUSR1"), (libc::SIGUSR2, "SIGUSR2")] {
+    for (signal, name) in [(libc::SIGUSR1, "SIGUSR1"), (libc::SIGUSR2, "SIGUSR2")] {
         cluster.signal(1, signal);
         cluster.await_log(1, &format!("ignored {name}"));
     }
@@ -167,6 +188,9 @@ fn sighup_and_the_user_signals_are_logged_and_do_not_stop_a_node() {
 
 #[test]
 fn receive_bundles_can_be_turned_off() {
+    if quorate_runtime::io::backend::is_epoll() {
+        return eprintln!("left out: this tests a setting of io_uring");
+    }
     let cluster = Cluster::init("no-bundles", 1);
     cluster.set(1, "io", "receive_bundles", false);
     let cluster = cluster.serving();
@@ -177,6 +201,9 @@ fn receive_bundles_can_be_turned_off() {
 
 #[test]
 fn a_node_serves_with_the_optional_io_uring_features_or_says_which_it_lacks() {
+    if quorate_runtime::io::backend::is_epoll() {
+        return eprintln!("left out: this tests a setting of io_uring");
+    }
     let cluster = Cluster::init("accelerated", 1);
     cluster.set(1, "io", "sqpoll", true);
     cluster.set(1, "io", "busy_poll_us", 20);

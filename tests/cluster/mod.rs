@@ -11,6 +11,7 @@ mod crash_loop;
 mod dealing;
 mod degraded;
 mod demo;
+mod deploy;
 mod detection;
 mod eclipse;
 mod engine;

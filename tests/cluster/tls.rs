@@ -210,11 +210,18 @@ fn certificates_are_required_renewed_and_revoked_without_a_restart() {
     let third = served();
     assert!(second.expires < third.expires && third.hosts == first.hosts);
 
+    assert_eq!(ask(&mut kept, "PING").unwrap(), "+PONG");
     ok(&cluster, "tls revoke --dir . --cert user-alice.crt");
     await_true(|| answer(&alice, "PING").is_empty(), || "the certificate is refused".into());
     std::fs::write(cluster.dir.join("node-1.crt"), "garbage").unwrap();
     cluster.await_log(1, "previous TLS files stay");
-    assert_eq!((served(), ask(&mut kept, "PING").unwrap()), (third, "+PONG".into()));
+    assert_eq!(served(), third);
+    assert_eq!(
+        ask(&mut kept, "PING").unwrap_or_default(),
+        "",
+        "the revoked certificate has lost its connection"
+    );
+    cluster.await_log(1, "refused a TLS client certificate");
 }
 
 #[test]

@@ -5,14 +5,23 @@ use crate::check::{CASES, Case, Verdict};
 use crate::error::LoadError;
 use crate::proxy::profile;
 use crate::run::AsNative;
-use crate::{diff, ladder, merge, page, saved};
+use crate::{diff, ladder, ladder_page, merge, saved};
 use clap::Subcommand;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
-/// The commands that work on saved results.
+/// The commands that start no load of their own.
 #[derive(Subcommand, Clone, Debug)]
 pub(super) enum Tool {
+    /// Generate load on this host for `bench --agents`, until Ctrl-C
+    Agent {
+        /// Address to listen on
+        #[arg(long, default_value = "0.0.0.0:7300", value_name = "HOST:PORT")]
+        listen: String,
+        /// The secret that the bench must have, such as agent.token from the operator's bundle
+        #[arg(long, env = "QUORATE_AGENT_TOKEN", value_name = "FILE")]
+        agent_token: PathBuf,
+    },
     /// Compare two results, with confidence intervals
     Diff {
         /// The base: a --results directory, or a directory of several
@@ -47,6 +56,9 @@ pub struct Summary {
 /// Runs a ladder, a check, a diff or a merge, and writes its files. `None` if the arguments ask for none of these.
 pub fn run_mode(args: &BenchArgs, as_native: AsNative) -> Result<Option<Summary>, LoadError> {
     let summary = match (&args.tool, &args.check) {
+        (Some(Tool::Agent { listen, agent_token }), _) => {
+            match crate::team::agent::serve(listen, &super::remote::agent_token(agent_token)?)? {}
+        }
         (Some(Tool::Diff { a, b }), _) => {
             let diff = diff::run(a, b)?;
             let json = serde_json::to_value(&diff).map_err(|error| LoadError::Usage(error.to_string()))?;
@@ -66,13 +78,15 @@ pub fn run_mode(args: &BenchArgs, as_native: AsNative) -> Result<Option<Summary>
 fn run_ladder(args: &BenchArgs, as_native: AsNative) -> Result<Summary, LoadError> {
     args.check()?;
     let objective = args.slo.clone().unwrap_or_default();
-    let ladder =
-        ladder::run(&args.options(), &args.scenario(), &objective, &mut Progress::new(""), as_native)?;
+    let (ladder, best) =
+        ladder::run(&args.options(), &args.scenario()?, &objective, &mut Progress::new(""), as_native)?;
+    let json = best.measured.recorder.details.added_to(json!(ladder));
     if !args.no_results {
-        saved::write_report(&args.results, &ladder, &page::ladder_page(&ladder))?;
+        saved::write_report(&args.results, &json, &ladder_page::ladder_page(&ladder))?;
+        super::write_files(&args.results.join("best"), &best)?;
     }
     let missed = ladder.cluster.max_rate_within_slo.is_none().then(|| format!("no rate met {objective}"));
-    Ok(Summary { text: ladder.to_text(), json: json!(ladder), missed })
+    Ok(Summary { text: ladder.to_text(), json, missed })
 }
 
 fn run_check(args: &BenchArgs, names: &[String], as_native: AsNative) -> Result<Summary, LoadError> {

@@ -95,8 +95,8 @@ impl Generator<'_> {
                         preload.next - 1
                     }
                 };
-                // A verified run has keys of its own, and its history needs plain writes.
-                let only_if_absent = self.testimony.is_none();
+                // A verified run has keys of its own, and its history needs plain writes. An eventual class refuses `SET NX`.
+                let only_if_absent = self.testimony.is_none() && !self.workload.has_own_keys();
                 let asked = self.workload.preload(key, only_if_absent, &mut self.connections[index].out);
                 if let Some(testimony) = &mut self.testimony {
                     testimony.asks(index, now, asked);

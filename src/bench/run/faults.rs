@@ -23,11 +23,11 @@ const ROTATE_AFTER: Duration = Duration::from_secs(1);
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub(crate) struct Faults {
     /// Freeze N nodes other than the leader before the load starts. The load goes through the others
-    #[arg(long, value_name = "N", default_value_t = 0, conflicts_with_all = ["endpoints", "attack"])]
+    #[arg(long, value_name = "N", default_value_t = 0, conflicts_with_all = ["remote", "attack"])]
     pub silent_nodes: usize,
     /// While measuring, hold back everything that the leader sends until it is replaced, and then do the same to its successor. If the
     /// protocol has no leader, hold back each node in turn for a second
-    #[arg(long, conflicts_with_all = ["endpoints", "attack", "native", "kill_leader_at", "silent_nodes"])]
+    #[arg(long, conflicts_with_all = ["remote", "attack", "native", "kill_leader_at", "silent_nodes"])]
     pub delay_leader: bool,
 }
 

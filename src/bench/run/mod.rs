@@ -2,11 +2,12 @@
 
 pub(crate) mod faults;
 pub(crate) mod scenario;
+mod watch;
 
 use super::arrivals::Arrivals;
 use super::attack::{Attack, Group, liars_max};
 use super::error::LoadError;
-use super::generator::{self, KilledAt, Measured, Observer, Phase, Setup};
+use super::generator::{self, KilledAt, Measured, Observer, Setup, own_driver};
 use super::groups::{self, Recovery};
 use super::limit::{Bare, BareOptions};
 use super::local::{self, Cluster, ClusterOptions, NativeClient};
@@ -14,28 +15,26 @@ use super::machine::{self, Host};
 use super::plan::{IN_FLIGHT_MAX, Plan, Preload};
 use super::proxy::Shape;
 use super::readback::read_back_with;
-use super::report::{
-    CpuPerOperation, Latency, Moment, OperationReport, Report, RoundTrip, TopologyReport, Twin,
-};
-use super::stages::Scrape;
+use super::report::{Latency, Moment, OperationReport, Report, RoundTrip, TopologyReport, Twin};
 use super::topology::Topology;
 use super::workload::{FRESH_BYTES, Workload};
 use super::{etcd, injector, schedule};
 use crate::data_dir::Place;
 use crate::history::Witness;
 use crate::host_stalls::Lookout;
+use crate::nodes::{Details, Watcher};
+use crate::upkeep::Upkeep;
 use faults::{Faults, LeaderDelay, RunningDelay};
 use quorate_core::base::ReadMode;
 use quorate_core::catalog::GROUPS_MAX;
 use quorate_core::protocol::{Capabilities, ProtocolKind};
 use quorate_runtime::http::client::Access;
-use quorate_runtime::io::{Driver, Uring, UringOptions, clock, pipe, process};
-use quorate_runtime::tls::Layer;
+use quorate_runtime::io::{Driver, pipe, process};
+use quorate_runtime::tls::{Connector, Layer};
 use scenario::Scenario;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread::JoinHandle;
+use watch::{Killer, Usage, Watch};
+
 use std::time::{Duration, SystemTime};
 
 /// Under this durability nothing need be on a disk.
@@ -203,10 +202,16 @@ impl Testbed {
         observer: &dyn Observer,
     ) -> Result<Testbed, LoadError> {
         let Scenario { topology, faults, .. } = *scenario;
-        let preload = options.preloads(scenario.preload)?;
+        let preload = match &scenario.script {
+            Some(script) => script.preload.is_some() && scenario.preload != Preload::Never,
+            None => options.preloads(scenario.preload)?,
+        };
         process::sharpen_timers();
         let mut under = Under::start(options, topology, observer)?;
         let groups = under.prepare_groups(options, topology, faults, observer)?;
+        if let Some(script) = &scenario.script {
+            Upkeep::open(&under.all, scenario.user.as_deref(), &options.plan)?.set_up(script)?;
+        }
         under.silence(faults.silent_nodes);
         Ok(Testbed {
             options: options.clone(),
@@ -261,8 +266,10 @@ impl Testbed {
         let infixes = self.scenario.topology.infixes();
         let setup = self.next_setup(&infixes);
         let Testbed { options, scenario, under, .. } = self;
+        let setup = Setup { script: scenario.script.as_ref(), user: scenario.user.as_deref(), ..setup };
         let admins = under.cluster.as_ref().map_or_else(|| scenario.admins.clone(), Cluster::admins);
-        let (mut watch, killed_at) = (Watch::new(&under.processes, &admins, observer), KilledAt::default());
+        let (mut watch, killed_at) =
+            (Watch::new(&under.processes, (admins, plan), observer), KilledAt::default());
         let killer =
             Killer { armed: options.kill_leader_at, leader: under.leader, killed_at: killed_at.clone() };
         watch.killer = Some(killer);
@@ -272,21 +279,16 @@ impl Testbed {
             under.cluster.as_ref().and_then(Cluster::native).map_or_else(own_driver, as_native)?;
         let disk = under.place.as_ref().and_then(|place| Lookout::of_disk(place.path()));
         let cores = Lookout::of_cores();
-        let mut tls = under.tls();
+        let servers = (&under.endpoints[..], under.tls());
         let generate = |observer: &mut dyn Observer| {
-            let driver: &mut dyn Driver = match &mut tls {
-                Some(layer) => &mut layer.over(driver.as_mut()),
-                None => driver.as_mut(),
-            };
             let witness = witness.as_mut().map(|witness| &mut **witness as &mut dyn Witness);
-            generator::generate_with(setup, driver, plan, &under.endpoints, killed_at, observer, witness)
+            generate((scenario, setup, plan), driver.as_mut(), servers, killed_at, observer, witness)
         };
         let (measured, injected) =
             injector::during(under.cluster.as_mut(), &scenario.schedule, &mut watch, generate);
         let mut measured = measured?;
         let faults = schedule::assess(&scenario.schedule, &injected?, &measured.recorder);
-        let first_scrape = watch.scrape.take().and_then(|thread| thread.join().ok());
-        let stages = first_scrape.map(|first| Scrape::of(&admins).since(&first)).unwrap_or_default();
+        under.complete(&mut measured.recorder.details, watch.nodes.take(), scenario, plan)?;
         if let Some(witness) = witness {
             read_back_with(setup, plan, &under.all, &measured.touched, witness)?;
         }
@@ -310,8 +312,12 @@ impl Testbed {
             disk_standstills,
             core_standstills,
             faults,
-            stages,
-            ..options.report(plan, &measured, &usage, host)
+            ..with_details(
+                options.report(plan, &measured, &usage, host),
+                plan,
+                &measured.recorder.details,
+                scenario,
+            )
         };
         Ok(Outcome { report, measured, started: usage.started })
     }
@@ -332,24 +338,102 @@ impl Testbed {
     }
 }
 
-/// For one load: what is left in it goes with it.
-fn own_driver() -> Result<Box<dyn Driver>, LoadError> {
-    // One buffer for each of many connections that are answered together.
-    let options = UringOptions {
-        receive_buffers: 64,
-        receive_bytes: 4096,
-        write_buffers: 0,
-        names_within: Duration::from_secs(10),
-        ..UringOptions::NODE
+/// Runs a load on this thread. With a team, this thread only preloads.
+fn generate(
+    (scenario, setup, plan): (&Scenario, Setup, &Plan),
+    driver: &mut dyn Driver,
+    (endpoints, tls): (&[String], Option<Connector>),
+    killed_at: KilledAt,
+    observer: &mut dyn Observer,
+    witness: Option<&mut dyn Witness>,
+) -> Result<Measured, LoadError> {
+    let mut layer = tls.clone().map(Layer::client);
+    let driver: &mut dyn Driver = match &mut layer {
+        Some(layer) => &mut layer.over(driver),
+        None => driver,
     };
-    Ok(Box::new(Uring::new(options)?))
+    let alone =
+        |setup| generator::generate_with(setup, driver, plan, endpoints, killed_at, observer, witness);
+    if !scenario.team.is_used() {
+        return Ok(alone(setup)?);
+    }
+    let preloaded =
+        if setup.preload { alone(Setup { start: Some(&|| false), ..setup })?.preloaded } else { None };
+    Ok(Measured { preloaded, ..scenario.team.generate(setup, plan, (endpoints, tls), observer)? })
+}
+
+/// Adds what only the nodes and the agents know.
+fn with_details(mut report: Report, plan: &Plan, details: &Details, scenario: &Scenario) -> Report {
+    let per_operation = |cores: f64| 1e6 * cores / report.achieved_per_s.max(1.0);
+    report.stages = details.stages();
+    if !scenario.team.agents.is_empty() {
+        report.cpu_us_per_op.load = per_operation(details.generators.iter().map(|it| it.1).sum());
+    }
+    let Some(first) =
+        details.nodes.first().map(|node| &node.description).filter(|_| !scenario.admins.is_empty())
+    else {
+        return report;
+    };
+    let classes = first["protocols"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(prefix, _)| plan.key_prefix.starts_with(*prefix));
+    report.protocol =
+        classes.max_by_key(|it| it.0.len()).and_then(|it| it.1.as_str()).unwrap_or("resp").into();
+    report.nodes = first["nodes"].as_u64().unwrap_or(0) as usize;
+    let weakest = details
+        .nodes
+        .iter()
+        .filter_map(|node| node.description["durability"].as_str())
+        .min_by_key(|name| *name != VOLATILE);
+    report.durability = weakest.unwrap_or("unknown").into();
+    report.cpu_us_per_op.nodes = report.cpu_us_per_op.nodes.or(details
+        .nodes
+        .iter()
+        .map(|node| node.cores)
+        .sum::<Option<f64>>()
+        .map(per_operation));
+    let memory = || details.nodes.iter().map(|node| node.resident_bytes);
+    report.memory_bytes_per_node = Some(memory().map(|bytes| bytes / details.nodes.len() as u64).sum());
+    report.memory_bytes_of_largest = memory().max();
+    report
+}
+
+impl Outcome {
+    /// The report for people, with what the nodes have said.
+    pub fn to_text(&self) -> String {
+        self.report.to_text()
+            + &crate::report::table(&self.measured.recorder.details.rows(self.report.topology.is_none()))
+    }
+
+    /// The same for programs.
+    pub fn to_json(&self) -> serde_json::Value {
+        self.measured.recorder.details.added_to(self.report.to_json())
+    }
 }
 
 impl Under {
     /// The baseline of `--limit` and the native client speak plaintext.
-    fn tls(&self) -> Option<Layer> {
+    fn tls(&self) -> Option<Connector> {
         let is_plain = self._bare.is_some() || self.cluster.as_ref().and_then(Cluster::native).is_some();
-        Access::current().tls.filter(|_| !is_plain).map(Layer::client)
+        Access::current().tls.filter(|_| !is_plain && !self.endpoints.iter().all(|it| it.contains('/')))
+    }
+
+    fn complete(
+        &self,
+        details: &mut Details,
+        nodes: Option<Watcher>,
+        scenario: &Scenario,
+        plan: &Plan,
+    ) -> Result<(), LoadError> {
+        (details.nodes, details.gaps) = nodes.map(Watcher::finish).unwrap_or_default();
+        // A local node is silent only because of a fault that was asked for.
+        details.gaps.retain(|_| self.cluster.is_none());
+        if let Some(script) = &scenario.script {
+            details.recall = Upkeep::open(&self.all, scenario.user.as_deref(), plan)?.recall(script)?;
+        }
+        Ok(())
     }
 
     fn start(options: &Options, topology: Topology, observer: &dyn Observer) -> Result<Under, LoadError> {
@@ -625,143 +709,8 @@ impl Options {
     }
 }
 
-/// What the measured time has cost.
-struct Usage {
-    nodes: Option<Duration>,
-    load: Duration,
-    memory: Option<(u64, u64)>,
-    started: SystemTime,
-}
-
-impl Usage {
-    fn per_operation(&self, operations: u64) -> CpuPerOperation {
-        let share = |time: Duration| time.as_secs_f64() * 1e6 / operations.max(1) as f64;
-        CpuPerOperation { nodes: self.nodes.map(share), load: share(self.load) }
-    }
-}
-
-/// Kills the leader when its time has come.
-struct Killer {
-    armed: Option<Duration>,
-    leader: Option<u32>,
-    killed_at: KilledAt,
-}
-
-impl Killer {
-    /// From a thread of its own: the load must not wait.
-    fn arm(&mut self) {
-        let (Some(after), Some(leader)) = (self.armed.take(), self.leader) else { return };
-        let killed_at: Arc<AtomicU64> = self.killed_at.clone();
-        std::thread::spawn(move || {
-            std::thread::sleep(after);
-            // Before the signal: a node does nothing after it, and something may be answered between the two.
-            killed_at.store(clock::monotonic().0, Ordering::Relaxed);
-            process::kill(leader);
-        });
-    }
-}
-
-/// Looks at CPU times and memory when phases change, and passes everything on.
-struct Watch<'a> {
-    processes: Vec<u32>,
-    /// Where each process and the load stood when measuring began. A process that is killed keeps what it had last.
-    begun: Vec<Option<Duration>>,
-    ended: Vec<Option<Duration>>,
-    load: (Duration, Duration),
-    memory: Option<(u64, u64)>,
-    started: SystemTime,
-    killer: Option<Killer>,
-    attack: Option<Attack>,
-    delay: Option<LeaderDelay>,
-    running_delay: Option<RunningDelay>,
-    admins: Vec<String>,
-    /// Reads the nodes' stages when the warm-up begins. Later it would disturb the measured latencies.
-    scrape: Option<JoinHandle<Scrape>>,
-    next: &'a mut dyn Observer,
-}
-
-impl<'a> Watch<'a> {
-    fn new(processes: &[u32], admins: &[String], next: &'a mut dyn Observer) -> Watch<'a> {
-        Watch {
-            processes: processes.to_vec(),
-            begun: Vec::new(),
-            ended: Vec::new(),
-            load: (Duration::ZERO, Duration::ZERO),
-            memory: None,
-            started: SystemTime::now(),
-            killer: None,
-            attack: None,
-            delay: None,
-            running_delay: None,
-            admins: admins.to_vec(),
-            scrape: None,
-            next,
-        }
-    }
-
-    fn usage(&self) -> Usage {
-        let spent = |(begun, ended): (&Option<Duration>, &Option<Duration>)| match (begun, ended) {
-            (Some(begun), Some(ended)) => ended.saturating_sub(*begun),
-            _ => Duration::ZERO,
-        };
-        let nodes = self.begun.iter().zip(&self.ended).map(spent).sum();
-        Usage {
-            nodes: (!self.processes.is_empty()).then_some(nodes),
-            load: self.load.1.saturating_sub(self.load.0),
-            memory: self.memory,
-            started: self.started,
-        }
-    }
-}
-
-impl Observer for Watch<'_> {
-    fn phase(&mut self, phase: Phase) {
-        let times = |processes: &[u32]| processes.iter().map(|id| process::cpu_time(*id)).collect();
-        let own = process::cpu_time(std::process::id()).unwrap_or_default();
-        match phase {
-            Phase::Measure => {
-                (self.begun, self.load.0) = (times(&self.processes), own);
-                self.started = SystemTime::now();
-                if let Some(killer) = &mut self.killer {
-                    killer.arm();
-                }
-                if let Some(attack) = self.attack.take() {
-                    attack.play();
-                }
-                self.running_delay = self.delay.take().map(LeaderDelay::start);
-            }
-            Phase::Drain => {
-                self.running_delay.iter_mut().for_each(RunningDelay::stop);
-                (self.ended, self.load.1) = (times(&self.processes), own);
-                let memory: Vec<u64> =
-                    self.processes.iter().filter_map(|id| machine::resident_bytes(*id)).collect();
-                let mean = memory.iter().sum::<u64>().checked_div(memory.len() as u64);
-                self.memory = mean.zip(memory.iter().max().copied());
-            }
-            Phase::WarmUp => {
-                let admins = std::mem::take(&mut self.admins);
-                self.scrape = Some(std::thread::spawn(move || Scrape::of(&admins)));
-            }
-            Phase::Done => {}
-        }
-        self.next.phase(phase);
-    }
-
-    fn progress(&mut self, thousandths: u64, per_second: u64) {
-        self.next.progress(thousandths, per_second);
-    }
-
-    fn preloading(&mut self, done: u64, total: u64) {
-        self.next.preloading(done, total);
-    }
-
-    fn is_interrupted(&self) -> bool {
-        self.next.is_interrupted()
-    }
-}
-
 impl Topology {
-    pub fn check(self, options: &Options) -> Result<(), LoadError> {
+    pub fn check(self, options: &Options, is_scripted: bool) -> Result<(), LoadError> {
         let (busy, all, keys) = (self.busy(), self.busy() + self.idle(), options.plan.keys);
         let problem = match &options.target {
             _ if GROUPS_MAX < all => {
@@ -776,7 +725,7 @@ impl Topology {
                 "etcd:// has no CLIENT ORDER; omit --relaxed-order".to_owned()
             }
             _ if self.read_mode == ReadMode::Linearizable => return Ok(()),
-            _ if options.plan.read_percent == 0 => {
+            _ if options.plan.read_percent == 0 && !is_scripted => {
                 "--read-mode has no effect without reads; add --reads 100".to_owned()
             }
             Target::Local { native: true, .. } => {

@@ -20,6 +20,9 @@ pub(crate) struct Scenario {
     pub arrivals: Arrivals,
     /// The admin endpoints of servers that are not local.
     pub admins: Vec<String>,
+    pub script: Option<crate::workload::script::Script>,
+    pub user: Option<String>,
+    pub team: crate::team::Team,
 }
 
 impl Default for Scenario {
@@ -32,6 +35,9 @@ impl Default for Scenario {
             mix: None,
             arrivals: Arrivals::Even,
             admins: Vec::new(),
+            script: None,
+            user: None,
+            team: Default::default(),
         }
     }
 }
@@ -42,11 +48,35 @@ impl Scenario {
         options.plan.check().map_err(LoadError::Usage)?;
         self.check_mix(options).map_err(LoadError::Usage)?;
         options.check()?;
-        self.topology.check(options)?;
+        self.check_generators(options).map_err(LoadError::Usage)?;
+        self.topology.check(options, self.script.is_some())?;
         self.faults.check(options)?;
         let Target::Local { nodes, native, .. } = options.target else { return Ok(()) };
         let check = |fault: &Fault| fault.check(nodes, options.plan.duration, native);
         self.schedule.iter().try_for_each(check).map_err(LoadError::Usage)
+    }
+
+    fn check_generators(&self, options: &Options) -> Result<(), String> {
+        let (connections, size) = (options.plan.connections, self.team.size());
+        let is_plain = options.verify
+            || options.plan.etcd
+            || options.kill_leader_at.is_some()
+            || matches!(options.target, Target::Local { native: true, .. });
+        match &self.script {
+            _ if connections < size => Err(format!(
+                "--connections is {connections}, but each of the {size} generator threads needs one; raise it"
+            )),
+            _ if self.user.is_some() && options.plan.password.is_none() => {
+                Err("a user needs a password; pass --password, or set QUORATE_PASSWORD".into())
+            }
+            Some(script) if is_plain || 1 < self.topology.groups || self.topology.regions.is_some() => {
+                Err(format!(
+                    "the workload {} does not work with --verify, --native, --kill-leader-at, --groups, --regions or etcd; omit that",
+                    script.name
+                ))
+            }
+            _ => Ok(()),
+        }
     }
 
     fn check_mix(&self, options: &Options) -> Result<(), String> {
@@ -81,8 +111,13 @@ impl Scenario {
 
     /// The load in a few words, for reports.
     pub fn describe(&self, plan: &Plan) -> String {
-        let named = |mix: Mix| format!("{}, {} keys, {}", mix.name(), plan.keys, plan.pace());
-        let load = self.mix.map_or_else(|| plan.workload(), named);
+        let named = |name| format!("{name}, {} keys, {}", plan.keys, plan.pace());
+        let load = self
+            .script
+            .as_ref()
+            .map(|it| it.name.as_str())
+            .or(self.mix.map(Mix::name))
+            .map_or_else(|| plan.workload(), named);
         match self.arrivals {
             Arrivals::Even => load,
             arrivals => format!("{load}, {} arrivals", arrivals.name()),

@@ -16,7 +16,7 @@ const REGION_RUN: u64 = 64;
 const RECENT_MAX: usize = 4096;
 
 /// A named workload.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum, serde::Serialize, serde::Deserialize)]
 pub enum Mix {
     /// 50 % reads, 50 % writes, Zipf keys
     YcsbA,
@@ -44,6 +44,8 @@ pub(crate) enum Kind {
     ReadModifyWrite,
     BulkRead,
     BulkWrite,
+    /// An operation of a `Script`, by its position.
+    Scripted(u8),
 }
 
 /// Draws the operations of a [`Mix`].
@@ -83,17 +85,18 @@ impl Mix {
 }
 
 impl Kind {
-    pub const ALL: [Kind; 6] =
-        [Kind::Read, Kind::Write, Kind::Insert, Kind::ReadModifyWrite, Kind::BulkRead, Kind::BulkWrite];
+    /// By `index`. The names of a script take their place.
+    pub const NAMES: [&str; 6] = ["read", "write", "insert", "read-modify-write", "bulk-read", "bulk-write"];
 
-    pub fn name(self) -> &'static str {
+    pub fn index(self) -> usize {
         match self {
-            Kind::Read => "read",
-            Kind::Write => "write",
-            Kind::Insert => "insert",
-            Kind::ReadModifyWrite => "read-modify-write",
-            Kind::BulkRead => "bulk-read",
-            Kind::BulkWrite => "bulk-write",
+            Kind::Read => 0,
+            Kind::Write => 1,
+            Kind::Insert => 2,
+            Kind::ReadModifyWrite => 3,
+            Kind::BulkRead => 4,
+            Kind::BulkWrite => 5,
+            Kind::Scripted(at) => at.into(),
         }
     }
 }
@@ -227,7 +230,17 @@ mod tests {
             (Mix::UniformTwin, context),
         ] {
             let drawn = draw(mix, 40_000);
-            for (kind, expected) in Kind::ALL.into_iter().zip(percents) {
+            for (kind, expected) in [
+                Kind::Read,
+                Kind::Write,
+                Kind::Insert,
+                Kind::ReadModifyWrite,
+                Kind::BulkRead,
+                Kind::BulkWrite,
+            ]
+            .into_iter()
+            .zip(percents)
+            {
                 let percent = drawn.iter().filter(|(other, _)| *other == kind).count() as f64 / 400.0;
                 assert!((percent - expected).abs() <= expected / 10.0, "{mix:?} {kind:?}: {percent}");
             }

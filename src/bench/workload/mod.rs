@@ -1,12 +1,14 @@
 //! The commands of a load: which key, read or write, and their bytes. A command is a template with its key written over.
 
 pub(crate) mod mix;
+pub(crate) mod script;
 
 use super::arrivals::fraction;
 use super::plan::{Distribution, Plan};
 use bytes::{BufMut, BytesMut};
 use mix::{BULK_KEYS, Kind, Mix, Mixer, REGIONS};
 use quorate_core::base::Prng;
+use script::{Script, Values};
 
 /// What keys begin with, unless a load needs keys of its own.
 pub const KEY_PREFIX: &str = "key:";
@@ -67,6 +69,8 @@ pub struct Workload {
     count: u64,
     /// Draws the commands of a named workload, in place of `keys` and `read_percent`.
     mixer: Option<Mixer>,
+    /// Writes the commands in place of `set` and `get`, through a buffer.
+    script: Option<(Script, Vec<u8>)>,
 }
 
 struct Template {
@@ -99,6 +103,7 @@ impl Workload {
             get: Template::get(prefix),
             count: 0,
             mixer: None,
+            script: None,
         }
     }
 
@@ -113,8 +118,34 @@ impl Workload {
         Workload { mixer, ..Workload::over_groups(plan, 0, &infixes) }
     }
 
+    pub(super) fn scripted(script: &Script, plan: &Plan) -> Workload {
+        Workload { script: Some((script.clone(), Vec::new())), ..Workload::new(plan, 0) }
+    }
+
+    /// Appends the script's preload of a key, or else its next operation.
+    #[inline(never)]
+    fn write_scripted(&mut self, preloaded: Option<u64>, out: &mut BytesMut) -> (Asked, Step) {
+        let (script, buffer) = self.script.as_mut().expect("the caller has looked");
+        let (at, key) =
+            (script.draw(&mut self.random), preloaded.unwrap_or_else(|| self.keys.draw(&mut self.random)));
+        let command = preloaded.and(script.preload.as_ref()).unwrap_or(&script.operations[at].command);
+        self.count += 1;
+        self.set.fill(&self.infixes, key, self.count);
+        buffer.clear();
+        script.write(
+            command,
+            Values { prefix: &self.key_prefix, key, value: self.set.value(), random: self.random.next_u64() },
+            buffer,
+        );
+        out.put_slice(buffer);
+        (Asked { key, write: None }, Step::Last(Kind::Scripted(at as u8)))
+    }
+
     /// Appends the first command of the next operation. `connection` is given if it keeps to one group.
     pub(super) fn begin(&mut self, connection: Option<usize>, out: &mut BytesMut) -> (Asked, Step) {
+        if self.script.is_some() {
+            return self.write_scripted(None, out);
+        }
         let Some(mixer) = &mut self.mixer else {
             let asked = match connection {
                 None => self.write(out),
@@ -125,7 +156,7 @@ impl Workload {
         let (kind, key) = mixer.draw(&mut self.random, connection);
         let asked = match kind {
             Kind::Read | Kind::ReadModifyWrite => self.encode(key, true, out),
-            Kind::Write | Kind::Insert => self.encode(key, false, out),
+            Kind::Write | Kind::Insert | Kind::Scripted(_) => self.encode(key, false, out),
             Kind::BulkRead | Kind::BulkWrite => self.encode_bulk(key, kind == Kind::BulkRead, out),
         };
         let step = match kind {
@@ -186,8 +217,16 @@ impl Workload {
         Asked { key, write: (!read).then_some(self.count) }
     }
 
+    /// Whether the keys are in the namespace of `bench`, where no application has data.
+    pub(super) fn has_own_keys(&self) -> bool {
+        self.key_prefix.contains("bench:")
+    }
+
     /// Appends a write of `key`. With `only_if_absent` it is a `SET NX`, which leaves an existing value alone.
     pub(super) fn preload(&mut self, key: u64, only_if_absent: bool, out: &mut BytesMut) -> Asked {
+        if self.script.is_some() {
+            return self.write_scripted(Some(key), out).0;
+        }
         self.count += 1;
         self.set.fill(&self.infixes, key, self.count);
         if only_if_absent {

@@ -125,6 +125,7 @@ impl<'a> Target<'a> {
         }
         let regions = args.keep_regions.then(|| keep_regions(manifest, locations, init.nodes, &mut groups));
         let topology = Topology {
+            has_same_ports: false,
             // One name for each node, because regions may have come to differ in size.
             regions: regions.transpose()?.map(RegionNames),
             groups,

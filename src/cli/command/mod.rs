@@ -1,6 +1,7 @@
 //! The command line as a whole: parses it, and runs the subcommand.
 
 pub mod completions;
+mod help;
 pub(crate) mod man;
 
 use crate::exit::{self, Exit, Failure};
@@ -54,7 +55,12 @@ enum Command {
         /// Let no node change a Byzantine-tolerant group: only native clients write to it. Creates at least one
         #[arg(long, conflicts_with = "join")]
         zero_trust: bool,
+        /// Give every host the ports of node 1
+        #[arg(long, requires = "hosts", conflicts_with = "join")]
+        same_ports: bool,
     },
+    /// Install a bundle of `init --hosts` on this host, and start its node as a systemd service
+    Install(crate::install::InstallArgs),
     /// Create a new cluster from a backup
     Restore(backup::restore::RestoreArgs),
     /// Create a new cluster from a survivor's data, after a quorum is lost for good
@@ -149,7 +155,9 @@ pub fn main() -> std::process::ExitCode {
 
 impl Cli {
     fn from_words(words: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, clap::Error> {
-        let matches = choices::in_any_case(Cli::command()).try_get_matches_from(words)?;
+        let matches = help::arranged(choices::in_any_case(Cli::command()))
+            .try_get_matches_from(words)
+            .map_err(|error| help::suggest_nested(error, &Cli::command()))?;
         let source = |id: &str| matches.subcommand_matches("init").and_then(|init| init.value_source(id));
         let mut typed = vec!["nodes", "base_port", "protocol", "faulty", "clients", "segment_bytes"];
         typed.retain(|id| source(id) == Some(ValueSource::CommandLine));
@@ -158,7 +166,8 @@ impl Cli {
 
     fn run(&self) -> Result<(), Failure> {
         match &self.command {
-            Command::Init { args, topology, region, zero_trust } => {
+            Command::Init { args, topology, region, zero_trust, same_ports } => {
+                let topology = &init::topology::Topology { has_same_ports: *same_ports, ..topology.clone() };
                 let (args, topology) = &init::with_trust(args, topology, *zero_trust);
                 match (&args.join, &topology.regions) {
                     (Some(of), _) => join::run_in(region.as_deref(), &self.typed, args, of, self.output),
@@ -172,6 +181,7 @@ impl Cli {
                     _ => init::run_with(args, topology, self.output),
                 }
             }
+            Command::Install(args) => crate::install::run(args, self.output),
             Command::Restore(args) => backup::restore::run(args, self.output),
             Command::ForceNewCluster(args) => backup::force::run(args, self.output),
             Command::Import(args) => crate::import::run(args, self.output),
@@ -181,7 +191,7 @@ impl Cli {
             Command::Start(args) => start::run(args, self.output),
             Command::Demo(args) => demo::run(args, self.output),
             Command::Bench { args, security } => {
-                let (args, _certificates) = security.apply(args)?;
+                let (args, _certificates) = security.apply(args, ctl::present)?;
                 bench::run(&with_plain_endpoints(&args)?, self.output)
             }
             Command::Plan(args) => plan::run(args, self.output),

@@ -1,10 +1,13 @@
 //! `quorate init --hosts`: which host each node runs on, and what is doubtful about that.
 
-use super::InitArgs;
+use super::{InitArgs, Layout};
+use crate::bundle;
 use crate::exit::Failure;
+use crate::files::NodeLayout;
 use quorate_runtime::config::{address, is_local};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 
 /// One host name per node, for the nodes from `first_id` on. Empty without `--hosts`.
 pub(crate) fn names(args: &InitArgs, first_id: u8) -> Result<Vec<String>, Failure> {
@@ -62,4 +65,68 @@ pub(crate) fn warnings(names: &[String]) -> Vec<String> {
         _ => Some(format!("nodes {} share the host {name}, so they fail together", ids.join(", "))),
     };
     nodes_of.iter().filter_map(warning).collect()
+}
+
+/// With `has_same_ports`, all nodes get the ports of node 1.
+pub(super) fn layouts(
+    dir: &Path,
+    count: usize,
+    args: &InitArgs,
+    has_same_ports: bool,
+) -> Result<Vec<NodeLayout>, Failure> {
+    let mut nodes: Vec<NodeLayout> = Vec::new();
+    for id in 1..=count as u8 {
+        let mut node = NodeLayout::new(dir, id, args);
+        if let Some(first) = nodes.first().filter(|_| has_same_ports) {
+            take_ports(&mut node, [&first.client, &first.peer, &first.admin]);
+        }
+        if nodes.iter().any(|other| other.client.eq_ignore_ascii_case(&node.client)) {
+            return Err(Failure::usage(format!(
+                "--same-ports would put two nodes on {}; name each host once, or leave the flag out",
+                node.client
+            )));
+        }
+        nodes.push(node);
+    }
+    Ok(nodes)
+}
+
+fn port(address: &str) -> &str {
+    address.rsplit(':').next().unwrap_or_default()
+}
+
+fn take_ports(node: &mut NodeLayout, from: [&str; 3]) {
+    for (own, other) in [&mut node.client, &mut node.peer, &mut node.admin].into_iter().zip(from) {
+        own.replace_range(own.len() - port(own).len().., port(other));
+    }
+}
+
+/// A node on a new host gets the ports that all members share, if they do.
+pub(crate) fn inherit_ports(node: &mut NodeLayout, members: &[quorate_runtime::config::Member]) {
+    let ([first, _, ..], mut alike) = (members, node.clone()) else { return };
+    take_ports(&mut alike, [&first.client, &first.peer, first.admin.as_ref().unwrap_or(&node.admin)]);
+    if members.iter().all(|it| port(&it.peer) == port(&first.peer) && it.peer != alike.peer) {
+        *node = alike;
+    }
+}
+
+/// Returns their paths, and the next commands.
+pub(super) fn write_bundles(layout: &Layout) -> Result<(Vec<PathBuf>, String), Failure> {
+    let mut paths = layout.nodes.iter().map(bundle::of_node).collect::<Result<Vec<_>, _>>()?;
+    let installs =
+        String::from_iter(layout.nodes.iter().zip(&paths).map(|(node, path)| bundle::command(node, path)));
+    let operator = bundle::of_operator(
+        &layout.nodes[0],
+        layout.clients.iter().map(|it| it.key_file.clone()).chain(layout.operator_file.clone()),
+    )?;
+    let text = format!(
+        "\nClients log in with the password in {}.\n\n\
+         Next, install and start each node as a systemd service. Its bundle has only the secrets that it needs:\n{installs}\n\
+         Then unpack the operator's bundle, and check the cluster:\n  quorate install {} --dir ops\n  quorate ctl status --config ops/{}\n",
+        layout.dir.join("client.password").display(),
+        bundle::quoted(&operator),
+        bundle::CLUSTER
+    );
+    paths.push(operator);
+    Ok((paths, text))
 }

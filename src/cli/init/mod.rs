@@ -41,7 +41,7 @@ pub struct InitArgs {
     #[arg(long, value_name = "HOST", num_args = 1..)]
     pub hosts: Vec<String>,
     /// Consensus protocol: raft, paxos and multi-paxos tolerate crashes; pbft and honeybadger tolerate f Byzantine nodes out of 3f+1
-    #[arg(long, value_name = "NAME", default_value = ProtocolKind::DEFAULT.name(), value_parser = ProtocolKind::NAMES)]
+    #[arg(long, value_name = "NAME", default_value = ProtocolKind::DEFAULT.name(), value_parser = quorate_bench::cli::default_class_protocols())]
     pub protocol: String,
     /// PBFT and HoneyBadger: number of Byzantine nodes to tolerate [default: (nodes - 1) / 3, which must be at least 1]
     #[arg(long = "f", value_name = "F")]
@@ -112,16 +112,20 @@ pub(super) fn run_with(args: &InitArgs, topology: &Topology, output: Output) -> 
     let names = hosts::names(args, 1)?;
     let warnings: Vec<String> =
         hosts::warnings(&names).into_iter().chain(args.security.warning(&names)).collect();
+    let (bundles, deployment) =
+        if names.is_empty() { Default::default() } else { hosts::write_bundles(&layout)? };
     output.print(
         || {
             layout.to_text(&topology::to_text(&catalog, shards))
                 + &args.security.advice(&layout.dir)
+                + &deployment
                 + &warnings.iter().map(|text| format!("\nWarning: {text}.")).collect::<String>()
         },
         || {
             let mut json = layout.to_json();
             topology::add_to_json(&mut json, &catalog, shards);
             json["warnings"] = json!(warnings);
+            json["bundles"] = json!(bundles);
             json["ca_file"] = json!(first.tls.as_ref().map(|tls| &tls.ca_file));
             json["read_token_file"] = json!(first.admin.read_token_file);
             json
@@ -302,7 +306,7 @@ impl Plan {
         entropy.fill(&mut cluster.0);
         let dir =
             std::path::absolute(&args.dir).map_err(|e| Failure::io(&args.dir, "resolve the path", &e))?;
-        let nodes = (1..=count as u8).map(|id| NodeLayout::new(&dir, id, args)).collect();
+        let nodes = hosts::layouts(&dir, count, args, topology.has_same_ports)?;
         let client = |place| ClientLayout::new(&dir, NodeId((NODES_MAX + 1 + place) as u8));
         let clients = (0..args.clients).map(client).collect();
         let operator_file = Some(args.operator_key.clone().unwrap_or_else(|| operator_file(&dir)));
@@ -370,6 +374,7 @@ impl Plan {
                 self.layout.token_file.clone(),
                 self.layout.dir.join(OPERATOR_TOKEN),
                 self.password_file(),
+                self.layout.dir.join(crate::bundle::DIRECTORY).join("operator.tar"),
             ])
             .find(|f| f.exists())
         {

@@ -37,6 +37,8 @@ pub(crate) struct Topology {
     /// The key of the operator's token, in a zero-trust cluster.
     #[arg(skip)]
     pub token_key: Option<SigningKey>,
+    #[arg(skip)]
+    pub has_same_ports: bool,
 }
 
 impl Topology {
@@ -49,6 +51,7 @@ impl Topology {
             shards: Some(cluster.initial_shards()),
             regions: RegionNames::of(&cluster.regions),
             token_key: None,
+            has_same_ports: false,
         }
     }
 
@@ -92,6 +95,17 @@ impl Topology {
             }
             ConfigError::BadValue(bad) if bad.key == "cluster.partitions" => {
                 Failure::usage(format!("--partitions is {}, but {}; {}", bad.value, bad.limit, bad.cure))
+            }
+            ConfigError::BadValue(bad)
+                if let Some(flag) = [
+                    ("group.protocol", "--protocol"),
+                    ("group.f", "--f"),
+                    ("log.segment_bytes", "--segment-bytes"),
+                ]
+                .iter()
+                .find(|it| it.0 == bad.key) =>
+            {
+                Failure::usage(format!("{} is {}, but {}; {}", flag.1, bad.value, bad.limit, bad.cure))
             }
             error => error.into(),
         }

@@ -69,14 +69,14 @@ pub(super) struct PlanArgs {
     /// Commands in flight per connection [default: 16; with a target, as many as its rate needs]
     #[arg(long, short = 'P', value_parser = clap::value_parser!(u32).range(1..))]
     in_flight: Option<u32>,
-    /// Size of a value in bytes
-    #[arg(long, short = 'd', default_value_t = 256, value_parser = clap::value_parser!(u32).range(..=1 << 20))]
+    /// Size of a value, like 256 or 1KiB
+    #[arg(long, short = 'd', default_value_t = 256, value_parser = value_size)]
     value_bytes: u32,
     /// Number of distinct keys
     #[arg(long, default_value_t = 100_000)]
     keys: u64,
     /// Percentage of commands that are reads
-    #[arg(long, default_value_t = 0, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(..=100))]
+    #[arg(long, default_value_t = 0, value_name = "PERCENT", value_parser = quorate_runtime::config::units::percent)]
     reads: u8,
     /// A named mix of operations, of which only the share of reads is modelled
     #[arg(long, value_enum, value_name = "NAME", conflicts_with = "reads")]
@@ -192,5 +192,12 @@ impl PlanArgs {
             }
             _ => return Ok(setup),
         }))
+    }
+}
+
+fn value_size(text: &str) -> Result<u32, String> {
+    match quorate_runtime::config::units::size(text).map_err(|why| why.to_string())? {
+        bytes @ ..=0x10_0000 => Ok(bytes as u32),
+        _ => Err("the model covers values up to 1MiB".into()),
     }
 }

@@ -35,22 +35,26 @@ impl ConnectArgs {
         config: Option<&Resolved>,
         wants_tls: bool,
     ) -> Result<Option<Connector>, Failure> {
+        Ok(self.trust(config, wants_tls)?.as_ref().map(Connector::new).transpose()?)
+    }
+
+    fn trust(&self, config: Option<&Resolved>, wants_tls: bool) -> Result<Option<Trust>, Failure> {
         if self.key.is_some() && self.cert.is_none() {
             return Err(Failure::usage("--key needs its certificate; pass --cert FILE"));
         }
         let configured =
             config.and_then(|config| Some(Trust::of(config.tls.as_ref()?, config.cluster.post_quantum)));
         let is_asked = wants_tls || self.cacert.is_some() || self.cert.is_some();
-        let connector = |trust: Trust| {
+        let with_flags = |trust: Trust| {
             let identity =
                 self.cert.as_ref().map(|cert| (cert.clone(), self.key.as_ref().unwrap_or(cert).clone()));
-            Connector::new(&Trust {
+            Trust {
                 ca_file: self.cacert.clone().or(trust.ca_file),
                 identity: identity.or(trust.identity),
                 ..trust
-            })
+            }
         };
-        Ok(configured.or_else(|| is_asked.then(Trust::default)).map(connector).transpose()?)
+        Ok(configured.or_else(|| is_asked.then(Trust::default)).map(with_flags))
     }
 
     /// Makes all later connections of this process follow the flags, and else `config`. `wants_tls` is what the endpoints or flags imply.
@@ -102,7 +106,7 @@ pub(crate) struct BenchSecurity {
     #[arg(long, conflicts_with = "check")]
     tls: bool,
     /// Create the local cluster with `init --post-quantum`
-    #[arg(long, conflicts_with_all = ["endpoints", "check"])]
+    #[arg(long, conflicts_with_all = ["remote", "check"])]
     post_quantum: bool,
     #[command(flatten)]
     connect: ConnectArgs,
@@ -110,11 +114,24 @@ pub(crate) struct BenchSecurity {
 
 impl BenchSecurity {
     /// The arguments with what these flags imply, and the directory of the local cluster's certificates.
-    pub fn apply(&self, args: &BenchArgs) -> Result<(BenchArgs, Option<Scratch>), Failure> {
+    pub fn apply(
+        &self,
+        args: &BenchArgs,
+        admins_of: fn(&Resolved) -> Vec<String>,
+    ) -> Result<(BenchArgs, Option<Scratch>), Failure> {
         let (mut args, (endpoints, wants_tls)) = (args.clone(), without_scheme(&args.endpoints));
-        if !endpoints.is_empty() {
+        let config = args.config().map(crate::settings::read).transpose()?;
+        if !endpoints.is_empty() || config.is_some() {
+            let (config, wants_tls) = (config.as_ref(), wants_tls || self.tls);
             args.endpoints = endpoints;
-            return self.connect.install(None, wants_tls || self.tls).map(|()| (args, None));
+            self.connect.install(config, wants_tls)?;
+            let password = config.and_then(|it| it.client.password.as_ref()).map(|it| it.0.clone());
+            args.aim_at(
+                config.map(admins_of).unwrap_or_default(),
+                password,
+                self.connect.trust(config, wants_tls)?,
+            )?;
+            return Ok((args, None));
         }
         let (scratch, settings) = self.tls.then(|| local_bench(self.post_quantum)).transpose()?.unzip();
         let post_quantum = self.post_quantum.then(|| "cluster.post_quantum=true".into());

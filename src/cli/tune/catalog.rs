@@ -1,6 +1,7 @@
 //! The knobs and profiles of `tuning/`. The two links in this folder keep those files inside the published crate.
 
 use crate::Failure;
+use quorate_runtime::config::{text_file, units};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -140,9 +141,13 @@ impl Profile {
                 "there is no profile '{name}'; use latency, throughput, cloud or a file"
             )));
         }
-        let bytes = std::fs::read(name).map_err(|error| Failure::io(Path::new(name), "read", &error))?;
-        let text = String::from_utf8(bytes)
-            .map_err(|_| Failure::usage(format!("{name} is not UTF-8; save it as UTF-8")))?;
+        let text =
+            text_file::read(Path::new(name), text_file::CONFIG_BYTES_MAX).map_err(|error| {
+                match error.kind() {
+                    std::io::ErrorKind::InvalidData => Failure::usage(format!("{name}: {error}")),
+                    _ => Failure::io(Path::new(name), "read", &error),
+                }
+            })?;
         Profile::parse(name, &text).map_err(|why| Failure::usage(format!("{name}: {why}")))
     }
 
@@ -163,18 +168,29 @@ impl Profile {
         }
         let knobs = knobs();
         let wanted = wanted.into_iter().map(|(key, value)| {
-            let knob = knobs.iter().find(|knob| knob.name == key);
+            let knob = knobs.iter().find(|knob| knob.name.eq_ignore_ascii_case(&key));
             let knob =
                 knob.ok_or_else(|| format!("there is no knob '{key}'; `quorate tune list` shows them"))?;
             let items = value.as_array().map_or(std::slice::from_ref(&value), Vec::as_slice);
-            let values: Vec<String> = items.iter().map(word).collect();
+            let values: Vec<String> = items.iter().map(|item| accepted_form(knob, word(item))).collect();
             match knob.refuse(&values) {
                 Some(allowed) => Err(format!("{key} is {value}; write {allowed}")),
-                None => Ok((key, values)),
+                None => Ok((knob.name.clone(), values)),
             }
         });
         Ok(Profile { name: name.into(), description, placement, wanted: wanted.collect::<Result<_, _>>()? })
     }
+}
+
+/// Sizes, booleans and capitals are read as in a configuration.
+fn accepted_form(knob: &Knob, typed: String) -> String {
+    let switch =
+        units::boolean(&typed).into_iter().flat_map(|is_on| if is_on { ["1", "on"] } else { ["0", "off"] });
+    let mut forms = [typed.clone(), typed.to_lowercase()]
+        .into_iter()
+        .chain(units::size(&typed).map(|bytes| bytes.to_string()))
+        .chain(switch.map(String::from));
+    forms.find(|form| knob.refuse(std::slice::from_ref(form)).is_none()).unwrap_or(typed)
 }
 
 /// Empty for a value that no knob has.
@@ -182,6 +198,7 @@ fn word(value: &toml::Value) -> String {
     match value {
         toml::Value::String(text) => text.trim().to_owned(),
         toml::Value::Integer(number) => number.to_string(),
+        toml::Value::Boolean(value) => value.to_string(),
         _ => String::new(),
     }
 }

@@ -281,3 +281,21 @@ impl Desk {
         }
     }
 }
+
+impl Desk {
+    /// Connections that have logged in stay so.
+    pub fn reload(&mut self, new: Options) {
+        self.secret = new.password.as_ref().map(|password| hash_password(password.as_bytes()));
+        self.options = Options {
+            password: new.password,
+            connections_max: new.connections_max,
+            pipeline_max: new.pipeline_max,
+            unsent_bytes_max: new.unsent_bytes_max,
+            unsent_bytes_total_max: new.unsent_bytes_total_max,
+            subscriber_bytes_max: new.subscriber_bytes_max,
+            backlog_bytes_max: new.backlog_bytes_max,
+            backlog_bytes_total_max: new.backlog_bytes_total_max,
+            ..self.options.clone()
+        };
+    }
+}

@@ -18,6 +18,8 @@ pub(crate) struct Shard {
     pub connections: Arc<[Connection]>,
     /// The ids of those that it is to close.
     pub killed: SortedSet<u64>,
+    /// Settings that were reloaded.
+    pub options: Option<crate::options::Options>,
 }
 
 #[derive(Debug)]

@@ -158,6 +158,18 @@ impl Fronts {
     pub(crate) fn statistics(&self) -> &Arc<Statistics> {
         &self.statistics
     }
+    /// Makes every shard take the password and those limits that can change while connections are open.
+    #[doc(hidden)]
+    pub fn reload(&self, mut options: crate::options::Options) {
+        options.divide(self.shards());
+        self.census
+            .shards
+            .iter()
+            .for_each(|shard| quorate_core::base::lock(shard).options = Some(options.clone()));
+        self.census.requested.add(1);
+        self.wake();
+    }
+
     pub(crate) fn census(&self) -> &Census {
         &self.census
     }

@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::sync::env;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::http::message::{Request, Response};
-use quorate_runtime::http::token::{Token, is_signed_for};
+use quorate_runtime::http::token::{self, Token, is_signed_for};
 use quorate_runtime::tls::{Credentials, TlsError};
 use serde_json::json;
 
@@ -28,9 +28,10 @@ pub struct Guard {
 impl Guard {
     /// Reads the tokens. One that cannot be read is reported to `warn`, and opens nothing.
     pub fn new(config: &Resolved, tls: Option<Credentials>, mut warn: impl FnMut(String)) -> Guard {
-        let read_only = config.admin.read_token_file.as_deref().map(Token::read);
-        let read_only = read_only.and_then(|token| token.inspect_err(|error| warn(error.to_string())).ok());
-        let tokens = read_only.into_iter().chain(Token::read(&config.admin.token_file).ok()).collect();
+        let read_only = config.admin.read_token_file.as_deref().map(token::follow);
+        let read_only =
+            read_only.and_then(|token| token.inspect_err(|error| warn(token::about_read_token(error))).ok());
+        let tokens = read_only.into_iter().chain(token::follow(&config.admin.token_file).ok()).collect();
         Guard { tls, closes_reads: !config.admin.open_reads, tokens }
     }
 

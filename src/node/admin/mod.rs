@@ -5,6 +5,7 @@
 
 pub mod console;
 pub mod guard;
+mod listener;
 mod peers;
 pub mod routes;
 pub mod server;

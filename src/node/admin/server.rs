@@ -1,20 +1,22 @@
 //! The HTTP server: connections on glommio, a bounded number of them, each with bounded memory and bounded patience.
 
 use super::guard::{Guard, check_admin_token, shows_operator_token};
+use super::listener::Listener;
+pub(super) use super::listener::Stream;
 use super::routes::backup::Captured;
 use super::routes::table::Handler;
 use crate::context::Context;
 use crate::sync::bell::Bell;
-use crate::sync::env::{Sender, sleep, timeout, within};
+use crate::sync::env::{self, Sender, sleep, timeout, within};
 use futures_lite::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, future};
 use futures_rustls::TlsAcceptor;
-use glommio::net::{TcpListener, TcpStream};
+use glommio::net::TcpListener;
 use quorate_core::catalog::CATALOG_BYTES_MAX;
 use quorate_runtime::http::message::{self, HEAD_BYTES_MAX, Malformed, Method, Request, Response};
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::unauthenticated::Strangers;
 use quorate_runtime::meter::{Metered, Report};
-use quorate_runtime::tls::HANDSHAKE_RECORD;
+use quorate_runtime::tls::{HANDSHAKE_RECORD, certificate_refusal};
 use std::cell::RefCell;
 use std::io;
 use std::pin::Pin;
@@ -77,10 +79,6 @@ const CROWDED_WAIT: Duration = Duration::from_secs(1);
 /// Reads after the last response to a connection, of 200 ms at most.
 const LAST_READS: usize = 16;
 
-/// A connection, with or without TLS.
-pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
-
 /// What all connections share.
 struct Server {
     context: Rc<Context>,
@@ -92,12 +90,12 @@ struct Server {
 
 /// Accepts for ever, without TLS and with open reads.
 pub async fn serve(listener: TcpListener, context: Rc<Context>, counts: Arc<Counts>, limits: Limits) {
-    serve_guarded(listener, context, counts, limits, Guard::default()).await;
+    serve_guarded(Listener::Ring(listener), context, counts, limits, Guard::default()).await;
 }
 
 /// Accepts for ever. At the limit, a new connection displaces one that has shown no token.
 pub(super) async fn serve_guarded(
-    listener: TcpListener,
+    listener: Listener,
     context: Rc<Context>,
     counts: Arc<Counts>,
     limits: Limits,
@@ -106,8 +104,8 @@ pub(super) async fn serve_guarded(
     let server = Rc::new(Server { context, counts, guard, strangers: RefCell::default() });
     for id in 0u64.. {
         // Connections that were displaced end now, and those that were accepted get to read their request.
-        glommio::executor().yield_task_queue_now().await;
-        let Ok(mut stream) = listener.accept().await else {
+        env::yield_now().await;
+        let Ok((mut stream, peer)) = listener.accept().await else {
             // Out of descriptors or a connection that was gone again: a pause lets others finish.
             sleep(Duration::from_millis(50)).await;
             continue;
@@ -120,10 +118,9 @@ pub(super) async fn serve_guarded(
                 // The answer fits the socket's buffer; one that does not take it at once gets none.
                 let body = format!("too many connections; the limit is {}\n", limits.connections_max);
                 let refusal = Response::text(503, body).to_bytes(false, true);
-                glommio::spawn_local(
-                    async move { send(&mut stream, &refusal, Duration::from_millis(100)).await },
-                )
-                .detach();
+                env::detach(
+                    async move { drop(send(&mut stream, &refusal, Duration::from_millis(100)).await) },
+                );
                 continue;
             };
             bell.ring();
@@ -131,16 +128,15 @@ pub(super) async fn serve_guarded(
         // Whoever forgets connections must not keep others from asking whether the node lives.
         let is_crowded = limits.connections_max / 2 <= open;
         let idle_wait = if is_crowded { limits.idle_wait.min(CROWDED_WAIT) } else { limits.idle_wait };
-        let (peer, bell) = (stream.peer_addr().map(|peer| peer.to_string()).unwrap_or_default(), Bell::new());
+        let bell = Bell::new();
         server.strangers.borrow_mut().insert(id, &peer, bell.clone());
         server.counts.connections.fetch_add(1, Ordering::Relaxed);
         let place = Place { server: server.clone(), id };
-        glommio::spawn_local(async move {
+        env::detach(async move {
             // An error is the client's connection breaking, which is no news.
             let served = async { drop(begin(stream, &place, Limits { idle_wait, ..limits }).await) };
             future::or(served, bell.rung()).await;
-        })
-        .detach();
+        });
     }
 }
 
@@ -201,8 +197,7 @@ impl Drop for Place {
 }
 
 /// Runs the TLS handshake, if there is one, and then the requests.
-async fn begin(mut stream: TcpStream, place: &Place, limits: Limits) -> io::Result<()> {
-    let _ = stream.set_nodelay(true);
+async fn begin(mut stream: Box<dyn Stream>, place: &Place, limits: Limits) -> io::Result<()> {
     let Some(credentials) = &place.server.guard.tls else {
         return converse(&mut stream, place, limits).await;
     };
@@ -215,8 +210,20 @@ async fn begin(mut stream: TcpStream, place: &Place, limits: Limits) -> io::Resu
     // The byte that was looked at belongs to the handshake.
     let unread = |session: &mut rustls::ServerConnection| drop(session.read_tls(&mut &first[..]));
     let handshake = TlsAcceptor::from(credentials.for_admin()).accept_with(stream, unread);
-    let mut stream = Box::new(within(limits.transfer_wait, handshake).await?);
-    converse(&mut stream, place, limits).await?;
+    let log = |error: &io::Error| {
+        certificate_refusal(error)
+            .into_iter()
+            .for_each(|what| place.server.context.status.audit.log(crate::events::Event::Warning { what }))
+    };
+    let mut stream = Box::new(within(limits.transfer_wait, handshake).await.inspect_err(log)?);
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+    let revoked = async {
+        while !credentials.revokes(&chain) {
+            sleep(Duration::from_secs(1)).await;
+        }
+        Ok(())
+    };
+    future::or(revoked, converse(&mut stream, place, limits)).await?;
     within(limits.transfer_wait, stream.close()).await
 }
 

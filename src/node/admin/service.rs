@@ -1,6 +1,7 @@
 //! The service thread: starts glommio, listens, runs the keeper, looks after heartbeats, and ends when told.
 
 use super::guard::Guard;
+use super::listener::Listener;
 use super::server::{Counts, Limits, serve_guarded};
 use crate::context::Context;
 use crate::control::{detection, leader_regions};
@@ -11,8 +12,9 @@ use crate::status::snapshot_requests::KeeperBell;
 use crate::sync::bell::Bell;
 use crate::sync::env;
 use glommio::{GlommioError, LocalExecutorBuilder, Placement, PoolPlacement};
+use quorate_runtime::io::backend::{self, MEMLOCK_BYTES_MIN};
 use quorate_runtime::io::driver::Doorbell;
-use quorate_runtime::io::listener::listen;
+use quorate_runtime::io::process::memlock;
 use quorate_runtime::io::uring::{Uring, UringOptions};
 use quorate_runtime::meter::{Metered, Report};
 use std::net::SocketAddr;
@@ -39,12 +41,12 @@ pub struct ServiceOptions {
     pub limits: Limits,
 }
 
-/// glommio starts with no less, though it uses a third of it.
-pub(crate) const MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
-
 /// Looks whether glommio can start. It panics where the kernel refuses a ring, so one is made beforehand: the smallest of our own,
 /// whose error names the switch, the filter or the limit.
 pub fn look_ahead() -> Result<(), ServiceError> {
+    if backend::is_epoll() {
+        return Ok(());
+    }
     if let Some(limit) = memlock().filter(|limit| *limit < MEMLOCK_BYTES_MIN) {
         return Err(ServiceError::Memlock { limit, needed: MEMLOCK_BYTES_MIN });
     }
@@ -60,17 +62,6 @@ pub fn look_ahead() -> Result<(), ServiceError> {
     };
     drop(Uring::new(smallest)?);
     Ok(())
-}
-
-/// The soft limit on locked memory; `None` for no limit, or when the kernel does not say.
-pub(crate) fn memlock() -> Option<u64> {
-    let limits = std::fs::read_to_string("/proc/self/limits").ok()?;
-    memlock_of(&limits)
-}
-
-fn memlock_of(limits: &str) -> Option<u64> {
-    let line = limits.lines().find_map(|line| line.strip_prefix("Max locked memory"))?;
-    line.split_whitespace().next()?.parse().ok()
 }
 
 /// What glommio says of a start that failed.
@@ -158,25 +149,17 @@ impl Service {
 
 fn run(
     options: Option<(ServiceOptions, Guard)>,
-    context: Context,
+    mut context: Context,
     keepers: Vec<Keeper>,
     events: EventSink,
     stop: &Stop,
     started: &mpsc::Sender<Result<SocketAddr, ServiceError>>,
 ) {
-    let builder = LocalExecutorBuilder::new(Placement::Unbound)
-        .name("service")
-        .io_memory(REGISTERED_BYTES)
-        .ring_depth(RING_ENTRIES)
-        .blocking_thread_pool_placement(PoolPlacement::Unbound(1));
-    let executor = match look_ahead().and_then(|()| builder.make().map_err(explain)) {
-        Ok(executor) => executor,
-        Err(error) => return drop(started.send(Err(error))),
-    };
-    executor.run(async move {
+    let data = context.probe.groups().map(|access| access.directory.config().node.dir.clone());
+    context.own.extend(data.map(|dir| Arc::new(super::routes::diagnostics::Resources(dir)) as _));
+    let serve = async move {
         let bind = |(ServiceOptions { address, limits }, guard)| {
-            let bound =
-                listen(address).and_then(|listener| Ok((listener.local_addr()?, (listener, limits, guard))));
+            let bound = Listener::bind(address).map(|(listener, bound)| (bound, (listener, limits, guard)));
             bound.map_err(|error| ServiceError::Bind { address, error })
         };
         let (address, endpoint) = match options.map(bind).transpose() {
@@ -187,7 +170,8 @@ fn run(
         let (context, counts) = start_tasks(context, keepers, events, endpoint.is_some());
         let is_embedded = endpoint.is_none();
         if let Some((listener, limits, guard)) = endpoint {
-            glommio::spawn_local(serve_guarded(listener, context, counts, limits, guard)).detach();
+            env::detach(super::console::record_history(context.clone()));
+            env::detach(serve_guarded(listener, context, counts, limits, guard));
         }
         // Whoever waits for the start may be gone; then so is the wish for a service.
         if started.send(Ok(address)).is_err() {
@@ -197,10 +181,22 @@ fn run(
             stop.bell.rung().await;
         }
         // Otherwise the process is about to end.
-        if is_embedded {
+        if is_embedded && !backend::is_epoll() {
             env::tasks::cancel_all().await;
         }
-    });
+    };
+    if backend::is_epoll() {
+        return env::block_on(serve);
+    }
+    let builder = LocalExecutorBuilder::new(Placement::Unbound)
+        .name("service")
+        .io_memory(REGISTERED_BYTES)
+        .ring_depth(RING_ENTRIES)
+        .blocking_thread_pool_placement(PoolPlacement::Unbound(1));
+    match look_ahead().and_then(|()| builder.make().map_err(explain)) {
+        Ok(executor) => executor.run(serve),
+        Err(error) => drop(started.send(Err(error))),
+    }
 }
 
 /// Starts every task of the admin thread but the listener.
@@ -259,22 +255,5 @@ impl Metered for EventCounts {
     fn report(&self, to: &mut dyn Report) {
         let help = "Log events dropped because the queue was full.";
         to.counter("quorate_events_dropped_total", help, &[], self.0.dropped());
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_limit_on_locked_memory_is_read_as_the_kernel_writes_it() {
-        let with = |value| {
-            format!("Limit   Soft Limit   Hard Limit   Units\nMax locked memory         {value} bytes\n")
-        };
-        assert_eq!(memlock_of(&with("8388608              16777216")), Some(8 << 20));
-        assert_eq!(memlock_of(&with("unlimited            unlimited")), None);
-        assert_eq!(memlock_of(""), None);
-        let error = ServiceError::Memlock { limit: 65_536, needed: MEMLOCK_BYTES_MIN };
-        assert!(error.to_string().contains("ulimit -l 512"), "{error}");
     }
 }

@@ -72,7 +72,7 @@ impl Keys<'_> {
         };
         let key = keys::read(&path).map_err(|error| unusable(&path, name, error))?;
         let mode = fs::metadata(&path).map_err(Error::io("read", &path))?.permissions().mode() & 0o7777;
-        if mode & 0o077 != 0 {
+        if !quorate_runtime::config::text_file::is_private(mode) {
             let path = path.display();
             return Err(Error::Config(format!(
                 "the key file {path} is accessible to other users (mode {mode:04o}); run: chmod 600 {path}"

@@ -2,12 +2,14 @@
 //!
 //! A thread of its own writes, so that a pipe that nobody reads stops neither the data plane nor the service plane.
 
-use super::{EventSink, Field, Stamped};
+use super::{EventSink, Field, Level, Stamped};
 use crossbeam::channel::{Receiver, Sender, after, bounded, never, select};
-use quorate_core::base::SortedMap;
+use quorate_core::base::{SortedMap, lock};
 use serde_json::{Map, Value, json};
+use std::collections::VecDeque;
 use std::fmt::Write as _;
 use std::io::{self, Write};
+use std::sync::Mutex;
 use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -15,6 +17,27 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 const BURST: u64 = 20;
 /// After a burst, one line of a kind in this time.
 const PAUSE: Duration = Duration::from_millis(500);
+
+const RECENT_MAX: usize = 1000;
+
+static LEVEL: Mutex<Level> = Mutex::new(Level::Info);
+/// The last events of this process, of every level.
+pub(crate) static RECENT: Mutex<VecDeque<Stamped>> = Mutex::new(VecDeque::new());
+
+/// Takes `log_lines.level`.
+pub fn set_level(name: &str) {
+    *lock(&LEVEL) =
+        [Level::Warn, Level::Error].into_iter().find(|it| it.name() == name).unwrap_or(Level::Info);
+}
+
+/// `RECENT` as text.
+pub(crate) fn recent_lines(node: u8) -> String {
+    let writer = Writer::new(LogFormat::Text, node);
+    lock(&RECENT)
+        .iter()
+        .map(|Stamped { at, event }| writer.render(*at, event.level().name(), event.kind(), &event.fields()))
+        .collect()
+}
 
 /// The format of log lines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -100,11 +123,20 @@ impl Writer {
         let fresh = || Rate { allowed: BURST, refilled: stamped.at, held_back: 0 };
         let rate = self.kinds.entry(stamped.event.kind()).or_insert_with(fresh);
         rate.refill(stamped.at);
+        let is_shown = *lock(&LEVEL) <= stamped.event.level();
         if rate.allowed == 0 {
-            rate.held_back += 1;
+            rate.held_back += u64::from(is_shown);
             return String::new();
         }
         rate.allowed -= 1;
+        let mut recent = lock(&RECENT);
+        if recent.len() == RECENT_MAX {
+            recent.pop_front();
+        }
+        recent.push_back(Stamped { at: stamped.at, event: stamped.event.clone() });
+        if !is_shown {
+            return String::new();
+        }
         let mut fields = stamped.event.fields();
         let held_back = std::mem::take(&mut rate.held_back);
         if 0 < held_back {

@@ -147,7 +147,7 @@ impl Outside {
     }
 
     fn live(&self, id: NodeId, events: &EventSink, announce: impl FnOnce(NodeId)) -> Result<(), RunError> {
-        let (signals, shared) = (signals::signals(events, false)?, Shared::default());
+        let (signals, shared) = (signals::signals(events, false, None)?, Shared::default());
         let mut driver = self.driver()?;
         let tls = Reloading::start(&self.config, false, events)?;
         let doorbell = driver.doorbell();

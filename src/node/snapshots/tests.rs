@@ -118,12 +118,19 @@ fn plane_with(
     let stop = Bell::new();
     let until = stop.clone();
     let thread = std::thread::spawn(move || {
-        let executor =
-            LocalExecutorBuilder::new(Placement::Unbound).io_memory(0).ring_depth(16).make().unwrap();
-        executor.run(async move {
-            glommio::spawn_local(keeper.run()).detach();
+        let serve = async move {
+            crate::sync::env::detach(keeper.run());
             until.rung().await;
-        });
+        };
+        match quorate_runtime::io::backend::is_epoll() {
+            true => crate::sync::env::block_on(serve),
+            false => LocalExecutorBuilder::new(Placement::Unbound)
+                .io_memory(0)
+                .ring_depth(16)
+                .make()
+                .unwrap()
+                .run(serve),
+        }
     });
     Plane { store, replica, kept, load, loading: Vec::new(), bell, knocks, status, stop, thread }
 }

@@ -230,7 +230,7 @@ impl Common<'_> {
         let address = listener::resolve(&admin.listen)
             .map_err(machine(format!("cannot resolve the admin address {}", admin.listen), cure))?[0];
         // Without a readable token nothing can be changed over HTTP; that is no reason not to serve.
-        let token = Token::read(&admin.token_file)
+        let token = quorate_runtime::http::token::follow(&admin.token_file)
             .inspect_err(|error| self.events.emit(Event::Warning { what: error.to_string() }))
             .ok();
         let guard = Guard::new(self.directory.config(), self.tls.clone(), |what| {

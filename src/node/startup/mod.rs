@@ -7,6 +7,7 @@ pub mod placement;
 pub(crate) mod probe;
 pub(crate) mod reclaim;
 pub mod recovery;
+pub mod reload;
 pub mod safeguards;
 pub(crate) mod signals;
 pub mod simulated;
@@ -54,12 +55,26 @@ const OWN_FILES: usize = 512;
 const SHARD_FILES: usize = 192;
 
 /// Runs one node until SIGTERM or SIGINT, and lets it lie if a test wants that. Calls `announce` when it is ready.
-pub fn run(mut config: Resolved, lies: Option<Lies>, announce: impl FnOnce(&Ready)) -> Result<(), RunError> {
+pub fn run(config: Resolved, lies: Option<Lies>, announce: impl FnOnce(&Ready)) -> Result<(), RunError> {
+    run_reloading(config, None, lies, announce)
+}
+
+fn limit_connections(config: &mut Resolved) {
     // Clients must not take what log, snapshots and links need.
     let own = OWN_FILES + SHARD_FILES * (usize::from(config.cluster.shards) - 1);
     let for_clients =
-        startup::tls::files_for_clients(&config, process::open_files_max().saturating_sub(own)).max(1);
+        startup::tls::files_for_clients(config, process::open_files_max().saturating_sub(own)).max(1);
     config.client.connections_max = config.client.connections_max.min(for_clients);
+}
+
+/// Like [`run`], and SIGHUP reloads settings from `source`.
+pub fn run_reloading(
+    mut config: Resolved,
+    source: Option<reload::Source>,
+    lies: Option<Lies>,
+    announce: impl FnOnce(&Ready),
+) -> Result<(), RunError> {
+    limit_connections(&mut config);
     let _alone = superblock::lock(&config.node.dir)?;
     startup::safeguards::check_not_rolled_back(&config.node.dir)?;
     identity::members::check_not_removed(&config)?;
@@ -69,7 +84,7 @@ pub fn run(mut config: Resolved, lies: Option<Lies>, announce: impl FnOnce(&Read
     };
     let (events, lines) = LogLines::start(format, config.node.id.0)
         .map_err(machine("cannot start the logging thread", MORE_PROCESSES))?;
-    let ended = live(&config, lies, &events, announce);
+    let ended = live(&config, source, lies, &events, announce);
     if let Err(why) = &ended
         && let Err(error) = startup::safeguards::record_refusal(&config.node.dir, why)
     {
@@ -86,11 +101,13 @@ pub fn run(mut config: Resolved, lies: Option<Lies>, announce: impl FnOnce(&Read
 /// From the first thread to the last.
 fn live(
     config: &Resolved,
+    mut source: Option<reload::Source>,
     lies: Option<Lies>,
     events: &EventSink,
     announce: impl FnOnce(&Ready),
 ) -> Result<(), RunError> {
-    let signals = signals::signals(events, lies.is_some())?;
+    let (hang_up, hangups) = crossbeam::channel::bounded(1);
+    let signals = signals::signals(events, lies.is_some(), source.as_ref().map(|_| hang_up.clone()))?;
     let tls = startup::tls::Reloading::start(config, true, events)?;
     let mut threads = Threads::start(config, None)?;
     for what in threads.remarks.drain(..) {
@@ -137,7 +154,8 @@ fn live(
         admin: ready.admin.to_string(),
         kernel: std::mem::take(&mut threads.ring),
     });
-    let ended = match threads.wait(&signals, &node.removed) {
+    let mut reload = || source.iter_mut().for_each(|source| source.reload(&directory, events));
+    let ended = match threads.wait(&signals, &node.removed, (&hangups, &mut reload)) {
         Err(error) => Err(error),
         Ok(why) => {
             events.emit(Event::Stop { why: why.into() });

@@ -1,14 +1,18 @@
-//! Signals: SIGTERM and SIGINT stop a node in order. Others that operators send to daemons are logged and ignored.
+//! Signals: SIGTERM and SIGINT stop a node in order, and SIGHUP reloads settings. Others that operators send to daemons are logged and ignored.
 
 use crate::error::{MORE_PROCESSES, RunError, machine};
 use crate::events::{Event, EventSink};
-use crossbeam::channel::{Receiver, unbounded};
+use crossbeam::channel::{Receiver, Sender, unbounded};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::signal_name;
 
 /// Returns the channel on which SIGTERM and SIGINT arrive. A Byzantine test node uses SIGUSR1 and SIGUSR2 itself.
-pub(crate) fn signals(events: &EventSink, is_byzantine: bool) -> Result<Receiver<i32>, RunError> {
+pub(crate) fn signals(
+    events: &EventSink,
+    is_byzantine: bool,
+    hangups: Option<Sender<()>>,
+) -> Result<Receiver<i32>, RunError> {
     let user = [SIGUSR1, SIGUSR2].into_iter().filter(|_| !is_byzantine);
     let mut caught = Signals::new([SIGTERM, SIGINT, SIGHUP].into_iter().chain(user))
         .map_err(machine("cannot install signal handlers", "check the limit of open files (ulimit -n)"))?;
@@ -19,9 +23,13 @@ pub(crate) fn signals(events: &EventSink, is_byzantine: bool) -> Result<Receiver
             if matches!(signal, SIGTERM | SIGINT) {
                 return tell.send(signal);
             }
+            if let Some(hangups) = hangups.as_ref().filter(|_| signal == SIGHUP) {
+                // A reload that waits will read the newest files.
+                let _ = hangups.try_send(());
+                return Ok(());
+            }
             let name = signal_name(signal).unwrap_or("a signal");
-            let what =
-                format!("ignored {name}; settings are read only at start, and SIGTERM stops the process");
+            let what = format!("ignored {name}; SIGTERM stops the process");
             events.emit(Event::Warning { what });
             Ok(())
         })

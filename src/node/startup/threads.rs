@@ -5,7 +5,6 @@ use super::early_agents::{self, Ahead};
 use super::placement::Placement;
 use super::recovery::{self, BootedShard, RecordObserver, SnapshotFiles};
 use super::wiring::Ending;
-use crate::admin::service::{MEMLOCK_BYTES_MIN, memlock};
 use crate::agent::NodeAgent;
 use crate::error::{CoreError, MORE_PROCESSES, RunError, machine};
 use crate::event_loop::{self, Core};
@@ -17,6 +16,7 @@ use quorate_core::base::place::Place as Work;
 use quorate_core::base::{Arrange, Number, Origin};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::config::cores::Role;
+use quorate_runtime::io::backend::{self, MEMLOCK_BYTES_MIN};
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::uring::Acceleration;
 use quorate_runtime::io::{Driver, SystemEntropy, Uring, UringOptions, affinity, process};
@@ -116,7 +116,7 @@ impl Threads {
                 let bell = |driver: &Uring| Awake {
                     index,
                     doorbell: driver.doorbell(),
-                    ring: format!("{}{}", driver.capabilities(), driver.acceleration()),
+                    ring: describe(driver),
                     granted: driver.acceleration(),
                     is_placed,
                 };
@@ -207,14 +207,18 @@ impl Threads {
         &self,
         signals: &Receiver<i32>,
         removed: &Receiver<()>,
+        (hangups, reload): (&Receiver<()>, &mut dyn FnMut()),
     ) -> Result<&'static str, RunError> {
-        select! {
-            recv(signals) -> _ => Ok("a signal"),
-            recv(removed) -> _ => Ok("this node was removed from the cluster"),
-            recv(self.words) -> word => match word {
-                Ok(Word::Ended(Err(error))) => Err(error),
-                _ => Err(self.first_error()),
-            },
+        loop {
+            select! {
+                recv(hangups) -> _ => reload(),
+                recv(signals) -> _ => return Ok("a signal"),
+                recv(removed) -> _ => return Ok("this node was removed from the cluster"),
+                recv(self.words) -> word => return match word {
+                    Ok(Word::Ended(Err(error))) => Err(error),
+                    _ => Err(self.first_error()),
+                },
+            }
         }
     }
 
@@ -322,7 +326,10 @@ pub fn resource_warnings(config: &Resolved) -> Vec<String> {
     let (wanted, first) = (config.placement.cores.count(), config.placement.first_core);
     let (each, allowed) = (Placement::of(&config.placement.cores).cores.len(), affinity::cores());
     let count = each * usize::from(config.cluster.shards);
-    let mut warnings = Vec::new();
+    let mut warnings = Vec::from_iter(backend::take_warning());
+    if config.client.password.as_ref().is_some_and(|it| it.0.trim() != it.0) {
+        warnings.push("the client password begins or ends with white space, which clients must send too; remove it if that is a mistake".into());
+    }
     if each < wanted {
         warnings.push(format!(
             "placement.cores is {wanted}, but one shard uses at most {each} threads; starting {count}"
@@ -345,7 +352,9 @@ pub fn resource_warnings(config: &Resolved) -> Vec<String> {
     }
     process::raise_locked_memory();
     let needed = MEMLOCK_BYTES_MIN + (count as u64 - 1) * RING_LOCKED_BYTES;
-    if let Some(limit) = memlock().filter(|limit| (MEMLOCK_BYTES_MIN..needed).contains(limit)) {
+    if let Some(limit) =
+        process::memlock().filter(|limit| !backend::is_epoll() && (MEMLOCK_BYTES_MIN..needed).contains(limit))
+    {
         warnings.push(format!(
             "the rings of {count} threads lock about {needed} bytes, but the memlock limit is {limit}; raise it with `ulimit -l {}` or \
              LimitMEMLOCK=, unless the process has CAP_IPC_LOCK",
@@ -353,6 +362,13 @@ pub fn resource_warnings(config: &Resolved) -> Vec<String> {
         ));
     }
     warnings
+}
+
+fn describe(driver: &Uring) -> String {
+    match backend::is_epoll() {
+        true => format!("epoll on Linux {}", driver.capabilities().kernel),
+        false => format!("{}{}", driver.capabilities(), driver.acceleration()),
+    }
 }
 
 /// The options of a data plane thread's ring.
@@ -365,6 +381,9 @@ pub(crate) fn ring_options(config: &Resolved) -> UringOptions {
 }
 
 fn acceleration(config: &Resolved) -> Acceleration {
+    if backend::is_epoll() {
+        return Acceleration::default();
+    }
     let io = &config.io;
     Acceleration {
         busy_poll_us: io.busy_poll_us,

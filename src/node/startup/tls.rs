@@ -177,7 +177,9 @@ impl Agent for Secured {
         self.agent.failure()
     }
     fn take_warnings(&mut self) -> Vec<String> {
-        self.agent.take_warnings()
+        let mut warnings = self.agent.take_warnings();
+        warnings.extend(self.listens.then(|| lock(&self.layer).take_warning()).flatten());
+        warnings
     }
 }
 

@@ -202,6 +202,10 @@ pub(crate) struct State {
     pub(crate) asked_at: Option<Instant>,
     pub(crate) answered_at: BTreeMap<NodeId, Instant>,
     pub(crate) received: BTreeMap<NodeId, (Instant, Summary)>,
+    /// The groups that each node led at its last summary.
+    pub(crate) leads: BTreeMap<NodeId, Vec<u32>>,
+    /// By member id.
+    pub(crate) history: BTreeMap<u32, std::collections::VecDeque<(Instant, [f32; 8])>>,
 }
 
 #[cfg(test)]

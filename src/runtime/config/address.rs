@@ -34,9 +34,16 @@ pub fn endpoints(flag: &str, values: &[String]) -> Result<Vec<String>, String> {
     Ok(found)
 }
 
+const FORM: &str = "write host:port, like 127.0.0.1:7001 or [::1]:7001";
+
+/// Like [`endpoints`], but an error suggests an admin port.
+pub fn admin_endpoints(flag: &str, typed: &[String]) -> Result<Vec<String>, String> {
+    endpoints(flag, typed)
+        .map_err(|why| why.replace(FORM, "write host:port, like 127.0.0.1:7201 or [::1]:7201"))
+}
+
 /// One endpoint, as `host:port` or the path of a Unix socket.
 pub fn endpoint(text: &str) -> Result<String, Invalid> {
-    const FORM: &str = "write host:port, like 127.0.0.1:7001 or [::1]:7001";
     let text = text.trim();
     if let Some(path) = text.strip_prefix("unix://").filter(|path| path.contains('/')) {
         return Ok(path.to_owned());

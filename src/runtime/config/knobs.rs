@@ -622,6 +622,12 @@ pub const KNOBS: &[Knob] = &[
         "Busy-poll instead of sleeping. Saves 2 to 5 us per hop, but each thread uses a full core.",
     ),
     knob(
+        "io.backend",
+        OneOf(&["auto", "uring", "epoll"]),
+        Value("auto"),
+        "How the node does I/O. auto takes io_uring, and where that is refused epoll, which is as durable but slower.",
+    ),
+    knob(
         "io.receive_bundles",
         Boolean,
         Value("true"),
@@ -759,6 +765,12 @@ pub const KNOBS: &[Knob] = &[
         duration(1000, 86_400_000),
         Value("60s"),
         "The time over which adapt.protocol counts failed primaries, and for which the network must be calm before it switches back.",
+    ),
+    knob(
+        "log_lines.level",
+        OneOf(&["info", "warn", "error"]),
+        Value("info"),
+        "The lowest level of the log lines that are written.",
     ),
     knob("log_lines.format", OneOf(&["text", "json"]), Value("text"), "Format of the log lines on stderr."),
 ];

@@ -93,17 +93,14 @@ impl Layers {
         Ok(layers)
     }
 
-    /// Takes the variables that have our prefix and a double underscore; others are somebody else's.
+    /// Takes the variables that have our prefix and a double underscore, and `QUORATE_ADAPT`; others are somebody else's.
     pub fn add_environment(
         &mut self,
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<(), ConfigError> {
         for (name, text) in variables {
-            let Some((section, key)) = name.strip_prefix(PREFIX).and_then(|rest| rest.split_once("__"))
-            else {
-                continue;
-            };
-            let key = format!("{}.{}", section.to_lowercase(), key.to_lowercase());
+            let key = name.strip_prefix(PREFIX).map(|rest| rest.to_lowercase().replacen("__", ".", 1));
+            let Some(key) = key.filter(|key| name.contains("__") || key == ADAPT) else { continue };
             self.put(key, text, Origin::Environment(name))?;
         }
         Ok(())

@@ -25,6 +25,12 @@ impl Layers {
         Ok(config)
     }
 
+    /// `io.backend` and `log_lines.level`, which hold for a whole process.
+    #[doc(hidden)]
+    pub fn of_process(&self) -> Result<(&'static str, &'static str), ConfigError> {
+        Ok((self.word("io.backend")?, self.word("log_lines.level")?))
+    }
+
     /// The same, but threshold keys may be missing.
     pub(super) fn resolve_undealt(&self) -> Result<Resolved, ConfigError> {
         let cluster = self.cluster()?;
@@ -58,6 +64,7 @@ impl Layers {
             node,
         };
         self.check_groups(&config)?;
+        self.of_process()?;
         Ok(config)
     }
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use zeroize::Zeroizing;
 
 /// Largest configuration file. One with 63 members and 64 clients has about 30 KiB.
-pub(crate) const CONFIG_BYTES_MAX: u64 = 1 << 20;
+pub const CONFIG_BYTES_MAX: u64 = 1 << 20;
 /// Largest key, token or password file.
 pub const SECRET_BYTES_MAX: u64 = 64 << 10;
 
@@ -40,6 +40,11 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
     let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>();
     let text = text.ok().filter(|text| odd.is_empty() && !text.contains('\0'));
     text.ok_or_else(|| "it is neither UTF-8 nor UTF-16 text".to_owned())
+}
+
+/// Whether a file of this mode may hold a secret. Kubernetes mounts secrets with 0440, for a group that only the pod has.
+pub fn is_private(mode: u32) -> bool {
+    mode & 0o077 == 0 || mode & 0o777 == 0o440
 }
 
 #[cfg(test)]

@@ -108,7 +108,7 @@ pub fn integer(text: &str) -> Result<u64, Invalid> {
 }
 
 /// Reads `true` and `false`, and the words that redis.conf and environment variables use for them, in any case.
-pub(crate) fn boolean(text: &str) -> Result<bool, Invalid> {
+pub fn boolean(text: &str) -> Result<bool, Invalid> {
     match text.trim().to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
         "false" | "no" | "off" | "0" => Ok(false),
@@ -191,6 +191,17 @@ impl<'a> Number<'a> {
         let part = u128::from(self.billionths) * u128::from(scale) / 1_000_000_000;
         self.whole.checked_mul(scale)?.checked_add(u64::try_from(part).ok()?)
     }
+}
+
+/// A whole percentage, with or without its sign.
+pub fn percent(text: &str) -> Result<u8, &'static str> {
+    text.trim()
+        .trim_end_matches('%')
+        .trim_end()
+        .parse()
+        .ok()
+        .filter(|it| *it <= 100)
+        .ok_or("it must be a whole number from 0 to 100, like 90 or 90%")
 }
 
 #[cfg(test)]

@@ -23,6 +23,11 @@ impl From<fs::File> for File {
 }
 
 impl File {
+    /// `None` in a simulation.
+    pub fn descriptor(&self) -> Option<std::os::fd::RawFd> {
+        if let Handle::Kernel(file) = &self.0 { Some(std::os::fd::AsRawFd::as_raw_fd(file)) } else { None }
+    }
+
     /// Opens a file for reading.
     pub fn open(path: &Path) -> io::Result<File> {
         File::open_with(path, false, fs::File::options().read(true))

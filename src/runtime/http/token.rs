@@ -10,18 +10,26 @@
 
 use crate::config::text_file;
 use quorate_core::base::hex::{from_hex, to_hex};
+use quorate_core::base::lock;
 use quorate_core::crypto::{HybridSignature, SigningKey, VerifyingKey};
+use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, OnceLock};
 use zeroize::Zeroizing;
 
 /// The secret. Neither printed nor compared with `==`.
 #[derive(Clone)]
 pub struct Token {
     text: Zeroizing<String>,
+    /// Set by a reload. All clones then stand for this one.
+    successor: Arc<OnceLock<Token>>,
 }
+
+/// The tokens that follow their files.
+static FOLLOWED: Mutex<BTreeMap<PathBuf, Token>> = Mutex::new(BTreeMap::new());
 
 /// Shortest token that is accepted, in characters: 128 bits in hexadecimal.
 const TEXT_BYTES_MIN: usize = 32;
@@ -60,7 +68,7 @@ pub enum TokenError {
 
 /// The token for 32 random bytes.
 pub fn from_entropy(random: [u8; 32]) -> Token {
-    Token { text: Zeroizing::new(to_hex(&random)) }
+    Token { successor: Arc::default(), text: Zeroizing::new(to_hex(&random)) }
 }
 
 impl Token {
@@ -73,7 +81,7 @@ impl Token {
     pub fn read(path: &Path) -> Result<Token, TokenError> {
         let failed = |error| TokenError::Io { path: path.to_path_buf(), error };
         let mode = fs::metadata(path).map_err(failed)?.permissions().mode() & 0o7777;
-        if mode & 0o077 != 0 {
+        if !text_file::is_private(mode) {
             return Err(TokenError::Open { path: path.to_path_buf(), mode });
         }
         let raw = text_file::read(path, text_file::SECRET_BYTES_MAX).map_err(failed)?;
@@ -82,21 +90,24 @@ impl Token {
         if !sound || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(TokenError::Malformed { path: path.to_path_buf(), len: text.len() });
         }
-        Ok(Token { text })
+        Ok(Token { text, successor: Arc::default() })
     }
 
     /// Whether `other` is the token. Takes the same time wherever they differ, and whatever the length of the token: digests under
     /// a fixed key are compared whole.
     pub fn matches(&self, other: &str) -> bool {
-        let [mine, theirs] =
-            [self.text.as_str(), other].map(|text| blake3::hash(shared_part(text).as_bytes()));
+        let [mine, theirs] = [self.reveal(), other].map(|text| blake3::hash(shared_part(text).as_bytes()));
         // blake3's equality is constant-time.
         mine == theirs
     }
 
     /// For the client that has to show it.
     pub fn reveal(&self) -> &str {
-        &self.text
+        &self.newest().text
+    }
+
+    fn newest(&self) -> &Token {
+        std::iter::successors(Some(self), |it| it.successor.get()).last().unwrap_or(self)
     }
 }
 
@@ -106,29 +117,56 @@ impl std::fmt::Debug for Token {
     }
 }
 
+/// Reads a token that [`reload`] keeps equal to its file.
+pub fn follow(path: &Path) -> Result<Token, TokenError> {
+    let (new, mut all) = (Token::read(path)?, lock(&FOLLOWED));
+    let known = all.entry(path.into()).or_insert_with(|| new.clone());
+    if known.reveal() != new.reveal() {
+        known.newest().successor.get_or_init(|| new);
+    }
+    Ok(known.clone())
+}
+
+/// Reads the files of [`follow`] again. A token whose file has one of the returned errors stays as it is.
+pub fn reload() -> Vec<TokenError> {
+    let paths = Vec::from_iter(lock(&FOLLOWED).keys().cloned());
+    paths.iter().filter_map(|path| follow(path).err()).collect()
+}
+
+/// The text of an error that concerns the read-only token.
+pub fn about_read_token(error: &TokenError) -> String {
+    error
+        .to_string()
+        .replacen("the admin token", "the read-only token", 1)
+        .replace("and admin.token_file", "and admin.read_token_file")
+}
+
 /// Writes a token into a new file of mode 0600.
-pub fn write(path: &Path, Token { text }: Token) -> Result<Token, TokenError> {
+pub fn write(path: &Path, token: Token) -> Result<Token, TokenError> {
     let failed = |error| TokenError::Io { path: path.to_path_buf(), error };
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;
-    writeln!(file, "{}", text.as_str()).and_then(|()| file.sync_all()).map_err(failed)?;
-    Ok(Token { text })
+    writeln!(file, "{}", token.reveal()).and_then(|()| file.sync_all()).map_err(failed)?;
+    Ok(token)
 }
 
 /// The operator's token of a zero-trust cluster.
 pub fn with_key(shared: &Token, key: &SigningKey) -> Token {
-    Token { text: Zeroizing::new(format!("{}{BEFORE_KEY}{}", shared_part(&shared.text), *key.to_hex())) }
+    Token {
+        successor: Arc::default(),
+        text: Zeroizing::new(format!("{}{BEFORE_KEY}{}", shared_part(shared.reveal()), *key.to_hex())),
+    }
 }
 
 /// The signing key in an operator's token.
 pub fn key_in(token: &Token) -> Option<SigningKey> {
-    SigningKey::parse(token.text.rsplit_once(BEFORE_KEY)?.1).ok()
+    SigningKey::parse(token.reveal().rsplit_once(BEFORE_KEY)?.1).ok()
 }
 
 /// What to show to the endpoint at `address`.
 pub fn bearer(token: &Token, address: &str) -> String {
     let signature =
         key_in(token).map(|key| format!("{BEFORE_SIGNATURE}{}", to_hex(&key.sign(&statement(address)).0)));
-    format!("{}{}", shared_part(&token.text), signature.unwrap_or_default())
+    format!("{}{}", shared_part(token.reveal()), signature.unwrap_or_default())
 }
 
 /// Whether the holder of `key` has made this bearer for `address`.

@@ -25,3 +25,12 @@ pub fn held_bytes(file: &std::fs::File) -> Option<usize> {
         (system.f_type != libc::TMPFS_MAGIC).then_some(held * page)
     }
 }
+
+/// Reserves space for later buffered writes, without changing the file's length.
+pub fn reserve(file: RawFd, bytes: u64) -> std::io::Result<()> {
+    // SAFETY: no pointers are passed.
+    match unsafe { libc::fallocate(file, libc::FALLOC_FL_KEEP_SIZE, 0, bytes as i64) } {
+        0 => Ok(()),
+        _ => Err(std::io::Error::last_os_error()),
+    }
+}

@@ -125,6 +125,22 @@ pub fn usage() -> ([Duration; 2], u64) {
     (times, 1024 * usage.ru_maxrss as u64)
 }
 
+/// The soft limit on locked memory in bytes, if there is one.
+pub fn memlock() -> Option<u64> {
+    let mut limit = libc::rlimit { rlim_cur: libc::RLIM_INFINITY, rlim_max: 0 };
+    // SAFETY: `limit` is a valid rlimit that outlives the call.
+    unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &mut limit) };
+    Some(limit.rlim_cur).filter(|bytes| *bytes != libc::RLIM_INFINITY)
+}
+
+/// The CPU time of the calling thread.
+pub fn thread_cpu_time() -> Duration {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: `time` is valid and outlives the call.
+    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) };
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -8,6 +8,8 @@
 //! request, however many parts it has. A durable write is one request with `RWF_DSYNC`, because a linked sync
 //! would go to a worker thread each time and cost twice the CPU.
 //!
+//! Where io_uring is refused (`backend`), `epoll` and `workers` take the place of the ring.
+//!
 //! The driver blocks only in `park`, `open` and `sync_directory`, and to resolve host names in `Connect` and
 //! `listen`.
 
@@ -15,6 +17,7 @@ mod acceleration;
 mod address;
 mod complete;
 mod doorbell;
+mod epoll;
 mod error;
 mod files;
 mod names;
@@ -26,9 +29,11 @@ mod sockets;
 mod start;
 #[cfg(test)]
 mod tests;
+mod workers;
 
 pub use acceleration::Acceleration;
 pub use error::DriverError;
+pub(super) use setup::probe;
 pub use setup::{Capabilities, Mode, UringOptions};
 
 use super::clock;
@@ -96,9 +101,29 @@ struct Raw {
     flags: u32,
 }
 
+impl Raw {
+    fn last(operation: u32, result: i32) -> Raw {
+        Raw { name: operation.into(), result, flags: 0 }
+    }
+}
+
+#[allow(clippy::large_enum_variant, reason = "a thread has one, and the ring is used in every turn")]
+enum Kernel {
+    Ring(IoUring),
+    Epoll(Box<epoll::Poller>),
+}
+
+impl Kernel {
+    #[inline]
+    fn ring(&mut self) -> &mut IoUring {
+        let Kernel::Ring(ring) = self else { unreachable!("requests are made only for a ring") };
+        ring
+    }
+}
+
 /// The data plane's road to the kernel. Made and used on one thread.
 pub struct Uring {
-    ring: IoUring,
+    kernel: Kernel,
     capabilities: Capabilities,
     acceleration: Acceleration,
     loans: Loans,
@@ -136,19 +161,25 @@ impl Uring {
     /// The same, with those of the `wanted` features that the kernel grants.
     pub fn accelerated(options: UringOptions, wanted: Acceleration) -> Result<Uring, DriverError> {
         super::process::raise_locked_memory();
-        let (mut ring, mut capabilities) = setup::build(&options, wanted.sqpoll)?;
-        let acceleration = wanted.enable(&ring);
+        let built =
+            (!super::backend::is_epoll()).then(|| setup::build(&options, wanted.sqpoll)).transpose()?;
+        let (mut ring, capabilities) = built.unzip();
+        let mut capabilities = capabilities.unwrap_or_else(setup::without_ring);
+        let acceleration = ring.as_ref().map(|ring| wanted.enable(ring)).unwrap_or_default();
         let explain = |what, error| Machine::look().explain(what, error);
-        let buffers = ReceiveBuffers::new(&mut ring, options.receive_buffers, options.receive_bytes)
+        let buffers = ReceiveBuffers::new(ring.as_mut(), options.receive_buffers, options.receive_bytes)
             .map_err(|error| explain("receive buffers", error))?;
-        let pool = Pool::new(&ring, options.write_buffers, options.write_bytes)
+        let pool = Pool::new(ring.as_ref(), options.write_buffers, options.write_bytes)
             .map_err(|error| explain("registered write buffers", error))?;
         let bell = Bell::new().map_err(|error| explain("the wake-up eventfd", error))?;
         capabilities.buffer_ring = buffers.has_ring();
         capabilities.bundles &= buffers.has_ring();
         capabilities.registered_bytes = pool.registered_bytes();
         let mut uring = Uring {
-            ring,
+            kernel: match ring {
+                Some(ring) => Kernel::Ring(ring),
+                None => Kernel::Epoll(epoll::Poller::new(&bell).map_err(|error| explain("epoll", error))?),
+            },
             capabilities,
             acceleration,
             loans: Loans::default(),
@@ -171,13 +202,19 @@ impl Uring {
             counters: Counters::default(),
         };
         uring.refresh();
-        uring.arm_bell();
+        if uring.has_ring() {
+            uring.arm_bell();
+        }
         Ok(uring)
     }
 
     /// What this machine's kernel offers.
     pub fn capabilities(&self) -> &Capabilities {
         &self.capabilities
+    }
+
+    fn has_ring(&self) -> bool {
+        matches!(self.kernel, Kernel::Ring(_))
     }
 
     /// The optional features that are on.
@@ -229,7 +266,7 @@ impl Uring {
     /// Queues a request, and writes behind it when enough others stand before them.
     fn push(&mut self, entry: Entry) {
         self.queue(entry);
-        if !self.writes.is_empty() && WRITES_BEHIND_MAX <= self.ring.submission().len() {
+        if !self.writes.is_empty() && WRITES_BEHIND_MAX <= self.kernel.ring().submission().len() {
             self.queue_writes();
         }
     }
@@ -252,7 +289,7 @@ impl Uring {
         self.counters.submissions += 1;
         // SAFETY: whatever the entry points to is kept by `operations`, `buffers`, `pool` or `bell` until its last result has come;
         // `Drop` waits for that.
-        while unsafe { self.ring.submission().push(&entry) }.is_err() {
+        while unsafe { self.kernel.ring().submission().push(&entry) }.is_err() {
             self.submit_for_space();
         }
     }
@@ -261,7 +298,7 @@ impl Uring {
     fn queue_linked(&mut self, entries: &[Entry; 2]) {
         self.counters.submissions += 2;
         // SAFETY: as in `queue`.
-        while unsafe { self.ring.submission().push_multiple(entries) }.is_err() {
+        while unsafe { self.kernel.ring().submission().push_multiple(entries) }.is_err() {
             self.submit_for_space();
         }
     }
@@ -276,21 +313,29 @@ impl Uring {
 
     /// Submits what is queued, works out what has completed, and waits for `want` results, at most for `limit`.
     fn enter(&mut self, want: u32, limit: Option<Duration>) {
+        if let Kernel::Epoll(poller) = &mut self.kernel {
+            let limit = if want == 0 { Duration::ZERO } else { limit.unwrap_or(Duration::MAX) };
+            self.counters.enters += u64::from(poller.enter(&mut self.operations, &mut self.buffers, limit));
+            return;
+        }
         self.queue_writes();
-        let is_polled = self.acceleration.sqpoll && want == 0 && !self.ring.submission().need_wakeup();
+        let is_polled =
+            self.acceleration.sqpoll && want == 0 && !self.kernel.ring().submission().need_wakeup();
         self.counters.enters += u64::from(!is_polled);
         let entered = match limit {
             Some(limit) => {
                 let limit = types::Timespec::from(limit);
                 let arguments = types::SubmitArgs::new().timespec(&limit);
-                self.ring.submitter().submit_with_args(want as usize, &arguments)
+                self.kernel.ring().submitter().submit_with_args(want as usize, &arguments)
             }
             // This makes a system call only to wait, or to wake the kernel's thread.
-            None if self.acceleration.sqpoll => self.ring.submitter().submit_and_wait(want as usize),
+            None if self.acceleration.sqpoll => self.kernel.ring().submitter().submit_and_wait(want as usize),
             None => {
-                let queued = self.ring.submission().len() as u32;
+                let queued = self.kernel.ring().submission().len() as u32;
                 // SAFETY: the flag needs no argument, and none is passed.
-                unsafe { self.ring.submitter().enter::<libc::sigset_t>(queued, want, GET_EVENTS, None) }
+                unsafe {
+                    self.kernel.ring().submitter().enter::<libc::sigset_t>(queued, want, GET_EVENTS, None)
+                }
             }
         };
         match entered.as_ref().map_err(io::Error::raw_os_error) {
@@ -304,30 +349,42 @@ impl Uring {
     /// Takes the results that are there.
     fn collect(&mut self) {
         let before = self.raw.len();
-        let results = self.ring.completion();
-        self.raw.extend(results.map(|result| Raw {
-            name: result.user_data(),
-            result: result.result(),
-            flags: result.flags(),
-        }));
+        match &mut self.kernel {
+            Kernel::Ring(ring) => self.raw.extend(ring.completion().map(|result| Raw {
+                name: result.user_data(),
+                result: result.result(),
+                flags: result.flags(),
+            })),
+            Kernel::Epoll(poller) => {
+                self.raw.append(&mut poller.results);
+                poller.workers.collect(&mut self.raw);
+            }
+        }
         self.counters.completions += (self.raw.len() - before) as u64;
     }
 
     /// Whether entering the kernel would do anything.
     fn has_kernel_work(&mut self) -> bool {
-        let queue = self.ring.submission();
+        let Kernel::Ring(ring) = &mut self.kernel else { return true };
+        let queue = ring.submission();
         !queue.is_empty() || queue.taskrun() || queue.cq_overflow() || !self.writes.is_empty()
     }
 
     /// Whether there is nothing for the kernel but writes that have not waited for a turn; they have after this.
     fn has_only_fresh_writes(&mut self) -> bool {
-        let queue = self.ring.submission();
+        let Kernel::Ring(ring) = &mut self.kernel else { return false };
+        let queue = ring.submission();
         let is_idle = queue.is_empty() && !queue.taskrun() && !queue.cq_overflow();
         is_idle && !std::mem::replace(&mut self.writes_waited, true)
     }
 
     fn has_results(&mut self) -> bool {
-        !self.ready.is_empty() || !self.raw.is_empty() || !self.ring.completion().is_empty()
+        !self.ready.is_empty()
+            || !self.raw.is_empty()
+            || match &mut self.kernel {
+                Kernel::Ring(ring) => !ring.completion().is_empty(),
+                Kernel::Epoll(poller) => !poller.results.is_empty(),
+            }
     }
 
     /// Sleeps until something happens, at most until `until`.
@@ -391,8 +448,12 @@ impl Driver for Uring {
         self.adopt(address::listen_beside(address)?)
     }
     fn detach(&mut self, fd: Fd) -> Detached {
+        let descriptor = self.sockets.forget(fd);
+        if let Kernel::Epoll(poller) = &mut self.kernel {
+            poller.forget(descriptor);
+        }
         // SAFETY: the table has given the descriptor up, so this is its only owner.
-        Detached::Descriptor(unsafe { OwnedFd::from_raw_fd(self.sockets.forget(fd)) })
+        Detached::Descriptor(unsafe { OwnedFd::from_raw_fd(descriptor) })
     }
     fn attach(&mut self, socket: Detached) -> Option<Fd> {
         let Detached::Descriptor(socket) = socket else { return None };
@@ -502,6 +563,15 @@ impl Drop for Uring {
     fn drop(&mut self) {
         let everything = types::CancelBuilder::any().all();
         self.sockets.open().into_iter().for_each(|fd| self.close(fd));
+        if let Kernel::Epoll(poller) = &mut self.kernel {
+            poller.workers.drain();
+            // Accepted sockets are closed with their results.
+            self.collect();
+            return std::mem::take(&mut self.raw)
+                .into_iter()
+                .filter(|raw| raw.flags != 0)
+                .for_each(|raw| self.complete(raw, &mut Vec::new()));
+        }
         self.push(opcode::AsyncCancel2::new(everything).build().user_data(IGNORED));
         let mut dropped = Vec::new();
         while 0 < self.operations.outstanding() {
@@ -510,11 +580,11 @@ impl Drop for Uring {
             dropped.clear();
         }
         self.enter(0, None);
-        while self.acceleration.sqpoll && !self.ring.submission().is_empty() {
+        while self.acceleration.sqpoll && !self.kernel.ring().submission().is_empty() {
             self.submit_for_space();
         }
         // Failing leaves the ring's own teardown to do it; the memory is only read by the kernel then.
-        let _ = self.ring.submitter().unregister_buf_ring(receive::GROUP);
+        let _ = self.kernel.ring().submitter().unregister_buf_ring(receive::GROUP);
     }
 }
 

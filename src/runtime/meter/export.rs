@@ -87,6 +87,8 @@ struct Latency {
     sum_nanos: u128,
     quantile_nanos: [u64; QUANTILES.len()],
     max_nanos: u64,
+    /// Each value with its count, of each histogram that was added.
+    recorded: Vec<std::sync::Arc<[(u64, u64)]>>,
 }
 
 impl Latency {
@@ -94,6 +96,7 @@ impl Latency {
     fn of(nanos: &Histogram<u64>) -> Latency {
         let mut latency = Latency { count: nanos.len(), max_nanos: nanos.max(), ..Latency::default() };
         let (mut rung, mut quantile, mut seen) = (0, 0, 0u64);
+        let mut recorded = Vec::new();
         for value in nanos.iter_recorded() {
             let (count, highest) = (value.count_since_last_iteration(), value.value_iterated_to());
             // A value stands for a range of equal precision; its lowest decides the rung, so that a bound counts as reached.
@@ -106,11 +109,13 @@ impl Latency {
             }
             latency.sum_nanos += u128::from(nanos.median_equivalent(highest)) * u128::from(count);
             seen += count;
+            recorded.push((lowest, count));
             while quantile < QUANTILES.len() && reached(seen, latency.count, QUANTILES[quantile].0) {
                 latency.quantile_nanos[quantile] = highest.min(latency.max_nanos);
                 quantile += 1;
             }
         }
+        latency.recorded.push(recorded.into());
         latency
     }
 
@@ -118,6 +123,7 @@ impl Latency {
     fn add(&mut self, other: &Latency) {
         self.counts.iter_mut().zip(other.counts).for_each(|(mine, its)| *mine += its);
         self.count += other.count;
+        self.recorded.extend_from_slice(&other.recorded);
         self.sum_nanos += other.sum_nanos;
         self.max_nanos = self.max_nanos.max(other.max_nanos);
         self.quantile_nanos
@@ -405,6 +411,30 @@ impl Board {
     /// Lays `figures` on a place and gives back what lay there, to be cleared and filled again.
     pub fn publish(&self, place: usize, figures: &mut Figures) {
         std::mem::swap(&mut *lock(&self.places[place]), figures);
+    }
+
+    /// The sum of some histograms at full precision. It costs far less than `figures`.
+    #[doc(hidden)]
+    pub fn histogram(&self, name: &str, only: &[(&str, &str)]) -> Histogram<u64> {
+        let (mut sum, mut parts) = (super::latencies(), Vec::new());
+        for place in &self.places {
+            for value in lock(place).selected(name, only) {
+                if let Value::Latency(latency) = value {
+                    parts.extend_from_slice(&latency.recorded);
+                }
+            }
+        }
+        parts
+            .iter()
+            .flat_map(|part| part.iter())
+            .for_each(|(nanos, count)| sum.saturating_record_n(*nanos, *count));
+        sum
+    }
+
+    /// The same for counters or gauges.
+    #[doc(hidden)]
+    pub fn total(&self, name: &str) -> f64 {
+        self.places.iter().map(|place| lock(place).total(name, &[])).sum()
     }
 
     /// Returns the figures of all publishers, merged.

@@ -4,11 +4,13 @@ use super::TlsError;
 use super::files::{self, Certificate};
 use crate::io::clock;
 use crate::io::entropy::{Entropy, SystemEntropy};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PublicKeyData,
     RevokedCertParams, SerialNumber, SubjectPublicKeyInfo,
 };
+use rustls::pki_types::{CertificateDer, UnixTime};
 use std::path::Path;
 use time::{Duration, OffsetDateTime};
 use zeroize::Zeroizing;
@@ -23,6 +25,8 @@ pub struct Authority {
     certificate: Certificate,
     /// Its key identifier, which revocation lists repeat.
     key_id: Vec<u8>,
+    /// Its own certificate and those above it, as far as they are known.
+    chain: Vec<CertificateDer<'static>>,
 }
 
 /// Whom a certificate is for.
@@ -61,7 +65,15 @@ impl Authority {
         let issued = Issued { certificate: own.pem(), key: Zeroizing::new(key.serialize_pem()) };
         let certificate = Certificate::parse(own.der()).expect("rcgen writes valid certificates");
         let key_id = params.key_identifier(&key);
-        Ok((Authority { issuer: Issuer::new(params, key), certificate, key_id }, issued))
+        Ok((
+            Authority {
+                issuer: Issuer::new(params, key),
+                certificate,
+                key_id,
+                chain: vec![own.der().clone()],
+            },
+            issued,
+        ))
     }
 
     /// Opens the CA of `key_file`, whose certificate is one of those in `ca_file`.
@@ -81,7 +93,23 @@ impl Authority {
         };
         let key_id = key_id(&der).unwrap_or_else(|| CertificateParams::default().key_identifier(&key));
         let issuer = Issuer::from_ca_cert_der(&der, key).map_err(|error| files::invalid(ca_file, error))?;
-        Ok(Authority { issuer, certificate, key_id })
+        if !x509_parser::parse_x509_certificate(&der).is_ok_and(|(_, it)| it.is_ca() || it.version().0 == 0) {
+            return Err(files::invalid(
+                key_file,
+                "its certificate is not marked as a CA; pass the key of a CA",
+            ));
+        }
+        let (mut others, mut chain, mut top) =
+            (files::certificates(ca_file)?, vec![der], certificate.clone());
+        while top.issuer != top.subject
+            && let Some((at, above)) = others.iter().enumerate().find_map(|(at, der)| {
+                Some((at, Certificate::parse(der).filter(|it| it.subject == top.issuer)?))
+            })
+        {
+            chain.push(others.swap_remove(at));
+            top = above;
+        }
+        Ok(Authority { issuer, certificate, key_id, chain })
     }
 
     /// Issues a certificate with a new key.
@@ -96,14 +124,53 @@ impl Authority {
     }
 
     fn sign(&self, subject: &Subject, key: &impl PublicKeyData) -> Result<String, TlsError> {
-        let mut params = params(subject)?;
+        let (issued_at, mut params) = (now().unix_timestamp(), params(subject)?);
         (params.is_ca, params.use_authority_key_identifier_extension) = (IsCa::ExplicitNoCa, true);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         params
             .extended_key_usages
             .extend((!subject.hosts.is_empty()).then_some(ExtendedKeyUsagePurpose::ServerAuth));
-        Ok(params.signed_by(key, &self.issuer).map_err(failed)?.pem())
+        let issued = params.signed_by(key, &self.issuer).map_err(failed)?;
+        self.verify(issued.der(), issued_at).map_err(|why| {
+            TlsError(format!(
+                "clients would refuse this CA's certificate for {}: {why}; use another CA",
+                subject.name
+            ))
+        })?;
+        let mut pem = issued.pem();
+        // A client that trusts only the root needs the CAs below it.
+        for der in
+            self.chain.iter().filter(|der| Certificate::parse(der).is_some_and(|it| it.issuer != it.subject))
+        {
+            let lines = String::from_iter(der.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n"));
+            pem += &format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n");
+        }
+        Ok(pem)
+    }
+
+    fn verify(&self, issued: &CertificateDer<'_>, at: i64) -> Result<(), Box<dyn std::error::Error>> {
+        if self.certificate.expires < at {
+            return Err(format!("the CA expired on {}", self.certificate.expiry_date()).into());
+        }
+        let (mut roots, (top, between)) =
+            (rustls::RootCertStore::empty(), self.chain.split_last().expect("it has its own certificate"));
+        roots.add(top.clone())?;
+        let verifier =
+            rustls::server::WebPkiClientVerifier::builder_with_provider(roots.into(), super::provider(false))
+                .build()?;
+        match verifier.verify_client_cert(
+            issued,
+            between,
+            UnixTime::since_unix_epoch(std::time::Duration::from_secs(at as u64)),
+        ) {
+            // A CA for servers only is good enough for a node.
+            Ok(_)
+            | Err(rustls::Error::InvalidCertificate(rustls::CertificateError::InvalidPurposeContext {
+                ..
+            })) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// A revocation list without entries, as PEM.

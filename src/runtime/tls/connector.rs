@@ -51,7 +51,7 @@ impl Trust {
             }
         };
         let builder = WebPkiServerVerifier::builder_with_provider(roots.into(), provider(self.post_quantum));
-        let builder = builder.with_crls(files::revocations(self.crl_file.as_deref())?);
+        let builder = builder.with_crls(files::effective_revocations(self.crl_file.as_deref())?.0);
         let built = builder.allow_unknown_revocation_status().build();
         built.map_err(|error| TlsError(format!("cannot use tls.crl_file: {error}")))
     }

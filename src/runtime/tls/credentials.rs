@@ -27,7 +27,7 @@ pub struct Credentials {
     loaded: Latest<Loaded>,
     /// Held while the files are read or written, so that a reload sees no half of a renewal.
     files: Arc<Mutex<()>>,
-    reloads: Number,
+    pub(super) reloads: Number,
     /// 1 while the files differ from what is served, because they cannot be used.
     is_stale: Number,
 }
@@ -35,6 +35,8 @@ pub struct Credentials {
 struct Loaded {
     clients: Arc<ServerConfig>,
     admin: Arc<ServerConfig>,
+    admin_verifier: Arc<dyn rustls::server::danger::ClientCertVerifier>,
+    revoked: files::Revoked,
     connector: Connector,
     certificate: Certificate,
     /// Of the files from which this was built.
@@ -70,6 +72,17 @@ impl Credentials {
     pub(super) fn for_clients(&self) -> Arc<ServerConfig> {
         self.loaded.latest().clients.clone()
     }
+    /// Whether the current lists revoke any certificate of a chain.
+    #[doc(hidden)]
+    pub fn revokes(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let revoked = &self.loaded.latest().revoked;
+        !revoked.is_empty()
+            && chain
+                .iter()
+                .filter_map(|der| Certificate::parse(der))
+                .any(|it| revoked.contains(&(it.issuer, it.serial)))
+    }
+
     /// For the next connection to the admin endpoint.
     pub fn for_admin(&self) -> Arc<ServerConfig> {
         self.loaded.latest().admin.clone()
@@ -131,8 +144,18 @@ impl Credentials {
     pub fn verify_own(&self, address: &str) -> Result<(), TlsError> {
         let file = &self.settings.cert_file;
         let cure = "other nodes and `quorate ctl` would refuse it; replace it, or correct tls.ca_file";
-        self.verify(&files::certificates(file)?, host_of(address))
-            .map_err(|why| files::invalid(file, format!("{why}; {cure}")))
+        let (chain, admin) = (files::certificates(file)?, self.loaded.latest().admin_verifier.clone());
+        if admin.offer_client_auth()
+            && let Err(why) = admin.verify_client_cert(&chain[0], &chain[1..], UnixTime::now())
+        {
+            return Err(files::invalid(
+                file,
+                format!(
+                    "with tls.admin_certs, it is also this node's client certificate, but: {why}; issue it for clientAuth too"
+                ),
+            ));
+        }
+        self.verify(&chain, host_of(address)).map_err(|why| files::invalid(file, format!("{why}; {cure}")))
     }
 
     fn verify(&self, chain: &[CertificateDer<'_>], host: &str) -> Result<(), String> {
@@ -166,13 +189,14 @@ impl Loaded {
             .ok_or_else(|| files::invalid(cert_file, "its first certificate is not valid X.509"))?;
         let identity =
             Arc::new(SingleCertAndKey::from(files::identity(&chain, (cert_file, key_file), &provider)?.0));
+        let (lists, revoked) = files::effective_revocations(crl_file.as_deref())?;
         let server = |mode: ClientCerts, authorities: &[Option<&PathBuf>]| {
             let verifier = if mode == ClientCerts::Off {
                 WebPkiClientVerifier::no_client_auth()
             } else {
                 let roots = files::roots(authorities.iter().flatten().map(|path| path.as_path()))?;
                 let builder = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone())
-                    .with_crls(files::revocations(crl_file.as_deref())?)
+                    .with_crls(lists.clone())
                     .allow_unknown_revocation_status();
                 let builder =
                     if mode == ClientCerts::Optional { builder.allow_unauthenticated() } else { builder };
@@ -181,16 +205,20 @@ impl Loaded {
             let mut config = ServerConfig::builder_with_provider(provider.clone())
                 .with_protocol_versions(&versions(post_quantum))
                 .expect("the provider supports these versions")
-                .with_client_cert_verifier(verifier)
+                .with_client_cert_verifier(verifier.clone())
                 .with_cert_resolver(identity.clone());
             // A resumed session would skip the checks of expiry and revocation.
             (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
-            Ok::<_, TlsError>(Arc::new(config))
+            Ok::<_, TlsError>((Arc::new(config), verifier))
         };
+        // Nodes call each other's admin endpoints with their own certificates.
+        let (admin, admin_verifier) =
+            server(settings.admin_certs, &[client_ca_file.as_ref(), ca_file.as_ref()])?;
         Ok(Loaded {
-            clients: server(settings.client_certs, &[client_ca_file.as_ref().or(ca_file.as_ref())])?,
-            // Nodes call each other's admin endpoints with their own certificates.
-            admin: server(settings.admin_certs, &[client_ca_file.as_ref(), ca_file.as_ref()])?,
+            clients: server(settings.client_certs, &[client_ca_file.as_ref().or(ca_file.as_ref())])?.0,
+            admin,
+            admin_verifier,
+            revoked,
             connector: Connector::new(&Trust::of(settings, post_quantum))?,
             certificate,
             digest,

@@ -2,6 +2,7 @@
 
 use super::TlsError;
 use crate::config::text_file;
+use quorate_core::base::Arrange;
 use rustls::RootCertStore;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
@@ -114,6 +115,41 @@ pub(super) fn revocations(
     path: Option<&Path>,
 ) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
     path.map_or(Ok(Vec::new()), |path| items(path, &text(path)?, "X509 CRL"))
+}
+
+/// The issuer and the serial number of each revoked certificate.
+pub(super) type Revoked = std::collections::HashSet<(Vec<u8>, Vec<u8>)>;
+
+/// The lists in the order for a verifier, which reads only the first one that applies, and all that they revoke.
+pub(super) fn effective_revocations(
+    path: Option<&Path>,
+) -> Result<(Vec<CertificateRevocationListDer<'static>>, Revoked), TlsError> {
+    let Some(path) = path else { return Ok(Default::default()) };
+    let (mut lists, mut scopes, mut all) = (Vec::new(), Vec::new(), Revoked::new());
+    for der in revocations(Some(path))? {
+        let (_, list) = x509_parser::parse_x509_crl(&der).map_err(|error| invalid(path, error))?;
+        let issuer = list.issuer().as_raw().to_vec();
+        let revoked = Revoked::from_iter(
+            list.iter_revoked_certificates().map(|it| (issuer.clone(), it.raw_serial().into())),
+        );
+        let point = list
+            .extensions()
+            .iter()
+            .find(|it| it.oid == x509_parser::oid_registry::OID_X509_EXT_ISSUER_DISTRIBUTION_POINT);
+        lists.push((revoked, (issuer, point.map(|it| it.value.to_vec())), der));
+    }
+    lists.arrange_by_key(|(revoked, ..)| std::cmp::Reverse(revoked.len()));
+    for (revoked, scope, _) in &lists {
+        if scopes.contains(&scope) && !revoked.is_subset(&all) {
+            return Err(invalid(
+                path,
+                "it has two lists of one CA, and neither contains the other; keep only the newest full list in tls.crl_file",
+            ));
+        }
+        scopes.push(scope);
+        all.extend(revoked.iter().cloned());
+    }
+    Ok((lists.into_iter().map(|(.., der)| der).collect(), all))
 }
 
 pub(super) fn roots<'a>(paths: impl IntoIterator<Item = &'a Path>) -> Result<RootCertStore, TlsError> {

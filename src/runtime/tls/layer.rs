@@ -52,6 +52,10 @@ pub struct Layer {
     lent: Vec<Vec<u8>>,
     free: Vec<u16>,
     counts: Counts,
+    /// The reloads of the credentials against which the open links were checked.
+    reloads: u64,
+    /// Why the last client certificate was refused, and whether that was logged.
+    refusal: (String, bool),
 }
 
 enum Side {
@@ -97,6 +101,8 @@ impl Layer {
             lent: Vec::new(),
             free: Vec::new(),
             counts: Counts::default(),
+            reloads: 0,
+            refusal: (String::new(), true),
         }
     }
 
@@ -307,6 +313,16 @@ impl Layer {
     /// Runs some handshake steps, and closes the sockets whose time is up. Returns how much was done.
     pub fn work(&mut self, driver: &mut dyn Driver) -> usize {
         let (mut done, now) = (0, driver.now());
+        if let Side::Server { credentials, .. } = &self.side
+            && self.reloads != credentials.reloads.get()
+        {
+            self.reloads = credentials.reloads.get();
+            let revoked = self
+                .links
+                .iter_mut()
+                .filter_map(|(id, link)| link.end_if_revoked(credentials).then_some(*id));
+            Vec::from_iter(revoked).into_iter().for_each(|id| self.advance(id, driver));
+        }
         while done < HANDSHAKE_STEPS_PER_TURN
             && let Some(id) = self.waiting.pop_front()
         {
@@ -343,6 +359,10 @@ impl Layer {
         let Some(link) = self.links.get_mut(&id) else { return };
         if link.phase == Phase::Handshake && !link.is_handshaking() {
             link.phase = Phase::Open;
+            // The handshake may have begun before a reload.
+            if let Side::Server { credentials, .. } = &self.side {
+                link.end_if_revoked(credentials);
+            }
             let (fd, origin) = (link.fd, link.origin);
             self.handshakes.remove(id);
             self.open.insert(fd, id);
@@ -399,7 +419,15 @@ impl Layer {
         self.counts.failed += 1;
         if matches!(self.side, Side::Client(_)) {
             self.emit(origin, failed(error));
+        } else if let Some(why) = super::certificate_refusal(&error).filter(|why| *why != self.refusal.0) {
+            self.refusal = (why, false);
         }
+    }
+
+    /// Why a client certificate was refused. A reason that repeats is given once.
+    #[doc(hidden)]
+    pub fn take_warning(&mut self) -> Option<String> {
+        (!std::mem::replace(&mut self.refusal.1, true)).then(|| self.refusal.0.clone())
     }
 
     /// Ends the user's operations, and closes the socket after its last record.

@@ -142,3 +142,14 @@ impl Link {
         }
     }
 }
+
+impl Link {
+    /// Ends the input if the peer's certificate is revoked, and returns whether it is.
+    pub fn end_if_revoked(&mut self, credentials: &super::Credentials) -> bool {
+        let is_revoked = self.session.peer_certificates().is_some_and(|chain| credentials.revokes(chain));
+        if is_revoked {
+            (self.plaintext, self.end) = (Vec::new(), Some(Err(io::ErrorKind::PermissionDenied.into())));
+        }
+        is_revoked
+    }
+}

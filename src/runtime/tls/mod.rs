@@ -11,6 +11,7 @@ mod files;
 mod layer;
 mod layered;
 mod link;
+pub mod shared_secret;
 
 pub use authority::{Authority, Issued, Subject};
 pub use connector::{Connector, Trust, describe, system_roots};
@@ -49,3 +50,13 @@ pub const HANDSHAKE_RECORD: u8 = 0x16;
 
 #[cfg(test)]
 mod tests;
+
+/// The log line for a handshake that has failed because of the client's certificate.
+pub fn certificate_refusal(error: &std::io::Error) -> Option<String> {
+    let rustls::Error::InvalidCertificate(why) = error.get_ref()?.downcast_ref()? else { return None };
+    let why = why.to_string().replace(
+        "Other(OtherError(UnsupportedCertVersion))",
+        "it is X.509 v1; issue it as v3, with extendedKeyUsage=clientAuth",
+    );
+    Some(format!("refused a TLS client certificate: {why}"))
+}

@@ -56,15 +56,31 @@ fn the_console_shows_every_node_and_a_fault_and_keeps_text_as_text() {
     if !has("chromium") {
         return crate::skip("chromium is not installed");
     }
-    let healthy =
-        ["link 1–2: healthy", "link 2–3: healthy", "node 3: healthy", "&lt;img/src=x&gt;*", ">replicate<"];
+    let healthy = [
+        "link 1–2: healthy",
+        "link 2–3: healthy",
+        "node 3: healthy",
+        "&lt;img/src=x&gt;*",
+        ">replicate<",
+        "Memory of node 3: ",
+        "CPU, of one core of node 2: ",
+        "3 of 3, 1 may fail",
+    ];
     let page = await_page(&cluster, 1, &healthy);
     assert_eq!(page.matches("<img").count(), 1, "only the icon: {page}");
     cluster.kill(3);
     await_page(
         &cluster,
         2,
-        &["node 3: unreachable", "link 1–3: down", "! node 3", "not healthy", "badge anomaly"],
+        &[
+            "node 3: unreachable",
+            "link 1–3: down",
+            "! node 3",
+            "not healthy",
+            "badge anomaly",
+            "Disk in use of node 3: ",
+            "2 of 3, 0 may fail",
+        ],
     );
 }
 

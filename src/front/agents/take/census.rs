@@ -1,4 +1,4 @@
-//! What [`Take`] does for `CLIENT LIST` and `CLIENT KILL`.
+//! What [`Take`] does for `CLIENT LIST`, `CLIENT KILL` and a reload of the settings.
 
 use super::Take;
 use crate::replies::plan::Plan;
@@ -19,6 +19,7 @@ impl Take {
     fn close_and_describe(&mut self, request: u64, driver: &mut dyn Driver) -> bool {
         let fronts = self.desk.fronts.clone();
         let mut shard = lock(&fronts.census().shards[usize::from(self.desk.shard)]);
+        shard.options.take().into_iter().for_each(|new| self.desk.reload(new));
         for index in 0..self.seats.len() {
             let identity = self.desk.directory[index].as_mut().filter(|it| shard.killed.contains(&it.id));
             if let Some((identity, seat)) =

@@ -23,6 +23,8 @@ pub(in crate::admin) async fn overview(context: &Context) -> Response {
     let (roll, groups) = (context.roster.latest(), access.directory.latest());
     let (membership, config) = (&roll.membership, access.directory.config());
     let (me, own_id) = (config.node.id, config.member_id().get());
+    let mut leads = peers::state(context).leads.clone();
+    leads.retain(|node, _| summaries.contains_key(node));
     // A node that has yet to join shows itself too.
     let others = membership.nodes().iter().filter(|node| *node != me);
     let all = others.map(|node| (node, membership.id_at(node).get())).chain([(me, own_id)]);
@@ -34,29 +36,40 @@ pub(in crate::admin) async fn overview(context: &Context) -> Response {
         cluster: context.status.facts().cluster,
         bounds: Buckets::bounds().into(),
         members,
-        groups: shown(&groups).map(|group| view(group, membership)).collect(),
+        groups: shown(&groups).map(|group| view(group, membership, &leads)).collect(),
         group_count: groups.all.len() as u64,
         partition: context.status.facts().partition,
     };
-    let body = serde_json::to_string(&overview).expect("plain data") + "\n";
+    // `Overview` is released, so it cannot get another field.
+    let fields = serde_json::to_string(&overview).expect("plain data");
+    let body =
+        format!("{{\"operations\":{},{}\n", serde_json::json!(groups.catalog.unfinished()), &fields[1..]);
     Response { status: 200, content_type: "application/json", body }
 }
 
 /// A native client has no position among the members.
-fn id_of(membership: &Membership, node: NodeId) -> u32 {
+pub(super) fn id_of(membership: &Membership, node: NodeId) -> u32 {
     if (1..=NODES_MAX).contains(&usize::from(node.0)) { membership.id_at(node).get() } else { node.0.into() }
 }
 
-fn shown(groups: &Groups) -> impl Iterator<Item = &Arc<Group>> {
+pub(super) fn shown(groups: &Groups) -> impl Iterator<Item = &Arc<Group>> {
     groups.all.range(..=groups.last_with_metrics()).map(|(_, group)| group)
 }
 
-fn view(group: &Group, membership: &Membership) -> GroupView {
+fn view(
+    group: &Group,
+    membership: &Membership,
+    leads: &std::collections::BTreeMap<NodeId, Vec<u32>>,
+) -> GroupView {
     let members = match group.id == GROUP_ONE {
         true => membership.nodes().without(membership.witnesses),
         false => group.placement.current.members.without(group.placement.current.witnesses),
     };
     let (id, leader) = (|node| id_of(membership, node), group.told.leader.get() as u8);
+    let claimant = members
+        .iter()
+        .find(|node| !group.is_member && leads.get(node).is_some_and(|led| led.contains(&group.id.0)));
+    let leader = claimant.map_or(leader, |node| node.0);
     let is_leaderless = group.class.protocol.capabilities().is_leaderless();
     GroupView {
         id: group.id.0,

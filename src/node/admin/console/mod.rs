@@ -2,13 +2,16 @@
 //!
 //! - `assets/` holds the page. Browsers run these files as they are.
 //! - `collect` answers `GET /overview`, and `peers` gets the other members' parts over the peer links.
+//! - `history` keeps the last hour.
 //! - `quality` takes the model-quality figures that applications report.
 
 mod collect;
+mod history;
 mod peers;
 mod quality;
 
 pub(super) use collect::overview;
+pub(super) use history::{history, record_history};
 pub(super) use peers::serve_peers;
 pub(super) use quality::record_quality;
 
@@ -18,7 +21,7 @@ const HTML: &str = "text/html; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// Path, content type and content.
-const ASSETS: [(&str, &str, &str); 10] = [
+const ASSETS: [(&str, &str, &str); 11] = [
     ("/ui", HTML, include_str!("assets/index.html")),
     ("/ui/", HTML, include_str!("assets/index.html")),
     ("/ui/style.css", "text/css; charset=utf-8", include_str!("assets/style.css")),
@@ -28,6 +31,7 @@ const ASSETS: [(&str, &str, &str); 10] = [
     ("/ui/dom.js", SCRIPT, include_str!("assets/dom.js")),
     ("/ui/chord.js", SCRIPT, include_str!("assets/chord.js")),
     ("/ui/charts.js", SCRIPT, include_str!("assets/charts.js")),
+    ("/ui/history.js", SCRIPT, include_str!("assets/history.js")),
     ("/ui/panels.js", SCRIPT, include_str!("assets/panels.js")),
 ];
 

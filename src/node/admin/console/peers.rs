@@ -1,6 +1,7 @@
 //! Exchanges summaries over the peer links, because one node's admin port is often all that an operator can reach.
 //!
-//! A request is the byte 0. A reply is the byte 1, and then a [`Summary`] as JSON.
+//! A request is the byte 0. A reply is the byte 1, and then a [`Summary`] as JSON. The byte 2 begins a point of `history`, and the
+//! byte 3 the groups that the sender leads.
 
 use super::collect;
 use crate::context::Context;
@@ -16,6 +17,8 @@ use std::time::Duration;
 
 const REQUEST: u8 = 0;
 const REPLY: u8 = 1;
+const POINT: u8 = 2;
+const LEADS: u8 = 3;
 const REPLY_BYTES_MAX: usize = 16 << 10;
 /// However many consoles are open, a node asks at most this often. It answers each peer at most twice as often.
 const ASK_EVERY: Duration = Duration::from_millis(500);
@@ -25,17 +28,25 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 /// An older summary is not shown.
 const AGE_MAX: Duration = Duration::from_secs(3);
 
-fn state(context: &Context) -> MutexGuard<'_, State> {
+pub(super) fn state(context: &Context) -> MutexGuard<'_, State> {
     lock(&context.status.summaries.0)
 }
 
-/// The summaries of this node and of the members that answer.
-pub(super) async fn summaries(context: &Context, directory: &Directory) -> BTreeMap<NodeId, Summary> {
+fn reachable(context: &Context) -> NodeSet {
     let facts = context.status.facts();
     let can_answer =
         |supported: Option<u64>| level::GROUPS <= supported.unwrap_or(0).min(facts.feature_level);
     let peers = facts.peers.iter().filter(|peer| peer.up && can_answer(peer.feature_level_supported));
-    let peers: NodeSet = peers.map(|peer| NodeId(peer.node)).collect();
+    peers.map(|peer| NodeId(peer.node)).collect()
+}
+
+pub(super) fn send_point(context: &Context, point: &[u8]) {
+    context.send_to_peers(reachable(context), Topic::Console, &[&[POINT], point].concat());
+}
+
+/// The summaries of this node and of the members that answer.
+pub(super) async fn summaries(context: &Context, directory: &Directory) -> BTreeMap<NodeId, Summary> {
+    let peers = reachable(context);
     let recent = state(context).asked_at.filter(|at| env::since(*at) < ASK_EVERY);
     let asked_at = recent.unwrap_or_else(|| {
         let now = env::now();
@@ -62,8 +73,15 @@ pub(crate) async fn serve_peers(context: Rc<Context>) {
     loop {
         let (now, mut askers) = (env::now(), NodeSet::default());
         for (from, bytes) in mail.take(Topic::Console) {
+            if let [POINT, point @ ..] = &bytes[..] {
+                super::history::add(&context, from, point);
+            }
             let mut state = state(&context);
-            if let Some(summary) = decode_reply(&bytes) {
+            if let [LEADS, groups @ ..] = &bytes[..] {
+                state
+                    .leads
+                    .insert(from, groups.as_chunks().0.iter().map(|id| u32::from_le_bytes(*id)).collect());
+            } else if let Some(summary) = decode_reply(&bytes) {
                 state.received.insert(from, (now, summary));
             } else if bytes == [REQUEST]
                 && state.answered_at.get(&from).is_none_or(|at| *at + ASK_EVERY / 2 <= now)
@@ -73,6 +91,14 @@ pub(crate) async fn serve_peers(context: Rc<Context>) {
             }
         }
         if !askers.is_empty() {
+            let (groups, me) = (access.directory.latest(), u64::from(access.directory.config().node.id.0));
+            let led =
+                collect::shown(&groups).filter(|group| group.is_member && group.told.leader.get() == me);
+            context.send_to_peers(
+                askers,
+                Topic::Console,
+                &Vec::from_iter([LEADS].into_iter().chain(led.flat_map(|group| group.id.0.to_le_bytes()))),
+            );
             let reply = encode_reply(collect::summary(&context, &access.directory.latest()));
             context.send_to_peers(askers, Topic::Console, &reply);
         }

@@ -6,6 +6,7 @@ mod approvals;
 pub mod audit;
 pub(crate) mod backup;
 pub(crate) mod detection;
+pub(crate) mod diagnostics;
 pub(crate) mod flush_delay;
 pub(crate) mod groups;
 pub(crate) mod healing;

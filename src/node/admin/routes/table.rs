@@ -1,7 +1,8 @@
 //! Every route of the admin endpoint, with the right that it needs.
 
 use super::{
-    adapt, addresses, audit, backup, detection, flush_delay, groups, healing, members, node, partition, users,
+    adapt, addresses, audit, backup, detection, diagnostics, flush_delay, groups, healing, members, node,
+    partition, users,
 };
 use crate::admin::console;
 use crate::context::Context;
@@ -74,6 +75,11 @@ static ROUTES: &[Route] = &[
     route(Reader, Get, "/overview", call!(|c, _| console::overview(c).await), "every member's status, rates and latencies, for the console and `quorate ctl top`"),
     route(Reader, Get, "/metrics", call!(|c, _| node::metrics(c)), "metrics in Prometheus text format"),
     route(Reader, Get, "/metrics.json", call!(|c, _| Response::json(200, &node::figures(c).to_json())), "metrics as JSON, with quantiles"),
+    route(Reader, Get, "/history", call!(|c, _| console::history(c)), "every member's rates, latency, CPU, memory and disk over the last hour"),
+    route(Reader, Get, "/host", call!(|c, _| diagnostics::describe(c).await), "this node's hardware and settings"),
+    route(Reader, Get, "/sample", call!(|c, _| diagnostics::sample(c)), "HDR histograms of the stages, CPU time and recent events, for `quorate bench`"),
+    route(Admin, Get, "/log", call!(|c, _| diagnostics::log(c)), "the last 1000 log lines, of every level"),
+    route(Admin, Post, "/profile?ms=N", call!(|_, r| diagnostics::take_profile(r).await), "sample the CPU, and return folded stacks"),
     route(Anyone, Get, "/livez", call!(|c, _| node::live(&c.status)), "liveness: the event loops are running"),
     route(Anyone, Get, "/readyz", call!(|c, r| node::ready(c, r).await), "readiness: clients can be served (?verbose lists each check)"),
     route(Reader, Get, "/statusz", call!(|c, r| node::status(c, r)), "this node's status (?group=ID for another group than 1)"),

@@ -3,6 +3,7 @@
 use crate::events::Event;
 use crate::status::Status;
 use crate::status::audit::event_to_json;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use crossbeam::channel::{Receiver, bounded, select};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::tls;
@@ -60,11 +61,21 @@ fn tls_config(ca_file: Option<&Path>) -> TlsConfig {
     builder.unversioned_rustls_crypto_provider(tls::provider(false)).build()
 }
 
+/// ureq would send the user and the password in the URL without decoding them.
+fn authorization(url: &str) -> Option<String> {
+    let (login, _) = url.split_once("://")?.1.split(['/', '?', '#']).next()?.rsplit_once('@')?;
+    let decoded = percent_encoding::percent_decode_str(login).chain((!login.contains(':')).then_some(b':'));
+    Some(format!("Basic {}", BASE64_STANDARD.encode(Vec::from_iter(decoded))))
+}
+
 fn post(agent: &ureq::Agent, url: &str, body: &str) -> Result<(), String> {
     let mut why = String::new();
     for pause in PAUSES {
         std::thread::sleep(pause);
-        why = match agent.post(url).header("Content-Type", "application/json").send(body) {
+        let request = authorization(url)
+            .into_iter()
+            .fold(agent.post(url), |request, value| request.header("Authorization", value));
+        why = match request.header("Content-Type", "application/json").send(body) {
             Ok(response) if response.status().is_success() => return Ok(()),
             Ok(response) => format!("it answered {}", response.status()),
             // This error would repeat the URL, which may hold a secret.

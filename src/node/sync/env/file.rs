@@ -89,15 +89,24 @@ impl File {
 
     /// Reserves space without changing the length.
     pub async fn reserve(&self, bytes: u64) -> io::Result<()> {
-        let File::Ring(file) = self else { return Err(io::ErrorKind::Unsupported.into()) };
-        Ok(file.pre_allocate(bytes, true).await?)
+        match self {
+            File::Ring(file) => Ok(file.pre_allocate(bytes, true).await?),
+            File::Blocking(file) => match file.descriptor() {
+                Some(descriptor) => call(file, move |_| page_cache::reserve(descriptor, bytes)).await,
+                None => Err(io::ErrorKind::Unsupported.into()),
+            },
+        }
     }
 
     /// Evicts the file from the page cache. That may wait for the disk.
     pub async fn release_pages(&self) {
-        let File::Ring(file) = self else { return };
-        let file = file.as_raw_fd();
-        unblock(move || page_cache::release(file)).await;
+        let descriptor = match self {
+            File::Ring(file) => Some(file.as_raw_fd()),
+            File::Blocking(file) => file.descriptor(),
+        };
+        if let Some(file) = descriptor {
+            unblock(move || page_cache::release(file)).await;
+        }
     }
 
     pub async fn close(self) -> io::Result<()> {

@@ -221,7 +221,7 @@ async fn simulate_work<T>(work: impl FnOnce() -> T) -> T {
     result
 }
 
-async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+pub(crate) async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
     let (give, take) = once();
     std::thread::Builder::new().spawn(move || give.give(work()))?;
     take.await.ok_or_else(|| io::Error::other("a worker thread panicked"))

@@ -7,7 +7,9 @@ use std::net::TcpListener;
 
 fn on_both_backends(test: impl AsyncFn()) {
     block_on(test());
-    glommio::LocalExecutorBuilder::default().io_memory(0).ring_depth(16).make().unwrap().run(test());
+    if !quorate_runtime::io::backend::is_epoll() {
+        glommio::LocalExecutorBuilder::default().io_memory(0).ring_depth(16).make().unwrap().run(test());
+    }
 }
 
 #[test]

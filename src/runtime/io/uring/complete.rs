@@ -2,7 +2,7 @@
 
 use super::operations::{Operation, Pending};
 use super::sockets::{PausedAccept, Receive};
-use super::start::{accept, closed_here};
+use super::start::closed_here;
 use super::{ACCEPT_PAUSE, BELL, IGNORED, PROVIDE, Raw, Uring, ZERO_COPY};
 use crate::io::driver::{BufferId, Completion, Fd, Outcome};
 use crate::io::progress::Step;
@@ -59,7 +59,7 @@ impl Uring {
             return;
         }
         match (open, accept_failure(raw.result)) {
-            (Some(descriptor), AcceptFailure::Passing) => self.push(accept(descriptor, index)),
+            (Some(descriptor), AcceptFailure::Passing) => self.arm_accept(descriptor, index),
             (Some(_), AcceptFailure::Exhausted) => {
                 self.counters.accepts_put_off += 1;
                 self.operations.remove(index);

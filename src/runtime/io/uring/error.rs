@@ -76,7 +76,8 @@ impl Machine {
             switch: read("/proc/sys/kernel/io_uring_disabled").trim().parse().unwrap_or(0),
             filtered: seccomp.is_some_and(|mode| mode.trim() == "2"),
             release: read("/proc/sys/kernel/osrelease").trim().to_string(),
-            memlock: memlock(),
+            memlock: crate::io::process::memlock()
+                .map_or("unlimited".into(), |bytes| format!("{} KiB", bytes / 1024)),
         }
     }
 
@@ -93,17 +94,6 @@ impl Machine {
             Some(libc::ENOMEM) => DriverError::Memory { what, memlock: self.memlock.clone() },
             _ => DriverError::Setup { what, source },
         }
-    }
-}
-
-fn memlock() -> String {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: `limit` is a valid rlimit that outlives the call.
-    let result = unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &mut limit) };
-    match (result, limit.rlim_cur) {
-        (0, libc::RLIM_INFINITY) => "unlimited".to_string(),
-        (0, bytes) => format!("{} KiB", bytes / 1024),
-        _ => "unknown".to_string(),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Operations in flight in the kernel: the resources that each must keep alive, and how to handle its result.
 
 use super::address::RawAddress;
+use super::workers::Call;
 use crate::io::driver::{Buffer, Fd, FileId, Token};
 use crate::io::progress::Progress;
 use bytes::Bytes;
@@ -132,10 +133,11 @@ impl Sending {
         opcode::SendMsgZc::new(types::Fd(descriptor), &raw const self.header).flags(SEND_FLAGS as u32).build()
     }
 
-    fn describe_left(&mut self) {
+    pub(super) fn describe_left(&mut self) -> &libc::msghdr {
         let left = &mut self.left[self.first..];
         self.header.msg_iov = left.as_mut_ptr();
         self.header.msg_iovlen = left.len().min(PARTS_MAX);
+        &self.header
     }
 
     pub(super) fn parts(&self) -> &[Bytes] {
@@ -148,12 +150,31 @@ impl Sending {
 }
 
 impl Transfer {
+    /// What is left, for a worker thread.
+    pub(super) fn call(&mut self, is_write: bool) -> (RawFd, Call) {
+        let left = self.progress.left();
+        let (offset, rest) = (self.offset + left.start as u64, &mut self.buffer.memory.bytes_mut()[left]);
+        let bytes = libc::iovec { iov_base: rest.as_mut_ptr().cast(), iov_len: rest.len() };
+        (
+            self.descriptor,
+            if is_write {
+                Call::Write { bytes, offset, flags: self.flags() }
+            } else {
+                Call::Read { bytes, offset }
+            },
+        )
+    }
+
+    fn flags(&self) -> i32 {
+        if self.durable { libc::RWF_DSYNC } else { 0 }
+    }
+
     /// The write or read of what is left.
     pub(super) fn write(&self, registered: Option<u16>) -> Entry {
         let left = self.progress.left();
         let (descriptor, offset) = (types::Fd(self.descriptor), self.offset + left.start as u64);
         let rest = &self.buffer.memory.bytes()[left];
-        let flags = if self.durable { libc::RWF_DSYNC } else { 0 };
+        let flags = self.flags();
         let len = u32::try_from(rest.len()).unwrap_or(u32::MAX);
         match registered {
             Some(index) => opcode::WriteFixed::new(descriptor, rest.as_ptr(), len, index)

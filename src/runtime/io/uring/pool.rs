@@ -31,8 +31,8 @@ pub(super) struct Pool {
 
 impl Pool {
     /// Registers `count` buffers, or none if the kernel will not lock so much memory: unregistered ones are only slower.
-    pub(super) fn new(uring: &IoUring, count: u16, bytes_each: usize) -> io::Result<Pool> {
-        let mut free: Vec<Buffer> = (0..count)
+    pub(super) fn new(uring: Option<&IoUring>, count: u16, bytes_each: usize) -> io::Result<Pool> {
+        let mut free: Vec<Buffer> = (0..uring.map_or(0, |_| count))
             .map(|index| Buffer {
                 memory: AlignedMemory::zeroed(bytes_each),
                 len: 0,
@@ -46,12 +46,12 @@ impl Pool {
                 iov_len: buffer.capacity(),
             })
             .collect();
-        let registered = if blocks.is_empty() {
-            Ok(())
-        } else {
+        let registered = if let Some(uring) = uring.filter(|_| !blocks.is_empty()) {
             // SAFETY: the blocks are live now, and the kernel pins their pages: should a buffer be dropped before the ring is gone, the
             // pinned pages are only no longer ours.
             unsafe { uring.submitter().register_buffers(&blocks) }
+        } else {
+            Ok(())
         };
         match registered {
             Ok(()) => {}

@@ -20,6 +20,8 @@ pub(super) const GROUP: u16 = 0;
 pub(super) struct ReceiveBuffers {
     /// Entries that the kernel reads; the tail lies in the first one's spare field. `None` if the kernel refused the ring.
     ring: Option<AlignedMemory>,
+    /// With epoll: the buffers that hold nothing. The last is used first, because it is in the cache.
+    free: Option<Vec<u16>>,
     memory: AlignedMemory,
     bytes_each: usize,
     count: u16,
@@ -40,17 +42,24 @@ pub(super) struct ReceiveBuffers {
 }
 
 impl ReceiveBuffers {
-    pub(super) fn new(uring: &mut IoUring, count: u16, bytes_each: u32) -> io::Result<ReceiveBuffers> {
+    pub(super) fn new(
+        uring: Option<&mut IoUring>,
+        count: u16,
+        bytes_each: u32,
+    ) -> io::Result<ReceiveBuffers> {
         assert!(count.is_power_of_two());
         assert!(0 < bytes_each);
         let ring = AlignedMemory::pages(usize::from(count) * size_of::<BufRingEntry>())?;
         let address = ring.bytes().as_ptr() as u64;
-        // SAFETY: the ring's memory is page-aligned, large enough for `count` entries, and lives until the driver's drop has
-        // unregistered it.
-        let registered = unsafe { uring.submitter().register_buf_ring_with_flags(address, count, GROUP, 0) };
+        let is_registered = uring.as_ref().is_some_and(|it| {
+            // SAFETY: the ring's memory is page-aligned, large enough for `count` entries, and lives until the driver's drop has
+            // unregistered it.
+            unsafe { it.submitter().register_buf_ring_with_flags(address, count, GROUP, 0) }.is_ok()
+        });
         let bytes_each = bytes_each as usize;
         let mut buffers = ReceiveBuffers {
-            ring: registered.is_ok().then_some(ring),
+            ring: is_registered.then_some(ring),
+            free: uring.is_none().then(|| (0..count).collect()),
             memory: AlignedMemory::zeroed(usize::from(count) * bytes_each),
             bytes_each,
             count,
@@ -64,7 +73,7 @@ impl ReceiveBuffers {
         };
         if buffers.has_ring() {
             (0..count).for_each(|buffer| buffers.publish(buffer));
-        } else {
+        } else if let Some(uring) = uring {
             buffers.provide_all(uring)?;
         }
         Ok(buffers)
@@ -129,10 +138,27 @@ impl ReceiveBuffers {
         self.is_lent[usize::from(buffer)] = false;
         self.lent -= 1;
         if !self.has_ring() {
-            return Some(self.provide(buffer));
+            let Some(free) = &mut self.free else { return Some(self.provide(buffer)) };
+            free.push(buffer);
+            return None;
         }
         self.publish(buffer);
         None
+    }
+
+    /// Points `parts` at the buffers that `take_free` returns next. Returns their number.
+    pub(super) fn describe_free(&mut self, parts: &mut [libc::iovec]) -> usize {
+        let (free, base, iov_len) =
+            (self.free.as_deref().unwrap_or_default(), self.memory.bytes_mut().as_mut_ptr(), self.bytes_each);
+        for (part, buffer) in parts.iter_mut().zip(free.iter().rev()) {
+            *part =
+                libc::iovec { iov_base: base.wrapping_add(usize::from(*buffer) * iov_len).cast(), iov_len };
+        }
+        parts.len().min(free.len())
+    }
+
+    pub(super) fn take_free(&mut self) -> u16 {
+        self.free.as_mut().and_then(Vec::pop).expect("it was described")
     }
 
     /// Appends a buffer to the buffer ring.

@@ -152,3 +152,22 @@ fn builder(mode: Mode, options: &UringOptions) -> Builder {
     };
     builder
 }
+
+/// Tries each of the three system calls, because a filter can refuse any of them.
+pub(crate) fn probe() -> Result<(), DriverError> {
+    let (ring, _) = build(&UringOptions { submissions: 4, completions: 8, ..UringOptions::NODE }, false)?;
+    let used = ring.submit().and_then(|_| ring.submitter().register_probe(&mut io_uring::Probe::new()));
+    used.map_err(|error| Machine::look().explain("the ring", error))
+}
+
+/// With epoll, receives stay armed, and there is nothing else of a ring.
+pub(super) fn without_ring() -> Capabilities {
+    Capabilities {
+        mode: Mode::Cooperative,
+        multishot_receive: true,
+        bundles: false,
+        buffer_ring: false,
+        registered_bytes: 0,
+        kernel: Machine::look().release,
+    }
+}

@@ -1,13 +1,15 @@
 //! Translates the data plane's operations into io_uring requests.
 
 use super::address::{self, Target};
+use super::epoll::{IN, OUT};
 use super::operations::{Connecting, Operation, Pending, Transfer};
 use super::sockets::Receive;
-use super::{IGNORED, Uring, ZERO_COPY, receive};
+use super::workers::Call;
+use super::{IGNORED, Kernel, Uring, ZERO_COPY, receive};
 use crate::io::driver::{Buffer, Completion, Fd, FileId, Op, Outcome, Token};
 use crate::io::progress::Progress;
 use bytes::Bytes;
-use io_uring::squeue::{Entry, Flags};
+use io_uring::squeue::Flags;
 use io_uring::{opcode, types};
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
@@ -33,9 +35,16 @@ impl Uring {
             }
             Op::SyncDirectory { path } => self.start_sync(&path, token),
             Op::Allocate { file, bytes } => {
-                let entry = opcode::Fallocate::new(types::Fd(self.files.descriptor(file)), bytes).build();
-                let index = self.operations.insert(Operation { token, pending: Pending::Sync(None) });
-                self.push(entry.user_data(u64::from(index)));
+                let (file, index) = (
+                    self.files.descriptor(file),
+                    self.operations.insert(Operation { token, pending: Pending::Sync(None) }),
+                );
+                match &mut self.kernel {
+                    Kernel::Ring(_) => self.push(
+                        opcode::Fallocate::new(types::Fd(file), bytes).build().user_data(u64::from(index)),
+                    ),
+                    Kernel::Epoll(poller) => poller.workers.start(index, file, Call::Allocate(bytes)),
+                }
             }
             Op::Write { file, offset, buffer, durable } => {
                 let progress = Progress::of_write(buffer.len, self.files.is_direct(file));
@@ -62,7 +71,15 @@ impl Uring {
         };
         self.sockets.begin(listener);
         let index = self.operations.insert(Operation { token, pending: Pending::Accept { listener } });
-        self.push(accept(descriptor, index));
+        self.arm_accept(descriptor, index);
+    }
+
+    pub(super) fn arm_accept(&mut self, descriptor: RawFd, index: u32) {
+        if let Kernel::Epoll(poller) = &mut self.kernel {
+            return poller.start_accept(descriptor, index);
+        }
+        let accept = opcode::AcceptMulti::new(types::Fd(descriptor)).flags(libc::SOCK_CLOEXEC);
+        self.push(accept.build().user_data(u64::from(index)));
     }
 
     pub(super) fn start_connect(&mut self, targets: Vec<Target>, token: Token) {
@@ -81,6 +98,13 @@ impl Uring {
         let connect = opcode::Connect::new(descriptor, storage, connecting.address.len).build();
         let limit = opcode::LinkTimeout::new(&raw const connecting.limit).build().user_data(IGNORED);
         let index = self.operations.insert(Operation { token, pending: Pending::Connect(connecting) });
+        if let Kernel::Epoll(poller) = &mut self.kernel {
+            return poller.start_connect(
+                descriptor.0,
+                index,
+                crate::io::clock::monotonic().after(std::time::Duration::from_secs(CONNECT_SECONDS)),
+            );
+        }
         // `push` could put held writes between the two, and a refused connect would then cancel a log write.
         self.queue_linked(&[connect.flags(Flags::IO_LINK).user_data(u64::from(index)), limit]);
     }
@@ -108,6 +132,9 @@ impl Uring {
         if let Pending::Receive { has_taken, .. } = &mut self.operations.get(index).pending {
             *has_taken = false;
         }
+        if let Kernel::Epoll(poller) = &mut self.kernel {
+            return poller.start(socket.descriptor, IN, index);
+        }
         let descriptor = types::Fd(socket.descriptor);
         let entry = match (multishot, bundles) {
             (true, true) => opcode::RecvMultiBundle::new(descriptor, receive::GROUP).build(),
@@ -129,7 +156,12 @@ impl Uring {
                 if let Pending::Receive { stopping, .. } = &mut self.operations.get(index).pending {
                     *stopping = true;
                 }
-                self.push(opcode::AsyncCancel::new(u64::from(index)).build().user_data(IGNORED));
+                match &mut self.kernel {
+                    Kernel::Ring(_) => {
+                        self.push(opcode::AsyncCancel::new(u64::from(index)).build().user_data(IGNORED))
+                    }
+                    Kernel::Epoll(poller) => poller.finish(socket.descriptor, IN, -libc::ECANCELED),
+                }
             }
             Receive::Hungry(index) => {
                 self.buffers.forget_hungry(index);
@@ -177,6 +209,9 @@ impl Uring {
 
     /// Hands what is left of a send to the kernel.
     pub(super) fn continue_send(&mut self, descriptor: RawFd, index: u32) {
+        if let Kernel::Epoll(poller) = &mut self.kernel {
+            return poller.start(descriptor, OUT, index);
+        }
         let Pending::Send { sending, .. } = &mut self.operations.get(index).pending else {
             unreachable!("only sends go on as sends");
         };
@@ -200,9 +235,16 @@ impl Uring {
             self.ready.push_back(completion);
         }
         let descriptor = types::Fd(self.sockets.forget(fd));
-        let cancel = opcode::AsyncCancel2::new(types::CancelBuilder::fd(descriptor).all());
-        self.push(cancel.build().user_data(IGNORED));
-        self.push(opcode::Close::new(descriptor).build().user_data(IGNORED));
+        if let Kernel::Epoll(poller) = &mut self.kernel {
+            poller.attempt(descriptor.0, OUT, &mut self.operations, &mut self.buffers);
+            poller.forget(descriptor.0);
+            // SAFETY: the table has given the descriptor up.
+            unsafe { libc::close(descriptor.0) };
+        } else {
+            let cancel = opcode::AsyncCancel2::new(types::CancelBuilder::fd(descriptor).all());
+            self.push(cancel.build().user_data(IGNORED));
+            self.push(opcode::Close::new(descriptor).build().user_data(IGNORED));
+        }
         if !self.paused.is_empty() {
             self.resume_at = self.now;
         }
@@ -223,10 +265,15 @@ impl Uring {
     fn start_sync(&mut self, path: &std::path::Path, token: Token) {
         match std::fs::File::open(path) {
             Ok(directory) => {
-                let entry = opcode::Fsync::new(types::Fd(directory.as_raw_fd())).build();
+                let file = directory.as_raw_fd();
                 let index =
                     self.operations.insert(Operation { token, pending: Pending::Sync(Some(directory)) });
-                self.push(entry.user_data(u64::from(index)));
+                match &mut self.kernel {
+                    Kernel::Ring(_) => {
+                        self.push(opcode::Fsync::new(types::Fd(file)).build().user_data(u64::from(index)))
+                    }
+                    Kernel::Epoll(poller) => poller.workers.start(index, file, Call::Sync),
+                }
             }
             Err(error) => self.refuse(token, error, None),
         }
@@ -239,6 +286,14 @@ impl Uring {
 
     /// Hands what is left of a file operation to the kernel.
     pub(super) fn continue_transfer(&mut self, index: u32) {
+        if let Kernel::Epoll(poller) = &mut self.kernel {
+            let (file, call) = match &mut self.operations.get(index).pending {
+                Pending::Write(transfer) => transfer.call(true),
+                Pending::Read(transfer) => transfer.call(false),
+                _ => unreachable!("only file operations go on as file operations"),
+            };
+            return poller.workers.start(index, file, call);
+        }
         let entry = match &mut self.operations.get(index).pending {
             Pending::Write(transfer) => transfer.write(self.pool.index(&transfer.buffer)),
             Pending::Read(transfer) => transfer.read(self.pool.index(&transfer.buffer)),
@@ -250,12 +305,6 @@ impl Uring {
             _ => self.push(entry),
         }
     }
-}
-
-/// The request that accepts connections from now on.
-pub(super) fn accept(descriptor: RawFd, index: u32) -> Entry {
-    let accept = opcode::AcceptMulti::new(types::Fd(descriptor)).flags(libc::SOCK_CLOEXEC);
-    accept.build().user_data(u64::from(index))
 }
 
 /// How operations of a socket end that was closed by us.

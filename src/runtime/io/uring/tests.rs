@@ -522,12 +522,13 @@ fn a_refused_write_gives_its_buffer_back() {
     let file = driver.open(&scratch.path().join("readable"), OpenOptions::default()).unwrap();
     let mut buffer = driver.buffer(4096);
     buffer.len = 4096;
+    let capacity = buffer.capacity();
     driver.submit(Op::Write { file, offset: 0, buffer, durable: true }, token(1));
     let end = next(&mut driver, token(1));
     let Outcome::Failed { error, buffer: Some(buffer) } = end.outcome else {
         panic!("{}", say(&end.outcome))
     };
-    assert_eq!((error.raw_os_error(), buffer.capacity()), (Some(libc::EBADF), 8 * 1024));
+    assert_eq!((error.raw_os_error(), buffer.capacity()), (Some(libc::EBADF), capacity));
 }
 
 #[test]
@@ -614,7 +615,8 @@ fn park_ends_at_its_deadline_and_not_before() {
             driver.park(Some(until));
         }
         assert!(until <= driver.now());
-        assert!(driver.counters().enters < 10, "{:?}", driver.counters());
+        let polls = spin && crate::io::backend::is_epoll();
+        assert!(polls || driver.counters().enters < 10, "{:?}", driver.counters());
         // What has come already does not make it wait.
         driver.park(Some(start));
         assert!(start.0 / 1_000_000 < driver.clock().0);
@@ -623,6 +625,9 @@ fn park_ends_at_its_deadline_and_not_before() {
 
 #[test]
 fn an_idle_reap_enters_the_kernel_not_at_all() {
+    if crate::io::backend::is_epoll() {
+        return eprintln!("left out: this tests the submission queue of io_uring");
+    }
     let (mut driver, fd, _client) = connected(small());
     driver.submit(Op::Receive { fd }, token(1));
     let mut out = Vec::new();
@@ -635,6 +640,9 @@ fn an_idle_reap_enters_the_kernel_not_at_all() {
 
 #[test]
 fn a_write_waits_for_one_turn_and_leaves_with_the_messages_of_the_next() {
+    if crate::io::backend::is_epoll() {
+        return eprintln!("left out: this tests the submission queue of io_uring");
+    }
     let scratch = Scratch::new("waits");
     let (mut driver, fd, mut client) = connected(small());
     let options = OpenOptions { create: true, write: true, direct: true };
@@ -694,6 +702,9 @@ fn the_start_line_names_mode_and_kernel() {
 
 #[test]
 fn a_refused_connect_cancels_no_held_write() {
+    if crate::io::backend::is_epoll() {
+        return eprintln!("left out: this tests the submission queue of io_uring");
+    }
     let scratch = Scratch::new("linked");
     let mut driver = Bench::new(UringOptions::NODE);
     let options = OpenOptions { create: true, write: true, direct: true };

@@ -10,13 +10,13 @@ export const HISTORY_MS = 60_000;
 const GAP_MS = 6_000;
 
 /** @type {(x: number, y: number, anchor: string, content: string, kind?: string) => Element} */
-const text = (x, y, anchor, content, kind = "") => svg("text", { class: kind, x, y, "text-anchor": anchor }, content);
+export const text = (x, y, anchor, content, kind = "") => svg("text", { class: kind, x, y, "text-anchor": anchor }, content);
 
 /** @type {(kind: string, x1: number, y1: number, x2: number, y2: number) => Element} */
-const line = (kind, x1, y1, x2, y2) => svg("line", { class: kind, x1, y1, x2, y2 });
+export const line = (kind, x1, y1, x2, y2) => svg("line", { class: kind, x1, y1, x2, y2 });
 
 /** The smallest of 1, 2, 5, 10, 20... that is at least `value`. @type {(value: number) => number} */
-function roundUp(value) {
+export function roundUp(value) {
   const power = 10 ** Math.floor(Math.log10(Math.max(value, 1)));
   return power * ([1, 2, 5].find((factor) => value <= factor * power) ?? 10);
 }

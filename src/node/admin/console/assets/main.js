@@ -3,21 +3,25 @@
 import { HISTORY_MS, stages, throughput } from "./charts.js";
 import { chord, legend } from "./chord.js";
 import { html, show, time } from "./dom.js";
+import { lastHour } from "./history.js";
 import { activityOf, sum, summaryOf } from "./model.js";
 import * as panels from "./panels.js";
 
-/** @import { Overview, Point, Sample } from "./types" */
+/** @import { History, Overview, Point, Sample } from "./types" */
 
 const POLL_MS = 1000;
 const TIMEOUT_MS = 5000;
 /** Rates and histograms cover this time. */
 const WINDOW_MS = 5000;
+const HISTORY_POLL_MS = 10_000;
 
 /** @type {{ at: number, overview: Overview }[]} */
 let recent = [];
 /** @type {Point[]} */
 let points = [];
 let isPaused = false;
+/** @type {{ at: number, answer: History | null }} */
+let hour = { at: 0, answer: null };
 
 /** @type {(path: string) => Promise<any>} */
 async function get(path) {
@@ -30,9 +34,11 @@ async function get(path) {
 async function poll() {
   const optional = (/** @type {string} */ path) => get(path).catch(() => null);
   // One after another, so that a tab needs only one of the endpoint's connections.
+  if (Date.now() - hour.at > HISTORY_POLL_MS || !hour.answer?.nodes.length) hour = { at: Date.now(), answer: await optional("/history") };
   return {
     overview: await get("/overview"),
     detection: await optional("/suspects"),
+    tolerance: await optional("/tolerance"),
     healing: await optional("/healing?local"),
     audit: await optional("/audit?local&limit=100"),
   };
@@ -54,13 +60,15 @@ function update(sample) {
   show("source", `cluster ${overview.cluster.slice(0, 8)}, seen from node ${overview.node} at ${time(at)}`);
   show("tiles", ...panels.tiles(sample, activity));
   show("partition", ...panels.partition(overview));
+  show("operations", ...panels.operations(overview));
+  show("history", ...lastHour(hour.answer));
   show("chord", chord(sample));
   show("legend", ...legend());
   show("nodes", panels.nodes(sample, activity));
   show("suspects", ...panels.suspects(sample));
   show("throughput", ...throughput(points));
   show("stages", stages(names, activity, overview.bounds));
-  show("classes", panels.classes(overview, activity));
+  show("classes", panels.classes(sample, activity));
   show("groups", ...panels.groups(overview));
   show("evidence", ...panels.evidence(overview));
   show("audit", panels.audit(sample));

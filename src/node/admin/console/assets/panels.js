@@ -121,16 +121,19 @@ export function suspects({ overview, detection, healing }) {
   return all.length > 0 ? all : [empty("No node, link, worker or client is suspected.")];
 }
 
-/** @type {(overview: Overview, activity: Activity) => Element} */
-export function classes(overview, activity) {
-  const firsts = overview.groups.filter((group, index) => overview.groups[index - 1]?.class !== group.class);
-  const rows = firsts.map((group) => {
-    const totals = activity.classes.get(group.class);
-    const head = [html("span", {}, html("strong", {}, group.class), html("small", {}, ` ${group.prefix}*`)), group.protocol];
+/** @type {(sample: Sample, activity: Activity) => Element} */
+export function classes({ overview, tolerance }, activity) {
+  const names = new Set([...overview.groups.map((group) => group.class), ...(tolerance?.classes ?? []).map(({ name }) => name)]);
+  const rows = [...names].map((name) => {
+    const [group, copies, totals] = [overview.groups.find((it) => it.class === name), tolerance?.classes.find((it) => it.name === name), activity.classes.get(name)];
+    const margin = copies?.may_fail === null ? "no quorum" : `${copies?.may_fail} may fail`;
+    const redundancy = copies ? badge(copies.reduced ? "alert" : "healthy", `${copies.reachable} of ${copies.voters}, ${margin}`) : NONE;
+    const title = html("span", {}, html("strong", {}, name), html("small", {}, ` ${group ? `${group.prefix}*` : ""}`), html("br"), html("small", {}, (group ?? copies)?.protocol ?? ""));
+    const head = [title, redundancy];
     if (!totals) return head;
     return [...head, count(totals.commands), availability(totals.batches, totals.failed), duration(quantile(totals.latency, overview.bounds, 0.99))];
   });
-  return table([["Class and keys"], ["Protocol"], ["Commands/s", "number"], ["Available", "number"], ["Commit p99", "number"]], rows);
+  return table([["Class and keys"], ["Redundancy"], ["Commands/s", "number"], ["Available", "number"], ["Commit p99", "number"]], rows);
 }
 
 /** @param {Overview} overview */
@@ -183,3 +186,10 @@ export function audit({ audit }) {
   ]);
   return table([["Time"], ["Kind"], ["Node"], ["Event", "prose"]], rows);
 }
+
+/**
+ * A section that exists only while members or groups change.
+ * @type {(overview: Overview) => Element[]}
+ */
+export const operations = ({ operations: all }) =>
+  all.length > 0 ? [html("section", {}, html("h2", {}, "Operations in progress"), html("div", { class: "scroll short" }, ...all.map((text) => html("p", {}, text))))] : [];

@@ -18,6 +18,7 @@ export interface Partition {
 }
 export interface Overview {
   node: number; cluster: string; bounds: number[]; members: Member[]; groups: Group[]; group_count: number; partition: Partition | null;
+  operations: string[];
 }
 
 export interface Suspicion { score: number; cause: string; since: number; explanation: string }
@@ -35,8 +36,12 @@ export interface Healing {
 }
 export interface AuditEntry { seq: number; time_ms: number; by: number; kind: string; name: string; node: number | null; text: string }
 
+export interface Tolerance { classes: { name: string; protocol: string; voters: number; reachable: number; may_fail: number | null; reduced: boolean }[] }
+/** A point has one value for each column. The first is its age in seconds. */
+export interface History { columns: string[]; nodes: { id: number; points: (number | null)[][] }[] }
+
 /** The answers of one poll. A route that failed is null. */
-export interface Sample { overview: Overview; detection: Detection | null; healing: Healing | null; audit: { entries: AuditEntry[] } | null }
+export interface Sample { overview: Overview; tolerance: Tolerance | null; detection: Detection | null; healing: Healing | null; audit: { entries: AuditEntry[] } | null }
 
 /** Rates are per second. */
 export interface Activity {

@@ -1,0 +1,103 @@
+//! Names the nodes and stages that stand out, by comparing each node with the others.
+
+use super::{Node, quantile};
+use crate::units::duration;
+use quorate_core::base::Arrange;
+use quorate_runtime::meter::Stage;
+
+const FINDINGS_MAX: usize = 3;
+
+pub(crate) struct Finding {
+    pub node: u64,
+    pub stage: Stage,
+    pub text: String,
+    /// What it adds to a batch on average, in microseconds.
+    pub cost: f64,
+}
+
+fn stands_out(us: f64, usual: f64) -> bool {
+    3.0 * usual + 2e3 < us
+}
+
+fn median(mut values: Vec<f64>) -> Option<f64> {
+    values.arrange_by(f64::total_cmp);
+    values.get(values.len().checked_sub(1)? / 2).copied()
+}
+
+/// The costliest first. If all nodes are alike, it is the stage with the longest tail.
+pub(super) fn explain(nodes: &[Node]) -> Vec<Finding> {
+    let (mut findings, mut longest) = (slow_links(nodes), None::<Finding>);
+    // `Quorum` only waits for the other stages.
+    for stage in Stage::ALL.into_iter().filter(|stage| *stage != Stage::Quorum) {
+        let timed = nodes
+            .iter()
+            .map(|node| (node.id, node.stages[stage as usize].total()))
+            .filter(|it| !it.1.is_empty());
+        let (all, name) = (
+            Vec::from_iter(timed.map(|(id, nanos)| (id, quantile(&nanos, 0.99), nanos.mean() / 1e3))),
+            stage.name(),
+        );
+        for &(node, p99, mean) in &all {
+            // `Replicate` is timed by the leader, and is as slow as its followers.
+            let others = all.iter().filter(|other| other.0 != node && stage != Stage::Replicate);
+            if let Some(usual) =
+                median(others.map(|it| it.1).collect()).filter(|usual| stands_out(p99, *usual))
+            {
+                let cause = if matches!(stage, Stage::Append | Stage::Sync) {
+                    "disk"
+                } else {
+                    "CPU and its share of the load"
+                };
+                let text = format!(
+                    "node {node}, stage {name}: p99 {} against {} on the others; check its {cause}",
+                    duration(p99),
+                    duration(usual)
+                );
+                findings.push(Finding { node, stage, text, cost: mean });
+            } else if longest.as_ref().is_none_or(|it| it.cost < p99) {
+                let text = format!(
+                    "no node stands out; the longest stage is {name}, with p99 {} on node {node}",
+                    duration(p99)
+                );
+                longest = Some(Finding { node, stage, text, cost: p99 });
+            }
+        }
+    }
+    // Records wait in `Append` while earlier ones are synced.
+    let slow_disks = Vec::from_iter(findings.iter().filter(|it| it.stage == Stage::Sync).map(|it| it.node));
+    findings.retain(|it| it.stage != Stage::Append || !slow_disks.contains(&it.node));
+    findings.arrange_by(|a, b| b.cost.total_cmp(&a.cost));
+    findings.truncate(FINDINGS_MAX);
+    if findings.is_empty() { longest.into_iter().collect() } else { findings }
+}
+
+fn slow_links(nodes: &[Node]) -> Vec<Finding> {
+    let mut links = Vec::new();
+    for (a, b) in nodes.iter().enumerate().flat_map(|(at, a)| nodes[..at].iter().map(move |b| (a, b))) {
+        let trips = a
+            .round_trips
+            .iter()
+            .filter(|it| it.0 == b.id)
+            .chain(b.round_trips.iter().filter(|it| it.0 == a.id));
+        links.extend(median(trips.map(|it| it.1).collect()).map(|us| ([a, b], us)));
+    }
+    let fastest = links.iter().map(|it| it.1).fold(f64::MAX, f64::min);
+    links.retain(|it| stands_out(it.1, fastest));
+    // The end with more slow links is named, or else the one that leads less.
+    let blame = |node: &Node| {
+        (
+            links.iter().filter(|it| it.0.iter().any(|end| end.id == node.id)).count(),
+            !node.stages[Stage::Replicate as usize].total().len(),
+        )
+    };
+    let finding = |&([a, b], cost): &([&Node; 2], f64)| {
+        let (node, other) = if blame(a) < blame(b) { (b.id, a.id) } else { (a.id, b.id) };
+        let text = format!(
+            "node {node}, stage replicate: its link to node {other} has a round trip of {} against {} on the fastest",
+            duration(cost),
+            duration(fastest)
+        );
+        Finding { node, stage: Stage::Replicate, text, cost }
+    };
+    links.iter().map(finding).collect()
+}

@@ -1,0 +1,156 @@
+//! [`Watcher`]: samples every node during a load, each from a thread of its own, so that a frozen node delays no other.
+
+use super::{Node, histogram_of};
+use crate::plan::Plan;
+use quorate_runtime::http::client::{Client, in_parallel};
+use quorate_runtime::meter::Stage;
+use serde_json::Value;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+const REPLY_WITHIN: Duration = Duration::from_secs(2);
+/// Nodes refresh their histograms once a second.
+const PERIOD: f64 = 1.0;
+/// A longer run gets longer intervals.
+const INTERVALS_MAX: f64 = 300.0;
+const EVENTS_MAX: usize = 10_000;
+
+fn ask(admin: &str, path: &str) -> Result<Value, String> {
+    let reply = Client::new(admin, REPLY_WITHIN, None)
+        .get(path)
+        .map_err(|error| error.to_string().lines().next().unwrap_or_default().to_owned())?;
+    serde_json::from_slice(reply.body.as_bytes())
+        .ok()
+        .filter(Value::is_object)
+        .ok_or(format!("{admin} is not an admin endpoint"))
+}
+
+/// What each node says of its host.
+pub(crate) fn describe(admins: &[String]) -> Vec<Result<Value, String>> {
+    in_parallel(admins, |admin| ask(admin, "/host"))
+}
+
+/// Its threads end with it.
+pub(crate) struct Watcher(Vec<JoinHandle<Result<Node, String>>>, Arc<()>);
+
+impl Watcher {
+    /// Call it when the warm-up begins.
+    pub fn start(admins: &[String], plan: &Plan) -> Watcher {
+        let (alive, start, times) =
+            (Arc::new(()), Instant::now(), [plan.warm_up, plan.duration].map(|it| it.as_secs_f64()));
+        let spawn = |admin: String| {
+            let alive = Arc::downgrade(&alive);
+            std::thread::spawn(move || {
+                watch(&admin, times[1], &|| start.elapsed().as_secs_f64() - times[0], &|| {
+                    0 < alive.strong_count()
+                })
+            })
+        };
+        Watcher(admins.iter().cloned().map(spawn).collect(), alive)
+    }
+
+    /// The nodes, and why others are missing.
+    pub fn finish(self) -> (Vec<Node>, Vec<String>) {
+        let (Watcher(threads, _alive), mut nodes, mut gaps) = (self, Vec::new(), Vec::new());
+        for found in threads.into_iter().flat_map(JoinHandle::join) {
+            match found {
+                Ok(node) => nodes.push(node),
+                Err(why) => gaps.push(format!("a node's stages, CPU and memory are missing: {why}")),
+            }
+        }
+        (nodes, gaps)
+    }
+}
+
+/// A reply to `GET /sample`, and when it came.
+struct Sample(Value, f64);
+
+impl Sample {
+    fn number(&self, name: &str) -> f64 {
+        self.0[name].as_f64().unwrap_or(0.0)
+    }
+    /// When the node has read its histograms.
+    fn stages_at(&self) -> f64 {
+        self.1 - self.number("stages_age")
+    }
+}
+
+fn watch(
+    admin: &str,
+    length: f64,
+    now: &dyn Fn() -> f64,
+    is_alive: &dyn Fn() -> bool,
+) -> Result<Node, String> {
+    let description = ask(admin, "/host")?;
+    let mut node = Node { id: description["node"].as_u64().unwrap_or(0), description, ..Node::default() };
+    let take = |due: f64| {
+        std::thread::sleep(Duration::try_from_secs_f64(due - now()).unwrap_or_default());
+        ask(admin, "/sample").map(|reply| Sample(reply, now()))
+    };
+    let (first, mut due) = (take(0.0)?, 0.0);
+    let (mut before, mut seen) = (Sample(first.0.clone(), first.1), first.number("time"));
+    while due < length && is_alive() {
+        due = length.min(now() + PERIOD);
+        node.cores = None;
+        let Ok(sample) = take(due) else { continue };
+        node.cores = (sample.0["boot"] == first.0["boot"])
+            .then(|| (sample.number("cpu_seconds") - first.number("cpu_seconds")) / (sample.1 - first.1));
+        node.resident_bytes = sample.number("resident_bytes") as u64;
+        seen = node.add_events(&sample, seen);
+        if due == length || length / INTERVALS_MAX <= sample.1 - before.1 {
+            node.add_interval(&before, &sample);
+            before = sample;
+        }
+    }
+    // A run can end before the node has refreshed its histograms.
+    if before.stages_at() < length.min(PERIOD) / 2.0
+        && let Ok(sample) = take(length + PERIOD)
+    {
+        node.add_interval(&before, &sample);
+    }
+    Ok(node)
+}
+
+impl Node {
+    /// Adds those after the node's time `seen`, and returns the time of the last.
+    fn add_events(&mut self, sample: &Sample, seen: f64) -> f64 {
+        let mut last = seen;
+        for event in sample.0["events"].as_array().into_iter().flatten() {
+            let [time, took] = ["time", "seconds"].map(|name| event[name].as_f64().unwrap_or(0.0));
+            let end = sample.1 - (sample.number("time") - time);
+            if seen < time && self.events.len() < EVENTS_MAX {
+                self.events.push((event["kind"].as_str().unwrap_or_default().into(), end - took..end));
+                last = last.max(time);
+            }
+        }
+        last
+    }
+
+    fn add_interval(&mut self, before: &Sample, sample: &Sample) {
+        for (stage, series) in Stage::ALL.into_iter().zip(&mut self.stages) {
+            let read = |it: &Sample| {
+                histogram_of([&it.0["stages"][stage.name()]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .filter_map(Value::as_u64)
+                    .collect()])
+            };
+            let mut gained = read(sample);
+            if (sample.0["boot"] != before.0["boot"] || gained.subtract(read(before)).is_ok())
+                && !gained.is_empty()
+            {
+                series.tag = format!("node-{}/{}", self.id, stage.name());
+                let pairs = gained
+                    .iter_recorded()
+                    .flat_map(|it| [it.value_iterated_to(), it.count_at_value()])
+                    .collect();
+                series.intervals.push((before.stages_at()..sample.stages_at(), pairs));
+            }
+        }
+        let trips = sample.0["round_trips"].as_object().into_iter().flatten();
+        self.round_trips
+            .extend(trips.filter_map(|(peer, seconds)| Some((peer.parse().ok()?, 1e6 * seconds.as_f64()?))));
+    }
+}

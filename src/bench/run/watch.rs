@@ -1,0 +1,144 @@
+//! [`Watch`]: starts faults and takes measurements as the phases of a load begin.
+
+use super::faults::{LeaderDelay, RunningDelay};
+use crate::attack::Attack;
+use crate::generator::{KilledAt, Observer, Phase};
+use crate::machine;
+use crate::nodes::Watcher;
+use crate::plan::Plan;
+use crate::report::CpuPerOperation;
+use quorate_runtime::io::{clock, process};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, SystemTime};
+
+/// What the measured time has cost.
+pub(super) struct Usage {
+    pub nodes: Option<Duration>,
+    load: Duration,
+    pub memory: Option<(u64, u64)>,
+    pub started: SystemTime,
+}
+
+impl Usage {
+    pub fn per_operation(&self, operations: u64) -> CpuPerOperation {
+        let share = |time: Duration| time.as_secs_f64() * 1e6 / operations.max(1) as f64;
+        CpuPerOperation { nodes: self.nodes.map(share), load: share(self.load) }
+    }
+}
+
+/// Kills the leader when its time has come.
+pub(super) struct Killer {
+    pub armed: Option<Duration>,
+    pub leader: Option<u32>,
+    pub killed_at: KilledAt,
+}
+
+impl Killer {
+    /// From a thread of its own: the load must not wait.
+    fn arm(&mut self) {
+        let (Some(after), Some(leader)) = (self.armed.take(), self.leader) else { return };
+        let killed_at: Arc<AtomicU64> = self.killed_at.clone();
+        std::thread::spawn(move || {
+            std::thread::sleep(after);
+            // Before the signal: a node does nothing after it, and something may be answered between the two.
+            killed_at.store(clock::monotonic().0, Ordering::Relaxed);
+            process::kill(leader);
+        });
+    }
+}
+
+/// Looks at CPU times and memory when phases change, and passes everything on.
+pub(super) struct Watch<'a> {
+    processes: Vec<u32>,
+    /// Where each process and the load stood when measuring began. A process that is killed keeps what it had last.
+    begun: Vec<Option<Duration>>,
+    ended: Vec<Option<Duration>>,
+    load: (Duration, Duration),
+    pub memory: Option<(u64, u64)>,
+    pub started: SystemTime,
+    pub killer: Option<Killer>,
+    pub attack: Option<Attack>,
+    pub delay: Option<LeaderDelay>,
+    pub running_delay: Option<RunningDelay>,
+    watched: (Vec<String>, &'a Plan),
+    pub nodes: Option<Watcher>,
+    next: &'a mut dyn Observer,
+}
+
+impl<'a> Watch<'a> {
+    pub fn new(processes: &[u32], watched: (Vec<String>, &'a Plan), next: &'a mut dyn Observer) -> Watch<'a> {
+        Watch {
+            processes: processes.to_vec(),
+            begun: Vec::new(),
+            ended: Vec::new(),
+            load: (Duration::ZERO, Duration::ZERO),
+            memory: None,
+            started: SystemTime::now(),
+            killer: None,
+            attack: None,
+            delay: None,
+            running_delay: None,
+            watched,
+            nodes: None,
+            next,
+        }
+    }
+
+    pub fn usage(&self) -> Usage {
+        let spent = |(begun, ended): (&Option<Duration>, &Option<Duration>)| match (begun, ended) {
+            (Some(begun), Some(ended)) => ended.saturating_sub(*begun),
+            _ => Duration::ZERO,
+        };
+        let nodes = self.begun.iter().zip(&self.ended).map(spent).sum();
+        Usage {
+            nodes: (!self.processes.is_empty()).then_some(nodes),
+            load: self.load.1.saturating_sub(self.load.0),
+            memory: self.memory,
+            started: self.started,
+        }
+    }
+}
+
+impl Observer for Watch<'_> {
+    fn phase(&mut self, phase: Phase) {
+        let times = |processes: &[u32]| processes.iter().map(|id| process::cpu_time(*id)).collect();
+        let own = process::cpu_time(std::process::id()).unwrap_or_default();
+        match phase {
+            Phase::Measure => {
+                (self.begun, self.load.0) = (times(&self.processes), own);
+                self.started = SystemTime::now();
+                if let Some(killer) = &mut self.killer {
+                    killer.arm();
+                }
+                if let Some(attack) = self.attack.take() {
+                    attack.play();
+                }
+                self.running_delay = self.delay.take().map(LeaderDelay::start);
+            }
+            Phase::Drain => {
+                self.running_delay.iter_mut().for_each(RunningDelay::stop);
+                (self.ended, self.load.1) = (times(&self.processes), own);
+                let memory: Vec<u64> =
+                    self.processes.iter().filter_map(|id| machine::resident_bytes(*id)).collect();
+                let mean = memory.iter().sum::<u64>().checked_div(memory.len() as u64);
+                self.memory = mean.zip(memory.iter().max().copied());
+            }
+            Phase::WarmUp => self.nodes = Some(Watcher::start(&self.watched.0, self.watched.1)),
+            Phase::Done => {}
+        }
+        self.next.phase(phase);
+    }
+
+    fn progress(&mut self, thousandths: u64, per_second: u64) {
+        self.next.progress(thousandths, per_second);
+    }
+
+    fn preloading(&mut self, done: u64, total: u64) {
+        self.next.preloading(done, total);
+    }
+
+    fn is_interrupted(&self) -> bool {
+        self.next.is_interrupted()
+    }
+}

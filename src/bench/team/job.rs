@@ -1,0 +1,189 @@
+//! [`Job`]: the share of a load that one generator runs, in a form that can be sent to an agent.
+
+use crate::arrivals::Arrivals;
+use crate::error::LoadError;
+use crate::generator::{self, Measured, Observer, Phase, Setup};
+use crate::plan::Plan;
+use crate::report::Moment;
+use crate::workload::mix::Mix;
+use crate::workload::script::Script;
+use quorate_runtime::config::text_file;
+use quorate_runtime::io::{Driver, process};
+use quorate_runtime::tls::{Connector, Layer, Trust};
+use serde::{Deserialize, Serialize};
+use std::time::SystemTime;
+
+/// The CAs, the client certificate and its key as PEM, and whether TLS is post-quantum.
+pub(super) type TlsFiles = ([Option<String>; 3], bool);
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Job {
+    pub plan: Plan,
+    pub endpoints: Vec<String>,
+    pub tls: Option<TlsFiles>,
+    user: Option<String>,
+    script: Option<String>,
+    mix: Option<Mix>,
+    arrivals: Arrivals,
+    infixes: Vec<String>,
+    is_bound: bool,
+    relaxed_order: bool,
+    read_mode: String,
+    first_connection: usize,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Update {
+    Ready,
+    Rate(u64),
+    Done(Part),
+    /// With the exit code.
+    Failed(u8, String),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Part {
+    pub counts: [u64; 8],
+    pub texts: Vec<(String, u64)>,
+    pub timeline: Vec<Moment>,
+    /// The interval logs of the seconds and of the kinds of operation.
+    pub logs: [String; 2],
+    /// The share of a core that the generator has used.
+    pub busy: f64,
+}
+
+pub(super) fn counts(
+    Measured { ok, errors, indeterminate, unanswered, succeeded, hits, misses, lost, .. }: &mut Measured,
+) -> [&mut u64; 8] {
+    [ok, errors, indeterminate, unanswered, succeeded, hits, misses, lost]
+}
+
+pub(super) fn read_trust(trust: &Trust) -> Result<TlsFiles, LoadError> {
+    let (certificate, key) = trust.identity.clone().unzip();
+    let read = |path: std::path::PathBuf| {
+        text_file::read(&path, 8 << 20)
+            .map(|text| text.to_string())
+            .map_err(|error| LoadError::file(&path, "read it", error))
+    };
+    let [ca, certificate, key] =
+        [trust.ca_file.clone(), certificate, key].map(|path| path.map(read).transpose());
+    Ok(([ca?, certificate?, key?], trust.post_quantum))
+}
+
+/// Takes an update, and returns whether the load goes on.
+pub(super) type Tell<'a> = &'a dyn Fn(Update) -> bool;
+
+struct Relay<'a> {
+    tell: Tell<'a>,
+    is_ended: bool,
+}
+
+impl Observer for Relay<'_> {
+    fn phase(&mut self, _: Phase) {}
+    fn progress(&mut self, _: u64, per_second: u64) {
+        self.is_ended |= !(self.tell)(Update::Rate(per_second));
+    }
+    fn is_interrupted(&self) -> bool {
+        self.is_ended
+    }
+}
+
+impl Job {
+    /// Share number `at` of `size`.
+    pub fn share(setup: Setup, plan: &Plan, endpoints: &[String], at: usize, size: usize) -> Job {
+        let part = |whole: usize| whole * (at + 1) / size - whole * at / size;
+        let Setup { mix, arrivals, is_bound, relaxed_order, .. } = setup;
+        Job {
+            plan: Plan {
+                connections: part(plan.connections),
+                rate: plan.rate.map(|rate| part(rate as usize) as u64),
+                seed: plan.seed.wrapping_add(at as u64),
+                ..plan.clone()
+            },
+            endpoints: endpoints.into(),
+            tls: None,
+            user: setup.user.map(String::from),
+            script: setup.script.map(|it| it.text.clone()),
+            infixes: setup.infixes.into(),
+            read_mode: setup.read_mode.to_string(),
+            first_connection: plan.connections * at / size,
+            mix,
+            arrivals,
+            is_bound,
+            relaxed_order,
+        }
+    }
+
+    /// What an agent must know before it runs a job.
+    pub fn check(&self) -> Result<(), String> {
+        let has_keys =
+            self.mix.is_none_or(|mix| !mix.has_regions() || crate::workload::mix::REGIONS <= self.plan.keys);
+        let is_sound = has_keys
+            && !self.endpoints.is_empty()
+            && self.infixes.len() <= 1
+            && self.first_connection < crate::plan::CONNECTIONS_MAX;
+        if is_sound {
+            self.plan.check()
+        } else {
+            Err("the job is invalid; run the same release on all hosts".into())
+        }
+    }
+
+    pub fn run(&self, tls: Option<Connector>, tell: Tell) {
+        tell(
+            self.generate(tls, tell)
+                .map_or_else(|error| Update::Failed(error.exit_code(), error.to_string()), Update::Done),
+        );
+    }
+
+    fn generate(&self, tls: Option<Connector>, tell: Tell) -> Result<Part, LoadError> {
+        let script = self.script.as_deref().map(Script::parse).transpose().map_err(LoadError::Usage)?;
+        let Job { mix, arrivals, is_bound, relaxed_order, first_connection, .. } = *self;
+        let start = || tell(Update::Ready);
+        let setup = Setup {
+            script: script.as_ref(),
+            user: self.user.as_deref(),
+            infixes: &self.infixes,
+            start: Some(&start),
+            read_mode: self
+                .read_mode
+                .parse()
+                .map_err(|_| LoadError::Usage(format!("the read mode {} is unknown", self.read_mode)))?,
+            mix,
+            arrivals,
+            is_bound,
+            relaxed_order,
+            first_connection,
+            ..Setup::PLAIN
+        };
+        process::sharpen_timers();
+        let (mut driver, mut tls, mut relay) =
+            (generator::own_driver()?, tls.map(Layer::client), Relay { tell, is_ended: false });
+        let driver: &mut dyn Driver = match &mut tls {
+            Some(layer) => &mut layer.over(driver.as_mut()),
+            None => driver.as_mut(),
+        };
+        let mut measured = generator::generate_with(
+            setup,
+            driver,
+            &self.plan,
+            &self.endpoints,
+            Default::default(),
+            &mut relay,
+            None,
+        )?;
+        let (counts, recorder, mut logs) =
+            (counts(&mut measured).map(|count| *count), &measured.recorder, [Vec::new(), Vec::new()]);
+        recorder
+            .write_hlog(SystemTime::now(), &mut logs[0])
+            .and(recorder.write_kinds_hlog(SystemTime::now(), &mut logs[1]))
+            .expect("a vector takes all");
+        Ok(Part {
+            counts,
+            timeline: recorder.ticks().iter().map(Moment::of).collect(),
+            logs: logs.map(|log| String::from_utf8_lossy(&log).into()),
+            busy: recorder.details.generators.iter().map(|it| it.1).sum(),
+            texts: measured.texts.into_iter().collect(),
+        })
+    }
+}

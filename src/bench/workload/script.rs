@@ -1,0 +1,288 @@
+//! [`Script`]: a workload that a TOML file describes. `docs/BENCH.md` has the format.
+
+use crate::arrivals::fraction;
+use quorate_core::base::Prng;
+use quorate_runtime::config::{text_file, units};
+use std::io::Write;
+use toml::{Table, Value};
+
+const BUILT_IN: [(&str, &str); 2] = [
+    ("agent-memory", include_str!("agent-memory.toml")),
+    ("vector-search", include_str!("vector-search.toml")),
+];
+const OPERATIONS_MAX: usize = 64;
+const DIMENSIONS_MAX: u64 = 4096;
+/// Embeddings lie in a space of few dimensions. Among uniform vectors, all would be about equally near.
+const LATENT: usize = 16;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Script {
+    /// The file, for agents.
+    pub text: String,
+    pub name: String,
+    pub setup: Vec<Template>,
+    pub preload: Option<Template>,
+    pub operations: Vec<Operation>,
+    /// Each Lua script with its name.
+    pub lua: Vec<(String, String)>,
+    /// One row for each dimension.
+    projection: Vec<[f32; LATENT]>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Operation {
+    pub name: String,
+    weight: u64,
+    pub command: Template,
+    /// The number of neighbours that the command returns, or 0.
+    pub recall: usize,
+}
+
+/// The arguments of a command.
+pub(crate) type Template = Vec<Vec<Piece>>;
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Piece {
+    Text(String),
+    Prefix,
+    Key,
+    Value,
+    Number,
+    Vector,
+    Query,
+}
+
+/// What the placeholders of one command stand for.
+#[derive(Clone, Copy)]
+pub(crate) struct Values<'a> {
+    pub prefix: &'a str,
+    pub key: u64,
+    pub value: &'a [u8],
+    pub random: u64,
+}
+
+fn check_keys(table: &Table, known: &str) -> Result<(), String> {
+    table
+        .keys()
+        .find(|key| !known.split(", ").any(|it| it == *key))
+        .map_or(Ok(()), |key| Err(format!("`{key}` is unknown; the keys here are {known}")))
+}
+
+fn word(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), String::from)
+}
+
+fn number(table: &Table, key: &str, default: u64, max: u64) -> Result<u64, String> {
+    let Some(value) = table.get(key) else { return Ok(default) };
+    units::integer(word(value).trim_end_matches('%'))
+        .ok()
+        .filter(|it| (1..=max).contains(it))
+        .ok_or_else(|| format!("{key} is {value}; write a whole number from 1 to {max}"))
+}
+
+fn name_in(table: &Table, default: String) -> Result<String, String> {
+    let name = table.get("name").map_or(default, word);
+    let is_plain = (1..=64).contains(&name.len())
+        && name.chars().all(|it| it.is_ascii_alphanumeric() || "-_.".contains(it));
+    if is_plain {
+        Ok(name)
+    } else {
+        Err(format!("the name {name:?} is invalid; use 1 to 64 ASCII letters, digits and -_."))
+    }
+}
+
+fn list<'a>(table: &'a Table, key: &str) -> &'a [Value] {
+    table.get(key).map_or(&[], |value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice))
+}
+
+impl Script {
+    /// A built-in one, or else the file with this name.
+    pub fn find(name: &str) -> Result<Script, String> {
+        if let Some((_, text)) = BUILT_IN.iter().find(|it| it.0.eq_ignore_ascii_case(name)) {
+            return Script::parse(text);
+        }
+        let cure =
+            "use ycsb-a, ycsb-b, ycsb-c, ycsb-d, ycsb-f, context, agent-memory, vector-search or a TOML file";
+        Script::parse(
+            &text_file::read(name.as_ref(), text_file::CONFIG_BYTES_MAX)
+                .map_err(|error| format!("{error}; {cure}"))?,
+        )
+    }
+
+    pub fn parse(text: &str) -> Result<Script, String> {
+        let file = text.parse::<Table>().map_err(|error| error.to_string())?;
+        check_keys(&file, "name, dimensions, setup, preload, scripts, operations")?;
+        let lua = file
+            .get("scripts")
+            .map(|it| it.as_table().ok_or("write the scripts under [scripts], as NAME = \"LUA\""))
+            .transpose()?;
+        let mut script = Script {
+            text: text.into(),
+            name: name_in(&file, "own".into())?,
+            lua: lua.into_iter().flatten().map(|(name, text)| (name.clone(), word(text))).collect(),
+            projection: (0..number(&file, "dimensions", 128, DIMENSIONS_MAX)?)
+                .map(|row| latent(!row))
+                .collect(),
+            ..Script::default()
+        };
+        script.setup = list(&file, "setup").iter().map(|it| script.template(it)).collect::<Result<_, _>>()?;
+        script.preload = file.get("preload").map(|it| script.template(it)).transpose()?;
+        for (operation, at) in list(&file, "operations").iter().zip(1..) {
+            script
+                .operations
+                .push(script.operation(operation).map_err(|why| format!("operation {at}: {why}"))?);
+        }
+        match script.operations.len() {
+            1..=OPERATIONS_MAX => Ok(script),
+            count => Err(format!("it has {count} [[operations]]; write 1 to {OPERATIONS_MAX}")),
+        }
+    }
+
+    fn operation(&self, value: &Value) -> Result<Operation, String> {
+        let table = value.as_table().ok_or("begin it with [[operations]]")?;
+        check_keys(table, "name, weight, command, recall")?;
+        let command = self.template(
+            table.get("command").ok_or("it has no command; add one, like command = \"GET ${key}\"")?,
+        )?;
+        let name = name_in(
+            table,
+            if let Piece::Text(first) = &command[0][0] { first.to_lowercase() } else { String::new() },
+        )?;
+        let recall = number(table, "recall", 0, 1000)? as usize;
+        match () {
+            _ if self.operations.iter().any(|other| other.name == name) => {
+                Err(format!("the name {name} is taken; give each its own"))
+            }
+            _ if 0 < recall && !command.iter().flatten().any(|it| *it == Piece::Query) => {
+                Err("recall needs ${query} in the command".into())
+            }
+            _ => Ok(Operation { name, weight: number(table, "weight", 1, 1_000_000)?, command, recall }),
+        }
+    }
+
+    fn template(&self, command: &Value) -> Result<Template, String> {
+        let words = match command {
+            Value::Array(words) => words.iter().map(word).collect(),
+            Value::String(line) => line.split_whitespace().map(String::from).collect(),
+            _ => Vec::new(),
+        };
+        if words.is_empty() || command.is_str() && words.iter().any(|word| word.starts_with(['"', '\''])) {
+            return Err(format!(
+                "the command {command} is invalid; write words without quotes, or an array of arguments"
+            ));
+        }
+        words.iter().map(|word| self.pieces(word)).collect()
+    }
+
+    fn pieces(&self, mut word: &str) -> Result<Vec<Piece>, String> {
+        let mut pieces = Vec::new();
+        while let Some((before, rest)) = word.split_once("${") {
+            let (name, rest) =
+                rest.split_once('}').ok_or_else(|| format!("`{word}` lacks a closing brace"))?;
+            let piece = match name {
+                "prefix" => Piece::Prefix,
+                "key" => Piece::Key,
+                "value" => Piece::Value,
+                "number" => Piece::Number,
+                "vector" => Piece::Vector,
+                "query" => Piece::Query,
+                _ => match self.lua.iter().find(|it| name.strip_prefix("script:") == Some(&it.0)) {
+                    Some((_, text)) => Piece::Text(sha1_smol::Sha1::from(text).digest().to_string()),
+                    None => {
+                        return Err(format!(
+                            "${{{name}}} is unknown; use key, prefix, value, number, vector, query, or script:NAME of [scripts]"
+                        ));
+                    }
+                },
+            };
+            pieces.extend([Piece::Text(before.into()), piece]);
+            word = rest;
+        }
+        pieces.push(Piece::Text(word.into()));
+        Ok(pieces)
+    }
+
+    /// The position of the next operation.
+    pub fn draw(&self, random: &mut Prng) -> usize {
+        let mut left = random.below(self.operations.iter().map(|it| it.weight).sum());
+        self.operations
+            .iter()
+            .take_while(|it| left.checked_sub(it.weight).map(|rest| left = rest).is_some())
+            .count()
+    }
+
+    /// The vector of a key's number, or of a query's random number.
+    pub fn vector(&self, seed: u64) -> impl Iterator<Item = f32> {
+        let point = latent(seed);
+        self.projection.iter().map(move |row| row.iter().zip(&point).map(|(a, b)| a * b).sum())
+    }
+
+    /// Appends a command.
+    pub fn write(
+        &self,
+        command: &Template,
+        Values { prefix, key, value, random }: Values,
+        out: &mut Vec<u8>,
+    ) {
+        // Writing to a vector does not fail.
+        let _ = write!(out, "*{}\r\n", command.len());
+        for argument in command {
+            let start = out.len();
+            for piece in argument {
+                match piece {
+                    Piece::Text(text) => out.extend_from_slice(text.as_bytes()),
+                    Piece::Prefix => out.extend_from_slice(prefix.as_bytes()),
+                    Piece::Key => _ = write!(out, "{prefix}{key:012}"),
+                    Piece::Value => out.extend_from_slice(value),
+                    Piece::Number => _ = write!(out, "{}", random % 1000),
+                    Piece::Vector | Piece::Query => self
+                        .vector(if *piece == Piece::Query { random } else { key })
+                        .for_each(|it| out.extend(it.to_le_bytes())),
+                }
+            }
+            let len = out.len() - start;
+            let _ = write!(out, "${len}\r\n");
+            out[start..].rotate_left(len);
+            out.extend_from_slice(b"\r\n");
+        }
+    }
+}
+
+fn latent(seed: u64) -> [f32; LATENT] {
+    let mut random = Prng::from_seed(seed);
+    std::array::from_fn(|_| fraction(&mut random) as f32 - 0.5)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_are_filled_in_and_drawn_by_weight() {
+        let script = Script::parse("[[operations]]\ncommand = ['SET', '${key}:a', 'x ${value}', 7]\nweight = '3%'\n[[operations]]\ncommand = 'PING'").unwrap();
+        let (mut out, mut random) = (Vec::new(), Prng::from_seed(1));
+        script.write(
+            &script.operations[0].command,
+            Values { prefix: "p:", key: 5, value: b"v", random: 0 },
+            &mut out,
+        );
+        assert_eq!(out, b"*4\r\n$3\r\nSET\r\n$16\r\np:000000000005:a\r\n$3\r\nx v\r\n$1\r\n7\r\n");
+        assert!((900..1100).contains(&(0..4000).map(|_| script.draw(&mut random)).sum::<usize>()));
+    }
+
+    #[test]
+    fn a_mistake_is_named() {
+        for (lines, why) in [
+            ("", "no command"),
+            ("comand = 'PING'", "`comand` is unknown"),
+            ("command = ''", "is invalid"),
+            ("command = 'SET k \"a b\"'", "without quotes"),
+            ("command = 'GET ${kye}'", "${kye} is unknown"),
+            ("command = 'PING'\nweight = -1", "weight is -1"),
+            ("command = 'PING'\nrecall = 1", "needs ${query}"),
+        ] {
+            let said = Script::parse(&format!("[[operations]]\n{lines}")).unwrap_err();
+            assert!(said.starts_with("operation 1") && said.contains(why), "{said}");
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! `quorate install`: puts a bundle on this host, as a systemd service or into one directory.
+//!
+//! It never overwrites keys or data, and can be repeated: the configuration is written last, and a node that has one is left as it is.
+
+use crate::bundle::{self, CLUSTER, Entry, quoted};
+use crate::exit::{Exit, Failure};
+use crate::files::{make_dir, sync_dir};
+use crate::output::Output;
+use clap::Args;
+use quorate_runtime::config::Layers;
+use quorate_runtime::fs as durable;
+use serde_json::json;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const CONFIGS: &str = "/etc/quorate";
+const DATA: &str = "/var/lib/quorate";
+const PROGRAM: &str = "/usr/local/bin/quorate";
+const UNIT: &str = "/etc/systemd/system/quorate@.service";
+const PACKAGED_UNITS: [&str; 2] =
+    ["/usr/lib/systemd/system/quorate@.service", "/usr/local/lib/systemd/system/quorate@.service"];
+
+#[derive(Args, Debug)]
+pub(crate) struct InstallArgs {
+    /// A bundle from `quorate init --hosts`, or - for standard input
+    bundle: PathBuf,
+    /// Put everything into this directory, without a service [default: /etc/quorate and /var/lib/quorate, which needs root]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// With --dir: then run the node in the foreground, as a container does
+    #[arg(long, requires = "dir")]
+    run: bool,
+    /// Do not enable and start the service
+    #[arg(long, conflicts_with = "dir")]
+    no_start: bool,
+}
+
+pub(crate) fn run(args: &InstallArgs, output: Output) -> Result<(), Failure> {
+    let mut entries = bundle::read(&args.bundle)?;
+    let is_config =
+        |it: &Entry| it.path.extension().is_some_and(|it| it == "toml") && it.path.components().count() == 1;
+    let mut config =
+        entries.remove(entries.iter().position(is_config).ok_or_else(|| bundle::not_a_bundle(&args.bundle))?);
+    let (name, is_node) =
+        (config.path.with_extension("").display().to_string(), config.path != Path::new(CLUSTER));
+    if !is_node && (args.dir.is_none() || args.run) {
+        return Err(Failure::usage(
+            "this is the operator's bundle, which has no node and does not belong on one; pass only --dir DIR",
+        ));
+    }
+    if args.dir.is_none() && !Path::new("/proc/self").metadata().is_ok_and(|it| it.uid() == 0) {
+        return Err(Failure::usage("installing a service needs root; use sudo, or pass --dir DIR"));
+    }
+    let [configs, data] = [CONFIGS, DATA].map(|default| args.dir.as_deref().unwrap_or(Path::new(default)));
+    let (file, mut text) = (
+        configs.join(&config.path),
+        String::from_utf8_lossy(&config.content.unwrap_or_default()).into_owned(),
+    );
+    if args.dir.is_none() {
+        text = text.replace(&format!("\ndir = \"{name}\"\n"), &format!("\ndir = \"{DATA}/{name}\"\n"));
+    }
+    let cluster = |layers: Layers| layers.settings.get("cluster.id").map(|it| it.text.clone());
+    let (wanted, is_new) = (cluster(Layers::from_text(&text, &config.path)?), !file.exists());
+    if is_new {
+        config.content = Some(text.into());
+        entries.push(config);
+        entries
+            .iter_mut()
+            .for_each(|it| it.path = if it.path.starts_with(&name) { data } else { configs }.join(&it.path));
+        unpack(&entries)?;
+    } else if cluster(Layers::from_file(&file)?) != wanted {
+        return Err(in_the_way(&file));
+    }
+    let own =
+        std::env::current_exe().map_err(|error| Failure::io(Path::new("quorate"), "find it", &error))?;
+    let next = match args.dir {
+        _ if args.run => {
+            return Err(Failure::io(
+                &own,
+                "run it",
+                &Command::new(&own).args(["start", "--config"]).arg(&file).exec(),
+            ));
+        }
+        None => set_up_service(&name, &own, !args.no_start)?,
+        Some(_) => {
+            format!("quorate {} --config {}", if is_node { "start" } else { "ctl status" }, quoted(&file))
+        }
+    };
+    let done = if is_new { "Installed" } else { "Kept the installed" };
+    output.print(
+        || format!("{done} {}. Next:\n  {next}", file.display()),
+        || json!({"config": file, "installed": is_new, "next": next}),
+    );
+    Ok(())
+}
+
+fn in_the_way(path: &Path) -> Failure {
+    Failure::usage(format!(
+        "{} exists with other content, and install never overwrites keys or data; move it away, or pass another --dir",
+        path.display()
+    ))
+}
+
+fn unpack(entries: &[Entry]) -> Result<(), Failure> {
+    if let Some(other) =
+        entries.iter().find(|it| it.path.exists() && std::fs::read(&it.path).ok() != it.content)
+    {
+        return Err(in_the_way(&other.path));
+    }
+    for Entry { path, mode, content } in entries.iter().filter(|it| !it.path.exists()) {
+        make_dir(durable::parent(path))?;
+        match content {
+            Some(bytes) => drop(
+                durable::write_new(path, bytes, *mode)
+                    .map_err(|error| Failure::io(path, "write it", &error))?,
+            ),
+            None => make_dir(path).and_then(|()| sync_dir(durable::parent(path)))?,
+        }
+    }
+    Ok(())
+}
+
+fn call(words: &[&str]) -> Result<(), Failure> {
+    let why = match Command::new(words[0]).args(&words[1..]).output() {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(Failure::new(
+        Exit::Io,
+        format!("`{}` failed: {why}\nCorrect that, and run the installation again", words.join(" ")),
+    ))
+}
+
+/// Returns the operator's next command.
+fn set_up_service(name: &str, own: &Path, starts: bool) -> Result<String, Failure> {
+    call(&["id", "quorate"]).or_else(|_| {
+        call(&[
+            "useradd",
+            "--system",
+            "--user-group",
+            "--home-dir",
+            DATA,
+            "--shell",
+            "/usr/sbin/nologin",
+            "quorate",
+        ])
+    })?;
+    call(&["chown", "-R", "quorate:quorate", CONFIGS, DATA])?;
+    let put_missing = |path: &str, bytes: &dyn Fn() -> std::io::Result<Vec<u8>>, mode| {
+        let path = Path::new(path);
+        let write = || {
+            std::fs::create_dir_all(durable::parent(path))?;
+            durable::write_new(path, &bytes()?, mode)?.set_permissions(PermissionsExt::from_mode(mode))
+        };
+        if path.exists() { Ok(()) } else { write().map_err(|error| Failure::io(path, "write it", &error)) }
+    };
+    if !PACKAGED_UNITS.iter().any(|unit| Path::new(unit).exists()) {
+        put_missing(PROGRAM, &|| std::fs::read(own), 0o755)?;
+        put_missing(UNIT, &|| Ok(include_bytes!("quorate@.service").into()), 0o644)?;
+    }
+    // It names a bundle on the wrong host, where the service would restart for ever.
+    call(&[&own.to_string_lossy(), "config", "check", "--config", &format!("{CONFIGS}/{name}.toml")])?;
+    let service = format!("quorate@{name}");
+    if !starts {
+        return Ok(format!("systemctl enable --now {service}"));
+    }
+    call(&["systemctl", "daemon-reload"])?;
+    call(&["systemctl", "enable", "--now", &service]).map(|()| format!("journalctl -u {service}"))
+}

@@ -1,0 +1,80 @@
+//! What SIGHUP changes in a running node: the log level, the tokens, the client password and the limits of clients.
+
+use crate::events::{Event, EventSink, log_lines};
+use crate::groups::Directory;
+use crate::status::SETTINGS;
+use quorate_core::base::lock;
+use quorate_runtime::config::{ConfigError, Layers, Origin};
+use quorate_runtime::http::token;
+use quorate_runtime::io::backend;
+
+const RELOADABLE: [&str; 9] = [
+    "log_lines.level",
+    "client.password",
+    "client.password_file",
+    "client.connections_max",
+    "client.pipeline_max",
+    "client.output_bytes_max",
+    "client.subscriber_bytes_max",
+    "client.input_bytes_max",
+    "client.input_bytes_total_max",
+];
+
+/// The settings in force, and how to read them again.
+pub struct Source<'a> {
+    /// Those that the node has started with, at first.
+    pub layers: Layers,
+    /// Reads the file, the environment and the flags.
+    pub read: &'a dyn Fn() -> Result<Layers, String>,
+}
+
+/// Applies the settings that hold for the whole process.
+pub fn configure_process(layers: &Layers) -> Result<(), ConfigError> {
+    let (io, level) = layers.of_process()?;
+    backend::choose(io);
+    log_lines::set_level(level);
+    let set = layers.all().filter(|(.., origin)| !matches!(origin, Origin::Default));
+    *lock(&SETTINGS) = set
+        .map(|(knob, text, _)| (knob.key.into(), text.filter(|_| !knob.secret).unwrap_or("(hidden)".into())))
+        .collect();
+    Ok(())
+}
+
+impl Source<'_> {
+    pub(super) fn reload(&mut self, directory: &Directory, events: &EventSink) {
+        for error in token::reload() {
+            events.emit(Event::Warning { what: format!("{error}; the previous token stays in use") });
+        }
+        let outcome = self.apply(directory).unwrap_or_else(|why| {
+            format!("the previous settings stay in use, and a restart would fail: {why}")
+        });
+        events.emit(Event::Warning { what: format!("SIGHUP: {outcome}") });
+    }
+
+    fn apply(&mut self, directory: &Directory) -> Result<String, String> {
+        let new = (self.read)()?;
+        new.resolve().map_err(|error| error.to_string())?;
+        let changed =
+            new.all().zip(self.layers.all()).filter(|(new, old)| new.1 != old.1).map(|(new, _)| new.0.key);
+        let (taken, left): (Vec<_>, Vec<_>) = changed.partition(|key| RELOADABLE.contains(key));
+        // The mixture is checked too: without a password, the old address may not be safe.
+        let mut mixed = self.layers.clone();
+        for key in &taken {
+            mixed.settings.remove(key);
+            mixed.settings.extend(new.settings.get(key).map(|setting| (*key, setting.clone())));
+        }
+        let mut config = mixed
+            .resolve()
+            .and_then(|config| configure_process(&mixed).map(|()| config))
+            .map_err(|error| error.to_string())?;
+        super::limit_connections(&mut config);
+        directory.routes().latest().fronts.reload(super::wiring::client_options(&config));
+        self.layers = mixed;
+        let left = if left.is_empty() {
+            String::new()
+        } else {
+            format!("; only a restart changes {}", left.join(", "))
+        };
+        Ok(format!("reloaded {}{left}", [&["the tokens", "the password"], &taken[..]].concat().join(", ")))
+    }
+}

@@ -1,0 +1,21 @@
+# From the project's root: docker build -f tuning/containers/Dockerfile -t quorate .
+FROM rust:1-bookworm AS build
+WORKDIR /src
+COPY . .
+RUN cargo build --release --locked && mkdir /data
+
+FROM debian:bookworm-slim
+COPY --from=build /src/target/release/quorate /usr/local/bin/quorate
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+COPY --from=build --chown=10001:10001 /data /data
+USER 10001:10001
+WORKDIR /data
+VOLUME /data
+# A container's name may resolve only after it has started, and it shares its cores with others.
+ENV QUORATE_CLIENT__LISTEN=0.0.0.0:7001
+ENV QUORATE_PEER__LISTEN=0.0.0.0:7101
+ENV QUORATE_ADMIN__LISTEN=0.0.0.0:7201
+ENV QUORATE_PLACEMENT__PIN=false
+EXPOSE 7001 7101 7101/udp 7201
+ENTRYPOINT ["quorate"]
+CMD ["install", "/run/secrets/bundle", "--dir", "/data", "--run"]
