@@ -27,6 +27,9 @@ enum Asked {
     Lost,
 }
 
+/// The checkpoints of this many snapshots are in every answer, so that a transfer begins at once.
+const FEW_SNAPSHOTS: usize = 3;
+
 impl Pbft {
     /// Whether something waits to be executed.
     pub(super) fn stands(&self) -> bool {
@@ -248,7 +251,7 @@ impl Pbft {
         // Perhaps too far behind for single values, at this replica or at another whose voice is needed: a state as a whole. It need not
         // be here; whoever has it needs this voice.
         let kept = self.checkpoints.kept(executed);
-        if !kept.is_empty() && self.may_tell(now, to, Long::Snapshots, asked) {
+        if kept.len() <= FEW_SNAPSHOTS || self.may_tell(now, to, Long::Snapshots, asked) {
             for vote in kept {
                 self.say_checkpoint(Target::One(to), vote, out);
             }
