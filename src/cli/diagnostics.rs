@@ -108,7 +108,7 @@ pub(crate) fn collect(
         for (path, name) in COLLECTED {
             match client.look(path) {
                 Ok(reply) if matches!(reply.status, 200 | 503) => {
-                    found.push(Ok(file(format!("{}/{name}", address.replace(':', "_")), reply.body)))
+                    found.push(Ok(file(format!("{}/{name}", address.replace([':', '/'], "_")), reply.body)))
                 }
                 Ok(reply) => found
                     .push(Err(format!("{address}{path}: {}", reply.body.lines().next().unwrap_or_default()))),

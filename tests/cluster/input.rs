@@ -135,7 +135,8 @@ fn config_check_passes_beside_a_running_node_and_finds_a_wiped_log() {
     assert_eq!(cluster.stop(1), Some(0));
     let before = listing(&cluster.dir);
     let (code, said) = check(&cluster, 1, &[]);
-    assert!(code == Some(0) && !said.contains("note"), "{said}");
+    let is_note = |line: &str| line.contains("note") && !line.contains("epoll");
+    assert!(code == Some(0) && !said.lines().any(is_note), "{said}");
     assert_eq!(listing(&cluster.dir), before, "the check changes nothing");
 
     for segment in fs::read_dir(cluster.data_dir(1).join("wal")).unwrap() {

@@ -221,6 +221,7 @@ fn certificates_are_required_renewed_and_revoked_without_a_restart() {
         "",
         "the revoked certificate has lost its connection"
     );
+    assert_eq!(answer(&alice, "PING"), "");
     cluster.await_log(1, "refused a TLS client certificate");
 }
 

@@ -14,6 +14,7 @@ const REPLY_WITHIN: Duration = Duration::from_secs(2);
 const PERIOD: f64 = 1.0;
 /// A longer run gets longer intervals.
 const INTERVALS_MAX: f64 = 300.0;
+const PROBE_PERIOD: f64 = 0.25;
 const EVENTS_MAX: usize = 10_000;
 
 fn ask(admin: &str, path: &str) -> Result<Value, String> {
@@ -90,10 +91,19 @@ fn watch(
     };
     let (first, mut due) = (take(0.0)?, 0.0);
     let (mut before, mut seen) = (Sample(first.0.clone(), first.1), first.number("time"));
+    let mut fastest = first.1;
     while due < length && is_alive() {
         due = length.min(now() + PERIOD);
         node.cores = None;
-        let Ok(sample) = take(due) else { continue };
+        while now() + PROBE_PERIOD < due {
+            std::thread::sleep(Duration::from_secs_f64(PROBE_PERIOD));
+            let asked = now();
+            let _only_its_time_counts = Client::new(admin, REPLY_WITHIN, None).get("/livez");
+            node.add_silence(asked..now(), &mut fastest);
+        }
+        let (asked, sample) = (due.max(now()), take(due));
+        node.add_silence(asked..now(), &mut fastest);
+        let Ok(sample) = sample else { continue };
         node.cores = (sample.0["boot"] == first.0["boot"])
             .then(|| (sample.number("cpu_seconds") - first.number("cpu_seconds")) / (sample.1 - first.1));
         node.resident_bytes = sample.number("resident_bytes") as u64;
@@ -113,6 +123,14 @@ fn watch(
 }
 
 impl Node {
+    /// A node does not notice that it was frozen while it slept, so a late answer counts as a stall too.
+    fn add_silence(&mut self, wait: std::ops::Range<f64>, fastest: &mut f64) {
+        *fastest = fastest.min(wait.end - wait.start);
+        if *fastest + PROBE_PERIOD < wait.end - wait.start && self.events.len() < EVENTS_MAX {
+            self.events.push(("stall".into(), wait));
+        }
+    }
+
     /// Adds those after the node's time `seen`, and returns the time of the last.
     fn add_events(&mut self, sample: &Sample, seen: f64) -> f64 {
         let mut last = seen;

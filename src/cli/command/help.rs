@@ -20,7 +20,7 @@ const EXAMPLES: &[&str] = &[
     "bench",
     "bench --protocol pbft --nodes 4 --reads 90% -d 1KiB",
     "bench --config ops/cluster.toml --workload agent-memory --clean",
-    "bench --config ops/cluster.toml --agents x:7300,y:7300  --ladder",
+    "bench --config ops/cluster.toml --agents x:7300,y:7300 --agent-token ops/agent.token --ladder",
     "import --from redis://old:6379 --config ops/cluster.toml",
     "export --to dump.rdb --config ops/cluster.toml",
     "client --config ops/cluster.toml --key-file ops/client-64.key",

@@ -184,12 +184,14 @@ impl Profile {
 
 /// Sizes, booleans and capitals are read as in a configuration.
 fn accepted_form(knob: &Knob, typed: String) -> String {
-    let switch =
-        units::boolean(&typed).into_iter().flat_map(|is_on| if is_on { ["1", "on"] } else { ["0", "off"] });
-    let mut forms = [typed.clone(), typed.to_lowercase()]
+    // A knob that takes an amount has no value for "on".
+    let words =
+        if knob.kind == Kind::File && knob.compare == Compare::OneOf { ["0", "1"] } else { ["off", "on"] };
+    let switch = units::boolean(&typed).map(|is_on| words[usize::from(is_on)].into());
+    let mut forms = switch
         .into_iter()
-        .chain(units::size(&typed).map(|bytes| bytes.to_string()))
-        .chain(switch.map(String::from));
+        .chain([typed.clone(), typed.to_lowercase()])
+        .chain(units::size(&typed).map(|bytes| bytes.to_string()));
     forms.find(|form| knob.refuse(std::slice::from_ref(form)).is_none()).unwrap_or(typed)
 }
 

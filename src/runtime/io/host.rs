@@ -128,7 +128,9 @@ pub fn space(path: &Path) -> Option<[u64; 2]> {
         let mut found: libc::statvfs = std::mem::zeroed();
         (libc::fstatvfs(std::os::fd::AsRawFd::as_raw_fd(&directory), &mut found) == 0).then_some(found)?
     };
-    Some([found.f_bavail, found.f_blocks].map(|blocks| blocks.saturating_mul(found.f_frsize)))
+    // Like `df`, this counts the blocks that are reserved for root neither as used nor as free.
+    let usable = found.f_blocks.saturating_sub(found.f_bfree).saturating_add(found.f_bavail);
+    Some([found.f_bavail, usable].map(|blocks| blocks.saturating_mul(found.f_frsize)))
 }
 
 #[cfg(test)]

@@ -94,6 +94,8 @@ impl Link {
         while !bytes.is_empty() && self.end.is_none() {
             self.end = match self.decrypt_some(&mut bytes) {
                 Ok(is_closed) => is_closed.then_some(Ok(())),
+                // The description is advice for clients, and would hide the cause from `certificate_refusal`.
+                Err(error) if matches!(self.session, Connection::Server(_)) => Some(Err(error)),
                 Err(error) => Some(Err(describe(error))),
             };
         }

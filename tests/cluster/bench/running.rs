@@ -40,6 +40,7 @@ fn each_kind_of_class_is_loaded_and_cleaned_with_a_node_down() {
     own.iter().for_each(|key| assert!(cluster.served(1, ["SET", key, "v"]).is_ok()));
     cluster.stop(4);
     own.iter().for_each(|key| assert!(cluster.served(1, ["SET", key, "v"]).is_ok()));
+    let keys = cluster.served(1, "DBSIZE");
     for (flags, protocol) in [
         ("--workload vector-search", "raft"),
         ("--prefix rules: --workload agent-memory", "pbft"),
@@ -63,10 +64,7 @@ fn each_kind_of_class_is_loaded_and_cleaned_with_a_node_down() {
         );
         assert!(report["warnings"].to_string().contains(&cluster.admins[3]), "{report}");
     }
-    assert_eq!(
-        [cluster.served(1, "DBSIZE"), cluster.served(1, "FT._LIST")],
-        [Reply::Integer(3), Reply::bulks(&[])]
-    );
+    assert_eq!([cluster.served(1, "DBSIZE"), cluster.served(1, "FT._LIST")], [keys, Reply::bulks(&[])]);
 }
 
 #[test]

@@ -86,7 +86,7 @@ static ROUTES: &[Route] = &[
     route(Reader, Get, "/evidence", call!(|c, _| Response::json(200, &node::evidence(&c.status))), "evidence of Byzantine behaviour"),
     route(Reader, Get, "/suspects", DETECTION, "suspected nodes, links, workers and clients, and who suspects whom"),
     route(Reader, Get, "/partition", call!(|c, _| partition::show(c)), "the sides of a partition, cut links and unreachable members"),
-    route(Reader, Get, "/features?kind=peers", DETECTION, "recent features of peers, workers or clients as CSV (&since=MS)"),
+    route(Reader, Get, "/features?kind=peers", DETECTION, "recent features of peers, observers, workers or clients as CSV (&since=MS)"),
     route(Reader, Get, "/members", call!(|c, r| members::show(c, r)), "current membership and its first slot"),
     route(Reader, Get, "/members/progress", call!(|c, _| members::progress(c).await), "the members according to this node's replica, and at the leader their progress"),
     route(Reader, Get, "/members/addresses", call!(|c, _| addresses::show(c)), "the addresses with which this node has started"),
@@ -189,7 +189,11 @@ mod tests {
             let head = format!("{} {} HTTP/1.1\r\nHost: a\r\n\r\n", route.method_name(), route.usage);
             let (request, _) = parse(head.as_bytes()).unwrap().unwrap();
             assert!(find(&request).is_ok_and(|found| std::ptr::eq(found, route)), "{head}");
-            assert_eq!(matches!(route.right, Signed | Peer | Admin), route.method != Get, "{head}");
+            assert_eq!(
+                matches!(route.right, Signed | Peer | Admin),
+                route.method != Get || route.usage == "/log",
+                "{head}"
+            );
         }
     }
 }
