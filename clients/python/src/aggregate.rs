@@ -3,12 +3,15 @@
 use crate::error;
 use numpy::{PyArray1, PyReadonlyArray1};
 use pyo3::prelude::*;
-use quorate_learn::aggregate::{Method, Rule};
+use quorate_learn::aggregate::{Aggregator, Pipeline};
 use quorate_node::engine::Error;
 
 fn invalid(message: String) -> PyErr {
     error::to_python(Error::InvalidArgument(message))
 }
+
+/// Mixing, clipping, adaptive clipping, the size of a bucket, the seed, and the trusted vector.
+type Stages = (bool, Option<f64>, bool, usize, u64, usize);
 
 #[pyfunction]
 pub fn aggregate<'py>(
@@ -16,16 +19,20 @@ pub fn aggregate<'py>(
     vectors: Vec<PyReadonlyArray1<'py, f32>>,
     rule: &str,
     faulty: usize,
-    nnm: bool,
-    clip: Option<f64>,
+    stages: Stages,
     previous: Option<PyReadonlyArray1<'py, f32>>,
 ) -> PyResult<Bound<'py, PyArray1<f32>>> {
-    let rule = Rule::named(rule).ok_or_else(|| {
-        invalid(format!("there is no rule {rule:?}; choose one of {}", Rule::ALL.map(Rule::name).join(", ")))
+    let rule = Aggregator::named(rule).ok_or_else(|| {
+        invalid(format!(
+            "there is no rule {rule:?}; choose one of {}",
+            Aggregator::ALL.map(Aggregator::name).join(", ")
+        ))
     })?;
     let vectors = vectors.iter().map(PyReadonlyArray1::as_slice).collect::<Result<Vec<_>, _>>()?;
     let previous = previous.as_ref().map(PyReadonlyArray1::as_slice).transpose()?;
-    let method = Method { rule, faulty, nnm, clip };
-    let outcome = py.detach(|| quorate_learn::aggregate::aggregate(method, &vectors, previous));
+    let (nnm, clip, arc, bucket, seed, trusted) = stages;
+    let method = Pipeline { rule, faulty, nnm, clip, arc, bucket, seed, trusted };
+    method.check_limits(vectors.len()).map_err(invalid)?;
+    let outcome = py.detach(|| quorate_learn::aggregate::run(method, &vectors, previous, false));
     Ok(PyArray1::from_vec(py, outcome.map_err(|error| invalid(error.to_string()))?.vector))
 }

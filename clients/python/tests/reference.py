@@ -2,6 +2,7 @@
 
 import importlib
 import importlib.util
+import itertools
 import sys
 import types
 from unittest import mock
@@ -40,6 +41,40 @@ def bulyan(x, f):
     return np.take_along_axis(kept, nearest, axis=0).mean(axis=0)
 
 
+def best_subset(x, f, cost):
+    squares = squared_distances(x)
+    subset = min(itertools.combinations(range(len(x)), len(x) - f), key=lambda it: cost(squares[np.ix_(it, it)]))
+    return x[list(subset)].mean(axis=0)
+
+
+def top_eigenvalue(squares):
+    centering = np.eye(len(squares)) - 1 / len(squares)
+    return np.linalg.eigvalsh(-centering @ squares @ centering)[-1]
+
+
+def meamed(x, f):
+    nearest = np.argsort(np.abs(x - np.median(x, axis=0)), axis=0)[: len(x) - f]
+    return np.take_along_axis(x, nearest, axis=0).mean(axis=0)
+
+
+def caf(x, f):
+    masses, turns = np.ones(len(x)), []
+    while masses.sum() > len(x) - 2 * f:
+        mean = np.average(x, axis=0, weights=masses)
+        _, values, axes = np.linalg.svd(np.sqrt(masses / masses.sum())[:, None] * (x - mean), full_matrices=False)
+        turns.append((values[0], mean))
+        scores = ((x - mean) @ axes[0]) ** 2 * (masses > 0)
+        masses = masses * (1 - scores / max(scores.max(), 1e-300)) * scores.any()
+    return min(turns, key=lambda turn: turn[0])[1]
+
+
+def shuffled(n, seed):
+    x = np.arange(1, n + 1, dtype=np.uint64) * np.uint64(0x9E3779B97F4A7C15) + np.uint64(seed)
+    x = (x ^ x >> 30) * np.uint64(0xBF58476D1CE4E5B9)
+    x = (x ^ x >> 27) * np.uint64(0x94D049BB133111EB)
+    return np.argsort(x ^ x >> 31)
+
+
 def aggregate(vectors, rule, f, *, nnm=False, clip=None, previous=None):
     x = np.asarray(vectors, dtype=np.float64)
     n = len(x)
@@ -57,6 +92,11 @@ def aggregate(vectors, rule, f, *, nnm=False, clip=None, previous=None):
         "geometric-median": lambda: geometric_median(x),
         "centered-clip": lambda: center + clipped(x - center, clip).mean(axis=0),
         "bulyan": lambda: bulyan(x, f),
+        "mda": lambda: best_subset(x, f, np.max),
+        "smea": lambda: best_subset(x, f, top_eigenvalue),
+        "monna": lambda: x[np.argsort(squared_distances(x)[0])[: n - f]].mean(axis=0),
+        "meamed": lambda: meamed(x, f),
+        "caf": lambda: caf(x, f),
     }[rule]()
 
 

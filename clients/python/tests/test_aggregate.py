@@ -1,5 +1,7 @@
 """`quorate.aggregate` against an independent numpy implementation, and against ByzFL."""
 
+from unittest import mock
+
 import numpy as np
 import pytest
 import reference
@@ -55,6 +57,32 @@ def test_the_rules_agree_with_byzfl_where_the_definitions_are_the_same():
     # ByzFL stops after three steps by default, and its Krum scores one neighbour more than the paper's.
     assert_close(quorate.aggregate(x, "geometric-median", 4), BYZFL.GeometricMedian(nu=1e-9, T=500)(exact))
     assert_close(quorate.aggregate(x, "krum", 4), BYZFL.Krum(5)(exact))
+
+
+@pytest.mark.parametrize("rule", ["mda", "smea", "monna", "meamed", "caf"])
+def test_each_further_rule_agrees_with_numpy(rule):
+    for seed in range(12):
+        x = gradients(seed, n=11, f=seed % 4, dimension=[3, 300][seed % 3 == 0])
+        assert_close(quorate.aggregate(x, rule, 3), reference.aggregate(x, rule, 3))
+
+
+@pytest.mark.skipif(BYZFL is None, reason="pip install --no-deps byzfl scipy")
+@pytest.mark.parametrize("seed", range(4))
+def test_the_further_rules_and_stages_agree_with_byzfl(seed):
+    x = gradients(seed, n=13, f=seed)
+    exact = x.astype(np.float64)
+    assert_close(quorate.aggregate(x, "mda", 3), BYZFL.MDA(3)(exact))
+    assert_close(quorate.aggregate(x, "monna", 3, trusted=5), BYZFL.MoNNA(3, 5)(exact))
+    assert_close(quorate.aggregate(x, "meamed", 3), BYZFL.Meamed(3)(exact))
+    clipped = BYZFL.ARC(3)(exact.copy())
+    assert_close(quorate.aggregate(x, "mean", 3, arc=True), clipped.mean(axis=0))
+    with mock.patch("numpy.random.permutation", lambda rows: rows[reference.shuffled(13, seed)]):
+        expected = BYZFL.Median()(BYZFL.NNM(3)(BYZFL.Bucketing(2)(clipped)))
+    assert_close(quorate.aggregate(x, "median", 3, arc=True, bucket=2, seed=seed, nnm=True), expected)
+    # ByzFL takes one step of the power method from a random start, which is exact only in one dimension.
+    assert_close(quorate.aggregate(x[:, :1], "smea", 3), BYZFL.SMEA(3)(exact[:, :1]))
+    x[0, 0] = exact[0, 0] = 10
+    assert quorate.aggregate(x[:, :1], "caf", 1) == pytest.approx(BYZFL.CAF(1)(exact[:, :1]), abs=0.1)
 
 
 @pytest.mark.parametrize("rule", RULES[1:])

@@ -85,15 +85,24 @@ impl Products {
 
 #[inline(always)]
 fn multiply(tile: &mut Tile, rows: &[Row; TALL], columns: &[Row; WIDE]) {
-    let [[mut a0, mut a1], [mut b0, mut b1], [mut c0, mut c1], [mut d0, mut d1]] = tile.0;
-    for at in 0..BLOCK / LANES {
-        let lanes = |row: &Row| row.0.as_chunks::<LANES>().0[at];
-        let (left, right) = (lanes(&columns[0]), lanes(&columns[1]));
-        let (a, b, c, d) = (lanes(&rows[0]), lanes(&rows[1]), lanes(&rows[2]), lanes(&rows[3]));
-        (a0, a1) = (kernels::fused(a, left, a0), kernels::fused(a, right, a1));
-        (b0, b1) = (kernels::fused(b, left, b0), kernels::fused(b, right, b1));
-        (c0, c1) = (kernels::fused(c, left, c0), kernels::fused(c, right, c1));
-        (d0, d1) = (kernels::fused(d, left, d0), kernels::fused(d, right, d1));
+    // The sums of half of the lanes fit the registers of AVX2.
+    const HALF: usize = LANES / 2;
+    for half in 0..2 {
+        let get = |i: usize, j: usize| tile.0[i][j].as_chunks::<HALF>().0[half];
+        let (mut a0, mut a1, mut b0, mut b1) = (get(0, 0), get(0, 1), get(1, 0), get(1, 1));
+        let (mut c0, mut c1, mut d0, mut d1) = (get(2, 0), get(2, 1), get(3, 0), get(3, 1));
+        for at in 0..BLOCK / LANES {
+            let lanes = |row: &Row| row.0.as_chunks::<HALF>().0[2 * at + half];
+            let (left, right) = (lanes(&columns[0]), lanes(&columns[1]));
+            let (a, b, c, d) = (lanes(&rows[0]), lanes(&rows[1]), lanes(&rows[2]), lanes(&rows[3]));
+            (a0, a1) = (kernels::fused(a, left, a0), kernels::fused(a, right, a1));
+            (b0, b1) = (kernels::fused(b, left, b0), kernels::fused(b, right, b1));
+            (c0, c1) = (kernels::fused(c, left, c0), kernels::fused(c, right, c1));
+            (d0, d1) = (kernels::fused(d, left, d0), kernels::fused(d, right, d1));
+        }
+
+        for (lanes, sums) in tile.0.as_flattened_mut().iter_mut().zip([a0, a1, b0, b1, c0, c1, d0, d1]) {
+            lanes.as_chunks_mut::<HALF>().0[half] = sums;
+        }
     }
-    tile.0 = [[a0, a1], [b0, b1], [c0, c1], [d0, d1]];
 }

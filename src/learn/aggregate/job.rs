@@ -2,14 +2,14 @@
 
 use super::gram::{FLUSH_EVERY, Products};
 use super::kernels::{self, BLOCK, Row, Rows, Value};
-use super::select::Gram;
+use super::select::{Gram, lowest};
 use super::simd::InstructionSet;
-use super::{Error, Method, Outcome, Rule};
+use super::{Aggregator, Error, Method, Outcome, Pipeline};
 use crate::encoding::bytes_of;
 
 /// An aggregation in progress.
 pub struct Aggregation {
-    method: Method,
+    method: Pipeline,
     dimension: usize,
     pub(super) instructions: InstructionSet,
     /// The passes that remain, with the current one last.
@@ -20,6 +20,8 @@ pub struct Aggregation {
     sums: Vec<f64>,
     /// The factor that clips each vector.
     scales: Vec<f64>,
+    /// The vectors of each bucket, if there are any. The later stages see each bucket as one vector.
+    buckets: Vec<Vec<usize>>,
     /// Whose average replaces each vector. Empty without mixing.
     neighbours: Vec<Vec<usize>>,
     /// The vectors that the rule uses, by rising index.
@@ -31,7 +33,7 @@ pub struct Aggregation {
     /// The distances from the aggregate, if they are known before the last pass. That pass then reads only the chosen vectors.
     distances: Option<Vec<f64>>,
     vector: Vec<f32>,
-    /// A sum was not finite, which finite inputs cannot cause.
+    /// A sum was not finite, or the aggregate is saturated, so the inputs need a check.
     pub(super) has_invalid_input: bool,
     products: Option<Products>,
     /// How many vectors give the center of the Gram matrix, and the network that sorts them.
@@ -48,6 +50,7 @@ pub struct Aggregation {
 struct Stages {
     padded: Vec<Row>,
     clipped: Vec<Row>,
+    bucketed: Vec<Row>,
     mixed: Vec<Row>,
 }
 
@@ -57,7 +60,7 @@ enum Pass {
     Norms,
     /// The Gram matrix, for mixing.
     Neighbours,
-    /// The distances from the previous aggregate, for centered clipping.
+    /// The distances from the previous aggregate, for centered clipping, or from the trusted vector.
     Offsets,
     /// The Gram matrix, for the rule.
     Selection,
@@ -68,16 +71,23 @@ enum Pass {
 impl Aggregation {
     /// Prepares the aggregation of `count` vectors with `dimension` values each.
     pub fn new(method: Method, count: usize, dimension: usize) -> Result<Aggregation, Error> {
-        method.check(count)?;
-        let is_centered = method.rule == Rule::CenteredClip;
-        let selects =
-            matches!(method.rule, Rule::Krum | Rule::MultiKrum | Rule::GeometricMedian | Rule::Bulyan);
+        Aggregation::of(method.into(), count, dimension)
+    }
+
+    /// The same for a pipeline that has passed [`Pipeline::check_limits`].
+    #[doc(hidden)]
+    pub fn of(method: Pipeline, inputs: usize, dimension: usize) -> Result<Aggregation, Error> {
+        use Aggregator::*;
+        method.check(inputs)?;
+        let (count, buckets) = (inputs.div_ceil(method.bucket), method.buckets(inputs));
+        let is_centered = method.rule == CenteredClip;
+        let selects = !matches!(method.rule, Mean | Median | TrimmedMean | CenteredClip | Meamed | Monna);
         let passes = [
             (Pass::Output, true),
             (Pass::Selection, selects),
-            (Pass::Offsets, is_centered),
+            (Pass::Offsets, is_centered || method.rule == Monna),
             (Pass::Neighbours, method.nnm),
-            (Pass::Norms, method.clip.is_some() && !is_centered),
+            (Pass::Norms, method.arc || (method.clip.is_some() && !is_centered)),
         ];
         // The geometric median resists outliers whatever f is, so f = 0 must not make the first vector the center.
         let centering = if method.faulty == 0 { count } else { count.min(2 * method.faulty + 1) };
@@ -87,8 +97,8 @@ impl Aggregation {
             instructions: InstructionSet::available().last().unwrap_or(InstructionSet::Portable),
             passes: passes.into_iter().filter_map(|(pass, is_needed)| is_needed.then_some(pass)).collect(),
             position: 0,
-            sums: vec![0.0; count * count],
-            scales: vec![1.0; count],
+            sums: vec![0.0; inputs.max(count * count)],
+            scales: vec![1.0; inputs],
             neighbours: Vec::new(),
             chosen: Vec::new(),
             network: Vec::new(),
@@ -98,13 +108,20 @@ impl Aggregation {
             has_invalid_input: false,
             products: (selects || method.nnm).then(|| Products::new(count)),
             center: (centering, kernels::sorting_network(centering)),
-            stages: Stages::default(),
+            stages: Stages { bucketed: vec![Row::ZERO; buckets.len()], ..Stages::default() },
+            buckets,
             start: Row::ZERO,
             output: Row::ZERO,
             scratch: vec![Row::ZERO; count],
         };
         job.choose((0..count).collect());
         Ok(job)
+    }
+
+    /// Leaves the outcome's distances empty, unless only they would show a value that is not finite.
+    pub(super) fn skip_distances(&mut self) {
+        let sees_inputs = self.buckets.is_empty() && (1 < self.passes.len() || !self.is_by_coordinate());
+        self.distances = sees_inputs.then(Vec::new);
     }
 
     /// The first coordinate of the next step. It returns to 0 with each of up to four passes over the vectors.
@@ -132,8 +149,9 @@ impl Aggregation {
     /// Each window holds the same coordinates from [`position`](Self::position) on: a multiple of [`BLOCK`], or all that remain.
     pub fn step_window(&mut self, windows: &[&[u8]], previous: Option<&[u8]>) -> Option<Outcome> {
         let inputs: Vec<&[Value]> = windows.iter().map(|window| window.as_chunks().0).collect();
-        let previous =
-            previous.filter(|_| self.method.rule == Rule::CenteredClip).map(|bytes| bytes.as_chunks().0);
+        let previous = previous
+            .filter(|_| self.method.rule == Aggregator::CenteredClip)
+            .map(|bytes| bytes.as_chunks().0);
         let (pass, length) = (*self.passes.last().expect("the aggregation has not ended"), inputs[0].len());
         assert_eq!(inputs.len(), self.scales.len());
         assert!(length.is_multiple_of(BLOCK) || self.position + length == self.dimension);
@@ -160,7 +178,7 @@ impl Aggregation {
     fn run_block(
         &mut self,
         pass: Pass,
-        Stages { padded, clipped, mixed }: &mut Stages,
+        Stages { padded, clipped, bucketed, mixed }: &mut Stages,
         (windows, previous): (&[&[Value]], Option<&[Value]>),
         at: usize,
     ) {
@@ -177,12 +195,18 @@ impl Aggregation {
             }
             rows = Rows::Staged(clipped);
         }
+        if !bucketed.is_empty() && pass != Pass::Norms {
+            kernels::average(bucketed, rows, &self.buckets);
+            rows = Rows::Staged(bucketed);
+        }
         if !mixed.is_empty() {
             kernels::mix(mixed, rows, &self.neighbours, &mut self.scratch);
             rows = Rows::Staged(mixed);
         }
         if let Some(previous) = previous {
             self.start = Row::padded(&previous[at..at + length]);
+        } else if self.method.rule == Aggregator::Monna && pass == Pass::Offsets {
+            self.start.load(rows.get(self.method.trusted));
         }
         let instructions = self.instructions;
         let prefetch = |index: usize| {
@@ -192,7 +216,8 @@ impl Aggregation {
             }
         };
         let (measured, center) = match pass {
-            Pass::Norms | Pass::Offsets => (rows, &self.start),
+            Pass::Norms => (rows, &Row::ZERO),
+            Pass::Offsets => (rows, &self.start),
             Pass::Neighbours | Pass::Selection => return self.add_products(rows, prefetch),
             Pass::Output => {
                 if self.is_by_coordinate() {
@@ -202,13 +227,14 @@ impl Aggregation {
                 }
                 self.vector.extend_from_slice(&self.output.0[..length]);
                 if self.distances.is_some() {
-                    return self.chosen.iter().for_each(|index| prefetch(*index));
+                    self.has_invalid_input |=
+                        !self.output.0.iter().fold(true, |all, value| all & (value.abs() < f32::MAX));
+                    return;
                 }
                 (inputs, &self.output)
             }
         };
-        for (index, sum) in self.sums[..windows.len()].iter_mut().enumerate() {
-            prefetch(index);
+        for (index, sum) in self.sums[..measured.count()].iter_mut().enumerate() {
             *sum += kernels::squared_distance(measured.get(index), center);
         }
     }
@@ -236,8 +262,8 @@ impl Aggregation {
             Some(index) => (rows.get(*index), self.weights[at]),
             None => (self.start.block(), rest),
         };
-        let terms = count + usize::from(self.method.rule == Rule::CenteredClip);
-        kernels::weighted_sum(&mut self.output, (0..terms).map(term));
+        let terms = count + usize::from(self.method.rule == Aggregator::CenteredClip);
+        kernels::weighted_sum(&mut self.output, terms, term);
     }
 
     #[inline(always)]
@@ -249,11 +275,13 @@ impl Aggregation {
         }
         kernels::sort(sorted, &self.network);
         let kept = match self.method.rule {
-            Rule::Median => kernels::middle(sorted),
-            Rule::Bulyan => kernels::nearest_to_median(sorted, count - 2 * faulty),
+            Aggregator::Median => kernels::middle(sorted),
+            Aggregator::Bulyan => kernels::nearest_to_median(sorted, count - 2 * faulty),
+            Aggregator::Meamed => kernels::nearest_to_median(sorted, count - faulty),
             _ => &sorted[faulty..count - faulty],
         };
-        let unsorted = (self.method.rule == Rule::Bulyan).then(|| kernels::bounds(kept));
+        let unsorted = matches!(self.method.rule, Aggregator::Bulyan | Aggregator::Meamed)
+            .then(|| kernels::bounds(kept));
         let (low, high) =
             unsorted.as_ref().map_or((&kept[0], &kept[kept.len() - 1]), |(low, high)| (low, high));
         for (weight, index) in self.weights.iter_mut().zip(&self.chosen) {
@@ -262,30 +290,46 @@ impl Aggregation {
                 f64::from(kernels::count_within(rows.get(*index), low, high)) - (BLOCK - length) as f64;
         }
         let share = 1.0 / kept.len() as f64;
-        kernels::weighted_sum(&mut self.output, kept.iter().map(|row| (row.block(), share)));
+        kernels::weighted_sum(&mut self.output, kept.len(), |at| (kept[at].block(), share));
     }
 
     fn end_pass(&mut self, pass: Pass) -> Option<Outcome> {
-        let (count, Method { rule, faulty, clip, nnm }) = (self.scales.len(), self.method);
+        let (inputs, count) = (self.scales.len(), self.scratch.len());
+        let Pipeline { rule, faulty, clip, nnm, arc, .. } = self.method;
         let gram = Gram { products: &self.sums, count };
-        let distances = || self.sums[..count].iter().map(|square| square.sqrt());
-        let clipping = || distances().map(|norm| clip.map_or(1.0, |radius| (radius / norm).min(1.0)));
+        let distances = || self.sums[..inputs].iter().map(|square| square.sqrt());
+        let clipping =
+            || distances().take(count).map(|norm| clip.map_or(1.0, |radius| (radius / norm).min(1.0)));
         match (pass, rule) {
             (Pass::Norms, _) => {
-                self.scales = clipping().collect();
-                self.stages.clipped = vec![Row::ZERO; count];
+                self.scales = self.method.scales(&distances().collect::<Vec<_>>());
+                self.stages.clipped = vec![Row::ZERO; inputs];
             }
             (Pass::Neighbours, _) => {
                 self.neighbours = gram.neighbours(count - faulty);
                 self.stages.mixed = vec![Row::ZERO; count];
             }
+            (Pass::Offsets, Aggregator::Monna) => {
+                self.choose(lowest(&self.chosen, count - faulty, |i| self.sums[i]))
+            }
             (Pass::Offsets, _) => self.weights = clipping().map(|scale| scale / count as f64).collect(),
-            (Pass::Selection, Rule::Krum | Rule::MultiKrum) => {
-                let chosen = gram.krum(faulty, if rule == Rule::Krum { 1 } else { count - faulty });
-                self.distances = (clip.is_none() && !nnm).then(|| gram.distances_from_mean(&chosen));
+            (
+                Pass::Selection,
+                Aggregator::Krum | Aggregator::MultiKrum | Aggregator::Mda | Aggregator::Smea,
+            ) => {
+                let chosen = match rule {
+                    Aggregator::Mda => gram.smallest_diameter(faulty),
+                    Aggregator::Smea => gram.smallest_eigenvalue(faulty),
+                    Aggregator::Krum => gram.krum(faulty, 1),
+                    _ => gram.krum(faulty, count - faulty),
+                };
+                let is_of_inputs = clip.is_none() && !nnm && !arc && self.buckets.is_empty();
+                self.distances =
+                    is_of_inputs.then(|| gram.distances_from_mean(&chosen)).or(self.distances.take());
                 self.choose(chosen);
             }
-            (Pass::Selection, Rule::Bulyan) => self.choose(gram.bulyan(faulty)),
+            (Pass::Selection, Aggregator::Bulyan) => self.choose(gram.bulyan(faulty)),
+            (Pass::Selection, Aggregator::Caf) => self.weights = gram.filter(faulty),
             (Pass::Selection, _) => self.weights = gram.geometric_median(),
             (Pass::Output, _) => {
                 let distances = self.distances.take().unwrap_or_else(|| distances().collect());
@@ -312,13 +356,20 @@ impl Aggregation {
         for (index, weight) in self.chosen.iter().zip(&self.weights) {
             let sources = self.neighbours.get(*index).map_or(std::slice::from_ref(index), Vec::as_slice);
             for source in sources {
-                weights[*source] += weight / total / sources.len() as f64 * self.scales[*source];
+                let inputs = self.buckets.get(*source).map_or(std::slice::from_ref(source), Vec::as_slice);
+                for input in inputs {
+                    weights[*input] +=
+                        weight / total / (sources.len() * inputs.len()) as f64 * self.scales[*input];
+                }
             }
         }
         weights
     }
 
     fn is_by_coordinate(&self) -> bool {
-        matches!(self.method.rule, Rule::Median | Rule::TrimmedMean | Rule::Bulyan)
+        matches!(
+            self.method.rule,
+            Aggregator::Median | Aggregator::TrimmedMean | Aggregator::Bulyan | Aggregator::Meamed
+        )
     }
 }

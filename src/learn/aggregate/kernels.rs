@@ -1,5 +1,7 @@
 //! Loops over one block of coordinates. They are inlined into `InstructionSet::run`, where the compiler vectorises them.
 
+use super::simd::prefetch_next;
+
 /// The coordinates that are processed together. The rows of 20 vectors fit the first-level cache.
 pub const BLOCK: usize = 256;
 /// Sums are kept in this many independent parts, whatever the width of the registers.
@@ -39,8 +41,12 @@ impl Row {
     /// Sets each value to a function of the block's value.
     #[inline(always)]
     pub fn map(&mut self, block: &Block, map: impl Fn(f32) -> f32) {
-        for (to, value) in self.0.iter_mut().zip(block) {
-            *to = map(read(*value));
+        for (to, values) in self.0.as_chunks_mut::<LANES>().0.iter_mut().zip(block.as_chunks::<LANES>().0) {
+            prefetch_next(&values[0]);
+            let values = *values;
+            for (to, value) in to.iter_mut().zip(values) {
+                *to = map(read(value));
+            }
         }
     }
 
@@ -62,6 +68,14 @@ pub(super) enum Rows<'a> {
 
 impl<'a> Rows<'a> {
     #[inline(always)]
+    pub fn count(self) -> usize {
+        match self {
+            Rows::Inputs(inputs, _) => inputs.len(),
+            Rows::Staged(rows) => rows.len(),
+        }
+    }
+
+    #[inline(always)]
     pub fn get(self, index: usize) -> &'a Block {
         match self {
             Rows::Inputs(inputs, at) => inputs[index][at..].first_chunk().expect("a partial block is staged"),
@@ -72,17 +86,40 @@ impl<'a> Rows<'a> {
 
 /// The sum of the blocks times their weights. It is made in double precision, so that tiny weights and huge values do no harm.
 #[inline(always)]
-pub(super) fn weighted_sum<'a>(out: &mut Row, terms: impl Iterator<Item = (&'a Block, f64)> + Clone) {
-    for (strip, values) in out.0.as_chunks_mut::<{ STRIP / 2 }>().0.iter_mut().enumerate() {
-        let mut sums = [0.0; STRIP / 2];
-        for (block, weight) in terms.clone() {
-            for (sum, value) in sums.iter_mut().zip(&block.as_chunks::<{ STRIP / 2 }>().0[strip]) {
+pub(super) fn weighted_sum<'a>(out: &mut Row, count: usize, term: impl Fn(usize) -> (&'a Block, f64)) {
+    let mut sums = [0.0; BLOCK];
+    for at in (0..count / 4).map(|group| 4 * group) {
+        add_terms(&mut sums, [term(at), term(at + 1), term(at + 2), term(at + 3)]);
+    }
+    for at in count - count % 4..count {
+        add_terms(&mut sums, [term(at)]);
+    }
+    for (value, sum) in out.0.iter_mut().zip(&sums) {
+        *value = (*sum as f32).clamp(f32::MIN, f32::MAX);
+    }
+}
+
+#[inline(always)]
+fn add_terms<const N: usize>(sums: &mut [f64; BLOCK], terms: [(&Block, f64); N]) {
+    for (at, stored) in sums.as_chunks_mut::<LANES>().0.iter_mut().enumerate() {
+        let mut sums = *stored;
+        for (block, weight) in terms {
+            let values = &block.as_chunks::<LANES>().0[at];
+            prefetch_next(&values[0]);
+            for (sum, value) in sums.iter_mut().zip(values) {
                 *sum = f64::from(read(*value)).mul_add(weight, *sum);
             }
         }
-        for (value, sum) in values.iter_mut().zip(sums) {
-            *value = (sum as f32).clamp(f32::MIN, f32::MAX);
-        }
+        *stored = sums;
+    }
+}
+
+/// Sets each of `averages` to that of its bucket.
+#[inline(always)]
+pub(super) fn average(averages: &mut [Row], rows: Rows<'_>, buckets: &[Vec<usize>]) {
+    for (row, bucket) in averages.iter_mut().zip(buckets) {
+        let share = 1.0 / bucket.len() as f64;
+        weighted_sum(row, bucket.len(), |at| (rows.get(bucket[at]), share));
     }
 }
 
@@ -131,8 +168,10 @@ pub(super) fn sort(rows: &mut [Row], network: &[(usize, usize)]) {
     for &(low, high) in network {
         let (below, above) = rows.split_at_mut(high);
         for (low, high) in below[low].0.iter_mut().zip(&mut above[0].0) {
-            (*low, *high) =
+            let (less, more) =
                 (if *high < *low { *high } else { *low }, if *low > *high { *low } else { *high });
+            // Adding zero keeps the compiler from using masked stores, which are slow on AMD.
+            (*low, *high) = (less + 0.0, more + 0.0);
         }
     }
 }
@@ -155,7 +194,7 @@ pub(super) fn nearest_to_median(sorted: &mut [Row], count: usize) -> &[Row] {
             let (low, high) = (lower[high - count].0[at], &mut higher[0].0[at]);
             let is_nearer =
                 f64::from(low) + f64::from(*high) < f64::from(below.0[at]) + f64::from(above.0[at]);
-            *high = if is_nearer { *high } else { low };
+            *high = if is_nearer { *high } else { low } + 0.0;
         }
     }
     &sorted[sorted.len() - count..]
@@ -167,8 +206,10 @@ pub(super) fn bounds(rows: &[Row]) -> (Row, Row) {
     let (mut low, mut high) = (rows[0], rows[0]);
     for row in rows {
         for ((low, high), value) in low.0.iter_mut().zip(&mut high.0).zip(row.0) {
-            (*low, *high) =
-                (if value < *low { value } else { *low }, if *high < value { value } else { *high });
+            (*low, *high) = (
+                if value < *low { value } else { *low } + 0.0,
+                if *high < value { value } else { *high } + 0.0,
+            );
         }
     }
     (low, high)
@@ -177,9 +218,9 @@ pub(super) fn bounds(rows: &[Row]) -> (Row, Row) {
 /// How many values are within the bounds.
 #[inline(always)]
 pub(super) fn count_within(block: &Block, low: &Row, high: &Row) -> u32 {
-    let mut count = 0;
+    let mut count = 0u32;
     for ((value, low), high) in block.iter().zip(&low.0).zip(&high.0) {
-        count += u32::from((*low <= read(*value)) & (read(*value) <= *high));
+        count = count.wrapping_add(u32::from((*low <= read(*value)) & (read(*value) <= *high)));
     }
     count
 }
@@ -191,6 +232,8 @@ pub(super) fn squared_distance(block: &Block, center: &Row) -> f64 {
     for (values, center) in
         block.as_chunks::<{ 2 * LANES }>().0.iter().zip(center.0.as_chunks::<{ 2 * LANES }>().0)
     {
+        prefetch_next(&values[0]);
+        prefetch_next(&values[LANES]);
         for lane in 0..2 * LANES {
             let difference = read(values[lane]) - center[lane];
             sums[lane] = difference.mul_add(difference, sums[lane]);
@@ -202,8 +245,8 @@ pub(super) fn squared_distance(block: &Block, center: &Row) -> f64 {
 
 /// `left * right + sums`, rounded once.
 #[inline(always)]
-pub(super) fn fused(left: [f32; LANES], right: [f32; LANES], mut sums: [f32; LANES]) -> [f32; LANES] {
-    for lane in 0..LANES {
+pub(super) fn fused<const N: usize>(left: [f32; N], right: [f32; N], mut sums: [f32; N]) -> [f32; N] {
+    for lane in 0..N {
         sums[lane] = left[lane].mul_add(right[lane], sums[lane]);
     }
     sums

@@ -1,19 +1,23 @@
 //! Byzantine-robust aggregation of vectors: [`aggregate`] in one call, or [`Aggregation`] in bounded steps.
 //!
-//! The vectors pass through up to three stages: clipping of their norms, nearest-neighbour mixing (Allouah et al. 2023), and a [`Rule`].
+//! The vectors pass through up to four stages: clipping of their norms, bucketing, nearest-neighbour mixing (Allouah et al. 2023), and a rule.
+//! A [`Pipeline`] describes them. [`Method`] and [`Rule`] are the released subset of it, which cannot grow.
 //! Sums have a fixed order, and a multiply-add is fused on all processors or on none. So the result depends neither on the instruction set
 //! nor on the size of the steps.
 
 mod gram;
 mod job;
 mod kernels;
+mod pipeline;
 mod select;
 pub(crate) mod simd;
+mod subsets;
 #[cfg(test)]
 mod tests;
 
 pub use job::Aggregation;
 pub use kernels::BLOCK;
+pub use pipeline::{Aggregator, Pipeline};
 
 /// The most vectors of one aggregation. Most rules cost the square of their number per coordinate.
 pub const VECTORS_MAX: usize = 256;
@@ -92,16 +96,7 @@ impl Rule {
 
     /// The name in commands.
     pub fn name(self) -> &'static str {
-        match self {
-            Rule::Mean => "mean",
-            Rule::Median => "median",
-            Rule::TrimmedMean => "trimmed-mean",
-            Rule::Krum => "krum",
-            Rule::MultiKrum => "multi-krum",
-            Rule::GeometricMedian => "geometric-median",
-            Rule::CenteredClip => "centered-clip",
-            Rule::Bulyan => "bulyan",
-        }
+        Aggregator::ALL[self as usize].name()
     }
 
     /// The rule with this name, in either case.
@@ -113,24 +108,7 @@ impl Rule {
 impl Method {
     /// Checks the parameters, and the rule's bound for `count` vectors.
     pub fn check(&self, count: usize) -> Result<(), Error> {
-        let name = self.rule.name();
-        let (what, bound, factor, more) = match self.rule {
-            Rule::Mean if self.nnm => ("nearest-neighbour mixing", "2f + 1", 2, 1),
-            Rule::Mean => (name, "f + 1", 1, 1),
-            Rule::Median | Rule::TrimmedMean | Rule::GeometricMedian | Rule::CenteredClip => {
-                (name, "2f + 1", 2, 1)
-            }
-            Rule::Krum | Rule::MultiKrum => (name, "2f + 3", 2, 3),
-            Rule::Bulyan => (name, "4f + 3", 4, 3),
-        };
-        let needed = self.faulty.saturating_mul(factor).saturating_add(more);
-        match self.clip {
-            _ if count < needed => Err(Error::TooFew { what, bound, needed, faulty: self.faulty, count }),
-            _ if VECTORS_MAX < count => Err(Error::TooMany(count)),
-            None if self.rule == Rule::CenteredClip => Err(Error::NoRadius),
-            Some(radius) if !(radius.is_finite() && 0.0 < radius) => Err(Error::Radius(radius)),
-            _ => Ok(()),
-        }
+        Pipeline::from(*self).check(count)
     }
 }
 
@@ -155,8 +133,21 @@ pub fn check_bytes(bytes: &[u8], start: usize) -> Result<(), Error> {
 
 /// Checks and aggregates vectors. Only [`Rule::CenteredClip`] uses the `previous` aggregate; without one it starts from zero.
 pub fn aggregate(method: Method, vectors: &[&[f32]], previous: Option<&[f32]>) -> Result<Outcome, Error> {
+    run(method.into(), vectors, previous, true)
+}
+
+/// Like [`aggregate`], for a pipeline that has passed [`Pipeline::check_limits`].
+pub fn run(
+    method: Pipeline,
+    vectors: &[&[f32]],
+    previous: Option<&[f32]>,
+    needs_distances: bool,
+) -> Result<Outcome, Error> {
     let dimension = vectors.first().map_or(0, |first| first.len());
-    let mut job = Aggregation::new(method, vectors.len(), dimension)?;
+    let mut job = Aggregation::of(method, vectors.len(), dimension)?;
+    if !needs_distances {
+        job.skip_distances();
+    }
     let other_length = vectors.iter().copied().find(|vector| vector.len() != dimension);
     other_length.into_iter().chain(previous).try_for_each(|vector| check_vector(vector, dimension))?;
     loop {

@@ -79,11 +79,11 @@ impl Gram<'_> {
         weights
     }
 
-    fn product(&self, i: usize, j: usize) -> f64 {
+    pub fn product(&self, i: usize, j: usize) -> f64 {
         self.products[i.max(j) * self.count + i.min(j)]
     }
 
-    fn squared_distance(&self, i: usize, j: usize) -> f64 {
+    pub fn squared_distance(&self, i: usize, j: usize) -> f64 {
         (self.product(i, i) + self.product(j, j) - 2.0 * self.product(i, j)).max(0.0)
     }
 }
@@ -94,7 +94,7 @@ fn score(ranking: &[(f64, usize)], faulty: usize) -> f64 {
     ranking.iter().take(ranking.len().saturating_sub(faulty + 1).max(1)).map(|(square, _)| square).sum()
 }
 
-fn lowest(candidates: &[usize], wanted: usize, key: impl Fn(usize) -> f64) -> Vec<usize> {
+pub(super) fn lowest(candidates: &[usize], wanted: usize, key: impl Fn(usize) -> f64) -> Vec<usize> {
     let mut keyed: Vec<(f64, usize)> = candidates.iter().map(|i| (key(*i), *i)).collect();
     keyed.sort_by(|a, b| a.0.total_cmp(&b.0));
     let mut chosen: Vec<usize> = keyed.iter().take(wanted).map(|(_, i)| *i).collect();

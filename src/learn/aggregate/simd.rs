@@ -54,3 +54,16 @@ impl InstructionSet {
         }
     }
 }
+
+/// Starts loading the same cache line of the next block, so that loads overlap with the arithmetic.
+#[inline(always)]
+pub(super) fn prefetch_next(value: &super::kernels::Value) {
+    #[cfg(target_arch = "x86_64")]
+    if let Some(sse) = pulp::core_arch::x86::Sse::try_new() {
+        sse._mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T1 }>(
+            value.as_ptr().wrapping_add(4 * super::BLOCK).cast(),
+        );
+    }
+    #[cfg(not(target_arch = "x86_64"))]
+    let _ = value;
+}

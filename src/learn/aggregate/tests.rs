@@ -35,6 +35,35 @@ fn methods(faulty: usize) -> impl Iterator<Item = Method> {
     Rule::ALL.into_iter().flat_map(variants).filter(|method| method.check(VECTORS_MAX).is_ok())
 }
 
+/// For 7 vectors with f = 1, and 11 with f = 2. The Python package compares the rules beyond `Rule` with their definitions and with ByzFL.
+fn pipelines(faulty: usize) -> impl Iterator<Item = Pipeline> {
+    let stages = [
+        (false, None, false, 1),
+        (true, None, false, 1),
+        (false, Some(5.0), false, 1),
+        (true, Some(5.0), false, 1),
+        (false, None, true, 1),
+        (false, None, false, 2),
+        (true, Some(5.0), true, 2),
+    ];
+    let variants = move |rule| {
+        stages.map(|(nnm, clip, arc, bucket)| Pipeline {
+            rule,
+            faulty,
+            nnm,
+            clip,
+            arc,
+            bucket,
+            seed: 7,
+            trusted: usize::from(rule == Aggregator::Monna),
+        })
+    };
+    Aggregator::ALL
+        .into_iter()
+        .flat_map(variants)
+        .filter(move |method| method.check_limits(3 + 4 * faulty).is_ok())
+}
+
 fn widen(vector: &[f32]) -> Vector {
     vector.iter().map(|value| f64::from(*value)).collect()
 }
@@ -143,9 +172,9 @@ fn the_bits_depend_neither_on_the_instruction_set_nor_on_the_steps() {
         .iter_mut()
         .enumerate()
         .for_each(|(at, input)| input[400..402].copy_from_slice(&[[0.0, -0.0][at % 2], 1e-42]));
-    for method in methods(2) {
+    for method in pipelines(2) {
         let run = |instructions, coordinates| {
-            let mut job = Aggregation::new(method, 11, 2500).unwrap();
+            let mut job = Aggregation::of(method, 11, 2500).unwrap();
             job.instructions = instructions;
             let outcome = (0..).find_map(|_| job.step(&slices(&inputs), None, coordinates)).unwrap();
             let values = widen(&outcome.vector).into_iter().chain(outcome.distances).chain(outcome.weights);
@@ -162,10 +191,10 @@ fn huge_values_move_no_robust_rule_far() {
     for huge in [[1e30, 1e30], [f32::MAX, f32::MIN], [f32::MAX, f32::MAX], [1e19, -1e10]] {
         let mut inputs = vectors(11, 40, 0.0);
         (inputs[0], inputs[5]) = (vec![huge[0]; 40], vec![huge[1]; 40]);
-        for method in methods(2) {
-            let Outcome { vector, distances, weights } = aggregate(method, &slices(&inputs), None).unwrap();
+        for method in pipelines(2) {
+            let Outcome { vector, distances, weights } = run(method, &slices(&inputs), None, true).unwrap();
             assert!(widen(&vector).iter().chain(&distances).chain(&weights).all(|value| value.is_finite()));
-            if method.rule != Rule::Mean || method.clip.is_some() {
+            if method.rule != Aggregator::Mean || method.clip.is_some() || method.arc {
                 assert!(vector.iter().all(|value| value.abs() <= 1.0), "{method:?}, {huge:?}");
                 assert!(weights[0] < 1e-6 && weights[5] < 1e-6, "{method:?}, {huge:?}: {weights:?}");
             }
@@ -176,8 +205,8 @@ fn huge_values_move_no_robust_rule_far() {
 #[test]
 fn equal_vectors_give_that_vector_and_the_weights_add_up() {
     let inputs = vec![vec![0.0, -2.0, 3.0]; 7];
-    for method in methods(1) {
-        let outcome = aggregate(method, &slices(&inputs), None).unwrap();
+    for method in pipelines(1) {
+        let outcome = run(method, &slices(&inputs), None, true).unwrap();
         assert!(distance(&widen(&outcome.vector), &widen(&inputs[0])) < 1e-6, "{method:?}");
         assert!((outcome.weights.iter().sum::<f64>() - 1.0).abs() < 1e-9, "{method:?}");
     }
@@ -190,8 +219,9 @@ fn every_rule_finds_a_value_that_is_not_finite() {
     {
         let mut inputs = vectors(11, 300, 0.0);
         inputs[vector][index] = value;
-        for method in methods(2) {
-            let error = aggregate(method, &slices(&inputs), None).unwrap_err();
+        for method in pipelines(2) {
+            let error = run(method, &slices(&inputs), None, false).unwrap_err();
+            assert!(run(method, &slices(&inputs), None, true).is_err());
             assert!(matches!(error, Error::NotFinite { index: found, .. } if found == index), "{method:?}");
         }
     }

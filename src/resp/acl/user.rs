@@ -301,6 +301,10 @@ impl User {
         if budget.is_exhausted() {
             return Err(Denial::new(Reason::Cost, command.name.as_bytes()));
         }
+        // A worker could otherwise shut the others out of a round.
+        if self.worker.is_some() && command.kind == Kind::Data(Op::ModelClose) {
+            return Err(Denial::new(Reason::Command, command.name.as_bytes()));
+        }
         if verdict.is_ok() && self.worker.is_some() && command.kind == Kind::Data(Op::ModelPush) {
             let worker = args.nth(2).unwrap_or_default();
             if decimal(worker) != self.worker {

@@ -98,6 +98,7 @@ commands! {
     data Model {
         ModelCreate = 100 "MODEL.CREATE" -2 [WRITE DENYOOM NOSCRIPT] ONE "RW insert" "1.0.0" "Creates a model that aggregates vectors.";
         ModelPush = 101 "MODEL.PUSH" 5 [WRITE DENYOOM NOSCRIPT] ONE "RW insert" "1.0.0" "Adds a worker's vector to a round.";
+        ModelClose = 96 "MODEL.CLOSE" -3 [WRITE NOSCRIPT] ONE "RW update" "1.0.0" "Closes or abandons a round that lacks workers.";
         ModelAggregate = 102 "MODEL.AGGREGATE" -3 [READONLY NOSCRIPT] ONE "RO access" "1.0.0" "Returns a round's aggregate.";
         ModelParams = 103 "MODEL.PARAMS" -2 [READONLY NOSCRIPT] ONE "RO access" "1.0.0" "Returns a version of the parameters.";
         ModelInfo = 104 "MODEL.INFO" -2 [READONLY NOSCRIPT] ONE "RO access" "1.0.0" "Describes a model or one of its rounds.";

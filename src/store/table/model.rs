@@ -4,6 +4,7 @@
 //! "m"               timer u64 · open round u64 · aggregated rounds u64 · opened at u64 · dimension u32 · workers u16 · faulty u16
 //!                   · rule u8 · nnm u8 · native only u8 · staleness u8 · deadline u32 · clip f64 · rate f32 · momentum f32
 //!                   · for each worker: client u8                                    (the first field, as `timers` requires)
+//!                   · unless all three are 0: arc u8 · bucket - 1 u8 · trusted u8
 //! "meta"            0 u8 · the bytes of the META option               (so that it cannot pass for a reference)
 //! "r" · round u64   first vector at u64 · digest 32 · for each worker: fingerprint 16 · lag + 1 u8 · distance f64 · weight f64
 //! ```
@@ -14,7 +15,7 @@ use super::record::{Kind, Record, View};
 use super::timers::Reservation;
 use bytes::Buf;
 use quorate_core::base::Stamp;
-use quorate_learn::aggregate::{Method, Rule};
+use quorate_learn::aggregate::{Aggregator, Pipeline};
 use quorate_resp::blob::CHUNK_BYTES;
 
 pub(crate) const HEAD: &[u8] = b"m";
@@ -30,7 +31,7 @@ const RETAINED: u64 = 8;
 pub(crate) struct Settings {
     pub dimension: usize,
     pub workers: usize,
-    pub method: Method,
+    pub method: Pipeline,
     pub rate: Option<f32>,
     pub momentum: Option<f32>,
     pub deadline_ms: Option<u32>,
@@ -80,11 +81,15 @@ impl Model {
         let deadline_ms = Some(head.get_u32_le()).filter(|ms| *ms != 0);
         let clip = Some(head.get_f64_le()).filter(|clip| *clip != 0.0);
         let [rate, momentum] = [(); 2].map(|()| Some(head.get_f32_le()).filter(|value| *value != 0.0));
-        let method = Method { rule: *Rule::ALL.get(usize::from(rule))?, faulty, nnm: nnm != 0, clip };
+        let (clients, stages) = clients.split_at_checked(workers)?;
+        let [arc, bucket, trusted] =
+            if stages.is_empty() { [0; 3] } else { <[u8; 3]>::try_from(stages).ok()?.map(usize::from) };
+        let (rule, nnm, arc) = (*Aggregator::ALL.get(usize::from(rule))?, nnm != 0, arc != 0);
+        let method = Pipeline { rule, faulty, nnm, clip, arc, bucket: bucket + 1, seed: 0, trusted };
         let (staleness, is_native_only) = (staleness.into(), is_native_only != 0);
         let settings =
             Settings { dimension, workers, method, rate, momentum, deadline_ms, staleness, is_native_only };
-        let is_valid = settings.check().is_ok() && clients.len() == workers;
+        let is_valid = settings.check().is_ok();
         let (timer, opened_at, clients) = (Stamp(timer), Stamp(opened_at), clients.to_vec());
         (is_valid && aggregated <= open && open < NUMBER_MAX).then_some(Model {
             settings,

@@ -443,3 +443,77 @@ impl Store {
         load(crate::id_of(&bytes).unwrap(), [bytes])
     }
 }
+
+#[test]
+fn an_operator_closes_or_abandons_a_round_that_lacks_workers() {
+    let mut store = created("MODEL.CREATE m DIM 1 WORKERS 5 FAULTY 1 RULE median LR 1 MOMENTUM 0.5");
+    push_all(&mut store, 0, &[1.0, 2.0]);
+    expect(
+        &mut store,
+        &[
+            (
+                "MODEL.CLOSE m 0",
+                "-ERR round 0 cannot be aggregated, because it has 2 vectors and median needs 3",
+            ),
+            ("MODEL.CLOSE m 1", "-EARLY"),
+            ("MODEL.PUSH m 0 4 [9]", "+OK"),
+            ("MODEL.CLOSE m 0", ":1"),
+            ("MODEL.CLOSE m 0 ABANDON", ":0"),
+            ("MODEL.PUSH m 1 0 [7]", "+OK"),
+            ("MODEL.CLOSE m 1 ABANDON", ":1"),
+            ("MODEL.PUSH m 1 1 [7]", "-STALE"),
+        ],
+    );
+    let mut store = store.clone_state();
+    assert!(ask(&mut store, "MODEL.INFO m ROUND 1").contains("abandoned"));
+    push_all(&mut store, 2, &[4.0; 5]);
+    assert_eq!(vector(&mut store, "MODEL.AGGREGATE m 1"), [0.0]);
+    assert_eq!(
+        [1, 2, 3].map(|version| vector(&mut store, &format!("MODEL.PARAMS m VERSION {version}"))[0]),
+        [-2.0, -2.0, -7.0]
+    );
+}
+
+#[test]
+fn monna_waits_for_its_trusted_worker() {
+    let mut store = created("MODEL.CREATE m DIM 1 WORKERS 5 FAULTY 1 RULE monna TRUSTED 4 DEADLINE 1");
+    expect(
+        &mut store,
+        &[
+            ("MODEL.PUSH m 0 1 [1]", "+OK"),
+            ("MODEL.PUSH m 0 2 [2]", "+OK"),
+            ("MODEL.PUSH m 0 4 [10]", "+OK"),
+            ("MODEL.CLOSE m 0", ":1"),
+        ],
+    );
+    assert_eq!(vector(&mut store, "MODEL.AGGREGATE m 0"), [6.0]);
+    push_all(&mut store, 1, &[1.0; 4]);
+    tick(&mut store, Stamp(5000));
+    assert!(ask(&mut store, "MODEL.CLOSE m 1").contains("the trusted worker 4 is missing"));
+}
+
+#[test]
+fn the_further_rules_need_level_4_and_a_search_of_bounded_length() {
+    let create = |level, options: &str| ask(&mut store_at(level), &format!("MODEL.CREATE m DIM 1 {options}"));
+    assert!(create(level::GROUPS, "WORKERS 3 FAULTY 1 RULE mda").ends_with("centered-clip, bulyan"));
+    assert!(create(level::GROUPS, "WORKERS 3 FAULTY 1 RULE mean ARC").ends_with("INIT, META"));
+    for (options, reply) in [
+        ("WORKERS 20 FAULTY 4 RULE smea", "+OK"),
+        ("WORKERS 20 FAULTY 9 RULE smea", "allows f = 4 at most"),
+        ("WORKERS 256 FAULTY 127 RULE smea", "allows f = 0"),
+        ("WORKERS 256 FAULTY 127 RULE mda", "allows f = 10"),
+        ("WORKERS 100 FAULTY 49 RULE caf", "allows f = 20"),
+        ("WORKERS 8 FAULTY 2 RULE median BUCKET 2", "bucket x 2f + 1, which is 9"),
+        ("WORKERS 3 FAULTY 1 RULE monna TRUSTED 3", "below n = 3"),
+    ] {
+        assert!(create(level::NEWEST, options).contains(reply), "{options}");
+    }
+}
+
+#[test]
+fn the_further_stages_have_a_fixed_stored_form() {
+    let mut store = created("MODEL.CREATE m DIM 1 WORKERS 7 FAULTY 1 RULE smea ARC BUCKET 3");
+    let head = format!("01000000070001000c000000{}010200", "00".repeat(20 + 7));
+    assert!(to_hex(&snapshot(&mut store)).contains(&head));
+    assert_eq!(ask(&mut store.clone_state(), "MODEL.INFO m"), ask(&mut store, "MODEL.INFO m"));
+}

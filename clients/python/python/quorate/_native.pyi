@@ -1,6 +1,6 @@
 import os
 from collections.abc import Callable, Sequence
-from typing import Generic, TypeAlias, TypeVar, final
+from typing import Any, Generic, TypeAlias, TypeVar, final
 
 from ._tensors import Vector
 from .config import ConsensusConfig
@@ -8,12 +8,13 @@ from .machine import Adapter
 
 _T_co = TypeVar("_T_co", covariant=True)
 _Entry: TypeAlias = tuple[int, int, bytes, float, str]
+_Stages: TypeAlias = tuple[bool, float | None, bool, int, int, int]
 
 VERSION: str
 PROTOCOLS: list[str]
 
 def aggregate(
-    vectors: Sequence[Vector], rule: str, faulty: int, nnm: bool, clip: float | None, previous: Vector | None
+    vectors: Sequence[Vector], rule: str, faulty: int, stages: _Stages, previous: Vector | None
 ) -> Vector: ...
 def validate(config: ConsensusConfig) -> None: ...
 def generate_keys(directory: str | os.PathLike[str], node_ids: Sequence[str]) -> None: ...
@@ -39,6 +40,7 @@ class Engine:
     def append_entries(
         self, leader_id: str, term: int, prev_log: tuple[int, int], entries: Sequence[_Entry], leader_commit: int
     ) -> Call[tuple[int, bool]]: ...
+    def store_call(self, name: str, key: bytes, arguments: list[bytes], is_bound: bool, wait_ms: int) -> Call[Any]: ...
     def get_leader(self) -> Call[str | None]: ...
     def wait_for_leader(self, timeout_ms: int) -> Call[str]: ...
     def add_node(self, node_id: str) -> Call[bool]: ...

@@ -219,7 +219,9 @@ impl Largest {
                 super::search::reply_bytes(op, args, self.record, self.memory + self.growth)
             }
             Randomkey => self.key + SMALL_BYTES + self.work(op, args),
-            Append | Setrange | Copy | Rename | Renamenx | ModelCreate => SMALL_BYTES + self.work(op, args),
+            Append | Setrange | Copy | Rename | Renamenx | ModelCreate | ModelClose => {
+                SMALL_BYTES + self.work(op, args)
+            }
             Lrem | Linsert | Lpos | Sintercard | Zintercard | Sunionstore | Sinterstore | Sdiffstore
             | Zunionstore | Zinterstore | Zdiffstore | Zrangestore => {
                 self.collection(op, args.clone()) + self.work(op, args)

@@ -28,7 +28,7 @@ impl Largest {
             }
             Op::Copy => self.stored_record(key),
             Op::Rename | Op::Renamenx => self.stored_record(key).min(VALUE_BYTES_MAX as u64),
-            Op::ModelCreate => CHUNKS_WORK,
+            Op::ModelCreate | Op::ModelClose => CHUNKS_WORK,
             Op::Randomkey => UNKNOWN_WORK,
             Op::Lrem | Op::Linsert => UNKNOWN_WORK + self.record(key) / 4,
             _ => op

@@ -63,7 +63,7 @@ const fn classify(op: Op) -> Cost {
 
         // These handle the whole list of a large value's chunks.
         Append | Getex | Expire | Pexpire | Expireat | Pexpireat | Persist | Stage | ModelCreate
-        | ModelPush => Cost::Measured,
+        | ModelPush | ModelClose => Cost::Measured,
         // These read all definitions, and the documents of one index.
         FtCreate | FtDropindex | FtAlter | FtAliasadd | FtAliasupdate | FtAliasdel => Cost::Measured,
         // It publishes all users again.

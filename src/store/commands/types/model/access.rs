@@ -34,6 +34,10 @@ impl Model {
         out.put_f32_le(settings.rate.unwrap_or(0.0));
         out.put_f32_le(settings.momentum.unwrap_or(0.0));
         out.put_slice(&self.clients);
+        let stages = [method.arc.into(), (method.bucket - 1) as u8, method.trusted as u8];
+        if stages != [0; 3] {
+            out.put_slice(&stages);
+        }
         state.put_object_field(key, Kind::Model, HEAD, &out);
     }
     /// Fails unless the round or version is retained or lies in the future.

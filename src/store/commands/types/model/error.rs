@@ -27,6 +27,12 @@ pub(crate) enum ModelError {
     MetaTooLong { found: usize, limit: usize },
     #[error("ERR {0}")]
     Aggregation(aggregate::Error),
+    #[error("ERR {0}")]
+    Method(String),
+    #[error("ERR round {round} cannot be aggregated, because {why}; wait for more workers, or add ABANDON")]
+    Incomplete { round: u64, why: String },
+    #[error("EARLY rounds close in order, and the open round is {open}, not {round}")]
+    NotOpen { round: u64, open: u64 },
     #[error(
         "ERR with DEADLINE a round may have only n - f = {count} vectors, but {what} needs {bound} = {needed}; \
          add workers, lower FAULTY or omit DEADLINE"

@@ -22,6 +22,7 @@ const INLINE_WORK_MAX: u64 = 8 << 20;
 /// The selection among the vectors costs as much as this many coordinates, and storing a coordinate as much as this many pairs.
 const SELECTION_COORDINATES: u64 = 2048;
 const STORING_PAIRS: u64 = 64;
+const PAIRS_PER_SEARCH_WORK: u64 = 8;
 const PAIRS_PER_WORK: u64 = 64;
 const PUBLISHED_KEY_BYTES_MAX: usize = 256;
 
@@ -34,7 +35,10 @@ pub(crate) struct Progress {
 
 impl Progress {
     fn publish(&self, key: &[u8], members: &[usize], outcome: &Outcome) {
-        let Some(rounds) = self.rounds.as_ref().filter(|rounds| rounds.is_consumed()) else { return };
+        let Some(rounds) = self.rounds.as_ref().filter(|rounds| rounds.is_consumed() && !members.is_empty())
+        else {
+            return;
+        };
         let sample = |(at, worker): (usize, &usize)| WorkerSample {
             worker: *worker as u16,
             distance: outcome.distances[at],
@@ -67,6 +71,8 @@ enum Phase {
 #[derive(Default)]
 struct Storing {
     outcome: Outcome,
+    /// The parameters and their velocity stay as they are.
+    is_abandoned: bool,
     /// The chunks before it are stored and hashed.
     next: usize,
     hasher: blake3::Hasher,
@@ -105,6 +111,7 @@ fn begin_due(state: &mut State) -> Option<Box<Job>> {
 
 fn round_pairs(settings: &Settings, coordinates: usize) -> u64 {
     ((settings.workers as u64).pow(2) + STORING_PAIRS) * (coordinates as u64 + SELECTION_COORDINATES)
+        + PAIRS_PER_SEARCH_WORK * settings.method.search_work(settings.workers)
 }
 
 /// Charges the running command for rounds that may be aggregated after its entry.
@@ -131,9 +138,15 @@ impl Job {
     fn new(state: &State, key: &[u8], model: Model) -> Option<Job> {
         let round = (model.aggregated < model.open).then(|| model.round(state, key, model.aggregated))?;
         let members = round.members();
-        let aggregation =
-            Aggregation::new(model.settings.method, members.len(), model.settings.dimension).ok()?;
-        Some(Job { key: key.to_vec(), model, round, members, phase: Phase::Aggregate(Box::new(aggregation)) })
+        let dimension = model.settings.dimension;
+        let phase = if members.is_empty() {
+            let outcome = Outcome { vector: vec![0.0; dimension], ..Outcome::default() };
+            Phase::Store(Box::new(Storing { outcome, is_abandoned: true, ..Storing::default() }))
+        } else {
+            let method = model.settings.method_of(model.aggregated, &members)?;
+            Phase::Aggregate(Box::new(Aggregation::of(method, members.len(), dimension).ok()?))
+        };
+        Some(Job { key: key.to_vec(), model, round, members, phase })
     }
 
     /// Returns true after the last step.
@@ -203,11 +216,13 @@ impl Storing {
             let copy = |vector| vectors::chunks_at(state, key, self.next, values.len())(vector).to_vec();
             let (mut parameters, mut velocity) =
                 (copy(Vector::Parameters(round)), copy(Vector::Velocity(round)));
-            Descent { rate, momentum: model.settings.momentum.unwrap_or(0.0) }.apply(
-                bytes,
-                &mut velocity,
-                &mut parameters,
-            );
+            if !self.is_abandoned {
+                Descent { rate, momentum: model.settings.momentum.unwrap_or(0.0) }.apply(
+                    bytes,
+                    &mut velocity,
+                    &mut parameters,
+                );
+            }
             self.parameters.push(state, &parameters);
             if model.settings.momentum.is_some() {
                 self.velocity.push(state, &velocity);

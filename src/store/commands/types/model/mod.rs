@@ -36,6 +36,7 @@ pub(crate) fn run(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Rep
     match op {
         Op::ModelCreate => options::create(state, key, args).map(|()| reply.ok()),
         Op::ModelPush => push::push(state, key, args).map(|()| reply.ok()),
+        Op::ModelClose => push::close(state, key, args).map(|was_open| reply.integer(was_open.into())),
         Op::ModelAggregate => read::aggregate(state, key, args, reply),
         Op::ModelParams => read::params(state, key, args, reply),
         _ => read::info(state, key, args, reply),

@@ -8,8 +8,8 @@ use crate::commands::types::blob::{Builder, CHUNK_BYTES};
 use crate::error::{CommandError, Outcome};
 use crate::table::model::{META, Model, Settings};
 use crate::table::record::Kind;
-use quorate_core::base::Stamp;
-use quorate_learn::aggregate::{self, Method, Rule, VECTORS_MAX};
+use quorate_core::base::{Stamp, level};
+use quorate_learn::aggregate::{self, Aggregator, Pipeline, Rule, VECTORS_MAX};
 use quorate_resp::batch::Args;
 
 const DIMENSION_MAX: u64 = 64 << 20;
@@ -17,21 +17,48 @@ const DIMENSION_MAX: u64 = 64 << 20;
 const ROUND_VALUES_MAX: u64 = 1 << 30;
 const STALENESS_MAX: u64 = 64;
 const META_BYTES_MAX: usize = 256 << 10;
-/// The only option without a value.
-const NNM: &str = "NNM";
+const WITHOUT_VALUE: [&str; 3] = ["NNM", "ARC", "ABANDON"];
+/// The last three need feature level 4.
+const OF_CREATE: [&str; 15] = [
+    "DIM",
+    "WORKERS",
+    "FAULTY",
+    "RULE",
+    "NNM",
+    "CLIP",
+    "LR",
+    "MOMENTUM",
+    "DEADLINE",
+    "STALENESS",
+    "INIT",
+    "META",
+    "ARC",
+    "BUCKET",
+    "TRUSTED",
+];
 
 /// The value of each of the options `names`, if it is given.
 pub(super) fn parse<'a, const N: usize>(
-    mut args: Args<'a>,
+    args: Args<'a>,
     names: [&'static str; N],
+) -> Result<[Option<&'a [u8]>; N], ModelError> {
+    parse_first(args, &names)
+}
+
+fn parse_first<'a, const N: usize>(
+    mut args: Args<'a>,
+    names: &[&'static str],
 ) -> Result<[Option<&'a [u8]>; N], ModelError> {
     let mut values = [None; N];
     while let Some(word) = args.next() {
         let Some(at) = names.iter().position(|name| word.eq_ignore_ascii_case(name.as_bytes())) else {
             return Err(ModelError::UnknownOption { found: quoted(word), known: names.join(", ") });
         };
-        let value =
-            if names[at] == NNM { word } else { args.next().ok_or(ModelError::NoValue(names[at]))? };
+        let value = if WITHOUT_VALUE.contains(&names[at]) {
+            word
+        } else {
+            args.next().ok_or(ModelError::NoValue(names[at]))?
+        };
         if values[at].replace(value).is_some() {
             return Err(ModelError::Repeated(names[at]));
         }
@@ -40,22 +67,11 @@ pub(super) fn parse<'a, const N: usize>(
 }
 
 pub(super) fn create(state: &mut State, key: &[u8], args: Args<'_>) -> Outcome {
-    let names = [
-        "DIM",
-        "WORKERS",
-        "FAULTY",
-        "RULE",
-        NNM,
-        "CLIP",
-        "LR",
-        "MOMENTUM",
-        "DEADLINE",
-        "STALENESS",
-        "INIT",
-        "META",
-    ];
+    let has_all = level::METERING <= state.level;
+    let [first @ .., arc, bucket, trusted] =
+        parse_first::<15>(args, &OF_CREATE[..if has_all { 15 } else { 12 }])?;
     let [dimension, workers, faulty, rule, nnm, clip, rate, momentum, deadline, staleness, init, meta] =
-        parse(args, names)?;
+        first;
     let required = |name, text: Option<&[u8]>, range| -> Result<usize, CommandError> {
         Ok(number(name, text.ok_or(ModelError::Missing(name))?, range)? as usize)
     };
@@ -64,11 +80,15 @@ pub(super) fn create(state: &mut State, key: &[u8], args: Args<'_>) -> Outcome {
     let settings = Settings {
         dimension: required("DIM", dimension, 1..=DIMENSION_MAX)?,
         workers: required("WORKERS", workers, 1..=VECTORS_MAX as u64)?,
-        method: Method {
+        method: Pipeline {
             faulty: required("FAULTY", faulty, 0..=VECTORS_MAX as u64 - 1)?,
-            rule: rule_named(rule.ok_or(ModelError::Missing("RULE"))?)?,
+            rule: rule_named(rule.ok_or(ModelError::Missing("RULE"))?, has_all)?,
             nnm: nnm.is_some(),
             clip: fraction("CLIP", clip, "a positive finite number", is_positive)?,
+            arc: arc.is_some(),
+            bucket: optional("BUCKET", bucket, 1..=VECTORS_MAX as u64)?.unwrap_or(1) as usize,
+            trusted: optional("TRUSTED", trusted, 0..=VECTORS_MAX as u64 - 1)?.unwrap_or(0) as usize,
+            seed: 0,
         },
         rate: fraction("LR", rate, "a positive finite float32", |rate: f32| is_positive(rate.into()))?,
         momentum: fraction("MOMENTUM", momentum, "at least 0 and below 1", |m: f32| (0.0..1.0).contains(&m))?
@@ -107,9 +127,11 @@ pub(super) fn create(state: &mut State, key: &[u8], args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-fn rule_named(name: &[u8]) -> Result<Rule, ModelError> {
-    let known = || Rule::ALL.map(Rule::name).join(", ");
-    let rule = std::str::from_utf8(name).ok().and_then(Rule::named);
+fn rule_named(name: &[u8], has_all: bool) -> Result<Aggregator, ModelError> {
+    let count = if has_all { Aggregator::ALL.len() } else { Rule::ALL.len() };
+    let known = || Aggregator::ALL.map(Aggregator::name)[..count].join(", ");
+    let rule =
+        std::str::from_utf8(name).ok().and_then(Aggregator::named).filter(|rule| (*rule as usize) < count);
     rule.ok_or_else(|| ModelError::UnknownRule { found: quoted(name), known: known() })
 }
 
@@ -134,7 +156,7 @@ fn fraction<T: std::str::FromStr + Copy>(
 impl Settings {
     /// Checks the relations between the options.
     pub fn check(&self) -> Result<(), ModelError> {
-        self.method.check(self.workers).map_err(ModelError::Aggregation)?;
+        self.method.check_limits(self.workers).map_err(ModelError::Method)?;
         if self.deadline_ms.is_some()
             && let Err(aggregate::Error::TooFew { what, bound, needed, count, .. }) =
                 self.method.check(self.quorum())
@@ -149,6 +171,15 @@ impl Settings {
             return Err(ModelError::MomentumWithoutRate);
         }
         Ok(())
+    }
+
+    /// The method for the vectors of these workers. `None` if it trusts a worker that is not among them.
+    pub fn method_of(&self, round: u64, members: &[usize]) -> Option<Pipeline> {
+        let trusted = match self.method.rule {
+            Aggregator::Monna => members.binary_search(&self.method.trusted).ok()?,
+            _ => 0,
+        };
+        Some(Pipeline { seed: round, trusted, ..self.method })
     }
 
     /// n - f: the vectors with which a round closes at its deadline.

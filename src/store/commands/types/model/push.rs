@@ -1,15 +1,16 @@
-//! `MODEL.PUSH`, and the closing of rounds.
+//! `MODEL.PUSH`, `MODEL.CLOSE`, and the closing of rounds.
 
 use super::error::ModelError;
 use super::vectors::{self, Vector};
 use super::{job, memory, number};
 use crate::commands::state::State;
 use crate::commands::types::strings::next;
-use crate::error::Outcome;
+use crate::error::{CommandError, Outcome};
 use crate::table::model::{Model, NUMBER_MAX};
 use quorate_core::base::{NodeId, Stamp};
 use quorate_core::catalog::clients::sender_of;
 use quorate_core::limits::is_client;
+use quorate_learn::aggregate::Error::TooFew;
 use quorate_resp::batch::Args;
 
 /// The timer of a model with a closed round that is not yet aggregated.
@@ -66,6 +67,48 @@ pub(super) fn push(state: &mut State, key: &[u8], mut args: Args<'_>) -> Outcome
     Ok(())
 }
 
+/// Returns whether the round was open. An abandoned round is one that has closed without vectors.
+pub(super) fn close(state: &mut State, key: &[u8], mut args: Args<'_>) -> Result<bool, CommandError> {
+    let mut model = Model::load(state, key)?;
+    let (settings, open) = (model.settings, model.open);
+    let round = number("the round", next(&mut args)?, 0..=NUMBER_MAX)?;
+    let [abandon] = super::options::parse(args, ["ABANDON"])?;
+    if round != open {
+        return if round < open { Ok(false) } else { Err(ModelError::NotOpen { round, open }.into()) };
+    }
+    let mut stored = model.round(state, key, round);
+    let members = stored.members();
+    if abandon.is_some() {
+        for worker in members {
+            stored.workers[worker].lag = None;
+            vectors::remove(state, key, Vector::Input { round, worker });
+        }
+        stored.save(state, key, round);
+    } else if let Err(TooFew { what, needed, count, .. }) = settings.method.check(members.len()) {
+        return Err(ModelError::Incomplete {
+            round,
+            why: format!("it has {count} vectors and {what} needs {needed}"),
+        }
+        .into());
+    } else if settings.method_of(round, &members).is_none() {
+        return Err(ModelError::Incomplete {
+            round,
+            why: format!("the trusted worker {} is missing", settings.method.trusted),
+        }
+        .into());
+    }
+    (model.open, model.opened_at) = (open + 1, now(state));
+    model.close_rounds(state, key);
+    job::measure_rounds(
+        state,
+        &settings,
+        model.open - open,
+        if abandon.is_some() { settings.dimension } else { 0 },
+    );
+    job::aggregate_if_small(state, key, &model);
+    Ok(true)
+}
+
 impl Model {
     /// Fails unless `sender` may push for `worker`. A native client is then bound to it.
     fn bind(&mut self, worker: usize, sender: Option<NodeId>) -> Result<(), ModelError> {
@@ -88,8 +131,10 @@ impl Model {
     pub(super) fn close_rounds(&mut self, state: &mut State, key: &[u8]) {
         let deadline = loop {
             let round = self.round(state, key, self.open);
-            let count = round.members().len();
-            let deadline_ms = self.settings.deadline_ms.filter(|_| self.settings.quorum() <= count);
+            let members = round.members();
+            let (count, method) = (members.len(), self.settings.method_of(self.open, &members));
+            let deadline_ms =
+                self.settings.deadline_ms.filter(|_| self.settings.quorum() <= count && method.is_some());
             let deadline =
                 deadline_ms.map(|ms| Stamp(round.first_at.max(self.opened_at).0.saturating_add(ms.into())));
             if count < self.settings.workers && deadline.is_none_or(|deadline| now(state) < deadline) {

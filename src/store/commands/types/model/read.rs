@@ -11,6 +11,7 @@ use crate::commands::types::strings::next;
 use crate::error::{CommandError, Outcome};
 use crate::table::model::{META, Model, NUMBER_MAX, Settings};
 use quorate_core::base::hex::to_hex;
+use quorate_learn::aggregate::Aggregator;
 use quorate_resp::batch::Args;
 use std::fmt::Debug;
 
@@ -66,7 +67,13 @@ pub(super) fn info(state: &State, key: &[u8], args: Args<'_>, reply: &mut Reply<
 
 fn model_info(state: &State, key: &[u8], model: &Model, reply: &mut Reply<'_>) {
     let Settings { dimension, workers, method, rate, momentum, deadline_ms, staleness, .. } = model.settings;
-    reply.map(16);
+    let optional = [
+        ("arc", 1, method.arc),
+        ("bucket", method.bucket, 1 < method.bucket),
+        ("trusted", method.trusted, method.rule == Aggregator::Monna),
+    ];
+    let optional = optional.iter().filter(|(.., applies)| *applies);
+    reply.map(16 + optional.clone().count());
     named(reply, "dim").count(dimension);
     named(reply, "workers").count(workers);
     named(reply, "faulty").count(method.faulty);
@@ -89,6 +96,7 @@ fn model_info(state: &State, key: &[u8], model: &Model, reply: &mut Reply<'_>) {
     list(named(reply, "clients"), &bound, |reply, worker| {
         list(reply, &[worker, model.clients[worker].into()], Reply::count);
     });
+    optional.for_each(|(name, value, _)| named(reply, name).count(*value));
 }
 
 fn round_info(state: &State, key: &[u8], model: &Model, number: u64, reply: &mut Reply<'_>) {
@@ -98,7 +106,11 @@ fn round_info(state: &State, key: &[u8], model: &Model, number: u64, reply: &mut
     let judged = if is_closed { &contributions[..] } else { &[] };
     reply.map(7);
     named(reply, "round").integer(number as i64);
-    named(reply, "state").bulk(if is_closed { b"closed" } else { b"open" });
+    named(reply, "state").bulk(match is_closed {
+        true if members.is_empty() => b"abandoned",
+        true => b"closed",
+        false => b"open",
+    });
     text(named(reply, "digest"), is_closed.then(|| to_hex(&round.digest)));
     list(named(reply, "workers"), &members, Reply::count);
     list(named(reply, "staleness"), &contributions, |reply, one| reply.integer(one.lag.unwrap_or(0).into()));
