@@ -190,6 +190,10 @@ class LocalCluster:
     def before_start(self) -> None:
         """Lets a subclass change the configurations."""
 
+    def flags_of(self, _node_id: int) -> list[str]:
+        """Lets a subclass start one node differently."""
+        return self._start_flags
+
     def config(self, node_id: int) -> Path:
         return self.dir / f"node-{node_id}.toml"
 
@@ -211,5 +215,5 @@ class LocalCluster:
         return Node(node["id"], port, admin_port, self.dir / f"node-{node['id']}", self._spawn(node["id"]))
 
     def _spawn(self, node_id: int) -> Child:
-        command = [self.program, "start", "--config", self.config(node_id), "--stop-with-stdin", *self._start_flags]
+        command = [self.program, "start", "--config", self.config(node_id), "--stop-with-stdin", *self.flags_of(node_id)]
         return self.box.spawn(f"node-{node_id}", command)

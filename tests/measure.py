@@ -14,7 +14,7 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT / "scripts"))
 
 from local_cluster import sandbox
-from measuring import adapt, protocols, soak
+from measuring import adapt, detection, protocols, soak
 from measuring.cluster import Cluster
 from measuring.ledger import BATCH, Ledger
 from measuring.model import Report, Runs, Setup
@@ -104,6 +104,13 @@ class Suites(unittest.TestCase):
         latencies = dict.fromkeys(adapt.SITES.values(), (100, 300)) | {"Tokyo": (400, 20), "average": (10, 10), "trend": (50, 50)}
         runs = {name: [{"value": sum(ms) / 2, "parts": [{"value": one, "weight": 1} for one in ms]}] for name, ms in latencies.items()}
         self.assertIn("| Oracle | 60 | 30 % | 100 / 20 |", self.replay("step", runs, "adapt", "--only", "step").stdout)
+
+    def test_only_a_correct_nodes_alarm_about_the_culprit_is_true(self) -> None:
+        writes = [(at, 1 if at < 9000 else 500) for at in range(0, 20_000, 1000)]
+        report = {"culprit": [2], "start_ms": 5000, "end_ms": 20_000, "convicted": [], "writes": writes}
+        seen = [(1, [2], 1000), (2, [2], 5500), (2, [1], 6000), (1, [2], 7000), (1, [1, 2], 8000), (3, [1, 2], 8100), (1, [3], 21_000)]
+        suspicions = [{"observer": by, "nodes": nodes, "from_ms": at, "to_ms": at + 500} for by, nodes, at in seen]
+        self.assertEqual(detection.judge(report, suspicions), detection.Outcome(is_found=True, false_alarms=2, delay=2, lead=2))
 
     def test_the_planners_error_is_relative_to_the_median_run(self) -> None:
         runs = {"--nodes 5": [{"plan": {"predicted_per_s": 150}, "achieved_per_s": rate} for rate in (100, 200, 900)]}

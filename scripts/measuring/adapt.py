@@ -1,7 +1,6 @@
 """Compares adaptation with static configurations on frozen workloads, for docs/ADAPTATION.md."""
 
 import argparse
-import json
 import math
 import re
 import tempfile
@@ -11,7 +10,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from local_cluster import LOOPBACK, LaunchError, sandbox, wait_for
+from local_cluster import LaunchError, sandbox, wait_for
 
 from . import bench
 from .cluster import Cluster
@@ -104,21 +103,12 @@ class WanCluster(Cluster):
     """One node per site, behind a proxy."""
 
     def before_start(self) -> None:
-        """Of each pair the node with the higher id dials, so its configuration gets the proxy's address for the other."""
-        peers = {node["id"]: node["peer"] for node in self.layout["nodes"]}
         self.links = shapes(0)
-        flags = [f"--detour={b},{a}={LOOPBACK}:0,{peers[a]}" for a, b in ROUND_TRIP_MS]
-        flags += [f"--shape={link} {shape}" for link, shape in self.links.items()]
-        proxy = self.box.spawn("proxy", [self.program, "proxy", "run", "--stop-with-stdin", "-o", "json", f"--control={LOOPBACK}:0", *flags])
-        ready = json.loads("{" + proxy.expect("{"))
-        self.control = ready["control"]
-        for detour in ready["detours"]:
-            config = self.config(int(detour["from"]))
-            config.write_text(config.read_text().replace(f'"{peers[int(detour["to"])]}"', f'"{detour["listen"]}"'))
+        self.start_proxy(self.links)
 
     def slow_down(self, slow_ms: int) -> None:
         for link, shape in shapes(slow_ms).items() - self.links.items():
-            self.box.run(self.program, "proxy", "set", "--control", self.control, link, shape)
+            self.shape(link, shape)
         self.links = shapes(slow_ms)
 
     def move_leader(self, group: str, node: int) -> None:

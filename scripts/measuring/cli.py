@@ -17,7 +17,18 @@ from pathlib import Path
 
 from local_cluster import LaunchError
 
-from . import adapt, aims, chart, compare, page, plan_accuracy, protocols, runner, tools
+from . import (
+    adapt,
+    aims,
+    chart,
+    compare,
+    detection,
+    page,
+    plan_accuracy,
+    protocols,
+    runner,
+    tools,
+)
 from .model import ROOT, MeasureError, Section, Setup, progress
 from .runner import Result
 from .sections import FULL_LOAD, OVERVIEW, PEERS, SECTIONS
@@ -25,7 +36,7 @@ from .sections import FULL_LOAD, OVERVIEW, PEERS, SECTIONS
 ROWS = [case.name for case in OVERVIEW.cases]
 FORMAT = "quorate measurements 1"
 # Each has `add_arguments(parser)` and `sections(args)`.
-SUITES = {"adapt": adapt, "aims": aims, "compare": compare, "compare-protocols": protocols, "plan-accuracy": plan_accuracy}
+SUITES = {"adapt": adapt, "aims": aims, "compare": compare, "compare-protocols": protocols, "detection": detection, "plan-accuracy": plan_accuracy}
 EXIT_TARGET_MISSED = 7
 
 

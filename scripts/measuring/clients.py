@@ -76,16 +76,23 @@ class Resp:
                 raise MeasureError(f"a command was refused: {reply.text}")
 
 
-def metrics(port: int) -> dict[str, float]:
-    """A server's Prometheus metrics, each summed over its labels."""
+def request(port: int, path: str, token: str | None = None) -> str:
+    """A GET, or with the admin token a POST."""
     with closing(http.client.HTTPConnection(LOOPBACK, port, timeout=10)) as connection:
         try:
-            connection.request("GET", "/metrics")
-            text = connection.getresponse().read().decode()
+            connection.request("POST" if token else "GET", path, headers={"Authorization": f"Bearer {token}"} if token else {})
+            text = (response := connection.getresponse()).read().decode()
         except http.client.HTTPException as error:
-            raise ConnectionError(f"no metrics on port {port}: {error!r}") from error
+            raise ConnectionError(f"no answer to {path} on port {port}: {error!r}") from error
+    if response.status != http.HTTPStatus.OK:
+        raise ConnectionError(f"{path} on port {port} is refused: {text}")
+    return text
+
+
+def metrics(port: int) -> dict[str, float]:
+    """A server's Prometheus metrics, each summed over its labels."""
     sums: dict[str, float] = {}
-    for line in text.splitlines():
+    for line in request(port, "/metrics").splitlines():
         if line and not line.startswith("#"):
             series, _, value = line.rpartition(" ")
             name = series.partition("{")[0]

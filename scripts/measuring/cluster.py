@@ -1,13 +1,16 @@
 """A local cluster, for the cases that need more control than `quorate bench` gives."""
 
+import itertools
+import json
+import socket
 import ssl
 from contextlib import closing, suppress
 from typing import Any
 
-from local_cluster import LocalCluster, Node, Sandbox, wait_for
+from local_cluster import LOOPBACK, LocalCluster, Node, Sandbox, wait_for
 
 from .clients import ErrorReply, Resp
-from .model import Setup
+from .model import MeasureError, Setup
 
 NODES = 5
 
@@ -18,6 +21,24 @@ class Cluster(LocalCluster):
         self._tls = ssl.create_default_context(cafile=self.layout["ca_file"]) if self.layout["ca_file"] else None
         for node in self.nodes:
             self.await_caught_up(node)
+
+    def start_proxy(self, links: dict[str, str]) -> None:
+        """For `before_start`. Of each pair the node with the higher id dials, so its configuration gets the proxy's address for the other."""
+        peers = {node["id"]: node["peer"] for node in self.layout["nodes"]}
+        flags = [f"--detour={b},{a}={LOOPBACK}:0,{peers[a]}" for a, b in itertools.combinations(peers, 2)]
+        flags += [f"--shape={link} {shape}" for link, shape in links.items()]
+        proxy = self.box.spawn("proxy", [self.program, "proxy", "run", "--stop-with-stdin", "-o", "json", f"--control={LOOPBACK}:0", *flags])
+        ready = json.loads("{" + proxy.expect("{"))
+        self.control = ready["control"]
+        for detour in ready["detours"]:
+            config = self.config(int(detour["from"]))
+            config.write_text(config.read_text().replace(f'"{peers[int(detour["to"])]}"', f'"{detour["listen"]}"'))
+
+    def shape(self, links: str, shape: str) -> None:
+        with socket.create_connection((LOOPBACK, int(self.control.rpartition(":")[2])), 10) as connection, connection.makefile() as replies:
+            connection.sendall(f"set {links} {shape}\n".encode())
+            if "error" in (reply := json.loads(replies.readline())):
+                raise MeasureError(f"the proxy refuses `{links} {shape}`: {reply['error']}")
 
     def ctl(self, *words: object) -> Any:
         return self.box.run(self.program, "ctl", *words, "--config", self.config(1))

@@ -1,16 +1,28 @@
-//! `quorate detect eval`: measures the fault detectors on labelled simulator faults and on clean runs.
+//! `quorate detect eval`: measures the fault detectors on labelled simulator faults and on clean runs. `replay` runs them on recorded features.
 
 use super::exit::Failure;
 use super::output::{Output, columns};
 use clap::{Args, Subcommand};
+use quorate_runtime::config::text_file;
+use quorate_sim::detect::replay::{Suspicion, Trace};
 use quorate_sim::detect::{DetectorResult, FaultResult, Half, Plan, Summary, winner};
 use serde_json::json;
+use std::path::PathBuf;
 
 /// The subcommands of `quorate detect`.
 #[derive(Subcommand, Debug)]
 pub(super) enum DetectCommand {
     /// Measure the precision, recall and false alarms of each detector in the simulator
     Eval(EvalArgs),
+    /// Show which nodes and links each detector suspects in recorded features
+    Replay {
+        /// What `ctl features export` has written, with --kind peers and with --kind observers
+        #[arg(required = true, value_name = "FILE")]
+        files: Vec<PathBuf>,
+        /// The number of Byzantine nodes that group 1 tolerates [default: it tolerates only crashes]
+        #[arg(long, value_name = "F", value_parser = clap::value_parser!(u8).range(..=20))]
+        f: Option<u8>,
+    },
 }
 
 /// The arguments of `quorate detect eval`.
@@ -31,7 +43,42 @@ pub(super) struct EvalArgs {
 }
 
 /// Runs the command.
-pub(super) fn run(DetectCommand::Eval(args): &DetectCommand, output: Output) -> Result<(), Failure> {
+pub(super) fn run(command: &DetectCommand, output: Output) -> Result<(), Failure> {
+    match command {
+        DetectCommand::Eval(args) => evaluate(args, output),
+        DetectCommand::Replay { files, f } => replay(files, *f, output),
+    }
+}
+
+fn replay(files: &[PathBuf], f: Option<u8>, output: Output) -> Result<(), Failure> {
+    let mut trace = Trace::default();
+    for file in files {
+        let text = text_file::read(file, 1 << 30).map_err(|error| Failure::io(file, "read it", &error))?;
+        trace.add(&text).map_err(|why| Failure::usage(format!("{}: {why}", file.display())))?;
+    }
+    output.progress()("Replaying the features.");
+    let found = trace.replay(f.map(usize::from));
+    let row = |Suspicion { detector, observer, nodes, cause, from_ms, to_ms }: &Suspicion| {
+        let suspect =
+            if let [a, b] = nodes[..] { format!("link {a}-{b}") } else { format!("node {}", nodes[0]) };
+        vec![
+            detector.to_string(),
+            observer.to_string(),
+            suspect,
+            cause.to_string(),
+            from_ms.to_string(),
+            format!("{:.1} s", (to_ms - from_ms) as f64 / 1e3),
+        ]
+    };
+    let head = ["DETECTOR", "OBSERVER", "SUSPECT", "CAUSE", "TIME_MS", "FOR"].map(String::from).to_vec();
+    output.print(
+        || columns(&Vec::from_iter([head].into_iter().chain(found.iter().map(row)))),
+        || json!({"suspicions": found}),
+    );
+    Ok(())
+}
+
+fn evaluate(args: &EvalArgs, output: Output) -> Result<(), Failure> {
     let halves = args.half.map_or(vec![Half::Tuning, Half::HeldOut], |half| vec![half]);
     let plan = Plan { seed: args.seed, runs: args.runs, clean_seconds: 60 * args.clean_minutes, halves };
     let (bar, steps) = (super::sim::bar(plan.steps()), plan.steps());

@@ -16,7 +16,7 @@ pub(super) enum FeaturesAsk {
     /// Write the recent features of all queried nodes as CSV
     Export {
         /// Whose features to export
-        #[arg(long, default_value = "peers", value_parser = ["peers", "workers", "clients"])]
+        #[arg(long, default_value = "peers", value_parser = ["peers", "observers", "workers", "clients"])]
         kind: String,
         /// Leave out the rows before this time, in milliseconds since the Unix epoch
         #[arg(long, value_name = "MS", default_value_t = 0)]

@@ -56,6 +56,18 @@ fn a_dead_node_and_a_wrong_clock_are_named_among_byzantine_tolerant_nodes() {
     assert!(suspect["score"].as_f64() >= Some(0.5) && suspect["since"].as_u64() > Some(0), "{suspect}");
     assert!(suspect["explanation"].as_str().unwrap().contains("seen by nodes"), "{suspect}");
     cluster.await_log(1, "probes have had no answer");
+    let replayed = || {
+        let export = |kind| cluster.configured(1, ["ctl", "features", "export", "--kind", kind]).run().1;
+        std::fs::write(cluster.dir.join("trace.csv"), export("peers") + &export("observers")).unwrap();
+        quorate().args(["detect", "replay", "--f", "1"]).arg(cluster.dir.join("trace.csv")).succeed()
+    };
+    assert!(
+        replayed()
+            .lines()
+            .any(|line| ["forest", "node 4", "unreachable"].iter().all(|word| line.contains(word))),
+        "{}",
+        replayed()
+    );
 
     cluster.flags[3] = vec!["--clock-skew=5s".into()];
     cluster.start_node(4);

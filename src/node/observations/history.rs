@@ -14,6 +14,8 @@ type Rows<T> = VecDeque<(u64, T)>;
 pub(crate) struct History {
     /// Each with the peer's id, and the bytes that this node has logged in the period.
     peers: Rows<(u32, Sample, u64)>,
+    /// This node's own lateness and log writes.
+    observers: Rows<(f32, Option<f32>)>,
     workers: Rows<(Arc<str>, WorkerSample)>,
     clients: Rows<ClientSample>,
 }
@@ -27,6 +29,7 @@ fn add<T>(rows: &mut Rows<T>, at: u64, row: T) {
 
 impl History {
     pub(crate) fn add_window(&mut self, window: &Window, name: &dyn Fn(u8) -> u32) {
+        add(&mut self.observers, window.now.clock_ms, (window.lateness_ms, window.flush_ms));
         for sample in &window.samples {
             add(&mut self.peers, window.now.clock_ms, (name(sample.node), *sample, window.logged_bytes));
         }
@@ -58,6 +61,9 @@ impl History {
                     )
                 })
             }
+            "observers" => table(&self.observers, from, "lateness_ms,flush_ms", |(late, flush)| {
+                format!("{late:.3},{}", flush.map(|ms| format!("{ms:.3}")).unwrap_or_default())
+            }),
             "workers" => table(&self.workers, from, "model,worker,distance,weight", |(model, one)| {
                 format!("{},{},{:e},{}", quoted(model), one.worker, one.distance, one.weight)
             }),

@@ -6,6 +6,7 @@
 mod cluster;
 mod conditions;
 mod faults;
+pub mod replay;
 mod workload;
 
 pub use faults::{Fault, Half};

@@ -91,7 +91,7 @@ fn features(directory: &Directory, request: &Request) -> Response {
     };
     match directory.detection().history().csv(kind, directory.config().member_id().get(), since_ms) {
         Some(body) => Response { status: 200, content_type: "text/csv; charset=utf-8", body },
-        None => error(400, format!("`kind` must be peers, workers or clients, not {kind:?}")),
+        None => error(400, format!("`kind` must be peers, observers, workers or clients, not {kind:?}")),
     }
 }
 
