@@ -4,7 +4,10 @@ use crate::call::Call;
 use crate::machine::Machine;
 use crate::{config, error};
 use bytes::Bytes;
+use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
+use quorate_node::engine::store_calls::{Reply, StoreCall};
 use quorate_node::engine::{ConsensusEngine, Error, LogEntry};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +21,23 @@ fn to_tuple(entry: LogEntry) -> Entry {
 
 fn from_tuple((term, index, command, timestamp, client_id): Entry) -> LogEntry {
     LogEntry { term, index, command: command.into(), timestamp, client_id }
+}
+
+struct StoreReply(Reply);
+
+impl<'py> IntoPyObject<'py> for StoreReply {
+    type Target = PyAny;
+    type Output = Bound<'py, PyAny>;
+    type Error = PyErr;
+
+    fn into_pyobject(self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        match self.0 {
+            Reply::Null => py.None().into_bound_py_any(py),
+            Reply::Integer(number) => number.into_bound_py_any(py),
+            Reply::Bytes(bytes) => (&*bytes).into_bound_py_any(py),
+            Reply::List(items) => items.into_iter().map(StoreReply).collect::<Vec<_>>().into_bound_py_any(py),
+        }
+    }
 }
 
 #[pyclass(frozen, module = "quorate._native")]
@@ -103,6 +123,20 @@ impl Engine {
         self.call(py, |engine| async move {
             engine.append_entries(&leader_id, term, prev_log.0, prev_log.1, entries, leader_commit).await
         })
+    }
+    fn store_call(
+        &self,
+        py: Python<'_>,
+        name: &str,
+        key: &[u8],
+        arguments: Vec<PyBackedBytes>,
+        is_bound: bool,
+        wait_ms: u64,
+    ) -> PyResult<Call> {
+        let arguments: Vec<&[u8]> = arguments.iter().map(|bytes| &**bytes).collect();
+        let mut call = StoreCall::named(name, key, &arguments).map_err(error::to_python)?;
+        (call.is_bound, call.wait) = (is_bound, Duration::from_millis(wait_ms));
+        Ok(self.call(py, |engine| async move { call.run(&engine).await.map(StoreReply) }))
     }
     fn get_leader(&self, py: Python<'_>) -> Call {
         self.call(py, |engine| async move { Ok(engine.get_leader().await) })

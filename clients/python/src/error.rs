@@ -14,11 +14,15 @@ pub fn to_python(error: Error) -> PyErr {
         Error::Indeterminate(_) => "IndeterminateError",
         Error::Membership(_) => "MembershipError",
         Error::Unsupported(_) => "UnsupportedError",
+        Error::Model(_) => "ModelError",
         Error::Failed(_) => "NodeFailedError",
         _ => "QuorateError",
     };
     Python::attach(|py| {
         let exception = py.import("quorate.errors")?.getattr(class)?.call1((error.to_string(),))?;
+        if let Error::Model(text) = &error {
+            exception.setattr("code", text.split(' ').next())?;
+        }
         if let Error::NotLeader { leader } = error {
             exception.setattr("leader", leader)?;
         }

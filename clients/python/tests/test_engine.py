@@ -1,12 +1,15 @@
 """The Python API: values, state machines, errors and the engine's life cycle."""
 
 import asyncio
+import dataclasses
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 from local_cluster import free_ports
 from support import NEVER, Cluster, Journal, id_of, until
@@ -46,11 +49,11 @@ async def test_commands_keep_their_type_and_objects_are_refused(cluster: Cluster
     commands = [b"", b"\x00\xff", b"1", 1, "1", None, {"é": [2**70]}, b"1\r\t\n", b"\r\t\0", b"\r\t\1", "\ud800"]
     for command in commands:
         await node.propose(command)
-    for invalid in [object(), {1, 2}, {1: "a"}, [{"a": b"bytes"}], float("nan")]:
+    for invalid in [object(), {1, 2}, {1: "a"}, np.array([None]), [{1: b""}], float("nan")]:
         with pytest.raises((TypeError, ValueError)):
             await node.propose(invalid)
     with pytest.raises(quorate.InvalidArgumentError):
-        await node.propose(bytes(8 << 20))
+        await node.propose(bytes(64 << 20))
     assert [entry.command for entry in node.log] == commands
 
 
@@ -62,6 +65,64 @@ async def test_the_default_machine_is_a_map(cluster: Cluster) -> None:
     floats = [number / 997 for number in range(1000)]
     await node.propose({"op": "set", "key": "floats", "value": floats})
     assert await node.read("floats") == floats
+
+
+@quorate.register
+@dataclasses.dataclass(frozen=True, slots=True)
+class Update:
+    step: np.int32
+    tensors: dict[str, Any]
+
+
+async def test_arrays_bytes_and_dataclasses_survive_the_log_and_a_snapshot(cluster: Cluster) -> None:
+    node = await cluster.start(1)
+    tensors = {"w": np.arange(6, dtype=np.float16).reshape(2, 3).T, "empty": np.ones((0, 2)), "nan": np.array(np.nan)}
+    commands = [Update(np.int32(3), tensors), [{"a": b"\xff"}, np.float32(0.1), np.True_], {"$quorate": ["bytes", ""]}]
+    for command in commands:
+        await node.propose(command)
+    await node.propose(dataclasses.make_dataclass("Unregistered", ["x"])(b"1"))
+    await node.create_snapshot()
+    await cluster.stop_node(cluster.ids[0])
+    node = await cluster.start_node(cluster.ids[0])
+    assert repr(await node.read()) == repr([*commands, {"x": b"1"}])
+
+
+@pytest.mark.parametrize(
+    "forged",
+    [
+        '["array","|O",[1],"AAAAAAAAAAA="]',
+        '["array","<f4",[99999999999],""]',
+        '["array","<f4",[0,1e99],""]',
+        '["array","<M8[x]",null,"AAAAAAAAAAA="]',
+        '["class","ConsensusConfig",{}]',
+        '["class","Update",{}]',
+        "7",
+    ],
+)
+def test_a_forged_value_arrives_as_bytes(forged: str) -> None:
+    data = f'{{"$quorate":{forged}}}\r\t\n'.encode()
+    assert quorate._codec.decode(data) == data
+
+
+async def test_the_default_machine_keeps_a_large_array_beside_models_and_versions(cluster: Cluster) -> None:
+    node, weights = await cluster.start(1, machine=None), np.arange(5_000_000, dtype=np.float32)
+    await node.propose({"op": "set", "key": "net", "value": weights})
+    model = quorate.Model.create(node, "net", {"w": [1]}, workers=4, faulty=1, rule="meamed", arc=True, lr=1)
+    for worker, value in enumerate([2, 2, 90]):
+        model.push(0, worker, [value])
+    with pytest.raises(TimeoutError):
+        model.aggregate(0, timeout=0.01)
+    assert (model.close(0), model.abandon(1), model.close(1), model.info()["arc"]) == (True, True, False, True)
+    assert model.params() == (2, {"w": [-1]})
+    history = quorate.Versions(node, "history")
+    history.publish("a", "x")
+    history.publish("b", "y")
+    assert (history.compare("a", "b"), history.merge("c", "x", b"1")) == ("concurrent", {"x": 2, "y": 1})
+    assert (history.heads(), history.names("a"), history.get("c")["parents"]) == (["c"], ["b", "c"], ["a", "b"])
+    with pytest.raises(quorate.ModelError) as refusal:
+        history.publish("d", "x")
+    assert refusal.value.code == "FORK"
+    assert np.array_equal(await node.read("net"), weights)
 
 
 class Divider(Journal):
@@ -158,6 +219,12 @@ def test_the_example() -> None:
     example = Path(__file__).parents[1] / "examples" / "three_nodes.py"
     assert len(example.read_text().splitlines()) <= 20
     assert "['green', 'green', 'green']" in run(str(example), str(free_ports()))
+
+
+def test_the_example_with_a_poisoning_worker() -> None:
+    printed = run(str(Path(__file__).parents[1] / "examples" / "poisoned_training.py"))
+    mean, robust = map(int, re.findall(r"(\d+)%, with the same weights on 4", printed))
+    assert mean < 50 and robust > 95
 
 
 def test_a_program_exits_while_its_node_applies_commands() -> None:

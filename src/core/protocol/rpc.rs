@@ -2,6 +2,8 @@
 
 use crate::base::{Slot, Term};
 use crate::protocol::ProtocolKind;
+use crate::wire::members::MemberId;
+use crate::wire::paxos::{self, Ballot, Kind};
 use crate::wire::raft::{self, AppendOutcome};
 use crate::wire::{Entry, Message};
 
@@ -55,6 +57,29 @@ impl Call {
         }
     }
 
+    /// Whether the protocol has [`Call::Vote`]. Under Paxos it is a Prepare.
+    pub fn has_vote(protocol: ProtocolKind) -> bool {
+        matches!(protocol, ProtocolKind::Raft | ProtocolKind::Paxos | ProtocolKind::MultiPaxos)
+    }
+
+    /// A replica's term as calls count it: under Paxos, the round in [`Ballot::term`].
+    pub fn term_of(protocol: ProtocolKind, term: u64) -> u64 {
+        if protocol == ProtocolKind::MultiPaxos { term / 64 } else { term }
+    }
+
+    /// Like [`into_message`](Self::into_message), also for Paxos. The term is the round of the sender's ballot.
+    pub fn into_message_from(self, sender: MemberId, protocol: ProtocolKind) -> Option<Message> {
+        let (term, kind) = match (&self, protocol) {
+            (Call::Vote { term, last }, ProtocolKind::Paxos) => (term, Kind::Prepare { slot: last.0.next() }),
+            (Call::Vote { term, last }, ProtocolKind::MultiPaxos) => {
+                (term, Kind::PrepareFrom { slot: last.0.next(), is_handed_over: true })
+            }
+            _ => return self.into_message(protocol),
+        };
+        let (ballot, generation) = (Ballot::new(term.0.try_into().ok()?, sender), sender.generation());
+        Some(paxos::Message { ballot, commit: Slot::ZERO, recorded: Slot::ZERO, generation, kind }.into())
+    }
+
     fn into_raft(self) -> raft::Message {
         let vote = |term, (last_slot, last_term), pre: bool| {
             // `transfer` makes a replica answer although it has recently heard a leader. A caller would otherwise wait in vain.
@@ -73,6 +98,17 @@ impl Call {
 impl Answer {
     /// The answer that a message holds, if it is a reply to a [`Call`].
     pub fn of(message: &Message) -> Option<Answer> {
+        if let Message::Paxos(message) = message {
+            let round = Term(message.ballot.round().into());
+            // An answer cannot carry accepted values, so a candidate that lacks some must not count the promise.
+            return match &message.kind {
+                Kind::Promise { slot, entries, .. } if entries.is_empty() && message.commit < *slot => {
+                    Some(Answer::Granted(round))
+                }
+                Kind::Promise { .. } | Kind::Reject { .. } => Some(Answer::Refused(round)),
+                _ => None,
+            };
+        }
         let Message::Raft(message) = message else { return None };
         Some(match *message {
             raft::Message::VoteReply { term, granted: true, pre: false } => Answer::Granted(term),

@@ -2,27 +2,38 @@
 //!
 //! ```text
 //! format u8 = 1 · count u32 · (client id length u8 · client id · command length u32 · command)...
+//! format u8 = 2 · is bound u8 · a command of the store on a model
+//! format u8 = 3 · upload id · first chunk u32 · bytes          a part of a body that does not fit an entry
+//! format u8 = 4 · upload id · length u32                       stands for that body
 //! ```
+//! The formats from 2 on need feature level 4.
 
 use super::Error;
-use quorate_core::limits::{BATCH_BYTES_MAX, BULK_BYTES_MAX};
+use quorate_core::limits::{BATCH_BYTES_MAX, BULK_BYTES_MAX, STAGED_COMMAND_BYTES_MAX};
+use quorate_resp::blob::{CHUNK_BYTES, UploadId};
 
 const FORMAT: u8 = 1;
 const HEADER_BYTES: usize = 5;
-/// The largest command or query, in bytes.
-pub const COMMAND_BYTES_MAX: usize = BULK_BYTES_MAX;
+const ON_MODEL: u8 = 2;
+const PART: u8 = 3;
+const JOIN: u8 = 4;
+const CHUNKS_PER_PART: usize = 8;
+/// The largest command, in bytes. A query may have 1 MiB.
+pub const COMMAND_BYTES_MAX: usize = STAGED_COMMAND_BYTES_MAX - BULK_BYTES_MAX;
+/// The largest command that one entry holds.
+pub(super) const INLINE_BYTES_MAX: usize = BULK_BYTES_MAX;
 /// The longest client id, in bytes.
 pub const CLIENT_ID_BYTES_MAX: usize = u8::MAX as usize;
 
-const _: () = assert!(HEADER_BYTES + 5 + CLIENT_ID_BYTES_MAX + COMMAND_BYTES_MAX <= BATCH_BYTES_MAX);
+const _: () = assert!(HEADER_BYTES + 5 + CLIENT_ID_BYTES_MAX + INLINE_BYTES_MAX <= BATCH_BYTES_MAX);
 
 /// Fails unless a batch can hold this command.
-pub(super) fn check(client_id: &str, command: &[u8]) -> Result<(), Error> {
+pub(super) fn check(client_id: &str, command: &[u8], bytes_max: usize) -> Result<(), Error> {
     let too_long = |what, length, max, cure| {
         Err(Error::InvalidArgument(format!("the {what} has {length} bytes, but the limit is {max}; {cure}")))
     };
-    if COMMAND_BYTES_MAX < command.len() {
-        return too_long("command", command.len(), COMMAND_BYTES_MAX, "split it");
+    if bytes_max < command.len() {
+        return too_long("command", command.len(), bytes_max, "split it");
     }
     if CLIENT_ID_BYTES_MAX < client_id.len() {
         return too_long("client id", client_id.len(), CLIENT_ID_BYTES_MAX, "choose a shorter one");
@@ -42,6 +53,29 @@ impl Writer {
         bytes.extend_from_slice(&[FORMAT, 0, 0, 0, 0]);
         Writer { bytes, count: 0 }
     }
+    /// With `is_bound`, the store takes the node for one worker.
+    pub fn on_model(frame: &[u8], is_bound: bool) -> Writer {
+        Writer { bytes: [&[ON_MODEL, is_bound.into()], frame].concat(), count: 1 }
+    }
+
+    /// The entries that carry this body. All but the last have no commands.
+    pub fn split(self, upload: UploadId) -> Vec<Writer> {
+        let (count, body) = (self.count, self.finish());
+        let entry = |format, number: usize, bytes: &[u8], count| Writer {
+            bytes: [&[format][..], &upload, &(number as u32).to_le_bytes(), bytes].concat(),
+            count,
+        };
+        let parts = body.chunks(CHUNKS_PER_PART * CHUNK_BYTES).enumerate();
+        parts
+            .map(|(at, part)| entry(PART, at * CHUNKS_PER_PART, part, 0))
+            .chain([entry(JOIN, body.len(), &[], count)])
+            .collect()
+    }
+
+    pub fn takes_commands(&self) -> bool {
+        self.bytes[0] == FORMAT
+    }
+
     pub fn count(&self) -> u32 {
         self.count
     }
@@ -58,12 +92,41 @@ impl Writer {
         self.count - 1
     }
     pub fn finish(mut self) -> bytes::Bytes {
-        self.bytes[1..HEADER_BYTES].copy_from_slice(&self.count.to_le_bytes());
+        if self.takes_commands() {
+            self.bytes[1..HEADER_BYTES].copy_from_slice(&self.count.to_le_bytes());
+        }
         // The log's cache and the journal hold the buffer for long, and count only its length.
         if 2 * self.bytes.len() < self.bytes.capacity() {
             self.bytes.shrink_to_fit();
         }
         self.bytes.into()
+    }
+}
+
+/// A body in one of the formats from 2 on.
+pub(super) enum Special<'a> {
+    OnModel { frame: &'a [u8], is_bound: bool },
+    Part { upload: &'a UploadId, first: u32, bytes: &'a [u8] },
+    Join { upload: &'a UploadId, length: u32 },
+}
+
+impl Special<'_> {
+    pub fn of(body: &[u8]) -> Option<Special<'_>> {
+        let (format, rest) = match body {
+            [ON_MODEL, is_bound, frame @ ..] => {
+                return Some(Special::OnModel { frame, is_bound: *is_bound != 0 });
+            }
+            [format @ (PART | JOIN), rest @ ..] => (*format, rest),
+            _ => return None,
+        };
+        let (upload, rest) = rest.split_first_chunk()?;
+        let (number, bytes) =
+            rest.split_first_chunk().map(|(number, bytes)| (u32::from_le_bytes(*number), bytes))?;
+        Some(if format == PART {
+            Special::Part { upload, first: number, bytes }
+        } else {
+            Special::Join { upload, length: number }
+        })
     }
 }
 
@@ -99,5 +162,20 @@ mod tests {
         for length in 0..FIXTURE.len() {
             assert_eq!(commands(&FIXTURE[..length]).collect::<Vec<_>>(), whole[..usize::from(15 <= length)]);
         }
+    }
+
+    #[test]
+    fn the_further_formats_are_fixed() {
+        let parts: Vec<_> =
+            Writer::on_model(b"abc", true).split([7; 24]).into_iter().map(Writer::finish).collect();
+        assert_eq!(
+            parts,
+            [
+                [&[3][..], &[7; 24], b"\0\0\0\0\x02\x01abc"].concat(),
+                [&[4][..], &[7; 24], b"\x05\0\0\0"].concat()
+            ]
+        );
+        assert!(matches!(Special::of(&parts[1]), Some(Special::Join { length: 5, .. })));
+        assert!((0..29).all(|length| Special::of(&parts[0][..length]).is_none()));
     }
 }

@@ -1,5 +1,6 @@
 //! [`ConsensusConfig`]: the engine's settings and their checks.
 
+use super::addresses::{Addresses, is_name};
 use super::{ConsensusProtocol, Error};
 use crate::byzantine::Lies;
 use quorate_core::limits::{FRAME_BODIES_MAX, NODES_MAX};
@@ -46,7 +47,7 @@ pub struct ConsensusConfig {
     pub machine_thread: bool,
     /// The address to listen on, if it is not the node id.
     pub listen: Option<String>,
-    /// For some node ids, another address to connect to, such as that of a proxy.
+    /// The address of each node whose id is a name; if it is empty, such nodes are in this process. For another id, the address of a proxy.
     pub peer_addresses: BTreeMap<String, String>,
     /// The directory that [`generate_keys`](super::generate_keys) wrote. Without it the engine runs on loopback addresses only.
     pub key_dir: Option<PathBuf>,
@@ -137,7 +138,7 @@ impl ConsensusConfig {
         if !self.trusted_transport {
             return Ok(());
         }
-        if !Call::is_supported(self.protocol.kind()) {
+        if !Call::has_vote(self.protocol.kind()) {
             return Err(Error::Config(format!(
                 "trusted_transport is set, but {} trusts no transport; leave it out",
                 self.protocol
@@ -157,10 +158,25 @@ impl ConsensusConfig {
         }
     }
 
-    /// `peer_addresses`, with ids and addresses in their normal form.
-    pub(super) fn addresses_to_dial(&self) -> Result<BTreeMap<String, String>, Error> {
+    pub(super) fn addresses_to_dial(&self) -> Result<Addresses, Error> {
         let normal = |text| endpoint("an entry of peer_addresses", text).map_err(Error::Config);
-        self.peer_addresses.iter().map(|(id, address)| Ok((normal(id)?, normal(address)?))).collect()
+        let entries = self
+            .peer_addresses
+            .iter()
+            .map(|(id, address)| Ok((node_id(id).or_else(|_| normal(id))?, normal(address)?)));
+        entries.collect::<Result<_, _>>().map(Addresses)
+    }
+
+    pub(super) fn listen_address(&self, node_id: &str) -> Result<String, Error> {
+        match &self.listen {
+            Some(text) => endpoint("listen", text).map_err(Error::Config),
+            None if is_name(node_id) => self.dial_address(node_id),
+            None => Ok(node_id.into()),
+        }
+    }
+
+    pub(super) fn dial_address(&self, node_id: &str) -> Result<String, Error> {
+        self.addresses_to_dial()?.of(node_id)
     }
 
     pub(super) fn attacks(&self) -> Result<Option<Lies>, Error> {
@@ -229,7 +245,16 @@ fn within(name: &str, value: u64, range: RangeInclusive<u64>) -> Result<(), Erro
 
 /// A node id in its normal form.
 pub(super) fn node_id(text: &str) -> Result<String, Error> {
-    endpoint("a node id", text).map_err(Error::InvalidArgument)
+    match text.trim() {
+        super::keys::OPERATOR => {
+            Err("the name \"operator\" belongs to the operator's key; choose another node id".into())
+        }
+        name if is_name(name) => Ok(name.into()),
+        _ => endpoint("a node id", text).map_err(|why| {
+            why + ", or a name of up to 64 letters, digits, - and _ that begins with a letter"
+        }),
+    }
+    .map_err(Error::InvalidArgument)
 }
 
 fn endpoint(what: &str, text: &str) -> Result<String, String> {

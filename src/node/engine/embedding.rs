@@ -1,5 +1,6 @@
 //! [`Embedding`]: what an engine puts into a node in place of the Redis store and the client port.
 
+use super::addresses::Addresses;
 use super::front::Front;
 use super::guest::Guest;
 use super::journal::Journal;
@@ -17,7 +18,6 @@ use quorate_core::protocol::Communication;
 use quorate_front::Lingering;
 use quorate_runtime::io::{Agent, Driver};
 use quorate_runtime::meter::{Metered, Report};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// What an [`Embedding`] is made from.
@@ -27,7 +27,7 @@ pub(super) struct Parts {
     pub queue: Arc<Queue>,
     /// The calls of a trusted transport. With them, the node has no links.
     pub requests: Option<Receiver<Request>>,
-    pub addresses_to_dial: BTreeMap<String, String>,
+    pub addresses_to_dial: Addresses,
 }
 
 /// Takes the client rings from `begun` and the store from `booted`.
@@ -50,7 +50,7 @@ pub(super) fn embed(
         Communication::AllToAll => Lingering::all_to_all(config.cluster.members.len()),
     };
     let front = Front::new(queue, begun.replace_clients(), begun.ending.clone(), lingering);
-    let redirects = requests.is_none().then_some(addresses_to_dial);
+    let redirects = requests.is_none().then(|| Box::new(move |id: &str| addresses_to_dial.of(id).ok()) as _);
     let tap = EngineTap::new(journal, config.group.protocol, config.times.answer_within, requests);
     Ok(Box::new(move |directory, own, ports, peers| {
         let agent = ApplyAgent::with_states(directory, vec![state], Embedded::unused, own, ports, peers);

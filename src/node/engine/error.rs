@@ -37,6 +37,9 @@ pub enum Error {
     /// The membership change was refused.
     #[error("{0}")]
     Membership(String),
+    /// A command on a model or on versions was refused. The first word is its code, such as `CONFLICT` or `STALE`.
+    #[error("{0}")]
+    Model(String),
     /// The protocol or the transport does not have this call.
     #[error("{0}")]
     Unsupported(String),

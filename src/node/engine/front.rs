@@ -14,6 +14,8 @@ use std::sync::Arc;
 
 /// The most write batches in flight, and the most read batches. The ring to the replica holds more than both together.
 const IN_FLIGHT_MAX: usize = 64;
+/// The most parts of large commands in flight, so that each gets its result within the timeout.
+const PARTS_IN_FLIGHT_MAX: usize = 6;
 
 pub(super) struct Front {
     queue: Arc<Queue>,
@@ -69,8 +71,24 @@ impl Front {
     fn end_write(&mut self, now: Instant, sequence: u64, result: Result<Replies, Error>) {
         let Some(InFlight { outcome, count, left }) = self.writes.remove(&sequence) else { return };
         let (counters, result) = (&self.queue.counters, result.and_then(|replies| complete(replies, count)));
+        if count == 0 {
+            // Until its last entry has left, a large command can have no effect. After that, the result of that entry decides.
+            let is_last = |other: &InFlight| 0 < other.count && Arc::ptr_eq(&other.outcome, &outcome);
+            if let Err(error) = result
+                && !self.writes.values().any(is_last)
+            {
+                let why = "a part of this large command got no result within request_timeout_ms; the command had no effect";
+                outcome.complete(Err(if matches!(error, Error::Indeterminate(_)) {
+                    Error::Unavailable(why.into())
+                } else {
+                    error
+                }));
+            }
+            return;
+        }
         if result.is_ok() {
             counters.proposals.add(count);
+            counters.latencies[0].record(outcome.queued, count);
             counters.batches_applied.add(1);
             counters.commit_nanos.add(now.since(left).as_nanos() as u64);
         } else {
@@ -82,7 +100,10 @@ impl Front {
     fn end_read(&mut self, id: u64, result: Result<Replies, Error>) {
         let Some(InFlight { outcome, count, .. }) = self.reads.remove(&id) else { return };
         let result = result.and_then(|replies| complete(replies, count));
-        self.queue.counters.reads.add(if result.is_ok() { count } else { 0 });
+        if result.is_ok() {
+            self.queue.counters.reads.add(count);
+            self.queue.counters.latencies[1].record(outcome.queued, count);
+        }
         outcome.complete(result.map_err(|error| match error {
             Error::Indeterminate(_) => Error::Unavailable("the read got no result; retry".into()),
             other => other,
@@ -92,7 +113,11 @@ impl Front {
     /// Whether the oldest write batch leaves now.
     fn is_write_due(&mut self, now: Instant) -> bool {
         let (waiting, in_flight) = (self.queue.waiting(Kind::Write), self.writes.len());
-        if waiting == 0 || self.lingering.open_max.min(IN_FLIGHT_MAX) <= in_flight {
+        let parts = || self.writes.values().filter(|batch| batch.count == 0).count();
+        if waiting == 0
+            || self.lingering.open_max.min(IN_FLIGHT_MAX) <= in_flight
+            || PARTS_IN_FLIGHT_MAX <= parts()
+        {
             self.gathering = None;
             return false;
         }
@@ -110,6 +135,10 @@ impl Front {
 
     fn submit(&mut self, now: Instant, kind: Kind) -> bool {
         let Some(Gathered { commands, outcome }) = self.queue.pop(kind) else { return false };
+        if outcome.is_complete() {
+            self.queue.counters.proposals_failed.add(commands.count().into());
+            return true;
+        }
         let (batch, body) =
             (InFlight { outcome, count: commands.count().into(), left: now }, commands.finish());
         let demand = if kind == Kind::Write {
@@ -128,8 +157,11 @@ impl Front {
     }
 }
 
-/// Replies are missing if the state machine has failed, or their offsets have overflowed.
+/// Replies are missing if the state machine has failed, or their offsets have overflowed. Bytes without offsets are a refusal.
 fn complete(replies: Replies, count: u64) -> Result<Replies, Error> {
+    if replies.ends.is_empty() && !replies.bytes.is_empty() {
+        return Err(Error::Unavailable(String::from_utf8_lossy(&replies.bytes).into()));
+    }
     match replies.ends.len() as u64 == count && u32::try_from(replies.bytes.len()).is_ok() {
         true => Ok(replies),
         false => Err(Error::Indeterminate(

@@ -2,7 +2,7 @@
 
 use super::keys::Keys;
 use super::{ConsensusConfig, Error, dealing};
-use quorate_core::base::{Digest, NodeId, level};
+use quorate_core::base::{Digest, level};
 use quorate_core::crypto::{ClusterId, PublicKey, VerifyingKey};
 use quorate_core::wire::members::MemberId;
 use quorate_runtime::config::{Layers, Member, Resolved};
@@ -137,7 +137,7 @@ impl Identity {
         resolved.node.dir = directory.into();
         resolved.node.key_file = keys.secret_file(&self.node_id).unwrap_or_else(|| directory.join("key"));
         resolved.node.charter_file = directory.join("charter");
-        resolved.peer.listen = super::join::listen_address(config, &self.node_id)?;
+        resolved.peer.listen = config.listen_address(&self.node_id)?;
         Ok(resolved)
     }
 
@@ -147,9 +147,11 @@ impl Identity {
         for (member, id) in self.initial_members.iter().zip(1..=u8::MAX) {
             let key = PublicKey::parse(&member.key).map_err(|error| error.to_string())?;
             let signing_key = VerifyingKey::parse(&member.signing_key).map_err(|error| error.to_string())?;
-            let (id, peer) = (NodeId(id), serde_json::json!(member.node_id));
-            // A member must have a client address of its own, although an engine opens no client port.
-            let _ = writeln!(text, "[[cluster.members]]\nid = {id}\npeer = {peer}\nclient = \"/none/{id}\"");
+            // A member must have addresses of its own, although an engine opens no client port, and its node id may be a name.
+            let _ = writeln!(
+                text,
+                "[[cluster.members]]\nid = {id}\npeer = \"/peer/{id}\"\nclient = \"/none/{id}\""
+            );
             let _ = writeln!(text, "key = \"{key}\"\nsigning_key = \"{signing_key}\"");
         }
         let mut layers =
@@ -167,6 +169,11 @@ impl Identity {
         for (key, value) in settings {
             layers.add_flag("ConsensusConfig", key, &value).map_err(|error| error.to_string())?;
         }
-        layers.resolve().map_err(|error| error.to_string())
+        let mut resolved = layers.resolve().map_err(|error| error.to_string())?;
+        for (member, initial) in resolved.cluster.members.iter_mut().zip(&self.initial_members) {
+            super::config::node_id(&initial.node_id).map_err(|error| error.to_string())?;
+            member.peer.clone_from(&initial.node_id);
+        }
+        Ok(resolved)
     }
 }

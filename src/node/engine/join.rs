@@ -54,14 +54,6 @@ pub(super) struct Invitation {
     pub certificates: String,
 }
 
-pub(super) fn listen_address(config: &ConsensusConfig, node_id: &str) -> Result<String, Error> {
-    config::node_id(config.listen.as_deref().unwrap_or(node_id))
-}
-
-pub(super) fn dial_address(config: &ConsensusConfig, node_id: &str) -> Result<String, Error> {
-    Ok(config.addresses_to_dial()?.remove(node_id).unwrap_or_else(|| node_id.into()))
-}
-
 /// A connection on which everything ends by one deadline.
 struct Connection {
     stream: TcpStream,
@@ -114,7 +106,7 @@ pub(super) fn find_cluster<'p>(
     let mut hello = Vec::new();
     Packet::Hello(Hello { node, cluster, fingerprint, capabilities, boot: 0 }).encode(&mut hello);
     let is_foreign = |peer: &String| {
-        let code = probe(&dial_address(config, peer).ok()?, &hello)?;
+        let code = probe(&config.dial_address(peer).ok()?, &hello)?;
         matches!(code, RefusalCode::Cluster | RefusalCode::UnknownNode).then_some(())
     };
     std::thread::scope(|scope| {
@@ -181,7 +173,7 @@ pub(super) struct Listener<'a> {
 impl<'a> Listener<'a> {
     pub fn bind(config: &'a ConsensusConfig, node_id: &'a str) -> Result<Listener<'a>, Error> {
         let (address, key) =
-            (listen_address(config, node_id)?, Keys(config).secret(node_id)?.public().to_string());
+            (config.listen_address(node_id)?, Keys(config).secret(node_id)?.public().to_string());
         let listener = patiently(|| TcpListener::bind(&address))
             .and_then(|listener| listener.set_nonblocking(true).map(|()| listener))
             .map_err(|error| {

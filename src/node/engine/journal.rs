@@ -132,11 +132,12 @@ impl State {
     }
 
     /// The `count` commands of the batch at `position` have taken effect. Returns the batch's term.
-    pub fn apply(&mut self, position: Position, count: u64) -> Term {
+    pub fn apply(&mut self, position: Position, count: u64, joined: Option<&Bytes>) -> Term {
         let found = self.unapplied.binary_search_by_key(&position.slot, |batch| batch.slot);
         let batch = found.ok().map(|at| self.unapplied[at].clone());
         self.advance(position);
-        let Some(batch) = batch else { return Term::ZERO };
+        let Some(mut batch) = batch else { return Term::ZERO };
+        joined.into_iter().for_each(|body| batch.body = body.clone());
         let term = batch.term;
         self.retained_bytes += batch.body.len() + BATCH_OVERHEAD;
         self.retained.push_back((batch, position.index + 1 - count, count));

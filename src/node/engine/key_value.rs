@@ -2,7 +2,8 @@
 
 use super::guest::Guest;
 use super::records::{Records, Table};
-use quorate_core::limits::VALUE_BYTES_MAX;
+use quorate_core::base::level;
+use quorate_core::limits::{BATCH_BYTES_MAX, VALUE_BYTES_MAX};
 use quorate_core::machine::{Context, Replies};
 use serde::Deserialize;
 use serde_json::Value;
@@ -65,25 +66,31 @@ impl KeyValue {
         records: &'r mut Records,
         command: &[u8],
         is_awaited: bool,
+        level: u64,
     ) -> Option<&'r [u8]> {
         // Serde would also read a command from an array.
         if !command.trim_ascii_start().starts_with(b"{") {
             return None;
         }
-        if let Ok(PlainCommand { op: Operation::Set, key, value }) = serde_json::from_slice(command) {
+        if let Ok(PlainCommand { op: Operation::Set, key, value }) = serde_json::from_slice(command)
+            && key.len() <= BATCH_BYTES_MAX
+        {
             self.value.clear();
             [b"\"", value.as_bytes(), b"\""].iter().for_each(|part| self.value.extend_from_slice(part));
             return write(records, key.as_bytes(), Some(&self.value), is_awaited);
         }
         let Command { op, key, value, expected } = serde_json::from_slice(command).ok()?;
         let key = key.as_bytes();
+        if BATCH_BYTES_MAX < key.len() {
+            return Some(br#"{"error":"the key is above 1 MiB; choose a shorter one"}"#);
+        }
         if matches!(op, Operation::Cas) && records.get(Table::Keys, key) != self.encode(&expected) {
             return Some(b"false");
         }
         let value = if matches!(op, Operation::Set | Operation::Cas) { self.encode(&value) } else { None };
         match op {
             // A number such as 1e15 grows when it is encoded.
-            _ if value.is_some_and(|value| VALUE_BYTES_MAX < value.len()) => {
+            _ if level < level::METERING && value.is_some_and(|value| VALUE_BYTES_MAX < value.len()) => {
                 Some(br#"{"error":"the encoded value is above 2 MiB; split it"}"#)
             }
             Operation::Get => records.get(Table::Keys, key),
@@ -111,8 +118,14 @@ fn write<'r>(
 }
 
 impl Guest for KeyValue {
-    fn apply(&mut self, records: &mut Records, command: &[u8], _: &Context, replies: Option<&mut Replies>) {
-        let reply = self.execute(records, command, replies.is_some());
+    fn apply(
+        &mut self,
+        records: &mut Records,
+        command: &[u8],
+        context: &Context,
+        replies: Option<&mut Replies>,
+    ) {
+        let reply = self.execute(records, command, replies.is_some(), context.level);
         if let Some(replies) = replies {
             replies.bytes.extend_from_slice(reply.unwrap_or(NULL));
         }

@@ -11,7 +11,7 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 /// The name of the key that signs the membership changes of a Byzantine-tolerant cluster. No node id is like it.
-const OPERATOR: &str = "operator";
+pub(super) const OPERATOR: &str = "operator";
 
 /// Creates a key pair for each node, and one for the operator, in `directory`. Existing keys are kept.
 ///
@@ -50,7 +50,12 @@ pub(super) struct Keys<'a>(pub &'a ConsensusConfig);
 impl Keys<'_> {
     /// Fails if derived keys would protect a link to or from `address`.
     pub fn check_address(&self, address: &str) -> Result<(), Error> {
-        if self.0.key_dir.is_some() || self.0.trusted_transport || is_local(address) {
+        // A name stands for an address of this process, or for one in `peer_addresses`, which is checked too.
+        if self.0.key_dir.is_some()
+            || self.0.trusted_transport
+            || is_local(address)
+            || super::addresses::is_name(address)
+        {
             return Ok(());
         }
         Err(Error::Config(format!(

@@ -8,7 +8,7 @@
 //! "c" · number u64 the next 64 KiB of the guest's snapshot
 //! ```
 
-use super::batch;
+use super::batch::{self, Special};
 use super::guest::Guest;
 use super::journal::{Journal, Position};
 use super::key_value::KeyValue;
@@ -17,9 +17,10 @@ use crate::apply::{Observable, Progress};
 use crate::groups::Group;
 use crate::groups::status::StoreStatus;
 use bytes::Bytes;
-use quorate_core::base::{Digest, Slot, Stamp};
+use quorate_core::base::{Digest, Slot, Stamp, level};
 use quorate_core::machine::{Applier, Context, Digestible, Replies, Sessions, StateMachine};
 use quorate_core::wire::hop::SnapshotId;
+use quorate_resp::blob;
 use quorate_store::{Damage, Keyspace, Store};
 use std::borrow::BorrowMut;
 
@@ -202,6 +203,71 @@ impl Embedded {
         }
     }
 
+    /// `joined` is the batch, if it came in parts.
+    fn apply_commands(
+        &mut self,
+        batch: &[u8],
+        joined: Option<&Bytes>,
+        context: &Context,
+        mut replies: Option<&mut Replies>,
+    ) {
+        let (first_index, mut count) = (self.position.index, 0);
+        for (_, command) in batch::commands(batch).take_while(|_| self.failure.is_none()) {
+            let context = Context { slot: Slot(first_index + count), ..*context };
+            self.guest.apply(&mut self.records, command, &context, replies.as_deref_mut());
+            if let Some(replies) = &mut replies {
+                end_reply(replies, count as usize);
+            }
+            count += 1;
+        }
+        if count == 0 {
+            return;
+        }
+        self.records.flush();
+        self.position.index += count - 1;
+        let term = self.journal.lock().apply(self.position, count, joined);
+        if let Some(replies) = replies {
+            Trailer { term: term.0, first_index, stamp: context.now }.encode(&mut replies.bytes);
+        }
+    }
+    fn apply_special(
+        &mut self,
+        special: Special<'_>,
+        context: &Context,
+        replies: Option<&mut Replies>,
+    ) -> Result<(), &'static str> {
+        if context.level < level::METERING {
+            return Err("models and commands above 1 MiB need feature level 4; upgrade every member");
+        }
+        // A capture must end with the records of its own slot.
+        self.step_capture(usize::MAX);
+        let (keyspace, origin) = (&mut self.records.keyspace, context.origin);
+        match special {
+            Special::Part { upload, first, bytes } => {
+                for (chunk, index) in bytes.chunks(blob::CHUNK_BYTES).zip(first..u32::MAX) {
+                    keyspace.stage(origin, upload, index, chunk);
+                }
+            }
+            Special::Join { upload, length } => {
+                let body = keyspace.take_staged(origin, upload).filter(|body| body.len() == length as usize);
+                let body = Bytes::from(body.ok_or("a part of this large command was lost, or came over 10 s late; the command had no effect")?);
+                match Special::of(&body) {
+                    Some(inner @ Special::OnModel { .. }) => {
+                        return self.apply_special(inner, context, replies);
+                    }
+                    _ => self.apply_commands(&body, Some(&body), context, replies),
+                }
+            }
+            Special::OnModel { frame, is_bound } => {
+                let mut unused = Replies::default();
+                let replies = replies.unwrap_or(&mut unused);
+                self.records.run_on_model(frame, Some((origin.node, is_bound)), &mut replies.bytes);
+                end_reply(replies, 0);
+            }
+        }
+        Ok(())
+    }
+
     fn is_snapshot_waiting(&self) -> bool {
         self.capture.as_ref().is_some_and(|capture| capture.snapshot.is_some())
     }
@@ -221,27 +287,25 @@ impl StateMachine for Embedded {
     type Restore = (SnapshotId, <Keyspace as StateMachine>::Restore);
     type Error = Damage;
 
-    fn apply(&mut self, batch: &[u8], context: &Context, mut replies: Option<&mut Replies>) {
-        let (first_index, mut count) = (self.position.index, 0);
-        for (_, command) in batch::commands(batch).take_while(|_| self.failure.is_none()) {
-            let context = Context { slot: Slot(first_index + count), ..*context };
-            self.guest.apply(&mut self.records, command, &context, replies.as_deref_mut());
-            if let Some(replies) = &mut replies {
-                end_reply(replies, count as usize);
+    fn apply(&mut self, body: &[u8], context: &Context, mut replies: Option<&mut Replies>) {
+        match Special::of(body) {
+            None => self.apply_commands(body, None, context, replies),
+            Some(special) => {
+                if let (Err(why), Some(replies)) =
+                    (self.apply_special(special, context, replies.as_deref_mut()), replies)
+                {
+                    replies.bytes.extend_from_slice(why.as_bytes());
+                }
             }
-            count += 1;
         }
-        if count == 0 {
-            return;
-        }
-        self.records.flush();
-        self.position.index += count - 1;
-        let term = self.journal.lock().apply(self.position, count);
-        if let Some(replies) = replies {
-            Trailer { term: term.0, first_index, stamp: context.now }.encode(&mut replies.bytes);
-        }
+        self.records.keyspace.free_chunks();
     }
+
     fn query(&mut self, batch: &[u8], _level: u64, replies: &mut Replies) {
+        if let Some(Special::OnModel { frame, .. }) = Special::of(batch) {
+            self.records.run_on_model(frame, None, &mut replies.bytes);
+            return end_reply(replies, 0);
+        }
         for (position, (_, query)) in
             batch::commands(batch).take_while(|_| self.failure.is_none()).enumerate()
         {
@@ -253,15 +317,27 @@ impl StateMachine for Embedded {
         self.position =
             Position { slot: self.position.slot.next(), index: self.position.index + 1, stamp: now };
         self.guest.advance(now, entry_bytes);
+        if self.records.keyspace.next_deadline().is_some_and(|due| due <= now) {
+            self.step_capture(usize::MAX);
+        }
+        self.records.keyspace.advance(now, entry_bytes);
+        self.records.keyspace.free_chunks();
     }
     fn next_deadline(&self) -> Option<Stamp> {
-        self.guest.next_deadline()
+        self.guest.next_deadline().into_iter().chain(self.records.keyspace.next_deadline()).min()
     }
     fn has_work(&self) -> bool {
-        self.guest.has_work()
+        self.guest.has_work() || self.records.keyspace.has_work()
     }
     fn work_step(&mut self) {
-        self.guest.work_step();
+        let keyspace = &mut self.records.keyspace;
+        if !keyspace.has_work() {
+            return self.guest.work_step();
+        }
+        keyspace.work_step();
+        if !keyspace.has_work() {
+            keyspace.free_chunks();
+        }
     }
     fn size_bytes(&self) -> u64 {
         self.guest.size_bytes().max(self.records.keyspace.size_bytes())

@@ -1,7 +1,7 @@
 //! [`Change`]: adds or removes one member. `control::members` plans the steps and takes them, through this node's own replica.
 
 use super::Error;
-use super::join::{self, Candidate, Greeting, Invitation};
+use super::join::{Candidate, Greeting, Invitation};
 use super::keys::Keys;
 use super::node::Access;
 use super::run::{POLL, Run};
@@ -176,7 +176,7 @@ impl<'a> Change<'a> {
     /// The inner error means that no node waits at the address.
     fn connect(&self) -> Result<std::io::Result<Candidate>, Error> {
         let config = &self.run.config;
-        let candidate = Candidate::connect(&join::dial_address(config, self.node_id)?);
+        let candidate = Candidate::connect(&config.dial_address(self.node_id)?);
         let Ok(Candidate { greeting: Greeting { node_id, protocol, faulty, key, .. }, .. }) = &candidate
         else {
             return Ok(candidate);

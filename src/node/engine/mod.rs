@@ -5,9 +5,11 @@
 //!
 //! - The API: this file, `config`, `protocol`, `status`, `error` and `futures`.
 //! - The path of a command: `queue` gathers it into a `batch`, `front` submits that, and `machine` passes it to the `guest`.
+//! - Model agreement: `models` and `versions`, which make `store_calls`.
 //! - What the caller sees of the log: `journal`, which `transport` and `machine` feed.
 //! - Start and end: `run`, `node` and `embedding`, with `directory`, `identity` and `keys`. Membership: `members` and `join`.
 
+mod addresses;
 mod batch;
 mod config;
 mod dealing;
@@ -24,6 +26,7 @@ mod key_value;
 mod keys;
 mod machine;
 mod members;
+mod models;
 mod node;
 mod protocol;
 mod queue;
@@ -31,7 +34,11 @@ mod records;
 mod report;
 mod run;
 mod status;
+/// For the Python package. It is not part of the API.
+#[doc(hidden)]
+pub mod store_calls;
 mod transport;
+mod versions;
 
 pub use batch::{CLIENT_ID_BYTES_MAX, COMMAND_BYTES_MAX};
 pub use bytes::Bytes;
@@ -41,9 +48,11 @@ pub use futures::{Execution, Proposal, Read};
 /// A minimal executor, for a program that has none.
 pub use futures_lite::future::block_on;
 pub use keys::generate_keys;
+pub use models::{Model, ModelOptions, Round};
 pub use protocol::ConsensusProtocol;
 pub use quorate_core::machine::{Context, SimpleMachine, StateMachine};
-pub use status::{ByzantineNode, LogEntry, Metrics, NodeState};
+pub use status::{ByzantineNode, Latency, LogEntry, Metrics, NodeState, Safety};
+pub use versions::{Version, VersionVector, Versions};
 
 use crate::sync::bell::once;
 use guest::{Custom, MakeGuest};
@@ -101,7 +110,7 @@ impl ConsensusEngine {
         Ok(ConsensusEngine(Arc::new(Shared { config: Arc::new(config), make_guest, run: RwLock::default() })))
     }
 
-    /// Starts the node, and returns when it listens. `node_id` is its `host:port`, and `peers` are the other members, which may be down.
+    /// Starts the node, and returns when it listens. `node_id` is its `host:port` or a name, and `peers` are the other members, which may be down.
     ///
     /// A node with data in `data_dir` resumes with the members that it has stored. A node without data whose peers already run as a cluster
     /// without it waits for [`add_node`](Self::add_node).
@@ -158,6 +167,16 @@ impl ConsensusEngine {
         Read(self.submit(Kind::LocalRead, "", &query.into()))
     }
 
+    /// A handle of the model at `key`, which need not exist yet. Models live beside the state machine, and are in its snapshots.
+    pub fn model(&self, key: &str) -> Model {
+        Model { engine: self.clone(), key: key.into() }
+    }
+
+    /// A handle of the history of versions at `key`, which must not be that of a model.
+    pub fn versions(&self, key: &str) -> Versions {
+        Versions { engine: self.clone(), key: key.into() }
+    }
+
     fn submit(&self, kind: Kind, client_id: &str, command: &[u8]) -> Result<Ticket, Error> {
         let current = self.0.run.read().unwrap_or_else(PoisonError::into_inner);
         let (access, config) = (current.as_ref().ok_or(Error::NotRunning)?.running()?, &self.0.config);
@@ -169,6 +188,7 @@ impl ConsensusEngine {
     }
 
     /// Delivers a member's RequestVote, and returns this node's term and whether it votes for the candidate. The answer is durable.
+    /// Under Paxos it is a Prepare, and the term is the round of the ballot.
     ///
     /// Without [`trusted_transport`](ConsensusConfig::trusted_transport) it changes nothing and returns `(current_term, false)`.
     pub async fn request_vote(
@@ -213,6 +233,12 @@ impl ConsensusEngine {
                 commit,
             })
         };
+        if !Call::is_supported(self.0.config.protocol.kind()) {
+            return Err(Error::Unsupported(format!(
+                "{} has no append_entries; use propose",
+                self.0.config.protocol
+            )));
+        }
         transport::deliver(self.run(), &self.0.config, leader_id, call).await
     }
 

@@ -22,18 +22,20 @@ use crate::startup::threads::Threads;
 use crate::startup::wiring::{Ending, begin_shards};
 use crate::status::Status;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, never, unbounded};
-use quorate_core::base::{GROUP_ONE, NodeId, incarnation};
+use quorate_core::base::{GROUP_ONE, NodeId, incarnation, lock};
 use quorate_core::protocol::{Cause, StateTransfer};
 use quorate_core::wire::Record;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::log::superblock;
-use std::sync::Arc;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// How often the supervisor looks at the node.
 const TICK: Duration = Duration::from_millis(100);
+const RATE_TICKS: usize = 100;
 
 /// The handles of a running node. They stay readable after it has ended.
 pub(super) struct Access {
@@ -43,6 +45,9 @@ pub(super) struct Access {
     pub queue: Arc<Queue>,
     pub status: Arc<Status>,
     pub probe: Arc<DataPlaneProbe>,
+    pub verifier: Arc<crate::snapshots::Counts>,
+    /// The number of operations at each of the last ticks.
+    pub operations: Mutex<VecDeque<(Instant, u64)>>,
     /// For the calls of a trusted transport, with what wakes the replica.
     pub transport: Option<(Sender<Request>, Arc<dyn Doorbell>)>,
 }
@@ -141,7 +146,18 @@ impl EmbeddedNode {
         let transport = transport.map(|sender| (sender, threads.doorbell(0, Role::Replica)));
         let (group, status, probe) =
             (directory.latest().first().clone(), node.status.clone(), node.probe.clone());
-        run.access.get_or_init(|| Access { identity, directory, group, queue, status, probe, transport });
+        let (verifier, operations) = (node.counts.clone(), Mutex::new([(Instant::now(), 0)].into()));
+        run.access.get_or_init(|| Access {
+            identity,
+            directory,
+            group,
+            queue,
+            status,
+            probe,
+            verifier,
+            operations,
+            transport,
+        });
         Ok(EmbeddedNode { threads, node, ending, events, applied: 0, requested: 0, _lock })
     }
 
@@ -175,6 +191,11 @@ impl EmbeddedNode {
                 break;
             }
             self.compact(run, access);
+            let mut operations = lock(&access.operations);
+            if operations.len() == RATE_TICKS {
+                operations.pop_front();
+            }
+            operations.push_back((Instant::now(), access.queue.counters.operations()));
         }
         access.queue.close();
         self.threads.drain(std::slice::from_ref(&self.ending), config.times.drain_within);

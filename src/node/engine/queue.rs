@@ -8,10 +8,12 @@ use super::batch::{self, Writer};
 use bytes::Bytes;
 use quorate_core::base::{Number, lock};
 use quorate_runtime::io::driver::Doorbell;
+use quorate_runtime::io::{Entropy, SystemEntropy};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::task::{Context, Poll, Waker};
+use std::time::Instant;
 
 /// The most bytes that wait in the queue. Further calls fail.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
@@ -27,6 +29,12 @@ pub(super) enum Kind {
     Write,
     Read,
     LocalRead,
+}
+
+impl Kind {
+    pub fn bytes_max(self) -> usize {
+        if self == Kind::Write { batch::COMMAND_BYTES_MAX } else { batch::INLINE_BYTES_MAX }
+    }
 }
 
 pub(super) struct Queue {
@@ -57,6 +65,28 @@ pub(super) struct Counters {
     pub batches_applied: Number,
     pub commit_nanos: Number,
     pub reads: Number,
+    /// Of writes and of reads. The front agent locks once per batch.
+    pub latencies: [Latencies; 2],
+}
+
+impl Counters {
+    pub fn operations(&self) -> u64 {
+        self.proposals.get() + self.reads.get()
+    }
+}
+
+pub(super) struct Latencies(pub Mutex<hdrhistogram::Histogram<u64>>);
+
+impl Default for Latencies {
+    fn default() -> Latencies {
+        Latencies(Mutex::new(quorate_runtime::meter::latencies()))
+    }
+}
+
+impl Latencies {
+    pub fn record(&self, since: Instant, count: u64) {
+        lock(&self.0).saturating_record_n(since.elapsed().as_nanos() as u64, count);
+    }
 }
 
 pub(super) struct Gathered {
@@ -79,13 +109,24 @@ impl Replies {
 }
 
 /// The result of a batch, and the tasks that wait for it.
-#[derive(Default)]
 pub(super) struct Outcome {
+    /// When the first command was queued.
+    pub queued: Instant,
     result: OnceLock<Result<Replies, Error>>,
     wakers: Mutex<Vec<Waker>>,
 }
 
+impl Default for Outcome {
+    fn default() -> Outcome {
+        Outcome { queued: Instant::now(), result: OnceLock::new(), wakers: Mutex::default() }
+    }
+}
+
 impl Outcome {
+    pub fn is_complete(&self) -> bool {
+        self.result.get().is_some()
+    }
+
     pub fn complete(&self, result: Result<Replies, Error>) {
         if self.result.set(result).is_ok() {
             let wakers = std::mem::take(&mut *lock(&self.wakers));
@@ -132,22 +173,20 @@ impl Queue {
     }
 
     pub fn push(&self, kind: Kind, client_id: &str, command: &[u8]) -> Result<Ticket, Error> {
-        batch::check(client_id, command)?;
+        batch::check(client_id, command, kind.bytes_max())?;
         let bytes = client_id.len() + command.len();
-        let mut guard = lock(&self.state);
+        if batch::INLINE_BYTES_MAX < command.len() {
+            let mut body = Writer::with_capacity(bytes + COMMAND_OVERHEAD);
+            body.push(client_id, command);
+            return self.push_alone(kind, body);
+        }
+        let mut guard = self.admit()?;
         let state = &mut *guard;
-        if state.is_closed {
-            return Err(Error::NotRunning);
-        }
-        if QUEUED_BYTES_MAX < state.bytes {
-            return Err(Error::Unavailable(format!(
-                "more than {} MiB of requests are waiting; await some of them, then retry",
-                QUEUED_BYTES_MAX >> 20
-            )));
-        }
         let batches = &mut state.batches[kind as usize];
         let has_space = |last: &Gathered| {
-            last.commands.count() < self.commands_max && last.commands.size() + bytes <= BATCH_BYTES_AIM
+            last.commands.takes_commands()
+                && last.commands.count() < self.commands_max
+                && last.commands.size() + bytes <= BATCH_BYTES_AIM
         };
         let is_new = !batches.back().is_some_and(has_space);
         if is_new {
@@ -166,6 +205,40 @@ impl Queue {
             self.doorbell.ring();
         }
         Ok(ticket)
+    }
+
+    /// Queues a body of one command that shares no entry. A large one travels in parts, which have the same outcome.
+    pub fn push_alone(&self, kind: Kind, body: Writer) -> Result<Ticket, Error> {
+        let entries = if kind == Kind::Write && batch::INLINE_BYTES_MAX < body.size() {
+            let mut upload = [0; _];
+            SystemEntropy.fill(&mut upload);
+            body.split(upload)
+        } else {
+            vec![body]
+        };
+        let (mut state, outcome) = (self.admit()?, Arc::<Outcome>::default());
+        for commands in entries {
+            state.bytes += commands.size() + commands.count() as usize * COMMAND_OVERHEAD;
+            state.batches[kind as usize].push_back(Gathered { commands, outcome: outcome.clone() });
+        }
+        self.waiting[kind as usize].store(state.batches[kind as usize].len(), Ordering::Release);
+        drop(state);
+        self.doorbell.ring();
+        Ok(Ticket { outcome, position: 0, waker: None })
+    }
+
+    fn admit(&self) -> Result<MutexGuard<'_, State>, Error> {
+        let state = lock(&self.state);
+        if state.is_closed {
+            return Err(Error::NotRunning);
+        }
+        if QUEUED_BYTES_MAX < state.bytes {
+            return Err(Error::Unavailable(format!(
+                "more than {} MiB of requests are waiting; await some of them, then retry",
+                QUEUED_BYTES_MAX >> 20
+            )));
+        }
+        Ok(state)
     }
 
     /// The number of batches that wait. All but the last are full.

@@ -2,7 +2,8 @@
 //!
 //! An engine keeps all its state there. Snapshots therefore have the node's one format, with its compression, deltas, digests and repair.
 
-use quorate_core::base::{Origin, Slot, Stamp, level};
+use quorate_core::base::{NodeId, Origin, Slot, Stamp, level};
+use quorate_core::limits::{NODES_MAX, VALUE_BYTES_MAX};
 use quorate_core::machine::{Context, Replies, StateMachine};
 use quorate_resp::{Op, batch, read};
 use quorate_store::Keyspace;
@@ -17,6 +18,8 @@ pub(super) enum Table {
     Chunks = b'c',
     /// A key of the default machine.
     Keys = b'k',
+    /// A model, or a history of versions.
+    Models = b'm',
 }
 
 pub(super) struct Records {
@@ -37,10 +40,19 @@ impl Records {
     }
     /// Sets the value, or removes the record for `None`. Call `flush` before the keyspace is used directly.
     pub fn put(&mut self, table: Table, key: &[u8], value: Option<&[u8]>) {
+        if let Some(value) = value.filter(|value| VALUE_BYTES_MAX < value.len()) {
+            self.flush();
+            return self.keyspace.put_large(&[&[table as u8], key].concat(), value);
+        }
         self.encode(if value.is_some() { Op::Set } else { Op::Del }, table, key, value);
     }
     /// Like `put`, and returns the previous value.
     pub fn swap(&mut self, table: Table, key: &[u8], value: Option<&[u8]>) -> Option<&[u8]> {
+        if value.is_some_and(|value| VALUE_BYTES_MAX < value.len()) {
+            self.get(table, key);
+            self.put(table, key, value);
+            return self.value();
+        }
         self.call(if value.is_some() { Op::Getset } else { Op::Getdel }, table, key, value)
     }
     pub fn flush(&mut self) {
@@ -48,6 +60,30 @@ impl Records {
             self.keyspace.apply(&self.commands, &context(), None);
             self.commands.clear();
         }
+    }
+
+    /// Runs a command of `models`, and appends its reply. A write has a `sender`, who may ask to be bound. A Byzantine node may send any bytes.
+    pub fn run_on_model(&mut self, frame: &[u8], sender: Option<(NodeId, bool)>, out: &mut Vec<u8>) {
+        let (mut frames, mut replies) = (batch::Frames::new(frame), Replies::default());
+        let is_allowed = |command: &batch::Command<'_>| {
+            is_on_models(command.op) && command.keys().all(|key| key.first() == Some(&(Table::Models as u8)))
+        };
+        let Some(command) =
+            frames.next().and_then(|frame| frame.command()).filter(|it| is_allowed(it) && frames.is_clean())
+        else {
+            return out.extend_from_slice(b"-ERR this is not a valid command on a model\r\n");
+        };
+        match sender {
+            Some((node, asks)) => {
+                // The store binds workers to native clients. An engine has none, so their ids stand for its nodes.
+                let is_bound = asks || command.keys().any(|key| self.keyspace.binds_workers(key));
+                let node = NodeId(if is_bound { node.0.saturating_add(NODES_MAX as u8) } else { 0 });
+                let context = Context { origin: Origin { node, ..Origin::default() }, ..context() };
+                self.keyspace.apply(frame, &context, Some(&mut replies));
+            }
+            None => self.keyspace.query(frame, level::NEWEST, &mut replies),
+        }
+        self.keyspace.expand(&replies.bytes, out);
     }
 
     fn call(&mut self, op: Op, table: Table, key: &[u8], value: Option<&[u8]>) -> Option<&[u8]> {
@@ -58,6 +94,9 @@ impl Records {
         self.replies.spent = 0;
         self.keyspace.apply(&self.commands, &context(), Some(&mut self.replies));
         self.commands.clear();
+        if self.replies.bytes.starts_with(b"!") {
+            self.keyspace.expand(&std::mem::take(&mut self.replies.bytes), &mut self.replies.bytes);
+        }
         self.value()
     }
 
@@ -74,7 +113,11 @@ impl Records {
     }
 }
 
-/// No record expires, and there is no memory limit, so the log's position and time do not matter.
+pub(super) fn is_on_models(op: Op) -> bool {
+    op.group() == quorate_resp::command::Group::Model || op == Op::Del
+}
+
+/// There is no memory limit, and the keyspace gets its time from `advance`.
 fn context() -> Context {
     Context {
         slot: Slot::ZERO,

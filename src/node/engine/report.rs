@@ -1,14 +1,19 @@
 //! Reads a node's state for the caller: its metrics and its snapshot.
 
+use super::queue::Latencies;
 use super::run::Run;
-use super::{ByzantineNode, Error, Metrics};
+use super::{ByzantineNode, Error, Latency, Metrics, Safety};
+use crate::snapshots::Counts;
 use crossbeam::channel::{bounded, select};
 use quorate_core::base::{GROUP_ONE, NodeId, NodeSet, Slot, lock};
+use quorate_core::protocol::rpc::Call;
+use quorate_runtime::meter::{Figures, Metered};
 use std::io::Read;
 
 impl Run {
     pub fn term(&self) -> u64 {
-        self.access.get().map_or(0, |access| access.group.told.term.get())
+        let term = self.access.get().map_or(0, |access| access.group.told.term.get());
+        if self.config.trusted_transport { Call::term_of(self.config.protocol.kind(), term) } else { term }
     }
     pub fn commit(&self) -> Slot {
         Slot(self.access.get().map_or(0, |access| access.group.told.commit.get()))
@@ -51,6 +56,12 @@ pub(super) fn metrics(run: &Run) -> Metrics {
         commit_latency_ms: counters.commit_nanos.get() as f64
             / 1e6
             / counters.batches_applied.get().max(1) as f64,
+        write_latency_ms: latency(&counters.latencies[0]),
+        read_latency_ms: latency(&counters.latencies[1]),
+        operations_per_second: lock(&access.operations).front().map_or(0.0, |(at, before)| {
+            (counters.operations() - before) as f64 / at.elapsed().as_secs_f64().max(1e-3)
+        }),
+        safety: safety(&access.verifier),
         epoch: roll.membership.epoch,
         members: ids(roll.membership.nodes().without(roll.membership.learners)),
         learners: ids(roll.membership.learners),
@@ -58,6 +69,26 @@ pub(super) fn metrics(run: &Run) -> Metrics {
         connected_peers: ids(linked.map(|peer| NodeId(peer.node)).collect()),
         byzantine_nodes: byzantine.collect(),
         ..metrics
+    }
+}
+
+fn latency(latencies: &Latencies) -> Latency {
+    let nanos = lock(&latencies.0).clone();
+    let [p50, p95, p99, p999, max] =
+        [0.5, 0.95, 0.99, 0.999, 1.0].map(|quantile| nanos.value_at_quantile(quantile) as f64 / 1e6);
+    if nanos.is_empty() { Latency::default() } else { Latency { p50, p95, p99, p999, max } }
+}
+
+fn safety(counts: &Counts) -> Safety {
+    let mut figures = Figures::new(&[]);
+    counts.report(&mut figures);
+    let total = |name| figures.total(name, &[]) as u64;
+    Safety {
+        comparisons: total("quorate_state_comparisons_total"),
+        violations: total("quorate_consistency_violations_total"),
+        repairs: total("quorate_state_repairs_total"),
+        fenced: 0 < total("quorate_state_diverged") + total("quorate_replicas_fenced"),
+        disputed: 0 < total("quorate_state_disputed"),
     }
 }
 

@@ -140,10 +140,10 @@ impl Run {
 impl Supervisor<'_> {
     fn supervise(&mut self, peers: &[String], guest: Box<dyn Guest>) -> Result<(), Error> {
         let Run { config, node_id, .. } = self.run;
-        let rerouted =
-            config.addresses_to_dial()?.into_values().chain([join::listen_address(config, node_id)?]);
+        let rerouted = config.addresses_to_dial()?.0.into_values().chain([config.listen_address(node_id)?]);
         let mut addresses = rerouted.chain([node_id.clone()]).chain(peers.iter().cloned());
         addresses.try_for_each(|address| Keys(config).check_address(&address))?;
+        peers.iter().try_for_each(|peer| config.dial_address(peer).map(drop))?;
         let directory = DataDirectory::open(config.data_dir.as_deref())?;
         let (identity, resolved) = match directory.identity(config, node_id)? {
             Some(identity) => (identity.clone(), identity.resolve(config, &directory.path)?),

@@ -105,6 +105,14 @@ pub struct Metrics {
     pub reads: u64,
     /// The mean time from the submission of a batch to its result, in milliseconds.
     pub commit_latency_ms: f64,
+    /// The latencies of this node's commands, from the call to the result. Those of a batch count from its first call.
+    pub write_latency_ms: Latency,
+    /// The same for reads.
+    pub read_latency_ms: Latency,
+    /// This node's commands and reads per second, over the last 10 seconds.
+    pub operations_per_second: f64,
+    /// What the safety verifier has found.
+    pub safety: Safety,
     /// The number of the membership. It rises with every change.
     pub epoch: u64,
     /// The voters.
@@ -119,4 +127,32 @@ pub struct Metrics {
     pub byzantine_nodes: Vec<ByzantineNode>,
     /// The latest warnings and errors, which a stand-alone node would log. The newest is last.
     pub warnings: Vec<String>,
+}
+
+/// Percentiles in milliseconds; zeros before the first call.
+#[derive(Clone, Copy, PartialEq, Debug, Default, Serialize)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the names are the percentiles")]
+pub struct Latency {
+    pub p50: f64,
+    pub p95: f64,
+    pub p99: f64,
+    pub p999: f64,
+    pub max: f64,
+}
+
+/// The counts of the safety verifier, which compares leaders, logs, commit indexes and states between replicas.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Safety {
+    /// The states that were compared with those of other replicas.
+    pub comparisons: u64,
+    /// The checks that have failed, on this node or on a peer.
+    pub violations: u64,
+    /// How often this replica's state was replaced by that of a quorum.
+    pub repairs: u64,
+    /// Whether this replica has failed a check, and serves no reads.
+    pub fenced: bool,
+    /// Whether replicas differ while no quorum agrees.
+    pub disputed: bool,
 }

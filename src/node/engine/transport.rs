@@ -14,6 +14,7 @@ use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp, 
 use quorate_core::protocol::ProtocolKind;
 use quorate_core::protocol::rpc::{Answer, Call};
 use quorate_core::wire::hop::{Decided, Opened};
+use quorate_core::wire::members::MemberId;
 use quorate_core::wire::{Entry, EntryKind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +23,8 @@ use std::time::Duration;
 const CALLS_MAX: usize = 1024;
 /// Terms and indexes are below this, so that they can be added to.
 const NUMBER_MAX: u64 = 1 << 61;
+const ROUND_MAX: u64 = 1 << 30;
+const AHEAD_MAX: u64 = 1000;
 /// The last millisecond of the year 9999.
 const STAMP_MAX: f64 = 253_402_300_799_999.0;
 
@@ -29,7 +32,7 @@ const STAMP_MAX: f64 = 253_402_300_799_999.0;
 pub(super) type Verdict = Result<(u64, bool), Error>;
 
 pub(super) struct Request {
-    pub from: NodeId,
+    pub from: MemberId,
     pub call: Call,
     pub verdict: Give<Verdict>,
 }
@@ -45,7 +48,7 @@ pub(super) struct EngineTap {
 
 /// The call that the core has.
 struct Delivered {
-    from: NodeId,
+    from: MemberId,
     /// The answer that means success. A higher slot does too.
     success: Option<Answer>,
     verdict: Give<Verdict>,
@@ -65,7 +68,7 @@ impl EngineTap {
         EngineTap { journal, protocol, timeout, requests, current: None }
     }
 
-    fn begin(&mut self, now: Instant, Request { from, mut call, verdict }: Request) -> (NodeId, Call) {
+    fn begin(&mut self, now: Instant, Request { from, mut call, verdict }: Request) -> (MemberId, Call) {
         let success = match &mut call {
             Call::Vote { term, .. } => Some(Answer::Granted(*term)),
             Call::Append { term, previous: (slot, _), entries, .. } => {
@@ -84,7 +87,7 @@ impl EngineTap {
         (from, call)
     }
 
-    fn next_call(&mut self, now: Instant) -> Option<(NodeId, Call)> {
+    fn next_call(&mut self, now: Instant) -> Option<(MemberId, Call)> {
         // The caller hears the answer a turn after the core gave it, when the replica has published its new state.
         if let Some(ended) = self.current.take_if(|call| call.answer.is_some() || call.until <= now) {
             let late =
@@ -100,8 +103,8 @@ impl EngineTap {
 
 impl Delivered {
     fn observe(&mut self, effects: &Effects) {
-        self.is_rejected |= effects.faults.iter().any(|fault| fault.peer == self.from);
-        let replies = effects.outgoing.iter().filter(|outgoing| outgoing.to == self.from);
+        self.is_rejected |= effects.faults.iter().any(|fault| fault.peer == self.from.position());
+        let replies = effects.outgoing.iter().filter(|outgoing| outgoing.to == self.from.position());
         for answer in replies.filter_map(|outgoing| Answer::of(&outgoing.message)) {
             self.answer = self.answer.or(match (answer, self.success) {
                 (Answer::Refused(term), _) => Some((term, false)),
@@ -135,7 +138,7 @@ impl Tap for EngineTap {
 
     fn next_message(&mut self, now: Instant) -> Option<Opened> {
         let (from, call) = self.next_call(now)?;
-        Some(Opened::assumed(from, GROUP_ONE, call.into_message(self.protocol)?))
+        Some(Opened::assumed(from.position(), GROUP_ONE, call.into_message_from(from, self.protocol)?))
     }
 }
 
@@ -146,9 +149,9 @@ pub(super) async fn deliver(
     from: &str,
     call: impl FnOnce() -> Result<Call, Error>,
 ) -> Verdict {
-    if !Call::is_supported(config.protocol.kind()) {
+    if !Call::has_vote(config.protocol.kind()) {
         return Err(Error::Unsupported(format!(
-            "{} has no request_vote and append_entries, because it trusts no transport; use propose",
+            "{} has no request_vote, because it trusts no transport; use propose",
             config.protocol
         )));
     }
@@ -169,6 +172,23 @@ pub(super) async fn deliver(
         let why = "this log has batches of commands, which a trusted transport cannot address; turn trusted_transport off";
         return Err(Error::Unsupported(why.into()));
     }
+    let (from, call) = (access.directory.roster().latest().membership.id_at(from), call()?);
+    if let Call::Vote { term, last: (last, _) } = call
+        && !Call::is_supported(config.protocol.kind())
+    {
+        if !(1..ROUND_MAX).contains(&term.0) {
+            return Err(Error::InvalidArgument(format!(
+                "term is {}, but a round of Paxos must be from 1 to 2^30 - 1",
+                term.0
+            )));
+        }
+        // Without a leader, an acceptor sends no answer about a slot that is decided or far ahead.
+        if config.protocol.capabilities().is_leaderless()
+            && last.0.checked_sub(run.commit().0).is_none_or(|ahead| AHEAD_MAX < ahead)
+        {
+            return Ok((run.term(), false));
+        }
+    }
     let (verdict, answer) = once();
     // A bounded channel would keep its requests after the replica has ended, and their callers would wait for ever.
     if CALLS_MAX <= requests.len() {
@@ -176,7 +196,7 @@ pub(super) async fn deliver(
             "{CALLS_MAX} calls are waiting; await some of them, then retry"
         )));
     }
-    requests.send(Request { from, call: call()?, verdict }).map_err(|_| Error::NotRunning)?;
+    requests.send(Request { from, call, verdict }).map_err(|_| Error::NotRunning)?;
     doorbell.ring();
     answer
         .await
@@ -214,7 +234,7 @@ pub(super) fn entries(previous: u64, entries: &[LogEntry]) -> Result<Vec<Entry>,
                 entry.index
             )));
         }
-        batch::check(&entry.client_id, &entry.command)?;
+        batch::check(&entry.client_id, &entry.command, batch::INLINE_BYTES_MAX)?;
         let mut commands = batch::Writer::with_capacity(0);
         commands.push(&entry.client_id, &entry.command);
         Ok(Entry {

@@ -51,6 +51,8 @@ pub(crate) struct Node {
     pub status: Arc<Status>,
     /// Reaches shard 0.
     pub probe: Arc<DataPlaneProbe>,
+    /// Of the snapshot manager of shard 0.
+    pub counts: Arc<crate::snapshots::Counts>,
     /// Gets a value once this node was removed from the cluster.
     pub removed: Receiver<()>,
     safeguards: Option<Safeguards>,
@@ -135,12 +137,12 @@ pub(crate) fn assemble(
     let _reclaim = (!common.is_embedded).then(|| reclaim::start(stored)).transpose();
     let _reclaim =
         _reclaim.map_err(machine("cannot start the thread that returns free memory", MORE_PROCESSES))?;
-    let (status, probe) = (common.status.clone(), probes[0].clone());
+    let (status, probe, counts) = (common.status.clone(), probes[0].clone(), keepers[0].counts());
     let all_shards = NodeProbe::new(probes, GroupAccess { directory: directory.clone(), caller });
     let keys = keys.into_iter().reduce(Maker::merge).expect("a node has a shard");
     let (service, _healing) = common.serve(all_shards, keys, keepers)?;
     let (removed, safeguards) = (safeguards.removed.clone(), Some(safeguards));
-    Ok(Node { cores, service, status, probe, removed, safeguards, _healing, _reclaim })
+    Ok(Node { cores, service, status, probe, counts, removed, safeguards, _healing, _reclaim })
 }
 
 impl Common<'_> {

@@ -126,7 +126,7 @@ pub struct Rx {
     /// Whether a group of the node tolerates Byzantine members now, although group 1 may not.
     has_byzantine_group: Box<dyn Fn() -> bool + Send>,
     /// The address to dial in place of a peer's own.
-    redirects: BTreeMap<String, String>,
+    redirects: Redirect,
     alternatives: addresses::Alternatives,
     /// The feature level that all links were checked against.
     level_checked: u64,
@@ -263,7 +263,7 @@ impl Rx {
             continuity: None,
             shards: Shards::default(),
             has_byzantine_group: Box::new(|| false),
-            redirects: BTreeMap::new(),
+            redirects: Box::new(|_| None),
             alternatives: Default::default(),
             level_checked: 0,
             contradicted_by: NodeSet::default(),
@@ -284,6 +284,12 @@ impl Rx {
     /// Dials the value in place of each address that is a key.
     #[must_use]
     pub fn redirecting(self, redirects: BTreeMap<String, String>) -> Rx {
+        self.redirecting_by(Box::new(move |address| redirects.get(address).cloned()))
+    }
+    /// The same for addresses that are not known yet.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn redirecting_by(self, redirects: Redirect) -> Rx {
         Rx { redirects, ..self }
     }
     /// What has been done so far.
@@ -414,3 +420,6 @@ impl Metered for Rx {
         }
     }
 }
+
+/// Gives the address to dial in place of a peer's own.
+pub type Redirect = Box<dyn Fn(&str) -> Option<String> + Send>;

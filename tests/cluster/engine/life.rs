@@ -24,7 +24,7 @@ fn contradictions_are_errors_that_name_the_setting() {
     }
     let (engine, ids) = (ConsensusEngine::new(default()).unwrap(), ids(3));
     fails(block_on(engine.start_node(&ids[0], &ids)), "set cluster_size = 3");
-    fails(block_on(engine.start_node("node1", &ids)), "host:port");
+    fails(block_on(engine.start_node("db1.example", &ids)), "host:port");
     fails(block_on(engine.start_node(&ids[0], NO_PEERS)), "cluster_size is 5");
 }
 
@@ -42,7 +42,8 @@ fn a_single_node_leads_after_its_start_and_resumes_from_its_directory() {
     assert_eq!(quorate_store::id_of(&snapshot).unwrap().term.0, first.term);
     assert_eq!((engine.log(), engine.get_metrics().snapshot_index), (vec![], first.index));
     let second = block_on(engine.propose(set("b", 2), "c")).unwrap();
-    fails(block_on(engine.propose(vec![0; (1 << 20) + 1], "c")), "the limit is 1048576");
+    fails(block_on(engine.propose(vec![0; (63 << 20) + 1], "c")), "the limit is 66060288");
+    fails(block_on(engine.read(vec![0; (1 << 20) + 1])), "the limit is 1048576");
     block_on(engine.read(vec![0; 1 << 20])).unwrap();
 
     let other = ConsensusEngine::new(config).unwrap();

@@ -5,6 +5,7 @@ mod example;
 mod life;
 mod machines;
 mod members;
+mod models;
 mod protocols;
 mod replication;
 mod transport;

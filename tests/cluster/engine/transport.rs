@@ -86,3 +86,24 @@ fn futures_can_move_between_threads() {
     let proposal = engine.propose("x", "c");
     assert_eq!(std::thread::spawn(move || block_on(proposal)).join().unwrap(), Err(Error::NotRunning));
 }
+
+#[test]
+fn a_vote_under_paxos_is_a_durable_promise() {
+    for protocol in [ConsensusProtocol::PAXOS, ConsensusProtocol::MULTI_PAXOS] {
+        let dir = tempfile::tempdir().unwrap();
+        let config = ConsensusConfig {
+            protocol,
+            trusted_transport: true,
+            data_dir: Some(dir.path().into()),
+            ..config(3)
+        };
+        let engine = started(ConsensusEngine::new(config), "a", &["b", "c"]);
+        let vote = |candidate, round| block_on(engine.request_vote(candidate, round, 0, 0));
+        assert_eq!(vote("c", 5000), Ok((5000, true)), "{protocol}");
+        block_on(engine.stop()).and_then(|()| block_on(engine.start_node("a", NO_PEERS))).unwrap();
+        assert!(matches!([vote("b", 5000), vote("c", 4)], [Ok((5000.., false)), Ok((5000.., false))]));
+        assert_eq!(vote("b", 9000), Ok((9000, true)));
+        fails(vote("b", 1 << 30), "2^30");
+        fails(block_on(engine.append_entries("b", 9000, 0, 0, vec![], 0)), "has no append_entries");
+    }
+}

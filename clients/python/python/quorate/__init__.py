@@ -4,6 +4,7 @@
 """
 
 from ._native import VERSION as __version__
+from ._values import register
 from .aggregation import aggregate
 from .config import ConsensusConfig, ConsensusProtocol
 from .engine import ConsensusEngine, LogEntry, NodeState, generate_keys
@@ -24,6 +25,7 @@ from .errors import (
 )
 from .machine import Context, StateMachine
 from .model import Model
+from .versions import Versions
 
 __all__ = [
     "AlreadyRunningError",
@@ -47,7 +49,9 @@ __all__ = [
     "StateMachineError",
     "UnavailableError",
     "UnsupportedError",
+    "Versions",
     "__version__",
     "aggregate",
     "generate_keys",
+    "register",
 ]

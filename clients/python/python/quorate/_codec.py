@@ -7,6 +7,7 @@ they end like a mark; then they get a mark of their own.
 import json
 from typing import Any
 
+from . import _values
 from .errors import StateMachineError
 
 _JSON = b"\r\t\n"
@@ -16,15 +17,18 @@ _ERROR = b"\r\t\1"
 _encoder = json.JSONEncoder(separators=(",", ":"), allow_nan=False)
 
 
-def encode(value: object) -> bytes:
-    """Raises `TypeError` or `ValueError` if the value is neither bytes nor JSON."""
+def encode(value: object, is_state: bool = False) -> bytes:
+    """Raises `TypeError` or `ValueError` if the value is of a type that neither JSON nor `_values` has."""
     if isinstance(value, bytes | bytearray | memoryview):
         data = bytes(value)
         return data + _BYTES if data.endswith((_JSON, _BYTES, _ERROR)) else data
     try:
         text = _encoder.encode(value)
-    except TypeError as error:
-        raise TypeError(f"{error}; use bytes, or a JSON value (None, bool, int, float, str, list, dict)") from None
+    except TypeError:
+        text = None
+    if text is None or _values.TAG in text:
+        value = _values.to_json(value, is_state)
+        text = _encoder.encode(value)
     _check_keys(value)
     return text.encode() + _JSON
 
@@ -43,12 +47,23 @@ def _check_keys(value: object) -> None:
 
 def decode(data: bytes) -> Any:
     """Accepts any bytes, because a node in another language may have proposed them."""
-    if data.endswith(_JSON):
-        try:
-            return json.loads(data)
-        except (ValueError, RecursionError):
-            return data
-    return data.removesuffix(_BYTES)
+    return decode_json(data) if data.endswith(_JSON) else data.removesuffix(_BYTES)
+
+
+def decode_json(data: bytes) -> Any:
+    try:
+        return _load(data)
+    except (ValueError, TypeError, OverflowError, RecursionError):
+        return data
+
+
+def decode_state(data: bytes) -> Any:
+    """Raises if a class is not registered, because the node must not go on with another state."""
+    return _load(data) if data.endswith(_JSON) else data.removesuffix(_BYTES)
+
+
+def _load(data: bytes) -> Any:
+    return json.loads(data, object_hook=_values.from_json if _values.TAG.encode() in data else None)
 
 
 def encode_error(error: Exception) -> bytes:

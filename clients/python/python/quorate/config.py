@@ -44,7 +44,7 @@ class ConsensusConfig:
     listen: str | None = None
     """The address to bind, if it is not the node id."""
     peer_addresses: dict[str, str] = field(default_factory=dict)
-    """The address to dial for a node id, if it is not the id itself."""
+    """The address of each node whose id is a name, or of a proxy. If it is empty, named nodes are in this process."""
     key_dir: str | os.PathLike[str] | None = None
     """Holds the files of `generate_keys`. Without keys, the node runs on loopback only."""
 

@@ -33,7 +33,7 @@ class LogEntry:
     term: int
     index: int
     command: Any
-    """Bytes or a JSON value."""
+    """The value that was proposed."""
     timestamp: float = 0.0
     """The log's time in Unix seconds."""
     client_id: str = ""
@@ -53,7 +53,7 @@ class ConsensusEngine:
         if not isinstance(self._config, ConsensusConfig):
             raise TypeError(f"config must be a ConsensusConfig, not {type(config).__name__}")
         new_adapter = None
-        self._decode_reply: Callable[[bytes], Any] = json.loads
+        self._decode_reply: Callable[[bytes], Any] = _codec.decode_json
         if state_machine is not None:
             if not callable(state_machine):
                 name = type(state_machine).__name__
@@ -72,7 +72,7 @@ class ConsensusEngine:
         await self.stop()
 
     async def start_node(self, node_id: str, peers: Iterable[str]) -> None:
-        """Starts the node `host:port`, and returns once it listens. `peers` are the ids of the other nodes."""
+        """Starts the node, and returns once it listens. Its id and those of its `peers` are `host:port` or names."""
         await wait(self._native.start_node(node_id, _node_ids(peers)))
 
     async def stop(self) -> None:
@@ -106,7 +106,7 @@ class ConsensusEngine:
     ) -> tuple[int, bool]:
         """Delivers a RequestVote, and returns the durable answer `(term, granted)`.
 
-        Without `trusted_transport` it returns `(current_term, False)`. Protocols other than Raft raise `UnsupportedError`.
+        Without `trusted_transport` it returns `(current_term, False)`. Under Paxos it is a Prepare.
         """
         _check_unsigned(term=term, last_log_index=last_log_index, last_log_term=last_log_term)
         return await wait(self._native.request_vote(candidate_id, term, (last_log_index, last_log_term)))

@@ -17,7 +17,7 @@ class Context:
 
 
 class StateMachine(Protocol):
-    """The replicated state. Arguments and results are bytes or JSON values.
+    """The replicated state. Arguments and results are JSON values, bytes, numpy values or dataclasses.
 
     The methods must be deterministic: no clock, randomness, I/O, or iteration over a set. The engine calls them on a
     thread of its own, one at a time. They must not call the engine.
@@ -61,7 +61,7 @@ class Adapter:
             return _codec.encode_error(error)
 
     def snapshot(self) -> bytes:
-        return _codec.encode(self._machine.snapshot())
+        return _codec.encode(self._machine.snapshot(), is_state=True)
 
     def restore(self, snapshot: bytes) -> None:
-        self._machine.restore(_codec.decode(snapshot))
+        self._machine.restore(_codec.decode_state(snapshot))

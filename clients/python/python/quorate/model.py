@@ -3,26 +3,21 @@
 import math
 import os
 import time
-from collections.abc import Callable, Iterable
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
-import redis
 import safetensors.numpy
-from redis.client import NEVER_DECODE
 
+from ._store import Cluster, as_dict, connect, execute
 from ._tensors import FLOAT32, Layout, Tensors
-from .errors import InvalidArgumentError, ModelError
-from .redis import Redis
+from .errors import InvalidArgumentError
 
-Cluster: TypeAlias = redis.Redis | str | Iterable[str]
-"""A Redis client, or the client addresses of one or more nodes."""
+__all__ = ["Cluster", "Model"]
 
 # One blocking command must end well before the client's socket timeout.
 _BLOCK_SECONDS_MAX = 1.0
 # The name of the only tensor in the file of a model without named tensors.
 _UNNAMED_TENSOR = "parameters"
-_REFUSALS = frozenset({"BUSYKEY", "CONFLICT", "EARLY", "STALE", "WRONGTYPE"})
 _FRACTIONS = frozenset({"clip", "lr", "momentum", "distances", "weights"})
 _TEXTS = frozenset({"rule", "state", "digest"})
 
@@ -31,11 +26,12 @@ class Model:
     """A model on a cluster. The constructor opens an existing one; `create` and `load` make a new one.
 
     Results are float32, and have the form of the model's `init`: one array, or a dict of named tensors.
-    Threads may share a `Model`.
+    Threads may share a `Model`. Its methods block, also on an engine; `asyncio.to_thread` keeps an event loop free.
     """
 
     def __init__(self, cluster: Cluster, key: str) -> None:
-        self.client, self.key = _connect(cluster), key
+        self.client: Any = connect(cluster)
+        self.key = key
         info = self.info()
         self._layout = Layout.decode(info["meta"] or b"", info["dim"])
 
@@ -55,9 +51,13 @@ class Model:
         momentum: float | None = None,
         deadline: float | None = None,
         staleness: int | None = None,
+        arc: bool = False,
+        bucket: int | None = None,
+        trusted: int | None = None,
+        one_worker_per_node: bool = False,
     ) -> "Model":
         """`init` is version 0 of the parameters, and fixes the names and shapes. `deadline` is in seconds."""
-        client, layout = _connect(cluster), Layout.of(init)
+        client, layout = connect(cluster), Layout.of(init)
         options = {
             "DIM": layout.size,
             "WORKERS": int(workers),
@@ -68,11 +68,14 @@ class Model:
             "MOMENTUM": None if momentum is None else float(momentum),
             "DEADLINE": None if deadline is None else math.ceil(deadline * 1000),
             "STALENESS": None if staleness is None else int(staleness),
+            "BUCKET": None if bucket is None else int(bucket),
+            "TRUSTED": None if trusted is None else int(trusted),
             "META": layout.encode(),
             "INIT": layout.flatten(init).tobytes(),
         }
         words = [word for option in options.items() if option[1] is not None for word in option]
-        _execute(client, "MODEL.CREATE", key, *words, *(["NNM"] if nnm else []))
+        flags = [name for name, is_set in {"NNM": nnm, "ARC": arc}.items() if is_set]
+        execute(client, "MODEL.CREATE", key, *words, *flags, is_bound=one_worker_per_node)
         return cls(client, key)
 
     @classmethod
@@ -97,7 +100,7 @@ class Model:
     def push(self, round: int, worker: int, vector: Tensors) -> None:
         """Submits a worker's vector for a round. Repeating the call is harmless."""
         data = self._layout.flatten(vector).tobytes()
-        _execute(self.client, "MODEL.PUSH", self.key, int(round), int(worker), data)
+        execute(self.client, "MODEL.PUSH", self.key, int(round), int(worker), data)
 
     def aggregate(self, round: int, timeout: float | None = None) -> Any:
         """Waits until the round has closed and returns its aggregate. Raises `TimeoutError` after `timeout` seconds."""
@@ -112,13 +115,20 @@ class Model:
 
     def info(self, round: int | None = None) -> dict[str, Any]:
         """The settings and state of the model, or the workers, distances and weights of a round."""
-        reply = _execute(self.client, "MODEL.INFO", self.key, *(() if round is None else ("ROUND", int(round))))
-        pairs = reply.items() if isinstance(reply, dict) else zip(reply[::2], reply[1::2], strict=True)
-        return {name.decode(): _info_value(name.decode(), value) for name, value in pairs}
+        reply = execute(self.client, "MODEL.INFO", self.key, *(() if round is None else ("ROUND", int(round))))
+        return {name: _info_value(name, value) for name, value in as_dict(reply).items()}
+
+    def close(self, round: int) -> bool:
+        """Aggregates the open round without its missing workers. Returns False if the round had closed already."""
+        return bool(execute(self.client, "MODEL.CLOSE", self.key, int(round)))
+
+    def abandon(self, round: int) -> bool:
+        """Like `close`, but drops the round's vectors, and leaves the parameters as they are."""
+        return bool(execute(self.client, "MODEL.CLOSE", self.key, int(round), "ABANDON"))
 
     def delete(self) -> None:
         """Removes the model from the cluster."""
-        _execute(self.client, "DEL", self.key)
+        execute(self.client, "DEL", self.key)
 
     def _tensors(self, data: bytes) -> Any:
         # The copy makes the arrays writable.
@@ -127,38 +137,11 @@ class Model:
     def _wait(self, timeout: float | None, state: str, command: str, *words: object) -> Any:
         end = math.inf if timeout is None else time.monotonic() + timeout
         while True:
-            milliseconds = math.ceil(min(end - time.monotonic(), _BLOCK_SECONDS_MAX) * 1000)
-            block = ("BLOCK", milliseconds) if milliseconds > 0 else ()
-            if (reply := _execute(self.client, command, self.key, *words, *block)) is not None:
+            wait_ms = max(math.ceil(min(end - time.monotonic(), _BLOCK_SECONDS_MAX) * 1000), 0)
+            if (reply := execute(self.client, command, self.key, *words, wait_ms=wait_ms)) is not None:
                 return reply
-            if not block:
+            if not wait_ms:
                 raise TimeoutError(f"model {self.key!r}: {state} after {timeout} s")
-
-
-def _connect(cluster: Cluster) -> redis.Redis:
-    if isinstance(cluster, redis.Redis):
-        return cluster
-    # A vector of hundreds of megabytes takes longer than the default socket timeout.
-    return Redis(nodes=[cluster] if isinstance(cluster, str) else cluster, socket_timeout=20, retry_timeout=60)
-
-
-def _execute(client: redis.Redis, *words: object) -> Any:
-    execute: Callable[..., Any] = client.execute_command
-    try:
-        return execute(*words, **{NEVER_DECODE: True})
-    except redis.ResponseError as error:
-        # redis-py removes the prefix ERR, and has subclasses for most prefixes that are not about the command itself.
-        prefix = str(error).partition(" ")[0]
-        is_prefix = prefix in {"INDETERMINATE", "OVERLOADED", "UNVERIFIED"}
-        if isinstance(error, redis.exceptions.NoPermissionError):
-            prefix = "NOPERM"
-        elif is_prefix or type(error) is not redis.ResponseError:
-            raise
-        elif prefix not in _REFUSALS:
-            prefix = "ERR"
-        refusal = ModelError(str(error))
-        refusal.code = prefix
-        raise refusal from None
 
 
 def _info_value(name: str, value: Any) -> Any:
@@ -166,7 +149,7 @@ def _info_value(name: str, value: Any) -> Any:
         return None
     if name in _FRACTIONS:
         return [float(item) for item in value] if isinstance(value, list) else float(value)
-    if name == "nnm":
+    if name in {"nnm", "arc"}:
         return bool(value)
     if name == "deadline":
         return value / 1000

@@ -9,9 +9,9 @@ use quorate_core::protocol::Engine;
 use quorate_runtime::auth::{Open, Seal};
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::log::LogAgent;
+use quorate_runtime::net::rx::Redirect;
 use quorate_runtime::net::rx::Rx;
 use quorate_runtime::net::tx::Tx;
-use std::collections::BTreeMap;
 
 /// What differs between a Redis node and an embedded one.
 pub(crate) struct Application {
@@ -21,13 +21,13 @@ pub(crate) struct Application {
     pub reply: Option<Box<dyn NodeAgent>>,
     pub tap: Option<Box<dyn Tap>>,
     /// The address to dial in place of a member's own; `None` for a node that neither listens nor dials.
-    pub redirects: Option<BTreeMap<String, String>>,
+    pub redirects: Option<Redirect>,
 }
 
 impl Application {
     pub(super) fn redis(store: StoreAgent, clients: Option<[Box<dyn NodeAgent>; 2]>) -> Application {
         let (take, reply) = clients.map(<(_, _)>::from).unzip();
-        Application { store: Box::new(store), take, reply, tap: None, redirects: Some(BTreeMap::new()) }
+        Application { store: Box::new(store), take, reply, tap: None, redirects: Some(Box::new(|_| None)) }
     }
 }
 
@@ -45,7 +45,7 @@ impl Agents {
     pub fn around(self, application: Application) -> Vec<(Role, Box<dyn NodeAgent>)> {
         let Application { store, take, reply, tap, redirects } = application;
         let agents = [
-            (Role::Rx, redirects.and_then(|redirects| boxed(self.rx.redirecting(redirects)))),
+            (Role::Rx, redirects.and_then(|redirects| boxed(self.rx.redirecting_by(redirects)))),
             (Role::Open, boxed(self.open)),
             (Role::Take, take),
             (Role::Replica, Some(behind(self.mouth, self.replica.tapped(tap)))),

@@ -85,7 +85,7 @@ impl Rx {
                 (peer.dial_at, peer.dialling) = (None, true);
                 let token = Token { agent: slot, value: (Kind::Connect as u64) << 56 | u64::from(id.0) };
                 let address = self.alternatives.choose(*id, &peer.address);
-                let address = self.redirects.get(address).map_or(address, String::as_str).to_owned();
+                let address = (self.redirects)(address).unwrap_or_else(|| address.into());
                 driver.submit(Op::Connect { address }, token);
                 self.counters.dialled += 1;
                 done += 1;
