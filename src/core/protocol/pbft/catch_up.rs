@@ -214,7 +214,8 @@ impl Pbft {
             self.answer_votes(now, to, word, asked, out);
         }
         if is_behind {
-            self.say_status_to(to, false, false, out);
+            // Over a slow link each takes the other to be behind. If this asked for an answer too, their answers would keep the link slow.
+            self.say_status_to(to, false, self.keeps_up(), out);
         }
     }
 
