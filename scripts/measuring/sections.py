@@ -274,6 +274,7 @@ IO_URING = Section(
         Case("busy-poll", "Busy polling", "--set io.busy_poll_us=50", "default"),
         Case("sqpoll", "A kernel thread takes requests", "--set io.sqpoll=true", "default"),
         Case("zero-copy", "Zero-copy sends", "--set io.zero_copy_bytes_min=32KiB", "default"),
+        Case("epoll", "epoll in place of io_uring, in the nodes", "--set io.backend=epoll", "default"),
     ],
     throughput(),
     BRIEF,

@@ -29,7 +29,13 @@ fn commits_on_every_node_and_resumes(protocol: ConsensusProtocol, size: u16) {
     if protocol != ConsensusProtocol::MULTI_PAXOS {
         fails(block_on(engines[0].wait_for_leader(std::time::Duration::ZERO)), "has no leader");
     }
-    fails(block_on(engines[0].request_vote(&ids[1], 1, 0, 0)), protocol.value());
+    let vote = block_on(engines[0].request_vote(&ids[1], 1, 0, 0));
+    if protocol == ConsensusProtocol::HONEYBADGER {
+        fails(vote, protocol.value());
+    } else {
+        assert!(!vote.unwrap().1, "its own links run");
+    }
+    fails(block_on(engines[0].append_entries(&ids[1], 1, 0, 0, vec![], 0)), protocol.value());
     assert!(!block_on(engines[1].create_snapshot()).unwrap().is_empty());
     engines.iter().for_each(|engine| block_on(engine.stop()).unwrap());
     engines

@@ -16,6 +16,8 @@ T = TypeVar("T")
 TAG = "$quorate"
 # Long doubles are left out: their padding is not initialised, so equal states would not give equal snapshots.
 _DTYPE = re.compile(r"[<>|](b1|[iu][1248]|f[248]|c8|c16|S[1-9]\d{0,6}|[Mm]8\[[A-Za-z]{1,2}\])")
+# The limit of numpy 1, so that replicas with numpy 2 read the same.
+_AXES_MAX = 32
 _classes: dict[str, type] = {}
 
 
@@ -67,7 +69,8 @@ def from_json(value: dict[str, Any]) -> Any:
             return base64.b64decode(text)
         case ["array", str(dtype), list() | None as shape, str(text)] if _DTYPE.fullmatch(dtype):
             array = np.frombuffer(base64.b64decode(text), dtype)
-            if all(type(length) is int for length in shape or ()) and math.prod(shape or ()) == array.size:
+            sizes = shape or ()
+            if len(sizes) <= _AXES_MAX and all(type(it) is int for it in sizes) and math.prod(sizes) == array.size:
                 # The copy is writable.
                 return array[0] if shape is None else array.reshape(shape).copy()
         case ["class", str(name), dict(fields)] if name in _classes:
