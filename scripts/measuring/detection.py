@@ -1,6 +1,7 @@
 """Scores the fault detectors on real clusters, for docs/DETECTION.md. With --load it scores saved traces with another build."""
 
 import argparse
+import itertools
 import json
 import statistics
 import tempfile
@@ -14,7 +15,7 @@ from .tools import output_of
 from .traces import HALVES, SITES, record
 
 DETECTORS = ("cusum", "forest", "autoencoder")
-# Clients suffer once the median of five writes in a row is this much above the usual.
+# Clients suffer once the median of five writes in a row stays this much above the usual.
 HARM_MS = 100
 
 
@@ -37,8 +38,9 @@ def _replay(program: Path, report: Report) -> list[Report]:
 def _harm_ms(report: Report) -> float | None:
     usual = statistics.median([took for at, took in report["writes"] if at < report["start_ms"]] or [0])
     later = [write for write in report["writes"] if write[0] >= report["start_ms"]]
-    windows = (later[at : at + 5] for at in range(len(later) - 4))
-    return next((five[2][0] for five in windows if statistics.median(took for _, took in five) > usual + HARM_MS), None)
+    backwards = (later[at : at + 5] for at in reversed(range(len(later) - 4)))
+    slow = itertools.takewhile(lambda five: statistics.median(took for _, took in five) > usual + HARM_MS, backwards)
+    return min((five[2][0] for five in slow), default=None)
 
 
 def judge(report: Report, suspicions: list[Report]) -> Outcome:

@@ -104,7 +104,7 @@ class Trial(Cluster):
         yield 0
 
     def load_in_bulk(self) -> Iterator[float]:
-        bench.finish(bench.start(self.box, Path(self.program), f"--endpoints {self.node.endpoint} -c 4 -d 4KiB --keys 5000 --rate 2000 -t 8s"))
+        bench.finish(bench.start(self.box, Path(self.program), f"--endpoints {self.node.endpoint} -c 4 -d 4KiB --keys 5000 -t 8s"))
         yield 0
 
     def occupy_host(self) -> Iterator[float]:
