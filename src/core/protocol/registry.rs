@@ -22,7 +22,7 @@ macro_rules! with_protocols {
             /// Multi-Paxos: crash faults, one leader.
             MultiPaxos(crate::protocol::paxos::MultiPaxos): [Status, Control, Leadership, Reconfigurable],
             /// HoneyBadgerBFT: Byzantine faults, no leader and no time-outs.
-            HoneyBadger(crate::protocol::honeybadger::HoneyBadger): [Status, Reconfigurable, Signing, Evidence, Offloading],
+            HoneyBadger(crate::protocol::honeybadger::HoneyBadger): [Status, Control, Reconfigurable, Signing, Evidence, Offloading],
             /// Eventual consistency: crash faults, no quorum, and replicas that merge their writes.
             Eventual(crate::protocol::eventual::Eventual): [Status, Control, Merging],
             /// Hierarchical consensus: Raft within each region, and PBFT among the regions.

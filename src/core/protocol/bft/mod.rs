@@ -18,6 +18,7 @@ mod quorum;
 mod reconfiguration;
 mod replies;
 pub(super) mod spacing;
+pub(super) mod trail;
 mod transfer;
 
 pub use crate::wire::bft::{EpochCertificate, NULL, Vote, signed_batch, signed_by_origins};

@@ -7,6 +7,7 @@
 //! | `stable` | collects signatures on checkpoints |
 //! | `transfer` | exchanges positions with peers, and downloads a certified state |
 //! | `members` | judges the operator's requests, and enters the next membership |
+//! | `retention` | keeps entries for lagging peers |
 //! | `recovery` | restores all of this from the log |
 //!
 //! A checkpoint lies at the end of an epoch, and the entries alone determine which. The term of its last entry names that epoch, so a
@@ -16,6 +17,7 @@
 mod members;
 mod message;
 mod recovery;
+mod retention;
 mod stable;
 #[cfg(test)]
 mod tests;
@@ -31,7 +33,7 @@ use crate::protocol::bft::{self, CheckpointSchedule};
 use crate::protocol::registry::Settings;
 use crate::protocol::{FaultKind, Input, Outbox, Target};
 use crate::wire::honeybadger::{ends_epoch, membership_epoch};
-use crate::wire::{Entry, EntryKind, Record};
+use crate::wire::{Entry, EntryKind};
 use members::Reconfiguration;
 use message::{Message, Note};
 use stable::Checkpoints;
@@ -79,6 +81,7 @@ pub(super) struct Checkpointer {
     checkpoints: Checkpoints,
     members: Reconfiguration,
     transfer: Transfer,
+    retention: retention::Retention,
     /// The core empties it in every `settle`.
     events: VecDeque<Event>,
 }
@@ -122,7 +125,7 @@ impl Checkpointer {
     pub fn position(&self) -> Position {
         self.position
     }
-    /// The slot up to which the log is compacted.
+    /// The snapshot that this replica offers. It needs no record up to that slot.
     pub fn floor(&self) -> Slot {
         self.checkpoints.floor
     }
@@ -159,7 +162,7 @@ impl Checkpointer {
             && self.bytes < self.options.snapshot_bytes
             && self.checkpoints.spacing.skips(Slot(newest - newest % period), slot, period, self.bytes);
         if wants_snapshot || is_boundary {
-            self.bytes = 0;
+            self.retention.trail.pending_bytes += std::mem::take(&mut self.bytes);
         }
         // After a restart, the log may begin in a membership that has ended. Nobody counts signatures on its checkpoints.
         let is_current = membership_epoch(term.0) == self.membership().epoch;
@@ -214,19 +217,25 @@ impl Checkpointer {
         self.succeed(out);
         self.answer(now, out);
         self.catch_up(now, out);
+        self.forget_silent_peers(now);
+        self.compact(out);
         if let Some((slot, term)) = self.checkpoints.next_floor() {
             self.events.push_back(Event::Compact { slot, next_epoch: term.0 + 1 });
         }
     }
 
-    /// Compacts the log up to the slot of the last [`Event::Compact`].
+    /// Raises the floor to the slot of the last [`Event::Compact`].
     pub fn write_floor(&mut self, out: &mut Outbox) {
         let Some((slot, term)) = self.checkpoints.raise_floor() else { return };
         let certificates = self.certificates().cloned().map(Note::Certificate);
         for note in certificates.chain(self.checkpoints.proof.clone().map(Note::Stable)) {
             self.log(&note, out);
         }
-        out.append(Record::Floor { group: self.group, slot, term, stamp: Stamp::ZERO, reset: false });
+        if self.checkpoints.proof.is_none() {
+            self.retention.useless = self.retention.useless.max(slot);
+        }
+        self.retention.trail.push(slot, term);
+        self.compact(out);
     }
 
     /// The record stays until the next `write_floor`, which repeats it.

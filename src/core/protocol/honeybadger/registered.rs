@@ -13,7 +13,7 @@ use crate::protocol::registered::{Registered, Startup};
 use crate::protocol::registry::Settings;
 use crate::protocol::task::Tasks;
 use crate::protocol::{
-    Capabilities, Communication, FaultModel, Hole, Protocol, ReadOrdering, Reconfiguration, Standing,
+    Capabilities, Communication, FaultModel, Hole, Protocol, ReadOrdering, Reconfiguration, Room, Standing,
     StateTransfer, Submission, Unfit, lead,
 };
 use crate::wire::honeybadger::{self as wire, Note};
@@ -155,5 +155,11 @@ impl lead::Evidence for HoneyBadger {
 impl lead::Offloading for HoneyBadger {
     fn tasks(&mut self) -> Option<&mut Tasks> {
         Some(&mut self.tasks)
+    }
+}
+
+impl lead::Control for HoneyBadger {
+    fn set_room(&mut self, room: Room) {
+        self.checkpointer.set_room(room);
     }
 }

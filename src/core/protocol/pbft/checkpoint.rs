@@ -8,6 +8,7 @@ use crate::base::canary::{self, Canary};
 use crate::base::{Arrange, Digest, NodeId, NodeSet, Slot, SortedMap, Stamp, Term, Ticket};
 use crate::crypto::HybridSignature;
 use crate::protocol::bft::spacing::{LONG_LIVED_MAX, Spacing, lifetime_end};
+use crate::protocol::bft::trail::Trail;
 use crate::protocol::{FaultKind, Outbox, Room, Target};
 use crate::wire::Record;
 use crate::wire::pbft::{Message, NULL, Note, Proof, Vote, signed_checkpoint};
@@ -16,10 +17,6 @@ use std::hash::{Hash, Hasher};
 /// Stable own states at slots of snapshots that are remembered. One may be long in the making, but the store applies no more than the bytes
 /// of four others meanwhile ([`Options::beside_snapshot_max`]).
 const KEPT_MAX: usize = 16;
-/// For a peer that lags, the log may begin this many snapshots before the newest stable one.
-const TRAILING_SNAPSHOTS: usize = 3;
-/// Snapshots of short values follow each other quickly, so it may be `KEPT_MAX` if their values have at most this many bytes.
-const TRAILING_BYTES: u64 = 256 << 20;
 /// The log is not kept for a peer that has been silent for this many status intervals.
 const SILENCE_MAX: u32 = 16;
 
@@ -53,10 +50,7 @@ pub(super) struct Checkpoints {
     pub asked_snapshot: Slot,
     /// The log's compaction index.
     pub floor: Slot,
-    /// The stable snapshots above the floor that this replica has written, oldest first, with the bytes executed since the one before.
-    trailing: Vec<(Slot, u64)>,
-    /// Bytes executed since the last of those, without `bytes`.
-    earlier_bytes: u64,
+    trail: Trail,
     spacing: Spacing,
 }
 
@@ -78,15 +72,14 @@ impl Checkpoints {
             asked_snapshot: snapshot,
             // Only at a snapshot: others are told that they can be given this state.
             floor: if snapshot <= stable.slot { snapshot } else { floor },
-            trailing: Vec::new(),
-            earlier_bytes: 0,
+            trail: Trail::default(),
             spacing: Spacing::default(),
         }
     }
     /// Hashes this part of the abstract state that the model checker compares (`Pbft::outline`).
     pub fn outline(&self, to: &mut impl Hasher) {
         let vote = |vote: &Vote| (vote.slot, vote.digest);
-        (vote(&self.stable), vote(&self.low), self.snapshot, self.floor, &self.trailing).hash(to);
+        (vote(&self.stable), vote(&self.low), self.snapshot, self.floor, &self.trail.snapshots).hash(to);
         self.own.iter().for_each(|(slot, (digest, _))| (slot, digest).hash(to));
         self.asked.keys().for_each(|slot| slot.hash(to));
         for (slot, tally) in &self.votes {
@@ -130,11 +123,11 @@ impl Checkpoints {
         }
     }
     pub fn stable_snapshot(&self) -> Slot {
-        self.trailing.last().map_or(self.floor, |(slot, _)| *slot)
+        self.trail.snapshots.last().map_or(self.floor, |(slot, ..)| *slot)
     }
     /// Replicas may take a snapshot at this slot. `period` is `Options::snapshot_every`.
     pub fn keep(&mut self, slot: Slot, period: u64) {
-        self.earlier_bytes += std::mem::take(&mut self.bytes);
+        self.trail.pending_bytes += std::mem::take(&mut self.bytes);
         let own = self.own(slot);
         self.kept.entry(slot).or_insert(own);
         let oldest = self.kept.range(..=self.stable.slot).nth_back(KEPT_MAX - 1).map(|(slot, _)| *slot);
@@ -394,7 +387,7 @@ impl Pbft {
             .map(|(slot, (digest, _))| Vote { slot: *slot, digest: *digest });
         if let Some(vote) = newest.filter(|vote| self.checkpoints.stable.slot < vote.slot) {
             self.stabilize(vote, out);
-        } else if !self.checkpoints.trailing.is_empty() {
+        } else if !self.checkpoints.trail.snapshots.is_empty() {
             self.lower_log(out);
         }
     }
@@ -431,24 +424,16 @@ impl Pbft {
     /// What a stable snapshot holds may leave the log.
     fn lower_log(&mut self, out: &mut Outbox) {
         let (slowest, newest) = (self.slowest_peer(), self.checkpoints.stable_snapshot());
-        let Checkpoints { snapshot, stable, trailing, earlier_bytes, .. } = &mut self.checkpoints;
+        let Checkpoints { snapshot, stable, trail, .. } = &mut self.checkpoints;
         if newest < *snapshot && *snapshot <= stable.slot {
-            trailing.push((*snapshot, std::mem::take(earlier_bytes)));
+            trail.push(*snapshot, Term::ZERO);
         }
-        let bytes: u64 = trailing.iter().map(|(_, bytes)| bytes).sum();
-        let excess = trailing.len().saturating_sub(if bytes <= TRAILING_BYTES {
-            KEPT_MAX
-        } else {
-            TRAILING_SNAPSHOTS
-        });
-        let unneeded = trailing.partition_point(|(slot, _)| slowest.is_none_or(|slowest| *slot <= slowest));
-        if let Some(&(slot, _)) = trailing[..unneeded.max(excess)].last() {
+        if let Some((slot, _)) = trail.release(slowest, KEPT_MAX) {
             self.raise_floor(slot, Stamp::ZERO, out);
         }
     }
 
-    /// The slot above which a peer that is catching up needs the log. Without that log, a state that takes longer to fetch than the
-    /// next snapshot to make is too old when it arrives, and the peer fetches one state after another for as long as the load lasts.
+    /// The slot above which a peer that is catching up needs the log.
     fn slowest_peer(&self) -> Option<Slot> {
         let silence_max = SILENCE_MAX * self.options.status_every;
         let words = self.peers.words().map(|(_, word)| word);
@@ -461,7 +446,7 @@ impl Pbft {
     /// The log may forget what lies at and below `slot`, but not which epoch this is.
     pub(super) fn raise_floor(&mut self, slot: Slot, stamp: Stamp, out: &mut Outbox) {
         self.checkpoints.floor = slot;
-        self.checkpoints.trailing.retain(|(snapshot, _)| slot < *snapshot);
+        self.checkpoints.trail.snapshots.retain(|(snapshot, ..)| slot < *snapshot);
         self.write_late(out);
         self.note_epoch_above(slot, out);
         out.append(Record::Floor { group: self.group, slot, term: Term::ZERO, stamp, reset: false });

@@ -14,7 +14,7 @@ use crate::wire::{Record, honeybadger};
 #[derive(Default)]
 pub(crate) struct Replay {
     floor: Slot,
-    /// The last two proofs. A crash can come between a proof and the floor that it belongs to.
+    /// The last two proofs. The snapshot of the newer one may be damaged.
     proofs: [Option<Stable>; 2],
     certificates: Certificates,
     is_unreadable: bool,
@@ -55,7 +55,13 @@ impl Checkpointer {
         let mut members = Reconfiguration::new(me, entered, logged.is_none(), &keys, snapshot_members);
         startup.certificates.into_iter().for_each(|certificate| certificates.keep(certificate));
         members.certificates = certificates;
-        let proof = proofs.into_iter().flatten().find(|stable| stable.checkpoint.state.slot == floor);
+        let (compacted, slot_of) = (floor, |stable: &Stable| stable.checkpoint.state.slot);
+        let proof = proofs
+            .into_iter()
+            .flatten()
+            .filter(|it| (floor..=snapshot.slot).contains(&slot_of(it)))
+            .max_by_key(slot_of);
+        let floor = proof.as_ref().map_or(floor, slot_of);
         let mut restored = Checkpointer {
             cluster,
             group,
@@ -71,8 +77,15 @@ impl Checkpointer {
             checkpoints: Checkpoints::new((snapshot.slot, snapshot.term), floor, proof),
             members,
             transfer: Default::default(),
+            retention: Default::default(),
             events: Default::default(),
         };
+        if compacted < snapshot.slot {
+            restored.retention.useless = snapshot.slot;
+        }
+        if let Some(proof) = restored.checkpoints.proof.as_ref().filter(|_| compacted < floor) {
+            restored.retention.trail.push(floor, proof.checkpoint.term);
+        }
         restored.ask();
         Ok(restored)
     }

@@ -275,6 +275,28 @@ fn the_log_is_compacted_at_the_end_of_an_epoch_once_the_snapshot_is_durable_and_
 }
 
 #[test]
+fn entries_stay_for_a_lagging_peer_until_it_has_them_or_is_silent_or_the_disk_is_full() {
+    let mut group = Group::new();
+    let compacted = |group: &mut Group| {
+        [1, 2, 3, 4].map(|id| {
+            let floor = |record: &Record| if let Record::Floor { slot, .. } = record { slot.0 } else { 0 };
+            group.at(id).disk.log.iter().map(floor).max().unwrap()
+        })
+    };
+    ALL.iter().for_each(|id| group.at(*id).core.retain_for(Instant::ZERO, NodeId(5), Slot(1)));
+    group.epochs(ALL, 6);
+    assert_eq!((group.floors(), compacted(&mut group)), (vec![18; 4], [0; 4]));
+    group.at(1).core.retain_for(Instant::ZERO, NodeId(5), Slot(10));
+    group.at(2).core.set_room(crate::protocol::Room::Little);
+    group.restart(3);
+    assert_eq!(group.floors(), [18; 4]);
+    group.run(1);
+    assert_eq!(compacted(&mut group), [9, 18, 18, 0]);
+    group.run(160);
+    assert_eq!(compacted(&mut group), [18; 4]);
+}
+
+#[test]
 fn a_replica_takes_no_second_snapshot_before_the_first_is_stable() {
     let mut group = Group::new();
     group.at(4).is_cut_off = true;

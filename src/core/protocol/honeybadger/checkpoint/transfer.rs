@@ -214,6 +214,7 @@ impl Checkpointer {
         self.members.state =
             Members::decode(head.members.bytes()).expect("it was read before it was installed");
         self.checkpoints.installed(slot, term);
+        self.retention.useless = slot;
         // The source may have offered a newer state since. Without a proof for others, the log is not compacted here.
         let proof = self.transfer.proof_of(slot).cloned();
         if proof.is_some() || slot == self.members.base.slot {
