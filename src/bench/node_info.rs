@@ -15,6 +15,29 @@ const REPLY_MAX: usize = 16 << 20;
 pub(super) trait Stream: Read + Write {}
 impl<T: Read + Write> Stream for T {}
 
+/// The kernel does not restart a read that has a timeout. Any signal interrupts it, and so does the teardown of the thread's io_uring.
+struct Uninterrupted<S>(S);
+
+impl<S: Read> Read for Uninterrupted<S> {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        loop {
+            match self.0.read(bytes) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                other => return other,
+            }
+        }
+    }
+}
+
+impl<S: Write> Write for Uninterrupted<S> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes)
+    }
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
 /// A plaintext connection that waits at most `PATIENCE` for an answer.
 pub(super) fn connect(endpoint: &str) -> io::Result<Box<dyn Stream>> {
     connect_plain(endpoint, PATIENCE)
@@ -33,12 +56,12 @@ fn connect_plain(endpoint: &str, timeout: Duration) -> io::Result<Box<dyn Stream
     if endpoint.contains('/') {
         let stream = UnixStream::connect(endpoint)?;
         stream.set_read_timeout(Some(timeout))?;
-        return Ok(Box::new(stream));
+        return Ok(Box::new(Uninterrupted(stream)));
     }
     let stream = connect_tcp(endpoint, timeout.min(10 * PATIENCE))?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(timeout))?;
-    Ok(Box::new(stream))
+    Ok(Box::new(Uninterrupted(stream)))
 }
 
 pub(super) fn connect_tcp(endpoint: &str, timeout: Duration) -> io::Result<TcpStream> {

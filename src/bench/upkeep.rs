@@ -130,8 +130,11 @@ impl<'a> Upkeep<'a> {
 
     /// Deletes the indexes and the keys whose names begin with `prefix`. Returns the number of keys.
     pub fn clean(&mut self, prefix: &str, progress: &dyn Fn(usize)) -> Result<usize, LoadError> {
-        // A server without search has no indexes.
-        let indexes = self.call(&command(&[b"FT._LIST"])).unwrap_or_default();
+        let indexes = match self.call(&command(&[b"FT._LIST"])) {
+            // A server without search has no indexes.
+            Err(error) if error.kind() == io::ErrorKind::Other => Vec::new(),
+            other => other.map_err(failed("list the indexes"))?,
+        };
         for index in strings(&indexes).into_iter().filter(|name| name.starts_with(prefix.as_bytes())) {
             self.call(&command(&[b"FT.DROPINDEX", index])).map_err(failed("drop the workload's index"))?;
         }

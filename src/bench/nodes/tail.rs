@@ -6,6 +6,8 @@ use quorate_core::base::Arrange;
 use quorate_runtime::meter::Stage;
 
 const FINDINGS_MAX: usize = 3;
+/// One pause on the other nodes hides a slow node at p99, but not at the median.
+const PERCENTILES: [f64; 2] = [99.0, 50.0];
 
 pub(crate) struct Finding {
     pub node: u64,
@@ -34,14 +36,19 @@ pub(super) fn explain(nodes: &[Node]) -> Vec<Finding> {
             .map(|node| (node.id, node.stages[stage as usize].total()))
             .filter(|it| !it.1.is_empty());
         let (all, name) = (
-            Vec::from_iter(timed.map(|(id, nanos)| (id, quantile(&nanos, 0.99), nanos.mean() / 1e3))),
+            Vec::from_iter(timed.map(|(id, nanos)| {
+                (id, PERCENTILES.map(|it| quantile(&nanos, it / 100.0)), nanos.mean() / 1e3)
+            })),
             stage.name(),
         );
-        for &(node, p99, mean) in &all {
+        for &(node, own @ [p99, _], mean) in &all {
             // `Replicate` is timed by the leader, and is as slow as its followers.
             let others = all.iter().filter(|other| other.0 != node && stage != Stage::Replicate);
-            if let Some(usual) =
-                median(others.map(|it| it.1).collect()).filter(|usual| stands_out(p99, *usual))
+            let compare = |at: usize| {
+                Some((PERCENTILES[at], own[at], median(others.clone().map(|it| it.1[at]).collect())?))
+            };
+            if let Some((percentile, us, usual)) =
+                (0..PERCENTILES.len()).filter_map(compare).find(|it| stands_out(it.1, it.2))
             {
                 let cause = if matches!(stage, Stage::Append | Stage::Sync) {
                     "disk"
@@ -49,8 +56,8 @@ pub(super) fn explain(nodes: &[Node]) -> Vec<Finding> {
                     "CPU and its share of the load"
                 };
                 let text = format!(
-                    "node {node}, stage {name}: p99 {} against {} on the others; check its {cause}",
-                    duration(p99),
+                    "node {node}, stage {name}: p{percentile} {} against {} on the others; check its {cause}",
+                    duration(us),
                     duration(usual)
                 );
                 findings.push(Finding { node, stage, text, cost: mean });

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 #[test]
 fn the_report_names_a_slow_disk_and_a_slow_link() {
-    let cluster = Cluster::init("tail", 3).patient().without_rebalancing().with("healing", "mode", "off");
+    let cluster = Cluster::init("tail", 3);
     let proxy = cluster.proxy(&Shape::default());
     let cluster = cluster.serving();
     let leader = cluster.await_leader();
