@@ -8,6 +8,7 @@ use crate::crypto::threshold::Dealing;
 use crate::crypto::{Keyring, Signature, SigningKey};
 use crate::protocol::bft::{EpochCertificate, Piece, PieceRequest, Vote};
 use crate::protocol::{Fetch, Fetched, Hole, Startup, Unfit, pbft, registry};
+use crate::wire::Record;
 use crate::wire::bft::Succession;
 use crate::wire::honeybadger::first_epoch;
 use crate::wire::hop::{SnapshotId, StateHead};
