@@ -64,7 +64,8 @@ impl Products {
         }
         for (rank, &i) in self.huge.iter().enumerate() {
             for j in (0..self.count).filter(|j| !self.huge[..rank].contains(j)) {
-                gram[i.max(j) * self.count + i.min(j)] += kernels::wide_dot(rows.get(i), rows.get(j), center);
+                gram[i.max(j) * self.count + i.min(j)] +=
+                    kernels::wide_dot(rows.get(i), rows.get(j), center.block());
             }
         }
     }

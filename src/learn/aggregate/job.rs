@@ -4,6 +4,7 @@ use super::gram::{FLUSH_EVERY, Products};
 use super::kernels::{self, BLOCK, Row, Rows, Value};
 use super::select::{Gram, lowest};
 use super::simd::InstructionSet;
+use super::streams::{self, AHEAD, GROUP, RUN};
 use super::{Aggregator, Error, Method, Outcome, Pipeline};
 use crate::encoding::bytes_of;
 
@@ -43,6 +44,8 @@ pub struct Aggregation {
     start: Row,
     output: Row,
     scratch: Vec<Row>,
+    /// The sums of one run of the aggregate.
+    run: Vec<f64>,
 }
 
 /// The current block of all vectors after each stage. A stage that does not apply is empty.
@@ -112,6 +115,7 @@ impl Aggregation {
             buckets,
             start: Row::ZERO,
             output: Row::ZERO,
+            run: Vec::new(),
             scratch: vec![Row::ZERO; count],
         };
         job.choose((0..count).collect());
@@ -159,7 +163,11 @@ impl Aggregation {
         self.instructions.run(
             #[inline(always)]
             || {
-                for at in (0..length).step_by(BLOCK) {
+                let streamed = if self.streams(pass, &stages) { length / BLOCK * BLOCK } else { 0 };
+                for at in (0..streamed).step_by(RUN) {
+                    self.run_stream(pass, (&inputs, previous), at..streamed.min(at + RUN));
+                }
+                for at in (streamed..length).step_by(BLOCK) {
                     self.run_block(pass, &mut stages, (&inputs, previous), at);
                 }
             },
@@ -171,6 +179,60 @@ impl Aggregation {
         self.passes.pop();
         self.has_invalid_input |= self.sums.iter().any(|sum| !sum.is_finite());
         self.end_pass(pass)
+    }
+
+    /// Whether a pass can take one vector after another.
+    fn streams(&self, pass: Pass, stages: &Stages) -> bool {
+        let is_unmixed = stages.bucketed.is_empty() && stages.mixed.is_empty();
+        match pass {
+            Pass::Norms => true,
+            Pass::Offsets => is_unmixed && stages.clipped.is_empty(),
+            Pass::Output => is_unmixed && !self.is_by_coordinate(),
+            Pass::Neighbours | Pass::Selection => false,
+        }
+    }
+
+    /// Processes whole blocks of the windows.
+    #[inline(always)]
+    fn run_stream(
+        &mut self,
+        pass: Pass,
+        (windows, previous): (&[&[Value]], Option<&[Value]>),
+        range: std::ops::Range<usize>,
+    ) {
+        let (begin, previous) = (self.position, previous.map(|it| &it[range.clone()]));
+        self.position += range.len();
+        let center = match pass {
+            Pass::Output => {
+                let term = |(index, weight): (&usize, &f64)| {
+                    (&windows[*index][range.clone()], self.scales[*index], *weight)
+                };
+                let mut terms = Vec::from_iter(self.chosen.iter().zip(&self.weights).map(term));
+                let start = (self.method.rule == Aggregator::CenteredClip)
+                    .then(|| previous.unwrap_or(&streams::ZEROS));
+                terms.extend(start.map(|it| (it, 1.0, 1.0 - self.weights.iter().sum::<f64>())));
+                self.run.resize(range.len(), 0.0);
+                let is_in_range = streams::weighted_sum(&mut self.vector, &mut self.run, &terms);
+                if self.distances.is_some() {
+                    self.has_invalid_input |= !is_in_range;
+                    return;
+                }
+                Some(bytes_of(&self.vector[begin..]).as_chunks().0)
+            }
+            Pass::Offsets if self.method.rule == Aggregator::Monna => {
+                Some(&windows[self.method.trusted][range.clone()])
+            }
+            _ => previous.filter(|_| pass == Pass::Offsets),
+        };
+        for (sums, windows) in self.sums.chunks_mut(GROUP).zip(windows.chunks(GROUP)) {
+            for at in 0..range.len() / BLOCK {
+                let center = center.map_or(Row::ZERO.block(), |it| &it.as_chunks().0[at]);
+                for (sum, window) in sums.iter_mut().zip(windows) {
+                    *sum +=
+                        kernels::squared_distance(&window[range.clone()].as_chunks().0[at], center, AHEAD);
+                }
+            }
+        }
     }
 
     /// Processes the block that begins `at` coordinates into the windows.
@@ -235,7 +297,7 @@ impl Aggregation {
             }
         };
         for (index, sum) in self.sums[..measured.count()].iter_mut().enumerate() {
-            *sum += kernels::squared_distance(measured.get(index), center);
+            *sum += kernels::squared_distance(measured.get(index), center.block(), BLOCK);
         }
     }
 

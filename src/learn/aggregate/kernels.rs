@@ -1,6 +1,6 @@
 //! Loops over one block of coordinates. They are inlined into `InstructionSet::run`, where the compiler vectorises them.
 
-use super::simd::prefetch_next;
+use super::simd::{prefetch_ahead, prefetch_next};
 
 /// The coordinates that are processed together. The rows of 20 vectors fit the first-level cache.
 pub const BLOCK: usize = 256;
@@ -226,16 +226,16 @@ pub(super) fn count_within(block: &Block, low: &Row, high: &Row) -> u32 {
 }
 
 #[inline(always)]
-pub(super) fn squared_distance(block: &Block, center: &Row) -> f64 {
+pub(super) fn squared_distance(block: &Block, center: &Block, ahead: usize) -> f64 {
     // Two chains of additions hide their latency.
     let mut sums = [0.0f32; 2 * LANES];
     for (values, center) in
-        block.as_chunks::<{ 2 * LANES }>().0.iter().zip(center.0.as_chunks::<{ 2 * LANES }>().0)
+        block.as_chunks::<{ 2 * LANES }>().0.iter().zip(center.as_chunks::<{ 2 * LANES }>().0)
     {
-        prefetch_next(&values[0]);
-        prefetch_next(&values[LANES]);
+        prefetch_ahead(&values[0], ahead);
+        prefetch_ahead(&values[LANES], ahead);
         for lane in 0..2 * LANES {
-            let difference = read(values[lane]) - center[lane];
+            let difference = read(values[lane]) - read(center[lane]);
             sums[lane] = difference.mul_add(difference, sums[lane]);
         }
     }
@@ -265,12 +265,12 @@ pub(super) fn total(lanes: &[f32; LANES]) -> f64 {
 
 /// The product of two blocks relative to `center`. No finite input overflows it.
 #[inline(always)]
-pub(super) fn wide_dot(left: &Block, right: &Block, center: &Row) -> f64 {
+pub(super) fn wide_dot(left: &Block, right: &Block, center: &Block) -> f64 {
     let mut sums = [0.0f64; LANES];
     for start in (0..BLOCK).step_by(LANES) {
         for (lane, sum) in sums.iter_mut().enumerate() {
             let centered =
-                |block: &Block| f64::from(read(block[start + lane])) - f64::from(center.0[start + lane]);
+                |block: &Block| f64::from(read(block[start + lane])) - f64::from(read(center[start + lane]));
             *sum = centered(left).mul_add(centered(right), *sum);
         }
     }

@@ -11,6 +11,7 @@ mod kernels;
 mod pipeline;
 mod select;
 pub(crate) mod simd;
+mod streams;
 mod subsets;
 #[cfg(test)]
 mod tests;

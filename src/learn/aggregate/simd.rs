@@ -58,12 +58,18 @@ impl InstructionSet {
 /// Starts loading the same cache line of the next block, so that loads overlap with the arithmetic.
 #[inline(always)]
 pub(super) fn prefetch_next(value: &super::kernels::Value) {
+    prefetch_ahead(value, super::BLOCK);
+}
+
+/// Starts loading the value that lies `distance` values further on.
+#[inline(always)]
+pub(super) fn prefetch_ahead(value: &super::kernels::Value, distance: usize) {
     #[cfg(target_arch = "x86_64")]
     if let Some(sse) = pulp::core_arch::x86::Sse::try_new() {
         sse._mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T1 }>(
-            value.as_ptr().wrapping_add(4 * super::BLOCK).cast(),
+            value.as_ptr().wrapping_add(4 * distance).cast(),
         );
     }
     #[cfg(not(target_arch = "x86_64"))]
-    let _ = value;
+    let _ = (value, distance);
 }
