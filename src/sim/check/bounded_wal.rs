@@ -7,6 +7,7 @@ use crate::options::ProtocolName;
 use crate::violation::hold;
 use quorate_core::base::{GroupId, NodeId};
 use quorate_core::protocol::StateTransfer;
+use std::time::Duration;
 
 const PROPERTY: &str = "bounded-wal";
 
@@ -19,10 +20,13 @@ pub fn slots_max(common: &Common, snapshot_every: u64) -> usize {
     slots as usize
 }
 
-/// How long Paxos keeps what a peer has fetched, in case that peer asks again.
-pub(crate) fn held_for(common: &Common) -> std::time::Duration {
-    common.raft.election_max
-        * if matches!(common.protocol, ProtocolName::Paxos | ProtocolName::MultiPaxos) { 4 } else { 0 }
+/// How long a replica keeps what a peer has fetched, in case that peer asks again.
+pub(crate) fn held_for(common: &Common) -> Duration {
+    match common.protocol {
+        ProtocolName::Paxos | ProtocolName::MultiPaxos => 4 * common.raft.election_max,
+        ProtocolName::Honeybadger => Duration::from_secs(8),
+        _ => Duration::ZERO,
+    }
 }
 
 /// Whether a replica is within the limit. A crash or a lagging follower can hold the floor back until the next snapshot, so the replica

@@ -90,6 +90,7 @@ impl HoneyBadger {
         if !self.others().contains(from) {
             return;
         }
+        self.checkpointer.note_progress(from, next);
         if self.peers.next.insert(from, next).is_none() {
             self.peers.miss(from, self.epochs.retired, begun);
         }

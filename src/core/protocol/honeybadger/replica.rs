@@ -176,7 +176,7 @@ impl HoneyBadger {
             Message::ReadReply { boot, id, voted } if boot == self.boot => self.reads.reply(from, id, voted),
             Message::ReadReply { .. } => (),
             Message::Fetch { from: slot, wants_bodies } => {
-                self.checkpointer.retain_for(now, from, slot);
+                self.checkpointer.retain_for(now, from);
                 self.on_fetch(from, slot, wants_bodies, out);
             }
             Message::Entries { entries, is_last } => self.catch_up.on_entries(from, entries, is_last),

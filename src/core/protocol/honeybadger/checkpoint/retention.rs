@@ -14,17 +14,36 @@ const SILENCE_MAX: Duration = Duration::from_secs(8);
 #[derive(Clone, Default)]
 pub(super) struct Retention {
     pub trail: Trail,
-    /// The last slot of each peer that is catching up, and when it asked for more.
-    lagging: SortedMap<NodeId, (Slot, Instant)>,
+    /// The first unfinished epoch of each peer that is catching up, and when it asked for entries.
+    lagging: SortedMap<NodeId, (u64, Instant)>,
     /// Nothing is kept up to this slot, because the log may have a gap there or a membership has ended.
     pub useless: Slot,
     room: Room,
 }
 
+impl Retention {
+    /// When a silent peer stops holding the log.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.trail
+            .snapshots
+            .first()
+            .and_then(|_| self.lagging.values().map(|(_, asked)| asked.after(SILENCE_MAX)).min())
+    }
+}
+
 impl Checkpointer {
-    /// A member has asked for the entries from `next` on.
-    pub fn retain_for(&mut self, now: Instant, peer: NodeId, next: Slot) {
-        self.retention.lagging.insert(peer, (Slot(next.0.saturating_sub(1)), now));
+    /// A member has asked for entries.
+    pub fn retain_for(&mut self, now: Instant, peer: NodeId) {
+        self.retention.lagging.entry(peer).or_default().1 = now;
+    }
+
+    /// A member has finished the epochs below `next`.
+    pub fn note_progress(&mut self, peer: NodeId, next: u64) {
+        if self.position.next_epoch <= next {
+            self.retention.lagging.remove(&peer);
+        } else if let Some((epoch, _)) = self.retention.lagging.get_mut(&peer) {
+            *epoch = next;
+        }
     }
 
     pub fn set_room(&mut self, room: Room) {
@@ -38,7 +57,10 @@ impl Checkpointer {
     pub(super) fn compact(&mut self, out: &mut Outbox) {
         let Retention { trail, lagging, useless, room } = &mut self.retention;
         let may_keep = *room == Room::Enough && *useless == Slot::ZERO;
-        let needed = lagging.values().map(|(slot, _)| *slot).min().filter(|_| may_keep);
+        let reached = |next: u64| {
+            trail.snapshots.iter().rfind(|(_, term, _)| term.0 < next).map_or(Slot::ZERO, |it| it.0)
+        };
+        let needed = lagging.values().map(|(next, _)| *next).min().filter(|_| may_keep).map(reached);
         if let Some((slot, term)) = trail.release(needed, (SLOTS_MAX / self.options.snapshot_every) as usize)
         {
             if *useless <= slot {

@@ -284,15 +284,16 @@ fn entries_stay_for_a_lagging_peer_until_it_has_them_or_is_silent_or_the_disk_is
             group.at(id).disk.log.iter().map(floor).max().unwrap()
         })
     };
-    ALL.iter().for_each(|id| group.at(*id).core.retain_for(Instant::ZERO, NodeId(5), Slot(1)));
+    ALL.iter().for_each(|id| group.at(*id).core.retain_for(Instant::ZERO, NodeId(5)));
     group.epochs(ALL, 6);
     assert_eq!((group.floors(), compacted(&mut group)), (vec![18; 4], [0; 4]));
-    group.at(1).core.retain_for(Instant::ZERO, NodeId(5), Slot(10));
+    group.at(1).core.note_progress(NodeId(5), 4);
     group.at(2).core.set_room(crate::protocol::Room::Little);
     group.restart(3);
     assert_eq!(group.floors(), [18; 4]);
     group.run(1);
     assert_eq!(compacted(&mut group), [9, 18, 18, 0]);
+    assert!(group.at(4).core.deadline().is_some());
     group.run(160);
     assert_eq!(compacted(&mut group), [18; 4]);
 }

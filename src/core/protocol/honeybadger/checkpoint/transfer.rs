@@ -90,7 +90,7 @@ impl Checkpointer {
     /// When `settle` is due.
     pub fn deadline(&self) -> Option<Instant> {
         let answer_at = self.transfer.owes_answers().then_some(self.transfer.answer_at);
-        answer_at.into_iter().chain(self.transfer.retry_at).min()
+        answer_at.into_iter().chain(self.transfer.retry_at).chain(self.retention.deadline()).min()
     }
 
     pub(super) fn answer(&mut self, now: Instant, out: &mut Outbox) {
