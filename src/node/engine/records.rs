@@ -5,7 +5,7 @@
 use quorate_core::base::{NodeId, Origin, Slot, Stamp, level};
 use quorate_core::limits::{NODES_MAX, VALUE_BYTES_MAX};
 use quorate_core::machine::{Context, Replies, StateMachine};
-use quorate_resp::{Op, batch, read};
+use quorate_resp::{Op, batch, blob, read};
 use quorate_store::Keyspace;
 
 /// The first byte of a key says what the record is.
@@ -40,7 +40,7 @@ impl Records {
     }
     /// Sets the value, or removes the record for `None`. Call `flush` before the keyspace is used directly.
     pub fn put(&mut self, table: Table, key: &[u8], value: Option<&[u8]>) {
-        if let Some(value) = value.filter(|value| VALUE_BYTES_MAX < value.len()) {
+        if let Some(value) = value.filter(|value| needs_chunks(value)) {
             self.flush();
             return self.keyspace.put_large(&[&[table as u8], key].concat(), value);
         }
@@ -48,7 +48,7 @@ impl Records {
     }
     /// Like `put`, and returns the previous value.
     pub fn swap(&mut self, table: Table, key: &[u8], value: Option<&[u8]>) -> Option<&[u8]> {
-        if value.is_some_and(|value| VALUE_BYTES_MAX < value.len()) {
+        if value.is_some_and(needs_chunks) {
             self.get(table, key);
             self.put(table, key, value);
             return self.value();
@@ -113,6 +113,11 @@ impl Records {
     }
 }
 
+/// Whether `SET` would refuse the value.
+fn needs_chunks(value: &[u8]) -> bool {
+    VALUE_BYTES_MAX < value.len() || blob::is_reference(value)
+}
+
 pub(super) fn is_on_models(op: Op) -> bool {
     op.group() == quorate_resp::command::Group::Model || op == Op::Del
 }
@@ -126,5 +131,24 @@ fn context() -> Context {
         level: level::NEWEST,
         size_bytes_max: 0,
         operator: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_store::{HashKey, Options};
+
+    #[test]
+    fn a_value_that_looks_like_a_reference_is_kept() {
+        let mut records = Records::new(Keyspace::new(Options {
+            group: quorate_core::base::GROUP_ONE,
+            key: HashKey([7; 16]),
+            bucket_bits: 4,
+        }));
+        let value = [blob::Reference::encode([]), b"more".into()].concat();
+        records.put(Table::Chunks, b"k", Some(&value));
+        assert_eq!(records.swap(Table::Chunks, b"k", Some(&value[..17])), Some(&value[..]));
+        assert_eq!(records.get(Table::Chunks, b"k"), Some(&value[..17]));
     }
 }
