@@ -80,6 +80,8 @@ struct History {
     disk: Disk,
     clock_offset_ms: Option<f32>,
     violations: f32,
+    /// The decaying count of the seconds with a violation, and the periods that are left of the last one.
+    violating: (f32, u32),
     outages: f32,
     is_out: bool,
     /// Periods in a row with consensus messages to the peer and none from it.
@@ -191,7 +193,13 @@ impl History {
     fn violations(&mut self, sample: &Sample) -> Reading {
         // One burst, as around a change of leader, is not enough.
         self.violations = (0.95 * self.violations + sample.violations.min(2) as f32).min(10.0);
-        Reading { evidence: self.violations, value: self.violations, usual: 0.0 }
+        // Under light load a faulty peer sends few messages, but it keeps doing so.
+        let (seconds, left) = self.violating;
+        self.violating = match (sample.violations, left) {
+            (1.., 0) => ((seconds + 1.4).min(6.0), 3),
+            _ => (0.985 * seconds, left.saturating_sub(1)),
+        };
+        Reading { evidence: self.violations.max(self.violating.0), value: self.violations, usual: 0.0 }
     }
 
     fn outages(&mut self, sample: &Sample) -> Reading {
