@@ -71,7 +71,7 @@ mod verify;
 
 pub use agents::reply::Reply;
 pub use agents::take::{Take, TakePorts};
-pub use batching::gather::Lingering;
+pub use batching::gather::{Batcher, Lingering};
 pub use batching::reply_size::Extent;
 pub use options::Options;
 pub use session::acl::commands::acl_change;

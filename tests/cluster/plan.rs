@@ -20,6 +20,17 @@ fn a_plan_reports_draws_and_searches() {
     assert!(code == 0 && report["nodes"] == 15 && report["bottleneck"] == "latency", "{report}");
     // Each of 64 commands in flight takes a round trip of about 150 ms.
     assert!((350.0..500.0).contains(&report["predicted_per_s"].as_f64().unwrap()), "{report}");
+    let width = |report: &Value| {
+        let [low, middle, high] =
+            [&report["band"]["per_s"][0], &report["predicted_per_s"], &report["band"]["per_s"][1]]
+                .map(|it| it.as_f64().unwrap());
+        assert!(low < middle && middle < high, "{report}");
+        high / low
+    };
+    assert!(
+        width(&report) < width(&plan(&turn, "--nodes 3 --partitions 4").1),
+        "a WAN leaves less to the host's speed"
+    );
     let page = std::fs::read_to_string(turn.dir.join("page.html")).unwrap();
     assert!(page.contains("raft, 35 nodes") && page.contains("not measurements"));
 

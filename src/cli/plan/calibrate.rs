@@ -134,9 +134,9 @@ fn time_disk(dir: &Path) -> std::io::Result<([f64; 5], f64)> {
 }
 
 fn flags(setup: &Setup) -> String {
-    let Setup { nodes, connections, in_flight, value_bytes, .. } = setup;
+    let Setup { nodes, shards, connections, in_flight, value_bytes, .. } = setup;
     format!(
-        "--protocol {} --nodes {nodes} -c {connections} -P {in_flight} -d {value_bytes}",
+        "--protocol {} --nodes {nodes} --shards {shards} --partitions {shards} -c {connections} -P {in_flight} -d {value_bytes}",
         setup.protocol.kind().name()
     )
 }

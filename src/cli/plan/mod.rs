@@ -5,19 +5,22 @@
 //! - `report` prints predictions, and draws them against the cluster's size.
 
 mod calibrate;
+mod estimate;
 mod report;
 mod target;
 
 use super::exit::Failure;
 use super::output::Output;
+use calibrate::Model;
 use clap::{Args, Subcommand, ValueEnum};
+use estimate::Estimate;
 use quorate_bench::cli::{Rate, parse_rate};
 use quorate_bench::proxy::{Shape, profile};
 use quorate_bench::{Mix, Objective};
 use quorate_core::limits::NODES_MAX;
 use quorate_runtime::config::units;
 use quorate_sim::ProtocolName;
-use quorate_sim::capacity::{Link, Setup};
+use quorate_sim::capacity::{Link, Prediction, Setup};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -51,9 +54,12 @@ pub(super) struct PlanArgs {
     /// Give each node a host of its own with this many cores [default: all nodes and the load share this host, as in `bench`]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=64))]
     cores: Option<u8>,
-    /// Shards per node, each with one group [default: one for each of --cores]
+    /// Shards per node [default: one for each of --cores]
     #[arg(long, value_name = "S", value_parser = clap::value_parser!(u8).range(1..=64))]
     shards: Option<u8>,
+    /// Partitions of the keys. Each connection uses one, at its leader [default: one for each shard]
+    #[arg(long, value_name = "K", value_parser = clap::value_parser!(u8).range(1..=64))]
+    partitions: Option<u8>,
     /// The median time of a synced write [default: the calibrated one]
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     disk_latency: Option<Duration>,
@@ -122,15 +128,25 @@ pub(super) fn run(args: &PlanArgs, output: Output) -> Result<(), Failure> {
     if args.slo.is_some() || args.tolerate.is_some() || args.tolerate_byzantine.is_some() {
         return target::run(args, &model, output);
     }
-    let prediction = setup.predict(&model.calibration);
-    output.print(
-        || report::to_text(&setup, &prediction, &model),
-        || report::to_json(&setup, &prediction, &model),
-    );
+    let estimate = args.estimate(args.predict(&setup, &model), &setup, &model);
+    output
+        .print(|| report::to_text(&setup, &estimate, &model), || report::to_json(&setup, &estimate, &model));
     Ok(())
 }
 
 impl PlanArgs {
+    fn partitions(&self, setup: &Setup) -> usize {
+        self.partitions.map_or(setup.shards, usize::from)
+    }
+
+    fn predict(&self, setup: &Setup, model: &Model) -> Prediction {
+        setup.predict_partitioned(self.partitions(setup), &model.calibration)
+    }
+
+    fn estimate(&self, prediction: Prediction, setup: &Setup, model: &Model) -> Estimate {
+        Estimate::around(prediction, setup, self.partitions(setup), &model.calibration)
+    }
+
     fn named_protocol(&self) -> Option<ProtocolName> {
         self.across.or(self.protocol)
     }
@@ -180,6 +196,10 @@ impl PlanArgs {
             _ if NODES_MAX < setup.nodes => format!(
                 "these flags make {} nodes, but a cluster has at most {NODES_MAX}; lower --nodes",
                 setup.nodes
+            ),
+            _ if self.partitions.is_some_and(|count| setup.connections < count.into()) => format!(
+                "{} connections would leave some partitions idle; raise --connections to at least --partitions",
+                setup.connections
             ),
             _ if setup.rate == Some(0) => "--rate is 0; give at least 1, or `max`".into(),
             _ if DELAY_MAX < slowest => format!(

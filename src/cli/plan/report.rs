@@ -2,11 +2,11 @@
 
 use super::PlanArgs;
 use super::calibrate::Model;
+use super::estimate::{Estimate, duration, rate, rounded};
 use crate::exit::Failure;
 use crate::output::{Output, columns};
 use quorate_bench::page::{Curve, scaling_page};
 use quorate_bench::report::Latency;
-use quorate_bench::units::{duration, grouped};
 use quorate_core::limits::NODES_MAX;
 use quorate_sim::ProtocolName;
 use quorate_sim::capacity::{Prediction, Setup};
@@ -35,7 +35,7 @@ pub(super) fn describe(setup: &Setup) -> String {
 pub(super) fn caveat(model: &Model) -> String {
     match &model.file {
         Some(file) => format!("These are predictions, not measurements. Calibration: {}", file.display()),
-        None => "These are predictions, not measurements. They use the built-in calibration; `quorate plan calibrate` fits one to this host.".into(),
+        None => "These are predictions, not measurements. They use the built-in calibration, so their bands may not hold here; `quorate plan calibrate` fits one to this host.".into(),
     }
 }
 
@@ -43,7 +43,7 @@ pub(super) fn caveat(model: &Model) -> String {
 pub(super) fn row(setup: &Setup, prediction: &Prediction) -> Vec<String> {
     let (name, latency) = (setup.protocol.kind().name().to_owned(), latency(prediction));
     let cores = setup.cores.map_or("shared".into(), |cores| cores.to_string());
-    let (rate, bottleneck) = (grouped(prediction.per_second), prediction.bottleneck.into());
+    let (rate, bottleneck) = (rate(prediction), prediction.bottleneck.into());
     vec![
         name,
         setup.nodes.to_string(),
@@ -69,14 +69,23 @@ fn explain(bottleneck: &str) -> &'static str {
     }
 }
 
-pub(super) fn to_text(setup: &Setup, prediction: &Prediction, model: &Model) -> String {
+pub(super) fn to_text(setup: &Setup, estimate: &Estimate, model: &Model) -> String {
+    let (prediction, [least, most]) = (&estimate.prediction, estimate.p50_us.map(duration));
     let (latency, used) = (latency(prediction), prediction.utilization);
-    let megabytes = |bytes: f64| format!("{:.1} MB", bytes / 1e6);
+    let megabytes = |bytes: f64| format!("{} MB", rounded(bytes / 1e6));
     let shares = [("cpu", used.cpu), ("thread", used.thread), ("disk", used.disk), ("network", used.network)];
     let rows = [
         ("cluster", describe(setup)),
-        ("throughput", format!("{} commands/s", grouped(prediction.per_second))),
-        ("latency", format!("p50 {}, p99.9 {}", duration(latency.p50), duration(latency.p999))),
+        ("partitions", estimate.partitions.to_string()),
+        ("throughput", format!("{} commands/s (likely {})", rate(prediction), estimate.rates())),
+        (
+            "latency",
+            format!(
+                "p50 {} (likely {least} to {most}), p99.9 {} or more",
+                duration(latency.p50),
+                duration(latency.p999)
+            ),
+        ),
         (
             "bandwidth",
             format!(
@@ -92,7 +101,8 @@ pub(super) fn to_text(setup: &Setup, prediction: &Prediction, model: &Model) -> 
     format!("{}\n{}", columns(&rows.map(|(name, text)| vec![name.to_owned(), text])), caveat(model))
 }
 
-pub(super) fn to_json(setup: &Setup, prediction: &Prediction, model: &Model) -> Value {
+pub(super) fn to_json(setup: &Setup, estimate: &Estimate, model: &Model) -> Value {
+    let prediction = &estimate.prediction;
     json!({
         "is_prediction": true,
         "calibration": model.file,
@@ -103,7 +113,9 @@ pub(super) fn to_json(setup: &Setup, prediction: &Prediction, model: &Model) -> 
         "shards": setup.shards,
         "connections": setup.connections,
         "in_flight": setup.in_flight,
+        "partitions": estimate.partitions,
         "predicted_per_s": prediction.per_second,
+        "band": {"per_s": estimate.per_second, "p50_us": estimate.p50_us},
         "latency_us": latency(prediction),
         "bandwidth_bytes_per_s": {"peers": prediction.peer_bytes_per_s, "log": prediction.log_bytes_per_s},
         "memory_bytes_per_node": prediction.memory_bytes,
@@ -137,7 +149,7 @@ pub(super) fn write_page(args: &PlanArgs, model: &Model, file: &Path, output: Ou
         for nodes in sizes(args, protocol) {
             let setup = Setup { rate: None, ..args.setup(protocol, Some(nodes), args.cores)? };
             output.progress()(&format!("simulating {}", describe(&setup)));
-            let prediction = setup.predict(&model.calibration);
+            let prediction = args.predict(&setup, model);
             points.push((setup.nodes as f64, prediction.per_second));
             rows.push(row(&setup, &prediction));
         }

@@ -1,6 +1,7 @@
 //! The configurations that meet a target: for each protocol that tolerates the faults, the smallest hosts that carry the rate.
 
 use super::calibrate::Model;
+use super::estimate::{self, Estimate};
 use super::{PlanArgs, WINDOW_MAX, report};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, columns};
@@ -8,7 +9,7 @@ use quorate_bench::Objective;
 use quorate_bench::cli::Rate;
 use quorate_bench::units::grouped;
 use quorate_sim::ProtocolName;
-use quorate_sim::capacity::{Prediction, Setup};
+use quorate_sim::capacity::Setup;
 use serde_json::{Value, json};
 
 /// The sizes of host that are tried.
@@ -16,7 +17,7 @@ const CORES: [u8; 5] = [1, 2, 4, 8, 16];
 
 struct Candidate {
     setup: Setup,
-    prediction: Prediction,
+    estimate: Estimate,
     /// Why it misses the target.
     miss: Option<String>,
 }
@@ -40,17 +41,18 @@ pub(super) fn run(args: &PlanArgs, model: &Model, output: Output) -> Result<(), 
     let candidates = protocols.into_iter().map(search).collect::<Result<Vec<_>, _>>()?;
     let (met, missed): (Vec<_>, Vec<_>) = candidates.iter().partition(|candidate| candidate.miss.is_none());
     let text = || {
-        let head = report::COLUMNS.iter().chain(&["target"]).map(|name| name.to_uppercase()).collect();
+        let head =
+            report::COLUMNS.iter().chain(&["likely", "target"]).map(|name| name.to_uppercase()).collect();
         let row = |it: &&Candidate| {
             let verdict = it.miss.as_ref().map_or("met".into(), |why| format!("missed: {why}"));
-            [report::row(&it.setup, &it.prediction), vec![verdict]].concat()
+            [report::row(&it.setup, &it.estimate.prediction), vec![it.estimate.rates(), verdict]].concat()
         };
         let table =
             columns(&std::iter::once(head).chain(met.iter().chain(&missed).map(row)).collect::<Vec<_>>());
         format!("Target: {}/s within {slo}\n\n{table}\n{}", grouped(rate as f64), report::caveat(model))
     };
     let to_json = |it: &&Candidate| {
-        let mut object = report::to_json(&it.setup, &it.prediction, model);
+        let mut object = report::to_json(&it.setup, &it.estimate, model);
         object["missed"] = json!(it.miss);
         object
     };
@@ -85,18 +87,18 @@ fn smallest(
             setup.in_flight = ((window as usize).min(WINDOW_MAX) / setup.connections).max(setup.in_flight);
         }
         output.progress()(&format!("simulating {}", report::describe(&setup)));
-        let prediction = setup.predict(&model.calibration);
+        let prediction = args.predict(&setup, model);
         let behind = || {
-            (prediction.per_second < rate as f64)
-                .then(|| format!("only {}/s", grouped(prediction.per_second)))
+            (prediction.per_second < rate as f64).then(|| format!("only {}/s", estimate::rate(&prediction)))
         };
         let miss = behind().or_else(|| slo.exceeded(&report::latency(&prediction)));
         // More cores shorten no round trip.
         let needs_cores = miss.is_some() && 0.5 < prediction.utilization.thread;
-        last = Some(Candidate { setup, prediction, miss });
+        last = Some((setup, prediction, miss));
         if !needs_cores {
             break;
         }
     }
-    Ok(last.expect("one size was tried"))
+    let (setup, prediction, miss) = last.expect("one size was tried");
+    Ok(Candidate { estimate: args.estimate(prediction, &setup, model), setup, miss })
 }

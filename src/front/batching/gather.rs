@@ -388,6 +388,42 @@ impl Gather {
     }
 }
 
+/// The rule for write batches, for a simulation that has only the sizes of commands.
+#[doc(hidden)]
+pub struct Batcher(Gather, Lingering);
+
+impl Batcher {
+    pub fn new(lingering: Lingering) -> Batcher {
+        Batcher(Gather::new(lingering), lingering)
+    }
+    pub fn tune(&mut self, tuning: &Tuning) {
+        self.0.lingering = self.1.tuned(tuning);
+    }
+    pub fn bytes_max(&self) -> usize {
+        self.0.lingering.bytes_max
+    }
+    /// Adds commands, or returns the batch that must leave first.
+    pub fn add(&mut self, now: Instant, commands: u32, bytes: usize, bytes_max: usize) -> Option<Demand> {
+        let road = &mut self.0.writes;
+        if road.is_full(bytes, 0, bytes_max) {
+            return self.0.leave_writes(now);
+        }
+        road.bytes.resize(road.bytes.len() + bytes, 0);
+        road.count += commands;
+        None
+    }
+    pub fn leave_due(&mut self, now: Instant) -> Option<Demand> {
+        self.0.leave_due_writes(now)
+    }
+    pub fn due(&self) -> Option<Instant> {
+        self.0.due()
+    }
+    /// Returns the bytes of the answered batch.
+    pub fn settle(&mut self, sequence: u64) -> usize {
+        self.0.writes.settle(sequence).0
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -43,10 +43,12 @@ pub fn probes() -> Vec<Setup> {
         (Raft, 5, 64, 1, 256),
         (Pbft, 4, 64, 16, 256),
         (Pbft, 4, 8, 1, 256),
+        (Pbft, 13, 64, 16, 256),
         (Honeybadger, 4, 64, 4, 256),
         (Honeybadger, 4, 64, 128, 256),
+        (Honeybadger, 10, 64, 16, 256),
     ];
-    probes.map(probe).into()
+    probes.into_iter().map(probe).chain([Setup { shards: 2, ..Setup::new(Raft, 5) }]).collect()
 }
 
 /// `host` has this host's cores and disk, and the costs from which the fit starts.

@@ -1,7 +1,7 @@
 //! The capacity planner: a discrete-event simulation that runs the real shards and protocol cores on modelled cores, disks and links.
 //!
 //! - `costs`: what each kind of work costs on one kind of host. `fit` derives that from benchmarks.
-//! - `load`: the load generator. `node`: one thread of a node, which counts its work.
+//! - `load`: the load generator. `node`: one thread of a node, which counts its work. `partition`: one of its replicas.
 //! - `model`: the event loop, which turns that work into time.
 
 mod costs;
@@ -9,6 +9,7 @@ pub mod fit;
 mod load;
 mod model;
 mod node;
+mod partition;
 #[cfg(test)]
 mod tests;
 
@@ -137,7 +138,28 @@ impl Setup {
 
     /// Simulates steady load. Equal arguments give equal results.
     pub fn predict(&self, calibration: &Calibration) -> Prediction {
-        threshold::with_stand_in(|| model::Model::new(self, calibration).run())
+        self.predict_partitioned(self.shards, calibration)
+    }
+
+    /// The same with so many groups, which are spread over the shards. Each connection uses one of them.
+    #[doc(hidden)]
+    pub fn predict_partitioned(&self, partitions: usize, calibration: &Calibration) -> Prediction {
+        threshold::with_stand_in(|| model::Model::new(self, partitions, calibration).run())
+    }
+
+    /// The index of the replica that leads the partition at this place of a shard.
+    fn leader_of(&self, place: usize) -> usize {
+        place * self.shards % (self.nodes / self.regions)
+    }
+
+    /// The thread that a connection talks to: its partition's leader, or without one each node of the first region in turn.
+    fn entry(&self, connection: usize, partitions: usize) -> usize {
+        let partition = connection % partitions;
+        let index = match self.protocol.capabilities().is_leaderless() {
+            true => connection / partitions % (self.nodes / self.regions),
+            false => self.leader_of(partition / self.shards),
+        };
+        partition % self.shards * self.nodes + index
     }
 
     fn window(&self) -> u64 {

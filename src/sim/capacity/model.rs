@@ -1,7 +1,11 @@
 //! [`Model`]: threads take turns on the cores of their hosts. A turn takes all inputs that wait, and its outputs leave when it ends.
 
-use super::load::{Generator, Pipeline};
-use super::node::{self, Input, Node, Turn};
+#[cfg(test)]
+mod adaptation;
+
+use super::load::Generator;
+use super::node::{Input, Node};
+use super::partition::{self, Partition, Turn};
 use super::{Calibration, Link, Prediction, Setup, Utilization, Work};
 use quorate_core::base::{Instant, Prng, SortedMap};
 use std::collections::VecDeque;
@@ -16,6 +20,9 @@ const CARD_BYTES_PER_S: f64 = 1.25e9;
 const PHASE_MAX: Duration = Duration::from_secs(30);
 /// An open loop has kept up if it achieves this share of its rate.
 const KEPT_UP: f64 = 0.95;
+
+/// The generator answers so many pipelines in a turn, because its first requests are served while it writes the others.
+const GENERATOR_BURST: usize = 16;
 
 enum Event {
     Arrival(Input),
@@ -64,6 +71,11 @@ pub(super) struct Model<'a> {
     generator: Generator<'a>,
     threads: Vec<Thread>,
     machines: Vec<Machine>,
+    partitions: usize,
+    /// The thread that each connection talks to.
+    entries: Vec<usize>,
+    /// The links between members that differ from the setup.
+    shapes: SortedMap<(usize, usize), Link>,
     /// By the sending and the receiving member.
     links: SortedMap<(usize, usize), Channel>,
     /// When the last frame between two threads arrives. TCP keeps their order.
@@ -88,12 +100,22 @@ impl Channel {
 }
 
 impl<'a> Model<'a> {
-    pub fn new(setup: &'a Setup, calibration: &'a Calibration) -> Model<'a> {
-        let common = node::settings(setup, setup.disk_latency.unwrap_or_default());
+    pub fn new(setup: &'a Setup, partitions: usize, calibration: &'a Calibration) -> Model<'a> {
+        let common = partition::settings(setup, setup.disk_latency.unwrap_or_default());
         let begins = Instant::ZERO.after(4 * common.raft.election_max);
         let count = setup.nodes * setup.shards;
         let machine = |cores| Machine { cores, ..Machine::default() };
+        let node = |thread: usize| {
+            let places = 0..(thread / setup.nodes..partitions).step_by(setup.shards).len();
+            let replica = |place| {
+                Partition::new(setup, &common, (thread % setup.nodes, place), (thread + place * count) as u64)
+            };
+            Node::new(setup, partitions, places.map(replica).collect())
+        };
         let mut model = Model {
+            partitions,
+            entries: (0..setup.connections).map(|it| setup.entry(it, partitions)).collect(),
+            shapes: SortedMap::new(),
             setup,
             calibration,
             now: Instant::ZERO,
@@ -101,7 +123,7 @@ impl<'a> Model<'a> {
             prng: Prng::from_seed(1),
             agenda: SortedMap::new(),
             scheduled: 0,
-            nodes: (0..count).map(|it| Node::new(setup, &common, it % setup.nodes, it as u64)).collect(),
+            nodes: (0..count).map(node).collect(),
             generator: Generator::new(setup, begins),
             threads: Vec::new(),
             machines: match setup.cores {
@@ -198,7 +220,10 @@ impl<'a> Model<'a> {
         while self.machines[host].running < self.machines[host].cores {
             let Some(thread) = self.machines[host].waiting.pop_front() else { return };
             self.machines[host].running += 1;
-            let inputs = std::mem::take(&mut self.threads[thread].inbox);
+            let inbox = &mut self.threads[thread].inbox;
+            let count =
+                if thread == self.nodes.len() { inbox.len().min(GENERATOR_BURST) } else { inbox.len() };
+            let inputs = inbox.drain(..count).collect();
             let (turn, us) =
                 if thread == self.nodes.len() { self.generate(inputs) } else { self.serve(thread, inputs) };
             let takes = nanos(us * self.calibration.slowdown);
@@ -238,18 +263,16 @@ impl<'a> Model<'a> {
         for (to, (messages, bytes)) in turn.frames {
             let receiver = thread - index + to;
             let at = self.send(thread, receiver, bytes);
-            self.schedule(at, receiver, Event::Arrival(Input::Frame { from: index, messages, bytes }));
+            self.schedule(at, receiver, Event::Arrival(Input::Frame(index, (messages, bytes))));
         }
-        let bytes = turn.writes.iter().map(|(_, bytes)| bytes).sum();
-        if let Some(at) = (!turn.writes.is_empty()).then(|| self.write(thread, bytes)) {
-            turn.writes
-                .into_iter()
-                .for_each(|(ticket, _)| self.schedule(at, thread, Event::Arrival(Input::Durable(ticket))));
+        if !turn.write.tickets.is_empty() {
+            let at = self.write(thread, turn.write.bytes);
+            self.schedule(at, thread, Event::Arrival(Input::Durable(turn.write)));
         }
         let arrives =
             self.now.after(self.setup.cores.map_or(nanos(self.calibration.loopback_us), |_| LOCAL.latency));
         for pipeline in turn.pipelines {
-            let to = if thread == generator { self.entry(&pipeline) } else { generator };
+            let to = if thread == generator { self.entries[pipeline.connection] } else { generator };
             self.schedule(arrives, to, Event::Arrival(Input::Pipeline(pipeline)));
         }
         self.set_timer(
@@ -259,13 +282,6 @@ impl<'a> Model<'a> {
         self.machines[host].running -= 1;
         self.threads[thread].is_awake = false;
         if self.threads[thread].inbox.is_empty() { self.dispatch(host) } else { self.wake(thread) }
-    }
-
-    /// Clients connect to the leader, or without one to all nodes of the first region.
-    fn entry(&self, pipeline: &Pipeline) -> usize {
-        let Setup { nodes, regions, shards, protocol, .. } = *self.setup;
-        let choices = if protocol.capabilities().is_leaderless() { nodes / regions } else { 1 };
-        pipeline.connection % shards * nodes + pipeline.connection / shards % choices
     }
 
     fn is_far(&self, one: usize, other: usize) -> bool {
@@ -282,6 +298,7 @@ impl<'a> Model<'a> {
             None => (self.now.after(nanos(self.calibration.loopback_us)), Link::default()),
         };
         link = self.setup.wan.filter(|_| self.is_far(members.0, members.1)).unwrap_or(link);
+        link = self.shapes.get(&members).copied().unwrap_or(link);
         if let Some(bandwidth) = link.bandwidth {
             at = self.links.entry(members).or_default().pass(at, bytes, bandwidth as f64);
         }
@@ -342,7 +359,7 @@ impl<'a> Model<'a> {
         let busiest =
             |kind: usize| self.bytes.iter().map(|bytes| bytes[kind]).max().unwrap_or(0) as f64 / seconds;
         let data = self.setup.keys.saturating_mul(self.setup.value_bytes as u64 + self.calibration.key_bytes);
-        let caches = (self.setup.shards - 1) * node::TAIL_BYTES;
+        let caches = (self.setup.shards.min(self.partitions) - 1) * partition::TAIL_BYTES;
         Prediction {
             per_second,
             latency_us: [0.5, 0.9, 0.99, 0.999, 1.0]

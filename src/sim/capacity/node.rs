@@ -1,303 +1,83 @@
-//! [`Node`]: one thread of a node. The shard and its core are real. The front end batches by the real rule, and the store only counts.
+//! [`Node`]: one thread of a node. Its partitions share its turns, its frames and its log.
 
 use super::load::Pipeline;
+use super::partition::{Frame, Partition, Turn, Write};
 use super::{Setup, Work};
-use crate::host::{Common, Effect, Host};
-use bytes::Bytes;
-use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, ReadMode, SortedMap, Stamp, Ticket};
-use quorate_core::protocol::{Communication, Lead, pbft, raft};
-use quorate_core::wire::honeybadger::Note;
-use quorate_core::wire::hop::{Answer, Decided, Demand, Digested, LogFetch, Opened, Outgoing};
-use quorate_core::wire::{EntryKind, Message, Record, codec};
-use quorate_front::Lingering;
-use quorate_node::replica::{Effects, group};
-use std::collections::VecDeque;
-use std::time::Duration;
+use quorate_core::base::{GROUP_ONE, Instant, NodeId, Stamp};
+use quorate_core::wire::hop::Opened;
 
-/// The defaults of the settings with these names.
-pub(super) const BATCH_BYTES_MAX: usize = 256 << 10;
-pub(super) const TAIL_BYTES: usize = 32 << 20;
-pub(super) const COLLECT_FROM: usize = 7;
-pub(super) const WINDOW_APPENDS: usize = 256;
-pub(super) const WINDOW_BYTES: usize = 16 << 20;
-/// A longer burst travels as several frames, so its receiver can begin before the last has arrived.
-const FRAME_BYTES: usize = 128 << 10;
-/// The header of a log record.
-const RECORD_BYTES: usize = 64;
-/// Longer than a run, so that overload shows as latency.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// The writes that a log has in flight.
+const LOG_WINDOW: usize = 4;
 
 pub(super) enum Input {
-    Frame {
-        from: usize,
-        messages: Vec<Message>,
-        bytes: usize,
-    },
-    Durable(Ticket),
+    Frame(usize, Frame),
+    Durable(Write),
     /// A request at a node, or its replies at the generator.
     Pipeline(Pipeline),
 }
 
-/// What a turn has done. Each frame has the index of its receiver, its messages and its size.
-#[derive(Default)]
-pub(super) struct Turn {
-    pub work: Work,
-    pub frames: Vec<(usize, (Vec<Message>, usize))>,
-    pub writes: Vec<(Ticket, usize)>,
-    pub pipelines: Vec<Pipeline>,
-}
-
 pub(super) struct Node<'a> {
     setup: &'a Setup,
-    host: Host,
-    lingering: Lingering,
-    gathered: VecDeque<Pipeline>,
-    gathering_since: Option<Instant>,
-    gathered_reads: Vec<Pipeline>,
-    /// The batches in flight, by their numbers, and the last number used.
-    writes: (SortedMap<u64, Vec<Pipeline>>, u64),
-    reads: (SortedMap<u64, Vec<Pipeline>>, u64),
-    /// The cores never look into a batch, so one body serves for each length.
-    bodies: SortedMap<usize, Body>,
-}
-
-/// The settings of a node that `bench` starts on this network.
-pub(super) fn settings(setup: &Setup, sync: Duration) -> Common {
-    let usual = raft::Options::default();
-    let election_min = usual.election_min.max(5 * (setup.farthest() + sync));
-    let raft = raft::Options {
-        election_min,
-        election_max: 2 * election_min,
-        cache_bytes_max: TAIL_BYTES,
-        window_appends_max: WINDOW_APPENDS,
-        window_bytes_max: WINDOW_BYTES,
-        ..usual
-    };
-    let (mut route, reads) = group::waits(PATIENCE, PATIENCE);
-    route.retry_after = PATIENCE;
-    let mut common = Common {
-        raft,
-        pbft: pbft::Options { collect_from: COLLECT_FROM, ..pbft::Options::default() },
-        route,
-        reads,
-        ..Common::new(setup.nodes, setup.protocol)
-    };
-    let mut settings = common.settings(None);
-    (settings.pbft.sizes, settings.is_durable) = (None, setup.is_durable);
-    common.pbft = pbft::Options::from_settings(&settings);
-    common
+    /// Of all threads of the node.
+    partition_count: usize,
+    pub partitions: Vec<Partition<'a>>,
+    unwritten: Write,
+    writing: usize,
 }
 
 impl<'a> Node<'a> {
-    /// The node with index 0 is the preferred leader.
-    pub fn new(setup: &'a Setup, common: &Common, index: usize, seed: u64) -> Node<'a> {
-        let mut host = Host::new(index, common, Instant::ZERO, seed);
-        (host.is_up, host.leader_offset, host.has_node_limits) = (false, Some(0), true);
-        host.start(common, Instant::ZERO, seed);
-        let lingering = match setup.protocol.capabilities().communication {
-            Communication::Star | Communication::ByRegion => Lingering::LEADER,
-            Communication::AllToAll => Lingering::all_to_all(setup.nodes),
-        };
-        let (gathered, gathering_since, gathered_reads, writes, reads, bodies) = Default::default();
-        Node { setup, host, lingering, gathered, gathering_since, gathered_reads, writes, reads, bodies }
+    pub fn new(setup: &'a Setup, partition_count: usize, partitions: Vec<Partition<'a>>) -> Node<'a> {
+        Node { setup, partition_count, partitions, unwritten: Write::default(), writing: 0 }
     }
 
     pub fn term(&self) -> u64 {
-        let led = self.host.shard.seat(GROUP_ONE).filter(|seat| !seat.engine.capabilities().is_leaderless());
-        led.map_or(0, |seat| seat.engine.standing().term)
+        self.partitions.iter().map(Partition::term).max().unwrap_or(0)
     }
 
     pub fn deadline(&self) -> Option<Instant> {
-        let batch = self.batch_due().filter(|_| self.host.shard.has_room(GROUP_ONE));
-        self.host.shard.deadline().into_iter().chain(batch).min()
+        self.partitions.iter().filter_map(Partition::deadline).min()
     }
 
     pub fn turn(&mut self, now: Instant, inputs: Vec<Input>) -> Turn {
-        let mut turn = Turn { work: Work { turn: 1.0, ..Work::default() }, ..Turn::default() };
+        let work = Work { turn: 1.0, ..Work::default() };
+        let mut turn = Turn { work, write: std::mem::take(&mut self.unwritten), ..Turn::default() };
         inputs.into_iter().for_each(|input| self.take(now, input, &mut turn.work));
-        self.submit(now);
-        while self.settle(now, &mut turn) {
-            self.submit(now);
+        self.partitions.iter_mut().for_each(|partition| partition.turn(now, &mut turn));
+        if self.writing == LOG_WINDOW {
+            self.unwritten = std::mem::take(&mut turn.write);
         }
-        let bytes: usize = turn
-            .frames
-            .iter()
-            .map(|(_, (_, bytes))| bytes)
-            .chain(turn.writes.iter().map(|(_, bytes)| bytes))
-            .sum();
-        turn.work.kilobyte += bytes as f64 / 1000.0;
+        let writes = !turn.write.tickets.is_empty();
+        self.writing += usize::from(writes);
+        let sent: usize = turn.frames.iter().map(|(_, (_, bytes))| bytes).sum();
+        turn.work.kilobyte += (sent + turn.write.bytes) as f64 / 1000.0;
         turn.work.frame += (turn.frames.len() + turn.pipelines.len()) as f64;
-        turn.work.sync += f64::from(self.setup.is_durable && !turn.writes.is_empty());
+        turn.work.sync += f64::from(self.setup.is_durable && writes);
         turn
     }
 
     fn take(&mut self, now: Instant, input: Input, work: &mut Work) {
         match input {
-            Input::Frame { from, messages, bytes } => {
+            Input::Frame(from, (messages, bytes)) => {
                 work.frame += 1.0;
                 work.message += messages.len() as f64;
                 work.kilobyte += bytes as f64 / 1000.0;
-                for message in messages {
+                for (place, message) in messages {
                     let opened = Opened::assumed(NodeId(from as u8 + 1), GROUP_ONE, message);
-                    self.host.shard.receive(now, Stamp(now.millis()), opened);
+                    self.partitions[place].host.shard.receive(now, Stamp(now.millis()), opened);
                 }
             }
-            Input::Durable(ticket) => {
-                if let Some(watermark) = self.host.disk.finish(ticket) {
-                    self.host.shard.durable(now, watermark);
-                }
-            }
-            Input::Pipeline(pipeline) => {
-                let (commands, shards) = (pipeline.commands as f64, self.setup.shards as f64);
-                work.frame += 1.0;
-                work.request += commands;
-                // A value travels once between client and node, in the request or in the reply.
-                work.kilobyte += commands * (super::COMMAND_BYTES + self.setup.value_bytes as f64) / 1000.0;
-                let reads = if pipeline.is_read_only { 1.0 } else { 1.0 - self.setup.write_share() };
-                work.execution += commands * reads;
-                // Most connections end on another shard than their group, and that shard wakes this one.
-                work.turn += (shards - 1.0) / shards;
-                match pipeline.is_read_only {
-                    true => self.gathered_reads.push(pipeline),
-                    false => self.gathered.push_back(pipeline),
-                }
-            }
-        }
-    }
-
-    fn batch_due(&self) -> Option<Instant> {
-        let Lingering { linger, few, linger_few, open_max, .. } = self.lingering;
-        let commands: u64 = self.gathered.iter().take(few as usize).map(|pipeline| pipeline.commands).sum();
-        let linger = if commands < few.into() { linger_few } else { linger };
-        self.gathering_since.filter(|_| self.writes.0.len() < open_max).map(|since| since.after(linger))
-    }
-
-    fn submit(&mut self, now: Instant) {
-        if !self.gathered_reads.is_empty() && self.host.shard.has_room(GROUP_ONE) {
-            self.reads.1 += 1;
-            self.reads.0.insert(self.reads.1, std::mem::take(&mut self.gathered_reads));
-            self.host.shard.demand(
-                now,
-                GROUP_ONE,
-                Demand::read(self.reads.1, Bytes::new(), ReadMode::Linearizable),
-            );
-        }
-        let commands_max = (BATCH_BYTES_MAX.min(self.lingering.bytes_max) as f64 / self.setup.command_bytes())
-            .max(1.0) as u64;
-        while !self.gathered.is_empty() && self.host.shard.has_room(GROUP_ONE) {
-            self.gathering_since.get_or_insert(now);
-            let mut commands = 0;
-            let fits = |pipeline: &&Pipeline| {
-                commands += pipeline.commands;
-                commands <= commands_max
-            };
-            let count = self.gathered.iter().take_while(fits).count();
-            let is_due = self.writes.0.is_empty() || self.batch_due().is_some_and(|at| at <= now);
-            if count == self.gathered.len() && !is_due {
-                return;
-            }
-            // A pipeline that exceeds a batch is split.
-            let batch: Vec<Pipeline> = match count {
-                0 => {
-                    self.gathered[0].commands -= commands_max;
-                    vec![Pipeline { commands: commands_max, ..self.gathered[0] }]
-                }
-                _ => self.gathered.drain(..count).collect(),
-            };
-            let bytes = (batch.iter().map(|it| it.commands).sum::<u64>() as f64 * self.setup.command_bytes())
-                as usize;
-            let body = self.bodies.entry(bytes).or_insert_with(|| Body::new(vec![0; bytes].into())).clone();
-            (self.gathering_since, self.writes.1) = (None, self.writes.1 + 1);
-            self.writes.0.insert(self.writes.1, batch);
-            self.host.shard.demand(
-                now,
-                GROUP_ONE,
-                Demand::Write { sequence: self.writes.1, body, growth: 0, left: now },
-            );
-        }
-    }
-
-    /// Ends a burst. Returns whether the shard has got new inputs from it.
-    fn settle(&mut self, now: Instant, turn: &mut Turn) -> bool {
-        let mut effects = Effects::default();
-        self.host.shard.settle(now, Stamp(now.millis()), &mut effects);
-        self.count(&effects, &mut turn.work);
-        for Outgoing { to, message, .. } in effects.outgoing {
-            let to = usize::from(to.0) - 1;
-            let last = turn.frames.iter().rposition(|(receiver, _)| *receiver == to);
-            let open = last.filter(|last| turn.frames[*last].1.1 < FRAME_BYTES).unwrap_or_else(|| {
-                turn.frames.push((to, Default::default()));
-                turn.frames.len() - 1
-            });
-            let (messages, bytes) = &mut turn.frames[open].1;
-            *bytes += codec::heads_bound(&message);
-            codec::for_each_body(&message, |body| *bytes += body.len());
-            messages.push(message);
-        }
-        let size =
-            |(ticket, record): &(Ticket, Record)| RECORD_BYTES + record.clone().store(*ticket).body.len();
-        let bytes = effects.records.iter().map(size).sum();
-        turn.writes.extend(self.host.disk.write(effects.records).map(|ticket| (ticket, bytes)));
-        for answer in effects.answers {
-            let failed = match answer {
-                Answer::WriteFailed { sequence, .. } => self.writes.0.remove(&sequence),
-                Answer::ReadFailed { id, .. } => self.reads.0.remove(&id),
-                _ => None,
-            };
-            turn.pipelines.extend(failed.into_iter().flatten().map(Pipeline::failed));
-        }
-        let has_inputs = !effects.fetches.is_empty() || !effects.decided.is_empty();
-        for LogFetch { job, from, count, bytes, .. } in effects.fetches {
-            let found = self.host.disk.entries(from, count, bytes);
-            self.host.shard.fetched(now, GROUP_ONE, job, found);
-        }
-        self.apply(now, effects.decided, turn);
-        has_inputs
-    }
-
-    fn count(&self, effects: &Effects, work: &mut Work) {
-        let capabilities = self.setup.protocol.capabilities();
-        work.message += effects.outgoing.len() as f64;
-        let is_proposal = |(_, record): &&(Ticket, Record)| {
-            matches!(record, Record::HoneyBadger { note: Note::Proposed { .. }, .. })
-        };
-        work.decryption += (effects.records.iter().filter(is_proposal).count() * self.setup.nodes) as f64;
-        for decided in &effects.decided {
-            if let Decided::Commit { entry, .. } = decided
-                && entry.kind == EntryKind::Batch
-            {
-                let bytes = entry.body.len() as f64;
-                work.execution += self.setup.write_share() * bytes / self.setup.command_bytes();
-                work.signature += f64::from(capabilities.is_byzantine());
-                work.coded_kilobyte +=
-                    f64::from(capabilities.dealt_keys) * self.setup.expansion() * bytes / 1000.0;
-            }
-        }
-    }
-
-    fn apply(&mut self, now: Instant, decided: Vec<Decided>, turn: &mut Turn) {
-        let (count, before) = (decided.len(), self.host.machine.applied);
-        self.host.decided.extend(decided);
-        let effects = self.host.apply(count);
-        let applied = self.host.machine.applied;
-        if before < applied {
-            self.host.shard.applied(now, GROUP_ONE, applied, 0, None);
-        }
-        for effect in effects {
-            match effect {
-                Effect::Written { sequence, .. } => {
-                    turn.pipelines.extend(self.writes.0.remove(&sequence).into_iter().flatten())
-                }
-                Effect::Read { id } => turn.pipelines.extend(self.reads.0.remove(&id).into_iter().flatten()),
-                Effect::Digested { slot, digest, keep } => {
-                    self.host.shard.digested(now, Digested { group: GROUP_ONE, slot, digest });
-                    if let Some(snapshot) = keep {
-                        self.host.shard.snapshotted(now, snapshot.id, snapshot.bytes.len() as u64);
-                        self.host.disk.keep_snapshot(snapshot);
+            Input::Durable(write) => {
+                self.writing -= 1;
+                for (place, ticket) in write.tickets {
+                    let host = &mut self.partitions[place].host;
+                    if let Some(watermark) = host.disk.finish(ticket) {
+                        host.shard.durable(now, watermark);
                     }
                 }
-                Effect::Applied(_) => (),
             }
+            Input::Pipeline(pipeline) => self.partitions
+                [pipeline.connection % self.partition_count / self.setup.shards]
+                .take(pipeline, work),
         }
     }
 }

@@ -88,11 +88,11 @@ fn a_calibration_that_would_stop_the_clock_is_refused() {
 #[test]
 fn the_model_has_the_defaults_of_a_node() {
     for (key, value) in [
-        ("client.batch_bytes_max", node::BATCH_BYTES_MAX),
-        ("raft.tail_bytes", node::TAIL_BYTES),
-        ("group.collect_from", node::COLLECT_FROM),
-        ("raft.window_appends", node::WINDOW_APPENDS),
-        ("raft.window_bytes", node::WINDOW_BYTES),
+        ("client.batch_bytes_max", partition::BATCH_BYTES_MAX),
+        ("raft.tail_bytes", partition::TAIL_BYTES),
+        ("group.collect_from", partition::COLLECT_FROM),
+        ("raft.window_appends", partition::WINDOW_APPENDS),
+        ("raft.window_bytes", partition::WINDOW_BYTES),
     ] {
         let Fallback::Value(text) = knobs::find(key).unwrap().fallback else { panic!("{key}") };
         assert_eq!(units::size(text).unwrap(), value as u64, "{key}");
@@ -108,4 +108,14 @@ fn pipelines_without_a_write_leave_all_writes_to_the_others() {
         let writes = (1.0 - setup.read_only_share()) * setup.write_share();
         assert!((writes + reads - 1.0).abs() < 1e-9, "{setup:?}");
     }
+}
+
+#[test]
+fn partitions_spread_the_leaders_over_the_links() {
+    let wan =
+        Some(Link { latency: Duration::from_millis(5), jitter: Duration::ZERO, bandwidth: Some(2_000_000) });
+    let setup = Setup { wan, connections: 96, value_bytes: 1000, ..small(ProtocolName::Raft, 3) };
+    let [one, three] =
+        [1, 3].map(|count| setup.predict_partitioned(count, &Calibration::default()).per_second);
+    assert!((1.5..3.3).contains(&(three / one)), "{one} {three}");
 }

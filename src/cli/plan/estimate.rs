@@ -1,0 +1,74 @@
+//! [`Estimate`]: a prediction with the band in which a measurement should lie.
+
+use quorate_bench::units::grouped;
+use quorate_sim::capacity::{Calibration, Prediction, Setup};
+
+/// The band's ends are simulated on a host that is this much slower and faster. So it is narrow where the network or the disk decides.
+const HOST_FACTOR: f64 = 1.3;
+/// The ends then move out by this factor, for what the model leaves out.
+const MODEL_FACTOR: f64 = 1.15;
+
+pub(super) struct Estimate {
+    pub partitions: usize,
+    pub prediction: Prediction,
+    pub per_second: [f64; 2],
+    pub p50_us: [f64; 2],
+}
+
+impl Estimate {
+    pub fn around(
+        prediction: Prediction,
+        setup: &Setup,
+        partitions: usize,
+        calibration: &Calibration,
+    ) -> Estimate {
+        let run = |factor: f64| {
+            let Calibration { slowdown, loopback_us, sync_us, .. } = *calibration;
+            let (slowdown, loopback_us, sync_us) =
+                (slowdown * factor, loopback_us * factor, sync_us.map(|us| us * factor));
+            setup.predict_partitioned(
+                partitions,
+                &Calibration { slowdown, loopback_us, sync_us, ..calibration.clone() },
+            )
+        };
+        let ends = std::thread::scope(|scope| {
+            let slow = scope.spawn(|| run(HOST_FACTOR));
+            [run(1.0 / HOST_FACTOR), slow.join().expect("the simulation ends")]
+        });
+        let band = |figure: fn(&Prediction) -> f64| {
+            let [a, b, c] = [&ends[0], &prediction, &ends[1]].map(figure);
+            [a.min(b).min(c), a.max(b).max(c)]
+        };
+        let widen = |[low, high]: [f64; 2]| [rounded(low / MODEL_FACTOR), rounded(high * MODEL_FACTOR)];
+        let (rates, offered) = (band(|it| it.per_second), setup.rate.map_or(f64::MAX, |rate| rate as f64));
+        let per_second = if rates[0] == offered { rates } else { widen(rates).map(|rate| rate.min(offered)) };
+        Estimate { partitions, per_second, p50_us: widen(band(|it| it.latency_us[0])), prediction }
+    }
+
+    pub fn rates(&self) -> String {
+        let [low, high] = self.per_second.map(grouped);
+        if low == high { low } else { format!("{low} to {high}") }
+    }
+}
+
+/// Two significant digits.
+pub(super) fn rounded(value: f64) -> f64 {
+    format!("{value:.1e}").parse().unwrap_or(value)
+}
+
+/// An offered rate that is met is exact.
+pub(super) fn rate(prediction: &Prediction) -> String {
+    grouped(if prediction.bottleneck == "none" {
+        prediction.per_second
+    } else {
+        rounded(prediction.per_second)
+    })
+}
+
+pub(super) fn duration(us: f64) -> String {
+    match rounded(us) {
+        us @ ..1e3 => format!("{us} us"),
+        us @ ..1e6 => format!("{} ms", us / 1e3),
+        us => format!("{} s", us / 1e6),
+    }
+}
