@@ -12,7 +12,7 @@ from pathlib import Path
 
 from local_cluster import LaunchError, sandbox, wait_for
 
-from . import bench
+from . import bench, tables
 from .cluster import Cluster
 from .figures import Figure, field, median, rounded
 from .model import Case, MeasureError, Report, Runs, Section, Setup
@@ -31,8 +31,9 @@ ELECTIONS = "--set raft.election_min=1s --set raft.election_max=2s"
 REST_S = 5
 # Commands per second. It is low because waiting for a core adds to the latency of all clusters that run together.
 RATE = 15
+# The latency under a fixed leader does not change within a segment, so a sample stands for it. The default runs in full, because it may heal.
+SAMPLE_S = 10
 FIXED = ("plain", "eager", "patient", "shallow", "small")
-TURN_S = 5.5
 
 
 @dataclass(frozen=True)
@@ -71,11 +72,11 @@ TUNING = {
 }
 TEST = {
     "moving-clients": Wan(
-        "80 % of the writes come from London, Tokyo and Oregon in turn.", [mostly(3, 14), mostly(5, 17), mostly(2, 14)]
+        "80 % of the writes come from London, Tokyo and Oregon in turn.", [mostly(site, 60) for site in (3, 5, 2)]
     ),
     "slow-replica": Wan(
         "All sites write equally. Midway, the round trips of Virginia grow by 150 ms.",
-        [Segment(12, {tuple(SITES): RATE}, slow_ms) for slow_ms in (0, 150)],
+        [Segment(60, {tuple(SITES): RATE}, slow_ms) for slow_ms in (0, 150)],
     ),
     "steady-wan": Wan("80 % of the writes come from Virginia throughout.", [mostly(1, 15)]),
     "far-reads": Wan(
@@ -84,9 +85,14 @@ TEST = {
         members=(1, 2, 3),
     ),
 }
-# The value size of each segment. These belong to the test half.
-ONE_HOST = {"mixed-value-sizes": (64, 4096, 512), "steady-host": (256, 256, 256)}
-HALVES = {"tuning": [*TUNING], "test": [*TEST, "timeouts", *ONE_HOST]}
+# Settings in which batching matters. These belong to the test half.
+BATCHING = {
+    "slow-syncs": "--nodes 3 --flush-delay 10ms -c 32 -P 4",
+    "batches-over-wan": "--nodes 3 --wan continent -c 32 -P 4",
+    "epochs": "--protocol honeybadger --nodes 4 --flush-delay 2ms -c 32 -P 16",
+}
+ONE_HOST = {"steady-host": "--nodes 3 --keys 10000", "mixed-value-sizes": "--nodes 3 --keys 10000 --workload context"}
+HALVES = {"tuning": [*TUNING, *ONE_HOST], "test": [*TEST, "timeouts", *BATCHING]}
 WORKLOADS = [name for half in HALVES.values() for name in half]
 
 
@@ -124,16 +130,17 @@ class WanCluster(Cluster):
 
 
 def _combined(parts: list[Report]) -> Report:
-    """The weighted mean of parts: of latencies by their commands, or of rates by their seconds."""
+    """The mean latency of parts, weighted by their commands."""
     weight = sum(part["weight"] for part in parts)
     value = sum(part["value"] * part["weight"] for part in parts) / weight if weight else math.inf
     failed = sum(part.get("errors", 0) + part.get("indeterminate", 0) for part in parts)
     return {"value": value, "weight": weight, "errors": failed, "parts": parts}
 
 
-def _offer(setup: Setup, cluster: WanCluster, segment: Segment, flags: str) -> Report:
+def _offer(setup: Setup, cluster: WanCluster, segment: Segment, flags: str, is_sample: bool) -> Report:
     cluster.slow_down(segment.slow_ms)
-    flags += f" --warm-up 0 -t {1 if setup.is_smoke else segment.seconds}s --in-flight 256 --pipeline 1 --keys 100"
+    seconds = 1 if setup.is_smoke else min(segment.seconds, SAMPLE_S if is_sample else math.inf)
+    flags += f" --warm-up 0 -t {seconds}s --in-flight 256 --pipeline 1 --keys 100"
     generators, parts = {}, []
     for sites, rate in segment.load.items():
         results, endpoints = Path(tempfile.mkdtemp(dir=cluster.dir)), ",".join(cluster.nodes[site - 1].endpoint for site in sites)
@@ -145,7 +152,7 @@ def _offer(setup: Setup, cluster: WanCluster, segment: Segment, flags: str) -> R
         found = re.search(r"Mean *= *([\d.]+).*Total count *= *(\d+)", (results / "latency.hgrm").read_text(), re.DOTALL)
         if not found:
             raise MeasureError("latency.hgrm has no mean")
-        parts.append(report | {"value": float(found[1]), "weight": int(found[2])})
+        parts.append(report | {"value": float(found[1]), "weight": int(found[2]) * segment.seconds / seconds})
     for node in cluster.nodes:
         node.child.check_alive()
     return _combined(parts)
@@ -166,25 +173,17 @@ def _over_wan(wan: Wan, leader: int, setup: Setup, settings: str) -> Report:
             cluster.move_leader("far", leader)
         time.sleep(0 if setup.is_smoke else REST_S)
         before = cpu_ticks()
-        parts = [_offer(setup, cluster, segment, "--reads 100 --read-mode local" if wan.members else "") for segment in wan.segments]
+        flags = "--reads 100 --read-mode local" if wan.members else ""
+        parts = [_offer(setup, cluster, segment, flags, is_sample=leader != 1) for segment in wan.segments]
         idle, total = (end - start for start, end in zip(before, cpu_ticks(), strict=True))
         return _combined(parts) | {"host_busy": 1 - idle / total}
 
 
-def _on_one_host(sizes: tuple[int, ...], setup: Setup, settings: str) -> Report:
-    flags = f"--warm-up 0 -t {200 if setup.is_smoke else round(TURN_S * 1000)}ms --keys 10000"
-    with sandbox(setup.data_dir) as box:
-        cluster = Cluster(setup, box, start_flags=settings, size=3)
-        servers = [node.child for node in cluster.nodes]
-        reports = [bench.against(setup, box, cluster.leader().endpoint, servers, f"{flags} -d {size}") for size in sizes]
-        return _combined([report | {"value": report["achieved_per_s"], "weight": TURN_S} for report in reports])
-
-
-def _comparison(name: str, about: str, static: list[Case], adaptive: list[Case], is_latency: bool) -> Section:
+def _comparison(name: str, about: str, static: list[Case], adaptive: list[Case]) -> Section:
     """The first of `static` is the default. The oracle takes the best static run of each segment."""
-    pick, value = min if is_latency else max, Figure(field("value"), with_range=True)
+    value = Figure(field("value"), with_range=True)
     columns = {
-        "Mean latency in ms" if is_latency else "Writes/s": own(value),
+        "Mean latency in ms": own(value),
         "Share of the best static": share(value),
         "By segment, in the first run": lambda reports, _: " / ".join(rounded(part["value"]) for part in reports[0].get("parts", [])),
         "CPUs busy": own(Figure(field("host_busy", 100), "%")),
@@ -192,15 +191,15 @@ def _comparison(name: str, about: str, static: list[Case], adaptive: list[Case],
 
     def render(cases: list[Case], runs: Runs) -> str:
         if all("parts" in report for case in static for report in runs[case.name]):
-            best = pick(static, key=lambda case: median(runs[case.name], value.metric) or 0)
+            best = min(static, key=lambda case: median(runs[case.name], value.metric) or 0)
             runs = runs | {"oracle": []}
             for reports in zip(*(runs[case.name] for case in static), strict=True):
                 segments = zip(*(report["parts"] for report in reports), strict=True)
-                runs["oracle"].append(_combined([pick(parts, key=lambda part: part["value"]) for parts in segments]))
+                runs["oracle"].append(_combined([min(parts, key=lambda part: part["value"]) for parts in segments]))
             cases = [replace(case, base=best.name) for case in (*static, Case("oracle", "Oracle"), *adaptive)]
         return f"{about} The first row is the default.\n\n{by_case('Configuration', columns)(cases, runs)}"
 
-    return Section(name, static + adaptive, render, rounds=1)
+    return Section(name, adaptive + static, render)
 
 
 def _section(name: str, jobs: int) -> Section:
@@ -208,14 +207,14 @@ def _section(name: str, jobs: int) -> Section:
         static = [Case(SITES[node], f"Leader in {SITES[node]}", run=partial(_over_wan, wan, node)) for node in wan.members or SITES]
         adaptive = [
             Case(forecast, f"`adapt=true`, `{forecast}`", f"--set adapt=true --set adapt.forecast={forecast}", run=static[0].run)
-            for forecast in ("average", "trend")
+            for forecast in (("average", "trend") if name in TUNING else ("average",))
         ]
-        return replace(_comparison(name, wan.about, static, adaptive, is_latency=True), jobs=jobs)
-    if sizes := ONE_HOST.get(name):
-        settings = [*(f"adapt.batching={rule}" for rule in (*FIXED, "bandit")), "adapt=true"]
-        cases = [Case(setting, f"`{setting}`", f"--set {setting}", run=partial(_on_one_host, sizes)) for setting in settings]
-        about = f"Three nodes in a closed loop, with values of {', '.join(map(str, sizes))} bytes in turn."
-        return _comparison(name, about, cases[: len(FIXED)], cases[len(FIXED) :], is_latency=False)
+        return replace(_comparison(name, wan.about, static, adaptive), jobs=jobs)
+    if flags := (BATCHING | ONE_HOST).get(name):
+        # Only the bandit needs time to learn.
+        seconds = dict.fromkeys(FIXED, 2) | {"bandit": 20}
+        cases = [Case(rule, f"`{rule}`", f"--set adapt.batching={rule} -t {taken}s", "plain") for rule, taken in seconds.items()]
+        return Section(name, cases, by_case("Setting", {"Writes/s": own(tables.RATE), "Share": share(tables.RATE)}), f"{flags} --warm-up 1s")
     recovery = Figure(field("recovery_ms"), "ms", with_range=True)
     cases = [Case("fixed", "1 s to 2 s", ELECTIONS), Case("adapted", "Adapted", f"{ELECTIONS} --set adapt.timeouts=true", "fixed")]
     table = by_case("Election timeout", {"Recovery": own(recovery), "Share": share(recovery)})
@@ -233,7 +232,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
     add("--half", choices=HALVES, default="test", help="the workloads for tuning, or those to publish (default)")
     add("--only", dest="workloads", type=_workloads, metavar="NAME,...", help=f"these workloads, of either half: {', '.join(WORKLOADS)}")
-    add("--jobs", type=int, default=7, help="WAN clusters that run at the same time; busy CPUs inflate all latencies (default: all 7)")
+    add("--jobs", type=int, default=3, help="WAN clusters that run at the same time; busy CPUs inflate all latencies (default: 3)")
 
 
 def sections(args: argparse.Namespace) -> list[Section]:

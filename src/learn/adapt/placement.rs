@@ -2,13 +2,28 @@
 
 use std::collections::BTreeMap;
 
-/// A change must save this share of the latency, and this much time. Smaller differences are noise, or are caused by the load itself.
+/// A change of the read replica must save this share of the latency, and this much time. Smaller differences are noise, or are caused by the load itself.
 const GAIN_MIN: f32 = 0.2;
 const GAIN_MS_MIN: f32 = 5.0;
 /// A leader moves after the same member has been better for this many periods in a row.
 const PERIODS_MIN: u32 = 4;
+/// Of a new leader's gain, this share of the latency counts as noise.
+const MARGIN: f32 = 0.02;
+/// A move pauses the group for about this many latencies.
+const PAUSE: f32 = 2.0;
+/// In costs of a move: the balance at first, the lowest one, and what a move needs in case it fails.
+const BALANCE_FIRST: f32 = 1.5;
+const BALANCE_MIN: f32 = -8.0;
+const STAKE: f32 = 2.0;
+/// The share of a missed gain that counts toward the stake, so that a lasting gain is always taken in the end.
+const MISSED_SHARE: f32 = 0.3;
+/// The balance fades over this many periods, which is ten minutes.
+const MEMORY: f32 = 2400.0;
+const PERIOD_MS: f32 = (crate::detect::PERIOD_US / 1000) as f32;
 /// With fewer commands per second, a move would not pay for its pause.
 const RATE_MIN: f32 = 5.0;
+/// Keeps a peer's absurd report out of the sums.
+const LATENCY_MS_MAX: f32 = 60_000.0;
 /// Holt's smoothing factors, and the sum of the damped trend over the next two seconds.
 const LEVEL_WEIGHT: f32 = 0.4;
 const TREND_WEIGHT: f32 = 0.2;
@@ -80,6 +95,7 @@ impl Layout<'_> {
         let forwarding: Option<f32> =
             self.load().map(|(node, rate)| Some(rate * self.rtt_ms(node, leader)?)).sum();
         Some(times.get(self.voters.len() / 2)? + forwarding? / self.rate())
+            .filter(|ms| ms.abs() < LATENCY_MS_MAX)
     }
 }
 
@@ -94,30 +110,64 @@ pub struct Move {
     pub after_ms: f32,
 }
 
-/// The hysteresis of one group's leader.
+/// Chooses one group's leader. Every member runs one, so that a new leader knows the history.
+///
+/// The leader moves once staying has cost as much as a move. A load that shifts too often for that would make it worse than never moving. So
+/// moves are paid from what they have saved against the first leader, and when that is used up the leadership returns there.
 #[derive(Default)]
 pub struct Placer {
-    better: Option<(u8, u32)>,
+    first: Option<u8>,
+    leader: u8,
+    /// All sums are of each period's latency.
+    balance: f32,
+    /// What each member would have saved lately, and for how many periods in a row.
+    missed: BTreeMap<u8, (f32, u32)>,
 }
 
 impl Placer {
     /// Ends a period. `candidates` are the members that may lead.
     pub fn step(&mut self, layout: &Layout<'_>, leader: u8, candidates: &[u8]) -> Option<Move> {
-        let before = self.better.take();
-        let before_ms = layout.latency_ms(leader).filter(|_| RATE_MIN <= layout.rate())?;
+        let before_ms = (RATE_MIN <= layout.rate()).then(|| layout.latency_ms(leader))??;
         let able = candidates.iter().filter(|node| layout.sites.get(node).is_some_and(|site| site.may_lead));
-        let mut options: Vec<(u8, f32)> =
-            able.filter_map(|node| Some((*node, layout.latency_ms(*node)?))).collect();
-        let least = options.iter().map(|(_, ms)| *ms).fold(f32::MAX, f32::min);
-        // Groups take turns among equally good members, so that one node does not lead them all.
-        options.retain(|(_, ms)| !is_worthwhile(*ms, least) && *ms <= least + GAIN_MS_MIN);
-        let (to, after_ms) = options[(layout.group as usize).checked_rem(options.len())?];
-        if !is_worthwhile(before_ms, after_ms) {
-            return None;
+        let mut options = Vec::from_iter(
+            able.filter_map(|&to| Some(Move { to, before_ms, after_ms: layout.latency_ms(to)? })),
+        );
+        // The commands that arrive during the pause wait for half of it. The first term keeps short latencies from moving on noise.
+        let cost = before_ms + (PAUSE * before_ms).powi(2) / 2.0 / PERIOD_MS;
+        let mut before = std::mem::take(&mut self.missed);
+        if std::mem::replace(&mut self.leader, leader) != leader {
+            self.balance -= cost;
+            before.clear();
         }
-        let periods = before.filter(|(node, _)| *node == to).map_or(1, |(_, periods)| periods + 1);
-        self.better = Some((to, periods));
-        (PERIODS_MIN <= periods).then_some(Move { to, before_ms, after_ms })
+        let back = options.iter().copied().find(|it| Some(it.to) == self.first);
+        match back {
+            Some(back) => {
+                self.balance =
+                    (self.balance * (1.0 - 1.0 / MEMORY) + back.after_ms - before_ms).max(BALANCE_MIN * cost)
+            }
+            None => (self.first, self.balance) = (Some(leader), BALANCE_FIRST * cost),
+        }
+        for option in &options {
+            let (missed, periods) = before.get(&option.to).copied().unwrap_or_default();
+            let gain = before_ms - option.after_ms - GAIN_MS_MIN.max(MARGIN * before_ms);
+            self.missed.insert(
+                option.to,
+                ((missed + gain).max(0.0), if 0.0 < gain { periods.saturating_add(1) } else { 0 }),
+            );
+        }
+        let most = self.missed.values().map(|(missed, _)| *missed).fold(0.0, f32::max);
+        // Groups take turns among equally good members, so that one node does not lead them all.
+        options.retain(|it| 0.9 * most <= self.missed[&it.to].0);
+        let best = options[(layout.group as usize).checked_rem(options.len())?];
+        if cost < most
+            && STAKE * cost < self.balance + MISSED_SHARE * most
+            && PERIODS_MIN <= self.missed[&best.to].1
+        {
+            return Some(best);
+        }
+        back.filter(|it| {
+            self.balance < STAKE * cost && cost / 2.0 < self.missed[&it.to].0 && it.after_ms < before_ms
+        })
     }
 }
 
@@ -144,23 +194,30 @@ mod tests {
         };
         (1..).zip(rates).map(site).collect()
     }
-    fn moves(placer: &mut Placer, sites: &BTreeMap<u8, Site>, periods: u32) -> Vec<u8> {
-        let layout = Layout { group: 1, voters: &[1, 2, 3], sites };
-        (0..periods).filter_map(|_| placer.step(&layout, 1, &[1, 2, 3])).map(|it| it.to).collect()
+    /// The leaders after node 1, when each layout lasts for so many periods.
+    fn moves(layouts: &[&BTreeMap<u8, Site>], periods: usize) -> Vec<u8> {
+        let (mut placer, mut leaders) = (Placer::default(), Vec::new());
+        for sites in layouts.iter().flat_map(|sites| std::iter::repeat_n(sites, periods)) {
+            let layout = Layout { group: 1, voters: &[1, 2, 3], sites };
+            leaders.extend(placer.step(&layout, *leaders.last().unwrap_or(&1), &[1, 2, 3]).map(|it| it.to));
+        }
+        leaders
     }
 
     #[test]
     fn the_leader_follows_a_lasting_load_if_that_pays() {
-        let (mut placer, mut far) = (Placer::default(), sites(50.0, [0.0, 0.0, 100.0]));
-        assert_eq!(moves(&mut placer, &far, PERIODS_MIN - 1), [0u8; 0]);
+        let [near, slight, mut far] = [0.0, 60.0, 100.0].map(|rate| sites(50.0, [100.0 - rate, 0.0, rate]));
+        assert!(moves(&[&far], 4).is_empty() && moves(&[&slight], 12).is_empty());
+        assert_eq!([moves(&[&far], 12), moves(&[&slight], 60)], [[3], [3]]);
         for calm in
             [sites(50.0, [100.0, 0.0, 90.0]), sites(1.0, [0.0, 0.0, 100.0]), sites(50.0, [0.0, 0.0, 1.0])]
         {
-            assert_eq!(moves(&mut placer, &calm, 20), [0u8; 0]);
+            assert!(moves(&[&calm], 2000).is_empty());
         }
-        assert_eq!(moves(&mut placer, &far, PERIODS_MIN), [3]);
+        assert_eq!(moves(&[&far, &near].repeat(2), 240), [3, 1, 3, 1]);
+        assert!(moves(&[&far, &near].repeat(50), 7).len() < 10);
         far.entry(3).and_modify(|site| site.may_lead = false);
-        assert_eq!(moves(&mut placer, &far, PERIODS_MIN), [2]);
+        assert_eq!(moves(&[&far], 40), [2]);
     }
 
     #[test]

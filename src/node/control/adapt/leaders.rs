@@ -22,8 +22,8 @@ pub(super) struct Leaders {
     forecasts: BTreeMap<GroupId, Forecast>,
     sites: BTreeMap<u8, Site>,
     heard: BTreeMap<u8, Duration>,
-    /// The groups that this node leads, each with the time since when it has, or of the last attempt to move it.
-    led: BTreeMap<GroupId, (Duration, Placer)>,
+    /// The groups of this node, each with the time since when it has led, or of the last attempt to move it.
+    placers: BTreeMap<GroupId, (Duration, Placer)>,
 }
 
 impl Leaders {
@@ -36,21 +36,26 @@ impl Leaders {
             self.heard.insert(node, tick.now);
         }
         self.sites.retain(|node, _| tick.now < self.heard[node] + HEARD_WITHIN);
-        let (mut before, mut moves) = (std::mem::take(&mut self.led), 0);
-        for group in movable(tick).filter(|it| it.is_member && it.told.leader.get() == u64::from(tick.me())) {
+        let (mut before, mut moves) = (std::mem::take(&mut self.placers), 0);
+        for group in movable(tick).filter(|it| it.is_member) {
             let (mut since, mut placer) = before.remove(&group.id).unwrap_or((tick.now, Placer::default()));
+            let leader = group.told.leader.get() as u8;
+            if leader != tick.me() {
+                since = tick.now;
+            }
             let (voters, with_data) = tick.voters(group);
             let region = group.class.locality.leader_region.as_deref();
             let candidates =
                 region.map_or(with_data, |it| with_data.and(tick.groups.catalog.regions.nodes(it)));
             let layout = Layout { group: group.id.0, voters: &positions(voters), sites: &self.sites };
-            let may_move = since + tick.config.adapt.cooldown <= tick.now && moves < MOVES_PER_PERIOD_MAX;
-            if let Some(found) = placer.step(&layout, tick.me(), &positions(candidates)).filter(|_| may_move)
-            {
+            let may_move = leader == tick.me()
+                && since + tick.config.adapt.cooldown <= tick.now
+                && moves < MOVES_PER_PERIOD_MAX;
+            if let Some(found) = placer.step(&layout, leader, &positions(candidates)).filter(|_| may_move) {
                 transfer(tick, group, found, layout.rate());
-                (since, placer, moves) = (tick.now, Placer::default(), moves + 1);
+                (since, moves) = (tick.now, moves + 1);
             }
-            self.led.insert(group.id, (since, placer));
+            self.placers.insert(group.id, (since, placer));
         }
         own
     }
