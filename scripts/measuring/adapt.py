@@ -91,7 +91,7 @@ BATCHING = {
     "batches-over-wan": "--nodes 3 --wan continent -c 32 -P 4",
     "epochs": "--protocol honeybadger --nodes 4 --flush-delay 2ms -c 32 -P 16",
 }
-ONE_HOST = {"steady-host": "--nodes 3 --keys 10000", "mixed-value-sizes": "--nodes 3 --keys 10000 --workload context"}
+ONE_HOST = {"steady-host": "--nodes 3 --keys 10000", "mixed-value-sizes": "--nodes 3 --keys 10000 --workload agent-memory"}
 HALVES = {"tuning": [*TUNING, *ONE_HOST], "test": [*TEST, "timeouts", *BATCHING]}
 WORKLOADS = [name for half in HALVES.values() for name in half]
 
@@ -211,8 +211,8 @@ def _section(name: str, jobs: int) -> Section:
         ]
         return replace(_comparison(name, wan.about, static, adaptive), jobs=jobs)
     if flags := (BATCHING | ONE_HOST).get(name):
-        # Only the bandit needs time to learn.
-        seconds = dict.fromkeys(FIXED, 2) | {"bandit": 20}
+        # The bandit needs time to learn, and its reference runs as long.
+        seconds = dict.fromkeys(FIXED, 2) | {"plain": 20, "bandit": 20}
         cases = [Case(rule, f"`{rule}`", f"--set adapt.batching={rule} -t {taken}s", "plain") for rule, taken in seconds.items()]
         return Section(name, cases, by_case("Setting", {"Writes/s": own(tables.RATE), "Share": share(tables.RATE)}), f"{flags} --warm-up 1s")
     recovery = Figure(field("recovery_ms"), "ms", with_range=True)
