@@ -31,6 +31,8 @@ pub const SETTINGS: [Setting; 5] = [
 
 /// A period with fewer commands says too little.
 const COMMANDS_MIN: u64 = 50;
+/// Periods are joined until they last this many latencies. Answers come in bursts, and one burst more or less would otherwise look like a gain.
+const LATENCIES_MIN: f32 = 32.0;
 /// Gains are logarithms of cost ratios. A setting must win by `MARGIN`, and one trial is off by about `NOISE`.
 const MARGIN: f32 = 0.1;
 const NOISE: f32 = 0.25;
@@ -40,7 +42,7 @@ const PAUSE: u32 = 4;
 /// A new setting is reverted if latency exceeds its earlier value by this factor twice within so many periods.
 const HARM: f32 = 1.5;
 const PROBATION: u32 = 16;
-/// What was learned in a context is tested again after this many periods in it, which is an hour.
+/// What was learned in a context is tested again after this many periods in it, which is at least an hour.
 const FORGET_AFTER: u32 = 14_400;
 
 /// The write commands that were answered in one period.
@@ -57,6 +59,12 @@ pub struct Period {
 }
 
 impl Period {
+    fn add(&mut self, next: Period) {
+        self.seconds += next.seconds;
+        self.commands += next.commands;
+        self.bytes += next.bytes;
+        self.latency_us += next.latency_us;
+    }
     fn mean_us(self) -> f32 {
         (self.latency_us as f32 / self.commands as f32).max(1.0)
     }
@@ -151,11 +159,17 @@ pub struct Tuner {
     contexts: BTreeMap<[u8; 3], Learned>,
     context: [u8; 3],
     phase: Phase,
+    open: Period,
 }
 
 impl Default for Tuner {
     fn default() -> Tuner {
-        Tuner { contexts: [([0; 3], Learned::default())].into(), context: [0; 3], phase: Phase::Exploit(0) }
+        Tuner {
+            contexts: [([0; 3], Learned::default())].into(),
+            context: [0; 3],
+            phase: Phase::Exploit(0),
+            open: Period::default(),
+        }
     }
 }
 
@@ -170,6 +184,12 @@ impl Tuner {
 
     /// Ends a period.
     pub fn step(&mut self, period: Period) -> Option<Decision> {
+        self.open.add(period);
+        if COMMANDS_MIN <= self.open.commands && 1e6 * self.open.seconds < LATENCIES_MIN * self.open.mean_us()
+        {
+            return None;
+        }
+        let period = std::mem::take(&mut self.open);
         let phase = std::mem::replace(&mut self.phase, Phase::Exploit(0));
         match phase {
             // A trial that stalls the load must not be repeated.
@@ -258,7 +278,7 @@ mod tests {
         let step = |_| {
             used[tuner.setting()] += 1;
             let latency_us = 1000 * latencies_us[tuner.setting()];
-            tuner.step(Period { seconds: 0.25, commands: 1000, bytes: 1000 * size, latency_us })
+            tuner.step(Period { seconds: 0.5, commands: 1000, bytes: 1000 * size, latency_us })
         };
         ((0..periods).filter_map(step).collect(), used)
     }
@@ -272,6 +292,17 @@ mod tests {
             assert_eq!(run(&mut tuner, 100, size, latencies).1[best], 100);
         }
         assert_eq!((run(&mut tuner, 2, 64, small).0, tuner.setting()), (vec![Decision::Recalled], 1));
+    }
+
+    #[test]
+    fn one_more_burst_of_answers_in_a_period_is_no_gain() {
+        let mut tuner = Tuner::default();
+        for period in 0..400 {
+            let commands = if period % 5 == 0 { 700 } else { 500 };
+            let decision =
+                tuner.step(Period { seconds: 0.25, commands, bytes: commands, latency_us: 25_000_000 });
+            assert!(!matches!(decision, Some(Decision::Adopted { .. })), "period {period}");
+        }
     }
 
     #[test]
