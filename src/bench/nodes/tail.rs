@@ -9,6 +9,9 @@ const FINDINGS_MAX: usize = 3;
 /// One pause on the other nodes hides a slow node at p99, but not at the median.
 const PERCENTILES: [f64; 2] = [99.0, 50.0];
 
+/// A stage with less than one in so many of the load's batches has timed background work, such as the audit trail.
+const RARE: u64 = 100;
+
 pub(crate) struct Finding {
     pub node: u64,
     pub stage: Stage,
@@ -29,6 +32,7 @@ fn median(mut values: Vec<f64>) -> Option<f64> {
 /// The costliest first. If all nodes are alike, it is the stage with the longest tail.
 pub(super) fn explain(nodes: &[Node]) -> Vec<Finding> {
     let (mut findings, mut longest) = (slow_links(nodes), None::<Finding>);
+    let batches: u64 = nodes.iter().map(|node| node.stages[Stage::Receive as usize].total().len()).sum();
     // `Quorum` only waits for the other stages.
     for stage in Stage::ALL.into_iter().filter(|stage| *stage != Stage::Quorum) {
         let timed = nodes
@@ -37,11 +41,11 @@ pub(super) fn explain(nodes: &[Node]) -> Vec<Finding> {
             .filter(|it| !it.1.is_empty());
         let (all, name) = (
             Vec::from_iter(timed.map(|(id, nanos)| {
-                (id, PERCENTILES.map(|it| quantile(&nanos, it / 100.0)), nanos.mean() / 1e3)
+                (id, PERCENTILES.map(|it| quantile(&nanos, it / 100.0)), nanos.mean() / 1e3, nanos.len())
             })),
             stage.name(),
         );
-        for &(node, own @ [p99, _], mean) in &all {
+        for &(node, own @ [p99, _], mean, count) in &all {
             // `Replicate` is timed by the leader, and is as slow as its followers.
             let others = all.iter().filter(|other| other.0 != node && stage != Stage::Replicate);
             let compare = |at: usize| {
@@ -61,7 +65,7 @@ pub(super) fn explain(nodes: &[Node]) -> Vec<Finding> {
                     duration(usual)
                 );
                 findings.push(Finding { node, stage, text, cost: mean });
-            } else if longest.as_ref().is_none_or(|it| it.cost < p99) {
+            } else if batches <= RARE * count && longest.as_ref().is_none_or(|it| it.cost < p99) {
                 let text = format!(
                     "no node stands out; the longest stage is {name}, with p99 {} on node {node}",
                     duration(p99)
@@ -107,4 +111,23 @@ fn slow_links(nodes: &[Node]) -> Vec<Finding> {
         Finding { node, stage: Stage::Replicate, text, cost }
     };
     links.iter().map(finding).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rare_stage_does_not_explain_the_tail() {
+        let longest = |appends| {
+            let mut node = Node::default();
+            for (stage, ms, count) in
+                [(Stage::Receive, 1, 1000), (Stage::Sync, 2, 1000), (Stage::Replicate, 200, appends)]
+            {
+                node.stages[stage as usize].intervals.push((0.0..1.0, vec![ms * 1_000_000, count]));
+            }
+            explain(&[node])[0].stage
+        };
+        assert_eq!([longest(3), longest(300)], [Stage::Sync, Stage::Replicate]);
+    }
 }

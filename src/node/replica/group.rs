@@ -336,7 +336,10 @@ impl<E: Lead> Seat<E> {
         self.proposed.push_back(Proposed { slot, growth, bytes, at: now });
         self.growth = self.growth.saturating_add(growth);
         self.bytes += bytes;
-        self.trips.leaves(slot, now);
+        // Byzantine-tolerant backups report their progress only periodically, which says nothing about a round trip.
+        if !self.capabilities.is_byzantine() {
+            self.trips.leaves(slot, now);
+        }
     }
 
     /// Nanoseconds from an append's leaving to a follower's acknowledgement, at the leader.

@@ -15,7 +15,7 @@ pub enum Stage {
     Append,
     /// From the durable write's submission to its completion.
     Sync,
-    /// From an append's leaving to the follower's acknowledgement.
+    /// From an append's leaving to the follower's acknowledgement. Only Raft and Multi-Paxos have it.
     Replicate,
     /// From the proposal to the commit.
     Quorum,
