@@ -1,4 +1,6 @@
 //! Scores the clients of this node, once a second. No other node sees them, so no observers are combined.
+//!
+//! A host is suspected above three failed authentications or protocol errors a second.
 
 use super::activity::ClientSample;
 use super::baseline::median;

@@ -1,4 +1,6 @@
 //! The baseline detector: a one-sided cumulative sum (Page 1954) of each robust z-score.
+//!
+//! A suspicion takes at least six anomalous periods. Workers and clients use this detector whichever one is configured.
 
 use super::detector::{Detector, Evidence, NORMAL_MAX, SIGNALS, Score};
 use super::report::THRESHOLD;

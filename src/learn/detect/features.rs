@@ -2,6 +2,9 @@
 //!
 //! A peer is compared with its own history, so a far or small node is normal. What the other peers share at the same moment is
 //! subtracted, so a burst of load, an overloaded host or this node's own bad network accuses nobody.
+//!
+//! At the least, a slow response is 18 ms and 36 % longer than usual, and a slow log write 12 ms longer and 2.2 times as long. Noise raises
+//! these limits. An observer that has stood still discards the times of that period.
 
 use super::baseline::{Baseline, median};
 use super::detector::{EVIDENCE_MAX, Evidence, NORMAL_MAX, SIGNALS};

@@ -1,5 +1,8 @@
 //! Federated training without a coordinator. Each round, a node trains locally and sends the parameters to its peers. Its model becomes
 //! the robust aggregate of the newest parameters of all voters, so `f` of them cannot move it outside the range of the others.
+//!
+//! A round takes 30 s. The aggregate is nearest-neighbour mixing and then a trimmed mean. Nothing is stored, so a restarted node begins
+//! with the built-in parameters.
 
 use super::contains;
 use super::detector::Detector;

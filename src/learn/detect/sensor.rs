@@ -1,6 +1,9 @@
 //! [`Sensor`]: measures a node's peers from its data plane, and produces one [`Window`] of features per period.
 //!
 //! It knows no protocol: it sends its own probes, and only counts consensus messages.
+//!
+//! The duration of log writes is the only feature that a peer reports itself. A Byzantine node can hide its own slow disk that way, but
+//! cannot accuse another node.
 
 use super::message::Message;
 use super::{POSITIONS, contains, nodes_of};

@@ -1,6 +1,8 @@
 //! Scores gradient workers by their distance from the aggregate, against the other workers of the same round.
 //!
 //! Every replica of a model computes the same distances, so no observers need to be combined.
+//!
+//! An outlier stays over 2.5 times as far from the aggregate as the median worker.
 
 use super::activity::Round;
 use super::baseline::summarize;

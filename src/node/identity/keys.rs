@@ -2,6 +2,9 @@
 //! The next one lies in a second file until it is in force; the first is then worth nothing any more, and makes room when another is made.
 //!
 //! A key file holds the key, or the PKCS#11 URI of a key in an HSM.
+//!
+//! With an HSM, the link key is derived from a signature by the token at each start, and is never on disk. A post-quantum key file has one
+//! line: the classical key, `+ml-dsa-65:`, and the 32-byte ML-DSA seed.
 
 use crate::error::{RunError, machine};
 use crate::sync::env;

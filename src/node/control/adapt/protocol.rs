@@ -2,6 +2,9 @@
 //!
 //! A member releases its share on its own evidence. It also does when `f + 1` others have, because one of them is correct. So faulty members
 //! cannot restore a signature that the correct ones never get, and keep it for later.
+//!
+//! A permit signs future versions of the catalog, with their threshold keys. Each signature is split among the `n` members, and `n - f`
+//! shares restore it. A faulty member can raise the threat level by misbehaving, which only strengthens the class.
 
 use super::Tick;
 use crate::groups::permit::Permit;

@@ -1,4 +1,7 @@
 //! Gives each replica of this node the timeout that the delay to a quorum of its group calls for.
+//!
+//! The delay is the round trip and log sync of the slowest peer that a quorum needs, plus the lateness of this node's timers. PBFT's
+//! timeout falls below the configured one only as far as the slowest reachable voter allows, so faulty peers cannot shorten it.
 
 use super::{Tick, positions};
 use quorate_core::catalog::Class;

@@ -1,4 +1,7 @@
 //! The actions that change members or groups, as requests to the control plane. The next controller repeats an interrupted one.
+//!
+//! Rebalancing moves classes from the nodes with the most replicas to the new voter while that narrows the gap. Each class keeps its number
+//! of replicas.
 
 use super::policy::Spare;
 

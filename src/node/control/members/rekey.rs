@@ -1,4 +1,7 @@
 //! Gives a running node new identity keys. The node creates them itself, so the private halves never leave it.
+//!
+//! Every Byzantine-tolerant class lists the new signing key first. Then group 1 lists the keys in its next epoch, and the node reconnects.
+//! It shows its previous key to a peer that refuses the current one, so that a peer that was down can catch up.
 
 use super::nodes::{self, ask_all};
 use super::{Failure, Kind, PAUSE};

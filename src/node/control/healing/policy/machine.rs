@@ -13,6 +13,9 @@
 //! | isolate, recover, confirm | it has failed | diagnose; escalate after a replacement |
 //! | escalate | a step has become possible | as from diagnose |
 //! | any | the finding is gone, and the restrictions are lifted | monitor |
+//!
+//! A step has helped if the harm ends within 5 s, or 5 minutes for a repair. A `stop_reads` or `rate_limit` that has not helped is undone.
+//! A quorum of voters stays unrestricted, one of them healthy and not drained. If that ends, all restrictions are lifted.
 
 use super::state::{Fault, Incident, Phase, Running, State};
 use super::view::{Finding, Node, View};

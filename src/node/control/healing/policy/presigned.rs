@@ -6,6 +6,10 @@
 //!
 //! With one group, that request is the whole replacement. With several, the approval has one [`Presigned`] for each [`Stage`], so that
 //! the controller never holds a signature before it is due.
+//!
+//! A node releases its share of the first stage if it holds proof, or if it has itself missed the undrained member for
+//! `healing.replace_after` in the mode `act`. A later stage needs the signed catalog on which it builds. The stage that ends the move of a
+//! Byzantine-tolerant class also needs the confirmation of a quorum of the new members.
 
 use super::Spare;
 use crate::shamir::{self, digest};
