@@ -165,8 +165,8 @@ pub struct BenchArgs {
     /// Kill the leader of group 1, or without one node 1, this long after measuring starts, and report when writes resume
     #[arg(long, value_parser = units::duration_or_seconds, value_name = "TIME")]
     pub kill_leader_at: Option<Duration>,
-    /// Inject a fault while measuring, such as kill@3s+2s or pause:follower@5s (repeatable). KIND is kill, pause, partition or
-    /// slow-disk[=DELAY]; NODE is leader (the default), follower or an id. Without LENGTH it lasts to the end
+    /// Inject a fault while measuring, such as kill@3s+2s or pause:follower@5s (repeatable). KIND is kill, pause, partition (a network
+    /// split) or slow-disk[=DELAY]; NODE is leader (the default), follower or an id. Without LENGTH it lasts to the end
     #[arg(long = "fault", value_name = "KIND[:NODE]@TIME[+LENGTH]", value_parser = Fault::parse, value_delimiter = ',')]
     #[arg(conflicts_with_all = ["remote", "attack", "kill_leader_at", "silent_nodes", "delay_leader"])]
     schedule: Vec<Fault>,

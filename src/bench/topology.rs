@@ -20,11 +20,11 @@ pub(super) const LOAD_CLASS: &str = "load";
 /// The groups and shards of the local cluster, and how connections use them.
 #[derive(Args, Clone, Copy, Debug)]
 pub(super) struct Topology {
-    /// Spread the load over N groups, each with a key prefix of its own
+    /// Spread the load over N classes, each with a key prefix of its own
     #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "remote")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(CLASSES_MAX)))]
     pub groups: u32,
-    /// Split each of these groups into K partitions by hash slot
+    /// Split each of these classes into K partitions by hash slot
     #[arg(long, value_name = "K", default_value_t = 1, value_parser = groups::partitions, conflicts_with = "remote")]
     pub partitions: u32,
     /// Add M groups that get no load, and measure the nodes at rest first; 0 measures the baseline

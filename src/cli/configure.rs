@@ -18,6 +18,17 @@ use std::time::Duration;
 #[derive(Subcommand, Debug)]
 pub enum ConfigCommand {
     /// Check the settings, key, token, data directory and listen addresses; exit 7 on a problem
+    ///
+    /// Run it on the node's host, as the user that runs the node. It changes nothing and is safe beside a running node, whose log it
+    /// does not read. It exits with 6 if it cannot read the configuration or the password file.
+    ///
+    /// It also checks that other nodes would accept the TLS certificate, that other users cannot access the tokens, that the data
+    /// directory is this node's and not known to be an older copy, that the log is intact, and that a node that joined later has a
+    /// valid epoch certificate chain. If io.backend is uring, it checks io_uring and the memlock limit.
+    ///
+    /// It does not check that the ports are free, that the token equals that of other nodes, or the contents of snapshots (use
+    /// `inspect snapshot`). A PBFT or HoneyBadger key that has been rotated twice is no longer in the configuration, and only gets a
+    /// note.
     Check(Settings),
     /// Print every setting with its value, source, allowed values and description
     Show(Settings),

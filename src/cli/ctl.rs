@@ -38,7 +38,7 @@ pub struct CtlArgs {
     /// Any node's configuration file, which lists the admin endpoints
     #[arg(long, short, global = true, env = "QUORATE_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The group to query or change, for status, leader, members and evidence [default: group 1; for evidence, all]
+    /// The class or group to query or change, for status, leader, members and evidence [default: group 1; for evidence, all]
     #[arg(long, global = true, value_name = "NAME[/PARTITION]|ID")]
     group: Option<String>,
     #[command(flatten)]
@@ -51,6 +51,9 @@ pub struct CtlArgs {
 #[derive(Subcommand, Debug)]
 enum Ask {
     /// Show each node's status; exit 5 unless a majority of the queried nodes agrees on a leader
+    ///
+    /// It shows group 1, or that of --group, whose members must then agree on its leader. It warns of followers that are catching up,
+    /// of wrong clocks and of groups without a leader.
     Status,
     /// Show nodes, groups, rates and stages live in the terminal
     Top(TopArgs),
@@ -61,11 +64,13 @@ enum Ask {
     /// Collect what a bug report needs from all nodes, without secrets or values
     DebugBundle(crate::diagnostics::DebugArgs),
     /// List the members with their roles and links, or add, promote, remove or replace a node
+    ///
+    /// With --group, these commands show or change the members of that class, among the cluster's nodes.
     Members {
         #[command(subcommand)]
         what: Option<MembersCommand>,
     },
-    /// List, create or drop groups: keys with one prefix, replicated by a protocol of their own
+    /// List the groups, or create, change and drop classes: keys with one prefix, replicated by a protocol of their own
     Groups {
         #[command(subcommand)]
         what: Option<GroupsAsk>,
@@ -76,10 +81,18 @@ enum Ask {
         what: KeysAsk,
     },
     /// List and verify evidence of Byzantine behaviour
+    ///
+    /// For a class that was created at run time, --verify takes the keys from a running node and checks the operator's signature on
+    /// them. It exits with 8 if no node answers or the class was dropped, and for HoneyBadger's reports of invalid shares, which are
+    /// not signed.
     Evidence(EvidenceArgs),
     /// Show the suspected nodes, links, gradient workers and clients, with the reasons
+    ///
+    /// Exits with 5 if detection is not running.
     Suspects(SuspectsArgs),
     /// Observe the cluster from outside, and tell each node what the others reach
+    ///
+    /// Nodes can then tell a network split from dead peers.
     Monitor(MonitorArgs),
     /// Export the features that fault detection measures, or post the scores of your own model
     Features {
@@ -103,7 +116,7 @@ enum Ask {
         #[command(subcommand)]
         what: Option<HealingAsk>,
     },
-    /// Show what adaptation has chosen, or permit it to switch a group's protocol
+    /// Show what adaptation has chosen, or permit it to switch a class's protocol
     Adapt {
         #[command(subcommand)]
         what: Option<groups::adapt::AdaptAsk>,
@@ -131,6 +144,9 @@ enum Ask {
 #[derive(Subcommand, Debug)]
 enum LeaderAsk {
     /// Transfer leadership without waiting for an election timeout
+    ///
+    /// Writes pause briefly and do not fail. In PBFT, only the next primary can take over. A Raft group with a preferred leader
+    /// returns to it. The protocols paxos and honeybadger have no leader.
     Transfer {
         /// Id of the new leader [default: the most up-to-date node; in PBFT, the next primary]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]

@@ -28,6 +28,8 @@ pub enum InspectCommand {
     /// Show the node's identity and how often it has started
     Superblock(DirArgs),
     /// Verify and summarize a backup without restoring it
+    ///
+    /// Exits with 7 if the file is damaged.
     Backup(VerifyArgs),
 }
 

@@ -54,9 +54,11 @@ pub enum MembersAsk {
     List,
     /// Add a node created by `quorate init --join`; in Raft, it catches up as a learner before it votes
     Add(AddArgs),
-    /// Raft: make a learner a voter, once it has caught up
+    /// Raft and Paxos: make a learner a voter, once it has caught up
     Promote(RemoveArgs),
     /// Remove a node permanently; its id cannot be reused
+    ///
+    /// The node may be the leader. For a spare, this withdraws it.
     Remove(RemoveArgs),
     /// Move all of a node's groups to a new node, and remove it; repeat the command after an interruption
     Replace(ReplaceArgs),
@@ -65,6 +67,9 @@ pub enum MembersAsk {
     /// Remove a native client
     RemoveClient(RemoveClientArgs),
     /// Export the epoch certificate chain, for a native client that starts after the initial members have left
+    ///
+    /// A crash-tolerant cluster exports its members instead. Exits with 5 if the membership has never changed, because there is no
+    /// chain yet.
     Charter(CharterArgs),
 }
 
@@ -86,7 +91,7 @@ pub struct HowArgs {
     /// Print the steps, and what each group tolerates before and after; change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Remove a node even if it alone holds queued writes, or writes of an eventual group
+    /// Remove a node even if it alone holds queued writes, or writes of an eventual class
     #[arg(long)]
     accept_data_loss: bool,
     /// How long to wait for each step of the change: seconds, or a duration like 2m
@@ -99,7 +104,7 @@ pub struct HowArgs {
 pub struct AddArgs {
     #[command(flatten)]
     node: NewNodeArgs,
-    /// With --group: id of the node that joins that group
+    /// With --group: id of the node that joins that class
     #[arg(long, value_name = "N", value_parser = member_id, conflicts_with = "member")]
     id: Option<MemberId>,
     /// What the node does; a learner needs Raft or Paxos, and a witness Raft
@@ -161,7 +166,7 @@ pub struct ReplaceArgs {
     /// Id of the node to remove
     #[arg(long, value_name = "N", value_parser = member_id)]
     id: MemberId,
-    /// With --group: id of the node that takes its place in that group
+    /// With --group: id of the node that takes its place in that class
     #[arg(long, value_name = "N", value_parser = member_id, conflicts_with = "member")]
     with: Option<MemberId>,
     #[command(flatten)]

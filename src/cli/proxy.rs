@@ -22,6 +22,9 @@ pub enum ProxyCommand {
     /// Relay traffic between nodes until Ctrl-C
     Run(RunArgs),
     /// Change the link settings of a running proxy
+    ///
+    /// `stall` holds bytes back without notifying either end, `cut` closes connections and refuses new ones, and `clear` removes all
+    /// faults. The bandwidth is in bytes per second.
     Set(SetArgs),
     /// Show the link settings of a running proxy
     Show(ShowArgs),

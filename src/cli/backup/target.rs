@@ -30,7 +30,7 @@ pub(super) struct TargetArgs {
     /// Directory of the new cluster; created if missing
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Number of nodes, 1 to 63 [default: for restore, as many as before; for force-new-cluster, 1, or 4 with PBFT or HoneyBadger groups]
+    /// Number of nodes, 1 to 63 [default: for restore, as many as before; for force-new-cluster, 1, or 4 with PBFT or HoneyBadger classes]
     #[arg(long, value_name = "N")]
     nodes: Option<usize>,
     /// Node K listens on P+K (clients), P+100+K (peers) and P+200+K (admin endpoint)

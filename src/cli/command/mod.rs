@@ -16,11 +16,13 @@ use clap::{CommandFactory, FromArgMatches};
 use quorate_bench::cli::{BenchArgs, LimitNodeArgs};
 use quorate_runtime::config::address;
 
-/// A replicated store for standard Redis clients that tolerates crashes, partitions and Byzantine nodes
+/// A replicated store for standard Redis clients that tolerates crashes, network splits and Byzantine nodes
 #[derive(Parser, Debug)]
 #[command(name = "quorate", version, after_help = exit::HELP, max_term_width = 110)]
 pub struct Cli {
     /// Output format
+    ///
+    /// With json, results, errors and "ready" lines are JSON, for every command except `completions`.
     #[arg(short, long, global = true, value_enum, default_value_t)]
     output: Output,
     #[command(subcommand)]
@@ -43,6 +45,11 @@ enum Inspect {
 #[derive(Subcommand, Debug)]
 enum Command {
     /// Create the configuration files, keys and data directories for a new cluster
+    ///
+    /// It never overwrites a file.
+    ///
+    /// In --hosts, IPv6 addresses need no brackets, and a repeated host runs several nodes. Ports follow from --base-port, so a host
+    /// with a port other than its node's client port is refused.
     #[command(group = ArgGroup::new("topology").args(["groups", "partitions", "shards", "regions"]).multiple(true).conflicts_with("join"))]
     Init {
         #[command(flatten)]
@@ -52,7 +59,7 @@ enum Command {
         /// With --join: the region of the new node, in a cluster with regions
         #[arg(long, value_name = "NAME", requires = "join", value_parser = quorate_runtime::config::regions::name)]
         region: Option<String>,
-        /// Let no node change a Byzantine-tolerant group: only native clients write to it. Creates at least one
+        /// Let no node change a Byzantine-tolerant class: only native clients write to it. Creates at least one
         #[arg(long, conflicts_with = "join")]
         zero_trust: bool,
         /// Give every host the ports of node 1
@@ -62,23 +69,33 @@ enum Command {
     /// Install a bundle of `init --hosts` on this host, and start its node as a systemd service
     Install(crate::install::InstallArgs),
     /// Create a new cluster from a backup
+    ///
+    /// Exits with 7 if the file is damaged.
     Restore(backup::restore::RestoreArgs),
     /// Create a new cluster from a survivor's data, after a quorum is lost for good
     ForceNewCluster(backup::force::ForceArgs),
     /// Copy a Redis or Valkey server, or an RDB file, into a cluster; exit 7 if anything is left out
+    ///
+    /// It then compares both sides, and also exits with 7 if they differ.
     Import(crate::import::ImportArgs),
     /// Write a cluster's keys to an RDB file for Redis; exit 7 if anything is left out
     Export(crate::export::ExportArgs),
-    /// Create an operator key, which a cluster needs before it can get PBFT groups
+    /// Create an operator key, which a cluster needs before it can get PBFT classes
     Keygen(keygen::KeygenArgs),
     /// Create a CA, and issue, renew or revoke TLS certificates
     #[command(subcommand)]
     Tls(tls::TlsCommand),
     /// Run one node until SIGTERM or SIGINT
+    ///
+    /// It prints one line on standard output when it is ready. With `--log-format json`, the error that stops it is JSON too.
     Start(start::StartArgs),
     /// Run a whole cluster on this machine until Ctrl-C
+    ///
+    /// It prints the address of the console. With --dir, the same command restarts the cluster, unless its membership has changed.
     Demo(demo::DemoArgs),
     /// Benchmark a temporary local cluster, or any Redis-compatible server
+    ///
+    /// Exits with 4 if most commands fail.
     Bench {
         #[command(flatten)]
         args: Box<BenchArgs>,
@@ -91,18 +108,55 @@ enum Command {
     #[command(hide = true)]
     LimitNode(LimitNodeArgs),
     /// Inject network faults between nodes: latency, stalls, cuts and corruption
+    ///
+    /// A detour is a proxy port that one node dials instead of another node's peer port. Of two nodes, the one with the higher id
+    /// dials. So with `--detour 2,1=127.0.0.1:8101,127.0.0.1:7101`, node 2's configuration lists port 8101 as the peer address of node
+    /// 1, whose own configuration is unchanged. One detour carries the traffic of every shard and group.
+    ///
+    /// The two directions of a detour are separate links. Each has a shape, which is the set of faults applied to it. The proxy relays
+    /// byte streams, so it never reorders within a connection.
+    ///
+    /// The control port also takes lines of text, such as `set 2>1 stall` and `show`, and answers each with a line of JSON.
     #[command(subcommand)]
     Proxy(proxy::ProxyCommand),
-    /// Run a native PBFT client: a local Redis proxy that trusts no single node
+    /// Run a native client: a local Redis proxy that trusts no single node
     Client(client::ClientArgs),
     /// Query and administer a running cluster
+    ///
+    /// Changes and backups need the admin token. Changes of members and keys also need --config, and wait until they take effect. Once
+    /// a class is Byzantine-tolerant, changes of members, keys and classes need the operator key. If a change is interrupted, repeat
+    /// it.
+    ///
+    /// With --endpoints, a cluster with TLS needs --cacert, and --token-file for reads too.
+    ///
+    /// --group takes a class (`rules`), a class and a partition counted from 0 (`default/3`), or a group id (`5`). For `members` and
+    /// `evidence`, a class means all its partitions. Commands that apply to the whole cluster refuse the flag.
     Ctl(ctl::CtlArgs),
     /// Read and verify the data directory of a stopped node, or a backup
+    ///
+    /// It never writes.
     #[command(subcommand)]
     Inspect(Inspect),
     /// Make a node skip a log entry that crashes it, from its next start on
     SkipEntry(fatal_entry::SkipArgs),
     /// Check a node's configuration, or show its settings
+    ///
+    /// Settings, flags and environment variables take values in the following forms.
+    ///
+    /// A size is in bytes (4096), in powers of 1024 (64MiB, 2Gi, or lower-case 512mb as in redis.conf), or in powers of 1000 (1kB,
+    /// 512MB). 512M and 1Gb are ambiguous, and are refused.
+    ///
+    /// A duration is like 150ms, 1.5s or 1m30s, with the units ns, us, ms, s, m or min, h and d. Only 0, and flags that take seconds,
+    /// need no unit.
+    ///
+    /// A boolean is true, yes, on or 1, or false, no, off or 0. A choice may be in any case.
+    ///
+    /// An endpoint is `host:port`, `[::1]:7001`, `redis://host:port`, `http://host:port` or, except for an admin endpoint, the path of
+    /// a Unix socket. --endpoints also takes `rediss://` and `https://`. URLs with a password or a database other than 0 are refused.
+    /// Lists of hosts or endpoints are separated by commas, semicolons or spaces.
+    ///
+    /// Configuration, key, token and password files are UTF-8, or UTF-16 with a byte order mark, and may have CRLF line ends. A
+    /// configuration file may have up to 1 MiB, and the others up to 64 KiB.
     #[command(subcommand)]
     Config(configure::ConfigCommand),
     /// Check a host's kernel settings against a profile, change them, and restore them

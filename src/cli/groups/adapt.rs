@@ -20,7 +20,7 @@ use std::path::PathBuf;
 pub(crate) enum AdaptAsk {
     /// Show each node's timeouts, batch settings, read replicas and next permitted switch
     Status,
-    /// Let the nodes switch a group's protocol by themselves when they see a reason; replaces any earlier permit
+    /// Let the nodes switch a class's protocol by themselves when they see a reason; replaces any earlier permit
     Permit(PermitArgs),
     /// Withdraw the permit
     Revoke(RevokeArgs),
@@ -28,7 +28,7 @@ pub(crate) enum AdaptAsk {
 
 #[derive(Args, Debug)]
 pub(crate) struct PermitArgs {
-    /// Name of the group
+    /// Name of the class
     #[arg(long)]
     name: String,
     /// The protocol that it may switch to: pbft or honeybadger

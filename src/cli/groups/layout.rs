@@ -14,7 +14,7 @@ use serde_json::json;
 /// The arguments of `quorate ctl groups resize`.
 #[derive(Args, Debug)]
 pub(crate) struct ResizeArgs {
-    /// Name of the group, or `default`
+    /// Name of the class, or `default`
     #[arg(long)]
     name: String,
     /// The new number of partitions, 1 to 256 [default: as it is]
@@ -23,7 +23,7 @@ pub(crate) struct ResizeArgs {
     /// Keep each partition on this many nodes, or on `all` [default: as it is]
     #[arg(long, value_name = "R", value_parser = replicas)]
     replicas: Option<u8>,
-    /// With zero trust: the nodes that may copy the keys of a Byzantine-tolerant group, comma-separated
+    /// With zero trust: the nodes that may copy the keys of a Byzantine-tolerant class, comma-separated
     #[arg(long, value_name = "IDS", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..))]
     trust_nodes: Vec<u32>,
     #[command(flatten)]

@@ -34,16 +34,24 @@ use std::time::Duration;
 #[derive(Subcommand, Debug)]
 pub(super) enum GroupsAsk {
     /// List the groups with their prefixes, members and leaders
+    ///
+    /// The leader shown is the one that most of the answering members report.
     List,
-    /// Create a group for the keys with a prefix; refused if such keys exist
+    /// Create a class for the keys with a prefix; refused if such keys exist
+    ///
+    /// It waits until every reachable node serves the class. If an equal class exists, it succeeds without a change.
     Create(CreateArgs),
-    /// Drop a group and delete all its keys
+    /// Drop a class and delete all its keys
+    ///
+    /// Classes with longer prefixes stay.
     Drop(DropArgs),
-    /// Switch a group to another consensus protocol while it serves
+    /// Switch a class to another consensus protocol while it serves
+    ///
+    /// All its partitions switch. The command also succeeds if the class runs that protocol already.
     SetProtocol(switch::SwitchArgs),
-    /// Change the memory quota of a group while it serves
+    /// Change the memory quota of a class while it serves
     SetQuota(quota::QuotaArgs),
-    /// Change the partitions or replicas of a group while it serves
+    /// Change the partitions or replicas of a class while it serves
     Resize(layout::ResizeArgs),
     /// Spread replicas and leaders evenly over the nodes, within their regions
     Rebalance(layout::HowArgs),
@@ -52,19 +60,19 @@ pub(super) enum GroupsAsk {
 /// The arguments of `quorate ctl groups create`.
 #[derive(Args, Debug)]
 pub(super) struct CreateArgs {
-    /// Name of the group: letters, digits, '-', '_' and '.', beginning with a letter
+    /// Name of the class: letters, digits, '-', '_' and '.', beginning with a letter
     #[arg(long)]
     name: String,
-    /// Replication protocol of the group
+    /// Replication protocol of the class
     #[arg(long, value_parser = groups::protocol)]
     protocol: ProtocolKind,
-    /// The group owns the keys that begin with this text, unless another group has a longer matching prefix
+    /// The class owns the keys that begin with this text, unless another class has a longer matching prefix
     #[arg(long)]
     prefix: String,
     /// Ids of its members, comma-separated [default: all nodes]
     #[arg(long, value_name = "IDS", value_parser = groups::nodes)]
     nodes: Option<NodeSet>,
-    /// Spread the keys over this many groups by hash slot
+    /// Spread the keys over this many partitions by hash slot
     #[arg(long, value_name = "K", default_value_t = 1, value_parser = groups::partitions)]
     partitions: u32,
     /// Keep each partition on only this many of its nodes [default: all]
@@ -89,7 +97,7 @@ pub(super) struct CreateArgs {
 /// The arguments of `quorate ctl groups drop`.
 #[derive(Args, Debug)]
 pub(super) struct DropArgs {
-    /// Name of the group
+    /// Name of the class
     #[arg(long)]
     name: String,
     #[command(flatten)]
@@ -98,7 +106,7 @@ pub(super) struct DropArgs {
 
 #[derive(Args, Debug)]
 struct AccessArgs {
-    /// The operator's private key, needed once any group is Byzantine-tolerant [default: operator.key beside the configuration file]
+    /// The operator's private key, needed once any class is Byzantine-tolerant [default: operator.key beside the configuration file]
     #[arg(long, env = "QUORATE_OPERATOR_KEY", value_name = "FILE")]
     operator_key: Option<PathBuf>,
     /// The admin token [default: admin.token_file of the configuration]

@@ -15,13 +15,13 @@ use serde_json::json;
 /// The arguments of `quorate ctl groups set-quota`.
 #[derive(Args, Debug)]
 pub(crate) struct QuotaArgs {
-    /// Name of the group, or `default`
+    /// Name of the class, or `default`
     #[arg(long)]
     name: String,
     /// Memory quota of all its partitions together, like 512MiB; 0 for no limit
     #[arg(long, value_name = "SIZE", value_parser = units::size)]
     maxmemory: u64,
-    /// Which keys a full group deletes [default: as before, at first noeviction]
+    /// Which keys a full class deletes [default: as before, at first noeviction]
     #[arg(long, value_name = "POLICY", value_parser = PossibleValuesParser::new(Eviction::ALL.map(|it| it.1)))]
     maxmemory_policy: Option<String>,
     /// Print the steps; change nothing

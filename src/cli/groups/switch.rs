@@ -14,13 +14,13 @@ use serde_json::json;
 /// The arguments of `quorate ctl groups set-protocol`.
 #[derive(Args, Debug)]
 pub(crate) struct SwitchArgs {
-    /// Name of the group
+    /// Name of the class
     #[arg(long)]
     name: String,
     /// Its new protocol: raft, paxos, multi-paxos, pbft, honeybadger or hierarchical
     #[arg(long, value_name = "PROTOCOL", value_parser = groups::protocol)]
     to: ProtocolKind,
-    /// Print the steps, and what the group tolerates before and after; change nothing
+    /// Print the steps, and what the class tolerates before and after; change nothing
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]

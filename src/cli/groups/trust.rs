@@ -24,7 +24,7 @@ use std::path::PathBuf;
 pub(crate) enum TrustAsk {
     /// Show whether zero trust is on, and the rules of the native clients
     Status,
-    /// Turn on zero trust for good: Byzantine-tolerant groups then refuse the writes of nodes. Without an operator.token, it makes a new one
+    /// Turn on zero trust for good: Byzantine-tolerant classes then refuse the writes of nodes. Without an operator.token, it makes a new one
     Enable(HowArgs),
     /// Replace the rules that limit a native client's writes
     Client {

@@ -19,10 +19,14 @@ use serde_json::{Value, json};
 /// The groups and shards that were asked for.
 #[derive(Args, Debug, Clone, Default)]
 pub(crate) struct Topology {
-    /// Replicate the keys that begin with PREFIX in a group of their own, like rules:pbft:rules: (repeatable)
+    /// Replicate the keys that begin with PREFIX in a class of their own, like rules:pbft:rules: (repeatable)
+    ///
+    /// The prefix is everything after the second colon, and is not a pattern. The class is on all nodes, and PBFT and HoneyBadger need
+    /// at least four. To give it its own members, partitions or quota, edit the configuration before the first start, or use `ctl
+    /// groups create`.
     #[arg(long = "group", value_name = "NAME:PROTOCOL:PREFIX", value_parser = definition)]
     pub groups: Vec<Definition>,
-    /// Spread the keys without a matching prefix over K groups by hash slot, 1 to 16384 [default: 1]
+    /// Spread the keys without a matching prefix over K partitions by hash slot, 1 to 16384 [default: 1]
     #[arg(long, value_name = "K", value_parser = groups::partitions)]
     pub partitions: Option<u32>,
     /// Keep each partition of those keys on only R nodes, so that capacity grows with the nodes [default: all; with R, 12 partitions or 2 for each node]
@@ -31,7 +35,7 @@ pub(crate) struct Topology {
     /// Shards per node, each with its own thread, log and links, 1 to 64; node.shards adds more later [default: 1]
     #[arg(long, value_name = "S", value_parser = shards)]
     pub shards: Option<u8>,
-    /// Regions of --nodes nodes each [default: 3], as a count or as names like eu,us,ap; each gets a group for the keys that begin with its name and a colon, and four or more share a hierarchical one for global:
+    /// Regions of --nodes nodes each [default: 3], as a count or as names like eu,us,ap; each gets a class for the keys that begin with its name and a colon, and four or more share a hierarchical one for global:
     #[arg(long, value_name = "R", value_parser = regions::parse)]
     pub regions: Option<RegionNames>,
     /// The key of the operator's token, in a zero-trust cluster.

@@ -46,15 +46,15 @@ pub struct SimArgs {
     /// Number of nodes [default: chosen by the seed]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=Options::NODES_MAX as u64))]
     nodes: Option<u64>,
-    /// Run Twins scenarios (PBFT only): each faulty replica runs as two copies with one identity, under changing partitions. Seeds
+    /// Run Twins scenarios (PBFT only): each faulty replica runs as two copies with one identity, under changing network splits. Seeds
     /// select the scenarios
     #[arg(long)]
     twins: bool,
-    /// Run several groups of mixed protocols on several shards, and create and drop groups under faults. --protocol then applies to
+    /// Run several classes of mixed protocols on several shards, and create and drop classes under faults. --protocol then applies to
     /// group 1
     #[arg(long, conflicts_with = "twins")]
     groups: bool,
-    /// Switch those groups between all protocols under faults. Needs --level 2
+    /// Switch those classes between all protocols under faults. Needs --level 2
     #[arg(long, requires = "groups")]
     switch: bool,
     /// Add, promote and remove the members of a Raft or Paxos group under faults

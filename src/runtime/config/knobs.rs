@@ -129,8 +129,8 @@ pub const KNOBS: &[Knob] = &[
     knob(
         "cluster.operator",
         Text,
-        Derived("none: no reconfiguration, and no further PBFT groups"),
-        "The initial operator public key, which authorizes changes of members, keys and groups wherever PBFT or HoneyBadger is used. A Raft cluster can get one later (`quorate keygen`). Do not edit it after a rotation. Must be equal on all nodes.",
+        Derived("none: no reconfiguration, and no further PBFT classes"),
+        "The initial operator public key, which authorizes changes of members, keys and classes wherever PBFT or HoneyBadger is used. A Raft cluster can get one later (`quorate keygen`). Do not edit it after a rotation. Must be equal on all nodes.",
     ),
     knob(
         "cluster.zero_trust",
@@ -166,7 +166,7 @@ pub const KNOBS: &[Knob] = &[
         "cluster.partitions",
         integer(1, SLOTS as usize),
         Value("1"),
-        "Number of groups over which keys without a matching prefix are spread by hash slot. Cannot be changed after the first start. Must be equal on all nodes.",
+        "Number of partitions over which keys without a matching prefix are spread by hash slot. Cannot be changed after the first start. Must be equal on all nodes.",
     ),
     knob(
         "node.id",
@@ -396,7 +396,7 @@ pub const KNOBS: &[Knob] = &[
         "group.protocol",
         OneOf(&ProtocolKind::NAMES),
         Value(ProtocolKind::DEFAULT.name()),
-        "The consensus protocol of the default group: `raft` tolerates crashes, `pbft` tolerates f Byzantine nodes out of 3f+1. Cannot be changed after the first start.",
+        "The consensus protocol of the default class: `raft` tolerates crashes, `pbft` tolerates f Byzantine nodes out of 3f+1. Cannot be changed after the first start.",
     ),
     knob(
         "group.verify",
@@ -408,7 +408,7 @@ pub const KNOBS: &[Knob] = &[
         "group.f",
         integer(0, (limits::NODES_MAX - 1) / 3),
         Derived("(n - 1) / 3"),
-        "PBFT: the number of Byzantine or failed nodes that the default group tolerates. The quorum is ceil((n + f + 1) / 2), so setting f below (n - 1) / 3 can shrink it. Must be equal on all nodes.",
+        "PBFT: the number of Byzantine or failed nodes that the default class tolerates. The quorum is ceil((n + f + 1) / 2), so setting f below (n - 1) / 3 can shrink it. Must be equal on all nodes.",
     ),
     knob(
         "group.sign_pre_prepares",
