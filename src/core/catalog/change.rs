@@ -9,6 +9,12 @@
 //!
 //! Each version follows from the catalog that was prepared, and commits only directly after it. So a class becomes active only if its
 //! prefix has been fenced without interruption since the scan, whatever other changes run at the same time.
+//!
+//! Before the first Byzantine-tolerant class becomes `Active`, every node must have the signed `Creating` version in its log. From then on
+//! no correct node accepts an unsigned version, so a faulty leader of group 1 cannot give a lagging node a forged one.
+//!
+//! A group that is created at run time starts without fences, because its replicas may create it from different versions. That is safe
+//! because every front end that knows the group also knows the classes below it.
 
 use super::resize::Phase;
 use super::sets::{SETS_MAX, check_replicas};

@@ -5,6 +5,22 @@
 //! 3. [`Catalog::end_moves`] makes the targets current. The nodes that have left then delete their replicas.
 //!
 //! Each step follows from the committed catalog and the groups' members, so a repeated command continues an interrupted one.
+//!
+//! Each risk is followed by its defence:
+//!
+//! - An empty replica votes in place of an earlier one at its position. Hosts are named by wide id. Within the class, a joiner's generation
+//!   is the catalog version that added it, and it votes only in configurations that list that generation.
+//! - A replica that has missed a node's addition reports its removal as complete. A membership reaches a target only if it records every
+//!   removal. A group that never had the node first admits it as a learner.
+//! - The operator signs two memberships for one epoch. All groups of a PBFT class share one epoch, and a target must be reached before the
+//!   next is published. Rounds name the catalog by digest. A node that knows a signed move rejects an older catalog from group 1.
+//! - Old signed batches are replayed when a node returns. A PBFT class forgets a position's sessions only in an epoch that has no key for
+//!   it. Such an epoch lies between any two nodes at one position.
+//! - Members keep only 64 epoch certificates. Joiners and non-members start from the membership in the signed catalog.
+//! - A class is created on a node that is leaving. Both are compare-and-sets of the catalog. It records the departed nodes and the version
+//!   of the last change of nodes, and a creation checks both. A move is refused while a class is `Creating`.
+//! - A node leaves a class and returns before its agents have noticed. The directory shows the group without a replica until the drop is
+//!   durable, and for one more second.
 
 mod eras;
 

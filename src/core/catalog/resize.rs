@@ -4,6 +4,9 @@
 //! ```text
 //! resize   phase u8 · the first and the end of the old ids, and of the new ones, u32 each
 //! ```
+//!
+//! Copying ends when a round of changes takes under 100 ms, or after 12 rounds. The pause ends when the commands in flight are answered, or
+//! after 3 s. The old groups stay for 2 s after the switch, so that replies with large values can finish.
 
 use super::change::ChangeError;
 use super::sets::{SETS_MAX, check_replicas};

@@ -1,6 +1,9 @@
 //! [`Rotations`]: the history of the operator key. Each key has signed its successor, so whoever knows one can verify all later ones.
 //!
 //! A rotation is pending while the groups get the new key. The version that completes it is the first that the new key signs.
+//!
+//! The classes get the key by an ordinary move. A crash-tolerant group 1 commits its members with the approval of both keys, so nodes trust
+//! them on either side of the revocation.
 
 use super::{Catalog, Class};
 use crate::base::Digest;

@@ -9,6 +9,9 @@
 //! ```text
 //! cosignature   classical public key 32 · ML-DSA public key 1952 · ML-DSA signature 3309
 //! ```
+//!
+//! A link's keys derive from the Noise split, the ML-KEM secret and the transcript. Lists of signing keys hold the fingerprint under the id
+//! `128 + position`.
 
 use super::sign::OPERATOR;
 use super::{HexError, Keyring, PublicKey, Signature, SigningKey, VerifyingKey, read_hex, write_hex};

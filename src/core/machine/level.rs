@@ -2,6 +2,10 @@
 //!
 //! Votes (`wire::level`) are rows of the session table. So is the level once it has risen, under the operator's id: it must not fall
 //! when a member joins that has not voted.
+//!
+//! Each group has a level of its own, because it must change at one slot of that group's log. Only group 1 waits for all nodes. A node that
+//! sees group 1 rise votes in its other groups, and a third of a group's members, which includes a correct one, raise it. An eventual
+//! replica needs only its own vote. A witness applies nothing, so the leader tells it when the level is in force.
 
 use super::sessions::Sessions;
 use crate::base::{GROUP_ONE, GroupId, NodeSet, level};

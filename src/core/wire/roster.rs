@@ -1,5 +1,13 @@
 //! The current membership, shared with the agents of a node that need it. Only the replica writes it: when an
 //! epoch begins, or while a reconfiguration is pending.
+//!
+//! Under joint consensus it lists:
+//!
+//! - the newest committed membership of group 1 that the node trusts;
+//! - as guests, the members of an uncommitted configuration, nodes that were removed in the last 3 s, and a node that waits to be added.
+//!
+//! Once the catalog needs signatures, a node trusts only memberships that the operator has signed, whether they come from its log or from a
+//! peer.
 
 use super::bft::{EpochCertificate, Vote};
 use super::members::{Member, Membership};

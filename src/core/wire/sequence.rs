@@ -1,5 +1,8 @@
 //! The rule that applies each batch at most once, and in the order in which its origin created it (see
 //! [`super::Entry`]).
+//!
+//! Each batch carries a gapless sequence number and a *floor*: the origin has completed or abandoned all lower numbers. Keeping the last
+//! applied number of each origin takes less space than a bitmap window, and also preserves order.
 
 use crate::base::canary::{self, Canary};
 

@@ -4,6 +4,9 @@
 //! after a change of leader, a loss on the link, or a long silence: the rule of `wire::sequence` makes repetition harmless and keeps
 //! the order. What counts is honesty in giving up: a batch that was certainly never appended fails with a retryable answer, one
 //! that may have been appended is *indeterminate*.
+//!
+//! While a crash-tolerant leader decides batches only after their time limit, silence causes no retry, because the copies would sustain its
+//! backlog.
 
 use super::window::Window;
 use quorate_core::base::canary::{self, Canary};

@@ -2,6 +2,9 @@
 //!
 //! Batches beyond what the links and disks carry only wait in their queues, ahead of votes and heartbeats. There they run into timeouts,
 //! and their retransmissions add to the load. So, as in TCP Vegas, the window shrinks when batches take longer than on an idle path.
+//!
+//! A batch waits for the window as long as the group decides this node's earlier batches. After `times.answer_within` without such
+//! progress, it gets `-OVERLOADED`. Non-members and native clients have a fixed window of 32 batches.
 
 use std::time::Duration;
 

@@ -6,6 +6,9 @@
 //!
 //! An own snapshot is written over the file of one that was replaced. Blocks that are freed a file system may discard at once, and the log's
 //! writes wait behind that: 0.3 to 0.4 s where sixteen nodes on one disk removed 29 MB each.
+//!
+//! The replaced file is unlinked instead if a peer requested it in the last 30 s, if a reader holds a lock on it, or if it has a second
+//! hard link. Only a full snapshot takes the spare file, and only a full one becomes it.
 
 use super::rate_limit::Pace;
 use super::source::{Readers, Volume, read_exactly};

@@ -1,5 +1,13 @@
 //! The in-memory index of the log: the location of each group's live records, its newest vote and compaction
 //! index (floor), and how many bytes are live.
+//!
+//! How long a record is live:
+//!
+//! - An entry, until the group's floor reaches it, or an entry at or below its slot replaces it.
+//! - A note or a value, until the floor reaches it.
+//! - A vote, a view, a floor or the catalog (a vote of group 0), until a newer one is written.
+//!
+//! A `Reset` record also voids the group's entries, notes and values, and a `Drop` record voids everything of the group.
 
 use super::record::{self, BATCH_HEADER, Flaw, Head};
 use super::segment::FIRST_BATCH;

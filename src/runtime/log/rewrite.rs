@@ -4,6 +4,12 @@
 //! A job has one operation in flight and handles one read's worth of records per turn. Appends never wait for
 //! it. It decides by the index, which includes records that are not durable yet, so its result is committed
 //! only when everything appended until its end is durable.
+//!
+//! A `Drop`, a `Reset` or an entry that replaces others may void archived records. It is therefore copied to the archive even when it is
+//! dead itself. Otherwise recovery would bring those records back.
+//!
+//! When the archive is longer than twice its live bytes plus a quarter of a segment, its live records are copied to the other archive file,
+//! under the next *epoch*. Segments are not rewritten meanwhile.
 
 use super::archive::{self, FILES, Tail, side};
 use super::compact::{FULL_PAUSE, lacking};

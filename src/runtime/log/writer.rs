@@ -3,6 +3,12 @@
 //!
 //! Each burst of records becomes one batch and one write. Records that arrive while `window` batches are in
 //! flight wait in the ring and share the next batch, so a slower disk gets larger batches.
+//!
+//! Writes of up to 8 KiB use registered buffers. Longer writes use huge pages (`io::uring::pool`), which the device handles as one segment.
+//! They are not registered, because all of them would count as locked memory.
+//!
+//! With `log.durability = "none"`, a record counts as durable once it is handed to the log. The log writes every 10 ms, because a write per
+//! burst would take much of a lone request's CPU time.
 
 use super::compact::{FULL_PAUSE, lacking};
 use super::index::{Index, Location};

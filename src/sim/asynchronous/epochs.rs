@@ -1,6 +1,16 @@
 //! [`Trial`]: single epochs of the production code under the scheduler and the Byzantine members, without clocks, disks or timers.
 //!
 //! Nothing is retransmitted here, so an epoch that ends does so without any timeout.
+//!
+//! A trial checks:
+//!
+//! - `hb-termination`: Every correct member gets a result, and no agreement passes round 120.
+//! - `hb-same-subset`: Their results are equal.
+//! - `hb-subset-validity`: The result holds `n - f` proposals less those of Byzantine members, and the correct ones are unaltered.
+//! - `hb-justified-votes`: Each vote follows from the votes that its sender has received, and from the true coin.
+//! - `hb-coin-secrecy`: A member releases its share of a coin only after `n - f` CONF votes.
+//! - `hb-fresh-coin`: No share is used for two coins.
+//! - `hb-proposal-secrecy`: A member releases a decryption share only after all agreements have decided.
 
 use super::conformance::Conformance;
 use super::scheduler::{Scheduler, Strategy};

@@ -1,4 +1,8 @@
 //! [`ReplicaChecks`]: the properties of whole HoneyBadger replicas, across epochs and restarts.
+//!
+//! - `hb-bounded-epochs`: A replica holds the messages of at most two windows of epochs.
+//! - `hb-once-per-epoch`: An epoch commits a batch at most once.
+//! - `hb-agreed-time`: An epoch's timestamp lies between two clocks that correct members proposed, or equals the previous one.
 
 use crate::violation::hold;
 use quorate_core::base::{NodeId, Origin, SortedMap, SortedSet, Stamp};

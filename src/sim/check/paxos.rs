@@ -1,5 +1,13 @@
 //! The invariants of Paxos (Lamport, "Paxos Made Simple", 2001, section 2), for both cores. They are computed from the messages and from
 //! what has become durable, so they do not rely on a core's own counting.
+//!
+//! - `paxos-durable-before-announced`: A promise or an acceptance is on the disk before its message leaves.
+//! - `paxos-promise-is-kept`: An acceptor accepts no proposal below its promise.
+//! - `paxos-acceptor-remembers`: An acceptor keeps its promise and its value for every undecided slot, also across restarts.
+//! - `paxos-one-value-per-ballot`: A ballot proposes one value in each slot.
+//! - `paxos-one-value-chosen`: Once a value is chosen, every higher ballot proposes it, and replicas commit no other.
+//! - `paxos-committed-is-chosen`: A majority of a slot's voters has durably accepted its value in one ballot. New voters count from alpha
+//!   slots after their entry.
 
 use crate::coverage::{Coverage, Reached};
 use crate::host::acceptor_history::AcceptorHistory;

@@ -1,4 +1,8 @@
 //! What goes wrong: drawn after every event, with the chances of the seed's mixture.
+//!
+//! Bit rot and misdirected writes affect only snapshots and data that is at least three seconds old, and only a minority of nodes (with
+//! PBFT, as many as may fail in addition to the Byzantine ones). Until the log has written its durability marker, a corrupt batch looks
+//! like a torn one. So a node that crashes that soon after a misdirected write is treated as one whose disk falsely reported success.
 
 use super::inspect::id;
 use super::sockets::Segment;

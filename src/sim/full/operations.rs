@@ -1,4 +1,27 @@
 //! The scenario of `quorate sim --operations`: classes of all seven kinds, regions, reads in every mode, and an operator who does everything.
+//!
+//! The seed draws 3 to 12 nodes, four regions or none, the protocol of group 1, an eventual class, and classes of the other six kinds.
+//! Clients use every class at any node, and read in every mode. An operator runs one command after another, each in a simulated process
+//! that talks to the admin endpoints:
+//!
+//! - It adds, promotes, removes and replaces nodes, and the members of single classes. Many requests are unfit, and some are dry runs.
+//! - It resizes and rebalances classes, switches protocols, rotates the keys of nodes, changes quotas, and drains and restarts nodes. In a
+//!   quarter of the runs, a second operator creates and drops classes.
+//! - It destroys a node, and replaces it by hand or leaves that to healing and a spare.
+//! - It takes backups. Each is loaded and checked, and the last one is restored into a new cluster, which must take writes.
+//!
+//! With the fault `crash`, a third of these processes get a time at which they are killed. The operator then repeats, resumes or cancels
+//! the change. With `crash` and `partition`, nodes and regions stay down or cut off for seconds. With `delay`, single messages are lost,
+//! repeated and reordered. No node is Byzantine, and no disk loses durable data. The run adds these properties:
+//!
+//! - `a refusal changes nothing`: After a refusal or a dry run, the members and the catalog are as before. This is checked while nobody
+//!   else can change them.
+//! - `operations finish`: Within 120 s after the faults, no change is unfinished, and a destroyed node is replaced. A command that succeeds
+//!   has had its effect.
+//! - `backups are complete`: A backup has every write that was acknowledged before it began, apart from the gaps that it names.
+//! - `renewed keys stay`: A key of the eventual class whose renewal was acknowledged outlives its earlier deadline on every replica.
+//!
+//! Eventual writes may be lost only with a node that was destroyed or evicted, or whose removal warned of a loss or was interrupted.
 
 use super::counters::WRITE;
 use super::inspect::{id, index};

@@ -3,6 +3,11 @@
 //! The chain starts with the initial members, which the configuration lists. Each epoch certificate is signed by a quorum of the previous
 //! epoch, so the source does not matter: one correct replica is enough, and a Byzantine one can only withhold certificates. Matching
 //! answers from `f + 1` members would not do, because those members may have left, and their answers convince no third party.
+//!
+//! A new replica's configuration lists the initial members, because the handshake covers them, and lists the new replica separately.
+//! `ctl members add` writes its charter file once the epoch has begun. The file holds the whole chain, so the new replica can serve it
+//! after the initial members are gone. If no node has the whole chain, the file holds what `f + 1` nodes agree on, counting each address
+//! once.
 
 use super::{EpochCertificate, Quorum};
 use crate::base::{GroupId, NodeId, NodeSet, Slot};

@@ -4,6 +4,10 @@
 //! A download first fetches the manifest, the digests of the state's ranges, which hash to the certified digest. It then fetches the
 //! ranges in which the local snapshot differs. The node verifies and writes them. Verified ranges are kept, so a transfer continues with
 //! another source where it stopped.
+//!
+//! If the source sends invalid data, disconnects or is too slow, another source continues from the same point. Slow sources are tried last
+//! from then on, and the time allowed doubles only after `f + 1` sources were slow. If no peer has the state any more, the replica picks
+//! another.
 
 use super::{Certified, Vote};
 use crate::base::{Arrange, Body, Instant, JobId, NodeId, NodeSet, Slot, SortedMap, SortedSet, Stamp, Term};

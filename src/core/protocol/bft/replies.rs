@@ -1,4 +1,9 @@
 //! Voting on replies: a reply counts once enough replicas have sent the same one.
+//!
+//! A reply names the epoch of the state that produced it, and counts only in that epoch. Quorums of different epochs need not intersect, so
+//! a fast read in one could otherwise miss a write acknowledged in the other. A replica that has applied the last slot of epoch `e` sends
+//! no more replies for `e`, and a quorum does so before `e + 1` begins. So any quorum of replies for `e` includes a correct one that was
+//! sent before anything in `e + 1` was acknowledged.
 
 use super::Quorum;
 use crate::base::canary::{self, Canary};

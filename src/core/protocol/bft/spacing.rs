@@ -1,4 +1,7 @@
 //! [`Spacing`]: lets a replica skip periodic snapshots of a large state that has changed little.
+//!
+//! A replica skips up to 31 periodic snapshots in a row while the log since its last one is below a quarter of the state. It still attests
+//! to the state at those slots. A snapshot's slot tells how long it can stay the newest, so the others attest to it that long.
 
 use crate::base::Slot;
 

@@ -1,4 +1,13 @@
 //! Decides when the store may forget: tombstones once they are stable, and expired keys once no host can renew them.
+//!
+//! A tombstone makes a deletion visible to a repair, and decides against earlier concurrent values. It can go once it is *stable*: every
+//! member has reported a vector that covers it, and this replica has that member's own writes up to that report. The core logs the stable
+//! vector in a `Collect` entry. A tombstone also waits until the values that it has defeated are stable, and stays while it resets a live
+//! total.
+//!
+//! Each status carries the time up to which its vector includes the sender's writes. The receiver caps it at its own clock, so one fast
+//! clock confirms nothing early. The *horizon* is the least of these times. A `Reclaim` entry deletes the hidden keys whose deadline is
+//! stable and not after the horizon. An only member uses the time that a majority of the nodes has reached.
 
 use super::Eventual;
 use crate::base::{Slot, Stamp};

@@ -1,4 +1,6 @@
 //! [`Log`]: one replica's own log. It commits each entry once it is durable, and after a start replays the entries above the snapshot.
+//!
+//! A replay makes the store produce the same packets again. The core drops them until the store reports its `Start` entry.
 
 use crate::base::{JobId, NodeId, Origin, Slot, Stamp, Term, Ticket};
 use crate::limits::MIB;

@@ -5,6 +5,23 @@
 //! - It continues the counter of its position. If that position had an earlier holder, any host may have writes of that one, so the joiner
 //!   writes only once it has caught up with all of them.
 //! - A leaver stops accepting writes, and is done when the remaining members that it can reach have all that it has.
+//!
+//! The node derives the *hosts* and a rising *epoch* from the class's placement in the catalog, and gives them to the core. A status names
+//! its sender's epoch, generation and stage: empty, catching up, ready or closed. A move ends when every joiner and every running host
+//! reports no obstacle. A member that is down follows later.
+//!
+//! Each risk is followed by its defence:
+//!
+//! - A joiner gets a value, but never its collected tombstone. It merges nothing before its first repair, whose source must be in its epoch
+//!   and so waits for it before collecting.
+//! - A member with an old catalog collects without a joiner, or passes on a late write of a removed host. Only statuses of the replica's
+//!   own epoch count for stability. It must also have the writes of former hosts that they name.
+//! - A replica falls back to an earlier epoch. It sends no status before an entry that follows the catalog in its log is applied.
+//! - Two holders of a position use one dot. The new one continues the counter once it has all that each host had on entering the epoch. An
+//!   `Admit` entry records that. Vectors therefore never exceed 63 entries.
+//! - The old replica at a reused position still runs. Packets count only after a status with the expected generation.
+//! - A leaver accepts a write after its handover. It closes first, and starts closed. If all members leave, they close when a joiner is
+//!   ready.
 
 use super::Eventual;
 use crate::base::Slot;

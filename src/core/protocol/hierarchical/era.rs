@@ -2,6 +2,23 @@
 //!
 //! Any node may enter the era without that state, so every regional log begins empty. The first leader that has the state writes it there
 //! as the overlay's stable checkpoint. The overlay's views name the era's epoch, so no view-change of an earlier era counts.
+//!
+//! Each risk is followed by its defence:
+//!
+//! - A node cannot tell from its regional log alone that the seal is committed. It saves a snapshot of the sealed state before it reports
+//!   the seal.
+//! - Representatives without a state are a quorum, and decide slot 1. Such a node prefers not to lead. If it does, its overlay takes only
+//!   statuses and checkpoints until it has fetched a state.
+//! - A distant region is left behind, and its clients lose replies. A quorum waits up to a quarter of `times.answer_within` for linked
+//!   members to reach the seal.
+//! - No core takes over the outstanding batches of a member that leaves. It sends new batches as a client of the next era. The others vote
+//!   for the seal when it has none left, or after that same time.
+//! - The quorums of the two eras share no correct region, so the old one could order a stale read. A read that is ordered behind the seal
+//!   waits for the next core.
+//!
+//! The switch counts nodes. Any `f` regions have less than a third of them, so at least `f + 1` correct regions hold the sealed state. One
+//! of them can be the member that leaves. If a Byzantine member has also lied about the seal, the new era may then have too few holders to
+//! certify the state, and the class stops until it is restored from a backup or from a survivor.
 
 use super::Hierarchical;
 use super::entries::Item;

@@ -3,6 +3,8 @@
 //!
 //! The regional log is compacted only below the first entry that the overlay still needs. So the part above any node's compaction index is
 //! the overlay's whole log, and a regional snapshot has no content.
+//!
+//! A node that is more than two snapshots behind the overlay's floor gives up those slots, which bounds its journal.
 
 use super::entries::{Decoded, Decoder, Item};
 use super::options::Options;

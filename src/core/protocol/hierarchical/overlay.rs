@@ -2,6 +2,18 @@
 //!
 //! A deposed leader may not know it yet. It can commit nothing more, so all that it still sends rests on records that its successor has.
 //! To the other regions these are late messages from before a restart.
+//!
+//! Every node replays the committed records as they arrive, in the form that PBFT's recovery uses. A new leader waits until its whole log
+//! is committed, and then recovers the overlay core from a copy of that replay and from its own snapshot. The new leader may lack a state
+//! that its predecessor had fetched. It then keeps the low watermark and all votes above it, and fetches the state as any lagging replica
+//! does (`pbft::recover::takeover`).
+//!
+//! A message goes to the node that last spoke for the addressed region. A status goes to all its nodes, so new representatives find each
+//! other. A leader whose links reach no quorum of regions hands over to a node that does.
+//!
+//! In the overlay, a region has the id of its lowest node, and a signature by any of its nodes counts for that id
+//! (`Keyring::with_delegates`). One Byzantine node makes its region faulty anyway, so a shared key would add nothing. A node drops Raft
+//! messages from other regions.
 
 use super::entries::Item;
 use super::{Hierarchical, Job};

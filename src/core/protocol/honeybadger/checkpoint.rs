@@ -13,6 +13,16 @@
 //! A checkpoint lies at the end of an epoch, and the entries alone determine which. The term of its last entry names that epoch, so a
 //! snapshot tells a replica where to resume. The core passes every decided entry to [`Checkpointer::commit`], and reacts to [`Event`]s.
 //! Timers only repeat requests, and none runs while the replica is up to date.
+//!
+//! A checkpoint is stable when `f + 1` members have signed its epoch, slot and digest. A replica compacts its log up to a stable snapshot
+//! of its own, so it can always serve either the entries or the snapshot with its proof. Before it compacts, it logs the steps of its
+//! unretired epochs again above the new floor.
+//!
+//! A reconfiguration request ends its epoch and its membership. The later epochs of that membership are void, and their batches are
+//! proposed again. The next membership begins when a quorum of the old one has signed its epoch certificate, and it uses the threshold keys
+//! that the operator dealt with the request. A member signs only once its snapshot at the boundary is durable, so the state that new
+//! members start from survives a crash of all nodes. The store gets the boundary entry with the term just below the next membership's first
+//! epoch, because a new member must derive that snapshot's term from the certificate alone.
 
 mod members;
 mod message;

@@ -2,6 +2,17 @@
 //!
 //! After a restart an epoch begins anew with the logged steps as its first input. A step whose key is taken is never sent again in
 //! another form, so a replica that has forgotten what it received is slow, but does not equivocate.
+//!
+//! The shards of the own proposal follow from the logged plaintext, because the encryption's randomness is derived from the replica's
+//! secret share, the label and the plaintext.
+//!
+//! A replica proposes in every epoch that another member has begun. If a batch waits, it begins an epoch itself in three cases: no epoch is
+//! open, the previous epoch's subset is fixed, or the waiting batches fill half a proposal. An epoch's cryptography costs the same for any
+//! size, so this rule keeps proposals large under load.
+//!
+//! A replica that has finished an epoch keeps taking part, because it may be the only correct one that has. It *retires* the epoch when
+//! `f + 1` correct replicas are certain to have logged the result. That holds when `2f + 1` replicas report it in their `Status`, and for
+//! every epoch that lies a whole window behind the last finished one.
 
 use super::evidence::ShareReport;
 use super::job::EpochJob;

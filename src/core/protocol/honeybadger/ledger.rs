@@ -1,4 +1,6 @@
 //! [`Ledger`]: turns the results of epochs into log entries, and hands the entries to the store once they are durable.
+//!
+//! An entry's term is its epoch. The bits from 40 up hold the number of the membership.
 
 use super::HoneyBadger;
 use super::checkpoint::Position;

@@ -4,6 +4,17 @@
 //! proposal   clock u64 · memory_mib_max u32 · batch...
 //! batch      node u8 · lane u8 · boot u64 · sequence u64 · floor u64 · signature 64 · length u32 · body
 //! ```
+//!
+//! 1. A proposal that cannot be decoded, or that holds a batch without its origin's signature, is dropped as a whole. A proposer's own
+//!    batches need no signature, because the broadcast authenticates them.
+//! 2. The batches are sorted by origin and sequence number, and each is kept once. A batch that returns in a later epoch has no effect,
+//!    because of the session table.
+//! 3. The timestamp is the median of the proposers' clocks, or the previous timestamp if that is later. Correct proposers are a majority of
+//!    the included ones, so the median lies between two correct clocks. The memory limit in the entries is a median too.
+//! 4. The last entry is an operator's reconfiguration request if there is a valid one, and otherwise an empty entry.
+//!
+//! All replicas must reach the same verdict on a signature. So a native client must sign its batches, because MACs are not accepted, and
+//! all members must list the same clients.
 
 use crate::base::canary::{self, Canary};
 use crate::base::{Arrange, Body, GroupId, NodeId, Origin, Stamp};

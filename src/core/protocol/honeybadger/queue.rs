@@ -3,6 +3,9 @@
 //! A replica is *responsible* for the batches that its node and its clients gave it, and proposes all of them. When such a batch misses an
 //! epoch, the replica shares it. The others then propose a random part of the shared batches, so that a slow replica is not starved and
 //! few proposals overlap.
+//!
+//! The batches of an origin take effect only in order. A replica therefore proposes no batch that lies behind a gap, and after a miss it
+//! proposes the later batches again too.
 
 use super::options::{Options, WINDOW};
 use super::proposal::Proposal;

@@ -3,6 +3,9 @@
 //! An epoch ends only after `f + 1` correct replicas have voted in it, and one of them is among any `n - f` replicas. So a replica asks all
 //! for the highest epoch that they have voted in, and serves the read once it has finished the epochs that `n - f` of them name. A faulty
 //! replica that names a distant epoch is simply not one of those.
+//!
+//! Under load, a read therefore waits for the epochs that are in their agreement phase. No read is served between a reconfiguration request
+//! and the start of the next membership.
 
 use super::HoneyBadger;
 use crate::base::{NodeId, SortedMap};

@@ -2,6 +2,9 @@
 //!
 //! Every message carries its sender's commit index, so a replica notices that it is behind. It asks one peer for one window at a time, and
 //! for the next when the previous one is on its disk. The peer keeps no timer; the learner repeats a request that times out.
+//!
+//! The source keeps the log above a snapshot that it is sending, until the log has grown by that snapshot's size or by 16 MiB, whichever is
+//! more.
 
 use super::replica::{Peer, Replica};
 use crate::base::{Body, Instant, JobId, NodeId, NodeSet, Slot, Stamp};

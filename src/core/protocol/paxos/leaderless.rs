@@ -3,6 +3,15 @@
 //! A replica proposes its own batches, each in the lowest slot that nobody is known to use. If two replicas pick the same slot, the higher
 //! ballot wins it and the other replica moves on to a new one. A slot that stays undecided blocks the log, so every replica that knows of
 //! it runs both phases for it after a random back-off, and proposes a no-op if the slot is free.
+//!
+//! Each lost slot raises a replica's first round, so low ids do not starve. The batches of one origin take effect only in order. If a batch
+//! loses its slot in phase 2, the replica proposes all later ones again too.
+//!
+//! A replica works only within a window above its commit index. The window starts at alpha, shrinks to a quarter with each attempt, and
+//! grows by one with each decision, so retries do not swamp a slow disk or link.
+//!
+//! A read asks a majority for the highest slot in which each has accepted a value, and waits until that slot is committed locally. A
+//! replica that cannot reach a majority refuses writes and reads.
 
 use super::proposer::{Proposer, is_majority};
 use super::reads::Reads;

@@ -1,4 +1,8 @@
 //! [`Learner`]: the chosen prefix of the log (2.3), and its delivery to the store.
+//!
+//! A ballot is a round and the proposer's member id. Operators see it as the term 64 × round + position. A value keeps the term of the
+//! ballot that first proposed it, so terms can fall along the log. Proposers have different clocks, so the learner raises each timestamp to
+//! its predecessor's when it delivers the entry.
 
 use super::outline_entry;
 use crate::base::{JobId, Slot, Stamp, Ticket};

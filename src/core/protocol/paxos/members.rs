@@ -4,6 +4,12 @@
 //! voters takes two entries. The first, chosen in slot i, lists the old and the new voters: the old ones decide the slots below
 //! i + alpha, and the new ones the rest. The second drops the old voters. It is proposed when a majority of the new voters has recorded
 //! all slots of the old ones, because those may be switched off then.
+//!
+//! The first entry names the old voters so that a snapshot from inside the window still tells who decides its remaining slots.
+//!
+//! A node that has lost its disk must join again as a learner with a new id. If it gets the same position, its generation is higher, and a
+//! proposer counts an answer only from the generation that its own membership lists. A joining replica proposes nothing until its log has
+//! reached the entry that added it.
 
 use super::proposer::is_majority;
 use super::replica::Replica;

@@ -1,4 +1,11 @@
 //! A start from the newest snapshot and the log's records.
+//!
+//! No record cuts the log. Once a replica knows that a slot is chosen, that slot's newest record holds the chosen value, so the log can
+//! serve it to peers. The commit index costs no sync of its own, and can be a few slots behind after a restart. The replica then fetches
+//! those slots, or the group decides them again.
+//!
+//! If the snapshot is newer than the recorded commit index, the values below it may not be the chosen ones. Recovery raises the floor to
+//! the snapshot before it writes anything else.
 
 use super::acceptor::{Acceptance, Acceptor};
 use super::learner::Learner;

@@ -1,4 +1,18 @@
 //! [`Replica`]: what both cores share. It joins an acceptor and a learner to the log, the store and the peers.
+//!
+//! With default settings, memory is bounded as follows:
+//!
+//! - Accepted values above the commit index: 16,384 or 32 MiB. Beyond that: the acceptor drops an `Accept`, except for the first undecided
+//!   slot.
+//! - Chosen values: 4,096 or 16 MiB once applied; 16,384 or 32 MiB before. Beyond that: they are read back from the log.
+//! - Open proposals: alpha or 16 MiB. Beyond that: batches wait.
+//! - Waiting batches: 65,536 at a leader, 1,024 in `paxos`. Beyond that: `-OVERLOADED`.
+//! - Waiting rounds of reads: 16,384. Beyond that: the node asks again.
+//!
+//! After `Input::Links`, a group quiesces one second after its last request. In `paxos`, a replica stops its timer when it knows of no open
+//! slot and all linked members have its commit index. In `multi-paxos`, an idle leader marks its heartbeats, and each follower that has the
+//! whole log stops its timer and says so. A request, a lost link to the leader, or `Input::Lost` wakes a replica. A replica without a
+//! leader stops after one pre-vote if it has no linked majority, or if a member follows a leader that it cannot reach.
 
 use super::acceptor::{Acceptance, Acceptor};
 use super::catch_up::{CatchUp, Serving};

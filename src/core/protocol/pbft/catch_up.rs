@@ -2,6 +2,24 @@
 //! (status messages, TOCS 2002, 5.2).
 //!
 //! That a slot is decided is believed when `f + 1` say so, for one of them is correct; values are believed by their digests.
+//!
+//! A replica sends its status once a second, and sooner after a *stall*: a wait without progress that is longer than slots usually take.
+//! The stall threshold is estimated like TCP's retransmission timeout (`base::Latency`), up to 250 ms. Its minimum is 5 ms per member,
+//! capped at a quarter of `group.request_timeout`, but at least 30 ms. A fixed low threshold would swamp a large, busy cluster with
+//! requests. A replica in no active view learns of decisions only by asking, so it always uses the minimum.
+//!
+//! Retransmission is rate-limited so that it cannot overwhelm a cluster that is merely slow. The *repeat interval* is at most an eighth of
+//! the timeout. Messages are resent as follows:
+//!
+//! - Values, new-views: on request, by one peer at a time in rotation. A peer that did not answer is skipped for a while.
+//! - Pre-prepares: only to a peer that has made no progress for a repeat interval.
+//! - Votes on the same slots: at most once per repeat interval to a peer that only asks.
+//! - A replica's own view-change, epoch certificates: no more often than the status.
+//! - A native client's batch, from a backup to the primary: after a quarter of the timeout without a slot, or if the primary seems to skip
+//!   it.
+//! - All of these, after a lost connection: at once, but at most once per repeat interval.
+//!
+//! Each response that brings progress triggers the next request at once; otherwise catching up would be slower than the cluster.
 
 use super::peers::{Long, Turn, Word};
 use super::slots::Place;

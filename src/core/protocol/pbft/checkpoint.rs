@@ -1,5 +1,9 @@
 //! Checkpoints: every K slots each replica says which state it has; equal words of a quorum make it stable, and what led there is
 //! forgotten (TOCS 2002, 4.3).
+//!
+//! The slots of snapshots depend only on the log, so all replicas agree on them and `f + 1` can attest to each. Checkpoint messages name
+//! those slots, because a replica that was offline cannot compute them. Two snapshots are kept, so the next is taken only when the last is
+//! stable.
 
 use super::options::checkpoints_max;
 use super::slots::{Counted, Tally};

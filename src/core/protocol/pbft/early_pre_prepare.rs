@@ -7,6 +7,20 @@
 //!   passing on the others' prepares (`collect`). So whoever is counted for a value still tells of it in every later view-change.
 //! - A primary that comes back assigns nothing more in its view, but resigns. The first assignment of a view is never early, so its log
 //!   shows that it has begun to assign.
+//!
+//! Further rules:
+//!
+//! - The second assignment of a view waits for the first. A primary that restarts from a snapshot cannot tell whether it has assigned, so
+//!   it steps down.
+//! - A new-view waits until the primary has written the values that it carries over. It counts as the primary's prepare for them, and a
+//!   primary that steps down would never send that prepare later.
+//! - A restarted backup does not count the primary's prepare until it receives it again. Its log does not record whether the pre-prepare
+//!   was early.
+//! - The primary assigns nothing while 256 of its votes are unwritten. Backups can decide without it, so its unwritten records could pile
+//!   up.
+//!
+//! With `log.durability = "none"`, nothing waits for the disk, no pre-prepare is early, and a restarted primary continues in its view. So
+//! switch a node to that mode only after a graceful shutdown.
 
 use super::{Pbft, Proposal};
 use crate::base::Slot;

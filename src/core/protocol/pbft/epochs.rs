@@ -11,6 +11,20 @@
 //! 4. Above the boundary nothing was ever assigned, so an epoch begins as a group does: in a view that needs no proof. A view's number
 //!    begins with its epoch's, so whatever names a view names its epoch, and words of one count in no other.
 //! 5. The charter certifies the state at the boundary, of which everybody makes a snapshot: a newcomer needs one honest source.
+//!
+//! A request states the complete next membership: ids, keys, `f`, retired ids, native clients and the next operator key. Its signature
+//! covers the cluster, group and epoch, so it cannot be replayed. At least `f + 1` members must remain, and ids are never reused.
+//!
+//! The protocol names a node by its *position*, from 1 to 63. A node's id `n` has the position `(n - 1) % 63 + 1`. A position that was
+//! vacant for an epoch can go to a higher id. At that boundary the sessions of the previous holder are removed, because a Byzantine one
+//! could have left an incarnation that makes every batch of its successor stale. Peers also forget the starts and log positions that they
+//! saw of it.
+//!
+//! Signatures by a replaced key are no longer accepted. Nodes re-sign their pending batches, and proofs against a rekeyed replica are
+//! dropped.
+//!
+//! A replica that missed epochs follows the certificate chain. A removed replica learns of its removal the same way, and stops
+//! participating. Replicas keep the last 64 certificates in memory, and rewrite them to the log at each compaction.
 
 use super::{NUMBER_MAX, Pbft, set};
 use crate::base::canary::{self, Canary};

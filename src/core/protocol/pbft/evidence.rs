@@ -12,6 +12,14 @@
 //! A proof is kept on disk, shown to operators, and told to the other replicas, each of which looks for itself. A convicted replica is
 //! no longer served as a primary: its views are left and skipped. That takes only time from the group, never safety, so nothing here
 //! waits for the disk.
+//!
+//! These signed statements prove a replica faulty (after Haeberlen, Kouznetsov and Druschel, "PeerReview", SOSP 2007):
+//!
+//! - two values for one slot in one view
+//! - two view-changes for one view
+//! - two new-views for one view, or a new-view that its view-changes do not justify
+//! - two state digests for one slot, or a digest that differs from the one that a quorum signed
+//! - two different ends of one epoch
 
 use super::Pbft;
 use super::new_view::choose;

@@ -6,6 +6,10 @@
 //! others may be told anything.
 //!
 //! What counts is what was executed, in the order of the slots: no primary hides by telling of them in another order.
+//!
+//! A backup complains if one origin gets no slot while another gets three, spread over time. Counting starts once the backup's copy of the
+//! batch must have reached the primary: after an eighth of the timeout or twice the slot latency, whichever is longer. Slots assigned while
+//! many bytes are in flight do not count, because the other batch may not have fitted.
 
 use super::schedule::NOBODY;
 use crate::base::{Instant, NodeId, SortedMap};

@@ -10,6 +10,12 @@
 //!
 //! Where votes are collected (`collect`) the primary alone waits. It passes on everybody's prepares, which decide the slot wherever they
 //! arrive, or a quorum's, which backups answer with their commits at once.
+//!
+//! A view-change may omit values that later views superseded, but never the last value accepted for a slot. Slots carried over by a
+//! new-view always take both rounds, because the new primary may lag and may not have accepted them itself.
+//!
+//! After waiting in vain, a replica does not wait again until all have voted in time on two to eight slots. These need not be consecutive,
+//! because under load some replica is always late now and then.
 
 use super::lazy_votes::LEISURE;
 use super::slots::Place;

@@ -7,6 +7,12 @@
 //!
 //! Whoever was barred lately is complained of as primary, also of a view that has not begun: `f` of them in a row would else be waited for
 //! with a patience that doubles.
+//!
+//! A long message counts up to 16 times. A member is flooding if its count in one second exceeds 256 plus eight times the `(f + 1)`th
+//! highest count among members. At most `f` members are blocked at a time, and a lagging replica blocks nobody.
+//!
+//! A primary's assignments and a member's own batches never count, because `performance` and `requests` bound them. Requests relayed to the
+//! primary do not count either: a correct backup relays whatever it receives, and a Byzantine origin can make all of it arrive too late.
 
 use super::Pbft;
 use super::peers::Word;

@@ -8,6 +8,9 @@
 //!
 //! Where votes are collected (`collect`) it is the primary that tells the others later, with its next pre-prepare. If that brings the client's
 //! next batch they see that it has its answer, and do not reply.
+//!
+//! With one command in flight, thread wake-ups dominate latency, and most are caused by messages that nobody is waiting for. Deferral is
+//! off with `group.fast_reads`, because fast reads query every replica.
 
 use super::slots::Place;
 use super::{Pbft, Vote};

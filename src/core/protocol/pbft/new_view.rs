@@ -8,6 +8,14 @@
 //! in a later view than the one that prepared: if all accepted one, so many say so among any quorum, and no correct replica has
 //! accepted another since. In the same view the prepared one counts: a correct replica accepted that and nothing else there, so
 //! not all have accepted the other.
+//!
+//! The view starts at the oldest checkpoint that its view-changes allow. All later slots are agreed again, so a lagging replica can follow
+//! any quorum and does not depend on the `f + 1` replicas that reached a later checkpoint. A Byzantine view-change can contradict a
+//! prepared value and so rule out an older start. The primary then waits up to half a timeout for more view-changes.
+//!
+//! The starting checkpoint is not automatically stable. Possibly only one correct replica has reached it. The low watermark rises to it
+//! only if `f + 1` view-changes show that their senders have garbage-collected the slots below, which a correct replica does only for a
+//! stable checkpoint. So a prepared value stays in P and Q until a quorum has passed it (canary `pbft-start-is-stable`).
 
 use crate::base::canary::{self, Canary};
 use crate::base::{Arrange, Digest, Slot, View};

@@ -1,4 +1,15 @@
 //! What a PBFT group can be tuned by, with what each knob costs.
+//!
+//! Memory is bounded in bytes as well as slots, because a window could otherwise hold 2,048 values of 1 MiB.
+//!
+//! - Values that the primary has assigned but not executed: 256 MiB (`open_bytes_max`). Beyond that, it reports overload.
+//! - Unexecuted values at a backup, which may lag: twice that. Beyond that, it treats them as lost.
+//! - Executed values (`executed`): the newest 32 MiB, or 512 KiB while all replicas keep up; after a start, 2 MiB plus an eighth of the
+//!   bytes executed. Beyond that, they are read from the log on request; votes and view changes need only digests.
+//! - Values waiting for the store (`deliver`): 32 MiB. Beyond that, decided slots wait, and the primary is not blamed.
+//! - The log after the newest snapshot, at startup: the newest 32 MiB. Beyond that, the rest is read as the store applies it.
+//!
+//! Progress requires two exceptions: a replica always accepts the value of the next slot to execute, and the initial values of a new view.
 
 use super::normal::PROPOSALS_MAX;
 use super::slots::VALUES_MAX;

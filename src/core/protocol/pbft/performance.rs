@@ -6,6 +6,20 @@
 //! figures say so: fewer values a second than nine tenths of the best view's, and longer waits than twice the best view's. More load alone
 //! raises the second, less load alone lowers the first. As the judgement is this replica's own, it leads to a complaint, not to leaving the
 //! view alone.
+//!
+//! A replica complains when:
+//!
+//! - Throughput is below 90% of the best recent view's, and latency is above both twice that view's and an eighth of the timeout (after
+//!   Aardvark).
+//! - Requests wait more than half the timeout, or more than a quarter while there are fewer than `f` earlier views to compare with.
+//! - It is stuck on a decision that only one replica can report, so a new view must agree on it again.
+//! - `f + 1` replicas report slots as executed, but nobody sends it those slots or a state (a primary also complains about this).
+//!
+//! Speed is measured in one-second periods, counting only time during which a request is waiting. A complaint takes two consecutive slow
+//! periods. Each view has a grace period of 2 s or five timeouts, whichever is longer.
+//!
+//! A native client normally sends only to the primary, so backups cannot time its requests. About five times a second, at moments that the
+//! primary cannot predict, it therefore sends a batch to all replicas as a sample.
 
 use super::Pbft;
 use super::peers::{CALM, Word};

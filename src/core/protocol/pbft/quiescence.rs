@@ -3,6 +3,16 @@
 //! Quiescence stops that one timer. A quiescent replica handles every message as usual, and any request or open slot starts the usual
 //! timers. A replica quiesces only when *every* linked member has reported the same state as its own. So a Byzantine member can keep
 //! it awake, but cannot hide a correct member that is ahead.
+//!
+//! - A request, an assigned slot, `Wake`, `Transfer`, `Drain` or the primary's full disk wakes a replica and starts the usual timers.
+//! - An ordinary status, a different `Idle`, `Lost` or a returning link wakes it until that member reports the same state again.
+//! - A lost link wakes nobody. The group replaces a dead primary at its next request.
+//! - Without a linked quorum, a view change, complaint or unstable checkpoint waits for `Links`. A waiting request keeps the replica awake.
+//! - Up to `f` replicas that ask for a later view in vain count as level, because nobody has to follow them.
+//!
+//! A core that quiesces drops all cached bodies, which the log has, and frees its buffers. PBFT keeps about 1 KiB for each slot since the
+//! last stable checkpoint, because a view change must report those slots; that is up to 511 slots. It also keeps a 32-byte digest for each
+//! of the last 16,384 slots.
 
 use super::peers::Word;
 use super::{Pbft, set};

@@ -1,5 +1,6 @@
 //! A start from what was stored: the newest durable snapshot, and the notes above it in the order of their writing. A replica that
-//! comes back says nothing that contradicts what it said before.
+//! comes back says nothing that contradicts what it said before (Bessani et al., "On the Efficiency of Durable State Machine Replication",
+//! USENIX ATC 2013).
 
 mod takeover;
 

@@ -4,6 +4,28 @@
 //! others, or orders slowly, resets nobody's time (the delay attack: Clement and others, "Making Byzantine Fault Tolerant Systems
 //! Tolerate Byzantine Faults", NSDI 2009; Amir and others, Prime). Every node has a queue of its own, with a limit of its own, and only the
 //! first few of it are watched: who asks for more than a group can do could else have every primary suspected.
+//!
+//! The limits on an origin, with their reasons:
+//!
+//! - Backups time only an origin's first eight batches, or only its first if more than 64 are waiting. Executing one starts the next timer.
+//!   An origin cannot discredit the primary by overloading the cluster.
+//! - The primary stops verifying signatures of an origin that has 512 batches waiting. A flooding client cannot use up the primary's CPU.
+//! - Each origin may have 512 batches and `1 / (f + 1)` of the byte budget in flight. `f` Byzantine origins still leave a full share for
+//!   the others.
+//! - A batch beyond that share waits at the primary, and is ordered ahead of new arrivals when capacity frees up. Otherwise an origin could
+//!   fill its share, show the backups more batches, and force endless view changes.
+//! - While slots take a quarter of the timeout or more, at most 16 MiB are in flight. A slow disk does not get correct primaries replaced.
+//!
+//! A replayed request is not ordered again and starts no timer. The core receives the store's session table at startup and after a state
+//! transfer, so it knows which requests have been executed.
+//!
+//! Replays are dropped before any signature check. This covers requests that are executed or already have a slot, and view-changes for past
+//! views. Old read markers are the exception, because a restarted replica may be waiting for one. The primary orders them again, but at
+//! most one per origin and relaying member in a quarter of the timeout.
+//!
+//! Forged signatures cost far more to check than to send, so a replica first checks whether it would keep the batch at all. After a peer
+//! relays a batch with an invalid signature, the replica ignores that peer's relayed batches for 50 ms. The pause doubles on each repeat,
+//! up to 2 s, unless the key in question changed at the start of the epoch.
 
 use super::fairness::Turns;
 use super::{Admitted, Pbft, READ_LANE};

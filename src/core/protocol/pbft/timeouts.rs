@@ -9,6 +9,10 @@
 //! How long a change took shows how long messages take now, and the first thing that the new view does is to agree again on all that was
 //! under way. So it has as much longer. Else sixteen busy replicas, which had heard of a view up to 400 ms after its primary, left it before
 //! it had done anything, several times in a row.
+//!
+//! The timeout is capped at 8 s or eight times `group.request_timeout`, whichever is larger. It also doubles when `f + 1` consecutive views
+//! end for a slow primary, because one of those was correct. In an idle view it halves, down to its value at the last execution. Otherwise
+//! a Byzantine replica could force view changes in an idle cluster and make the next client wait for the maximum.
 
 use crate::base::Instant;
 use crate::base::canary::{self, Canary};

@@ -1,4 +1,20 @@
 //! View changes: a primary that does not do its work is replaced, and what may have been decided is carried over (TOCS 2002, 4.5).
+//!
+//! A backup whose timer expires complains but stays in the view. It leaves once `f + 1` replicas, itself included, have complained or left.
+//! In the paper, each replica leaves on its own timeout. But a replica that leaves alone, say after a local pause, cannot vote until the
+//! others change view. Meanwhile the cluster tolerates one fault fewer, and that replica's clients are served more slowly. Staying costs
+//! nothing, because no view can start before `f + 1` replicas have left. When the primary leaves, all backups follow. So it waits for a
+//! second timeout before it gives up on its own assignments.
+//!
+//! An invalid new-view proves its signer faulty, but only replicas that were waiting for that view move to the next one. Otherwise a
+//! Byzantine primary could strand a replica alone in a distant view.
+//!
+//! A primary that shuts down gracefully sends a view-change. Every replica that receives it forwards it and leaves the view too, so no
+//! timeout is needed. The old primary exits when it sees a new one.
+//!
+//! A primary with a full disk steps down at most once per maximum timeout, or views would change forever when all disks are full. A replica
+//! with a full disk drops all messages that carry values, and answers its own clients with `-OVERLOADED`. Once it has space, it catches up
+//! as usual.
 
 use super::early_pre_prepare::Early;
 use super::evidence::Judged;

@@ -1,4 +1,20 @@
 //! Membership changes (thesis 4): which requests a leader accepts, how it leaves a joint configuration, and how members depart.
+//!
+//! A configuration is an operator batch whose body holds the whole next `Membership`, and each one is a new epoch. A core uses it from its
+//! append and drops it with its entry. The applier records it at its slot, so snapshots carry it. The node must refuse requests below
+//! feature level 3.
+//!
+//! A leader notices a failed voter only after a timeout. So it appends a joint configuration only when a quorum of it has answered after
+//! the request arrived, and otherwise drops the request at that timeout. The host repeats a request until its epoch is committed or `judge`
+//! refuses.
+//!
+//! A new replica starts with an empty log and accepts a leader that it does not know. It votes only once a configuration lists it with its
+//! own generation. A replica with a generation above 0 answers nothing before a leader has sent `Welcome` with that generation, because a
+//! deposed leader could count it as the earlier holder of its position.
+//!
+//! A leader that no longer votes replicates until the final configuration is committed, sends `TimeoutNow` and steps down. A leader serves
+//! a removed follower for another 4 × `election_max`, so that it can learn of its removal. Members ignore the vote requests of a non-member
+//! unless its log is ahead of theirs, so one that missed its removal cannot raise the term.
 
 use super::progress::{Mode, Progress};
 use super::{Raft, Role};

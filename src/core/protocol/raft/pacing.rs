@@ -1,4 +1,13 @@
 //! Timeouts of a group that shares its node with thousands of others. Before the first `Input::Links` they are the configured ones.
+//!
+//! Afterwards they are:
+//!
+//! - First campaign of an idle group: `election_min` plus up to 4 × `election_max`.
+//! - The same while a request waits: the usual election timeout.
+//! - Later campaigns, and a follower's wait for its leader: doubles with each election, up to 16 times the usual; resets after 32 ×
+//!   `election_max` without one.
+//! - A leader with a linked majority but no answers steps down: at least 8 × `election_max`.
+//! - An idle leader's heartbeats while no follower answers: half the time since the last answer, up to 4 × `election_max`.
 
 use super::Raft;
 use crate::base::Instant;

@@ -1,4 +1,9 @@
 //! Leadership returns to the preferred member, so that the leaders of many groups stay spread over the nodes.
+//!
+//! The preferred member campaigns first, within `election_min`. The others wait 3 to 4 × `election_max` while they have a link to it. If
+//! another member leads, the preferred one sends `Claim` after 3 to 5 s without falling behind, and the leader transfers to it. It does not
+//! claim while it drains, lacks disk space or lacks a linked majority. Each claim doubles the next wait, up to 192 s, until it has led for
+//! a minute. An operator's `Transfer` uses `Appoint` instead of `TimeoutNow`, and the leader chosen that way ignores claims for its term.
 
 use super::{Raft, Role};
 use crate::base::{Instant, NodeId, Term};

@@ -2,7 +2,23 @@
 //!
 //! Quiescence never affects safety: an idle leader holds no lease, so a read needs a round of heartbeats. For liveness, every stopped
 //! timer has an event that restarts it, and a replica that wakes without cause only costs a few messages.
-//! `docs/internals/PROTOCOLS.md` lists the rules.
+//!
+//! A leader is *idle* when it has a linked majority, has committed its whole log, and has no read or transfer pending. At each heartbeat it
+//! sends `Quiesce` to every linked follower that has the whole log. The follower stops its election timer and answers `Quiesced`. The
+//! leader stops its own timer when all linked followers have answered. Each event is followed by its effect:
+//!
+//! - Proposal, read, `Wake`, `Transfer`, `Drain` or full disk at the leader. The leader resumes heartbeats to all followers.
+//! - Request, `Drain`, any message, or `Lost` of the leader at a follower. The follower restarts its timer and sends the leader `Wake`.
+//! - A follower's message, `Lost` or returning link at the leader. The leader resumes heartbeats to that follower only.
+//! - The leader loses a follower's link. Nothing, while a majority is linked. Otherwise it wakes the others and steps down after
+//!   `election_max`.
+//! - A follower loses the leader's link, or gets a vote request from the leader. The follower forgets the leader and schedules an election.
+//! - A follower with a live leader gets a vote request from another member. It refuses, answers `LeaderAlive`, and checks its leader with
+//!   `Wake`.
+//!
+//! A replica without a leader campaigns at least once. It then stops its timer if it has no linked majority, or if a linked member answered
+//! `LeaderAlive` for a leader that it cannot reach. It campaigns again after a request, after a change of links that leaves it a majority,
+//! or when that member itself asks for votes. A replica that has a linked majority but cannot win keeps campaigning at the longest timeout.
 
 use super::progress::Mode;
 use super::{Raft, Role};

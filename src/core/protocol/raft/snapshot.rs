@@ -1,4 +1,8 @@
 //! For whom the log no longer has what it needs: snapshots in pieces, and what leaves the log when one is taken (thesis 5).
+//!
+//! While it sends a snapshot, the leader retains the log after it. Otherwise its next snapshot would compact those entries, and the
+//! follower would need one snapshot after another. It retains them only for a responsive follower, and up to the size of the snapshot or of
+//! its entry cache.
 
 use super::progress::{Kept, Mode, Progress};
 use super::shipping::Staging;

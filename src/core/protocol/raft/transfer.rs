@@ -1,5 +1,8 @@
 //! Handing leadership over (thesis 3.10): when the node is shut down in order, when its disk is full, when an operator wishes it,
 //! and when the leader is removed or is a witness.
+//!
+//! After `Lead::set_eligible(false)`, a leader asks each reachable voter with data once to take over, and keeps serving if none does. An
+//! ineligible follower makes no claim, ignores `TimeoutNow` unless a witness sends it, and campaigns `election_max` later.
 
 use super::{Raft, Role};
 use crate::base::{Instant, NodeId, NodeSet, Term};

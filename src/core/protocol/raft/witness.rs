@@ -3,6 +3,10 @@
 //! While the voters with data commit by themselves, the witness gets only an occasional *marker*: a committed slot that a quorum of them
 //! holds. It installs a marker like a snapshot without content. When they stall, it gets whole entries, and keeps them until a marker
 //! passes them. If it wins an election with such entries, it replicates them and transfers leadership.
+//!
+//! The voters with data count as stalled when an entry has waited two heartbeat intervals. Once the witness holds `witness_bytes_max`, it
+//! gets only the entries already proposed, and configurations. The leader refuses writes as overloaded until the voters with data have a
+//! quorum again. A new leader learns of the limit from the witness's first answer.
 
 use super::progress::Progress;
 use super::tail::{ENTRY_OVERHEAD, Mark};

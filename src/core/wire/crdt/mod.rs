@@ -2,6 +2,18 @@
 //!
 //! A packet travels between two cores, from a core to its store as the body of a log entry in [`LANE`], and from a store to its core. Most
 //! take two of these steps unchanged. The changes in a packet are opaque here; `quorate_store::crdt` defines them.
+//!
+//! An *item* is a string, a field, a member or a key's deadline. Each write of an item gets a *dot* (replica, counter) and a time of the
+//! hybrid logical clock, and adds one *version*. A replica's version vector names all writes that it has seen, including superseded ones.
+//!
+//! A *change* carries one version and the dots that the item has at the sender. The receiver adds the version unless its vector covers it,
+//! and drops each own version that the sender's vector covers and the sender no longer holds. Updates and repairs use this one rule.
+//!
+//! An increment's version holds its replica's running total. An overwrite records the totals that it has seen as *resets*, which are
+//! subtracted from a concurrent later total.
+//!
+//! Values that a replica restores from `Expired` tombstones get time 0. They lose against every other write and deletion, and two replicas
+//! that restore a count do not double it.
 
 pub mod control;
 mod vector;

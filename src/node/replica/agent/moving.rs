@@ -3,6 +3,9 @@
 //! - It takes each group one step towards the target of its placement when the operator asks ([`MoveRequest`]).
 //! - It chooses whether this node's batches go through its replica or through a client ([`Path`]). A node is a client while it joins and
 //!   while it leaves, so no batch waits for a replica that is behind or is about to be removed.
+//!
+//! When a node switches between its client and its replica, new batches wait until the old path has answered all of its own, which
+//! preserves their order. A PBFT class lists every node as a client, members too.
 
 use super::ReplicaAgent;
 use crate::groups::{Group, Groups};

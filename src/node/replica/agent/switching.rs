@@ -10,6 +10,20 @@
 //! joins begins at step 4.
 //!
 //! Messages and log records carry the tag of their era in the group id, so no core sees those of another.
+//!
+//! Each risk is followed by its defence:
+//!
+//! - A batch is lost or applied twice. Sessions are part of the state. A void entry does not advance its session, and the origin submits it
+//!   again to the new core.
+//! - A message or log record of one protocol reaches the other. Both carry the era in the top 8 bits of the group id. Early messages of the
+//!   next era wait in a bounded buffer.
+//! - A signature of an earlier era is replayed. Each era begins a new epoch.
+//! - Empty replicas form a quorum of the new protocol. No replica enters the era before a quorum is sealed durably. The others, with f
+//!   faulty ones, are no quorum.
+//! - A read misses a write of the new era. No replica leaves before a quorum is sealed, and a replica serves no lease reads once it has
+//!   seen a vote.
+//! - A node crashes at any step. At boot, the era of its snapshot and the tags in its log decide which core it runs
+//!   (`src/node/replica/shard/eras.rs`). The members repeat their stages.
 
 use super::ReplicaAgent;
 use crate::groups::{Group, Groups, Start};

@@ -2,6 +2,14 @@
 //!
 //! Such connections share a fixed number of places. A newcomer always gets one, at the cost of the source address that holds the most, so
 //! a flood displaces only itself. Within one address, the step of the handshake with the most connections pays.
+//!
+//! An IPv6 /64 is one address, and an unknown address weighs 64 times as much as a peer's. A peer's addresses are the IP address that it is
+//! listed with, and the one that its last link came from. So a flood from other addresses cannot displace a peer's handshake, however slow
+//! that is. A flood from the peer's own address must repeat the peer's step faster than the peer completes it. The same holds for a flood
+//! from 64 or more addresses while the peer's address is unknown.
+//!
+//! During a key rotation, a dialer can refuse one of the node's two keys before it has authenticated. That refusal changes the key only for
+//! connections from the same address.
 
 use super::Rx;
 use crate::io::unauthenticated::{Source, source_of};

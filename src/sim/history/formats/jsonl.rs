@@ -1,4 +1,45 @@
-//! Our own format, one JSON object a line; `docs/HISTORIES.md` is its description, [`super::super::recorder`] writes it.
+//! Our own format, one JSON object a line; [`super::super::recorder`] writes it.
+//!
+//! The first line may be `{"format":"quorate history 1","model":"any"}`. The others are operations, in any order. Unknown fields are
+//! errors.
+//!
+//! - `client`: A number. Operations of one client may overlap, as in a pipeline.
+//! - `key`: A string, empty by default. Each key is checked separately.
+//! - `result`: The reply. `null` means that there was no value. Without this field the reply is not checked.
+//! - `outcome`: `ok`, `fail` (certainly no effect) or `unknown` (takes effect at any later time or never, but not twice). Default: `ok` if
+//!   there is an `end`, otherwise `unknown`.
+//! - `start`, `end`: Nanoseconds on one monotonic clock. Intervals that touch count as overlapping. `end` is ignored for an unknown
+//!   outcome.
+//!
+//! An operation can also be two events, matched by `client`. Such a client has one operation at a time. If no event has a `time`, the order
+//! of the lines is used.
+//!
+//! ```json
+//! {"event":"invoke","client":3,"key":"a","op":"write","args":["x"],"time":1200}
+//! {"event":"ok","client":3,"time":5100}
+//! ```
+//!
+//! The second event is `ok`, `fail` or `unknown`. An operation without one is `unknown`.
+//!
+//! | `op` (aliases) | `args` | `result` | Redis command |
+//! |---|---|---|---|
+//! | `read` (`get`) | | value or null | `GET` |
+//! | `write` (`set`, `put`) | value | | `SET` |
+//! | `cas` | expected value or null, new value | true or false | `SET IFEQ`, `SET NX` |
+//! | `append` | string | length in bytes | `APPEND` |
+//! | `add` (`incrby`) | integer | sum | `INCRBY` |
+//! | `delete` (`del`) | | whether the key existed | `DEL` |
+//! | `hget` | field | value or null | `HGET` |
+//! | `hset` | field, value | whether the field is new | `HSET` |
+//! | `hdel` | field | whether the field existed | `HDEL` |
+//! | `hincrby` | field, integer | sum | `HINCRBY` |
+//! | `hgetall` | | object | `HGETALL` |
+//!
+//! - Operation names are case-insensitive. Booleans may be written as 1 and 0.
+//! - Values are strings. As in Redis, `"12"` and `12` are the same value. So is the number `12.0`.
+//! - Every key is absent at first and reads as null. In the `counter` model it may also read as 0, and in `text` as the empty string.
+//! - A successful operation on a key of another type is a violation.
+//! - Bytes that are not UTF-8 are written as the characters U+F780 to U+F7FF, one per byte.
 
 use super::super::event::{Builder, Invocation, Literal, Misfit, Outcome, Verb};
 use super::super::models::Model;

@@ -1,5 +1,10 @@
 //! History file formats. Each format has its own module, which parses lines or forms and passes the events to
 //! a [`Builder`].
+//!
+//! Files are UTF-8, with or without a byte order mark, or UTF-16 with one. Any line ending works. A line can have up to 16 MiB.
+//!
+//! In Jepsen's formats, a `:cas` that ends with `:fail` and has no `:error` is a result: the value was not the expected one. Any other
+//! `:fail` had no effect. `:info` is an unknown outcome.
 
 pub mod edn;
 mod encoding;

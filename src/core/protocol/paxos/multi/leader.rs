@@ -2,6 +2,8 @@
 //!
 //! Proposals stream to each follower within a window. With each heartbeat, a probe follows those that are unanswered; its reply shows which
 //! were lost. Only open proposals are sent again, because a follower fetches chosen values itself.
+//!
+//! The leader answers a read with its commit index once its first no-op is chosen and a majority has answered a later heartbeat.
 
 use super::super::entry_of;
 use super::super::members::is_change;
