@@ -4,6 +4,12 @@
 //! waits for it. A command that takes from such a key first asks whether a blocked client could take an element, until none can.
 //!
 //! A client that polls never hears that a change had nothing for it. So a front end with a replica asks too, if a turn takes long.
+//!
+//! A node without a replica, or a native client, learns from the group which keys are awaited. It asks within the batches of its own pushes
+//! and pops, at most every 100 ms per shard, so commands on other keys take no extra round trip. Until it has learnt of a blocked client,
+//! its commands can overtake that client, except for a blocking pop behind other commands of a pipeline. From then on, a command that takes
+//! from the key costs at least one more read. This needs feature level 4 and a key of at most 4 KiB. A group lists 128 KiB of blocked
+//! clients, which is about 1,300 with one key each; such a node does not give way to those that came while the list was full.
 
 use super::fairness::{Effect, pause_after};
 use super::{Burst, Desk, Refusal, Session, Stop};

@@ -3,6 +3,9 @@
 //! Such a command first waits for the connection's own pushes, so that the node knows of their elements, and then for the clients that
 //! those have called. Pushes, reads and commands on other keys never wait. A pipeline gives way only to those who waited before it
 //! came, so it does not slow down to the pace of its consumers.
+//!
+//! A pop that is already on its way can overtake a blocked client. Until that client is served, commands that take from its key pause for 2
+//! ms, doubling with each loss up to 256 ms. Blocking pops pause from the fourth loss on.
 
 use super::contention::{Inquiry, Question};
 use super::{Burst, Desk, Session, Stop};

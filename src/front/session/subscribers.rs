@@ -1,6 +1,16 @@
 //! [`Subscribers`]: the subscriptions of one front end's connections, and the messages on their way to them.
 //!
 //! Messages are gathered per connection during a turn, and then become plans. So they keep their place among its replies.
+//!
+//! A subscriber's connection is closed in these cases:
+//!
+//! - A message would take its unread bytes above `client.subscriber_bytes_max`.
+//! - It has more than `client.output_bytes_max` unread, and reads nothing for 30 s.
+//! - It has over 1 MiB unread while all clients of the node have 128 MiB, or 128 MiB of messages wait for its front end.
+//! - A message for it is too long to be relayed, or matching one of its patterns takes about 16 million steps.
+//! - Its node has installed a snapshot, and so has skipped entries.
+//!
+//! The subscriptions of a shard may take 128 MiB; beyond that `SUBSCRIBE` gets `-OVERLOADED`.
 
 use super::Identity;
 use crate::options::Options;

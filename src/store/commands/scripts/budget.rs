@@ -4,6 +4,24 @@
 //! whenever memory has grown enough. The memory in use is then a function of the script's own actions.
 //!
 //! From feature level 4 on, the interpreter's [`Meter`] counts the work within instructions. Below, surcharges on all instructions estimate it.
+//!
+//! The prices, in steps:
+//!
+//! - A Lua instruction: 1, plus 1 for each 2 MiB that the script keeps in memory.
+//! - Allocating or collecting memory: 1 for each 16 bytes.
+//! - Making a string; comparing two: 1 for each 32 bytes; 1 for each 128 equal bytes.
+//! - Looking up a key whose hash collides: 1 for each 2 colliding keys after the first 4.
+//! - Resizing a table: 1 for each hash slot, and for each 16 array slots.
+//! - `pairs` and `next`: 1 to 3 for each 16 slots, including empty ones.
+//! - Converting a number to text: 1 for an integer; 12 to about 700 otherwise, by its magnitude and digits.
+//! - `redis.call`: 100, plus its arguments and its reply, plus a quarter of the command's work.
+//! - Matching a pattern: 1 or 2 for each comparison.
+//! - `cjson`, `cmsgpack`, `struct`: 16 for each value; `cjson.decode` also 1 for each byte.
+//! - Compiling: 4 for each byte, 2 for each token, and the lookups of names and constants.
+//! - The result: 8 for each element, 24 for each table or key, 1 for each 32 bytes. A shared table counts each time it appears.
+//!
+//! The interpreter also counts the other work within an instruction, such as passing many values or following `__index`. `SCRIPT LOAD`
+//! refuses a script that would use a whole budget to compile.
 
 use mlua::Lua;
 use quorate_core::base::level;

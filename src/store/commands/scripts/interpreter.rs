@@ -1,4 +1,11 @@
 //! [`Interpreter`]: a Lua state with the sandbox and one compiled script. Every run finds it as if it were new.
+//!
+//! At feature level 3, `unpack` returns at most 7,997 values instead of 7,999. `pairs` has another order there in a table with keys of 32
+//! bytes or more, and in a large table from which keys were removed.
+//!
+//! An error about the arguments of a library function can name a line of `sandbox` instead of a line of the script.
+//!
+//! `^`, `math.exp`, `math.sin` and the like do not use the host's C library.
 
 use super::budget::{self, Budget, MEMORY_BYTES_MAX, STEPS_MAX, out_of_memory};
 use super::calls::Host;

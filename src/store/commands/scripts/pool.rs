@@ -1,4 +1,8 @@
 //! The compiled scripts that a thread keeps for their next run. No result depends on what it holds, so all groups share it.
+//!
+//! Each shard keeps 16 MiB of compiled scripts, about a hundred short ones, and undoes whatever a run has changed in the interpreter. So
+//! neither a result nor a budget depends on earlier runs. A script is compiled again after a run that makes more than about 500 strings or
+//! 4 MiB of objects.
 
 use super::interpreter::Interpreter;
 use super::source::Source;

@@ -2,6 +2,24 @@
 //!
 //! The charge is an estimate from the definition and the records, expired or not. It never reads the contents of the index, which
 //! differ between replicas while they are built. Changing a number here needs a new feature level.
+//!
+//! The charges, in bytes:
+//!
+//! - an index: 8,192, and 1,024 for each field.
+//! - a document in an index: 320, twice its key, and 48 for each field of the schema.
+//! - a text, or a list of tags of more than 256 bytes: 192, and 32 for each byte.
+//! - a tag: 192, and 2 for each byte; in a JSON array 3, or 8 if it is escaped.
+//! - a number: 32.
+//! - a vector: 32 + 4 × `DIM`; with a graph twice that, and 768 + 128 × `M`; for `FLOAT64`, 64 + 8 × `DIM` more.
+//!
+//! Prose takes less than its charge, and short words that never repeat take more. A graph takes about half of its charge, and keeps up to
+//! as many deleted nodes as live ones.
+//!
+//! - In a transaction, the charges of hash commands may pass the limit by a quarter and 16 MiB. A step beyond that fails.
+//! - At `FT.CREATE` and after a restart, the group's writes wait while the charge is added up in short steps. Reaching level 4 does that
+//!   once, in one piece.
+//! - If a group's indexes grow beyond both `maxmemory` and 256 MiB plus 32 times its records, a replica builds only those that commands
+//!   read.
 
 use super::Budget;
 use super::containment::contain;

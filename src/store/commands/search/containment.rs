@@ -1,5 +1,18 @@
 //! Turns a panic in derived state, such as a search index, into an error. Any other panic must still end the node, because the replicated
 //! state may be half changed.
+//!
+//! What a failure leads to:
+//!
+//! - a value has the wrong type or length: the document is stored, but left out of the index.
+//! - a panic in the stemmer: the word is indexed and found unstemmed.
+//! - a panic while indexing: the document is left out until it changes; a half-changed index is built again.
+//! - a failure in a graph: the field is searched exactly.
+//! - a panic while searching: that command fails.
+//!
+//! `Index Errors` counts the documents that are left out now, and gives the reason for the one with the greatest key. The other counters of
+//! panics are under `internal errors`. They belong to one replica, so they are absent in a Byzantine-tolerant group and from a command that
+//! goes through the log. A node logs its first, second, fourth, eighth panic and so on. After 16 rebuilds, searches of the index fail until
+//! the node restarts. `FT.DROPINDEX DD` deletes the same documents on all replicas regardless.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,4 +1,6 @@
 //! The reply to `FT.INFO`. Where replicas compare it, it has only numbers that follow from the records.
+//!
+//! `index_definition` is a flat array in RESP3 too. `num_terms` counts a term once for each partition.
 
 use super::arguments::number_text;
 use super::index::{Failure, Index, Key};

@@ -1,4 +1,11 @@
 //! Loads the results of `FT.SEARCH` and `FT.AGGREGATE`, and writes them in the shapes that Redis has for RESP2 and RESP3.
+//!
+//! In JSON, a `SORTABLE` field is sorted by the first element of an array, and a null is missing. Any other field is sorted by the JSON
+//! text of an array, which is above all numbers, and a null is the lowest value.
+//!
+//! A result has its distances first, then its sort field, then the rest. `RETURN` and `LOAD` give numeric fields and JSON numbers with 12
+//! significant digits unless they are integers, JSON booleans as `1` and `0`, and a JSON null as nil. A whole document is returned as
+//! stored.
 
 use super::Budget;
 use super::arguments::{Parsed, error, number_text, quoted, short_number_text};

@@ -1,4 +1,16 @@
 //! [`Schema`]: the arguments of `FT.CREATE`, parsed. They are stored as sent, and parsed again after a restore.
+//!
+//! Redis's tuning options cannot change an exact result, and are only validated: `MAXTEXTFIELDS`, `NOHL`, `WITHSUFFIXTRIE`, `INITIAL_CAP`,
+//! `BLOCK_SIZE`, `EPSILON`, `BATCH_SIZE` and `WITHCOUNT`.
+//!
+//! The numbers of a JSON vector are rounded to its `TYPE`, and for `INT8` and `UINT8` must be integers in range.
+//!
+//! With `INDEXEMPTY`, an empty text is also found by `""` without a field and by a fuzzy word, and an empty tag by `w'*'`. With
+//! `INDEXMISSING`, a JSON null or an empty array is not missing.
+//!
+//! An index that was created below feature level 4 keeps the rules of level 3 for its options, paths, stems, tags, numbers and vectors. It
+//! scores each field by itself, and sorts JSON as if it were `SORTABLE`. It splits words at line breaks, and finds stop words in any
+//! phrase.
 
 use super::arguments::{Arguments, Parsed, choose, error, parse_count, parse_factor, quoted, unsupported};
 use super::text::{LANGUAGES, STOPWORDS, Stemming, lowercase};

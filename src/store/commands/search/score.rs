@@ -1,4 +1,18 @@
 //! Redis's scorers, which take all text fields of a document as one text, and the statistics that they need.
+//!
+//! The default scorer is `BM25STD` of Redis 8.2: BM25 with k1 = 1.2 and b = 0.75, times the index's `SCORE`. All `TEXT` fields of a
+//! document are one text, without stop words. A word counts as often as its field's `WEIGHT`, and for its stem a fifth as often; both are
+//! rounded down, to at least 1.
+//!
+//! What each clause adds:
+//!
+//! - a word: the scores of the word and of its stem, so the exact form ranks higher. `$weight` on a single word does not apply to the stem.
+//! - a phrase: the scores of its words.
+//! - `~a`: the score of `a`; to weight it, write `(~a)=>{$weight: 2}`.
+//! - a pattern: the score of the first word or tag, in byte order, that it matches in the document.
+//! - a tag: the score of a word that occurs once. `$weight` on a list of tags applies twice.
+//! - `*`: the same with an IDF of 1, so shorter texts come first; nothing before `KNN`.
+//! - numbers, vectors, `-a`, `ismissing`: nothing.
 
 use super::dictionary::Term;
 use super::evaluate::Evaluator;

@@ -2,6 +2,9 @@
 //!
 //! A changed vector is *pending* until a background step moves it into the graph. A search compares all pending vectors itself, so it sees
 //! every write. The nodes of removed vectors are skipped, and a graph with too many of them is emptied and built again.
+//!
+//! A `COSINE` graph of 128 dimensions or more chooses its candidates by the upper 16 bits of each value; the reported distances are exact.
+//! Vectors with a value beyond ±1e15, and zero vectors under `COSINE`, are always compared directly.
 
 use super::containment::contain;
 use super::graph::{self, Graph};

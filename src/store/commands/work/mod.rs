@@ -5,6 +5,30 @@
 //! Both follow from the records and the commands alone, so every replica refuses the same commands. A command is never cut short.
 //!
 //! The unit is a byte of a record that `COPY` copies, or a few nanoseconds. Changing a price or a limit needs a new feature level.
+//!
+//! The work that counts against the first 64 MiB of an entry:
+//!
+//! - `COPY`: the size of the source; none up to 2 KiB. A large string counts 268 bytes for each chunk.
+//! - `RENAME`, `RENAMENX`: the same, but at most 2 MiB.
+//! - `SUNIONSTORE`, `SINTERSTORE`, `SDIFFSTORE`, `ZUNIONSTORE`, `ZINTERSTORE`, `ZDIFFSTORE`: the size of the different sources above 2 KiB.
+//! - `ZRANGESTORE`: the size of the result.
+//! - `EVAL`, `EVALSHA`, `SCRIPT LOAD`: a byte for each step.
+//! - JSON writes: the stored text that they parse or scan, and 4 bytes for each value that their paths visit.
+//! - `SETRANGE`: 128 KiB on a large string; otherwise none.
+//! - `FLUSHALL`, `FLUSHDB`: 512 bytes for each client that has named a command in the group, and for each chunk of its own transaction if
+//!   that is staged.
+//! - `INCRBYFLOAT`, `HINCRBYFLOAT`: 256 KiB if a number has more than 128 characters or an exponent of three or more digits; otherwise
+//!   none.
+//!
+//! From feature level 4 on, the work of writes is also measured while they run. Up to 2 KiB of a command are free, and none counts as more
+//! than 128 MiB. The main prices:
+//!
+//! - An element that `LREM` or `LINSERT` compares: 4.
+//! - 16 bytes that are compared or moved, or 8 that `SETRANGE` fills with zeros: 1.
+//! - A chunk of a large value that is renamed, copied, moved, or created as zeros: 32.
+//! - A chunk of the string that `APPEND` or `SETRANGE` changes: 4.
+//! - A stream entry that is delivered or claimed: about 400.
+//! - A tombstone that a command passes over in an eventual class: about 32.
 
 mod cost;
 

@@ -1,4 +1,6 @@
 //! `FT.HYBRID`: two aggregations with the same steps, one by text and one by vector. Their matches are fused before the steps run.
+//!
+//! Rows have `__score` even with `LOAD`, tags count in it, and `execution_time` is always 0.
 
 use super::MARKER;
 use super::merge::{Match, Matches, malformed, rows_of};

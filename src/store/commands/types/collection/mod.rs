@@ -1,4 +1,11 @@
 //! What the commands on lists, sets, sorted sets, streams and large hashes share.
+//!
+//! A small collection is one record. Beyond 128 elements or 8 KiB, a collection becomes a tree of *pages* of about that size. A write
+//! changes only the pages on one path through the tree, and a snapshot, a digest or a state transfer handles a few pages at a time. A hash
+//! gets pages beyond 128 fields, or beyond 256 KiB in several fields.
+//!
+//! A large hash that was written below feature level 3 stays one record until a field of it is set. That one write moves all its fields
+//! into pages, and takes time in proportion to their number.
 
 pub(crate) mod args;
 pub(crate) mod editor;

@@ -1,4 +1,7 @@
 //! [`Cost`]: what a JSON command has done so far. Changing any number here needs a new feature level.
+//!
+//! Against the work limit, parsed text counts its bytes, and an argument a quarter of them. Either counts at least 16 for each `[` and `{`.
+//! Scanned or skipped text counts a quarter of its bytes.
 
 use super::parser::Dialect;
 use super::{Json, Path};

@@ -1,4 +1,6 @@
 //! `XINFO`: describes a stream, its groups and their consumers.
+//!
+//! `radix-tree-keys` and `radix-tree-nodes` are derived from the length.
 
 use super::entries::NODE_ENTRIES;
 use super::id::Id;
