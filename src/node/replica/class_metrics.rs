@@ -115,7 +115,7 @@ impl ClassMetrics {
                 let labels = [("class", name), ("kind", kind)];
                 let help = "Batches that this node's clients submitted, by class of data.";
                 to.counter("quorate_class_batches_total", help, &labels, class.submitted[index]);
-                let help = "Those batches that failed because their group was unavailable.";
+                let help = "Batches of this node's clients that failed because their group was unavailable.";
                 to.counter("quorate_class_batches_failed_total", help, &labels, class.failed[index]);
             }
             let help =

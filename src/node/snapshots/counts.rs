@@ -174,7 +174,7 @@ impl Tally {
         ] {
             to.counter(name, help, labels, count);
         }
-        let help = "Size of the newest durable snapshot.";
+        let help = "Size of the newest durable snapshot, before compression.";
         to.gauge("quorate_snapshot_bytes", help, labels, self.newest_bytes as f64);
         let help = "Size on disk of the newest durable snapshot, with the files that it is a delta on.";
         to.gauge("quorate_snapshot_disk_bytes", help, labels, self.newest_disk_bytes as f64);

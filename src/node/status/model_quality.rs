@@ -55,7 +55,7 @@ impl ModelQuality {
 
 impl Metered for ModelQuality {
     fn report(&self, to: &mut dyn Report) {
-        let (series, help) = (lock(&self.0), "Reported by applications.");
+        let (series, help) = (lock(&self.0), "A figure that an application has reported for a model.");
         for ([model, metric], (value, _)) in series.iter().filter(|(_, (_, at))| env::since(*at) < KEPT_FOR) {
             to.gauge("quorate_model_quality", help, &[("model", model), ("metric", metric)], *value);
         }

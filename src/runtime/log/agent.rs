@@ -155,7 +155,7 @@ impl LogAgent {
             ("quorate_log_archive_bytes", "Length of the archive.", log.archive_bytes()),
             (
                 "quorate_log_rewriting",
-                "1 while records are copied to the archive.",
+                "1 while records are copied to the archive, or wait for the disk space for that.",
                 log.is_rewriting().into(),
             ),
         ];

@@ -223,7 +223,7 @@ impl Metered for Metrics {
         let view = view.unwrap_or_default();
         let help = "1 while this node's side of the network has no quorum of group 1.";
         to.gauge("quorate_cut_off", help, &[], f64::from(u8::from(is_cut_off)));
-        let help = "The sides of the network that this node knows of; above 1 during a partition.";
+        let help = "The sides that this node knows of; above 1 during a network split.";
         to.gauge("quorate_partition_sides", help, &[], view.sides.len() as f64);
         let help = "Links between running members that are cut within a side, or in one direction.";
         to.gauge("quorate_cut_links", help, &[], view.cut_links.len() as f64);

@@ -362,7 +362,7 @@ impl Metered for Counts {
             &[],
             self.pending.get() as f64,
         );
-        let help = "What they take of client.deferred_bytes_max.";
+        let help = "What queued writes take of client.deferred_bytes_max.";
         to.gauge("quorate_deferred_bytes", help, &[], self.bytes.get() as f64);
         let help = "Writes that were refused because the queue was full.";
         to.counter("quorate_deferred_refused_total", help, &[], self.refused.get());
