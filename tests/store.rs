@@ -364,7 +364,10 @@ fn random_command(prng: &mut Prng) -> Vec<Vec<u8>> {
 /// `QUORATE_REWRITE=1` updates the page.
 #[test]
 fn the_page_of_redis_commands_is_up_to_date() {
-    let (path, page) = (concat!(env!("CARGO_MANIFEST_DIR"), "/docs/REDIS.md"), quorate_resp::manual::page());
+    let (path, page) = (
+        concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/redis-commands.md"),
+        quorate_resp::manual::page(),
+    );
     if std::env::var_os("QUORATE_REWRITE").is_some() {
         std::fs::write(path, &page).unwrap();
     }

@@ -1,4 +1,4 @@
-"""Compares adaptation with static configurations on frozen workloads, for docs/ADAPTATION.md."""
+"""Compares adaptation with static configurations on frozen workloads, for docs/reference/evaluation.md."""
 
 import argparse
 import math

@@ -1,4 +1,4 @@
-"""Measures a release build and prints the tables of docs/MEASURED.md, section by section.
+"""Measures a release build and prints the tables of docs/reference/performance.md, section by section.
 
 On two cores the soak takes an hour, and all other sections together about half as long. Use an otherwise idle machine.
 A row whose optional program is missing is marked as not measured. Exits with 1 if a run or a check of the soak fails.
@@ -53,7 +53,7 @@ def _page_parser() -> argparse.ArgumentParser:
         const=page.PAGE,
         type=Path,
         metavar="PAGE",
-        help="replace the sections in docs/MEASURED.md or PAGE, and peers.svg beside it",
+        help="replace the sections in docs/reference/performance.md or PAGE, and peers.svg beside it",
     )
     add("--soak-minutes", type=float, metavar="MINUTES", help="length of the soak (default: 60, and 1 with --smoke)")
     return parser
@@ -169,7 +169,7 @@ def _measured(args: argparse.Namespace, sections: list[Section]) -> Iterator[tup
 def _check_page(path: Path, sections: list[Section], is_smoke: bool) -> None:
     is_partial = any(len(section.cases) < len(SECTIONS[section.name].cases) for section in sections)
     if path.resolve() == page.PAGE and (is_smoke or is_partial):
-        raise MeasureError("docs/MEASURED.md takes only whole sections, and no smoke test; name another PAGE")
+        raise MeasureError("docs/reference/performance.md takes only whole sections, and no smoke test; name another PAGE")
     page.check(path, (section.name for section in sections))
 
 

@@ -1,4 +1,4 @@
-"""Scores the fault detectors on real clusters, for docs/DETECTION.md. With --load it scores saved traces with another build."""
+"""Scores the fault detectors on real clusters, for docs/reference/evaluation.md. With --load it scores saved traces with another build."""
 
 import argparse
 import itertools

@@ -8,7 +8,7 @@ from .model import ROOT, MeasureError, Section
 from .runner import Result
 from .sections import OVERVIEW
 
-PAGE = ROOT / "docs/MEASURED.md"
+PAGE = ROOT / "docs/reference/performance.md"
 
 
 def _provenance(section: Section, result: Result) -> str:

@@ -1,4 +1,4 @@
-"""Calibrates the planner, and prints its predictions beside measurements, for docs/PLANNING.md."""
+"""Calibrates the planner, and prints its predictions beside measurements, for docs/reference/evaluation.md."""
 
 import argparse
 import statistics

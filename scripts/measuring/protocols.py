@@ -1,4 +1,4 @@
-"""Measures five protocols on a LAN and on a WAN, with and without faults, for docs/PROTOCOLS.md. It takes about five minutes."""
+"""Measures five protocols on a LAN and on a WAN, with and without faults, for docs/reference/evaluation.md. It takes about five minutes."""
 
 import argparse
 

@@ -1,4 +1,4 @@
-"""What is measured: the sections of docs/MEASURED.md, in the order in which they run."""
+"""What is measured: the sections of docs/reference/performance.md, in the order in which they run."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-//! Makes `docs/REDIS.md` of the command table.
+//! Makes `docs/reference/redis-commands.md` of the command table.
 
 use crate::acl::categories::absent_subcommands;
 use crate::command::Group;
@@ -9,11 +9,14 @@ use quorate_core::base::SortedMap;
 /// How supported commands differ from those of Redis 8, and their names.
 static DIFFERENT: &[(&str, &str)] = &[
     (
-        "Has [quotas, and replicates users](USERS.md). The log also records unknown subcommands that a user may not run.",
+        "Has [quotas, and replicates users](../operating/users.md). The log also records unknown subcommands that a user may not run.",
         "acl",
     ),
     ("`LIST` and `KILL` cover the answering node.", "client"),
-    ("Describes [partitions](CLIENTS.md#cluster-clients), and works without cluster mode.", "cluster"),
+    (
+        "Describes [partitions](../using/clients.md#cluster-clients), and works without cluster mode.",
+        "cluster",
+    ),
     ("Works without cluster mode, and changes nothing.", "readonly readwrite"),
     (
         "`SET` changes only `slowlog-log-slower-than`, `slowlog-max-len` (at most 4,096) and `notify-keyspace-events`, one at a \
@@ -26,27 +29,27 @@ static DIFFERENT: &[(&str, &str)] = &[
         "info",
     ),
     (
-        "Has only the commands that reach a store, with [the time of their batch](CLIENTS.md#differences-from-redis).",
+        "Has only the commands that reach a store, with [the time of their batch](../using/clients.md#differences-from-redis).",
         "latency slowlog",
     ),
     ("`USAGE` is what the key counts against `maxmemory`.", "memory"),
     ("Lists search and JSON, which are built in.", "module"),
-    ("[Counts the copies in a class](CLIENTS.md#differences-from-redis).", "wait"),
-    ("Cannot change the [database](CLIENTS.md#databases) in a transaction or a script.", "select"),
+    ("[Counts the copies in a class](../using/clients.md#differences-from-redis).", "wait"),
+    ("Cannot change the [database](../using/clients.md#databases) in a transaction or a script.", "select"),
     ("A value may have 32 MiB.", "dump"),
     (
         "A value may have 128 MiB when decoded. `IDLETIME` and `FREQ` are ignored. `APPEND` merges a stream into the stored one.",
         "restore",
     ),
-    ("A watch [can also be lost](CLIENTS.md#transactions).", "exec watch"),
+    ("A watch [can also be lost](../using/clients.md#transactions).", "exec watch"),
     (
-        "Scripts are deterministic and have [budgets](SCRIPTS.md#differences-from-redis).",
+        "Scripts are deterministic and have [budgets](../using/scripts.md#differences-from-redis).",
         "eval eval_ro evalsha evalsha_ro script",
     ),
     ("A client can predict the member.", "spop"),
-    ("See [JSON](JSON.md#differences-from-redisjson).", "json.mset json.numincrby"),
+    ("See [JSON](../using/json.md#differences-from-redisjson).", "json.mset json.numincrby"),
     (
-        "Has the options of [search](SEARCH.md#commands), in database 0.",
+        "Has the options of [search](../using/search.md#commands), in database 0.",
         "ft.aggregate ft.alter ft.create ft.cursor ft.hybrid ft.search",
     ),
     ("Only queries and `FT.INFO` take an alias.", "ft.aliasadd ft.aliasupdate"),
@@ -70,7 +73,7 @@ fn table(heading: &str, rows: impl Iterator<Item = (String, &'static str)>) -> S
     format!("| commands | {heading} |\n|---|---|\n{}", rows.concat())
 }
 
-/// The text of `docs/REDIS.md`.
+/// The text of `docs/reference/redis-commands.md`.
 pub fn page() -> String {
     let difference = |name: &str| {
         let notes = DIFFERENT
@@ -94,8 +97,8 @@ pub fn page() -> String {
     }
     format!(
         "# Redis's commands\n\n<!-- Generated from src/resp/manual.rs. -->\n\n\
-         Every command of Redis 8.8, and of its search and JSON modules. [Limits](CLIENTS.md#limits) apply to all of them, and an\n\
-         [eventual class](EVENTUAL.md) runs fewer. Options are those of Redis 7.4.\n\n## Supported\n\n{}\n## Different\n\n{}\n## Absent\n\n{}",
+         Every command of Redis 8.8, and of its search and JSON modules. [Limits](limits.md#commands-and-replies) apply to all of them, and an\n\
+         [eventual class](../concepts/eventual.md) runs fewer. Options are those of Redis 7.4.\n\n## Supported\n\n{}\n## Different\n\n{}\n## Absent\n\n{}",
         table("group", same),
         table("difference", different),
         table("note", absent.into_iter().map(|(name, advice)| (advice.into(), name))),

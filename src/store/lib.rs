@@ -1,7 +1,7 @@
 //! The context store: the Redis keyspace as a deterministic state machine. It uses no clock, file or socket.
 //!
 //! [`Keyspace`] implements `quorate_core::machine::StateMachine`, and [`Store`] is an applier with that machine.
-//! `docs/internals/ARCHITECTURE.md` lists the modules.
+//! `docs/internals/architecture.md` lists the modules.
 
 pub mod commands;
 mod error;

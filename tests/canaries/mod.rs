@@ -1,5 +1,5 @@
 //! Every canary is found: switched on, its finder fails; switched off, it passes. A canary without a finder fails here, and so does
-//! a page `docs/internals/CANARIES.md` that says anything else (`QUORATE_REWRITE=1` writes it).
+//! a page `docs/internals/testing.md#canaries` that says anything else (`QUORATE_REWRITE=1` writes it).
 
 mod disk;
 mod rooms;
@@ -220,7 +220,7 @@ fn adversary(strategy: &Strategy, attacks: &[Attack]) -> String {
 
 #[test]
 fn the_page_of_canaries_agrees() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/internals/CANARIES.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/internals/testing.md#canaries");
     let text = std::fs::read_to_string(&path).unwrap();
     let rows: String = FINDERS.iter().map(|(canary, finder)| row(*canary, finder)).collect();
     let (head, rest) = text.split_once("| --- |\n").expect("the table's head");
@@ -231,5 +231,5 @@ fn the_page_of_canaries_agrees() {
         std::fs::write(&path, should).unwrap();
         return;
     }
-    assert_eq!(text, should, "docs/internals/CANARIES.md is behind: QUORATE_REWRITE=1 writes it");
+    assert_eq!(text, should, "docs/internals/testing.md#canaries is behind: QUORATE_REWRITE=1 writes it");
 }

@@ -27,7 +27,7 @@ fn await_crash_loop(cluster: &mut Cluster) -> (usize, Value) {
     let place =
         format!("2 times while applying the log entry of group {}, slot {};", entry["group"], entry["slot"]);
     assert!(
-        log.contains(&place) && log.contains("OPERATIONS.md#an-entry-crashes-the-nodes"),
+        log.contains(&place) && log.contains("docs/operating/runbooks.md#an-entry-crashes-the-nodes"),
         "{entry}: {log}"
     );
     (node, entry)

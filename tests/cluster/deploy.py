@@ -1,4 +1,4 @@
-"""Follows docs/DEPLOY.md. deploy.rs runs it as root in new network, mount and process namespaces: deploy.py manual|compose|kubernetes BINARY DIR."""
+"""Follows docs/operating/deploy.md. deploy.rs runs it as root in new network, mount and process namespaces: deploy.py manual|compose|kubernetes BINARY DIR."""
 
 import json
 import os
@@ -10,7 +10,7 @@ import tarfile
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-ON_HOSTS, IN_CONTAINERS = (re.findall(r"```sh\n(.*?)```", part, re.DOTALL) for part in (ROOT / "docs/DEPLOY.md").read_text().split("## Containers"))
+ON_HOSTS, IN_CONTAINERS = (re.findall(r"```sh\n(.*?)```", part, re.DOTALL) for part in (ROOT / "docs/operating/deploy.md").read_text().split("## Containers"))
 STAND_INS = {
     "ssh": 'host=$1; shift; exec nsenter -n -m -t "$(cat /mnt/$host.pid)" sh -c "cd /srv; $*"',
     "sudo": 'exec "$@"',

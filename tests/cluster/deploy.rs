@@ -1,4 +1,4 @@
-//! Bundles, containers, reloads and profiles: docs/DEPLOY.md.
+//! Bundles, containers, reloads and profiles: docs/operating/deploy.md.
 
 use super::harness::{Client, Cluster, Reply, Run, await_true, has, http_exchange, quorate, quorate_in};
 use super::limits::without_io_uring;

@@ -327,7 +327,7 @@ impl Cluster {
                 command
             }
         };
-        // As `docs/OPERATIONS.md` says it: from the directory of the configuration, by its name alone.
+        // As `docs/operating/runbooks.md` says it: from the directory of the configuration, by its name alone.
         command
             .current_dir(&self.dir)
             .args(["start", "--config"])

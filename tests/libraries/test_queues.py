@@ -43,7 +43,7 @@ def test_rq_runs_jobs_and_keeps_failures(cluster):
 
 @pytest.mark.parametrize("cluster", ["--group rq:raft:rq:"], indirect=True)
 def test_rq_deletes_a_queue_in_a_class_of_its_own(cluster):
-    """The recipe of docs/CLIENTS.md for a script with undeclared keys."""
+    """The recipe of docs/using/clients.md for a script with undeclared keys."""
     queue = rq.Queue(connection=redis.Redis.from_url(cluster.url))
     queue.enqueue("math.sqrt", 1)
     cluster.kill_leader()

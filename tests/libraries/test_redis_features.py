@@ -14,7 +14,7 @@ from local_cluster import wait_for
 
 
 def test_the_manual_lists_every_command_of_redis(start_redis):
-    listed = re.findall("`(.*?)`", (pathlib.Path(__file__).parents[2] / "docs/REDIS.md").read_text())
+    listed = re.findall("`(.*?)`", (pathlib.Path(__file__).parents[2] / "docs/reference/redis-commands.md").read_text())
     assert {name.split("|")[0].upper() for name in connect(start_redis())("COMMAND LIST")} - set(listed) == set()
 
 

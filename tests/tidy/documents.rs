@@ -174,8 +174,9 @@ fn every_word_of_the_glossary_is_used_and_has_one_meaning() {
         ["flurb"]
     );
     let tree = tree();
-    let glossary = &tree.iter().find(|f| f.path == "docs/internals/GLOSSARY.md").unwrap().text;
-    let others = tree.iter().filter(|f| f.path != "docs/internals/GLOSSARY.md");
+    let glossary =
+        &tree.iter().find(|f| f.path == "docs/internals/architecture.md#names-in-the-source").unwrap().text;
+    let others = tree.iter().filter(|f| f.path != "docs/internals/architecture.md#names-in-the-source");
     let said: String = others.map(|f| f.text.to_lowercase()).collect();
     assert_eq!(unused(glossary, &said), Vec::<String>::new(), "words of the glossary that nothing uses");
     let mut seen = BTreeSet::new();
@@ -189,12 +190,12 @@ fn every_word_of_the_glossary_is_used_and_has_one_meaning() {
 
 #[test]
 fn the_page_of_commands_lists_every_exit_code_and_every_command() {
-    let page = std::fs::read_to_string(root().join("docs/COMMANDS.md")).unwrap();
+    let page = std::fs::read_to_string(root().join("docs/reference/commands.md")).unwrap();
     for (exit, meaning) in quorate_cli::Exit::ALL {
         let code = *exit as u8;
         assert!(
             page.contains(&format!("| {code} | {meaning}")),
-            "docs/COMMANDS.md does not say: {code} {meaning}"
+            "docs/reference/commands.md does not say: {code} {meaning}"
         );
     }
     let command = quorate_cli::Cli::command();
@@ -206,14 +207,14 @@ fn the_page_of_commands_lists_every_exit_code_and_every_command() {
             let parts = cell.split('`').step_by(2);
             parts.flat_map(|part| part.split(' ').next()).any(|first| first == name)
         };
-        assert!(cells.any(names), "docs/COMMANDS.md has no row for `quorate {name}`");
+        assert!(cells.any(names), "docs/reference/commands.md has no row for `quorate {name}`");
     }
 }
 
 /// What a node shows at `/metrics`. Native clients have no service plane, and nobody is alerted by a node that counts its own lies.
 #[test]
 fn the_page_of_metrics_lists_every_metric() {
-    let page = std::fs::read_to_string(root().join("docs/METRICS.md")).unwrap();
+    let page = std::fs::read_to_string(root().join("docs/reference/metrics.md")).unwrap();
     let is_word = |text: &str| text.chars().all(|c| c.is_ascii_lowercase() || c == '_');
     let listed: BTreeSet<&str> = page.split(|c: char| !(c.is_ascii_lowercase() || c == '_')).collect();
     let shows = |file: &File| {
@@ -226,7 +227,11 @@ fn the_page_of_metrics_lists_every_metric() {
         for name in
             code.split('"').filter_map(|text| text.strip_prefix("quorate_")).filter(|name| is_word(name))
         {
-            assert!(listed.contains(name), "docs/METRICS.md lacks the metric {name} of {}", file.path);
+            assert!(
+                listed.contains(name),
+                "docs/reference/metrics.md lacks the metric {name} of {}",
+                file.path
+            );
             count += 1;
         }
     }

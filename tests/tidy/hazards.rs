@@ -3,7 +3,7 @@
 use super::source::File;
 use super::{hold, tells_apart};
 
-const LIST: &str = include_str!("../../docs/internals/HAZARDS.md");
+const LIST: &str = include_str!("../../docs/internals/hazards.md");
 
 /// The ids in a line. Those of no protocol count only beside the word "hazard", because such names also stand for metrics and conditions.
 fn cited(line: &str) -> impl Iterator<Item = &str> {
@@ -20,12 +20,12 @@ fn cited(line: &str) -> impl Iterator<Item = &str> {
 fn ids_are_listed(file: &File) -> Vec<String> {
     let is_prose_or_code = file.path.ends_with(".rs") || file.path.ends_with(".md");
     if !is_prose_or_code
-        || ["tests/tidy/hazards.rs", "docs/internals/HAZARDS.md"].contains(&file.path.as_str())
+        || ["tests/tidy/hazards.rs", "docs/internals/hazards.md"].contains(&file.path.as_str())
     {
         return Vec::new();
     }
     let unknown = file.text.lines().flat_map(cited).filter(|id| !LIST.contains(&format!("\n| {id} |")));
-    unknown.map(|id| format!("{}: {id} has no row in docs/internals/HAZARDS.md", file.path)).collect()
+    unknown.map(|id| format!("{}: {id} has no row in docs/internals/hazards.md", file.path)).collect()
 }
 
 #[test]

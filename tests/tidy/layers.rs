@@ -4,7 +4,7 @@
 use super::source::{File, tree};
 use std::collections::{BTreeMap, BTreeSet};
 
-const TABLE: &str = "docs/internals/ARCHITECTURE.md";
+const TABLE: &str = "docs/internals/architecture.md";
 
 /// For each module, the modules that it imports.
 type Imports = BTreeMap<String, BTreeSet<String>>;

@@ -1,4 +1,4 @@
-//! The house rules (`docs/internals/ARCHITECTURE.md`), held by reading the tree. Each rule is a function from one file to what is wrong with it,
+//! The house rules (`docs/internals/architecture.md`), held by reading the tree. Each rule is a function from one file to what is wrong with it,
 //! and comes with a piece of bad code that it must find: a rule that cannot fail holds nothing.
 
 mod documents;

@@ -1,4 +1,4 @@
-# Three nodes on one machine. docs/DEPLOY.md shows how to create ./cluster.
+# Three nodes on one machine. docs/operating/deploy.md shows how to create ./cluster.
 name: quorate
 
 x-node: &node

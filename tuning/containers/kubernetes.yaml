@@ -1,4 +1,4 @@
-# Three nodes with TLS, for Kubernetes 1.31 or newer. docs/DEPLOY.md shows how to create the two secrets.
+# Three nodes with TLS, for Kubernetes 1.31 or newer. docs/operating/deploy.md shows how to create the two secrets.
 apiVersion: v1
 kind: Service
 metadata: {name: quorate}

@@ -1,4 +1,4 @@
-//! [`Script`]: a workload that a TOML file describes. `docs/BENCH.md` has the format.
+//! [`Script`]: a workload that a TOML file describes. `docs/reference/bench.md` has the format.
 
 use crate::arrivals::fraction;
 use quorate_core::base::Prng;

@@ -354,13 +354,13 @@ canaries! {
     /// A new regional leader recovers the overlay before its whole log is committed.
     RegionSpeaksBeforeReplay = "region-speaks-before-replay", "hazard R22; Raft thesis 6.4";
     /// A change of nodes takes its first step before the classes are checked.
-    ChangeBeforeCheck = "change-before-check", "MEMBERS.md: a refusal changes nothing";
+    ChangeBeforeCheck = "change-before-check", "docs/operating/members.md: a refusal changes nothing";
 
     // Transactions across partitions.
     /// A read does not wait for a transaction that has run only in other partitions.
     ReadIgnoresLocks = "read-ignores-locks", "Bailis et al., RAMP transactions: fractured reads";
     /// A batch runs while an earlier one of its node waits for a lock.
-    BatchOvertakesLocked = "batch-overtakes-locked", "CLIENTS.md: commands take effect in the order sent";
+    BatchOvertakesLocked = "batch-overtakes-locked", "docs/using/clients.md: commands take effect in the order sent";
     /// A late part gets its locks after recovery has aborted the transaction for lack of it.
     PreparedAfterAbort = "prepared-after-abort", "Taft et al., CockroachDB: parallel commits";
     /// A coordinator aborts although every group may have granted its locks.

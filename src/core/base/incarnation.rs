@@ -80,7 +80,7 @@ pub fn refusal(evidence: &str) -> String {
     format!(
         "{ROLLED_BACK}: {evidence}. This node has lost votes or entries that it acknowledged, so it must not take part in the group. \
          Cure: put the current data directory back. If that is gone, leave the node down and replace it \
-         (`quorate ctl members replace`). docs/OPERATIONS.md, \"Rolled-back data directory\", describes how to accept the loss instead"
+         (`quorate ctl members replace`). docs/operating/runbooks.md, \"Rolled-back data directory\", describes how to accept the loss instead"
     )
 }
 

@@ -1,4 +1,4 @@
-//! [`ReadMode`]: how recent the state must be that answers a read. `docs/READS.md` states the guarantees.
+//! [`ReadMode`]: how recent the state must be that answers a read. `docs/concepts/guarantees.md#read-modes` states the guarantees.
 
 use std::fmt;
 use std::str::FromStr;

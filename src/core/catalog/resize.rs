@@ -1,5 +1,5 @@
 //! [`Resize`]: the record of a change of a class's partitions. The class gets new groups, which take over once they have all its keys.
-//! `docs/internals/RESIZING.md` has the protocol.
+//! `docs/internals/groups.md#resizing` has the protocol.
 //!
 //! ```text
 //! resize   phase u8 · the first and the end of the old ids, and of the new ones, u32 each

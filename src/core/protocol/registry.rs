@@ -1,5 +1,5 @@
 //! The list of protocols that a node can host. Each line of it yields a variant of [`ProtocolKind`] and of
-//! [`Engine`]; all dispatch is a `match`. `docs/internals/PROTOCOLS.md` explains how to add a protocol.
+//! [`Engine`]; all dispatch is a `match`. `docs/internals/protocols.md` explains how to add a protocol.
 
 use super::bft::{self, CertificateChain, CheckpointSchedule, Claim, EpochCertificate, Quorum, Verdict};
 use super::registered::{Registered, Startup};

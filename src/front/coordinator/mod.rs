@@ -1,4 +1,4 @@
-//! [`Coordinator`]: runs one shard's commands across partitions. `docs/internals/TRANSACTIONS.md` has the protocol.
+//! [`Coordinator`]: runs one shard's commands across partitions. `docs/internals/groups.md#transactions` has the protocol.
 //!
 //! Each transaction is a future that sees only its [`Link`]: the time, and the replies of groups. So the simulator runs it unchanged.
 

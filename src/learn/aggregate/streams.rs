@@ -6,7 +6,7 @@ use super::kernels::{BLOCK, LANES, Value, read};
 /// The coordinates of one run.
 pub(super) const RUN: usize = 128 * BLOCK;
 /// The vectors that are read together, and how many values ahead they are prefetched.
-pub(super) const GROUP: usize = 4;
+pub(super) const GROUP: usize = 5;
 pub(super) const AHEAD: usize = 64;
 
 /// Values, the factor that clips them, and their weight.

@@ -1,4 +1,4 @@
-//! [`ConsensusEngine`]: a Quorate node inside another program. `docs/ENGINE.md` is its manual.
+//! [`ConsensusEngine`]: a Quorate node inside another program. `docs/using/rust.md` is its manual.
 //!
 //! The engine runs the node's own agents, log and links on threads that it starts. It installs no signal handler, prints nothing, never
 //! ends the process, and needs no particular executor.

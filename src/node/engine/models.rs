@@ -1,4 +1,4 @@
-//! [`Model`]: rounds of gradients and versions of parameters in an engine. `docs/MODELS.md` has the rules.
+//! [`Model`]: rounds of gradients and versions of parameters in an engine. `docs/using/models.md` has the rules.
 
 use super::store_calls::{Reply, StoreCall};
 use super::{ConsensusEngine, Error};

@@ -1,4 +1,4 @@
-//! [`Versions`]: a history of named versions with version vectors in an engine. `docs/VERSIONS.md` has the rules.
+//! [`Versions`]: a history of named versions with version vectors in an engine. `docs/using/models.md` has the rules.
 
 use super::store_calls::{Reply, StoreCall};
 use super::{ConsensusEngine, Error};

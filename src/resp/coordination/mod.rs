@@ -1,4 +1,4 @@
-//! The messages of transactions across the partitions of a class, from feature level 4 on. `docs/internals/TRANSACTIONS.md` has the protocol.
+//! The messages of transactions across the partitions of a class, from feature level 4 on. `docs/internals/groups.md#transactions` has the protocol.
 //!
 //! ```text
 //! message   OPCODE [verb u8 · id · number u32] [extra] [body]

@@ -3,7 +3,7 @@
 use quorate_core::base::Prng;
 use serde::{Deserialize, Serialize};
 
-/// The built-in calibration, which `plan calibrate` has fitted on the 2-core host of `docs/MEASURED.md`.
+/// The built-in calibration, which `plan calibrate` has fitted on the 2-core host of `docs/reference/performance.md`.
 const DEFAULT: &str = include_str!("default.json");
 /// The ranks of `Calibration::sync_us`, in thousandths.
 const RANKS: [u64; 5] = [0, 500, 900, 990, 999];

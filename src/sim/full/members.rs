@@ -191,7 +191,7 @@ impl World {
         }
     }
 
-    /// What docs/MEMBERS.md leaves to the operator: it stops the nodes that have missed their removal or were refused, and gives the file
+    /// What docs/operating/members.md leaves to the operator: it stops the nodes that have missed their removal or were refused, and gives the file
     /// `members` to one that knows none of the others.
     pub(super) fn tend_nodes(&mut self) {
         let (now, is_idle) = (self.members.newest().clone(), !self.is_operating());

@@ -80,5 +80,5 @@ fn fails<T: std::fmt::Debug>(result: Result<T, Error>, words: &str) -> Error {
 fn the_example_runs_and_is_the_one_in_the_manual() {
     example::main().unwrap();
     let (_, code) = include_str!("../../../examples/engine.rs").split_once("\n\n").unwrap();
-    assert!(include_str!("../../../docs/ENGINE.md").contains(&code.replace("pub(crate) ", "")));
+    assert!(include_str!("../../../docs/using/rust.md").contains(&code.replace("pub(crate) ", "")));
 }

@@ -1,4 +1,4 @@
-//! [`Eventual`]: the core of a class whose replicas accept writes without a quorum. `docs/internals/EVENTUAL.md` has the design.
+//! [`Eventual`]: the core of a class whose replicas accept writes without a quorum. `docs/internals/protocols.md#the-eventual-class` has the design.
 //!
 //! Each replica has a log of its own (`log`), which holds its clients' batches and the packets that its store must merge or answer. An
 //! entry is committed as soon as it is durable. The store sends packets back, which the host delivers as messages from this replica itself.

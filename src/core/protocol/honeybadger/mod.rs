@@ -1,5 +1,5 @@
 //! HoneyBadgerBFT (Miller et al., CCS 2016): Byzantine agreement without a leader, and without a time-out on which safety or progress
-//! depends. [`HoneyBadger`] is one replica; `docs/internals/HONEYBADGER.md` explains its design.
+//! depends. [`HoneyBadger`] is one replica; `docs/internals/protocols.md#honeybadgerbft` explains its design.
 //!
 //! | module | role |
 //! |---|---|

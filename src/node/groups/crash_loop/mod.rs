@@ -1,4 +1,4 @@
-//! Finds a log entry that ends the node at every start, and lets the operator skip it. `docs/OPERATIONS.md` has the runbook.
+//! Finds a log entry that ends the node at every start, and lets the operator skip it. `docs/operating/runbooks.md` has the runbook.
 //!
 //! - `tracker` records the entry that a shard was applying when the process ended, in the file `crashes`.
 //! - The next start copies that entry to the directory `fatal-entries` before it applies it again. Protocols log entries in different

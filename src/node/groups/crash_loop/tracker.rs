@@ -28,7 +28,7 @@ const ROW_BYTES: usize = 24;
 const PERIOD: Duration = Duration::from_millis(50);
 /// An entry that has run for this many periods is reported.
 const STUCK_PERIODS: u32 = 200;
-const RUNBOOK: &str = "docs/OPERATIONS.md#an-entry-crashes-the-nodes";
+const RUNBOOK: &str = "docs/operating/runbooks.md#an-entry-crashes-the-nodes";
 
 thread_local! {
     /// The shard whose entries this thread applies.

@@ -1,4 +1,4 @@
-//! Evaluates adaptation on the capacity model, for `docs/ADAPTATION.md`. `QUORATE_ADAPT_SEEDS` sets the number of seeds.
+//! Evaluates adaptation on the capacity model, for `docs/reference/evaluation.md`. `QUORATE_ADAPT_SEEDS` sets the number of seeds.
 
 use super::*;
 use crate::options::ProtocolName::{self, Honeybadger, MultiPaxos, Raft};

@@ -1,4 +1,4 @@
-//! Copies a group's keys to the groups that replace it, while it serves. `docs/internals/RESIZING.md` has the protocol.
+//! Copies a group's keys to the groups that replace it, while it serves. `docs/internals/groups.md#resizing` has the protocol.
 //!
 //! One replica of each old group (`source`) sends a numbered stream of pieces through the log of each new one (`target`).
 //!

@@ -1,5 +1,5 @@
 //! The state machine's part of an eventual class: conflict-free replicated data types under the ordinary keys.
-//! `docs/internals/EVENTUAL.md` has the design.
+//! `docs/internals/protocols.md#the-eventual-class` has the design.
 //!
 //! The replicated truth is a hidden collection of items (`item`, `items`). The ordinary records are a view of it (`view`), so reads and
 //! replies use the ordinary code.
