@@ -16,4 +16,4 @@ pub(crate) mod split;
 
 pub use self::core::{Auth, Core, Settings, WINDOW};
 pub use agent::{ClientAgent, Ports};
-pub use split::{reply_ends, shorten_replies};
+pub use split::{reply_ends, shorten_replies, shorten_replies_to};

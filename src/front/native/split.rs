@@ -23,6 +23,13 @@ pub fn ends(bytes: &[u8], count: usize) -> Option<Vec<u32>> {
 /// Replaces the longest replies with errors until all fit `bytes_max`, for a node that is not a member: it gets them in one frame.
 #[cold]
 pub fn shorten_replies(bytes: &[u8], bytes_max: usize) -> Vec<u8> {
+    shorten_replies_to(&[], bytes, bytes_max)
+}
+
+/// The same for the replies to `batch`. Those of its reads go first, because the reply to a write cannot be had again.
+#[cold]
+pub fn shorten_replies_to(batch: &[u8], bytes: &[u8], bytes_max: usize) -> Vec<u8> {
+    let reads = Vec::from_iter(quorate_resp::batch::Reader::new(batch).map(|command| command.op.is_read()));
     let error = format!(
         "-ERR the command ran, but this node is not a member of its group and gets at most {bytes_max} bytes of replies at once; \
          ask for less, or use a member\r\n"
@@ -30,10 +37,9 @@ pub fn shorten_replies(bytes: &[u8], bytes_max: usize) -> Vec<u8> {
     let mut rest = bytes;
     let mut replies: Vec<_> = std::iter::from_fn(|| read::reply(&mut rest)).collect();
     let (mut longest, mut total): (Vec<_>, _) = ((0..replies.len()).collect(), bytes.len());
-    longest.arrange_by_key(|index| replies[*index].len());
-    while let Some(index) =
-        longest.pop().filter(|index| bytes_max < total && error.len() < replies[*index].len())
-    {
+    longest.retain(|index| error.len() < replies[*index].len());
+    longest.arrange_by_key(|index| (reads.get(*index) == Some(&true), replies[*index].len()));
+    while let Some(index) = longest.pop().filter(|_| bytes_max < total) {
         total -= std::mem::replace(&mut replies[index], error.as_bytes()).len() - error.len();
     }
     replies.concat()
@@ -54,6 +60,12 @@ mod tests {
                 && shortened.ends_with("\r\n+OK\r\n")
         );
         assert!(shortened.len() <= 1000 && ends(shortened.as_bytes(), 3).is_some());
+        let mut batch = Vec::new();
+        for op in [quorate_resp::Op::Get, quorate_resp::Op::Lpop] {
+            quorate_resp::batch::write(&mut batch, op, 0, [&b"k"[..]].into_iter());
+        }
+        let shortened = shorten_replies_to(&batch, replies.as_bytes(), 1200);
+        assert!(shortened.starts_with(b"-ERR") && shortened.ends_with((bulk(900) + "+OK\r\n").as_bytes()));
     }
 
     #[test]

@@ -176,7 +176,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             let voices = self.sole_voter().or(voices);
             shared.answer(self.id, Answer::Write { sequence, replies, ends, made, voices });
         } else if let Some(sender) = &mut self.replies {
-            sender.replied(entry.origin, sequence, replies);
+            sender.replied(entry.origin, sequence, entry.body.bytes(), replies);
         }
     }
 

@@ -1,4 +1,4 @@
-//! The store's part in comparing and repairing replicas (`keeper::compare`): it finds the slots at which all of them compute a digest.
+//! The store's part in comparing and repairing replicas (`snapshots::compare`): it finds the slots at which all of them compute a digest.
 //!
 //! Under load that is the first slot of each `store.compare_interval` of log time, or the checkpoint after it if the protocol requests
 //! digests anyway. An idle group has its last slot (`idle`). A repair names its own rendezvous.

@@ -18,7 +18,7 @@ use quorate_core::machine::reply_cache::{CachedReply, WINDOW, is_cached};
 use quorate_core::wire::forward::{Message, Reply};
 use quorate_core::wire::hop::Outgoing;
 use quorate_core::wire::members::Members;
-use quorate_front::native::shorten_replies;
+use quorate_front::native::{shorten_replies, shorten_replies_to};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -139,7 +139,7 @@ impl ReplySender {
     }
     /// Queues the concatenated replies to a batch.
     pub fn replied(&mut self, origin: Origin, sequence: u64, replies: Bytes) {
-        self.replies.replied(origin, sequence, replies);
+        self.replies.replied(origin, sequence, &[], replies);
     }
     /// Whether the client's budget allows another fast read.
     pub fn may_ask(&mut self, client: NodeId, now: Instant) -> bool {
@@ -240,15 +240,18 @@ impl GroupReplies {
     pub fn is_owed(&self, node: NodeId) -> bool {
         is_client(node) || self.losses.as_ref().is_some_and(|losses| losses.contains_key(&node))
     }
-    pub fn replied(&mut self, origin: Origin, sequence: u64, replies: Bytes) {
+    pub fn replied(&mut self, origin: Origin, sequence: u64, batch: &[u8], replies: Bytes) {
         let leader = NodeId(self.leader.get() as u8);
         let Origin { boot, lane, .. } = origin;
         let (epoch, sends_in_full) = (self.epoch, self.sends_in_full(lane, sequence));
         let leaves_it_to_leader = !self.is_byzantine && leader != self.me && leader != NodeId(0);
         let is_too_long = self.group != GROUP_ONE && FORWARDED_REPLIES_MAX < replies.len();
         if let Some(client) = self.client(origin.node) {
-            let replies =
-                if is_too_long { shorten_replies(&replies, FORWARDED_REPLIES_MAX).into() } else { replies };
+            let replies = if is_too_long {
+                shorten_replies_to(batch, &replies, FORWARDED_REPLIES_MAX).into()
+            } else {
+                replies
+            };
             let body = Body::new(replies);
             let digest = body.hash();
             let mut reply = Reply { boot, lane, sequence, leader, epoch, digest, body };

@@ -50,6 +50,8 @@ pub(crate) fn exec(state: &mut State, command: &Command<'_>, mut replies: Option
     }
     let Ok(Some(steps)) = admitted else { return };
     let memory_max = state.memory_max;
+    // The commands of other clients in this entry must not cut it short.
+    let work_before = if level::METERING <= state.level { std::mem::take(&mut state.work) } else { 0 };
     for step in steps {
         let used = replies.as_ref().map_or(0, |replies| replies.bytes.len() - start);
         match (step.command_at(state.level), replies.as_deref_mut()) {
@@ -66,6 +68,7 @@ pub(crate) fn exec(state: &mut State, command: &Command<'_>, mut replies: Option
         collect::after_command(state);
     }
     state.memory_max = memory_max;
+    state.work += work_before;
 }
 
 /// The steps to run, or `None` if a watched key has changed. Except in a check, the watch ends either way.
@@ -79,8 +82,6 @@ fn admit<'a>(state: &mut State, mut args: Args<'a>) -> Result<Option<Frames<'a>>
         _ => state.table.watches_mut().redeem(state.origin, ticket, state.now),
     };
     if matches!(state.mode, Mode::Admitted | Mode::Rehearsal) {
-        // The commands of other clients in this entry must not cut it short.
-        state.work = 0;
         return Ok(Some(steps));
     }
     let mut unchecked = steps.clone();

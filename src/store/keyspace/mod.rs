@@ -81,6 +81,7 @@ impl Keyspace {
             work: 0,
             measured: Default::default(),
             named_reply_bytes: 0,
+            popped_bytes: None,
             staged: None,
             upload: None,
             events: Default::default(),
@@ -299,7 +300,7 @@ impl StateMachine for Keyspace {
         self.state.memory_max = context.size_bytes_max;
         self.state.level = context.level;
         self.state.origin = context.origin;
-        (self.state.work, self.state.named_reply_bytes) = (0, 0);
+        (self.state.work, self.state.named_reply_bytes, self.state.popped_bytes) = (0, 0, Some(0));
         self.operator = context.operator;
         if self.state.routing.writers.is_some() {
             acl::author::begin_entry(&mut self.state, self.authority.is_some_and(|it| it.is_byzantine));

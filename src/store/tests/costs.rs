@@ -147,6 +147,15 @@ fn a_transaction_is_charged_for_what_its_earlier_steps_have_built() {
 }
 
 #[test]
+fn earlier_commands_of_its_entry_do_not_cut_a_transaction_short() {
+    let mut pair = Pair::at(level::METERING);
+    pair.ask(&format!("SADD s {}", "v".repeat(1 << 20)));
+    let steps = [batch_of(&["SUNIONSTORE a s"]), batch_of(&["COPY a b"; 240])].concat();
+    let reply = pair.apply([batch_of(&["COPY s c"; 40]), exec(1, 0, &steps)].concat());
+    assert!(!reply.contains('-'), "{reply}");
+}
+
+#[test]
 fn the_copy_of_a_model_is_charged_for_aggregating_its_vectors_again() {
     let mut pair = Pair::at(level::METERING);
     pair.ask("MODEL.CREATE m DIM 1 WORKERS 256 FAULTY 1 RULE krum");

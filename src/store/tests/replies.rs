@@ -147,3 +147,31 @@ fn what_is_looked_at_in_vain_counts_too() {
     let found = beginnings(&replies);
     assert!(found[10_000].starts_with("*2") && found[10_999].starts_with("-TRYAGAIN"), "{:?}", found.last());
 }
+
+#[test]
+fn a_pop_whose_reply_would_be_lost_removes_nothing() {
+    use super::transactions::{apply, batch_of, replies_to};
+    use quorate_core::base::{GroupId, NodeId};
+    let stranger = quorate_core::catalog::clients::client_id(NodeId(2));
+    for (add, pop, len) in [
+        ("RPUSH k", "LPOP k", "LLEN k"),
+        ("SADD k", "SPOP k", "SCARD k"),
+        ("ZADD k 1", "ZPOPMAX k", "ZCARD k"),
+    ] {
+        let mut store = Store::new(crate::Options { group: GroupId(2), ..OPTIONS });
+        for number in 0..33 {
+            call(&mut store, Stamp(1), 0, &[words(add), vec![vec![b'A' + number; VALUE_BYTES]]].concat());
+        }
+        let refused = apply(&mut store, batch_of(&[&format!("{pop} 33"), len]));
+        assert!(refused.contains("nothing was removed") && refused.contains(":33"), "{refused}");
+        let mut entry = entry_after(&store, Stamp(1), batch_of(&[&format!("{pop} 2"), pop, pop, len]));
+        (entry.origin.node, entry.sequence) = (stranger, 1);
+        let replies = replies_to(&mut store, &entry);
+        assert!(
+            ["-ERR the reply would take", "-TRYAGAIN the pops", ":32"]
+                .iter()
+                .all(|part| replies.contains(part)),
+            "{replies:.200}"
+        );
+    }
+}

@@ -252,10 +252,11 @@ impl Host<'_> {
         write(&mut frame, op, self.run.command_flags(), encoded.iter().map(|arg| &**arg));
         // As in a staged command, the references among the values are genuine.
         self.state.staged = Some(0);
+        let popped_bytes = self.state.popped_bytes.take();
         with_overdraft(self.state, may_overdraw, |state| {
             Reader::new(&frame).for_each(|command| execute(state, &command, Some(replies)));
         });
-        self.state.staged = None;
+        (self.state.staged, self.state.popped_bytes) = (None, popped_bytes);
         Ok(())
     }
 

@@ -67,9 +67,18 @@ fn pop_event(is_right: bool) -> &'static str {
 }
 
 /// Removes up to `count` elements from one end, and writes them. `is_array` puts an array's head before them.
-fn take(mut list: Editor<'_>, is_right: bool, count: usize, is_array: bool, reply: &mut Reply<'_>) {
+fn take(
+    mut list: Editor<'_>,
+    is_right: bool,
+    count: usize,
+    is_array: bool,
+    reply: &mut Reply<'_>,
+) -> Outcome {
+    let ranks = args::end_ranks(count, list.len(), is_right);
+    super::collection::admit_pop(&mut list, ranks.len(), false, |list| {
+        list.tree(ELEMENTS).range(ranks.clone()).map(|entry| entry.value.len()).sum()
+    })?;
     let tree = list.read().tree(ELEMENTS);
-    let ranks = args::end_ranks(count, tree.len(), is_right);
     if is_array {
         reply.array(ranks.len());
     }
@@ -80,6 +89,7 @@ fn take(mut list: Editor<'_>, is_right: bool, count: usize, is_array: bool, repl
         list.remove_range(ELEMENTS, ranks);
         list.finish(Class::List, pop_event(is_right));
     }
+    Ok(())
 }
 
 /// LPOP or RPOP key [count]
@@ -91,7 +101,7 @@ fn pop(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
     let count = count.map(args::count).transpose()?;
     let list = Editor::open(state, key, Type::List)?;
     match count {
-        _ if list.exists() => take(list, op == Op::Rpop, count.unwrap_or(1), count.is_some(), reply),
+        _ if list.exists() => take(list, op == Op::Rpop, count.unwrap_or(1), count.is_some(), reply)?,
         Some(_) => reply.null_array(),
         None => reply.null(),
     }
@@ -102,7 +112,7 @@ fn pop(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
 fn pop_first(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let keys = args::keys_before_timeout(args)?;
     if let Some(list) = super::collection::begin_pop(state, keys, Type::List, 2, reply)? {
-        take(list, op == Op::Brpop, 1, false, reply);
+        take(list, op == Op::Brpop, 1, false, reply)?;
     }
     Ok(())
 }
@@ -111,7 +121,7 @@ fn pop_first(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -
 fn lmpop(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let MultiPop { keys, is_last, count } = MultiPop::parse(args, op == Op::Blmpop, ENDS)?;
     if let Some(list) = super::collection::begin_pop(state, keys, Type::List, 2, reply)? {
-        take(list, is_last, count, true, reply);
+        take(list, is_last, count, true, reply)?;
     }
     Ok(())
 }

@@ -82,6 +82,9 @@ fn spop(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
     let mut set = Editor::open(state, key, Type::Set)?;
     let len = set.len();
     let mut ranks = random::distinct(&mut set.state.write_prng, len, count.unwrap_or(1));
+    super::collection::admit_pop(&mut set, ranks.len(), false, |set| {
+        ranks.iter().filter_map(|rank| set.tree(MEMBERS).at(*rank)).map(|entry| entry.key.name.len()).sum()
+    })?;
     match count {
         Some(_) => reply.set(ranks.len()),
         None if len == 0 => reply.null(),

@@ -244,8 +244,11 @@ enum Shape {
 }
 
 /// Removes up to `count` members from one end, and writes them.
-fn take(set: Editor<'_>, is_max: bool, count: usize, shape: Shape, reply: &mut Reply<'_>) {
+fn take(mut set: Editor<'_>, is_max: bool, count: usize, shape: Shape, reply: &mut Reply<'_>) -> Outcome {
     let ranks = args::end_ranks(count, set.len(), is_max);
+    super::collection::admit_pop(&mut set, ranks.len(), true, |set| {
+        set.tree(SCORES).range(ranks.clone()).map(|entry| entry.key.name.len()).sum()
+    })?;
     match shape {
         Shape::Bare => {}
         Shape::Flat => reply.array(2 * ranks.len()),
@@ -263,6 +266,7 @@ fn take(set: Editor<'_>, is_max: bool, count: usize, shape: Shape, reply: &mut R
     if !ranks.is_empty() {
         remove_ranks(set, ranks, if is_max { "zpopmax" } else { "zpopmin" });
     }
+    Ok(())
 }
 
 /// ZPOPMIN or ZPOPMAX key [count]
@@ -273,15 +277,14 @@ fn pop(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
     }
     let count = count.map(args::count).transpose()?;
     let shape = if count.is_some() && reply.is_resp3() { Shape::Nested } else { Shape::Flat };
-    take(Editor::open(state, key, Type::SortedSet)?, op == Op::Zpopmax, count.unwrap_or(1), shape, reply);
-    Ok(())
+    take(Editor::open(state, key, Type::SortedSet)?, op == Op::Zpopmax, count.unwrap_or(1), shape, reply)
 }
 
 /// BZPOPMIN or BZPOPMAX key... timeout
 fn pop_first(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let keys = args::keys_before_timeout(args)?;
     if let Some(set) = super::collection::begin_pop(state, keys, Type::SortedSet, 3, reply)? {
-        take(set, op == Op::Bzpopmax, 1, Shape::Bare, reply);
+        take(set, op == Op::Bzpopmax, 1, Shape::Bare, reply)?;
     }
     Ok(())
 }
@@ -290,7 +293,7 @@ fn pop_first(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -
 fn zmpop(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let MultiPop { keys, is_last, count } = MultiPop::parse(args, op == Op::Bzmpop, ["MIN", "MAX"])?;
     if let Some(set) = super::collection::begin_pop(state, keys, Type::SortedSet, 2, reply)? {
-        take(set, is_last, count, Shape::Nested, reply);
+        take(set, is_last, count, Shape::Nested, reply)?;
     }
     Ok(())
 }
