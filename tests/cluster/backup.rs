@@ -276,6 +276,15 @@ fn a_cluster_is_forced_from_one_raft_survivor_refuses_old_members_and_grows() {
         "in use",
     );
     [2, 3].into_iter().for_each(|node| cluster.kill(node));
+    await_true(
+        || cluster.http_get(1, "/readyz").is_some_and(|(_, body)| body.contains("cut off from a quorum")),
+        || "node 1 knows that it is alone".into(),
+    );
+    let mut client = cluster.client(1);
+    assert_eq!(client.call("CLIENT WRITEMODE DEFERRED"), Reply::ok());
+    for line in ["RPUSH queued a", "IFVERSION 0 SET last other", "RPUSH queued b", "EXPIRE queued 1000"] {
+        assert!(client.call(line).text().starts_with("DEFERRED"));
+    }
     let command = format!("force-new-cluster --config old/node-1.toml {}", cluster.retire(&here.join("old")));
     let before = files(&here.join("old"));
     refused(here, &command, 2, "writes that failed or timed out may appear");
@@ -283,7 +292,9 @@ fn a_cluster_is_forced_from_one_raft_survivor_refuses_old_members_and_grows() {
     let layout = json(here, &format!("{command} --yes"));
     assert!(before == files(&here.join("old")), "the survivor's files are unchanged");
 
+    assert!(layout["risks"].to_string().contains("1 of the writes that node 1 has queued"), "{layout}");
     let mut cluster = serve(cluster, &layout);
+    assert_eq!(cluster.ask(1, "LPOP queued 9"), Reply::bulks(&["a", "b"]));
     let mut old = cluster.command(2);
     old.current_dir(here.join("old"));
     cluster.nodes.push(Some(quorate_bench::launch::Process::spawn(old).expect("quorate runs")));

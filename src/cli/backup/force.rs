@@ -11,6 +11,7 @@ use quorate_node::control::backup::merge::snapshot_of;
 use quorate_node::control::backup::restore::BYZANTINE_NODES_MIN;
 use quorate_node::control::backup::{ClassShape, Locations, Manifest, Progress as _, show_time};
 use quorate_node::startup::new_cluster::NewCluster;
+use quorate_node::startup::recovery::queued::QueuedWrites;
 use quorate_node::startup::recovery::survivor::{Recovered, Survivor, combine, describe};
 use serde::Serialize;
 use serde_json::json;
@@ -113,10 +114,12 @@ fn install(
     cluster: &mut NewCluster,
     output: Output,
 ) -> Result<(), Failure> {
+    let queued = QueuedWrites::read(survivors)?;
     let ids = cluster.seeder().new_ids(manifest);
     let mut progress = Progress::new("restoring groups", ids.len(), output);
     for (old, new) in ids {
-        if let Some((recovered, _)) = combine(survivors, old)? {
+        if let Some((mut recovered, _)) = combine(survivors, old)? {
+            queued.run(&mut recovered);
             let mut import = cluster.import(new);
             for chunk in snapshot_of(recovered.store) {
                 progress.add_bytes(chunk.len());
@@ -151,9 +154,11 @@ impl Report {
         output: Output,
     ) -> Result<Report, Failure> {
         let mut progress = Progress::new("examining groups", manifest.groups().count(), output);
+        let queued = QueuedWrites::read(survivors)?;
         let mut report = Report { groups: Vec::new(), warnings: BTreeSet::new() };
         for (group, class) in manifest.groups() {
-            let source = combine(survivors, group)?.map(|(recovered, nodes)| {
+            let source = combine(survivors, group)?.map(|(mut recovered, nodes)| {
+                queued.run(&mut recovered);
                 report.warnings.extend(recovered.warnings.iter().cloned());
                 report.warnings.extend(unmerged(class, locations, &nodes));
                 Source::of(nodes, &recovered)

@@ -1,4 +1,4 @@
-//! The replica's part in the safety verifier (`keeper::compare`): it records who led each term, and notices a commit index that falls.
+//! The replica's part in the safety verifier (`snapshots::compare`): it records who led each term, and notices a commit index that falls.
 
 use crate::groups::status::LeaderHistory;
 use quorate_core::base::canary::{self, Canary};

@@ -36,13 +36,16 @@ pub struct ClassShape {
     pub maxmemory: Option<u64>,
 }
 
-/// The ids and regions that belong to a [`Manifest`]. Older nodes and backups have none.
+/// The ids, regions and policies that belong to a [`Manifest`]. Older nodes and backups have none.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Locations {
     /// The position, the id and the region of each node.
     nodes: Vec<(u8, u32, Option<String>)>,
     /// The classes that are restricted to regions, by name.
     classes: BTreeMap<String, ClassRegions>,
+    /// What a new cluster cannot begin with, in words for the operator.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub policies: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -61,7 +64,13 @@ impl Locations {
             let Locality { regions, witness_region, leader_region, .. } = class.locality.clone();
             (class.name.clone(), ClassRegions { regions, witness_region, leader_region })
         });
-        Locations { nodes: nodes.collect(), classes: classes.collect() }
+        let caches = catalog.active().filter(|class| catalog.eviction(class) != Default::default());
+        let mut policies = Vec::from_iter(caches.map(|class| {
+            format!("the eviction policy {} for the class {:?}", catalog.eviction(class).name(), class.name)
+        }));
+        policies.dedup();
+        policies.extend(catalog.policy().map(|_| "zero trust".into()));
+        Locations { nodes: nodes.collect(), classes: classes.collect(), policies }
     }
     /// Whether any node has a region.
     pub fn has_regions(&self) -> bool {

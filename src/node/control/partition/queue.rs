@@ -9,8 +9,9 @@
 use super::journal::{AppendError, Journal, damage};
 use bytes::{Buf, BufMut, Bytes};
 use quorate_core::base::{GroupId, SortedMap};
+use quorate_front::Users;
 use quorate_front::shared::partition::Write;
-use quorate_resp::deferred::Outcome;
+use quorate_resp::deferred::{Condition, Head, Outcome};
 use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
@@ -35,7 +36,7 @@ pub(super) enum Lookup<'a> {
     Unknown,
 }
 
-pub(super) struct Queue {
+pub(crate) struct Queue {
     journal: Journal,
     /// The limit of `pending_bytes`. `result_bytes` may reach twice as much, so the results of a full queue of small writes fit.
     pub bytes_max: usize,
@@ -100,6 +101,13 @@ impl Queue {
         Ok(queue)
     }
 
+    /// Skips the sequences that a newer copy of this file may have issued, because groups would take them for repeats.
+    pub fn skip_to(&mut self, clock_ms: u64) {
+        if 1 < self.next {
+            self.next = self.next.max(clock_ms << 10);
+        }
+    }
+
     fn replay(&mut self, mut record: &[u8]) -> Option<()> {
         let (kind, sequence) = (record.try_get_u8().ok()?, record.try_get_u64_le().ok()?);
         if kind == NEXT {
@@ -159,7 +167,20 @@ impl Queue {
     pub fn writes_of(&self, group: GroupId) -> impl Iterator<Item = (u64, &Write)> {
         self.by_group.get(&group).into_iter().flatten().map(|sequence| (*sequence, &self.pending[sequence]))
     }
-    pub fn look_up(&self, sequence: u64, user: &[u8]) -> Lookup<'_> {
+    /// Appends a pending write to a batch that begins with the sequence `floor`, if the present `users` allow it.
+    pub fn encode(&self, sequence: u64, floor: u64, quota: u64, users: &Users, body: &mut Vec<u8>) {
+        let write = &self.pending[&sequence];
+        let admitted = users.admit_queued(write);
+        let condition = match write.version {
+            _ if admitted.is_none() => Condition::Denied,
+            Some(version) => Condition::Version(version),
+            None => Condition::Always,
+        };
+        Head { queue: self.id(), sequence, floor, quota, condition }
+            .write(body, admitted.as_deref().unwrap_or(&write.command));
+    }
+
+    pub(super) fn look_up(&self, sequence: u64, user: &[u8]) -> Lookup<'_> {
         match (self.pending.get(&sequence), self.results.get(&sequence)) {
             (Some(write), _) if write.user == user => Lookup::Pending,
             (_, Some((owner, outcome))) if owner == user => Lookup::Done(outcome),
@@ -169,7 +190,7 @@ impl Queue {
     }
 
     /// Stores writes with one sync. Returns the sequence of the first; the others follow it.
-    pub fn push(&mut self, writes: Vec<Write>) -> Result<u64, AppendError> {
+    pub(super) fn push(&mut self, writes: Vec<Write>) -> Result<u64, AppendError> {
         let first = self.next;
         self.prepare()?;
         // Also after a failure, because a restart may find these sequences.
@@ -180,7 +201,7 @@ impl Queue {
     }
 
     /// Stores the results of the oldest writes of a group, with one sync.
-    pub fn finish(&mut self, results: &[(u64, Outcome)]) -> Result<(), AppendError> {
+    pub(super) fn finish(&mut self, results: &[(u64, Outcome)]) -> Result<(), AppendError> {
         self.prepare()?;
         let record = |(sequence, outcome): &(u64, Outcome)| {
             result_record(*sequence, &self.pending[sequence].user, outcome)
@@ -296,6 +317,20 @@ mod tests {
         std::fs::write(&file.0, &whole[..whole.len() - 1]).unwrap();
         assert_eq!(file.open().unwrap().push(vec![write(1, b"d")]).unwrap(), 4 + SKIPPED_AFTER_DAMAGE);
         assert_eq!(file.open().unwrap().count(), 4);
+    }
+
+    #[test]
+    fn an_older_copy_of_the_file_issues_no_sequence_twice() {
+        let file = File::new("older");
+        fill(&mut file.open().unwrap());
+        let older = std::fs::read(&file.0).unwrap();
+        let [lost, next] = [1000, 2000].map(|clock_ms| {
+            std::fs::write(&file.0, &older).unwrap();
+            let mut queue = file.open().unwrap();
+            queue.skip_to(clock_ms);
+            queue.push(vec![write(1, b"d")]).unwrap()
+        });
+        assert!(lost < next);
     }
 
     #[test]

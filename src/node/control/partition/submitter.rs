@@ -17,7 +17,7 @@ use quorate_core::wire::hop::Failure;
 use quorate_front::Fronts;
 use quorate_front::shared::caller::Replies;
 use quorate_front::shared::partition::{Request, Responder, Write};
-use quorate_resp::deferred::{BATCH_WRITES_MAX, Condition, Head, Outcome, Status, WRITE_BYTES_MAX};
+use quorate_resp::deferred::{BATCH_WRITES_MAX, Outcome, Status, WRITE_BYTES_MAX};
 use quorate_resp::{Op, batch};
 use quorate_runtime::meter::{Metered, Report};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -274,15 +274,8 @@ impl Submitter {
             if BATCH_WRITES_MAX < places || WRITE_BYTES_MAX < body.len() {
                 break;
             }
-            let admitted = self.fronts.users().admit_queued(write);
-            let condition = match write.version {
-                _ if admitted.is_none() => Condition::Denied,
-                Some(version) => Condition::Version(version),
-                None => Condition::Always,
-            };
             sent.push(sequence);
-            Head { queue: self.queue.id(), sequence, floor: sent[0], quota, condition }
-                .write(body, admitted.as_deref().unwrap_or(&write.command));
+            self.queue.encode(sequence, sent[0], quota, self.fronts.users(), body);
         }
         sent
     }

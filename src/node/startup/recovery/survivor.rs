@@ -30,7 +30,7 @@ use std::sync::Arc;
 
 /// A stopped node's data directory. It is locked, so the node cannot start meanwhile.
 pub struct Survivor {
-    directory: Directory,
+    pub(super) directory: Directory,
     logs: BTreeMap<GroupId, LogTail>,
     snapshots: BTreeMap<GroupId, Vec<Found>>,
     skips: Skips,

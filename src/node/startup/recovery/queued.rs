@@ -1,0 +1,79 @@
+//! Runs the writes that survivors have queued on a recovered state. Their clients hold receipts, and the old group will never take them.
+
+use super::survivor::{Recovered, Survivor, combine};
+use crate::control::partition::{Queue, open_queue};
+use crate::error::RunError;
+use quorate_core::base::{GROUP_ONE, NodeId, Origin, Stamp};
+use quorate_core::machine::{Applier, Context, Replies, StateMachine};
+use quorate_front::Users;
+use quorate_resp::deferred::{Outcome, Status};
+use quorate_store::Keyspace;
+use std::borrow::BorrowMut;
+
+/// The queues of all survivors.
+pub struct QueuedWrites {
+    /// With each node's id and position.
+    queues: Vec<(u32, NodeId, Queue)>,
+    users: Users,
+}
+
+fn keyspace(recovered: &mut Recovered) -> &mut Keyspace {
+    let applier: &mut Applier<Keyspace> = recovered.store.borrow_mut();
+    applier.finish_work();
+    applier.machine_mut()
+}
+
+impl QueuedWrites {
+    /// Reads them without changing any file.
+    pub fn read(survivors: &[Survivor]) -> Result<QueuedWrites, RunError> {
+        let (mut queues, users) =
+            (Vec::new(), survivors[0].directory.routes().latest().fronts.users().clone());
+        for survivor in survivors {
+            let config = survivor.directory.config();
+            queues.push((survivor.id(), config.node.id, open_queue(config)?));
+        }
+        queues.retain(|(.., queue)| 0 < queue.count());
+        if !queues.is_empty()
+            && let Some((mut first, _)) = combine(survivors, GROUP_ONE)?
+        {
+            keyspace(&mut first).publish_users(users.listener());
+        }
+        Ok(QueuedWrites { queues, users })
+    }
+
+    /// Runs those of one group, which recognises any that it has run already. Those that fail are counted in its warnings.
+    pub fn run(&self, recovered: &mut Recovered) {
+        let store = &recovered.store;
+        let (group, slot, level, now) = (
+            store.group(),
+            store.applied(),
+            store.level(),
+            store.stamp().max(Stamp(crate::status::audit::now_ms())),
+        );
+        for (id, node, queue) in &self.queues {
+            let context = Context {
+                slot,
+                now,
+                origin: Origin { node: *node, ..Origin::default() },
+                level,
+                size_bytes_max: 0,
+                operator: None,
+            };
+            let mut failed = 0;
+            for (sequence, _) in queue.writes_of(group) {
+                let (mut body, mut replies, keyspace) = (Vec::new(), Replies::default(), keyspace(recovered));
+                queue.encode(sequence, 0, 0, &self.users, &mut body);
+                keyspace.advance(now, body.len());
+                keyspace.apply(&body, &context, Some(&mut replies));
+                failed += usize::from(
+                    Outcome::of_reply(&replies.bytes).is_none_or(|it| it.status != Status::Applied),
+                );
+            }
+            if 0 < failed {
+                recovered.warnings.push(format!(
+                    "{failed} of the writes that node {id} has queued for group {group} conflict or fail"
+                ));
+            }
+        }
+    }
+}
