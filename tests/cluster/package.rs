@@ -25,8 +25,11 @@ fn assert_is_complete(installed: &Path, prefix: &str) {
     assert!(read("quorate-rotate@.timer").contains("\nOnCalendar="));
     let page = Command::new("zcat").arg(installed.join("share/man/man1/quorate-tune-apply.1.gz")).succeed();
     assert!(page.contains(r"dry\-run"), "{page}");
-    for file in ["share/bash-completion/completions/quorate", "share/doc/quorate/tuning/profiles/cloud.toml"]
-    {
+    for file in [
+        "share/bash-completion/completions/quorate",
+        "share/doc/quorate/NOTICES",
+        "share/doc/quorate/tuning/profiles/cloud.toml",
+    ] {
         assert!(0 < installed.join(file).metadata().expect(file).len());
     }
 }

@@ -7,6 +7,7 @@ RUN cargo build --release --locked && mkdir /data
 FROM debian:bookworm-slim
 COPY --from=build /src/target/release/quorate /usr/local/bin/quorate
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+COPY --from=build /src/LICENSE /src/NOTICES /usr/share/doc/quorate/
 COPY --from=build --chown=10001:10001 /data /data
 USER 10001:10001
 WORKDIR /data

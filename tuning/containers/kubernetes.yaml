@@ -46,7 +46,7 @@ spec:
         fsGroup: 10001
         # Otherwise each start would make the keys on the volume writable by the group.
         fsGroupChangePolicy: OnRootMismatch
-        # It refuses io_uring, so the nodes use epoll. tuning/seccomp.md has a profile that allows it.
+        # It refuses io_uring, so the nodes use epoll. docs/operating/tuning.md has a profile that allows it.
         seccompProfile: {type: RuntimeDefault}
       affinity:
         podAntiAffinity:
