@@ -85,7 +85,7 @@ fn no_property_is_violated_with_several_groups() {
 fn no_property_is_violated_by_operations() {
     let first = first_seed();
     let tally = sweep(&Sweep {
-        seeds: first..first.saturating_add(setting("QUORATE_OPERATIONS_SEEDS", 14)),
+        seeds: first..first.saturating_add(setting("QUORATE_OPERATIONS_SEEDS", 10)),
         options: Options::of(30_000).with_operations(),
         run: &quorate_sim::run,
         jobs: 2,

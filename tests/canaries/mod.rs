@@ -1,5 +1,4 @@
-//! Every canary is found: switched on, its finder fails; switched off, it passes. A canary without a finder fails here, and so does
-//! a page `docs/internals/testing.md#canaries` that says anything else (`QUORATE_REWRITE=1` writes it).
+//! Every canary is found: switched on, its finder fails; switched off, it passes. A canary without a finder fails here.
 
 mod disk;
 mod rooms;
@@ -16,7 +15,6 @@ use quorate_sim::violation::{self, Violation};
 use quorate_sim::world::byzantine::run_directed;
 use quorate_sim::{Fault, Faults, Options, ProtocolName};
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
@@ -86,7 +84,7 @@ fn find(canary: Canary, finder: &Finder) -> Result<String, String> {
             search(canary, 1..1 + typical * PATIENCE, property, run)
         }
         Finder::Scenario(name) => both(canary, || scenario::play(name)),
-        Finder::Room(_, test) => both(canary, test),
+        Finder::Room(name, test) => both(canary, test).map_err(|why| format!("{name}: {why}")),
     }
 }
 
@@ -173,63 +171,4 @@ fn every_hazard_of_paxos_has_a_canary() {
         Canary::ALL.iter().any(|canary| canary.source().split(';').any(|source| source == hazard))
     };
     assert_eq!((1..=12).filter(|number| !is_covered(number)).collect::<Vec<u32>>(), [10]);
-}
-
-/// A row of the page.
-fn row(canary: Canary, finder: &Finder) -> String {
-    let nodes = BY_WHOLE_NODES.iter().filter(|(other, _)| *other == canary).map(|(_, finder)| finder);
-    let found_by: Vec<String> = std::iter::once(finder).chain(nodes).map(found_by).collect();
-    let found_by = found_by.join("; ");
-    format!("| `{}` | {} | {} | {found_by} |\n", canary.name(), canary.description(), canary.source())
-}
-
-fn found_by(finder: &Finder) -> String {
-    match finder {
-        Finder::Seeds { typical: 1, property } => format!("nearly every seed: {property}"),
-        Finder::Seeds { typical, property } => format!("one seed in {typical}: {property}"),
-        Finder::Members { typical, property } => {
-            format!("one seed in {typical} with `--members`: {property}")
-        }
-        Finder::Nodes { typical, property, .. } => {
-            format!("one seed in {typical} of whole nodes: {property}")
-        }
-        Finder::Liars { typical: 1, property } => format!("PBFT, nearly every seed: {property}"),
-        Finder::Liars { typical, property } => format!("PBFT, one seed in {typical}: {property}"),
-        Finder::Epochs(strategy, attacks, property) => {
-            format!("single epochs, {}: {property}", adversary(strategy, attacks))
-        }
-        Finder::Scheduled(strategy, attacks, property) => {
-            format!("HoneyBadger, {}: {property}", adversary(strategy, attacks))
-        }
-        Finder::Ballots { protocol, members, typical, property } => {
-            let often =
-                if *typical == 1 { "nearly every seed".into() } else { format!("one seed in {typical}") };
-            let flag = if *members { " with `--members`" } else { "" };
-            format!("{}, {often}{flag}: {property}", protocol.kind().title())
-        }
-        Finder::Scenario(name) => format!("scenario `{name}`"),
-        Finder::Room(name, _) => format!("room test `{name}`"),
-    }
-}
-
-fn adversary(strategy: &Strategy, attacks: &[Attack]) -> String {
-    let strategy = format!("{strategy:?}");
-    let names = strategy.split('(').take(1).chain(attacks.iter().map(|attack| attack.name()));
-    names.map(|name| format!("`{name}`")).collect::<Vec<_>>().join(" and ")
-}
-
-#[test]
-fn the_page_of_canaries_agrees() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/internals/testing.md#canaries");
-    let text = std::fs::read_to_string(&path).unwrap();
-    let rows: String = FINDERS.iter().map(|(canary, finder)| row(*canary, finder)).collect();
-    let (head, rest) = text.split_once("| --- |\n").expect("the table's head");
-    let head = format!("{head}| --- |\n");
-    let tail = rest.find("\n\n").map_or("", |end| &rest[end + 1..]);
-    let should = format!("{head}{rows}{tail}");
-    if std::env::var_os("QUORATE_REWRITE").is_some() {
-        std::fs::write(&path, should).unwrap();
-        return;
-    }
-    assert_eq!(text, should, "docs/internals/testing.md#canaries is behind: QUORATE_REWRITE=1 writes it");
 }

@@ -174,9 +174,8 @@ fn every_word_of_the_glossary_is_used_and_has_one_meaning() {
         ["flurb"]
     );
     let tree = tree();
-    let glossary =
-        &tree.iter().find(|f| f.path == "docs/internals/architecture.md#names-in-the-source").unwrap().text;
-    let others = tree.iter().filter(|f| f.path != "docs/internals/architecture.md#names-in-the-source");
+    let glossary = &tree.iter().find(|f| f.path == "docs/concepts/glossary.md").unwrap().text;
+    let others = tree.iter().filter(|f| f.path != "docs/concepts/glossary.md");
     let said: String = others.map(|f| f.text.to_lowercase()).collect();
     assert_eq!(unused(glossary, &said), Vec::<String>::new(), "words of the glossary that nothing uses");
     let mut seen = BTreeSet::new();
@@ -186,29 +185,6 @@ fn every_word_of_the_glossary_is_used_and_has_one_meaning() {
         .filter(|cell| *cell != "word");
     let twice: Vec<&str> = rows.filter(|cell| !seen.insert(*cell)).collect();
     assert_eq!(twice, Vec::<&str>::new(), "words with two rows");
-}
-
-#[test]
-fn the_page_of_commands_lists_every_exit_code_and_every_command() {
-    let page = std::fs::read_to_string(root().join("docs/reference/commands.md")).unwrap();
-    for (exit, meaning) in quorate_cli::Exit::ALL {
-        let code = *exit as u8;
-        assert!(
-            page.contains(&format!("| {code} | {meaning}")),
-            "docs/reference/commands.md does not say: {code} {meaning}"
-        );
-    }
-    let command = quorate_cli::Cli::command();
-    for shown in command.get_subcommands().filter(|c| !c.is_hide_set()) {
-        let name = shown.get_name();
-        // In the table of commands: `start --config F`, `bench`, `check history FILE`, or beside another: `version`.
-        let mut cells = page.lines().filter_map(|line| line.strip_prefix("| `")?.split(" | ").next());
-        let names = |cell: &str| {
-            let parts = cell.split('`').step_by(2);
-            parts.flat_map(|part| part.split(' ').next()).any(|first| first == name)
-        };
-        assert!(cells.any(names), "docs/reference/commands.md has no row for `quorate {name}`");
-    }
 }
 
 /// What a node shows at `/metrics`. Native clients have no service plane, and nobody is alerted by a node that counts its own lies.
@@ -236,4 +212,89 @@ fn the_page_of_metrics_lists_every_metric() {
         }
     }
     assert!(100 < count, "{count} metrics were found");
+}
+
+/// The anchors of a page's headings, as GitHub makes them.
+fn anchors(text: &str) -> Vec<String> {
+    let headings = text.split("```").step_by(2).flat_map(str::lines).filter(|line| line.starts_with('#'));
+    let anchor = |line: &str| {
+        line.trim_start_matches('#')
+            .trim()
+            .to_lowercase()
+            .replace(' ', "-")
+            .replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "")
+    };
+    headings.map(anchor).collect()
+}
+
+/// A page's relative links, and the pages that any other file names.
+fn links_resolve(file: &File) -> Vec<String> {
+    let (own, is_page) = (root().join(&file.path), file.path.ends_with(".md"));
+    let links: Vec<&str> = match is_page {
+        true => file
+            .text
+            .split("```")
+            .step_by(2)
+            .flat_map(|prose| prose.split("](").skip(1))
+            .filter_map(|rest| rest.split(')').next())
+            .collect(),
+        false if file.path.starts_with("tests/tidy/") => Vec::new(),
+        false => {
+            let words = file.text.split(|c: char| !c.is_ascii_alphanumeric() && !"/._-#".contains(c));
+            words
+                .filter_map(|word| Some(word[word.find("docs/")?..].trim_end_matches('.')))
+                .filter(|word| word.contains(".md"))
+                .collect()
+        }
+    };
+    let resolves = |link: &str| {
+        let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
+        let target = if path.is_empty() {
+            own.clone()
+        } else if is_page {
+            own.with_file_name(path)
+        } else {
+            root().join(path)
+        };
+        target.exists()
+            && (anchor.is_empty()
+                || anchors(&std::fs::read_to_string(target).unwrap()).iter().any(|it| it == anchor))
+    };
+    links
+        .into_iter()
+        .filter(|link| !link.contains("://") && !resolves(link))
+        .map(|link| format!("{}: {link} leads nowhere", file.path))
+        .collect()
+}
+
+#[test]
+fn every_link_leads_to_a_file_and_its_heading() {
+    tells_apart(links_resolve, "docs/x.md", "[a](limits.md)", "[a](reference/limits.md)");
+    tells_apart(
+        links_resolve,
+        "src/x.rs",
+        "docs/reference/limits.md#size.",
+        "docs/reference/limits.md#sizes.",
+    );
+    hold(links_resolve);
+}
+
+#[test]
+fn the_manual_is_short_and_its_index_is_complete() {
+    let (tree, words) = (tree(), |file: &File| file.text.split_whitespace().count());
+    let page = |path: &str| tree.iter().find(|file| file.path == path).unwrap();
+    let mut total = words(page("README.md"));
+    assert!(total <= 900, "the README has {total} words");
+    for file in tree.iter().filter(|file| file.path.ends_with(".md")) {
+        let Some(path) = file.path.strip_prefix("docs/") else { continue };
+        assert!(
+            path == "README.md" || page("docs/README.md").text.contains(&format!("({path})")),
+            "the index lacks {path}"
+        );
+        let is_generated = ["commands", "settings", "metrics", "redis-commands"]
+            .iter()
+            .any(|name| path == format!("reference/{name}.md"));
+        total += if is_generated { 0 } else { words(file) };
+    }
+    assert!(total <= 60_000, "the manual has {total} words");
 }

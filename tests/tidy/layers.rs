@@ -1,4 +1,4 @@
-//! No import runs upward between the top-level modules of a crate. The table in ARCHITECTURE.md gives their order. Modules that share
+//! No import runs upward between the top-level modules of a crate. The table in architecture.md gives their order. Modules that share
 //! a row, or whose crate has a single row, form no cycle.
 
 use super::source::{File, tree};

@@ -202,7 +202,7 @@ pub fn tree() -> Vec<File> {
 fn read_tree() -> Vec<File> {
     let mut files = Vec::new();
     let folders = ["src", "tests", "benches", "docs", "scripts", "tuning", ".ci"];
-    for top in folders.into_iter().chain(["README.md", "CONTRIBUTING.md", "Cargo.toml"]) {
+    for top in folders.into_iter().chain(["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "Cargo.toml"]) {
         collect(&root().join(top), &mut files);
     }
     files.sort_by(|a, b| a.path.cmp(&b.path));
