@@ -181,11 +181,15 @@ class LocalCluster:
     def __init__(self, program: str | Path, box: Sandbox, size: int, init_flags: str = "", start_flags: str = "") -> None:
         self.dir, self.program, self.box = box.dir / "cluster", program, box
         self._start_flags, self._base_port = start_flags.split(), free_ports()
-        self.layout = self._init("--nodes", size, *init_flags.split())
+        self.layout = self.create("--nodes", size, *init_flags.split())
         self.before_start()
         self.nodes = [self._start(node) for node in self.layout["nodes"]]
         for node in self.nodes:
             node.child.expect("ready")
+
+    def create(self, *flags: object) -> Any:
+        """Writes the cluster's files. Lets a subclass restore a backup instead."""
+        return self._init(*flags)
 
     def before_start(self) -> None:
         """Lets a subclass change the configurations."""
@@ -199,9 +203,14 @@ class LocalCluster:
 
     def join(self) -> Node:
         """Starts one more node, which is not a member yet."""
-        self.nodes.append(self._start(self._init("--join", self.config(1), "--id", len(self.nodes) + 1)))
-        self.nodes[-1].child.expect("ready")
+        self.nodes.append(self.start_joiner(self.nodes[0], len(self.nodes) + 1))
         return self.nodes[-1]
+
+    def start_joiner(self, model: Node, node_id: int, *flags: object) -> Node:
+        """Starts a node with the settings of `model`, and leaves it out of `nodes`."""
+        node = self._start(self._init("--join", self.config(model.id), "--id", node_id, *flags))
+        node.child.expect("ready")
+        return node
 
     def restart(self, node: Node) -> None:
         node.child = self._spawn(node.id)

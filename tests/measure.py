@@ -8,16 +8,20 @@ import tempfile
 import unittest
 from contextlib import closing
 from pathlib import Path
+from unittest import mock
 from xml.etree import ElementTree
 
 ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT / "scripts"))
 
-from local_cluster import sandbox
-from measuring import adapt, detection, protocols, soak
+from local_cluster import LaunchError, sandbox
+from measuring import adapt, detection, growth, protocols
 from measuring.cluster import Cluster
-from measuring.ledger import BATCH, Ledger
+from measuring.ledger import BATCH, REFUSED, EventualLedger, Ledger, TransactionLedger
 from measuring.model import Report, Runs, Setup
+from measuring.soak_cluster import SMALL_SEGMENTS, state_of
+from measuring.soak_operator import Operator
+from measuring.soak_verdict import violations
 
 MB = 1_000_000
 HOST = {"cores": 2, "cpu": "a CPU", "memory_bytes": 2**33, "kernel": "6.1"}
@@ -126,7 +130,7 @@ class Suites(unittest.TestCase):
     def test_a_running_server_gets_the_same_load(self) -> None:
         setup = Setup(Path(os.environ["QUORATE"]), {}, Path(tempfile.gettempdir()), is_smoke=True, soak_minutes=1)
         with sandbox(setup.data_dir) as box:
-            cluster = Cluster(setup, box, soak.SMOKE_INIT, size=1)
+            cluster = Cluster(setup, box, SMALL_SEGMENTS, size=1)
             done = measure("compare", "1", f"other={cluster.leader().endpoint}", "--smoke", "--", "--rate", "100", "--keys", "1")
             self.assertEqual(done.returncode, 0, done.stderr)
             self.assertRegex(done.stdout, r"\| quorate \| (`--rate 100 .*`) .*\n\| other \| \1 ")
@@ -135,23 +139,47 @@ class Suites(unittest.TestCase):
 
 
 class Soak(unittest.TestCase):
-    def test_a_lost_write_is_found(self) -> None:
+    def setUp(self) -> None:
+        self.enterContext(mock.patch("sys.stderr"))
+
+    def test_a_lost_torn_or_refused_write_is_found(self) -> None:
         setup = Setup(Path(os.environ["QUORATE"]), {}, Path(tempfile.gettempdir()), is_smoke=True, soak_minutes=1)
         with sandbox(setup.data_dir) as box:
-            cluster, ledger = Cluster(setup, box, soak.SMOKE_INIT, size=1), Ledger("a")
+            cluster = Cluster(setup, box, SMALL_SEGMENTS, size=1)
+            last = 2 * BATCH - 1
+            missed, torn = "a read missed an acknowledged write", "a read saw part of a transaction"
+            cases = [
+                (Ledger("a"), ("SETRANGE", "ledger:a:0", last, b"\0"), 1, [missed]),
+                (TransactionLedger("t"), ("SETRANGE", "ledger:t:0{b}", last, b"\0"), 0, [torn]),
+                (EventualLedger("e"), ("SREM", "ledger:e:0", last), 1, []),
+            ]
             with closing(cluster.connect(cluster.leader())) as client:
-                ledger.write_batch(client)
-                ledger.write_batch(client)
-                self.assertEqual((ledger.acknowledged.count(1), ledger.lost(client), ledger.stale_reads), (2 * BATCH, 0, 0))
-                digest, _ = soak.state_of(client)
-                client.call("SETRANGE", "ledger:a:0", 2 * BATCH - 1, b"\0")
-                self.assertNotEqual(soak.state_of(client)[0], digest)
-                ledger.write_batch(client)
-                self.assertEqual((ledger.lost(client), ledger.stale_reads), (1, 1))
+                for ledger, damage, lost, problems in cases:
+                    ledger.write_batch(client)
+                    earlier = ledger.so_far()
+                    ledger.write_batch(client)
+                    self.assertEqual((ledger.acknowledged(), ledger.lost(client), ledger.problems), (2 * BATCH, 0, {}))
+                    digest, _ = state_of(client)
+                    client.call(*damage)
+                    self.assertNotEqual(state_of(client)[0], digest)
+                    ledger.write_batch(client)
+                    self.assertEqual((ledger.lost(client), list(ledger.problems)), (lost, problems))
+                    earlier.outcomes[0] = REFUSED
+                    self.assertEqual(earlier.lost(client), 0)
+                    self.assertIn("a refused write has run", ledger.problems)
+
+    def test_the_operator_repeats_a_command_only_after_a_fault_and_only_once(self) -> None:
+        for fault, attempts in ((None, 1), (mock.Mock(), 2)):
+            cluster = mock.MagicMock()
+            command = cluster.box.spawn.return_value
+            command.process.poll.return_value, command.process.returncode, command.error = None, 5, LaunchError
+            with mock.patch("time.sleep"), self.assertRaisesRegex(LaunchError, "could not resize"):
+                Operator(cluster, []).take_turn(fault)
+            self.assertEqual(cluster.box.spawn.call_count, attempts)
 
     def test_a_leak_is_growth_but_a_sawtooth_or_one_more_segment_is_not(self) -> None:
         def grows(megabytes: list[int]) -> bool:
-            return soak.keeps_growing(soak.late_medians([(minute / 60, size * MB) for minute, size in enumerate(megabytes)]))
+            return growth.keeps_growing(growth.late_medians([(minute / 60, size * MB) for minute, size in enumerate(megabytes)]))
 
         self.assertTrue(grows([150 + 2 * minute for minute in range(60)]))
         self.assertTrue(grows([150] * 50 + [400] * 10))
@@ -161,13 +189,24 @@ class Soak(unittest.TestCase):
 
     def test_each_check_can_fail(self) -> None:
         flat, rising = {"late_medians": [100 * MB] * 3}, {"late_medians": [100 * MB, 120 * MB, 140 * MB]}
-        node = {"id": 1, "lost": 0, "unexpired": 0, "digest": "a", "memory": flat, "disk": flat}
-        report = {"alarms": [], "nodes": [node, node], "stale_reads": 0, "sent": 10, "acknowledged": 9, "faults": {"kill leader": 1}}
-        self.assertEqual(soak.violations(report), [])
-        of_node: list[Report] = [{"lost": 1}, {"unexpired": 1}, {"digest": "b"}, {"memory": rising}, {"disk": rising}]
-        of_run: list[Report] = [{"alarms": ["diverged"]}, {"stale_reads": 1}, {"acknowledged": 0}, {"faults": {}}]
-        for change in of_run + [{"nodes": [node, node | change]} for change in of_node]:
-            self.assertEqual(len(soak.violations(report | change)), 1, change)
+        node = {"id": 1, "lost": {"raft": 0}, "unexpired": 0, "digest": "a", "enforces_users": True, "memory": flat, "disk": flat}
+        ledger = {"sent": 10, "acknowledged": 9, "gap_seconds_max": 1, "problems": {}}
+        library, operation = {"begun": 10, "done": 9, "problems": {}}, {"done": 1, "disturbed": 1}
+        restored = {"nodes": [node, node], "acknowledged": 1}
+        report = {"alarms": [], "nodes": [node, node], "restored": restored, "faults": {"kill leader": 1, "pause leader": 1}}
+        report |= {"ledgers": {"raft": ledger}, "libraries": {"RQ": library}, "operations": {"resize": operation}}
+        self.assertEqual(violations(report), [])
+        of_replica = [{"lost": {"raft": 1}}, {"unexpired": 1}, {"digest": "b"}, {"enforces_users": False}]
+        problem = {"problems": {"a wrong answer": 1}}
+        changes: list[Report] = [{"alarms": ["diverged"]}, {"faults": {"kill leader": 1}}, {"faults": {"pause leader": 1}}]
+        changes += [{"nodes": [node, node | change]} for change in (*of_replica, {"memory": rising}, {"disk": rising})]
+        changes += [{"restored": restored | {"nodes": [node, node | change]}} for change in of_replica]
+        changes += [{"restored": restored | {"acknowledged": 0}}]
+        changes += [{"ledgers": {"raft": ledger | change}} for change in ({"sent": 0, "acknowledged": 0}, {"gap_seconds_max": 61}, problem)]
+        changes += [{"libraries": {"RQ": library | change}} for change in ({"begun": 0, "done": 0}, problem)]
+        changes += [{"operations": {"resize": operation | {count: 0}}} for count in operation]
+        for change in changes:
+            self.assertEqual(len(violations(report | change)), 1, change)
 
 
 if __name__ == "__main__":

@@ -85,6 +85,7 @@ def _add_common_arguments(parser: argparse.ArgumentParser) -> None:
         help="default: $QUORATE_REDIS_SERVER, or from the PATH",
     )
     add("--etcd", type=Path, metavar="FILE", help="default: from the PATH")
+    add("--libraries-python", type=Path, metavar="FILE", help="a Python with the soak's client libraries (default: that of scripts/check-libraries)")
 
 
 def _arguments() -> argparse.Namespace:
@@ -151,6 +152,7 @@ def _save(file: Path, results: dict[str, Result]) -> None:
 def _measured(args: argparse.Namespace, sections: list[Section]) -> Iterator[tuple[Section, Result]]:
     quorate = tools.executable(Path(shutil.which(args.program) or args.program), "run `cargo build --release`, or set QUORATE")
     named = {"old": args.old_binary, "byzantine": args.byzantine_binary, "redis-server": args.redis_server, "etcd": args.etcd}
+    named["libraries"] = args.libraries_python
     setup = Setup(quorate, tools.find(quorate, named), _data_dir(args.dir), args.smoke, args.soak_minutes)
     for name, tool in tools.TOOLS.items():
         users = [section.name for section in sections if any(name in case.needs for case in section.cases)]

@@ -12,6 +12,9 @@ from local_cluster import LOOPBACK
 from .model import MeasureError
 
 Command = Sequence[str | int | bytes]
+# The errors that a fault may cause, and which promise that the command has not run.
+NOT_RUN = ("CLUSTERDOWN", "LOADING", "OVERLOADED", "TRYAGAIN")
+TRANSIENT = (*NOT_RUN, "INDETERMINATE")
 
 
 class ErrorReply(NamedTuple):
@@ -76,11 +79,18 @@ class Resp:
                 raise MeasureError(f"a command was refused: {reply.text}")
 
 
-def request(port: int, path: str, token: str | None = None) -> str:
+class AdminTls(NamedTuple):
+    context: ssl.SSLContext
+    read_token: str
+
+
+def request(port: int, path: str, token: str | None = None, tls: AdminTls | None = None) -> str:
     """A GET, or with the admin token a POST."""
-    with closing(http.client.HTTPConnection(LOOPBACK, port, timeout=10)) as connection:
+    secure = tls and http.client.HTTPSConnection(LOOPBACK, port, timeout=10, context=tls.context)
+    bearer = token or (tls and tls.read_token)
+    with closing(secure or http.client.HTTPConnection(LOOPBACK, port, timeout=10)) as connection:
         try:
-            connection.request("POST" if token else "GET", path, headers={"Authorization": f"Bearer {token}"} if token else {})
+            connection.request("POST" if token else "GET", path, headers={"Authorization": f"Bearer {bearer}"} if bearer else {})
             text = (response := connection.getresponse()).read().decode()
         except http.client.HTTPException as error:
             raise ConnectionError(f"no answer to {path} on port {port}: {error!r}") from error
@@ -89,10 +99,10 @@ def request(port: int, path: str, token: str | None = None) -> str:
     return text
 
 
-def metrics(port: int) -> dict[str, float]:
+def metrics(port: int, tls: AdminTls | None = None) -> dict[str, float]:
     """A server's Prometheus metrics, each summed over its labels."""
     sums: dict[str, float] = {}
-    for line in request(port, "/metrics").splitlines():
+    for line in request(port, "/metrics", tls=tls).splitlines():
         if line and not line.startswith("#"):
             series, _, value = line.rpartition(" ")
             name = series.partition("{")[0]

@@ -9,18 +9,19 @@ from typing import Any
 
 from local_cluster import LOOPBACK, LocalCluster, Node, Sandbox, wait_for
 
-from .clients import ErrorReply, Resp
+from .clients import Command, ErrorReply, Resp
 from .model import MeasureError, Setup
 
 NODES = 5
 
 
 class Cluster(LocalCluster):
+    PROBE: Command = ("GET", "probe")
+
     def __init__(self, setup: Setup, box: Sandbox, init_flags: str = "", start_flags: str = "", size: int = NODES) -> None:
         super().__init__(setup.quorate, box, size, init_flags, f"--set placement.pin=false {start_flags}")
         self._tls = ssl.create_default_context(cafile=self.layout["ca_file"]) if self.layout["ca_file"] else None
-        for node in self.nodes:
-            self.await_caught_up(node)
+        self.await_ready(self.nodes)
 
     def start_proxy(self, links: dict[str, str]) -> None:
         """For `before_start`. Of each pair the node with the higher id dials, so its configuration gets the proxy's address for the other."""
@@ -60,10 +61,14 @@ class Cluster(LocalCluster):
         def read() -> bool | None:
             node.child.check_alive()
             with closing(self.connect(node)) as client:
-                client.send([("GET", "probe")])
+                client.send([self.PROBE])
                 return None if isinstance(client.receive(), ErrorReply) else True
 
         wait_for(f"node {node.id} to catch up", read, 120)
+
+    def await_ready(self, nodes: list[Node]) -> None:
+        for node in nodes:
+            self.await_caught_up(node)
 
     def leader(self) -> Node:
         def ask() -> Node | None:

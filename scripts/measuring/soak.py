@@ -1,39 +1,36 @@
-"""Five Raft nodes under mixed load and repeated faults. Nothing acknowledged may be lost, and memory and disk must stay bounded."""
+"""Everything at once, under repeated faults. Nothing acknowledged may be lost, and memory and disk must stay bounded."""
 
 import functools
-import hashlib
 import itertools
-import os
+import json
 import random
 import shutil
 import signal
-import statistics
 import threading
 import time
 from collections import Counter
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
+from urllib.parse import urlencode
 
 from local_cluster import Child, Node, Sandbox, sandbox, wait_for
 
 from . import bench
-from .clients import Resp, metrics
-from .cluster import Cluster
-from .ledger import EXPIRING_PREFIX, EXPIRY_MS, Ledger
+from .growth import Samples, directory_bytes, late_medians
+from .ledger import EXPIRY_MS, EventualLedger, Ledger, TransactionLedger
 from .model import ROOT, MeasureError, Report, Setup, progress
+from .soak_cluster import PASSWORD, SoakCluster, state_of
+from .soak_operator import Operator
+from .soak_verdict import violations
+from .tools import TOOLS
 
 LOGS = ROOT / "target/soak"
-LOAD = "--rate 40000 --reads 50"
-SMOKE_LOAD = "--rate 4000 --reads 50 --keys 2000"
-# A small log reaches its final size within seconds.
-SMOKE_INIT, SMOKE_START = "--segment-bytes 4MiB", "--set raft.snapshot_threshold_bytes=1MiB --set raft.tail_bytes=1MiB"
-FAULTS = [("kill", "leader"), ("pause", "follower"), ("kill", "follower"), ("pause", "leader")]
+# Few but large values turn the log over at little cost in CPU.
+LOAD = "--rate 200 --reads 50 --keys 500 -d 4KiB -c 6 --warm-up 0"
+FAULTS = [("kill", "follower"), ("pause", "leader"), ("kill", "leader"), ("pause", "follower")]
 FAULT_INTERVAL_SECONDS_MAX = 30
-WRITERS = 2
-# A rise must exceed both limits to count as growth.
-RISE_SHARE, RISE_BYTES = 0.05, 4 << 20
 ALARMS = (
     "quorate_consistency_violations_total",
     "quorate_shard_states_diverged",
@@ -41,58 +38,43 @@ ALARMS = (
     "quorate_shard_state_repairs_total",
 )
 
-# Pairs of the share of the soak that has passed, and a size in bytes.
-Samples = list[tuple[float, int]]
+
+def _ledgers() -> list[Ledger]:
+    return [
+        Ledger("raft"),
+        TransactionLedger("transactions"),
+        *(Ledger(name, f"{name}:") for name in ("multi-paxos", "paxos", "pbft")),
+        # These two cost the most CPU per write.
+        Ledger("honeybadger", "honeybadger:", 1),
+        Ledger("hierarchical", "global:", 0.5),
+        # A member of a set takes far more memory than a byte.
+        EventualLedger("eventual", "eventual:", 0.4),
+    ]
 
 
-def late_medians(samples: Samples) -> list[float]:
-    """The medians of the three thirds of the second half."""
-    thirds = [[size for at, size in samples if sixth / 6 <= at < (sixth + 1) / 6] for sixth in (3, 4, 5)]
-    if not all(thirds):
-        raise MeasureError("a node has no sample in a sixth of the soak; raise --soak-minutes")
-    return [statistics.median_low(third) for third in thirds]
-
-
-def keeps_growing(medians: list[float]) -> bool:
-    """One rise is no trend, because the log grows by whole segments to a new peak. It counts only if it doubles the size."""
-    rises = [later - earlier > max(RISE_SHARE * earlier, RISE_BYTES) for earlier, later in itertools.pairwise(medians)]
-    return all(rises) or (any(rises) and medians[-1] > 2 * medians[0])
-
-
-def directory_bytes(directory: Path) -> int:
-    """Allocated bytes. A running node may delete a file at any time."""
-    total = 0
-    for parent, _, names in os.walk(directory):
-        for name in names:
-            with suppress(FileNotFoundError):
-                total += Path(parent, name).stat().st_blocks * 512
-    return total
-
-
-def state_of(client: Resp) -> tuple[str, int]:
-    """A digest of all keys and values, and the number of keys that should have expired."""
-    keys, cursor = set(), b"0"
-    while True:
-        cursor, found = client.call("SCAN", cursor, "COUNT", 1000)
-        keys.update(found)
-        if cursor == b"0":
-            break
-    lasting = sorted(key for key in keys if not key.startswith(EXPIRING_PREFIX.encode()))
-    digest = hashlib.sha256()
-    for first in range(0, len(lasting), 500):
-        some = lasting[first : first + 500]
-        digest.update(repr((some, client.call("MGET", *some))).encode())
-    return digest.hexdigest(), client.call("DBSIZE") - len(lasting)
+def _inspect(cluster: SoakCluster, ledgers: list[Ledger]) -> list[Report]:
+    """Reads each node's own copy."""
+    time.sleep(2 * EXPIRY_MS / 1000)
+    reports = []
+    for node in cluster.nodes:
+        cluster.await_caught_up(node)
+        with closing(cluster.connect(node)) as client:
+            client.call("CLIENT", "READMODE", "LOCAL")
+            lost = {ledger.name: ledger.lost(client) for ledger in ledgers}
+            digest, unexpired = state_of(client)
+        reports.append({"id": node.id, "lost": lost, "digest": digest, "unexpired": unexpired, "enforces_users": cluster.enforces_users(node)})
+    return reports
 
 
 class Soak:
-    def __init__(self, cluster: Cluster, seconds: float) -> None:
+    def __init__(self, cluster: SoakCluster, seconds: float) -> None:
         self.cluster, self.seconds = cluster, seconds
-        # A restart frees leaked memory, so one node is never killed.
-        self.spared = cluster.nodes[-1]
-        self.ledgers = [Ledger(str(number)) for number in range(WRITERS)]
-        self.memory: dict[int, Samples] = {node.id: [] for node in cluster.nodes}
-        self.disk: dict[int, Samples] = {node.id: [] for node in cluster.nodes}
+        self.interval = min(FAULT_INTERVAL_SECONDS_MAX, seconds / 16)
+        self.ledgers = _ledgers()
+        self.operator = Operator(cluster, self.ledgers)
+        # In the order of the nodes. A new node continues the samples of the one that it replaces.
+        self.memory: list[Samples] = [[] for _ in cluster.nodes]
+        self.disk: list[Samples] = [[] for _ in cluster.nodes]
         self.faults: Counter[str] = Counter()
         self.alarms: set[str] = set()
         self.catch_up_seconds_max = 0.0
@@ -104,21 +86,20 @@ class Soak:
     def _sample_until(self, stop: threading.Event) -> None:
         while not stop.wait(min(1, self.seconds / 120)):
             at = self.elapsed() / self.seconds
-            for node in self.cluster.nodes:
-                self.disk[node.id].append((at, directory_bytes(node.dir)))
+            for node, memory, disk in zip(self.cluster.nodes, self.memory, self.disk, strict=True):
+                disk.append((at, directory_bytes(node.dir)))
                 with suppress(FileNotFoundError, ProcessLookupError):
                     if resident := node.child.resident_bytes():
-                        self.memory[node.id].append((at, resident))
+                        memory.append((at, resident))
 
     @contextmanager
-    def _writing_and_sampling(self) -> Iterator[None]:
+    def _writing_and_sampling(self) -> Iterator[list[Future[None]]]:
         stop = threading.Event()
-        connectors = [functools.partial(self.cluster.connect, node, 3) for node in self.cluster.nodes]
-        with ThreadPoolExecutor(WRITERS + 1) as pool:
+        with ThreadPoolExecutor(len(self.ledgers) + 1) as pool:
             try:
-                tasks = [pool.submit(ledger.write_until, stop, list(connectors)) for ledger in self.ledgers]
+                tasks = [pool.submit(ledger.write_until, stop, self.cluster.connect_writer) for ledger in self.ledgers]
                 tasks.append(pool.submit(self._sample_until, stop))
-                yield
+                yield tasks
             finally:
                 stop.set()
         for task in tasks:
@@ -128,127 +109,144 @@ class Soak:
         """Also before each fault, because a restart resets a node's counters."""
         for node in self.cluster.nodes:
             node.child.check_alive()
-            values = wait_for(f"the metrics of node {node.id}", functools.partial(metrics, node.admin_port))
+            values = wait_for(f"the metrics of node {node.id}", functools.partial(self.cluster.metrics, node))
             if missing := [name for name in ALARMS if name not in values]:
                 raise MeasureError(f"node {node.id} has no metric {missing[0]}")
             self.alarms.update(f"node {node.id} reported `{name}`" for name in ALARMS if values[name])
 
-    def _inject(self, kind: str, role: str, seconds: float) -> Node:
-        node = self.cluster.leader()
-        if role == "follower":
-            node = random.choice([other for other in self.cluster.nodes if other not in (node, self.spared)])
-        if kind == "kill" and node is not self.spared:
+    def _inject(self, kind: str, role: str, leader: Node, victims: list[Node]) -> None:
+        node = leader
+        if role == "follower" or leader not in victims:
+            role, node = "follower", random.choice([other for other in victims if other not in (leader, self.cluster.spared)])
+        if node is self.cluster.spared:
+            kind = "pause"
+        # The longer faults outlast the log that the leader keeps, so the node needs a snapshot.
+        seconds = self.interval * random.uniform(0.05, 0.5)
+        progress(f"soak: {time.strftime('%T')} {kind} node {node.id} for {seconds:.1f} s")
+        node.child.check_alive()
+        if kind == "kill":
             node.child.stop()
             time.sleep(seconds)
             self.cluster.restart(node)
         else:
-            kind = "pause"
             node.child.process.send_signal(signal.SIGSTOP)
             time.sleep(seconds)
             node.child.process.send_signal(signal.SIGCONT)
         self.faults[f"{kind} {role}"] += 1
-        return node
+
+    def _step(self, number: int) -> None:
+        """Faults and operations alternate, and two operations of three get a fault too."""
+        turn, is_operation = divmod(number, 2)
+        kind, role = random.choice(FAULTS) if is_operation else FAULTS[turn % len(FAULTS)]
+        fault = functools.partial(self._inject, kind, role, self.cluster.leader())
+        if is_operation:
+            self.operator.take_turn(fault if turn % 3 else None)
+        else:
+            fault(self.cluster.nodes)
+        resumed = time.monotonic()
+        self.cluster.await_ready(self.cluster.nodes)
+        self.catch_up_seconds_max = max(self.catch_up_seconds_max, time.monotonic() - resumed)
 
     def _show_progress(self) -> None:
-        memory, disk = (max(samples[-1][1] for samples in kind.values() if samples) / 1e6 for kind in (self.memory, self.disk))
+        memory, disk = (max(samples[-1][1] for samples in kind if samples) / 1e6 for kind in (self.memory, self.disk))
         progress(
             f"soak: {self.elapsed() / 60:.1f} of {self.seconds / 60:g} min, {self.faults.total()} faults, "
-            f"{self.acknowledged():,} recorded writes; largest node: {memory:.0f} MB of memory, {disk:.0f} MB of disk"
+            f"{sum(map(Ledger.acknowledged, self.ledgers)):,} recorded writes; largest node: {memory:.0f} MB of memory, {disk:.0f} MB of disk"
         )
 
-    def acknowledged(self) -> int:
-        return sum(ledger.acknowledged.count(1) for ledger in self.ledgers)
-
-    def run_faults(self, generator: Child) -> None:
-        interval = min(FAULT_INTERVAL_SECONDS_MAX, self.seconds / 8)
-        with self._writing_and_sampling():
-            for kind, role in itertools.cycle(FAULTS):
-                time.sleep(interval * random.uniform(0.5, 1))
-                if self.elapsed() > self.seconds - interval / 2:
+    def run(self, clients: list[Child]) -> None:
+        """A soak that is too short for one operation of each kind runs over."""
+        with self._writing_and_sampling() as tasks:
+            for number in itertools.count():
+                time.sleep(self.interval * random.uniform(0.5, 1))
+                if self.elapsed() > self.seconds - self.interval / 2 and self.operator.has_done_everything():
                     break
-                generator.check_alive()
+                for client in clients:
+                    if client.process.poll():
+                        client.check_alive()
+                for task in filter(Future.done, tasks):
+                    task.result()
                 self._read_alarms()
-                # The longer faults outlast the log that the leader keeps, so the node needs a snapshot.
-                node = self._inject(kind, role, interval * random.uniform(0.05, 0.5))
-                resumed = time.monotonic()
-                self.cluster.await_caught_up(node)
-                self.catch_up_seconds_max = max(self.catch_up_seconds_max, time.monotonic() - resumed)
+                self._step(number)
                 self._show_progress()
             time.sleep(max(0, self.seconds - self.elapsed()))
 
-    def _inspect(self, node: Node) -> Report:
-        self.cluster.await_caught_up(node)
-        with closing(self.cluster.connect(node)) as client:
-            client.call("CLIENT", "READMODE", "LOCAL")
-            lost = sum(ledger.lost(client) for ledger in self.ledgers)
-            digest, unexpired = state_of(client)
-        report: Report = {"id": node.id, "is_spared": node is self.spared, "lost": lost, "digest": digest, "unexpired": unexpired}
-        for name, samples in (("memory", self.memory[node.id]), ("disk", self.disk[node.id])):
-            report[name] = {"late_medians": late_medians(samples), "peak": max(size for _, size in samples), "samples": samples[::10]}
-        return report
-
-    def report(self, load: Report) -> Report:
-        nodes = [self._inspect(node) for node in self.cluster.nodes]
+    def inspect_nodes(self) -> list[Report]:
+        nodes = _inspect(self.cluster, self.ledgers)
         self._read_alarms()
+        notes = {self.cluster.nodes[0].id: "and those it replaced", self.cluster.spared.id: "never killed"}
+        for node, memory, disk in zip(nodes, self.memory, self.disk, strict=True):
+            node["note"] = notes.get(node["id"], "")
+            for name, samples in (("memory", memory), ("disk", disk)):
+                node[name] = {"late_medians": late_medians(samples), "peak": max(size for _, size in samples), "samples": samples[::10]}
+        return nodes
+
+    def report(self) -> Report:
         return {
             "minutes": self.seconds / 60,
-            "load": load,
             "faults": dict(self.faults),
             "catch_up_seconds_max": self.catch_up_seconds_max,
-            "sent": sum(len(ledger.acknowledged) for ledger in self.ledgers),
-            "acknowledged": self.acknowledged(),
-            "stale_reads": sum(ledger.stale_reads for ledger in self.ledgers),
+            "ledgers": {ledger.name: ledger.report() for ledger in self.ledgers},
+            "operations": self.operator.counts,
             "alarms": sorted(self.alarms),
-            "nodes": nodes,
         }
 
 
-def violations(report: Report) -> list[str]:
-    found = list(report["alarms"])
-    for node in report["nodes"]:
-        if node["lost"]:
-            found.append(f"node {node['id']} lacks {node['lost']:,} acknowledged writes")
-        if node["unexpired"]:
-            found.append(f"node {node['id']} holds {node['unexpired']:,} keys that should have expired")
-        found += [
-            f"the {name} of node {node['id']} keeps growing" for name in ("memory", "disk") if keeps_growing(node[name]["late_medians"])
-        ]
-    if len({node["digest"] for node in report["nodes"]}) > 1:
-        found.append("the nodes hold different data")
-    if report["stale_reads"]:
-        found.append(f"{report['stale_reads']:,} reads missed an acknowledged write")
-    # Without writes or faults, the other checks would pass trivially.
-    if report["acknowledged"] <= report["sent"] / 2:
-        found.append(f"only {report['acknowledged']:,} of {report['sent']:,} recorded writes were acknowledged")
-    if not any(fault.startswith("kill") for fault in report["faults"]):
-        found.append("no node was killed")
-    return found
+@contextmanager
+def _logged_sandbox(setup: Setup, logs: Path) -> Iterator[Sandbox]:
+    with sandbox(setup.data_dir) as box:
+        try:
+            yield box
+        finally:
+            logs.mkdir(parents=True, exist_ok=True)
+            for log in logs.glob("*.log"):
+                log.unlink()
+            for log in box.dir.glob("*.log"):
+                shutil.copy(log, logs)
+            progress(f"soak: the logs are in {logs}")
 
 
-def _run(setup: Setup, box: Sandbox) -> Report:
-    seconds = setup.soak_minutes * 60
-    cluster = Cluster(setup, box, SMOKE_INIT, SMOKE_START) if setup.is_smoke else Cluster(setup, box)
-    flags = f"{SMOKE_LOAD if setup.is_smoke else LOAD} --warm-up 0 -t {seconds:.0f}s"
-    generator = bench.start(box, setup.quorate, flags, "--endpoints", ",".join(node.endpoint for node in cluster.nodes))
-    soak = Soak(cluster, seconds)
-    soak.run_faults(generator)
-    load = bench.finish(generator)
-    progress("soak: reading everything back from each node")
-    time.sleep(2 * EXPIRY_MS / 1000)
-    report = soak.report(load)
-    return report | {"violations": violations(report)}
+def _start_libraries(setup: Setup, cluster: SoakCluster) -> Child | None:
+    if "libraries" not in setup.tools:
+        progress(f"soak: running without {TOOLS['libraries'].title}; {TOOLS['libraries'].remedy}")
+        return None
+    options = urlencode({"ssl_ca_certs": cluster.layout["ca_file"], "socket_timeout": 5})
+    urls = [f"rediss://app:{PASSWORD}@{node.endpoint}?{options}" for node in cluster.lasting]
+    # No library may report to its maker.
+    env = {"PYTHONPATH": str(ROOT / "scripts"), "DO_NOT_TRACK": "1", "LANGSMITH_TRACING": "false"}
+    child = cluster.box.spawn("libraries", [setup.tools["libraries"], "-B", "-m", "measuring.soak_libraries", *urls], env)
+    child.expect("ready", 120)
+    return child
 
 
-def _keep_logs(box: Sandbox) -> None:
-    LOGS.mkdir(parents=True, exist_ok=True)
-    for log in box.dir.glob("*.log"):
-        shutil.copy(log, LOGS)
-    progress(f"soak: the logs are in {LOGS}")
+def _start_load(cluster: SoakCluster, seconds: float) -> Child:
+    endpoints = ",".join(f"rediss://{node.endpoint}" for node in cluster.lasting)
+    flags = f"{LOAD} -t {seconds:.0f}s --user app --password {PASSWORD} --endpoints {endpoints}"
+    return bench.start(cluster.box, Path(cluster.program), flags, "--cacert", cluster.layout["ca_file"])
+
+
+def _restore(setup: Setup, operator: Operator) -> Report:
+    with _logged_sandbox(setup, LOGS / "restored") as box:
+        nodes = _inspect(SoakCluster(setup, box, operator.backup), operator.backed_up)
+    lost = max(sum(node["lost"].values()) for node in nodes)
+    return {"nodes": nodes, "lost": lost, "acknowledged": sum(map(Ledger.acknowledged, operator.backed_up))}
 
 
 def run(setup: Setup, _flags: str) -> Report:
-    with sandbox(setup.data_dir) as box:
-        try:
-            return _run(setup, box)
-        finally:
-            _keep_logs(box)
+    with _logged_sandbox(setup, LOGS) as box:
+        cluster, seconds = SoakCluster(setup, box), setup.soak_minutes * 60
+        libraries, generator = _start_libraries(setup, cluster), _start_load(cluster, seconds)
+        soak = Soak(cluster, seconds)
+        soak.run([generator, libraries] if libraries else [generator])
+        report: Report = {"load": bench.finish(generator), "libraries": {}}
+        if libraries:
+            libraries.tell("stop")
+            report["libraries"] = json.loads(libraries.expect("report "))
+        progress("soak: reading everything back from each node")
+        report["nodes"] = soak.inspect_nodes()
+        for node in cluster.nodes:
+            node.child.stop()
+        progress("soak: restoring the last backup")
+        report["restored"] = _restore(setup, soak.operator)
+    report |= soak.report()
+    return report | {"violations": violations(report)}

@@ -141,8 +141,9 @@ def soak(cases: list[Case], runs: Runs) -> str:
     (report,) = runs[cases[0].name]
     if "nodes" not in report:
         return "**The soak failed** before its final checks.\n"
-    load, faults = report["load"], report["faults"]
+    load, faults, restored = report["load"], report["faults"], report["restored"]
     kills, pauses = ([faults.get(f"{kind} {role}", 0) for role in ("leader", "follower")] for kind in ("kill", "pause"))
+    libraries = [f"{name} {one['done']:,} of {one['begun']:,}" for name, one in report["libraries"].items()]
     facts = [
         ("Result", f"**failed:** {'; '.join(report['violations'])}" if report["violations"] else "passed"),
         ("Duration", f"{report['minutes']:g} min"),
@@ -151,13 +152,22 @@ def soak(cases: list[Case], runs: Runs) -> str:
         ("`kill -9` and restart", f"{kills[0]} of the leader, {kills[1]} of a follower"),
         ("`SIGSTOP`", f"{pauses[0]} of the leader, {pauses[1]} of a follower"),
         ("Longest catch-up after a fault", f"{report['catch_up_seconds_max']:.1f} s"),
-        ("Recorded writes", f"{report['acknowledged']:,} acknowledged of {report['sent']:,} sent"),
+        ("Rounds of client libraries", ", ".join(libraries) or "not measured: needs the client libraries"),
+        ("Last backup, restored", f"{restored['lost']:,} lost of {restored['acknowledged']:,} recorded writes"),
     ]
+    ledgers = [[name, f"{one['sent']:,}", f"{one['acknowledged']:,}", f"{one['gap_seconds_max']:.1f} s"] for name, one in report["ledgers"].items()]
+    operations = [[name, *(str(one[count]) for count in ("done", "disturbed", "repeated"))] for name, one in report["operations"].items()]
     rows = []
     for node in report["nodes"]:
-        row = [f"{node['id']}, never killed" if node["is_spared"] else str(node["id"])]
+        row = [f"{node['id']}, {node['note']}" if node["note"] else str(node["id"])]
         for sizes in (node["memory"], node["disk"]):
             row += [", ".join(rounded(size / 1e6) for size in sizes["late_medians"]) + " MB", f"{rounded(sizes['peak'] / 1e6)} MB"]
-        rows.append([*row, f"{node['lost']:,}", f"`{node['digest'][:8]}`"])
+        rows.append([*row, f"{sum(node['lost'].values()):,}", f"`{node['digest'][:8]}`"])
     head = ["Node", "Memory in the second half", "Peak memory", "Disk in the second half", "Peak disk", "Lost writes", "Digest"]
-    return f"{markdown(['Figure', 'Value'], facts)}\n{markdown(head, rows)}"
+    parts = [
+        markdown(["Figure", "Value"], facts),
+        markdown(["Ledger", "Writes sent", "Acknowledged", "Longest gap"], ledgers),
+        markdown(["Operation", "Done", "Met a fault", "Repeated"], operations),
+        markdown(head, rows),
+    ]
+    return "\n".join(parts)

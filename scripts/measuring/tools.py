@@ -7,7 +7,7 @@ import subprocess
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from .model import MeasureError
+from .model import ROOT, MeasureError
 
 
 class Tool(NamedTuple):
@@ -25,8 +25,10 @@ TOOLS = {
     "java": Tool("Java", "install a JDK 17 or newer (Debian: default-jdk)"),
     "javac": Tool("a JDK", "install a JDK 17 or newer (Debian: default-jdk)"),
     "mvn": Tool("Maven", "install it (Debian: maven)"),
+    "libraries": Tool("the client libraries", "run `scripts/check-libraries prepare`, or pass --libraries-python"),
 }
-OWN_BUILDS = ("old", "byzantine")
+NOT_ON_PATH = ("old", "byzantine", "libraries")
+LIBRARIES_PYTHON = ROOT / "target/libraries/full/bin/python"
 
 
 def executable(path: Path, remedy: str) -> Path:
@@ -57,9 +59,11 @@ def version_of(quorate: Path) -> dict[str, Any]:
 def find(quorate: Path, named: dict[str, Path | None]) -> dict[str, Path]:
     """The programs that the caller has named, and otherwise those on the PATH."""
     found = {"byzantine": quorate} if "byzantine" in version_of(quorate)["features"] else {}
+    if LIBRARIES_PYTHON.exists():
+        found["libraries"] = LIBRARIES_PYTHON
     for name, tool in TOOLS.items():
         if path := named.get(name):
             found[name] = executable(path, tool.remedy)
-        elif name not in OWN_BUILDS and (on_path := shutil.which(name)):
+        elif name not in NOT_ON_PATH and (on_path := shutil.which(name)):
             found[name] = Path(on_path)
     return found
