@@ -28,7 +28,9 @@ from .tools import TOOLS
 
 LOGS = ROOT / "target/soak"
 # Few but large values turn the log over at little cost in CPU.
-LOAD = "--rate 200 --reads 50 --keys 500 -d 4KiB -c 6 --warm-up 0"
+LOAD = "--reads 50 -c 24 -P 4 --warm-up 0"
+# The log must reach its final size in the first half, which a short soak manages only with larger values.
+VALUES, SHORT_VALUES, SHORT_SECONDS_MAX = "--rate 200 --keys 500 -d 4KiB", "--rate 100 --keys 50 -d 32KiB", 180
 FAULTS = [("kill", "follower"), ("pause", "leader"), ("kill", "leader"), ("pause", "follower")]
 FAULT_INTERVAL_SECONDS_MAX = 30
 ALARMS = (
@@ -221,7 +223,8 @@ def _start_libraries(setup: Setup, cluster: SoakCluster) -> Child | None:
 
 def _start_load(cluster: SoakCluster, seconds: float) -> Child:
     endpoints = ",".join(f"rediss://{node.endpoint}" for node in cluster.lasting)
-    flags = f"{LOAD} -t {seconds:.0f}s --user app --password {PASSWORD} --endpoints {endpoints}"
+    values = SHORT_VALUES if seconds <= SHORT_SECONDS_MAX else VALUES
+    flags = f"{LOAD} {values} -t {seconds:.0f}s --user app --password {PASSWORD} --endpoints {endpoints}"
     return bench.start(cluster.box, Path(cluster.program), flags, "--cacert", cluster.layout["ca_file"])
 
 

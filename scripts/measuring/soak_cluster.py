@@ -19,7 +19,7 @@ REGIONS = 4
 CLASSES = ("multi-paxos", "paxos", "pbft", "honeybadger", "eventual")
 # Under a light load, a log with the default sizes would still be filling when the soak ends.
 SMALL_SEGMENTS = "--segment-bytes 4MiB"
-SMALL_LOG = "--set raft.snapshot_threshold_bytes=1MiB --set raft.tail_bytes=1MiB"
+SMALL_LOG = "--set raft.snapshot_threshold=500 --set raft.snapshot_keep=50 --set raft.snapshot_threshold_bytes=1MiB --set raft.tail_bytes=1MiB"
 PASSWORD = "only-for-the-soak"
 USERS = {
     "admin": "~* &* +@all",
