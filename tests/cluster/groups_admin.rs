@@ -99,7 +99,7 @@ fn a_class_without_quorum_is_dropped_and_its_child_stays() {
     let dropped = ctl_json(&cluster, "groups drop --name a");
     assert_eq!(dropped["unreached"][0]["admin"], cluster.admins[2].as_str());
     assert_eq!(names(&cluster), ["default", "ab", "ab"]);
-    refused(&cluster, "groups drop --name a", "there is no group named \"a\"");
+    refused(&cluster, "groups drop --name a", "there is no class named \"a\"");
 
     cluster.start_node(3);
     cluster.await_status(3, "/groups?group=a", 404);

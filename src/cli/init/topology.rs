@@ -175,7 +175,7 @@ pub(crate) fn to_text(catalog: &Catalog, shards: u8) -> String {
         );
     }
     if 1 < catalog.group_count() {
-        let head = ["group", "protocol", "keys", "partitions", "nodes"].map(String::from).to_vec();
+        let head = ["class", "protocol", "keys", "partitions", "nodes"].map(String::from).to_vec();
         let row = |class: &Class| {
             let keys = match class.prefix.as_str() {
                 _ if !catalog.is_owner(class) => "none".to_owned(),

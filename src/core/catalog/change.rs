@@ -73,7 +73,7 @@ pub enum ChangeError {
     )]
     Name(String),
     #[error(
-        "a group named {0:?} already exists with other settings; choose another name, or drop that group first"
+        "a class named {0:?} already exists with other settings; choose another name, or drop that class first"
     )]
     NameTaken(String),
     #[error(
@@ -83,7 +83,7 @@ pub enum ChangeError {
     #[error("the prefix has {0} bytes; give one of 1 to {NAME_BYTES_MAX} bytes")]
     PrefixLength(usize),
     #[error(
-        "the prefix {prefix:?} belongs to the group {owner:?}; choose another prefix, or drop that group first"
+        "the prefix {prefix:?} belongs to the class {owner:?}; choose another prefix, or drop that class first"
     )]
     PrefixTaken { prefix: String, owner: String },
     #[error("{0} partitions are out of range; give 1 to {SLOTS}, the number of hash slots")]
@@ -134,15 +134,15 @@ pub enum ChangeError {
         .example.escape_ascii()
     )]
     KeysExist { prefix: String, example: Vec<u8> },
-    #[error("there is no group named {0:?}; `quorate ctl groups list` shows the names")]
+    #[error("there is no class named {0:?}; `quorate ctl groups list` shows the names")]
     NoSuchClass(String),
     #[error(
-        "the group {name:?}, whose prefix overlaps, is in the state `{state}`; wait for that change, repeat it, or run \
+        "the class {name:?}, whose prefix overlaps, is in the state `{state}`; wait for that change, repeat it, or run \
          `quorate ctl groups drop --name {name}`"
     )]
     Overlaps { name: String, state: &'static str },
     #[error(
-        "another command dropped the group {0:?} while it was being created; repeat the command to create it"
+        "another command dropped the class {0:?} while it was being created; repeat the command to create it"
     )]
     DroppedMeanwhile(String),
     #[error(
@@ -253,7 +253,7 @@ impl Catalog {
             "voter with data"
         };
         Some(format!(
-            "the group {name:?} survives the failure of {} of its {count} voters, but the cluster's size allows {suggested}; \
+            "the class {name:?} survives the failure of {} of its {count} voters, but the cluster's size allows {suggested}; \
              give it another {role} with `quorate ctl members add --group {name}`",
             may_fail.unwrap_or_default()
         ))

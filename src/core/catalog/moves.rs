@@ -65,52 +65,52 @@ pub struct Move {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum MoveError {
-    #[error("there is no active group named {0:?}; `quorate ctl groups list` shows the names")]
+    #[error("there is no active class named {0:?}; `quorate ctl groups list` shows the names")]
     NoSuchClass(String),
     #[error("the default group has all nodes of the cluster as members; omit --group to change them")]
     DefaultClass,
     #[error(
-        "the group {0:?} is being created; wait for that command, repeat it, or run `quorate ctl groups drop --name {0}`"
+        "the class {0:?} is being created; wait for that command, repeat it, or run `quorate ctl groups drop --name {0}`"
     )]
     Creating(String),
     #[error(
-        "the group {class:?} is switching to {protocol}; complete that with `quorate ctl groups set-protocol --name {class} --to {protocol}`"
+        "the class {class:?} is switching to {protocol}; complete that with `quorate ctl groups set-protocol --name {class} --to {protocol}`"
     )]
     Switching { class: String, protocol: &'static str },
-    #[error("the members of the {protocol} group {class:?} cannot change; drop the group first")]
+    #[error("the members of the {protocol} class {class:?} cannot change; drop the class first")]
     Fixed { class: String, protocol: &'static str },
-    #[error("node {node} is not a member of the group {class:?}, whose members are {}; name one of them", list(*.members))]
+    #[error("node {node} is not a member of the class {class:?}, whose members are {}; name one of them", list(*.members))]
     NotMember { class: String, node: MemberId, members: NodeSet },
     #[error(
-        "node {node} is a {role} of the group {class:?}; remove it from the group before it gets another role"
+        "node {node} is a {role} of the class {class:?}; remove it from the class before it gets another role"
     )]
     OtherRole { class: String, node: MemberId, role: &'static str },
     #[error("node {0} is leaving the cluster, so it cannot join a group; choose another node")]
     Departed(MemberId),
     #[error(
-        "node {node} is still leaving the group {class:?}; repeat the command that removes it, and then this one"
+        "node {node} is still leaving the class {class:?}; repeat the command that removes it, and then this one"
     )]
     StillHost { class: String, node: MemberId },
-    #[error("the {protocol} group {class:?} has no {role}{}; add the node as a voter", if role.ends_with('s') { "es" } else { "s" })]
+    #[error("the {protocol} class {class:?} has no {role}{}; add the node as a voter", if role.ends_with('s') { "es" } else { "s" })]
     Role { class: String, protocol: &'static str, role: &'static str },
     #[error(
-        "the group {0:?} would have no voter with data; replace the node, add another with `quorate ctl members add --group {0}`, \
+        "the class {0:?} would have no voter with data; replace the node, add another with `quorate ctl members add --group {0}`, \
          or drop the group"
     )]
     NoVoter(String),
     #[error(
-        "the group {class:?} would have {data} voters with data and {witnesses} without, but it can have only one witness, and only \
+        "the class {class:?} would have {data} voters with data and {witnesses} without, but it can have only one witness, and only \
          beside at least 2 voters with data; add such a voter or remove the witness first"
     )]
     Witnesses { class: String, data: usize, witnesses: usize },
     #[error(
-        "the group {class:?} would have {count} members, but needs {} to tolerate f = {faulty} Byzantine ones; replace the node, or first \
+        "the class {class:?} would have {count} members, but needs {} to tolerate f = {faulty} Byzantine ones; replace the node, or first \
          add another with `quorate ctl members add --group {class}`",
         3 * usize::from(*.faulty) + 1
     )]
     TooFewMembers { class: String, count: usize, faulty: u8 },
     #[error(
-        "the group {class:?} needs a signing key of node {node} that no other node has; create the node with `quorate init --join`"
+        "the class {class:?} needs a signing key of node {node} that no other node has; create the node with `quorate init --join`"
     )]
     Key { class: String, node: NodeId },
     #[error("the catalog would have {0} bytes, above the limit of {CATALOG_BYTES_MAX}; drop a group first")]
@@ -120,7 +120,7 @@ pub enum MoveError {
     )]
     Exhausted(u64),
     #[error(
-        "node {node} is in {found}, but the group {class:?} can have this member only in {allowed}; use a running node from there"
+        "node {node} is in {found}, but the class {class:?} can have this member only in {allowed}; use a running node from there"
     )]
     Region { class: String, node: MemberId, found: String, allowed: String },
 }

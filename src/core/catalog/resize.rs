@@ -222,7 +222,7 @@ impl Catalog {
         let ids_left = super::switch::GROUP_IDS_END.saturating_sub(self.next_group.0);
         Err(if old.protocol.capabilities().is_eventual() {
             format!(
-                "the group {name:?} is eventual, so no replica can tell that it has every write; create another group, and copy the keys"
+                "the class {name:?} is eventual, so no replica can tell that it has every write; create another class, and copy the keys"
             )
         } else if !(1..=SETS_MAX).contains(&partitions) || SETS_MAX < before {
             format!(
@@ -232,7 +232,7 @@ impl Catalog {
             format!("{what} is unfinished; run `quorate ctl members resume` or `cancel` first")
         } else if let Some(other) = self.classes.iter().find(|class| class.state != ClassState::Active) {
             format!(
-                "the group {:?} is in the state `{}`; wait for that change, or repeat it",
+                "the class {:?} is in the state `{}`; wait for that change, or repeat it",
                 other.name,
                 other.state.name()
             )

@@ -56,17 +56,17 @@ pub enum SwitchError {
     )]
     Protocol(&'static str),
     #[error(
-        "the group {name:?} is still switching to {protocol}; complete that with `quorate ctl groups set-protocol --name {name} --to {protocol}`"
+        "the class {name:?} is still switching to {protocol}; complete that with `quorate ctl groups set-protocol --name {name} --to {protocol}`"
     )]
     Switching { name: String, protocol: &'static str },
-    #[error("the members of the group {0:?} are changing; wait for `quorate ctl members`, or repeat it")]
+    #[error("the members of the class {0:?} are changing; wait for `quorate ctl members`, or repeat it")]
     Moving(String),
     #[error(
-        "the group {0:?} has a learner or a witness, but only voters with data can switch; promote or remove it with `quorate ctl members`"
+        "the class {0:?} has a learner or a witness, but only voters with data can switch; promote or remove it with `quorate ctl members`"
     )]
     Roles(String),
     #[error(
-        "the leaders of the group {name:?} are pinned to a region, which {protocol} cannot do; choose another protocol"
+        "the leaders of the class {name:?} are pinned to a region, which {protocol} cannot do; choose another protocol"
     )]
     Pinned { name: String, protocol: &'static str },
 }

@@ -45,11 +45,11 @@ impl Layers {
         let protocol = catalog.named(&name).expect("the error names a class").protocol.name();
         if config.cluster.dealings.is_empty() {
             let cure =
-                format!("the {protocol} group {name:?} needs threshold keys, which `quorate init` deals");
+                format!("the {protocol} class {name:?} needs threshold keys, which `quorate init` deals");
             return Err(ConfigError::Missing { key: KEY.into(), cure });
         }
         let why =
-            format!("none is for the members, the signing keys and the f of the {protocol} group {name:?}");
+            format!("none is for the members, the signing keys and the f of the {protocol} class {name:?}");
         Err(self.bad_dealings(why))
     }
 

@@ -47,7 +47,7 @@ impl Catalog {
             }
         };
         let why = shortage(previous, "present").or_else(|| shortage(class, "next"))?;
-        Some(format!("the group {:?} {why}; start or replace the members that are down first", class.name))
+        Some(format!("the class {:?} {why}; start or replace the members that are down first", class.name))
     }
 
     /// Whether a core's layout depends on the region of this node, which then must not change.

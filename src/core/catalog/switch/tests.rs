@@ -42,7 +42,7 @@ fn a_switch_takes_two_versions_and_nothing_else_changes_the_class_meanwhile() {
 fn a_switch_that_cannot_work_is_refused() {
     for (name, protocol, expected) in [
         ("default", ProtocolKind::Paxos, "the default group cannot switch"),
-        ("y", ProtocolKind::Paxos, "no group named"),
+        ("y", ProtocolKind::Paxos, "no class named"),
         ("x", ProtocolKind::Pbft, "at least 4 members"),
     ] {
         let error = begin(&catalog(), name, protocol).unwrap_err().to_string();

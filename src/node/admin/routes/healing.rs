@@ -151,7 +151,7 @@ async fn set_growth(context: &Context, access: &GroupAccess, request: &Request) 
     if above.is_some() && !catalog.active().any(|set| catalog.is_spread(set)) {
         return Err(error(
             409,
-            "no group has a number of replicas, so a new node would relieve none; see `quorate ctl groups resize --replicas`",
+            "no class has a number of replicas, so a new node would relieve none; see `quorate ctl groups resize --replicas`",
         ));
     } else if above.is_some() && access.directory.needs_signed_nodes() {
         return Err(error(

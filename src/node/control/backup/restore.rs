@@ -159,7 +159,7 @@ fn definition(class: &ClassShape, old_nodes: &[u8], nodes: usize) -> Result<Defi
     if class.is_byzantine() && nodes < BYZANTINE_NODES_MIN {
         let (name, protocol, plural) = (&class.name, &class.protocol, if nodes == 1 { "" } else { "s" });
         let message = format!(
-            "the {protocol} group {name} cannot run on {nodes} node{plural}; pass --nodes {BYZANTINE_NODES_MIN} or more"
+            "the {protocol} class {name} cannot run on {nodes} node{plural}; pass --nodes {BYZANTINE_NODES_MIN} or more"
         );
         return Err(failure(Kind::Usage, message));
     }

@@ -90,7 +90,7 @@ pub(super) fn heir(catalog: &Catalog, set: &Class, old: NodeId, candidates: Node
 pub(super) fn describe(catalog: &Catalog, nodes: &Membership) -> String {
     let loads = loads(catalog, catalog.active().filter(|set| catalog.is_spread(set)));
     if loads == [0; 256] {
-        return "no group has a number of replicas, so only leaders can move; see `quorate ctl groups resize --replicas`".into();
+        return "no class has a number of replicas, so only leaders can move; see `quorate ctl groups resize --replicas`".into();
     }
     let each = nodes
         .nodes()

@@ -26,7 +26,7 @@ pub(super) fn deal_with(
     mut next: Catalog,
     deal: impl Fn(Recipients) -> Option<Dealing>,
 ) -> Result<Catalog, Failure> {
-    next.deal_with(deal).map_err(|class| invalid_key(&format!("the group {class:?}")))?;
+    next.deal_with(deal).map_err(|class| invalid_key(&format!("the class {class:?}")))?;
     let bytes = next.signed_len();
     if CATALOG_BYTES_MAX < bytes {
         let message = format!(

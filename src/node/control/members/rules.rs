@@ -21,7 +21,7 @@ pub(super) fn check_level(before: &Catalog, next: &Catalog, level: u64) -> Resul
         return Ok(());
     };
     Err(Failure::usage(format!(
-        "the members of the group {:?} can change from feature level {}, but the cluster is at level {level}; upgrade every node, and see `quorate ctl feature-level`",
+        "the members of the class {:?} can change from feature level {}, but the cluster is at level {level}; upgrade every node, and see `quorate ctl feature-level`",
         class.name,
         level::METERING
     )))
@@ -62,7 +62,7 @@ pub(super) fn check_quorum(
 ) -> Result<(), Failure> {
     let Some(why) = shortage(catalog, class, members, up) else { return Ok(()) };
     let message = format!(
-        "the group {:?} has no quorum: {why}; start its members, or drop it with its keys",
+        "the class {:?} has no quorum: {why}; start its members, or drop it with its keys",
         class.name
     );
     Err(Failure::new(Kind::Unhealthy, message))
@@ -76,7 +76,7 @@ fn check_target(catalog: &Catalog, class: &Class, up: NodeSet) -> Result<(), Fai
     }
     let Some(why) = shortage(catalog, class, placement.goal(), up) else { return Ok(()) };
     let message = format!(
-        "the group {:?} would lose its quorum: {why}; start or replace the other members first",
+        "the class {:?} would lose its quorum: {why}; start or replace the other members first",
         class.name
     );
     Err(Failure::new(Kind::Unhealthy, message))

@@ -85,7 +85,7 @@ impl Setting {
             Setting::EndRotation(new) => {
                 if let Some(Class { name, .. }) = catalog.class_without_operator(new) {
                     let message = format!(
-                        "another command has changed the group {name:?}, which may still have the old operator key"
+                        "another command has changed the class {name:?}, which may still have the old operator key"
                     );
                     return Err(Failure::new(Kind::Unknown, message));
                 }

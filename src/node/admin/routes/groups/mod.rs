@@ -74,7 +74,7 @@ pub(in crate::admin) fn check_members(context: &Context, request: &Request) -> R
         if let Some(class) = catalog.active().find(has_old_key) {
             let (id, name) = (now.id_at(member.id), &class.name);
             let why = format!(
-                "the group {name:?} still has the old key of node {id}; `quorate ctl keys rotate` changes it there first"
+                "the class {name:?} still has the old key of node {id}; `quorate ctl keys rotate` changes it there first"
             );
             return Err(error(409, why));
         }
@@ -88,7 +88,7 @@ pub(in crate::admin) fn check_members(context: &Context, request: &Request) -> R
             |class: &&Class| !class.placed_ids().is_empty() && catalog.placement(class).host(id).is_some();
         if let Some(class) = catalog.active().find(is_hosted) {
             let why = format!(
-                "node {id} still hosts the group {:?}; `quorate ctl members remove` and `replace` move its groups first",
+                "node {id} still hosts the class {:?}; `quorate ctl members remove` and `replace` move its groups first",
                 class.name
             );
             return Err(error(409, why));

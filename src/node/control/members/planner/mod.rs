@@ -235,7 +235,7 @@ fn check_class(catalog: &Catalog, name: &str, options: &Options) -> Result<(), F
         && catalog.named(name).is_some_and(|it| it.protocol.capabilities().needs_regions())
     {
         return Err(Failure::usage(format!(
-            "the f of the group {name:?} follows from its regions; leave out --f"
+            "the f of the class {name:?} follows from its regions; leave out --f"
         )));
     }
     if name.contains('/') && catalog.active_named(name).is_none() {

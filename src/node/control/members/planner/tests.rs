@@ -345,7 +345,7 @@ fn a_quota_is_published_once_and_only_for_a_class_that_can_apply_it() {
     let end = start.after(&quota("paxos", 1 << 30));
     assert_eq!(end.catalog.memory_max(&end.catalog.classes[1]), Some(1 << 30));
     assert!(end.states(&quota("paxos", 1 << 30)).is_empty());
-    start.refuses(&quota("other", 0), "no group named");
+    start.refuses(&quota("other", 0), "no class named");
     start.refuses(&quota("default", u64::MAX), "above the limit");
     start.without(3).refuses(&quota("paxos", 0), "0 of 1 voters");
 }

@@ -36,11 +36,11 @@ pub(super) fn losses(
     for Class { name, .. } in catalog.active().filter(cannot_hand_over) {
         if answers {
             known
-                .push(format!("is cut off, and takes writes of the group {name:?} that it cannot hand over"));
+                .push(format!("is cut off, and takes writes of the class {name:?} that it cannot hand over"));
         } else if observed.sole_holders.get(name).is_some_and(|nodes| nodes.contains(node)) {
-            known.push(format!("has writes of the group {name:?} that no running member has received"));
+            known.push(format!("has writes of the class {name:?} that no running member has received"));
         } else {
-            unknown.push(format!("unreplicated writes of the group {name:?}"));
+            unknown.push(format!("unreplicated writes of the class {name:?}"));
         }
     }
     // A node that has left group 1 cannot return, so there is nothing left to protect.
@@ -104,7 +104,7 @@ pub(super) fn redundancy(observed: &Observed, catalog: &Catalog, nodes: &Members
             _ => "give it another voter with data".into(),
         };
         warnings.push(format!(
-            "the group {name:?} survives the failure of {} of its {} voters, but the cluster's size allows {}; {cure}",
+            "the class {name:?} survives the failure of {} of its {} voters, but the cluster's size allows {}; {cure}",
             new.may_fail.unwrap_or_default(),
             new.voters,
             new.suggested

@@ -109,7 +109,7 @@ impl Builder<'_> {
         let why = if let Some(what) = catalog.unfinished().first() {
             format!("{what} is unfinished; run `quorate ctl members resume` first")
         } else if let Some(class) = catalog.classes.iter().find(|class| class.state != ClassState::Active) {
-            format!("the group {:?} is {}; repeat that command first", class.name, class.state.name())
+            format!("the class {:?} is {}; repeat that command first", class.name, class.state.name())
         } else if !catalog.has_byzantine_group() {
             "zero trust protects Byzantine-tolerant groups, and the cluster has none; see `quorate ctl groups create`".into()
         } else if let Some(client) = clients.iter().find(|client| catalog.class_without(client).is_some()) {
