@@ -205,7 +205,9 @@ impl Aggregation {
         let center = match pass {
             Pass::Output => {
                 let term = |(index, weight): (&usize, &f64)| {
-                    (&windows[*index][range.clone()], self.scales[*index], *weight)
+                    let (values, scale) = (&windows[*index][range.clone()], self.scales[*index]);
+                    // Rounding each clipped value is slow. Models with a fixed radius have it, and must keep their bits.
+                    if self.method.arc { (values, 1.0, scale * weight) } else { (values, scale, *weight) }
                 };
                 let mut terms = Vec::from_iter(self.chosen.iter().zip(&self.weights).map(term));
                 let start = (self.method.rule == Aggregator::CenteredClip)

@@ -1,5 +1,5 @@
 //! Kernels for passes that need no staged rows. They read long runs of few vectors at a time, which the processor prefetches much better
-//! than one block of each. The results have the bits of those in `kernels`.
+//! than one block of each. For the same terms, the results have the bits of those in `kernels`.
 
 use super::kernels::{BLOCK, LANES, Value, read};
 
