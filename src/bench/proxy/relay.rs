@@ -4,10 +4,9 @@ use super::control::{self, LINE_MAX, LinkState, Request};
 use super::transit::{Piece, Transit};
 use super::{Detour, Pattern, Shape};
 use bytes::Bytes;
-use quorate_core::base::{Instant, Prng};
+use quorate_core::base::{Instant, Prng, SortedMap};
 use quorate_runtime::io::driver::{BufferId, Completion, Driver, Fd, Op, Outcome, Token};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -88,10 +87,10 @@ struct Asker {
 pub struct Relay<'a> {
     driver: &'a mut dyn Driver,
     ways: Vec<Way>,
-    pairs: BTreeMap<u32, Pair>,
+    pairs: SortedMap<u32, Pair>,
     pairs_made: u32,
     control: Option<Fd>,
-    askers: BTreeMap<u32, Asker>,
+    askers: SortedMap<u32, Asker>,
     askers_made: u32,
     random: Prng,
 }
@@ -114,10 +113,10 @@ impl<'a> Relay<'a> {
         let mut relay = Relay {
             driver,
             ways,
-            pairs: BTreeMap::new(),
+            pairs: SortedMap::new(),
             pairs_made: 0,
             control,
-            askers: BTreeMap::new(),
+            askers: SortedMap::new(),
             askers_made: 0,
             random: Prng::from_seed(options.seed),
         };

@@ -4,7 +4,7 @@
 //! a trial counts only relative to the best setting just before and after it. The context is the order of magnitude of rate, command size and
 //! latency.
 
-use std::collections::BTreeMap;
+use quorate_core::base::SortedMap;
 
 /// A change of a protocol's plain batching rule.
 pub struct Setting {
@@ -156,7 +156,7 @@ enum Phase {
 
 /// The bandit of one class on one node.
 pub struct Tuner {
-    contexts: BTreeMap<[u8; 3], Learned>,
+    contexts: SortedMap<[u8; 3], Learned>,
     context: [u8; 3],
     phase: Phase,
     open: Period,

@@ -1,6 +1,7 @@
 //! [`Links`]: the recent round trips to each peer, and the durations of log syncs.
 
 use crate::detect::Window;
+use quorate_core::base::Arrange;
 use std::collections::{BTreeMap, VecDeque};
 
 /// The measurements that are kept, which span 30 s.
@@ -24,7 +25,7 @@ impl Series {
     }
     fn sorted(&self, count: usize) -> Vec<f32> {
         let mut values: Vec<f32> = self.0.iter().rev().take(count).copied().collect();
-        values.sort_by(f32::total_cmp);
+        values.arrange_by(f32::total_cmp);
         values
     }
     /// The highest value that recurs.
@@ -80,7 +81,7 @@ impl Links {
     pub fn quorum_delay_ms(&self, peers: &[u8], count: usize) -> Option<f32> {
         let delay = |link: &Link| Some(link.rtt.high()? + link.sync.high().unwrap_or(0.0));
         let mut delays: Vec<f32> = peers.iter().filter_map(|peer| delay(self.peers.get(peer)?)).collect();
-        delays.sort_by(f32::total_cmp);
+        delays.arrange_by(f32::total_cmp);
         let quorum = delays.get(count.checked_sub(1)?)?.max(self.sync.high().unwrap_or(0.0));
         Some(quorum + self.lateness.high().unwrap_or(0.0))
     }

@@ -1,5 +1,6 @@
 //! Where a group's leader should be, and which replica should answer a non-member's relaxed reads.
 
+use quorate_core::base::{Arrange, SortedMap};
 use std::collections::BTreeMap;
 
 /// A change of the read replica must save this share of the latency, and this much time. Smaller differences are noise, or are caused by the load itself.
@@ -91,7 +92,7 @@ impl Layout<'_> {
     fn latency_ms(&self, leader: u8) -> Option<f32> {
         let synced = |voter: &u8| Some(self.rtt_ms(leader, *voter)? + self.sites.get(voter)?.sync_ms);
         let mut times: Vec<f32> = self.voters.iter().filter_map(synced).collect();
-        times.sort_by(f32::total_cmp);
+        times.arrange_by(f32::total_cmp);
         let forwarding: Option<f32> =
             self.load().map(|(node, rate)| Some(rate * self.rtt_ms(node, leader)?)).sum();
         Some(times.get(self.voters.len() / 2)? + forwarding? / self.rate())
@@ -121,7 +122,7 @@ pub struct Placer {
     /// All sums are of each period's latency.
     balance: f32,
     /// What each member would have saved lately, and for how many periods in a row.
-    missed: BTreeMap<u8, (f32, u32)>,
+    missed: SortedMap<u8, (f32, u32)>,
 }
 
 impl Placer {

@@ -1,7 +1,7 @@
 //! [`Evidence`]: one node's own reasons for a switch of protocols. No `f` faulty members can produce them against a correct one.
 
 use crate::detect::Window;
-use std::collections::BTreeMap;
+use quorate_core::base::SortedMap;
 
 /// What a permitted switch waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
@@ -21,14 +21,14 @@ pub enum Trigger {
 pub struct Evidence {
     since_ms: u64,
     window_ms: u64,
-    failed: BTreeMap<u8, u64>,
-    late: BTreeMap<u8, u64>,
+    failed: SortedMap<u8, u64>,
+    late: SortedMap<u8, u64>,
 }
 
 impl Evidence {
     /// Collects from now on. Anything older than `window_ms` does not count.
     pub fn new(now_ms: u64, window_ms: u64) -> Evidence {
-        Evidence { since_ms: now_ms, window_ms, failed: BTreeMap::new(), late: BTreeMap::new() }
+        Evidence { since_ms: now_ms, window_ms, failed: SortedMap::new(), late: SortedMap::new() }
     }
 
     /// A view of `primary` has ended against its will.
@@ -42,7 +42,7 @@ impl Evidence {
         self.late.extend(late.map(|it| (it.node, now_ms)));
     }
 
-    fn recent(&self, times: &BTreeMap<u8, u64>, now_ms: u64) -> usize {
+    fn recent(&self, times: &SortedMap<u8, u64>, now_ms: u64) -> usize {
         times.values().filter(|at| now_ms < **at + self.window_ms).count()
     }
     /// The number of failed primaries, if that is more than `faulty`.

@@ -1,5 +1,7 @@
 //! The decisions that need only the Gram matrix: neighbours, Krum scores, and the weights of the geometric median. Ties go to the lower index.
 
+use quorate_core::base::Arrange;
+
 const WEISZFELD_STEPS_MAX: usize = 200;
 /// Weiszfeld's method divides by distances, so it counts none as less than this fraction of the median one.
 const SMOOTHING: f64 = 1e-7;
@@ -40,7 +42,7 @@ impl Gram<'_> {
         let ranking = |i: usize| {
             let others = (0..self.count).filter(|j| *j != i);
             let mut ranking: Vec<_> = others.map(|j| (self.squared_distance(i, j), j)).collect();
-            ranking.sort_by(|a, b| a.0.total_cmp(&b.0));
+            ranking.arrange_by(|a, b| a.0.total_cmp(&b.0));
             ranking
         };
         (0..self.count).map(ranking).collect()
@@ -96,8 +98,8 @@ fn score(ranking: &[(f64, usize)], faulty: usize) -> f64 {
 
 pub(super) fn lowest(candidates: &[usize], wanted: usize, key: impl Fn(usize) -> f64) -> Vec<usize> {
     let mut keyed: Vec<(f64, usize)> = candidates.iter().map(|i| (key(*i), *i)).collect();
-    keyed.sort_by(|a, b| a.0.total_cmp(&b.0));
+    keyed.arrange_by(|a, b| a.0.total_cmp(&b.0));
     let mut chosen: Vec<usize> = keyed.iter().take(wanted).map(|(_, i)| *i).collect();
-    chosen.sort_unstable();
+    chosen.arrange();
     chosen
 }

@@ -3,6 +3,7 @@
 //! The linear algebra is written out, because a library promises no fixed order of its sums, and replicas must get the same bits.
 
 use super::select::Gram;
+use quorate_core::base::Arrange;
 
 /// The most operations of a search, which runs in one step of its shard.
 pub(super) const WORK_MAX: u64 = 1 << 25;
@@ -22,7 +23,7 @@ pub(super) fn shuffled(count: usize, seed: u64) -> Vec<usize> {
         (x ^ x >> 31, index)
     };
     let mut keyed: Vec<(u64, usize)> = (0..count).map(output).collect();
-    keyed.sort_unstable();
+    keyed.arrange();
     keyed.into_iter().map(|(_, index)| index).collect()
 }
 
@@ -30,7 +31,7 @@ impl Gram<'_> {
     pub fn smallest_diameter(&self, faulty: usize) -> Vec<usize> {
         let of_row = |i: usize| (0..i).map(move |j| (self.squared_distance(i, j), [i, j]));
         let mut pairs: Vec<_> = (0..self.count).flat_map(of_row).collect();
-        pairs.sort_by(|a, b| b.0.total_cmp(&a.0));
+        pairs.arrange_by(|a, b| b.0.total_cmp(&a.0));
         let mut best = (f64::INFINITY, vec![false; self.count]);
         drop_ends(&pairs, faulty, &mut vec![false; self.count], &mut best);
         (0..self.count).filter(|i| !best.1[*i]).collect()

@@ -11,7 +11,7 @@ use super::report::{Cause, Opinion, Report, Row, Suspect, SuspectLink, Suspicion
 use super::sensor::{Now, Sample, Window};
 use super::workers::Workers;
 use super::{contains, explain, nodes_of};
-use std::collections::BTreeMap;
+use quorate_core::base::{Arrange, SortedMap};
 
 /// A row without news is sent once in this many periods. A row that is older than `ROW_US_MAX` no longer counts.
 const QUIET_PERIODS: u32 = 4;
@@ -60,17 +60,17 @@ pub struct Analyst {
     detector: Box<dyn Detector>,
     features: Features,
     federation: Federation,
-    peers: BTreeMap<u8, Peer>,
+    peers: SortedMap<u8, Peer>,
     workers: Workers,
     clients: Clients,
     /// The newest row of each other node, and when it came.
-    received: BTreeMap<u8, (u64, Vec<Opinion>)>,
+    received: SortedMap<u8, (u64, Vec<Opinion>)>,
     /// The scores that a user has posted, and when each expires.
-    external: BTreeMap<u8, (u64, f32)>,
+    external: SortedMap<u8, (u64, f32)>,
     /// The rows that counted in the last period.
     rows: Vec<Row>,
     scores: Vec<(u8, f32)>,
-    cases: BTreeMap<Subject, Case>,
+    cases: SortedMap<Subject, Case>,
     members: Members,
     now: Now,
     /// Periods until the own row is sent again.
@@ -84,14 +84,14 @@ impl Analyst {
             detector: kind.build(seed),
             features: Features::default(),
             federation: Federation::default(),
-            peers: BTreeMap::new(),
+            peers: SortedMap::new(),
             workers: Workers::default(),
             clients: Clients::default(),
-            received: BTreeMap::new(),
-            external: BTreeMap::new(),
+            received: SortedMap::new(),
+            external: SortedMap::new(),
             rows: Vec::new(),
             scores: Vec::new(),
-            cases: BTreeMap::new(),
+            cases: SortedMap::new(),
             members: Members::default(),
             now: Now::default(),
             quiet: 0,
@@ -286,7 +286,7 @@ impl Analyst {
         for (subject, &Case { ref verdict, cause, since, .. }) in self.reported() {
             let mut observers: Vec<u8> =
                 verdict.accusations.iter().filter_map(|(observer, _)| *observer).collect();
-            observers.sort_unstable();
+            observers.arrange();
             let suspicion = |explanation| Suspicion { score: verdict.score, cause, since, explanation };
             match *subject {
                 Subject::Node(node) => {

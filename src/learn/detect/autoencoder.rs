@@ -8,7 +8,8 @@ use super::detector::{Detector, EVIDENCE_MAX, Evidence, NORMAL_MAX, SIGNALS, Sco
 use super::features::{DISK, LATENCY};
 use super::random::Random;
 use super::report::THRESHOLD;
-use std::collections::{BTreeMap, VecDeque};
+use quorate_core::base::SortedMap;
+use std::collections::VecDeque;
 use std::sync::OnceLock;
 
 const WINDOW: usize = 16;
@@ -140,7 +141,7 @@ struct History {
 
 pub(super) struct Autoencoder {
     network: Network,
-    peers: BTreeMap<u8, History>,
+    peers: SortedMap<u8, History>,
     /// Recent series of healthy peers. They never leave the node.
     examples: VecDeque<Series>,
     random: Random,
@@ -150,7 +151,7 @@ impl Autoencoder {
     pub fn new(seed: u64) -> Autoencoder {
         static INITIAL: OnceLock<Network> = OnceLock::new();
         let network = INITIAL.get_or_init(initial).clone();
-        Autoencoder { network, peers: BTreeMap::new(), examples: VecDeque::new(), random: Random(seed) }
+        Autoencoder { network, peers: SortedMap::new(), examples: VecDeque::new(), random: Random(seed) }
     }
 }
 

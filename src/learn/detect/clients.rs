@@ -8,7 +8,7 @@ use super::cusum::Alarm;
 use super::detector::NORMAL_MAX;
 use super::report::{Cause, SuspectClient, Suspicion, host_of};
 use super::sensor::Now;
-use std::collections::BTreeMap;
+use quorate_core::base::SortedMap;
 
 const STEP_US: u64 = 1_000_000;
 /// The most connections, and the most hosts, that are followed.
@@ -47,8 +47,8 @@ struct Host {
 
 #[derive(Default)]
 pub(super) struct Clients {
-    connections: BTreeMap<u64, Connection>,
-    hosts: BTreeMap<String, Host>,
+    connections: SortedMap<u64, Connection>,
+    hosts: SortedMap<String, Host>,
     stepped_at: u64,
 }
 

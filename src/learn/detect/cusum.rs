@@ -5,7 +5,7 @@
 use super::detector::{Detector, Evidence, NORMAL_MAX, SIGNALS, Score};
 use super::report::THRESHOLD;
 use super::sensor::Now;
-use std::collections::BTreeMap;
+use quorate_core::base::SortedMap;
 
 /// The largest step up. It takes six of them to reach `LIMIT`.
 const RISE_MAX: f32 = 4.0;
@@ -63,7 +63,7 @@ impl Alarm {
 
 #[derive(Default)]
 pub(super) struct Cusum {
-    peers: BTreeMap<u8, [Sum; SIGNALS]>,
+    peers: SortedMap<u8, [Sum; SIGNALS]>,
 }
 
 impl Detector for Cusum {

@@ -2,6 +2,7 @@
 
 use super::matrix::Verdict;
 use super::report::{Cause, Opinion};
+use quorate_core::base::Arrange;
 
 /// `name` gives the id of the node at a position.
 pub(super) fn node(verdict: &Verdict, cause: Cause, name: &dyn Fn(u8) -> u32) -> String {
@@ -24,7 +25,7 @@ pub(super) fn link(ends: [u8; 2], verdict: &Verdict, cause: Cause, name: &dyn Fn
 fn typical(verdict: &Verdict, cause: Cause) -> Option<Opinion> {
     let all = || verdict.accusations.iter().map(|(_, opinion)| *opinion);
     let mut fitting: Vec<Opinion> = all().filter(|opinion| opinion.cause == cause).collect();
-    fitting.sort_by(|a, b| a.value.total_cmp(&b.value));
+    fitting.arrange_by(|a, b| a.value.total_cmp(&b.value));
     fitting.get(fitting.len() / 2).copied().or_else(|| all().next())
 }
 
@@ -57,7 +58,7 @@ fn measurement(&Opinion { cause, value, usual, is_forecast, .. }: &Opinion) -> S
 fn observers(verdict: &Verdict, name: &dyn Fn(u8) -> u32) -> String {
     let mut ids: Vec<u32> =
         verdict.accusations.iter().filter_map(|(observer, _)| observer.map(name)).collect();
-    ids.sort_unstable();
+    ids.arrange();
     let list = ids.iter().map(u32::to_string).collect::<Vec<_>>().join(", ");
     let nodes = (!ids.is_empty()).then(|| format!("node{} {list}", if ids.len() == 1 { "" } else { "s" }));
     let external = (ids.len() < verdict.accusations.len()).then(|| "the external observer".to_string());

@@ -10,7 +10,7 @@ use super::baseline::{Baseline, median};
 use super::detector::{EVIDENCE_MAX, Evidence, NORMAL_MAX, SIGNALS};
 use super::report::Cause;
 use super::sensor::{Sample, Window};
-use std::collections::BTreeMap;
+use quorate_core::base::SortedMap;
 
 /// The cause that each element of [`Evidence`] stands for. An earlier one also raises the later ones: a slow node is slow to see its writes end.
 pub(super) const CAUSES: [Cause; SIGNALS] = [
@@ -96,7 +96,7 @@ type Level = Option<(f32, Option<(f32, f32)>)>;
 
 #[derive(Default)]
 pub(super) struct Features {
-    peers: BTreeMap<u8, History>,
+    peers: SortedMap<u8, History>,
     own_disk: Disk,
     /// The moving average of this node's own timer lateness. It widens the spreads, because a busy host delays everything at random.
     lateness_ms: f32,

@@ -8,7 +8,7 @@ use super::contains;
 use super::detector::Detector;
 use super::matrix::Members;
 use crate::aggregate::{Method, Rule, aggregate};
-use std::collections::BTreeMap;
+use quorate_core::base::SortedMap;
 
 const ROUND_US: u64 = 30_000_000;
 /// Trained parameters have a norm of about 10. Clipping keeps huge values out of the sums.
@@ -17,7 +17,7 @@ const NORM_MAX: f64 = 1000.0;
 #[derive(Default)]
 pub(super) struct Federation {
     /// The newest parameters of each node, and when they came.
-    updates: BTreeMap<u8, (u64, Vec<f32>)>,
+    updates: SortedMap<u8, (u64, Vec<f32>)>,
     due: Option<u64>,
     /// The number of aggregates that were adopted.
     pub rounds: u64,

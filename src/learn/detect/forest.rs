@@ -4,7 +4,7 @@ use super::detector::{Detector, Evidence, SIGNALS, Score, shift_in};
 use super::random::Random;
 use super::report::THRESHOLD;
 use krcf::{RandomCutForest, RandomCutForestOptions};
-use std::collections::BTreeMap;
+use quorate_core::base::SortedMap;
 use std::sync::OnceLock;
 
 /// The periods of the moving average.
@@ -22,7 +22,7 @@ const LIMIT: f32 = 3.3;
 
 pub(super) struct Forest {
     forest: RandomCutForest,
-    peers: BTreeMap<u8, [Evidence; WINDOW]>,
+    peers: SortedMap<u8, [Evidence; WINDOW]>,
     random: Random,
     skipped: u32,
 }
@@ -31,7 +31,7 @@ impl Forest {
     pub fn new(seed: u64) -> Forest {
         static INITIAL: OnceLock<RandomCutForest> = OnceLock::new();
         let forest = INITIAL.get_or_init(initial).clone();
-        Forest { forest, peers: BTreeMap::new(), random: Random(seed), skipped: 0 }
+        Forest { forest, peers: SortedMap::new(), random: Random(seed), skipped: 0 }
     }
 }
 

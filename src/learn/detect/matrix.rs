@@ -5,6 +5,7 @@
 
 use super::report::{Cause, Opinion, Row, THRESHOLD};
 use super::{contains, nodes_of};
+use quorate_core::base::Arrange;
 
 /// The nodes of the cluster. Each set has the bit of a node's position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -46,7 +47,7 @@ impl Matrix<'_> {
     /// The combined score of a node, and the verdict if that is a suspicion.
     pub fn judge_node(&self, node: u8) -> (f32, Option<Verdict>) {
         let mut column: Vec<_> = self.column(node).filter(|(_, opinion)| 0.0 < opinion.score).collect();
-        column.sort_by(|a, b| b.1.score.total_cmp(&a.1.score));
+        column.arrange_by(|a, b| b.1.score.total_cmp(&a.1.score));
         let score = column.get(self.members.faulty).map_or(0.0, |(_, opinion)| opinion.score);
         if score < THRESHOLD {
             return (score, None);

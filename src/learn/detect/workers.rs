@@ -9,7 +9,7 @@ use super::baseline::summarize;
 use super::cusum::Alarm;
 use super::report::{Cause, SuspectWorker, Suspicion};
 use super::sensor::Now;
-use std::collections::BTreeMap;
+use quorate_core::base::SortedMap;
 
 /// The model that has been idle for longest makes way for a new one.
 const MODELS_MAX: usize = 256;
@@ -28,7 +28,7 @@ struct Worker {
 #[derive(Default)]
 pub(super) struct Workers {
     /// When each model had its last round, and its workers.
-    models: BTreeMap<String, (u64, BTreeMap<u16, Worker>)>,
+    models: SortedMap<String, (u64, SortedMap<u16, Worker>)>,
 }
 
 impl Workers {

@@ -8,7 +8,7 @@ use super::nodes::Unlogged;
 use crate::identity::members;
 use crate::observations::Detection;
 use crate::sizes::Sizes;
-use quorate_core::base::{GROUP_ONE, GroupId, Latest, Number, SortedSet, lock};
+use quorate_core::base::{GROUP_ONE, GroupId, Latest, Number, SortedMap, SortedSet, lock};
 use quorate_core::catalog::{Catalog, Router};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::protocol::bft::EpochCertificate;
@@ -95,7 +95,7 @@ struct Shared {
     flush_delay_nanos: Number,
     detection: Detection,
     tracker: OnceLock<Arc<Tracker>>,
-    copies: Mutex<BTreeMap<GroupId, Copying>>,
+    copies: Mutex<SortedMap<GroupId, Copying>>,
     token_file: Mutex<Option<Option<VerifyingKey>>>,
 }
 
@@ -166,7 +166,7 @@ impl Directory {
         }
     }
     /// The groups that this node copies for a resize.
-    pub(crate) fn copies(&self) -> &Mutex<BTreeMap<GroupId, Copying>> {
+    pub(crate) fn copies(&self) -> &Mutex<SortedMap<GroupId, Copying>> {
         &self.0.copies
     }
     /// What the file `token-key` holds, once it has been read.

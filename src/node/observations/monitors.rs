@@ -2,9 +2,9 @@
 
 use super::{Connectivity, Observation};
 use crate::sync::env;
-use quorate_core::base::Arrange;
 use quorate_core::base::lock;
-use std::collections::{BTreeMap, BTreeSet};
+use quorate_core::base::{Arrange, SortedMap};
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ const MONITORS_MAX: usize = 16;
 
 /// The newest report of each outside monitor.
 #[derive(Default)]
-pub(crate) struct Reports(Mutex<BTreeMap<String, (Instant, Vec<Observation>)>>);
+pub(crate) struct Reports(Mutex<SortedMap<String, (Instant, Vec<Observation>)>>);
 
 impl Reports {
     pub fn put(&self, monitor: String, observations: Vec<Observation>) -> Result<(), String> {

@@ -1,8 +1,8 @@
 //! [`Connectivity`]: the sides of a partition, derived from what each member observes. Members are named by their ids.
 
-use quorate_core::base::Arrange;
+use quorate_core::base::{Arrange, SortedMap};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// What one running member observes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,7 +70,7 @@ impl Connectivity {
     /// Derives the sides and what follows from `observations`. Of two observations by one member, the first counts.
     #[must_use]
     pub fn analysed(mut self) -> Connectivity {
-        let mut rows: BTreeMap<u32, Observation> = BTreeMap::new();
+        let mut rows: SortedMap<u32, Observation> = SortedMap::new();
         for row in self.observations.drain(..).filter(|row| self.members.contains(&row.node)) {
             rows.entry(row.node).or_insert(row);
         }

@@ -5,9 +5,9 @@ pub mod format;
 pub mod proofs;
 
 use format::Reader;
-use quorate_core::base::{Arrange, GROUP_ONE, GroupId, Slot};
+use quorate_core::base::{Arrange, GROUP_ONE, GroupId, Slot, SortedSet};
 use quorate_runtime::fs;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -115,8 +115,8 @@ pub fn sweep_all(directory: &Path, keep: &dyn Fn(GroupId) -> Option<Slot>) -> io
 }
 
 /// The files before `keep` that the snapshots from `keep` on need.
-fn needed_bases(directory: &Path, keep: &dyn Fn(GroupId) -> Option<Slot>) -> io::Result<BTreeSet<PathBuf>> {
-    let mut bases = BTreeSet::new();
+fn needed_bases(directory: &Path, keep: &dyn Fn(GroupId) -> Option<Slot>) -> io::Result<SortedSet<PathBuf>> {
+    let mut bases = SortedSet::new();
     for (group, found) in survey_all(directory)? {
         let (kept, older) = found.split_at(found.partition_point(|file| keep(group) <= Some(file.slot)));
         for file in kept.iter().filter(|_| !older.is_empty()) {

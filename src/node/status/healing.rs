@@ -4,11 +4,11 @@ use crate::groups::Directory;
 use crate::probe::Probe;
 use crate::replica::agent::Question;
 use crate::sync::env;
-use quorate_core::base::{NodeId, NodeSet, lock};
+use quorate_core::base::{NodeId, NodeSet, SortedMap, SortedSet, lock};
 use quorate_core::catalog::tolerance::Tolerance;
 use quorate_runtime::meter::{Metered, Report};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -24,7 +24,7 @@ const GAP_MAX: Duration = Duration::from_secs(5);
 #[serde(default)]
 pub(crate) struct Instruction {
     /// Replaces the node's restrictions.
-    pub restrictions: BTreeSet<Step>,
+    pub restrictions: SortedSet<Step>,
     /// Asks for `leads` and `is_slow`.
     pub wants_probe: bool,
     pub wants_reads: bool,
@@ -37,13 +37,13 @@ pub(crate) struct Observation {
     pub id: u32,
     pub is_controller: bool,
     /// For how long each peer has been unreachable from this node.
-    pub down_ms: BTreeMap<u8, u64>,
+    pub down_ms: SortedMap<u8, u64>,
     /// The peers against which this node holds proof.
-    pub convicted: BTreeSet<u8>,
+    pub convicted: SortedSet<u8>,
     /// By the operator.
     pub is_drained: bool,
     pub is_diverged: bool,
-    pub restrictions: BTreeSet<Step>,
+    pub restrictions: SortedSet<Step>,
     pub connections: u64,
     pub leads: bool,
     /// Whether a linearizable read has taken too long.
@@ -56,7 +56,7 @@ pub(crate) struct Observation {
     /// The logical bytes of its replicas.
     pub memory: u64,
     /// The spare, the node and the fingerprint of each approval that is current here. Earlier releases do not report them.
-    pub approvals: Option<BTreeSet<(u32, u32, String)>>,
+    pub approvals: Option<SortedSet<(u32, u32, String)>>,
 }
 
 /// Shared by the admin thread and the healing thread.
@@ -66,19 +66,19 @@ pub(crate) struct Local(Mutex<Inner>);
 #[derive(Default)]
 pub(crate) struct Inner {
     pub is_drained: bool,
-    pub restrictions: BTreeSet<Step>,
+    pub restrictions: SortedSet<Step>,
     renewed: Option<Instant>,
     /// When this node was last a suspect in its own eyes.
     pub suspected: Option<Instant>,
     /// Since when each peer has been unreachable, by position and id.
-    down: BTreeMap<(NodeId, u32), Instant>,
+    down: SortedMap<(NodeId, u32), Instant>,
     looked: Option<Instant>,
     /// The id of the node that this one takes for the controller.
     pub controller: Option<u32>,
     /// Another node has news for the controller, or this one has.
     pub has_news: bool,
     pub must_notify: bool,
-    pub actions: BTreeMap<&'static str, u64>,
+    pub actions: SortedMap<&'static str, u64>,
     pub escalated: usize,
     pub unusable_spares: usize,
     /// By the nodes that this one reaches.
@@ -128,7 +128,7 @@ impl Local {
     }
 
     /// Replaces the restrictions, and renews their lease.
-    pub(crate) fn restrict(&self, mut steps: BTreeSet<Step>, probe: &dyn Probe, directory: &Directory) {
+    pub(crate) fn restrict(&self, mut steps: SortedSet<Step>, probe: &dyn Probe, directory: &Directory) {
         let (mut inner, groups, config) = (self.lock(), directory.latest(), directory.config());
         let has_reason = inner.suspected.is_some_and(|at| env::since(at) < REASON_LASTS);
         if !has_reason && groups.catalog.has_byzantine_group() {
@@ -155,7 +155,7 @@ impl Local {
     pub(crate) fn end_expired_lease(&self, probe: &dyn Probe, directory: &Directory) {
         let has_expired = self.lock().renewed.is_some_and(|at| LEASE <= env::since(at));
         if has_expired {
-            self.restrict(BTreeSet::new(), probe, directory);
+            self.restrict(SortedSet::new(), probe, directory);
         }
     }
 }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use crossbeam::utils::CachePadded;
 use model_quality::ModelQuality;
 use overview::Summaries;
-use quorate_core::base::{GROUP_ONE, GroupId, Reign, lock};
+use quorate_core::base::{GROUP_ONE, GroupId, Reign, SortedMap, lock};
 use quorate_core::protocol::bft::FAULTY_REGION;
 use quorate_runtime::http::client::ClientError;
 use serde::{Deserialize, Serialize};
@@ -263,7 +263,7 @@ pub struct Status {
     /// Of the shards from 1 on.
     shards: Mutex<Vec<ShardFacts>>,
     /// The proofs of `Facts::convicted`: one for each replica, kind and group.
-    proofs: Mutex<BTreeMap<(Convicted, GroupId), Bytes>>,
+    proofs: Mutex<SortedMap<(Convicted, GroupId), Bytes>>,
     cores: Vec<CachePadded<AtomicU64>>,
     watched: Mutex<Vec<Watched>>,
     stall_after: Duration,

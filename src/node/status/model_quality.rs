@@ -1,10 +1,9 @@
 //! The figures of models that applications have reported.
 
 use crate::sync::env;
-use quorate_core::base::lock;
+use quorate_core::base::{SortedMap, lock};
 use quorate_runtime::meter::{Metered, Report};
 use serde::Deserialize;
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -28,7 +27,7 @@ struct Sample {
 
 /// The newest value of each model and metric.
 #[derive(Default)]
-pub(crate) struct ModelQuality(Mutex<BTreeMap<[String; 2], (f64, Instant)>>);
+pub(crate) struct ModelQuality(Mutex<SortedMap<[String; 2], (f64, Instant)>>);
 
 impl ModelQuality {
     pub(crate) fn set(&self, body: &[u8], now: Instant) -> Result<(), (u16, String)> {

@@ -2,10 +2,9 @@
 
 use super::GroupCounts;
 use crate::observations::Connectivity;
-use quorate_core::base::NodeId;
+use quorate_core::base::{NodeId, SortedMap};
 use quorate_runtime::meter::Buckets;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Instant;
 
@@ -200,12 +199,12 @@ pub(crate) struct Summaries(pub Mutex<State>);
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) asked_at: Option<Instant>,
-    pub(crate) answered_at: BTreeMap<NodeId, Instant>,
-    pub(crate) received: BTreeMap<NodeId, (Instant, Summary)>,
+    pub(crate) answered_at: SortedMap<NodeId, Instant>,
+    pub(crate) received: SortedMap<NodeId, (Instant, Summary)>,
     /// The groups that each node led at its last summary.
-    pub(crate) leads: BTreeMap<NodeId, Vec<u32>>,
+    pub(crate) leads: SortedMap<NodeId, Vec<u32>>,
     /// By member id.
-    pub(crate) history: BTreeMap<u32, std::collections::VecDeque<(Instant, [f32; 8])>>,
+    pub(crate) history: SortedMap<u32, std::collections::VecDeque<(Instant, [f32; 8])>>,
 }
 
 #[cfg(test)]

@@ -2,10 +2,9 @@
 
 use crate::snapshot_files::format::Reader;
 use crate::sync::bell::Bell;
-use quorate_core::base::{GroupId, lock};
+use quorate_core::base::{GroupId, SortedMap, lock};
 use quorate_core::catalog::shards::ShardMap;
 use quorate_runtime::io::driver::Doorbell;
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 /// The requests that may be queued for one shard, and that may wait for one group.
@@ -17,7 +16,7 @@ pub type Callback = Box<dyn FnOnce(Result<Reader, String>) + Send>;
 /// The queues of a node's snapshot managers.
 #[derive(Default)]
 pub struct Requests {
-    queues: Mutex<BTreeMap<u8, Queue>>,
+    queues: Mutex<SortedMap<u8, Queue>>,
     /// Unset for a node with one group.
     pub(crate) map: std::sync::OnceLock<ShardMap>,
 }

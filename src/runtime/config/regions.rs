@@ -8,8 +8,8 @@ use super::knobs::{JOINED_KEY, MEMBERS_KEY};
 use super::layers::{Layers, WrittenMember};
 use super::process::Resolved;
 use super::resolve::bad_of;
+use quorate_core::base::SortedSet;
 use quorate_core::catalog::regions::{Locality, RegionError, Regions, region_name};
-use std::collections::BTreeSet;
 
 impl Resolved {
     /// This node's region.
@@ -60,7 +60,7 @@ pub fn name(text: &str) -> Result<String, Invalid> {
 pub fn names(text: &str) -> Result<Vec<String>, Invalid> {
     let words = text.split(|c: char| c == ',' || c.is_whitespace()).filter(|word| !word.is_empty());
     let names = words.map(name).collect::<Result<Vec<_>, _>>()?;
-    match names.iter().collect::<BTreeSet<_>>().len() {
+    match names.iter().collect::<SortedSet<_>>().len() {
         0 => Err(Invalid::new("it names no region", "list the regions, like eu,us")),
         count if count < names.len() => Err(Invalid::new("it names a region twice", "list each once")),
         _ => Ok(names),

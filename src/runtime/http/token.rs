@@ -10,9 +10,8 @@
 
 use crate::config::text_file;
 use quorate_core::base::hex::{from_hex, to_hex};
-use quorate_core::base::lock;
+use quorate_core::base::{SortedMap, lock};
 use quorate_core::crypto::{HybridSignature, SigningKey, VerifyingKey};
-use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
@@ -29,7 +28,7 @@ pub struct Token {
 }
 
 /// The tokens that follow their files.
-static FOLLOWED: Mutex<BTreeMap<PathBuf, Token>> = Mutex::new(BTreeMap::new());
+static FOLLOWED: Mutex<SortedMap<PathBuf, Token>> = Mutex::new(SortedMap::new());
 
 /// Shortest token that is accepted, in characters: 128 bits in hexadecimal.
 const TEXT_BYTES_MIN: usize = 32;

@@ -11,12 +11,11 @@ use super::scan::{Expected, Source, Step};
 use super::superblock::{self, Copy, Superblock};
 use super::{Identity, LogError, SuperblockError, segment};
 use bytes::Bytes;
-use quorate_core::base::GroupId;
 use quorate_core::base::hex::to_hex;
+use quorate_core::base::{GroupId, SortedMap};
 use quorate_core::catalog::Catalog;
 use quorate_core::wire::record::CATALOG_RECORDS;
 use serde::Serialize;
-use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::File;
 use std::io;
@@ -396,7 +395,7 @@ impl fmt::Display for Line {
 
 /// The files, read through the page cache.
 pub(super) struct Files {
-    files: BTreeMap<u16, (File, u64)>,
+    files: SortedMap<u16, (File, u64)>,
     window: Vec<u8>,
     /// File and offset of the window.
     at: (u16, u64),
@@ -405,7 +404,7 @@ pub(super) struct Files {
 impl Files {
     pub(super) fn open(directory: &Path) -> Result<Files, LogError> {
         let io = |error| LogError::Io { file: directory.to_path_buf(), error };
-        let mut files = BTreeMap::new();
+        let mut files = SortedMap::new();
         for entry in std::fs::read_dir(directory).map_err(io)? {
             let name = entry.map_err(io)?.file_name();
             let number = name.to_str().and_then(|n| n.strip_suffix(".wal")).and_then(|n| n.parse().ok());

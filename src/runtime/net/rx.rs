@@ -107,7 +107,7 @@ pub struct Rx {
     /// By a number that rises and is the link's id too. Oldest first.
     connections: SortedMap<u64, Connection>,
     last_connection: u64,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: SortedMap<NodeId, Peer>,
     /// Connections whose handshake has something to look at.
     shaking: VecDeque<u64>,
     /// Links that have brought frames which were not handed on yet: in most turns few of them, and to look at each costs a cache miss.

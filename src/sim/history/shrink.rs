@@ -15,6 +15,7 @@ use super::search::{Found, Item, Limits, find_order, last_states};
 use super::states::State;
 use super::timeline;
 use super::verdict::Budget;
+use quorate_core::base::Arrange;
 
 /// Steps for one attempt, for the states before a window, and for all together.
 const TRIAL_STEPS: u64 = 1 << 18;
@@ -88,7 +89,7 @@ pub fn shrink(
     shrink.leave_out_reads(&mut rest);
     shrink.free_changes(&mut rest);
     let mut core: Vec<_> = rest.iter().filter(|r| !r.is_freed).collect();
-    core.sort_by_key(|r| (r.item.start, r.place));
+    core.arrange_by_key(|r| (r.item.start, r.place));
     Offence {
         key,
         core: core.iter().map(|r| r.place).collect(),
@@ -145,7 +146,7 @@ impl Shrink<'_> {
         }
         let mut ends: Vec<u64> =
             items.iter().filter_map(|item| item.end).filter(|end| *end > until).collect();
-        ends.sort_unstable();
+        ends.arrange();
         // With more ends there are fewer orders, so those that fail come last.
         let first = ends.partition_point(|end| !self.fails(&cut(places, items, *end)));
         let until = ends.get(first).or(ends.last()).map_or(until, |end| *end);
@@ -169,7 +170,7 @@ impl Shrink<'_> {
     /// Rule 2: begins at the latest moment that leaves few states.
     fn begin_late(&mut self, rest: &mut Vec<Remnant>) {
         let mut moments: Vec<u64> = rest.iter().filter_map(|r| r.item.end).collect();
-        moments.sort_unstable();
+        moments.arrange();
         // The last end is the one that no order passes.
         for back in (0..WINDOWS_MAX).map(|attempt| 1 << attempt) {
             let Some(moment) = moments.len().checked_sub(back + 1).map(|at| moments[at]) else { return };

@@ -5,7 +5,7 @@
 use super::event::{History, Operation};
 use super::shrink::Offence;
 use super::verdict::Report;
-use quorate_core::base::SortedMap;
+use quorate_core::base::{Arrange, SortedMap};
 use std::fmt::Write;
 
 /// Neighbours drawn beside a core.
@@ -99,11 +99,11 @@ fn drawn(history: &History, offence: &Offence) -> Vec<u32> {
     let mut near: Vec<_> = others
         .map(|(place, o)| (from.saturating_sub(o.end.unwrap_or(from)), o.start, place as u32))
         .collect();
-    near.sort_unstable_by_key(|(gap, start, _)| (*gap, std::cmp::Reverse(*start)));
+    near.arrange_by_key(|(gap, start, _)| (*gap, std::cmp::Reverse(*start)));
     near.truncate(NEIGHBOURS_MAX);
     let mut all: Vec<u32> =
         near.into_iter().map(|(_, _, place)| place).chain(offence.core.iter().copied()).collect();
-    all.sort_by_key(|place| (history.operations[*place as usize].start, *place));
+    all.arrange_by_key(|place| (history.operations[*place as usize].start, *place));
     all
 }
 

@@ -5,6 +5,7 @@ use super::models::{Machine, Model, Nonsense};
 use super::search::{Found, Item, Limits, find_order};
 use super::shrink::{Offence, shrink};
 use super::states::State;
+use quorate_core::base::Arrange;
 
 /// Steps that every key gets before any gets more, so that one hard key does not keep the others from being judged.
 const FIRST_STEPS: u64 = 1 << 20;
@@ -70,7 +71,7 @@ pub fn check_keys(
     }
     let parts = history.by_key();
     let mut order: Vec<u32> = (0..parts.len() as u32).collect();
-    order.sort_by_key(|key| parts[*key as usize].len());
+    order.arrange_by_key(|key| parts[*key as usize].len());
     let verdict = Verdict::Linearizable;
     let mut report = Report { verdict, model, failed: vec![], undecided: vec![], offences: vec![], steps: 0 };
     for steps_max in [FIRST_STEPS, u64::MAX] {

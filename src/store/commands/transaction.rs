@@ -10,14 +10,13 @@ use super::types::strings::next;
 use super::work::{self, Cost};
 use crate::error::{CommandError, Outcome};
 use crate::table::record::Record;
-use quorate_core::base::level;
+use quorate_core::base::{SortedMap, level};
 use quorate_core::limits::REPLY_BYTES_MAX;
 use quorate_core::machine::Replies;
 use quorate_resp::Op;
 use quorate_resp::batch::{Args, Command, Frame, Frames};
 use quorate_resp::reply::{Version, Writer};
 use quorate_resp::transaction::{LITERAL, TIME, Ticket};
-use std::collections::BTreeMap;
 
 /// WATCH key...
 pub(crate) fn watch(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
@@ -136,7 +135,7 @@ fn union_growth<'a>(state: &State, steps: impl Iterator<Item = Command<'a>> + Cl
     if state.level < level::METERING || !steps.clone().any(|step| is_union(&step)) {
         return 0;
     }
-    let (stored, mut sizes) = (|key: &[u8]| state.look(key).map_or(0, Record::size), BTreeMap::new());
+    let (stored, mut sizes) = (|key: &[u8]| state.look(key).map_or(0, Record::size), SortedMap::new());
     for step in steps.filter(|step| !step.op.is_read()) {
         if is_union(&step) {
             let sources =

@@ -2,14 +2,14 @@
 
 use super::{CONFLICT, FENCE, FIND, GET, SET};
 use bytes::Bytes;
-use quorate_core::base::{GROUP_ONE, GroupId};
+use quorate_core::base::{GROUP_ONE, GroupId, SortedMap};
 use quorate_core::catalog::change::{Change, ChangeError, Finding, Preparation};
 use quorate_core::catalog::{Catalog, Class};
 use quorate_core::crypto::SigningKey;
 use quorate_core::wire::hop::Failure;
 use quorate_resp::batch::write_frame;
 use quorate_resp::read::{self, Kind};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -79,7 +79,7 @@ pub struct Procedure {
     /// Calls that are not yet taken.
     ready: VecDeque<Call>,
     /// The opcode of the ready or open call of each group. Invariant: at most `CALLS_OPEN_MAX`.
-    open: BTreeMap<GroupId, u8>,
+    open: SortedMap<GroupId, u8>,
     /// The first error of this phase. It takes effect when no call is open.
     error: Option<ProcedureError>,
     outcome: Option<Result<Outcome, ProcedureError>>,
@@ -162,7 +162,7 @@ impl Procedure {
     }
 
     fn new(goal: Goal, current: Arc<Catalog>) -> Procedure {
-        let (phase, ready, open) = (Phase::Reading { disputed: None }, VecDeque::new(), BTreeMap::new());
+        let (phase, ready, open) = (Phase::Reading { disputed: None }, VecDeque::new(), SortedMap::new());
         Procedure {
             goal,
             current,

@@ -18,11 +18,10 @@ use crate::table::record::{Kind, Record};
 use crate::table::watches::Watches;
 use bytes::BufMut;
 use quorate_core::base::canary::{self, Canary};
-use quorate_core::base::{Digest, Stamp};
+use quorate_core::base::{Digest, SortedMap, Stamp};
 use quorate_core::machine::Sessions;
 use quorate_core::wire::hop::SnapshotId;
 use quorate_core::wire::members::Members;
-use std::collections::BTreeMap;
 
 /// What a snapshot holds, by digests.
 ///
@@ -71,7 +70,7 @@ impl Outline {
     }
     /// The digest of its state.
     pub fn digest(&self) -> Digest {
-        let digests: BTreeMap<usize, Digest> =
+        let digests: SortedMap<usize, Digest> =
             self.buckets.iter().map(|(number, digest)| (*number as usize, *digest)).collect();
         let mut tree = Tree::new(1 << self.head.header.bits);
         digests.keys().for_each(|at| tree.mark(*at));
@@ -185,7 +184,7 @@ impl Sink for Reader {
 pub struct Index {
     outline: Outline,
     /// By number: where it begins, and its length.
-    places: BTreeMap<u32, (u64, u64)>,
+    places: SortedMap<u32, (u64, u64)>,
 }
 
 impl Index {
@@ -273,7 +272,7 @@ struct Scan {
     at: u64,
     /// The bucket that is being read: number, where it begins, and its hash.
     bucket: Option<(u32, u64, blake3::Hasher)>,
-    buckets: BTreeMap<u32, (u64, u64, Digest)>,
+    buckets: SortedMap<u32, (u64, u64, Digest)>,
 }
 
 impl Indexing {

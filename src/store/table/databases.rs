@@ -2,12 +2,12 @@
 
 use super::hidden::is_hidden;
 use super::record::Record;
-use quorate_core::base::Stamp;
+use quorate_core::base::{SortedMap, Stamp};
 use quorate_resp::database::split;
 use std::collections::BTreeMap;
 
 #[derive(Default, PartialEq, Debug)]
-pub(crate) struct Databases(BTreeMap<u8, Database>);
+pub(crate) struct Databases(SortedMap<u8, Database>);
 
 /// Invariant: it has keys.
 #[derive(Default, PartialEq, Debug)]

@@ -2,7 +2,8 @@
 
 use super::collection::TREES_MAX;
 use super::{Place, audit, chunks};
-use std::collections::{BTreeMap, BTreeSet};
+use quorate_core::base::SortedMap;
+use std::collections::BTreeSet;
 
 /// How much of one tree the copy has. Invariant: it equals the first `copied` entries.
 #[derive(Clone, Copy, Default)]
@@ -19,7 +20,7 @@ pub(crate) struct Journal {
     /// About the memory of `dirty`.
     pub dirty_bytes: usize,
     /// The collections with pages whose edits are sent one by one.
-    pub followed: BTreeMap<Box<[u8]>, [Prefix; TREES_MAX]>,
+    pub followed: SortedMap<Box<[u8]>, [Prefix; TREES_MAX]>,
 }
 
 impl Journal {

@@ -5,8 +5,9 @@
 use super::hidden::is_hidden;
 use super::record::{Record, View};
 use super::timers::Reservation;
+use quorate_core::base::SortedSet;
 use quorate_resp::blob::Reference;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 /// Beyond this many prefixes all are forgotten, which drops those that no user has any more.
@@ -28,7 +29,7 @@ pub(crate) struct Usage {
     /// The sum of that selection's prefixes, so that the steps of a script or transaction need not add them up.
     selected: Sum,
     /// The prefixes whose sum may be above zero, so that a repeated `FLUSHALL` need not visit the others.
-    used: BTreeSet<Vec<u8>>,
+    used: SortedSet<Vec<u8>>,
 }
 
 impl Usage {

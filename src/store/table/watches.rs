@@ -12,9 +12,8 @@
 use super::Place;
 use crate::error::{CommandError, Outcome};
 use bytes::{Buf, BufMut};
-use quorate_core::base::{Origin, Stamp};
+use quorate_core::base::{Origin, SortedMap, SortedSet, Stamp};
 use quorate_resp::transaction::Ticket;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// Keys that one connection may watch.
 pub(crate) const KEYS_MAX: usize = 16_384;
@@ -42,17 +41,17 @@ struct Watch {
     /// When the first of its keys expires; `u64::MAX` for never. An expired key can stay in the table for a while.
     deadline: Stamp,
     /// Keys by their keyed hashes. A collision costs one needless retry.
-    keys: BTreeSet<Place>,
+    keys: SortedSet<Place>,
 }
 
 /// All watches whose keys have not changed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Watches {
-    by_owner: BTreeMap<Owner, Watch>,
+    by_owner: SortedMap<Owner, Watch>,
     /// Invariant: one element for each key of each watch.
-    by_key: BTreeSet<(Place, Owner)>,
+    by_key: SortedSet<(Place, Owner)>,
     /// Invariant: one element for each watch.
-    by_age: BTreeSet<(Stamp, Owner)>,
+    by_age: SortedSet<(Stamp, Owner)>,
 }
 
 fn owner(origin: Origin, ticket: Ticket) -> Owner {
@@ -81,7 +80,7 @@ impl Watches {
                 return Ok(());
             }
         }
-        let empty = Watch { boot, token, since: now, deadline: Stamp(u64::MAX), keys: BTreeSet::new() };
+        let empty = Watch { boot, token, since: now, deadline: Stamp(u64::MAX), keys: SortedSet::new() };
         let watch = self.by_owner.entry(owner).or_insert(empty);
         self.by_age.remove(&(watch.since, owner));
         (watch.token, watch.since) = (token, now);

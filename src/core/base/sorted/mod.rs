@@ -1,10 +1,11 @@
 //! [`SortedMap`] and [`SortedSet`]: ordered collections with the interface of the standard B-trees, as sorted arrays of bounded length.
 //!
 //! The replicas keep hundreds of kinds of small maps. Each instance of a B-tree compiles to about 20 KiB of code, which made a third of the
-//! protocol cores and of their build time, and is rarely in the processor's cache. Use the standard types in public interfaces, for what is
-//! serialized, and for what grows with the stored data: splitting an array here takes time in proportion to the number of arrays.
+//! protocol cores and of their build time, and is rarely in the processor's cache. Use the standard types in public interfaces,
+//! and for what grows with the stored data: splitting an array here takes time in proportion to the number of arrays.
 
 mod iter;
+mod serialization;
 mod set;
 mod slices;
 #[cfg(test)]

@@ -8,7 +8,7 @@ use crate::status::groups;
 use crate::status::overview::{
     ClassTotals, GroupView, MemberView, Overview, ReplicaProgress, StageTotals, Summary,
 };
-use quorate_core::base::{Arrange, GROUP_ONE, NodeId};
+use quorate_core::base::{Arrange, GROUP_ONE, NodeId, SortedMap};
 use quorate_core::limits::NODES_MAX;
 use quorate_core::wire::members::Membership;
 use quorate_runtime::http::message::Response;
@@ -56,11 +56,7 @@ pub(super) fn shown(groups: &Groups) -> impl Iterator<Item = &Arc<Group>> {
     groups.all.range(..=groups.last_with_metrics()).map(|(_, group)| group)
 }
 
-fn view(
-    group: &Group,
-    membership: &Membership,
-    leads: &std::collections::BTreeMap<NodeId, Vec<u32>>,
-) -> GroupView {
+fn view(group: &Group, membership: &Membership, leads: &SortedMap<NodeId, Vec<u32>>) -> GroupView {
     let members = match group.id == GROUP_ONE {
         true => membership.nodes().without(membership.witnesses),
         false => group.placement.current.members.without(group.placement.current.witnesses),

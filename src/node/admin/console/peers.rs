@@ -9,8 +9,7 @@ use crate::groups::Directory;
 use crate::observations::Topic;
 use crate::status::overview::{State, Summary};
 use crate::sync::env;
-use quorate_core::base::{NodeId, NodeSet, level, lock};
-use std::collections::BTreeMap;
+use quorate_core::base::{NodeId, NodeSet, SortedMap, level, lock};
 use std::rc::Rc;
 use std::sync::MutexGuard;
 use std::time::Duration;
@@ -45,7 +44,7 @@ pub(super) fn send_point(context: &Context, point: &[u8]) {
 }
 
 /// The summaries of this node and of the members that answer.
-pub(super) async fn summaries(context: &Context, directory: &Directory) -> BTreeMap<NodeId, Summary> {
+pub(super) async fn summaries(context: &Context, directory: &Directory) -> SortedMap<NodeId, Summary> {
     let peers = reachable(context);
     let recent = state(context).asked_at.filter(|at| env::since(*at) < ASK_EVERY);
     let asked_at = recent.unwrap_or_else(|| {

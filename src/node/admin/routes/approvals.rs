@@ -14,14 +14,13 @@ use crate::identity::members::plan;
 use crate::probe::GroupAccess;
 use crate::sync::env::{self, Client};
 use quorate_core::base::hex::to_hex;
-use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::base::{NodeId, NodeSet, SortedSet};
 use quorate_core::catalog::Catalog;
 use quorate_core::wire::members::{Member, MemberId};
 use quorate_runtime::config::HealingMode;
 use quorate_runtime::http::message::Request;
 use quorate_store::commands::system::audit::{self, Register};
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -43,7 +42,7 @@ async fn local_state(access: &GroupAccess) -> Option<State> {
 }
 
 /// See `Observation::approvals`.
-pub(super) async fn current(directory: &Directory) -> BTreeSet<(u32, u32, String)> {
+pub(super) async fn current(directory: &Directory) -> SortedSet<(u32, u32, String)> {
     let parts = first_stages(directory).await;
     let (catalog, now) = (&directory.latest().catalog, &directory.roster().latest().membership);
     let current = parts.iter().filter(|part| part.is_current(catalog, now));
@@ -161,7 +160,7 @@ async fn check_moved(context: &Context, catalog: &Catalog, classes: &[u32]) -> R
     let ask = |member: &Member| {
         let (node, client) = (member.id, Client::new(&member.admin, ANSWER_WITHIN, context.token.clone()));
         async move {
-            let mut done = BTreeSet::new();
+            let mut done = SortedSet::new();
             for chunk in groups.chunks(GROUPS_MAX) {
                 let body = json!({ "catalog": digest, "groups": chunk }).to_string();
                 let Ok(reply) = client.post_body("/catalog/move", body.as_bytes()).await else { break };

@@ -4,12 +4,11 @@ use super::error;
 use crate::context::Context;
 use crate::control::detection::id_of;
 use crate::groups::Directory;
-use quorate_core::base::NodeId;
+use quorate_core::base::{NodeId, SortedMap};
 use quorate_learn::detect::{Opinion, Row, Suspicion, THRESHOLD};
 use quorate_runtime::http::message::{Request, Response};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 const TTL_SECONDS_DEFAULT: u64 = 60;
@@ -112,7 +111,7 @@ fn post(directory: &Directory, body: &[u8]) -> Response {
     Response::json(200, &json!({ "accepted": scores.len(), "ttl_seconds": ttl_seconds }))
 }
 
-fn parse(directory: &Directory, body: &[u8]) -> Result<(BTreeMap<NodeId, f32>, u64), String> {
+fn parse(directory: &Directory, body: &[u8]) -> Result<(SortedMap<NodeId, f32>, u64), String> {
     let example = r#"{"scores":[{"node":2,"score":0.9}],"ttl_seconds":60}"#;
     let posted: Posted =
         serde_json::from_slice(body).map_err(|why| format!("{why}; send JSON like {example}"))?;
@@ -120,7 +119,7 @@ fn parse(directory: &Directory, body: &[u8]) -> Result<(BTreeMap<NodeId, f32>, u
     if !(1..=TTL_SECONDS_MAX).contains(&ttl_seconds) {
         return Err(format!("`ttl_seconds` is {ttl_seconds}, but it must be from 1 to {TTL_SECONDS_MAX}"));
     }
-    let (roll, mut scores) = (directory.roster().latest(), BTreeMap::new());
+    let (roll, mut scores) = (directory.roster().latest(), SortedMap::new());
     for PostedScore { node, score } in posted.scores {
         let position = roll.membership.nodes().iter().find(|at| id_of(&roll.membership, at.0) == node);
         let position = position

@@ -3,7 +3,7 @@
 use super::{Tick, positions};
 use crate::groups::Group;
 use crate::sync::bell::once;
-use quorate_core::base::{Arrange, GroupId, NodeId};
+use quorate_core::base::{Arrange, GroupId, NodeId, SortedMap};
 use quorate_core::catalog::regions::can_pin_leaders;
 use quorate_learn::adapt::placement::{Forecast, Layout, Move, Placer, Site};
 use std::collections::BTreeMap;
@@ -19,11 +19,11 @@ const MOVES_PER_PERIOD_MAX: usize = 4;
 
 #[derive(Default)]
 pub(super) struct Leaders {
-    forecasts: BTreeMap<GroupId, Forecast>,
+    forecasts: SortedMap<GroupId, Forecast>,
     sites: BTreeMap<u8, Site>,
-    heard: BTreeMap<u8, Duration>,
+    heard: SortedMap<u8, Duration>,
     /// The groups of this node, each with the time since when it has led, or of the last attempt to move it.
-    placers: BTreeMap<GroupId, (Duration, Placer)>,
+    placers: SortedMap<GroupId, (Duration, Placer)>,
 }
 
 impl Leaders {

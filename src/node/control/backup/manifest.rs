@@ -1,13 +1,13 @@
 //! [`Manifest`]: the nodes, shards and classes of a cluster. It is stored in backups as JSON, so fields may be added but never change.
 
-use quorate_core::base::{GROUP_ONE, GroupId};
+use quorate_core::base::{GROUP_ONE, GroupId, SortedMap};
 use quorate_core::catalog::regions::{Locality, region_name};
 use quorate_core::catalog::{Catalog, Class, GROUPS_MAX};
 use quorate_core::protocol::{Capabilities, ProtocolKind};
 use quorate_core::wire::members::Membership;
 use quorate_runtime::config::Resolved;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// What a new cluster needs to be laid out like an old one.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ pub struct Locations {
     /// The position, the id and the region of each node.
     nodes: Vec<(u8, u32, Option<String>)>,
     /// The classes that are restricted to regions, by name.
-    classes: BTreeMap<String, ClassRegions>,
+    classes: SortedMap<String, ClassRegions>,
     /// What a new cluster cannot begin with, in words for the operator.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub policies: Vec<String>,

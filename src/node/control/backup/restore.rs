@@ -7,7 +7,7 @@ use crate::groups::{Directory, Groups};
 use crate::identity::members;
 use crate::sizes::Sizes;
 use bytes::Bytes;
-use quorate_core::base::{GroupId, NodeId, NodeSet};
+use quorate_core::base::{GroupId, NodeId, NodeSet, SortedMap};
 use quorate_core::catalog::regions::Locality;
 use quorate_core::catalog::{Definition, Router};
 use quorate_core::limits::NODES_MAX;
@@ -17,7 +17,6 @@ use quorate_core::wire::hop::SnapshotId;
 use quorate_runtime::config::Resolved;
 use quorate_store::Store;
 use quorate_store::snapshot::import::{Import, Imported};
-use std::collections::BTreeMap;
 use std::io::Read;
 use std::sync::Arc;
 
@@ -56,7 +55,7 @@ impl Seeder {
     }
 
     /// The new id of each group of the old cluster.
-    pub fn new_ids(&self, manifest: &Manifest) -> BTreeMap<GroupId, GroupId> {
+    pub fn new_ids(&self, manifest: &Manifest) -> SortedMap<GroupId, GroupId> {
         manifest.groups().map(|(old, _)| old).zip(self.groups()).collect()
     }
 

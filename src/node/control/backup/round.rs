@@ -10,10 +10,10 @@ use super::protocol::{Fingerprint, Fingerprinting, Frame, Role, STALL_MAX, Trans
 use super::survey::Node;
 use crate::groups::captures::{Marker, Piece};
 use crate::sync::env;
-use quorate_core::base::{Arrange, GroupId, SortedMap};
+use quorate_core::base::{Arrange, GroupId, SortedMap, SortedSet};
 use quorate_runtime::http::client::PATIENCE;
 use quorate_runtime::http::token::Token;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -29,17 +29,17 @@ pub(super) struct Fetcher<'a> {
     pub writer: Writer<'a>,
     pub progress: &'a mut dyn Progress,
     /// The nodes that have failed as a source. They are tried last.
-    pub failed: BTreeSet<Node>,
+    pub failed: SortedSet<Node>,
     /// Whether the manifest expects no keys in group 1.
     pub is_first_empty: bool,
     /// The nodes that did not answer as a verifier. The first attempt of a round does not wait for them.
-    silent: BTreeSet<Node>,
+    silent: SortedSet<Node>,
     /// The nodes whose state differed from a confirmed one, each with one such group.
     pub differing: SortedMap<Node, GroupId>,
 }
 
 /// The groups that are not in the backup yet, each with the reasons why attempts failed.
-pub(super) type Remaining = BTreeMap<GroupId, BTreeSet<String>>;
+pub(super) type Remaining = SortedMap<GroupId, BTreeSet<String>>;
 
 pub(super) enum AttemptError {
     Source(String),

@@ -9,7 +9,7 @@ use super::survey::{Cluster, Node, survey};
 use super::{ClassShape, Gaps, Progress, failure};
 use crate::control::members::{Failure, Kind, Pending};
 use crate::sync::env;
-use quorate_core::base::{Arrange, GroupId, SortedMap};
+use quorate_core::base::{Arrange, GroupId, SortedMap, SortedSet};
 use quorate_core::crypto::ClusterId;
 use quorate_resp::coordination::allows_transactions;
 use quorate_store::HashKey;
@@ -158,7 +158,7 @@ struct Saver<'a, 'c> {
     fetcher: Fetcher<'a>,
     gaps: Gaps,
     /// The shapes that were found to have no quorum. Each further round of them would wait for all its timeouts again.
-    unavailable: BTreeSet<Shape<'c>>,
+    unavailable: SortedSet<Shape<'c>>,
 }
 
 impl<'c> Saver<'_, 'c> {

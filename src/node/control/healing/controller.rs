@@ -11,13 +11,12 @@ use super::{Host, jobs, redundancy};
 use crate::status::audit::{Kind, now_ms};
 use crate::status::healing::Action;
 use crate::sync::env::{self, Task};
-use quorate_core::base::{NodeId, NodeSet, ReadMode};
+use quorate_core::base::{NodeId, NodeSet, ReadMode, SortedMap};
 use quorate_core::limits::is_client;
 use quorate_core::wire::members::{MemberId, Membership};
 use quorate_learn::detect::{Cause, Report};
 use quorate_runtime::config::HealingMode;
 use quorate_store::commands::system::audit::{EVENTS_MAX, Event, Register, Request};
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 const TICK: Duration = Duration::from_millis(250);
@@ -48,7 +47,7 @@ struct Controller {
     was_diverged: bool,
     /// Since when this node has had no quorum, and whether it has raised the alert.
     no_quorum: Option<(Instant, bool)>,
-    notes: BTreeMap<String, Instant>,
+    notes: SortedMap<String, Instant>,
     /// The catalog's version, the epoch and the sound nodes for which the tolerances were computed.
     counted: Option<(u64, u64, NodeSet)>,
 }
@@ -66,7 +65,7 @@ pub(super) async fn run(host: Host) {
         finished: None,
         was_diverged: false,
         no_quorum: None,
-        notes: BTreeMap::new(),
+        notes: SortedMap::new(),
         counted: None,
     };
     loop {

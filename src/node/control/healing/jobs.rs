@@ -4,6 +4,8 @@
 //! of replicas.
 
 use super::policy::Spare;
+use quorate_core::base::{NodeId, NodeSet, SortedMap};
+use std::collections::BTreeSet;
 
 use super::policy::presigned::Presigned;
 use super::signers::Replayer;
@@ -14,7 +16,6 @@ use crate::control::members::{ClassChange, Control, Joiner, Options, Request, Si
 use crate::identity::members::{has_learners, plan};
 use crate::status::healing::Action;
 use crate::sync::env;
-use quorate_core::base::{NodeId, NodeSet};
 use quorate_core::catalog::resize::Phase;
 use quorate_core::crypto::HybridSignature;
 
@@ -22,7 +23,6 @@ use quorate_core::wire::members::{Member, MemberId, MemberRole};
 use quorate_runtime::http::client::PATIENCE;
 
 use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -172,8 +172,8 @@ async fn collect(
     host: &Host,
     old: MemberId,
     stage: &Presigned,
-) -> Result<BTreeMap<String, HybridSignature>, String> {
-    let (begun, mut shares, mut refusal) = (env::now(), BTreeMap::new(), String::new());
+) -> Result<SortedMap<String, HybridSignature>, String> {
+    let (begun, mut shares, mut refusal) = (env::now(), SortedMap::new(), String::new());
     let path = format!("/healing/share?stage={}", stage.index());
     let body = serde_json::to_vec(&stage.replacement).expect("plain data");
     loop {

@@ -30,13 +30,12 @@ use crate::status::Status;
 use crate::sync::env::{self, Client};
 use crossbeam::channel::{Sender, bounded};
 use futures_lite::future::or;
-use quorate_core::base::NodeId;
+use quorate_core::base::{NodeId, SortedMap};
 use quorate_core::wire::members::Member;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::http::client::{ClientError, Reply};
 use quorate_runtime::http::token::Token;
 use quorate_runtime::meter::{Metered, Report};
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,7 +69,7 @@ impl Host {
         requests: impl Iterator<Item = (&'m Member, Vec<u8>)>,
         path: &str,
         wait: Duration,
-    ) -> BTreeMap<NodeId, Result<Reply, ClientError>> {
+    ) -> SortedMap<NodeId, Result<Reply, ClientError>> {
         let post = |(member, body): (&'m Member, Vec<u8>)| async move {
             (member.id, requests::post(&*self.probe, &self.token, member, path, &body, wait).await)
         };

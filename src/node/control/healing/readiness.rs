@@ -8,12 +8,11 @@ use super::{Host, shares};
 use crate::identity::members::plan;
 use crate::status::healing::{Action, Observation};
 use crate::sync::env::{self, Client};
-use quorate_core::base::{Arrange, NodeId};
+use quorate_core::base::{Arrange, NodeId, SortedMap};
 use quorate_core::catalog::regions::region_name;
 use quorate_core::wire::members::{MemberId, Membership};
 use quorate_runtime::config::Resolved;
 use serde_json::Value;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 const ANSWER_WITHIN: Duration = Duration::from_millis(1500);
@@ -28,7 +27,7 @@ pub(super) struct Answer {
 }
 
 /// The answers of the spares that run, by id.
-pub(super) type Answers = BTreeMap<u32, Answer>;
+pub(super) type Answers = SortedMap<u32, Answer>;
 
 /// `None` unless this very spare answers at its address.
 async fn ask(client: Client, spare: &Spare, config: &Resolved) -> Option<Answer> {
@@ -54,7 +53,7 @@ pub(super) struct Readiness<'a> {
     pub host: &'a Host,
     pub now: &'a Membership,
     pub answers: &'a Answers,
-    pub observations: &'a BTreeMap<NodeId, Observation>,
+    pub observations: &'a SortedMap<NodeId, Observation>,
 }
 
 impl Readiness<'_> {

@@ -5,11 +5,10 @@ use super::policy::Spare;
 use super::policy::presigned::{Stage, Terms, message_id};
 use crate::control::members::{Failure, Joiner, Kind, Operator, Signing};
 use quorate_core::base::hex::to_hex;
-use quorate_core::base::lock;
+use quorate_core::base::{SortedMap, lock};
 use quorate_core::catalog::Catalog;
 use quorate_core::crypto::threshold::{Dealing, Recipients};
 use quorate_core::crypto::{HybridSignature, SigningKey, VerifyingKey};
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 /// The signatures of one stage. With their messages and the seal, in hexadecimal, they must fit into one request body.
@@ -112,7 +111,7 @@ pub(super) struct Replayer {
     public: VerifyingKey,
     number: u64,
     dealings: Vec<Dealing>,
-    released: Mutex<BTreeMap<String, HybridSignature>>,
+    released: Mutex<SortedMap<String, HybridSignature>>,
     wanted: Mutex<Option<String>>,
 }
 
@@ -129,7 +128,7 @@ impl Replayer {
         }
     }
 
-    pub fn add(&self, signatures: BTreeMap<String, HybridSignature>) {
+    pub fn add(&self, signatures: SortedMap<String, HybridSignature>) {
         lock(&self.released).extend(signatures);
     }
 

@@ -8,7 +8,7 @@ use crate::control::members::survey::{Survey, Target};
 use crate::control::members::{Control, Edit, Failure, Joiner, Kind, Pending, rehearse};
 use crate::identity::members::{has_learners, plan};
 use crate::sync::env::{self, Client};
-use quorate_core::base::{NodeId, NodeSet, level};
+use quorate_core::base::{NodeId, NodeSet, SortedMap, level};
 use quorate_core::catalog::Catalog;
 use quorate_core::crypto::SigningKey;
 use quorate_core::protocol::bft::Quorum;
@@ -17,7 +17,6 @@ use quorate_runtime::config::Resolved;
 use quorate_runtime::http::client::{ClientError, PATIENCE};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long a node may lag behind the change that has just ended.
@@ -149,7 +148,7 @@ async fn approve(
         let why = "this cluster has no quorum without any one of its members, so no spare could replace one; add members first";
         return Err(Failure::new(Kind::Usage, why));
     }
-    let (mut notes, mut failed) = (Vec::new(), BTreeMap::new());
+    let (mut notes, mut failed) = (Vec::new(), SortedMap::new());
     let is_near = |old: &NodeId| {
         approver.is_one_request()
             || catalog.regions.of(*old).is_none_or(|it| new.region.as_deref() == Some(it))

@@ -11,12 +11,12 @@ use crate::status::audit::now_ms;
 use crate::status::healing::{Action, Instruction, Observation};
 use crate::sync::env;
 use futures_lite::future::zip;
-use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::base::{NodeId, NodeSet, SortedMap};
 use quorate_core::catalog::Catalog;
 use quorate_core::wire::members::{Member, MemberId, Membership};
 use quorate_learn::detect::{Cause, Report};
 use quorate_runtime::config::Resolved;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 const ANSWER_WITHIN: Duration = Duration::from_millis(1500);
@@ -33,11 +33,11 @@ const WARN_DURING_CHANGE_AFTER: Duration = Duration::from_secs(300);
 #[derive(Default)]
 pub(super) struct Survey {
     /// The answers of the last round.
-    pub observations: BTreeMap<NodeId, Observation>,
-    silent: BTreeMap<NodeId, Instant>,
+    pub observations: SortedMap<NodeId, Observation>,
+    silent: SortedMap<NodeId, Instant>,
     spares: Answers,
     /// Since when each warning has held.
-    warnings: BTreeMap<Warning, Instant>,
+    warnings: SortedMap<Warning, Instant>,
     /// The consecutive rounds in which the controller's own read was slow.
     slow_rounds: u32,
     /// The last sum of the nodes' reads.

@@ -11,7 +11,7 @@ use super::queue::{Lookup, Queue, weight};
 use crate::events::{Event, EventSink};
 use crate::probe::GroupAccess;
 use crossbeam::channel::{Receiver, Sender, select, unbounded};
-use quorate_core::base::{Arrange, GROUP_ONE, GroupId, Number};
+use quorate_core::base::{Arrange, GROUP_ONE, GroupId, Number, SortedMap};
 use quorate_core::limits::CONNECTIONS_MAX;
 use quorate_core::wire::hop::Failure;
 use quorate_front::Fronts;
@@ -20,7 +20,7 @@ use quorate_front::shared::partition::{Request, Responder, Write};
 use quorate_resp::deferred::{BATCH_WRITES_MAX, Outcome, Status, WRITE_BYTES_MAX};
 use quorate_resp::{Op, batch};
 use quorate_runtime::meter::{Metered, Report};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -64,9 +64,9 @@ struct Submitter {
     fronts: Fronts,
     events: EventSink,
     answers: Sender<Answer>,
-    groups: BTreeMap<GroupId, Progress>,
+    groups: SortedMap<GroupId, Progress>,
     /// The clients that wait for a result, by the sequence of their write, and when each gets a receipt instead.
-    waiting: BTreeMap<u64, Responder>,
+    waiting: SortedMap<u64, Responder>,
     deadlines: VecDeque<(Instant, u64)>,
     /// The last append has failed, and that was logged.
     is_failing: bool,
@@ -100,7 +100,7 @@ pub(super) fn start(
         fronts: fronts.clone(),
         events: events.clone(),
         answers,
-        waiting: BTreeMap::new(),
+        waiting: SortedMap::new(),
         deadlines: VecDeque::new(),
         is_failing: false,
         counts: counts.clone(),

@@ -2,13 +2,13 @@
 
 use super::EntryId;
 use crate::error::RunError;
-use quorate_core::base::{Body, GroupId, Slot};
+use quorate_core::base::{Body, GroupId, Slot, SortedMap};
 use quorate_core::crypto::sign::OPERATOR;
 use quorate_core::wire::{Entry, crdt};
 use quorate_resp::skip::skip;
 use quorate_runtime::config::text_file;
 use quorate_runtime::tls::replace;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
@@ -17,7 +17,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The entries that a node skips. They must be the same on all replicas that apply them.
 #[derive(Default, PartialEq, Eq, Debug)]
-pub struct Skips(BTreeMap<EntryId, BTreeSet<usize>>);
+pub struct Skips(SortedMap<EntryId, BTreeSet<usize>>);
 
 impl Skips {
     /// Reads those of a data directory.

@@ -10,7 +10,7 @@ use crate::groups::{Directory, Group, membership};
 use crate::identity::members;
 use crate::sizes::Sizes;
 use crate::snapshot_files::{self, Found, fences};
-use quorate_core::base::{GROUP_ONE, GroupId, Slot, Term};
+use quorate_core::base::{GROUP_ONE, GroupId, Slot, SortedMap, Term};
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::switch::tagged;
 use quorate_core::machine::Applier;
@@ -31,7 +31,7 @@ use std::sync::Arc;
 /// A stopped node's data directory. It is locked, so the node cannot start meanwhile.
 pub struct Survivor {
     pub(super) directory: Directory,
-    logs: BTreeMap<GroupId, LogTail>,
+    logs: SortedMap<GroupId, LogTail>,
     snapshots: BTreeMap<GroupId, Vec<Found>>,
     skips: Skips,
     _lock: File,
@@ -72,7 +72,7 @@ impl Survivor {
         let directory = Directory::new(config, &Sizes::NODE, certificates.last().expect("one at least"));
         membership::restore(&directory)?;
         let mut survivor =
-            Survivor { directory, logs: BTreeMap::new(), snapshots, skips: Skips::read(data)?, _lock };
+            Survivor { directory, logs: SortedMap::new(), snapshots, skips: Skips::read(data)?, _lock };
         for shard in 0..config.cluster.shards {
             let mut outcome = Ok(());
             log::offline::replay(data, identity, shard.into(), &mut |stored| {

@@ -2,12 +2,11 @@
 
 use super::{Audit, Kind};
 use crate::sync::env;
-use quorate_core::base::{NodeSet, lock};
+use quorate_core::base::{NodeSet, SortedMap, lock};
 use quorate_core::catalog::Catalog;
 use quorate_core::wire::members::{Amendment, Signed};
 use quorate_runtime::http::message::{Method, Request};
 use serde_json::Value;
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// Periodic reports, and the inner steps of commands that are recorded elsewhere.
@@ -33,7 +32,7 @@ const WINDOW: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(super) struct Limiter {
     last: Option<(String, Instant)>,
-    routes: BTreeMap<String, Window>,
+    routes: SortedMap<String, Window>,
 }
 
 struct Window {

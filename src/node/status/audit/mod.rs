@@ -10,12 +10,12 @@ use crate::events::{self, EventSink};
 use crate::sync::bell::Bell;
 use crate::sync::env;
 use crossbeam::channel::{Receiver, Sender, bounded};
-use quorate_core::base::lock;
+use quorate_core::base::{SortedMap, lock};
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::meter::{Metered, Report};
 use quorate_store::commands::system::audit::Event;
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
@@ -42,7 +42,7 @@ pub struct Audit {
 #[derive(Default)]
 struct Alerts {
     recent: VecDeque<Event>,
-    counts: BTreeMap<String, u64>,
+    counts: SortedMap<String, u64>,
 }
 
 impl Default for Audit {

@@ -11,7 +11,7 @@ use cryptoki::object::ObjectHandle;
 use cryptoki::session::{Session, UserType};
 use cryptoki::slot::Slot;
 use cryptoki::types::AuthPin;
-use quorate_core::base::lock;
+use quorate_core::base::{SortedMap, lock};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::path::PathBuf;
@@ -31,9 +31,9 @@ struct Module {
     context: Pkcs11,
     /// False if the program that embeds the node has initialised the module, and so may be using it.
     may_finalize: bool,
-    sessions: BTreeMap<Uri, KeySession>,
+    sessions: SortedMap<Uri, KeySession>,
     /// The hash of the PIN that a token last rejected. A token locks itself after a few wrong ones, so none is tried twice.
-    rejected: BTreeMap<Uri, blake3::Hash>,
+    rejected: SortedMap<Uri, blake3::Hash>,
 }
 
 /// Runs `work` in the session of a key.
@@ -55,7 +55,7 @@ impl Module {
         let context = Pkcs11::new(&uri.module).map_err(|error| {
             Error(format!("cannot load the module {}: {error}; check `module-path`", uri.module.display()))
         })?;
-        Ok(Module { context, may_finalize: false, sessions: BTreeMap::new(), rejected: BTreeMap::new() })
+        Ok(Module { context, may_finalize: false, sessions: SortedMap::new(), rejected: SortedMap::new() })
     }
 
     fn reset(&mut self) {

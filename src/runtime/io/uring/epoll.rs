@@ -9,8 +9,8 @@ use super::receive::ReceiveBuffers;
 use super::workers::Workers;
 use super::{BELL, Raw};
 use crate::io::clock;
-use quorate_core::base::Instant;
-use std::collections::{BTreeSet, VecDeque};
+use quorate_core::base::{Instant, SortedSet};
+use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Duration;
@@ -48,7 +48,7 @@ pub(super) struct Poller {
     watches: Vec<Watch>,
     /// Descriptors and directions that may be able to proceed. Each turn empties it.
     runnable: VecDeque<(RawFd, usize)>,
-    connecting: BTreeSet<(Instant, RawFd)>,
+    connecting: SortedSet<(Instant, RawFd)>,
     next_poll: Instant,
     /// Whether `epoll_pwait2` (Linux 5.11) works. `epoll_wait` rounds up to milliseconds.
     is_precise: bool,
@@ -78,7 +78,7 @@ impl Poller {
             events: [libc::epoll_event { events: 0, u64: 0 }; _],
             watches: Vec::new(),
             runnable: VecDeque::new(),
-            connecting: BTreeSet::new(),
+            connecting: SortedSet::new(),
             next_poll: Instant::ZERO,
             is_precise: true,
             results: Vec::new(),

@@ -11,10 +11,9 @@ use crate::table::audit;
 use crate::table::fields::{Field, Fields};
 use crate::table::record::Kind;
 use bytes::Buf;
-use quorate_core::base::level;
+use quorate_core::base::{SortedMap, SortedSet, level};
 use quorate_resp::batch::Args;
 use quorate_resp::waiting::{ANY_KIND, Contention, LISTED_BYTES_MAX, Notice, RENEW_MS, Status, hash};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// One client's keys and the name of its consumer group may take this much.
 const WAITER_BYTES_MAX: usize = 4 << 10;
@@ -99,18 +98,18 @@ fn waiters(state: &State) -> impl Iterator<Item = (&Field, Waiter<'_>)> {
 
 /// The answer to `PEEK_AWAITED`.
 pub(super) fn awaited(state: &State, subject: &[u8]) -> Vec<u8> {
-    let keys: BTreeSet<_> = waiters(state).flat_map(|(_, waiter)| waiter.keys).collect();
+    let keys: SortedSet<_> = waiters(state).flat_map(|(_, waiter)| waiter.keys).collect();
     subject.iter().chain(keys.into_iter().flatten()).copied().collect()
 }
 
 /// The answer to `PEEK_CONTENTION`.
 pub(super) fn contention(state: &State, mut subject: &[u8], mut args: Args<'_>) -> Option<Contention> {
     let (renewed_after, since_max) = (subject.try_get_u64_le().ok()?, subject.try_get_u64_le().ok()?);
-    let mut asked = BTreeMap::new();
+    let mut asked = SortedMap::new();
     while let Some((mut kind, key)) = args.next().zip(args.next()) {
         asked.insert((hash(key).to_le_bytes(), kind.try_get_u64_le().ok()?), key);
     }
-    let (mut first, mut is_ready, mut seen) = (None, false, BTreeSet::new());
+    let (mut first, mut is_ready, mut seen) = (None, false, SortedSet::new());
     for (field, waiter) in
         waiters(state).filter(|(_, it)| renewed_after < it.renewed && it.since <= since_max)
     {

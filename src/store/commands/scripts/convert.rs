@@ -7,10 +7,10 @@ use crate::commands::types::blob;
 use crate::error::{CommandError, Outcome};
 use crate::table::Table as Records;
 use mlua::{IntoLua, Lua, LuaString, Table, Value};
+use quorate_core::base::SortedSet;
 use quorate_resp::blob::Window;
 use quorate_resp::read::{self, Item, Kind};
 use quorate_resp::reply::Version;
-use std::collections::BTreeSet;
 
 /// Tables within each other in a script's result.
 const DEPTH_MAX: usize = 100;
@@ -111,7 +111,7 @@ pub(super) fn encode(
         version,
         is_read,
         tags: Vec::new(),
-        traversed: BTreeSet::new(),
+        traversed: SortedSet::new(),
         repeat_steps: 0,
     };
     budget.start_meter();
@@ -135,7 +135,7 @@ struct Encoder<'a, 'r> {
     /// Each is made once, because `mlua` leaves garbage beyond the memory limit whenever it makes a string.
     tags: Vec<(&'static str, LuaString)>,
     /// Without a meter: the addresses of the maps and sets so far, of which only equality matters, and an estimate for the repeated ones.
-    traversed: BTreeSet<usize>,
+    traversed: SortedSet<usize>,
     repeat_steps: u64,
 }
 

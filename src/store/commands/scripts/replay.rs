@@ -6,12 +6,11 @@
 //! suspension   SUSPENDED · what to append to the history · the call
 //! ```
 
-use quorate_core::base::{Prng, Stamp};
+use quorate_core::base::{Prng, SortedSet, Stamp};
 use quorate_resp::coordination::{CARRIED_BYTES_MAX, Id, SUSPENDED, too_much_carried};
 use quorate_resp::read;
 use quorate_resp::reply::{Version, Writer};
 use quorate_resp::waiting::hash;
-use std::collections::BTreeSet;
 
 pub(crate) struct Replay {
     /// What `TIME` returns in every partition.
@@ -19,7 +18,7 @@ pub(crate) struct Replay {
     pub(super) seed: u64,
     /// `None` in the first partition, which finds the script as usual.
     pub(super) text: Option<Vec<u8>>,
-    pub(super) declared: BTreeSet<Vec<u8>>,
+    pub(super) declared: SortedSet<Vec<u8>>,
     /// The replies to earlier calls, and how many bytes of them the script has got.
     replies: (Vec<u8>, usize),
     /// What this partition adds to the history. `None` if that is too long.
@@ -35,7 +34,7 @@ impl Replay {
             now,
             seed: Prng::from_seed(hash(id) ^ now.0).next_u64(),
             text: read::item(&mut history).map(|text| text.bytes.to_vec()),
-            declared: BTreeSet::new(),
+            declared: SortedSet::new(),
             replies: (history.to_vec(), 0),
             added: Some(Vec::new()),
             call: None,

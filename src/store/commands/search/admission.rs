@@ -18,17 +18,16 @@ use crate::commands::work::WORK_MAX;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::DIGITS_MAX;
 use crate::table::Table;
-use quorate_core::base::level;
+use quorate_core::base::{SortedMap, level};
 use quorate_resp::Op;
 use quorate_resp::batch::{Command, FLOAT_BYTES_MAX};
 use std::cell::LazyCell;
-use std::collections::BTreeMap;
 
 /// The work of testing whether an index or a prefix concerns a record.
 const TEST_WORK: u64 = 16;
 
 /// The fields that a command sets, or removes (`None`).
-type Written<'a> = BTreeMap<&'a [u8], Option<&'a [u8]>>;
+type Written<'a> = SortedMap<&'a [u8], Option<&'a [u8]>>;
 
 /// What a command would do to all indexes.
 #[derive(Default)]
@@ -115,8 +114,8 @@ pub(crate) fn admit_json(state: &mut State, documents: &[(&[u8], Vec<u8>)], grow
         return Ok(());
     }
     // The last text of a key is the one that stays.
-    let texts: BTreeMap<&[u8], &[u8]> = documents.iter().map(|(key, text)| (*key, &text[..])).collect();
-    let (mut effect, mut admitted) = (Effect::default(), BTreeMap::<_, Vec<_>>::new());
+    let texts: SortedMap<&[u8], &[u8]> = documents.iter().map(|(key, text)| (*key, &text[..])).collect();
+    let (mut effect, mut admitted) = (Effect::default(), SortedMap::<_, Vec<_>>::new());
     let estimate = texts.into_iter().try_for_each(|(key, text)| {
         let root = LazyCell::new(|| contain(|| json::parse_bracketed(text).ok())?);
         effect.include(state, key, |schema| {

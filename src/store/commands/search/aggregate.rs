@@ -13,7 +13,7 @@ use super::results::{Context, Found, Loaded, Pairs, collect_pairs, write_results
 use super::schema::Schema;
 use crate::commands::reply::Reply;
 use crate::error::Outcome;
-use quorate_core::base::level;
+use quorate_core::base::{Arrange, level};
 use quorate_resp::Op;
 use quorate_resp::blob::is_reference;
 use std::cmp::Ordering;
@@ -524,7 +524,7 @@ impl Stage {
                     let cells = rows.iter_mut().map(|row| &mut row.cells[*from]);
                     cells.filter(|cell| matches!(cell, Cell::Missing)).for_each(|cell| *cell = Cell::Nil);
                 }
-                rows.sort_by(|a, b| compare(&order, a, b));
+                rows.arrange_by(|a, b| compare(&order, a, b));
                 for group in rows.chunk_by(|a, b| compare(&order, a, b).is_eq()) {
                     let mut cells = vec![Cell::Missing; width];
                     keys.iter().for_each(|(from, to)| cells[*to] = group[0].cells[*from].clone());
@@ -540,7 +540,7 @@ impl Stage {
                 if !is_legacy && matches!(keys.last(), Some((_, true))) {
                     rows.reverse();
                 }
-                rows.sort_by(|a, b| compare(keys, a, b));
+                rows.arrange_by(|a, b| compare(keys, a, b));
                 results = rows;
             }
             Stage::Limit { offset, count } => results.extend(rows.into_iter().skip(*offset).take(*count)),

@@ -9,9 +9,9 @@ use super::index::{Index, Value};
 use super::query::{Node, Query, Terms};
 use super::request::{Order, Request};
 use super::text::Pattern;
+use quorate_core::base::SortedMap;
 use quorate_core::limits::BATCH_REPLIES_MAX;
 use std::cell::Cell;
-use std::collections::BTreeMap;
 
 const WORK_PER_MILLISECOND: u64 = 1_000_000;
 /// A search may do this much work, and more for each document and each byte that its index has.
@@ -101,7 +101,7 @@ impl Meter {
 #[derive(Default)]
 pub(crate) struct Sizes {
     /// The number of values and their bytes, by field and by the logarithm of the size.
-    buckets: BTreeMap<(usize, u32), (usize, usize)>,
+    buckets: SortedMap<(usize, u32), (usize, usize)>,
     pub total: usize,
 }
 

@@ -10,6 +10,7 @@ use super::score::Scorer;
 use super::source::GAP;
 use super::text::Pattern;
 use super::{Budget, score};
+use quorate_core::base::SortedSet;
 use std::collections::BTreeSet;
 use std::ops::RangeBounds;
 
@@ -182,7 +183,7 @@ impl Evaluator<'_> {
         if !SCORES || !self.query.scores_tags {
             return matched.next().map(|_| 0.0);
         }
-        let (tags, dictionary): (BTreeSet<&Term>, _) = (matched.collect(), self.index.dictionary(field)?);
+        let (tags, dictionary): (SortedSet<&Term>, _) = (matched.collect(), self.index.dictionary(field)?);
         budget.spend(200 * tags.len());
         tags.iter()
             .filter_map(|tag| Some(((Vocabulary::Tags(field), &tag[..]), dictionary.postings(tag)?)))

@@ -55,14 +55,14 @@ pub(crate) use commands::{
 };
 pub use partitions::scatter;
 pub use prepare::{BatchKind, Prepared};
-use quorate_core::base::{Stamp, level};
+use quorate_core::base::{SortedMap, Stamp, level};
+use std::collections::btree_map;
 
 use account::{Account, Cost};
 use coverage::Coverage;
 use index::{Demand, Index, Key};
 use prepare::{Planned, Preparation};
 use schema::Schema;
-use std::collections::{BTreeMap, btree_map};
 use std::sync::Arc;
 
 /// About how long a step takes, in nanoseconds.
@@ -81,7 +81,7 @@ const UNCHARGED_BYTES_PER_RECORD_BYTE: u64 = 32;
 #[derive(Default)]
 pub(crate) struct Search {
     /// Invariant: one for each stored definition.
-    pub(crate) indexes: BTreeMap<Box<[u8]>, Index>,
+    pub(crate) indexes: SortedMap<Box<[u8]>, Index>,
     coverage: Coverage,
     next_id: u64,
     /// There are indexes, and they have accounts. That follows from the stored definitions.
@@ -91,7 +91,7 @@ pub(crate) struct Search {
     /// The memory limit of the running entry. A transaction hides it from its steps.
     memory_max: u64,
     /// The costs of the JSON documents that are being stored, in the order of `coverage`. It saves parsing them again.
-    admitted: BTreeMap<Box<[u8]>, Vec<Option<Cost>>>,
+    admitted: SortedMap<Box<[u8]>, Vec<Option<Cost>>>,
     /// The nanoseconds of indexing since `limit_growth` last added up the sizes.
     unchecked: usize,
     pub(crate) planned: Option<Box<Planned>>,

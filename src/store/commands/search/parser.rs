@@ -21,10 +21,9 @@ use super::text::{Pattern, is_control, is_word_byte, lowercase, query_stem, stem
 use super::tokens::{IGNORED, bare_tag, binds_tightly, escape_dollars, number_length, term_length, unescape};
 use super::vectors::Vector;
 use crate::error::CommandError;
-use quorate_core::base::Arrange;
 use quorate_core::base::level;
+use quorate_core::base::{Arrange, SortedMap, SortedSet};
 use quorate_learn::distance::Metric;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 /// A document is tested against the whole query in one step, so these limit a step.
@@ -42,7 +41,7 @@ const NOTHING: Node = Node::Or(Vec::new());
 /// The options of a command that affect how its query is read.
 #[derive(Default)]
 pub(super) struct Options<'a> {
-    pub parameters: BTreeMap<&'a [u8], &'a [u8]>,
+    pub parameters: SortedMap<&'a [u8], &'a [u8]>,
     pub level: u64,
     pub timeout_ms: u64,
     pub is_verbatim: bool,
@@ -361,7 +360,7 @@ impl<'a> Parser<'a> {
         if self.is_legacy {
             return fields.collect();
         }
-        let fields: BTreeSet<usize> = fields.collect::<Parsed<_>>()?;
+        let fields: SortedSet<usize> = fields.collect::<Parsed<_>>()?;
         Ok(fields.into_iter().filter(|field| scope.binary_search(field).is_ok()).collect())
     }
 
@@ -922,7 +921,7 @@ impl Parser<'_> {
         }
         options.extend(self.attribute_list()?);
         let mut distance_name = [&b"__"[..], &field, b"_score"].concat();
-        let (mut given, mut is_exhaustive) = (BTreeSet::new(), false);
+        let (mut given, mut is_exhaustive) = (SortedSet::new(), false);
         for (name, value) in options {
             let is_first =
                 given.insert(if name == b"YIELD_DISTANCE_AS" { b"AS".to_vec() } else { name.clone() });

@@ -14,11 +14,10 @@ use super::schema::Schema;
 use super::{Budget, Search};
 use crate::commands::state::State;
 use crate::commands::upload;
-use quorate_core::base::level;
+use quorate_core::base::{SortedSet, level};
 use quorate_resp::Op;
 use quorate_resp::batch::{self, Args, Frames};
 use quorate_resp::named::Name;
-use std::collections::BTreeSet;
 
 /// An entry waits while the indexes have more changed keys than this to read.
 const BACKLOG_MAX: usize = 1024;
@@ -165,7 +164,7 @@ impl Preparation {
             Op::Exec,
             Op::Staged,
         ];
-        let mut uploads = BTreeSet::new();
+        let mut uploads = SortedSet::new();
         for frame in Frames::new(batch) {
             let mut args = frame.args();
             let name = if frame.opcode == Op::Once as u8 { args.next().and_then(Name::decode) } else { None };

@@ -4,7 +4,7 @@ use super::aggregate::{Row, compare};
 use super::arguments::{Arguments, Parsed, choose, error, parse_number, quoted};
 use super::expression::Cell;
 use super::request::without_at;
-use quorate_core::base::level;
+use quorate_core::base::{Arrange, level};
 
 const REDUCERS: &[(&str, Reducer)] = &[
     ("COUNT", Reducer::Count),
@@ -106,7 +106,7 @@ impl Reducer {
                 .collect();
         }
         if matches!(self, Reducer::CountDistinct | Reducer::List) {
-            cells.sort_by(|a, b| a.order(b));
+            cells.arrange_by(|a, b| a.order(b));
             cells.dedup_by(|a, b| a.order(b).is_eq());
             return Ok(if self == Reducer::List {
                 Cell::List(cells.into_iter().cloned().collect())

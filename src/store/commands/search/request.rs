@@ -9,11 +9,10 @@ use super::query::{Node, Query};
 use super::schema::{FIELDS_MAX, FieldKind, Schema};
 use super::score::Scorer;
 use crate::commands::types::json::Path;
-use quorate_core::base::Arrange;
 use quorate_core::base::level;
+use quorate_core::base::{Arrange, SortedSet};
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
-use std::collections::BTreeSet;
 
 /// The most results of a search, including those that `LIMIT` skips.
 pub(super) const RESULTS_MAX: usize = 1_000_000;
@@ -362,7 +361,7 @@ fn sort_order(name: &[u8], is_descending: bool, schema: &Schema, query: &Query) 
 impl Column {
     /// The columns of `RETURN` or `LOAD`: identifiers, each of which `AS name` may follow. Of equal names the first counts.
     pub fn list(mut words: &[&[u8]], op: Op, schema: &Schema, query: &Query) -> Parsed<Vec<Column>> {
-        let (mut columns, mut names) = (Vec::new(), BTreeSet::new());
+        let (mut columns, mut names) = (Vec::new(), SortedSet::new());
         while let [identifier, rest @ ..] = words {
             let identifier = if op == Op::FtSearch {
                 search_name(identifier, schema, query)

@@ -16,11 +16,10 @@ use super::arguments::{Arguments, Parsed, choose, error, parse_count, parse_fact
 use super::text::{LANGUAGES, STOPWORDS, Stemming, lowercase};
 use super::vectors::{ELEMENTS, Element};
 use crate::commands::types::json::Path;
-use quorate_core::base::level;
+use quorate_core::base::{SortedSet, level};
 use quorate_learn::distance::Metric;
 use quorate_resp::batch::Args;
 use rust_stemmers::Algorithm;
-use std::collections::BTreeSet;
 
 pub(super) const FIELDS_MAX: usize = 1024;
 const PREFIXES_MAX: usize = 64;
@@ -46,7 +45,7 @@ pub(super) const OPTIONS: &[&str] = &["NOFIELDS", "NOOFFSETS", "NOHL", "MAXTEXTF
 pub(crate) struct Schema {
     /// The feature level at which the index was created. It keeps reading its definition and its documents by the rules of that level.
     pub level: u64,
-    options: BTreeSet<&'static str>,
+    options: SortedSet<&'static str>,
     pub is_json: bool,
     /// Not empty. The empty prefix covers all keys.
     pub prefixes: Vec<Vec<u8>>,
@@ -54,7 +53,7 @@ pub(crate) struct Schema {
     /// Multiplies every document's score.
     pub score: f64,
     /// `None` for the default list.
-    pub stopwords: Option<BTreeSet<Vec<u8>>>,
+    pub stopwords: Option<SortedSet<Vec<u8>>>,
     pub fields: Vec<Field>,
 }
 
@@ -109,7 +108,7 @@ impl Schema {
         let mut args = Arguments(args);
         let mut schema = Schema {
             level,
-            options: BTreeSet::new(),
+            options: SortedSet::new(),
             is_json: false,
             prefixes: Vec::new(),
             language: LANGUAGES[0],

@@ -1,9 +1,9 @@
 //! How text becomes words, and the patterns that match words and tags.
 
 use super::containment::contain;
+use quorate_core::base::SortedMap;
 use rust_stemmers::{Algorithm, Stemmer};
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Shorter words of a document are not stemmed, as with Redis's default `MINSTEMLEN`.
@@ -143,7 +143,7 @@ pub(super) enum Pattern {
 #[derive(PartialEq, Debug)]
 pub(super) struct Wildcard {
     /// The states that a character leaves for the next.
-    literal: BTreeMap<char, Vec<u64>>,
+    literal: SortedMap<char, Vec<u64>>,
     /// The states before a `?`, and those with a `*`.
     one: Vec<u64>,
     any: Vec<u64>,
@@ -154,7 +154,7 @@ impl Wildcard {
     fn new(text: &str) -> Wildcard {
         let (mut chars, none) = (text.chars(), vec![0; text.len() / 64 + 1]);
         let mut pattern =
-            Wildcard { literal: BTreeMap::new(), one: none.clone(), any: none.clone(), last: 0 };
+            Wildcard { literal: SortedMap::new(), one: none.clone(), any: none.clone(), last: 0 };
         while let Some(symbol) = chars.next() {
             let states = match symbol {
                 '*' => &mut pattern.any,

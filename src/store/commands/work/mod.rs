@@ -41,12 +41,11 @@ use super::types::floats::is_slow;
 use super::types::hashes::Hash;
 use crate::error::{CommandError, Outcome};
 use crate::table::record::{RECORD_OVERHEAD, Record, View};
-use quorate_core::base::level;
+use quorate_core::base::{SortedMap, SortedSet, level};
 use quorate_core::limits::VALUE_BYTES_MAX;
 use quorate_resp::Op;
 use quorate_resp::batch::{Command, FLOAT_BYTES_MAX};
 use quorate_resp::command::Group;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// Once an entry has done this much work, its further costly commands are refused.
 pub(crate) const WORK_MAX: u64 = 64 << 20;
@@ -157,7 +156,7 @@ pub(crate) fn charge_all<'a>(state: &mut State, steps: impl Iterator<Item = Comm
     if !steps.clone().any(|step| is_counted(step.op)) {
         return Ok(());
     }
-    let mut forecast = Forecast { state, keys: BTreeMap::new() };
+    let mut forecast = Forecast { state, keys: SortedMap::new() };
     let (mut earlier, mut last) = (0u64, 0);
     for step in steps {
         let work = forecast.step(&step);
@@ -194,7 +193,7 @@ fn work_of(state: &State, command: &Command<'_>, first: Estimate) -> u64 {
         // It copies the chunks at both ends of the range.
         Op::Setrange if first.is_large => 2 * CHUNK_BYTES as u64,
         op if stores_result(op) => {
-            let mut seen = BTreeSet::new();
+            let mut seen = SortedSet::new();
             let keys =
                 command.keys().skip(1).filter(|key| state.level < level::METERING || seen.insert(*key));
             let sizes = keys.filter_map(|key| state.look(key)).map(Record::size);
@@ -250,7 +249,7 @@ impl Estimate {
 /// Follows the keys through the steps of a transaction without running them.
 struct Forecast<'s, 'a> {
     state: &'s State,
-    keys: BTreeMap<&'a [u8], Estimate>,
+    keys: SortedMap<&'a [u8], Estimate>,
 }
 
 impl<'a> Forecast<'_, 'a> {

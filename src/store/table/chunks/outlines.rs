@@ -1,6 +1,6 @@
 //! [`Outlines`]: what scans have learned about the chunks of JSON documents. It differs between replicas, and changes no result.
 
-use std::collections::BTreeMap;
+use quorate_core::base::SortedMap;
 
 /// Where a byte of JSON text lies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -26,7 +26,7 @@ pub(crate) struct Outline {
 
 /// The outline of each block, by chunk. An entry ends with any change of its chunk's record.
 #[derive(Debug, Default)]
-pub(crate) struct Outlines(pub BTreeMap<u64, Vec<Outline>>);
+pub(crate) struct Outlines(pub SortedMap<u64, Vec<Outline>>);
 
 /// Equal tables may have different outlines.
 impl PartialEq for Outlines {

@@ -6,14 +6,13 @@ use crate::probe::GroupAccess;
 use crate::replica::agent::{MoveReport, MoveRequest};
 use crate::sync::bell::once;
 use crate::sync::env;
-use quorate_core::base::GroupId;
 use quorate_core::base::hex::{from_hex, to_hex};
+use quorate_core::base::{GroupId, SortedMap};
 
 use quorate_core::crypto::HybridSignature;
 use quorate_runtime::http::message::Response;
 use serde::Deserialize;
 use serde_json::json;
-use std::collections::BTreeMap;
 
 /// Bounds the work of one turn of a replica agent, which verifies a signature for each group.
 const GROUPS_MAX: usize = 256;
@@ -40,7 +39,7 @@ pub(super) async fn advance(context: &Context, access: &GroupAccess, body: &[u8]
     if catalog != to_hex(&known.digest().0) {
         groups.clear();
     }
-    let mut by_shard: BTreeMap<u8, Vec<_>> = BTreeMap::new();
+    let mut by_shard: SortedMap<u8, Vec<_>> = SortedMap::new();
     for (id, signature) in groups {
         let decode = |text: String| from_hex(&text).and_then(|bytes| HybridSignature::from_bytes(&bytes));
         let malformed = || invalid(format!("the signature for group {id} is malformed"));

@@ -4,8 +4,8 @@
 //! during a real fault: a step that keeps working stays first, and one that fails gives way.
 
 use crate::status::healing::Step;
+use quorate_core::base::SortedMap;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// The weight of one outcome. Integers keep the replicated value exact.
 const OUTCOME: u32 = 1000;
@@ -14,7 +14,7 @@ const KEPT_TENTHS: u32 = 9;
 const EXPLORATION: f64 = 0.1;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Bandit(BTreeMap<String, BTreeMap<Step, Arm>>);
+pub(crate) struct Bandit(SortedMap<String, SortedMap<Step, Arm>>);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 struct Arm {
@@ -59,8 +59,8 @@ impl Bandit {
             (*step, serde_json::json!({ "successes": successes, "failures": failures }))
         };
         let causes =
-            self.0.iter().map(|(cause, arms)| (cause, arms.iter().map(arm).collect::<BTreeMap<_, _>>()));
-        serde_json::json!(causes.collect::<BTreeMap<_, _>>())
+            self.0.iter().map(|(cause, arms)| (cause, arms.iter().map(arm).collect::<SortedMap<_, _>>()));
+        serde_json::json!(causes.collect::<SortedMap<_, _>>())
     }
 }
 

@@ -20,7 +20,7 @@
 use super::state::{Fault, Incident, Phase, Running, State};
 use super::view::{Finding, Node, View};
 use crate::status::healing::{Action, Step};
-use quorate_core::base::Arrange;
+use quorate_core::base::{Arrange, SortedSet};
 use quorate_runtime::config::{Healing, HealingMode};
 use quorate_store::commands::system::audit::{Event, Kind};
 use std::collections::BTreeSet;
@@ -305,7 +305,7 @@ impl Machine<'_> {
         for id in isolated {
             let incident = self.state.incidents.get_mut(&id).expect("it is isolated");
             (incident.restrictions, incident.tried, incident.phase) =
-                (BTreeSet::new(), BTreeSet::new(), Phase::Diagnose);
+                (SortedSet::new(), SortedSet::new(), Phase::Diagnose);
             self.record(
                 Kind::Outcome,
                 "lifted",

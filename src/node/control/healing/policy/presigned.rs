@@ -14,14 +14,13 @@
 use super::Spare;
 use crate::shamir::{self, digest};
 use quorate_core::base::hex::{from_hex, to_hex};
-use quorate_core::base::{Digest, GROUP_ONE, NodeId, NodeSet};
+use quorate_core::base::{Digest, GROUP_ONE, NodeId, NodeSet, SortedMap};
 use quorate_core::catalog::Catalog;
 use quorate_core::crypto::threshold::Dealing;
 use quorate_core::crypto::{HybridSignature, SigningKey, VerifyingKey};
 use quorate_core::protocol::bft::signed_batch;
 use quorate_core::wire::members::{Amendment, MemberId, Membership, Signed};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// Where `Signed::bytes` has the signature.
@@ -88,7 +87,7 @@ pub struct Presigned {
     /// The number of shares that restore the signature.
     pub(crate) threshold: usize,
     /// The digest of each member's share, by position.
-    digests: BTreeMap<u8, String>,
+    digests: SortedMap<u8, String>,
     /// The operator's signature of the fields above.
     seal: String,
     pub(crate) share: String,
@@ -202,8 +201,8 @@ impl Presigned {
     /// The signature of each message, from the genuine ones among `shares`.
     pub(crate) fn combine(
         &self,
-        shares: &BTreeMap<NodeId, String>,
-    ) -> Result<BTreeMap<String, HybridSignature>, String> {
+        shares: &SortedMap<NodeId, String>,
+    ) -> Result<SortedMap<String, HybridSignature>, String> {
         let genuine = shares.iter().filter(|(holder, share)| self.is_share_of(**holder, share));
         let points: Vec<(u8, Vec<u8>)> = genuine
             .filter_map(|(holder, share)| Some((holder.0, from_hex(share)?)))
@@ -258,8 +257,9 @@ mod tests {
             Amendment { window: 8, checkpoint_every: 4, ..Amendment::immediate(ClusterId([2; 16]), next) };
         let (request, message) =
             (Signed::new(&amendment, 5, GROUP_ONE, &key), signed_batch(GROUP_ONE, &amendment.batch(5)));
-        let is_signed =
-            |all: BTreeMap<String, HybridSignature>| all[&message_id(&message)].is_by(key.public(), &message);
+        let is_signed = |all: SortedMap<String, HybridSignature>| {
+            all[&message_id(&message)].is_by(key.public(), &message)
+        };
         let parts = Presigned::split(
             Replacement { epoch: 1, node: 1, spare: 8 },
             &request,
@@ -276,7 +276,7 @@ mod tests {
         );
         assert!(!Presigned { threshold: 1, ..part.clone() }.is_valid(key.public(), *holder));
         for absent in holders.iter() {
-            let mut shares: BTreeMap<_, _> =
+            let mut shares: SortedMap<_, _> =
                 parts.iter().map(|(holder, part)| (*holder, part.share.clone())).collect();
             shares.insert(absent, "00".repeat(64));
             assert!(is_signed(part.combine(&shares).unwrap()));

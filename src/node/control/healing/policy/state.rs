@@ -3,12 +3,13 @@
 use super::bandit::Bandit;
 use crate::groups::Directory;
 use crate::status::healing::{Action, Step};
+use quorate_core::base::{SortedMap, SortedSet};
 use quorate_core::catalog::operation::Joiner;
 use quorate_core::crypto::{PublicKey, VerifyingKey};
 use quorate_core::wire::members::{ADDRESS_BYTES_MAX, Member, MemberId};
 use quorate_runtime::config::HealingMode;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// The state of the cluster's response.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -19,7 +20,7 @@ pub(crate) struct State {
     /// The mode that the operator has set. It overrides `healing.mode`.
     pub mode: Option<String>,
     pub spares: Vec<Spare>,
-    pub incidents: BTreeMap<u32, Incident>,
+    pub incidents: SortedMap<u32, Incident>,
     /// The one action in progress.
     pub running: Option<Running>,
     /// When the last action ended; 0 for never.
@@ -128,8 +129,8 @@ pub(crate) struct Incident {
     /// The finding, or why a person was called.
     pub text: String,
     /// The steps in force. Invariant: empty unless the fault is `Suspected`.
-    pub restrictions: BTreeSet<Step>,
-    pub tried: BTreeSet<Step>,
+    pub restrictions: SortedSet<Step>,
+    pub tried: SortedSet<Step>,
     /// Since when the fault has been gone.
     pub clear_ms: Option<u64>,
     /// The spare of the last attempt to replace the node, and when that failed.

@@ -65,7 +65,7 @@ impl World {
 
     fn disturb(&mut self) {
         let World { prng, view, .. } = self;
-        let spare = view.nodes.keys().last().unwrap() + 1;
+        let spare = view.nodes.keys().next_back().unwrap() + 1;
         if prng.chance(1, 50) {
             view.mode = [HealingMode::Off, HealingMode::Advise, HealingMode::Act, HealingMode::Act]
                 [prng.below(4) as usize];

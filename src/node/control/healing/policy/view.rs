@@ -2,8 +2,9 @@
 
 use super::state::{Fault, Warning};
 use crate::status::healing::Step;
+use quorate_core::base::{SortedMap, SortedSet};
 use quorate_runtime::config::HealingMode;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// The cluster at one moment.
 #[derive(Clone, Debug)]
@@ -11,7 +12,7 @@ pub(crate) struct View {
     pub now_ms: u64,
     pub mode: HealingMode,
     /// The members, by id.
-    pub nodes: BTreeMap<u32, Node>,
+    pub nodes: SortedMap<u32, Node>,
     /// The voters that group 1 needs to decide.
     pub quorum: usize,
     /// Whether any group has a leader.
@@ -55,7 +56,7 @@ pub(crate) struct Node {
     pub leads: bool,
     pub has_clients: bool,
     pub are_reads_slow: bool,
-    pub restrictions: BTreeSet<Step>,
+    pub restrictions: SortedSet<Step>,
 }
 
 /// What is wrong with a node.

@@ -13,7 +13,7 @@ use crate::commands::search::expression::Cell;
 use crate::commands::search::request::{window, without_at};
 use crate::commands::search::schema::FieldKind;
 use bytes::Bytes;
-use quorate_core::base::{SortedMap, level};
+use quorate_core::base::{Arrange, SortedMap, level};
 use quorate_resp::batch::Command;
 use quorate_resp::read;
 use quorate_resp::reply::{Version, Writer};
@@ -208,7 +208,7 @@ impl<'a> Hybrid<'a> {
             }
         }
         let mut best = Vec::from_iter(fused.into_iter().map(|it| it.1));
-        best.sort_by(|a, b| combined(b).total_cmp(&combined(a)));
+        best.arrange_by(|a, b| combined(b).total_cmp(&combined(a)));
         Some(best)
     }
 }

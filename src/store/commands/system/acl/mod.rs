@@ -16,7 +16,7 @@ use crate::error::{CommandError, Outcome};
 use crate::table::audit;
 use crate::table::fields::Fields;
 use crate::table::record::Kind;
-use quorate_core::base::{Arrange, GROUP_ONE, level};
+use quorate_core::base::{Arrange, GROUP_ONE, SortedSet, level};
 use quorate_core::limits::{KIB, is_client};
 use quorate_resp::acl::{
     ADMIN_BYTES_PER_SECOND_MIN, DEFAULT, DELETE_USERS, GROUP_FIELD, LOGINS, Listener, Logins, Quota,
@@ -24,7 +24,6 @@ use quorate_resp::acl::{
     encode_list, rule_error,
 };
 use quorate_resp::batch::Args;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The record is hashed, saved and sent to a native client in one piece.
@@ -131,7 +130,7 @@ fn field_name(kind: u8, name: &[u8]) -> Vec<u8> {
 }
 
 /// Fails if these users are the only ones who can log in and change users. Deciding this here, in log order, covers concurrent changes.
-fn keep_administrator(state: &State, logins: Logins, losing: &BTreeSet<&[u8]>) -> Outcome {
+fn keep_administrator(state: &State, logins: Logins, losing: &SortedSet<&[u8]>) -> Outcome {
     // With zero trust, the operator is the administrator.
     if state.routing.writers.is_some() {
         return Ok(());
@@ -186,7 +185,7 @@ fn set_user(state: &mut State, version: u64, logins: Logins, mut args: Args<'_>)
         return Err(too_long());
     }
     if !user.is_administrator(logins) {
-        keep_administrator(state, logins, &BTreeSet::from([name.as_bytes()]))?;
+        keep_administrator(state, logins, &SortedSet::from([name.as_bytes()]))?;
     }
     put(state, version, &field_name, &[&created.to_le_bytes()[..], &rules].concat())
 }

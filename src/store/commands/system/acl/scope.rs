@@ -9,13 +9,12 @@ use crate::commands::state::State;
 use crate::commands::system::quota::MemoryQuota;
 use crate::error::{CommandError, Outcome};
 use crate::table::record::Record;
-use quorate_core::base::level;
+use quorate_core::base::{SortedSet, level};
 use quorate_core::machine::Replies;
 use quorate_resp::acl::{Budget, User, decode_list, decode_number};
 use quorate_resp::batch::{Command, Frames};
 use quorate_resp::command::Command as Row;
 use quorate_resp::{Op, table};
-use std::collections::BTreeSet;
 
 /// So many steps of matching are one unit of `work`.
 pub(super) const STEPS_PER_WORK: u64 = 2;
@@ -58,7 +57,7 @@ pub(crate) fn track_quotas(state: &mut State, batch: &[u8]) {
         Op::Deferred => commands(command.args().nth(1)?).nth(1),
         _ => Some(command),
     });
-    let scopes: BTreeSet<_> =
+    let scopes: SortedSet<_> =
         unwrapped.filter(|it| it.op == Op::Scope).filter_map(|it| it.args().next()).collect();
     let quotas = scopes.into_iter().filter_map(|encoded| Scope::decode(state, encoded)?.memory);
     let prefixes = Vec::from_iter(quotas.flat_map(|quota| quota.prefixes));

@@ -16,10 +16,9 @@ use crate::commands::types::strings::next;
 use crate::error::{CommandError, Outcome};
 use crate::table::record::Kind;
 use indexmap::IndexMap;
-use quorate_core::base::Arrange;
+use quorate_core::base::{Arrange, SortedMap};
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
-use std::collections::BTreeMap;
 use std::iter::repeat_n;
 
 /// `JSON.MSET` measures a document again once it has added this much text to it.
@@ -499,7 +498,7 @@ fn numincrby(
         return reply_sums(path, vec![sum], reply);
     }
     let mut document = load(state, key, cost)?.ok_or_else(no_key)?;
-    let (mut sums, mut integer_arrays) = (Vec::new(), BTreeMap::new());
+    let (mut sums, mut integer_arrays) = (Vec::new(), SortedMap::new());
     let locations = locate(&path.segments, path.dialect, &document, cost)?;
     for location in locations.iter() {
         // RedisJSON takes an integer above `i64::MAX` for a float, except in an array of integers.

@@ -8,9 +8,8 @@ use crate::commands::types::sorted_sets::score;
 use crate::commands::work;
 use crate::error::CommandError;
 use crate::table::collection::{Key, Tree, Type};
-use quorate_core::base::level;
+use quorate_core::base::{Arrange, SortedMap, level};
 use quorate_resp::Op;
-use std::collections::BTreeMap;
 
 /// The logical bytes that a member takes in one tree beside its name, at most, and that a key takes beside its name.
 const MEMBER_BYTES: u64 = 32;
@@ -88,7 +87,7 @@ pub(crate) fn sources<'s, 'k>(
 ) -> Result<Vec<Source<'s>>, CommandError> {
     let keeps_repeats =
         level < level::METERING || matches!(op, Op::Zunion | Op::Zunionstore | Op::Zinter | Op::Zinterstore);
-    let (mut sources, mut ids, mut repeated) = (Vec::new(), BTreeMap::new(), 0);
+    let (mut sources, mut ids, mut repeated) = (Vec::new(), SortedMap::new(), 0);
     for key in keys {
         let (members, next) = (members_of(key)?, sources.len());
         let is_minuend = next == 0 && !keeps_repeats && Operation::of(op) == Operation::Difference;
@@ -116,7 +115,7 @@ pub(crate) fn combine<'s>(
 ) -> Vec<(Key<'s>, f64)> {
     if operation != Operation::Difference {
         // Redis adds the scores in this order too, which decides how their sum is rounded.
-        sources.sort_by_key(|source| source.members.len());
+        sources.arrange_by_key(|source| source.members.len());
     }
     let Some((&first, others)) = sources.split_first() else { return Vec::new() };
     let mut effort = Effort::default();
@@ -154,7 +153,7 @@ fn union<'s>(sources: &[Source<'s>], aggregate: Aggregate, effort: &mut Effort) 
             effort.name_bytes += key.name.len();
             terms.extend(positions[*id].iter().map(|at| (*at, zero_if_nan(sources[*at].weight * score))));
         }
-        terms.sort_unstable_by_key(|(position, _)| *position);
+        terms.arrange_by_key(|(position, _)| *position);
         let scores = terms.drain(..).map(|(_, score)| score);
         Some((equal[0].0, scores.reduce(|score, other| aggregate.apply(score, other))?))
     });

@@ -10,9 +10,9 @@ use crate::commands::{memory, work};
 use crate::error::{CommandError, Outcome};
 use crate::numbers::{integer, parse_i64};
 use crate::table::collection::Entry;
+use quorate_core::base::SortedMap;
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
-use std::collections::BTreeMap;
 
 /// `XREADGROUP` delivers no further entry once it has delivered this many bytes. That bounds its work, and keeps its reply within the
 /// limit. Changing these numbers needs a new feature level.
@@ -150,7 +150,7 @@ pub(super) fn read_group(state: &mut State, args: Args<'_>, reply: &mut Reply<'_
         growth += stream.consumer_growth(group, consumer) + if adds_pending { PENDING_BYTES } else { 0 };
     }
     memory::admit_within_margin(state, growth)?;
-    let mut delivery = Delivery { request: &request, key: &[], bytes: 0, weights: BTreeMap::new() };
+    let mut delivery = Delivery { request: &request, key: &[], bytes: 0, weights: SortedMap::new() };
     let mut found = Vec::new();
     for &(key, id) in &request.streams {
         let (after, mut writer) = (parse_group_id(id)?, Writer::open(state, key)?);
@@ -192,7 +192,7 @@ struct Delivery<'r, 'a> {
     key: &'a [u8],
     bytes: usize,
     /// The weights of the entries with many fields, which a repeated key would have to add up again.
-    weights: BTreeMap<(Id, &'a [u8]), usize>,
+    weights: SortedMap<(Id, &'a [u8]), usize>,
 }
 
 impl Delivery<'_, '_> {
