@@ -60,8 +60,7 @@ class SoakCluster(Cluster):
         flags = ["--tls", *SMALL_SEGMENTS.split()]
         if self._backup:
             place = ["--dir", self.dir, "--base-port", self._base_port]
-            layout = self.box.run(self.program, "restore", "--from", self._backup, "--keep-regions", *place, *flags)
-            return layout | {"ca_file": self.dir / "ca.crt"}
+            return self.box.run(self.program, "restore", "--from", self._backup, "--keep-regions", *place, *flags)
         flags += [f"--group={name}:{name}:{name}:" for name in CLASSES]
         return super().create("--regions", REGIONS, "--nodes", 1, "--shards", 2, "--partitions", 2, *flags)
 

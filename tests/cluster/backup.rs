@@ -208,6 +208,10 @@ fn with_groups(name: &str) -> Cluster {
 fn every_class_partition_and_shard_is_backed_up_through_one_node_while_another_is_down() {
     let (scratch, mut cluster) = (Scratch::new("backup-groups"), with_groups("backup-groups"));
     let (here, token) = (scratch.path(), cluster.dir.join("admin.token"));
+    json(
+        &cluster.dir,
+        "ctl --config node-1.toml groups set-quota --name far --maxmemory 8MiB --maxmemory-policy allkeys-lru",
+    );
     cluster.kill(2);
     let taken = json(
         here,
@@ -226,6 +230,7 @@ fn every_class_partition_and_shard_is_backed_up_through_one_node_while_another_i
         "All data of 2 groups is lost",
     );
     let layout = json(here, &format!("restore --from b {flags}"));
+    assert!(layout["warnings"].to_string().contains("eviction policy allkeys-lru"), "{layout}");
     assert_eq!((&layout["shards"], &layout["groups"][2]["members"]), (&2.into(), &vec![2, 3, 4].into()));
     let cluster = serve(cluster, &layout);
     ["k", "rules:", "far:"].into_iter().for_each(|prefix| check_filled(&cluster, 1, prefix));
@@ -283,7 +288,7 @@ fn a_cluster_is_forced_from_one_raft_survivor_refuses_old_members_and_grows() {
     let mut client = cluster.client(1);
     assert_eq!(client.call("CLIENT WRITEMODE DEFERRED"), Reply::ok());
     for line in ["RPUSH queued a", "IFVERSION 0 SET last other", "RPUSH queued b", "EXPIRE queued 1000"] {
-        assert!(client.call(line).text().starts_with("DEFERRED"));
+        assert!(matches!(client.call(line), Reply::Simple(text) if text.starts_with("DEFERRED")));
     }
     let command = format!("force-new-cluster --config old/node-1.toml {}", cluster.retire(&here.join("old")));
     let before = files(&here.join("old"));
