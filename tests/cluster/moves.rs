@@ -141,7 +141,7 @@ fn nodes_join_and_leave_single_classes_under_load_and_can_return() {
     cluster.kill(3);
     cluster.restart_all();
     cluster.await_all();
-    refused(&cluster, "members add --group chat --id 3 --role learner", "is a voter of the group");
+    refused(&cluster, "members add --group chat --id 3 --role learner", "is a voter of the class");
     load.await_more(ENOUGH);
     for (node, key) in [(1, "chat:old"), (5, "chat:old"), (1, "rules:old"), (2, "rules:old")] {
         assert_eq!(cluster.ask(node, format!("GET {key}")), Reply::bulk("v"), "node {node}");
