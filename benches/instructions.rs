@@ -74,7 +74,7 @@ fn describe() {
     #[cfg(not(target_arch = "x86_64"))]
     let avx2 = false;
     let cases: BTreeMap<&str, u64> = CASES.iter().map(|case| (case.0, case.1)).collect();
-    let incremental = !matches!(option_env!("CARGO_INCREMENTAL"), Some("0"));
+    let incremental = matches!(option_env!("CARGO_INCREMENTAL"), Some("1"));
     let environment = BTreeMap::from([
         ("architecture", std::env::consts::ARCH.to_string()),
         ("avx2", avx2.to_string()),
