@@ -20,8 +20,9 @@ LOOPBACK = "127.0.0.1"
 T = TypeVar("T")
 # Below the ports of `quorate bench`, and below the ephemeral range, so that no connection takes the port of a stopped node.
 # The offset avoids the ports of the Rust tests, which use the same step.
-PORTS = range(10_020 + os.getpid() % 20, 19_000, 250)
+PORTS = range(10_020, 19_000, 250)
 _port_turns = itertools.count(random.randrange(len(PORTS)))
+_reservations: queue.SimpleQueue[socket.socket] = queue.SimpleQueue()
 
 
 class LaunchError(Exception):
@@ -136,11 +137,21 @@ def sandbox(parent: Path) -> Iterator[Sandbox]:
     os.close(descriptor)
 
 
+def _reserve(base: int) -> None:
+    """Keeps other processes from the last eight blocks of ports that this one has chosen. Raises OSError if the block is taken."""
+    with socket.socket(socket.AF_UNIX) as name:
+        name.bind(f"\0quorate-ports-{base}")
+        _reservations.put(name.dup())
+    if _reservations.qsize() > 8:
+        _reservations.get().close()
+
+
 def free_ports(count: int = 250) -> int:
     """The first of `count` ports that are free for TCP and UDP. Calls take turns, because a caller may bind its ports much later."""
     for _ in PORTS:
         base = PORTS[next(_port_turns) % len(PORTS)]
         with suppress(OSError):
+            _reserve(base)
             for port in range(base, base + count):
                 for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
                     with socket.socket(socket.AF_INET, kind) as probe:

@@ -30,8 +30,8 @@ const LEADER_ANSWERS: Duration = Duration::from_secs(3);
 /// Each cluster gets ports of its own: those of the last one may linger.
 static NEXT_BASE: AtomicU16 = AtomicU16::new(0);
 
-/// Four small clusters at a time, or one that is large. Most of them wait for timers.
-const NODES_AT_A_TIME: usize = 14;
+/// Five small clusters at a time, or one that is large. Most of them wait for timers.
+const NODES_AT_A_TIME: usize = 17;
 static RUNNING: Mutex<Vec<(ThreadId, usize)>> = Mutex::new(Vec::new());
 static FEWER: Condvar = Condvar::new();
 /// Held by the test that is next, so that small clusters do not starve a large one.

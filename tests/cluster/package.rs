@@ -46,6 +46,7 @@ fn an_unprivileged_user_runs_the_bench_from_an_installed_package() {
         std::fs::set_permissions(directory, PermissionsExt::from_mode(0o777)).expect("it is ours");
     }
     let mut package = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/package"));
+    package.env("DPKG_DEB_COMPRESSOR_LEVEL", "1");
     let built = package.args(["--binary", env!("CARGO_BIN_EXE_quorate"), "--out"]).arg(work.path()).succeed();
     let (tarball, deb) = built.trim().split_once('\n').expect("two files");
     Command::new("tar").args(["--strip-components=1", "-xf", tarball, "-C"]).arg(&from_tar).succeed();
