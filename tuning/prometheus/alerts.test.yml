@@ -64,6 +64,8 @@ tests:
       - { series: 'quorate_class_failures_suggested{node="1",class="chat"}', values: 1x20 }
       - { series: 'quorate_healing_unusable_spares{node="1"}', values: 0x4 1x15 }
       - { series: 'quorate_webhook_failures_total{node="1"}', values: 0x4 1+1x15 }
+      # 14 days and 5 minutes after the test's start.
+      - { series: 'quorate_tls_certificate_expiry_seconds{node="1"}', values: 1209900x20 }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 4m, exp_samples: [] }
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -92,3 +94,4 @@ tests:
           - { labels: '{alertname="QuorateReducedTolerance"}', value: 1 }
           - { labels: '{alertname="QuorateUnusableSpare"}', value: 1 }
           - { labels: '{alertname="QuorateWebhookFails"}', value: 1 }
+          - { labels: '{alertname="QuorateCertificateExpires"}', value: 1 }

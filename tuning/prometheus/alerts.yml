@@ -94,3 +94,8 @@ groups:
       - alert: QuorateWebhookFails
         expr: increase(quorate_webhook_failures_total[1h]) > 0
         annotations: { summary: "Node {{ $labels.node }} cannot post alerts to its webhook." }
+      - alert: QuorateCertificateExpires
+        expr: quorate_tls_certificate_expiry_seconds - time() < 14 * 86400
+        annotations:
+          summary: "The TLS certificate of node {{ $labels.node }} has expired, or will within 14 days. Renew it."
+          runbook: docs/operating/tls.md#reloading-renewing-and-revoking

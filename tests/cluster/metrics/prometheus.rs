@@ -121,6 +121,8 @@ fn every_expression_of_the_dashboard_and_every_metric_of_the_alerts_has_data() {
         }
     }
     let words = RULES.split(|c: char| !c.is_ascii_lowercase() && c != '_');
+    // Only a node with TLS has a certificate.
+    let words = words.filter(|word| *word != "quorate_tls_certificate_expiry_seconds");
     for name in words.filter(|word| word.starts_with("quorate_")).collect::<BTreeSet<_>>() {
         prometheus.await_series(name);
     }
