@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -15,10 +16,11 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT / "scripts"))
 
 from local_cluster import LaunchError, sandbox
-from measuring import adapt, detection, growth, protocols
+from measuring import adapt, bench, detection, growth, peers, protocols
 from measuring.cluster import Cluster
 from measuring.ledger import BATCH, REFUSED, EventualLedger, Ledger, TransactionLedger
 from measuring.model import Report, Runs, Setup
+from measuring.sections import SECTIONS
 from measuring.soak_cluster import SMALL_SEGMENTS, state_of
 from measuring.soak_operator import Operator
 from measuring.soak_verdict import violations
@@ -38,6 +40,13 @@ def measure(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
 def peer(rate: float, latency_us: float) -> Report:
     load = {"achieved_per_s": rate, "latency_us": {"p50": latency_us, "p999": latency_us}, "cpu_us_per_op": {"nodes": 1, "load": 1}}
     return {"busy": load, "single": load}
+
+
+def load_of(flags: str) -> str:
+    """The flags in one order, with the defaults, and without those that leave the measured load as it is."""
+    flags = bench.with_defaults(flags, "--protocol raft --nodes 5 -c 64 -P 16 -d 256 --keys 100000")
+    ignored = ("-t", "--warm-up", "--preload", "--limit", "--attack")
+    return " ".join(sorted(flag for flag in re.split(r" (?=-)", flags) if flag.split()[0] not in ignored))
 
 
 class Page(unittest.TestCase):
@@ -69,6 +78,30 @@ class Page(unittest.TestCase):
             done = measure(*arguments)
             self.assertEqual((done.returncode, done.stdout), (1, ""))
             self.assertIn(message, done.stderr)
+
+    def test_each_load_has_its_absolute_figures_in_one_row(self) -> None:
+        marks: dict[str, int] = {}
+
+        def report(flags: str) -> Report:
+            """Every figure prints as the number that marks the load."""
+            mark = marks.setdefault(load_of(flags), 1000 * (101 + len(marks)))
+            return dict(peer(mark, 1000 * mark)["busy"], cpu_us_per_op={"nodes": mark}, endured={"calm_per_s": mark})
+
+        rows, required = [], set()
+        for section in SECTIONS.values():
+            runs: Runs = {case.name: [{}] for case in section.cases}
+            for case in section.cases:
+                flags = bench.with_defaults(case.flags, section.defaults)
+                if case.run is peers.quorate:
+                    runs[case.name] = [{"busy": report(flags), "single": report(f"{flags} -c 1 -P 1")}]
+                elif case.run in (None, bench.attacked):
+                    runs[case.name] = [report(flags)]
+                if case.shown_in:
+                    required.add(load_of(flags))
+            rows += section.render(section.cases, runs).splitlines()
+        for load, mark in marks.items():
+            found = [row for row in rows if f"| {mark:,} " in row]
+            self.assertIn(len(found), (1,) if load in required else (0, 1), f"{load}: {found}")
 
     def test_the_peers_table_shows_wins_gaps_and_failures(self) -> None:
         runs = {

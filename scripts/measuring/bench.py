@@ -77,6 +77,10 @@ def old_release(setup: Setup, flags: str) -> Report:
     return _local(setup, setup.quorate, flags, "--program", setup.tools["old"])
 
 
+def previous_release(setup: Setup, flags: str) -> Report:
+    return _local(setup, setup.quorate, flags, "--program", setup.tools["previous"])
+
+
 def attacked(setup: Setup, flags: str) -> Report:
     return _local(setup, setup.tools["byzantine"], flags)
 

@@ -31,9 +31,8 @@ from . import (
 )
 from .model import ROOT, MeasureError, Section, Setup, progress
 from .runner import Result
-from .sections import FULL_LOAD, OVERVIEW, PEERS, SECTIONS
+from .sections import FULL_LOAD, OVERVIEW, PEERS, ROWS, SECTIONS
 
-ROWS = [case.name for case in OVERVIEW.cases]
 FORMAT = "quorate measurements 1"
 # Each has `add_arguments(parser)` and `sections(args)`.
 SUITES = {"adapt": adapt, "aims": aims, "compare": compare, "compare-protocols": protocols, "detection": detection, "plan-accuracy": plan_accuracy}
@@ -76,6 +75,7 @@ def _add_common_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="FILE",
         help="release 0.1.0 (default: $QUORATE_OLD_BINARY)",
     )
+    add("--previous-binary", type=Path, metavar="FILE", help="release 9eeb0afe")
     add("--byzantine-binary", type=Path, metavar="FILE", help="a build with the feature `byzantine`, if the measured one lacks it")
     add(
         "--redis-server",
@@ -117,7 +117,7 @@ def _arguments() -> argparse.Namespace:
 def _selected(args: argparse.Namespace) -> list[Section]:
     names = args.only or list(SECTIONS)
     sections = [section for name, section in SECTIONS.items() if name in names]
-    if OVERVIEW.name not in names and (rows := [case for case in OVERVIEW.cases if case.name in names]):
+    if OVERVIEW.name not in names and (rows := [case for name, case in ROWS.items() if name in names]):
         sections.insert(0, dataclasses.replace(OVERVIEW, cases=rows))
     return [section for section in sections if section.name not in args.skip]
 
@@ -152,7 +152,7 @@ def _save(file: Path, results: dict[str, Result]) -> None:
 def _measured(args: argparse.Namespace, sections: list[Section]) -> Iterator[tuple[Section, Result]]:
     quorate = tools.executable(Path(shutil.which(args.program) or args.program), "run `cargo build --release`, or set QUORATE")
     named = {"old": args.old_binary, "byzantine": args.byzantine_binary, "redis-server": args.redis_server, "etcd": args.etcd}
-    named["libraries"] = args.libraries_python
+    named |= {"previous": args.previous_binary, "libraries": args.libraries_python}
     setup = Setup(quorate, tools.find(quorate, named), _data_dir(args.dir), args.smoke, args.soak_minutes)
     for name, tool in tools.TOOLS.items():
         users = [section.name for section in sections if any(name in case.needs for case in section.cases)]
@@ -169,7 +169,7 @@ def _measured(args: argparse.Namespace, sections: list[Section]) -> Iterator[tup
 
 
 def _check_page(path: Path, sections: list[Section], is_smoke: bool) -> None:
-    is_partial = any(len(section.cases) < len(SECTIONS[section.name].cases) for section in sections)
+    is_partial = any(section.cases != SECTIONS[section.name].cases for section in sections)
     if path.resolve() == page.PAGE and (is_smoke or is_partial):
         raise MeasureError("docs/reference/performance.md takes only whole sections, and no smoke test; name another PAGE")
     page.check(path, (section.name for section in sections))

@@ -27,8 +27,9 @@ SHORT = "--warm-up 1s -t 2s"
 LONG = "--warm-up 1s -t 3s"
 # `{half}` in a case's flags is half of the throughput that this case reached in its first run.
 FULL_LOAD = "writes"
-OLD, REDIS, BENCHMARK = ("old",), ("redis-server",), ("redis-benchmark",)
+OLD, PREVIOUS, REDIS, BENCHMARK = ("old",), ("previous",), ("redis-server",), ("redis-benchmark",)
 JAVA = ("java", "javac", "mvn")
+IN_PEERS, IN_OVERVIEW, IN_PROTOCOLS = "[above](#other-systems)", "[above](#other-loads)", "[above](#protocols)"
 
 
 def _megabytes_per_second(report: Report) -> float | None:
@@ -37,29 +38,37 @@ def _megabytes_per_second(report: Report) -> float | None:
 
 def _sizes(protocol: str, title: str, sizes: list[int], flags: str = "") -> list[Case]:
     cases = [Case(f"{protocol}-{size}", f"{title}, {size} nodes", f"--protocol {protocol} --nodes {size} {flags}") for size in sizes]
-    return [cases[0], *(replace(case, base=cases[0].name) for case in cases[1:])]
+    return [replace(cases[0], shown_in=IN_PEERS), *(replace(case, base=cases[0].name) for case in cases[1:])]
 
 
 OVERVIEW = Section(
     "overview",
     [
-        Case("writes", "Raft, 5 nodes, writes", "-t 5s"),
-        Case("half", "The same at half load", "--rate {half} -t 5s"),
-        Case("single", "One command in flight", "-c 1 -P 1 -t 3s"),
-        Case("reads", "90 % reads", "--reads 90 -t 3s"),
+        Case("writes", "Raft, 5 nodes, writes", "-t 3s", shown_in=IN_PEERS),
+        Case("reads", "90 % reads", "--reads 90 -t 3s", "writes"),
+        Case("half", "Writes at half load", "--rate {half} -t 5s"),
         Case("failover", "Leader killed", "--kill-leader-at 2s -t 5s"),
         Case("raft4", "Raft, 4 nodes, 16-byte values", "--nodes 4 -d 16 -t 2s"),
         Case("pbft4", "PBFT, 4 nodes, native client", f"{PBFT4} -d 16 -t 2s"),
         Case("pbft4-mac", "The same with MACs", f"{PBFT4} -d 16 -t 2s {MAC}"),
         Case("pbft4-redis", "The same with Redis clients", f"{PBFT} --nodes 4 -d 16 -t 2s"),
-        Case("pbft16", "PBFT, 16 nodes, native client", f"{PBFT} --nodes 16 --native -t 4s"),
-        Case("pbft16-redis", "The same with Redis clients", f"{PBFT} --nodes 16 -t 4s"),
+        Case("pbft16-redis", "PBFT, 16 nodes, Redis clients", f"{PBFT} --nodes 16 -t 4s"),
         Case("pbft20", "PBFT, 20 nodes, light load", f"{PBFT} --nodes 20 --native --rate 3500 -t 4s"),
         Case("pbft20-mac", "The same with MACs", f"{PBFT} --nodes 20 --native --rate 3500 -t 4s {MAC}"),
     ],
     throughput(),
     "--warm-up 2s",
 )
+
+# What `--only` can measure alone, with all its figures. On the page, other tables have the last two.
+ROWS = {
+    case.name: replace(case, shown_in="")
+    for case in (
+        *OVERVIEW.cases,
+        Case("single", "One command in flight", "-c 1 -P 1 -t 3s"),
+        Case("pbft16", "PBFT, 16 nodes, native client", f"{PBFT} --nodes 16 --native -t 4s"),
+    )
+}
 
 PEERS = Section(
     "peers",
@@ -82,13 +91,14 @@ BASELINES = Section(
     "baselines",
     [
         Case("writes-old", "", SUSTAINED, run=bench.old_release, needs=OLD),
-        Case("writes", "", SUSTAINED),
-        Case("mostly-reads", "", "--reads 90"),
+        Case("writes", "", SUSTAINED, shown_in=IN_PEERS),
+        Case("mostly-reads", "", "--reads 90", shown_in=IN_OVERVIEW),
+        Case("mostly-reads-previous", "", "--reads 90", run=bench.previous_release, needs=PREVIOUS),
         Case("reads", "", "--reads 100"),
         Case("reads-redis", "", "--reads 100", run=peers.redis_with_flags, needs=REDIS),
-        Case("limit", "", "--limit"),
-        Case("half", "", "--limit --rate {half}"),
-        Case("pbft", "", f"{PBFT4} {SUSTAINED}"),
+        Case("limit", "", "--limit", shown_in=IN_PEERS),
+        Case("half", "", "--limit --rate {half}", shown_in=IN_OVERVIEW),
+        Case("pbft", "", f"{PBFT4} {SUSTAINED}", shown_in=IN_PEERS),
         Case("pbft-old", "", f"{PBFT4} {SUSTAINED}", run=bench.old_release, needs=OLD),
     ],
     by_comparison(
@@ -96,7 +106,7 @@ BASELINES = Section(
         Comparison(
             "p99.9 at half load", "half", P999, f"{BARE} at that rate", "half", Figure(field("limit_latency_at_rate_us.p999", 1e-3), "ms")
         ),
-        Comparison("Commands/s with 90 % reads", "mostly-reads", RATE, "Writes alone", "writes"),
+        Comparison("Commands/s with 90 % reads", "mostly-reads", RATE, "Release 9eeb0afe", "mostly-reads-previous"),
         Comparison("Reads/s of existing keys", "reads", RATE, "Redis {version}, 1 node", "reads-redis"),
         Comparison("Writes/s", "writes", RATE, "Release 0.1.0", "writes-old"),
         Comparison("CPU per write", "writes", CPU, "Release 0.1.0", "writes-old"),
@@ -139,31 +149,31 @@ ASYNCHRONOUS = Section(
 
 CLUSTER_SIZE = Section(
     "cluster-size",
-    _sizes("raft", "Raft", [3, 5, 7, 9]) + _sizes("pbft", "PBFT", [4, 7, 10, 16], "--native --warm-up 2s"),
+    _sizes("raft", "Raft", [5, 7, 9]) + _sizes("pbft", "PBFT", [4, 7, 10, 16], "--native --warm-up 2s"),
     throughput(),
     SHORT,
 )
 
+WRITTEN = Figure(_megabytes_per_second, "MB/s")
 VALUE_SIZE = Section(
     "value-size",
     [
-        Case("16", "16 bytes", "-d 16", "256"),
-        Case("256", "256 bytes", "-d 256"),
+        Case("16", "16 bytes", "-d 16", "4k"),
         # The log reuses its segments only after the first snapshots.
-        Case("4k", "4 KiB", "-d 4096 --warm-up 6s -t 6s", "256"),
-        Case("64k", "64 KiB, 64 in flight", "-d 65536 -P 1", "256"),
-        Case("1m", "1 MiB, 8 in flight, 100 keys", "-d 1048576 -c 8 -P 1 --keys 100 --warm-up 18s -t 12s", "256"),
+        Case("4k", "4 KiB", "-d 4096 --warm-up 6s -t 6s"),
+        Case("64k", "64 KiB, 64 in flight", "-d 65536 -P 1", "4k"),
+        Case("1m", "1 MiB, 8 in flight, 100 keys", "-d 1048576 -c 8 -P 1 --keys 100 --warm-up 18s -t 12s", "4k"),
     ],
-    throughput({"Values written": own(Figure(_megabytes_per_second, "MB/s"))}),
+    throughput({"Values written": own(WRITTEN), tables.SHARE: share(WRITTEN)}),
     f"{SHORT} --keys 1000",
 )
 
 KEYS = Section(
     "keys",
     [
-        Case("writes", "100,000 keys, writes"),
+        Case("writes", "100,000 keys, writes", shown_in=IN_PEERS),
         Case("writes-10x", "1,000,000 keys, writes", "--keys 1000000", "writes"),
-        Case("reads", "100,000 keys, 90 % reads", "--reads 90"),
+        Case("reads", "100,000 keys, 90 % reads", "--reads 90", shown_in=IN_OVERVIEW),
         Case("reads-10x", "1,000,000 keys, 90 % reads", "--keys 1000000 --reads 90", "reads"),
     ],
     throughput({"Memory per node": own(Figure(field("memory_bytes_per_node", 1e-6), "MB"))}),
@@ -193,10 +203,10 @@ MEMORY = Section(
 SECURITY = Section(
     "security",
     [
-        Case("raft", "Raft"),
+        Case("raft", "Raft", shown_in=IN_PEERS),
         Case("tls", "Raft with TLS", "--tls", "raft"),
         Case("raft-pq", "Raft, post-quantum", "--post-quantum", "raft"),
-        Case("pbft", "PBFT", PBFT4),
+        Case("pbft", "PBFT", PBFT4, shown_in=IN_PEERS),
         Case("pbft-pq", "PBFT, post-quantum", f"{PBFT4} --post-quantum", "pbft"),
     ],
     throughput(),
@@ -226,7 +236,7 @@ ONE_READ = "--nodes 3 -c 1 -P 1 --reads 100 --keys 1000"
 GROUPS = Section(
     "groups",
     [
-        Case("one", "One group", "--nodes 3"),
+        Case("one", "One group", "--nodes 3", shown_in=IN_PROTOCOLS),
         Case("busy", "16 busy groups", "--nodes 3 --groups 16", "one"),
         Case("strict", "16 partitions, any key at any node", "--nodes 3 --partitions 16 --spread", "one"),
         Case("relaxed", "The same in relaxed order", "--nodes 3 --partitions 16 --spread --relaxed-order", "one"),
@@ -257,7 +267,7 @@ RESIZE = Section(
 BATCHING = Section(
     "batching",
     [
-        Case("default", "Default"),
+        Case("default", "Default", shown_in=IN_PEERS),
         Case("no-pipelining", "No pipelining", "--no-pipelining", "default"),
         Case("no-batching", "No batching", "--no-batching", "default"),
         Case("region", "A regional network", "--wan region"),
@@ -270,7 +280,7 @@ BATCHING = Section(
 IO_URING = Section(
     "io-uring",
     [
-        Case("default", "Default"),
+        Case("default", "Default", shown_in=IN_PEERS),
         Case("busy-poll", "Busy polling", "--set io.busy_poll_us=50", "default"),
         Case("sqpoll", "A kernel thread takes requests", "--set io.sqpoll=true", "default"),
         Case("zero-copy", "Zero-copy sends", "--set io.zero_copy_bytes_min=32KiB", "default"),
@@ -300,8 +310,6 @@ ATTACKS = Section(
         "Attack",
         {
             "Faulty actions": own(Figure(field("endured.lies"))),
-            "Writes/s before": own(Figure(field("endured.calm_per_s"))),
-            "Under attack": own(Figure(field("endured.attacked_per_s"))),
             "Share": own(Figure(field("endured.share", 100), "%")),
             "Longest pause": own(Figure(field("endured.pause_ms"), "ms")),
         },
@@ -367,7 +375,7 @@ LIGHT_LOAD = "--rate 30000 -t 5s"
 HEALING = Section(
     "healing",
     [
-        Case("default", "Default", "--nodes 3"),
+        Case("default", "Default", "--nodes 3", shown_in=IN_PROTOCOLS),
         Case("no-detection", "Without detection", "--nodes 3 --set detection.detector=off", "default"),
         Case("kill", "The leader dies", f"{LIGHT_LOAD} --fault kill@500ms", once=True),
         Case("slow-disk", "The leader's disk takes 100 ms per sync", f"{LIGHT_LOAD} --fault slow-disk=100ms@500ms", once=True),

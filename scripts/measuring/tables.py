@@ -20,6 +20,7 @@ Render = Callable[[list[Case], Runs], str]
 # Makes a cell from the reports of a case and those of its base.
 Column = Callable[[list[Report], list[Report]], str]
 
+FLAGS, SHARE = "`quorate bench` flags", "Share"
 RATE = Figure(field("achieved_per_s"), with_range=True)
 P50, P999 = Figure(field("latency_us.p50", 1e-3), "ms"), Figure(field("latency_us.p999", 1e-3), "ms")
 CPU = Figure(field("cpu_us_per_op.nodes"), "us")
@@ -59,21 +60,25 @@ def title(case: Case, reports: list[Report]) -> str:
 
 
 def by_case(first: str, columns: dict[str, Column]) -> Render:
-    """One row per case."""
+    """One row per case. One that is shown in another table has a link in place of its first figure, and no other but its share."""
 
     def render(cases: list[Case], runs: Runs) -> str:
         rows = []
         for case in cases:
             reports, base = runs[case.name], runs.get(case.base, [])
-            rows.append([title(case, reports), *(column(reports, base) for column in columns.values()), notes(reports)])
+            cells = {name: column(reports, base) for name, column in columns.items()}
+            if case.shown_in:
+                absolute = [name for name in cells if name not in (FLAGS, SHARE)]
+                cells |= dict.fromkeys(absolute, "") | {absolute[0]: case.shown_in}
+            rows.append([title(case, reports), *cells.values(), notes(reports)])
         return markdown([first, *columns, "Notes"], rows)
 
     return render
 
 
 def throughput(more: dict[str, Column] | None = None) -> Render:
-    usual = {"Commands/s": own(RATE), "Share": share(RATE), "p50": own(P50), "p99.9": own(P999), "CPU per command": own(CPU)}
-    return by_case("Configuration", {"`quorate bench` flags": flags, **usual, **(more or {})})
+    usual = {"Commands/s": own(RATE), SHARE: share(RATE), "p50": own(P50), "p99.9": own(P999), "CPU per command": own(CPU)}
+    return by_case("Configuration", {FLAGS: flags, **usual, **(more or {})})
 
 
 class Comparison(NamedTuple):
@@ -89,16 +94,19 @@ class Comparison(NamedTuple):
 def by_comparison(*comparisons: Comparison) -> Render:
     """One row per pair of figures."""
 
-    def render(_: list[Case], runs: Runs) -> str:
-        rows = []
+    def render(cases: list[Case], runs: Runs) -> str:
+        rows, links = [], {case.name: case.shown_in for case in cases}
         for row in comparisons:
+            # Results that an earlier release saved lack some cases.
+            if row.reference_case not in runs:
+                continue
             ours, theirs = runs[row.case], runs[row.reference_case]
             figure, reference = row.figure, row.reference_figure or row.figure
             ratio = summary(ratios(ours, figure.metric, theirs, reference.metric), with_range=True)
             name = title(Case("", row.reference_title), theirs)
             remarks = notes(ours if theirs is ours else ours + theirs)
-            rows.append([row.title, flags(ours, []), figure.of(ours), name, reference.of(theirs), ratio, remarks])
-        return markdown(["Figure", "`quorate bench` flags", "Quorate", "Compared with", "Its figure", "Ratio", "Notes"], rows)
+            rows.append([row.title, flags(ours, []), links[row.case] or figure.of(ours), name, reference.of(theirs), ratio, remarks])
+        return markdown(["Figure", FLAGS, "Quorate", "Compared with", "Its figure", "Ratio", "Notes"], rows)
 
     return render
 

@@ -17,6 +17,7 @@ class Tool(NamedTuple):
 
 TOOLS = {
     "old": Tool("release 0.1.0", "build commit a173f8e with `cargo build --release`, and pass that binary as --old-binary"),
+    "previous": Tool("release 9eeb0afe", "build that commit with `cargo build --release`, and pass that binary as --previous-binary"),
     "byzantine": Tool("a build with attacks", "build with `--release --features byzantine`, and pass that binary as --byzantine-binary"),
     "redis-server": Tool("Redis", "install it (Debian: redis-server), or pass --redis-server"),
     "redis-benchmark": Tool("`redis-benchmark`", "install it (Debian: redis-tools)"),
@@ -27,7 +28,7 @@ TOOLS = {
     "mvn": Tool("Maven", "install it (Debian: maven)"),
     "libraries": Tool("the client libraries", "run `scripts/check-libraries prepare`, or pass --libraries-python"),
 }
-NOT_ON_PATH = ("old", "byzantine", "libraries")
+NOT_ON_PATH = ("old", "previous", "byzantine", "libraries")
 LIBRARIES_PYTHON = ROOT / "target/libraries/full/bin/python"
 
 
