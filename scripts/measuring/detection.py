@@ -108,4 +108,4 @@ def sections(args: argparse.Namespace) -> list[Section]:
             for kind, site in pairs
         ]
 
-    return [Section(half, cases(half), partial(_render, args.program, half), rounds=2, jobs=args.jobs) for half in args.half]
+    return [Section(half, cases(half), partial(_render, args.program, half), rounds=3, jobs=args.jobs) for half in args.half]
