@@ -1,5 +1,7 @@
 """`quorate.aggregate` against an independent numpy implementation, and against ByzFL."""
 
+import inspect
+import textwrap
 from unittest import mock
 
 import numpy as np
@@ -57,6 +59,7 @@ def test_the_rules_agree_with_byzfl_where_the_definitions_are_the_same():
     # ByzFL stops after three steps by default, and its Krum scores one neighbour more than the paper's.
     assert_close(quorate.aggregate(x, "geometric-median", 4), BYZFL.GeometricMedian(nu=1e-9, T=500)(exact))
     assert_close(quorate.aggregate(x, "krum", 4), BYZFL.Krum(5)(exact))
+    assert_close(quorate.aggregate(x, "multi-krum", 4), BYZFL.MultiKrum(4)(exact))
 
 
 @pytest.mark.parametrize("rule", ["mda", "smea", "monna", "meamed", "caf"])
@@ -79,10 +82,23 @@ def test_the_further_rules_and_stages_agree_with_byzfl(seed):
     with mock.patch("numpy.random.permutation", lambda rows: rows[reference.shuffled(13, seed)]):
         expected = BYZFL.Median()(BYZFL.NNM(3)(BYZFL.Bucketing(2)(clipped)))
     assert_close(quorate.aggregate(x, "median", 3, arc=True, bucket=2, seed=seed, nnm=True), expected)
+    for rule in ["smea", "caf"]:
+        assert_close(quorate.aggregate(x[:8, :5], rule, 2), converged(rule.upper())(2)(exact[:8, :5]))
     # ByzFL takes one step of the power method from a random start, which is exact only in one dimension.
     assert_close(quorate.aggregate(x[:, :1], "smea", 3), BYZFL.SMEA(3)(exact[:, :1]))
     x[0, 0] = exact[0, 0] = 10
     assert quorate.aggregate(x[:, :1], "caf", 1) == pytest.approx(BYZFL.CAF(1)(exact[:, :1]), abs=0.1)
+
+
+def converged(name):
+    """ByzFL's rule without the documented differences: its power method converges, and CAF ignores removed vectors."""
+    rule = getattr(BYZFL, name)
+    source = textwrap.dedent(inspect.getsource(rule.__call__)).replace("max_iters=1", "max_iters=1000")
+    source = source.replace("tau.max()", "tau[c > 0].max()")
+    scope = dict(rule.__call__.__globals__)
+    exec(source, scope)  # noqa: S102
+    np.random.seed(0)
+    return type(name, (rule,), {"__call__": scope["__call__"]})
 
 
 @pytest.mark.parametrize("rule", RULES[1:])
