@@ -27,6 +27,10 @@ use quorate_resp::reply::double_text;
 
 /// Marks the cursor of a collection. A scan that began before its hash became a collection starts again.
 const PAGED: u64 = 1 << Key::HASH_BITS;
+/// From feature level 4 on, SCAN reads a longer bucket in 256 parts, because its keys could exceed the limit of a reply.
+const BUCKET_LEN_MAX: usize = 512;
+/// The number of the part follows that of the bucket in a cursor. The bits from 32 on belong to the front end.
+const PART_SHIFT: u32 = 24;
 
 struct Options<'a> {
     pattern: Option<Pattern<'a>>,
@@ -98,10 +102,21 @@ pub(crate) fn scan(state: &State, database: u8, mut args: Args<'_>, reply: &mut 
     let start = parse_cursor(next(&mut args)?)?;
     let options = Options::parse(args, true, state.level)?;
     let (table, count) = (&state.table, state.table.bucket_count());
+    let has_parts = level::METERING <= state.level;
+    let mut part = u8::try_from(start >> PART_SHIFT).ok().filter(|_| has_parts).unwrap_or(0);
+    let start = start - (usize::from(part) << PART_SHIFT);
     let (mut records, mut end) = (Vec::new(), start.min(count));
     while end < count && records.len() < options.count {
-        if 0 < table.bucket(end).len() {
-            records.append(&mut in_order(table.bucket(end)));
+        let bucket = table.bucket(end);
+        let len = bucket.iter().take(BUCKET_LEN_MAX + 1).count();
+        if 0 < part || (has_parts && BUCKET_LEN_MAX < len) {
+            records.append(&mut in_order(bucket.part(part)));
+            part = part.wrapping_add(1);
+            if 0 < part {
+                continue;
+            }
+        } else if 0 < len {
+            records.append(&mut in_order(bucket));
         }
         end = if database == 0 {
             end + 1
@@ -113,7 +128,7 @@ pub(crate) fn scan(state: &State, database: u8, mut args: Args<'_>, reply: &mut 
         records.iter().filter(|r| is_listed(state, database, r) && options.wants(r)).collect();
     // Most of a small store's buckets are empty, and take less time.
     options.charge(records.len() + end.saturating_sub(start) / 32, reply)?;
-    head(reply, if end < count { end } else { 0 }, found.len());
+    head(reply, if end < count { usize::from(part) << PART_SHIFT | end } else { 0 }, found.len());
     found.iter().for_each(|record| reply.bulk(database::name(record.key())));
     Ok(())
 }

@@ -50,6 +50,21 @@ impl<'a> Bucket<'a> {
     pub fn len(self) -> usize {
         self.iter().count()
     }
+    /// The records whose marks begin with this byte.
+    pub fn part(self, part: u8) -> Bucket<'a> {
+        let before = |part: u32| {
+            let (mut low, mut high) = (0, self.0.len());
+            while low < high {
+                let middle = low.midpoint(high);
+                match Bucket(&self.0[middle..high]).iter().next() {
+                    Some(record) if record.mark() >> 24 < part => low = middle + 1,
+                    _ => high = middle,
+                }
+            }
+            low
+        };
+        Bucket(&self.0[before(part.into())..before(u32::from(part) + 1)])
+    }
 }
 
 impl Buckets {

@@ -398,6 +398,21 @@ fn scan_all(
 }
 
 #[test]
+fn scan_resumes_within_a_long_bucket_from_level_4_on() {
+    for level in [3, 4] {
+        let mut store =
+            Store::new(crate::Options { bucket_bits: 1, ..OPTIONS }).starting_at(level, Default::default());
+        let keys: BTreeSet<_> = (0..2000).map(|i| format!("k{i}")).collect();
+        keys.iter().for_each(|key| _ = call(&mut store, Stamp(1), 0, &words(&format!("SET {key} v"))));
+        let mut calls = 1;
+        let mut found = scan_all(&mut store, |cursor| format!("SCAN {cursor}"), |_| calls += 1);
+        found.sort();
+        assert_eq!(found, Vec::from_iter(keys));
+        assert!(if level == 3 { calls == 2 } else { 100 < calls }, "{calls} calls");
+    }
+}
+
+#[test]
 fn cursors_return_what_was_there_from_first_to_last() {
     let mut prng = Prng::from_seed(2);
     let mut store = Store::new(OPTIONS);
