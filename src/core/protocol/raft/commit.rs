@@ -19,10 +19,11 @@ impl Raft {
     /// Ends a leader's burst: "if there exists an N such that N > commitIndex, a majority of matchIndex[i] >= N, and
     /// log[N].term == currentTerm: set commitIndex = N" (3.5, 3.6.2).
     pub(super) fn count(&mut self, out: &mut Outbox) {
-        if !std::mem::take(&mut self.recount) {
+        if !self.recount || self.request.as_ref().is_some_and(|request| request.pauses_commits()) {
             return;
         }
         assert_eq!(self.role, Role::Leader);
+        self.recount = false;
         let candidate = self.held_by_quorum();
         if canary::on(Canary::CommitScanStops) && self.tail.term_at(self.commit.next()) != Some(self.term) {
             return;

@@ -41,6 +41,13 @@ pub(super) struct Request {
     expires: Instant,
 }
 
+impl Request {
+    /// Whether the commit index must wait for the new voters (`witness`).
+    pub(super) fn pauses_commits(&self) -> bool {
+        self.configuration.data_voters() != self.configuration.incoming
+    }
+}
+
 /// Quorums and roles.
 impl Raft {
     /// The newest membership known to be committed, and its slot. `None` while the initial members are in force.
@@ -230,7 +237,10 @@ impl Raft {
     /// Appends the waiting request once its quorum has answered, if it is still fit. The host repeats one that is dropped.
     fn review_request(&mut self, now: Instant, out: &mut Outbox) {
         self.request.take_if(|request| request.expires <= now);
-        if let Some(request) = self.request.take_if(|request| request.configuration.is_quorum(request.heard))
+        let is_ready = self.request.as_ref().is_some_and(|it| {
+            it.configuration.is_quorum(it.heard) && !self.lacks_committed_entries(&it.configuration)
+        });
+        if let Some(request) = self.request.take_if(|_| is_ready)
             && self.judge(&request.batch).is_ok()
         {
             self.append_request(request.batch, out);

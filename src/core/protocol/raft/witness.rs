@@ -7,6 +7,10 @@
 //! The voters with data count as stalled when an entry has waited two heartbeat intervals. Once the witness holds `witness_bytes_max`, it
 //! gets only the entries already proposed, and configurations. The leader refuses writes as overloaded until the voters with data have a
 //! quorum again. A new leader learns of the limit from the witness's first answer.
+//!
+//! Any replica may compact a committed entry, and a witness can then only be moved past it. So a change to voters that include a witness
+//! begins only when each of their quorums has a holder of every committed entry. The leader commits nothing while the request waits for
+//! that, because a distant voter would otherwise never reach the commit index under load.
 
 use super::progress::Progress;
 use super::tail::{ENTRY_OVERHEAD, Mark};
@@ -142,6 +146,13 @@ impl Raft {
             p.replicate();
         }
         is_fed
+    }
+
+    /// Whether `next` has a witness, and a quorum in which nobody holds all committed entries.
+    pub(super) fn lacks_committed_entries(&self, next: &Configuration) -> bool {
+        let held = self.holdings().chain([(self.me, self.writes.slot())]);
+        let lacking = held.filter(|(id, slot)| next.incoming.contains(*id) && *slot < self.commit);
+        next.data_voters() != next.incoming && next.incoming.len() < 2 * lacking.count()
     }
 
     /// Every quorum of `next` must include a voter that has the entries which a witness may have discarded.

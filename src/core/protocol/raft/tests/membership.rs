@@ -140,8 +140,8 @@ fn an_ineligible_leader_asks_each_member_once_and_then_serves() {
     assert_eq!(bed.raft.role(), Role::PreCandidate, "it may be the only one that can win");
 }
 
-#[test]
-fn a_witness_gets_the_committed_entries_that_a_new_voter_lacks() {
+/// D is to replace B beside the witness C, and lacks the committed slot 4. A and B hold slot 5 too.
+fn replacement_beside_a_witness() -> Bed {
     let mut now = changed(&initial(), |m| add_learner(m, D, 0));
     now.witnesses.insert(C);
     let mut bed = Bed::follower();
@@ -154,22 +154,41 @@ fn a_witness_gets_the_committed_entries_that_a_new_voter_lacks() {
     bed.propose(1);
     bed.durable();
     bed.acknowledge(B, 4, 0);
-    // D replaces B, and stalls without slot 4.
     let joint = changed(&now, |m| {
         m.learners.remove(D);
         m.retire(B);
     });
     bed.input(Input::Heard { from: A, batch: request(&joint) });
-    bed.acknowledge(B, 4, 0);
+    bed.propose(2);
+    bed.durable();
+    bed.acknowledge(B, 5, 0);
     bed.acknowledge(D, 3, 0);
+    assert_eq!((bed.raft.commit(), epochs(&bed.raft)), (Slot(4), [Some(1), None]));
+    bed
+}
+
+#[test]
+fn a_new_voter_that_stalls_beside_a_witness_replaces_nobody() {
+    let mut bed = replacement_beside_a_witness();
+    for _ in 0..4 {
+        bed.now = bed.now.after(Options::default().election_max);
+        bed.acknowledge(B, 5, 0);
+    }
+    assert_eq!((bed.raft.commit(), epochs(&bed.raft)), (Slot(5), [Some(1), None]));
+}
+
+#[test]
+fn a_witness_gets_the_entries_that_a_new_voter_lacks() {
+    let mut bed = replacement_beside_a_witness();
+    bed.acknowledge(D, 4, 0);
     assert_eq!((bed.raft.commit(), epochs(&bed.raft)), (Slot(4), [Some(1), Some(2)]));
     bed.durable();
     bed.clear();
     bed.now = bed.now.after(Options::default().heartbeat * 2);
     bed.input(Input::Timeout);
     let sent: Vec<Message> = bed.sent().into_iter().filter(|it| it.1 == C).map(|it| it.2).collect();
-    assert!(!sent.iter().any(|it| matches!(it, Message::Marker { .. })), "{sent:?}");
-    assert_eq!(sent.iter().flat_map(entries_of).collect::<Vec<_>>(), [4, 5]);
+    assert!(sent.iter().any(|it| matches!(it, Message::Marker { slot: Slot(4), .. })), "{sent:?}");
+    assert_eq!(sent.iter().flat_map(entries_of).collect::<Vec<_>>(), [5, 6]);
 }
 
 #[test]
