@@ -4,7 +4,8 @@
 //! The regional log is compacted only below the first entry that the overlay still needs. So the part above any node's compaction index is
 //! the overlay's whole log, and a regional snapshot has no content.
 //!
-//! A node that is more than two snapshots behind the overlay's floor gives up those slots, which bounds its journal.
+//! A node that is more than two snapshots behind the overlay's floor gives up those slots, which bounds its journal. It keeps
+//! more behind a state that it has to fetch (`transfer`).
 
 use super::entries::{Decoded, Decoder, Item};
 use super::options::Options;
@@ -168,6 +169,10 @@ impl Journal {
             _ => (View::ZERO, true),
         }
     }
+    pub fn view_position(&self) -> Slot {
+        self.view.as_ref().map_or(Slot::ZERO, |(position, _)| *position)
+    }
+
     pub fn view_note(&self) -> Option<Note> {
         self.view.as_ref().map(|(_, note)| note.clone())
     }
@@ -194,9 +199,10 @@ impl Journal {
 
     /// Follows the overlay's floor as far as the own snapshot allows. If it has moved, returns the last regional position that is obsolete.
     ///
-    /// A node that is more than `lag_max` slots behind that floor gives those slots up, and fetches a state if it needs one.
-    pub fn compact(&mut self, snapshot: Slot, lag_max: u64) -> Option<Slot> {
-        let floor = self.overlay_floor.min(snapshot.max(Slot(self.overlay_floor.0.saturating_sub(lag_max))));
+    /// A node that is more than `lag_max` slots behind that floor gives those slots up, except the ones above `needed`.
+    pub fn compact(&mut self, snapshot: Slot, lag_max: u64, needed: Option<Slot>) -> Option<Slot> {
+        let given_up = Slot(self.overlay_floor.0.saturating_sub(lag_max));
+        let floor = self.overlay_floor.min(snapshot.max(given_up.min(needed.unwrap_or(given_up))));
         if floor <= self.floor {
             return None;
         }

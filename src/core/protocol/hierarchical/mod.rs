@@ -44,7 +44,7 @@ use delivery::Delivery;
 use era::Era;
 use journal::Journal;
 use options::{Layout, Options};
-use overlay::{Representative, ValueRead};
+use overlay::{Backoff, Representative, ValueRead};
 use requests::Requests;
 use transfer::Transfer;
 
@@ -60,6 +60,7 @@ pub struct Hierarchical {
     keys: Keyring,
     raft: Raft,
     journal: Journal,
+    backoff: Backoff,
     /// Invariant: present only while `raft` leads, in the term in which it was created.
     representative: Option<Box<Representative>>,
     /// The term in which the overlay could not be recovered from the regional log.
@@ -118,12 +119,14 @@ impl Protocol for Hierarchical {
             Input::Digested { slot, digest } => self.delivery.set_digest(slot, digest),
             Input::Fetched { job, found } => self.fetched(now, job, found, out),
             Input::Snapshotted { slot, bytes } => {
+                self.transfer.state_bytes = bytes;
                 if let Some(stamp) = self.delivery.snapshot_stamp(slot) {
                     self.step_overlay(now, Input::Snapshotted { slot, bytes });
                     self.set_snapshot(slot, stamp);
                 }
             }
             Input::Installed { slot, term, stamp, bytes, head } => {
+                self.transfer.state_bytes = bytes;
                 self.installed(now, (slot, stamp), &head);
                 self.step_overlay(now, Input::Installed { slot, term, stamp, bytes, head });
                 self.set_snapshot(slot, stamp);
@@ -148,6 +151,7 @@ impl Protocol for Hierarchical {
     fn settle(&mut self, now: Instant, out: &mut Outbox) {
         self.settle_region(now, out);
         self.deliver(now, out);
+        self.backoff.follow(now, &self.journal, self.delivery.delivered);
         self.take_over(now, out);
         self.send_requests(now, out);
         if self.settle_overlay(now, out) {

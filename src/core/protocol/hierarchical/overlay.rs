@@ -16,10 +16,11 @@
 //! messages from other regions.
 
 use super::entries::Item;
+use super::journal::Journal;
 use super::{Hierarchical, Job};
 use crate::base::canary::{self, Canary};
-use crate::base::{Instant, JobId, NodeId, NodeSet, Slot, SortedMap, SortedSet, Stamp, Term, Ticket};
-use crate::protocol::pbft::{self, Pbft};
+use crate::base::{Instant, JobId, NodeId, NodeSet, Slot, SortedMap, SortedSet, Stamp, Term, Ticket, View};
+use crate::protocol::pbft::{self, Patience, Pbft};
 use crate::protocol::{
     Commit, Fault, FaultKind, Fetch, Fetched, Input, Outbox, Protocol, Send, Ship, Target,
 };
@@ -46,6 +47,43 @@ struct Submitted {
     newest: (u64, u64),
     /// None goes to all regions before then.
     broadcast_at: Instant,
+}
+
+/// The overlay's view-change timeout, as every node derives it from the regional log. Overload causes elections too, so a timeout that
+/// began anew with each representative would never grow long enough.
+pub(super) struct Backoff {
+    timeout: Patience,
+    /// The newest view, and whether it has begun.
+    view: (View, bool),
+    delivered: Slot,
+    /// The end of the regional log at startup. Nothing tells how long the views up to there lasted.
+    replayed: Slot,
+}
+
+impl Backoff {
+    pub fn new(now: Instant, options: &pbft::Options, replayed: Slot) -> Backoff {
+        let timeout = Patience::new(now, options.request_timeout, options.request_timeout_max);
+        Backoff { timeout, view: (View::ZERO, true), delivered: Slot::ZERO, replayed }
+    }
+
+    pub fn follow(&mut self, now: Instant, journal: &Journal, delivered: Slot) {
+        let has_executed = std::mem::replace(&mut self.delivered, delivered) < delivered;
+        let (before, view) = (self.view, self.view.max(journal.view()));
+        self.view = view;
+        match before {
+            (_, true) if has_executed => self.timeout.succeed(now),
+            (_, true) => self.timeout.rest(now),
+            _ => (),
+        }
+        if before < view && self.replayed < journal.view_position() {
+            if before.0.number() < view.0.number() {
+                self.timeout.fail(now);
+            }
+            if view.1 {
+                self.timeout.begin(now);
+            }
+        }
+    }
 }
 
 pub(super) struct Representative {
@@ -140,8 +178,14 @@ impl Hierarchical {
         }
         let (replay, committed) =
             (self.journal.replay.clone(), self.journal.last_consecutive(self.delivery.delivered));
-        let Ok(mut core) = Pbft::take_over(self.overlay_setup(), now, self.snapshot, replay, committed)
-        else {
+        let Ok(mut core) = Pbft::take_over(
+            self.overlay_setup(),
+            now,
+            self.snapshot,
+            replay,
+            committed,
+            self.backoff.timeout.clone(),
+        ) else {
             // Only a Byzantine predecessor writes such a log, and the region is faulty then.
             self.failed_term = Some(term);
             return out.fault(self.me, FaultKind::Malformed);

@@ -5,7 +5,7 @@ use super::journal::Journal;
 use super::{Hierarchical, Job};
 use crate::base::{Body, Instant, Slot};
 use crate::protocol::raft::Mark;
-use crate::protocol::{Commit, Fetch, Fetched, Input, Install, Outbox, Protocol, Send, Ship, Target};
+use crate::protocol::{Commit, Fetch, Fetched, Input, Install, Outbox, Protocol, Room, Send, Ship, Target};
 use crate::wire::{EntryKind, raft};
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -60,7 +60,9 @@ impl Hierarchical {
     /// Lets the regional log drop what the overlay no longer needs.
     pub(super) fn compact(&mut self, now: Instant, out: &mut Outbox) {
         let lag_max = 2 * self.options.overlay.snapshot_every;
-        if let Some(obsolete) = self.journal.compact(self.snapshot.0, lag_max) {
+        let needed =
+            self.transfer.needs_above(self.raft.tail().grown()).filter(|_| self.room == Room::Enough);
+        if let Some(obsolete) = self.journal.compact(self.snapshot.0, lag_max, needed) {
             // Raft takes a snapshot for a durable copy of its entries, but this one has no content.
             let slot = obsolete.min(self.raft.durable());
             self.step_region(now, Input::Snapshotted { slot, bytes: SNAPSHOT.len() as u64 }, out);

@@ -5,6 +5,7 @@ use super::delivery::Delivery;
 use super::era::Era;
 use super::journal::Journal;
 use super::options::{Layout, Options, overlay_settings};
+use super::overlay::Backoff;
 use super::requests::Requests;
 use crate::base::{JobId, Slot, Stamp};
 use crate::crypto::Check;
@@ -71,6 +72,7 @@ impl Registered for Hierarchical {
         let (mut delivery, mut requests) = (Delivery::default(), Requests::new(options.retry_after));
         delivery.jump_to(snapshot.slot, snapshot.stamp);
         startup.snapshot_sessions.iter().for_each(|(origin, last)| requests.recall(now, *origin, *last));
+        let raft = Raft::recover(setup, now, replay.floor, replay.raft)?;
         let mut core = Hierarchical {
             cluster,
             group,
@@ -78,7 +80,8 @@ impl Registered for Hierarchical {
             boot,
             era: Era::new(membership.epoch, &startup.snapshot_members),
             keys: startup.keys.renewed(me, signers).with_delegates(&layout.regions),
-            raft: Raft::recover(setup, now, replay.floor, replay.raft)?,
+            backoff: Backoff::new(now, &options.overlay, raft.last()),
+            raft,
             journal: Journal::new(&options, replay.floor.slot),
             representative: None,
             failed_term: None,

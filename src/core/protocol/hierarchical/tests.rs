@@ -1,14 +1,15 @@
 //! The core of a later era. `src/sim/full/directed/regions` tests whole clusters.
 
 use super::*;
-use crate::base::Digest;
+use crate::base::{Body, Digest, View};
 use crate::crypto::SigningKey;
 use crate::protocol::bft::Quorum;
 use crate::protocol::registered::{Registered, Startup};
 use crate::protocol::registry::{self, Settings};
 use crate::wire::hop::SnapshotId;
 use crate::wire::members::{Member, Membership};
-use crate::wire::pbft::{Vote, signed_checkpoint};
+use crate::wire::pbft::{Note, Vote, signed_checkpoint};
+use crate::wire::{Entry, EntryKind, Record};
 
 const GROUP: GroupId = GroupId(2);
 const BASE: Vote = Vote { slot: Slot(1 << 36), digest: Digest([7; 32]) };
@@ -61,5 +62,52 @@ fn the_overlay_refuses_the_signing_key_of_an_earlier_era() {
         core.settle(LATER, &mut out);
         let member = core.layout.member(core.layout.region_of(NodeId(3)).unwrap());
         assert_eq!(core.overlay().unwrap().has_checkpoint_of(member, BASE.slot), is_accepted);
+    }
+}
+
+/// Commits a record of the overlay in the region, as another representative would have.
+fn commit(core: &mut Hierarchical, record: Record, out: &mut Outbox) {
+    core.step_down();
+    for batch in entries::Item::of_record(record).encode(NodeId::default()) {
+        core.step_region(LATER, Input::Propose { batch, clock: Stamp::ZERO }, out);
+    }
+    core.step(LATER, Input::Durable { ticket: out.last_ticket() }, out);
+    core.settle_region(LATER, out);
+}
+
+#[test]
+fn a_new_representative_keeps_the_doubled_timeout_until_a_view_has_lasted() {
+    let out = &mut Outbox::default();
+    let mut core = representative(out);
+    let usual = core.options.overlay.request_timeout;
+    for number in 1..=2 {
+        let note = Note::View { view: View(View::first_of(1).0 + number), active: true, proof: Body::EMPTY };
+        commit(&mut core, Record::Pbft { group: GROUP, note }, out);
+        core.settle(LATER, out);
+        assert_eq!(core.overlay().unwrap().view_change_timeout(), usual * (1 << number));
+    }
+    core.step_down();
+    core.step(LATER, Input::Durable { ticket: out.last_ticket() }, out);
+    core.settle(LATER.after(100 * usual), out);
+    assert_eq!(core.overlay().unwrap().view_change_timeout(), usual);
+}
+
+#[test]
+fn a_node_keeps_the_commits_behind_the_state_that_it_fetches_within_a_limit() {
+    let out = &mut Outbox::default();
+    let mut core = representative(out);
+    let (group, period) = (GROUP, core.options.overlay.snapshot_every);
+    let vote = Vote { slot: Slot(BASE.slot.0 + period), ..BASE };
+    commit(&mut core, Record::Pbft { group, note: Note::Checkpoint { vote, stable: true, kept: true } }, out);
+    core.settle_transfer(LATER, out);
+    core.compact(LATER, out);
+    let entry = Entry { slot: vote.slot.next(), kind: EntryKind::Empty, ..Entry::default() };
+    commit(&mut core, Record::Entry { group, entry }, out);
+    let slot = Slot(vote.slot.0 + 20 * period);
+    commit(&mut core, Record::Floor { group, slot, term: Term::ZERO, stamp: Stamp::ZERO, reset: false }, out);
+    for (bytes, is_kept) in [(1 << 20, true), (1, false)] {
+        core.step(LATER, Input::Snapshotted { slot: BASE.slot, bytes }, out);
+        core.compact(LATER, out);
+        assert_eq!(core.journal.commit_at(vote.slot.next()).is_some(), is_kept);
     }
 }

@@ -6,6 +6,7 @@
 
 use super::{Hierarchical, Job};
 use crate::base::{Instant, JobId, NodeId, NodeSet, Slot, Term};
+use crate::protocol::bft::trail::STATES_MAX;
 use crate::protocol::bft::{Download, Offer, Piece, PieceRequest, Uploads, Vote};
 use crate::protocol::{Fetched, Input, Outbox};
 use crate::wire::pbft::Message;
@@ -16,9 +17,24 @@ pub(super) struct Transfer {
     uploads: Uploads,
     /// Running while this node needs a state.
     pub retry_at: Option<Instant>,
+    /// The size of the newest snapshot that was written or installed since the start.
+    pub state_bytes: u64,
+    /// The state that was requested last, and `Tail::grown` of the regional log at that time.
+    requested: Option<(Slot, u64)>,
 }
 
 impl Transfer {
+    /// The slot above which the journal must stay, so that the node can continue from the state that it fetches (`bft::trail`).
+    pub fn needs_above(&mut self, grown: u64) -> Option<Slot> {
+        if let Some(Vote { slot, .. }) = self.download.target()
+            && self.requested.is_none_or(|(last, _)| last != slot)
+        {
+            self.requested = Some((slot, grown));
+        }
+        let (slot, since) = self.requested?;
+        ((grown - since) / STATES_MAX < self.state_bytes).then_some(slot)
+    }
+
     /// The state at `slot` has been installed.
     pub fn finish(&mut self, slot: Slot) {
         if self.download.target().is_some_and(|target| target.slot <= slot) {

@@ -167,6 +167,21 @@ fn a_replica_that_is_alone_in_a_later_view_does_not_keep_the_group_awake() {
 }
 
 #[test]
+fn the_group_follows_a_replica_that_is_alone_in_the_next_view_but_not_at_once() {
+    let mut group = four();
+    group.drops = |_, to, message| to == 40 && matches!(message, Message::Pbft(pbft::Message::NewView(_)));
+    group.input(2, Input::Transfer { to: None });
+    group.run(3_000);
+    group.drops = |_, _, _| false;
+    for views in [[1, 1, 1, 2], [2; 4], [2; 4]] {
+        group.write(5);
+        group.run(31_000);
+        assert_eq!(IDS.map(|id| group.term(id)), views);
+    }
+    assert_eq!((group.leaders(), commits(&group)), (vec![7], [4; 4]));
+}
+
+#[test]
 fn a_reconnection_or_a_wake_up_ends_in_quiescence_again() {
     let mut group = four();
     for input in [Input::Lost { peer: NodeId(7) }, Input::Wake] {

@@ -428,11 +428,11 @@ impl Pbft {
     /// What a stable snapshot holds may leave the log.
     fn lower_log(&mut self, out: &mut Outbox) {
         let (slowest, newest) = (self.slowest_peer(), self.checkpoints.stable_snapshot());
-        let Checkpoints { snapshot, stable, trail, .. } = &mut self.checkpoints;
+        let Checkpoints { snapshot, stable, trail, spacing, .. } = &mut self.checkpoints;
         if newest < *snapshot && *snapshot <= stable.slot {
             trail.push(*snapshot, Term::ZERO);
         }
-        if let Some((slot, _)) = trail.release(slowest, KEPT_MAX) {
+        if let Some((slot, _)) = trail.release(slowest, KEPT_MAX, spacing.state_bytes) {
             self.raise_floor(slot, Stamp::ZERO, out);
         }
     }

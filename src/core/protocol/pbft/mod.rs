@@ -73,6 +73,7 @@ pub use lazy_votes::LEISURE;
 pub use options::Options;
 pub use recover::{Replay, Setup};
 pub use settings::{Settings, Sizes};
+pub(super) use timeouts::Patience;
 
 use crate::base::{Digest, GroupId, Instant, JobId, NodeId, NodeSet, Slot, SortedMap, Stamp, Ticket, View};
 use crate::crypto::{Check, ClusterId, Keyring};
@@ -451,6 +452,7 @@ impl Pbft {
         if self.peers.status_at() <= now {
             self.judge_view(now);
             self.look_for_heir(now);
+            self.follow_stranded(now, out);
             self.suspect_tags(now);
             self.look_at_signatures(now, out);
             if !self.announce_idle(now, out) {

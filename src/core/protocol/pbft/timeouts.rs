@@ -23,7 +23,7 @@ const LASTING: u32 = 8;
 
 /// The time-out of views.
 #[derive(Clone, Debug)]
-pub(super) struct Patience {
+pub(crate) struct Patience {
     /// Invariant: `usual <= span <= longest`.
     span: Duration,
     usual: Duration,

@@ -6,6 +6,9 @@
 //! nothing, because no view can start before `f + 1` replicas have left. When the primary leaves, all backups follow. So it waits for a
 //! second timeout before it gives up on its own assignments.
 //!
+//! A replica can still end up alone in the next view, for example if a new-view reaches it too late. It must not go back, because its
+//! view-change would hide its later votes. So the primary hands over for it, once the view has lasted `REJOIN_AFTER`.
+//!
 //! An invalid new-view proves its signer faulty, but only replicas that were waiting for that view move to the next one. Otherwise a
 //! Byzantine primary could strand a replica alone in a distant view.
 //!
@@ -31,6 +34,10 @@ use crate::protocol::{FaultKind, Outbox, RefusalKind, Room, Target};
 use crate::wire::pbft::{Change, Message, NULL, NewView, Note, Proof, SharedView, Vote};
 use std::cmp::Reverse;
 use std::hash::{Hash, Hasher};
+use std::time::Duration;
+
+/// A younger view does not end for a single replica, so a Byzantine one can cause a view change only this often.
+const REJOIN_AFTER: Duration = Duration::from_secs(30);
 
 /// The change of views, as far as it has come.
 #[derive(Clone, Debug)]
@@ -248,6 +255,21 @@ impl Pbft {
         if self.is_primary() && is_there && to.is_none_or(|to| to == heir) {
             self.handed_over_at = Some(now);
             self.leave(now, self.view.next(), out);
+        }
+    }
+
+    /// Hands over if a replica waits in the next view, where it cannot vote until the others follow.
+    pub(super) fn follow_stranded(&mut self, now: Instant, out: &mut Outbox) {
+        if !self.is_primary() || now.since(self.changing.entered) < REJOIN_AFTER {
+            return;
+        }
+        let next = self.fit_view(self.view.next());
+        // One that lags could not vote in that view either.
+        let is_awaited = self.peers.words().any(|(node, word)| {
+            word.view == next && !word.active && !word.lags && self.is_fresh(now, &word) && !self.shuns(node)
+        });
+        if is_awaited {
+            self.hand_over(now, None, out);
         }
     }
 

@@ -61,8 +61,8 @@ impl Checkpointer {
             trail.snapshots.iter().rfind(|(_, term, _)| term.0 < next).map_or(Slot::ZERO, |it| it.0)
         };
         let needed = lagging.values().map(|(next, _)| *next).min().filter(|_| may_keep).map(reached);
-        if let Some((slot, term)) = trail.release(needed, (SLOTS_MAX / self.options.snapshot_every) as usize)
-        {
+        let count_max = (SLOTS_MAX / self.options.snapshot_every) as usize;
+        if let Some((slot, term)) = trail.release(needed, count_max, self.checkpoints.spacing.state_bytes) {
             if *useless <= slot {
                 *useless = Slot::ZERO;
             }

@@ -92,12 +92,14 @@ fn the_log_is_kept_for_a_lagging_peer_within_limits() {
         replica.peers.hear(LIAR, Word { executed: Slot(executed), lags: true, ..Word::default() });
         (replica.checkpoints.stable.slot, replica.checkpoints.bytes) = (Slot(snapshot), bytes);
         replica.checkpoints.keep(Slot(snapshot), replica.options.snapshot_every);
-        replica.snapshotted(Slot(snapshot), 1, &mut out);
+        replica.snapshotted(Slot(snapshot), if snapshot <= 21 { 1 } else { 1 << 30 }, &mut out);
         assert_eq!(replica.shippable(), Some(Slot(snapshot)));
         replica.checkpoints.floor.0
     };
     (1..=20).for_each(|snapshot| assert_eq!(floor_after(snapshot, 1, 0), snapshot.saturating_sub(16)));
     assert_eq!([floor_after(21, 256 << 20, 0), floor_after(21, 0, 19), floor_after(21, 0, 21)], [18, 19, 21]);
+    // Twice a state of 1 GiB covers 20 intervals of 100 MiB.
+    (22..=50).for_each(|snapshot| assert_eq!(floor_after(snapshot, 100 << 20, 21), 21.max(snapshot - 20)));
 }
 
 #[test]

@@ -5,6 +5,7 @@
 use super::{EMPTY, Pbft, Replay, Setup};
 use crate::base::{Instant, Slot, Stamp};
 use crate::protocol::Hole;
+use crate::protocol::pbft::Patience;
 
 impl Replay {
     /// Forgets all that a floor at this slot removes from a log, so that a replay can run for as long as the node does.
@@ -24,6 +25,7 @@ impl Pbft {
         snapshot: (Slot, Stamp),
         mut replay: Replay,
         committed: Slot,
+        patience: Patience,
     ) -> Result<Pbft, Hole> {
         let reachable = Slot(snapshot.0.0 + replay.decided(snapshot.0).len() as u64);
         replay.floor = replay.floor.min(snapshot.0);
@@ -36,6 +38,12 @@ impl Pbft {
         let mut pbft = Pbft::recover(setup, now, snapshot, replay)?;
         pbft.checkpoints.floor = floor;
         pbft.delivery.skipped = committed;
+        pbft.changing.patience = patience;
         Ok(pbft)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn view_change_timeout(&self) -> std::time::Duration {
+        self.changing.patience.span()
     }
 }
