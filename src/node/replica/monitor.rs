@@ -30,6 +30,8 @@ pub(crate) struct Monitor {
     quorum_offset: Option<u64>,
     /// The same for the earliest time that a majority has not passed.
     ceiling_offset: Option<u64>,
+    /// The last `quorum_offset`, which unknown clocks do not lower. A slow node that is cut off would otherwise set deadlines too early.
+    held_offset: Option<u64>,
     /// Members without whose votes the operator wants the level to rise.
     excused: NodeSet,
     /// When the operator last said so, in seconds: it orders this node's votes over restarts.
@@ -49,6 +51,7 @@ impl Monitor {
             skew_max_ms,
             quorum_offset: None,
             ceiling_offset: None,
+            held_offset: None,
             excused,
             due: Instant::ZERO,
         }
@@ -92,6 +95,13 @@ impl Monitor {
         self.quorum_offset = clocks.get(members.len() / 2).map(|shared| shared.0.wrapping_sub(now.millis()));
         self.ceiling_offset =
             clocks.iter().nth_back(members.len() / 2).map(|ceiling| ceiling.0.wrapping_sub(now.millis()));
+        let held = self.held(now).filter(|_| clocks.len() < members.len());
+        let held = held.map(|held| self.ceiling(now).map_or(held, |ceiling| held.min(ceiling)));
+        let held = held.max(clocks.get(members.len() / 2).copied());
+        self.held_offset = held.map(|held| held.0.wrapping_sub(now.millis()));
+    }
+    fn held(&self, now: Instant) -> Option<Stamp> {
+        Some(Stamp(self.held_offset?.wrapping_add(now.millis())))
     }
     /// A time that the clocks of a majority have not passed, while they are known.
     pub(super) fn ceiling(&self, now: Instant) -> Option<Stamp> {
@@ -100,6 +110,11 @@ impl Monitor {
     /// The quorum's clock, if `clock` disagrees with it. The monotonic clock carries the quorum's time, so a leap of the own wall clock
     /// shows at once.
     pub(super) fn correction(&self, now: Instant, clock: Stamp) -> Option<Stamp> {
+        // The held time only raises a clock, because it falls behind while the machine is suspended.
+        let held = self.held(now)?;
+        if self.skew_max_ms < held.0.saturating_sub(clock.0) {
+            return Some(held);
+        }
         let shared = self.quorum_offset?.wrapping_add(now.millis());
         (self.skew_max_ms < shared.abs_diff(clock.0)).then_some(Stamp(shared))
     }
@@ -206,5 +221,20 @@ mod tests {
         monitor.levels.in_force.set(level::NEWEST);
         assert_eq!(monitor.vote(members, &peers), None);
         assert_eq!(monitor.report(Stamp(3), false), Some(Message::Report { clock: Stamp(3), position: 7 }));
+    }
+
+    #[test]
+    fn a_slow_clock_stays_corrected_while_peers_are_lost_until_a_majority_shows_an_earlier_time() {
+        let (mut monitor, members, peers) = group();
+        let (slow, right) = (Stamp(DAY), Stamp(2 * DAY));
+        peers.iter().for_each(|(_, peer)| peer.set_clock(NOW, right));
+        for linked in [2, 1, 0] {
+            monitor.compare_clocks(NOW, slow, members, &peers[..linked]);
+            assert_eq!(monitor.correction(NOW.after(PERIOD), slow), Some(Stamp(right.0 + 1000)));
+        }
+        assert_eq!(monitor.correction(NOW, Stamp(3 * DAY)), None);
+        peers[0].1.set_clock(NOW, slow);
+        monitor.compare_clocks(NOW, slow, members, &peers[..1]);
+        assert_eq!(monitor.correction(NOW, slow), None);
     }
 }
