@@ -34,6 +34,8 @@ fn a_node_writes_alone_and_after_a_restart_alone_and_the_others_catch_up() {
     let cluster = Cluster::init_flags("eventual-alone", 3, &[CLASS[0], CLASS[1], "--shards", "2"]).patient();
     // Low enough that the restart reads a snapshot as well as the log.
     cluster.set_all("raft", "snapshot_threshold", 20);
+    // An eventual replica overrides this, or the crash would lose the last increments.
+    cluster.set(1, "log", "durability", "none");
     let mut cluster = cluster.serving();
     write(&cluster, 2, &["SET recs:gone soon", "SADD recs:set a b"]);
     await_everywhere(&cluster, "SCARD recs:set", &Reply::Integer(2));

@@ -250,6 +250,8 @@ pub struct ReplicaAgent<E> {
     durable_seen: u64,
     /// The newest ticket that the shard holds for durable: `durable_seen`, or ahead of it where records count at once.
     counted: u64,
+    /// See `Log::must_sync`.
+    must_sync: Number,
     room_seen: u64,
     draining: bool,
     /// When the followers' progress was last published.
@@ -324,6 +326,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             monitor: None,
             probing: detection::Probing::default(),
             clock_guard: None,
+            must_sync: Number::default(),
             tap: None,
             failure: None,
         }
@@ -331,6 +334,11 @@ impl<E: Lead + Send> ReplicaAgent<E> {
 
     pub(crate) fn tapped(self, tap: Option<Box<dyn Tap>>) -> ReplicaAgent<E> {
         ReplicaAgent { tap, ..self }
+    }
+
+    pub(crate) fn with_sync_switch(mut self, must_sync: Number) -> ReplicaAgent<E> {
+        self.must_sync = must_sync;
+        self
     }
 
     /// Replaces the tap.
@@ -533,16 +541,27 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             }
             self.tap.iter_mut().for_each(|tap| tap.observe(&mut self.effects));
             self.classes.observe(now, self.shard.origin(), &self.effects);
+            let is_volatile = self.heard.is_volatile && !self.require_sync();
             self.hand_over();
             self.publish(now);
             // Whoever ends in order waits for the log after all.
-            let counts_at_once = self.heard.is_volatile && !self.draining;
+            let counts_at_once = is_volatile && !self.draining;
             let has_counted = counts_at_once && self.count_durable(now, self.shard.handed().0);
             // A batch that was answered may have made space for one in a backlog.
             if !has_counted && self.take_backlogs(now) == 0 {
                 return;
             }
         }
+    }
+
+    /// Makes the log sync from the first record of an eventual replica on, and returns whether it does. After losing records, that replica
+    /// would give new writes the sequence numbers of writes that its peers already hold.
+    fn require_sync(&self) -> bool {
+        let mut seats = self.shard.settled().iter().filter_map(|group| self.shard.seat(*group));
+        if seats.any(|seat| seat.capabilities.is_eventual()) {
+            self.must_sync.set(1);
+        }
+        self.must_sync.get() != 0
     }
 
     fn groups_deadline(&self) -> Option<Instant> {

@@ -52,12 +52,6 @@ impl Layers {
                 "remove [[cluster.clients]], and use `quorate ctl members add-client`",
             ));
         }
-        let eventual = config.cluster.groups.iter().find(|group| group.protocol.capabilities().is_eventual());
-        if let Some(group) = eventual.filter(|_| !config.protocol_settings().is_durable) {
-            let limit =
-                format!("the replicas of the class {} would differ for good after a crash", group.name);
-            return Err(self.bad("log.durability", limit, "leave it out"));
-        }
         change::check_genesis(&config.default_class(), &config.cluster.groups).map_err(|(index, error)| {
             let text = error.to_string();
             let (cause, cure) = text.split_once("; ").unwrap_or((&text, "change it"));

@@ -19,7 +19,7 @@ use crate::io::driver::{ALIGN, OpenOptions};
 use crate::io::{Buffer, Completion, Driver, FileId, Op, Outcome, Token};
 use hdrhistogram::Histogram;
 use quorate_core::base::canary::{self, Canary};
-use quorate_core::base::{GroupId, Instant, Slot, Ticket};
+use quorate_core::base::{GroupId, Instant, Number, Slot, Ticket};
 use quorate_core::wire::hop::{RecordKind, Stored};
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -35,6 +35,7 @@ pub(super) const FETCH: u64 = 1 << 63;
 /// A shard's log, recovered, to be written on. Made by [`Log::recover`]; it holds no open file until [`Log::start`].
 pub struct Log {
     pub(super) options: Options,
+    must_sync: Number,
     pub(super) keys: Keys,
     pub(super) index: Index,
     /// Those that are needed, oldest first; the last is being written.
@@ -180,6 +181,7 @@ impl Log {
     pub(super) fn assemble(options: Options, keys: Keys, index: Index, segments: VecDeque<Segment>) -> Log {
         Log {
             options,
+            must_sync: Number::default(),
             keys,
             index,
             segments,
@@ -259,7 +261,11 @@ impl Log {
     }
     /// Whether what is written is on stable storage.
     pub fn is_durable(&self) -> bool {
-        self.options.durable
+        self.options.durable || self.must_sync.get() != 0
+    }
+    /// Setting this to 1 makes all later writes durable, whatever the options say.
+    pub fn must_sync(&self) -> Number {
+        self.must_sync.clone()
     }
     /// Which of the node's shards it belongs to.
     pub fn shard(&self) -> u16 {
@@ -502,7 +508,7 @@ impl Log {
         self.write(driver, self.number, (file, offset), building.buffer);
     }
     fn write(&self, driver: &mut dyn Driver, number: u64, (file, offset): (u16, u64), buffer: Buffer) {
-        let durable = self.options.durable && !canary::on(Canary::SyncSkipped);
+        let durable = self.is_durable() && !canary::on(Canary::SyncSkipped);
         driver.submit(Op::Write { file: self.file(file), offset, buffer, durable }, self.token(number));
     }
 

@@ -189,7 +189,7 @@ pub(crate) fn wire_embedded(
         ReplySender::new(GROUP_ONE, ends.replies, told.leader.clone(), (me, nodes), std::iter::empty());
     let store_ports = StorePorts { vouching: Some(replies), ..ends.store };
     let replica = ReplicaAgent::new(core, ends.replica, heard, told).monitoring(monitor);
-    let replica = replica.with_clock_bounds(config.into());
+    let replica = replica.with_clock_bounds(config.into()).with_sync_switch(log.must_sync());
     let replica = replica.hosting(directory.clone(), shard, rest.logged, replicas).with_recovered_members();
     let application = match embedding {
         Some(embedding) => embedding(directory.clone(), origin, store_ports, &peers),

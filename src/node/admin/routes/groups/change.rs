@@ -6,7 +6,7 @@ use quorate_core::catalog::Definition;
 use quorate_core::catalog::change::{Change, Request};
 use quorate_core::catalog::regions::{Locality, region_name};
 use quorate_runtime::config::error::Invalid;
-use quorate_runtime::config::{Durability, groups, units};
+use quorate_runtime::config::{groups, units};
 use quorate_runtime::http::message::Response;
 use quorate_store::routing::{Outcome, Procedure, ProcedureError};
 use serde::Deserialize;
@@ -37,12 +37,6 @@ pub(super) async fn create(access: &GroupAccess, body: &[u8]) -> Answer {
     let (definition, replicas) = definition(body).map_err(|why| error(400, why))?;
     if definition.protocol.capabilities().is_byzantine() {
         return Err(refusal(&ProcedureError::Unsigned));
-    }
-    let is_durable = access.directory.config().log.durability == Durability::QuorumSync;
-    if definition.protocol.capabilities().is_eventual() && !is_durable {
-        let why = "log.durability is none on this node, so the replicas of an eventual class would differ for good after a \
-                   crash; restart the nodes without that setting, or choose another protocol";
-        return Err(error(409, why));
     }
     let name = definition.name.clone();
     let Outcome { catalog, has_changed, .. } =
