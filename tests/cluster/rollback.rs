@@ -78,6 +78,35 @@ fn pbft_refuses_a_copy_from_before_the_last_start_and_the_refusal_survives_resta
     );
 }
 
+#[test]
+fn a_restored_node_writes_once_the_loss_is_accepted_although_its_lost_start_was_in_the_future() {
+    let mut cluster = Cluster::init("future-start", 3).serving();
+    cluster.stop(3);
+    let copy = copy_of(&cluster, 3);
+    cluster.flags[2] = vec!["--clock-skew=86400s".into()];
+    cluster.start_node(3);
+    assert_eq!(cluster.client(3).ask("SET k 1"), Reply::ok());
+    cluster.flags[2].clear();
+    // The second time, the peers have lost their evidence and only the log shows the rollback.
+    for (evidence, is_forgotten) in [("does not record", false), ("later start", true)] {
+        let forget = |cluster: &mut Cluster| {
+            (1..=2).for_each(|node| _ = cluster.stop(node));
+            (1..=3).for_each(|node| _ = std::fs::remove_file(cluster.data_dir(node).join("peers")));
+            (1..=2).for_each(|node| cluster.start_node(node));
+        };
+        cluster.stop(3);
+        copy_directory(&copy, &cluster.data_dir(3));
+        if is_forgotten {
+            forget(&mut cluster);
+        }
+        assert!(is_refused(&mut cluster, 3).contains(evidence));
+        forget(&mut cluster);
+        std::fs::remove_file(cluster.data_dir(3).join("rolled-back")).expect("the refusal is a file");
+        cluster.start_node(3);
+        assert_eq!(cluster.client(3).ask("SET k 2"), Reply::ok());
+    }
+}
+
 /// Whether `node` has recorded a log position of `peer` of at least `position`.
 fn has_seen(cluster: &Cluster, node: usize, peer: usize, position: u64) -> Option<u64> {
     let file = std::fs::read(cluster.data_dir(node).join("peers")).ok()?;

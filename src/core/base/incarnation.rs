@@ -84,6 +84,12 @@ pub fn refusal(evidence: &str) -> String {
     )
 }
 
+/// The lost start that a refusal names as `(incarnation N)`. A Byzantine peer may have made it up, so one after the year 2106 is ignored.
+pub fn lost_start(refusal: &str) -> Option<u64> {
+    let (number, _) = refusal.split_once("(incarnation ")?.1.split_once(')')?;
+    number.parse().ok().filter(|lost: &u64| lost >> RANDOM_BITS <= u32::MAX.into())
+}
+
 /// Whether a failure's message came from [`refusal`].
 pub fn is_refusal(message: &str) -> bool {
     message.starts_with(ROLLED_BACK)

@@ -160,7 +160,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         self.comparing.count_entry(&entry);
         self.capture_at_marker(entry.body.bytes(), true);
         shared.totals.entries += 1;
-        shared.is_superseded |= is_own && admission == Admission::Stale;
+        if is_own && admission == Admission::Stale {
+            let own =
+                self.applier().sessions().lanes().filter(|(origin, _)| origin.node == entry.origin.node);
+            shared.superseded_by = own.map(|(origin, _)| origin.boot).chain(shared.superseded_by).max();
+        }
         let has_replies = admission == Admission::Applied && entry.kind == EntryKind::Batch;
         let Some(Replies { bytes, ends, spent }) = replies.filter(|_| has_replies) else { return };
         shared.spent.reply_bytes += spent;

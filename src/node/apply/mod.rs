@@ -215,8 +215,9 @@ where
                 level::NEWEST
             ));
         }
-        let is_superseded = self.shared.is_superseded;
-        is_superseded.then(|| incarnation::refusal("the log holds writes from a later start of this node"))
+        let later = self.shared.superseded_by?;
+        let evidence = format!("the log holds writes from a later start of this node (incarnation {later})");
+        Some(incarnation::refusal(&evidence))
     }
     fn take_warnings(&mut self) -> Vec<String> {
         let of_catalogs = self.shared.catalogs.iter_mut().flat_map(|catalogs| catalogs.warnings.drain(..));

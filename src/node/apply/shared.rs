@@ -78,8 +78,8 @@ pub(super) struct Shared {
     pub warnings: Vec<String>,
     /// The highest feature level of a group.
     pub level_max: u64,
-    /// A log holds batches of a later incarnation of this node.
-    pub is_superseded: bool,
+    /// A log holds batches of this later incarnation of the node.
+    pub superseded_by: Option<u64>,
     pub totals: Totals,
     /// The commands of this node's clients that were answered.
     pub commands: PerClass<u64>,
@@ -117,7 +117,7 @@ impl Shared {
             tracker: None,
             warnings: Vec::new(),
             level_max: 0,
-            is_superseded: false,
+            superseded_by: None,
             totals: Totals::default(),
             commands: PerClass::default(),
             latency: latencies(),

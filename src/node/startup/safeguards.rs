@@ -66,7 +66,9 @@ pub(crate) fn record_refusal(data: &Path, error: &RunError) -> io::Result<()> {
     let mut file = File::create(data.join(ROLLED_BACK))?;
     quorate_runtime::fs::sync_directory(data)?;
     writeln!(file, "{why}")?;
-    file.sync_all()
+    file.sync_all()?;
+    // If the operator accepts the loss, the groups still ignore batches of incarnations below the lost one.
+    incarnation::lost_start(&why).map_or(Ok(()), |lost| Superblock::skip_past(data, lost))
 }
 
 /// The thread that writes `peers` and the feature level.

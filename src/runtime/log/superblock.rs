@@ -16,7 +16,7 @@ use super::{FORMAT_VERSION, Identity};
 use crate::io::driver::{ALIGN, OpenOptions, run_alone};
 use crate::io::{Buffer, Driver, FileId, Op};
 use quorate_core::base::incarnation::{self, History, Starts};
-use quorate_core::base::{NodeId, level};
+use quorate_core::base::{NodeId, Stamp, level};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -251,14 +251,24 @@ impl Superblock {
     }
     /// Records a higher feature level durably. Blocks, and needs no driver.
     pub fn raise_level(&mut self, data: &Path, level: u64) -> io::Result<()> {
-        use std::os::unix::fs::FileExt;
         let raised = Superblock { level, ..*self };
+        raised.overwrite(data).map(|()| *self = raised)
+    }
+    /// Makes all later incarnations exceed `lost`, whatever the clock says. The history still lacks it, so peers refuse the node as before.
+    pub fn skip_past(data: &Path, lost: u64) -> io::Result<()> {
+        let file = path(data);
+        let found = judge(&file, &std::fs::read(&file)?, None).map_err(io::Error::other)?;
+        let generation = incarnation::next(lost.max(found.generation), Stamp::ZERO, 0);
+        Superblock { generation, history: found.history.with(generation), ..found }.overwrite(data)
+    }
+
+    fn overwrite(&self, data: &Path) -> io::Result<()> {
+        use std::os::unix::fs::FileExt;
         let file = std::fs::OpenOptions::new().write(true).open(path(data))?;
         for offset in [0, ALIGN] {
-            file.write_all_at(&raised.encode(), offset as u64)?;
+            file.write_all_at(&self.encode(), offset as u64)?;
             file.sync_data()?;
         }
-        *self = raised;
         Ok(())
     }
 
