@@ -19,6 +19,8 @@ use std::time::Duration;
 /// The digest of a comparison is spread over this time, or over half the interval. That of a rendezvous gets less.
 const DIGEST_WITHIN: Duration = Duration::from_secs(5);
 const RENDEZVOUS_DIGEST_WITHIN: Duration = Duration::from_secs(1);
+/// The intervals in which the whole state is hashed again.
+const REHASH_SHARES: usize = 64;
 const NEVER: Stamp = Stamp(u64::MAX);
 
 /// What is done at a rendezvous besides the digest.
@@ -44,6 +46,9 @@ pub(super) struct Comparing {
     log: [LogFingerprint; 2],
     /// Both together, as of the digest in progress.
     digested_log: LogFingerprint,
+    /// When the next share of the state is hashed again, and which.
+    rehash_at: Instant,
+    rehash_share: usize,
 }
 
 impl Default for Comparing {
@@ -58,6 +63,8 @@ impl Default for Comparing {
             awaits_checkpoint: false,
             log: Default::default(),
             digested_log: LogFingerprint::default(),
+            rehash_at: Instant::ZERO,
+            rehash_share: 0,
         }
     }
 }
@@ -128,6 +135,19 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             self.comparing.awaits_checkpoint = true;
         } else if self.applier().digesting().is_none() && self.comparing.reached.is_none() {
             self.begin_due_digest(shared.now, DIGEST_WITHIN.min(shared.compare_interval / 2));
+        }
+    }
+
+    /// Digests reuse the hashes of unwritten data, which would hide corrupt memory. This sets no timer, so an unused group stays asleep.
+    pub(super) fn rehash_if_due(&mut self, shared: &Shared) {
+        if shared.now < self.comparing.rehash_at || shared.compare_interval.is_zero() {
+            return;
+        }
+        let due = std::mem::replace(&mut self.comparing.rehash_at, shared.now.after(shared.compare_interval));
+        if due != Instant::ZERO && self.is_comparable() && !self.comparing.blocks_entries() {
+            let share = self.comparing.rehash_share;
+            self.comparing.rehash_share = (share + 1) % REHASH_SHARES;
+            self.digests.is_uncompared |= self.applier_mut().machine_mut().rehash(share, REHASH_SHARES);
         }
     }
 

@@ -360,3 +360,17 @@ fn digests_go_to_members_of_a_verified_group_and_again_after_a_loss_until_nobody
     shard.peers[&member.node].lost.add(1);
     assert_eq!(shard.sent(), []);
 }
+
+#[test]
+fn a_group_that_is_only_read_hashes_each_bucket_again_in_64_intervals() {
+    let mut shard = Shard::new(&[("a", "raft", 1)], 512);
+    shard.write(2, 1, "INCR n");
+    shard.rest();
+    shard.kept();
+    for id in 0..64 {
+        shard.now = shard.now.after(shard.directory.config().store.compare_interval);
+        shard.read(2, id, 1);
+        shard.rest();
+    }
+    assert!(matches!(shard.kept()[..], [(GroupId(2), Keep::Report(_))]));
+}

@@ -115,6 +115,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         if self.working.is_some() {
             return done + self.step_work(shared);
         }
+        self.rehash_if_due(shared);
         let mut background =
             self.step_rendezvous(shared) + self.step_snapshot(shared) + self.step_digest(shared);
         background += self.step_capture();

@@ -76,6 +76,9 @@ impl Observable for Keyspace {
     fn has_own_log(&self) -> bool {
         self.merge_statistics().is_some()
     }
+    fn rehash(&mut self, share: usize, shares: usize) -> bool {
+        Keyspace::rehash(self, share, shares)
+    }
     fn catalog(&self) -> Option<&Catalog> {
         Keyspace::catalog(self).map(AsRef::as_ref)
     }

@@ -69,6 +69,12 @@ pub trait Observable: Digestible {
         false
     }
 
+    /// Makes the next digest read one of `shares` of the state again, if it caches hashes. Returns false if there is nothing to read.
+    #[doc(hidden)]
+    fn rehash(&mut self, _share: usize, _shares: usize) -> bool {
+        false
+    }
+
     /// Where the machine records messages and changes of keys for the Redis front end. It is called after every entry.
     fn events(&mut self) -> Option<&mut Events> {
         None

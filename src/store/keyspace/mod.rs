@@ -276,6 +276,12 @@ impl Keyspace {
             }
         }
     }
+
+    /// Makes the next digest read one of `shares` of the records again. Returns false if that share is empty.
+    #[doc(hidden)]
+    pub fn rehash(&mut self, share: usize, shares: usize) -> bool {
+        self.state.table.rehash(share, shares)
+    }
 }
 
 /// The list of all fields of the users after a `SETACL` with these arguments, for the operator of a zero-trust cluster to sign.

@@ -560,6 +560,15 @@ impl Table {
         if self.graveyard.is_empty() { 0 } else { self.graveyard.step(count) }
     }
 
+    /// Makes the next digest read one of `shares` of the buckets, even if they were not written. Returns whether any is in use.
+    pub fn rehash(&mut self, share: usize, shares: usize) -> bool {
+        let mut is_any = false;
+        for at in (share..self.used.bound()).step_by(shares).filter(|at| self.used.contains(*at)) {
+            self.digesting.mark(at);
+            is_any = true;
+        }
+        is_any
+    }
     /// Begins a digest of the present records. The last has been made or abandoned.
     pub fn begin_digest(&mut self) {
         self.digesting.begin();

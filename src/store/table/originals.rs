@@ -126,4 +126,20 @@ mod tests {
         });
         assert!(results[0] == results[1]);
     }
+
+    #[test]
+    fn rehashing_finds_a_change_that_no_write_made() {
+        let mut table = Table::new(HashKey([7; 16]), 3);
+        let digest = |table: &mut Table| {
+            table.begin_digest();
+            table.digest_step(usize::MAX)
+        };
+        let place = table.place(b"k");
+        table.insert(place, Record::string(place.mark, b"k", b"a", Stamp::ZERO));
+        let before = digest(&mut table);
+        table.buckets.find_mut(place, |_| true).unwrap().set_string(b"k", b"b", Stamp::ZERO);
+        assert_eq!(digest(&mut table), before);
+        assert_eq!((0..64).filter(|share| table.rehash(*share, 64)).count(), 1);
+        assert_ne!(digest(&mut table), before);
+    }
 }
