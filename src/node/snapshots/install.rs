@@ -279,6 +279,7 @@ impl Core {
     /// Brings a durable snapshot to the store, and tells the replica. When it fails the store keeps its present state, for a load
     /// counts only with its end.
     async fn bring(&self, volume: &Volume) -> std::io::Result<()> {
+        self.note_copy(volume.id.group, volume.id.slot);
         let head = self.load(Load::Begin(volume.id), volume).await?;
         let (id, bytes) = (volume.id, volume.bytes);
         self.counts.of(id.group, |tally| tally.installed += 1);

@@ -1,7 +1,7 @@
 //! The messages between snapshot managers, as the body of `forward::Message::Compare`. Little endian, no padding.
 //!
 //! ```text
-//! 1 · slot u64 · digest 32 · wants reply u8 · optionally: log after u64 · log sum u64 · (term u64 · leader u8)...
+//! 1 · slot u64 · digest 32 · flags u8 (1 wants reply, 2 is copy) · optionally: log after u64 · log sum u64 · (term u64 · leader u8)...
 //! 2 · log time u64 · is source u8
 //! 3 · request u64 · slot u64 · offset u64 · range numbers u32...
 //! 4 · request u64 · total u64 · bytes...
@@ -45,7 +45,8 @@ impl History {
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Message {
     /// The sender's state after `slot`. With `wants_reply`, it lacks the receiver's digest of that slot.
-    Digest { slot: Slot, digest: Digest, wants_reply: bool, history: Option<History> },
+    /// With `is_copy`, which needs feature level 4, the state stems from a peer's snapshot and is not confirmed yet.
+    Digest { slot: Slot, digest: Digest, wants_reply: bool, is_copy: bool, history: Option<History> },
     /// The sender repairs its state at this rendezvous, and needs the receiver's digest there. From a source it needs an export too.
     Assist { at: Stamp, is_source: bool },
     /// Requests a piece of the export of `slot`: of its manifest if `ranges` is empty, or else of those ranges.
@@ -57,10 +58,10 @@ pub(super) enum Message {
 impl Message {
     pub fn encode(&self) -> Bytes {
         let (tag, numbers, digest, flag, rest): (u8, &[u64], _, _, &[u8]) = match self {
-            Message::Digest { slot, digest, wants_reply, .. } => {
-                (1, &[slot.0], Some(digest), Some(wants_reply), &[])
+            Message::Digest { slot, digest, wants_reply, is_copy, .. } => {
+                (1, &[slot.0], Some(digest), Some(u8::from(*wants_reply) | (u8::from(*is_copy) << 1)), &[])
             }
-            Message::Assist { at, is_source } => (2, &[at.0], None, Some(is_source), &[]),
+            Message::Assist { at, is_source } => (2, &[at.0], None, Some(u8::from(*is_source)), &[]),
             Message::Fetch { request, slot, offset, ranges } => {
                 (3, &[*request, slot.0, *offset], None, None, ranges)
             }
@@ -69,7 +70,7 @@ impl Message {
         let mut out = vec![tag];
         numbers.iter().for_each(|number| out.put_u64_le(*number));
         out.extend(digest.into_iter().flat_map(|digest| digest.0));
-        out.extend(flag.map(|flag| u8::from(*flag)));
+        out.extend(flag);
         out.put_slice(rest);
         if let Message::Digest { history: Some(history), .. } = self {
             history.encode(&mut out);
@@ -85,12 +86,13 @@ impl Message {
             1 => {
                 let slot = Slot(number()?);
                 let (digest, rest) = bytes.split_first_chunk()?;
-                let (wants_reply, rest) = rest.split_at_checked(1)?;
+                let (flags, rest) = rest.split_first().filter(|(flags, _)| **flags < 4)?;
                 let history = if rest.is_empty() { None } else { Some(History::decode(rest)?) };
                 Some(Message::Digest {
                     slot,
                     digest: Digest(*digest),
-                    wants_reply: flag(wants_reply)?,
+                    wants_reply: flags & 1 != 0,
+                    is_copy: flags & 2 != 0,
                     history,
                 })
             }
@@ -113,14 +115,23 @@ mod tests {
     #[test]
     fn the_encoding_is_fixed_and_a_cut_message_is_rejected() {
         let (five, zeros) = (b"\x05\0\0\0\0\0\0\0", [0; 8]);
-        let digest =
-            |history| Message::Digest { slot: Slot(5), digest: Digest([7; 32]), wants_reply: true, history };
+        let digest = |is_copy, history| Message::Digest {
+            slot: Slot(5),
+            digest: Digest([7; 32]),
+            wants_reply: true,
+            is_copy,
+            history,
+        };
         let history =
             History { log: LogFingerprint { after: Slot(0), sum: 5 }, leaders: vec![(5, NodeId(2))] };
         let fetch = Message::Fetch { request: 5, slot: Slot(5), offset: 0, ranges: "rang".into() };
         for (message, bytes) in [
-            (digest(None), [&[1], &five[..], &[7; 32], &[1]].concat()),
-            (digest(Some(history)), [&[1], &five[..], &[7; 32], &[1], &zeros, five, five, &[2]].concat()),
+            (digest(true, None), [&[1], &five[..], &[7; 32], &[3]].concat()),
+            (digest(false, None), [&[1], &five[..], &[7; 32], &[1]].concat()),
+            (
+                digest(false, Some(history)),
+                [&[1], &five[..], &[7; 32], &[1], &zeros, five, five, &[2]].concat(),
+            ),
             (Message::Assist { at: Stamp(5), is_source: false }, [&[2], &five[..], &[0]].concat()),
             (fetch, [&[3], &five[..], five, &zeros, b"rang"].concat()),
             (Message::Piece { request: 0, total: 5, bytes: Bytes::new() }, [&[4], &zeros[..], five].concat()),

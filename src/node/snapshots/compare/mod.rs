@@ -26,6 +26,7 @@ pub(super) use checks::Check;
 use checks::{Checks, Violation, listed};
 use message::{History, Message};
 use quorate_core::base::{Body, GroupId, NodeId, NodeSet, Slot, SortedMap, SortedSet, level};
+use quorate_core::limits::NODES_MAX;
 use quorate_core::wire::compare::{Report, StateHolders};
 use quorate_core::wire::hop::Kept;
 use repair::Repairs;
@@ -63,7 +64,13 @@ impl Core {
                 let electorate = self.electorate(&group, holders);
                 let history = History { log, leaders: group.told.leaders.get() };
                 self.run_checks(id, |checks| checks.own(electorate, slot, history)).await;
-                self.step(id, |rounds, turn| rounds.own(turn, slot, digest, electorate, is_due)).await;
+                // Whether copies are tracked is decided only now, because a new member learns the feature level from the snapshot.
+                let is_copy = self.is_copy(id, slot);
+                let own = |rounds: &mut Rounds, turn: &mut Turn| {
+                    rounds.set_copy(electorate.me, slot, is_copy);
+                    rounds.own(turn, slot, digest, electorate, is_due);
+                };
+                self.step(id, own).await;
             }
             Report::Diverged(slot) => self.step(id, |rounds, turn| rounds.diverged(turn, slot)).await,
             Report::CommitFell { from, to } => {
@@ -78,11 +85,16 @@ impl Core {
 
     async fn received(self: &Rc<Self>, group: GroupId, from: NodeId, body: &Body) {
         match Message::decode(body.bytes().clone()) {
-            Some(Message::Digest { slot, digest, wants_reply, history }) => {
+            Some(Message::Digest { slot, digest, wants_reply, is_copy, history }) => {
                 if let Some(history) = history {
                     self.run_checks(group, |checks| checks.claim(from, slot, history)).await;
                 }
-                self.step(group, |rounds, turn| rounds.claim(turn, from, slot, digest, wants_reply)).await;
+                let is_copy = is_copy && self.tracks_copies(group) && usize::from(from.0) <= NODES_MAX;
+                let claim = |rounds: &mut Rounds, turn: &mut Turn| {
+                    rounds.set_copy(from, slot, is_copy);
+                    rounds.claim(turn, from, slot, digest, wants_reply);
+                };
+                self.step(group, claim).await;
             }
             Some(Message::Assist { at, is_source }) => self.assist(group, from, at, is_source).await,
             Some(Message::Fetch { request, slot, offset, ranges }) => {
@@ -103,6 +115,30 @@ impl Core {
             self.step(group, Rounds::tick).await;
         }
         self.tend_fences().await;
+    }
+
+    /// A Byzantine-tolerant group installs only snapshots that a quorum has certified.
+    fn tracks_copies(&self, group: GroupId) -> bool {
+        self.group(group).is_some_and(|group| {
+            level::METERING <= group.store.level.get() && !group.class.protocol.capabilities().is_byzantine()
+        })
+    }
+
+    /// A peer's snapshot of `slot` is about to replace the state.
+    pub(super) fn note_copy(&self, group: GroupId, slot: Slot) {
+        if let Some(me) = self.position() {
+            self.comparisons.groups.borrow_mut().entry(group).or_default().set_copy(me, slot, true);
+        }
+    }
+
+    fn is_copy(&self, group: GroupId, slot: Slot) -> bool {
+        let copies = self.comparisons.groups.borrow().get(&group).map(|rounds| rounds.copies_at(slot));
+        copies.zip(self.position()).is_some_and(|(copies, me)| copies.contains(me))
+            && self.tracks_copies(group)
+    }
+
+    fn position(&self) -> Option<NodeId> {
+        self.directory.as_ref().map(|directory| directory.config().node.id)
     }
 
     fn is_diverged(&self, group: GroupId) -> bool {
@@ -143,7 +179,7 @@ impl Core {
         let StateHolders { voters, learners, faulty } = holders.unwrap_or(first);
         let is_byzantine = group.class.protocol.capabilities().is_byzantine();
         let quorum = if is_byzantine { usize::from(faulty) + 1 } else { voters.len() / 2 + 1 };
-        let me = self.directory.as_ref().expect("the group is from there").config().node.id;
+        let me = self.position().expect("a manager with groups has a directory");
         Electorate { me, all: NodeSet(voters.0 | learners.0), voters, quorum }
     }
 
@@ -232,7 +268,8 @@ impl Core {
             self.run_checks(group, lift).await;
         }
         for (to, mut message) in messages {
-            if let Message::Digest { slot, history, .. } = &mut message {
+            if let Message::Digest { slot, history, is_copy, .. } = &mut message {
+                *is_copy = self.is_copy(group, *slot);
                 *history =
                     self.comparisons.checks.borrow().get(&group).and_then(|checks| checks.history(*slot));
             }

@@ -2,6 +2,9 @@
 //!
 //! A *round* is about one slot. A replica *announces* its digest when the round is due, or when a peer has announced that slot. It repeats
 //! the announcement, ever more rarely, only until a quorum has settled the round. So each state is compared once, and idle groups are silent.
+//!
+//! A replica that has installed an unverified snapshot is a *copy*: it shares any error of its source. So a quorum that needs copies cannot
+//! outvote an independent voter. Copies are confirmed once all voters, or a quorum of independent ones, have their state.
 
 use super::message::Message;
 use quorate_core::base::{Digest, NodeId, NodeSet, Slot};
@@ -97,7 +100,18 @@ impl Round {
             .collect()
     }
     fn message(&self, wants_reply: bool) -> Message {
-        Message::Digest { slot: self.slot, digest: self.own, wants_reply, history: None }
+        Message::Digest { slot: self.slot, digest: self.own, wants_reply, is_copy: false, history: None }
+    }
+    /// The holders of a digest that all voters have, or a quorum without `copies`.
+    fn confirmed(&self, copies: NodeSet) -> Option<NodeSet> {
+        let (holders, voters) = (self.holders(self.rival().unwrap_or(self.own)), self.electorate.voters);
+        let independent = holders.and(voters).without(copies);
+        (voters.without(holders).is_empty() || self.electorate.quorum <= independent.len()).then_some(holders)
+    }
+    /// Whether a voter that is not among `copies` differs from the quorum.
+    fn has_dissent(&self, copies: NodeSet) -> bool {
+        let holders = self.holders(self.rival().unwrap_or(self.own));
+        !self.electorate.voters.without(self.missing()).without(holders).without(copies).is_empty()
     }
     /// With `is_late`, the missing digests are no longer waited for.
     fn judge(&self, is_late: bool) -> Option<Verdict> {
@@ -118,6 +132,8 @@ pub(super) struct Rounds {
     rounds: VecDeque<Round>,
     /// The digests of slots that this replica has not reached, oldest first.
     early: Vec<(NodeId, Slot, Digest)>,
+    /// The unconfirmed copies, each once and with the slot from which it is known to be one.
+    copies: Vec<(NodeId, Slot)>,
     verdict: Verdict,
     /// The slot of `verdict`. Earlier rounds no longer change it.
     judged: Slot,
@@ -146,6 +162,20 @@ impl Rounds {
     /// The peers that agreed with a quorum when this replica last did not.
     pub fn sound_peers(&self) -> Option<NodeSet> {
         self.rounds.iter().rev().find_map(|round| self.certified(round.slot)).map(|(_, holders)| holders)
+    }
+
+    /// Records whether the state of `node` at `slot` is an unconfirmed copy.
+    pub fn set_copy(&mut self, node: NodeId, slot: Slot, is_copy: bool) {
+        if !is_copy {
+            self.copies.retain(|(other, since)| *other != node || slot < *since);
+        } else if !self.copies_at(slot).contains(node) {
+            self.copies.retain(|(other, _)| *other != node);
+            self.copies.push((node, slot));
+        }
+    }
+
+    pub fn copies_at(&self, slot: Slot) -> NodeSet {
+        self.copies.iter().filter(|(_, since)| *since <= slot).map(|(node, _)| *node).collect()
     }
 
     /// When `tick` has something to do.
@@ -245,8 +275,14 @@ impl Rounds {
 
     fn judge(&mut self, turn: &mut Turn, index: usize, is_late: bool) {
         let is_last = self.rounds.iter().skip(index + 1).all(|round| !round.is_announced);
+        let copies = self.copies_at(self.rounds[index].slot);
         let round = &mut self.rounds[index];
-        let (slot, verdict) = (round.slot, round.judge(is_late));
+        let (slot, mut verdict) = (round.slot, round.judge(is_late));
+        if let Some(holders) = round.confirmed(copies) {
+            self.copies.retain(|(node, since)| slot < *since || !holders.contains(*node));
+        } else if self.verdict != Verdict::Diverged && round.has_dissent(copies) {
+            verdict = verdict.and(Some(Verdict::Disputed));
+        }
         let is_settled = matches!(verdict, Some(Verdict::Sound | Verdict::Diverged));
         if is_last && (is_settled || round.missing().is_empty()) {
             self.retry = None;

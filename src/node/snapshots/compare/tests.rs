@@ -138,3 +138,21 @@ fn a_restarted_replica_asks_until_it_is_answered_and_is_sound_only_once_it_agree
     net.run(3, |rounds, turn| rounds.diverged(turn, Slot(7)));
     assert_eq!(net.verdicts()[2], Diverged);
 }
+
+#[test]
+fn a_copy_helps_to_outvote_an_independent_replica_only_after_it_was_confirmed() {
+    for (before, states, expected) in [
+        ("---", "aab", &[Disputed; 3][..]),
+        ("cc-", "aab", &[Disputed; 3]),
+        ("ccc", "aab", &[Sound, Sound, Diverged]),
+        ("---", "aba", &[Sound, Diverged, Sound]),
+        ("-----", "aabaa", &[Sound, Sound, Diverged, Sound, Sound]),
+    ] {
+        let mut net = Net::new(states.len(), states.len() as u8, states.len() / 2 + 1);
+        net.replicas.iter_mut().for_each(|rounds| rounds.set_copy(NodeId(2), Slot(4), true));
+        net.idle_at(5, before);
+        net.idle_at(6, states);
+        net.pass(63);
+        assert_eq!(net.verdicts(), expected, "{before} {states}");
+    }
+}
