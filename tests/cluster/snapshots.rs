@@ -5,6 +5,7 @@ use quorate_core::base::GROUP_ONE;
 use quorate_node::snapshot_files;
 use quorate_node::snapshot_files::format::Reader;
 use std::io::Read;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -157,6 +158,37 @@ fn a_chain_of_deltas_is_inspected_loaded_at_a_start_and_sent_to_a_follower() {
         cluster.kill(leader);
     }
     assert!(!cluster.stderr(leader).contains("damaged"), "{}", cluster.stderr(leader));
+}
+
+#[test]
+fn a_damaged_base_is_found_and_replaced_while_the_node_runs() {
+    let mut cluster = start(Cluster::init("damaged-base", 1), "0s");
+    fill(&mut cluster.client(1));
+    work_until(&cluster, 1, "snapshot_files", 2.0, || take_snapshots(&cluster));
+    let newest = snapshot_files::newest(&cluster.data_dir(1).join("snapshots"), GROUP_ONE).unwrap().unwrap();
+    let base = Reader::open(&newest.path).unwrap().parts().last().unwrap().path.clone();
+    std::fs::File::options().write(true).open(&base).unwrap().write_all_at(b"damage", 100).unwrap();
+    take_snapshots(&cluster);
+    cluster.await_log(1, "verifying a snapshot");
+    await_true(|| !base.exists(), || "a full snapshot replaces the chain".to_string());
+    cluster.restart(1);
+    assert_eq!(cluster.client(1).ask(["GET", "key:999"]), Reply::bulk(&value(999)));
+}
+
+#[test]
+fn a_wrong_snapshot_and_its_copy_do_not_outvote_the_correct_replica() {
+    let mut cluster = start(Cluster::init("wrong-copy", 3), "0s");
+    cluster.kill(3);
+    fill(&mut cluster.client(1));
+    (0..2).for_each(|_| take_snapshots(&cluster));
+    (1..=2).for_each(|node| cluster.kill(node));
+    cluster.set_all("store", "compare_interval", "1s");
+    start_corrupted(&mut cluster, 1);
+    cluster.start_node(3);
+    cluster.await_metric(3, "snapshots_installed_total", 1.0);
+    cluster.start_node(2);
+    (1..=3).for_each(|node| cluster.await_metric(node, "state_disputed", 1.0));
+    assert_eq!(cluster.client(2).ask(["GET", "key:7"]), Reply::bulk(&value(7)));
 }
 
 #[test]

@@ -140,7 +140,7 @@ impl Core {
         }
     }
 
-    async fn end(&self, group: GroupId, writers: &mut Writers) {
+    async fn end(self: &Rc<Self>, group: GroupId, writers: &mut Writers) {
         let Some(Own { mut writer, is_export }) = writers.remove(&group) else { return };
         let (id, began) = (writer.id, writer.began);
         if let Err(error) = writer.complete(&self.write_pace).await {
@@ -155,6 +155,9 @@ impl Core {
             // A leader's newer one has come in the meantime.
             Ok(None) => {}
             Ok(Some(volume)) => {
+                if 1 < volume.parts.len() {
+                    self.scrub_later(group);
+                }
                 let bytes = volume.bytes;
                 self.counts.of(id.group, |tally| tally.snapshots += 1);
                 self.succeeded(

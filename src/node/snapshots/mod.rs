@@ -25,6 +25,7 @@ mod local;
 mod rate_limit;
 mod requests;
 mod retention;
+mod scrub;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -216,6 +217,7 @@ impl Keeper {
             waiters: Waiters::default(),
             comparisons: Comparisons::default(),
             shelves: RefCell::default(),
+            scrubs: RefCell::default(),
             shipping: RefCell::default(),
             inboxes: Inboxes::new(),
             installs: Installs::new(),
@@ -253,6 +255,7 @@ struct Core {
     shelves: RefCell<SortedMap<GroupId, Shelf>>,
     /// The groups whose shelf holds a replaced snapshot.
     shipping: RefCell<SortedSet<GroupId>>,
+    scrubs: RefCell<scrub::Queue>,
     inboxes: Inboxes,
     installs: Installs,
     retry_pause: Duration,

@@ -20,6 +20,7 @@ use quorate_runtime::fs::File;
 use quorate_store::snapshot::pieces::compress;
 use std::io;
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 
 pub(super) const MAGIC: &[u8; 8] = b"QUOPACK1";
 /// A read decompresses whole blocks. LZ4 looks back at most 64 KiB, so larger ones would save little.
@@ -45,10 +46,27 @@ pub(super) struct Layout {
     pub copies: Vec<Copied>,
 }
 
-struct Block {
-    at: u64,
-    length: u32,
+/// Where a block is stored, and its checksum.
+pub(crate) struct Block {
+    pub at: u64,
+    pub length: u32,
     hash: [u8; 16],
+}
+
+impl Block {
+    /// The blocks of a packed file, whose other bytes are verified.
+    pub fn list(path: &Path) -> io::Result<Vec<Block>> {
+        let file = File::open(path)?;
+        Ok(Layout::read(&file, file.size()?)?.0.blocks)
+    }
+
+    pub fn verify(&self, stored: &[u8]) -> io::Result<()> {
+        if hash_of(stored) == self.hash { Ok(()) } else { Err(self.corrupt()) }
+    }
+
+    fn corrupt(&self) -> io::Error {
+        damage(format!("the block in bytes {} to {} is corrupt", self.at, self.at + u64::from(self.length)))
+    }
 }
 
 /// A stretch of the snapshot that comes from the base.
@@ -207,7 +225,8 @@ impl Layout {
             true => Some(stored),
             false => lz4_flex::block::decompress(&stored, literal_bytes).ok(),
         });
-        let corrupt = || damage(format!("the block in bytes {at} to {} is corrupt", at + u64::from(length)));
-        literals.filter(|literals| literals.len() == literal_bytes).ok_or_else(corrupt)
+        literals
+            .filter(|literals| literals.len() == literal_bytes)
+            .ok_or_else(|| self.blocks[number].corrupt())
     }
 }

@@ -16,6 +16,7 @@ mod reader;
 mod tests;
 
 pub(crate) use encoder::{Baseline, Encoder};
+pub(crate) use layout::Block;
 pub(crate) use reader::is_packed;
 pub use reader::{Part, Reader};
 
