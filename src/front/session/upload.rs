@@ -2,6 +2,9 @@
 //!
 //! The command stays at the head of the connection's input meanwhile, and each attempt to submit it sends further chunks. Only a window
 //! of chunks is in flight, so the commands of other clients pass between them. Nothing has an effect before `STAGED`.
+//!
+//! A full group must still answer the retry of a `ONCE`. That takes only the hash of the large values, so a *lookup* leaves them out. It
+//! sends one byte of each of their chunks, which spreads the hashing over turns.
 
 use super::groups::Handle;
 use super::{Burst, Desk, OUT_OF_MEMORY, Refusal, Session, Stop, Submission};
@@ -17,7 +20,7 @@ use quorate_resp::Op;
 use quorate_resp::batch::{Frames, write_frame};
 use quorate_resp::blob::{CHUNK_BYTES, Part, RESERVED_VALUE, Reference, UploadId, is_reference, mark_values};
 use quorate_resp::coordination::COMMAND_BYTES_MAX;
-use quorate_resp::named::Name;
+use quorate_resp::named::{NAME_BYTES_MAX, Name};
 use std::borrow::Cow;
 use std::ops::Range;
 use std::time::Duration;
@@ -64,6 +67,8 @@ struct Layout {
     values: Vec<(usize, Range<usize>)>,
     /// The encoded command, with references in place of those values.
     body: Vec<u8>,
+    /// The command cannot run, and its references are empty.
+    is_lookup: bool,
 }
 
 type Refused = Cow<'static, str>;
@@ -75,11 +80,15 @@ pub(crate) fn is_large<'a>(bytes: usize, args: &(impl Iterator<Item = &'a [u8]> 
 }
 
 impl Layout {
-    fn of(op: Op, flags: u8, args: &[&[u8]]) -> Result<Layout, Refused> {
-        let mut layout = Layout::default();
+    fn of(op: Op, flags: u8, args: &[&[u8]], is_full: bool) -> Result<Layout, Refused> {
         let name = args.first().filter(|_| op == Op::Once).and_then(|name| Name::decode(name));
         let (inner, first) = name.map_or((op, 0), |name| (name.op, 1));
-        let mut encoded: Vec<_> = args[..first].iter().copied().map(Cow::Borrowed).collect();
+        let is_lookup = name.is_some_and(|name| name.is_full || is_full);
+        let (mut layout, mut buffer) = (Layout { is_lookup, ..Layout::default() }, [0; NAME_BYTES_MAX]);
+        let mut encoded = Vec::new();
+        if let Some(name) = name {
+            encoded.push(Cow::Borrowed(Name { is_full: is_lookup, ..name }.encode(&mut buffer)));
+        }
         if let (Op::Exec, &[ticket, steps]) = (inner, &args[first..]) {
             encoded.extend([ticket.into(), layout.transaction(first + 1, steps)?.into()]);
         } else {
@@ -123,7 +132,7 @@ impl Layout {
         } else if !is_value || arg.len() <= CHUNK_BYTES {
             return Ok(arg.into());
         }
-        let reference = parts(self.values.len(), arg.len());
+        let reference = parts(self.values.len(), if self.is_lookup { 0 } else { arg.len() });
         let end = offset + arg.len();
         self.values
             .extend((offset..end).step_by(CHUNK_BYTES).map(|at| (index, at..end.min(at + CHUNK_BYTES))));
@@ -176,7 +185,7 @@ impl Session {
             return Some(self.stage(desk, command, args, burst));
         }
         let error = match command.bytes {
-            ..=COMMAND_BYTES_MAX => Layout::of(command.op, 0, args).err()?,
+            ..=COMMAND_BYTES_MAX => Layout::of(command.op, 0, args, false).err()?,
             bytes => format!(
                 "ERR a command of {bytes} bytes exceeds the fixed limit of {COMMAND_BYTES_MAX} for keys in several partitions; split \
                  it, or send a pipeline without MULTI"
@@ -196,7 +205,7 @@ impl Session {
         let target = (desk.groups[command.handle].id, desk.groups.version());
         let mut upload = match self.upload.take().filter(|upload| upload.target == target) {
             Some(upload) => upload,
-            None => Box::new(self.begin_upload(desk, command, args, burst)?),
+            None => Box::new(self.begin_upload(desk, command, args, burst, false)?),
         };
         let outcome = self.send_chunks(desk, command.handle, &mut upload, args, burst).and_then(|()| {
             let Upload { id, layout, fingerprint, growth, .. } = &*upload;
@@ -209,6 +218,14 @@ impl Session {
         match outcome {
             Ok(()) => desk.counters.staged += 1,
             Err(Refusal::Wait(_)) => self.upload = Some(upload),
+            // A non-member learns only now that the group is full.
+            Err(Refusal::Error(ref error))
+                if error.starts_with("OOM") && command.op == Op::Once && !upload.layout.is_lookup =>
+            {
+                let lookup = Submission { cost: Cost { growth: 0, ..command.cost }, ..command };
+                self.upload = Some(Box::new(self.begin_upload(desk, lookup, args, burst, true)?));
+                return self.stage(desk, lookup, args, burst);
+            }
             Err(Refusal::Error(_)) => {}
         }
         outcome
@@ -220,6 +237,7 @@ impl Session {
         Submission { handle, op, bytes, cost, .. }: Submission,
         args: &[&[u8]],
         burst: &Burst,
+        is_full: bool,
     ) -> Result<Upload, Refusal> {
         let group = &desk.groups[handle];
         if group.level_refusal("", level::GROUPS).is_some() {
@@ -239,7 +257,7 @@ impl Session {
             desk.counters.refused_memory += 1;
             return Err(Refusal::Error(OUT_OF_MEMORY.into()));
         }
-        let layout = Layout::of(op, self.flags(), args).map_err(Refusal::Error)?;
+        let layout = Layout::of(op, self.flags(), args, is_full).map_err(Refusal::Error)?;
         let value_bytes: usize = layout.values.iter().map(|(_, range)| range.len()).sum();
         desk.uploads += 1;
         let mut id = UploadId::default();
@@ -290,6 +308,8 @@ impl Session {
             let sent = if WINDOW_MAX <= unanswered || 0 < unanswered && is_crowded {
                 Err(Stop::Waiting)
             } else {
+                let is_omitted = upload.layout.is_lookup && upload.next < upload.layout.values.len();
+                let chunk = if is_omitted { &chunk[..1] } else { chunk };
                 let index = (upload.next as u32).to_le_bytes();
                 let growth = if upload.may_pass_limit { 0 } else { chunk.len() as u64 };
                 let cost = Cost { growth, reply: SMALL_BYTES };

@@ -265,3 +265,21 @@ fn an_exceeded_limit_is_named() {
         assert!(node.front.heard(fd).contains(error));
     }
 }
+
+#[test]
+fn a_group_without_space_for_its_chunks_answers_the_retry_of_a_named_command() {
+    let (mut node, a, b) = (Node::new(Options::at("x")), value(1, 2 * MIB), value(2, 2 * MIB));
+    let fd = node.connect();
+    assert_eq!(node.ask(fd, &[&["ONCE", "0-c", "1", "RPUSH", "k", &a]]), ":1\r\n");
+    for (sequence, value, reply) in [("1", &a, ":1\r\n"), ("1", &b, "a different command"), ("2", &a, "-OOM")]
+    {
+        node.front.say(fd, &encode(&[&["ONCE", "0-c", sequence, "RPUSH", "k", value]]));
+        node.front.linger();
+        while let Some(Demand::Write { body, .. }) = node.front.waiting.first() {
+            if body.len() < MIB / 16 { node.step() } else { node.fail(Failure::OutOfMemory) }
+        }
+        let heard = node.front.heard(fd);
+        assert!(heard.contains(reply), "{heard}");
+    }
+    assert_eq!(node.ask(fd, &[&["LLEN", "k"]]), ":1\r\n");
+}
