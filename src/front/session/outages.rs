@@ -16,7 +16,7 @@ use std::sync::Arc;
 const CANNOT_DELIVER: &str =
     "CLUSTERDOWN this node cannot follow the group that carries these messages; subscribe at another node";
 /// What the channels of both kinds of notification begin with.
-const NOTIFICATION_PREFIX: &[u8] = b"__key";
+pub(super) const NOTIFICATION_PREFIX: &[u8] = b"__key";
 
 /// The ids of the groups whose logs hold the messages of a subscription.
 fn sources(routes: &Routes, topic: Topic, name: &[u8]) -> Vec<Range<u32>> {
@@ -73,6 +73,15 @@ impl Desk {
                 || !new.is_empty()
                     && silent_sources(routes, (topic, name), |group| new.contains(&group)).any(|it| it)
         };
-        self.subscribers.fail_if(is_affected, "this node cannot follow a group that carries its messages");
+        let why = "this node cannot follow a group that carries its messages";
+        self.subscribers.fail_if(is_affected, why);
+        // With other keys, the same script runs in another partition.
+        let is_class_affected = |group: &GroupId| {
+            routes
+                .router
+                .class_with(*group)
+                .is_some_and(|class| new.iter().any(|down| class.ids().contains(&down.0)))
+        };
+        self.subscribers.fail_by_publisher(is_class_affected, why);
     }
 }

@@ -18,7 +18,7 @@ use crate::replies::outbox::{COPIED_BYTES_MAX, SEND_BYTES_MAX};
 use crate::replies::plan::{Flow, Plan};
 use crate::shared::hub::{Hub, Message, Topic};
 use bytes::Bytes;
-use quorate_core::base::{SortedMap, SortedSet};
+use quorate_core::base::{GROUP_ONE, GroupId, SortedMap, SortedSet};
 use quorate_resp::acl::Budget;
 use quorate_resp::glob::Pattern;
 use quorate_resp::reply::{Version, Writer};
@@ -43,6 +43,8 @@ struct Subscriber {
     parts: VecDeque<Bytes>,
     small: Vec<u8>,
     bytes: u64,
+    /// The groups other than group 1 whose scripts or transactions have published to it.
+    publishers: SortedSet<GroupId>,
 }
 
 impl Subscriber {
@@ -121,6 +123,7 @@ impl Subscribers {
             parts: VecDeque::new(),
             small: Vec::new(),
             bytes: 0,
+            publishers: SortedSet::new(),
         });
         let name = Bytes::copy_from_slice(name);
         if subscriber.names[topic as usize].insert(name.clone()) {
@@ -172,6 +175,13 @@ impl Subscribers {
         for topic in [Topic::Channel, Topic::Pattern, Topic::ShardChannel] {
             let affected = self.by_name[topic as usize].iter().filter(|(name, _)| is_affected(topic, name));
             self.failed.extend(affected.flat_map(|(_, seats)| seats).map(|seat| (*seat, why.to_string())));
+        }
+    }
+
+    /// Gives up the subscribers to which a group that `is_affected` selects has published.
+    pub fn fail_by_publisher(&mut self, is_affected: impl Fn(&GroupId) -> bool, why: &str) {
+        for (seat, _) in self.by_seat.iter().filter(|(_, it)| it.publishers.iter().any(&is_affected)) {
+            self.failed.insert(*seat, why.into());
         }
     }
 
@@ -257,6 +267,10 @@ impl Delivery<'_> {
                     .insert(*seat, "a message for it was too long to be relayed from another group".into());
                 continue;
             };
+            if message.group != GROUP_ONE && !message.channel.starts_with(super::outages::NOTIFICATION_PREFIX)
+            {
+                subscriber.publishers.insert(message.group);
+            }
             let identity = self.directory[*seat as usize].as_ref();
             let account = identity.and_then(|identity| identity.account.as_ref());
             if key.zip(account).is_some_and(|(key, account)| !account.user.may_read(key, &Budget::default()))

@@ -58,6 +58,27 @@ fn an_outage_closes_the_subscriptions_that_depend_on_its_group() {
 }
 
 #[test]
+fn an_outage_closes_the_subscribers_to_which_its_class_has_published() {
+    use quorate_core::base::{GroupId, Slot, Stamp};
+    use quorate_resp::events::{Class, Events};
+    let (mut node, mut watch) = watched();
+    let subscribers =
+        ["SUBSCRIBE news", "PSUBSCRIBE n*", "SUBSCRIBE other"].map(|it| ask_anew(&mut node, it).0);
+    let (hub, mut events) = (node.front.take.hub().clone(), Events::default());
+    events.listen(hub.wanted());
+    events.push(Class::Message, b"news", [&b"text"[..]]);
+    let source =
+        crate::shared::hub::Source { group: GroupId(2), slot: Slot(1), stamp: Stamp(1), needs_relay: false };
+    hub.forward(&events, source, |_| false);
+    for (down, closed) in [(3, [false; 3]), (2, [true, true, false])] {
+        node.view(down).leader.set(0);
+        pass(&mut node, &mut watch, OUTAGE_AFTER);
+        assert_eq!(subscribers.map(|fd| node.front.driver.at(fd).closed), closed);
+    }
+    assert!(ask_anew(&mut node, "SUBSCRIBE news").1.starts_with("*3"));
+}
+
+#[test]
 fn a_cut_off_node_that_still_names_a_leader_ends_subscriptions_and_stale_waits() {
     let (mut node, mut watch) = watched();
     let (subscriber, _) = ask_anew(&mut node, "SUBSCRIBE news");

@@ -75,6 +75,8 @@ pub(crate) struct Message {
     pub channel: Bytes,
     /// `None` if it was too long to be relayed.
     pub payload: Option<Bytes>,
+    /// The group that published it. A notification need not say, because its channel does.
+    pub group: GroupId,
 }
 
 impl Message {
@@ -248,8 +250,8 @@ impl Hub {
                     }
                 }
                 _ if !wants_messages => {}
-                Class::Message => messages.push(message(Topic::Channel, event)),
-                Class::ShardMessage => messages.push(message(Topic::ShardChannel, event)),
+                Class::Message => messages.push(message(Topic::Channel, event, source.group)),
+                Class::ShardMessage => messages.push(message(Topic::ShardChannel, event, source.group)),
                 Class::Relayed => {
                     if let Some(head) = RelayHead::decode(event.subject).filter(|head| is_remote(head.group))
                     {
@@ -393,7 +395,7 @@ impl Hub {
     }
 }
 
-fn message(topic: Topic, event: Event<'_>) -> Message {
+fn message(topic: Topic, event: Event<'_>, group: GroupId) -> Message {
     let (channel, payload) = (Bytes::copy_from_slice(event.subject), Bytes::copy_from_slice(event.body));
-    Message { topic, channel, payload: Some(payload) }
+    Message { topic, channel, payload: Some(payload), group }
 }

@@ -88,6 +88,7 @@ impl Notifications {
             if self.0 & form != 0 && self.0 & class as u64 != 0 {
                 let channel = Bytes::from([prefix, format!("{database}__:").as_bytes(), suffix].concat());
                 out.push(Message {
+                    group: quorate_core::base::GROUP_ONE,
                     topic: Topic::Channel,
                     channel,
                     payload: Some(Bytes::copy_from_slice(payload)),

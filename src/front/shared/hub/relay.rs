@@ -99,7 +99,7 @@ impl Relay {
         let newest = received.entry(head.group).or_insert((Slot(0), 0));
         if *newest < (head.slot, head.part) {
             *newest = (head.slot, head.part);
-            out.extend(std::iter::from_fn(|| decode(&mut body)));
+            out.extend(std::iter::from_fn(|| decode(&mut body, head.group)));
         }
     }
 }
@@ -107,7 +107,9 @@ impl Relay {
 /// The bodies of the `RELAY` commands for these messages.
 fn encode(messages: &[Message]) -> Vec<Vec<u8>> {
     let mut parts: Vec<Vec<u8>> = Vec::new();
-    for Message { topic, channel, payload } in messages.iter().filter(|m| m.channel.len() <= PART_BYTES_MAX) {
+    for Message { topic, channel, payload, .. } in
+        messages.iter().filter(|m| m.channel.len() <= PART_BYTES_MAX)
+    {
         let payload = payload.as_deref().filter(|payload| channel.len() + payload.len() <= PART_BYTES_MAX);
         let texts = [&channel[..], payload.unwrap_or_default()];
         let has_space = |part: &mut Vec<u8>| part.len() + texts[0].len() + texts[1].len() <= PART_BYTES_MAX;
@@ -123,7 +125,7 @@ fn encode(messages: &[Message]) -> Vec<Vec<u8>> {
     parts
 }
 
-fn decode(body: &mut &[u8]) -> Option<Message> {
+fn decode(body: &mut &[u8], group: GroupId) -> Option<Message> {
     let flags = *body.split_off_first()?;
     let mut text = || {
         let len = u32::from_le_bytes(body.split_off(..4)?.try_into().ok()?);
@@ -131,7 +133,7 @@ fn decode(body: &mut &[u8]) -> Option<Message> {
     };
     let (channel, payload) = (text()?, text()?);
     let topic = if flags & IS_SHARDED == 0 { Topic::Channel } else { Topic::ShardChannel };
-    Some(Message { topic, channel, payload: (flags & IS_OMITTED == 0).then_some(payload) })
+    Some(Message { topic, channel, payload: (flags & IS_OMITTED == 0).then_some(payload), group })
 }
 
 #[cfg(test)]
@@ -140,7 +142,12 @@ mod tests {
     use quorate_core::base::Stamp;
 
     fn message(topic: Topic, bytes: usize) -> Message {
-        Message { topic, channel: Bytes::from_static(b"c"), payload: Some(vec![7; bytes].into()) }
+        Message {
+            topic,
+            channel: Bytes::from_static(b"c"),
+            payload: Some(vec![7; bytes].into()),
+            group: GroupId(2),
+        }
     }
 
     #[test]
@@ -164,6 +171,6 @@ mod tests {
         assert_eq!(RelayHead::decode(&head.encode()), Some(head));
         let body = encode(&[message(Topic::ShardChannel, 2)]).remove(0);
         assert_eq!(body, b"\x01\x01\0\0\0c\x02\0\0\0\x07\x07");
-        assert!((0..body.len()).all(|cut| decode(&mut &body[..cut]).is_none()));
+        assert!((0..body.len()).all(|cut| decode(&mut &body[..cut], head.group).is_none()));
     }
 }
