@@ -12,7 +12,7 @@ use super::{expiry, keys, scan, transaction, upload};
 use crate::error::{CommandError, Outcome};
 use crate::table::hidden::is_hidden;
 use quorate_core::base::{Stamp, level};
-use quorate_core::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
+use quorate_core::limits::{BATCH_REPLIES_MAX, REPLIES_MADE_MAX, REPLY_BYTES_MAX};
 use quorate_core::machine::Replies;
 use quorate_resp::batch::{Args, Command};
 use quorate_resp::blob::is_reference;
@@ -132,10 +132,14 @@ fn answer(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies
         return;
     };
     let (start, is_read) = (replies.bytes.len(), command.op.is_read());
-    if is_read && BATCH_REPLIES_MAX <= replies.spent {
-        return write_error(replies, &CommandError::RepliesTooLong { limit: BATCH_REPLIES_MAX });
+    let mut spent = replies.spent;
+    if REPLIES_MADE_MAX < spent {
+        if is_read && BATCH_REPLIES_MAX <= spent {
+            return write_error(replies, &CommandError::RepliesTooLong { limit: BATCH_REPLIES_MAX });
+        }
+        spent = state.reserve.spent_before(command.op, state.level, replies);
     }
-    let mut reply = Reply::to(&mut replies.bytes, replies.spent, limit, Version::of_flags(command.flags));
+    let mut reply = Reply::to(&mut replies.bytes, spent, limit, Version::of_flags(command.flags));
     reply.group = (level::GROUPS <= state.level).then_some(state.group);
     let absent = state.statistics.absent.get();
     let outcome = run(state, command, &mut reply).and_then(|()| reply.whole(is_read));

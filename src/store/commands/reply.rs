@@ -1,8 +1,10 @@
 //! Where a command's reply goes: to a client, or nowhere on replicas that owe none.
 
 use crate::error::{CommandError, Outcome};
-use quorate_core::base::GroupId;
+use quorate_core::base::{GroupId, level};
 use quorate_core::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
+use quorate_core::machine::Replies;
+use quorate_resp::Op;
 use quorate_resp::blob::{Reference, Window};
 use quorate_resp::reply::{Version, Writer};
 
@@ -26,6 +28,59 @@ pub(crate) struct Reply<'a> {
 const SMALL_BYTES: usize = 64;
 /// Looking at a record or field counts as so many bytes: it takes as long as writing them, or somewhat longer.
 const LOOK_BYTES: usize = 32;
+
+/// From feature level 4 on, space for the replies of writes that reads cannot use up, because removed data cannot be read again.
+/// Only the origin runs reads, so every replica must decide by the writes alone whether one may run.
+#[derive(Clone, Copy)]
+pub(crate) struct Reserve {
+    /// The bytes that reads may take.
+    shared: usize,
+    /// The reply bytes of the old data that writes have returned.
+    used: usize,
+}
+
+impl Reserve {
+    pub const WHOLE: Reserve = Reserve::beside(BATCH_REPLIES_MAX);
+
+    pub const fn beside(shared: usize) -> Reserve {
+        Reserve { shared, used: 0 }
+    }
+    /// Its size for a command. `GETEX` leaves its value in the store.
+    pub fn bytes_for(&self, op: Op, level: u64) -> usize {
+        let has_none = level < level::METERING || op.is_read() || op == Op::Getex;
+        if has_none { 0 } else { self.shared.min(REPLY_BYTES_MAX) }
+    }
+    /// What counts as spent before the reply to a command. Discarded replies take time, so too many end the reserve too.
+    #[cold]
+    pub fn spent_before(&self, op: Op, level: u64, replies: &Replies) -> usize {
+        match self.bytes_for(op, level) {
+            bytes if bytes == 0 || 2 * BATCH_REPLIES_MAX < replies.spent => replies.spent,
+            bytes => (BATCH_REPLIES_MAX + replies.bytes.len()).saturating_sub(self.shared + bytes),
+        }
+    }
+    /// Refuses a write whose reply of `bytes` would not fit. Call it before changing anything.
+    pub fn admit(&mut self, bytes: usize, level: u64) -> Outcome {
+        // The rest is left to the replies of other writes.
+        let limit = self.shared.min(REPLY_BYTES_MAX).saturating_sub(128 << 10);
+        if level < level::METERING || self.used + bytes <= limit {
+            self.used += bytes;
+            return Ok(());
+        }
+        Err(CommandError::text(match limit < bytes {
+            true => format!(
+                "ERR the reply would take {bytes} bytes, above the limit of {limit}; nothing was removed, so pop fewer elements"
+            ),
+            false => format!(
+                "TRYAGAIN the writes sent together return over {limit} bytes; this one changed nothing, so send it again"
+            ),
+        }))
+    }
+    /// The same for one stored string. A short one always fits.
+    pub fn admit_value(&mut self, stored: Option<&[u8]>, level: u64) -> Outcome {
+        let bytes = stored.map_or(0, <[u8]>::len) + 24;
+        if bytes <= SMALL_BYTES { Ok(()) } else { self.admit(bytes, level) }
+    }
+}
 
 impl<'a> Reply<'a> {
     /// Writes behind what `out` holds. The batch's replies before it took `spent`. It may have `limit` bytes.

@@ -44,8 +44,8 @@ pub(crate) struct State {
     pub measured: Cell<u64>,
     /// The cost of the replies to that entry's named commands, which every replica produces. No part of the state.
     pub named_reply_bytes: usize,
-    /// The reply bytes of what that entry has popped. `None` in a script, whose pops reach no client. No part of the state.
-    pub popped_bytes: Option<usize>,
+    /// The space for the replies to that entry's writes. No part of the state.
+    pub reserve: super::reply::Reserve,
     /// While a staged command runs: the fingerprint of its large values. No part of the state.
     pub staged: Option<u64>,
     /// While a staged command runs: the key of its upload. No part of the state.

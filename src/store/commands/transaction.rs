@@ -59,6 +59,7 @@ pub(crate) fn exec(state: &mut State, command: &Command<'_>, mut replies: Option
                 // `admit` has checked memory for all other steps together, so they must not be refused on their own.
                 let is_checked = level::METERING <= state.level && grows_with_data(command.op);
                 state.memory_max = if is_checked { memory_max } else { 0 };
+                let used = used.saturating_sub(state.reserve.bytes_for(command.op, state.level));
                 answer_counted(state, &command, replies, Some(REPLY_BYTES_MAX.saturating_sub(used)));
             }
             (None, Some(replies)) => answer_local(state, &step, replies),

@@ -11,6 +11,7 @@ use super::table::{HashKey, Table};
 use crate::commands::channels::Events;
 use crate::commands::eviction;
 use crate::commands::execute::{execute, execute_plain_set, refuse};
+use crate::commands::reply::Reserve;
 use crate::commands::scripts::Share;
 use crate::commands::search;
 use crate::commands::state::State;
@@ -81,7 +82,7 @@ impl Keyspace {
             work: 0,
             measured: Default::default(),
             named_reply_bytes: 0,
-            popped_bytes: None,
+            reserve: Reserve::WHOLE,
             staged: None,
             upload: None,
             events: Default::default(),
@@ -306,7 +307,7 @@ impl StateMachine for Keyspace {
         self.state.memory_max = context.size_bytes_max;
         self.state.level = context.level;
         self.state.origin = context.origin;
-        (self.state.work, self.state.named_reply_bytes, self.state.popped_bytes) = (0, 0, Some(0));
+        (self.state.work, self.state.named_reply_bytes, self.state.reserve) = (0, 0, Reserve::WHOLE);
         self.operator = context.operator;
         if self.state.routing.writers.is_some() {
             acl::author::begin_entry(&mut self.state, self.authority.is_some_and(|it| it.is_byzantine));

@@ -1,6 +1,7 @@
 //! Replies that are long.
 
 use super::support::{OPTIONS, call, command, entry_after};
+use super::transactions::{apply, batch_of};
 use crate::transcript::words;
 use crate::{Extent, Replies, Store};
 use quorate_core::base::Stamp;
@@ -58,7 +59,7 @@ fn beyond_the_bound_of_a_batch_reads_are_to_be_asked_again_and_writes_say_that_t
     for _ in 0..fitting {
         command(&mut body, 0, &words("GETEX long"));
     }
-    for line in ["GET long", "INCR n", "SET long 1 GET", "GET long", "GETDEL long", "GET n"] {
+    for line in ["GET long", "INCR n", "GETEX long", "GET n", "SET long 1 GET", "GETDEL long"] {
         command(&mut body, 0, &words(line));
     }
     let (entry, mut replies) = (entry_after(&store, Stamp(2), body), Replies::default());
@@ -67,7 +68,7 @@ fn beyond_the_bound_of_a_batch_reads_are_to_be_asked_again_and_writes_say_that_t
     let found = beginnings(&replies);
     assert!(found[..fitting].iter().all(|reply| reply.starts_with("$1048576")));
     let expected =
-        ["-TRYAGAIN the ", ":1\r\n", "-INDETERMINATE", "$1\r\n1\r\n", "$1\r\n1\r\n", "$1\r\n1\r\n"];
+        ["-TRYAGAIN the ", ":1\r\n", "-INDETERMINATE", "$1\r\n1\r\n", "$1048576\r\nvvvv", "$1\r\n1\r\n"];
     assert_eq!(found[fitting..], expected);
 }
 
@@ -150,28 +151,29 @@ fn what_is_looked_at_in_vain_counts_too() {
 
 #[test]
 fn a_pop_whose_reply_would_be_lost_removes_nothing() {
-    use super::transactions::{apply, batch_of, replies_to};
-    use quorate_core::base::{GroupId, NodeId};
-    let stranger = quorate_core::catalog::clients::client_id(NodeId(2));
     for (add, pop, len) in [
         ("RPUSH k", "LPOP k", "LLEN k"),
         ("SADD k", "SPOP k", "SCARD k"),
         ("ZADD k 1", "ZPOPMAX k", "ZCARD k"),
     ] {
-        let mut store = Store::new(crate::Options { group: GroupId(2), ..OPTIONS });
+        let mut store = Store::new(OPTIONS);
         for number in 0..33 {
             call(&mut store, Stamp(1), 0, &[words(add), vec![vec![b'A' + number; VALUE_BYTES]]].concat());
         }
         let refused = apply(&mut store, batch_of(&[&format!("{pop} 33"), len]));
         assert!(refused.contains("nothing was removed") && refused.contains(":33"), "{refused}");
-        let mut entry = entry_after(&store, Stamp(1), batch_of(&[&format!("{pop} 2"), pop, pop, len]));
-        (entry.origin.node, entry.sequence) = (stranger, 1);
-        let replies = replies_to(&mut store, &entry);
-        assert!(
-            ["-ERR the reply would take", "-TRYAGAIN the pops", ":32"]
-                .iter()
-                .all(|part| replies.contains(part)),
-            "{replies:.200}"
-        );
+        store.apply(&entry_after(&store, Stamp(1), batch_of(&[pop; 33])), None);
+        assert_eq!(apply(&mut store, batch_of(&[len])), ":2", "{pop}");
     }
+}
+
+#[test]
+fn a_write_returns_the_old_string_or_leaves_it() {
+    let mut store = store();
+    let writes = ["GETDEL long", "GETSET long 1", "SET long 1 GET", "STRLEN long"];
+    let body = batch_of(&[&["SET long 1 NX GET"; 31][..], &writes].concat());
+    let mut replies = Replies::default();
+    store.apply(&entry_after(&store, Stamp(2), body), Some(&mut replies));
+    let refused = "-TRYAGAIN the ";
+    assert_eq!(beginnings(&replies)[30..], ["$1048576\r\nvvvv", refused, refused, refused, ":1048576\r\n"]);
 }

@@ -5,6 +5,7 @@ use super::memory::with_overdraft;
 use super::source;
 use crate::commands::carry::inline_values;
 use crate::commands::execute::execute;
+use crate::commands::reply::Reserve;
 use crate::commands::state::{Mode, State};
 use crate::commands::system::acl::scope;
 use crate::commands::types::blob::{Builder, collect};
@@ -252,11 +253,12 @@ impl Host<'_> {
         write(&mut frame, op, self.run.command_flags(), encoded.iter().map(|arg| &**arg));
         // As in a staged command, the references among the values are genuine.
         self.state.staged = Some(0);
-        let popped_bytes = self.state.popped_bytes.take();
+        // Each call has replies of its own.
+        let reserve = std::mem::replace(&mut self.state.reserve, Reserve::WHOLE);
         with_overdraft(self.state, may_overdraw, |state| {
             Reader::new(&frame).for_each(|command| execute(state, &command, Some(replies)));
         });
-        (self.state.staged, self.state.popped_bytes) = (None, popped_bytes);
+        (self.state.staged, self.state.reserve) = (None, reserve);
         Ok(())
     }
 

@@ -110,6 +110,7 @@ pub(crate) fn set(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) 
     let kept = found.filter(|_| options.keep_deadline).map_or(Stamp::ZERO, |r| r.deadline());
     let allowed = options.allow(state, current);
     if options.get {
+        state.reserve.admit_value(current, state.level)?;
         reply.value_or_null(current);
     } else if allowed {
         reply.ok();
@@ -141,8 +142,10 @@ pub(crate) fn setex(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut R
 /// GETSET key value.
 pub(crate) fn getset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, value) = (next(&mut args)?, next(&mut args)?);
-    let (place, found) = state.settle(key);
-    reply.value_or_null(found.map(as_string).transpose()?);
+    let place = state.settle(key).0;
+    let old = state.table.find(place, key).map(as_string).transpose()?;
+    state.reserve.admit_value(old, state.level)?;
+    reply.value_or_null(old);
     state.put_string(place, key, value, Stamp::ZERO);
     state.notify(Class::String, "set", key);
     Ok(())
@@ -151,8 +154,9 @@ pub(crate) fn getset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_
 /// GETDEL key.
 pub(crate) fn getdel(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = next(&mut args)?;
-    let (place, found) = state.settle(key);
-    let value = found.map(as_string).transpose()?;
+    let place = state.settle(key).0;
+    let value = state.table.find(place, key).map(as_string).transpose()?;
+    state.reserve.admit_value(value, state.level)?;
     reply.value_or_null(value);
     if value.is_some() {
         state.table.remove(place, key);

@@ -9,6 +9,7 @@ pub(super) use table::Parts;
 
 use super::Keyspace;
 use crate::commands::execute::refuse;
+use crate::commands::reply::Reserve;
 use crate::commands::state::Mode;
 use crate::commands::upload;
 use crate::error::CommandError;
@@ -28,7 +29,7 @@ use table::{Open, Phase};
 
 /// A committed part keeps its replies this long for a slow coordinator.
 const COMMITTED_PATIENCE_MS: u32 = 30_000;
-/// The replies of all groups to one commit, which its coordinator holds at once.
+/// The replies of all groups to one commit, which its coordinator holds at once. Writes may add as much again.
 const COMMIT_REPLIES_MAX: usize = 512 * MIB;
 /// The number under which the reply to a commit is recorded.
 const COMMIT_STEP: u32 = u32::MAX;
@@ -263,17 +264,19 @@ impl Keyspace {
         open.began = open.frozen_time().unwrap_or(now);
         (open.phase, open.step, open.changed, self.state.now) = (Phase::Running, step, now, open.began);
         let (is_recorded, mut made) = (!is_commit || message.number == 1, Replies::default());
+        let reserve = std::mem::replace(&mut self.state.reserve, Reserve::WHOLE);
         let reply = if is_commit {
             let commands = table::part(&self.state, &id).map_or(Vec::new(), |part| part.commands.to_vec());
             open.commit(&mut self.state, &id);
             made.spent =
                 BATCH_REPLIES_MAX.saturating_sub(COMMIT_REPLIES_MAX / (open.groups.len() / 4).max(1));
+            self.state.reserve = Reserve::beside(BATCH_REPLIES_MAX - made.spent);
             self.run_as(Mode::Admitted, &commands, (is_recorded || is_answered).then_some(&mut made));
             Status::Ok.reply(made.ends.len(), &made.bytes)
         } else {
             Status::Ok.reply(1, &self.run_step(message))
         };
-        self.state.now = now;
+        (self.state.now, self.state.reserve) = (now, reserve);
         // A commit without replies is not recorded, so a barrier's coordinator learns that another node has ended it.
         if is_recorded && reply.len() <= LENGTH_MAX && !(is_commit && made.ends.is_empty()) {
             table::record(&mut self.state, &id, step, &reply);

@@ -16,6 +16,7 @@ pub(crate) mod shapes;
 use self::records::{Lookup, Recorded};
 use crate::commands::channels::{note_attempt, status_of};
 use crate::commands::execute::{execute, write_error};
+use crate::commands::reply::Reserve;
 use crate::commands::state::{Mode, State};
 use crate::commands::types::crdt;
 use crate::error::CommandError;
@@ -36,9 +37,9 @@ const SMALL_BYTES: usize = 64;
 /// Executes a `ONCE` and appends one reply to `replies.bytes`.
 #[inline(never)]
 pub(crate) fn once(state: &mut State, command: &Command<'_>, mut replies: Option<&mut Replies>) {
-    let level = state.level;
+    let (level, reserve) = (state.level, state.reserve);
     let outcome = run(state, command, |reply, inner| match replies.as_deref_mut() {
-        Some(replies) => send(replies, reply, inner, Version::of_flags(command.flags), level),
+        Some(replies) => send(replies, reply, inner, Version::of_flags(command.flags), level, reserve),
         None => Ok(()),
     });
     if let (Err(error), Some(replies)) = (outcome, replies) {
@@ -172,8 +173,11 @@ fn send(
     command: &Command<'_>,
     version: Version,
     level: u64,
+    reserve: Reserve,
 ) -> Result<(), CommandError> {
-    if SMALL_BYTES < reply.len() && BATCH_REPLIES_MAX < replies.spent + resp2::bytes_max(reply) {
+    if SMALL_BYTES < reply.len()
+        && BATCH_REPLIES_MAX < reserve.spent_before(command.op, level, replies) + resp2::bytes_max(reply)
+    {
         return Err(CommandError::ReplyLost { limit: BATCH_REPLIES_MAX });
     }
     let start = replies.bytes.len();

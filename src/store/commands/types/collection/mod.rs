@@ -12,13 +12,11 @@ pub(crate) mod editor;
 pub(crate) mod random;
 
 use crate::commands::reply::Reply;
-use crate::commands::state::{Mode, State};
+use crate::commands::state::State;
 use crate::error::{CommandError, Outcome};
 use crate::table::collection::tree::Reader;
 use crate::table::collection::{Type, of_type};
 use editor::Editor;
-use quorate_core::base::{GROUP_ONE, level};
-use quorate_core::limits::{FORWARDED_REPLIES_MAX, REPLY_BYTES_MAX, is_client};
 
 /// The collection at `key`, which must be of this type.
 pub(crate) fn read<'s>(state: &'s State, key: &[u8], kind: Type) -> Result<Option<Reader<'s>>, CommandError> {
@@ -51,29 +49,7 @@ pub(crate) fn admit_pop(
     has_scores: bool,
     bytes: impl FnOnce(Reader<'_>) -> usize,
 ) -> Outcome {
-    let state = &*from.state;
-    let is_forwarded = state.group != GROUP_ONE && is_client(state.origin.node);
-    // One element always fits a reply, and a member's front end limits the replies of a batch.
-    let may_overflow = count > usize::from(!is_forwarded)
-        && level::METERING <= state.level
-        && matches!(state.mode, Mode::Whole);
-    let Some(earlier) = state.popped_bytes.filter(|_| may_overflow) else { return Ok(()) };
-    // The rest is left to the replies of other writes.
-    let limit = if is_forwarded { FORWARDED_REPLIES_MAX } else { REPLY_BYTES_MAX } - (128 << 10);
-    // A frame must hold the encoded bytes, while `Reply` counts upper bounds.
-    let (framing, score) = if is_forwarded { (12, 36) } else { (24, 64) };
-    let bytes = bytes(from.read()) + count * (framing + score * usize::from(has_scores));
-    if limit < earlier + bytes {
-        from.state.measure(bytes as u64);
-        return Err(CommandError::text(match limit < bytes {
-            true => format!(
-                "ERR the reply would take {bytes} bytes, above the limit of {limit}; nothing was removed, so pop fewer elements"
-            ),
-            false => format!(
-                "TRYAGAIN the pops sent together exceed {limit} bytes of replies; this one removed nothing"
-            ),
-        }));
-    }
-    from.state.popped_bytes = Some(earlier + bytes);
-    Ok(())
+    // As `Reply` counts them.
+    let bytes = bytes(from.read()) + count * (24 + 64 * usize::from(has_scores));
+    from.state.reserve.admit(bytes, from.state.level).inspect_err(|_| from.state.measure(bytes as u64))
 }
