@@ -343,3 +343,26 @@ fn a_zero_trust_cluster_heals_over_its_peer_links() {
     cluster.kill(2);
     assert_eq!(cluster.served(5, "GET bank:1"), Reply::bulk("1"));
 }
+
+#[test]
+fn audit_events_of_a_data_node_and_a_witness_outlive_a_crash_without_a_quorum() {
+    let mut cluster = Cluster::start("audit-crash", 2);
+    cluster.start_new(3);
+    let file = cluster.config_path(3).display().to_string();
+    cluster.await_ctl(["members", "add", "--role", "witness", "--member", &file]);
+    cluster.await_status(3, "/readyz?exclude=role", 200);
+    let ask_and_crash = |cluster: &mut Cluster, node| {
+        let operator = cluster.operator(node, Duration::from_secs(60));
+        assert!(operator.post(&format!("/leader/transfer?to=x{node}")).is_err());
+        cluster.kill(node);
+    };
+    [1, 2].into_iter().for_each(|node| cluster.kill(node));
+    ask_and_crash(&mut cluster, 3);
+    cluster.start_node(1);
+    cluster.await_status(1, "/livez", 200);
+    ask_and_crash(&mut cluster, 1);
+    (1..=3).for_each(|node| cluster.start_node(node));
+    for text in ["to=x1", "witness 3: POST /leader/transfer?to=x3"] {
+        await_entry(&cluster, "command", "leader_transfer", text);
+    }
+}

@@ -255,7 +255,7 @@ async fn converse(stream: &mut dyn Stream, place: &Place, limits: Limits) -> io:
             Ok(Handler::Capture) => match Captured::begin(context, &request) {
                 Ok(captured) => {
                     let streamed = captured.stream(stream).await;
-                    context.status.audit.record_command(&request, 200);
+                    context.status.audit.record_command(&request, 200).await;
                     return streamed;
                 }
                 Err(refusal) => refusal,
@@ -263,7 +263,7 @@ async fn converse(stream: &mut dyn Stream, place: &Place, limits: Limits) -> io:
             Err(refusal) => refusal,
         };
         if is_admin {
-            context.status.audit.record_command(&request, response.status);
+            context.status.audit.record_command(&request, response.status).await;
         }
         counts.requests.fetch_add(1, Ordering::Relaxed);
         let out = response.to_bytes(request.keep_alive, request.method != Method::Head);

@@ -1,13 +1,13 @@
-//! `GET /audit`, and the JSON form of an entry.
+//! `GET /audit`, the events of witnesses, and the JSON form of an entry.
 
 use super::error;
 use crate::context::Context;
 use crate::control::audit::trail::Trail;
-use crate::status::audit::event_to_json;
+use crate::status::audit::{event_from_json, event_to_json};
 use quorate_core::base::Digest;
 use quorate_core::base::hex::{from_hex, to_hex};
 use quorate_runtime::http::message::{Request, Response};
-use quorate_store::commands::system::audit::{self, Entry, Event, Kind, LISTED_MAX, Page};
+use quorate_store::commands::system::audit::{self, Entry, Event, LISTED_MAX, Page};
 use serde_json::{Value, json};
 
 /// `?after=SEQ&limit=N` selects a page, by default the newest. `?local` reads this node's replica without asking a quorum.
@@ -38,6 +38,22 @@ pub(in crate::admin) async fn list(context: &Context, request: &Request) -> Resp
     }
 }
 
+/// `POST /audit/witness?id=N`: takes an event of a witness, which has no store to append it through.
+pub(in crate::admin) async fn adopt(context: &Context, request: &Request) -> Response {
+    let now = &context.roster.latest().membership;
+    let is_witness = |id: &&str| now.witnesses.iter().any(|node| id.parse() == Ok(now.id_at(node).get()));
+    let event = serde_json::from_slice(&request.body).ok().and_then(|value| event_from_json(&value));
+    let Some((id, Event { time_ms, kind, name, node, text })) =
+        request.parameter("id").filter(is_witness).zip(event)
+    else {
+        return error(400, "give a witness as `id`, and its event as the body");
+    };
+    let audit = &context.status.audit;
+    audit.enqueue(Event::new(time_ms, kind, &name, node, &format!("witness {id}: {text}")));
+    audit.saved().await;
+    Response::json(200, &json!({}))
+}
+
 /// An entry as `GET /audit` shows it.
 pub fn entry_to_json(entry: &Entry) -> Value {
     let mut value = event_to_json(&entry.event);
@@ -50,13 +66,7 @@ pub fn entry_to_json(entry: &Entry) -> Value {
 /// The inverse of [`entry_to_json`]. `None` if a field is missing, or `time` contradicts `time_ms`, which is what the hash covers.
 pub fn entry_from_json(value: &Value) -> Option<Entry> {
     let digest = |name: &str| Some(Digest(from_hex(value[name].as_str()?)?.try_into().ok()?));
-    let event = Event {
-        time_ms: value["time_ms"].as_u64()?,
-        kind: Kind::ALL.into_iter().find(|kind| value["kind"] == kind.name())?,
-        name: value["name"].as_str()?.into(),
-        node: serde_json::from_value(value["node"].clone()).ok()?,
-        text: value["text"].as_str()?.into(),
-    };
+    let event = event_from_json(value)?;
     let (seq, logged_ms) = (value["seq"].as_u64()?, value["logged_ms"].as_u64()?);
     let (by, previous, hash) = (value["by"].as_u64()?.try_into().ok()?, digest("previous")?, digest("hash")?);
     (event_to_json(&event)["time"] == value["time"]).then_some(Entry {

@@ -132,6 +132,7 @@ static ROUTES: &[Route] = &[
     route(Admin, Post, "/healing/spares/remove", HEALING, ""),
     route(Reader, Get, "/healing/approvals", HEALING, ""),
     route(Admin, Post, "/backup/barrier", call!(|c, r| backup::barrier(c, r).await), ""),
+    route(Peer, Post, "/audit/witness", call!(|c, r| audit::adopt(c, r).await), ""),
     route(Peer, Post, "/healing/drained", HEALING, ""),
     route(Admin, Post, "/healing/presigned", HEALING, ""),
     route(Peer, Post, "/healing/share", HEALING, ""),

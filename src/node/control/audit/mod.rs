@@ -1,4 +1,5 @@
 //! Appends queued events to the audit trail, and posts alerts.
 
+pub(crate) mod spool;
 pub(crate) mod trail;
 pub(crate) mod webhook;

@@ -1,17 +1,14 @@
-//! [`Trail`]: sends the requests of `quorate_store::audit` to group 1. [`append_all`] appends a node's events.
+//! [`Trail`]: sends the requests of `quorate_store::audit` to group 1.
 
 use crate::probe::GroupAccess;
-use crate::status::Status;
 use crate::sync::bell::{Take, once};
 use crate::sync::env;
 use quorate_core::base::{GROUP_ONE, ReadMode, level};
 use quorate_core::wire::hop::Failure;
 use quorate_front::shared::caller::Replies;
-use quorate_store::commands::system::audit::{EVENTS_MAX, Event, Request, payload};
-use std::sync::atomic::Ordering;
+use quorate_store::commands::system::audit::{Request, payload};
 use std::time::Duration;
 
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// How long an HTTP request waits for a quorum before it reads this node's replica as it is.
 const QUORUM_WAIT: Duration = Duration::from_secs(1);
 
@@ -68,28 +65,5 @@ impl Trail<'_> {
             false => self.0.caller.read(GROUP_ONE, batch, mode, move |result| give.give(result)),
         }
         take
-    }
-}
-
-/// Appends the events that this node records. It never returns.
-pub(crate) async fn append_all(status: &Status, access: &GroupAccess) {
-    let (audit, queue) = (&status.audit, &status.audit.queue.1);
-    let session = env::unix_time().as_nanos() as u64;
-    for number in 1.. {
-        while queue.is_empty() {
-            audit.queued.rung().await;
-        }
-        let events: Vec<Event> = queue.try_iter().take(EVENTS_MAX).collect();
-        let request = Request::Append { session, number, events: &events };
-        let counter = loop {
-            if access.directory.is_witness() {
-                break &audit.dropped;
-            }
-            if Trail(access).call(request, ReadMode::Linearizable).await.is_ok() {
-                break &audit.appended;
-            }
-            env::sleep(RETRY_PAUSE).await;
-        };
-        counter.fetch_add(events.len() as u64, Ordering::Relaxed);
     }
 }

@@ -21,12 +21,13 @@ pub mod spares;
 pub mod standby;
 mod survey;
 
-use super::audit::trail::{self, Trail};
-use super::audit::webhook;
+use super::audit::trail::Trail;
+use super::audit::{spool, webhook};
 use crate::events::EventSink;
 use crate::groups::Directory;
 use crate::probe::{GroupAccess, Probe};
 use crate::status::Status;
+use crate::status::audit::event_to_json;
 use crate::sync::env::{self, Client};
 use crossbeam::channel::{Sender, bounded};
 use futures_lite::future::or;
@@ -36,6 +37,7 @@ use quorate_runtime::config::Resolved;
 use quorate_runtime::http::client::{ClientError, Reply};
 use quorate_runtime::http::token::Token;
 use quorate_runtime::meter::{Metered, Report};
+use quorate_store::commands::system::audit::Event;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,6 +65,20 @@ impl Host {
         Client::new(address, wait, self.token.clone())
     }
 
+    /// Gives an audit event of this witness to the first data node that takes it.
+    async fn hand_over(&self, event: &Event) -> bool {
+        let now = &self.directory().roster().latest().membership;
+        let path = format!("/audit/witness?id={}", self.config().member_id().get());
+        let (body, wait) = (event_to_json(event).to_string(), Duration::from_secs(3));
+        for member in now.members.iter().filter(|member| !now.witnesses.contains(member.id)) {
+            let reply = requests::post(&*self.probe, &self.token, member, &path, body.as_bytes(), wait).await;
+            if reply.is_ok_and(|reply| reply.status == 200) {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Posts to all these members at once, so that dead hosts cost one timeout together.
     async fn post_all<'m>(
         &self,
@@ -82,7 +98,8 @@ pub async fn run(status: Arc<Status>, probe: Arc<dyn Probe>, token: Option<Token
     let access = probe.groups().expect("a node's probe reaches its groups").clone();
     let host = Host { status, probe, access, token };
     let control = or(controller::run(host.clone()), jobs::finish_abandoned_resizes(host.clone()));
-    or(trail::append_all(&host.status, &host.access), control).await;
+    let hand_over = async |event: &Event| host.hand_over(event).await;
+    or(spool::append_all(&host.status.audit, &host.access, hand_over), control).await;
 }
 
 /// Starts the threads of [`run`] and of the webhook. They end when the returned value is dropped.

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 /// Periodic reports, and the inner steps of commands that are recorded elsewhere.
 const UNRECORDED: &[&str] = &[
+    "/audit/witness",
     "/backup/survey",
     "/catalog/adopt",
     "/catalog/move",
@@ -65,8 +66,8 @@ impl Limiter {
 }
 
 impl Audit {
-    /// Records a request that showed the token and was answered with `status`.
-    pub(crate) fn record_command(&self, request: &Request, status: u16) {
+    /// Records a request that showed the token and is answered with `status`. The reply waits for the disk.
+    pub(crate) async fn record_command(&self, request: &Request, status: u16) {
         let method = match request.method {
             Method::Post => "POST",
             Method::Delete => "DELETE",
@@ -84,8 +85,10 @@ impl Audit {
         let query = if request.query.is_empty() { String::new() } else { format!("?{}", request.query) };
         let detail = describe(request).map_or(String::new(), |detail| format!(" ({detail})"));
         let text = format!("{method} {}{query}{detail} answered {status}", request.path);
-        if let Some(text) = lock(&self.commands).admit(env::now(), &name, text) {
+        let admitted = lock(&self.commands).admit(env::now(), &name, text);
+        if let Some(text) = admitted {
             self.record(Kind::Command, &name, None, text);
+            self.saved().await;
         }
     }
 }

@@ -7,7 +7,7 @@ pub use quorate_store::commands::system::audit::Kind;
 
 use crate::events::log_lines::rfc3339;
 use crate::events::{self, EventSink};
-use crate::sync::bell::Bell;
+use crate::sync::bell::{Bell, Give, once};
 use crate::sync::env;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use quorate_core::base::{SortedMap, lock};
@@ -21,7 +21,9 @@ use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 /// The events that may wait for a quorum. Further ones are dropped and counted.
-const QUEUED_MAX: usize = 1024;
+pub(crate) const QUEUED_MAX: usize = 1024;
+/// How long a reply waits for its event to reach the disk. The operator must be able to drain a node whose disk hangs.
+const SAVE_WAIT: Duration = Duration::from_secs(1);
 /// The alerts that `GET /healing` shows.
 const RECENT_MAX: usize = 32;
 
@@ -29,6 +31,8 @@ const RECENT_MAX: usize = 32;
 pub struct Audit {
     pub(crate) queue: (Sender<Event>, Receiver<Event>),
     pub(crate) queued: Bell,
+    /// Who waits until the queued events are on disk. `None` while no task saves them.
+    pub(crate) unsaved: Mutex<Option<Vec<Give<()>>>>,
     /// Alerts for the webhook.
     pub(crate) outgoing: OnceLock<Sender<Event>>,
     pub(crate) log: OnceLock<EventSink>,
@@ -50,6 +54,7 @@ impl Default for Audit {
         Audit {
             queue: bounded(QUEUED_MAX),
             queued: Bell::new(),
+            unsaved: Mutex::default(),
             outgoing: OnceLock::new(),
             log: OnceLock::new(),
             alerts: Mutex::default(),
@@ -97,7 +102,18 @@ impl Audit {
         lock(&self.alerts).recent.iter().map(event_to_json).collect()
     }
 
-    fn enqueue(&self, event: Event) {
+    /// Waits until the events so far are on disk, or that has failed.
+    pub(crate) async fn saved(&self) {
+        let (give, take) = once();
+        match lock(&self.unsaved).as_mut().filter(|waiting| waiting.len() < QUEUED_MAX) {
+            Some(waiting) => waiting.push(give),
+            None => return,
+        }
+        self.queued.ring();
+        env::timeout(SAVE_WAIT, take).await;
+    }
+
+    pub(crate) fn enqueue(&self, event: Event) {
         if self.queue.0.try_send(event).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
@@ -133,6 +149,17 @@ impl Metered for Audit {
 pub(crate) fn event_to_json(Event { time_ms, kind, name, node, text }: &Event) -> Value {
     let time = UNIX_EPOCH.checked_add(Duration::from_millis(*time_ms)).map(rfc3339);
     json!({ "time": time, "time_ms": time_ms, "kind": kind.name(), "name": name, "node": node, "text": text })
+}
+
+/// The inverse of [`event_to_json`]. It does not apply the limits of [`Event::new`].
+pub(crate) fn event_from_json(value: &Value) -> Option<Event> {
+    Some(Event {
+        time_ms: value["time_ms"].as_u64()?,
+        kind: Kind::ALL.into_iter().find(|kind| value["kind"] == kind.name())?,
+        name: value["name"].as_str()?.into(),
+        node: serde_json::from_value(value["node"].clone()).ok()?,
+        text: value["text"].as_str()?.into(),
+    })
 }
 
 /// The wall clock, in milliseconds since 1970.
