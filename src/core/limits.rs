@@ -111,7 +111,7 @@ pub const REPLIES_MADE_MAX: usize = 2 * REPLY_BYTES_MAX;
 /// Bytes of the replies to one batch. Fronts keep to `REPLIES_MADE_MAX` as far as they can know how long replies will be; a value
 /// that grows meanwhile can make them longer, up to here.
 pub const BATCH_REPLIES_MAX: usize = REPLIES_MADE_MAX + REPLY_BYTES_MAX;
-/// Bytes of the replies to one batch of a node that is not a member of the group: they are one message between nodes.
+/// Bytes of replies in one message between nodes. Below feature level 4, a non-member gets no more for a batch.
 pub const FORWARDED_REPLIES_MAX: usize = FRAME_BYTES_MAX - 16 * KIB;
 /// Largest frame to a native client: the replies to one batch are one message.
 pub const REPLY_FRAME_BYTES_MAX: usize = BATCH_REPLIES_MAX + FRAME_BYTES_MAX;

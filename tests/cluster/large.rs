@@ -115,9 +115,10 @@ fn large_values_pass_through_shards_and_a_node_that_is_not_a_member() {
         expect(&mut cluster.client(node), &[&["MGET"], &keys[..]].concat(), all);
     }
     expect(&mut client, &["SET", "a:2", &values[0][..MIB]], Reply::ok());
-    assert!(
-        client.served(["MGET", "a:2", "a:2"]).is_error("ERR the command ran, but this node is not a member")
-    );
+    let five = || Reply::Array((0..5).map(|_| Reply::bulk(&values[0][..MIB])).collect());
+    expect(&mut client, &["MGET", "a:2", "a:2", "a:2", "a:2", "a:2"], five());
+    (1..=5).for_each(|len| expect(&mut client, &["RPUSH", "a:3", &values[0][..MIB]], Reply::Integer(len)));
+    expect(&mut client, &["LPOP", "a:3", "5"], five());
 }
 
 #[test]

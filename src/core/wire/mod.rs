@@ -44,6 +44,7 @@ mod pbft_shared;
 pub mod peek;
 pub mod raft;
 pub mod record;
+pub mod reply_parts;
 mod roles;
 pub mod roster;
 pub mod sealer;

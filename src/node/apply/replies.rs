@@ -9,7 +9,7 @@ use crate::groups::Group;
 use bytes::Bytes;
 use quorate_core::base::ring::Producer;
 use quorate_core::base::{
-    Body, Digest, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Origin, SortedMap,
+    Body, Digest, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Origin, SortedMap, level,
 };
 use quorate_core::catalog::clients::sender_of;
 use quorate_core::limits::{FORWARDED_REPLIES_MAX, is_client};
@@ -18,6 +18,7 @@ use quorate_core::machine::reply_cache::{CachedReply, WINDOW, is_cached};
 use quorate_core::wire::forward::{Message, Reply};
 use quorate_core::wire::hop::Outgoing;
 use quorate_core::wire::members::Members;
+use quorate_core::wire::reply_parts;
 use quorate_front::native::{shorten_replies, shorten_replies_to};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ const WHOLE_BYTES_MAX: usize = 16 << 10;
 const LANE_BYTES_MAX: usize = 4 << 20;
 /// The replies to one client that may wait for space in the ring. Further ones are dropped, and the client retries.
 const PENDING_MAX: usize = 1024;
-/// The same limit in bytes, which one reply may exceed.
+/// The same limit in bytes, which two replies may exceed.
 const PENDING_BYTES_MAX: usize = 8 << 20;
 /// The bytes of fast reads that one client gets per period. They delay all other work, so further reads must go through the log, where
 /// clients get fair shares.
@@ -81,7 +82,13 @@ impl Client {
         retained.push_back(reply.clone());
     }
     fn enqueue(&mut self, reply: Reply) {
-        if self.pending.len() < PENDING_MAX && bytes(&self.pending) <= PENDING_BYTES_MAX {
+        // A long reply that is repeated must not displace the next one.
+        let is_long = |it: &Reply| PENDING_BYTES_MAX < it.body.len();
+        let exempt = || self.pending.iter().find(|it| is_long(it)).map_or(0, |it| it.body.len());
+        let bytes = bytes(&self.pending);
+        if self.pending.len() < PENDING_MAX
+            && (bytes <= PENDING_BYTES_MAX || bytes - exempt() <= PENDING_BYTES_MAX)
+        {
             self.pending.push_back(reply);
         }
     }
@@ -106,6 +113,8 @@ pub(super) struct GroupReplies {
     /// The epoch of the applied state. `members` are its members.
     epoch: u64,
     members: NodeSet,
+    /// The feature level of the applied state.
+    level: Number,
     /// The nodes that wait for digests, if any do.
     losses: Option<Losses>,
     /// Those of them that have been replied to. Invariant: sorted by id.
@@ -175,6 +184,7 @@ impl GroupReplies {
             first,
             epoch: 0,
             members: first,
+            level: Number::default(),
             losses,
             peers,
             clients,
@@ -185,7 +195,7 @@ impl GroupReplies {
         let is_byzantine = group.class.protocol.capabilities().is_byzantine();
         let (leader, losses) = (group.told.leader.clone(), group.verifies().then(|| losses.clone()));
         let replies = GroupReplies::new(group.id, leader, (me, group.class.members), losses);
-        GroupReplies { is_byzantine, ..replies }
+        GroupReplies { is_byzantine, level: group.store.level.clone(), ..replies }
     }
     /// Keeps the replies of the previous era, for the clients that retry across a switch of protocols.
     pub fn continuing(self, previous: Option<GroupReplies>) -> GroupReplies {
@@ -221,6 +231,14 @@ impl GroupReplies {
         let position = self.members.iter().position(|member| member == self.me);
         position.is_some_and(|position| (position + count - turn) % count <= (count - 1) / 3)
     }
+    /// The bytes of replies that a client can get for one batch.
+    fn bytes_max(&self) -> usize {
+        if self.group == GROUP_ONE || level::METERING <= self.level.get() {
+            reply_parts::BYTES_MAX
+        } else {
+            FORWARDED_REPLIES_MAX
+        }
+    }
     fn client(&mut self, client: NodeId) -> Option<&mut Client> {
         // Only authenticated clients get this far, which bounds the map.
         is_client(client).then(|| self.clients.entry(client).or_default())
@@ -245,10 +263,10 @@ impl GroupReplies {
         let Origin { boot, lane, .. } = origin;
         let (epoch, sends_in_full) = (self.epoch, self.sends_in_full(lane, sequence));
         let leaves_it_to_leader = !self.is_byzantine && leader != self.me && leader != NodeId(0);
-        let is_too_long = self.group != GROUP_ONE && FORWARDED_REPLIES_MAX < replies.len();
+        let bytes_max = self.bytes_max();
         if let Some(client) = self.client(origin.node) {
-            let replies = if is_too_long {
-                shorten_replies_to(batch, &replies, FORWARDED_REPLIES_MAX).into()
+            let replies = if bytes_max < replies.len() {
+                shorten_replies_to(batch, &replies, bytes_max).into()
             } else {
                 replies
             };
@@ -286,8 +304,8 @@ impl GroupReplies {
         let (leader, epoch) = (NodeId(self.leader.get() as u8), self.epoch);
         let Origin { boot, lane, .. } = origin;
         let sends_in_full = self.sends_in_full(lane, id);
-        if self.group != GROUP_ONE && FORWARDED_REPLIES_MAX < replies.bytes.len() {
-            replies.bytes = shorten_replies(&replies.bytes, FORWARDED_REPLIES_MAX);
+        if self.bytes_max() < replies.bytes.len() {
+            replies.bytes = shorten_replies(&replies.bytes, self.bytes_max());
         }
         let Some(client) = self.client(origin.node) else { return };
         client.fast_read_bytes += replies.spent;

@@ -11,6 +11,7 @@ use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Ori
 use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::wire::forward::{Message, Refusal, Reply, STALE_READ_LANE};
 use quorate_core::wire::hop::{Answer, Demand, Failure, Outgoing};
+use quorate_core::wire::reply_parts::{self, Assembly};
 use quorate_front::native::{Core, WINDOW, reply_ends};
 
 /// The client of one group. It numbers writes and reads in one sequence, which continues when the group switches protocols.
@@ -22,6 +23,8 @@ pub(crate) struct Remote {
     /// The answers that an earlier link had not handed over.
     answers: Vec<Answer>,
     pub(super) router: ReadRouter,
+    /// The long replies that are arriving, at most one from each sender.
+    arriving: Vec<(NodeId, Assembly)>,
 }
 
 /// How batches reach the members. To a link, every batch is a write.
@@ -62,6 +65,7 @@ impl Remote {
             open: SortedMap::new(),
             answers: Vec::new(),
             router: ReadRouter::default(),
+            arriving: Vec::new(),
         }
     }
     pub fn has_room(&self) -> bool {
@@ -112,7 +116,29 @@ impl Remote {
             self.router.must_follow(self.sequence);
         }
     }
-    pub fn receive(&mut self, now: Instant, from: NodeId, message: Message) {
+    /// Returns the reply that this part completes.
+    #[cold]
+    fn assemble(&mut self, now: Instant, from: NodeId, part: &Reply) -> Option<Reply> {
+        // A Byzantine member could hold a batch open by sending slowly.
+        if let Link::Trusting(forwarder) = &mut self.link
+            && from == forwarder.target
+        {
+            forwarder.waiting_since = now;
+            forwarder.route.extend(now);
+        }
+        let known = self.arriving.iter().position(|(sender, _)| *sender == from);
+        let mut assembly = known.map(|at| self.arriving.swap_remove(at).1).unwrap_or_default();
+        let whole = assembly.add(part);
+        if !assembly.is_empty() {
+            self.arriving.push((from, assembly));
+        }
+        whole
+    }
+    pub fn receive(&mut self, now: Instant, from: NodeId, mut message: Message) {
+        if let Message::Replied(part @ Reply { lane: reply_parts::LANE, .. }) = &mut message {
+            let Some(whole) = self.assemble(now, from, part) else { return };
+            *part = whole;
+        }
         if let (Message::Replied(reply), Link::Trusting(forwarder)) = (&message, &self.link)
             && reply.lane == STALE_READ_LANE
         {
@@ -203,6 +229,7 @@ impl Remote {
             }
         }
         answers.extend(self.link.answers().drain(..).filter_map(|answer| rename(&mut self.open, answer)));
+        self.arriving.retain(|(_, it)| self.open.contains_key(&it.sequence()) || 0 < self.router.len());
     }
     /// Fails everything outstanding, because the group was dropped.
     pub fn abandon(self) -> Vec<Answer> {
@@ -448,6 +475,22 @@ mod tests {
         let (leader, body) = (NodeId(from), Body::new(Bytes::from_static(b":1\r\n")));
         let reply = Reply { boot: 9, lane: 0, sequence, leader, epoch: 0, digest: body.hash(), body };
         remote.receive(Instant(MS), leader, Message::Replied(reply));
+    }
+
+    #[test]
+    fn a_batch_waits_for_as_long_as_parts_of_its_reply_arrive() {
+        let mut remote = remote();
+        write(&mut remote, 7);
+        settle(&mut remote, 0, ALL);
+        let len = 9 * reply_parts::PART_BYTES;
+        let (leader, body) = (NodeId(2), Body::new(format!("${len}\r\n{}\r\n", "v".repeat(len)).into()));
+        let reply = Reply { boot: 9, lane: 0, sequence: 1, leader, epoch: 0, digest: body.hash(), body };
+        for index in 0..10 {
+            assert_eq!(settle(&mut remote, 500 * index, ALL), (vec![], vec![]));
+            let part = reply_parts::part(&reply, index as usize * reply_parts::PART_BYTES);
+            remote.receive(Instant(500 * index * MS), leader, Message::Replied(part));
+        }
+        assert!(matches!(settle(&mut remote, 5000, ALL).1[..], [Answer::Write { sequence: 7, .. }]));
     }
 
     #[test]

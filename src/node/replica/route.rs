@@ -218,6 +218,12 @@ impl Route {
         }
     }
 
+    /// A long reply is arriving, and the others wait behind it. The time limits begin again.
+    pub(super) fn extend(&mut self, now: Instant) {
+        self.outstanding.iter_mut().for_each(|pending| pending.since = now);
+        self.busy_until = now.after(self.options.retry_after);
+    }
+
     /// What was sent to `peer` may be lost.
     pub fn lost(&mut self, peer: NodeId) {
         let to_peer = |p: &&mut Pending| p.sent.is_some_and(|(to, _)| to == peer);

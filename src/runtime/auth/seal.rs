@@ -6,6 +6,8 @@
 //!
 //! The groups of a shard share the queue by a dynamic threshold (Choudhury and Hahne, 1998): the less a group has waiting, the further it
 //! may exceed the limit, by up to a quarter. A group that fills the queue alone stops at the limit, and leaves space for the others.
+//!
+//! A reply that exceeds a frame waits outside the queue, and enters it in parts as the link drains.
 
 use super::PEERS_MAX;
 use super::shares::Shares;
@@ -13,16 +15,27 @@ use crate::io::{Agent, Driver};
 use crate::meter::{Metered, Report};
 use quorate_core::base::ring::{Consumer, Producer};
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, level};
+use quorate_core::limits::{BATCH_REPLIES_MAX, FORWARDED_REPLIES_MAX, is_client};
+use quorate_core::wire::Message;
+use quorate_core::wire::forward::{Message::Replied, Reply};
 use quorate_core::wire::frame::Lane;
 use quorate_core::wire::hop::{LinkId, Outgoing, PeerNumbers, SealLink, SealedFrame};
+use quorate_core::wire::reply_parts::{PART_BYTES, part};
 use quorate_core::wire::sealer::{NotTaken, Sealer};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// Messages that one turn takes.
 const TURN_MESSAGES_MAX: usize = 1024;
 /// Bytes that the urgent lane may use beyond the queue's limit: no data can starve heartbeats and votes.
 const URGENT_BYTES_MORE: u64 = 64 << 10;
+/// The replies that may wait outside a link's queue, and their bytes, which one reply may exceed.
+const HELD_MAX: usize = 1024;
+const HELD_BYTES_MAX: usize = 2 * BATCH_REPLIES_MAX;
+/// They enter the queue while it holds less than this, or than a quarter of its limit.
+const HELD_WINDOW_BYTES: usize = 8 * PART_BYTES;
+/// A sender on another core does not wake this agent when the queue drains.
+const HELD_POLL: Duration = Duration::from_millis(1);
 
 /// What an operator may choose.
 #[derive(Clone, Copy, Debug)]
@@ -60,6 +73,8 @@ pub struct Seal {
     places: [Option<u8>; PEERS_MAX],
     /// Something waits for room, so the next turn has work although nothing may have come.
     unfinished: bool,
+    /// Whether some link may hold replies.
+    has_held: bool,
     /// When the next link is to be kept alive, or earlier.
     due: Option<Instant>,
     counters: Counters,
@@ -87,6 +102,8 @@ struct Link {
     /// What is left of the keys of each lane.
     budgets: [KeyBudget; 2],
     renewal: Renewal,
+    /// Long replies and the later ones of their groups, each with the number of its bytes that were queued.
+    held: VecDeque<(GroupId, Reply, usize)>,
 }
 
 #[derive(Clone, Copy)]
@@ -141,6 +158,7 @@ impl Seal {
             peers,
             places,
             unfinished,
+            has_held: false,
             due: None,
             counters,
             renewal,
@@ -162,7 +180,13 @@ impl Seal {
             let [replica, store] = &mut self.outgoing;
             let Some(outgoing) = replica.pop().or_else(|| store.pop()) else { break };
             done += 1;
-            self.take(now, &outgoing);
+            match &outgoing.message {
+                Message::Forward(Replied(reply)) if self.hold(&outgoing, reply) => {}
+                _ => self.take(now, &outgoing),
+            }
+        }
+        if self.has_held {
+            done += self.release(now);
         }
         let due = self.due.is_some_and(|due| due <= now);
         if 0 < done || due || self.unfinished {
@@ -183,7 +207,8 @@ impl Seal {
                     let mut sealer = Sealer::new(self.settings.node, keys);
                     sealer.allow(peer.id);
                     let (renewal, budgets) = (self.renewal, [self.renewal.budget(now); 2]);
-                    peer.link = Some(Link { id: link, sealer, spoke: now, budgets, renewal });
+                    peer.link =
+                        Some(Link { id: link, sealer, spoke: now, budgets, renewal, held: VecDeque::new() });
                     self.due = Some(now);
                 }
                 SealLink::Down { link, .. } => {
@@ -213,6 +238,60 @@ impl Seal {
         Some(place)
     }
 
+    /// Takes a reply that needs parts, or must not overtake one: the receiver would give the earlier batch up.
+    fn hold(&mut self, &Outgoing { to, group, .. }: &Outgoing, reply: &Reply) -> bool {
+        let is_long = FORWARDED_REPLIES_MAX < reply.body.len() && !is_client(to);
+        let place =
+            self.places[usize::from(to.0)].filter(|_| is_long || self.has_held && !reply.body.is_empty());
+        let Some(Link { held, .. }) = place.and_then(|place| self.peers[usize::from(place)].link.as_mut())
+        else {
+            return false;
+        };
+        let name = |it: &Reply| (it.boot, it.lane, it.sequence, it.epoch);
+        let (mut must_wait, mut bytes) = (is_long, 0);
+        for (other, earlier, _) in &*held {
+            if (*other, name(earlier)) == (group, name(reply)) {
+                return true;
+            }
+            must_wait |= *other == group;
+            bytes += earlier.body.len();
+        }
+        if must_wait && held.len() < HELD_MAX && bytes < HELD_BYTES_MAX {
+            held.push_back((group, reply.clone(), 0));
+            self.has_held = true;
+        } else if must_wait {
+            self.counters.overflowed += 1;
+        }
+        must_wait
+    }
+
+    /// Queues one held reply or part for each link that has space.
+    #[cold]
+    fn release(&mut self, now: Instant) -> usize {
+        let window = HELD_WINDOW_BYTES.min(self.settings.queue_bytes_max / 4) as u64;
+        let mut done = 0;
+        self.has_held = false;
+        for place in 0..self.peers.len() {
+            let peer = &mut self.peers[place];
+            let (to, has_space) = (peer.id, peer.waiting_bytes() < window && self.out.room() != 0);
+            let Some(Link { held, .. }) = &mut peer.link else { continue };
+            self.has_held |= !held.is_empty();
+            let Some((group, mut reply, offset)) = has_space.then(|| held.pop_front()).flatten() else {
+                continue;
+            };
+            if FORWARDED_REPLIES_MAX < reply.body.len() {
+                if offset + PART_BYTES < reply.body.len() {
+                    held.push_front((group, reply.clone(), offset + PART_BYTES));
+                }
+                reply = part(&reply, offset);
+            }
+            self.take(now, &Outgoing { to, group, message: Replied(reply).into() });
+            done += 1;
+        }
+        done
+    }
+
+    #[inline(always)]
     fn take(&mut self, now: Instant, outgoing: &Outgoing) {
         let Some(place) = self.places[usize::from(outgoing.to.0)] else {
             self.counters.unlinked += 1;
@@ -281,7 +360,8 @@ impl Seal {
             let next = peer.link.as_ref().map(|link| link.spoke.after(self.settings.keep_alive));
             due = due.into_iter().chain(next).min();
         }
-        (self.due, self.unfinished) = (due, unfinished);
+        (self.due, self.unfinished) =
+            (if self.has_held { Some(now.after(HELD_POLL)) } else { due }, unfinished);
         done
     }
 }
@@ -445,6 +525,25 @@ mod tests {
             let frames = std::iter::from_fn(|| self.tx.pop());
             frames.map(|frame| (frame.peer, frame.lane, frame.sealed.messages)).collect()
         }
+    }
+
+    #[test]
+    fn a_long_reply_goes_once_in_parts_as_the_link_drains_and_is_not_overtaken() {
+        let mut rig = rig(16);
+        for (sequence, bytes) in [(1, 10 * PART_BYTES), (2, 5), (1, 10 * PART_BYTES)] {
+            let body = Body::new(vec![0; bytes].into());
+            let reply =
+                Reply { boot: 1, lane: 0, sequence, leader: SELF, epoch: 0, digest: body.hash(), body };
+            rig.say(PEERS[0], Replied(reply).into());
+        }
+        let drain = || {
+            (0..3).for_each(|_| _ = rig.seal.turn(Instant::ZERO));
+            let bytes = rig.tx.pop()?.sealed.bytes;
+            assert!(rig.tx.pop().is_none());
+            rig.numbers[&PEERS[0]].left.add(bytes as u64);
+            Some(bytes / PART_BYTES)
+        };
+        assert_eq!(Vec::from_iter(std::iter::from_fn(drain)), [&[1; 10][..], &[0]].concat());
     }
 
     #[test]

@@ -1,0 +1,78 @@
+//! Carries a [`Reply`] that exceeds a frame to a node that is not a member of the group, from feature level 4 on.
+//!
+//! Each part is a reply in [`LANE`], whose body is `lane u8 · offset u32 · total u32 · bytes`, little endian. Parts are sent in order.
+//! After a loss the receiver retries its batch, and gets all parts again.
+
+use super::forward::Reply;
+use crate::base::Body;
+use crate::limits::{BATCH_REPLIES_MAX, FORWARDED_REPLIES_MAX, KIB};
+use bytes::Buf;
+
+/// No shard has this number.
+pub const LANE: u8 = 250;
+/// The longest reply. It also fits one frame to a native client.
+pub const BYTES_MAX: usize = BATCH_REPLIES_MAX + FORWARDED_REPLIES_MAX;
+/// A heartbeat may have to wait for one part.
+pub const PART_BYTES: usize = 256 * KIB;
+
+/// The part of `reply` that begins at `offset`.
+pub fn part(reply: &Reply, offset: usize) -> Reply {
+    let whole = reply.body.bytes();
+    let [at, total] = [offset, whole.len()].map(|number| (number as u32).to_le_bytes());
+    let bytes = &whole[offset..whole.len().min(offset + PART_BYTES)];
+    let body = Body::new([&[reply.lane][..], &at, &total, bytes].concat().into());
+    Reply { lane: LANE, digest: body.hash(), body, ..*reply }
+}
+
+/// What has arrived of one sender's reply.
+#[derive(Default)]
+pub struct Assembly {
+    /// Its boot, lane and sequence.
+    of: (u64, u8, u64),
+    bytes: Vec<u8>,
+}
+
+impl Assembly {
+    /// Returns the reply with its last part. A part that does not continue the others discards them.
+    pub fn add(&mut self, part: &Reply) -> Option<Reply> {
+        let (mut head, more) = part.body.bytes().split_at_checked(9)?;
+        let (lane, offset, total) = (head.get_u8(), head.get_u32_le() as usize, head.get_u32_le() as usize);
+        let of = (part.boot, lane, part.sequence);
+        if (of, offset) != (self.of, self.bytes.len()) {
+            *self = Assembly { of, bytes: Vec::new() };
+        }
+        if offset != self.bytes.len() || total.min(BYTES_MAX) < offset + more.len() {
+            return None;
+        }
+        self.bytes.extend_from_slice(more);
+        let body = (self.bytes.len() == total).then(|| Body::new(std::mem::take(&mut self.bytes).into()))?;
+        Some(Reply { lane, digest: body.hash(), body, ..*part })
+    }
+    /// Whether no reply is partly here.
+    pub fn is_empty(&self) -> bool {
+        self.bytes.is_empty()
+    }
+    /// The sequence of that reply.
+    pub fn sequence(&self) -> u64 {
+        self.of.2
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::NodeId;
+
+    #[test]
+    fn only_all_parts_in_order_make_a_reply() {
+        let body = Body::new(vec![7; 2 * PART_BYTES + 1].into());
+        let reply =
+            Reply { boot: 9, lane: 1, sequence: 5, leader: NodeId(1), epoch: 0, digest: body.hash(), body };
+        let parts = [0, 1, 2].map(|index| part(&reply, index * PART_BYTES));
+        assert_eq!(parts[2].body.bytes()[..], [1, 0, 0, 8, 0, 1, 0, 8, 0, 7]);
+        let mut assembly = Assembly::default();
+        assert!([0, 2, 1, 2, 0, 1].iter().all(|index| assembly.add(&parts[*index]).is_none()));
+        assert!(assembly.add(&Reply { sequence: 6, ..parts[2].clone() }).is_none());
+        assert!(parts.iter().find_map(|part| assembly.add(part)) == Some(reply));
+    }
+}
