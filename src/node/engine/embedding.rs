@@ -51,6 +51,7 @@ pub(super) fn embed(
     };
     let front = Front::new(queue, begun.replace_clients(), begun.ending.clone(), lingering);
     let redirects = requests.is_none().then(|| Box::new(move |id: &str| addresses_to_dial.of(id).ok()) as _);
+    let notice = Some(super::removal::notice(directory));
     let tap = EngineTap::new(journal, config.group.protocol, config.times.answer_within, requests);
     Ok(Box::new(move |directory, own, ports, peers| {
         let agent = ApplyAgent::with_states(directory, vec![state], Embedded::unused, own, ports, peers);
@@ -60,6 +61,7 @@ pub(super) fn embed(
             reply: None,
             tap: Some(Box::new(tap)),
             redirects,
+            notice,
         }
     }))
 }

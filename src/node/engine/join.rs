@@ -101,12 +101,8 @@ pub(super) fn find_cluster<'p>(
     candidate: &Resolved,
     peers: &'p [String],
 ) -> Option<&'p String> {
-    let (node, cluster, fingerprint) = (candidate.node.id, candidate.cluster.id, candidate.fingerprint());
-    let capabilities = level::NEWEST << CAPABILITY_LEVEL_SHIFT;
-    let mut hello = Vec::new();
-    Packet::Hello(Hello { node, cluster, fingerprint, capabilities, boot: 0 }).encode(&mut hello);
     let is_foreign = |peer: &String| {
-        let code = probe(&config.dial_address(peer).ok()?, &hello)?;
+        let code = probe(&config.dial_address(peer).ok()?, candidate, &mut [])?;
         matches!(code, RefusalCode::Cluster | RefusalCode::UnknownNode).then_some(())
     };
     std::thread::scope(|scope| {
@@ -118,16 +114,22 @@ pub(super) fn find_cluster<'p>(
     })
 }
 
-/// Why the peer refuses a hello; `None` if it does not, or does not answer.
-fn probe(address: &str, hello: &[u8]) -> Option<RefusalCode> {
+/// Why the peer refuses a hello; `None` if it does not, or does not answer. `notice` is filled with the bytes after the refusal.
+pub(super) fn probe(address: &str, candidate: &Resolved, notice: &mut [u8]) -> Option<RefusalCode> {
+    let (node, cluster, fingerprint) = (candidate.node.id, candidate.cluster.id, candidate.fingerprint());
+    let capabilities = level::NEWEST << CAPABILITY_LEVEL_SHIFT;
+    let mut hello = Vec::new();
+    Packet::Hello(Hello { node, cluster, fingerprint, capabilities, boot: 0 }).encode(&mut hello);
     let mut connection = Connection::open(address, PROBE_WITHIN).ok()?;
-    connection.stream.write_all(hello).ok()?;
+    connection.stream.write_all(&hello).ok()?;
     let (mut received, mut buffer) = (Vec::new(), [0; 1024]);
     loop {
         let length = connection.read(&mut buffer).ok().filter(|length| 0 < *length)?;
         received.extend_from_slice(&buffer[..length]);
         match Packet::decode(&received).ok()? {
-            Some((Packet::Refuse { code, .. }, _)) => return code,
+            Some((Packet::Refuse { code, .. }, end)) => {
+                return received[end..].chain(connection).read_exact(notice).ok().and(code);
+            }
             Some(_) => return None,
             None => {}
         }

@@ -7,7 +7,7 @@
 //! - The path of a command: `queue` gathers it into a `batch`, `front` submits that, and `machine` passes it to the `guest`.
 //! - Model agreement: `models` and `versions`, which make `store_calls`.
 //! - What the caller sees of the log: `journal`, which `transport` and `machine` feed.
-//! - Start and end: `run`, `node` and `embedding`, with `directory`, `identity` and `keys`. Membership: `members` and `join`.
+//! - Start and end: `run`, `node` and `embedding`, with `directory`, `identity` and `keys`. Membership: `members`, `join` and `removal`.
 
 mod addresses;
 mod batch;
@@ -31,6 +31,7 @@ mod node;
 mod protocol;
 mod queue;
 mod records;
+mod removal;
 mod report;
 mod run;
 mod status;

@@ -10,7 +10,7 @@ use super::keys::Keys;
 use super::queue::Queue;
 use super::run::{POLL, Run};
 use super::transport::Request;
-use super::{Error, NodeState};
+use super::{Error, NodeState, removal};
 use crate::error::{CoreError, RunError};
 use crate::events::{EventSink, Stamped};
 use crate::groups::{Directory, Group};
@@ -21,7 +21,7 @@ use crate::startup::safeguards;
 use crate::startup::threads::Threads;
 use crate::startup::wiring::{Ending, begin_shards};
 use crate::status::Status;
-use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, never, unbounded};
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, never, unbounded};
 use quorate_core::base::{GROUP_ONE, NodeId, incarnation, lock};
 use quorate_core::protocol::{Cause, StateTransfer};
 use quorate_core::wire::Record;
@@ -99,6 +99,9 @@ pub(super) struct EmbeddedNode {
     /// The applied index at the last tick, and at the last request for a snapshot.
     applied: u64,
     requested: u64,
+    /// The last inquiry about a missed removal, and when it began.
+    inquiry: Option<Receiver<()>>,
+    inquired: Instant,
     _lock: FileLock,
 }
 
@@ -158,7 +161,17 @@ impl EmbeddedNode {
             operations,
             transport,
         });
-        Ok(EmbeddedNode { threads, node, ending, events, applied: 0, requested: 0, _lock })
+        Ok(EmbeddedNode {
+            threads,
+            node,
+            ending,
+            events,
+            applied: 0,
+            requested: 0,
+            inquiry: None,
+            inquired: Instant::now(),
+            _lock,
+        })
     }
 
     /// A node that is alone needs nobody's vote, so its caller may expect a leader after `start_node`.
@@ -186,7 +199,7 @@ impl EmbeddedNode {
             if self.node.service.has_ended() {
                 return Err(Error::Failed("the thread that writes snapshots has ended".into()));
             }
-            if self.node.removed.try_recv().is_ok() {
+            if self.node.removed.try_recv().is_ok() || self.has_missed_removal(run, access) {
                 run.warn("this node was removed from its cluster, and has stopped".into());
                 break;
             }
@@ -200,6 +213,15 @@ impl EmbeddedNode {
         access.queue.close();
         self.threads.drain(std::slice::from_ref(&self.ending), config.times.drain_within);
         Ok(())
+    }
+
+    fn has_missed_removal(&mut self, run: &Run, access: &Access) -> bool {
+        let answer = self.inquiry.as_ref().map_or(Err(TryRecvError::Disconnected), Receiver::try_recv);
+        if answer == Err(TryRecvError::Disconnected) && removal::PERIOD <= self.inquired.elapsed() {
+            self.inquiry = removal::inquire(&run.config, &access.directory, &access.status).ok();
+            self.inquired = Instant::now();
+        }
+        answer.is_ok()
     }
 
     /// The node counts batches towards `snapshot_threshold`, which bounds the cost of snapshots under load. In a pause, commands count.

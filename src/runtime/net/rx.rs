@@ -127,6 +127,7 @@ pub struct Rx {
     has_byzantine_group: Box<dyn Fn() -> bool + Send>,
     /// The address to dial in place of a peer's own.
     redirects: Redirect,
+    notice: Option<RefusalNotice>,
     alternatives: addresses::Alternatives,
     /// The feature level that all links were checked against.
     level_checked: u64,
@@ -264,6 +265,7 @@ impl Rx {
             shards: Shards::default(),
             has_byzantine_group: Box::new(|| false),
             redirects: Box::new(|_| None),
+            notice: None,
             alternatives: Default::default(),
             level_checked: 0,
             contradicted_by: NodeSet::default(),
@@ -291,6 +293,12 @@ impl Rx {
     #[doc(hidden)]
     pub fn redirecting_by(self, redirects: Redirect) -> Rx {
         Rx { redirects, ..self }
+    }
+    /// Sends `notice` after each refusal of a node that is not a member.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn refusing_with(self, notice: Option<RefusalNotice>) -> Rx {
+        Rx { notice, ..self }
     }
     /// What has been done so far.
     pub fn counters(&self) -> Counters {
@@ -423,3 +431,6 @@ impl Metered for Rx {
 
 /// Gives the address to dial in place of a peer's own.
 pub type Redirect = Box<dyn Fn(&str) -> Option<String> + Send>;
+/// Appends bytes to the refusal of a node that is not a member, given this node's key.
+#[doc(hidden)]
+pub type RefusalNotice = Box<dyn FnMut(&quorate_core::crypto::SecretKey, &mut Vec<u8>) + Send>;

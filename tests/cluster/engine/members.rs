@@ -30,6 +30,34 @@ fn a_node_is_added_the_leader_is_removed_and_the_new_member_restarts() {
 }
 
 #[test]
+fn a_node_that_was_removed_while_it_was_down_stops() {
+    let check = |config: ConsensusConfig| {
+        let (scratch, ids) =
+            (Scratch::new(&format!("engine-removed-{}", config.protocol)), ids(config.cluster_size as u16));
+        let start = |id: &String| {
+            let data_dir = Some(scratch.path().join(id));
+            started(ConsensusEngine::new(ConsensusConfig { data_dir, ..config.clone() }), id, &ids)
+        };
+        // Under Raft it is the first node, which dials nobody. Under PBFT that is the primary.
+        let mut others = ids.clone();
+        let gone = others.remove(usize::from(config.byzantine_tolerance));
+        block_on(start(&gone).stop()).unwrap();
+        let engines: Vec<_> = others.iter().map(start).collect();
+        let leader = &engines[leader(&engines)];
+        eventually(leader, |engine| engine.get_metrics().connected_peers.len() == others.len() - 1);
+        assert_eq!(block_on(leader.remove_node(&gone)), Ok(true));
+        engines.iter().for_each(|engine| eventually(engine, |it| it.get_metrics().members == others));
+        let removed = start(&gone);
+        eventually(&removed, |removed| !removed.get_metrics().running);
+        assert_eq!(removed.get_metrics().failure, None);
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| check(config(3)));
+        check(ConsensusConfig { cluster_size: 5, ..pbft() });
+    });
+}
+
+#[test]
 fn a_change_that_cannot_work_is_refused_with_the_numbers() {
     let ids = ids(4);
     let engines = cluster(&ConsensusConfig { request_timeout_ms: 2000, ..config(3) }, &ids[..3]);

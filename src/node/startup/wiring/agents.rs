@@ -9,8 +9,8 @@ use quorate_core::protocol::Engine;
 use quorate_runtime::auth::{Open, Seal};
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::log::LogAgent;
-use quorate_runtime::net::rx::Redirect;
 use quorate_runtime::net::rx::Rx;
+use quorate_runtime::net::rx::{Redirect, RefusalNotice};
 use quorate_runtime::net::tx::Tx;
 
 /// What differs between a Redis node and an embedded one.
@@ -22,12 +22,20 @@ pub(crate) struct Application {
     pub tap: Option<Box<dyn Tap>>,
     /// The address to dial in place of a member's own; `None` for a node that neither listens nor dials.
     pub redirects: Option<Redirect>,
+    pub notice: Option<RefusalNotice>,
 }
 
 impl Application {
     pub(super) fn redis(store: StoreAgent, clients: Option<[Box<dyn NodeAgent>; 2]>) -> Application {
         let (take, reply) = clients.map(<(_, _)>::from).unzip();
-        Application { store: Box::new(store), take, reply, tap: None, redirects: Some(Box::new(|_| None)) }
+        Application {
+            store: Box::new(store),
+            take,
+            reply,
+            tap: None,
+            notice: None,
+            redirects: Some(Box::new(|_| None)),
+        }
     }
 }
 
@@ -43,9 +51,13 @@ pub(super) struct Agents {
 
 impl Agents {
     pub fn around(self, application: Application) -> Vec<(Role, Box<dyn NodeAgent>)> {
-        let Application { store, take, reply, tap, redirects } = application;
+        let Application { store, take, reply, tap, redirects, notice } = application;
         let agents = [
-            (Role::Rx, redirects.and_then(|redirects| boxed(self.rx.redirecting_by(redirects)))),
+            (
+                Role::Rx,
+                redirects
+                    .and_then(|redirects| boxed(self.rx.redirecting_by(redirects).refusing_with(notice))),
+            ),
             (Role::Open, boxed(self.open)),
             (Role::Take, take),
             (Role::Replica, Some(behind(self.mouth, self.replica.tapped(tap)))),

@@ -7,6 +7,7 @@ use crate::net::continuity::Greeting;
 use crate::net::handshake::{Established, HandshakeError, Member};
 use quorate_core::base::{Instant, NodeId, incarnation};
 use quorate_core::limits::is_client;
+use quorate_core::wire::hello::RefusalCode;
 
 /// Why a link ends when the feature level rises.
 const OUTDATED: &str = "it does not support the cluster's feature level; install a newer release on it";
@@ -96,6 +97,11 @@ impl Rx {
 
     pub(super) fn refused(&mut self, id: u64, error: &HandshakeError, now: Instant) {
         let connection = self.connections.get_mut(&id).expect("it has just shaken hands");
+        if let (HandshakeError::Refused { code: RefusalCode::UnknownNode, .. }, Some(notice)) =
+            (error, &mut self.notice)
+        {
+            notice(&self.identity.secret, &mut connection.outbox);
+        }
         let until = now.after(FAREWELL);
         let shaking = std::mem::replace(&mut connection.stage, Stage::Closing { until });
         self.due_by(until);
