@@ -1,19 +1,22 @@
-//! `quorate export`: converts a backup to an RDB file, with one group in memory at a time.
+//! `quorate export`: converts a backup, or a class of stopped nodes, to an RDB file, with one group in memory at a time.
 
 use crate::backup::progress::Progress;
 use crate::backup::take::{BackupArgs, save};
-use crate::backup::{count, verify};
+use crate::backup::{count, force, verify};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::tls::ConnectArgs;
 use clap::Args;
+use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_import::report::{Report, show};
-use quorate_node::control::backup::Progress as _;
 use quorate_node::control::backup::file::Reader;
+use quorate_node::control::backup::{Manifest, Progress as _};
+use quorate_node::startup::recovery::queued::QueuedWrites;
+use quorate_node::startup::recovery::survivor::{combine, describe};
 use quorate_resp::rdb::{CRC, write};
 use quorate_runtime::fs as durable;
 use quorate_runtime::http::token::Token;
-use quorate_store::snapshot::import::Import;
+use quorate_store::snapshot::import::{Import, Imported};
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Seek, Write};
 use std::path::PathBuf;
@@ -29,23 +32,40 @@ pub(crate) struct ExportArgs {
     /// Convert this file of `ctl backup` instead of a running cluster
     #[arg(long, value_name = "BACKUP")]
     from: Option<PathBuf>,
+    /// Read a class from the stopped nodes with these configuration files; it needs no quorum
+    #[arg(long, value_name = "FILE", num_args = 1.., requires = "class", conflicts_with = "from")]
+    survivor: Vec<PathBuf>,
+    /// With --survivor: name of the class
+    #[arg(long, value_name = "NAME", requires = "survivor", conflicts_with = "from")]
+    class: Option<String>,
     /// Any node's configuration file
-    #[arg(long, short, env = "QUORATE_CONFIG", value_name = "FILE", required_unless_present = "from")]
+    #[arg(long, short, env = "QUORATE_CONFIG", value_name = "FILE", required_unless_present_any = ["from", "survivor"])]
     config: Option<PathBuf>,
     #[command(flatten)]
     connect: ConnectArgs,
 }
 
 pub(crate) fn run(args: &ExportArgs, output: Output) -> Result<(), Failure> {
-    let (destination, mut report) = (BackupArgs::file(args.to.clone(), args.force), Report::default());
+    let destination = BackupArgs::file(args.to.clone(), args.force);
     let partial = destination.create_partial()?;
     let unwritable = |error| destination.unwritable(error);
-    let mut reader = args.from.as_deref().map_or_else(|| args.take_backup(output), verify::open)?;
     let (mut file, mut checksum) = (BufWriter::new(partial.reopen().map_err(unwritable)?), CRC.digest());
-    let indexes = convert(&mut reader, &mut report, output, |bytes| {
+    let put = &mut |bytes: &[u8]| {
         checksum.update(bytes);
         file.write_all(bytes).map_err(unwritable)
-    })?;
+    };
+    put(write::FILE_HEAD)?;
+    let mut converter = Converter { put, report: Report::default(), indexes: Vec::new(), has_json: false };
+    match (&args.class, &args.from) {
+        (Some(class), _) => converter.read_survivors(&args.survivor, class, output)?,
+        (None, Some(backup)) => converter.read_backup(verify::open(backup)?, output)?,
+        (None, None) => converter.read_backup(args.take_backup(output)?, output)?,
+    }
+    let Converter { put, mut report, mut indexes, has_json } = converter;
+    put(write::FILE_END)?;
+    report.notes.extend(has_json.then(|| "It has JSON documents, so Redis needs its JSON module.".into()));
+    // An alias needs its index.
+    indexes.sort_by_key(|line| !line.to_ascii_uppercase().starts_with("\"FT.CREATE"));
     file.write_all(&checksum.finalize().to_le_bytes())
         .and_then(|()| file.flush())
         .and_then(|()| file.get_ref().sync_all())
@@ -83,36 +103,85 @@ impl ExportArgs {
     }
 }
 
-/// Writes all but the checksum. Returns the lines that create the indexes.
-fn convert(
-    reader: &mut Reader<BufReader<File>>,
-    report: &mut Report,
-    output: Output,
-    mut put: impl FnMut(&[u8]) -> Result<(), Failure>,
-) -> Result<Vec<String>, Failure> {
-    let (manifest, mut indexes, mut has_json) = (reader.header.manifest.clone(), Vec::new(), false);
-    let mut progress = Progress::new("converting groups", manifest.groups().count(), output);
-    put(write::FILE_HEAD)?;
-    while let Some(group) = reader.next_group()? {
-        let mut import = Import::whole(group, quorate_store::BUCKET_BITS);
-        reader.read_group(|bytes| {
-            progress.add_bytes(bytes.len());
-            import.feed(bytes)
-        })?;
-        let state = import.finish().map_err(|why| reader.invalid_group(group, why))?;
+/// Writes the keys of one group after another.
+struct Converter<'a> {
+    put: &'a mut dyn FnMut(&[u8]) -> Result<(), Failure>,
+    report: Report,
+    /// The lines that create the indexes.
+    indexes: Vec<String>,
+    has_json: bool,
+}
+
+impl Converter<'_> {
+    fn read_backup(&mut self, mut reader: Reader<BufReader<File>>, output: Output) -> Result<(), Failure> {
+        let manifest = reader.header.manifest.clone();
+        let mut progress = Progress::new("converting groups", manifest.groups().count(), output);
+        while let Some(group) = reader.next_group()? {
+            let mut import = Import::whole(group, quorate_store::BUCKET_BITS);
+            reader.read_group(|bytes| {
+                progress.add_bytes(bytes.len());
+                import.feed(bytes)
+            })?;
+            self.convert(
+                &manifest,
+                group,
+                &import.finish().map_err(|why| reader.invalid_group(group, why))?,
+            )?;
+            progress.step();
+        }
+        for warning in reader.gaps().warnings(&manifest) {
+            self.report.add("possibly missing from the backup", warning);
+        }
+        Ok(())
+    }
+
+    fn read_survivors(&mut self, files: &[PathBuf], name: &str, output: Output) -> Result<(), Failure> {
+        let survivors = force::open(files, output)?;
+        let ((manifest, _), queued) = (describe(&survivors)?, QueuedWrites::read(&survivors)?);
+        let groups = || manifest.groups().filter(|(_, class)| class.name == name);
+        if groups().next().is_none() {
+            return Err(Failure::usage(format!(
+                "the survivors know no class named {name:?}; `quorate ctl groups list` shows the names"
+            )));
+        }
+        self.report.notes.push(
+            "Writes that reached only other nodes are missing, and writes that failed may appear.".into(),
+        );
+        let mut progress = Progress::new("converting groups", groups().count(), output);
+        for (group, _) in groups() {
+            if let Some((mut recovered, _)) = combine(&survivors, group)? {
+                queued.run(&mut recovered);
+                self.report.notes.append(&mut recovered.warnings);
+                if 0 < recovered.unusable {
+                    self.report.add("entries after a gap in the log are lost", format!("group {group}"));
+                }
+                let import = Import::whole(group, quorate_store::BUCKET_BITS);
+                self.convert(&manifest, group, &force::state_of(recovered, import, &mut progress))?;
+            } else {
+                self.report.add("no named survivor has a replica", format!("group {group}"));
+            }
+            progress.step();
+        }
+        Ok(())
+    }
+
+    fn convert(&mut self, manifest: &Manifest, group: GroupId, state: &Imported) -> Result<(), Failure> {
+        let Converter { put, report, indexes, has_json } = self;
+        // Partitions on different nodes are listed as classes with one prefix. Beside those, group 1 serves no keys.
+        let prefix = manifest.groups().find(|(id, _)| *id == group).map(|(_, class)| &class.prefix);
         for (key, kind, value) in state.to_redis() {
             // A group can still hold keys whose prefix has gone to another class.
             let classes =
                 manifest.classes.iter().filter(|class| key.name.starts_with(class.prefix.as_bytes()));
-            let is_served = classes
-                .max_by_key(|class| class.prefix.len())
-                .is_some_and(|class| class.groups().any(|id| id == group));
+            let is_served = classes.max_by_key(|class| class.prefix.len()).is_some_and(|class| {
+                Some(&class.prefix) == prefix && (group != GROUP_ONE || class.first_group == group.0)
+            });
             match value {
                 _ if !is_served => {}
                 Some(value) => {
                     put(&value.record(&key))?;
                     report.keys += 1;
-                    has_json |= kind == "ReJSON-RL";
+                    *has_json |= kind == "ReJSON-RL";
                 }
                 None => _ = report.add(&format!("Redis has no type {kind}"), show(&key)),
             }
@@ -126,15 +195,6 @@ fn convert(
                 indexes.push(line);
             }
         }
-        progress.step();
+        Ok(())
     }
-    // An alias needs its index.
-    indexes.sort_by_key(|line| !line.to_ascii_uppercase().starts_with("\"FT.CREATE"));
-    report.notes.extend(has_json.then(|| "It has JSON documents, so Redis needs its JSON module.".into()));
-    reader
-        .gaps()
-        .warnings(&manifest)
-        .into_iter()
-        .for_each(|warning| _ = report.add("possibly missing from the backup", warning));
-    put(write::FILE_END).map(|()| indexes)
 }

@@ -387,6 +387,40 @@ fn without_a_quorum_the_other_classes_are_saved_and_eventual_replicas_are_merged
 }
 
 #[test]
+fn the_keys_of_a_class_without_a_quorum_and_of_a_removed_node_are_saved() {
+    let mut cluster = Cluster::init("export-survivor", 3)
+        .with_group("name = 'e'\nprotocol = 'eventual'\nprefix = 'e:'")
+        .with_group("name = 'pair'\nprotocol = 'raft'\nprefix = 'p:'\nnodes = [2, 3]\npartitions = 2")
+        .with_group("name = 'solo'\nprotocol = 'raft'\nprefix = 'solo:'\nnodes = [3]")
+        .serving();
+    let here = &cluster.dir.clone();
+    assert_eq!(cluster.served(3, "FLUSHALL"), Reply::ok());
+    for key in ["other", "p:a", "p:b", "p:c", "e:k"] {
+        assert_eq!(cluster.served(3, ["SET", key, "v"]), Reply::ok());
+    }
+    let export = |node, class| format!("export --survivor node-{node}.toml --class {class} --to {class}.rdb");
+    [3, 2].into_iter().for_each(|node| cluster.kill(node));
+    refused(here, &export(2, "typo"), 2, "no class named");
+    refused(here, &export(2, "solo"), 7, "no named survivor has a replica");
+    assert_eq!(json(here, &export(2, "pair"))["keys"], 3);
+
+    cluster.start_node(2);
+    assert_eq!(cluster.served(1, "GET other"), Reply::bulk("v"));
+    let warnings = |class| cluster.ctl_ok(["groups", "drop", "--name", class])["warnings"].to_string();
+    assert_eq!(["pair", "solo"].map(|class| warnings(class).contains("include a quorum")), [false, true]);
+    cluster.ctl_ok("members remove --id 3 --accept-data-loss");
+    cluster.ctl_ok("groups create --name pair --protocol raft --prefix p: --partitions 2 --replicas 1");
+    json(here, "import --from pair.rdb --config node-1.toml");
+    assert_eq!(cluster.served(1, "MGET p:a p:b p:c"), Reply::bulks(&["v"; 3]));
+    // The partitions now lie on different nodes.
+    cluster.ctl_ok("groups drop --name e");
+    assert_eq!(json(here, "export --config node-1.toml --to all.rdb")["keys"], 4);
+
+    assert_eq!(cluster.spawn_node(3).wait().expect("it ends").code(), Some(0));
+    assert_eq!(["e", "default"].map(|class| json(here, &export(3, class))["keys"].clone()), [1, 1]);
+}
+
+#[test]
 fn partitions_on_different_nodes_are_backed_up_at_one_point() {
     let (scratch, mut cluster) = (Scratch::new("backup-spread"), Cluster::init("backup-spread", 4).serving());
     let here = scratch.path();

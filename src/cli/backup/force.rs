@@ -13,6 +13,7 @@ use quorate_node::control::backup::{ClassShape, Locations, Manifest, Progress as
 use quorate_node::startup::new_cluster::NewCluster;
 use quorate_node::startup::recovery::queued::QueuedWrites;
 use quorate_node::startup::recovery::survivor::{Recovered, Survivor, combine, describe};
+use quorate_store::snapshot::import::{Import, Imported};
 use serde::Serialize;
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -88,7 +89,7 @@ pub(crate) fn run(args: &ForceArgs, output: Output) -> Result<(), Failure> {
     )
 }
 
-fn open(files: &[PathBuf], output: Output) -> Result<Vec<Survivor>, Failure> {
+pub(crate) fn open(files: &[PathBuf], output: Output) -> Result<Vec<Survivor>, Failure> {
     let configs = files.iter().map(|file| read(file)).collect::<Result<Vec<_>, _>>()?;
     let (mut survivors, mut progress) =
         (Vec::<Survivor>::new(), Progress::new("reading the logs of nodes", files.len(), output));
@@ -120,17 +121,20 @@ fn install(
     for (old, new) in ids {
         if let Some((mut recovered, _)) = combine(survivors, old)? {
             queued.run(&mut recovered);
-            let mut import = cluster.import(new);
-            for chunk in snapshot_of(recovered.store) {
-                progress.add_bytes(chunk.len());
-                import.feed(&chunk).expect("a store writes valid snapshots");
-            }
-            let state = import.finish().expect("a store writes valid snapshots");
+            let state = state_of(recovered, cluster.import(new), &mut progress);
             cluster.install(new, state)?;
         }
         progress.step();
     }
     Ok(())
+}
+
+pub(crate) fn state_of(recovered: Recovered, mut import: Import<'_>, progress: &mut Progress) -> Imported {
+    for chunk in snapshot_of(recovered.store) {
+        progress.add_bytes(chunk.len());
+        import.feed(&chunk).expect("a store writes valid snapshots");
+    }
+    import.finish().expect("a store writes valid snapshots")
 }
 
 /// A warning that names the members of an eventual class that are not among `merged`.

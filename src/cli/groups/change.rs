@@ -4,7 +4,7 @@ use super::{AccessArgs, Target};
 use crate::exit::{Exit, Failure};
 use crate::operator_key::read_key;
 use crate::output::Output;
-use quorate_core::base::NodeSet;
+use quorate_core::base::{NodeId, NodeSet};
 use quorate_core::catalog::change::{Change, Request};
 use quorate_core::catalog::{Catalog, Class, ClassState};
 use quorate_core::crypto::SigningKey;
@@ -43,9 +43,8 @@ pub(super) fn run(
         Change::new(request, survey.cluster.clone()).and_then(|change| change.among(survey.nodes.clone()));
     let mut change = change.map_err(Stopped::from)?.with_replicas(replicas).map_err(Failure::usage)?;
     let driver = connect(&survey, target, access, token.clone(), output)?;
-    let catalog = driver.carry_out(&mut change, driver.believe(survey.catalog)?)?;
-    let result =
-        finish(&driver, &survey.addresses, &change, (&catalog, survey.nodes.voters.or(witnesses)), output);
+    let catalog = driver.carry_out(&mut change, driver.believe(survey.catalog.clone())?)?;
+    let result = finish(&driver, &survey, &change, (&catalog, survey.nodes.voters.or(witnesses)), output);
     target.renew_spares(access, token, output);
     result
 }
@@ -90,7 +89,7 @@ fn operator_key(target: &Target<'_>, access: &AccessArgs, survey: &Survey) -> Re
 /// Hands the result to every node, waits until they serve it, and prints it.
 fn finish(
     driver: &Driver,
-    addresses: &[String],
+    survey: &Survey,
     change: &Change,
     (catalog, voters): (&Catalog, NodeSet),
     output: Output,
@@ -117,8 +116,14 @@ fn finish(
         Some(_) => "exists",
         None => "dropped",
     };
-    let missing = answers.missing(addresses);
-    let warning = created.and_then(|class| catalog.redundancy_warning(class, voters));
+    let missing = answers.missing(&survey.addresses);
+    let is_unaware = |node: &NodeId| answers.values.iter().all(|(_, answer)| answer["node"] != node.0);
+    let warning = match created {
+        Some(class) => catalog.redundancy_warning(class, voters),
+        None => {
+            unaware_quorum(&survey.catalog, name, survey.cluster.nodes.iter().filter(is_unaware).collect())
+        }
+    };
     let text = || {
         let line = |(_, why): &(String, String)| format!("\nnot reached: {why}");
         let hint = if missing.is_empty() { "" } else { "\nthose nodes learn of the change from their peers" };
@@ -139,6 +144,17 @@ fn finish(
         })
     });
     Ok(())
+}
+
+/// A warning if the nodes that have missed the drop of a class can still take its writes. Nobody can tell whether they run.
+fn unaware_quorum(before: &Catalog, name: &str, unaware: NodeSet) -> Option<String> {
+    let has_quorum = |set: &Class| {
+        let placement = before.placement(set);
+        [&placement.current, placement.goal()].iter().any(|it| before.may_fail(set, it, unaware).is_some())
+    };
+    before.active().any(|set| set.name == name && has_quorum(set)).then(|| {
+        format!("the nodes that were not reached include a quorum of {name:?}; if they run, stop or reconnect them, because the writes that they accept for it are lost")
+    })
 }
 
 fn describe(class: &Class) -> String {

@@ -62,7 +62,7 @@ pub(super) fn check_quorum(
 ) -> Result<(), Failure> {
     let Some(why) = shortage(catalog, class, members, up) else { return Ok(()) };
     let message = format!(
-        "the class {:?} has no quorum: {why}; start its members, or drop it with its keys",
+        "the class {:?} has no quorum: {why}; start its members, or save its keys with `quorate export --survivor` and drop it",
         class.name
     );
     Err(Failure::new(Kind::Unhealthy, message))
