@@ -224,12 +224,16 @@ const FIXED_BY_CHECK: [&str; 25] = [
     "verify",
 ];
 
-/// `eventual` is accepted only to explain why the default class cannot have it.
+/// `eventual` and `hierarchical` are accepted only to explain why the default class cannot have them.
 #[doc(hidden)]
 pub fn default_class_protocols() -> PossibleValuesParser {
-    let is_eventual = |name| ProtocolKind::named(name).is_some_and(|kind| kind.capabilities().is_eventual());
+    let is_refused = |name| {
+        ProtocolKind::named(name)
+            .map(|kind| kind.capabilities())
+            .is_some_and(|it| it.is_eventual() || it.needs_regions())
+    };
     PossibleValuesParser::new(
-        ProtocolKind::NAMES.map(|name| clap::builder::PossibleValue::new(name).hide(is_eventual(name))),
+        ProtocolKind::NAMES.map(|name| clap::builder::PossibleValue::new(name).hide(is_refused(name))),
     )
 }
 

@@ -206,7 +206,9 @@ impl<'a> Target<'a> {
             },
             || {
                 let mut json = layout.to_json();
-                topology::add_to_json(&mut json, &catalog, shards); json["ca_file"] = json!(first.tls.as_ref().map(|tls| &tls.ca_file)); json["read_token_file"] = json!(first.admin.read_token_file);
+                topology::add_to_json(&mut json, &catalog, shards);
+                json["ca_file"] = json!(first.tls.as_ref().map(|tls| &tls.ca_file));
+                json["read_token_file"] = json!(first.admin.read_token_file);
                 (json["old_cluster"], json["warnings"]) = (json!(self.manifest.cluster), json!(self.warnings));
                 fields.as_object().into_iter().flatten().for_each(|(name, value)| json[name] = value.clone());
                 json

@@ -160,7 +160,7 @@ fn a_node_that_missed_the_changes_catches_up_and_unsafe_changes_are_refused() {
     assert_eq!(done(&cluster, "members promote --id 5")["learners"], json!([]));
 
     // Node 3 has never heard of this leader.
-    let leads = || run(&cluster, "leader transfer --to 5").2.contains("node 5 leads already");
+    let leads = || run(&cluster, "leader transfer --to 5").2.contains("409: node 5 leads already");
     await_true(leads, || "node 5 leads".into());
     cluster.start_node(3);
     assert_eq!(cluster.served(3, ["GET", "k"]), Reply::bulk("v"));

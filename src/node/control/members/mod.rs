@@ -141,6 +141,12 @@ impl From<ClientError> for Failure {
             ClientError::Unknown { .. } => Kind::Unknown,
             ClientError::Foreign { .. } | ClientError::Refused { .. } => Kind::ServerError,
         };
+        if let ClientError::Refused { address, status, body } = &error
+            && let Some(why) =
+                serde_json::from_str::<serde_json::Value>(body).unwrap_or_default()["error"].as_str()
+        {
+            return Failure::new(kind, format!("{address} answered {status}: {why}"));
+        }
         Failure::new(kind, error.to_string())
     }
 }
