@@ -77,6 +77,10 @@ fn four_get_a_fifth_lose_one_replace_a_dead_one_and_change_a_key_under_load() {
     let fifth = cluster.join(5);
     let fault = load.fault("a fifth node is let in");
     assert_eq!(change(&cluster, &["members", "add", "--member", &fifth]), [1, 2, 3, 4, 5]);
+    // An interrupted command may not have written it.
+    let charter = cluster.config_path(5).with_extension("charter");
+    std::fs::remove_file(&charter).expect("`add` wrote it");
+    cluster.ctl_ok(format!("members charter --to {}", charter.display()));
     cluster.start_node(5);
     cluster.await_all();
     fault.recovered(ENOUGH);

@@ -47,6 +47,7 @@ pub(super) struct Executor<'a> {
     force: bool,
     /// The request's new node, until its charter is handed to the caller.
     joiner: Option<&'a Joiner>,
+    is_resumed: bool,
     has_begun: bool,
     pub view: View,
     /// The newest committed version that it has seen.
@@ -66,8 +67,18 @@ impl<'a> Executor<'a> {
             _ => None,
         };
         let (catalog, force) = (observed.catalog.clone(), options.force);
-        let executor =
-            Executor { control, remote, operator, observed, force, joiner, has_begun: false, view, catalog };
+        let executor = Executor {
+            control,
+            remote,
+            operator,
+            observed,
+            force,
+            joiner,
+            is_resumed: matches!(request, Request::Resume),
+            has_begun: false,
+            view,
+            catalog,
+        };
         executor.driver().believe(observed.catalog.clone())?;
         Ok(executor)
     }
@@ -142,6 +153,7 @@ impl<'a> Executor<'a> {
                 self.hand_out_charter()?;
             }
             Step::Classes(moves, _) => {
+                self.name_charter(operation);
                 let mover = Mover {
                     driver: &driver,
                     config: self.remote.config,
@@ -213,6 +225,19 @@ impl<'a> Executor<'a> {
             let _ = rekey::hand_over(&new.member.admin, &self.view.membership, &self.control.token).await;
         }
         Ok(())
+    }
+
+    /// Only the original command knows the path of a new node's charter file.
+    fn name_charter(&self, operation: Option<&NodeChange>) {
+        if let Some(new) = operation.and_then(NodeChange::joiner)
+            && self.is_resumed
+            && !self.remote.rules.protocol.has_learners()
+        {
+            (self.control.progress)(&format!(
+                "if node {} lacks its node.charter_file, write that with `quorate ctl members charter --to FILE`",
+                new.id
+            ));
+        }
     }
 
     fn hand_out_charter(&mut self) -> Result<(), Failure> {

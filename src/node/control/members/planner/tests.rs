@@ -4,6 +4,7 @@ use super::*;
 use crate::control::members::dealer::deal_catalog;
 use crate::control::members::stages::Stage;
 use quorate_core::base::level;
+use quorate_core::catalog::change::Cluster;
 use quorate_core::catalog::{Class, Definition};
 use quorate_core::crypto::{PublicKey, SigningKey, VerifyingKey};
 use quorate_core::wire::members::{Member, NativeClient};
@@ -157,6 +158,37 @@ fn a_new_node_that_dies_at_any_step_can_be_succeeded() {
             assert_eq!(state.after(&replace(4, 6)).layout(), expected);
             if state.membership.nodes().contains(NodeId(5)) {
                 assert_eq!(state.after(&replace(5, 6)).after(&Request::Resume).layout(), expected);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_change_that_cannot_be_cancelled_ends_whichever_node_dies_at_whichever_step() {
+    for first in ["raft", "pbft"] {
+        for name in ["raft", "eventual", "pbft", "hierarchical"] {
+            let start = cluster(first, 5, &[(name, &[1, 2, 3, 4])]);
+            let (old, signing_key) = (joiner(4).member.key, joiner(9).member.signing_key);
+            let next_keys = Some(NewKeys { id: id(4), old, key: PublicKey([9; 32]), signing_key });
+            let mut states = Observed { next_keys, ..start.clone() }.midway(&Request::RotateKeys(id(4)));
+            states.extend(start.midway(&Request::Class(name.into(), ClassChange::Replace(id(4), id(5)))));
+            states.extend(start.midway(&Request::Remove(id(5))));
+            if name == "raft" {
+                let operator = Some(SigningKey::from_entropy([20; 32]).public());
+                let keys = start.membership.members.iter().map(|it| (it.id, it.signing_key)).collect();
+                let cluster = Cluster { operator, keys, ..Cluster::of(start.catalog.default_class()) };
+                let next = start.catalog.begin_switch(name, ProtocolKind::named("pbft").unwrap(), &cluster);
+                states.push(Observed { catalog: next.unwrap().unwrap(), ..start.clone() });
+            }
+            for state in states {
+                for NodeId(dead) in state.membership.nodes().and(set(&[1, 4, 5])).iter() {
+                    // A node that has begun to leave needs no successor.
+                    let cure =
+                        if state.catalog.has_departed(id(dead)) { Request::Resume } else { replace(dead, 6) };
+                    let end = state.clone().without(dead).after(&cure).after(&Request::Resume);
+                    let is_whole = |nodes: &NodeSet| 4 <= nodes.len() && !nodes.contains(NodeId(dead));
+                    assert!(end.layout().iter().all(is_whole), "{first}, {name}, node {dead}");
+                }
             }
         }
     }
