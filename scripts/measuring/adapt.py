@@ -212,7 +212,7 @@ def _section(name: str, jobs: int) -> Section:
         return replace(_comparison(name, wan.about, static, adaptive), jobs=jobs)
     if flags := (BATCHING | ONE_HOST).get(name):
         # The bandit needs time to learn, and its reference runs as long.
-        seconds = dict.fromkeys(FIXED, 2) | {"plain": 20, "bandit": 20}
+        seconds = dict.fromkeys(FIXED, 2) | {"plain": 40, "bandit": 40}
         cases = [Case(rule, f"`{rule}`", f"--set adapt.batching={rule} -t {taken}s", "plain") for rule, taken in seconds.items()]
         return Section(name, cases, by_case("Setting", {"Writes/s": own(tables.RATE), "Share": share(tables.RATE)}), f"{flags} --warm-up 1s")
     recovery = Figure(field("recovery_ms"), "ms", with_range=True)

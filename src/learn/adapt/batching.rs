@@ -39,6 +39,8 @@ const NOISE: f32 = 0.25;
 const TRIALS_MIN: u32 = 3;
 /// The periods between two trials, each of which lasts one period. The first is skipped, because batches of the trial are still in flight.
 const PAUSE: u32 = 4;
+/// What trials may add to the cost, on average over all periods. After a loss, the next trial waits until this share has paid for it.
+const BUDGET: f32 = 0.02;
 /// A new setting is reverted if latency exceeds its earlier value by this factor twice within so many periods.
 const HARM: f32 = 1.5;
 const PROBATION: u32 = 16;
@@ -160,6 +162,8 @@ pub struct Tuner {
     context: [u8; 3],
     phase: Phase,
     open: Period,
+    /// The losses of trials that [`BUDGET`] has not covered yet. It outlasts contexts, so that a shifting load pays no more.
+    debt: f32,
 }
 
 impl Default for Tuner {
@@ -169,6 +173,8 @@ impl Default for Tuner {
             context: [0; 3],
             phase: Phase::Exploit(0),
             open: Period::default(),
+            // The first trial is paid for in advance.
+            debt: NOISE,
         }
     }
 }
@@ -225,6 +231,7 @@ impl Tuner {
 
     fn reject(&mut self, arm: usize) {
         self.learned().arms[arm] = Arm { trials: 1, gains: -1.0 };
+        self.debt += 1.0;
     }
 
     fn exploit(&mut self, period: Period, periods: u32) -> Option<Decision> {
@@ -236,6 +243,8 @@ impl Tuner {
             return (known.best != best).then_some(Decision::Recalled);
         }
         self.phase = Phase::Exploit(periods.min(PAUSE));
+        self.debt = (self.debt - BUDGET).max(0.0);
+        let may_try = PAUSE <= periods && self.debt == 0.0;
         let learned = self.learned();
         learned.periods += 1;
         if FORGET_AFTER <= learned.periods {
@@ -244,7 +253,7 @@ impl Tuner {
         let bound = |arm: &usize| learned.arms[*arm].bound(1.0);
         let others = (0..SETTINGS.len()).filter(|arm| *arm != best && MARGIN < bound(arm));
         match others.max_by(|a, b| bound(a).total_cmp(&bound(b))) {
-            Some(arm) if PAUSE <= periods => self.phase = Phase::Trial { arm, before: period.cost() },
+            Some(arm) if may_try => self.phase = Phase::Trial { arm, before: period.cost() },
             None if !std::mem::replace(&mut learned.is_settled, true) => {
                 return Some(Decision::Kept { trials: learned.arms.iter().map(|arm| arm.trials).sum() });
             }
@@ -254,6 +263,7 @@ impl Tuner {
     }
 
     fn conclude(&mut self, tried: usize, gain: f32, control: Period) -> Option<Decision> {
+        self.debt += (-gain).clamp(0.0, 2.0);
         let learned = self.learned();
         let arm = &mut learned.arms[tried];
         (arm.trials, arm.gains) = (arm.trials + 1, arm.gains + gain.clamp(-1.0, 1.0));
@@ -309,6 +319,16 @@ mod tests {
     fn harmful_settings_get_one_trial_each() {
         let (decisions, used) = run(&mut Tuner::default(), 400, 64, [4000, 8000, 8000, 8000, 8000]);
         assert_eq!((decisions, used), (vec![Decision::Kept { trials: 4 }], [396, 1, 1, 1, 1]));
+    }
+
+    #[test]
+    fn trials_cost_under_five_percent_at_any_time() {
+        let (mut tuner, mut trials) = (Tuner::default(), 0);
+        for periods in 1..=200 {
+            trials += 1 - run(&mut tuner, 1, 64, [4000, 6000, 6000, 6000, 6000]).1[0];
+            assert!(trials * 50 < periods * 5, "{trials} trials in {periods} periods");
+        }
+        assert_eq!(trials, 4);
     }
 
     #[test]
