@@ -41,6 +41,8 @@ fn a_plan_reports_draws_and_searches() {
     assert_eq!(found["configurations"][0]["nodes"], 4);
     let (code, found) = plan(&turn, "--rate 100 --slo p50=10ms --protocol raft --wan continent");
     assert!(code == 7 && protocols(&found["rejected"]) == ["raft"], "{found}");
+    let (code, found) = plan(&turn, "--rate 400000 --slo p999=20ms --protocol raft --cores 1");
+    assert_eq!(code, 7, "a slower host would fall behind: {found}");
 
     for flags in ["--slo p50=1ms", "--rate 0", "--regions 22 --across raft", "-c 4000000000 -P 4000000000"] {
         assert_eq!(plan(&turn, flags).0, 2, "{flags}");

@@ -22,7 +22,7 @@ impl Estimate {
         partitions: usize,
         calibration: &Calibration,
     ) -> Estimate {
-        let run = |factor: f64| {
+        let run = |setup: &Setup, factor: f64| {
             let Calibration { slowdown, loopback_us, sync_us, .. } = *calibration;
             let (slowdown, loopback_us, sync_us) =
                 (slowdown * factor, loopback_us * factor, sync_us.map(|us| us * factor));
@@ -32,8 +32,8 @@ impl Estimate {
             )
         };
         let ends = std::thread::scope(|scope| {
-            let slow = scope.spawn(|| run(HOST_FACTOR));
-            [run(1.0 / HOST_FACTOR), slow.join().expect("the simulation ends")]
+            let slow = scope.spawn(|| run(setup, HOST_FACTOR));
+            [run(setup, 1.0 / HOST_FACTOR), slow.join().expect("the simulation ends")]
         });
         let band = |figure: fn(&Prediction) -> f64| {
             let [a, b, c] = [&ends[0], &prediction, &ends[1]].map(figure);
@@ -41,7 +41,14 @@ impl Estimate {
         };
         let widen = |[low, high]: [f64; 2]| [rounded(low / MODEL_FACTOR), rounded(high * MODEL_FACTOR)];
         let (rates, offered) = (band(|it| it.per_second), setup.rate.map_or(f64::MAX, |rate| rate as f64));
-        let per_second = if rates[0] == offered { rates } else { widen(rates).map(|rate| rate.min(offered)) };
+        let mut per_second = widen(rates).map(|rate| rate.min(offered));
+        if rates[0] == offered {
+            // The slow host keeps up, so only a higher rate shows its headroom.
+            let higher = (offered * MODEL_FACTOR).ceil();
+            let reached = run(&Setup { rate: Some(higher as u64), ..setup.clone() }, HOST_FACTOR).per_second;
+            per_second[0] =
+                if higher <= reached { offered } else { rounded(reached / MODEL_FACTOR).min(offered) };
+        }
         Estimate { partitions, per_second, p50_us: widen(band(|it| it.latency_us[0])), prediction }
     }
 

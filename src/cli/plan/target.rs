@@ -1,7 +1,7 @@
 //! The configurations that meet a target: for each protocol that tolerates the faults, the smallest hosts that carry the rate.
 
 use super::calibrate::Model;
-use super::estimate::{self, Estimate};
+use super::estimate::Estimate;
 use super::{PlanArgs, WINDOW_MAX, report};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, columns};
@@ -14,6 +14,8 @@ use serde_json::{Value, json};
 
 /// The sizes of host that are tried.
 const CORES: [u8; 5] = [1, 2, 4, 8, 16];
+
+const TAILS: &str = "Real tail latencies can be several times longer; confirm them with `quorate bench`.";
 
 struct Candidate {
     setup: Setup,
@@ -49,7 +51,11 @@ pub(super) fn run(args: &PlanArgs, model: &Model, output: Output) -> Result<(), 
         };
         let table =
             columns(&std::iter::once(head).chain(met.iter().chain(&missed).map(row)).collect::<Vec<_>>());
-        format!("Target: {}/s within {slo}\n\n{table}\n{}", grouped(rate as f64), report::caveat(model))
+        format!(
+            "Target: {}/s within {slo}\n\n{table}\n{}\n{TAILS}",
+            grouped(rate as f64),
+            report::caveat(model)
+        )
     };
     let to_json = |it: &&Candidate| {
         let mut object = report::to_json(&it.setup, &it.estimate, model);
@@ -88,17 +94,15 @@ fn smallest(
         }
         output.progress()(&format!("simulating {}", report::describe(&setup)));
         let prediction = args.predict(&setup, model);
-        let behind = || {
-            (prediction.per_second < rate as f64).then(|| format!("only {}/s", estimate::rate(&prediction)))
-        };
-        let miss = behind().or_else(|| slo.exceeded(&report::latency(&prediction)));
+        let estimate = args.estimate(prediction, &setup, model);
+        let behind = (estimate.per_second[0] < rate as f64).then(|| format!("only {}/s", estimate.rates()));
+        let miss = behind.or_else(|| slo.exceeded(&report::latency(&estimate.prediction)));
         // More cores shorten no round trip.
-        let needs_cores = miss.is_some() && 0.5 < prediction.utilization.thread;
-        last = Some((setup, prediction, miss));
+        let needs_cores = miss.is_some() && 0.5 < estimate.prediction.utilization.thread;
+        last = Some(Candidate { setup, estimate, miss });
         if !needs_cores {
             break;
         }
     }
-    let (setup, prediction, miss) = last.expect("one size was tried");
-    Ok(Candidate { estimate: args.estimate(prediction, &setup, model), setup, miss })
+    Ok(last.expect("one size was tried"))
 }
