@@ -69,6 +69,8 @@ const SHOW_EVERY: Duration = Duration::from_millis(200);
 
 /// Most of these doublings.
 const DOUBLINGS_MAX: u32 = 3;
+/// An arriving reply adds at most this many times `answer_within`, because a Byzantine replica could send one for ever.
+const EXTENSIONS_MAX: u32 = 7;
 
 /// How a batch convinces replicas that this client made it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -113,6 +115,8 @@ struct Pending {
     body: Body,
     growth: u64,
     submitted: Instant,
+    /// What `Core::extend` has added to its time limit.
+    extension: Duration,
     /// Whose replies it waits for, if for certain ones.
     awaited: NodeSet,
     /// When it was sent last; `None` before, and when it must go again at once.
@@ -136,6 +140,7 @@ impl Pending {
             body,
             growth,
             submitted: now,
+            extension: Duration::ZERO,
             awaited,
             sent,
             attempts,
@@ -165,7 +170,7 @@ impl Pending {
     }
     fn silent_at(&self, settings: &Settings) -> Instant {
         let again = self.sent.map_or(Instant::ZERO, |sent| sent.after(self.patience));
-        again.min(self.submitted.after(settings.answer_within))
+        again.min(self.submitted.after(settings.answer_within + self.extension))
     }
     /// Whether it is decided, and only the reply itself has not come.
     fn lacks_reply(&self, now: Instant) -> bool {
@@ -482,6 +487,16 @@ impl Core {
         self.flush(now);
     }
 
+    /// A part of a long reply has arrived. The writes get more time, and do not yet ask every replica for a copy.
+    #[doc(hidden)]
+    pub fn extend(&mut self, now: Instant) {
+        for pending in self.writes.open.values_mut() {
+            pending.extension =
+                now.since(pending.submitted).min(self.settings.answer_within * EXTENSIONS_MAX);
+            pending.agreed_at = pending.agreed_at.and(Some(now));
+        }
+    }
+
     /// Holds another key, to sign with in the epochs that list it.
     pub fn hold(&mut self, key: SigningKey) {
         self.keys =
@@ -598,7 +613,10 @@ impl Core {
     pub fn timeout(&mut self, now: Instant) {
         let within = self.settings.answer_within;
         for lane in [&mut self.writes, &mut self.ordered_reads, &mut self.fast_reads] {
-            let late = lane.open.iter().filter(|(_, pending)| within <= now.since(pending.submitted));
+            let late = lane
+                .open
+                .iter()
+                .filter(|(_, pending)| within + pending.extension <= now.since(pending.submitted));
             let late: Vec<u64> = late.map(|(sequence, _)| *sequence).collect();
             let gone: Vec<Pending> = late.iter().filter_map(|sequence| lane.open.remove(sequence)).collect();
             if !gone.is_empty() {

@@ -119,12 +119,13 @@ impl Remote {
     /// Returns the reply that this part completes.
     #[cold]
     fn assemble(&mut self, now: Instant, from: NodeId, part: &Reply) -> Option<Reply> {
-        // A Byzantine member could hold a batch open by sending slowly.
-        if let Link::Trusting(forwarder) = &mut self.link
-            && from == forwarder.target
-        {
-            forwarder.waiting_since = now;
-            forwarder.route.extend(now);
+        match &mut self.link {
+            Link::Trusting(forwarder) if from != forwarder.target => {}
+            Link::Trusting(forwarder) => {
+                forwarder.waiting_since = now;
+                forwarder.route.extend(now);
+            }
+            Link::Voting(core) => core.extend(now),
         }
         let known = self.arriving.iter().position(|(sender, _)| *sender == from);
         let mut assembly = known.map(|at| self.arriving.swap_remove(at).1).unwrap_or_default();

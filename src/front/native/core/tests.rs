@@ -288,6 +288,18 @@ fn those_behind_one_that_is_given_up_go_again_with_a_higher_floor() {
 }
 
 #[test]
+fn an_arriving_reply_extends_the_wait_up_to_a_limit() {
+    let mut core = core(Auth::Sign, false);
+    write(&mut core, Instant::ZERO, 1);
+    for times in 1..=EXTENSIONS_MAX + 1 {
+        assert_eq!(answers(&mut core), []);
+        core.extend(Instant::ZERO.after(WITHIN * times));
+        core.timeout(Instant::ZERO.after(WITHIN * times));
+    }
+    assert_eq!(answers(&mut core), [(1, None)]);
+}
+
+#[test]
 fn a_long_reply_comes_from_one_and_counts_when_others_say_its_digest() {
     let mut core = core(Auth::Sign, false);
     write(&mut core, Instant::ZERO, 1);
