@@ -103,6 +103,10 @@ capabilities! {
         /// Replaces the minimum election timeout, or the view-change timeout, from the next start of its timer on. It must be above twice the
         /// heartbeat interval. Safety never depends on it.
         fn set_timeout(&mut self, _timeout: Duration) {};
+        /// This replica's thread was busy, and its peers may be busy with the same entry. Their silence is no fault before `until`.
+        fn excuse_silence(&mut self, _until: Instant) {};
+        /// Makes a leader send its commit index to all followers in the next `settle`.
+        fn announce_commit(&mut self) {};
         /// Whether this replica should lead. While it should not, it hands leadership over if another can take it, and campaigns late.
         fn set_eligible(&mut self, _is_eligible: bool) {};
         /// Writes the records of decisions that the core has put off. With `StateTransfer::Certified`, a restart then commits all that

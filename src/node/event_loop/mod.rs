@@ -19,6 +19,8 @@ use std::time::Duration;
 
 /// How often agents tell their figures.
 pub(crate) const REPORT_EVERY: Duration = Duration::from_secs(1);
+/// A shorter turn makes no peer time out, with the default timeouts.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
 
 /// What one core runs, and what it shares with the rest of the node.
 pub struct Core {
@@ -117,7 +119,8 @@ impl Running {
 ///
 /// The clock is read after agents that did something: most have nothing to do in most turns, and reading it would cost more than they.
 fn work(core: &mut Core, driver: &mut dyn Driver) -> usize {
-    let (mut done, mut begun) = (0, clock::monotonic());
+    let start = clock::monotonic();
+    let (mut done, mut begun) = (0, start);
     for (index, agent) in core.agents.iter_mut().enumerate() {
         place::enter_agent(agent.name());
         let worked = agent.work(driver);
@@ -127,6 +130,9 @@ fn work(core: &mut Core, driver: &mut dyn Driver) -> usize {
             begun = ended;
         }
         done += worked;
+    }
+    if start.after(PAUSE_MIN) <= begun {
+        core.agents.iter_mut().for_each(|agent| agent.resume(begun, begun.since(start)));
     }
     done
 }

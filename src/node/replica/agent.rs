@@ -646,6 +646,10 @@ impl<E: Lead + Send> Agent for ReplicaAgent<E> {
             .flatten()
             .min()
     }
+    fn resume(&mut self, now: Instant, pause: std::time::Duration) {
+        self.shard.resume(now, pause, self.now);
+    }
+
     fn failure(&self) -> Option<String> {
         self.failure.clone()
     }

@@ -114,9 +114,11 @@ pub struct Seat<E> {
     /// Up to where the store has come.
     pub(super) applied: Slot,
     /// The store's logical bytes, and its next expiry, as last heard.
-    memory: u64,
+    pub(super) memory: u64,
     due: Option<Stamp>,
     last_append: Instant,
+    /// No request expires before this instant (`shard::pauses`).
+    pub(super) excused_until: Instant,
     /// Nanoseconds from the proposal of an entry to its commit, at the leader.
     pub quorum: Histogram<u64>,
     trips: Trips,
@@ -162,6 +164,7 @@ impl<E: Lead> Seat<E> {
             memory: 0,
             due: None,
             last_append: Instant::ZERO,
+            excused_until: Instant::ZERO,
             quorum: timings::unallocated(),
             initial_members: NodeSet::default(),
             knows_links: false,
@@ -416,7 +419,8 @@ impl<E: Lead> Seat<E> {
         let of_reads = self.reads.deadline(self.may_read());
         let of_stamp = self.stamp_deadline(now, clock);
         let of_modes = self.modes.deadline(self.may_read());
-        [of_core, self.route.deadline(), of_reads, of_modes, of_stamp].into_iter().flatten().min()
+        let of_requests = [self.route.deadline(), of_reads, of_modes].into_iter().flatten().min();
+        [of_core, of_requests.map(|at| at.max(self.excused_until)), of_stamp].into_iter().flatten().min()
     }
 
     /// Panics when an invariant does not hold.

@@ -5,6 +5,7 @@
 
 mod eras;
 mod merging;
+mod pauses;
 mod quotas;
 
 pub(super) use eras::SeatEra;
@@ -112,6 +113,7 @@ pub struct Shard<E> {
     pub(super) clock_ceiling: Option<Stamp>,
     pub(super) read_policy: ReadPolicy,
     deadlines: Deadlines,
+    pub(super) pauses: pauses::Pauses,
     touched: Vec<GroupId>,
     free: Vec<Send>,
     dispatches: Vec<Dispatch>,
@@ -152,6 +154,7 @@ impl<E: Lead> Shard<E> {
             clock_ceiling: None,
             read_policy: ReadPolicy::default(),
             deadlines: Deadlines::default(),
+            pauses: Default::default(),
             touched: Vec::new(),
             free: Vec::new(),
             dispatches: Vec::new(),
@@ -750,13 +753,16 @@ impl<E: Lead> Shard<E> {
             self.out.enter(group);
             seat.step(now, Input::Timeout, &mut self.out);
         }
-        let mut failed = Vec::new();
-        seat.route.expire(now, &mut failed);
-        self.answers
-            .extend(failed.drain(..).map(|(sequence, why)| (group, Answer::WriteFailed { sequence, why })));
-        seat.reads.expire(now, &mut failed);
-        seat.modes.expire(now, &mut failed);
-        self.answers.extend(failed.drain(..).map(|(id, why)| (group, Answer::ReadFailed { id, why })));
+        if seat.excused_until <= now {
+            let mut failed = Vec::new();
+            seat.route.expire(now, &mut failed);
+            self.answers.extend(
+                failed.drain(..).map(|(sequence, why)| (group, Answer::WriteFailed { sequence, why })),
+            );
+            seat.reads.expire(now, &mut failed);
+            seat.modes.expire(now, &mut failed);
+            self.answers.extend(failed.drain(..).map(|(id, why)| (group, Answer::ReadFailed { id, why })));
+        }
         if seat.wants_stamp(now, seat.clock(clock, self.corrected)) {
             seat.note_stamp_attempt(now);
             // An empty batch carries the stamp alone. If a leader's core refuses, it no longer leads, and the next leader will.
@@ -786,6 +792,7 @@ impl<E: Lead> Shard<E> {
         seat.ask_for_reads(now, &mut self.read_policy, fresh, &mut self.out);
         self.read_policy.may_lease = may_lease;
         seat.settle(now, &mut self.out);
+        self.pauses.is_imminent |= seat.announce_long_entries(now, &mut self.out);
         if let Some(offload) = &mut self.offload
             && let Some(tasks) = seat.engine.tasks()
         {

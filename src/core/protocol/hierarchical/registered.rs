@@ -7,7 +7,7 @@ use super::journal::Journal;
 use super::options::{Layout, Options, overlay_settings};
 use super::overlay::Backoff;
 use super::requests::Requests;
-use crate::base::{JobId, Slot, Stamp};
+use crate::base::{Instant, JobId, Slot, Stamp};
 use crate::crypto::Check;
 use crate::crypto::sign::OPERATOR;
 use crate::protocol::bft::CheckpointSchedule;
@@ -149,6 +149,15 @@ impl lead::Status for Hierarchical {
 }
 
 impl lead::Control for Hierarchical {
+    fn excuse_silence(&mut self, until: Instant) {
+        lead::Control::excuse_silence(&mut self.raft, until);
+        self.representative
+            .iter_mut()
+            .for_each(|representative| lead::Control::excuse_silence(&mut representative.core, until));
+    }
+    fn announce_commit(&mut self) {
+        lead::Control::announce_commit(&mut self.raft);
+    }
     fn set_room(&mut self, room: Room) {
         self.room = room;
         self.raft.set_room(room);

@@ -171,6 +171,12 @@ impl Group {
         self.settle(id);
     }
 
+    /// Calls a core outside of `step`.
+    pub fn control(&mut self, id: u8, call: impl FnOnce(&mut Engine, Instant)) {
+        call(self.nodes.get_mut(&id).and_then(|node| node.core.as_mut()).expect("it is up"), self.now);
+        self.settle(id);
+    }
+
     /// Submits one batch at a node, once.
     pub fn write(&mut self, id: u8) {
         self.input(id, Input::Wake);

@@ -58,3 +58,28 @@ fn pbft_orders_a_batch_whose_origin_has_crashed() {
 fn pbft_serves_and_quiesces_after_random_faults() {
     (0..SEEDS).for_each(|seed| survives_faults(ProtocolKind::Pbft, &[2, 5, 7, 40], seed));
 }
+
+#[test]
+fn a_commit_is_announced_and_excused_silence_costs_no_leader() {
+    let ids = [1, 2, 3, 4];
+    for protocol in [ProtocolKind::Raft, ProtocolKind::MultiPaxos, ProtocolKind::Pbft] {
+        let mut group = Group::quiescent(protocol, &ids);
+        group.write(1);
+        group.run(5);
+        group.control(1, |core, _| core.announce_commit());
+        group.run(2);
+        assert!(ids.iter().all(|id| group.core(*id).commit() == group.core(1).commit()), "{protocol:?}");
+
+        let leaders = |group: &Group| ids.map(|id| (group.core(id).leader(), group.term(id)));
+        let before = leaders(&group);
+        group.drops = |_, _, _| true;
+        for id in ids {
+            group.write(id);
+            group.control(id, |core, now| core.excuse_silence(now.after(std::time::Duration::from_secs(6))));
+        }
+        group.run(5900);
+        assert_eq!(leaders(&group), before, "{protocol:?}");
+        group.run(3000);
+        assert_ne!(leaders(&group), before, "{protocol:?}");
+    }
+}

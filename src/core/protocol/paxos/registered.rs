@@ -1,7 +1,7 @@
 //! The entries of both cores in the registry, and their answers to the node's questions.
 
 use super::{MultiPaxos, Paxos, Replay, Replica, Setup};
-use crate::base::{NodeId, NodeSet, Slot};
+use crate::base::{Instant, NodeId, NodeSet, Slot};
 use crate::protocol::bft::Vote;
 use crate::protocol::raft::{Base, Mark};
 use crate::protocol::registered::{Registered, Startup};
@@ -187,6 +187,12 @@ impl lead::Status for MultiPaxos {
 }
 
 impl lead::Control for MultiPaxos {
+    fn excuse_silence(&mut self, until: Instant) {
+        self.pacing.excused_until = until;
+    }
+    fn announce_commit(&mut self) {
+        self.tell_followers();
+    }
     fn set_room(&mut self, room: Room) {
         self.set_fitness(None, room);
     }

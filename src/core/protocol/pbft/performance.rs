@@ -87,6 +87,8 @@ pub(super) struct Pace {
     blamed: usize,
     /// How the time of this view keeps up.
     pub lag: Lag,
+    /// See [`Lead::excuse_silence`](crate::protocol::Lead::excuse_silence).
+    pub excused_until: Instant,
 }
 
 /// The suspected cause of slow ordering.
@@ -103,6 +105,7 @@ impl Pace {
     pub fn new(now: Instant) -> Pace {
         let (view, period) = (Work::default(), Work::default());
         Pace {
+            excused_until: Instant::ZERO,
             view_at: now,
             period_at: now,
             waits_since: None,
@@ -302,7 +305,7 @@ impl Pbft {
 
     /// When `lose_patience` is due.
     pub(super) fn impatient_at(&self) -> Option<Instant> {
-        let suspicion = self.suspicion_at();
+        let suspicion = self.suspicion_at().map(|at| at.max(self.pace.excused_until));
         match self.is_late {
             false => suspicion,
             true => suspicion.filter(|_| self.is_primary()).map(|at| at.after(self.changing.patience.span())),

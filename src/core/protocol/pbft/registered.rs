@@ -4,7 +4,7 @@
 #![deny(unconditional_recursion)]
 
 use super::{Anchor, Options, Pbft, Replay, Rules, Setup};
-use crate::base::{Body, GroupId, NodeId, NodeSet, Slot, View};
+use crate::base::{Body, GroupId, Instant, NodeId, NodeSet, Slot, View};
 use crate::crypto::{Check, Keyring, Signed, SigningKey};
 use crate::protocol::bft::{
     CertificateChain, CheckpointSchedule, Claim, EpochCertificate, Verdict, Vote, quorum_of,
@@ -175,6 +175,9 @@ impl lead::Status for Pbft {
 }
 
 impl lead::Control for Pbft {
+    fn excuse_silence(&mut self, until: Instant) {
+        self.pace.excused_until = until;
+    }
     fn set_room(&mut self, room: Room) {
         self.set_room(room);
     }

@@ -30,7 +30,8 @@ impl Raft {
     /// not update its term or grant its vote" (4.2.3). A leader hears itself; its own doubt is `check_quorum`.
     pub(super) fn is_loyal(&self, now: Instant) -> bool {
         let lease = self.options.election_min * self.pacing.factor(now);
-        let hears = self.heard.is_some_and(|heard| now.since(heard) < lease);
+        let hears =
+            self.heard.is_some_and(|heard| now.since(heard) < lease || now < self.pacing.excused_until);
         (self.options.check_quorum && (self.role == Role::Leader || hears)) || self.is_promised(now)
     }
 
@@ -209,6 +210,9 @@ impl Raft {
     /// "A leader steps down if an election timeout elapses without a successful round of heartbeats to a majority" (6.2).
     pub(super) fn check_quorum(&mut self, now: Instant, out: &mut Outbox) {
         assert_eq!(self.role, Role::Leader);
+        if now < self.pacing.excused_until {
+            return;
+        }
         let timeout = self.quorum_timeout(now);
         let is_heard = |p: &Progress| now.since(p.heard) <= timeout || self.quiescence.has_quiesced(p.id);
         if self.options.check_quorum && !self.has_quorum(is_heard) && !canary::on(Canary::NoCheckQuorum) {

@@ -495,7 +495,9 @@ impl Raft {
                 self.renew(now, out);
             }
             Role::Follower | Role::PreCandidate | Role::Candidate if self.election_at <= now => {
-                if !self.defer_election(now) && !self.park(now, out) {
+                if self.leader.is_some() && now < self.pacing.excused_until {
+                    self.election_at = self.pacing.excused_until.after(self.patience);
+                } else if !self.defer_election(now) && !self.park(now, out) {
                     self.stand(now, out);
                 }
             }

@@ -81,6 +81,12 @@ impl lead::Status for Raft {
 }
 
 impl lead::Control for Raft {
+    fn excuse_silence(&mut self, until: Instant) {
+        self.pacing.excused_until = until;
+    }
+    fn announce_commit(&mut self) {
+        self.peers.iter_mut().for_each(|peer| peer.wanted = peer.wanted.max(self.commit));
+    }
     fn set_room(&mut self, room: Room) {
         self.set_room(room);
     }

@@ -56,7 +56,12 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             }
             _ => true,
         });
-        pass(decided, &mut waiting.decided, |decided| ports.decided.push(decided));
+        if shard.pauses.is_imminent {
+            // The store gets them in the next turn, when the messages have left.
+            waiting.decided.extend(decided);
+        } else {
+            pass(decided, &mut waiting.decided, |decided| ports.decided.push(decided));
+        }
         let answers = drain_selected(&mut effects.answers).filter(|(_, answer)| match answer {
             Answer::ReadFailed { id, .. } if PROBE < *id => {
                 // Dropping a probe tells its caller that it failed.
@@ -107,14 +112,14 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         }
     }
 
-    /// Returns how many waiting messages have left.
+    /// Returns how many waiting messages have left. Entries that were held back count as one, so that the store's thread is woken.
     pub(super) fn flush_outgoing(&mut self) -> usize {
         let before = self.waiting.outgoing.len();
         pass(std::iter::empty(), &mut self.waiting.outgoing, |outgoing| self.ports.outgoing.push(outgoing));
         if 0 < before && self.waiting.outgoing.is_empty() {
             self.waiting.outgoing.shrink_to_fit();
         }
-        before - self.waiting.outgoing.len()
+        before - self.waiting.outgoing.len() + usize::from(std::mem::take(&mut self.shard.pauses.is_imminent))
     }
 
     fn note_faults(&mut self) {

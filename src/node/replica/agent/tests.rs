@@ -108,3 +108,48 @@ fn the_keepers_answers_are_taken_although_its_errands_wait() {
     }
     assert!(KEEPS_WAITING_MAX < agent.waiting.keeps.len(), "no errand was lost");
 }
+
+#[test]
+fn requests_outlast_pauses_but_not_an_endless_series() {
+    let (mut shard, mut effects) = (shard(3), Effects::default());
+    let at = |seconds| Instant::ZERO.after(std::time::Duration::from_secs(seconds));
+    shard.demand(
+        at(0),
+        GROUP_ONE,
+        Demand::Write { sequence: 1, body: Body::default(), growth: 0, left: at(0) },
+    );
+    shard.settle(at(0), Stamp(1), &mut effects);
+    shard.resume(at(1), at(1).since(at(0)), at(0));
+    for end in [4, 7, 10, 13, 16] {
+        assert!(effects.answers.is_empty(), "before second {end}");
+        shard.resume(at(end), at(3).since(at(0)), at(end - 3));
+        shard.settle(at(end), Stamp(1), &mut effects);
+    }
+    assert!(matches!(effects.answers[..], [Answer::WriteFailed { .. }]));
+}
+
+#[test]
+fn a_long_command_reaches_the_store_one_turn_after_its_commit() {
+    use quorate_resp::{Op, batch::encode};
+    let (heard, (decided, mut store)) = (heard(true), ring(64));
+    let ports = Ports { decided, ..ports(ring(4).1, ring(4).0) };
+    let mut agent = ReplicaAgent::new(shard(1), ports, heard, Told::default());
+    let mut driver = MemoryDriver::new(Disk::shared());
+    agent.start(0, &mut driver).unwrap();
+    while store.pop().is_none() {
+        driver.park(agent.deadline());
+        agent.work(&mut driver);
+    }
+    for (sequence, op) in [(1, Op::Set), (2, Op::Copy)] {
+        let (now, body) = (driver.now(), encode(Op::Exec, &[b"", &encode(op, &[b"a", b"b"])]));
+        agent.shard.applied(now, GROUP_ONE, Slot(sequence), 16 << 20, None);
+        agent.shard.demand(
+            now,
+            GROUP_ONE,
+            Demand::Write { sequence, body: Body::new(body.into()), growth: 0, left: now },
+        );
+        agent.settle(now, driver.clock(), &driver);
+        assert_eq!(store.pop().is_none(), op == Op::Copy);
+    }
+    assert!(0 < agent.work(&mut driver) && store.pop().is_some());
+}

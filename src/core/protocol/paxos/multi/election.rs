@@ -149,6 +149,10 @@ impl MultiPaxos {
         if self.leading().is_some() {
             return self.on_heartbeat_timeout(out);
         }
+        if self.leader.is_some() && self.replica.now < self.pacing.excused_until {
+            self.timer = self.pacing.excused_until.after(self.timeout);
+            return;
+        }
         let has_tried = matches!(self.role, Role::PreCandidate(_));
         if !matches!(self.role, Role::Follower) {
             self.back_off();
@@ -182,7 +186,9 @@ impl MultiPaxos {
     fn has_live_leader(&self) -> bool {
         let replica = &self.replica;
         let is_recent = self.is_stopped || replica.now.since(self.heard) < replica.options.election_min;
-        self.leader.is_some_and(|leader| leader == replica.me || is_recent)
+        self.leader.is_some_and(|leader| {
+            leader == replica.me || is_recent || replica.now < self.pacing.excused_until
+        })
     }
 
     /// Whether a promise of `ballot` would depose a live leader other than its proposer.

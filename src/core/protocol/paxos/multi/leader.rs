@@ -345,6 +345,13 @@ impl MultiPaxos {
         }
     }
 
+    /// Sends all followers the commit index at the end of the burst.
+    pub(in super::super) fn tell_followers(&mut self) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.followers.iter_mut().for_each(|follower| follower.wanted = self.replica.commit());
+        }
+    }
+
     /// Steps down unless a majority answers, and otherwise schedules heartbeats and probes.
     pub(super) fn on_heartbeat_timeout(&mut self, out: &mut Outbox) {
         let (Role::Leader(leader), replica) = (&mut self.role, &self.replica) else { return };
@@ -352,7 +359,8 @@ impl MultiPaxos {
         let timeout = self.pacing.quorum_timeout(replica.now, has_links, &replica.options);
         let answers = |it: &&Follower| it.is_quiescent || replica.now.since(it.heard) <= timeout;
         let alive = leader.followers.iter().filter(answers).map(|it| it.id).chain([replica.me]).collect();
-        if replica.options.check_quorum && !is_majority(leader.proposer.voters(), alive) {
+        let is_excused = replica.now < self.pacing.excused_until;
+        if replica.options.check_quorum && !is_excused && !is_majority(leader.proposer.voters(), alive) {
             return self.step_down(Cause::Doubt, out);
         }
         if let Some(renewal) = leader.renewal.filter(|renewal| renewal.is_due(replica.now, &replica.options))

@@ -59,7 +59,7 @@ pub struct MultiPaxos {
     timeout: Duration,
     /// A member that follows a leader to which this replica has no link.
     informant: Option<NodeId>,
-    pacing: Pacing,
+    pub(super) pacing: Pacing,
     placement: Placement,
     /// The epoch for which the preferred leader and the leader's followers were determined.
     epoch: u64,
