@@ -76,7 +76,7 @@ impl Protocol for Eventual {
             Input::Propose { batch, clock } => self.log.append_batch(batch, clock, out),
             Input::Read { id } => out.read_at(id, self.log.read_index()),
             Input::Receive { from, message } if from == self.me => self.receive_from_store(message, out),
-            Input::Receive { from, message } => self.receive(from, &message, out),
+            Input::Receive { from, message } => self.receive(now, from, &message, out),
             Input::Durable { ticket } => self.log.durable(ticket),
             Input::Applied { slot } => self.log.applied(slot),
             Input::Fetched { job, found } => self.log.fetched(job, found, out),
@@ -164,7 +164,7 @@ impl Eventual {
         out.send(to, packet);
     }
 
-    fn receive(&mut self, from: NodeId, packet: &Packet, out: &mut Outbox) {
+    fn receive(&mut self, now: Instant, from: NodeId, packet: &Packet, out: &mut Outbox) {
         if let Some(Control::Status(status)) = Control::decode(packet.0.bytes()) {
             return self.peers.receive_status(from, status, self.log.stamp());
         }
@@ -186,7 +186,7 @@ impl Eventual {
             Some(Message::HashRequest(id, _)) if id.node == from => self.serve(packet, out),
             Some(Message::ChangeRequest(request)) if request.id.node == from => self.serve(packet, out),
             Some(answer @ (Message::Hashes { .. } | Message::Changes(_))) => {
-                self.receive_answer(from, answer, packet, out);
+                self.receive_answer(now, from, answer, packet, out);
             }
             _ => out.fault(from, FaultKind::Malformed),
         }

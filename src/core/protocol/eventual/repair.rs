@@ -2,9 +2,12 @@
 //!
 //! 1. Descend both Merkle trees, a level per request, to the leaves that differ.
 //! 2. Fetch the missing versions in those leaves. The store stages them.
-//! 3. The source has accepted writes meanwhile. Fetch the leaves that have changed since the previous round began, until one answer holds
+//! 3. The source has accepted writes meanwhile. Fetch the leaves that have changed since the previous round began, until one request gets
 //!    a whole round. The staged versions then add up to one state of the source, and the store merges them in one entry. So readers
 //!    never see a write without the writes that it depends on.
+//!
+//! The rounds shrink only if a request fetches more than the source writes per round trip. So in step 3 each request allows twice as many
+//! answers as the previous one.
 
 use super::Eventual;
 use crate::base::{Instant, NodeId, Slot};
@@ -28,6 +31,10 @@ pub(super) struct Repair {
     /// The scope of the current round, once the descent has ended.
     scope: Option<Scope>,
     has_staged: bool,
+    /// The number of answers that the current request allows.
+    window: u64,
+    /// The start of that request's cursor, which is the hash of a key.
+    position: Option<[u8; 8]>,
 }
 
 enum Step {
@@ -38,6 +45,13 @@ enum Step {
     AwaitSource {
         request: Packet,
         attempts: u32,
+        until: Instant,
+    },
+    /// Up to `left` more answers follow, from `cursor` on.
+    AwaitMore {
+        id: RequestId,
+        cursor: Vec<u8>,
+        left: u64,
         until: Instant,
     },
     /// The store compares hashes.
@@ -55,6 +69,8 @@ impl Eventual {
             covered: VersionVector::default(),
             scope: None,
             has_staged: false,
+            window: 1,
+            position: None,
         }));
     }
 
@@ -69,7 +85,15 @@ impl Eventual {
             (Step::Fetch(cursor), Some(scope)) => {
                 let (mut known, is_first) = (repair.covered.clone(), !repair.has_staged);
                 known.merge(self.delivery.vector());
-                let (bytes_max, scope) = (self.answer_bytes_max as u64, scope.clone());
+                // A large value that keeps changing can fill every first answer, so that the cursor never passes it.
+                let position = cursor.first_chunk().copied();
+                let is_stuck =
+                    std::mem::replace(&mut repair.position, position) == position && position.is_some();
+                // Below feature level 4 the source may send only one answer.
+                let grows = (is_stuck || matches!(scope, Scope::Since(_))) && self.report.is_some();
+                repair.window = if grows { ChangeRequest::ANSWERS_MAX.min(2 * repair.window) } else { 1 };
+                let (bytes_max, scope) =
+                    ((repair.window - 1) << 32 | self.answer_bytes_max as u64, scope.clone());
                 Message::ChangeRequest(ChangeRequest { id, is_first, bytes_max, known, scope, cursor })
                     .packet()
             }
@@ -87,6 +111,12 @@ impl Eventual {
     /// Repeats a request that has no answer, or gives the repair up.
     pub(super) fn retry_repair(&mut self, now: Instant, out: &mut Outbox) {
         let Some(repair) = &mut self.repair else { return };
+        if let Step::AwaitMore { cursor, until, .. } = &mut repair.step
+            && *until <= now
+        {
+            // The link's queue may have overflowed.
+            (repair.step, repair.window) = (Step::Fetch(std::mem::take(cursor)), 1);
+        }
         let Step::AwaitSource { request, attempts, until } = &mut repair.step else { return };
         if !self.peers.is_linked(repair.source) || (*until <= now && ATTEMPTS_MAX <= *attempts) {
             self.peers.postpone_source(now, repair.source);
@@ -102,16 +132,20 @@ impl Eventual {
 
     pub(super) fn receive_answer(
         &mut self,
+        now: Instant,
         from: NodeId,
         answer: Message<'_>,
         packet: &Packet,
         out: &mut Outbox,
     ) {
-        let is_awaited = |repair: &&mut Box<Repair>| {
-            repair.source == from && matches!(repair.step, Step::AwaitSource { .. })
+        let Some(repair) = self.repair.as_mut().filter(|repair| repair.source == from) else { return };
+        let (open, left) = match repair.step {
+            Step::AwaitSource { .. } => {
+                (RequestId { node: self.me, number: self.request }, repair.window - 1)
+            }
+            Step::AwaitMore { id, left, .. } => (id, left - 1),
+            _ => return,
         };
-        let Some(repair) = self.repair.as_mut().filter(is_awaited) else { return };
-        let open = RequestId { node: self.me, number: self.request };
         repair.step = match answer {
             Message::Hashes { id, vector, .. } if id == open && repair.scope.is_none() => {
                 repair.round_start.get_or_insert(vector);
@@ -119,13 +153,20 @@ impl Eventual {
             }
             Message::Changes(changes) if changes.id == open && repair.scope.is_some() => {
                 repair.has_staged = true;
+                let (id, cursor) = (changes.next_id(), changes.cursor.to_vec());
                 let start = repair.round_start.take().unwrap_or(changes.vector);
                 if changes.cursor.is_empty() {
                     (repair.scope, repair.covered) = (Some(Scope::Since(start.total())), start);
                 } else {
                     repair.round_start = Some(start);
                 }
-                if changes.is_last { Step::Merge } else { Step::Fetch(changes.cursor.to_vec()) }
+                if changes.is_last {
+                    Step::Merge
+                } else if left == 0 || cursor.is_empty() {
+                    Step::Fetch(cursor)
+                } else {
+                    Step::AwaitMore { id, cursor, left, until: now.after(ANSWER_WITHIN) }
+                }
             }
             _ => return,
         };

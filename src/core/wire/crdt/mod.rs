@@ -116,6 +116,7 @@ pub struct ChangeRequest<'a> {
     /// Whether it is the first of its repair.
     pub is_first: bool,
     /// The most bytes of changes that the answer should hold. It holds at least one change.
+    /// From feature level 4 on, the upper 32 bits count the further answers that may follow without a request.
     pub bytes_max: u64,
     /// The writes that need not be sent.
     pub known: VersionVector,
@@ -140,6 +141,22 @@ pub struct Changes<'a> {
     pub cursor: &'a [u8],
     /// The changes.
     pub changes: &'a [u8],
+}
+
+impl ChangeRequest<'_> {
+    /// The most answers to one request. They fit the default queue of a link.
+    pub const ANSWERS_MAX: u64 = 16;
+}
+
+impl Changes<'_> {
+    /// The id of an answer that continues this one. A repeated request is answered twice, so it depends on the position and the state.
+    pub fn next_id(&self) -> RequestId {
+        let input =
+            [&self.id.number.to_le_bytes()[..], &self.vector.total().to_le_bytes()[..], self.cursor].concat();
+        let number =
+            u64::from_le_bytes(*blake3::hash(&input).as_bytes().first_chunk().expect("a hash is longer"));
+        RequestId { number, ..self.id }
+    }
 }
 
 /// A store's state after an entry.

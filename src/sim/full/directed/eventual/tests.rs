@@ -38,3 +38,25 @@ fn a_report_that_overtakes_its_handshake_stops_no_node() {
 fn a_key_that_is_set_after_most_clocks_went_back_is_not_deleted_early() {
     assert!(0 < run(17_164_917_029_552).updates);
 }
+
+#[test]
+fn a_repair_ends_although_a_round_trip_brings_more_writes_than_an_answer_holds() {
+    let mut swarm = swarm(2);
+    (swarm.raft.piece_bytes, swarm.delay_us) = (16, 2000);
+    let world = &mut World::new(1, swarm);
+    world.run_for(4000);
+    world.messages.delays.insert((0, 1), None);
+    call(world, 0, "SET e:missed 1");
+    world.run_for(100);
+    world.calm();
+    for round in 0.. {
+        if 0 < statistics(store(world, 1)).repairs {
+            break;
+        }
+        assert!(round < 2000, "the repair does not end");
+        let write = format!("MSET e:a {round} e:b {round} e:c {round} e:d {round} e:e {round}");
+        world.submit((0, GROUP), &[&write], None, Waiter::Scenario);
+        world.run_for(1);
+    }
+    converge(world);
+}

@@ -28,6 +28,8 @@ pub(super) struct Answer {
     may_be_last: bool,
     known: VersionVector,
     bytes_max: usize,
+    /// The answers that may follow this one. No entry runs between them, so all show the same state.
+    further: u64,
     /// The leaves that are left, the next one last.
     leaves: Vec<u16>,
     /// The rank of the next item, once the current leaf is begun.
@@ -117,7 +119,8 @@ impl Replica {
 
     fn begin_answer(&self, request: ChangeRequest<'_>) -> Answer {
         let ChangeRequest { id, is_first, bytes_max, known, scope, cursor } = request;
-        let bytes_max = ANSWER_BYTES_MAX.min(bytes_max as usize);
+        let further = (bytes_max >> 32).min(ChangeRequest::ANSWERS_MAX - 1);
+        let bytes_max = ANSWER_BYTES_MAX.min(bytes_max as u32 as usize);
         let may_be_last = cursor.is_empty() && matches!(scope, Scope::Since(_));
         let cursor = Cursor::decode(cursor).unwrap_or_default();
         let mut leaves = match scope {
@@ -132,6 +135,7 @@ impl Replica {
             may_be_last,
             known,
             bytes_max,
+            further,
             leaves,
             rank: None,
             cursor,
@@ -139,7 +143,7 @@ impl Replica {
         }
     }
 
-    /// Returns false once the answer is sent.
+    /// Returns false once the last answer is sent.
     fn step_answer(&self, state: &State, answer: &mut Answer) -> bool {
         let tree = items::reader(state).tree(ITEMS);
         let mut entries = tree.range(answer.rank.unwrap_or(0)..tree.len());
@@ -158,8 +162,11 @@ impl Replica {
                     answer.rank = Some(rank + 1)
                 }
                 Some(_) => {
-                    self.send_answer(answer, &answer.cursor.encode());
-                    return false;
+                    answer.id = self.send_answer(answer, &answer.cursor.encode());
+                    let Some(further) = answer.further.checked_sub(1) else { return false };
+                    (answer.further, answer.is_first) = (further, false);
+                    answer.changes.clear();
+                    return true;
                 }
                 None => {
                     answer.rank = None;
@@ -170,10 +177,14 @@ impl Replica {
         true
     }
 
-    fn send_answer(&self, answer: &Answer, cursor: &[u8]) {
+    /// Returns the id of the next answer.
+    fn send_answer(&self, answer: &Answer, cursor: &[u8]) -> RequestId {
         let (id, is_first, is_last) = (answer.id, answer.is_first, answer.may_be_last && cursor.is_empty());
         let (vector, changes) = (self.vector.clone(), &answer.changes[..]);
-        self.send(&Message::Changes(Changes { id, is_first, is_last, vector, cursor, changes }));
+        let changes = Changes { id, is_first, is_last, vector, cursor, changes };
+        let next = changes.next_id();
+        self.send(&Message::Changes(changes));
+        next
     }
 
     /// Returns false once all answers are merged. Only then does the vector include their writes.
