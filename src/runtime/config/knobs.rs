@@ -299,7 +299,7 @@ pub const KNOBS: &[Knob] = &[
         "peer.encrypt",
         Boolean,
         Derived("true with tls.cert_file or cluster.post_quantum, else false"),
-        "Encrypt traffic between nodes. It is always authenticated. Costs about 1 us per KiB on each side.",
+        "Encrypt traffic between nodes. It is always authenticated.",
     ),
     knob(
         "peer.queue_bytes_max",
@@ -558,7 +558,7 @@ pub const KNOBS: &[Knob] = &[
         "log.durability",
         OneOf(&["quorum-sync", "none"]),
         Value("quorum-sync"),
-        "`quorum-sync` acknowledges a write once a quorum has synced it. `none` does not wait for the disk: A CRASH OR A POWER CUT LOSES ACKNOWLEDGED WRITES. Use it for benchmarks only.",
+        "`quorum-sync` acknowledges a write once a quorum has synced it. `none` does not wait for the disk: A CRASH OR A POWER CUT LOSES ACKNOWLEDGED WRITES. Use it for benchmarks only. A shard with an eventual replica always syncs.",
     ),
     knob(
         "log.flush_delay",
@@ -576,7 +576,7 @@ pub const KNOBS: &[Knob] = &[
         "store.compare_interval",
         duration(0, 86_400_000),
         Value("60s"),
-        "How often the replicas of a group compare the digests of their states, if it has changed. One that differs from a quorum stops serving reads and is repaired. A comparison hashes what has changed since the last. `0s` turns it off. Use the same value on all nodes.",
+        "How often the replicas of a group compare the digests of their states, if it has changed. One that differs from a quorum stops serving reads and is repaired. A comparison hashes what has changed since the last, and 1/64 of the rest. `0s` turns it off. Use the same value on all nodes.",
     ),
     knob(
         "times.write_wait",
@@ -595,7 +595,7 @@ pub const KNOBS: &[Knob] = &[
         "placement.cores",
         Text,
         Value("1"),
-        "Number of data-plane threads per shard, 1 to 64; at most 7 are used. More threads help only if each has its own core, because waking another core costs 2.5 us. Can also list the roles of each thread: 4 means `rx take tx reply, open seal, replica store, log`.",
+        "Number of data-plane threads per shard, 1 to 64; at most 7 are used. More threads help only if each has its own core, because waking another core takes time. Can also list the roles of each thread: 4 means `rx take tx reply, open seal, replica store, log`.",
     ),
     knob(
         "placement.first_core",
@@ -619,7 +619,7 @@ pub const KNOBS: &[Knob] = &[
         "placement.spin",
         Boolean,
         Value("false"),
-        "Busy-poll instead of sleeping. Saves 2 to 5 us per hop, but each thread uses a full core.",
+        "Busy-poll instead of sleeping. Saves a wake-up per hop, but each thread uses a full core.",
     ),
     knob(
         "io.backend",
