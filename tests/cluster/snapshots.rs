@@ -168,7 +168,9 @@ fn a_damaged_base_is_found_and_replaced_while_the_node_runs() {
     let newest = snapshot_files::newest(&cluster.data_dir(1).join("snapshots"), GROUP_ONE).unwrap().unwrap();
     let base = Reader::open(&newest.path).unwrap().parts().last().unwrap().path.clone();
     std::fs::File::options().write(true).open(&base).unwrap().write_all_at(b"damage", 100).unwrap();
-    take_snapshots(&cluster);
+    // `take_snapshots` alone can be content with a snapshot from before the damage, because the applied slot is reported once a second.
+    let next = cluster.metric(1, "snapshot_slot") + 1.0;
+    work_until(&cluster, 1, "snapshot_slot", next, || take_snapshots(&cluster));
     cluster.await_log(1, "verifying a snapshot");
     await_true(|| !base.exists(), || "a full snapshot replaces the chain".to_string());
     cluster.restart(1);
