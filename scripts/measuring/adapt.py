@@ -211,9 +211,13 @@ def _section(name: str, jobs: int) -> Section:
         ]
         return replace(_comparison(name, wan.about, static, adaptive), jobs=jobs)
     if flags := (BATCHING | ONE_HOST).get(name):
-        # The bandit needs time to learn, and its reference runs as long.
-        seconds = dict.fromkeys(FIXED, 2) | {"plain": 40, "bandit": 40}
-        cases = [Case(rule, f"`{rule}`", f"--set adapt.batching={rule} -t {taken}s", "plain") for rule, taken in seconds.items()]
+        # The bandit needs time to learn. Short runs can be faster, so each length has its own reference.
+        cases = [
+            Case("plain", "`plain`", "-t 40s"),
+            Case("bandit", "`bandit`", "--set adapt.batching=bandit -t 40s", "plain"),
+            Case("brief", "`plain`, briefly", "-t 2s"),
+            *(Case(rule, f"`{rule}`", f"--set adapt.batching={rule} -t 2s", "brief") for rule in FIXED if rule != "plain"),
+        ]
         return Section(name, cases, by_case("Setting", {"Writes/s": own(tables.RATE), "Share": share(tables.RATE)}), f"{flags} --warm-up 1s")
     recovery = Figure(field("recovery_ms"), "ms", with_range=True)
     cases = [Case("fixed", "1 s to 2 s", ELECTIONS), Case("adapted", "Adapted", f"{ELECTIONS} --set adapt.timeouts=true", "fixed")]
