@@ -236,7 +236,8 @@ impl<'a> Builder<'a> {
 
     fn check(&mut self, edit: &Edit) {
         // A check shows the edit's signature, which the members release to healing only when the edit is due.
-        if self.options.by_healing && self.catalog.needs_signature(&self.catalog) {
+        // Planned versions are unsigned, so only the observed one shows that the cluster once had a Byzantine-tolerant class.
+        if self.options.by_healing && self.observed.catalog.needs_signature(&self.catalog) {
             return;
         }
         // The leader refuses a key that the classes do not have yet.
