@@ -188,6 +188,7 @@ fn a_wrong_snapshot_and_its_copy_do_not_outvote_the_correct_replica() {
     start_corrupted(&mut cluster, 1);
     cluster.start_node(3);
     cluster.await_metric(3, "snapshots_installed_total", 1.0);
+    cluster.restart(3);
     cluster.start_node(2);
     (1..=3).for_each(|node| cluster.await_metric(node, "state_disputed", 1.0));
     assert_eq!(cluster.client(2).ask(["GET", "key:7"]), Reply::bulk(&value(7)));

@@ -1,28 +1,43 @@
-//! The files that keep a replica fenced across a restart. `GROUP.fence` lies beside the group's snapshots, and holds in decimal the slot
-//! that the replica had applied when it was fenced.
+//! The files that keep doubts about a replica's state across a restart. They lie beside the group's snapshots, and hold a slot in decimal.
 
 use quorate_core::base::{GroupId, Slot, SortedMap};
 use quorate_runtime::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The fence of `group` in a directory of snapshots.
-pub(crate) fn path_of(directory: &Path, group: GroupId) -> PathBuf {
-    directory.join(format!("{group}.fence"))
+#[derive(Clone, Copy)]
+pub(crate) enum Mark {
+    /// `GROUP.fence`: the replica was fenced when it had applied the slot.
+    Fence,
+    /// `GROUP.copy`: it has installed a peer's snapshot of the slot, and no comparison has confirmed its state since.
+    Copy,
 }
 
-pub(crate) fn write(directory: &Path, group: GroupId, slot: Slot) -> io::Result<()> {
-    fs::replace(&path_of(directory, group), format!("{slot}\n").as_bytes(), 0o600)
-}
+impl Mark {
+    fn suffix(self) -> &'static str {
+        match self {
+            Mark::Fence => ".fence",
+            Mark::Copy => ".copy",
+        }
+    }
 
-/// The fenced groups. A file that cannot be read still fences its group.
-pub(crate) fn survey(directory: &Path) -> io::Result<SortedMap<GroupId, Slot>> {
-    let fence = |path: PathBuf| {
-        let group = path.file_name()?.to_str()?.strip_suffix(".fence")?.parse().ok()?;
-        let slot = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
-        Some((GroupId(group), Slot(slot.unwrap_or(0))))
-    };
-    Ok(fs::list(directory)?.into_iter().filter_map(fence).collect())
+    pub(crate) fn path_of(self, directory: &Path, group: GroupId) -> PathBuf {
+        directory.join(format!("{group}{}", self.suffix()))
+    }
+
+    pub(crate) fn write(self, directory: &Path, group: GroupId, slot: Slot) -> io::Result<()> {
+        fs::replace(&self.path_of(directory, group), format!("{slot}\n").as_bytes(), 0o600)
+    }
+
+    /// The marked groups. A file that cannot be read still marks its group.
+    pub(crate) fn survey(self, directory: &Path) -> io::Result<SortedMap<GroupId, Slot>> {
+        let mark = |path: PathBuf| {
+            let group = path.file_name()?.to_str()?.strip_suffix(self.suffix())?.parse().ok()?;
+            let slot = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
+            Some((GroupId(group), Slot(slot.unwrap_or(0))))
+        };
+        Ok(fs::list(directory)?.into_iter().filter_map(mark).collect())
+    }
 }
 
 #[cfg(test)]
@@ -33,10 +48,15 @@ mod tests {
     #[test]
     fn the_format_is_fixed_and_neither_damage_nor_a_sweep_lifts_a_fence() {
         let scratch = Scratch::new("fences");
-        write(scratch.path(), GroupId(2), Slot(70)).unwrap();
+        Mark::Fence.write(scratch.path(), GroupId(2), Slot(70)).unwrap();
+        std::fs::write(scratch.path().join("4.copy"), b"9\n").unwrap();
         assert_eq!(std::fs::read(scratch.path().join("2.fence")).unwrap(), b"70\n");
         std::fs::write(scratch.path().join("3.fence"), b"\xff").unwrap();
         crate::snapshot_files::sweep_all(scratch.path(), &|_| Some(Slot(100))).unwrap();
-        assert_eq!(survey(scratch.path()).unwrap(), [(GroupId(2), Slot(70)), (GroupId(3), Slot(0))].into());
+        assert_eq!(Mark::Copy.survey(scratch.path()).unwrap(), [(GroupId(4), Slot(9))].into());
+        assert_eq!(
+            Mark::Fence.survey(scratch.path()).unwrap(),
+            [(GroupId(2), Slot(70)), (GroupId(3), Slot(0))].into()
+        );
     }
 }

@@ -279,7 +279,6 @@ impl Core {
     /// Brings a durable snapshot to the store, and tells the replica. When it fails the store keeps its present state, for a load
     /// counts only with its end.
     async fn bring(&self, volume: &Volume) -> std::io::Result<()> {
-        self.note_copy(volume.id.group, volume.id.slot);
         let head = self.load(Load::Begin(volume.id), volume).await?;
         let (id, bytes) = (volume.id, volume.bytes);
         self.counts.of(id.group, |tally| tally.installed += 1);
@@ -299,7 +298,9 @@ impl Core {
             check.update(&bytes)?;
             offset += want as u64;
         }
-        check.finish()
+        check.finish()?;
+        // Its checksums hold, but only a comparison can tell whether the sender's state was right.
+        self.record_copy(writer.id.group, writer.id.slot).await.map_err(|error| error.to_string())
     }
 
     /// Streams a snapshot to the store, after the message `begin`. Gives back what the core must know of it.

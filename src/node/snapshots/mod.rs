@@ -37,7 +37,7 @@ pub use rate_limit::Limits;
 use super::events::{Event, EventSink};
 use super::status::{Convicted, Status};
 use crate::groups::{Directory, Group};
-use crate::snapshot_files::{fences, proofs};
+use crate::snapshot_files::{fences::Mark, proofs};
 use crate::status::snapshot_requests::KeeperBell;
 use crate::sync::env;
 use crate::sync::env::file::{File, Open};
@@ -180,7 +180,7 @@ impl Keeper {
         self.status.snapshots.register(shard, self.bell.clone());
         self.status.snapshots.map.get_or_init(|| directory.routes().latest().fronts.shard_map().clone());
         // Recovery has just listed the directory, and has stopped the node if that failed.
-        let mut fences = fences::survey(&self.options.directory).unwrap_or_default();
+        let mut fences = Mark::Fence.survey(&self.options.directory).unwrap_or_default();
         fences.retain(|group, _| directory.shard_of(*group) == shard);
         let groups = directory.latest();
         let fenced = fences.keys().filter_map(|group| groups.all.get(group)).filter(|group| group.is_member);
@@ -233,6 +233,7 @@ impl Keeper {
             counts: self.counts,
         });
         core.open(self.newest).await;
+        core.resume_copies();
         core.resume_fences(self.fences).await;
         let other = core.clone();
         let replica_bell = self.bell.replica.clone();
@@ -327,6 +328,7 @@ impl Core {
             }
         }
         self.remove_fence(group);
+        self.remove_mark(Mark::Copy, group);
     }
 
     /// Names a complete snapshot and puts it on its shelf, unless it is not newer than what is there. One at a time: an own and a

@@ -5,7 +5,7 @@
 
 use super::rounds::Rounds;
 use crate::events::Event;
-use crate::snapshot_files::fences;
+use crate::snapshot_files::fences::Mark;
 use crate::snapshots::Core;
 use crate::sync::env;
 use quorate_core::base::{GroupId, Slot, SortedMap};
@@ -93,7 +93,7 @@ impl Core {
     }
 
     fn store_fence(&self, group: GroupId, slot: Slot) -> bool {
-        let written = fences::write(&self.options.directory, group, slot);
+        let written = Mark::Fence.write(&self.options.directory, group, slot);
         written.inspect_err(|error| self.disk_error(group, "storing a fence", error)).is_ok()
     }
 
@@ -106,9 +106,13 @@ impl Core {
         if let Some(shelf) = self.shelves.borrow_mut().get_mut(&group) {
             shelf.forget_older();
         }
-        let removed = fs::remove(&fences::path_of(&self.options.directory, group));
+        self.remove_mark(Mark::Fence, group);
+    }
+
+    pub(in crate::snapshots) fn remove_mark(&self, mark: Mark, group: GroupId) {
+        let removed = fs::remove(&mark.path_of(&self.options.directory, group));
         if let Some(error) = removed.err().filter(|error| error.kind() != ErrorKind::NotFound) {
-            self.disk_error(group, "removing a fence", &error);
+            self.disk_error(group, "removing a mark beside the snapshots", &error);
         }
     }
 }

@@ -20,6 +20,7 @@ mod tests;
 use super::Core;
 use crate::events::Event;
 use crate::groups::Group;
+use crate::snapshot_files::fences::Mark;
 use crate::status::audit::Kind;
 use crate::sync::env;
 pub(super) use checks::Check;
@@ -124,8 +125,26 @@ impl Core {
         })
     }
 
-    /// A peer's snapshot of `slot` is about to replace the state.
-    pub(super) fn note_copy(&self, group: GroupId, slot: Slot) {
+    /// A peer's unverified snapshot of `slot` is about to replace the state.
+    pub(super) async fn record_copy(&self, group: GroupId, slot: Slot) -> std::io::Result<()> {
+        if self.position().is_some() {
+            let directory = self.options.directory.clone();
+            env::unblock(move || Mark::Copy.write(&directory, group, slot)).await?;
+            self.note_copy(group, slot);
+        }
+        Ok(())
+    }
+
+    /// Takes up the copies that were unconfirmed when the node stopped.
+    pub(super) fn resume_copies(&self) {
+        for (group, slot) in Mark::Copy.survey(&self.options.directory).unwrap_or_default() {
+            if self.directory.as_ref().is_some_and(|directory| directory.shard_of(group) == self.shard) {
+                self.note_copy(group, slot);
+            }
+        }
+    }
+
+    fn note_copy(&self, group: GroupId, slot: Slot) {
         if let Some(me) = self.position() {
             self.comparisons.groups.borrow_mut().entry(group).or_default().set_copy(me, slot, true);
         }
@@ -237,7 +256,14 @@ impl Core {
                 (self.comparisons.groups.borrow_mut(), self.comparisons.timers.borrow_mut());
             let rounds = groups.entry(group).or_default();
             rounds.deadline().into_iter().for_each(|at| _ = timers.remove(&(at, group)));
+            let is_copy = |rounds: &Rounds| {
+                self.position().is_some_and(|me| rounds.copies_at(Slot(u64::MAX)).contains(me))
+            };
+            let was_copy = is_copy(rounds);
             input(rounds, &mut turn);
+            if was_copy && !is_copy(rounds) {
+                self.remove_mark(Mark::Copy, group);
+            }
             timers.extend(rounds.deadline().map(|at| (at, group)));
         }
         // Messages go last. Sending can wait, and another task could publish a newer verdict meanwhile.

@@ -136,7 +136,7 @@ impl Survivor {
 
     fn load(&self, id: GroupId) -> Result<Option<Replica>, RunError> {
         let Some(group) = self.group(id) else { return Ok(None) };
-        let fence = fences::path_of(&super::snapshots(&self.directory.config().node.dir), id);
+        let fence = fences::Mark::Fence.path_of(&super::snapshots(&self.directory.config().node.dir), id);
         if quorate_runtime::fs::exists(&fence) {
             return Err(RunError::Machine {
                 what: format!("node {} has found its state of group {id} to be wrong", self.id()),
