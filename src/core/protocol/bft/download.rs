@@ -9,12 +9,14 @@
 //! from then on, and the time allowed doubles only after `f + 1` sources were slow. If no peer has the state any more, the replica picks
 //! another.
 
+use super::pipeline::{Backlog, Window};
 use super::{Certified, Vote};
 use crate::base::{Arrange, Body, Instant, JobId, NodeId, NodeSet, Slot, SortedMap, SortedSet, Stamp, Term};
 use crate::limits::RANGES_MAX;
 use crate::protocol::{FaultKind, Fetch, Fetched, Outbox, Target};
 use crate::wire::Message;
 use std::cmp::Reverse;
+use std::collections::VecDeque;
 use std::marker::PhantomData;
 use std::time::Duration;
 
@@ -25,6 +27,8 @@ const RESPONSE_FACTOR: u32 = 8;
 const DOUBLINGS_MAX: u32 = 5;
 /// Offsets and sizes are below this, so that their sums cannot overflow.
 const BYTES_MAX: u64 = 1 << 62;
+/// The most bytes that are requested ahead. They must fit the source's send queue.
+const AHEAD_BYTES_MAX: u64 = 8 << 20;
 
 /// How a protocol sends the two messages of a transfer.
 pub(crate) trait TransferMessages {
@@ -97,16 +101,42 @@ struct Current {
     moved_at: Instant,
     /// When the first piece was requested.
     asked_at: Instant,
+    /// The offsets of the open requests, from `next` on, and when each was sent.
+    open: VecDeque<(u64, Instant)>,
+    window: Window,
 }
 
 impl Current {
     fn is_complete(&self) -> bool {
         self.whole.is_some_and(|(total, _)| self.next == total)
     }
-    fn request<M: TransferMessages>(&self, out: &mut Outbox) {
-        let (slot, offset, round, ranges) =
-            (self.offer.state.slot, self.next, self.round, self.ranges.clone());
+    fn request<M: TransferMessages>(&self, offset: u64, out: &mut Outbox) {
+        let (slot, round, ranges) = (self.offer.state.slot, self.round, self.ranges.clone());
         out.send(Target::One(self.offer.source), M::request(PieceRequest { slot, offset, round, ranges }));
+    }
+    /// Gives up the open requests, and asks for the next piece.
+    fn restart<M: TransferMessages>(&mut self, now: Instant, out: &mut Outbox) {
+        if 1 < self.open.len() {
+            self.window.lost();
+        }
+        self.open = [(self.next, now)].into();
+        self.request::<M>(self.next, out);
+    }
+    /// Fills the window after a piece of `bytes` has arrived. A correct source cuts all but the last to that size.
+    fn advance<M: TransferMessages>(&mut self, now: Instant, bytes: u64, total: u64, out: &mut Outbox) {
+        self.next += bytes;
+        if let Some((_, sent)) = self.open.pop_front() {
+            self.window.answered(now.since(sent));
+        }
+        if self.open.front().is_some_and(|(offset, _)| *offset != self.next) {
+            self.open.clear();
+        }
+        let mut offset = self.open.back().map_or(self.next, |(last, _)| last + bytes);
+        while offset < total.min(self.next + AHEAD_BYTES_MAX) && self.open.len() < self.window.size() {
+            self.request::<M>(offset, out);
+            self.open.push_back((offset, now));
+            offset += bytes;
+        }
     }
 }
 
@@ -149,13 +179,14 @@ impl<M: TransferMessages> Download<M> {
         offers: &[Offer],
         out: &mut Outbox,
     ) {
-        let Some(current) = &self.current else { return };
+        let Some(current) = &mut self.current else { return };
+        let offer = current.offer;
         let first_byte =
             patience * RESPONSE_FACTOR * (1 << (self.slow_times / weak as u32).min(DOUBLINGS_MAX));
         let is_slow = first_byte + Duration::from_micros(current.next) <= now.since(current.asked_at);
         match (patience <= now.since(current.moved_at), current.is_complete()) {
             // The node has much to copy, or has lost a piece. The source is not at fault, and keeps the state while it is requested.
-            (true, true) => self.begin(now, current.offer, out),
+            (true, true) => self.begin(now, offer, out),
             (true, false) => self.choose_source(now, None, offers, out),
             (false, true) => (),
             (false, false) if is_slow => {
@@ -163,7 +194,10 @@ impl<M: TransferMessages> Download<M> {
                 self.slow_times += 1;
                 self.choose_source(now, None, offers, out);
             }
-            (false, false) => current.request::<M>(out),
+            (false, false) if current.open.front().is_some_and(|(_, sent)| patience <= now.since(*sent)) => {
+                current.restart::<M>(now, out)
+            }
+            (false, false) => current.request::<M>(current.next, out),
         }
     }
 
@@ -197,9 +231,19 @@ impl<M: TransferMessages> Download<M> {
 
     fn request_ranges(&mut self, now: Instant, offer: Offer, ranges: Body, out: &mut Outbox) {
         self.round += 1;
-        let current =
-            Current { offer, round: self.round, ranges, next: 0, whole: None, moved_at: now, asked_at: now };
-        self.current.insert(current).request::<M>(out);
+        let window = self.current.as_ref().map(|current| current.window).unwrap_or_default();
+        let current = Current {
+            offer,
+            round: self.round,
+            ranges,
+            next: 0,
+            whole: None,
+            moved_at: now,
+            asked_at: now,
+            open: VecDeque::new(),
+            window,
+        };
+        self.current.insert(current).restart::<M>(now, out);
     }
 
     fn offer_at(&self, slot: Slot) -> Option<Offer> {
@@ -226,7 +270,7 @@ impl<M: TransferMessages> Download<M> {
     pub fn rewound(&mut self, now: Instant, slot: Slot, next: u64, out: &mut Outbox) {
         if let Some(current) = self.current.as_mut().filter(|current| current.offer.state.slot == slot) {
             (current.next, current.moved_at) = (next, now);
-            current.request::<M>(out);
+            current.restart::<M>(now, out);
         }
     }
 
@@ -243,41 +287,62 @@ impl<M: TransferMessages> Download<M> {
             && total < BYTES_MAX
             && body.len() as u64 <= total.saturating_sub(offset);
         if !fits {
-            // A piece that was requested twice arrives twice.
+            // A piece that was requested twice arrives twice. One that comes early shows a loss.
+            if current.open.iter().skip(1).any(|(open, _)| *open == offset) {
+                current.restart::<M>(now, out);
+            }
             return;
         }
         (current.whole, current.moved_at) = (Some((total, stamp)), now);
-        current.next = offset + body.len() as u64;
+        current.advance::<M>(now, body.len() as u64, total, out);
         let certified = Certified { digest: current.offer.state.digest, ranges: current.ranges.clone() };
         out.install_certified(slot, stamp, offset, total, body, certified);
         out.installs.last_mut().expect("it was just added").term = current.offer.term;
-        if current.next < total {
-            current.request::<M>(out);
-        }
     }
 }
 
 /// The sending side: the pieces that are being read for other replicas, at most one for each.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Uploads(SortedMap<JobId, (NodeId, u64)>);
+pub(crate) struct Uploads {
+    reading: SortedMap<JobId, (NodeId, PieceRequest)>,
+    pub backlog: Backlog<PieceRequest>,
+}
 
 impl Uploads {
-    /// Whether a request is well formed, and its sender has none in progress.
-    pub fn admits(&self, from: NodeId, PieceRequest { offset, ranges, .. }: &PieceRequest) -> bool {
-        let is_busy = self.0.values().any(|(node, _)| *node == from);
-        !is_busy && *offset < BYTES_MAX && ranges.len() / 4 <= RANGES_MAX && ranges.len().is_multiple_of(4)
+    /// Returns a well-formed request, unless it must wait for an earlier one.
+    pub fn admit(&mut self, from: NodeId, request: PieceRequest) -> Option<PieceRequest> {
+        let PieceRequest { offset, ranges, .. } = &request;
+        if BYTES_MAX <= *offset || RANGES_MAX < ranges.len() / 4 || !ranges.len().is_multiple_of(4) {
+            return None;
+        }
+        let Some((_, current)) = self.reading.values().find(|(node, _)| *node == from) else {
+            return Some(request);
+        };
+        if *current != request {
+            // A copy, because the original would hold on to its whole frame.
+            self.backlog
+                .push(from, PieceRequest { ranges: Body::new(ranges.bytes().to_vec().into()), ..request });
+        }
+        None
     }
 
     /// Reads a piece of at most `bytes` for a request that it admits.
     pub fn read(&mut self, job: JobId, from: NodeId, request: PieceRequest, bytes: usize, out: &mut Outbox) {
-        let PieceRequest { slot, offset, round, ranges } = request;
-        self.0.insert(job, (from, round));
+        let PieceRequest { slot, offset, ranges, .. } = request.clone();
+        self.reading.insert(job, (from, request));
         out.ship(job, Fetch::Ranges { slot, ranges, offset, bytes });
     }
 
     /// Sends the result of a job, if it is one of these. `newest` is the slot of the newest state that this replica can send.
-    pub fn send<M: TransferMessages>(&mut self, job: JobId, found: Fetched, newest: Slot, out: &mut Outbox) {
-        let Some((to, round)) = self.0.remove(&job) else { return };
+    /// Returns the same replica's next request.
+    pub fn send<M: TransferMessages>(
+        &mut self,
+        job: JobId,
+        found: Fetched,
+        newest: Slot,
+        out: &mut Outbox,
+    ) -> Option<(NodeId, PieceRequest)> {
+        let (to, PieceRequest { round, .. }) = self.reading.remove(&job)?;
         let piece = match found {
             Fetched::Piece { slot, stamp, offset, total, body, .. } => {
                 Piece { round, slot, stamp, offset, total, body }
@@ -287,6 +352,7 @@ impl Uploads {
             }
         };
         out.send(Target::One(to), M::piece(piece));
+        Some((to, self.backlog.pop(to)?))
     }
 }
 
@@ -294,6 +360,62 @@ impl Uploads {
 mod tests {
     use super::*;
     use crate::base::{Digest, GROUP_ONE};
+    use crate::wire::pbft::Message as Pbft;
+
+    /// The round trips that 1,000 pieces take.
+    fn round_trips(has_backlog: bool) -> usize {
+        let offer = Offer {
+            state: Vote { slot: Slot(9), digest: Digest::of(b"") },
+            term: Term::ZERO,
+            source: NodeId(1),
+        };
+        let (mut download, mut uploads, mut out) =
+            (Download::<Pbft>::default(), Uploads::default(), Outbox::default());
+        out.enter(GROUP_ONE);
+        download.choose_source(Instant::ZERO, None, &[offer], &mut out);
+        for trip in 1..2000 {
+            let now = Instant::ZERO.after(Duration::from_millis(200 * trip));
+            for send in
+                std::mem::take(&mut out.sends).into_iter().take(if has_backlog { usize::MAX } else { 1 })
+            {
+                let Message::Pbft(Pbft::PieceWant { slot, offset, round, ranges }) = send.message else {
+                    panic!()
+                };
+                if let Some(request) = uploads.admit(NodeId(2), PieceRequest { slot, offset, round, ranges })
+                {
+                    uploads.read(JobId(1), NodeId(2), request, 4, &mut out);
+                }
+            }
+            assert!(out.ships.len() <= 1);
+            while let Some(Fetch::Ranges { slot, offset, .. }) = out.ships.pop().map(|ship| ship.fetch) {
+                let (term, stamp, total, body) = (Term::ZERO, Stamp(1), 4000, Body::new(vec![0; 4].into()));
+                if let Some((to, next)) = uploads.send::<Pbft>(
+                    JobId(1),
+                    Fetched::Piece { slot, term, stamp, offset, total, body },
+                    slot,
+                    &mut out,
+                ) {
+                    uploads.read(JobId(1), to, next, 4, &mut out);
+                }
+            }
+            for send in std::mem::take(&mut out.sends) {
+                let Message::Pbft(Pbft::Piece { round, slot, stamp, offset, total, body }) = send.message
+                else {
+                    panic!()
+                };
+                download.receive(now, Piece { round, slot, stamp, offset, total, body }, &[], &mut out);
+            }
+            if out.installs.iter().map(|install| install.offset).eq((0..4000).step_by(4)) {
+                return trip as usize;
+            }
+        }
+        panic!("only {} pieces have arrived", out.installs.len())
+    }
+
+    #[test]
+    fn pieces_are_pipelined_and_a_source_without_a_backlog_loses_little() {
+        assert_eq!([true, false].map(round_trips), [21, 1006]);
+    }
 
     #[test]
     fn every_state_is_requested_of_a_source_that_names_the_wrong_one() {

@@ -14,6 +14,7 @@ mod attack;
 mod chain;
 mod download;
 mod evidence;
+pub(super) mod pipeline;
 mod quorum;
 mod reconfiguration;
 mod replies;

@@ -216,7 +216,7 @@ impl Hierarchical {
             Some(Job::Region(job)) => self.step_region(now, Input::Fetched { job, found }, out),
             Some(Job::Values(read)) => self.answer_read(read, found),
             Some(Job::Delivery) => self.delivery.set_fetched(found),
-            Some(Job::Upload) => self.transfer.upload(job, found, self.snapshot.0, out),
+            Some(Job::Upload) => self.upload(job, found, out),
             // It was for an earlier representative.
             None => (),
         }

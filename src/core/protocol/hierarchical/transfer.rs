@@ -41,13 +41,23 @@ impl Transfer {
             self.download.finish();
         }
     }
-    /// Sends a piece that has come from disk. `newest` is the slot of this node's newest snapshot.
-    pub fn upload(&mut self, job: JobId, found: Fetched, newest: Slot, out: &mut Outbox) {
-        self.uploads.send::<Message>(job, found, newest, out);
-    }
 }
 
 impl Hierarchical {
+    fn read_piece(&mut self, from: NodeId, request: PieceRequest, out: &mut Outbox) {
+        if let Some(request) = self.transfer.uploads.admit(from, request) {
+            let (job, bytes) = (self.begin_job(Job::Upload), self.options.overlay.piece_bytes_max);
+            self.transfer.uploads.read(job, from, request, bytes, out);
+        }
+    }
+
+    /// Sends a piece that has come from disk.
+    pub(super) fn upload(&mut self, job: JobId, found: Fetched, out: &mut Outbox) {
+        if let Some((from, next)) = self.transfer.uploads.send::<Message>(job, found, self.snapshot.0, out) {
+            self.read_piece(from, next, out);
+        }
+    }
+
     pub(super) fn receive_transfer(
         &mut self,
         now: Instant,
@@ -57,11 +67,7 @@ impl Hierarchical {
     ) {
         match message {
             Message::PieceWant { slot, offset, round, ranges } => {
-                let request = PieceRequest { slot, offset, round, ranges };
-                if self.transfer.uploads.admits(from, &request) {
-                    let (job, bytes) = (self.begin_job(Job::Upload), self.options.overlay.piece_bytes_max);
-                    self.transfer.uploads.read(job, from, request, bytes, out);
-                }
+                self.read_piece(from, PieceRequest { slot, offset, round, ranges }, out);
             }
             message if self.is_overlay_transferring() => {
                 let region = self.layout.region_of(from).filter(|region| *region != self.layout.own);

@@ -19,7 +19,8 @@
 //!   it.
 //! - All of these, after a lost connection: at once, but at most once per repeat interval.
 //!
-//! Each response that brings progress triggers the next request at once; otherwise catching up would be slower than the cluster.
+//! Each response that brings progress triggers the next request at once; otherwise catching up would be slower than the cluster. `fetch`
+//! pipelines the requests for values.
 
 use super::peers::{Long, Turn, Word};
 use super::slots::Place;
@@ -32,7 +33,9 @@ use crate::wire::pbft::{self, Message, NULL, Proposal, Status, Vote};
 use std::time::Duration;
 
 /// Most slots in an answer.
-const ANSWER_MAX: usize = 256;
+pub(super) const ANSWER_MAX: usize = 256;
+/// The same for the continuation of an answer. It must exceed what the group decides in a few round trips.
+const CONTINUATION_MAX: usize = 4 * ANSWER_MAX;
 
 /// Why a peer is answered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,7 +75,7 @@ impl Pbft {
     /// Says it to all; one of them is asked for bodies.
     pub(super) fn say_status(&mut self, now: Instant, out: &mut Outbox) {
         let moves = self.peers.is_routine(now) && self.keeps_up();
-        self.floods.asks(now);
+        self.floods.asks(now, 1);
         self.peers.beat(now, self.options.status_every);
         self.collecting.judge(now, self.changing.patience.span() / 2);
         let asked = self.next_in_turn(Turn::Status);
@@ -92,7 +95,7 @@ impl Pbft {
     }
 
     /// Who is asked for what is long: each in turn, so that one that keeps it back costs a round. `None` of a group of one.
-    fn next_in_turn(&mut self, kind: Turn) -> Option<NodeId> {
+    pub(super) fn next_in_turn(&mut self, kind: Turn) -> Option<NodeId> {
         let others: Vec<NodeId> = self.others().collect();
         self.peers.next_in_turn(kind, self.me, &others)
     }
@@ -122,7 +125,7 @@ impl Pbft {
             others.into_iter().for_each(|to| self.say_change_again(now, to, Asked::Status, out));
         }
         self.try_begin(now, None, out);
-        let missing = self.missing_values();
+        let missing: Vec<Vote> = self.missing_values().take(ANSWER_MAX).collect();
         if !missing.is_empty() {
             self.want(missing, None, out);
         }
@@ -130,26 +133,26 @@ impl Pbft {
     }
 
     /// Values that are decided or assigned, and not here.
-    fn missing_values(&self) -> Vec<Vote> {
+    fn missing_values(&self) -> impl Iterator<Item = Vote> {
         let missing = |(slot, place): (Slot, &Place)| {
             let digest = place.committed.or(place.assigned)?;
             (!place.knows(digest)).then_some(Vote { slot, digest })
         };
-        self.slots.iter().filter_map(missing).take(ANSWER_MAX).collect()
+        self.slots.iter().filter_map(missing)
     }
 
     /// What a peer told has brought this replica farther, and there is more: it asks on at once. Where values are large, or messages short,
     /// one standstill for each would be slower than the group is. Of what is known to be decided one peer in turn is asked for the values,
     /// all for what else is decided: only what brings somebody farther is followed by a question, so answers do not multiply. Nor is anybody
     /// asked for what is on its way by itself: a group that is only slow would ask and answer more than it decides.
-    fn go_on(&mut self, now: Instant, from: NodeId, before: Slot, out: &mut Outbox) {
-        if self.executed == before || self.room == Room::None {
+    pub(super) fn go_on(&mut self, now: Instant, from: NodeId, is_progress: bool, out: &mut Outbox) {
+        if !is_progress || self.room == Room::None {
             return;
         }
-        let missing = self.missing_values();
+        let missing: Vec<Vote> = self.missing_values().collect();
         let told = self.peers.word(from).map_or(Slot::ZERO, |word| word.executed);
         if !missing.is_empty() {
-            self.want(missing, None, out);
+            self.fetch_values(now, missing, out);
         } else if self.executed < told && !self.is_under_way(now, self.executed.next()) {
             self.say_status(now, out);
         }
@@ -279,8 +282,17 @@ impl Pbft {
         let bodies =
             asked == Asked::Bodies && self.peers.values.may_tell(now, to, first, self.repeat_after());
         let (mut entries, mut votes, mut bytes, mut shed) = (Vec::<Entry>::new(), Vec::new(), 0, None);
-        for (slot, digest, entry) in self.past.from(first).take(self.answer_max()) {
-            if bodies && digest != NULL {
+        // Only if enough of it is new, so that a Byzantine replica cannot have it repeated.
+        let is_continuation = self.peers.cut_at(to).is_some_and(|last| {
+            last.0 + ANSWER_MAX as u64 <= self.executed.0.min(executed.0 + CONTINUATION_MAX as u64)
+        });
+        let count = if is_continuation {
+            CONTINUATION_MAX.min(self.options.window as usize)
+        } else {
+            self.answer_max()
+        };
+        for (slot, digest, entry) in self.past.from(first).take(count) {
+            if bodies && digest != NULL && entries.len() < ANSWER_MAX {
                 // Behind one that must be read first they are asked for when that has come.
                 if let Some(entry) = entry.filter(|_| shed.is_none()) {
                     bytes += entry.body.len();
@@ -298,7 +310,9 @@ impl Pbft {
             self.peers.values.told(now, to, last.slot);
         }
         let last = entries.last().map(|entry| entry.slot).max(votes.last().map(|vote| vote.slot));
-        if let Some(last) = last.filter(|last| *last < self.executed) {
+        if let Some(last) =
+            last.filter(|last| *last < self.executed || executed.0 + (ANSWER_MAX as u64) < last.0)
+        {
             self.peers.cut_short(to, last);
         }
         if self.past.first().is_some() {
@@ -310,13 +324,13 @@ impl Pbft {
     }
 
     /// Most slots in an answer: nobody listens to more than a window.
-    fn answer_max(&self) -> usize {
+    pub(super) fn answer_max(&self) -> usize {
         ANSWER_MAX.min(self.options.window as usize)
     }
 
     /// Values that have left memory are read back from the own log for a peer, as many at a time as fit into a message.
     fn ask_log(&mut self, now: Instant, to: NodeId, from: Slot, out: &mut Outbox) {
-        if self.reading.values().all(|(peer, _)| *peer != to) {
+        if !self.is_reading_for(to) {
             let job = self.job();
             self.reading.insert(job, (to, Vec::new()));
             // Also if nothing is found.
@@ -423,7 +437,7 @@ impl Pbft {
             self.on_decision(now, from, vote, None, out);
         }
         self.execute(now, out);
-        self.go_on(now, from, before, out);
+        self.go_on(now, from, before < self.executed, out);
     }
 
     /// `shown` is the value, with the bytes of values that still find room although one peer alone says that they are decided.
@@ -461,103 +475,6 @@ impl Pbft {
             (Some(digest), _) if digest == vote.digest => self.note_decision(now, vote, out),
             _ => (),
         }
-    }
-
-    pub(super) fn on_want(&mut self, from: NodeId, votes: Vec<Vote>, out: &mut Outbox) {
-        let (mut entries, mut given, mut stored, mut bytes) =
-            (Vec::<Entry>::new(), Vec::new(), Vec::new(), 0);
-        for vote in votes.into_iter().take(ANSWER_MAX).filter(|vote| !self.peers.has_given(from, *vote)) {
-            let Some(entry) = self.value_in_memory(vote) else {
-                stored.extend(Some(vote).filter(|vote| self.is_stored(*vote)));
-                continue;
-            };
-            bytes += entry.body.len();
-            if self.options.message_bytes_max < bytes && !entries.is_empty() {
-                break;
-            }
-            entries.push(entry.clone());
-            given.push(vote);
-        }
-        if !entries.is_empty() {
-            self.peers.gave(from, given);
-            out.send(Target::One(from), Message::Have { entries });
-        } else if !stored.is_empty() {
-            self.read_for(from, stored, out);
-        }
-    }
-
-    /// A value with its body, of a slot that is open or was executed not long ago.
-    fn value_in_memory(&self, vote: Vote) -> Option<&Entry> {
-        let open = self.slots.get(vote.slot).and_then(|place| place.whole_value(vote.digest));
-        open.map(|proposal| &proposal.entry).or_else(|| self.past.value(vote))
-    }
-
-    /// Whether the own log may have a value that has left memory.
-    fn is_stored(&self, vote: Vote) -> bool {
-        let has_passed = |place: &Place| place.stored.contains(&vote.digest);
-        self.past.has(vote) || self.slots.get(vote.slot).is_some_and(has_passed)
-    }
-
-    /// Reads single values back from the own log for a peer, beginning with the first: it asks again for what does not come.
-    fn read_for(&mut self, to: NodeId, votes: Vec<Vote>, out: &mut Outbox) {
-        let slots = || votes.iter().map(|vote| vote.slot);
-        let (Some(from), Some(last)) = (slots().min(), slots().max()) else { return };
-        if self.reading.values().all(|(peer, _)| *peer != to) {
-            let count = self.answer_max().min((last.0 - from.0) as usize + 1);
-            let (job, bytes) = (self.job(), self.options.message_bytes_max);
-            self.reading.insert(job, (to, votes));
-            out.ship(job, Fetch::Entries { from, count, bytes });
-        }
-    }
-
-    /// What was read for a peer that had asked for just these values.
-    pub(super) fn give_read(&mut self, to: NodeId, votes: &[Vote], found: Fetched, out: &mut Outbox) {
-        let Fetched::Entries(mut entries) = found else { return };
-        let vote_of = |entry: &Entry| Vote { slot: entry.slot, digest: pbft::digest(entry) };
-        entries.retain(|entry| votes.contains(&vote_of(entry)));
-        if !entries.is_empty() {
-            self.peers.gave(to, entries.iter().map(vote_of));
-            out.send(Target::One(to), Message::Have { entries });
-        }
-    }
-
-    pub(super) fn on_have(&mut self, now: Instant, from: NodeId, entries: Vec<Entry>, out: &mut Outbox) {
-        let (mut learned, before) = (false, self.executed);
-        for entry in entries {
-            let vote = Vote { slot: entry.slot, digest: pbft::digest(&entry) };
-            let wanted = self.is_wanted(vote);
-            let Some(place) = self.slots.get_mut(vote.slot) else {
-                // A value that a new view is about to begin with.
-                if wanted {
-                    learned = true;
-                    self.slots.keep(vote, Proposal { entry, ..Proposal::default() }, true);
-                }
-                continue;
-            };
-            let is_awaited = place.assigned == Some(vote.digest) && !place.accepted && !place.doubted;
-            if !wanted && !is_awaited && place.committed != Some(vote.digest) {
-                continue;
-            }
-            let is_known = place.knows(vote.digest);
-            // A view begins with all its values at hand or not at all.
-            if !wanted && !self.has_room_for(vote.slot, entry.body.len()) {
-                continue;
-            }
-            learned |= !is_known;
-            self.slots.keep(vote, Proposal { entry, ..Proposal::default() }, true);
-            if is_awaited && self.active && self.slots.contains(vote.slot) {
-                self.accept(now, vote, None, out);
-            }
-            self.note_decision(now, vote, out);
-            self.execute(now, out);
-        }
-        // Only news is followed by a question, and only to whom it came from: else each answer would bring a question to all, and each
-        // of those an answer.
-        if learned {
-            self.try_begin(now, Some(from), out);
-        }
-        self.execute(now, out);
-        self.go_on(now, from, before, out);
     }
 }
 

@@ -80,10 +80,10 @@ pub(super) struct Floods {
 }
 
 impl Floods {
-    /// All are asked what this replica lacks. The answer that comes last is waste, and nobody's fault.
-    pub fn asks(&mut self, now: Instant) {
+    /// This replica has made `requests` whose answers may arrive when it no longer needs them.
+    pub fn asks(&mut self, now: Instant, requests: usize) {
         self.renew(now);
-        self.asked += WEIGHT_MAX;
+        self.asked += requests * WEIGHT_MAX;
     }
     fn renew(&mut self, now: Instant) {
         if SPAN <= now.since(self.since) {
@@ -222,7 +222,11 @@ impl Pbft {
 
     /// Changes with every message that tells something or is answered.
     fn effects(&self, out: &Outbox) -> impl PartialEq + use<> {
-        let asked = out.sends.len() + out.records.len() + out.ships.len();
+        let asked = out.sends.len()
+            + out.records.len()
+            + out.ships.len()
+            + self.fetches.backlog.len()
+            + self.transfer.uploads.backlog.len();
         (self.executed, self.slots.bytes(), self.requests.len(), self.floods.votes, asked)
     }
 }

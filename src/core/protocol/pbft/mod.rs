@@ -41,6 +41,7 @@ pub mod evidence;
 mod executed;
 mod fairness;
 mod fast;
+mod fetch;
 mod floods;
 mod lazy_votes;
 pub mod new_view;
@@ -148,6 +149,7 @@ pub struct Pbft {
     /// Errands to the log for values that have left memory, and for whom: at most one each, this replica's own store among them. With what it
     /// asked for, if not for all that is decided.
     reading: SortedMap<JobId, (NodeId, Vec<Vote>)>,
+    fetches: fetch::Fetches,
     /// Decided before this life, for the store to apply again; executed in the first burst.
     replayed: Option<VecDeque<(Digest, Entry)>>,
 
@@ -234,8 +236,7 @@ impl Protocol for Pbft {
             Input::Digested { slot, digest } => self.digested(slot, digest, out),
             Input::Fetched { job, found } => match self.reading.remove(&job) {
                 Some((to, _)) if to == self.me => self.read_on(found, out),
-                Some((to, votes)) if votes.is_empty() => self.read_back(now, to, found, out),
-                Some((to, votes)) => self.give_read(to, &votes, found, out),
+                Some((to, votes)) => self.answer_from_log(now, to, &votes, found, out),
                 None => self.fetched(job, found, out),
             },
             Input::Snapshotted { slot, bytes } => self.snapshotted(slot, bytes, out),

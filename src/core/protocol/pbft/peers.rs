@@ -358,6 +358,10 @@ impl Peers {
         let cut = self.cut_short.entry(to).or_default();
         *cut = (last, false).max(*cut);
     }
+    /// Where the furthest such answer has ended.
+    pub fn cut_at(&self, to: NodeId) -> Option<Slot> {
+        self.cut_short.get(&to).map(|(last, _)| *last)
+    }
     /// Whether a peer asks for the rest of such an answer. That needs no pause: a Byzantine replica gets each slot only once this way.
     pub fn asks_for_rest(&mut self, from: NodeId, executed: Slot) -> bool {
         let cut = self.cut_short.get_mut(&from).filter(|(last, _)| *last <= executed);

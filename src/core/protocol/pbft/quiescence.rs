@@ -135,7 +135,7 @@ impl Pbft {
         }
         let was_idle = std::mem::replace(&mut self.quiescence.is_idle, true);
         self.quiescence.has_released &= was_idle;
-        self.floods.asks(now);
+        self.floods.asks(now, 1);
         self.peers.beat(now, self.options.status_every);
         for peer in linked.iter() {
             let wants_reply = !self.quiescence.is_level(peer);

@@ -343,6 +343,7 @@ impl Pbft {
             past,
             delivery: Delivery::default(),
             reading: SortedMap::new(),
+            fetches: Default::default(),
             replayed: Some(replayed),
             begun: Slot::ZERO,
             bound: Slot::ZERO,

@@ -5,6 +5,7 @@
 
 use super::{Pbft, Spoken};
 use crate::base::{Instant, JobId, NodeId, Slot, Stamp, Term};
+use crate::protocol::bft::pipeline::REQUESTS_MAX;
 use crate::protocol::bft::{Download, Offer, Piece, PieceRequest, TransferMessages, Uploads, sort_offers};
 use crate::protocol::{Fetched, Outbox, Target};
 use crate::wire::hop::StateHead;
@@ -14,7 +15,7 @@ use crate::wire::pbft::{Message, Vote};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Transfer {
     pub download: Download<Message>,
-    uploads: Uploads,
+    pub uploads: Uploads,
 }
 
 impl Transfer {
@@ -54,7 +55,10 @@ impl Pbft {
     pub(super) fn consider_transfer(&mut self, now: Instant, out: &mut Outbox) {
         let patience = 4 * self.options.status_every;
         match self.transfer.download.target() {
-            Some(target) if target.slot <= self.executed => self.transfer.download.cancel(),
+            Some(target) if target.slot <= self.executed => {
+                self.floods.asks(now, REQUESTS_MAX);
+                self.transfer.download.cancel();
+            }
             Some(_) => {
                 let offers = self.certified();
                 self.transfer.download.retry(now, (patience, self.quorum.weak()), &offers, out);
@@ -74,7 +78,7 @@ impl Pbft {
     }
 
     pub(super) fn on_piece_want(&mut self, from: NodeId, request: PieceRequest, out: &mut Outbox) {
-        if self.transfer.uploads.admits(from, &request) {
+        if let Some(request) = self.transfer.uploads.admit(from, request) {
             let job = self.job();
             self.transfer.uploads.read(job, from, request, self.options.piece_bytes_max, out);
         }
@@ -82,7 +86,9 @@ impl Pbft {
 
     pub(super) fn fetched(&mut self, job: JobId, found: Fetched, out: &mut Outbox) {
         let newest = self.shippable().unwrap_or_default();
-        self.transfer.uploads.send::<Message>(job, found, newest, out);
+        if let Some((from, next)) = self.transfer.uploads.send::<Message>(job, found, newest, out) {
+            self.on_piece_want(from, next, out);
+        }
     }
 
     pub(super) fn on_piece(&mut self, now: Instant, from: NodeId, piece: Piece, out: &mut Outbox) {

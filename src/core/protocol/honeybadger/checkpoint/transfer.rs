@@ -181,7 +181,7 @@ impl Checkpointer {
         if request.slot < self.floor() && request.offset == 0 && request.ranges.is_empty() {
             self.help(from);
         }
-        if self.transfer.uploads.admits(from, &request) {
+        if let Some(request) = self.transfer.uploads.admit(from, request) {
             self.transfer.jobs += 1;
             let job = JobId(JOB_BIT | self.transfer.jobs);
             self.transfer.uploads.read(job, from, request, self.options.piece_bytes_max, out);
@@ -189,7 +189,11 @@ impl Checkpointer {
     }
 
     pub(super) fn fetched(&mut self, job: JobId, found: Fetched, out: &mut Outbox) {
-        self.transfer.uploads.send::<Message>(job, found, self.checkpoints.floor, out);
+        if let Some((from, next)) =
+            self.transfer.uploads.send::<Message>(job, found, self.checkpoints.floor, out)
+        {
+            self.on_piece_request(from, next, out);
+        }
     }
 
     pub(super) fn on_piece(&mut self, now: Instant, from: NodeId, piece: Piece, out: &mut Outbox) {

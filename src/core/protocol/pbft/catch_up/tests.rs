@@ -69,15 +69,15 @@ fn votes_are_told_again_after_a_pause_or_where_a_link_was_lost_once() {
 #[test]
 fn the_rest_of_a_long_answer_comes_without_a_pause_but_only_once() {
     let (mut replica, mut out) = replica(2, 0);
-    for slot in (1..=600).map(Slot) {
+    for slot in (1..=1600).map(Slot) {
         for from in [1, 4].map(NodeId) {
             let entries = vec![Entry { slot, stamp: Stamp(1), ..Entry::default() }];
             replica.on_decided(Instant::ZERO, from, entries, Vec::new(), &mut out);
         }
     }
-    assert_eq!(replica.executed, Slot(600));
-    replica.checkpoints.floor = Slot(600);
-    let answers = [0, 255, 256, 256, 0, 512, 512].map(|executed| {
+    assert_eq!(replica.executed, Slot(1600));
+    replica.checkpoints.floor = Slot(1600);
+    let answers = [0, 255, 256, 256, 0, 1280, 1280].map(|executed| {
         let message = Message::Status(Status::at(View(0), Slot(executed)));
         replica.step(Instant::ZERO, Input::Receive { from: LIAR, message }, &mut out);
         count(&mut out, |message| matches!(message, Message::Decided { .. }))
@@ -147,4 +147,47 @@ fn the_same_charters_are_shown_again_after_a_pause_and_later_ones_at_once() {
     };
     assert_eq!([0, 0, 8, 8].map(|epoch| shown(Instant::ZERO, epoch)), [8, 0, 4, 0]);
     assert_eq!(shown(Instant::ZERO.after(Options::default().status_every), 0), 8);
+}
+
+#[test]
+fn a_replica_far_behind_fetches_many_messages_per_round_trip_even_if_a_peer_withholds_values() {
+    for withholder in [None, Some(LIAR)] {
+        let mut replicas = [1, 2, 3, 4].map(|me| replica(me, 0));
+        for (index, (replica, out)) in replicas.iter_mut().enumerate() {
+            replica.options.message_bytes_max = 16;
+            for (slot, from) in
+                (1..=2000).filter(|_| index < 3).flat_map(|slot| [(Slot(slot), 1), (Slot(slot), 2)])
+            {
+                let entry = Entry {
+                    slot,
+                    stamp: Stamp(1),
+                    body: crate::base::Body::new(vec![7; 10].into()),
+                    ..Entry::default()
+                };
+                replica.on_decided(Instant::ZERO, NodeId(from), vec![entry], Vec::new(), out);
+            }
+        }
+        // 2,000 messages in 100 round trips.
+        for now in (0..200).map(|hop| Instant::ZERO.after(Duration::from_millis(100 * hop))) {
+            let sends =
+                replicas.each_mut().map(|(replica, out)| (replica.me, std::mem::take(&mut out.sends)));
+            for (replica, out) in &mut replicas {
+                for (from, send) in
+                    sends.iter().flat_map(|(from, sends)| sends.iter().map(|send| (*from, send)))
+                {
+                    let crate::wire::Message::Pbft(message) = send.message.clone() else { panic!() };
+                    if send.to == Target::One(replica.me)
+                        && (Some(from) != withholder || !matches!(message, Message::Have { .. }))
+                    {
+                        replica.step(now, Input::Receive { from, message }, out);
+                    }
+                }
+                replica.step(now, Input::Applied { slot: replica.executed }, out);
+                replica.step(now, Input::Timeout, out);
+                replica.settle(now, out);
+                assert!(out.faults.is_empty(), "{:?}", out.faults);
+            }
+        }
+        assert_eq!(replicas[3].0.executed, Slot(2000), "{withholder:?}");
+    }
 }
