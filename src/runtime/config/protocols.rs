@@ -37,6 +37,7 @@ impl Resolved {
 
     fn raft_options(&self) -> raft::Options {
         let raft = &self.raft;
+        let piece_window = (raft.window_bytes as u64).max(raft::Options::default().piece_window_bytes_max);
         raft::Options {
             election_min: raft.election_min,
             election_max: raft.election_max,
@@ -49,6 +50,9 @@ impl Resolved {
             unapplied_bytes_max: raft.tail_bytes.max(raft::Options::default().unapplied_bytes_max),
             trailing_entries: raft.snapshot_keep.max(1),
             piece_bytes_max: raft.snapshot_piece_bytes,
+            // With a smaller window than the log's, a follower on a WAN would need one snapshot after another.
+            piece_window_bytes_max: piece_window,
+            pieces_bytes_max: 2 * piece_window,
             ..raft::Options::default()
         }
     }

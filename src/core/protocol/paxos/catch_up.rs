@@ -8,6 +8,7 @@
 
 use super::replica::{Peer, Replica};
 use crate::base::{Body, Instant, JobId, NodeId, NodeSet, Slot, Stamp};
+use crate::limits::PIECE_WINDOW_BYTES_FIRST;
 use crate::protocol::raft::Mark;
 use crate::protocol::{FaultKind, Fetch, Fetched, Outbox, Room};
 use crate::wire::Entry;
@@ -54,6 +55,8 @@ pub(super) struct Serving {
     cursor: Option<Cursor>,
     /// The read under way, and the cursor that it was for.
     job: Option<(JobId, Cursor)>,
+    /// The size of a window of pieces. It doubles while each takes less than an election timeout, and halves otherwise.
+    piece_window: usize,
     /// What is left of the window.
     messages: usize,
     bytes: usize,
@@ -255,9 +258,16 @@ impl Replica {
         if matches!(cursor, Cursor::Entries(slot) if self.commit() < slot) {
             return self.send_status(from, false, out);
         }
+        let (now, patience) = (self.now, self.options.election_min);
+        let earlier = self.serving(from).filter(|_| matches!(cursor, Cursor::Snapshot(..)));
+        let fitted = earlier.map_or(0, |it| {
+            if now.since(it.asked) < patience { it.piece_window * 2 } else { it.piece_window / 2 }
+        });
+        let piece_window =
+            fitted.max(PIECE_WINDOW_BYTES_FIRST as usize).min(self.options.piece_window_bytes_max as usize);
         let bytes = match cursor {
             Cursor::Entries(_) => self.options.window_bytes_max / 2,
-            Cursor::Snapshot(..) => self.options.piece_window_bytes_max as usize,
+            Cursor::Snapshot(..) => piece_window,
         };
         let (messages, asked) = (self.options.window_appends_max, self.now);
         let Some(peer) = self.peer_mut(from) else { return };
@@ -265,8 +275,16 @@ impl Replica {
         if let (Cursor::Entries(slot), Some((above, _))) = (cursor, &mut needs) {
             *above = slot.prev();
         }
-        peer.serving =
-            Some(Box::new(Serving { id, cursor: Some(cursor), job, messages, bytes, needs, asked }));
+        peer.serving = Some(Box::new(Serving {
+            id,
+            cursor: Some(cursor),
+            job,
+            piece_window,
+            messages,
+            bytes,
+            needs,
+            asked,
+        }));
         self.serve(from, out);
     }
     fn serving(&mut self, id: NodeId) -> Option<&mut Serving> {
@@ -320,7 +338,7 @@ impl Replica {
         let owner = self.peers.iter().find(|peer| peer.serving.as_deref().is_some_and(owns_job));
         let Some(to) = owner.map(|peer| peer.id) else { return };
         let (grown, cache_bytes) = (self.learner.grown(), self.options.cache_bytes_max as u64);
-        let window_bytes = self.options.piece_window_bytes_max as usize;
+
         let Some(serving) = self.serving(to) else { return };
         let cursor = serving.job.take().map(|(_, cursor)| cursor);
         match found {
@@ -329,7 +347,7 @@ impl Replica {
             Fetched::Piece { slot, term, stamp, offset, total, body } => {
                 if offset == 0 {
                     serving.needs = Some((slot, grown + total.max(cache_bytes)));
-                    serving.bytes = serving.bytes.min(window_bytes);
+                    serving.bytes = serving.bytes.min(serving.piece_window);
                 }
                 let end = offset + body.len() as u64;
                 let ends =

@@ -2,6 +2,8 @@
 
 use super::tail::Mark;
 use crate::base::{Instant, Slot};
+use crate::limits::PIECE_WINDOW_BYTES_FIRST;
+use std::time::Duration;
 
 /// A snapshot on its way to a follower.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,12 +20,39 @@ pub struct Shipping {
     pub(super) rewound: Option<u64>,
     /// When something was last acknowledged or begun anew.
     pub(super) moved: Instant,
+    /// The start of the current measurement, and what was acknowledged then.
+    measured: (Instant, u64),
+    /// The bytes that the link is known to deliver before a retransmission would be due.
+    window: u64,
 }
 
 impl Shipping {
     /// Nothing has been sent.
     pub fn new(now: Instant) -> Shipping {
-        Shipping { slot: None, total: 0, sent: 0, acknowledged: 0, rewound: None, moved: now }
+        Shipping {
+            slot: None,
+            total: 0,
+            sent: 0,
+            acknowledged: 0,
+            rewound: None,
+            moved: now,
+            measured: (now, 0),
+            window: PIECE_WINDOW_BYTES_FIRST,
+        }
+    }
+    /// Sets the window to what was acknowledged per `patience`. That exceeds a round trip, so it grows until the link is full.
+    pub(super) fn fit_window(&mut self, now: Instant, patience: Duration) {
+        let (elapsed, bytes) =
+            (now.since(self.measured.0), self.acknowledged.saturating_sub(self.measured.1));
+        if patience < elapsed {
+            self.window = PIECE_WINDOW_BYTES_FIRST
+                .max((u128::from(bytes) * patience.as_nanos() / elapsed.as_nanos()) as u64);
+            self.measured = (now, self.acknowledged);
+        }
+    }
+    /// The window, if it may be at most `limit`.
+    pub(super) fn window(&self, limit: u64) -> u64 {
+        self.window.min(limit)
     }
     /// How far it has come, in three numbers that are no mode's but this one's.
     pub fn outline(&self) -> (u64, u64, u64) {
@@ -82,5 +111,25 @@ impl Staging {
     /// Of which snapshot how much is here.
     pub fn outline(&self) -> (Slot, u64) {
         (self.mark.slot, self.next)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_window_grows_on_a_long_link_and_shrinks_on_a_slow_one() {
+        let (mut shipping, mut now) =
+            (Shipping { total: 1 << 40, ..Shipping::new(Instant::ZERO) }, Instant::ZERO);
+        let windows = [u64::MAX, 1 << 20, 1000].map(|bytes_per_trip| {
+            for _ in 0..12 {
+                now = now.after(Duration::from_millis(200));
+                shipping.wants(shipping.acknowledged + shipping.window(8 << 20).min(bytes_per_trip), now);
+                shipping.fit_window(now, Duration::from_millis(500));
+            }
+            shipping.window(8 << 20)
+        });
+        assert_eq!(windows, [8 << 20, 5 << 19, 1 << 20]);
     }
 }

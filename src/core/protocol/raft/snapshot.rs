@@ -35,7 +35,7 @@ impl Raft {
         }
         let of_all = || self.peers.iter().map(|p| p.mode.pieces_under_way()).sum::<u64>();
         if p.fetch.is_none()
-            && shipping.has_room(self.options.piece_window_bytes_max)
+            && shipping.has_room(shipping.window(self.options.piece_window_bytes_max))
             && (shipping.under_way() == 0 || of_all() < self.options.pieces_bytes_max)
         {
             let fetch = Fetch::Piece {
@@ -100,6 +100,7 @@ impl Raft {
             && shipping.slot == Some(slot)
         {
             shipping.wants(next, now);
+            shipping.fit_window(now, self.options.election_min);
         }
     }
 
