@@ -44,7 +44,7 @@ impl ChosenGroup {
             typed.split_once('/').map_or((typed, None), |(name, rest)| (name, Some(rest)));
         let is_id = typed.parse::<u32>().is_ok();
         let mut failure = Failure::usage(format!(
-            "--group is {typed:?}, but there is no such group; `quorate ctl groups list` shows the names and ids"
+            "--group is {typed:?}, but there is no such class or group; `quorate ctl groups list` shows the names and ids"
         ));
         // Other text would not be safe in a URL.
         if !is_id && name != DEFAULT_CLASS && check_name(name).is_err() {

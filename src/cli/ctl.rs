@@ -344,7 +344,7 @@ impl CtlArgs {
                     )),
             } => match self.group.as_ref().is_some_and(|group| group.parse::<u32>().is_ok()) {
                 true => {
-                    "pass the name of the group to --group, or NAME/PARTITION if it has a number of replicas"
+                    "pass the name of the class to --group, or NAME/PARTITION if it has a number of replicas"
                 }
                 false => return Ok(()),
             },
@@ -582,7 +582,7 @@ fn warnings_of_groups(answers: &[Answered]) -> Vec<String> {
         }
         if *catalog_version < newest {
             warnings.push(format!(
-                "node {node} has version {catalog_version} of the list of groups, and others have {newest}"
+                "node {node} has version {catalog_version} of the list of classes, and others have {newest}"
             ));
         }
     }

@@ -168,7 +168,7 @@ fn sum_up(exhibits: &[Exhibit], known: u64) -> Result<(), Failure> {
     if let Some(group) = unknown.clone().map(|one| group_of(&one.proof)).find(|group| *group != GROUP_ONE) {
         let message = format!(
             "the proofs of group {} cannot be verified: it is neither in the configuration nor in a signed catalog of the queried nodes; \
-             name running nodes with --endpoints, unless the group was dropped",
+             name running nodes with --endpoints, unless the class was dropped",
             group.0
         );
         return Err(Failure::new(Exit::Unknown, message));

@@ -86,7 +86,7 @@ impl Selection {
             None if name == DEFAULT_CLASS => Ok(GROUP_ONE.0..=GROUP_ONE.0),
             None => {
                 let why =
-                    format!("the node's log knows no group named `{name}`; `inspect log` lists its groups");
+                    format!("the node's log knows no class named `{name}`; `inspect log` lists its groups");
                 Err(Failure::usage(why))
             }
         }

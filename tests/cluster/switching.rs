@@ -54,7 +54,7 @@ fn a_class_goes_through_every_protocol_under_the_load_of_members_and_a_non_membe
 #[test]
 fn a_switch_completes_without_its_command_and_a_member_that_missed_it_catches_up() {
     let mut cluster = Cluster::init_flags("switch-crash", 4, &["--group", "chat:pbft:chat:"]).serving();
-    refused(&cluster, "groups set-protocol --name default --to paxos", "the default group cannot switch");
+    refused(&cluster, "groups set-protocol --name default --to paxos", "the default class cannot switch");
     refused(&cluster, "groups set-protocol --name other --to paxos", "no class named \"other\"");
     assert_eq!(cluster.ask(1, "INCR chat:n"), Reply::Integer(1));
     cluster.kill(4);

@@ -67,7 +67,7 @@ pub(super) fn connect(
 
 fn operator_key(target: &Target<'_>, access: &AccessArgs, survey: &Survey) -> Result<SigningKey, Failure> {
     let expected = survey.cluster.operator.ok_or_else(|| {
-        Failure::usage("this change needs the operator's signature, but `cluster.operator` is not set; only a cluster with an operator key can change its groups")
+        Failure::usage("this change needs the operator's signature, but `cluster.operator` is not set; only a cluster with an operator key can change its classes")
     })?;
     let beside = target.config_file.map(|file| file.with_file_name("operator.key"));
     let file = access.operator_key.clone().or(beside).ok_or_else(|| {

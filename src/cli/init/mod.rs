@@ -213,7 +213,7 @@ impl Layout {
         }
         if let Some(file) = &self.operator_file {
             text += &format!(
-                "\nThe operator key {} authorizes changes of members and groups wherever PBFT or HoneyBadger is used. Nodes do not need it, so move it to a safe place.\n",
+                "\nThe operator key {} authorizes changes of members and classes wherever PBFT or HoneyBadger is used. Nodes do not need it, so move it to a safe place.\n",
                 file.display()
             );
         }
@@ -348,7 +348,7 @@ impl Plan {
             if self.topology.token_key.is_some() && !config.catalog().has_byzantine_group() {
                 let names = ProtocolKind::names_with(Capabilities::is_byzantine);
                 return Err(Failure::usage(format!(
-                    "--zero-trust needs a Byzantine-tolerant group; choose {names} with --protocol or --group"
+                    "--zero-trust needs a Byzantine-tolerant class; choose {names} with --protocol or --group"
                 )));
             }
         }
@@ -643,7 +643,7 @@ mod tests {
             Topology { groups, partitions: Some(3), shards: Some(2), ..Topology::default() }
         };
         for (nodes, flags, part) in [
-            (3, &["rules:pbft:rules:"][..], "--group rules: a pbft group needs at least 4"),
+            (3, &["rules:pbft:rules:"][..], "--group rules: a pbft class needs at least 4"),
             (4, &["a:raft:x", "b:raft:x"], "--group b: the prefix \"x\" belongs to"),
             (4, &["a:raft:"], "--group a: the prefix has 0 bytes"),
         ] {

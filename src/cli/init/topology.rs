@@ -158,7 +158,7 @@ pub(crate) fn definition(text: &str) -> Result<Definition, String> {
     let is_definition =
         |rest: &str| rest.split(':').nth(1).is_some_and(|word| groups::protocol(word).is_ok());
     if prefix.split([',', ' ', ';']).skip(1).any(is_definition) {
-        return Err("it holds several groups; repeat --group for each".into());
+        return Err("it holds several classes; repeat --group for each".into());
     }
     Ok(Definition::new(name.trim(), groups::protocol(protocol).map_err(|why| why.to_string())?, prefix))
 }
@@ -221,7 +221,7 @@ pub(crate) fn add_to_json(object: &mut Value, catalog: &Catalog, shards: u8) {
 fn trust_line(catalog: &Catalog) -> &'static str {
     match catalog.policy() {
         Some(_) => {
-            "\nZero trust is on: only native clients write to Byzantine-tolerant groups. Keep operator.token and client-*.key off the nodes.\n"
+            "\nZero trust is on: only native clients write to Byzantine-tolerant classes. Keep operator.token and client-*.key off the nodes.\n"
         }
         None if catalog.has_byzantine_group() => {
             "\nZero trust is off: any one node can write all keys and change users. See `init --zero-trust` or `ctl trust enable`.\n"

@@ -69,7 +69,7 @@ pub struct Nodes {
 #[allow(missing_docs)]
 pub enum ChangeError {
     #[error(
-        "the group name {0:?} is invalid; use 1 to {NAME_BYTES_MAX} ASCII letters, digits, '-', '_' and '.', and begin with a letter"
+        "the class name {0:?} is invalid; use 1 to {NAME_BYTES_MAX} ASCII letters, digits, '-', '_' and '.', and begin with a letter"
     )]
     Name(String),
     #[error(
@@ -77,7 +77,7 @@ pub enum ChangeError {
     )]
     NameTaken(String),
     #[error(
-        "the default group owns all keys without a matching prefix, and cannot be created or dropped; name another group"
+        "the default class owns all keys without a matching prefix, and cannot be created or dropped; name another class"
     )]
     DefaultClass,
     #[error("the prefix has {0} bytes; give one of 1 to {NAME_BYTES_MAX} bytes")]
@@ -89,13 +89,13 @@ pub enum ChangeError {
     #[error("{0} partitions are out of range; give 1 to {SLOTS}, the number of hash slots")]
     Partitions(u32),
     #[error(
-        "the cluster would have {0} groups, above the limit of {GROUPS_MAX}; use fewer partitions, or drop a group"
+        "the cluster would have {0} groups, above the limit of {GROUPS_MAX}; use fewer partitions, or drop a class"
     )]
     TooManyGroups(u64),
     #[error("only {0} group ids are left, and ids are never reused; use fewer partitions")]
     IdsExhausted(u32),
     #[error(
-        "the catalog would have {0} bytes, above the limit of {CATALOG_BYTES_MAX}; drop a group, or use partitions instead of many prefixes"
+        "the catalog would have {0} bytes, above the limit of {CATALOG_BYTES_MAX}; drop a class, or use partitions instead of many prefixes"
     )]
     TooLarge(usize),
     #[error("the list of nodes is empty; name at least one, or omit the list to use all nodes")]
@@ -107,24 +107,24 @@ pub enum ChangeError {
     )]
     Memory(u64),
     #[error(
-        "a {protocol} group needs at least {BYZANTINE_MEMBERS_MIN} members to tolerate a Byzantine one, but would have {count}; \
+        "a {protocol} class needs at least {BYZANTINE_MEMBERS_MIN} members to tolerate a Byzantine one, but would have {count}; \
          use more nodes, or a crash-tolerant protocol"
     )]
     TooFewMembers { protocol: &'static str, count: usize },
     #[error(
-        "a {protocol} group needs the signing key of every node, but that of node {node} is unknown; set its `signing_key` in \
-         `[[cluster.members]]`, or create the group with `quorate ctl groups create` while all nodes are up"
+        "a {protocol} class needs the signing key of every node, but that of node {node} is unknown; set its `signing_key` in \
+         `[[cluster.members]]`, or create the class with `quorate ctl groups create` while all nodes are up"
     )]
     NoSigningKey { protocol: &'static str, node: NodeId },
     #[error("the nodes {0} and {1} have the same signing key; give each node a key of its own")]
     SharedSigningKey(NodeId, NodeId),
     #[error(
-        "a {0} group needs an operator key, but the cluster has none; make one with `quorate keygen operator.key`, set \
+        "a {0} class needs an operator key, but the cluster has none; make one with `quorate keygen operator.key`, set \
          `cluster.operator` on every node, and restart them one at a time"
     )]
     NoOperator(&'static str),
     #[error(
-        "changing groups needs feature level {}, but the cluster is at level {level}; upgrade every member \
+        "changing classes needs feature level {}, but the cluster is at level {level}; upgrade every member \
          (`quorate ctl feature-level` shows which are missing)",
         level::GROUPS
     )]
@@ -150,7 +150,7 @@ pub enum ChangeError {
     )]
     Contended,
     #[error(
-        "node {0} is leaving the cluster; wait for `quorate ctl members remove` or `replace`, or repeat it, and then create the group"
+        "node {0} is leaving the cluster; wait for `quorate ctl members remove` or `replace`, or repeat it, and then create the class"
     )]
     Leaving(MemberId),
     #[error("the nodes of the cluster have changed since this command began; repeat it")]

@@ -67,7 +67,7 @@ pub struct Move {
 pub enum MoveError {
     #[error("there is no active class named {0:?}; `quorate ctl groups list` shows the names")]
     NoSuchClass(String),
-    #[error("the default group has all nodes of the cluster as members; omit --group to change them")]
+    #[error("the default class has all nodes of the cluster as members; omit --group to change them")]
     DefaultClass,
     #[error(
         "the class {0:?} is being created; wait for that command, repeat it, or run `quorate ctl groups drop --name {0}`"
@@ -85,7 +85,7 @@ pub enum MoveError {
         "node {node} is a {role} of the class {class:?}; remove it from the class before it gets another role"
     )]
     OtherRole { class: String, node: MemberId, role: &'static str },
-    #[error("node {0} is leaving the cluster, so it cannot join a group; choose another node")]
+    #[error("node {0} is leaving the cluster, so it cannot join a class; choose another node")]
     Departed(MemberId),
     #[error(
         "node {node} is still leaving the class {class:?}; repeat the command that removes it, and then this one"
@@ -95,7 +95,7 @@ pub enum MoveError {
     Role { class: String, protocol: &'static str, role: &'static str },
     #[error(
         "the class {0:?} would have no voter with data; replace the node, add another with `quorate ctl members add --group {0}`, \
-         or drop the group"
+         or drop the class"
     )]
     NoVoter(String),
     #[error(
@@ -113,7 +113,7 @@ pub enum MoveError {
         "the class {class:?} needs a signing key of node {node} that no other node has; create the node with `quorate init --join`"
     )]
     Key { class: String, node: NodeId },
-    #[error("the catalog would have {0} bytes, above the limit of {CATALOG_BYTES_MAX}; drop a group first")]
+    #[error("the catalog would have {0} bytes, above the limit of {CATALOG_BYTES_MAX}; drop a class first")]
     TooLarge(usize),
     #[error(
         "version {0} of the catalog is too high to give a new member an id; restore the data into a new cluster"

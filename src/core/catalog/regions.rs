@@ -44,26 +44,26 @@ pub enum RegionError {
     NoRegions,
     #[error("no voter is in the region {region:?}; choose from {known}")]
     Unknown { region: String, known: String },
-    #[error("node {node} is outside the group's regions; choose from the nodes {}", list(*.allowed))]
+    #[error("node {node} is outside the class's regions; choose from the nodes {}", list(*.allowed))]
     Outside { node: NodeId, allowed: NodeSet },
-    #[error("a {0} group has no witnesses; leave out the witness region, or choose a protocol that has them")]
+    #[error("a {0} class has no witnesses; leave out the witness region, or choose a protocol that has them")]
     NoWitnesses(&'static str),
     #[error(
-        "the witness region {0:?} must hold none of the group's data; name the other regions that hold it"
+        "the witness region {0:?} must hold none of the class's data; name the other regions that hold it"
     )]
     WitnessWithData(String),
-    #[error("a witness needs at least 2 members with data beside it, but the group has {0}; name more nodes")]
+    #[error("a witness needs at least 2 members with data beside it, but the class has {0}; name more nodes")]
     TooFewWithData(usize),
-    #[error("the leaders of a {0} group cannot be pinned; leave out the leader region")]
+    #[error("the leaders of a {0} class cannot be pinned; leave out the leader region")]
     NoPinning(&'static str),
-    #[error("no member with data is in the leader region {0:?}; choose one of the group's regions")]
+    #[error("no member with data is in the leader region {0:?}; choose one of the class's regions")]
     NoLeader(String),
     #[error(
-        "a {protocol} group needs members in at least 4 regions, but has them in {count}; add regions, or choose pbft"
+        "a {protocol} class needs members in at least 4 regions, but has them in {count}; add regions, or choose pbft"
     )]
     TooFewRegions { protocol: &'static str, count: usize },
     #[error(
-        "{faulty} faulty region(s) could hold {held} of the group's {members} members, but must hold less than a third; \
+        "{faulty} faulty region(s) could hold {held} of the class's {members} members, but must hold less than a third; \
          spread the members more evenly"
     )]
     Uneven { faulty: usize, held: usize, members: usize },

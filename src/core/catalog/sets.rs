@@ -136,15 +136,15 @@ pub fn check_replicas(class: &Definition, nodes: NodeSet, replicas: u8) -> Resul
     let least = if capabilities.is_byzantine() { super::change::BYZANTINE_MEMBERS_MIN } else { 1 };
     Err(if capabilities.is_eventual() || capabilities.needs_regions() {
         format!(
-            "every member of a group with the protocol {protocol} holds all its partitions; leave out --replicas"
+            "every member of a class with the protocol {protocol} holds all its partitions; leave out --replicas"
         )
     } else if class.locality.witness_region.is_some() || class.locality.leader_region.is_some() {
-        "a group with a witness region or a leader region has the same members in all partitions; leave out --replicas".into()
+        "a class with a witness region or a leader region has the same members in all partitions; leave out --replicas".into()
     } else if usize::from(replicas) < least {
         format!("{replicas} replicas are too few for {protocol}; give at least {least}")
     } else if count < usize::from(replicas) {
         format!(
-            "{replicas} replicas need as many voters with data, but the group can use {count}; add nodes, or give fewer"
+            "{replicas} replicas need as many voters with data, but the class can use {count}; add nodes, or give fewer"
         )
     } else if !(2..=SETS_MAX).contains(&class.partitions) {
         format!(

@@ -47,12 +47,12 @@ pub enum SwitchError {
     #[error(transparent)]
     Change(#[from] ChangeError),
     #[error(
-        "the default group cannot switch, because its protocol is part of every node's identity; put the keys into a group with a \
+        "the default class cannot switch, because its protocol is part of every node's identity; put the keys into a class with a \
          prefix, or restore a backup into a cluster of the other protocol"
     )]
     DefaultClass,
     #[error(
-        "a group cannot switch from or to {0}, whose data types differ from those under consensus; create another group, and copy the keys"
+        "a class cannot switch from or to {0}, whose data types differ from those under consensus; create another class, and copy the keys"
     )]
     Protocol(&'static str),
     #[error(

@@ -33,7 +33,7 @@ impl CatalogOffers {
         let Err(why) = self.directory.offer(catalog.clone()) else { return };
         let (version, current) = (catalog.version, self.directory.latest().catalog.version);
         self.warnings.push(format!(
-            "group 1 holds version {version} of the catalog of groups, but this node stays at version {current}: {why}"
+            "group 1 holds version {version} of the catalog of classes, but this node stays at version {current}: {why}"
         ));
     }
 }

@@ -51,7 +51,7 @@ fn a_bad_table_is_refused_with_its_line_and_the_cause() {
     for (tables, cause) in [
         (CHAT.replace("raft", "zab"), "`cluster.groups.protocol` is zab, but the protocol must be one of"),
         (CHAT.replace("prefix", "prefx"), "did you mean `prefix`?"),
-        (CHAT.replace("prefix = \"chat:\"", ""), "a group needs name, protocol and prefix"),
+        (CHAT.replace("prefix = \"chat:\"", ""), "a class needs name, protocol and prefix"),
         (CHAT.replace("\"chat:\"", "\"\""), "prefix"),
         (CHAT.replace("\"chat\"", "\"default\""), "default"),
         (CHAT.replace("chat:", &"x".repeat(256)), "255"),

@@ -79,7 +79,7 @@ impl Layers {
             _ if cluster.initial_shards() != 1 => Err(self.bad("cluster.shards", limit, cure)),
             _ if cluster.partitions != 1 => Err(self.bad("cluster.partitions", limit, cure)),
             Some(table) => {
-                let cure = "remove the table, and add the group with `quorate ctl groups create`";
+                let cure = "remove the table, and add the class with `quorate ctl groups create`";
                 Err(bad_of(GROUPS_KEY, "name", &table.keys["name"], &limit, cure))
             }
             None => Ok(()),
@@ -90,7 +90,7 @@ impl Layers {
 fn definition(table: &WrittenMember) -> Result<Definition, ConfigError> {
     let missing = |key: &str| ConfigError::Missing {
         key: format!("{GROUPS_KEY}.{key} at {}", table.origin),
-        cure: "a group needs name, protocol and prefix".into(),
+        cure: "a class needs name, protocol and prefix".into(),
     };
     let text = |key| table.keys.get(key).map(|setting| setting.text.clone()).ok_or_else(|| missing(key));
     Ok(Definition {
@@ -134,7 +134,7 @@ pub fn nodes(text: &str) -> Result<NodeSet, Invalid> {
             return Err(Invalid::new(format!("node {id} is listed twice"), cure));
         }
     }
-    if nodes.is_empty() { Err(Invalid::new("a group needs at least one member", cure)) } else { Ok(nodes) }
+    if nodes.is_empty() { Err(Invalid::new("a class needs at least one member", cure)) } else { Ok(nodes) }
 }
 
 /// The number of partitions of a class. Each needs at least one hash slot.

@@ -112,7 +112,7 @@ impl Layers {
         if group.fast_reads && !capabilities.native_clients {
             let titles = ProtocolKind::titles_with(|other| other.native_clients);
             let limit =
-                format!("it applies only to native clients, which need {titles} as the default group");
+                format!("it applies only to native clients, which need {titles} as the default class");
             return Err(self.bad("group.fast_reads", limit, "leave it out"));
         }
         if group.fast_reads && !group.verify {

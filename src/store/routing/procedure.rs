@@ -46,7 +46,7 @@ pub enum ProcedureError {
     Refused(#[from] ChangeError),
     /// The procedure has no operator key.
     #[error(
-        "changes need the operator's signature once a cluster has a Byzantine-tolerant group; use `quorate ctl groups`"
+        "changes need the operator's signature once a cluster has a Byzantine-tolerant class; use `quorate ctl groups`"
     )]
     Unsigned,
     /// A call has failed.

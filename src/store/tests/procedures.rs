@@ -301,7 +301,7 @@ fn definitions_are_refused_with_value_limit_and_cure() {
     }
     assert_eq!(refusal(cluster, Definition { name: "A-b_c.9".into(), ..pbft.clone() }), Ok(()));
     let nodes = |ids: &[u8]| Some(ids.iter().copied().map(quorate_core::base::NodeId).collect());
-    says(cluster, definition("default:raft:a:"), "the default group");
+    says(cluster, definition("default:raft:a:"), "the default class");
     says(cluster, definition("a:raft:"), "the prefix has 0 bytes; give one of 1 to 255");
     says(cluster, Definition { partitions: 16_385, ..raft.clone() }, "give 1 to 16384");
     says(cluster, Definition { memory_max: Some(u64::MAX), ..raft.clone() }, "above the limit");

@@ -41,7 +41,7 @@ fn a_switch_takes_two_versions_and_nothing_else_changes_the_class_meanwhile() {
 #[test]
 fn a_switch_that_cannot_work_is_refused() {
     for (name, protocol, expected) in [
-        ("default", ProtocolKind::Paxos, "the default group cannot switch"),
+        ("default", ProtocolKind::Paxos, "the default class cannot switch"),
         ("y", ProtocolKind::Paxos, "no class named"),
         ("x", ProtocolKind::Pbft, "at least 4 members"),
     ] {

@@ -131,7 +131,7 @@ impl Readiness<'_> {
                 format!("the spare {id} is not in the region of node {node}; add a spare there")
             }
             _ if !self.is_approved(spare, old) => format!(
-                "the operator has not approved the spare {id} for the present members, keys and groups; {ADD_AGAIN}"
+                "the operator has not approved the spare {id} for the present members, keys and classes; {ADD_AGAIN}"
             ),
             _ => return self.lack_of_shares(spare, old),
         })

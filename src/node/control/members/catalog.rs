@@ -171,7 +171,7 @@ impl Driver {
         match &self.operator {
             Some(operator) if must_verify && !catalog.is_signed_by(operator.public()) => {
                 let message = format!(
-                    "version {} of the catalog lacks the operator's signature, so it was forged; find the faulty nodes before you change groups",
+                    "version {} of the catalog lacks the operator's signature, so it was forged; find the faulty nodes before you change classes",
                     catalog.version
                 );
                 Err(Failure::new(Kind::CheckFailed, message))

@@ -30,7 +30,7 @@ pub(super) fn deal_with(
     let bytes = next.signed_len();
     if CATALOG_BYTES_MAX < bytes {
         let message = format!(
-            "the catalog would have {bytes} bytes, above the limit of {CATALOG_BYTES_MAX}; drop a group first"
+            "the catalog would have {bytes} bytes, above the limit of {CATALOG_BYTES_MAX}; drop a class first"
         );
         return Err(Failure::new(Kind::ServerError, message));
     }

@@ -118,7 +118,7 @@ impl Control<'_> {
             // A witness, and a node that replays its log, report an old level and version 0. A change with learners proves a newer one.
             if has_learners && 0 < nodes.epoch && survey.cluster.level < level::GROUPS {
                 let why =
-                    "no node with data could read the catalog of groups; start a majority of the voters";
+                    "no node with data could read the catalog of classes; start a majority of the voters";
                 return Err(Failure::new(Kind::Unhealthy, why));
             }
             Ok(Some(survey))

@@ -116,7 +116,7 @@ impl Signer<'_> {
 
 pub(super) fn missing_key() -> Failure {
     Failure::usage(
-        "this change needs the operator's signature, because the cluster has or had a Byzantine-tolerant group; pass --operator-key FILE",
+        "this change needs the operator's signature, because the cluster has or had a Byzantine-tolerant class; pass --operator-key FILE",
     )
 }
 

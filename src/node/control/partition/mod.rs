@@ -33,7 +33,7 @@ pub(crate) fn start(context: &mut Context, events: &EventSink) -> Result<Sender<
     let config = access.directory.config();
     let mut queue = open_queue(config)?;
     queue.skip_to(crate::status::audit::now_ms());
-    let cannot_start = || machine("cannot start the threads for partitions", MORE_PROCESSES);
+    let cannot_start = || machine("cannot start the threads for network splits", MORE_PROCESSES);
     removal::start(&access.directory, &context.status, events, &stop).map_err(cannot_start())?;
     context.own.push(submitter::start(queue, &access, events, &stop).map_err(cannot_start())?);
     let metrics = monitor::start(context, &access.directory, events, &stop).map_err(cannot_start())?;

@@ -210,7 +210,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             return Err(Rejected { why, is_transient: self.told.loaded.get() == 0 });
         }
         if !self.is_trusted(&next) {
-            let why = "the cluster has had a Byzantine-tolerant group, so this change needs the signature of the key in \
+            let why = "the cluster has had a Byzantine-tolerant class, so this change needs the signature of the key in \
                        `cluster.operator`; make it with `quorate ctl members`";
             return Err(Rejected { why: why.into(), is_transient: false });
         }

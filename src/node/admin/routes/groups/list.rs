@@ -75,7 +75,9 @@ pub(super) fn list(directory: &Directory, request: &Request) -> Answer {
         Some(text) => select(&groups.catalog, text).ok_or_else(|| {
             error(
                 404,
-                format!("there is no group {text:?}; `quorate ctl groups list` shows the names and ids"),
+                format!(
+                    "there is no class or group {text:?}; `quorate ctl groups list` shows the names and ids"
+                ),
             )
         })?,
     };
@@ -93,7 +95,7 @@ pub(super) fn switched(directory: &Directory, request: &Request) -> Answer {
     let (groups, name) = (directory.latest(), request.parameter("group").unwrap_or_default());
     let set = request.parameter("set").and_then(|id| groups.catalog.class_of(GroupId(id.parse().ok()?)));
     let class = set.or(groups.catalog.active_named(name));
-    let class = class.ok_or_else(|| error(404, format!("no active group is named {name:?}")))?;
+    let class = class.ok_or_else(|| error(404, format!("no active class is named {name:?}")))?;
     let replicas = class.groups().map(|id| &groups.all[&id]).filter(|group| group.is_member);
     let switched = replicas.filter(|group| group.handover.has_entered(class.era.number)).count();
     let (node, era) = (directory.config().node.id.0, class.era.number);

@@ -148,7 +148,7 @@ impl GroupAccess {
         self.check_level()?;
         let Some(slot) = self.directory.roster().latest().boundary else { return Ok(()) };
         let why = format!(
-            "a reconfiguration is in progress and takes effect after slot {}; change groups once `quorate ctl members` \
+            "a reconfiguration is in progress and takes effect after slot {}; change classes once `quorate ctl members` \
              shows the new epoch",
             slot.0
         );

@@ -112,7 +112,7 @@ pub(super) async fn adopt(access: &GroupAccess, request: &Request) -> Answer {
     let mut answer = json!({ "node": access.directory.config().node.id.0, "version": catalog.version });
     if let Some(name) = request.parameter("group") {
         let class = catalog.active_named(name);
-        let class = class.ok_or_else(|| error(404, format!("no active group is named {name:?}")))?;
+        let class = class.ok_or_else(|| error(404, format!("no active class is named {name:?}")))?;
         match access.directory.is_witness() {
             true => answer["serves"] = json!(false),
             false => {

@@ -240,7 +240,7 @@ fn check_class(catalog: &Catalog, name: &str, options: &Options) -> Result<(), F
     }
     if name.contains('/') && catalog.active_named(name).is_none() {
         return Err(Failure::usage(
-            "all partitions of this group have the same members; pass its name alone to --group",
+            "all partitions of this class have the same members; pass its name alone to --group",
         ));
     }
     if catalog.named(name).is_some_and(|class| catalog.is_spread(class)) {
@@ -288,7 +288,7 @@ impl fmt::Display for Step {
         match self {
             Step::MakeKeys(id) => write!(f, "asking node {id} for new keys"),
             Step::Check(edit) => write!(f, "waiting until group 1 is ready for {edit}"),
-            Step::HandOver(new) => write!(f, "telling node {} the cluster's members and groups", new.id),
+            Step::HandOver(new) => write!(f, "telling node {} the cluster's members and classes", new.id),
             Step::Record(_) => write!(f, "recording the change in the catalog"),
             Step::Members(edit, _) => edit.fmt(f),
             Step::Classes(_, what) if what.is_empty() => {
