@@ -16,7 +16,9 @@ use quorate_core::catalog::Catalog;
 use quorate_core::wire::members::{Member, MemberId, Membership};
 use quorate_learn::detect::{Cause, Report};
 use quorate_runtime::config::Resolved;
+use quorate_runtime::http::client::ClientError;
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
 const ANSWER_WITHIN: Duration = Duration::from_millis(1500);
@@ -35,6 +37,8 @@ pub(super) struct Survey {
     /// The answers of the last round.
     pub observations: SortedMap<NodeId, Observation>,
     silent: SortedMap<NodeId, Instant>,
+    /// See [`Node::is_host_silent`].
+    silent_hosts: NodeSet,
     spares: Answers,
     /// Since when each warning has held.
     warnings: SortedMap<Warning, Instant>,
@@ -94,6 +98,11 @@ impl Survey {
         self.spares = spares;
         self.observations.clear();
         for (node, reply) in replies {
+            self.silent_hosts = self.silent_hosts.without([node].into_iter().collect());
+            if matches!(&reply, Err(ClientError::Connect { error, .. }) if !matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset))
+            {
+                self.silent_hosts.insert(node);
+            }
             let observation =
                 reply.ok().and_then(|reply| serde_json::from_str::<Observation>(&reply.body).ok());
             match observation.filter(|observation| observation.id == now.id_at(node).get()) {
@@ -163,6 +172,7 @@ impl Survey {
                 is_voter: now.voters().contains(position),
                 has_data: !now.witnesses.contains(position),
                 is_up: observation.is_some(),
+                is_host_silent: self.silent_hosts.contains(position),
                 finding,
                 replacement: is_lost.then(|| readiness.replacement(state, position)),
                 is_running: observation.map_or(heard.contains(&id), |own| !own.is_broken),

@@ -191,7 +191,8 @@ impl Machine<'_> {
         update(sole_holders, |node, before| {
             let is_apart =
                 node.finding.as_ref().is_some_and(|it| it.fault == Fault::Unreachable && it.is_confirmed);
-            let holds = 0 < node.queued_writes || (is_apart && node.is_up && node.takes_writes_alone);
+            let holds = 0 < node.queued_writes
+                || (is_apart && (node.is_up || node.is_host_silent) && node.takes_writes_alone);
             holds || (before && (!node.is_up || is_apart))
         });
     }

@@ -256,6 +256,8 @@ fn a_node_is_replaced_only_if_it_is_neither_drained_nor_running_nor_the_sole_hol
         (vec![queuing(), healthy(), dead()], true),
         (vec![Node { takes_writes_alone: true, ..cut_off() }, dead()], false),
         (vec![Node { takes_writes_alone: true, ..dead() }], true),
+        (vec![Node { takes_writes_alone: true, is_host_silent: true, ..dead() }], false),
+        (vec![Node { is_host_silent: true, ..dead() }], true),
     ];
     for (history, is_replaced) in histories {
         let (mut world, stays) = (three(), std::iter::repeat_n(history.last().unwrap(), 10));
