@@ -152,6 +152,10 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             Replies { bytes: Vec::with_capacity(bytes), ends: Vec::with_capacity(commands), spent: 0 }
         });
         let admission = applier.apply(&entry, replies.as_mut());
+        if is_remote {
+            // The limit on its replies depends on the level that it ran at.
+            self.progress.level.set(applier.level());
+        }
         shared.offer_catalog(self.id, applier.machine());
         let made = clock();
         shared.latency.saturating_record(made.since(at).as_nanos() as u64);

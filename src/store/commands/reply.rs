@@ -75,6 +75,16 @@ impl Reserve {
             ),
         }))
     }
+    /// Refuses a transaction as a whole if earlier writes have left so little that its steps could be refused one by one.
+    pub fn admit_transaction(&self, level: u64) -> Outcome {
+        if level < level::METERING || self.used <= REPLY_BYTES_MAX / 2 {
+            return Ok(());
+        }
+        Err(CommandError::text(format!(
+            "TRYAGAIN the writes sent with it return {} of at most {REPLY_BYTES_MAX} bytes; send it again",
+            self.used
+        )))
+    }
     /// The same for one stored string. A short one always fits.
     pub fn admit_value(&mut self, stored: Option<&[u8]>, level: u64) -> Outcome {
         let bytes = stored.map_or(0, <[u8]>::len) + 24;

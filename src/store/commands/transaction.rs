@@ -107,6 +107,7 @@ fn admit<'a>(state: &mut State, mut args: Args<'a>) -> Result<Option<Frames<'a>>
     }
     if is_unchanged {
         let level = state.level;
+        state.reserve.admit_transaction(level)?;
         work::charge_all(state, steps.clone().filter_map(|step| step.command_at(level)))?;
     }
     Ok(is_unchanged.then_some(steps))

@@ -177,3 +177,17 @@ fn a_write_returns_the_old_string_or_leaves_it() {
     let refused = "-TRYAGAIN the ";
     assert_eq!(beginnings(&replies)[30..], ["$1048576\r\nvvvv", refused, refused, refused, ":1048576\r\n"]);
 }
+
+#[test]
+fn the_replies_of_other_writes_refuse_a_transaction_whole() {
+    let mut store = store();
+    let body = [
+        batch_of(&["SET long 1 NX GET"; 31]),
+        super::named::exec(0, &["GETSET long 1", "INCR version"]),
+        batch_of(&["EXISTS version"]),
+    ]
+    .concat();
+    let mut replies = Replies::default();
+    store.apply(&entry_after(&store, Stamp(2), body), Some(&mut replies));
+    assert_eq!(beginnings(&replies)[31..], ["-EXECABORT Tra", ":0\r\n"]);
+}
