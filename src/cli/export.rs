@@ -151,7 +151,9 @@ impl Converter<'_> {
         for (group, _) in groups() {
             if let Some((mut recovered, _)) = combine(&survivors, group)? {
                 queued.run(&mut recovered);
-                self.report.notes.append(&mut recovered.warnings);
+                for warning in recovered.warnings.drain(..) {
+                    self.report.add("writes may be missing", warning);
+                }
                 if 0 < recovered.unusable {
                     self.report.add("entries after a gap in the log are lost", format!("group {group}"));
                 }
