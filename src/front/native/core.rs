@@ -404,7 +404,7 @@ impl Core {
             | Message::Compare { .. }
             | Message::Catalog { .. } => return,
         };
-        if reply.boot != self.settings.boot || !self.members.contains(&from) {
+        if !self.expects(from, reply.boot) {
             return;
         }
         let epoch = self.lineage.latest().epoch;
@@ -485,6 +485,12 @@ impl Core {
     pub fn send_to_all(&mut self, now: Instant) {
         self.writes.open.values_mut().for_each(|pending| pending.sent = None);
         self.flush(now);
+    }
+
+    /// Whether a reply is from a member, and for this incarnation.
+    #[doc(hidden)]
+    pub fn expects(&self, from: NodeId, boot: u64) -> bool {
+        boot == self.settings.boot && self.members.contains(&from)
     }
 
     /// A part of a long reply has arrived. The writes get more time, and do not yet ask every replica for a copy.

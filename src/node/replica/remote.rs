@@ -125,6 +125,7 @@ impl Remote {
                 forwarder.waiting_since = now;
                 forwarder.route.extend(now);
             }
+            Link::Voting(core) if !core.expects(from, part.boot) => return None,
             Link::Voting(core) => core.extend(now),
         }
         let known = self.arriving.iter().position(|(sender, _)| *sender == from);
