@@ -129,8 +129,8 @@ impl Core {
     pub(super) async fn record_copy(&self, group: GroupId, slot: Slot) -> std::io::Result<()> {
         if self.position().is_some() {
             let directory = self.options.directory.clone();
-            env::unblock(move || Mark::Copy.write(&directory, group, slot)).await?;
             self.note_copy(group, slot);
+            env::unblock(move || Mark::Copy.write(&directory, group, slot)).await?;
         }
         Ok(())
     }
@@ -146,7 +146,10 @@ impl Core {
 
     fn note_copy(&self, group: GroupId, slot: Slot) {
         if let Some(me) = self.position() {
-            self.comparisons.groups.borrow_mut().entry(group).or_default().set_copy(me, slot, true);
+            let mut groups = self.comparisons.groups.borrow_mut();
+            let rounds = groups.entry(group).or_default();
+            rounds.set_copy(me, slot, true);
+            rounds.copied = rounds.copied.max(slot);
         }
     }
 

@@ -134,6 +134,8 @@ pub(super) struct Rounds {
     early: Vec<(NodeId, Slot, Digest)>,
     /// The unconfirmed copies, each once and with the slot from which it is known to be one.
     copies: Vec<(NodeId, Slot)>,
+    /// The slot of the newest snapshot that this replica has copied. An earlier round cannot confirm it.
+    pub copied: Slot,
     verdict: Verdict,
     /// The slot of `verdict`. Earlier rounds no longer change it.
     judged: Slot,
@@ -279,7 +281,9 @@ impl Rounds {
         let round = &mut self.rounds[index];
         let (slot, mut verdict) = (round.slot, round.judge(is_late));
         if let Some(holders) = round.confirmed(copies) {
-            self.copies.retain(|(node, since)| slot < *since || !holders.contains(*node));
+            let newer = (slot < self.copied).then_some(round.electorate.me);
+            self.copies
+                .retain(|(node, since)| slot < *since || !holders.contains(*node) || newer == Some(*node));
         } else if self.verdict != Verdict::Diverged && round.has_dissent(copies) {
             verdict = verdict.and(Some(Verdict::Disputed));
         }
