@@ -197,6 +197,14 @@ impl<M: TransferMessages> Download<M> {
             (false, false) if current.open.front().is_some_and(|(_, sent)| patience <= now.since(*sent)) => {
                 current.restart::<M>(now, out)
             }
+            // No later piece will show that a pipelined request was dropped.
+            (false, false)
+                if current.window.size() == 1
+                    && current.open.front().is_some_and(|(_, sent)| *sent < current.moved_at) =>
+            {
+                current.window.lost();
+                current.restart::<M>(now, out);
+            }
             (false, false) => current.request::<M>(current.next, out),
         }
     }
@@ -270,6 +278,9 @@ impl<M: TransferMessages> Download<M> {
     pub fn rewound(&mut self, now: Instant, slot: Slot, next: u64, out: &mut Outbox) {
         if let Some(current) = self.current.as_mut().filter(|current| current.offer.state.slot == slot) {
             (current.next, current.moved_at) = (next, now);
+            // The source has lost nothing, so the window may grow again.
+            current.open.clear();
+            current.window = Window::default();
             current.restart::<M>(now, out);
         }
     }

@@ -12,9 +12,12 @@ use crate::protocol::bft::pipeline::{Backlog, Window};
 use crate::protocol::{Fetch, Fetched, Outbox, Target};
 use crate::wire::Entry;
 use crate::wire::pbft::{self, Message, Proposal, Vote};
+use std::time::Duration;
 
 /// The most requests that are open at all sources together.
 const OPEN_MAX: usize = 128;
+/// How long a source gets no pipelined requests after it has left one unanswered, which costs a stall.
+const PENALTY: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Debug)]
 struct Request {
@@ -28,6 +31,8 @@ pub(super) struct Fetches {
     /// By first slot. Their ranges do not overlap.
     open: SortedMap<Slot, Request>,
     sources: SortedMap<NodeId, Window>,
+    /// The sources that were overtaken, with the value that each still owes and since when.
+    overdue: SortedMap<NodeId, (Slot, Instant)>,
     /// The mean size of the values in the last answer.
     value_bytes: usize,
     pub backlog: Backlog<Vec<Vote>>,
@@ -40,6 +45,8 @@ impl Fetches {
 
     /// Closes the request that `entries` answer, and returns whether there was one.
     fn close(&mut self, now: Instant, from: NodeId, entries: &[Entry]) -> bool {
+        self.overdue
+            .retain(|source, (slot, _)| *source != from || entries.iter().all(|entry| entry.slot != *slot));
         let request = entries.first().and_then(|entry| self.covering(entry.slot));
         let Some((&first, &Request { sent, .. })) = request.filter(|(_, request)| request.source == from)
         else {
@@ -52,7 +59,10 @@ impl Fetches {
     }
 
     /// Forgets the sources that still owe an executed value, and returns how many requests they had.
-    fn drop_overtaken(&mut self, executed: Slot, members: NodeSet) -> usize {
+    fn drop_overtaken(&mut self, now: Instant, executed: Slot, members: NodeSet) -> usize {
+        self.overdue.retain(|_, (_, since)| now.since(*since) < PENALTY);
+        self.overdue
+            .extend(self.open.range(..=executed).map(|(first, request)| (request.source, (*first, now))));
         let kept = members.without(self.open.range(..=executed).map(|(_, request)| request.source).collect());
         let before = self.open.len();
         self.open.retain(|_, request| kept.contains(request.source));
@@ -64,7 +74,8 @@ impl Fetches {
     fn free_source(&self) -> Option<NodeId> {
         let free = |(source, window): (&NodeId, &Window)| {
             let open = self.open.values().filter(|request| request.source == *source).count();
-            (open < window.size() && self.open.len() < OPEN_MAX).then_some((open, *source))
+            (open < window.size() && self.open.len() < OPEN_MAX && !self.overdue.contains_key(source))
+                .then_some((open, *source))
         };
         self.sources.iter().filter_map(free).min().map(|(_, source)| source)
     }
@@ -73,7 +84,7 @@ impl Fetches {
 impl Pbft {
     /// Requests those of the `missing` values that are not on their way, as far as the windows allow.
     pub(super) fn fetch_values(&mut self, now: Instant, missing: Vec<Vote>, out: &mut Outbox) {
-        let dropped = self.fetches.drop_overtaken(self.executed, self.member_set());
+        let dropped = self.fetches.drop_overtaken(now, self.executed, self.member_set());
         self.floods.asks(now, dropped);
         // What does not fit the answer costs another round trip.
         let count =
