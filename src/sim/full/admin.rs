@@ -119,6 +119,7 @@ impl World {
         let is_cut =
             |(from, to)| from != to && !(self.network.is_up(from, to) && self.network.is_up(to, from));
         if from.zip(host).is_some_and(is_cut) || host.is_some_and(|host| self.outside[host].dark) {
+            from.and(host).into_iter().for_each(|host| self.outside[host].was_silent = true);
             return;
         }
         let Some(node) = listener else { return connected.give(Err(ErrorKind::ConnectionRefused.into())) };

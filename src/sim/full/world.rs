@@ -124,6 +124,8 @@ pub(super) struct Outside {
     pub(super) wake_at: Option<u64>,
     /// The machine has no power: its kernel does not answer.
     pub(super) dark: bool,
+    /// Another node has once got no answer from the machine, not even a refusal.
+    pub(super) was_silent: bool,
     /// Whether the node's disk is currently slow.
     pub(super) slow: bool,
     /// It is going down in order.

@@ -39,6 +39,8 @@ pub(super) struct Survey {
     silent: SortedMap<NodeId, Instant>,
     /// See [`Node::is_host_silent`].
     silent_hosts: NodeSet,
+    /// The nodes whose host has refused a connection since they last answered.
+    stopped: NodeSet,
     spares: Answers,
     /// Since when each warning has held.
     warnings: SortedMap<Warning, Instant>,
@@ -98,11 +100,7 @@ impl Survey {
         self.spares = spares;
         self.observations.clear();
         for (node, reply) in replies {
-            self.silent_hosts = self.silent_hosts.without([node].into_iter().collect());
-            if matches!(&reply, Err(ClientError::Connect { error, .. }) if !matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset))
-            {
-                self.silent_hosts.insert(node);
-            }
+            self.note_host(node, reply.as_ref().err());
             let observation =
                 reply.ok().and_then(|reply| serde_json::from_str::<Observation>(&reply.body).ok());
             match observation.filter(|observation| observation.id == now.id_at(node).get()) {
@@ -113,6 +111,21 @@ impl Survey {
         let is_slow = self.observations.get(&me).is_some_and(|own| own.is_slow);
         self.slow_rounds = if is_slow { self.slow_rounds.saturating_add(1) } else { 0 };
         self.note_reads(host.config(), now);
+    }
+
+    fn note_host(&mut self, node: NodeId, error: Option<&ClientError>) {
+        let only = NodeSet::from_iter([node]);
+        match error {
+            None => {
+                (self.silent_hosts, self.stopped) =
+                    (self.silent_hosts.without(only), self.stopped.without(only))
+            }
+            Some(ClientError::Connect { error, .. }) => match error.kind() {
+                ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset => _ = self.stopped.insert(node),
+                _ => _ = self.silent_hosts.insert(node),
+            },
+            Some(_) => {}
+        }
     }
 
     fn note_reads(&mut self, config: &Resolved, now: &Membership) {
@@ -172,7 +185,7 @@ impl Survey {
                 is_voter: now.voters().contains(position),
                 has_data: !now.witnesses.contains(position),
                 is_up: observation.is_some(),
-                is_host_silent: self.silent_hosts.contains(position),
+                is_host_silent: self.silent_hosts.without(self.stopped).contains(position),
                 finding,
                 replacement: is_lost.then(|| readiness.replacement(state, position)),
                 is_running: observation.map_or(heard.contains(&id), |own| !own.is_broken),

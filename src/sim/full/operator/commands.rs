@@ -138,6 +138,16 @@ impl Command {
             Command::AwaitHealing => {
                 spares::renew(&control).await;
                 env::sleep(WAIT / 2).await;
+                for address in addresses {
+                    let client = env::Client::new(address, WAIT / 8, Some(control.token.clone()));
+                    if client
+                        .get("/audit?local&after=0")
+                        .await
+                        .is_ok_and(|reply| reply.body.contains("--accept-data-loss"))
+                    {
+                        return Ok(Done::Warned);
+                    }
+                }
             }
         }
         Ok(Done::Plain)

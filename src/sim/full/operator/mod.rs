@@ -297,6 +297,13 @@ impl World {
             }
             // Healing leaves a known loss to the operator.
             Command::AwaitHealing if self.eventual.is_only_at(self.lost()) => return None,
+            // So it does, with an alert, where a silent host may have taken writes.
+            Command::AwaitHealing
+                if matches!(done, Done::Warned)
+                    && self.lost().iter().any(|node| self.outside[index(node)].was_silent) =>
+            {
+                return None;
+            }
             Command::AwaitHealing
                 if self.members.needs_healing() || !self.catalog().unfinished().is_empty() =>
             {
