@@ -1,4 +1,4 @@
-//! [`Resizer`]: takes a resize through its phases. Each follows from the catalog and the nodes' reports, so anyone can continue it.
+//! `Resizer`: takes a resize through its phases. Each follows from the catalog and the nodes' reports, so anyone can continue it.
 
 use super::catalog::Driver;
 use super::nodes::ANSWER_WITHIN;

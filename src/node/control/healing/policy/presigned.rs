@@ -4,7 +4,7 @@
 //! Shamir's secret sharing, and a quorum of shares restores it. A node releases its share only on evidence of its own, so f faulty nodes
 //! cannot evict a correct one.
 //!
-//! With one group, that request is the whole replacement. With several, the approval has one [`Presigned`] for each [`Stage`], so that
+//! With one group, that request is the whole replacement. With several, the approval has one [`Presigned`] for each `Stage`, so that
 //! the controller never holds a signature before it is due.
 //!
 //! A node releases its share of the first stage if it holds proof, or if it has itself missed the undrained member for
