@@ -45,7 +45,7 @@ pub struct Aggregation {
     output: Row,
     scratch: Vec<Row>,
     /// The sums of one run of the aggregate.
-    run: Vec<f64>,
+    run: Vec<streams::Line>,
 }
 
 /// The current block of all vectors after each stage. A stage that does not apply is empty.
@@ -213,7 +213,7 @@ impl Aggregation {
                 let start = (self.method.rule == Aggregator::CenteredClip)
                     .then(|| previous.unwrap_or(&streams::ZEROS));
                 terms.extend(start.map(|it| (it, 1.0, 1.0 - self.weights.iter().sum::<f64>())));
-                self.run.resize(range.len(), 0.0);
+                self.run.resize(range.len() / kernels::LANES, streams::Line::default());
                 let is_in_range = streams::weighted_sum(&mut self.vector, &mut self.run, &terms);
                 if self.distances.is_some() {
                     self.has_invalid_input |= !is_in_range;

@@ -2,6 +2,7 @@
 //! than one block of each. For the same terms, the results have the bits of those in `kernels`.
 
 use super::kernels::{BLOCK, LANES, Value, read};
+use std::mem::take;
 
 /// The coordinates of one run.
 pub(super) const RUN: usize = 128 * BLOCK;
@@ -14,61 +15,96 @@ pub(super) type Term<'a> = (&'a [Value], f64, f64);
 
 pub(super) static ZEROS: [Value; RUN] = [[0; 4]; RUN];
 
-/// Appends the weighted sum of `terms`, which have as many values as `sums`. That is zero before and after.
+/// Partial sums, aligned so that no access straddles two cache lines.
+#[derive(Clone, Copy, Debug, Default)]
+#[repr(align(64))]
+pub(super) struct Line([f64; LANES]);
+
+/// Appends the weighted sum of `terms`, which have as many values as the scratch space `sums`.
 ///
 /// Returns whether the result is within the range of float32.
 #[inline(always)]
-pub(super) fn weighted_sum(out: &mut Vec<f32>, sums: &mut [f64], terms: &[Term<'_>]) -> bool {
+pub(super) fn weighted_sum(out: &mut Vec<f32>, sums: &mut [Line], terms: &[Term<'_>]) -> bool {
     let (rest, groups) = terms.as_rchunks::<GROUP>();
+    let (begin, mut is_first, mut largest) = (out.len(), true, [0; LANES / 2]);
+    out.reserve(sums.len() * LANES);
     for term in rest {
-        add(sums, &[*term], 0);
+        add(sums, &[*term], take(&mut is_first), |line, sum| *line = sum);
     }
     for group in &groups[..groups.len().saturating_sub(1)] {
-        add(sums, group, 0);
+        add(sums, group, take(&mut is_first), |line, sum| *line = sum);
     }
-    let (mut row, mut largest) = ([0.0; AHEAD], 0);
     // Rounding overlaps with the loads of the last group.
-    for (at, sums) in sums.as_chunks_mut::<AHEAD>().0.iter_mut().enumerate() {
-        if let Some(last) = groups.last() {
-            add(sums, last, at * AHEAD / LANES);
-        }
-        for (value, sum) in row.iter_mut().zip(sums) {
-            *value = (std::mem::take(sum) as f32).clamp(f32::MIN, f32::MAX);
-            largest = value.abs().to_bits().max(largest);
-        }
-        out.extend_from_slice(&row);
+    match groups.last() {
+        Some(last) => add(
+            sums,
+            last,
+            is_first,
+            #[inline(always)]
+            |_, sum| round(out, &mut largest, sum),
+        ),
+        None => add(
+            sums,
+            &[],
+            is_first,
+            #[inline(always)]
+            |_, sum| round(out, &mut largest, sum),
+        ),
     }
-    largest < f32::MAX.to_bits()
+    let is_in_range = largest.iter().all(|bits| *bits < f32::MAX.to_bits());
+    if !is_in_range {
+        out[begin..].iter_mut().for_each(|value| *value = value.clamp(f32::MIN, f32::MAX));
+    }
+    is_in_range
 }
 
 #[inline(always)]
-fn add<const N: usize>(sums: &mut [f64], terms: &[Term<'_>; N], first_line: usize) {
+fn round(out: &mut Vec<f32>, largest: &mut [u32; LANES / 2], sums: Line) {
+    let mut row = [0.0; LANES];
+    for (value, sum) in row.iter_mut().zip(sums.0) {
+        *value = sum as f32;
+    }
+    for (at, largest) in largest.iter_mut().enumerate() {
+        *largest = row[at].abs().to_bits().max(row[at + LANES / 2].abs().to_bits()).max(*largest);
+    }
+    // Without this, the call that could grow the vector forces every loaded value onto the stack.
+    assert!(LANES <= out.capacity().wrapping_sub(out.len()));
+    out.extend_from_slice(&row);
+}
+
+#[inline(always)]
+fn add<const N: usize>(
+    sums: &mut [Line],
+    terms: &[Term<'_>; N],
+    is_first: bool,
+    store: impl FnMut(&mut Line, Line),
+) {
     match terms.iter().all(|(_, scale, _)| *scale == 1.0) {
-        true => add_clipped(sums, terms, first_line, |value, _| value),
-        false => add_clipped(sums, terms, first_line, |value, scale| f64::from((value * scale) as f32)),
+        true => add_clipped(sums, terms, is_first, store, |value, _| value),
+        false => add_clipped(sums, terms, is_first, store, |value, scale| f64::from((value * scale) as f32)),
     }
 }
 
 #[inline(always)]
 fn add_clipped<const N: usize>(
-    sums: &mut [f64],
+    sums: &mut [Line],
     terms: &[Term<'_>; N],
-    first_line: usize,
+    is_first: bool,
+    mut store: impl FnMut(&mut Line, Line),
     clip: impl Fn(f64, f64) -> f64,
 ) {
-    let (sums, terms) = (sums.as_chunks_mut::<LANES>().0, *terms);
+    let (mut vectors, terms): ([&[[Value; LANES]]; N], _) = ([&[]; N], *terms);
+    for (vector, (values, ..)) in vectors.iter_mut().zip(&terms) {
+        *vector = &values.as_chunks().0[..sums.len()];
+    }
     for (at, stored) in sums.iter_mut().enumerate() {
-        let mut lines = [&[[0; 4]; LANES]; N];
-        for (line, (values, ..)) in lines.iter_mut().zip(&terms) {
-            *line = &values.as_chunks().0[first_line.wrapping_add(at)];
-        }
-        let mut sums = *stored;
-        for (values, (_, scale, weight)) in lines.iter().zip(&terms) {
-            super::simd::prefetch_ahead(&values[0], AHEAD);
-            for (sum, value) in sums.iter_mut().zip(*values) {
+        let mut line = if is_first { Line([0.0; LANES]) } else { *stored };
+        for (vector, (_, scale, weight)) in vectors.iter().zip(&terms) {
+            super::simd::prefetch_ahead(&vector[at][0], AHEAD);
+            for (sum, value) in line.0.iter_mut().zip(&vector[at]) {
                 *sum = clip(read(*value).into(), *scale).mul_add(*weight, *sum);
             }
         }
-        *stored = sums;
+        store(stored, line);
     }
 }
