@@ -45,16 +45,18 @@ impl Reserve {
     pub const fn beside(shared: usize) -> Reserve {
         Reserve { shared, used: 0 }
     }
-    /// Its size for a command. `GETEX` leaves its value in the store.
+    /// Its size for a command. `GETEX` leaves its value in the store. Writes that skip [`Self::admit`], such as scripts, can use up
+    /// only half, so that an admitted reply always fits.
     pub fn bytes_for(&self, op: Op, level: u64) -> usize {
         let has_none = level < level::METERING || op.is_read() || op == Op::Getex;
-        if has_none { 0 } else { self.shared.min(REPLY_BYTES_MAX) }
+        if has_none { 0 } else { self.shared.min(REPLY_BYTES_MAX) << u8::from(needs_admission(op)) }
     }
-    /// What counts as spent before the reply to a command. Discarded replies take time, so too many end the reserve too.
+    /// What counts as spent before the reply to a command. Discarded replies take time, so too many leave room only for admitted ones.
     #[cold]
     pub fn spent_before(&self, op: Op, level: u64, replies: &Replies) -> usize {
         match self.bytes_for(op, level) {
-            bytes if bytes == 0 || 2 * BATCH_REPLIES_MAX < replies.spent => replies.spent,
+            0 => replies.spent,
+            _ if 2 * BATCH_REPLIES_MAX < replies.spent && !needs_admission(op) => replies.spent,
             bytes => (BATCH_REPLIES_MAX + replies.bytes.len()).saturating_sub(self.shared + bytes),
         }
     }
@@ -90,6 +92,14 @@ impl Reserve {
         let bytes = stored.map_or(0, <[u8]>::len) + 24;
         if bytes <= SMALL_BYTES { Ok(()) } else { self.admit(bytes, level) }
     }
+}
+
+/// The commands that return data which they remove, and so call [`Reserve::admit`].
+fn needs_admission(op: Op) -> bool {
+    use Op::*;
+    matches!(op, Set | Getset | Getdel | Spop | JsonArrpop)
+        || matches!(op, Lpop | Rpop | Blpop | Brpop | Lmpop | Blmpop)
+        || matches!(op, Zpopmin | Zpopmax | Bzpopmin | Bzpopmax | Zmpop | Bzmpop)
 }
 
 impl<'a> Reply<'a> {

@@ -191,3 +191,27 @@ fn the_replies_of_other_writes_refuse_a_transaction_whole() {
     store.apply(&entry_after(&store, Stamp(2), body), Some(&mut replies));
     assert_eq!(beginnings(&replies)[31..], ["-EXECABORT Tra", ":0\r\n"]);
 }
+
+#[test]
+fn a_json_pop_returns_the_element_or_leaves_it() {
+    let mut store = store();
+    let document = format!("[\"{}\"]", "v".repeat(VALUE_BYTES - 100));
+    call(&mut store, Stamp(2), 0, &[words("JSON.SET j $"), vec![document.into_bytes()]].concat());
+    let body = batch_of(&[&["SET long 1 NX GET"; 31][..], &["JSON.ARRPOP j", "JSON.ARRLEN j"]].concat());
+    let mut replies = Replies::default();
+    store.apply(&entry_after(&store, Stamp(2), body), Some(&mut replies));
+    assert_eq!(beginnings(&replies)[31..], ["-TRYAGAIN the ", ":1\r\n"]);
+}
+
+#[test]
+fn other_writes_leave_room_for_the_reply_of_a_pop() {
+    let lines = [&["GET long"; 96][..], &["LMOVE k k LEFT RIGHT"; 40], &["LPOP k"]].concat();
+    for body in [batch_of(&lines), super::named::exec(0, &lines[65..])] {
+        let (mut store, mut replies) = (store(), Replies::default());
+        call(&mut store, Stamp(2), 0, &[words("RPUSH k"), vec![vec![b'e'; VALUE_BYTES]]].concat());
+        store.apply(&entry_after(&store, Stamp(2), body), Some(&mut replies));
+        let text = String::from_utf8_lossy(&replies.bytes);
+        assert!(text.contains("-INDETERMINATE"), "the other writes must have used up their space");
+        assert!(text.ends_with("eeee\r\n"), "{}", &text[text.len() - 200..]);
+    }
+}

@@ -29,7 +29,7 @@ use table::{Open, Phase};
 
 /// A committed part keeps its replies this long for a slow coordinator.
 const COMMITTED_PATIENCE_MS: u32 = 30_000;
-/// The replies of all groups to one commit, which its coordinator holds at once. Writes may add as much again.
+/// The replies of all groups to one commit, which its coordinator holds at once. Writes may add twice as much.
 const COMMIT_REPLIES_MAX: usize = 512 * MIB;
 /// The number under which the reply to a commit is recorded.
 const COMMIT_STEP: u32 = u32::MAX;

@@ -133,6 +133,12 @@ pub(super) fn run(
     }
     let (changed, (event, needed)) =
         (results.values().flatten().filter(|it| !matches!(it, Edited::Nothing)).count(), edit.names());
+    let each = locations.iter().map(|location| results[location].as_ref());
+    if op == Op::JsonArrpop {
+        let bytes =
+            |result: Option<&Edited>| if let Some(Edited::Popped(text)) = result { text.len() } else { 0 };
+        state.reserve.admit(each.clone().map(|result| bytes(result) + 24).sum(), state.level)?;
+    }
     if 0 < changed {
         store(state, key, document, event)?;
     }
@@ -143,7 +149,6 @@ pub(super) fn run(
         Some(Edited::Boolean(value)) => reply.integer((*value).into()),
         Some(Edited::Popped(text)) => reply.bulk(text.as_bytes()),
     };
-    let each = locations.iter().map(|location| results[location].as_ref());
     if op == Op::JsonClear {
         reply.count(changed);
     } else if path.is_legacy() {
