@@ -1,7 +1,9 @@
 //! The aggregation kernels of the nodes, on numpy arrays.
 
 use crate::error;
-use numpy::{PyArray1, PyReadonlyArray1};
+use numpy::{
+    PyArray1, PyArrayDyn, PyArrayMethods, PyReadonlyArray1, PyReadonlyArrayDyn, PyUntypedArrayMethods,
+};
 use pyo3::prelude::*;
 use quorate_learn::aggregate::{Aggregator, Pipeline};
 use quorate_node::engine::Error;
@@ -13,10 +15,31 @@ fn invalid(message: String) -> PyErr {
 /// Mixing, clipping, adaptive clipping, the size of a bucket, the seed, and the trusted vector.
 type Stages = (bool, Option<f64>, bool, usize, u64, usize);
 
+/// Borrows each vector's values. The `Layout` converts or refuses those that cannot be read in place.
+fn borrow<'py>(
+    vectors: &[Bound<'py, PyAny>],
+    layout: &Bound<'py, PyAny>,
+) -> PyResult<Vec<PyReadonlyArrayDyn<'py, f32>>> {
+    // Named tensors have no single shape.
+    let shape: Option<Vec<usize>> = layout.getattr("shapes")?.extract().ok();
+    let each = vectors.iter().map(|vector| match vector.cast::<PyArrayDyn<f32>>() {
+        Ok(array)
+            if shape.as_deref() == Some(array.shape())
+                && array.is_c_contiguous()
+                && array.data().is_aligned() =>
+        {
+            Ok(array.try_readonly()?)
+        }
+        _ => Ok(layout.call_method1("flatten", (vector,))?.extract()?),
+    });
+    each.collect()
+}
+
 #[pyfunction]
 pub fn aggregate<'py>(
     py: Python<'py>,
-    vectors: Vec<PyReadonlyArray1<'py, f32>>,
+    vectors: Vec<Bound<'py, PyAny>>,
+    layout: &Bound<'py, PyAny>,
     rule: &str,
     faulty: usize,
     stages: Stages,
@@ -28,7 +51,8 @@ pub fn aggregate<'py>(
             Aggregator::ALL.map(Aggregator::name).join(", ")
         ))
     })?;
-    let vectors = vectors.iter().map(PyReadonlyArray1::as_slice).collect::<Result<Vec<_>, _>>()?;
+    let vectors = borrow(&vectors, layout)?;
+    let vectors = vectors.iter().map(PyReadonlyArrayDyn::as_slice).collect::<Result<Vec<_>, _>>()?;
     let previous = previous.as_ref().map(PyReadonlyArray1::as_slice).transpose()?;
     let (nnm, clip, arc, bucket, seed, trusted) = stages;
     let method = Pipeline { rule, faulty, nnm, clip, arc, bucket, seed, trusted };

@@ -115,6 +115,9 @@ def test_arrays_and_named_tensors_keep_their_form():
     assert np.array_equal(quorate.aggregate(x.reshape(5, 2, 4), "median", 1), flat.reshape(2, 4))
     assert np.array_equal(quorate.aggregate(np.asfortranarray(x, dtype=np.float64), "median", 1), flat)
     assert np.array_equal(quorate.aggregate(x.tolist(), "median", 1), flat)
+    unaligned = np.frombuffer(b"." + x.astype("<f4").tobytes(), "<f4", offset=1).reshape(x.shape)
+    for other in (unaligned, x.astype(">f4"), [np.asfortranarray(row.reshape(2, 4), "<f4") for row in x]):
+        assert np.array_equal(quorate.aggregate(other, "median", 1).reshape(-1), flat)
     named = quorate.aggregate([{"w": row[2:].reshape(2, 3), "b": row[:2]} for row in x], "median", 1)
     assert np.array_equal(named["w"], flat[2:].reshape(2, 3)) and np.array_equal(named["b"], flat[:2])
 
@@ -127,6 +130,7 @@ def test_arrays_and_named_tensors_keep_their_form():
         ([[1.0]], "mode", 0, "trimmed-mean"),
         ([[1.0]] * 6, "bulyan", 1, r"4f \+ 3, which is 7"),
         ([[1.0], [1.0, 2.0]], "mean", 0, r"shape \(2,\)"),
+        ([np.ones((2, 3), "<f4"), np.ones((3, 2), "<f4")], "mean", 0, r"shape \(3, 2\)"),
         ([[1.0], [np.nan]], "mean", 0, "NaN"),
         ([[1.0], [1e60]], "mean", 0, "inf"),
         ([["a"]], "mean", 0, "real numbers"),

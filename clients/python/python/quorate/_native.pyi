@@ -2,7 +2,7 @@ import os
 from collections.abc import Callable, Sequence
 from typing import Any, Generic, TypeAlias, TypeVar, final
 
-from ._tensors import Vector
+from ._tensors import Layout, Tensors, Vector
 from .config import ConsensusConfig
 from .machine import Adapter
 
@@ -14,7 +14,7 @@ VERSION: str
 PROTOCOLS: list[str]
 
 def aggregate(
-    vectors: Sequence[Vector], rule: str, faulty: int, stages: _Stages, previous: Vector | None
+    vectors: Sequence[Tensors], layout: Layout, rule: str, faulty: int, stages: _Stages, previous: Vector | None
 ) -> Vector: ...
 def validate(config: ConsensusConfig) -> None: ...
 def generate_keys(directory: str | os.PathLike[str], node_ids: Sequence[str]) -> None: ...

@@ -98,17 +98,9 @@ def _shape(lengths: Any) -> Shape:
     return tuple(lengths)
 
 
-def _is_native(array: NDArray[Any]) -> bool:
-    return array.dtype == FLOAT32 and array.flags.c_contiguous and array.flags.aligned
-
-
-def is_float32_matrix(values: object) -> bool:
-    return type(values) is np.ndarray and values.ndim == 2 and values.size > 0 and _is_native(values)
-
-
 def _float32(values: ArrayLike, what: str) -> Vector:
     array = np.asarray(values)
-    if _is_native(array):
+    if array.dtype == FLOAT32 and array.flags.c_contiguous and array.flags.aligned:
         return array
     if array.dtype.kind not in "biuf":
         raise InvalidArgumentError(f"{what} has the type {array.dtype}; pass real numbers")

@@ -6,7 +6,7 @@ from typing import Any, overload
 from numpy.typing import ArrayLike
 
 from . import _native
-from ._tensors import Layout, Tensors, Vector, is_float32_matrix
+from ._tensors import Layout, Tensors, Vector
 from .errors import InvalidArgumentError
 
 
@@ -59,17 +59,14 @@ def aggregate(
     `arc` clips adaptively. `bucket` averages that many vectors each, shuffled by `seed`, for which a cluster takes the
     round. `trusted` is the index of the vector that "monna" trusts.
     """
-    rows: list[Any] = list(vectors)
-    if not rows:
+    vectors = list(vectors)
+    if not vectors:
         raise InvalidArgumentError("there are no vectors; pass at least one")
     if f < 0:
         raise InvalidArgumentError(f"f is {f}; pass the number of faulty vectors, which is at least 0")
     if min(bucket, seed, trusted) < 0:
         raise InvalidArgumentError(f"bucket, seed and trusted are {bucket, seed, trusted}; none may be negative")
     stages = (nnm, clip, arc, bucket, seed, trusted)
-    # The rows of such a matrix need no conversion, and checking each would add 4 % to a mean.
-    if previous is None and is_float32_matrix(vectors):
-        return _native.aggregate(rows, rule, f, stages, None)
-    layout = Layout.of(rows[0])
+    layout = Layout.of(vectors[0])
     center = None if previous is None else layout.flatten(previous)
-    return layout.unflatten(_native.aggregate([layout.flatten(it) for it in rows], rule, f, stages, center))
+    return layout.unflatten(_native.aggregate(vectors, layout, rule, f, stages, center))
