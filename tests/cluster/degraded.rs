@@ -256,3 +256,23 @@ fn queued_writes_obey_the_rules_at_queueing_and_at_submission() {
     }
     assert_eq!(insist(&mut admin, "EXISTS a:1 b:1 c:1"), Reply::Integer(1));
 }
+
+#[test]
+fn healing_keeps_a_node_that_may_have_queued_writes_behind_a_split() {
+    let Some(network) = Network::make(4) else { return };
+    let mut cluster = Cluster::start_apart("queued-healing", 3, &network, &[]);
+    let mut client = deferring(&cluster, 3);
+    // A node that stays reachable reports the mode, however early the split comes.
+    deferring(&cluster, 1);
+    cluster.join_with(4, &["--hosts", &network.host(4)]);
+    cluster.place(4, &network);
+    super::healing::start_spare(&mut cluster, 4);
+    network.part(&[3], &[1, 2, 4]);
+    await_view(&cluster, 3, &json!({"has_quorum": false}));
+    let receipt = defer(&mut client, "INCR visits");
+    let healing = || cluster.poll(1, "/healing").to_string();
+    await_true(|| healing().contains("the only copy of queued"), healing);
+    network.mend();
+    assert_eq!(outcome(&mut client, &receipt).0, "applied");
+    assert_eq!(insist(&mut cluster.client(1), "GET visits"), Reply::bulk("1"));
+}

@@ -149,13 +149,15 @@ impl Cluster {
     pub fn start_apart(name: &str, count: usize, network: &Network, more: &[&str]) -> Cluster {
         let hosts: Vec<String> = (1..=count).map(|node| network.host(node)).collect();
         let mut cluster = Cluster::init_on(name, count, &hosts, more);
-        for node in 1..=count {
-            cluster.edit(node, "client", |client| _ = client.remove("password_file"));
-            cluster.set(node, "client", "insecure", true);
-            cluster.set(node, "placement", "pin", false);
-            cluster.spaces[node - 1] = Some(network.space(node));
-        }
+        (1..=count).for_each(|node| cluster.place(node, network));
         cluster.elected()
+    }
+    /// Makes a node run in its network namespace.
+    pub fn place(&mut self, node: usize, network: &Network) {
+        self.edit(node, "client", |client| _ = client.remove("password_file"));
+        self.set(node, "client", "insecure", true);
+        self.set(node, "placement", "pin", false);
+        self.spaces[node - 1] = Some(network.space(node));
     }
 
     fn init_on(name: &str, count: usize, hosts: &[String], more: &[&str]) -> Cluster {

@@ -26,7 +26,12 @@ fn post(cluster: &Cluster, node: usize, path: &str, body: &Value) -> Result<Stri
 }
 
 fn add_spare(cluster: &mut Cluster, id: usize) {
-    let file = cluster.join(id);
+    cluster.join(id);
+    start_spare(cluster, id);
+}
+
+pub(super) fn start_spare(cluster: &mut Cluster, id: usize) {
+    let file = cluster.config_path(id).display().to_string();
     cluster.flags[id - 1] = vec!["--standby".into()];
     cluster.start_node(id);
     assert_eq!(cluster.await_ctl(["members", "add", "--role", "spare", "--member", &file])["spare"], id);

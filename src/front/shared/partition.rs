@@ -38,6 +38,8 @@ pub struct Partition {
     cut_off: Number,
     /// The number of queued writes. While it is 0, nobody takes the lock of `groups`.
     queued: Number,
+    /// 1 once a client has asked for queued writes.
+    requested: Number,
     groups: Mutex<BTreeSet<GroupId>>,
     /// The size of `short_of_regions`. While it is 0, nobody takes that lock.
     short: Number,
@@ -70,6 +72,13 @@ impl Partition {
     /// The number of queued writes.
     pub fn queued(&self) -> u64 {
         self.queued.get()
+    }
+    /// Whether a client has asked for queued writes since the node started.
+    pub fn is_queue_requested(&self) -> bool {
+        self.requested.get() != 0
+    }
+    pub(crate) fn request_queue(&self) {
+        self.requested.set(1);
     }
     /// From now on `submit` gets the requests. It must not block.
     pub fn connect(&self, submit: impl Fn(Request) + Send + Sync + 'static) {

@@ -53,6 +53,8 @@ pub(crate) struct Observation {
     /// Whether an event loop is stalled, or the disk has failed.
     pub is_broken: bool,
     pub queued_writes: u64,
+    /// Whether a client has asked for queued writes since the node's start.
+    pub is_queue_requested: bool,
     /// The logical bytes of its replicas.
     pub memory: u64,
     /// The spare, the node and the fingerprint of each approval that is current here. Earlier releases do not report them.

@@ -64,6 +64,9 @@ pub(crate) fn write_mode(session: &mut Session, desk: &mut Desk, args: Args) {
     if let Some(error) = refusal.filter(|_| defers && !desk.loading) {
         return session.error(desk, &error);
     }
+    if defers {
+        desk.fronts.partition().request_queue();
+    }
     session.set_deferring(defers);
     session.reply(desk, |out| out.ok());
 }

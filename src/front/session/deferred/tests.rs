@@ -12,9 +12,11 @@ use std::time::Duration;
 fn deferring() -> (Client, Receiver<Request>) {
     let (mut client, (sender, requests)) = (Client::new(), channel());
     assert!(client.ask("CLIENT WRITEMODE DEFERRED").starts_with("-ERR only a node"));
+    assert!(!client.desk.fronts.partition().is_queue_requested());
     client.desk.fronts.hub().connect(&[], None);
     client.desk.fronts.partition().connect(move |request| drop(sender.send(request)));
     assert_eq!(client.ask("CLIENT WRITEMODE DEFERRED\r\nCLIENT WRITEMODE"), "+OK\r\n$8\r\ndeferred\r\n");
+    assert!(client.desk.fronts.partition().is_queue_requested());
     (client, requests)
 }
 

@@ -299,5 +299,6 @@ async fn observe(context: &Context, access: &GroupAccess, request: &Request) -> 
         approvals,
         memory: access.directory.latest().all.values().map(|group| group.store.memory.get()).sum(),
         queued_writes: directory.routes().latest().fronts.partition().queued(),
+        is_queue_requested: directory.routes().latest().fronts.partition().is_queue_requested(),
     }))
 }

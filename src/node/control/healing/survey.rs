@@ -190,6 +190,7 @@ impl Survey {
                 replacement: is_lost.then(|| readiness.replacement(state, position)),
                 is_running: observation.map_or(heard.contains(&id), |own| !own.is_broken),
                 queued_writes: own.queued_writes,
+                is_queue_requested: own.is_queue_requested,
                 takes_writes_alone: takes_writes_alone(host, position),
                 is_drained: own.is_drained,
                 is_diverged: own.is_diverged,

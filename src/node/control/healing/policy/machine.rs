@@ -178,20 +178,24 @@ impl Machine<'_> {
 
     /// Keeps what a node has last said of itself, because that decides later whether it may be replaced.
     fn remember(&mut self) {
-        let State { drained, sole_holders, .. } = &mut *self.state;
+        let State { drained, queuing, sole_holders, .. } = &mut *self.state;
         let nodes = &self.view.nodes;
-        let update = |set: &mut BTreeSet<u32>, applies: fn(&Node, bool) -> bool| {
+        let update = |set: &mut BTreeSet<u32>, applies: &dyn Fn(&Node, bool) -> bool| {
             *set = nodes
                 .iter()
                 .filter(|(id, node)| applies(node, set.contains(id)))
                 .map(|(id, _)| *id)
                 .collect();
         };
-        update(drained, |node, before| if node.is_up { node.is_drained } else { before });
-        update(sole_holders, |node, before| {
+        update(drained, &|node, before| if node.is_up { node.is_drained } else { before });
+        update(queuing, &|node, before| if node.is_up { node.is_queue_requested } else { before });
+        update(sole_holders, &|node, before| {
             let is_apart =
                 node.finding.as_ref().is_some_and(|it| it.fault == Fault::Unreachable && it.is_confirmed);
+            // A node that answers reports its queue.
+            let may_have_queued = node.is_host_silent && !queuing.is_empty();
             let holds = 0 < node.queued_writes
+                || (is_apart && may_have_queued)
                 || (is_apart && (node.is_up || node.is_host_silent) && node.takes_writes_alone);
             holds || (before && (!node.is_up || is_apart))
         });

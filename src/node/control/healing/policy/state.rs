@@ -34,6 +34,9 @@ pub(crate) struct State {
     /// The members that may have held the only copy of a write when they last answered.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub sole_holders: BTreeSet<u32>,
+    /// The members whose clients have asked for queued writes. Behind a split, such a client may use any node.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub queuing: BTreeSet<u32>,
     /// The warnings that have raised an alert and still hold. Invariant: one for each value of `spare` at most.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<Warning>,

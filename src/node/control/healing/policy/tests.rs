@@ -242,6 +242,8 @@ fn a_node_is_replaced_only_if_it_is_neither_drained_nor_running_nor_the_sole_hol
     let (dead, drained) = (|| lost(Fault::Unreachable), || Node { is_drained: true, ..healthy() });
     let cut_off = || Node { is_up: true, is_running: true, ..dead() };
     let queuing = || Node { queued_writes: 1, ..cut_off() };
+    let (asked, silent) =
+        (|| Node { is_queue_requested: true, ..healthy() }, || Node { is_host_silent: true, ..dead() });
     let histories = [
         (vec![dead()], true),
         (vec![drained(), dead()], false),
@@ -257,7 +259,10 @@ fn a_node_is_replaced_only_if_it_is_neither_drained_nor_running_nor_the_sole_hol
         (vec![Node { takes_writes_alone: true, ..cut_off() }, dead()], false),
         (vec![Node { takes_writes_alone: true, ..dead() }], true),
         (vec![Node { takes_writes_alone: true, is_host_silent: true, ..dead() }], false),
-        (vec![Node { is_host_silent: true, ..dead() }], true),
+        (vec![silent()], true),
+        (vec![asked(), silent()], false),
+        (vec![asked(), dead()], true),
+        (vec![asked(), healthy(), silent()], true),
     ];
     for (history, is_replaced) in histories {
         let (mut world, stays) = (three(), std::iter::repeat_n(history.last().unwrap(), 10));

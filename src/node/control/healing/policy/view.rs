@@ -54,6 +54,7 @@ pub(crate) struct Node {
     pub takes_writes_alone: bool,
     pub is_drained: bool,
     pub queued_writes: u64,
+    pub is_queue_requested: bool,
     pub is_diverged: bool,
     pub leads: bool,
     pub has_clients: bool,
