@@ -12,7 +12,7 @@ import reference
 
 import quorate
 
-N, F, RUNS, RADIUS = 20, 4, 5, 100.0
+N, F, RADIUS, SECONDS = 20, 4, 100.0, 2
 SUBSETS = np.array(list(itertools.combinations(range(N), N - F)))
 
 
@@ -119,12 +119,14 @@ def main():
 
         assert np.abs(ours(x) - careful(x)).mean() < 1e-4, rule
         times = {ours: [], theirs: [], careful: []}
-        for _ in range(RUNS):
-            for function, taken in filter(lambda item: item[0], times.items()):
+        end = time.perf_counter() + SECONDS
+        while time.perf_counter() < end:
+            # In every order, because each call leaves part of the input in the cache for the next.
+            for function in filter(None, itertools.chain(*itertools.permutations(times))):
                 begun = time.perf_counter()
                 function(x)
-                taken.append(1000 * (time.perf_counter() - begun))
-        cells = " | ".join(f"{statistics.median(taken):.1f}" if taken else "" for taken in times.values())
+                times[function].append(1000 * (time.perf_counter() - begun))
+        cells = " | ".join(f"{statistics.median(taken):.2f}" if taken else "" for taken in times.values())
         stages = "".join(f"{name.upper()} + " for name, value in options.items() if value is True)
         print(f"| {stages}{rule} | {cells} |", flush=True)
 
