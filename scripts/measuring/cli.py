@@ -1,6 +1,6 @@
 """Measures a release build and prints the tables of docs/reference/performance.md, section by section.
 
-On two cores the soak takes an hour, and all other sections together about half as long. Use an otherwise idle machine.
+On two cores the soak takes an hour, and all other sections together about 45 minutes. Use an otherwise idle machine.
 A row whose optional program is missing is marked as not measured. Exits with 1 if a run or a check of the soak fails.
 """
 
