@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Too many open files.
-const EMFILE: i32 = 24;
+const EINVAL: i32 = 22;
 /// Buffers for files that are kept for the next user.
 const SPARE_BUFFERS_MAX: usize = 16;
 
@@ -96,7 +96,7 @@ pub struct Manners {
     pub buffers: u16,
     /// Bytes of each.
     pub buffer_bytes: usize,
-    /// Chance of an accept to fail for lack of descriptors, per 1,000.
+    /// Chance of an accept to break its listener, per 1,000. The real driver retries transient errors by itself.
     pub accept_fails: u64,
     /// Chance of a receive to bring less than there is, per 1,000.
     pub short_receives: u64,
@@ -129,7 +129,7 @@ pub struct SimDriver {
     pub ready: Vec<Completion>,
     /// What is wanted since the last turn.
     pub wishes: Vec<Wish>,
-    manners: Manners,
+    pub(super) manners: Manners,
     prng: Prng,
     mode: Mode,
     files: Vec<Option<Inode>>,
@@ -371,7 +371,7 @@ impl SimDriver {
             let Some(token) = listening.accept.filter(|_| !listening.backlog.is_empty()) else { return };
             if self.prng.chance(self.manners.accept_fails, 1000) {
                 listening.accept = None;
-                let error = io::Error::from_raw_os_error(EMFILE);
+                let error = io::Error::from_raw_os_error(EINVAL);
                 let outcome = Outcome::Failed { error, buffer: None };
                 return self.ready.push(Completion { token, outcome, last: true });
             }

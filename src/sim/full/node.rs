@@ -132,7 +132,7 @@ pub struct Common {
     /// Of the first node; others differ in id and addresses.
     pub(super) config: Resolved,
     pub(super) sizes: Sizes,
-    manners: Manners,
+    pub(super) manners: Manners,
     /// The PBFT settings; `None` if all groups run Raft.
     pub(super) pbft: Option<Pbft>,
     /// What makes some of its nodes lie, and hear what the others say.

@@ -755,6 +755,7 @@ impl World {
 
     pub(super) fn calm(&mut self) {
         self.swarm.heal();
+        self.common.manners.accept_fails = 0;
         self.end_outages();
         self.is_healing = true;
         for node in 0..self.nodes.len() {
@@ -764,6 +765,9 @@ impl World {
             self.nodes[node].disk().errors_due = 0;
             self.nodes[node].shelf.errors_due = 0;
             self.nodes[node].disk().misdirect = None;
+            if let Some(life) = &mut self.nodes[node].life {
+                life.driver.manners.accept_fails = 0;
+            }
             pbft::calm(&self.nodes[node].turn);
             if self.outside[node].draining {
                 // It takes nothing any more: it comes back.
