@@ -2,11 +2,12 @@
 //! than one block of each. For the same terms, the results have the bits of those in `kernels`.
 
 use super::kernels::{BLOCK, LANES, Value, read};
-use std::mem::take;
 
 /// The coordinates of one run.
 pub(super) const RUN: usize = 128 * BLOCK;
-/// The vectors that are read together, and how many values ahead they are prefetched.
+/// The vectors that a sum reads together. Each further group loads and stores the partial sums again.
+const TERMS: usize = 10;
+/// The vectors whose distances are measured together, and how many values ahead all vectors are prefetched.
 pub(super) const GROUP: usize = 5;
 pub(super) const AHEAD: usize = 64;
 
@@ -25,32 +26,20 @@ pub(super) struct Line([f64; LANES]);
 /// Returns whether the result is within the range of float32.
 #[inline(always)]
 pub(super) fn weighted_sum(out: &mut Vec<f32>, sums: &mut [Line], terms: &[Term<'_>]) -> bool {
-    let (rest, groups) = terms.as_rchunks::<GROUP>();
-    let (begin, mut is_first, mut largest) = (out.len(), true, [0; LANES / 2]);
+    let (begin, mut largest) = (out.len(), [0; LANES / 2]);
     out.reserve(sums.len() * LANES);
-    for term in rest {
-        add(sums, &[*term], take(&mut is_first), |line, sum| *line = sum);
-    }
-    for group in &groups[..groups.len().saturating_sub(1)] {
-        add(sums, group, take(&mut is_first), |line, sum| *line = sum);
+    let (earlier, last) = terms.split_at(terms.len().saturating_sub(TERMS));
+    for (index, group) in earlier.chunks(TERMS).enumerate() {
+        add(sums, group, index == 0, |line, sum| *line = sum);
     }
     // Rounding overlaps with the loads of the last group.
-    match groups.last() {
-        Some(last) => add(
-            sums,
-            last,
-            is_first,
-            #[inline(always)]
-            |_, sum| round(out, &mut largest, sum),
-        ),
-        None => add(
-            sums,
-            &[],
-            is_first,
-            #[inline(always)]
-            |_, sum| round(out, &mut largest, sum),
-        ),
-    }
+    add(
+        sums,
+        last,
+        earlier.is_empty(),
+        #[inline(always)]
+        |_, sum| round(out, &mut largest, sum),
+    );
     let is_in_range = largest.iter().all(|bits| *bits < f32::MAX.to_bits());
     if !is_in_range {
         out[begin..].iter_mut().for_each(|value| *value = value.clamp(f32::MIN, f32::MAX));
@@ -73,12 +62,7 @@ fn round(out: &mut Vec<f32>, largest: &mut [u32; LANES / 2], sums: Line) {
 }
 
 #[inline(always)]
-fn add<const N: usize>(
-    sums: &mut [Line],
-    terms: &[Term<'_>; N],
-    is_first: bool,
-    store: impl FnMut(&mut Line, Line),
-) {
+fn add(sums: &mut [Line], terms: &[Term<'_>], is_first: bool, store: impl FnMut(&mut Line, Line)) {
     match terms.iter().all(|(_, scale, _)| *scale == 1.0) {
         true => add_clipped(sums, terms, is_first, store, |value, _| value),
         false => add_clipped(sums, terms, is_first, store, |value, scale| f64::from((value * scale) as f32)),
@@ -86,22 +70,20 @@ fn add<const N: usize>(
 }
 
 #[inline(always)]
-fn add_clipped<const N: usize>(
+fn add_clipped(
     sums: &mut [Line],
-    terms: &[Term<'_>; N],
+    terms: &[Term<'_>],
     is_first: bool,
     mut store: impl FnMut(&mut Line, Line),
     clip: impl Fn(f64, f64) -> f64,
 ) {
-    let (mut vectors, terms): ([&[[Value; LANES]]; N], _) = ([&[]; N], *terms);
-    for (vector, (values, ..)) in vectors.iter_mut().zip(&terms) {
-        *vector = &values.as_chunks().0[..sums.len()];
-    }
     for (at, stored) in sums.iter_mut().enumerate() {
         let mut line = if is_first { Line([0.0; LANES]) } else { *stored };
-        for (vector, (_, scale, weight)) in vectors.iter().zip(&terms) {
-            super::simd::prefetch_ahead(&vector[at][0], AHEAD);
-            for (sum, value) in line.0.iter_mut().zip(&vector[at]) {
+        // With a constant number of terms, the compiler unrolls this loop and runs out of registers.
+        for (values, scale, weight) in terms {
+            let values = &values.as_chunks::<LANES>().0[at];
+            super::simd::prefetch_ahead(&values[0], AHEAD);
+            for (sum, value) in line.0.iter_mut().zip(values) {
                 *sum = clip(read(*value).into(), *scale).mul_add(*weight, *sum);
             }
         }

@@ -100,8 +100,6 @@ def _shape(lengths: Any) -> Shape:
 
 def _float32(values: ArrayLike, what: str) -> Vector:
     array = np.asarray(values)
-    if array.dtype == FLOAT32 and array.flags.c_contiguous and array.flags.aligned:
-        return array
     if array.dtype.kind not in "biuf":
         raise InvalidArgumentError(f"{what} has the type {array.dtype}; pass real numbers")
     # A value beyond float32 becomes infinite, which the kernels and the nodes refuse by name.
