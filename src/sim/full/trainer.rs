@@ -1,6 +1,6 @@
 //! The [`Trainer`] runs rounds of one model through any correct node, repeats each call that fails, and checks every result bit for bit.
 //!
-//! With a deadline only n - f workers push, so the vectors of a round are known whenever it closes.
+//! With a deadline or an operator only n - f workers push, so the vectors of a round are known whenever it closes.
 
 use super::world::{Event, World};
 use crate::violation::hold;
@@ -24,6 +24,7 @@ enum Step {
     Create,
     /// The workers from this one on have yet to push.
     Push(usize),
+    Close,
     Read,
 }
 
@@ -32,6 +33,8 @@ pub(super) struct Trainer {
     method: Method,
     workers: usize,
     deadline_ms: Option<u64>,
+    /// An operator closes each round with `MODEL.CLOSE`.
+    has_operator: bool,
     round: u64,
     step: Step,
     vectors: Vec<Vec<f32>>,
@@ -56,6 +59,7 @@ impl Trainer {
             method,
             workers,
             deadline_ms,
+            has_operator: seed % 16 < 8,
             round: 0,
             step: Step::Create,
             vectors,
@@ -72,8 +76,10 @@ impl Trainer {
 
     /// Worker 0 attacks.
     fn begin_round(&mut self) {
-        let (count, dimension) =
-            (self.workers - usize::from(self.deadline_ms.is_some()), self.parameters.len());
+        let (count, dimension) = (
+            self.workers - usize::from(self.deadline_ms.is_some() || self.has_operator),
+            self.parameters.len(),
+        );
         let mut value =
             |worker| (self.prng.below(2001) as f32 - 1000.0) * if worker == 0 { 1e27 } else { 1e-3 };
         self.vectors = (0..count).map(|worker| (0..dimension).map(|_| value(worker)).collect()).collect();
@@ -105,6 +111,7 @@ impl Trainer {
                     add(Op::ModelPush, format!("model {round} {worker}"), Some(&self.vectors[worker]));
                 }
             }
+            Step::Close => add(Op::ModelClose, format!("model {round}"), None),
             Step::Read => {
                 add(Op::ModelAggregate, format!("model {round}"), None);
                 add(Op::ModelParams, format!("model VERSION {}", round + 1), None);
@@ -123,11 +130,16 @@ impl Trainer {
             }
             Step::Push(first) => {
                 let pushers = self.pushers(first);
-                self.step =
-                    if pushers.end < self.vectors.len() { Step::Push(pushers.end) } else { Step::Read };
+                let after = if self.has_operator { Step::Close } else { Step::Read };
+                self.step = if pushers.end < self.vectors.len() { Step::Push(pushers.end) } else { after };
                 replies == b"+OK\r\n".repeat(pushers.len())
             }
-            Step::Read if replies == b"$-1\r\n$-1\r\n" => self.deadline_ms.is_some(),
+            // The deadline or an earlier attempt may have closed the round.
+            Step::Close => {
+                self.step = Step::Read;
+                matches!(replies, b":0\r\n" | b":1\r\n")
+            }
+            Step::Read if replies == b"$-1\r\n$-1\r\n" => self.deadline_ms.is_some() && !self.has_operator,
             Step::Read => {
                 let inputs: Vec<&[f32]> = self.vectors.iter().map(Vec::as_slice).collect();
                 let step =
@@ -202,7 +214,10 @@ mod tests {
                 }
                 world.trainer.map_or(0, |trainer| trainer.round)
             };
-            assert!([7, 15, 23, 31].into_iter().any(|seed| 0 < rounds(seed)), "{protocol:?}");
+            // With an operator, and without.
+            for seeds in [[7, 23, 39, 55], [15, 31, 47, 63]] {
+                assert!(seeds.into_iter().any(|seed| 0 < rounds(seed)), "{protocol:?} {seeds:?}");
+            }
         }
     }
 
