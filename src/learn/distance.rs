@@ -56,37 +56,81 @@ impl Kernel {
         }
     }
 
-    /// The squared Euclidean distance between the upper halves that [`split`] has made of two vectors.
+    /// The squared Euclidean distance between two unit vectors, from the first halves of what [`split`] has made of them.
+    ///
+    /// Integers need so few instructions that the processor reaches the caller's next vector while it still waits for this one.
+    #[inline]
     pub fn coarse_distance(self, a: &[f32], b: &[f32]) -> f32 {
-        let mut total = 0.0;
-        self.instructions.run(
-            #[inline(always)]
-            || {
-                total = sum(
-                    a,
-                    b,
-                    #[inline(always)]
-                    |a, b| {
-                        let upper = f32::from_bits(a.to_bits() & UPPER) - f32::from_bits(b.to_bits() & UPPER);
-                        let lower = f32::from_bits(a.to_bits() << 16) - f32::from_bits(b.to_bits() << 16);
-                        upper * upper + lower * lower
-                    },
-                )
-            },
-        );
-        total
+        let total = match self.instructions {
+            InstructionSet::Portable => squared_differences(a, b),
+            #[cfg(target_arch = "x86_64")]
+            InstructionSet::Avx2(simd) => squared_differences_avx2(simd, a, b),
+            #[cfg(target_arch = "x86_64")]
+            InstructionSet::Avx512(simd) => squared_differences_avx2(*simd, a, b),
+        };
+        total as f32 * (COARSE_STEP * COARSE_STEP)
     }
 }
 
-const UPPER: u32 = 0xffff_0000;
+/// Each word holds two 16-bit integers.
+#[inline(always)]
+fn squared_differences(a: &[f32], b: &[f32]) -> i32 {
+    let square = |a: u32, b: u32| i32::from(a.wrapping_sub(b) as i16).wrapping_pow(2);
+    let words = a.iter().zip(b).map(|(a, b)| (a.to_bits(), b.to_bits()));
+    words.fold(0, |sum, (a, b)| sum.wrapping_add(square(a, b)).wrapping_add(square(a >> 16, b >> 16)))
+}
 
-/// Moves the upper 16 bits of all values into the first half of a vector of even length, and the lower ones into the second.
-/// Doing it again restores the vector.
+/// The compiler would use only half of each register.
+#[cfg(target_arch = "x86_64")]
+fn squared_differences_avx2(simd: pulp::x86::V3, a: &[f32], b: &[f32]) -> i32 {
+    simd.vectorize(
+        #[inline(always)]
+        move || {
+            let ((a, a_rest), (b, b_rest)) = (a.as_chunks::<8>(), b.as_chunks::<8>());
+            let mut sums = simd.avx._mm256_setzero_si256();
+            for at in 0..a.len().min(b.len()) {
+                let differences = simd.avx2._mm256_sub_epi16(pulp::cast(a[at]), pulp::cast(b[at]));
+                sums =
+                    simd.avx2._mm256_add_epi32(sums, simd.avx2._mm256_madd_epi16(differences, differences));
+            }
+            let rest = if a_rest.is_empty() { 0 } else { squared_differences(a_rest, b_rest) };
+            pulp::cast::<_, [i32; 8]>(sums).iter().fold(rest, |total, sum| total.wrapping_add(*sum))
+        },
+    )
+}
+
+/// The resolution of a unit vector in 32-bit fixed point. It is far finer than that of a cosine distance.
+const STEP: f32 = 1.0 / (1 << 30) as f32;
+/// The resolution of the upper 16 bits.
+const COARSE_STEP: f32 = STEP * (1 << 16) as f32;
+
+/// The most by which the square root of a coarse distance is off.
+pub fn coarse_error(dimensions: usize) -> f32 {
+    (dimensions as f32).sqrt() * COARSE_STEP
+}
+
+/// Drops the bits of a unit vector's small values that [`split`] would lose.
+pub fn truncate(vector: &mut [f32]) {
+    vector.iter_mut().for_each(|value| *value = (*value / STEP) as i32 as f32 * STEP);
+}
+
+/// Converts a unit vector of even length to fixed point, with the upper 16 bits of all values in its first half.
 pub fn split(vector: &mut [f32]) {
+    exchange_halves(vector, |value| (value / STEP) as i32 as u32, f32::from_bits);
+}
+
+/// Reverses [`split`].
+pub fn join(vector: &mut [f32]) {
+    exchange_halves(vector, f32::to_bits, |word| word as i32 as f32 * STEP);
+}
+
+#[inline(always)]
+fn exchange_halves(vector: &mut [f32], read: impl Fn(f32) -> u32, write: impl Fn(u32) -> f32) {
+    const UPPER: u32 = 0xffff_0000;
     let (first, second) = vector.split_at_mut(vector.len() / 2);
     for (a, b) in first.iter_mut().zip(second) {
-        let (x, y) = (a.to_bits(), b.to_bits());
-        (*a, *b) = (f32::from_bits(x & UPPER | y >> 16), f32::from_bits(x << 16 | y & !UPPER));
+        let (x, y) = (read(*a), read(*b));
+        (*a, *b) = (write(x & UPPER | y >> 16), write(x << 16 | y & !UPPER));
     }
 }
 
@@ -123,15 +167,27 @@ mod tests {
 
     #[test]
     fn a_split_vector_gives_nearly_the_same_distance_and_is_restored_exactly() {
-        let mut pair =
-            [0.7, 1.3].map(|step| (0..200).map(|at| (at as f32 * step).sin()).collect::<Vec<f32>>());
-        let (kernel, before) = (Kernel::new(Metric::L2), pair.clone());
-        pair.iter_mut().for_each(|vector| split(vector));
-        let ratio = kernel.coarse_distance(&pair[0][..100], &pair[1][..100])
-            / kernel.distance(&before[0], &before[1]);
-        assert!((ratio - 1.0).abs() < 0.01, "{ratio}");
-        pair.iter_mut().for_each(|vector| split(vector));
-        assert_eq!(pair, before);
+        let axis = |value: f32| [vec![value], vec![-1e-20; 199]].concat();
+        for mut pair in [
+            [vector(200, 1), vector(200, 2)],
+            [vector(32_768, 3), vector(32_768, 4)],
+            [axis(1.0), axis(-1.0)],
+            [axis(-1.0), axis(1.0)],
+        ] {
+            pair.iter_mut().for_each(|vector| normalize(vector));
+            let (len, exact) = (pair[0].len(), Kernel::new(Metric::L2).distance(&pair[0], &pair[1]));
+            pair.iter_mut().for_each(|vector| truncate(vector));
+            assert!((Kernel::new(Metric::L2).distance(&pair[0], &pair[1]) / exact - 1.0).abs() < 1e-6);
+            let before = pair.clone();
+            pair.iter_mut().for_each(|vector| split(vector));
+            for instructions in InstructionSet::available() {
+                let kernel = Kernel { metric: Metric::Cosine, instructions };
+                let coarse = kernel.coarse_distance(&pair[0][..len / 2], &pair[1][..len / 2]);
+                assert!((coarse.sqrt() - exact.sqrt()).abs() <= coarse_error(len), "{coarse} {exact}");
+            }
+            pair.iter_mut().for_each(|vector| join(vector));
+            assert_eq!(pair, before);
+        }
     }
 
     fn vector(len: usize, seed: u64) -> Vec<f32> {

@@ -3,7 +3,7 @@
 
 use super::schema::VectorOptions;
 use crate::table::prefetch::Lines;
-use quorate_learn::distance::{Kernel, Metric, split};
+use quorate_learn::distance::{Kernel, coarse_error, join, split};
 use std::cell::{RefCell, RefMut};
 use usearch::{Index, IndexOptions, MetricKind, ScalarKind, VectorType};
 
@@ -17,9 +17,7 @@ const FIRST_CAPACITY: usize = 1024;
 /// No sum over vectors with values up to this overflows. The library is compiled on the assumption that none does.
 const MAGNITUDE_MAX: f32 = 1e15;
 /// A search mostly waits for memory. So from this many dimensions on, a cosine graph reads only the upper 16 bits of each value.
-const COARSE_DIMENSIONS_MIN: usize = 128;
-/// That changes the Euclidean distance between two unit vectors by less than this, as a rule. The caller ranks by exact distances.
-const COARSE_ERROR: f32 = 0.004;
+pub(super) const COARSE_DIMENSIONS_MIN: usize = 128;
 
 /// Its keys are slots. A method that returns `None` has failed, for lack of memory as a rule.
 pub(crate) struct Graph {
@@ -59,16 +57,17 @@ impl Graph {
         })
         .ok()?;
         let (dimensions, kernel) = (options.dimensions, Kernel::new(options.metric.1));
-        let is_coarse = options.metric.1 == Metric::Cosine
-            && COARSE_DIMENSIONS_MIN <= dimensions
-            && dimensions.is_multiple_of(2);
+        let is_coarse = options.is_fixed_point;
         let len = if is_coarse { dimensions / 2 } else { dimensions };
         // The library's portable distances use neither AVX2 nor several accumulators.
         let distance = move |a: *const f32, b: *const f32| {
             // SAFETY: the library passes two aligned vectors of `dimensions` values, and changes neither during the call.
             let (a, b) = unsafe { (std::slice::from_raw_parts(a, len), std::slice::from_raw_parts(b, len)) };
+            if is_coarse {
+                return kernel.coarse_distance(a, b);
+            }
             b.chunks(128).take(4).for_each(|part| Lines::of(part).prefetch());
-            if is_coarse { kernel.coarse_distance(a, b) } else { kernel.distance(a, b) }
+            kernel.distance(a, b)
         };
         <f32 as VectorType>::change_metric(&mut index, Box::new(distance)).ok()?;
         index.reserve_capacity_and_threads(FIRST_CAPACITY, 1).ok()?;
@@ -113,7 +112,7 @@ impl Graph {
         let mut buffer = self.buffer.borrow_mut();
         let found = self.index.get(slot.into(), &mut buffer[..]).expect("the buffer fits one vector");
         if self.is_coarse {
-            split(&mut buffer);
+            join(&mut buffer);
         }
         (found == 1).then(|| read(&buffer))
     }
@@ -127,7 +126,9 @@ impl Graph {
         let (mut slots, distances): (Vec<u32>, Vec<f32>) =
             found.keys.iter().zip(&found.distances).filter_map(live).unzip();
         let last = distances.get(count).copied().unwrap_or(f32::INFINITY);
-        let last = if self.is_coarse { (last.sqrt() + COARSE_ERROR).powi(2) } else { last };
+        // The caller ranks by exact distances, and both of two coarse ones can be off.
+        let last =
+            if self.is_coarse { (last.sqrt() + 2.0 * coarse_error(query.len())).powi(2) } else { last };
         slots.truncate(distances.partition_point(|distance| *distance <= last) + 1);
         Some(slots)
     }

@@ -95,6 +95,9 @@ pub(crate) struct VectorOptions {
     pub element: (&'static str, Element),
     /// `FLOAT64`, in an index that was created at `level::METERING`.
     pub is_double: bool,
+    /// Long `COSINE` vectors are truncated to what their graph can store. That can change the last bit of a distance, on which replicas
+    /// must agree, so it applies only to an index that was created at `level::METERING`.
+    pub is_fixed_point: bool,
     pub dimensions: usize,
     pub metric: (&'static str, Metric),
     pub m: usize,
@@ -328,6 +331,20 @@ impl VectorOptions {
             return Err(error("a VECTOR field needs TYPE, DIM and DISTANCE_METRIC"));
         };
         let is_double = !is_legacy && matches!(element.1, Element::Float64);
-        Ok(VectorOptions { is_hnsw, element, is_double, dimensions, metric, m, ef_construction, ef_runtime })
+        let is_fixed_point = !is_legacy
+            && metric.1 == Metric::Cosine
+            && super::graph::COARSE_DIMENSIONS_MIN <= dimensions
+            && dimensions.is_multiple_of(2);
+        Ok(VectorOptions {
+            is_hnsw,
+            element,
+            is_double,
+            is_fixed_point,
+            dimensions,
+            metric,
+            m,
+            ef_construction,
+            ef_runtime,
+        })
     }
 }

@@ -3,14 +3,14 @@
 //! A changed vector is *pending* until a background step moves it into the graph. A search compares all pending vectors itself, so it sees
 //! every write. The nodes of removed vectors are skipped, and a graph with too many of them is emptied and built again.
 //!
-//! A `COSINE` graph of 128 dimensions or more chooses its candidates by the upper 16 bits of each value; the reported distances are exact.
+//! The graph of a field that `is_fixed_point` chooses its candidates by the upper 16 bits of each value; the reported distances are exact.
 //! Vectors with a value beyond ±1e15, and zero vectors under `COSINE`, are always compared directly.
 
 use super::containment::contain;
 use super::graph::{self, Graph};
 use super::rows::Rows;
 use super::schema::VectorOptions;
-use quorate_learn::distance::{Kernel, Metric, normalize};
+use quorate_learn::distance::{Kernel, Metric, normalize, truncate};
 use rustc_apfloat::ieee::{BFloat, Half, Single};
 use rustc_apfloat::{Float, FloatConvert};
 use std::cell::Cell;
@@ -100,6 +100,9 @@ impl VectorOptions {
         }
         if self.metric.1 == Metric::Cosine {
             normalize(&mut vector);
+        }
+        if self.is_fixed_point {
+            truncate(&mut vector);
         }
         Ok(Vector { singles: vector, ..Vector::default() })
     }

@@ -119,3 +119,30 @@ fn documents_are_deleted_in_steps_unless_a_command_follows() {
         store.check();
     }
 }
+
+#[test]
+fn a_fixed_point_graph_finds_near_duplicates_and_changes_no_distance() {
+    let prng = &mut Prng::from_seed(8);
+    let mut near = |center: &[f32; 130], spread: f32| {
+        center.map(|value| value + spread * (prng.below(2001) as f32 / 1000.0 - 1.0).powi(3))
+    };
+    let centers = [(); 60].map(|()| near(&[0.0; 130], 1.0));
+    let options = "TYPE FLOAT32 DIM 130 DISTANCE_METRIC COSINE EF_CONSTRUCTION 64";
+    let mut store = store_with(&[&format!("FT.CREATE i SCHEMA v VECTOR HNSW 8 {options}")]);
+    for (key, center) in (0..COUNT).zip(centers.iter().cycle()) {
+        ask(&mut store, &format!("HSET k{key} v {}", blob(&near(center, 0.005))));
+    }
+    let search = |store: &mut Store, k: u64, center: &[f32; 130]| {
+        let query = format!(r#""*=>[KNN {k} @v $q AS d]" RETURN 1 d LIMIT 0 {k}"#);
+        ask(store, &format!("FT.SEARCH i {query} PARAMS 2 q {}", blob(center)))
+    };
+    let replies = |store: &mut Store| {
+        [3, COUNT].map(|k| Vec::from_iter(centers[..5].iter().map(|center| search(store, k, center))))
+    };
+    while keyspace(&mut store).index_step() {}
+    let exact = replies(&mut store);
+    assert!(exact[0][0].starts_with("[:3 "), "{}", exact[0][0]);
+    assert!(keyspace(&mut store).graph_step());
+    while keyspace(&mut store).graph_step() {}
+    assert!(replies(&mut store) == exact);
+}
