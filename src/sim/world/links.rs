@@ -16,6 +16,18 @@ impl World {
             && network.is_up(peer, node)
     }
 
+    fn is_link_stale(&self, node: usize, shard: usize, peer: usize) -> bool {
+        let is_linked = self.nodes[node].shards[shard].linked.contains(id_of(peer));
+        self.nodes[node].is_up && is_linked != self.is_reachable(node, peer)
+    }
+
+    /// Whether every shard knows which of its links work.
+    pub(super) fn are_links_current(&self) -> bool {
+        let count = self.nodes.len();
+        (0..count * count)
+            .all(|pair| !self.shards().any(|shard| self.is_link_stale(pair / count, shard, pair % count)))
+    }
+
     /// A node has started without links. Its peers connect anew, even if they never noticed that it was down.
     pub(super) fn connect(&mut self, node: usize) {
         (0..self.nodes.len()).for_each(|peer| self.relink(node, peer));
@@ -28,8 +40,7 @@ impl World {
         let count = self.nodes.len();
         for (node, peer) in (0..count * count).map(|pair| (pair / count, pair % count)) {
             for shard in self.shards() {
-                let is_linked = self.nodes[node].shards[shard].linked.contains(id_of(peer));
-                if self.nodes[node].is_up && is_linked != self.is_reachable(node, peer) {
+                if self.is_link_stale(node, shard, peer) {
                     let at = self.after_us(link_us_max);
                     self.plan_on(at, node, shard, Event::Link { peer: id_of(peer) });
                 }

@@ -103,6 +103,9 @@ impl World {
             // A node that starts with one group keeps its heartbeats.
             return;
         }
+        // A group can fall silent before a restarted member has its links, and wakes when they come up.
+        self.until(FIRST, u64::MAX, "links do not come up", |world| world.are_links_current());
+        self.pass(SILENT_AFTER);
         let is_attacked = !self.groups[FIRST].corrupted.is_empty();
         groups.retain(|group| *group != FIRST || !is_attacked);
         while let Some(&group) = groups.iter().find(|group| !self.is_silent(**group)) {
