@@ -55,12 +55,14 @@ struct Account {
 }
 
 impl Account {
-    fn hear(&mut self, now: Instant) {
-        let Some(before) = self.heard.replace(now).map(|at| at.max(self.barred_until)) else { return };
-        if before.after(SPAN) <= now {
-            let spans = (now.since(before).as_secs() / SPAN.as_secs()).min(SILENT_SPANS_MAX);
-            self.backlog = (WASTE_MAX * spans as usize, now.after(SPAN));
-        }
+    fn hear(&mut self, now: Instant, executed: Slot) {
+        let spans = match self.heard.replace(now).map(|at| at.max(self.barred_until)) {
+            Some(before) if before.after(SPAN) <= now => now.since(before).as_secs() / SPAN.as_secs(),
+            // The group has been at work, and this replica cannot tell for how long it has not heard the member.
+            None if Slot(0) < executed => SILENT_SPANS_MAX,
+            _ => return,
+        };
+        self.backlog = (WASTE_MAX * spans.min(SILENT_SPANS_MAX) as usize, now.after(SPAN));
     }
 }
 
@@ -170,7 +172,7 @@ impl Pbft {
         if now < account.barred_until {
             return;
         }
-        account.hear(now);
+        account.hear(now, self.executed);
         if self.is_due(now, from, &message) || self.goes_on(from, &message) {
             return self.on_message(now, from, message, out);
         }
