@@ -39,8 +39,7 @@ pub(super) struct Survey {
     silent: SortedMap<NodeId, Instant>,
     /// See [`Node::is_host_silent`].
     silent_hosts: NodeSet,
-    /// The nodes whose host has refused a connection since they last answered.
-    stopped: NodeSet,
+
     spares: Answers,
     /// Since when each warning has held.
     warnings: SortedMap<Warning, Instant>,
@@ -113,15 +112,12 @@ impl Survey {
         self.note_reads(host.config(), now);
     }
 
+    /// Only the last attempt counts: a node whose host once refused a connection may since have started behind a split.
     fn note_host(&mut self, node: NodeId, error: Option<&ClientError>) {
-        let only = NodeSet::from_iter([node]);
         match error {
-            None => {
-                (self.silent_hosts, self.stopped) =
-                    (self.silent_hosts.without(only), self.stopped.without(only))
-            }
+            None => self.silent_hosts.remove(node),
             Some(ClientError::Connect { error, .. }) => match error.kind() {
-                ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset => _ = self.stopped.insert(node),
+                ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset => self.silent_hosts.remove(node),
                 _ => _ = self.silent_hosts.insert(node),
             },
             Some(_) => {}
@@ -185,7 +181,7 @@ impl Survey {
                 is_voter: now.voters().contains(position),
                 has_data: !now.witnesses.contains(position),
                 is_up: observation.is_some(),
-                is_host_silent: self.silent_hosts.without(self.stopped).contains(position),
+                is_host_silent: self.silent_hosts.contains(position),
                 finding,
                 replacement: is_lost.then(|| readiness.replacement(state, position)),
                 is_running: observation.map_or(heard.contains(&id), |own| !own.is_broken),
@@ -359,5 +355,20 @@ pub(super) fn is_unfinished(host: &Host, action: &Action) -> bool {
             operations.is_empty() && hosts.any(|it| onto.contains(&it.node.get()))
         }
         Action::Restrict { .. } => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_can_go_silent_after_it_has_refused_a_connection() {
+        let mut survey = Survey::default();
+        for kind in [ErrorKind::ConnectionRefused, ErrorKind::TimedOut, ErrorKind::ConnectionRefused] {
+            let error = ClientError::Connect { address: String::new(), error: kind.into() };
+            survey.note_host(NodeId(3), Some(&error));
+            assert_eq!(survey.silent_hosts.contains(NodeId(3)), kind == ErrorKind::TimedOut);
+        }
     }
 }

@@ -48,7 +48,7 @@ pub(crate) struct Node {
     pub replacement: Option<Result<u32, String>>,
     /// Whether its process is known to work, though perhaps without links.
     pub is_running: bool,
-    /// Whether its host has gone silent without refusing a connection. It may then be running behind a network split.
+    /// Whether its host neither accepts nor refuses connections. It may then be running behind a network split.
     pub is_host_silent: bool,
     /// Whether it hosts a class that acknowledges writes without a quorum.
     pub takes_writes_alone: bool,
