@@ -160,6 +160,11 @@ class Suites(unittest.TestCase):
             done = self.replay("compare-protocols", runs, "compare-protocols", "quorate", "--protocol", "raft", "2")
             self.assertIn(f"| 170 ms | 50, 2 ms | 50, 2 ms | {cell} |", done.stdout)
 
+    def test_offline_tables_are_measured_or_name_what_they_need(self) -> None:
+        done = measure("offline", "--only", "detectors", "accuracy", "--smoke")
+        self.assertEqual(done.returncode, 0, done.stderr)
+        self.assertRegex(done.stdout, r"(?s)## detectors\n.*cusum.*## accuracy\n\nnot measured: needs the Python package")
+
     def test_a_running_server_gets_the_same_load(self) -> None:
         setup = Setup(Path(os.environ["QUORATE"]), {}, Path(tempfile.gettempdir()), is_smoke=True, soak_minutes=1)
         with sandbox(setup.data_dir) as box:

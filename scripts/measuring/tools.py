@@ -27,8 +27,10 @@ TOOLS = {
     "javac": Tool("a JDK", "install a JDK 17 or newer (Debian: default-jdk)"),
     "mvn": Tool("Maven", "install it (Debian: maven)"),
     "libraries": Tool("the client libraries", "run `scripts/check-libraries prepare`, or pass --libraries-python"),
+    "package": Tool("the Python package", "install the wheel, scikit-learn, matplotlib and byzfl, and pass that Python as --package-python"),
+    "cargo": Tool("Cargo", "install Rust"),
 }
-NOT_ON_PATH = ("old", "previous", "byzantine", "libraries")
+NOT_ON_PATH = ("old", "previous", "byzantine", "libraries", "package")
 LIBRARIES_PYTHON = ROOT / "target/libraries/full/bin/python"
 
 
