@@ -195,6 +195,10 @@ impl World {
         self.until_restarted();
         let all = self.groups[FIRST].members.0 >> 1;
         self.until(FIRST, all, "members do not come to one configuration", |world| {
+            // Only pre-vote, which a node always uses, keeps a removed member from raising the term of one that lags.
+            if !world.swarm.common.raft.pre_vote && !world.removed().is_empty() {
+                world.wipe_removed();
+            }
             if (world.swarm.common.protocol.is_paxos() && !world.overwrite_open_slots())
                 || world.has_pending_change()
             {

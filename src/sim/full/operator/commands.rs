@@ -140,10 +140,12 @@ impl Command {
                 env::sleep(WAIT / 2).await;
                 for address in addresses {
                     let client = env::Client::new(address, WAIT / 8, Some(control.token.clone()));
+                    // An incident alerts once, but its reason can change afterwards.
                     if client
                         .get("/audit?local&after=0")
                         .await
-                        .is_ok_and(|reply| reply.body.contains("--accept-data-loss"))
+                        .is_ok_and(|it| it.body.contains("needs attention"))
+                        && client.get("/healing").await.is_ok_and(|it| it.body.contains("--accept-data-loss"))
                     {
                         return Ok(Done::Warned);
                     }
