@@ -285,7 +285,10 @@ impl HoneyBadger {
         }
         self.epochs.remember(number, to, message, payload.clone());
         self.peers.has_progressed |= number == self.ledger.next_epoch;
-        send_durably(to.map_or(Target::Others, Target::One), number, payload, out);
+        // A sole member runs many epochs in one burst. Their steps would fill the shard's queue, which holds up its other groups.
+        if !self.others().is_empty() {
+            send_durably(to.map_or(Target::Others, Target::One), number, payload, out);
+        }
         true
     }
 

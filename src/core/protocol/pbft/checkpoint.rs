@@ -110,6 +110,8 @@ impl Checkpoints {
     }
     /// Forgets own states below the stable one.
     pub fn trim(&mut self) {
+        // A store that installs a snapshot skips the digests below it.
+        self.asked = self.asked.split_off(&self.stable.slot);
         self.own = self.own.split_off(&self.stable.slot);
         self.signed = self.signed.split_off(&self.stable.slot);
     }
