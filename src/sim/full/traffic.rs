@@ -13,6 +13,8 @@ use std::io::ErrorKind;
 const AGAIN: u64 = 200 * MS;
 /// How often it tries before it gives the connection up.
 const TRIES_MAX: u32 = 20;
+/// A sender whose window is full of shorter segments waits for more room.
+const MEAN_SEGMENT_BYTES_MIN: usize = 16;
 /// How long an attempt to connect to a machine that does not answer takes.
 const CONNECT_MAX_US: u64 = 3_000_000;
 /// One in so many times a client turns to another node.
@@ -109,6 +111,11 @@ impl World {
         let from = 1 - connection.side;
         let pipe = &mut stream.pipes[from];
         pipe.outstanding -= bytes;
+        // Avoids silly window syndrome: on a saturated link, short receives would split all segments down to single bytes.
+        let mean_min = MEAN_SEGMENT_BYTES_MIN.min(self.swarm.segment_bytes / 4);
+        if self.swarm.window_bytes < pipe.flight.len() * mean_min {
+            return;
+        }
         let (party, waiting) = (stream.parties[from], pipe.waiting.take());
         if let (Party::Node { index, life }, Some(fd)) = (party, waiting)
             && self.lives(index, life)
