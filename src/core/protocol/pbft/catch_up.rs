@@ -450,7 +450,8 @@ impl Pbft {
         out: &mut Outbox,
     ) {
         let ahead = vote.slot.0.saturating_sub(self.executed.0);
-        let high = self.slots.base().0.saturating_add(2 * self.options.window);
+        // A view may begin far above the low water mark, and executed slots stay in memory until that has passed them.
+        let high = self.slots.base().min(self.slots.high()).0.saturating_add(2 * self.options.window);
         if ahead == 0 || self.options.window < ahead || high < vote.slot.0 || !self.slots.is_before(vote.slot)
         {
             return;
