@@ -15,6 +15,8 @@ const AGAIN: u64 = 200 * MS;
 const TRIES_MAX: u32 = 20;
 /// A sender whose window is full of shorter segments waits for more room.
 const MEAN_SEGMENT_BYTES_MIN: usize = 16;
+/// It does so only after this many events. Tiny segments are a useful fault, but can make a run hundreds of times longer.
+const FRAGMENTED_EVENTS_MAX: u64 = 6_000_000;
 /// How long an attempt to connect to a machine that does not answer takes.
 const CONNECT_MAX_US: u64 = 3_000_000;
 /// One in so many times a client turns to another node.
@@ -113,7 +115,7 @@ impl World {
         pipe.outstanding -= bytes;
         // Avoids silly window syndrome: on a saturated link, short receives would split all segments down to single bytes.
         let mean_min = MEAN_SEGMENT_BYTES_MIN.min(self.swarm.segment_bytes / 4);
-        if self.swarm.window_bytes < pipe.flight.len() * mean_min {
+        if FRAGMENTED_EVENTS_MAX < self.events && self.swarm.window_bytes < pipe.flight.len() * mean_min {
             return;
         }
         let (party, waiting) = (stream.parties[from], pipe.waiting.take());

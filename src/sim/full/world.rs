@@ -258,7 +258,7 @@ pub struct World {
     queue: BinaryHeap<Reverse<Planned>>,
     serial: u64,
     pub(super) checks: Checks,
-    events: u64,
+    pub(super) events: u64,
     transcript: u64,
     pub(super) failures: u64,
     pub(super) resets: u64,
