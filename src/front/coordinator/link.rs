@@ -5,7 +5,7 @@ use crate::shared::caller::{Caller, Replies};
 use crate::shared::routes::Routes;
 use crate::shared::transactions::Signal;
 use bytes::Bytes;
-use quorate_core::base::{GroupId, Instant, Latest, ReadMode, SortedMap, lock};
+use quorate_core::base::{GroupId, Instant, Latest, NodeId, ReadMode, SortedMap, lock};
 use quorate_core::limits::BATCH_BYTES_MAX;
 use quorate_core::wire::hop::Failure;
 use quorate_resp::blob::{CHUNK_BYTES, UploadId};
@@ -99,6 +99,9 @@ impl Link {
     }
     pub fn now(&self) -> Instant {
         self.state().now
+    }
+    pub fn node(&self) -> NodeId {
+        NodeId(self.state().name[0])
     }
     pub fn new_id(&self) -> Id {
         let (mut state, mut id) = (self.state(), Id::default());

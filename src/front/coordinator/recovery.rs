@@ -57,6 +57,7 @@ pub(super) async fn watch(link: Arc<Link>) {
         running.retain(|(id, _)| link.state().owned.contains(id));
         for (group, list) in groups.into_iter().zip(lists) {
             let Ok((_, items)) = answer_of(list) else { continue };
+            let is_follower = ![0, link.node().0.into()].contains(&routes.groups[&group].leader.get());
             let mut items = &items[..];
             while let Some(Listed { id, progress, patience, groups }) = take_listed(&mut items) {
                 let unchanged = before.get(&(id, group)).filter(|part| part.progress == progress);
@@ -64,10 +65,14 @@ pub(super) async fn watch(link: Arc<Link>) {
                 if link.state().owned.contains(&id) || running.iter().any(|(other, _)| *other == id) {
                     part.since = now;
                 } else if patience <= now.since(part.since) && running.len() < RECOVERIES_MAX {
-                    // A silent group may be overloaded, so it gets one repetition at a time.
+                    // Every replica sees the same parts, so followers take one at a time. A silent group may be overloaded, so it gets
+                    // one repetition at a time.
                     let groups = decode_groups(groups);
-                    let mut asked = running.iter().flat_map(|(_, groups)| groups);
-                    if !part.is_tried || !asked.any(|it| silent.contains(it) && groups.contains(it)) {
+                    let must_wait = |asked: &GroupId| {
+                        (is_follower && *asked == group)
+                            || (part.is_tried && silent.contains(asked) && groups.contains(asked))
+                    };
+                    if !running.iter().flat_map(|(_, groups)| groups).any(must_wait) {
                         link.spawn(Box::pin(recover(link.clone(), id, groups.clone(), progress < 0)));
                         running.push((id, groups));
                         (part.since, part.is_tried) = (now, true);
