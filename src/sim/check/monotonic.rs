@@ -14,8 +14,8 @@ struct Seen {
     term: Term,
     leads: bool,
     floor: Slot,
-    /// The followers of a leader.
-    matched: Vec<(NodeId, Slot)>,
+    /// The followers of a leader, with their generations: a new holder of a position starts with an empty log.
+    matched: Vec<((NodeId, u32), Slot)>,
 }
 
 /// Each node as it was seen last.
@@ -38,12 +38,15 @@ impl Monotonic {
         if !goes_on {
             seen.matched.clear();
         }
-        for (peer, matched) in core.holdings() {
-            let has_fallen = seen.matched.iter().any(|before| before.0 == peer && matched < before.1);
+        let membership = core.pending_membership().or(core.membership());
+        let generation = |peer| membership.map_or(0, |(_, it)| it.id_at(peer).generation());
+        let holdings = || core.holdings().map(|(peer, matched)| ((peer, generation(peer)), matched));
+        for (holder @ (peer, _), matched) in holdings() {
+            let has_fallen = seen.matched.iter().any(|before| before.0 == holder && matched < before.1);
             hold!(PROPERTY, !has_fallen, "leader {id}: match index of {peer} falls to {matched}");
         }
         seen.matched.clear();
-        seen.matched.extend(core.holdings());
+        seen.matched.extend(holdings());
         (seen.boot, seen.term, seen.leads, seen.floor) = (host.boot, term, core.is_leader(), floor);
     }
 }
