@@ -261,7 +261,7 @@ impl Keyspace {
         mut replies: Option<&mut Replies>,
     ) -> Option<Command<'a>> {
         loop {
-            if let Some(keys) = commands.prefetch(&self.state.table)
+            if let Some(keys) = commands.prefetch(&mut self.state.table, may_write)
                 && may_write
                 && self.state.crdt.is_some()
             {

@@ -59,9 +59,12 @@ impl Bits {
         let words =
             self.words.iter().enumerate().skip(self.first.max(start / 64)).filter(|(_, word)| **word != 0);
         words.flat_map(move |(at, word)| {
-            (start.saturating_sub(at * 64)..64)
-                .filter(move |bit| word >> bit & 1 == 1)
-                .map(move |bit| at * 64 + bit)
+            let mut rest = word & u64::MAX << start.saturating_sub(at * 64);
+            std::iter::from_fn(move || {
+                let bit = rest.trailing_zeros() as usize;
+                rest &= rest.checked_sub(1)?;
+                Some(at * 64 + bit)
+            })
         })
     }
     /// The smallest member.

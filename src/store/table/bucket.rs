@@ -121,11 +121,11 @@ impl Buckets {
         let index = self.index(place.bucket);
         self.segments[index].slots.get_mut(slot).filter(|it| it.rank() == rank(place) && !it.is_vacant())
     }
-    /// The slots that a search reads first. This reads none of them.
+    /// The address of the slot that a search reads first. This does not read it.
     #[inline(always)]
-    pub fn window(&self, place: Place) -> Option<&[Record; WINDOW]> {
+    pub fn home_address(&self, place: Place) -> usize {
         let segment = self.segment(place.bucket);
-        segment.slots.get(segment.home(rank(place))..)?.first_chunk()
+        segment.slots.as_ptr().wrapping_add(segment.home(rank(place))).addr()
     }
     pub fn insert(&mut self, place: Place, mut record: Record) {
         record.set_place(place);

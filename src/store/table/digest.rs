@@ -5,10 +5,11 @@
 //! FLUSHALL hands over the old buckets.
 
 use super::bucket::Buckets;
+use super::format;
 use super::leaf_hasher::LeafHasher;
 use super::merkle::{Tree, leaf_digest};
 use super::originals::Originals;
-use super::{format, prefetch};
+use super::prefetch::{GROUP_LEN, Group};
 use quorate_core::base::Digest;
 use quorate_core::base::canary::{self, Canary};
 use std::sync::Arc;
@@ -49,9 +50,16 @@ impl Digesting {
     pub fn before_change(&mut self, at: usize, buckets: &Buckets, mark: Option<u32>) {
         if self.lacks(at) && !canary::on(Canary::DigestAfterChange) && !self.originals.keep(at, buckets, mark)
         {
-            self.hash(at, buckets);
+            self.hash(&[at], buckets, usize::MAX);
         }
         self.mark(at);
+    }
+    /// These buckets, which it lacks, are probably going to change.
+    pub fn before_changes(&mut self, mut numbers: Group<usize>, buckets: &Buckets) {
+        self.originals.retain_short(&mut numbers, buckets);
+        if !canary::on(Canary::DigestAfterChange) {
+            self.hash(&numbers, buckets, usize::MAX);
+        }
     }
     /// The next digest must hash this bucket.
     #[inline(always)]
@@ -66,10 +74,6 @@ impl Digesting {
     #[inline(always)]
     pub fn prefetch_mark(&self, at: usize) {
         std::hint::black_box(self.tree.is_marked(at));
-    }
-    /// See [`Tree::prefetch`].
-    pub fn prefetch(&self, at: usize) {
-        self.tree.prefetch(at);
     }
     /// The state drops all its buckets.
     pub fn freeze(&mut self, buckets: &Arc<Buckets>) {
@@ -95,11 +99,9 @@ impl Digesting {
     pub fn step(&mut self, live: &Buckets, mut budget: usize) -> Option<Digest> {
         let frozen = self.frozen.clone();
         let buckets = frozen.as_deref().unwrap_or(live);
-        prefetch::whole(buckets, &mut self.tree.pending());
-        while 0 < budget
-            && let Some(at) = self.tree.first_pending()
-        {
-            budget = budget.saturating_sub(self.hash(at, buckets));
+        while 0 < budget && self.tree.first_pending().is_some() {
+            let numbers: Group<usize> = self.tree.pending().take(GROUP_LEN).collect();
+            budget = self.hash(&numbers, buckets, budget);
         }
         self.scratch.shrink_to(SCRATCH_BYTES);
         if 0 < self.tree.leaves_lacking() {
@@ -110,19 +112,30 @@ impl Digesting {
         self.tree.step(budget, |_| unreachable!("no leaf is pending"))
     }
 
-    /// Reads a bucket for its digest, and returns what that cost.
-    fn hash(&mut self, at: usize, buckets: &Buckets) -> usize {
-        let changed = self.originals.take(at);
-        let mut records = changed.undo(buckets.get(at));
-        if records.is_empty() {
-            self.tree.settle(at, Digest::default());
-            return 1;
-        }
-        self.scratch.clear();
-        format::bucket(&mut self.scratch, at as u32, &mut records);
-        self.tree.promise(at);
-        self.hasher.add(at, &self.scratch, &mut settle(&mut self.tree));
-        BUCKET_COST + self.scratch.len()
+    /// Reads buckets for their digests until the budget is spent, and returns the rest of it.
+    fn hash(&mut self, numbers: &[usize], buckets: &Buckets, mut budget: usize) -> usize {
+        let Digesting { tree, scratch, hasher, originals, .. } = self;
+        let mut digests = Group::new();
+        originals.read(numbers, buckets, &mut |at, records| {
+            if !tree.is_pending(at) {
+                return true;
+            }
+            tree.promise(at);
+            let cost = if records.is_empty() {
+                digests.push((at, Digest::default()));
+                1
+            } else {
+                scratch.clear();
+                format::bucket(scratch, at as u32, records);
+                hasher.add(at, scratch, &mut |at, hash, len| digests.push((at, leaf_digest(hash, len))));
+                BUCKET_COST + scratch.len()
+            };
+            budget = budget.saturating_sub(cost);
+            0 < budget
+        });
+        digests.iter().for_each(|(at, _)| tree.prefetch(*at));
+        digests.iter().for_each(|(at, digest)| tree.settle(*at, *digest));
+        budget
     }
 }
 

@@ -4,11 +4,13 @@
 //! meanwhile, if whoever changes one that still waits hands in its digest before ([`Tree::is_pending`], [`Tree::settle`]).
 
 use super::bits::Bits;
+use super::leaf_hasher::LeafHasher;
+use super::prefetch::Lines;
 use quorate_core::base::Digest;
 
 const FAN_OUT: usize = 16;
 /// Distinguishes the bytes of a node from those of a leaf.
-const NODE: &[u8] = &[1];
+const NODE: u8 = 1;
 
 /// The last bytes of a leaf's digest are its length, so whoever is sent a leaf knows from what is certified how much may come. 28 bytes of
 /// the hash are left.
@@ -89,7 +91,7 @@ impl Tree {
     }
     /// Starts loading a leaf's last digest, which `settle` compares with, into the cache.
     pub fn prefetch(&self, leaf: usize) {
-        std::hint::black_box(self.levels[0].get(leaf).map(|digest| digest.0[0]));
+        self.levels[0].get(leaf).into_iter().for_each(|digest| Lines::of(digest).prefetch());
     }
     /// The leaves that it lacks, in the order in which `step` takes them.
     pub fn pending(&self) -> impl Iterator<Item = usize> {
@@ -123,14 +125,9 @@ impl Tree {
             self.settle(at, digest);
         }
         for level in 1..self.levels.len() {
-            while let Some(at) = self.dirty[level - 1].first() {
-                if budget == 0 {
-                    return None;
-                }
-                let (digest, cost) = self.node(level, at);
-                budget = budget.saturating_sub(cost.max(1));
-                self.dirty[level - 1].remove(at);
-                self.set(level, at, digest);
+            budget = self.hash_nodes(level, budget);
+            if 0 < self.dirty[level - 1].len() {
+                return None;
             }
         }
         Some(self.get(self.levels.len() - 1, 0))
@@ -154,18 +151,27 @@ impl Tree {
         }
     }
 
-    fn node(&self, level: usize, at: usize) -> (Digest, usize) {
-        let below = &self.levels[level - 1];
-        let children = &below[at * FAN_OUT..below.len().min((at + 1) * FAN_OUT)];
-        if children.iter().all(|c| *c == Digest::default()) {
-            return (Digest::default(), 1);
+    /// Hashes the dirty nodes of a level until the budget is spent, and returns the rest of it.
+    fn hash_nodes(&mut self, level: usize, mut budget: usize) -> usize {
+        let (mut hasher, mut bytes) = (LeafHasher::default(), [NODE; 1 + FAN_OUT * size_of::<Digest>()]);
+        while 0 < budget
+            && let Some(at) = self.dirty[level - 1].first()
+        {
+            self.dirty[level - 1].remove(at);
+            let below = &self.levels[level - 1];
+            let children = &below[at * FAN_OUT..below.len().min((at + 1) * FAN_OUT)];
+            if children.iter().all(|child| *child == Digest::default()) {
+                self.set(level, at, Digest::default());
+                budget -= 1;
+                continue;
+            }
+            let len = size_of_val(children);
+            bytes[1..].as_chunks_mut().0.iter_mut().zip(children).for_each(|(out, child)| *out = child.0);
+            hasher.add(at, &bytes[..=len], &mut |at, hash, _| self.set(level, at, Digest(hash.into())));
+            budget = budget.saturating_sub(len);
         }
-        let mut hasher = blake3::Hasher::new();
-        hasher.update(NODE);
-        children.iter().for_each(|c| {
-            hasher.update(&c.0);
-        });
-        (Digest(*hasher.finalize().as_bytes()), children.len() * 32)
+        hasher.finish(&mut |at, hash, _| self.set(level, at, Digest(hash.into())));
+        budget
     }
 }
 

@@ -331,7 +331,8 @@ impl Table {
     #[inline(always)]
     pub fn overwrite(&mut self, (place, slot): (Place, usize), key: &[u8], value: &[u8]) -> bool {
         self.touch(place);
-        let string = self.buckets.in_slot(place, slot).and_then(|record| record.plain_string_mut(key));
+        let Some(record) = self.buckets.in_slot(place, slot) else { return false };
+        let string = record.plain_string_mut(key);
         let Some(string) = string.filter(|string| string.len() == value.len()) else { return false };
         string.copy_from_slice(value);
         if let Some(journal) = &mut self.journal {

@@ -5,9 +5,10 @@
 
 use super::Place;
 use super::bucket::{Bucket, Buckets};
-use super::prefetch::{self, Lines};
+use super::prefetch::{self, AHEAD, GROUP_LEN, Group, Lines};
 use super::record::Record;
 use smallvec::SmallVec;
+use std::mem::replace;
 
 /// Reading a bucket of at most this many records costs about as much as keeping one.
 const SHORT_MAX: usize = 8;
@@ -20,16 +21,18 @@ pub(crate) struct Originals(Vec<Changed>);
 
 /// The marks of one bucket whose records have changed, in rising order, and the records that had those marks before.
 #[derive(Default)]
-pub(crate) struct Changed {
+struct Changed {
     marks: Vec<u32>,
     records: Vec<Record>,
 }
 
-/// The records of a bucket.
-pub(crate) type Records<'a> = SmallVec<[&'a Record; SHORT_MAX]>;
+type Records<'a> = SmallVec<[&'a Record; 4 * GROUP_LEN]>;
+
+/// Takes the number and the records of a bucket, and returns whether to go on.
+type Visit<'a> = &'a mut dyn FnMut(usize, &mut [&Record]) -> bool;
 
 #[inline]
-pub(crate) fn is_short(buckets: &Buckets, at: usize) -> bool {
+fn is_short(buckets: &Buckets, at: usize) -> bool {
     (buckets.mean_len(at as u32) as usize) < SHORT_MAX
 }
 
@@ -52,18 +55,44 @@ impl Originals {
         true
     }
 
-    /// Starts loading what `keep` reads and writes for these buckets.
-    pub fn prefetch(&self, buckets: &[usize]) {
-        let all = buckets.iter().filter_map(|at| self.0.get(*at));
+    /// Of buckets that are about to change, leaves those that must be read first. For the others it starts loading what `keep` needs.
+    pub fn retain_short(&self, numbers: &mut Group<usize>, buckets: &Buckets) {
+        let all = numbers.iter().filter_map(|at| self.0.get(*at));
         prefetch::all(all.clone().map(Lines::of));
         for Changed { marks, records } in all {
             Lines::of(&marks[..]).prefetch();
             records.last().into_iter().for_each(prefetch::word);
         }
+        numbers.retain(|at| is_short(buckets, *at));
     }
 
-    pub fn take(&mut self, at: usize) -> Changed {
-        self.0.get_mut(at).map(std::mem::take).unwrap_or_default()
+    /// Visits the records that these buckets had before the changes. Only the first visit of a bucket is valid.
+    ///
+    /// Short buckets are looked up together, so that their cache misses overlap. A long one is enough for a loop of its own.
+    pub fn read(&mut self, numbers: &[usize], buckets: &Buckets, visit: Visit<'_>) {
+        let (mut records, mut ends) = (Records::new(), Group::new());
+        for at in numbers {
+            let is_plain = is_short(buckets, *at) && self.0.get(*at).is_none_or(|it| it.marks.is_empty());
+            if is_plain {
+                records.extend(buckets.get(*at).iter());
+            }
+            ends.push(is_plain.then_some(records.len()));
+        }
+        let (records, mut start, mut requested) = (&mut records[..], 0, 0);
+        records.iter().for_each(|record| record.lines().prefetch_first());
+        for (at, end) in numbers.iter().zip(&ends) {
+            let goes_on = if let Some(end) = *end {
+                let ahead = records.len().min(end + AHEAD);
+                records[replace(&mut requested, ahead)..ahead].iter().for_each(|it| it.lines().prefetch());
+                visit(*at, &mut records[replace(&mut start, end)..end])
+            } else {
+                let changed = self.0.get_mut(*at).map(std::mem::take).unwrap_or_default();
+                visit(*at, &mut changed.undo(buckets.get(*at)))
+            };
+            if !goes_on {
+                return;
+            }
+        }
     }
 
     /// What is left of an abandoned digest or snapshot, to be freed in steps.
@@ -74,14 +103,12 @@ impl Originals {
 
 impl Changed {
     /// The records that `bucket` had before the changes.
-    pub fn undo<'a>(&'a self, bucket: Bucket<'a>) -> Records<'a> {
+    fn undo<'a>(&'a self, bucket: Bucket<'a>) -> Records<'a> {
         let mut records = Records::with_capacity(bucket.capacity() + self.records.len());
         let unchanged = bucket.iter().filter(|record| self.marks.binary_search(&record.mark()).is_err());
         unchanged.chain(&self.records).for_each(|record| records.push(record));
-        if SHORT_MAX < records.len() {
-            // For so many records, `prefetch::all` takes twice as long.
-            records.iter().for_each(|record| record.lines().prefetch());
-        }
+        // For so many records, `prefetch::all` takes twice as long.
+        records.iter().for_each(|record| record.lines().prefetch());
         records
     }
 }
@@ -123,6 +150,34 @@ mod tests {
             assert!(table.save_step(usize::MAX));
             let chunks: Vec<_> = std::iter::from_fn(|| table.saving()?.next_chunk()).collect();
             (table.digest_step(usize::MAX).unwrap(), chunks.concat())
+        });
+        assert!(results[0] == results[1]);
+    }
+
+    #[test]
+    fn a_group_of_writes_has_each_of_its_short_buckets_read_once_and_beforehand() {
+        let results = [0, 20].map(|groups| {
+            let (mut table, prng) = (Table::new(HashKey([7; 16]), 10), &mut Prng::from_seed(1));
+            (0..6000).for_each(|_| change(&mut table, prng));
+            table.begin_digest();
+            table.begin_saving(Saving::new(b"", 10, table.len(), table.memory()));
+            for _ in 0..groups {
+                let keys = [(); 16].map(|()| prng.below(3000).to_le_bytes()).repeat(2);
+                let places: Vec<_> = keys.iter().map(|key| table.place(key)).collect();
+                super::prefetch::upcoming(&mut table, &places);
+                for (place, key) in places.into_iter().zip(keys) {
+                    let at = place.bucket as usize;
+                    assert!(!table.digesting.lacks(at) && !table.saving().unwrap().lacks(at));
+                    table.remove(place, &key);
+                }
+                assert!(table.digest_step(300).is_none() && !table.save_step(300));
+            }
+            assert!(table.save_step(usize::MAX));
+            // Buckets are saved in any order, and the checksum at the end depends on it.
+            let mut bytes = std::iter::from_fn(|| table.saving()?.next_chunk()).collect::<Vec<_>>().concat();
+            bytes.truncate(bytes.len() - 32);
+            bytes.sort_unstable();
+            (table.digest_step(usize::MAX).unwrap(), bytes)
         });
         assert!(results[0] == results[1]);
     }

@@ -4,24 +4,22 @@
 //! page walks that are close together, and a prefetch instruction waits for its walk. So each of the two steps requests one line for a whole
 //! group of commands in a short loop. The other cache lines are prefetched while earlier commands run.
 
-use super::bucket::Buckets;
-use super::originals::is_short;
-use super::record::Record;
 use super::{Place, Table};
 use quorate_resp::batch::{Frame, Frames};
 use smallvec::SmallVec;
 use std::cell::Cell;
-use std::hint::black_box;
 
 /// The pages of so many keys fit the first-level TLB.
 pub(crate) const GROUP_LEN: usize = 32;
 /// A value is prefetched this many commands before its own.
-const AHEAD: usize = 4;
+pub(super) const AHEAD: usize = 4;
 /// A longer first argument is rarely a key.
 const KEY_BYTES_MAX: usize = 256;
 /// The processor prefetches the rest of a longer string by itself.
 const STRING_BYTES_MAX: usize = 512;
 const LINE_BYTES: usize = 64;
+/// Nearly every record lies within so many lines from its home slot on.
+const SLOT_LINES: usize = 4;
 
 /// One value for each command of a group.
 pub(crate) type Group<T> = SmallVec<[T; GROUP_LEN]>;
@@ -36,6 +34,10 @@ impl Lines {
     pub fn of<T: ?Sized>(value: &T) -> Lines {
         let start = std::ptr::from_ref(value).addr();
         Lines(start, start.wrapping_add(size_of_val(value).min(STRING_BYTES_MAX)))
+    }
+    #[inline(always)]
+    pub fn prefetch_first(self) {
+        line(self.0);
     }
     /// The number of steps depends only on the length, so that it is predicted.
     #[inline(always)]
@@ -129,8 +131,8 @@ impl<'a> Commands<'a> {
 
     /// Begins the next group if the current one has ended, and then returns its keys.
     #[inline(always)]
-    pub fn prefetch(&mut self, table: &Table) -> Option<&[&'a [u8]]> {
-        (self.left == 0 && !self.reader.is_clean()).then(|| self.begin_group(table))
+    pub fn prefetch(&mut self, table: &mut Table, may_write: bool) -> Option<&[&'a [u8]]> {
+        (self.left == 0 && !self.reader.is_clean()).then(|| self.begin_group(table, may_write))
     }
 
     /// The next command. The table need not hash its key again.
@@ -166,7 +168,7 @@ impl<'a> Commands<'a> {
     }
 
     #[inline(never)]
-    fn begin_group(&mut self, table: &Table) -> &[&'a [u8]] {
+    fn begin_group(&mut self, table: &mut Table, may_write: bool) -> &[&'a [u8]] {
         let (mut ahead, mut count) = (self.reader.clone(), 0);
         while count < GROUP_LEN
             && let Some(frame) = ahead.next()
@@ -181,6 +183,9 @@ impl<'a> Commands<'a> {
         }
         (self.group_bytes, self.next_key) = (self.reader.rest().len() - ahead.rest().len(), 0);
         find(table, &self.places[..count], &mut self.found);
+        if may_write {
+            preserve(table, &self.places[..count]);
+        }
         self.found[..AHEAD].iter().for_each(|found| found.value.prefetch());
         &self.keys[..count]
     }
@@ -193,60 +198,57 @@ pub(crate) fn records(table: &Table, places: &[Place]) {
     found.iter().for_each(|found| found.value.prefetch());
 }
 
-/// Like `records`, for records with long values. Also returns the slot of each, for `Table::overwrite`.
-pub(crate) fn upcoming(table: &Table, places: &[Place]) -> (Upcoming, [usize; GROUP_LEN]) {
+/// Like `records`, for long values that are about to change. Also returns the slot of each, for `Table::overwrite`.
+pub(crate) fn upcoming(table: &mut Table, places: &[Place]) -> (Upcoming, [usize; GROUP_LEN]) {
     let mut found = [Found::default(); GROUP_LEN];
     find(table, places, &mut found);
+    preserve(table, places);
     (Upcoming::new(found.map(|found| found.value).into()), found.map(|found| found.slot))
 }
 
 /// Addresses are computed in loops of their own, because few loads overlap if much lies between them.
 fn find(table: &Table, places: &[Place], found: &mut [Found; GROUP_LEN]) {
-    let (buckets, mut windows) = (&table.buckets, [None; GROUP_LEN]);
-    for (window, place) in windows.iter_mut().zip(places) {
-        *window = buckets.window(*place);
+    let (buckets, mut homes) = (&table.buckets, [0; GROUP_LEN]);
+    for (home, place) in homes.iter_mut().zip(places) {
+        *home = buckets.home_address(*place);
         table.digesting.prefetch_mark(place.bucket as usize);
     }
-    windows.iter().take(places.len()).flatten().for_each(|window| Lines::of(*window).prefetch());
+    for home in homes.iter().take(places.len()) {
+        (0..SLOT_LINES).for_each(|at| line(home.wrapping_add(at * LINE_BYTES)));
+    }
     for (found, place) in found.iter_mut().zip(places) {
         *found = buckets
             .first(*place)
             .map_or(Found::default(), |(record, slot)| Found { slot, value: record.lines() });
     }
     found.iter().take(places.len()).filter(|found| found.value.0 != 0).for_each(|found| line(found.value.0));
-    if table.digesting.waits() {
-        let lacks = marked(places, |at| table.digesting.lacks(at));
-        lacks.iter().for_each(|at| table.digesting.prefetch(*at));
-        table.digesting.originals.prefetch(&lacks);
-        whole(buckets, &mut lacks.into_iter());
+}
+
+/// Lets a digest and a snapshot read these buckets together, rather than one by one as each is about to change.
+#[inline(always)]
+fn preserve(Table { digesting, saving, buckets, .. }: &mut Table, places: &[Place]) {
+    if digesting.waits() {
+        digesting.before_changes(marked(places, |at| digesting.lacks(at)), buckets);
     }
-    if let Some(saving) = &table.saving {
-        let lacks = marked(places, |at| saving.lacks(at));
-        saving.originals.prefetch(&lacks);
-        whole(buckets, &mut lacks.into_iter());
+    if let Some(saving) = saving {
+        saving.before_changes(marked(places, |at| saving.lacks(at)), buckets);
     }
 }
 
-/// The buckets of the places that are in a set. The set is read in a loop of its own, which has no branch to mispredict.
+/// The buckets of the places that are in a set. The loop has no branch to mispredict.
 #[inline(always)]
 fn marked(places: &[Place], contains: impl Fn(usize) -> bool) -> Group<usize> {
-    let buckets = places.iter().map(|place| place.bucket as usize);
-    buckets.clone().for_each(|at| _ = black_box(contains(at)));
-    buckets.filter(|at| contains(*at)).collect()
+    let (mut buckets, mut len) = ([0; GROUP_LEN], 0);
+    for place in places.iter().take(GROUP_LEN) {
+        buckets[len] = place.bucket as usize;
+        len += usize::from(contains(place.bucket as usize));
+    }
+    Group::from_buf_and_len(buckets, len)
 }
 
 /// Prefetches the first line of each range, and then the others.
 #[inline(always)]
 pub(crate) fn all(ranges: impl Iterator<Item = Lines> + Clone) {
-    ranges.clone().for_each(|lines| line(lines.0));
+    ranges.clone().for_each(Lines::prefetch_first);
     ranges.for_each(Lines::prefetch);
-}
-
-/// Prefetches the records of the first few buckets, which are about to be read whole. A long bucket is enough for a loop of its own.
-pub(crate) fn whole(buckets: &Buckets, numbers: &mut dyn Iterator<Item = usize>) {
-    let mut records: SmallVec<[&Record; 4 * GROUP_LEN]> = SmallVec::new();
-    for at in numbers.take(GROUP_LEN).filter(|at| is_short(buckets, *at)) {
-        buckets.get(at).iter().for_each(|record| records.push(record));
-    }
-    all(records.iter().map(|record| record.lines()));
 }

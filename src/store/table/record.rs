@@ -348,7 +348,7 @@ impl Record {
     #[inline(always)]
     pub(super) fn plain_string_mut(&mut self, key: &[u8]) -> Option<&mut [u8]> {
         let Value::String(bytes) = &mut self.value else { return None };
-        let (own, string) = bytes.split_at_mut((self.head & KEY_LEN) as usize);
+        let (own, string) = bytes.split_at_mut_checked((self.head & KEY_LEN) as usize)?;
         (self.head & HAS_DEADLINE == 0 && own == key && !is_reference(string)).then_some(string)
     }
     /// Makes it a string; returns the old record unless that was a string.

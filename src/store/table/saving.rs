@@ -6,9 +6,10 @@
 
 use super::bits::Bits;
 use super::bucket::Buckets;
+use super::format;
 use super::lazy_free::Graveyard;
 use super::originals::Originals;
-use super::{format, prefetch};
+use super::prefetch::{GROUP_LEN, Group};
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_core::base::canary::{self, Canary};
 use std::collections::VecDeque;
@@ -26,7 +27,7 @@ pub(crate) struct Saving {
     buckets: usize,
     /// The buckets to be saved, once they are no longer those of the state.
     frozen: Option<Arc<Buckets>>,
-    pub originals: Originals,
+    originals: Originals,
     records: u64,
     memory: u64,
     complete: bool,
@@ -69,8 +70,14 @@ impl Saving {
     /// The records of a bucket that have this mark, or all of them, are going to change.
     pub fn before_change(&mut self, at: usize, buckets: &Buckets, mark: Option<u32>) {
         if self.lacks(at) && !canary::on(Canary::SaveAfterChange) && !self.originals.keep(at, buckets, mark) {
-            self.saved.insert(at);
-            self.write(at, buckets);
+            self.write(&[at], buckets, usize::MAX);
+        }
+    }
+    /// These buckets, which it lacks, are probably going to change.
+    pub fn before_changes(&mut self, mut numbers: Group<usize>, buckets: &Buckets) {
+        self.originals.retain_short(&mut numbers, buckets);
+        if !canary::on(Canary::SaveAfterChange) {
+            self.write(&numbers, buckets, usize::MAX);
         }
     }
     /// Whether this bucket of the state is still to be saved.
@@ -93,22 +100,14 @@ impl Saving {
         self.memory.saturating_sub(self.taken_bytes)
     }
     /// Saves about `budget` bytes of what is left; true when all is saved. `live` are the state's buckets.
-    pub fn step(&mut self, live: &Buckets, budget: usize) -> bool {
+    pub fn step(&mut self, live: &Buckets, mut budget: usize) -> bool {
         let frozen = self.frozen.take();
         let buckets = frozen.as_deref().unwrap_or(live);
-        let mut done = 0;
-        while self.next < self.buckets && done < budget {
-            let at = self.next;
-            if at.is_multiple_of(prefetch::GROUP_LEN) {
-                let mut unsaved =
-                    (at..self.buckets.min(at + prefetch::GROUP_LEN)).filter(|at| !self.saved.contains(*at));
-                prefetch::whole(buckets, &mut unsaved);
-            }
-            self.next += 1;
-            done += 1;
-            if self.saved.insert(at) {
-                done += self.write(at, buckets);
-            }
+        while self.next < self.buckets && 0 < budget {
+            let group = self.next..self.buckets.min(self.next + GROUP_LEN.min(budget));
+            let unsaved: Group<usize> = group.clone().filter(|at| !self.saved.contains(*at)).collect();
+            budget = self.write(&unsaved, buckets, budget).saturating_sub(group.len());
+            self.next = unsaved.iter().copied().find(|at| !self.saved.contains(*at)).unwrap_or(group.end);
         }
         self.frozen = frozen;
         if self.next == self.buckets && !self.complete {
@@ -139,19 +138,23 @@ impl Saving {
         graveyard.bury_originals(self.originals);
     }
 
-    fn write(&mut self, at: usize, buckets: &Buckets) -> usize {
-        let changed = self.originals.take(at);
-        let mut records = changed.undo(buckets.get(at));
-        if records.is_empty() {
-            return 0;
-        }
-        let before = self.out.len();
-        format::bucket(&mut self.out, at as u32, &mut records);
-        let written = self.out.len() - before;
-        if CHUNK_BYTES <= self.out.len() {
-            self.cut(written);
-        }
-        written
+    /// Saves buckets until the budget is spent, and returns the rest of it.
+    fn write(&mut self, numbers: &[usize], buckets: &Buckets, mut budget: usize) -> usize {
+        let mut originals = std::mem::take(&mut self.originals);
+        originals.read(numbers, buckets, &mut |at, records| {
+            if self.saved.insert(at) && !records.is_empty() {
+                let before = self.out.len();
+                format::bucket(&mut self.out, at as u32, records);
+                let written = self.out.len() - before;
+                if CHUNK_BYTES <= self.out.len() {
+                    self.cut(written);
+                }
+                budget = budget.saturating_sub(written);
+            }
+            0 < budget
+        });
+        self.originals = originals;
+        budget
     }
     fn finish(&mut self) {
         self.out.put_u8(format::TRAILER);

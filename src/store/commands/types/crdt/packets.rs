@@ -106,7 +106,7 @@ impl Replica {
             }
             let keys: Group<&[u8]> = group.iter().map(|(key, ..)| *key).collect();
             let places: Group<Place> = keys.iter().map(|key| state.table.place(key)).collect();
-            let (records, slots) = prefetch::upcoming(&state.table, &places);
+            let (records, slots) = prefetch::upcoming(&mut state.table, &places);
             // The packet has waited for the log, and has left the cache.
             let mut next_group = changes.chunks(1 + (before - changes.len()) / group.len());
             self.prefetch(state, &keys);
