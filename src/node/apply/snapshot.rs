@@ -13,8 +13,9 @@ use std::borrow::BorrowMut;
 
 const SAVED_BYTES_PER_TURN: usize = 64 << 10;
 const CHUNKS_PER_TURN: usize = 4;
-/// With more bytes of chunks ready, the snapshot is no longer paced. Writes produce chunks regardless of the pace.
-const READY_BYTES_MAX: usize = 32 << 20;
+/// With more bytes of chunks ready, the snapshot is no longer paced. Writes produce chunks regardless of the pace, and a longer backlog
+/// costs page faults and leaves the cache before it is hashed.
+const READY_BYTES_MAX: usize = 1 << 20;
 /// A snapshot that a peer waits for is written this many times faster.
 const URGENT_SPEEDUP: u32 = 8;
 /// A snapshot is due only if the state is at most this many times the log's growth since the previous one. Otherwise small writes would

@@ -170,6 +170,9 @@ impl Packer {
     }
 
     fn give_up_short(&mut self) {
+        if self.short.1.is_empty() {
+            return;
+        }
         let mut short = std::mem::take(&mut self.short.1);
         self.literal(&short);
         short.clear();
