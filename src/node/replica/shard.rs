@@ -5,6 +5,7 @@
 
 mod eras;
 mod merging;
+mod outbox;
 mod pauses;
 mod quotas;
 
@@ -24,11 +25,9 @@ use quorate_core::base::{
     Ticket, place,
 };
 use quorate_core::crypto::SigningKey;
-use quorate_core::protocol::bft::Conviction;
 use quorate_core::protocol::outbox::Refused;
-use quorate_core::protocol::{Fault, Fetch, Fetched, Input, Lead, Outbox, RefusalKind, Room, Send, Target};
+use quorate_core::protocol::{Fault, Fetched, Input, Lead, Outbox, RefusalKind, Room, Send};
 use quorate_core::wire::forward::{self, Refusal};
-use quorate_core::wire::grouped::append_selected;
 use quorate_core::wire::hop::{
     Answer, Decided, Demand, Digested, Failure, Keep, LogFetch, Opened, Outgoing, SnapshotId, StateHead,
 };
@@ -936,59 +935,6 @@ impl<E: Lead> Shard<E> {
                 let message = forward::Message::Batch { batch: batch.clone(), attempt }.into();
                 effects.outgoing.push(Outgoing { to: other, group, message });
             }
-        }
-    }
-
-    fn hand_over(&mut self, effects: &mut Effects) {
-        let first = self.handed.0 + 1;
-        let records = self.out.records.drain(..);
-        effects.records.extend((first..).map(Ticket).zip(records));
-        self.handed = self.out.last_ticket();
-        assert_eq!(effects.records.last().map_or(self.handed, |(t, _)| *t), self.handed, "a ticket a record");
-        self.gate.admit(&mut self.out.sends, &mut self.free);
-        let me = self.options.me;
-        let mut free = std::mem::take(&mut self.free);
-        for Send { group, to, message, .. } in free.drain(..) {
-            match to {
-                // It was held in the gate while its group was dropped.
-                _ if group != GROUP_ONE && !self.seats.contains_key(&group) => (),
-                Target::One(to) => effects.outgoing.push(Outgoing { to, group, message }),
-                Target::Others => {
-                    for to in self.members(group).iter().filter(|n| *n != me) {
-                        effects.outgoing.push(Outgoing { to, group, message: message.clone() });
-                    }
-                }
-            }
-        }
-        self.free = free;
-        effects.outgoing.append(&mut self.replies);
-        effects.decided.append(&mut self.asked);
-        append_selected(&mut effects.answers, self.answers.drain(..));
-        effects.faults.append(&mut self.out.faults);
-        for ship in self.out.ships.drain(..) {
-            let (job, group) = (ship.job, ship.group);
-            match ship.fetch {
-                Fetch::Entries { from, count, bytes } => {
-                    effects.fetches.push(LogFetch { job, group, from, count, bytes });
-                }
-                Fetch::Ranges { slot, ranges, offset, bytes } => {
-                    effects.keeps.push(Keep::FetchRange { job, group, slot, ranges, offset, bytes });
-                }
-                Fetch::Piece { slot, offset, bytes } => {
-                    effects.keeps.push(Keep::Fetch { job, group, slot, offset, bytes });
-                }
-            }
-        }
-        let proof =
-            |c: Conviction| (c.group, Keep::Proof { accused: c.accused, kind: c.kind, proof: c.proof });
-        append_selected(&mut effects.keeps, self.out.convictions.drain(..).map(proof));
-        for i in self.out.installs.drain(..) {
-            let id = SnapshotId { group: i.group, slot: i.slot, term: i.term, stamp: i.stamp };
-            let (offset, total, body) = (i.offset, i.total, i.body);
-            effects.keeps.push(match i.certified {
-                Some(certified) => Keep::Range { id, offset, total, body, certified },
-                None => Keep::Piece { id, offset, total, body },
-            });
         }
     }
 }

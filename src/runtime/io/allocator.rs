@@ -28,15 +28,14 @@ fn small() -> MiMalloc {
     MiMalloc
 }
 
+// The methods are not `inline`, because the crate that installs them is optimised for size.
 // SAFETY: callers pass the size that a block has, so each block returns to the allocator that it came from.
 unsafe impl GlobalAlloc for Allocator {
-    #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller's contract is the same.
         unsafe { if is_small(layout.size()) { small().alloc(layout) } else { System.alloc(layout) } }
     }
 
-    #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller's contract is the same.
         unsafe {
@@ -44,7 +43,6 @@ unsafe impl GlobalAlloc for Allocator {
         }
     }
 
-    #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         // SAFETY: the caller's contract is the same.
         unsafe {
@@ -56,7 +54,6 @@ unsafe impl GlobalAlloc for Allocator {
         }
     }
 
-    #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
         // SAFETY: the caller guarantees that the new layout is valid, and both blocks hold the bytes that are copied.
         unsafe {

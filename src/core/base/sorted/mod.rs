@@ -234,16 +234,22 @@ impl<K: Ord, V> SortedMap<K, V> {
             Err(at) => at,
         }
     }
-    /// Where the key is, or where it belongs. The loops are written out, because each adapter would be compiled for each kind of map.
-    #[inline(never)]
+    /// Where the key is, or where it belongs. The map of an unused feature is empty, and its lookups fetch no further code.
+    #[inline(always)]
     fn search<Q: Ord + ?Sized>(&self, key: &Q) -> Result<Position, Position>
     where
         K: Borrow<Q>,
     {
+        if self.len == 0 { Err((0, 0)) } else { self.bisect(key) }
+    }
+    /// The loops are written out, because each adapter would be compiled for each kind of map.
+    #[inline(never)]
+    fn bisect<Q: Ord + ?Sized>(&self, key: &Q) -> Result<Position, Position>
+    where
+        K: Borrow<Q>,
+    {
         let chunks = self.chunks.as_slice();
-        if self.is_empty() {
-            return Err((0, 0));
-        }
+
         let (mut chunk, mut end) = (0, chunks.len());
         while chunk + 1 < end {
             let middle = usize::midpoint(chunk, end);

@@ -73,9 +73,11 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         pass(answers, &mut waiting.answers, |(group, answer)| {
             selections.answers.push(&mut ports.answers, group, answer).map_err(|answer| (group, answer))
         });
-        let fetches =
-            effects.fetches.drain(..).map(|fetch| LogFetch { group: shard.log_id(fetch.group), ..fetch });
-        pass(fetches, &mut waiting.fetches, |fetch| ports.fetches.push(fetch));
+        if !effects.fetches.is_empty() {
+            let fetches =
+                effects.fetches.drain(..).map(|fetch| LogFetch { group: shard.log_id(fetch.group), ..fetch });
+            pass(fetches, &mut waiting.fetches, |fetch| ports.fetches.push(fetch));
+        }
         if !effects.keeps.is_empty() {
             for (group, keep) in drain_selected(&mut effects.keeps) {
                 // The snapshot manager asks for a dropped chunk again, so a slow disk does not stop this replica.
@@ -89,7 +91,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             ports.keeper.ring();
         }
         self.send();
-        self.note_faults();
+        if !self.effects.faults.is_empty() {
+            self.note_faults();
+        }
         self.answer_probes();
     }
 

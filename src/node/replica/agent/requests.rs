@@ -58,6 +58,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     }
 
     pub(super) fn take_backlogs(&mut self, now: Instant) -> usize {
+        if self.backlogs.is_empty() {
+            return 0;
+        }
         let mut count = 0;
         for (group, mut backlog) in std::mem::take(&mut self.backlogs) {
             while let Some(demand) = backlog.pop_front() {

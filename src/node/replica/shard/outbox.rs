@@ -1,0 +1,74 @@
+//! Turns what the cores have left in the outbox into the effects of a burst.
+
+use super::{Effects, Shard};
+use quorate_core::base::{GROUP_ONE, Ticket};
+use quorate_core::protocol::bft::Conviction;
+use quorate_core::protocol::{Fetch, Lead, Outbox, Send, Target};
+use quorate_core::wire::grouped::append_selected;
+use quorate_core::wire::hop::{Keep, LogFetch, Outgoing, SnapshotId};
+
+impl<E: Lead> Shard<E> {
+    pub(super) fn hand_over(&mut self, effects: &mut Effects) {
+        let first = self.handed.0 + 1;
+        let records = self.out.records.drain(..);
+        effects.records.extend((first..).map(Ticket).zip(records));
+        self.handed = self.out.last_ticket();
+        assert_eq!(effects.records.last().map_or(self.handed, |(t, _)| *t), self.handed, "a ticket a record");
+        self.gate.admit(&mut self.out.sends, &mut self.free);
+        let me = self.options.me;
+        let mut free = std::mem::take(&mut self.free);
+        for Send { group, to, message, .. } in free.drain(..) {
+            match to {
+                // It was held in the gate while its group was dropped.
+                _ if group != GROUP_ONE && !self.seats.contains_key(&group) => (),
+                Target::One(to) => effects.outgoing.push(Outgoing { to, group, message }),
+                Target::Others => {
+                    for to in self.members(group).iter().filter(|n| *n != me) {
+                        effects.outgoing.push(Outgoing { to, group, message: message.clone() });
+                    }
+                }
+            }
+        }
+        self.free = free;
+        effects.outgoing.append(&mut self.replies);
+        effects.decided.append(&mut self.asked);
+        if !self.answers.is_empty() {
+            append_selected(&mut effects.answers, self.answers.drain(..));
+        }
+        let Outbox { faults, ships, convictions, installs, .. } = &self.out;
+        if !(faults.is_empty() && ships.is_empty() && convictions.is_empty() && installs.is_empty()) {
+            self.hand_over_rare(effects);
+        }
+    }
+
+    /// Most bursts have none of these, and then fetch none of this code.
+    #[inline(never)]
+    fn hand_over_rare(&mut self, effects: &mut Effects) {
+        effects.faults.append(&mut self.out.faults);
+        for ship in self.out.ships.drain(..) {
+            let (job, group) = (ship.job, ship.group);
+            match ship.fetch {
+                Fetch::Entries { from, count, bytes } => {
+                    effects.fetches.push(LogFetch { job, group, from, count, bytes });
+                }
+                Fetch::Ranges { slot, ranges, offset, bytes } => {
+                    effects.keeps.push(Keep::FetchRange { job, group, slot, ranges, offset, bytes });
+                }
+                Fetch::Piece { slot, offset, bytes } => {
+                    effects.keeps.push(Keep::Fetch { job, group, slot, offset, bytes });
+                }
+            }
+        }
+        let proof =
+            |c: Conviction| (c.group, Keep::Proof { accused: c.accused, kind: c.kind, proof: c.proof });
+        append_selected(&mut effects.keeps, self.out.convictions.drain(..).map(proof));
+        for i in self.out.installs.drain(..) {
+            let id = SnapshotId { group: i.group, slot: i.slot, term: i.term, stamp: i.stamp };
+            let (offset, total, body) = (i.offset, i.total, i.body);
+            effects.keeps.push(match i.certified {
+                Some(certified) => Keep::Range { id, offset, total, body, certified },
+                None => Keep::Piece { id, offset, total, body },
+            });
+        }
+    }
+}
