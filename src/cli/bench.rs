@@ -13,6 +13,7 @@ use std::path::Path;
 
 /// Runs the command.
 pub fn run(args: &BenchArgs, output: Output) -> Result<(), Failure> {
+    quorate_runtime::io::process::share_memory();
     let outcome = load(args, output);
     if outcome.as_ref().is_err_and(|failure| failure.exit == Exit::Usage) {
         return outcome;
