@@ -129,6 +129,8 @@ pub(crate) const REPLIES_AIM: u64 = 2 << 20;
 
 /// A smaller batch gains more by sharing its fixed costs than by overlapping with another.
 const LARGE_BYTES: usize = 64 << 10;
+/// A large batch with fewer commands shows long values rather than a heavy load.
+const MANY_COMMANDS: u32 = 64;
 const REFILL_WITHIN: Duration = Duration::from_millis(2);
 
 /// How far a road had come, to go back to.
@@ -343,8 +345,17 @@ impl Gather {
             return Some(until);
         }
         let Lingering { linger, few, linger_few, open_max, .. } = self.lingering;
-        // Many clients need longer to come back.
-        let linger = if LARGE_BYTES <= self.writes.answered_bytes { 2 * linger } else { linger };
+        let Road { pending, pending_bytes, answered_bytes, last_count, .. } = &self.writes;
+        let are_large = (LARGE_BYTES * pending.len().max(1)) as u64 <= *pending_bytes;
+        let linger = if few == 0 && are_large && MANY_COMMANDS <= *last_count {
+            // The group is busy, so a small batch would only add its fixed costs. All-to-all groups have `few` for that.
+            4 * linger
+        } else if LARGE_BYTES <= *answered_bytes {
+            // Many clients need longer to come back.
+            2 * linger
+        } else {
+            linger
+        };
         let linger = if self.writes.count < few { linger_few } else { linger };
         self.lingering_since.filter(|_| self.writes.pending.len() < open_max).map(|since| since.after(linger))
     }
@@ -502,6 +513,23 @@ mod tests {
         }
         assert_eq!(sizes[0], [250]);
         assert!(matches!(sizes[19][..], [a, b] if a + b == 250 && a.abs_diff(b) < 20), "{sizes:?}");
+    }
+
+    #[test]
+    fn writes_linger_longer_only_behind_large_batches_of_many_commands() {
+        for (batches, commands, bytes, linger_ms) in [(2, 500, 256, 4), (20, 100, 256, 1), (2, 1, 1 << 20, 1)]
+        {
+            let mut gather = Gather::new(Lingering::LEADER);
+            for _ in 0..batches {
+                for _ in 0..commands {
+                    gather.writes.add(Op::Incr, 0, cost(0, 0), std::iter::once(&vec![0; bytes][..]));
+                }
+                gather.leave_writes(Instant::ZERO);
+            }
+            gather.writes.add(Op::Incr, 0, cost(0, 0), key("late"));
+            assert_eq!(gather.leave_due_writes(Instant::ZERO), None);
+            assert_eq!(gather.due(), Some(Instant::ZERO.after(Duration::from_millis(linger_ms))));
+        }
     }
 
     #[test]
