@@ -29,6 +29,7 @@ pub mod profile;
 pub mod progress;
 pub mod scratch;
 pub mod unauthenticated;
+pub(crate) mod uncached;
 pub mod uring;
 
 pub use agent::Agent;

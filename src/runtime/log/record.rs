@@ -265,7 +265,7 @@ pub fn write_record(keys: &Keys, stored: &Stored, at: At, previous: Checksum, ou
     head[RECORD_HEAD..].copy_from_slice(meta);
     let checksum = sum(&keys.record, &head[16..]);
     head[..16].copy_from_slice(&checksum);
-    rest[..stored.body.len()].copy_from_slice(stored.body.bytes());
+    crate::io::uncached::copy(&mut rest[..stored.body.len()], stored.body.bytes());
     checksum
 }
 
