@@ -334,6 +334,11 @@ impl Groups {
 
     // ---- a turn begins ------------------------------------------------------------------------------------------
 
+    /// Whether a write batch was answered since the last `refresh`.
+    pub fn has_answered_writes(&self, settled: &Settled) -> bool {
+        self.in_flight[Kind::Write as usize].keys().next().is_some_and(|first| *first <= settled.writes.get())
+    }
+
     /// Accounts for the answered batches, and adopts new routes. Returns whether there were any.
     pub fn refresh(&mut self, now: Instant, settled: &Settled) -> bool {
         let version = if self.turn.0 == 0 { 0 } else { self.version };

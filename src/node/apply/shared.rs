@@ -22,8 +22,8 @@ use std::time::Duration;
 
 /// The most entries and reads per turn.
 pub(super) const DECIDED_PER_TURN: usize = 64;
-/// A turn ends after this many bytes of entry bodies.
-const BODY_BYTES_PER_TURN: usize = 256 << 10;
+/// A turn ends after this many bytes of entry bodies, so that a large batch is answered before the next is applied.
+const BODY_BYTES_PER_TURN: usize = 64 << 10;
 /// A turn ends after this many bytes of replies, because producing them delays every other agent on the thread.
 const REPLY_BYTES_PER_TURN: usize = 2 << 20;
 /// A turn ends after this many groups have done a step of a snapshot, of a digest or of freeing memory.

@@ -176,6 +176,10 @@ impl Agent for LogAgent {
     fn complete(&mut self, completion: Completion, driver: &mut dyn Driver) {
         if let Some(completion) = self.flush_delay.hold(completion, driver.now()) {
             self.pass_on(completion, driver);
+            // The replica works before the log does, and would otherwise hear of it a turn later.
+            if 0 < self.tell() {
+                self.show();
+            }
         }
     }
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
@@ -190,7 +194,10 @@ impl Agent for LogAgent {
         if !self.lingers(driver.now()) {
             let records = &mut self.rings.records;
             let bytes = records.waiting().take(BURST_RECORDS_MAX).map(super::record::record_bytes).sum();
-            done += self.log.append_burst(driver, &mut || records.pop(), bytes);
+            let is_whole = (1..=BURST_RECORDS_MAX).contains(&records.len());
+            if !(is_whole && self.log.holds_back(driver.now(), bytes)) {
+                done += self.log.append_burst(driver, &mut || records.pop(), bytes);
+            }
             (self.write_at, self.is_behind) = (None, !records.is_empty());
         }
         done += self.fetch(driver);

@@ -25,6 +25,8 @@ const LEAD: u64 = 2;
 /// The disk is busy when writes take so many times as long as the fastest has, and more than this.
 const BUSY_FACTOR: u64 = 4;
 const BUSY_BEYOND: Duration = Duration::from_micros(500);
+/// A slower disk needs overlapping writes to hide its latency.
+const SLOW_FROM: Duration = Duration::from_millis(4);
 /// Pause after the disk was found full.
 pub(super) const FULL_PAUSE: Duration = Duration::from_secs(1);
 
@@ -135,6 +137,11 @@ impl Log {
         let (bytes, room) = (u64::from(self.options.segment_bytes), self.active().room() as u64);
         let is_far = LEAD * bytes.saturating_sub(room) < u64::from(preparing.filled);
         !self.is_quiet() && !self.disk_full && (is_far || (preparing.ready && self.is_busy()))
+    }
+    /// Whether writes are long, and mostly wait for a fast disk's bandwidth.
+    pub(super) fn is_saturated(&self) -> bool {
+        let fastest = Duration::from_nanos(BUSY_FACTOR * self.figures.sync.min());
+        (PIECE as usize) < self.mean_write_bytes && (fastest..SLOW_FROM).contains(&self.lately)
     }
     /// Zeros spare each write a block of metadata, which a long write hardly notices.
     fn is_busy(&self) -> bool {

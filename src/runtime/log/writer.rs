@@ -2,7 +2,8 @@
 //! out-of-order completions into one increasing durable ticket.
 //!
 //! Each burst of records becomes one batch and one write. Records that arrive while `window` batches are in
-//! flight wait in the ring and share the next batch, so a slower disk gets larger batches.
+//! flight wait in the ring and share the next batch, so a slower disk gets larger batches. On a saturated disk they also wait for a single
+//! write (`holds_back`).
 //!
 //! Writes of up to 8 KiB use registered buffers. Longer writes use huge pages (`io::uring::pool`), which the device handles as one segment.
 //! They are not registered, because all of them would count as locked memory.
@@ -31,6 +32,8 @@ pub(super) const PREPARE: u64 = 1 << 62;
 pub(super) const REWRITE: u64 = 1 << 61;
 /// Marks a token's value: a fetch, whose number follows.
 pub(super) const FETCH: u64 = 1 << 63;
+/// A longer burst is not held back, because one write at a time would limit the bandwidth.
+const HELD_BYTES_MAX: usize = 512 << 10;
 
 /// A shard's log, recovered, to be written on. Made by [`Log::recover`]; it holds no open file until [`Log::start`].
 pub struct Log {
@@ -323,6 +326,17 @@ impl Log {
     /// Takes records from `source` while the window and the prepared segments have room, and submits them. Returns how many.
     pub fn append(&mut self, driver: &mut dyn Driver, source: &mut impl FnMut() -> Option<Stored>) -> usize {
         self.append_burst(driver, source, 0)
+    }
+    /// Whether a burst of this many bytes should wait for the write in flight. On a saturated disk it would delay that write, and the two
+    /// would complete together, which leaves first the cores idle and then the disk.
+    pub(super) fn holds_back(&mut self, now: Instant, bytes: usize) -> bool {
+        let is_writing =
+            !self.flights.is_empty() && self.held.is_none() && self.is_durable() && !self.is_disk_full();
+        let holds = is_writing && bytes < HELD_BYTES_MAX && self.is_saturated();
+        if holds {
+            self.waiting_since.get_or_insert(now);
+        }
+        holds
     }
     /// Like `append`. If the caller knows that the source has this many `bytes`, several long records share one write and one sync.
     pub(super) fn append_burst(

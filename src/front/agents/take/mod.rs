@@ -653,6 +653,10 @@ impl Agent for Take {
     fn complete(&mut self, completion: Completion, driver: &mut dyn Driver) {
         self.desk.now = driver.now();
         self.desk.clock = driver.clock();
+        // A client's next commands can arrive before `work` runs again. Its answered ones must not count as load any more.
+        if self.desk.groups.has_answered_writes(&self.ports.settled) {
+            self.desk.refresh(&self.ports.settled);
+        }
         let value = completion.token.value;
         match completion.outcome {
             Outcome::Accepted(fd) => {

@@ -622,3 +622,24 @@ fn the_password_is_asked_for() {
     front.say(fd, b"SET k v\r\nAUTH sesame\r\nSET k v\r\n");
     assert_eq!(front.heard(fd), "-NOAUTH Authentication required.\r\n+OK\r\n+OK\r\n");
 }
+
+#[test]
+fn commands_that_follow_their_replies_at_once_are_split_into_two_similar_batches() {
+    let mut front = Front { prompt: false, ..Front::new(Options::at("x")) };
+    let (fd, set) = (front.connect(), format!("SET k {}\r\n", "v".repeat(1000)));
+    front.driver.at(fd).is_fast = true;
+    front.say(fd, set.repeat(240).as_bytes());
+    let count = |demand: &Demand| match demand {
+        Demand::Write { body, .. } => Reader::new(body.bytes()).count(),
+        _ => unreachable!("only writes were sent"),
+    };
+    for _ in 0..20 {
+        let (answered, later) = (count(&front.waiting[0]), front.waiting.split_off(1));
+        front.answer();
+        front.waiting = later;
+        front.reply.work(&mut front.driver);
+        front.say(fd, set.repeat(answered).as_bytes());
+    }
+    let sizes: Vec<_> = front.waiting.iter().map(count).collect();
+    assert!(matches!(sizes[..], [a, b] if a + b == 240 && a.abs_diff(b) < 20), "{sizes:?}");
+}

@@ -267,6 +267,30 @@ fn a_flush_delay_holds_the_durable_ticket_back_until_it_is_over_or_lifted() {
 }
 
 #[test]
+fn only_on_a_fast_saturated_disk_does_a_burst_wait_for_the_write_in_flight() {
+    // The usual write's length and duration, and whether the burst waits. The fastest write took 100 us.
+    for (bytes, micros, waits) in
+        [(150_000, 1000, true), (4096, 1000, false), (150_000, 200, false), (150_000, 9000, false)]
+    {
+        let World { mut driver, mut log, .. } = World::new();
+        log.figures.sync.reset();
+        log.figures.sync.record(100_000).unwrap();
+        (log.mean_write_bytes, log.lately) = (bytes, std::time::Duration::from_micros(micros));
+        let (mut agent, mut ends) = agent(log);
+        agent.start(2, &mut driver).unwrap();
+        let mut world = World::new();
+        (1..=3).for_each(|place| world.entry(G1, place, 900));
+        for record in &world.history {
+            ends.records.push(record.clone()).unwrap();
+            agent.work(&mut driver);
+        }
+        assert_eq!(agent.log().flights.len(), if waits { 1 } else { 3 });
+        while 0 < turn(&mut driver, &mut agent) || driver.outstanding() != 0 {}
+        assert_eq!(ends.durable.get(), 3);
+    }
+}
+
+#[test]
 fn the_agent_says_why_the_node_must_end() {
     let World { mut driver, disk, log, .. } = World::new();
     let (mut agent, Ends { mut records, durable, .. }) = agent(log);
