@@ -1,7 +1,7 @@
 //! The keys of one link. They authenticate each frame with a keyed BLAKE3 MAC, and encrypt it if the operator enables that: with
 //! AES-256-GCM if both sides have it in hardware, and with ChaCha20-Poly1305 otherwise.
 
-use aws_lc_rs::aead::{AES_256_GCM, Aad, Algorithm, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
+use ring::aead::{AES_256_GCM, Aad, Algorithm, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use zeroize::{Zeroize, Zeroizing};
 
 /// Bytes that encryption adds to what it hides.
@@ -15,13 +15,12 @@ pub struct DirectionKeys {
     chain: Zeroizing<[u8; 32]>,
 }
 
-/// The cipher of one direction. The library erases its copy of the key when it is dropped.
+/// The cipher of one direction.
 struct Cipher(Box<LessSafeKey>, Zeroizing<[u8; 32]>);
 
 impl Cipher {
     fn new(algorithm: &'static Algorithm, key: Zeroizing<[u8; 32]>) -> Cipher {
-        let unbound = UnboundKey::new(algorithm, &key[..]).expect("the key has 32 bytes");
-        Cipher(Box::new(LessSafeKey::new(unbound)), key)
+        Cipher(Box::new(expand(algorithm, &key)), key)
     }
     /// The counter as the Noise specification encodes it for ChaCha20 (12.3).
     fn nonce(counter: u64) -> Nonce {
@@ -29,6 +28,18 @@ impl Cipher {
         bytes[4..].copy_from_slice(&counter.to_le_bytes());
         Nonce::assume_unique_for_key(bytes)
     }
+}
+
+impl Drop for Cipher {
+    /// The library does not erase its key schedule, so that of an all-zero key replaces it.
+    fn drop(&mut self) {
+        *self.0 = expand(self.0.algorithm(), &[0; 32]);
+        std::hint::black_box(&*self.0);
+    }
+}
+
+fn expand(algorithm: &'static Algorithm, key: &[u8; 32]) -> LessSafeKey {
+    LessSafeKey::new(UnboundKey::new(algorithm, key).expect("the key has 32 bytes"))
 }
 
 /// Keys of both directions of one link.
