@@ -27,6 +27,9 @@ use crate::protocol::{Input, Outbox};
 use crate::wire::Record;
 use crate::wire::members::Members;
 use crate::wire::pbft::{Message, Note, Vote};
+use std::time::Duration;
+
+const YIELD_EVERY: Duration = Duration::from_secs(5);
 
 /// The era of a core.
 pub(super) struct Era {
@@ -34,12 +37,14 @@ pub(super) struct Era {
     pub epoch: u64,
     /// The slot at which a later era began, once this node has a state of it.
     base: Option<Slot>,
+    /// When a leader without a state asks the others again to take over.
+    yield_at: Option<Instant>,
 }
 
 impl Era {
     /// `state` is from the node's snapshot.
     pub fn new(epoch: u64, state: &Members) -> Era {
-        Era { epoch, base: state.now().filter(|_| 0 < epoch).map(|(since, _)| *since) }
+        Era { epoch, yield_at: None, base: state.now().filter(|_| 0 < epoch).map(|(since, _)| *since) }
     }
 }
 
@@ -47,6 +52,17 @@ impl Hierarchical {
     /// Whether this node has entered an era without a state. A quorum of such representatives would begin the log anew at slot 1.
     pub(super) fn lacks_state(&self) -> bool {
         0 < self.era.epoch && self.snapshot.0 == Slot::ZERO
+    }
+
+    /// Raft asks each member only once to take over. That can fail, and the state cannot be certified until enough of its holders lead.
+    pub(super) fn yield_without_state(&mut self, now: Instant, out: &mut Outbox) {
+        if !self.lacks_state() || !self.raft.is_leader() {
+            self.era.yield_at = None;
+        } else if *self.era.yield_at.get_or_insert(now.after(YIELD_EVERY)) <= now {
+            self.era.yield_at = None;
+            self.raft.yield_again(now);
+            self.step_region(now, Input::Wake, out);
+        }
     }
 
     /// Without a state, the overlay takes only the messages that lead to a state transfer.

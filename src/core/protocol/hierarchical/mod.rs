@@ -149,6 +149,7 @@ impl Protocol for Hierarchical {
     }
 
     fn settle(&mut self, now: Instant, out: &mut Outbox) {
+        self.yield_without_state(now, out);
         self.settle_region(now, out);
         self.deliver(now, out);
         self.backoff.follow(now, &self.journal, self.delivery.delivered);

@@ -120,6 +120,14 @@ impl Raft {
         }
     }
 
+    /// Lets an ineligible leader that has asked every reachable member begin anew.
+    pub(crate) fn yield_again(&mut self, now: Instant) {
+        self.yield_leadership(now);
+        if !self.transfer.is_under_way() {
+            self.transfer.asked = NodeSet::default();
+        }
+    }
+
     /// Ends a leader's burst: "the prior leader sends a TimeoutNow request to the target server" once "the target server's log
     /// matches its own" (3.10). A target that does nothing with it is passed over for another after an election time-out.
     pub(super) fn hand_over(&mut self, now: Instant, out: &mut Outbox) {

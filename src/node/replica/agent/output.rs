@@ -82,7 +82,11 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             for (group, keep) in drain_selected(&mut effects.keeps) {
                 // The snapshot manager asks for a dropped chunk again, so a slow disk does not stop this replica.
                 match selections.keeps.push(&mut ports.keeps, group, keep) {
-                    Err(Keep::Piece { .. } | Keep::Range { .. }) => self.counts.pieces_dropped += 1,
+                    // It notices a gap by the chunk after it, so the last one must arrive.
+                    Err(Keep::Piece { offset, total, body, .. }) if offset + (body.len() as u64) < total => {
+                        self.counts.pieces_dropped += 1
+                    }
+                    Err(Keep::Range { .. }) => self.counts.pieces_dropped += 1,
                     Err(Keep::Report(_)) => self.counts.messages_dropped += 1,
                     Err(keep) => waiting.keeps.push_back((group, keep)),
                     Ok(()) => {}
