@@ -80,9 +80,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         }
         if !effects.keeps.is_empty() {
             for (group, keep) in drain_selected(&mut effects.keeps) {
-                // The snapshot manager asks for a dropped chunk again, so a slow disk does not stop this replica.
+                // A slow disk must not stop this replica. The snapshot manager asks for a dropped chunk again once a later one arrives.
                 match selections.keeps.push(&mut ports.keeps, group, keep) {
-                    // It notices a gap by the chunk after it, so the last one must arrive.
                     Err(Keep::Piece { offset, total, body, .. }) if offset + (body.len() as u64) < total => {
                         self.counts.pieces_dropped += 1
                     }
