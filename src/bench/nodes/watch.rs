@@ -17,10 +17,9 @@ const INTERVALS_MAX: f64 = 300.0;
 const PROBE_PERIOD: f64 = 0.25;
 const EVENTS_MAX: usize = 10_000;
 
-fn ask(admin: &str, path: &str) -> Result<Value, String> {
-    let reply = Client::new(admin, REPLY_WITHIN, None)
-        .get(path)
-        .map_err(|error| error.to_string().lines().next().unwrap_or_default().to_owned())?;
+fn ask(client: &Client, admin: &str, path: &str) -> Result<Value, String> {
+    let reply =
+        client.get(path).map_err(|error| error.to_string().lines().next().unwrap_or_default().to_owned())?;
     serde_json::from_slice(reply.body.as_bytes())
         .ok()
         .filter(Value::is_object)
@@ -29,7 +28,7 @@ fn ask(admin: &str, path: &str) -> Result<Value, String> {
 
 /// What each node says of its host.
 pub(crate) fn describe(admins: &[String]) -> Vec<Result<Value, String>> {
-    in_parallel(admins, |admin| ask(admin, "/host"))
+    in_parallel(admins, |admin| ask(&Client::new(admin, REPLY_WITHIN, None), admin, "/host"))
 }
 
 /// Its threads end with it.
@@ -83,11 +82,12 @@ fn watch(
     now: &dyn Fn() -> f64,
     is_alive: &dyn Fn() -> bool,
 ) -> Result<Node, String> {
-    let description = ask(admin, "/host")?;
+    let client = Client::new(admin, REPLY_WITHIN, None).with_keep_alive();
+    let description = ask(&client, admin, "/host")?;
     let mut node = Node { id: description["node"].as_u64().unwrap_or(0), description, ..Node::default() };
     let take = |due: f64| {
         std::thread::sleep(Duration::try_from_secs_f64(due - now()).unwrap_or_default());
-        ask(admin, "/sample").map(|reply| Sample(reply, now()))
+        ask(&client, admin, "/sample").map(|reply| Sample(reply, now()))
     };
     let (first, mut due) = (take(0.0)?, 0.0);
     let (mut before, mut seen) = (Sample(first.0.clone(), first.1), first.number("time"));
@@ -98,7 +98,7 @@ fn watch(
         while now() + PROBE_PERIOD < due {
             std::thread::sleep(Duration::from_secs_f64(PROBE_PERIOD));
             let asked = now();
-            let _only_its_time_counts = Client::new(admin, REPLY_WITHIN, None).get("/livez");
+            let _only_its_time_counts = client.get("/livez");
             node.add_silence(asked..now(), &mut fastest);
         }
         let (asked, sample) = (due.max(now()), take(due));

@@ -1,5 +1,4 @@
-//! The other side of `server`: a blocking HTTP client for `quorate ctl`. One request a connection, nothing that our server does not
-//! speak.
+//! The other side of `server`: a blocking HTTP client for `quorate ctl`. It speaks only what our server does.
 
 use super::connection::Connection;
 use super::message::HEAD_BYTES_MAX;
@@ -11,8 +10,8 @@ use std::io::{self, Read};
 use std::marker::PhantomData;
 use std::sync::Mutex;
 use std::time::Duration;
-use ureq::Body;
 use ureq::http::{Request, Response, Uri, Version};
+use ureq::{Agent, Body};
 
 /// How long each step of an operator's request may take.
 pub const PATIENCE: Duration = Duration::from_secs(5);
@@ -53,6 +52,9 @@ pub struct ClientOf<S> {
     address: String,
     wait: Duration,
     token: Option<Token>,
+    keeps_alive: bool,
+    /// Holds the connection of the last read.
+    idle: Mutex<Option<Agent>>,
 }
 
 /// An HTTP response from the admin endpoint.
@@ -126,12 +128,19 @@ impl<S: DeserializeOwned> ClientOf<S> {
             address: authority(address).into(),
             wait,
             token,
+            keeps_alive: false,
+            idle: Mutex::default(),
         }
+    }
+
+    /// Keeps the connection open between reads, for callers that poll. A TLS handshake costs far more than a request.
+    pub fn with_keep_alive(self) -> Self {
+        Self { keeps_alive: true, ..self }
     }
 
     /// Replaces the process's access, for a program that talks to several clusters.
     pub fn with_access(self, access: Access) -> Self {
-        Self { access, ..self }
+        Self { access, idle: Mutex::default(), ..self }
     }
 
     /// The certificate that the node presents, once it is verified. `None` without TLS.
@@ -169,7 +178,7 @@ impl<S: DeserializeOwned> ClientOf<S> {
     pub fn post_streaming(&self, path: &str, body: &[u8]) -> Result<impl Read + Send + use<S>, ClientError> {
         let connection = self.open()?;
         let each_read = connection.each_read.clone();
-        let response = self.send(connection, "POST", path, body, self.token.as_ref())?;
+        let response = self.send(&agent_for(connection), "POST", path, body, self.token.as_ref())?;
         if response.status() != 200 {
             accept(&self.address, self.reply(response)?)?;
             return Err(self.foreign("its reply is not a stream".into()));
@@ -179,7 +188,10 @@ impl<S: DeserializeOwned> ClientOf<S> {
     }
 
     fn exchange(&self, method: &str, path: &str, body: &[u8]) -> Result<Reply, ClientError> {
-        let attempt = |token| self.reply(self.send(self.open()?, method, path, body, token)?);
+        let attempt = |token| match self.keeps_alive && method == "GET" {
+            true => self.read_and_keep(path, token),
+            false => self.reply(self.send(&agent_for(self.open()?), method, path, body, token)?),
+        };
         if method != "GET" {
             return attempt(self.token.as_ref());
         }
@@ -194,6 +206,23 @@ impl<S: DeserializeOwned> ClientOf<S> {
         }
     }
 
+    fn read_and_keep(&self, path: &str, token: Option<&Token>) -> Result<Reply, ClientError> {
+        let read = |agent: Agent| {
+            let reply = self.reply(self.send(&agent, "GET", path, &[], token)?)?;
+            *lock(&self.idle) = Some(agent);
+            Ok(reply)
+        };
+        let idle = lock(&self.idle).take();
+        match idle.map(read) {
+            Some(Ok(reply)) => Ok(reply),
+            Some(Err(ClientError::Broken { address, error })) if error.kind() == io::ErrorKind::TimedOut => {
+                Err(ClientError::Broken { address, error })
+            }
+            // The node may have closed the idle connection.
+            _ => read(agent_for(self.open()?)),
+        }
+    }
+
     fn open(&self) -> Result<Connection, ClientError> {
         Connection::open(&self.address, self.access.tls.as_ref(), self.wait)
             .map_err(|error| self.unreachable(error))
@@ -201,7 +230,7 @@ impl<S: DeserializeOwned> ClientOf<S> {
 
     fn send(
         &self,
-        connection: Connection,
+        agent: &Agent,
         method: &str,
         path: &str,
         body: &[u8],
@@ -210,19 +239,16 @@ impl<S: DeserializeOwned> ClientOf<S> {
         let path = escape(path);
         // The connection is already open when ureq sees this URI, so its host is never used.
         let uri = Uri::builder().scheme("http").authority("admin.invalid").path_and_query(path).build();
-        let mut request =
-            Request::builder().method(method).header("Host", &self.address).header("Connection", "close");
+        let mut request = Request::builder().method(method).header("Host", &self.address);
+        if !self.keeps_alive {
+            request = request.header("Connection", "close");
+        }
         if let Some(token) = token {
             request = request.header("Authorization", format!("Bearer {}", bearer(token, &self.address)));
         }
         let request = uri.and_then(|uri| request.uri(uri).body(body));
         let request = request.map_err(|error| self.unreachable(io::Error::other(error)))?;
-        let config = ureq::Agent::config_builder()
-            .proxy(None)
-            .max_redirects(0)
-            .http_status_as_error(false)
-            .max_response_header_size(HEAD_BYTES_MAX);
-        connection.into_agent(config.build()).run(request).map_err(|error| self.failed(error))
+        agent.run(request).map_err(|error| self.failed(error))
     }
 
     fn reply(&self, response: Response<Body>) -> Result<Reply, ClientError> {
@@ -254,6 +280,15 @@ impl<S: DeserializeOwned> ClientOf<S> {
     fn foreign(&self, why: String) -> ClientError {
         ClientError::Foreign { address: self.address.clone(), why }
     }
+}
+
+fn agent_for(connection: Connection) -> Agent {
+    let config = Agent::config_builder()
+        .proxy(None)
+        .max_redirects(0)
+        .http_status_as_error(false)
+        .max_response_header_size(HEAD_BYTES_MAX);
+    connection.into_agent(config.build())
 }
 
 /// The `host:port` of an address that an operator typed.
@@ -335,6 +370,30 @@ mod tests {
         }
         let stream = answered_with(&[odd[2], &vec![0; 17 << 20]].concat()).post_streaming("/", b"a");
         assert_eq!(io::copy(&mut stream.unwrap(), &mut io::sink()).unwrap(), 17 << 20);
+    }
+
+    #[test]
+    fn reads_share_a_connection_until_it_closes_and_a_change_gets_its_own() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let client =
+            Client::new(&listener.local_addr().unwrap().to_string(), PATIENCE, None).with_keep_alive();
+        // Each connection answers two requests with its number.
+        std::thread::spawn(move || {
+            for (number, mut stream) in listener.incoming().flatten().take(3).enumerate() {
+                std::thread::spawn(move || {
+                    for _ in 0..2 {
+                        if stream.read(&mut [0; 1024]).is_ok_and(|bytes| 0 < bytes) {
+                            write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n{number}").unwrap();
+                        }
+                    }
+                });
+            }
+        });
+        let first = [client.get("/"), client.post("/")];
+        // The first request's deadline must not apply to the next.
+        std::thread::sleep(PATIENCE);
+        let later = [client.get("/"), client.get("/"), client.get("/")];
+        assert_eq!(String::from_iter(first.into_iter().chain(later).map(|it| it.unwrap().body)), "01022");
     }
 
     #[test]

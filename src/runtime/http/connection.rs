@@ -1,4 +1,4 @@
-//! [`Connection`]: the socket of one request, as a transport for `ureq`.
+//! [`Connection`]: the socket to an admin endpoint, as a transport for `ureq`.
 //!
 //! `ureq` accepts no ready-made rustls configuration, and its errors do not say whether a request was sent. So the client connects
 //! first, and `ureq` only speaks HTTP on that connection. No proxy or redirect can lead it to another address.
@@ -23,12 +23,16 @@ pub(crate) struct Connection {
     buffers: LazyBuffers,
     /// The request goes out in one write. A busy server answers and closes at once, and a second write would fail and hide that answer.
     unsent: Vec<u8>,
+    /// How long each request may take.
+    wait: Duration,
+    /// Whether a reply has begun, so that further output is a new request.
+    is_answered: bool,
     /// Once set, each read may take this long, in place of the deadline of the request.
     pub each_read: Arc<OnceLock<Duration>>,
 }
 
 impl Connection {
-    /// Connects. The whole request, from now on, may take `wait`.
+    /// Connects. The first request, from now on, may take `wait`.
     pub fn open(address: &str, tls: Option<&Connector>, wait: Duration) -> io::Result<Connection> {
         let until = Instant::now() + wait;
         let mut stream = Err(io::Error::new(ErrorKind::NotFound, "the host name resolves to no address"));
@@ -46,6 +50,8 @@ impl Connection {
             tls,
             buffers: LazyBuffers::new(BUFFER_BYTES, BUFFER_BYTES),
             unsent: Vec::new(),
+            wait,
+            is_answered: false,
             each_read: Arc::default(),
         })
     }
@@ -54,7 +60,7 @@ impl Connection {
         Certificate::parse(self.tls.as_ref()?.peer_certificates()?.first()?)
     }
 
-    /// An agent for one request. The timeouts of `config` have no effect.
+    /// An agent with only this connection. The timeouts of `config` have no effect.
     pub fn into_agent(self, config: Config) -> Agent {
         Agent::with_parts(config, Opened(Mutex::new(Some(self))), NoLookup)
     }
@@ -83,6 +89,9 @@ impl Transport for Connection {
         &mut self.buffers
     }
     fn transmit_output(&mut self, amount: usize, _: NextTimeout) -> Result<(), Error> {
+        if std::mem::take(&mut self.is_answered) {
+            self.socket.until = Instant::now() + self.wait;
+        }
         self.unsent.extend_from_slice(&self.buffers.output()[..amount]);
         Ok(())
     }
@@ -90,11 +99,12 @@ impl Transport for Connection {
         self.socket.until = self.each_read.get().map_or(self.socket.until, |wait| Instant::now() + *wait);
         let amount = self.send_and_receive()?;
         self.buffers.input_appended(amount);
+        self.is_answered = true;
         Ok(0 < amount)
     }
-    /// Asked only to decide whether to reuse the connection.
+    /// Asked only to decide whether to reuse the connection. If it is closed, the client repeats the read on a new one.
     fn is_open(&mut self) -> bool {
-        false
+        true
     }
 }
 
