@@ -13,6 +13,20 @@ pub struct DirectionKeys {
     cipher: Option<Cipher>,
     /// The secret of the next keys. It does not reveal these or earlier ones.
     chain: Zeroizing<[u8; 32]>,
+    uses_envelopes: bool,
+}
+
+/// The key of one ciphertext that several links may carry.
+pub(crate) struct ContentKey(&'static Algorithm, Zeroizing<[u8; 32]>);
+
+impl ContentKey {
+    pub fn bytes(&self) -> &[u8] {
+        &self.1[..]
+    }
+    /// Whether the link has the same cipher.
+    pub fn suits(&self, link: &DirectionKeys) -> bool {
+        link.cipher.as_ref().is_some_and(|cipher| cipher.0.algorithm() == self.0)
+    }
 }
 
 /// The cipher of one direction.
@@ -66,13 +80,21 @@ pub fn switch_to_aes(keys: LinkKeys) -> LinkKeys {
     LinkKeys { send: keys.send.with_aes(), receive: keys.receive.with_aes() }
 }
 
+/// Turns envelope encryption on for a new link, if it has a cipher. The peer must do the same.
+pub fn use_envelopes(mut keys: LinkKeys) -> LinkKeys {
+    for direction in [&mut keys.send, &mut keys.receive] {
+        direction.uses_envelopes = direction.encrypts();
+    }
+    keys
+}
+
 impl DirectionKeys {
     /// Derives them from one direction's half of the handshake's split, never from the handshake hash, which is public.
     pub fn derive(split: &[u8; 32], encrypt: bool) -> DirectionKeys {
         let tag = blake3::derive_key("quorate v1 peer frame tag", split);
         let key = |purpose| Zeroizing::new(blake3::derive_key(purpose, split));
         let cipher = encrypt.then(|| Cipher::new(&CHACHA20_POLY1305, key("quorate v1 peer frame cipher")));
-        DirectionKeys { tag, cipher, chain: key("quorate v1 peer key chain") }
+        DirectionKeys { tag, cipher, chain: key("quorate v1 peer key chain"), uses_envelopes: false }
     }
     /// The same keys for each lane, with separate successors: an urgent frame can overtake bulk frames that have older keys.
     pub(crate) fn into_lanes(self) -> [DirectionKeys; 2] {
@@ -80,11 +102,13 @@ impl DirectionKeys {
             tag: self.tag,
             cipher: self.cipher.as_ref().map(|cipher| Cipher::new(cipher.0.algorithm(), cipher.1.clone())),
             chain: Zeroizing::new(*blake3::keyed_hash(&self.chain, &[lane]).as_bytes()),
+            uses_envelopes: self.uses_envelopes,
         })
     }
     /// The keys that follow these, as after a key update of TLS 1.3 (RFC 8446, 7.2).
     pub(crate) fn renewed(&self) -> DirectionKeys {
-        let next = DirectionKeys::derive(&self.chain, self.encrypts());
+        let mut next = DirectionKeys::derive(&self.chain, self.encrypts());
+        next.uses_envelopes = self.uses_envelopes;
         let is_aes = self.cipher.as_ref().is_some_and(|cipher| *cipher.0.algorithm() == AES_256_GCM);
         if is_aes { next.with_aes() } else { next }
     }
@@ -97,6 +121,27 @@ impl DirectionKeys {
     /// Whether frames of this direction are hidden too.
     pub fn encrypts(&self) -> bool {
         self.cipher.is_some()
+    }
+    pub(crate) fn uses_envelopes(&self) -> bool {
+        self.uses_envelopes
+    }
+    /// Encrypts `text` with a new key, which reveals nothing about the link's keys. `nonce` must never be used twice.
+    pub(crate) fn encrypt_content(&self, nonce: u64, text: &mut Vec<u8>) -> ContentKey {
+        let algorithm = self.cipher.as_ref().expect("only encrypted links encrypt").0.algorithm();
+        let key = Zeroizing::new(*blake3::keyed_hash(&self.chain, &nonce.to_le_bytes()).as_bytes());
+        let sealed = Cipher::new(algorithm, key.clone()).0.seal_in_place_append_tag(
+            Cipher::nonce(0),
+            Aad::empty(),
+            text,
+        );
+        sealed.expect("a frame is far below the cipher's limit");
+        ContentKey(algorithm, key)
+    }
+    /// Reverses `encrypt_content`, and erases `key`.
+    pub(crate) fn decrypt_content(&self, key: &mut [u8; 32], text: &mut [u8]) -> Option<()> {
+        let cipher = Cipher::new(self.cipher.as_ref()?.0.algorithm(), Zeroizing::new(*key));
+        key.zeroize();
+        cipher.0.open_in_place(Cipher::nonce(0), Aad::empty(), text).ok().map(drop)
     }
     /// A tag to be made or checked.
     pub fn tagger(&self) -> Tagger {

@@ -19,7 +19,7 @@
 //! Only a peer that supports feature level 3 follows.
 //!
 //! On an encrypted link, everything after the header is one AEAD ciphertext that also
-//! authenticates the header's fields.
+//! authenticates the header's fields. Long bodies are encrypted separately; see [`super::envelope`].
 
 use super::Message;
 use super::codec::{CodecError, HEAD_ALIGN};

@@ -26,6 +26,8 @@ pub const CAPABILITY_ENCRYPT: u64 = 1;
 pub const CAPABILITY_POST_QUANTUM: u64 = 2;
 /// The sender has AES-GCM in hardware. If both sides do, an encrypted link uses it.
 pub const CAPABILITY_AES: u64 = 4;
+/// The sender supports [`super::envelope`]. If both sides do, an encrypted link uses it.
+pub const CAPABILITY_ENVELOPE: u64 = 8;
 /// The capability bits from here to bit 15 hold the highest feature level that the sender supports. Release 0.1.0 leaves them zero.
 pub const CAPABILITY_LEVEL_SHIFT: u32 = 8;
 /// The capability bits from here to bit 23 hold the number of the sender's shard.

@@ -23,6 +23,7 @@ mod codec_record;
 pub mod compare;
 pub mod crdt;
 pub mod entry;
+pub mod envelope;
 pub mod forward;
 pub mod frame;
 pub mod grouped;

@@ -4,6 +4,7 @@
 //! and last the message headers. A frame that fails a check has no effect except the error.
 
 use super::codec::{self, HEAD_ALIGN, Heads};
+use super::envelope;
 use super::frame::{FrameError, HEADER_BYTES, Header, RENEWAL_STEP, TABLE_LINE};
 use super::opened::Opened;
 use crate::base::canary::{self, Canary};
@@ -68,7 +69,7 @@ impl Opener {
         header: &Header,
         mut frame: BytesMut,
     ) -> Result<Bytes, FrameError> {
-        let hidden = &mut frame[HEADER_BYTES..];
+        let hidden = &frame[HEADER_BYTES..];
         let sections = header.front() + CIPHER_OVERHEAD;
         if hidden.len() < sections {
             return Err(FrameError::Length { sections, length: hidden.len() });
@@ -79,10 +80,8 @@ impl Opener {
                 found: header.counter,
             });
         }
-        let plain =
-            keys.decrypt_in_place(header.nonce(), &header.bound_bytes(), hidden).ok_or(FrameError::Tag)?;
-        let end = HEADER_BYTES + plain.len();
-        Ok(frame.freeze().slice(HEADER_BYTES..end))
+        let plain = envelope::decrypt(keys, header, &mut frame).ok_or(FrameError::Tag)?;
+        Ok(frame.freeze().slice(plain))
     }
     /// Returns what follows the header. Renewed keys take effect only with a frame that they authenticate.
     fn authenticate(&mut self, header: &Header, frame: Bytes) -> Result<Bytes, FrameError> {

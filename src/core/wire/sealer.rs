@@ -2,6 +2,7 @@
 
 use super::Message;
 use super::codec::{self, Heads};
+use super::envelope::{self, SharedBodies};
 use super::frame::{
     BODIES_MAX, FRAME_BYTES_AIM, FRAME_BYTES_MAX, HEADER_BOUND, HEADER_BYTES, Header, Lane, MESSAGES_MAX,
     RENEWAL_STEP, TABLE_LINE, bytes_max,
@@ -66,10 +67,14 @@ impl Sealer {
         let keys = keys.into_lanes();
         Sealer { from, keys, most: FRAME_BYTES_MAX, drafts: Default::default(), bodies: Vec::new() }
     }
-    /// The same as [`Sealer::seal`], with the lane's next keys from this frame on. The receiver must support feature level 3.
-    pub fn renew_and_seal(&mut self, lane: Lane) -> Sealed {
+    /// Uses the lane's next keys from the next frame on. Call it at most once per frame. The receiver must support feature level 3.
+    pub fn renew(&mut self, lane: Lane) {
         self.keys[lane as usize] = self.keys[lane as usize].renewed();
         self.drafts[lane as usize].counter += RENEWAL_STEP;
+    }
+    /// [`Sealer::renew`], and then [`Sealer::seal`].
+    pub fn renew_and_seal(&mut self, lane: Lane) -> Sealed {
+        self.renew(lane);
         self.seal(lane)
     }
     /// Frames may be as long as this one takes them.
@@ -78,7 +83,7 @@ impl Sealer {
     }
     /// Adds a message to the lane's next frame.
     pub fn push(&mut self, lane: Lane, group: GroupId, message: &Message) -> Result<(), NotTaken> {
-        let overhead = if self.keys[lane as usize].encrypts() { CIPHER_OVERHEAD } else { 0 };
+        let overhead = overhead(&self.keys[lane as usize], usize::MAX);
         let draft = &mut self.drafts[lane as usize];
         // Once only: the body of a view-change is made and hashed for it.
         codec::for_each_body(message, |body| self.bodies.push(body.clone()));
@@ -116,10 +121,14 @@ impl Sealer {
     }
     /// Seals the lane's next frame, with or without messages in it: an empty one says that this node lives.
     pub fn seal(&mut self, lane: Lane) -> Sealed {
+        self.seal_sharing(lane, &mut SharedBodies::default())
+    }
+    /// Like [`Sealer::seal`], but reuses the ciphertext if another link has just sealed the same bodies.
+    pub fn seal_sharing(&mut self, lane: Lane, shared: &mut SharedBodies) -> Sealed {
         let (draft, keys) = (&mut self.drafts[lane as usize], &self.keys[lane as usize]);
         let encrypted = keys.encrypts();
         let header = Header {
-            length: draft.bytes() + if encrypted { CIPHER_OVERHEAD } else { 0 },
+            length: draft.bytes() + overhead(keys, draft.body_bytes),
             messages: draft.messages,
             bodies: draft.bodies.len(),
             heads: draft.heads.len(),
@@ -136,12 +145,21 @@ impl Sealer {
         [&bound[..], &draft.table, &draft.heads].iter().for_each(|part| tagger.add(part));
         let tag = tagger.tag();
         let sealed = if encrypted {
-            draft.hidden(&header, &bound, &tag, keys)
+            draft.hidden(&header, &bound, &tag, keys, shared)
         } else {
             draft.open_to_read(&header, &bound, &tag)
         };
         draft.start_next();
         sealed
+    }
+}
+
+/// The bytes that encryption adds to a frame.
+fn overhead(keys: &DirectionKeys, body_bytes: usize) -> usize {
+    match keys.encrypts() {
+        false => 0,
+        true if envelope::applies(keys, body_bytes) => envelope::OVERHEAD,
+        true => CIPHER_OVERHEAD,
     }
 }
 
@@ -173,12 +191,19 @@ impl Draft {
         bound: &[u8; HEADER_BOUND],
         tag: &[u8; 32],
         keys: &DirectionKeys,
+        shared: &mut SharedBodies,
     ) -> Sealed {
-        let mut frame = Vec::with_capacity(header.length);
-        [&bound[..], tag, &self.table, &self.heads].iter().for_each(|part| frame.extend_from_slice(part));
-        self.bodies.iter().for_each(|body| frame.extend_from_slice(body));
+        let content = envelope::applies(keys, self.body_bytes)
+            .then(|| shared.encrypt(keys, header, &self.table, &self.bodies));
+        let (key, inline) = content.map_or((&[][..], &self.bodies[..]), |it| (it.key.bytes(), &[]));
+        let mut frame = Vec::with_capacity(header.length - content.map_or(0, |it| it.ciphertext.len()));
+        [&bound[..], tag, key, &self.table, &self.heads]
+            .iter()
+            .for_each(|part| frame.extend_from_slice(part));
+        inline.iter().for_each(|body| frame.extend_from_slice(body));
         frame.extend_from_slice(&[0; CIPHER_OVERHEAD]);
         keys.encrypt_in_place(header.nonce(), bound, &mut frame[HEADER_BYTES..]);
-        Sealed { parts: vec![Bytes::from(frame)], bytes: header.length, messages: self.messages }
+        let parts = [frame.into()].into_iter().chain(content.map(|it| it.ciphertext.clone())).collect();
+        Sealed { parts, bytes: header.length, messages: self.messages }
     }
 }

@@ -17,6 +17,7 @@ use quorate_core::base::ring::{Consumer, Producer};
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, level};
 use quorate_core::limits::{BATCH_REPLIES_MAX, FORWARDED_REPLIES_MAX, is_client};
 use quorate_core::wire::Message;
+use quorate_core::wire::envelope::SharedBodies;
 use quorate_core::wire::forward::{Message::Replied, Reply};
 use quorate_core::wire::frame::Lane;
 use quorate_core::wire::hop::{LinkId, Outgoing, PeerNumbers, SealLink, SealedFrame};
@@ -78,6 +79,7 @@ pub struct Seal {
     /// When the next link is to be kept alive, or earlier.
     due: Option<Instant>,
     counters: Counters,
+    shared: SharedBodies,
     renewal: Renewal,
 }
 
@@ -160,6 +162,7 @@ impl Seal {
             unfinished,
             has_held: false,
             due: None,
+            shared: SharedBodies::default(),
             counters,
             renewal,
         }
@@ -191,6 +194,7 @@ impl Seal {
         let due = self.due.is_some_and(|due| due <= now);
         if 0 < done || due || self.unfinished {
             done += self.hand_over(now);
+            self.shared = SharedBodies::default();
         }
         done
     }
@@ -320,7 +324,7 @@ impl Seal {
         let before = share.map(|_| peer.sealed_bytes + link.sealer.waiting_bytes() as u64);
         let mut taken = link.sealer.push(lane, outgoing.group, &outgoing.message);
         if taken == Err(NotTaken::Full) && self.out.room() != 0 {
-            seal(peer, lane, now, &mut self.out, &mut self.counters);
+            seal(peer, lane, now, &mut self.out, &mut self.counters, &mut self.shared);
             let link = peer.link.as_mut().expect("it was there");
             taken = link.sealer.push(lane, outgoing.group, &outgoing.message);
         }
@@ -353,7 +357,7 @@ impl Seal {
                         unfinished = true;
                         continue;
                     }
-                    seal(peer, lane, now, &mut self.out, &mut self.counters);
+                    seal(peer, lane, now, &mut self.out, &mut self.counters, &mut self.shared);
                     done += 1;
                 }
             }
@@ -367,16 +371,22 @@ impl Seal {
 }
 
 /// Seals a lane's frame and hands it over. There is room: whoever calls has looked.
-fn seal(peer: &mut Peer, lane: Lane, now: Instant, out: &mut Producer<SealedFrame>, counters: &mut Counters) {
+fn seal(
+    peer: &mut Peer,
+    lane: Lane,
+    now: Instant,
+    out: &mut Producer<SealedFrame>,
+    counters: &mut Counters,
+    shared: &mut SharedBodies,
+) {
     let renews = peer.must_renew(lane, now);
     let link = peer.link.as_mut().expect("only links seal");
     let budget = &mut link.budgets[lane as usize];
-    let sealed = if renews {
+    if renews {
         (*budget, peer.renewals) = (link.renewal.budget(now), peer.renewals + 1);
-        link.sealer.renew_and_seal(lane)
-    } else {
-        link.sealer.seal(lane)
-    };
+        link.sealer.renew(lane);
+    }
+    let sealed = link.sealer.seal_sharing(lane, shared);
     budget.bytes = budget.bytes.saturating_sub(sealed.bytes as u64);
     link.spoke = now;
     peer.sealed_bytes += sealed.bytes as u64;

@@ -21,13 +21,13 @@ mod hybrid;
 use super::continuity::{Continuity, Greeting, Shards};
 use crate::io::unauthenticated::Source;
 use quorate_core::base::{NodeId, SortedMap, Stamp, level};
-use quorate_core::crypto::tag::{has_hardware_aes, switch_to_aes};
+use quorate_core::crypto::tag::{has_hardware_aes, switch_to_aes, use_envelopes};
 use quorate_core::crypto::{
     ClusterId, Exchange, Fingerprint, LinkKeys, Noise, NoiseError, PublicKey, SecretKey, Side,
 };
 use quorate_core::limits::is_client;
 use quorate_core::wire::hello::{
-    CAPABILITY_AES, CAPABILITY_ENCRYPT, CAPABILITY_LEVEL_SHIFT, CAPABILITY_POST_QUANTUM,
+    CAPABILITY_AES, CAPABILITY_ENCRYPT, CAPABILITY_ENVELOPE, CAPABILITY_LEVEL_SHIFT, CAPABILITY_POST_QUANTUM,
     CAPABILITY_SHARD_SHIFT, Hello, Packet, PacketError, RefusalCode, VERSION,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -88,6 +88,8 @@ impl Identity {
                 | (u64::from(shard) << CAPABILITY_SHARD_SHIFT)
                 | if self.secret.is_post_quantum() { CAPABILITY_POST_QUANTUM } else { 0 }
                 | if has_hardware_aes() { CAPABILITY_AES } else { 0 }
+                // A shared ciphertext would tell a client that another one got the same reply.
+                | if is_client(self.node) { 0 } else { CAPABILITY_ENVELOPE }
                 | if self.encrypt { CAPABILITY_ENCRYPT } else { 0 },
             boot: self.boot,
         }
@@ -518,11 +520,12 @@ impl Handshake {
             Some(exchange) => exchange.finish(noise, encrypt),
             None => noise.finish(encrypt),
         };
-        let is_aes = has_hardware_aes() && hello.capabilities & CAPABILITY_AES != 0;
+        let common = identity.hello(0).capabilities & hello.capabilities;
+        let keys = if common & CAPABILITY_AES != 0 { switch_to_aes(keys) } else { keys };
         Established {
             peer: hello.node,
             boot: hello.boot,
-            keys: if is_aes { switch_to_aes(keys) } else { keys },
+            keys: if common & CAPABILITY_ENVELOPE != 0 { use_envelopes(keys) } else { keys },
             rest: std::mem::take(&mut self.inbox),
             level: hello.level(),
             clock: self.greeting.as_ref().map(|greeting| greeting.clock),
@@ -798,7 +801,7 @@ mod tests {
             .expect("a good hello");
         // Somebody takes the wish for secrecy out of the acceptor's hello.
         let place = 8 + 56;
-        assert_eq!(u64::from(to_dialer[place]) & !CAPABILITY_AES, CAPABILITY_ENCRYPT);
+        assert_eq!(u64::from(to_dialer[place]) & !CAPABILITY_AES, CAPABILITY_ENCRYPT | CAPABILITY_ENVELOPE);
         to_dialer[place] ^= CAPABILITY_ENCRYPT as u8;
         dialing
             .receive(&dialer, &Lives::new(), &std::mem::take(&mut to_dialer), &mut to_acceptor)
