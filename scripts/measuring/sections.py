@@ -203,9 +203,9 @@ MEMORY = Section(
 SECURITY = Section(
     "security",
     [
-        Case("raft", "Raft", shown_in=IN_PEERS),
-        Case("tls", "Raft with TLS", "--tls", "raft"),
-        Case("raft-pq", "Raft, post-quantum", "--post-quantum", "raft"),
+        Case("raft", "Raft", SUSTAINED, shown_in=IN_PEERS),
+        Case("tls", "Raft with TLS", f"--tls {SUSTAINED}", "raft"),
+        Case("raft-pq", "Raft, post-quantum", f"--post-quantum {SUSTAINED}", "raft"),
         Case("pbft", "PBFT", PBFT4, shown_in=IN_PEERS),
         Case("pbft-pq", "PBFT, post-quantum", f"{PBFT4} --post-quantum", "pbft"),
     ],
