@@ -18,8 +18,8 @@ const KEY_BYTES_MAX: usize = 256;
 /// The processor prefetches the rest of a longer string by itself.
 const STRING_BYTES_MAX: usize = 512;
 const LINE_BYTES: usize = 64;
-/// Nearly every record lies within so many lines from its home slot on.
-const SLOT_LINES: usize = 4;
+/// Most records lie within so many lines from their home slot on.
+const SLOT_LINES: usize = 3;
 
 /// One value for each command of a group.
 pub(crate) type Group<T> = SmallVec<[T; GROUP_LEN]>;
@@ -213,8 +213,9 @@ fn find(table: &Table, places: &[Place], found: &mut [Found; GROUP_LEN]) {
         *home = buckets.home_address(*place);
         table.digesting.prefetch_mark(place.bucket as usize);
     }
+    homes.iter().take(places.len()).for_each(|home| line(*home));
     for home in homes.iter().take(places.len()) {
-        (0..SLOT_LINES).for_each(|at| line(home.wrapping_add(at * LINE_BYTES)));
+        (1..SLOT_LINES).for_each(|at| line(home.wrapping_add(at * LINE_BYTES)));
     }
     for (found, place) in found.iter_mut().zip(places) {
         *found = buckets
