@@ -35,7 +35,7 @@ pub struct Layer {
     side: Side,
     /// Ids rise, and are never used twice.
     last_id: u64,
-    links: HashMap<u64, Link>,
+    links: HashMap<u64, Box<Link>>,
     /// The links that the user knows.
     open: HashMap<Fd, u64>,
     /// The user's outstanding `Accept` and `Connect` operations; the latter with their address.
@@ -129,6 +129,7 @@ impl Layer {
                 _ => self.emit(token, failed(io::ErrorKind::NotConnected.into())),
             };
         };
+        link.prefetch();
         match op {
             Op::Receive { .. } => link.receiver = Some(token),
             Op::StopReceive { .. } => {
@@ -210,6 +211,7 @@ impl Layer {
         }
         match completion.outcome {
             Outcome::Received { buffer, len } => {
+                link.prefetch();
                 self.take_in(id, driver.received(buffer, len));
                 driver.recycle(buffer);
             }
@@ -294,7 +296,7 @@ impl Layer {
         };
         self.last_id += 1;
         let (id, peer) = (self.last_id, driver.peer_address(fd).unwrap_or_default());
-        self.links.insert(id, Link::new(fd, origin, session));
+        self.links.insert(id, Box::new(Link::new(fd, origin, session)));
         self.handshakes.insert(id, &peer, driver.now().after(HANDSHAKE_WITHIN));
         self.advance(id, driver);
         if self.handshakes_max() < self.handshakes.len()
@@ -454,7 +456,7 @@ impl Layer {
         self.advance(id, driver);
     }
 
-    fn remove(&mut self, id: u64, driver: &mut dyn Driver) -> Option<Link> {
+    fn remove(&mut self, id: u64, driver: &mut dyn Driver) -> Option<Box<Link>> {
         let link = self.links.remove(&id)?;
         driver.submit(Op::Close { fd: link.fd }, link.origin);
         Some(link)
