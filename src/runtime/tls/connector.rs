@@ -2,7 +2,7 @@
 
 use super::{TlsError, files, provider, versions};
 use crate::config::{ClientCerts, Tls};
-use rustls::client::WebPkiServerVerifier;
+use rustls::client::{UnbufferedClientConnection, WebPkiServerVerifier};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::sign::SingleCertAndKey;
 use rustls::{
@@ -86,7 +86,15 @@ impl Connector {
     }
 
     /// A session with the server at `host:port`, before its handshake.
-    pub(super) fn session(&self, address: &str) -> io::Result<ClientConnection> {
+    pub(super) fn session(&self, address: &str) -> io::Result<UnbufferedClientConnection> {
+        self.start(address, UnbufferedClientConnection::new)
+    }
+
+    fn start<T>(
+        &self,
+        address: &str,
+        new: fn(Arc<ClientConfig>, ServerName<'static>) -> Result<T, rustls::Error>,
+    ) -> io::Result<T> {
         let host = host_of(address);
         let name = ServerName::try_from(host.to_owned()).map_err(|_| {
             io::Error::new(
@@ -94,7 +102,7 @@ impl Connector {
                 format!("TLS needs a host name or an IP address, not {host}"),
             )
         })?;
-        ClientConnection::new(self.0.clone(), name).map_err(|error| describe(io::Error::other(error)))
+        new(self.0.clone(), name).map_err(|error| describe(io::Error::other(error)))
     }
 
     /// Completes a handshake on a blocking stream to `host:port`. A refusal has the kind `InvalidData`.
@@ -103,7 +111,7 @@ impl Connector {
         address: &str,
         mut stream: S,
     ) -> io::Result<StreamOwned<ClientConnection, S>> {
-        let mut session = self.session(address)?;
+        let mut session = self.start(address, ClientConnection::new)?;
         while session.is_handshaking() {
             session.complete_io(&mut stream).map_err(describe)?;
         }

@@ -5,14 +5,14 @@
 //! The layer bounds those itself, in number, in time and in CPU per turn.
 
 use super::link::{Link, Phase, Receive, Sender};
+use super::records::Session;
 use super::{Connector, Credentials, HANDSHAKE_RECORD, Layered};
 use crate::io::unauthenticated::Strangers;
 use crate::io::{BufferId, Completion, Driver, Fd, Op, Outcome, Token};
 use crate::meter::{Metered, Report};
-use bytes::Bytes;
 use quorate_core::base::{Instant, SortedMap};
 use rustc_hash::FxHashMap as HashMap;
-use rustls::{Connection, ServerConnection};
+use rustls::server::UnbufferedServerConnection;
 use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
@@ -215,16 +215,14 @@ impl Layer {
                 self.take_in(id, driver.received(buffer, len));
                 driver.recycle(buffer);
             }
-            Outcome::Sent { .. } => {
-                if let Some(Sender { token, bytes, parts, .. }) =
-                    link.sender.take_if(|sender| sender.is_submitted)
-                {
+            Outcome::Sent { parts, .. } => {
+                if let Some(Sender { token, bytes, .. }) = link.sender.take_if(|sender| sender.is_submitted) {
                     self.emit(token, Outcome::Sent { bytes, parts });
                 }
             }
             Outcome::Closed { stopped: true } => {}
             Outcome::Failed { error, .. } if is_send => {
-                link.ciphertext.clear();
+                link.records.ciphertext.clear();
                 match link.sender.take() {
                     Some(sender) => self.emit(sender.token, failed(error)),
                     None => drop(link.end.get_or_insert(Err(error))),
@@ -255,7 +253,7 @@ impl Layer {
                     && matches!(self.side, Side::Server { .. })
                     && bytes.first() != Some(&HANDSHAKE_RECORD) =>
             {
-                link.ciphertext.extend_from_slice(NOT_TLS);
+                link.records.ciphertext.extend_from_slice(NOT_TLS);
                 link.end = Some(Err(io::ErrorKind::InvalidData.into()));
             }
             Phase::Handshake => {
@@ -281,10 +279,10 @@ impl Layer {
             let event = Event::Other(completion.outcome, completion.last);
             return self.events.entry(origin.agent).or_default().push_back((origin, event));
         };
-        let session: io::Result<Connection> = match &self.side {
-            Side::Client(connector) => connector.session(&address).map(Connection::Client),
-            Side::Server { credentials, .. } => ServerConnection::new(credentials.for_clients())
-                .map(Connection::Server)
+        let session: io::Result<Session> = match &self.side {
+            Side::Client(connector) => connector.session(&address).map(Session::Client),
+            Side::Server { credentials, .. } => UnbufferedServerConnection::new(credentials.for_clients())
+                .map(Session::Server)
                 .map_err(io::Error::other),
         };
         let session = match session {
@@ -382,8 +380,8 @@ impl Layer {
         }
         if let Some(receiver) = link.receiver {
             let events = self.events.entry(receiver.agent).or_default();
-            if !link.plaintext.is_empty() {
-                events.push_back((receiver, Event::Data(std::mem::take(&mut link.plaintext))));
+            if !link.records.plaintext.is_empty() {
+                events.push_back((receiver, Event::Data(std::mem::take(&mut link.records.plaintext))));
             }
             if let Some(end) = &mut link.end {
                 let outcome = std::mem::replace(end, Ok(()))
@@ -393,10 +391,13 @@ impl Layer {
             }
         }
         let (fd, token) = (link.fd, Token { agent: link.origin.agent, value: id << 1 });
-        if !link.is_sending && !link.ciphertext.is_empty() {
+        if !link.is_sending && !link.records.ciphertext.is_empty() {
             link.is_sending = true;
-            link.sender.iter_mut().for_each(|sender| sender.is_submitted = true);
-            let parts = vec![Bytes::from(std::mem::take(&mut link.ciphertext))];
+            let mut parts = link.sender.as_mut().map_or_else(Vec::new, |sender| {
+                sender.is_submitted = true;
+                std::mem::take(&mut sender.parts)
+            });
+            parts.push(std::mem::take(&mut link.records.ciphertext).into());
             driver.submit(Op::Send { fd, parts }, Token { value: token.value | SEND, ..token });
         } else if !link.is_sending && link.phase == Phase::Closing {
             return drop(self.remove(id, driver));
@@ -407,7 +408,7 @@ impl Layer {
             self.events.entry(token.agent).or_default().push_back((token, event));
         }
         // While the user does not receive, TCP must hold the peer back.
-        let wants_input = link.end.is_none() && link.plaintext.is_empty();
+        let wants_input = link.end.is_none() && link.records.plaintext.is_empty();
         if wants_input && link.receive == Receive::Idle {
             link.receive = Receive::Running;
             driver.submit(Op::Receive { fd }, token);

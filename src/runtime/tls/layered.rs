@@ -22,9 +22,9 @@ impl Driver for Layered<'_> {
         self.layer.submit(op, token, self.driver);
     }
     fn reap(&mut self, out: &mut Vec<Completion>) {
-        let mut below = Vec::new();
-        self.driver.reap(&mut below);
-        below.into_iter().for_each(|completion| self.layer.complete(completion, self.driver));
+        let start = out.len();
+        self.driver.reap(out);
+        out.drain(start..).for_each(|completion| self.layer.complete(completion, self.driver));
         self.layer.work(self.driver);
         while let Some(completion) =
             self.layer.agent_with_events().and_then(|agent| self.layer.completion(agent))

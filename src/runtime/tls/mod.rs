@@ -11,6 +11,7 @@ mod files;
 mod layer;
 mod layered;
 mod link;
+mod records;
 pub mod shared_secret;
 
 pub use authority::{Authority, Issued, Subject};

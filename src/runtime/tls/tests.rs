@@ -1,10 +1,14 @@
 //! Both sides of TLS on real sockets, with certificates from the cluster's CA.
 
+use super::link::Link;
+use super::records::Session;
 use super::*;
 use crate::config::{ClientCerts, Tls};
 use crate::io::scratch::Scratch;
 use crate::io::{Driver, Op, Outcome, Token, Uring, UringOptions};
 use crate::meter::{Figures, Metered};
+use rustls::client::UnbufferedClientConnection;
+use rustls::server::UnbufferedServerConnection;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;
@@ -295,4 +299,83 @@ fn files_are_read_as_people_write_them_and_a_bad_one_leaves_the_old_in_use() {
         let one_file = Tls { key_file: settings.cert_file.clone(), ..settings.clone() };
         assert_eq!(Credentials::load(&one_file, false).unwrap().certificate(), before);
     }
+}
+
+/// A client and a server without sockets. Records have at most 100 bytes, so handshake messages span several.
+fn pair(site: &Site, version: &'static SupportedProtocolVersion) -> [Link; 2] {
+    let client =
+        rustls::ClientConfig::builder_with_provider(provider(false)).with_protocol_versions(&[version]);
+    let mut client =
+        client.unwrap().with_webpki_verifier(site.trust().verifier().unwrap()).with_no_client_auth();
+    let credentials = Credentials::load(&site.settings(ClientCerts::Off), false).unwrap();
+    let mut server = rustls::ServerConfig::clone(&credentials.for_clients());
+    (client.max_fragment_size, server.max_fragment_size) = (Some(100), Some(100));
+    let client = UnbufferedClientConnection::new(client.into(), "127.0.0.1".try_into().unwrap()).unwrap();
+    [Session::Client(client), Session::Server(UnbufferedServerConnection::new(server.into()).unwrap())]
+        .map(|session| Link::new(crate::io::Fd(0), Token { agent: 0, value: 0 }, session))
+}
+
+/// Carries all that both have to say, in pieces of `step` bytes.
+fn exchange(links: &mut [Link; 2], step: usize, mut change: impl FnMut(&mut u8)) {
+    for from in [0, 1].repeat(3) {
+        let mut bytes = std::mem::take(&mut links[from].records.ciphertext);
+        bytes.iter_mut().for_each(&mut change);
+        bytes.chunks(step).for_each(|piece| links[1 - from].decrypt(piece));
+    }
+}
+
+#[test]
+fn records_may_be_cut_anywhere_and_a_client_that_has_closed_gets_its_replies() {
+    let site = Site::new("tls-cuts");
+    let parts = [3, 0, 500, 70_000, 7].map(|len| bytes::Bytes::from_iter((0..len).map(|at| at as u8)));
+    for version in versions(false) {
+        for step in [1, 7, 150, 4096, usize::MAX] {
+            let mut links = pair(&site, version);
+            exchange(&mut links, step, |_| ());
+            let [client, server] = &mut links;
+            assert_eq!(client.encrypt(&parts).unwrap(), 70_510);
+            client.notify_close();
+            server.decrypt(client.records.ciphertext.drain(..9).as_slice());
+            server.encrypt(&parts[..1]).unwrap();
+            exchange(&mut links, step, |_| ());
+            links[1].encrypt(&parts[1..]).unwrap();
+            links[1].notify_close();
+            exchange(&mut links, step, |_| ());
+            for link in links {
+                assert!(link.records.plaintext == parts.concat(), "{version:?} in steps of {step}");
+                assert!(matches!(link.end, Some(Ok(()))));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_changed_byte_causes_no_panic_and_no_wrong_plaintext() {
+    let site = Site::new("tls-changed");
+    for version in versions(false) {
+        let mut alerts = 0;
+        for target in (0..4500).step_by(3) {
+            let (mut links, mut at) = (pair(&site, version), 0..);
+            for _ in 0..2 {
+                exchange(&mut links, 1 + target % 300, |byte| {
+                    *byte ^= u8::from(at.next() == Some(target)) << (target % 8);
+                });
+                links.iter_mut().for_each(|link| drop(link.encrypt(&["PING".into()])));
+            }
+            for mut link in links {
+                assert!(matches!(&link.records.plaintext[..], b"" | b"PING"), "byte {target}");
+                link.notify_close();
+                alerts += usize::from(format!("{:?}", link.end).contains("AlertReceived"));
+            }
+        }
+        assert!(0 < alerts, "the other side learns of an error");
+    }
+}
+
+#[test]
+fn a_handshake_message_in_tiny_records_takes_bounded_memory() {
+    let [_, mut server] = pair(&Site::new("tls-endless"), &rustls::version::TLS13);
+    server.decrypt(&[HANDSHAKE_RECORD, 3, 1, 0, 4, 1, 0, 0xff, 0]);
+    (0..11_000).for_each(|_| server.decrypt(&[HANDSHAKE_RECORD, 3, 1, 0, 1, 0]));
+    assert!(server.end.unwrap().unwrap_err().to_string().contains("exceeds 64 KiB"));
 }
