@@ -3,9 +3,9 @@
 //! A command is copied once, here. Batches of a road are numbered from 1 without holes; `groups` renumbers them as they leave.
 //!
 //! A batch costs every node writes to its log, messages and wake-ups, however small it is. So while a write batch is on its way, what
-//! comes meanwhile is gathered into the next one ([`Lingering`] says for how long), which leaves at the latest when those before are
-//! answered, or when it is full. A client that is alone never waits; under load batches are as large as the time that one takes makes
-//! them.
+//! comes meanwhile is gathered into the next one ([`Lingering`] says for how long), which leaves when those before are
+//! answered and their clients are back, or when it is full. A single command never waits for an idle group; under load batches are as
+//! large as the time that one takes makes them.
 
 use bytes::Bytes;
 use quorate_core::base::{Body, Instant, ReadMode, Tuning};
@@ -96,6 +96,8 @@ pub(crate) struct Road {
     pending_bytes: u64,
     /// The bytes of the batches that were answered since the last one left. Their clients probably send as much again.
     answered_bytes: usize,
+    /// The bytes that the open batch has once those clients are back. What a batch that leaves still lacks counts toward the next.
+    refilled_bytes: usize,
     /// The most bytes of writes that were in flight lately.
     load_bytes: usize,
     pending_cost: Cost,
@@ -156,6 +158,7 @@ impl Road {
             pending: VecDeque::new(),
             pending_bytes: 0,
             answered_bytes: 0,
+            refilled_bytes: 0,
             load_bytes: 0,
             pending_cost: Cost::default(),
         }
@@ -236,6 +239,7 @@ impl Road {
         }
         let mut bytes = std::mem::take(&mut self.bytes);
         (self.expected, self.answered_bytes) = (bytes.len(), 0);
+        self.refilled_bytes = self.refilled_bytes.saturating_sub(bytes.len());
         // A body lives on in the log's tail: what it does not fill is given back when it is much.
         if bytes.len() + bytes.len() / 2 + 4096 < bytes.capacity() {
             bytes.shrink_to_fit();
@@ -256,6 +260,9 @@ impl Road {
         let (_, bytes, cost) = position.and_then(|at| self.pending.remove(at)).expect("a batch settles once");
         self.pending_bytes -= bytes as u64;
         self.pending_cost -= cost;
+        // Clients that have missed a whole round are not expected any more.
+        self.refilled_bytes =
+            bytes + if self.answered_bytes == 0 { self.bytes.len() } else { self.refilled_bytes };
         self.answered_bytes += bytes;
         (bytes, cost)
     }
@@ -281,6 +288,8 @@ pub(crate) struct Gather {
     pub has_searches: bool,
     /// When the gathered writes were first found waiting; none while there are none.
     lingering_since: Option<Instant>,
+    /// Until when an idle group waits for the clients of the last batch: a fraction of its latency, in case they do not return.
+    clients_back_by: Instant,
     /// Whether its batches run one after another, so that one large batch is much cheaper than two.
     pub is_serial: bool,
     /// Then, the bytes that the batch has once the clients of the last one are back, and how long it waits for them.
@@ -297,6 +306,7 @@ impl Gather {
             read_mode,
             has_searches: false,
             lingering_since: None,
+            clients_back_by: Instant::ZERO,
             is_serial: false,
             refill: None,
         }
@@ -328,21 +338,37 @@ impl Gather {
                 .get_or_insert((bytes.len() + answered_bytes / 16 * 15, now.after(REFILL_WITHIN)));
             return if full <= bytes.len() || until <= now { self.leave_writes(now) } else { None };
         }
-        let due =
-            self.writes.pending.is_empty() || self.is_refilled() || self.due().is_some_and(|at| at <= now);
-        if due { self.leave_writes(now) } else { None }
+        let is_ready = if self.writes.pending.is_empty() { !self.is_refilling() } else { self.is_refilled() };
+        if is_ready || self.due().is_some_and(|at| at <= now) { self.leave_writes(now) } else { None }
+    }
+    /// Like `Road::settle`, for a write batch that was sent at `left`.
+    pub fn settle_writes(&mut self, number: u64, left: Instant, now: Instant) -> (usize, Cost) {
+        self.clients_back_by = now.after(REFILL_WITHIN.min(now.since(left) / 2));
+        self.writes.settle(number)
+    }
+    /// Whether only the first clients of a large batch are back. Sending their commands would cost a small batch of its own.
+    fn is_refilling(&self) -> bool {
+        let Road { refilled_bytes, bytes, count, .. } = &self.writes;
+        LARGE_BYTES <= *refilled_bytes
+            && bytes.len() < (2 * LARGE_BYTES).min(refilled_bytes / 8 * 7)
+            && 1 < *count
+            && !self.is_serial
+            && !self.lingering.linger.is_zero()
     }
     /// Whether the clients of the last large batch are back, so that waiting would only leave the group with a single batch to work on.
     fn is_refilled(&self) -> bool {
-        let Road { pending, answered_bytes, bytes, .. } = &self.writes;
+        let Road { pending, refilled_bytes, bytes, .. } = &self.writes;
         pending.len() < self.lingering.open_max.min(2)
-            && (LARGE_BYTES..=bytes.len()).contains(answered_bytes)
+            && LARGE_BYTES.max(*refilled_bytes) <= bytes.len()
             && self.lingering.few <= self.writes.count
     }
     /// When gathered writes leave although others are on their way. None while there are none, or too many on their way.
     pub fn due(&self) -> Option<Instant> {
         if let Some((_, until)) = self.refill {
             return Some(until);
+        }
+        if self.writes.pending.is_empty() && self.is_refilling() {
+            return Some(self.clients_back_by);
         }
         let Lingering { linger, few, linger_few, open_max, .. } = self.lingering;
         let Road { pending, pending_bytes, answered_bytes, last_count, .. } = &self.writes;
@@ -430,8 +456,8 @@ impl Batcher {
         self.0.due()
     }
     /// Returns the bytes of the answered batch.
-    pub fn settle(&mut self, sequence: u64) -> usize {
-        self.0.writes.settle(sequence).0
+    pub fn settle(&mut self, sequence: u64, left: Instant, now: Instant) -> usize {
+        self.0.settle_writes(sequence, left, now).0
     }
 }
 
@@ -513,6 +539,43 @@ mod tests {
         }
         assert_eq!(sizes[0], [250]);
         assert!(matches!(sizes[19][..], [a, b] if a + b == 250 && a.abs_diff(b) < 20), "{sizes:?}");
+    }
+
+    /// Adds so many commands of 1,000 bytes, and returns whether the batch leaves.
+    fn leaves_with(gather: &mut Gather, commands: usize, now: Instant) -> bool {
+        for _ in 0..commands {
+            gather.writes.add(Op::Incr, 0, cost(0, 0), std::iter::once(&[0; 988][..]));
+        }
+        gather.leave_due_writes(now).is_some()
+    }
+
+    #[test]
+    fn clients_that_return_after_another_batch_has_left_do_not_wait_for_its_answer() {
+        let (gather, now) = (&mut Gather::new(Lingering::LEADER), Instant(1));
+        assert!(leaves_with(gather, 150, now));
+        assert!(!leaves_with(gather, 50, now));
+        gather.writes.settle(1);
+        assert!(gather.leave_writes(now).is_some());
+        assert!(!leaves_with(gather, 149, now));
+        assert!(leaves_with(gather, 1, now));
+    }
+
+    #[test]
+    fn an_idle_group_waits_briefly_for_the_clients_of_a_large_batch() {
+        let ms = |ms: u64| Instant(ms * 1_000_000);
+        for (answered, back, at, leaves) in [
+            (100, 10, 3, false),
+            (100, 10, 4, true),
+            (100, 90, 3, true),
+            (100, 1, 3, true),
+            (50, 10, 3, true),
+        ] {
+            let gather = &mut Gather::new(Lingering::LEADER);
+            assert!(leaves_with(gather, answered, ms(0)));
+            gather.settle_writes(1, ms(1), ms(3));
+            assert_eq!(leaves_with(gather, back, ms(at)), leaves, "{back} of {answered} at {at} ms");
+            assert_eq!(gather.due(), (!leaves).then_some(ms(4)));
+        }
     }
 
     #[test]

@@ -367,7 +367,11 @@ impl Groups {
     fn settle(&mut self, kind: Kind, InFlight { group, number, body, begun, commands, left }: InFlight) {
         self.answered.push((body, self.turn.1.since(begun)));
         let handle = self.find(group).expect("a group with batches in flight keeps its state");
-        let (bytes, cost) = self[handle].road(kind).settle(number);
+        let gather = &mut self.states[handle.0].gather;
+        let (bytes, cost) = match kind {
+            Kind::Write => gather.settle_writes(number, left, self.turn.1),
+            Kind::Read => gather.reads.settle(number),
+        };
         if let Some(tuning) = self[handle].view.tuning.as_ref().filter(|_| kind == Kind::Write) {
             // The average command has waited for half of the time that its batch was open.
             tuning.count_answered(commands, bytes, self.turn.1.since(left) + left.since(begun) / 2);

@@ -196,7 +196,7 @@ impl<'a> Partition<'a> {
     fn answered(&mut self, now: Instant, sequence: u64) -> Option<Vec<Pipeline>> {
         let (left, pipelines) = self.writes.remove(&sequence)?;
         let commands = pipelines.iter().map(|it| it.commands as u32).sum();
-        self.tuning.count_answered(commands, self.batcher.settle(sequence), now.since(left));
+        self.tuning.count_answered(commands, self.batcher.settle(sequence, left, now), now.since(left));
         Some(pipelines)
     }
 
