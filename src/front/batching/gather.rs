@@ -348,9 +348,10 @@ impl Gather {
     }
     /// Whether only the first clients of a large batch are back. Sending their commands would cost a small batch of its own.
     fn is_refilling(&self) -> bool {
-        let Road { refilled_bytes, bytes, count, .. } = &self.writes;
+        let Road { refilled_bytes, bytes, count, last_count, .. } = &self.writes;
         LARGE_BYTES <= *refilled_bytes
             && bytes.len() < (2 * LARGE_BYTES).min(refilled_bytes / 8 * 7)
+            && MANY_COMMANDS <= *last_count
             && 1 < *count
             && !self.is_serial
             && !self.lingering.linger.is_zero()
