@@ -292,8 +292,6 @@ pub(crate) struct Gather {
     clients_back_by: Instant,
     /// Whether its batches run one after another, so that one large batch is much cheaper than two.
     pub is_serial: bool,
-    /// Then, the bytes that the batch has once the clients of the last one are back, and how long it waits for them.
-    refill: Option<(usize, Instant)>,
 }
 
 impl Gather {
@@ -308,7 +306,6 @@ impl Gather {
             lingering_since: None,
             clients_back_by: Instant::ZERO,
             is_serial: false,
-            refill: None,
         }
     }
     /// Moves the reads that came after `mark` behind the gathered writes. Returns how many they are.
@@ -330,14 +327,7 @@ impl Gather {
         if self.writes.count == 0 {
             return None;
         }
-        let has_waited = *self.lingering_since.get_or_insert(now) < now;
-        if self.is_serial && has_waited && self.writes.pending.is_empty() {
-            let Road { bytes, answered_bytes, .. } = &self.writes;
-            let (full, until) = *self
-                .refill
-                .get_or_insert((bytes.len() + answered_bytes / 16 * 15, now.after(REFILL_WITHIN)));
-            return if full <= bytes.len() || until <= now { self.leave_writes(now) } else { None };
-        }
+        self.lingering_since.get_or_insert(now);
         let is_ready = if self.writes.pending.is_empty() { !self.is_refilling() } else { self.is_refilled() };
         if is_ready || self.due().is_some_and(|at| at <= now) { self.leave_writes(now) } else { None }
     }
@@ -346,14 +336,17 @@ impl Gather {
         self.clients_back_by = now.after(REFILL_WITHIN.min(now.since(left) / 2));
         self.writes.settle(number)
     }
-    /// Whether only the first clients of a large batch are back. Sending their commands would cost a small batch of its own.
+    /// Whether only the first clients of the last batch are back. Sending their commands would cost a small batch of its own.
     fn is_refilling(&self) -> bool {
-        let Road { refilled_bytes, bytes, count, last_count, .. } = &self.writes;
+        let Road { refilled_bytes, answered_bytes, bytes, count, last_count, .. } = &self.writes;
+        if self.is_serial {
+            let had_others_waiting = (1..*refilled_bytes).contains(answered_bytes);
+            return had_others_waiting && bytes.len() + answered_bytes / 16 < *refilled_bytes;
+        }
         LARGE_BYTES <= *refilled_bytes
             && bytes.len() < (2 * LARGE_BYTES).min(refilled_bytes / 8 * 7)
             && MANY_COMMANDS <= *last_count
             && 1 < *count
-            && !self.is_serial
             && !self.lingering.linger.is_zero()
     }
     /// Whether the clients of the last large batch are back, so that waiting would only leave the group with a single batch to work on.
@@ -365,9 +358,6 @@ impl Gather {
     }
     /// When gathered writes leave although others are on their way. None while there are none, or too many on their way.
     pub fn due(&self) -> Option<Instant> {
-        if let Some((_, until)) = self.refill {
-            return Some(until);
-        }
         if self.writes.pending.is_empty() && self.is_refilling() {
             return Some(self.clients_back_by);
         }
@@ -390,9 +380,7 @@ impl Gather {
     pub fn leave_writes(&mut self, now: Instant) -> Option<Demand> {
         let left = self.lingering_since.take().unwrap_or(now);
         let (sequence, bytes, growth) = self.writes.leave()?;
-        if self.is_serial {
-            self.refill = None;
-        } else {
+        if !self.is_serial {
             self.writes.load_bytes =
                 (self.writes.load_bytes / 64 * 63).max(self.writes.pending_bytes as usize);
         }
@@ -576,6 +564,18 @@ mod tests {
             gather.settle_writes(1, ms(1), ms(3));
             assert_eq!(leaves_with(gather, back, ms(at)), leaves, "{back} of {answered} at {at} ms");
             assert_eq!(gather.due(), (!leaves).then_some(ms(4)));
+        }
+    }
+
+    #[test]
+    fn serial_batches_merge_the_waiting_clients_with_those_that_return() {
+        for (waiting, back, leaves) in [(0, 1, true), (5, 0, false), (5, 9, false), (5, 10, true)] {
+            let (gather, now) = (&mut Gather::new(Lingering::LEADER), Instant(1000));
+            gather.is_serial = true;
+            assert!(leaves_with(gather, 10, Instant::ZERO) && !leaves_with(gather, waiting, Instant::ZERO));
+            gather.settle_writes(1, Instant::ZERO, now);
+            assert_eq!(leaves_with(gather, back, now), leaves, "{waiting} waiting, {back} back");
+            assert_eq!(leaves_with(gather, 0, Instant(1500)), !leaves);
         }
     }
 
