@@ -4,6 +4,9 @@
 //! It is bounded and wait-free, and does not allocate after construction. Each side caches the other's index
 //! and reloads it only when the ring appears full or empty, so a burst costs one shared read (7 ns per value,
 //! against 28 ns for an `ArrayQueue`). Code off the hot path uses crossbeam's queues and channels.
+//!
+//! An empty ring starts over at its first slot. A large ring that holds few values thus stays in the cache, and most of its pages are
+//! never touched.
 
 use crossbeam::utils::CachePadded;
 use std::cell::UnsafeCell;
@@ -12,8 +15,13 @@ use std::mem::MaybeUninit;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+/// The producer checks for an empty ring once in so many values, because that is a shared read. A prime rarely keeps step with bursts.
+const REWIND_EVERY: usize = 7;
+
 struct Shared<T> {
     slots: Box<[UnsafeCell<MaybeUninit<T>>]>,
+    /// The index that maps to the first slot. The producer changes it only while the ring is empty, and publishes it with `tail`.
+    first: AtomicUsize,
     /// Next index to read; written by the consumer only. Invariant: `head <= tail <= head + slots.len()`.
     head: CachePadded<AtomicUsize>,
     /// Next index to write; written by the producer only.
@@ -27,7 +35,7 @@ unsafe impl<T: Send> Send for Shared<T> {}
 
 impl<T> Shared<T> {
     fn slot(&self, index: usize) -> *mut MaybeUninit<T> {
-        self.slots[index & (self.slots.len() - 1)].get()
+        self.slots[(index - self.first.load(Ordering::Relaxed)) & (self.slots.len() - 1)].get()
     }
 }
 impl<T> Drop for Shared<T> {
@@ -58,12 +66,14 @@ pub struct Consumer<T> {
 pub fn ring<T>(capacity: usize) -> (Producer<T>, Consumer<T>) {
     assert!(0 < capacity);
     let slots = (0..capacity.next_power_of_two()).map(|_| UnsafeCell::new(MaybeUninit::uninit())).collect();
-    let shared = Arc::new(Shared { slots, head: CachePadded::default(), tail: CachePadded::default() });
+    let (first, head, tail) = Default::default();
+    let shared = Arc::new(Shared { slots, first, head, tail });
     (Producer { shared: shared.clone(), tail: 0, head_seen: 0 }, Consumer { shared, head: 0, tail_seen: 0 })
 }
 
 impl<T> Producer<T> {
     /// Number of values that fit now. Only this side can lower it.
+    #[inline]
     pub fn room(&mut self) -> usize {
         self.head_seen = self.shared.head.load(Ordering::Acquire);
         self.shared.slots.len() - (self.tail - self.head_seen)
@@ -73,9 +83,13 @@ impl<T> Producer<T> {
         self.shared.slots.len()
     }
     /// Puts a value in, or gives it back when the ring is full.
+    #[inline]
     pub fn push(&mut self, value: T) -> Result<(), T> {
         if self.tail - self.head_seen == self.shared.slots.len() && self.room() == 0 {
             return Err(value);
+        }
+        if self.tail.is_multiple_of(REWIND_EVERY) && self.room() == self.capacity() {
+            self.shared.first.store(self.tail, Ordering::Relaxed);
         }
         // SAFETY: `tail` is at most `capacity` ahead of the published head, so the consumer has left this slot.
         unsafe { (*self.shared.slot(self.tail)).write(value) };
@@ -91,15 +105,18 @@ impl<T> Consumer<T> {
         self.shared.slots.len()
     }
     /// Number of values that can be taken now. Only this side can lower it.
+    #[inline]
     pub fn len(&mut self) -> usize {
         self.tail_seen = self.shared.tail.load(Ordering::Acquire);
         self.tail_seen - self.head
     }
     /// Whether nothing can be taken now.
+    #[inline]
     pub fn is_empty(&mut self) -> bool {
         self.len() == 0
     }
     /// Takes the oldest value.
+    #[inline]
     pub fn pop(&mut self) -> Option<T> {
         if self.head == self.tail_seen && self.is_empty() {
             return None;
@@ -171,6 +188,19 @@ mod tests {
         assert_eq!((0..4).map(|_| rx.pop().unwrap()).collect::<Vec<_>>(), [0, 1, 2, 3]);
         assert_eq!(rx.pop(), None);
         assert_eq!(tx.room(), 4);
+    }
+
+    #[test]
+    fn a_ring_that_is_often_empty_uses_only_its_first_slots() {
+        for burst in 1..6 {
+            let (mut tx, mut rx) = ring(1024);
+            let first_slots = tx.shared.slots[..burst * REWIND_EVERY].as_ptr_range();
+            for values in Vec::from_iter(0..2000).chunks(burst) {
+                values.iter().for_each(|value| tx.push(*value).unwrap());
+                assert!(rx.waiting().all(|value| first_slots.contains(&std::ptr::from_ref(value).cast())));
+                assert_eq!(Vec::from_iter(std::iter::from_fn(|| rx.pop())), values);
+            }
+        }
     }
 
     #[test]
