@@ -1,6 +1,6 @@
 //! The iterators of a [`SortedMap`].
 
-use super::SortedMap;
+use super::{Chunks, SortedMap};
 
 pub struct Iter<'a, K, V> {
     pub(super) front: &'a [(K, V)],
@@ -88,7 +88,11 @@ impl<K, V> IntoIterator for SortedMap<K, V> {
     type Item = (K, V);
     type IntoIter = IntoIter<K, V>;
     fn into_iter(self) -> IntoIter<K, V> {
-        IntoIter { front: Vec::new().into_iter(), rest: self.chunks.into_iter() }
+        let (front, rest) = match self.chunks {
+            Chunks::One(only) => (only, Vec::new()),
+            Chunks::Many(list) => (Vec::new(), list),
+        };
+        IntoIter { front: front.into_iter(), rest: rest.into_iter() }
     }
 }
 

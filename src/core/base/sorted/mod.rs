@@ -4,6 +4,7 @@
 //! protocol cores and of their build time, and is rarely in the processor's cache. Use the standard types in public interfaces,
 //! and for what grows with the stored data: splitting an array here takes time in proportion to the number of arrays.
 
+mod chunks;
 mod iter;
 mod serialization;
 mod set;
@@ -11,6 +12,7 @@ mod slices;
 #[cfg(test)]
 mod tests;
 
+use chunks::Chunks;
 use iter::{Iter, Keys, Values};
 pub use set::SortedSet;
 pub use slices::Arrange;
@@ -30,7 +32,7 @@ type Position = (usize, usize);
 #[derive(Clone)]
 pub struct SortedMap<K, V> {
     /// Invariant: the keys rise, and only a sole array may be empty.
-    chunks: Vec<Vec<(K, V)>>,
+    chunks: Chunks<(K, V)>,
     len: usize,
 }
 
@@ -43,7 +45,7 @@ pub struct Entry<'a, K, V> {
 
 impl<K, V> SortedMap<K, V> {
     pub const fn new() -> Self {
-        SortedMap { chunks: Vec::new(), len: 0 }
+        SortedMap { chunks: Chunks::One(Vec::new()), len: 0 }
     }
     pub fn len(&self) -> usize {
         self.len
@@ -110,25 +112,22 @@ impl<K, V> SortedMap<K, V> {
             }
         }
         self.len = len;
-        self.chunks.truncate(used.max(1));
+        if let Chunks::Many(list) = &mut self.chunks {
+            list.truncate(used.max(1));
+        }
     }
     fn end(&self) -> Position {
-        match &self.chunks[..] {
-            [] => (0, 0),
-            [others @ .., last] => (others.len(), last.len()),
-        }
+        let last = self.chunks.len() - 1;
+        (last, self.chunks[last].len())
     }
     #[inline(never)]
     fn insert_at(&mut self, (mut chunk, mut at): Position, entry: (K, V)) -> &mut V {
         let len_max = CHUNK_LEN_MIN.max(CHUNK_BYTES / size_of::<(K, V)>().max(1));
-        if self.chunks.is_empty() {
-            self.chunks.reserve_exact(1);
-            self.chunks.insert(0, Vec::new());
-        } else if len_max <= self.chunks[chunk].len() {
+        if len_max <= self.chunks[chunk].len() {
             // Rising keys leave full arrays behind.
             let cut = if (chunk, at) == self.end() { at } else { len_max / 2 };
             let upper = self.chunks[chunk].split_off(cut);
-            self.chunks.insert(chunk + 1, upper);
+            self.chunks.list().insert(chunk + 1, upper);
             if cut <= at {
                 (chunk, at) = (chunk + 1, at - cut);
             }
@@ -141,11 +140,12 @@ impl<K, V> SortedMap<K, V> {
     fn remove_at(&mut self, (chunk, at): Position) -> (K, V) {
         let is_last = self.chunks[chunk].len() == 1 && 1 < self.chunks.len();
         self.len -= 1;
-        if is_last { self.chunks.remove(chunk).remove(at) } else { self.chunks[chunk].remove(at) }
+        if is_last { self.chunks.list().remove(chunk).remove(at) } else { self.chunks[chunk].remove(at) }
     }
 }
 
 impl<K: Ord, V> SortedMap<K, V> {
+    #[inline]
     pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,
@@ -153,6 +153,7 @@ impl<K: Ord, V> SortedMap<K, V> {
         let Ok((chunk, at)) = self.search(key) else { return None };
         Some(&self.chunks[chunk][at].1)
     }
+    #[inline]
     pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,
@@ -203,11 +204,15 @@ impl<K: Ord, V> SortedMap<K, V> {
         if (chunk, at) == self.end() {
             return SortedMap::new();
         }
-        let mut chunks = self.chunks.split_off(chunk + usize::from(0 < at));
+        if (chunk, at) == (0, 0) {
+            return std::mem::take(self);
+        }
+        let mut chunks = self.chunks.list().split_off(chunk + usize::from(0 < at));
         if 0 < at && at < self.chunks[chunk].len() {
             chunks.insert(0, self.chunks[chunk].split_off(at));
         }
         let kept = self.iter().len();
+        let chunks = if chunks.len() == 1 { Chunks::One(chunks.remove(0)) } else { Chunks::Many(chunks) };
         SortedMap { chunks, len: std::mem::replace(&mut self.len, kept) - kept }
     }
     pub fn append(&mut self, other: &mut Self) {
@@ -248,8 +253,7 @@ impl<K: Ord, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let chunks = self.chunks.as_slice();
-
+        let chunks = &self.chunks[..];
         let (mut chunk, mut end) = (0, chunks.len());
         while chunk + 1 < end {
             let middle = usize::midpoint(chunk, end);
