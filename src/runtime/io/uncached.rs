@@ -3,10 +3,22 @@
 /// A shorter copy gains less than the fence costs.
 const STREAMED_BYTES_MIN: usize = 32 << 10;
 
-/// Like `copy_from_slice`, but a long copy bypasses the cache. It then neither loads the old contents of `to` nor evicts other data.
+/// Like `copy_from_slice`, but a long copy may bypass the cache. It then neither loads the old contents of `to` nor evicts other data.
 #[inline]
 pub(crate) fn copy(to: &mut [u8], from: &[u8]) {
-    if from.len() < STREAMED_BYTES_MIN { to.copy_from_slice(from) } else { stream(to, from) }
+    if from.len() < STREAMED_BYTES_MIN || !is_streaming_faster() {
+        to.copy_from_slice(from)
+    } else {
+        stream(to, from)
+    }
+}
+
+/// Streaming is faster on an EPYC, and slower on a Xeon. Only AMD's processors have SSE4a.
+fn is_streaming_faster() -> bool {
+    #[cfg(target_arch = "x86_64")]
+    return is_x86_feature_detected!("sse4a");
+    #[cfg(not(target_arch = "x86_64"))]
+    false
 }
 
 #[cfg(not(target_arch = "x86_64"))]
@@ -49,7 +61,7 @@ mod tests {
         for start in 0..64 {
             for len in [0, STREAMED_BYTES_MIN - 1, STREAMED_BYTES_MIN, STREAMED_BYTES_MIN + 77] {
                 let (from, mut to) = (&source[3..3 + len], vec![0; start + len + 64]);
-                copy(&mut to[start..start + len], from);
+                stream(&mut to[start..start + len], from);
                 assert!(to == [&vec![0; start], from, &[0; 64]].concat(), "{len} bytes at {start}");
             }
         }
