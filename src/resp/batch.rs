@@ -260,6 +260,17 @@ impl<'a> Frames<'a> {
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
+    /// For reading only the heads of a batch that has left the cache. Neighbouring commands mostly have the same length.
+    #[doc(hidden)]
+    #[inline]
+    pub fn prefetching(mut self) -> impl Iterator<Item = Frame<'a>> {
+        const COMMANDS_AHEAD: usize = 12;
+        std::iter::from_fn(move || {
+            let (rest, frame) = (self.rest, self.next()?);
+            prefetch_index::prefetch_index(rest, COMMANDS_AHEAD * (rest.len() - self.rest.len()));
+            Some(frame)
+        })
+    }
     /// Whether all bytes have been read.
     pub fn is_clean(&self) -> bool {
         self.rest.is_empty()

@@ -2,7 +2,7 @@
 
 use quorate_core::base::{Stamp, lock};
 use quorate_resp::Op;
-use quorate_resp::batch::{Command, Reader};
+use quorate_resp::batch::{Command, Frames, Reader};
 use quorate_resp::coordination::unnamed;
 use quorate_resp::named::decimal;
 use std::collections::VecDeque;
@@ -81,7 +81,7 @@ impl Latencies {
             self.micros[op as usize].fetch_add(run as u64 * micros, Relaxed);
         };
         let (mut last, mut run) = (Op::Get, 0);
-        for command in Reader::new(body) {
+        for command in Frames::new(body).prefetching().map_while(|frame| frame.command()) {
             let op = if command.op == Op::Once { unnamed(command).op } else { command.op };
             if op != last && 0 < run {
                 add(last, std::mem::take(&mut run));

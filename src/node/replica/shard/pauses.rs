@@ -20,7 +20,6 @@ use std::time::Duration;
 const LONG_BATCH_BYTES: usize = 512 << 10;
 /// The commands of a smaller store are not examined, because none finds much data.
 const LARGE_STORE_BYTES: u64 = 2 << 20;
-const PREFETCH_COMMANDS: usize = 12;
 /// A series of pauses postpones timeouts by at most this after the first, so that a shard that is always busy still notices failures.
 const GRACE_MAX: Duration = Duration::from_secs(10);
 
@@ -111,14 +110,7 @@ fn has_long_command(batch: &[u8], is_nested: bool) -> bool {
         }
         table
     };
-    let mut frames = Frames::new(batch);
-    let next = || {
-        let (rest, frame) = (frames.rest(), frames.next()?);
-        // The batch has left the cache while it waited for its quorum. Neighbouring commands mostly have the same length.
-        prefetch_index::prefetch_index(rest, PREFETCH_COMMANDS * (rest.len() - frames.rest().len()));
-        Some(frame)
-    };
-    std::iter::from_fn(next).any(|frame| match frame.opcode {
+    Frames::new(batch).prefetching().any(|frame| match frame.opcode {
         EXEC => !is_nested && frame.args().nth(1).is_some_and(|steps| has_long_command(steps, true)),
         ONCE => frame
             .args()
