@@ -1,6 +1,7 @@
 //! The keys of one link. They authenticate each frame with a keyed BLAKE3 MAC, and encrypt it if the operator enables that: with
 //! AES-256-GCM if both sides have it in hardware, and with ChaCha20-Poly1305 otherwise.
 
+use aws_lc_rs::cipher::{AES_256, EncryptingKey, EncryptionContext, UnboundCipherKey};
 use ring::aead::{AES_256_GCM, Aad, Algorithm, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use zeroize::{Zeroize, Zeroizing};
 
@@ -56,6 +57,13 @@ fn expand(algorithm: &'static Algorithm, key: &[u8; 32]) -> LessSafeKey {
     LessSafeKey::new(UnboundKey::new(algorithm, key).expect("the key has 32 bytes"))
 }
 
+/// Encrypts or decrypts with AES-256-CTR. The counter starts at zero, so the key must serve only one plaintext.
+fn apply_keystream(key: &[u8; 32], text: &mut [u8]) {
+    let key =
+        UnboundCipherKey::new(&AES_256, key).and_then(EncryptingKey::ctr).expect("the key has 32 bytes");
+    key.less_safe_encrypt(text, EncryptionContext::Iv128([0; 16].into())).expect("CTR takes any length");
+}
+
 /// Keys of both directions of one link.
 #[derive(Debug)]
 pub struct LinkKeys {
@@ -109,8 +117,10 @@ impl DirectionKeys {
     pub(crate) fn renewed(&self) -> DirectionKeys {
         let mut next = DirectionKeys::derive(&self.chain, self.encrypts());
         next.uses_envelopes = self.uses_envelopes;
-        let is_aes = self.cipher.as_ref().is_some_and(|cipher| *cipher.0.algorithm() == AES_256_GCM);
-        if is_aes { next.with_aes() } else { next }
+        if self.is_aes() { next.with_aes() } else { next }
+    }
+    fn is_aes(&self) -> bool {
+        self.cipher.as_ref().is_some_and(|cipher| *cipher.0.algorithm() == AES_256_GCM)
     }
     fn with_aes(mut self) -> DirectionKeys {
         let key =
@@ -125,10 +135,18 @@ impl DirectionKeys {
     pub(crate) fn uses_envelopes(&self) -> bool {
         self.uses_envelopes
     }
+    /// The bytes that `encrypt_content` appends.
+    pub(crate) fn content_overhead(&self) -> usize {
+        if self.is_aes() { 0 } else { CIPHER_OVERHEAD }
+    }
     /// Encrypts `text` with a new key, which reveals nothing about the link's keys. `nonce` must never be used twice.
     pub(crate) fn encrypt_content(&self, nonce: u64, text: &mut Vec<u8>) -> ContentKey {
         let algorithm = self.cipher.as_ref().expect("only encrypted links encrypt").0.algorithm();
         let key = Zeroizing::new(*blake3::keyed_hash(&self.chain, &nonce.to_le_bytes()).as_bytes());
+        if self.is_aes() {
+            apply_keystream(&key, text);
+            return ContentKey(algorithm, key);
+        }
         let sealed = Cipher::new(algorithm, key.clone()).0.seal_in_place_append_tag(
             Cipher::nonce(0),
             Aad::empty(),
@@ -137,10 +155,15 @@ impl DirectionKeys {
         sealed.expect("a frame is far below the cipher's limit");
         ContentKey(algorithm, key)
     }
-    /// Reverses `encrypt_content`, and erases `key`.
+    /// Reverses `encrypt_content`, and erases `key`. The caller must authenticate the plaintext.
     pub(crate) fn decrypt_content(&self, key: &mut [u8; 32], text: &mut [u8]) -> Option<()> {
-        let cipher = Cipher::new(self.cipher.as_ref()?.0.algorithm(), Zeroizing::new(*key));
+        let secret = Zeroizing::new(*key);
         key.zeroize();
+        if self.is_aes() {
+            apply_keystream(&secret, text);
+            return Some(());
+        }
+        let cipher = Cipher::new(self.cipher.as_ref()?.0.algorithm(), secret);
         cipher.0.open_in_place(Cipher::nonce(0), Aad::empty(), text).ok().map(drop)
     }
     /// A tag to be made or checked.

@@ -1,11 +1,12 @@
 //! Envelope encryption of a frame's bodies, so that a leader encrypts a batch once for all followers.
 //!
 //! ```text
-//! header | content key, table, heads | AEAD tag | bodies                | AEAD tag
+//! header | content key, table, heads | AEAD tag | bodies
 //!        | under the link's key                 | under the content key
 //! ```
 //! A frame has this layout if both sides have announced `CAPABILITY_ENVELOPE` and its bodies reach 8 KiB.
 //! A content key encrypts one plaintext. Every recipient knows that key, so the bodies are authenticated by their digests in the table.
+//! AES links therefore use plain CTR mode for them, which is faster than GCM. ChaCha20-Poly1305 appends its tag.
 
 use super::frame::{HEADER_BYTES, Header};
 use crate::crypto::DirectionKeys;
@@ -16,8 +17,6 @@ use std::ops::Range;
 /// For fewer bytes, setting up a key costs about as much as it saves.
 const BODY_BYTES_MIN: usize = 8 << 10;
 const KEY_BYTES: usize = 32;
-/// The most that encryption adds to a frame.
-pub(super) const OVERHEAD: usize = KEY_BYTES + 2 * CIPHER_OVERHEAD;
 
 /// The bodies that were encrypted last. It holds their key, so drop it after each turn.
 #[derive(Default)]
@@ -27,6 +26,11 @@ pub(super) struct Encrypted {
     table: Vec<u8>,
     pub key: ContentKey,
     pub ciphertext: Bytes,
+}
+
+/// The most that encryption adds to a frame.
+pub(super) fn overhead(keys: &DirectionKeys) -> usize {
+    KEY_BYTES + CIPHER_OVERHEAD + keys.content_overhead()
 }
 
 pub(super) fn applies(keys: &DirectionKeys, body_bytes: usize) -> bool {
@@ -52,11 +56,12 @@ impl SharedBodies {
     }
 }
 
-/// Decrypts a frame of either layout in place. Returns where table, heads and bodies then lie, or `None` if it is not authentic.
+/// Decrypts a frame of either layout in place. Returns where table, heads and bodies then lie, or `None` if a tag is wrong.
+/// The caller must check the bodies against their digests.
 pub(super) fn decrypt(keys: &DirectionKeys, header: &Header, frame: &mut [u8]) -> Option<Range<usize>> {
     let (text, end) = (&mut frame[HEADER_BYTES..], header.length - CIPHER_OVERHEAD);
     let front = KEY_BYTES..KEY_BYTES + header.front();
-    if !applies(keys, text.len().saturating_sub(header.front() + OVERHEAD)) {
+    if !applies(keys, text.len().saturating_sub(header.front() + overhead(keys))) {
         return keys.decrypt_in_place(header.nonce(), &header.bound_bytes(), text).map(|_| HEADER_BYTES..end);
     }
     let (envelope, bodies) = text.split_at_mut(front.end + CIPHER_OVERHEAD);
@@ -64,7 +69,7 @@ pub(super) fn decrypt(keys: &DirectionKeys, header: &Header, frame: &mut [u8]) -
     keys.decrypt_content(key, bodies)?;
     // Closes the gap that the first tag leaves.
     envelope.copy_within(front, KEY_BYTES + CIPHER_OVERHEAD);
-    Some(HEADER_BYTES + KEY_BYTES + CIPHER_OVERHEAD..end)
+    Some(HEADER_BYTES + KEY_BYTES + CIPHER_OVERHEAD..header.length - keys.content_overhead())
 }
 
 #[cfg(test)]
@@ -109,11 +114,13 @@ mod tests {
 
     #[test]
     fn every_length_near_the_threshold_opens_also_after_a_renewal() {
-        let mut link = Link::new(use_envelopes(keys(1)));
-        for length in BODY_BYTES_MIN - 2 * OVERHEAD..BODY_BYTES_MIN + 2 * OVERHEAD {
-            link.0.renew(Lane::Bulk);
-            let last = link.carry(&message(7, length), &mut SharedBodies::default());
-            assert_eq!(last.len() == length + CIPHER_OVERHEAD, BODY_BYTES_MIN <= length);
+        for (keys, tag_bytes) in [(keys(1), CIPHER_OVERHEAD), (switch_to_aes(keys(1)), 0)] {
+            let (margin, mut link) = (2 * overhead(&keys.send), Link::new(use_envelopes(keys)));
+            for length in BODY_BYTES_MIN - margin..BODY_BYTES_MIN + margin {
+                link.0.renew(Lane::Bulk);
+                let last = link.carry(&message(7, length), &mut SharedBodies::default());
+                assert_eq!(last.len() == length + tag_bytes, BODY_BYTES_MIN <= length);
+            }
         }
     }
 

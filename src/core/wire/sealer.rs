@@ -158,7 +158,7 @@ impl Sealer {
 fn overhead(keys: &DirectionKeys, body_bytes: usize) -> usize {
     match keys.encrypts() {
         false => 0,
-        true if envelope::applies(keys, body_bytes) => envelope::OVERHEAD,
+        true if envelope::applies(keys, body_bytes) => envelope::overhead(keys),
         true => CIPHER_OVERHEAD,
     }
 }
