@@ -6,7 +6,7 @@
 
 use super::link::{Link, Phase, Receive, Sender};
 use super::records::Session;
-use super::{Connector, Credentials, HANDSHAKE_RECORD, Layered};
+use super::{Connector, Credentials, HANDSHAKE_RECORD, Layered, prefetch};
 use crate::io::unauthenticated::Strangers;
 use crate::io::{BufferId, Completion, Driver, Fd, Op, Outcome, Token};
 use crate::meter::{Metered, Report};
@@ -46,8 +46,7 @@ pub struct Layer {
     waiting: VecDeque<u64>,
     /// The links in the phase `Closing`, by deadline. Some may be gone.
     closing: VecDeque<(Instant, u64)>,
-    /// What the user's agents have yet to be told, by `Token::agent`.
-    events: SortedMap<u8, VecDeque<(Token, Event)>>,
+    events: Events,
     /// The buffers that the user has not recycled, by `BufferId`.
     lent: Vec<Vec<u8>>,
     free: Vec<u16>,
@@ -61,6 +60,29 @@ pub struct Layer {
 enum Side {
     Server { credentials: Credentials, handshakes_max: usize },
     Client(Connector),
+}
+
+/// What the user's agents have yet to be told, by `Token::agent`. There are only one or two.
+#[derive(Default)]
+struct Events(Vec<(u8, VecDeque<(Token, Event)>)>);
+
+impl Events {
+    fn of(&mut self, agent: u8) -> Option<&mut VecDeque<(Token, Event)>> {
+        self.0.iter_mut().find(|(other, _)| *other == agent).map(|(_, queue)| queue)
+    }
+
+    fn push(&mut self, token: Token, event: Event) {
+        match self.of(token.agent) {
+            Some(queue) => {
+                // An empty queue starts over at its first slot, which is in the cache.
+                if queue.is_empty() {
+                    queue.clear();
+                }
+                queue.push_back((token, event));
+            }
+            None => self.0.push((token.agent, [(token, event)].into())),
+        }
+    }
 }
 
 enum Event {
@@ -97,7 +119,7 @@ impl Layer {
             handshakes: Strangers::default(),
             waiting: VecDeque::new(),
             closing: VecDeque::new(),
-            events: SortedMap::new(),
+            events: Events::default(),
             lent: Vec::new(),
             free: Vec::new(),
             counts: Counts::default(),
@@ -129,7 +151,7 @@ impl Layer {
                 _ => self.emit(token, failed(io::ErrorKind::NotConnected.into())),
             };
         };
-        link.prefetch();
+        prefetch::<Link>(link);
         match op {
             Op::Receive { .. } => link.receiver = Some(token),
             Op::StopReceive { .. } => {
@@ -158,7 +180,7 @@ impl Layer {
         if self.free.is_empty() && usize::from(u16::MAX) <= self.lent.len() {
             return None;
         }
-        let (token, event) = self.events.get_mut(&agent)?.pop_front()?;
+        let (token, event) = self.events.of(agent)?.pop_front()?;
         Some(match event {
             Event::Other(outcome, last) => Completion { token, outcome, last },
             Event::Data(bytes) => {
@@ -174,7 +196,7 @@ impl Layer {
     }
 
     pub(super) fn agent_with_events(&self) -> Option<u8> {
-        self.events.iter().find(|(_, events)| !events.is_empty()).map(|(agent, _)| *agent)
+        self.events.0.iter().find(|(_, events)| !events.is_empty()).map(|(agent, _)| *agent)
     }
 
     /// Whether there is something to do without waiting for the driver.
@@ -195,7 +217,7 @@ impl Layer {
 
     fn emit(&mut self, token: Token, outcome: Outcome) {
         let last = !matches!(outcome, Outcome::Accepted(_));
-        self.events.entry(token.agent).or_default().push_back((token, Event::Other(outcome, last)));
+        self.events.push(token, Event::Other(outcome, last));
     }
 
     // ---- from the driver ----------------------------------------------------------------------------------------
@@ -211,7 +233,7 @@ impl Layer {
         }
         match completion.outcome {
             Outcome::Received { buffer, len } => {
-                link.prefetch();
+                prefetch::<Link>(link);
                 self.take_in(id, driver.received(buffer, len));
                 driver.recycle(buffer);
             }
@@ -277,7 +299,7 @@ impl Layer {
         let Some((origin, address)) = origin else { return };
         let (Outcome::Accepted(fd) | Outcome::Connected(fd)) = completion.outcome else {
             let event = Event::Other(completion.outcome, completion.last);
-            return self.events.entry(origin.agent).or_default().push_back((origin, event));
+            return self.events.push(origin, event);
         };
         let session: io::Result<Session> = match &self.side {
             Side::Client(connector) => connector.session(&address).map(Session::Client),
@@ -379,14 +401,13 @@ impl Layer {
             return self.close(id, driver);
         }
         if let Some(receiver) = link.receiver {
-            let events = self.events.entry(receiver.agent).or_default();
             if !link.records.plaintext.is_empty() {
-                events.push_back((receiver, Event::Data(std::mem::take(&mut link.records.plaintext))));
+                self.events.push(receiver, Event::Data(std::mem::take(&mut link.records.plaintext)));
             }
             if let Some(end) = &mut link.end {
                 let outcome = std::mem::replace(end, Ok(()))
                     .map_or_else(failed, |()| Outcome::Closed { stopped: false });
-                events.push_back((receiver, Event::Other(outcome, true)));
+                self.events.push(receiver, Event::Other(outcome, true));
                 link.receiver = None;
             }
         }
@@ -405,7 +426,7 @@ impl Layer {
             link.sender.take_if(|sender| sender.bytes == 0)
         {
             let event = Event::Other(Outcome::Sent { bytes, parts }, true);
-            self.events.entry(token.agent).or_default().push_back((token, event));
+            self.events.push(token, event);
         }
         // While the user does not receive, TCP must hold the peer back.
         let wants_input = link.end.is_none() && link.records.plaintext.is_empty();

@@ -78,15 +78,6 @@ impl Link {
         link
     }
 
-    /// With many connections, a link has left the cache between two of its records.
-    pub fn prefetch(&self) {
-        let none: &[u8] = &[];
-        let start = std::ptr::from_ref(self).addr().wrapping_sub(none.as_ptr().addr());
-        (0..size_of::<Link>())
-            .step_by(64)
-            .for_each(|at| prefetch_index::prefetch_index(none, start.wrapping_add(at)));
-    }
-
     pub fn is_handshaking(&self) -> bool {
         self.session.is_handshaking()
     }

@@ -4,6 +4,7 @@
 //! - [`Layer`] puts TLS under any user of a `Driver`, which then sees only plaintext.
 //! - [`Authority`] is the CA that `quorate init --tls` creates.
 
+mod aes_gcm;
 mod authority;
 mod connector;
 mod credentials;
@@ -34,6 +35,7 @@ pub struct TlsError(pub String);
 /// The algorithms. With `post_quantum`, X25519MLKEM768 is the only key exchange, so there is nothing to downgrade to.
 pub fn provider(post_quantum: bool) -> Arc<CryptoProvider> {
     let mut provider = aws_lc_rs::default_provider();
+    provider.cipher_suites.clone_from(&aes_gcm::SUITES);
     provider.kx_groups = vec![kx_group::X25519MLKEM768];
     if !post_quantum {
         provider.kx_groups.extend([kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1]);
@@ -44,6 +46,15 @@ pub fn provider(post_quantum: bool) -> Arc<CryptoProvider> {
 fn versions(post_quantum: bool) -> Vec<&'static SupportedProtocolVersion> {
     let older = (!post_quantum).then_some(&rustls::version::TLS12);
     [&rustls::version::TLS13].into_iter().chain(older).collect()
+}
+
+/// With many connections, the state of one has left the cache between two of its records.
+fn prefetch<T>(state: &T) {
+    let none: &[u8] = &[];
+    let start = std::ptr::from_ref(state).addr().wrapping_sub(none.as_ptr().addr());
+    for line in 0..=size_of::<T>() / 64 {
+        prefetch_index::prefetch_index(none, start.wrapping_add(64 * line));
+    }
 }
 
 /// The first byte of a connection that begins with a TLS handshake.

@@ -7,7 +7,9 @@ use crate::config::{ClientCerts, Tls};
 use crate::io::scratch::Scratch;
 use crate::io::{Driver, Op, Outcome, Token, Uring, UringOptions};
 use crate::meter::{Figures, Metered};
+use rustls::SupportedCipherSuite;
 use rustls::client::UnbufferedClientConnection;
+use rustls::crypto::aws_lc_rs::cipher_suite;
 use rustls::server::UnbufferedServerConnection;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -301,10 +303,18 @@ fn files_are_read_as_people_write_them_and_a_bad_one_leaves_the_old_in_use() {
     }
 }
 
+static SUITES: [SupportedCipherSuite; 3] = [
+    cipher_suite::TLS13_AES_256_GCM_SHA384,
+    cipher_suite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
+    cipher_suite::TLS13_AES_128_GCM_SHA256,
+];
+
 /// A client and a server without sockets. Records have at most 100 bytes, so handshake messages span several.
-fn pair(site: &Site, version: &'static SupportedProtocolVersion) -> [Link; 2] {
-    let client =
-        rustls::ClientConfig::builder_with_provider(provider(false)).with_protocol_versions(&[version]);
+/// The client has the unchanged ciphers of rustls.
+fn pair(site: &Site, suite: SupportedCipherSuite) -> [Link; 2] {
+    let provider = CryptoProvider { cipher_suites: vec![suite], ..aws_lc_rs::default_provider() };
+    let client = rustls::ClientConfig::builder_with_provider(provider.into())
+        .with_protocol_versions(&[suite.version()]);
     let mut client =
         client.unwrap().with_webpki_verifier(site.trust().verifier().unwrap()).with_no_client_auth();
     let credentials = Credentials::load(&site.settings(ClientCerts::Off), false).unwrap();
@@ -328,9 +338,9 @@ fn exchange(links: &mut [Link; 2], step: usize, mut change: impl FnMut(&mut u8))
 fn records_may_be_cut_anywhere_and_a_client_that_has_closed_gets_its_replies() {
     let site = Site::new("tls-cuts");
     let parts = [3, 0, 500, 70_000, 7].map(|len| bytes::Bytes::from_iter((0..len).map(|at| at as u8)));
-    for version in versions(false) {
+    for suite in SUITES {
         for step in [1, 7, 150, 4096, usize::MAX] {
-            let mut links = pair(&site, version);
+            let mut links = pair(&site, suite);
             exchange(&mut links, step, |_| ());
             let [client, server] = &mut links;
             assert_eq!(client.encrypt(&parts).unwrap(), 70_510);
@@ -342,7 +352,7 @@ fn records_may_be_cut_anywhere_and_a_client_that_has_closed_gets_its_replies() {
             links[1].notify_close();
             exchange(&mut links, step, |_| ());
             for link in links {
-                assert!(link.records.plaintext == parts.concat(), "{version:?} in steps of {step}");
+                assert!(link.records.plaintext == parts.concat(), "{suite:?} in steps of {step}");
                 assert!(matches!(link.end, Some(Ok(()))));
             }
         }
@@ -352,10 +362,10 @@ fn records_may_be_cut_anywhere_and_a_client_that_has_closed_gets_its_replies() {
 #[test]
 fn a_changed_byte_causes_no_panic_and_no_wrong_plaintext() {
     let site = Site::new("tls-changed");
-    for version in versions(false) {
+    for &suite in &SUITES[..2] {
         let mut alerts = 0;
         for target in (0..4500).step_by(3) {
-            let (mut links, mut at) = (pair(&site, version), 0..);
+            let (mut links, mut at) = (pair(&site, suite), 0..);
             for _ in 0..2 {
                 exchange(&mut links, 1 + target % 300, |byte| {
                     *byte ^= u8::from(at.next() == Some(target)) << (target % 8);
@@ -374,8 +384,20 @@ fn a_changed_byte_causes_no_panic_and_no_wrong_plaintext() {
 
 #[test]
 fn a_handshake_message_in_tiny_records_takes_bounded_memory() {
-    let [_, mut server] = pair(&Site::new("tls-endless"), &rustls::version::TLS13);
+    let [_, mut server] = pair(&Site::new("tls-endless"), SUITES[0]);
     server.decrypt(&[HANDSHAKE_RECORD, 3, 1, 0, 4, 1, 0, 0xff, 0]);
     (0..11_000).for_each(|_| server.decrypt(&[HANDSHAKE_RECORD, 3, 1, 0, 1, 0]));
     assert!(server.end.unwrap().unwrap_err().to_string().contains("exceeds 64 KiB"));
+}
+
+#[test]
+fn a_record_that_is_too_short_for_its_tag_ends_the_connection() {
+    let site = Site::new("tls-short");
+    for length in [0, 1, 15, 16, 17] {
+        let mut links = pair(&site, SUITES[0]);
+        exchange(&mut links, usize::MAX, |_| ());
+        assert!(links[1].end.is_none());
+        links[1].decrypt(&[vec![0x17, 3, 3, 0, length], vec![0; length.into()]].concat());
+        assert!(matches!(links[1].end, Some(Err(_))), "{length} bytes");
+    }
 }
