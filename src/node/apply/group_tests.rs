@@ -265,6 +265,25 @@ fn the_catalog_of_group_one_reaches_the_directory_and_a_rejection_is_reported_on
 }
 
 #[test]
+fn a_write_does_not_wait_for_the_digests_of_other_groups() {
+    let mut shard = Shard::new(&[("a", "raft", 200)], 512);
+    (2..=201).for_each(|group| shard.write(group, 1, "INCR n"));
+    shard.settle();
+    shard.now = shard.agent.next_turn().unwrap();
+    shard.settle();
+    shard.now = shard.now.after(std::time::Duration::from_secs(1));
+    (0..4).for_each(|_| _ = shard.agent.turn(shard.now));
+    shard.write(2, 2, "INCR n");
+    shard.agent.turn(shard.now);
+    assert!(matches!(shard.answers.1.pop(&mut shard.answers.0), Some((GroupId(2), Answer::Write { .. }))));
+    let groups = shard.directory.latest();
+    let digested = || groups.all.values().filter(|group| group.store.digest_slot.get() == 1).count();
+    assert!(digested() < 100);
+    shard.settle();
+    assert_eq!(digested(), 200);
+}
+
+#[test]
 fn idle_groups_digest_one_by_one_and_then_need_no_turn() {
     let mut shard = Shard::new(&[("a", "raft", 200)], 512);
     (2..=201).for_each(|group| shard.write(group, 1, "INCR n"));

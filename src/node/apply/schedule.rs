@@ -7,29 +7,39 @@ use quorate_core::machine::Applier;
 use std::borrow::BorrowMut;
 use std::collections::VecDeque;
 
-/// The most groups that a turn visits, and the most timers that it fires.
+/// The most groups that a turn visits from each queue, and the most timers that it fires.
 const GROUPS_PER_TURN: usize = 64;
 /// A group may process at least this many entries and reads per visit. Each visit publishes the group's numbers.
 const QUANTUM_MIN: usize = 8;
 
+/// A turn allows only a few background steps. In a single queue, a write would wait for the digests of thousands of groups.
+#[derive(Clone, Copy)]
+enum Queue {
+    Input,
+    Background,
+}
+
 /// The ids in it may belong to groups that were dropped since.
 #[derive(Default)]
 pub(super) struct Schedule {
-    ready: VecDeque<GroupId>,
+    ready: [VecDeque<GroupId>; 2],
     timers: SortedSet<(Instant, GroupId)>,
 }
 
 /// Where a group is in the [`Schedule`].
 #[derive(Default)]
 pub(super) struct Place {
-    is_ready: bool,
+    is_ready: [bool; 2],
     timer: Option<Instant>,
 }
 
 impl Schedule {
     pub fn wake(&mut self, group: GroupId, place: &mut Place) {
-        if !std::mem::replace(&mut place.is_ready, true) {
-            self.ready.push_back(group);
+        self.push(Queue::Input, group, place);
+    }
+    fn push(&mut self, queue: Queue, group: GroupId, place: &mut Place) {
+        if !std::mem::replace(&mut place.is_ready[queue as usize], true) {
+            self.ready[queue as usize].push_back(group);
         }
     }
     /// An earlier timer stays, because a busy group postpones its deadline with every entry.
@@ -60,28 +70,42 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
     /// Gives a turn to the groups that are ready, until the budget is spent. The next turn continues with the next group.
     pub(super) fn visit_groups(&mut self, clock: &dyn Fn() -> Instant) -> usize {
         self.fire_timers();
-        let visits = self.schedule.ready.len().min(GROUPS_PER_TURN);
+        let mut done = self.visit_queue(Queue::Background, clock);
+        self.shared.spent.background_steps = 0;
+        done += self.visit_queue(Queue::Input, clock);
+        while let Some(id) = self.shared.permits.next_granted() {
+            self.wake(id);
+        }
+        let has_more = self.schedule.ready.iter().any(|queue| !queue.is_empty());
+        done + usize::from(has_more && !self.shared.is_blocked)
+    }
+
+    fn visit_queue(&mut self, queue: Queue, clock: &dyn Fn() -> Instant) -> usize {
+        let visits = self.schedule.ready[queue as usize].len().min(GROUPS_PER_TURN);
         let (mut done, quantum) = (0, (DECIDED_PER_TURN / visits.max(1)).max(QUANTUM_MIN));
         for _ in 0..visits {
-            let Some(&id) = self.schedule.ready.front() else { break };
+            let Some(&id) = self.schedule.ready[queue as usize].front() else { break };
             if !self.shared.may_visit() || !self.shared.has_answer_space(id) {
                 break;
             }
-            self.schedule.ready.pop_front();
+            self.schedule.ready[queue as usize].pop_front();
             let Some(group) = self.groups.get_mut(&id) else { continue };
-            group.place.is_ready = false;
+            group.place.is_ready[queue as usize] = false;
+            if group.place.is_ready[Queue::Input as usize] {
+                continue;
+            }
+            let before = (self.shared.spent.decided, self.shared.spent.reply_bytes);
             let worked = group.turn(&mut self.shared, quantum, clock);
-            if 0 < worked {
+            if before != (self.shared.spent.decided, self.shared.spent.reply_bytes) {
                 self.schedule.wake(id, &mut group.place);
+            } else if 0 < worked {
+                self.schedule.push(Queue::Background, id, &mut group.place);
             } else if let Some(at) = group.deadline(&self.shared) {
                 self.schedule.arm(id, &mut group.place, at);
             }
             done += worked;
         }
-        while let Some(id) = self.shared.permits.next_granted() {
-            self.wake(id);
-        }
-        done + usize::from(!self.schedule.ready.is_empty() && !self.shared.is_blocked)
+        done
     }
 
     fn fire_timers(&mut self) {
@@ -91,7 +115,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
             };
             let group = self.groups.get_mut(&id).expect("a dropped group has no timer");
             self.schedule.disarm(id, &mut group.place);
-            self.schedule.wake(id, &mut group.place);
+            self.schedule.push(Queue::Background, id, &mut group.place);
         }
     }
 }

@@ -26,7 +26,7 @@ pub(super) const DECIDED_PER_TURN: usize = 64;
 const BODY_BYTES_PER_TURN: usize = 64 << 10;
 /// A turn ends after this many bytes of replies, because producing them delays every other agent on the thread.
 const REPLY_BYTES_PER_TURN: usize = 2 << 20;
-/// A turn ends after this many groups have done a step of a snapshot, of a digest or of freeing memory.
+/// A turn leaves a queue after this many groups have done a step of a snapshot, of a digest or of freeing memory.
 const BACKGROUND_STEPS_PER_TURN: usize = 4;
 /// With this many reports waiting for the snapshot manager, further digests are not compared. Other reports answer its commands.
 const UNSENT_REPORTS_MAX: usize = 16 << 10;
