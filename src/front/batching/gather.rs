@@ -339,14 +339,14 @@ impl Gather {
     /// Whether only the first clients of the last batch are back. Sending their commands would cost a small batch of its own.
     fn is_refilling(&self) -> bool {
         let Road { refilled_bytes, answered_bytes, bytes, count, last_count, .. } = &self.writes;
+        let had_many = MANY_COMMANDS <= *last_count && 1 < *count;
         if self.is_serial {
             let had_others_waiting = (1..*refilled_bytes).contains(answered_bytes);
-            return had_others_waiting && bytes.len() + answered_bytes / 16 < *refilled_bytes;
+            return (had_many || had_others_waiting) && bytes.len() + answered_bytes / 16 < *refilled_bytes;
         }
         LARGE_BYTES <= *refilled_bytes
             && bytes.len() < (2 * LARGE_BYTES).min(refilled_bytes / 8 * 7)
-            && MANY_COMMANDS <= *last_count
-            && 1 < *count
+            && had_many
             && !self.lingering.linger.is_zero()
     }
     /// Whether the clients of the last large batch are back, so that waiting would only leave the group with a single batch to work on.
@@ -569,12 +569,20 @@ mod tests {
 
     #[test]
     fn serial_batches_merge_the_waiting_clients_with_those_that_return() {
-        for (waiting, back, leaves) in [(0, 1, true), (5, 0, false), (5, 9, false), (5, 10, true)] {
+        for (sent, waiting, back, leaves) in [
+            (10, 0, 1, true),
+            (10, 5, 0, false),
+            (10, 5, 9, false),
+            (10, 5, 10, true),
+            (100, 0, 1, true),
+            (100, 0, 16, false),
+            (100, 0, 96, true),
+        ] {
             let (gather, now) = (&mut Gather::new(Lingering::LEADER), Instant(1000));
             gather.is_serial = true;
-            assert!(leaves_with(gather, 10, Instant::ZERO) && !leaves_with(gather, waiting, Instant::ZERO));
+            assert!(leaves_with(gather, sent, Instant::ZERO) && !leaves_with(gather, waiting, Instant::ZERO));
             gather.settle_writes(1, Instant::ZERO, now);
-            assert_eq!(leaves_with(gather, back, now), leaves, "{waiting} waiting, {back} back");
+            assert_eq!(leaves_with(gather, back, now), leaves, "{waiting} waiting, {back} of {sent} back");
             assert_eq!(leaves_with(gather, 0, Instant(1500)), !leaves);
         }
     }
