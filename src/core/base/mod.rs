@@ -15,6 +15,7 @@ pub mod log_clock;
 pub mod mailbox;
 pub mod number;
 pub mod place;
+pub mod prefetch;
 pub mod prng;
 pub mod read_mode;
 pub mod ring;

@@ -4,6 +4,7 @@
 //! simulated run is a function of its seed. Every derived key has its purpose in its context string, so no
 //! derived key serves two purposes.
 
+pub mod aead;
 pub mod check;
 pub mod exchange;
 pub mod hybrid;

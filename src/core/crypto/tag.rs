@@ -1,8 +1,9 @@
 //! The keys of one link. They authenticate each frame with a keyed BLAKE3 MAC, and encrypt it if the operator enables that: with
 //! AES-256-GCM if both sides have it in hardware, and with ChaCha20-Poly1305 otherwise.
 
+use super::aead::ExpandedKey;
 use aws_lc_rs::cipher::{AES_256, EncryptingKey, EncryptionContext, UnboundCipherKey};
-use ring::aead::{AES_256_GCM, Aad, Algorithm, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
+use ring::aead::{AES_256_GCM, Aad, Algorithm, CHACHA20_POLY1305, Nonce};
 use zeroize::{Zeroize, Zeroizing};
 
 /// Bytes that encryption adds to what it hides.
@@ -31,11 +32,11 @@ impl ContentKey {
 }
 
 /// The cipher of one direction.
-struct Cipher(Box<LessSafeKey>, Zeroizing<[u8; 32]>);
+struct Cipher(Box<ExpandedKey>, Zeroizing<[u8; 32]>);
 
 impl Cipher {
     fn new(algorithm: &'static Algorithm, key: Zeroizing<[u8; 32]>) -> Cipher {
-        Cipher(Box::new(expand(algorithm, &key)), key)
+        Cipher(Box::new(ExpandedKey::new(algorithm, &key[..])), key)
     }
     /// The counter as the Noise specification encodes it for ChaCha20 (12.3).
     fn nonce(counter: u64) -> Nonce {
@@ -43,18 +44,6 @@ impl Cipher {
         bytes[4..].copy_from_slice(&counter.to_le_bytes());
         Nonce::assume_unique_for_key(bytes)
     }
-}
-
-impl Drop for Cipher {
-    /// The library does not erase its key schedule, so that of an all-zero key replaces it.
-    fn drop(&mut self) {
-        *self.0 = expand(self.0.algorithm(), &[0; 32]);
-        std::hint::black_box(&*self.0);
-    }
-}
-
-fn expand(algorithm: &'static Algorithm, key: &[u8; 32]) -> LessSafeKey {
-    LessSafeKey::new(UnboundKey::new(algorithm, key).expect("the key has 32 bytes"))
 }
 
 /// Encrypts or decrypts with AES-256-CTR. The counter starts at zero, so the key must serve only one plaintext.

@@ -2,7 +2,8 @@
 //! behind pointers, so the misses follow each other; ring's are in place and can be prefetched.
 
 use super::prefetch;
-use ring::aead::{self, Aad, Algorithm, LessSafeKey, UnboundKey};
+use quorate_core::crypto::aead::ExpandedKey;
+use ring::aead::{self, Aad, Algorithm};
 use rustls::crypto::CipherSuiteCommon;
 use rustls::crypto::aws_lc_rs::DEFAULT_CIPHER_SUITES;
 use rustls::crypto::cipher::{
@@ -35,10 +36,10 @@ struct AesGcm(&'static Algorithm);
 
 impl Tls13AeadAlgorithm for AesGcm {
     fn encrypter(&self, key: AeadKey, iv: Iv) -> Box<dyn MessageEncrypter> {
-        Box::new(TrafficKey { key: expand(self.0, key.as_ref()), iv })
+        Box::new(TrafficKey { key: ExpandedKey::new(self.0, key.as_ref()), iv })
     }
     fn decrypter(&self, key: AeadKey, iv: Iv) -> Box<dyn MessageDecrypter> {
-        Box::new(TrafficKey { key: expand(self.0, key.as_ref()), iv })
+        Box::new(TrafficKey { key: ExpandedKey::new(self.0, key.as_ref()), iv })
     }
     fn key_len(&self) -> usize {
         self.0.key_len()
@@ -55,12 +56,8 @@ impl Tls13AeadAlgorithm for AesGcm {
     }
 }
 
-fn expand(algorithm: &'static Algorithm, key: &[u8]) -> LessSafeKey {
-    LessSafeKey::new(UnboundKey::new(algorithm, key).expect("the key has `key_len` bytes"))
-}
-
 struct TrafficKey {
-    key: LessSafeKey,
+    key: ExpandedKey,
     iv: Iv,
 }
 
@@ -104,14 +101,5 @@ impl MessageDecrypter for TrafficKey {
         let length = opened.or(Err(Error::DecryptError))?.len();
         record.payload.truncate(length);
         record.into_tls13_unpadded_message()
-    }
-}
-
-impl Drop for TrafficKey {
-    /// ring does not erase its key schedule, so that of an all-zero key replaces it.
-    fn drop(&mut self) {
-        let algorithm = self.key.algorithm();
-        self.key = expand(algorithm, &[0; 32][..algorithm.key_len()]);
-        std::hint::black_box(&self.key);
     }
 }

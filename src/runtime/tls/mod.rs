@@ -22,6 +22,7 @@ pub use files::{Certificate, certificates, replace};
 pub use layer::Layer;
 pub use layered::Layered;
 
+use quorate_core::base::prefetch::{self, LINE_BYTES};
 use rustls::SupportedProtocolVersion;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::{self, kx_group};
@@ -50,10 +51,9 @@ fn versions(post_quantum: bool) -> Vec<&'static SupportedProtocolVersion> {
 
 /// With many connections, the state of one has left the cache between two of its records.
 fn prefetch<T>(state: &T) {
-    let none: &[u8] = &[];
-    let start = std::ptr::from_ref(state).addr().wrapping_sub(none.as_ptr().addr());
-    for line in 0..=size_of::<T>() / 64 {
-        prefetch_index::prefetch_index(none, start.wrapping_add(64 * line));
+    let start = std::ptr::from_ref(state).addr();
+    for line in 0..=size_of::<T>() / LINE_BYTES {
+        prefetch::line(start.wrapping_add(LINE_BYTES * line));
     }
 }
 

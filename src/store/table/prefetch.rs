@@ -5,6 +5,7 @@
 //! group of commands in a short loop. The other cache lines are prefetched while earlier commands run.
 
 use super::{Place, Table};
+use quorate_core::base::prefetch::{LINE_BYTES, line};
 use quorate_resp::batch::{Frame, Frames};
 use smallvec::SmallVec;
 use std::cell::Cell;
@@ -17,7 +18,6 @@ pub(super) const AHEAD: usize = 4;
 const KEY_BYTES_MAX: usize = 256;
 /// The processor prefetches the rest of a longer string by itself.
 const STRING_BYTES_MAX: usize = 512;
-const LINE_BYTES: usize = 64;
 /// Most records lie within so many lines from their home slot on.
 const SLOT_LINES: usize = 3;
 
@@ -51,13 +51,6 @@ impl Lines {
             line(end - 1);
         }
     }
-}
-
-#[inline(always)]
-fn line(address: usize) {
-    // The index may lie outside the slice.
-    let none: &[u8] = &[];
-    prefetch_index::prefetch_index(none, address.wrapping_sub(none.as_ptr().addr()));
 }
 
 /// Prefetches a value that lies within one line.
