@@ -240,7 +240,7 @@ GROUPS = Section(
         Case("busy", "16 busy groups", "--nodes 3 --groups 16", "one"),
         Case("strict", "16 partitions, any key at any node", "--nodes 3 --partitions 16 --spread", "one"),
         Case("relaxed", "The same in relaxed order", "--nodes 3 --partitions 16 --spread --relaxed-order", "one"),
-        Case("idle", "10,000 idle groups beside one", "--nodes 3 --idle-groups 10000 --warm-up 45s", "one", once=True),
+        Case("idle", "10,000 idle groups beside one", "--nodes 3 --idle-groups 10000 --warm-up 65s", "one", once=True),
         Case("read", "One linearizable read in flight", ONE_READ),
         Case("lease", "The same with a lease", f"{ONE_READ} --read-mode lease", "read"),
     ],
