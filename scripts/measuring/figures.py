@@ -2,6 +2,7 @@
 
 import statistics
 from collections.abc import Callable, Iterable, Sequence
+from decimal import Decimal
 from typing import NamedTuple
 
 from .model import Report
@@ -22,9 +23,9 @@ def field(path: str, scale: float = 1) -> Metric:
 
 
 def rounded(value: float) -> str:
-    """Three significant digits."""
+    """Three significant digits, without an exponent."""
     value = float(f"{value:.3g}")
-    return f"{value:,.0f}" if abs(value) >= 100 else f"{value:g}"
+    return f"{value:,.0f}" if abs(value) >= 100 else f"{Decimal(f'{value:g}'):f}"
 
 
 def values(reports: list[Report], metric: Metric) -> list[float]:
