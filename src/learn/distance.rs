@@ -66,7 +66,7 @@ impl Kernel {
             #[cfg(target_arch = "x86_64")]
             InstructionSet::Avx2(simd) => squared_differences_avx2(simd, a, b),
             #[cfg(target_arch = "x86_64")]
-            InstructionSet::Avx512(simd) => squared_differences_avx2(*simd, a, b),
+            InstructionSet::Avx512(simd) => squared_differences_avx512(simd, a, b),
         };
         total as f32 * (COARSE_STEP * COARSE_STEP)
     }
@@ -95,6 +95,25 @@ fn squared_differences_avx2(simd: pulp::x86::V3, a: &[f32], b: &[f32]) -> i32 {
             }
             let rest = if a_rest.is_empty() { 0 } else { squared_differences(a_rest, b_rest) };
             pulp::cast::<_, [i32; 8]>(sums).iter().fold(rest, |total, sum| total.wrapping_add(*sum))
+        },
+    )
+}
+
+/// With half the loads of AVX2, the processor requests more cache lines at once.
+#[cfg(target_arch = "x86_64")]
+fn squared_differences_avx512(simd: pulp::x86::V4, a: &[f32], b: &[f32]) -> i32 {
+    simd.vectorize(
+        #[inline(always)]
+        move || {
+            let ((a, a_rest), (b, b_rest)) = (a.as_chunks::<16>(), b.as_chunks::<16>());
+            let mut sums = simd.avx512f._mm512_setzero_si512();
+            for at in 0..a.len().min(b.len()) {
+                let differences = simd.avx512bw._mm512_sub_epi16(pulp::cast(a[at]), pulp::cast(b[at]));
+                let squares = simd.avx512bw._mm512_madd_epi16(differences, differences);
+                sums = simd.avx512f._mm512_add_epi32(sums, squares);
+            }
+            let total = simd.avx512f._mm512_reduce_add_epi32(sums);
+            if a_rest.is_empty() { total } else { total.wrapping_add(squared_differences(a_rest, b_rest)) }
         },
     )
 }
@@ -187,6 +206,27 @@ mod tests {
             }
             pair.iter_mut().for_each(|vector| join(vector));
             assert_eq!(pair, before);
+        }
+    }
+
+    #[test]
+    fn every_instruction_set_gives_the_same_coarse_distance() {
+        for len in (2..100).step_by(2).chain([384, 1536]) {
+            let [a, b] = [1, 2].map(|seed| {
+                let mut vector = vector(len, seed);
+                normalize(&mut vector);
+                split(&mut vector);
+                vector[..len / 2].to_vec()
+            });
+            let distance =
+                |instructions| Kernel { metric: Metric::Cosine, instructions }.coarse_distance(&a, &b);
+            for instructions in InstructionSet::available() {
+                assert_eq!(
+                    distance(instructions),
+                    distance(InstructionSet::Portable),
+                    "{instructions:?} of {len}"
+                );
+            }
         }
     }
 
