@@ -8,8 +8,10 @@ pub const TRANSACTIONS: u64 = 2;
 pub const GROUPS: u64 = 3;
 /// Meters the work and memory of every command, and corrects what some scripts, JSON paths and searches do.
 pub const METERING: u64 = 4;
+/// Adds the expiry of hash fields, and accepts the search and JSON syntax of level 3 again.
+pub const CAPACITY: u64 = 5;
 /// The highest level that this build supports.
-pub const NEWEST: u64 = METERING;
+pub const NEWEST: u64 = CAPACITY;
 
 /// The levels that the threads of a node share.
 #[derive(Clone, Debug, Default)]
