@@ -2,7 +2,7 @@
 
 use super::input::Decoded;
 use super::value::module_name;
-use super::{Damage, Input, Sink, code, is_known_version};
+use super::{Damage, Input, Sink, VALKEY_VERSION, code, is_known_version};
 use crate::read::number;
 
 #[derive(Clone, PartialEq, Debug)]
@@ -18,6 +18,8 @@ pub enum Next {
     Key(Key),
     /// Describes something that is not a key.
     Omitted(String),
+    /// A name and a value that describe the file, such as `aof-base`. A node of a cluster writes `slot-info` for each slot with keys.
+    Property(Vec<u8>, Vec<u8>),
     End,
 }
 
@@ -34,10 +36,12 @@ impl<'a> File<'a> {
         let mut input = Input::new(source, u64::MAX);
         let head = input.array::<9>()?;
         let what = match head.strip_prefix(b"REDIS").or(head.strip_prefix(b"VALKEY")).and_then(number) {
-            Some(version) if is_known_version(version) => {
+            Some(version) if is_known_version(version, input.level) => {
                 return Ok(File { input, version, database: 0, kind: code::END });
             }
-            Some(version) => format!("RDB version {version} is newer than those of Redis 8.8 and Valkey 9"),
+            Some(version) => {
+                format!("RDB version {version} is newer than those of Redis 8.10 and Valkey 9.1")
+            }
             None => "this is not the beginning of an RDB file".into(),
         };
         Err(Damage { offset: 0, what })
@@ -54,11 +58,20 @@ impl<'a> File<'a> {
                 code::DEADLINE_SECONDS => {
                     deadline = Some(1000 * u64::from(u32::from_le_bytes(input.array()?)))
                 }
-                code::PROPERTY => _ = (input.string()?, input.string()?),
+                code::PROPERTY => return Ok(Next::Property(input.string()?, input.string()?)),
+                code::TEMPLATE => {
+                    let (id, names) = (input.length()?, input.strings()?);
+                    input.templates.insert(id, names);
+                }
+                code::KEY_METADATA if self.version == VALKEY_VERSION => {
+                    return Err(input.damage("the file was saved while slots were moving to this server"));
+                }
                 code::FREQUENCY => _ = input.byte()?,
                 code::IDLE => input.skip_lengths(1)?,
                 code::SIZES => input.skip_lengths(2)?,
-                code::SLOT => input.skip_lengths(3)?,
+                code::SLOT => {
+                    return input.skip_lengths(3).map(|()| Next::Property("slot-info".into(), Vec::new()));
+                }
                 code::FUNCTION => {
                     return input.string().map(|_| Next::Omitted("a library of functions".into()));
                 }

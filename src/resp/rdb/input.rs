@@ -1,7 +1,10 @@
 //! [`Input`]: reads lengths and strings, and keeps the offset and the checksum. It allocates only for bytes that have arrived.
 
 use super::{CRC, Damage, packed};
+use quorate_core::base::level;
+use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read};
+use std::rc::Rc;
 
 /// Redis's own limit.
 const STRING_BYTES_MAX: u64 = 512 << 20;
@@ -17,13 +20,28 @@ pub struct Input<'a> {
     checksum: crc::Digest<'static, u64, crc::Table<16>>,
     /// The bytes that decoding has allocated, and their limit.
     spent: u64,
-    limit: u64,
+    pub(super) limit: u64,
+    /// The feature level whose formats it reads.
+    pub level: u64,
+    /// If set, hash fields that have expired by this time are dropped. In milliseconds since the Unix epoch.
+    pub now: Option<u64>,
+    /// The lists of field names that the hashes of a file share, by id.
+    pub(super) templates: BTreeMap<u64, Rc<[Vec<u8>]>>,
 }
 
 impl<'a> Input<'a> {
     /// Decoding fails once it has allocated `limit` bytes, because a few bytes can stand for very many.
     pub fn new(source: &'a mut dyn Read, limit: u64) -> Input<'a> {
-        Input { source, offset: 0, checksum: CRC.digest(), spent: 0, limit }
+        Input {
+            source,
+            offset: 0,
+            checksum: CRC.digest(),
+            spent: 0,
+            limit,
+            level: level::NEWEST,
+            now: None,
+            templates: BTreeMap::new(),
+        }
     }
 
     pub fn offset(&self) -> u64 {
@@ -105,7 +123,7 @@ impl<'a> Input<'a> {
         Ok(bytes)
     }
 
-    pub(super) fn string(&mut self) -> Decoded<Vec<u8>> {
+    pub fn string(&mut self) -> Decoded<Vec<u8>> {
         self.spend(super::WORD_WEIGHT)?;
         let first = self.byte()?;
         let number: i32 = match first.checked_sub(ENCODED) {
@@ -120,6 +138,11 @@ impl<'a> Input<'a> {
             _ => return self.length_after(first).and_then(|len| self.bytes(len)),
         };
         Ok(number.to_string().into_bytes())
+    }
+
+    /// Reads a count, and so many strings.
+    pub(super) fn strings(&mut self) -> Decoded<Rc<[Vec<u8>]>> {
+        (0..self.length()?).map(|_| self.string()).collect()
     }
 
     /// Reads the checksum of all bytes so far. Redis writes 0 with `rdbchecksum no`.

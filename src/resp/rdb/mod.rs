@@ -1,12 +1,13 @@
-//! Redis's serialization: RDB files, and the payload of `DUMP` and `RESTORE`. It reads Redis 2.6 to 8.8 and Valkey, and writes for Redis 7.0.
+//! Redis's serialization: RDB files, and the payload of `DUMP` and `RESTORE`. It reads Redis 2.6 to 8.10 and Valkey, and writes for Redis 7.0.
 //!
-//! - `input`: lengths and strings. `packed`: the compact encodings within a string.
+//! - `input`: lengths and strings. `packed`: the compact encodings within a string. `cbor`: JSON documents.
 //! - `value` and `stream` pass a value on in [`Piece`]s, so that memory does not grow with the size of a collection. [`File`] finds the keys.
 //! - [`mod@write`] is the other direction.
 //!
 //! The crate `rdb` skips streams, and `librdb` reads neither Valkey 9 nor a lone payload. Replicas run this code for `RESTORE`, so a change to
 //! what it accepts needs a new feature level.
 
+mod cbor;
 mod file;
 mod input;
 mod packed;
@@ -18,6 +19,7 @@ pub mod write;
 
 pub use file::{File, Key, Next};
 pub use input::Input;
+use quorate_core::base::level;
 
 pub static CRC: crc::Crc<u64, crc::Table<16>> = crc::Crc::<u64, crc::Table<16>>::new(&crc::CRC_64_REDIS);
 
@@ -51,6 +53,12 @@ mod code {
     pub const STREAM_PRODUCERS: u8 = 26;
     pub const STREAM_RELEASED: u8 = 27;
     pub const ARRAY: u8 = 28;
+    pub const HASH_TEMPLATE_LISTPACK: u8 = 29;
+    pub const HASH_TEMPLATE_ID_LISTPACK: u8 = 30;
+    pub const HASH_TEMPLATE: u8 = 31;
+    pub const HASH_TEMPLATE_ID: u8 = 32;
+    pub const TEMPLATE: u8 = 242;
+    /// In Valkey, a slot that is being imported.
     pub const KEY_METADATA: u8 = 243;
     pub const SLOT: u8 = 244;
     pub const FUNCTION: u8 = 245;
@@ -65,15 +73,17 @@ mod code {
     pub const END: u8 = 255;
 }
 
-fn is_known_version(version: u16) -> bool {
-    // Valkey counts from 80.
-    matches!(version, 1..=14 | 80)
+/// Valkey counts from here.
+const VALKEY_VERSION: u16 = 80;
+
+fn is_known_version(version: u16, level: u64) -> bool {
+    matches!(version, 1..=14 | VALKEY_VERSION) || version == 15 && level::CAPACITY <= level
 }
 
-/// Whether a payload ends with a known version and its checksum.
-pub fn is_intact(payload: &[u8]) -> bool {
+/// Whether a payload ends with a version that this feature level knows, and its checksum.
+pub fn is_intact(payload: &[u8], level: u64) -> bool {
     payload.split_last_chunk().is_some_and(|(body, sum)| {
-        body.last_chunk().is_some_and(|version| is_known_version(u16::from_le_bytes(*version)))
+        body.last_chunk().is_some_and(|version| is_known_version(u16::from_le_bytes(*version), level))
             && CRC.checksum(body) == u64::from_le_bytes(*sum)
     })
 }

@@ -3,9 +3,11 @@
 use super::Collection::{self, Hash, List, Set, SortedSet};
 use super::input::Decoded;
 use super::packed::{Format, Packed};
-use super::{Input, JSON_MODULE, PIECE_WEIGHT, Piece, Sink, WORD_WEIGHT, code};
+use super::{Input, JSON_MODULE, PIECE_WEIGHT, Piece, Sink, WORD_WEIGHT, cbor, code};
 use crate::read::number;
 use crate::reply::double_text;
+use quorate_core::base::level;
+use std::rc::Rc;
 
 /// Gathers the elements of a collection into pieces.
 struct Elements<'s> {
@@ -13,6 +15,8 @@ struct Elements<'s> {
     words: Vec<Vec<u8>>,
     weight: usize,
     has_deadlines: bool,
+    /// The deadlines of `code::HASH_EXPIRING` are relative to this one.
+    earliest: u64,
     sink: Sink<'s>,
 }
 
@@ -24,6 +28,13 @@ impl Elements<'_> {
         }
         self.weight += weight;
         self.words.extend(words);
+    }
+
+    fn add_field(&mut self, input: &Input<'_>, words: [Vec<u8>; 2], deadline: Option<u64>) {
+        if deadline.zip(input.now).is_none_or(|(deadline, now)| now < deadline) {
+            self.has_deadlines |= deadline.is_some();
+            self.add(words);
+        }
     }
 
     fn add_scored(&mut self, input: &Input<'_>, member: Vec<u8>, score: Option<f64>) -> Decoded<()> {
@@ -90,14 +101,15 @@ impl Input<'_> {
             HASH | HASH_EXPIRING | HASH_EXPIRING_VALKEY => (Hash, None),
             HASH_ZIPLIST => (Hash, Some(Format::Ziplist)),
             HASH_LISTPACK | HASH_EXPIRING_LISTPACK => (Hash, Some(Format::Listpack)),
+            HASH_TEMPLATE_LISTPACK..=HASH_TEMPLATE_ID if level::CAPACITY <= self.level => (Hash, None),
             _ => return Err(self.damage(format!("{kind} is not a known type"))),
         };
-        if matches!(kind, HASH_EXPIRING | HASH_EXPIRING_LISTPACK) {
-            self.time()?;
-        }
-        let mut elements = Elements { collection, words: Vec::new(), weight: 0, has_deadlines: false, sink };
+        let earliest = if matches!(kind, HASH_EXPIRING | HASH_EXPIRING_LISTPACK) { self.time()? } else { 0 };
+        let mut elements =
+            Elements { collection, words: Vec::new(), weight: 0, has_deadlines: false, earliest, sink };
         match format {
             Some(format) => self.packed(kind, format, &mut elements)?,
+            None if HASH_TEMPLATE_LISTPACK <= kind => self.template_hash(kind, &mut elements)?,
             None => (0..self.length()?).try_for_each(|_| self.element(kind, &mut elements))?,
         }
         elements.flush();
@@ -129,13 +141,56 @@ impl Input<'_> {
                 elements.add_scored(self, member, score)?;
             }
             _ if elements.collection == Hash => {
-                elements.has_deadlines |= kind == code::HASH_EXPIRING && self.length()? != 0;
-                elements.add([self.string()?, self.string()?]);
-                elements.has_deadlines |= kind == code::HASH_EXPIRING_VALKEY && self.time()? != u64::MAX;
+                let delay = if kind == code::HASH_EXPIRING { self.length()?.checked_sub(1) } else { None };
+                let words = [self.string()?, self.string()?];
+                let deadline = match kind {
+                    code::HASH_EXPIRING_VALKEY => Some(self.time()?).filter(|time| *time != u64::MAX),
+                    _ => delay.map(|delay| elements.earliest.saturating_add(delay)),
+                };
+                elements.add_field(self, words, deadline);
             }
             _ => elements.add([self.string()?]),
         }
         Ok(())
+    }
+
+    /// A hash of Redis 8.10 whose field names come before all values, or are shared within the file. A listpack of values begins with an id.
+    fn template_hash(&mut self, kind: u8, elements: &mut Elements<'_>) -> Decoded<()> {
+        let own = match kind {
+            code::HASH_TEMPLATE_LISTPACK | code::HASH_TEMPLATE => Some(self.field_names()?),
+            _ => None,
+        };
+        let is_packed = matches!(kind, code::HASH_TEMPLATE_LISTPACK | code::HASH_TEMPLATE_ID_LISTPACK);
+        let bytes = is_packed.then(|| self.string()).transpose()?;
+        let mut packed = bytes.as_ref().map(|bytes| self.unpack(Format::Listpack, bytes)).transpose()?;
+        let id = match &mut packed {
+            Some(packed) => number(&self.word(packed)?),
+            None => own.is_none().then(|| self.length()).transpose()?,
+        };
+        let names = own.or_else(|| self.templates.get(&id?).cloned());
+        for name in names.ok_or_else(|| self.damage("a hash refers to an unknown template"))?.iter() {
+            let value = match &mut packed {
+                Some(packed) => self.word(packed)?,
+                None => self.string()?,
+            };
+            elements.add([name.clone(), value]);
+        }
+        match packed {
+            Some(packed) if !packed.is_empty() => Err(self.damage("a hash has more values than fields")),
+            _ => Ok(()),
+        }
+    }
+
+    fn field_names(&mut self) -> Decoded<Rc<[Vec<u8>]>> {
+        match self.length()? {
+            0 => {
+                let bytes = self.string()?;
+                let packed = &mut self.unpack(Format::Listpack, &bytes)?;
+                std::iter::from_fn(|| (!packed.is_empty()).then(|| self.word(packed))).collect()
+            }
+            1 => self.strings(),
+            other => Err(self.damage(format!("{other} is not a known format of field names"))),
+        }
     }
 
     pub(super) fn unpack<'b>(&self, format: Format, bytes: &'b [u8]) -> Decoded<Packed<'b>> {
@@ -154,12 +209,18 @@ impl Input<'_> {
             let first = self.word(packed)?;
             match elements.collection {
                 List | Set => elements.add([first]),
-                Hash => elements.add([first, self.word(packed)?]),
+                Hash => {
+                    let words = [first, self.word(packed)?];
+                    let time =
+                        (kind == code::HASH_EXPIRING_LISTPACK).then(|| self.word(packed)).transpose()?;
+                    let deadline =
+                        time.filter(|time| time != b"0").map(|time| number(&time).unwrap_or(u64::MAX));
+                    elements.add_field(self, words, deadline);
+                }
                 SortedSet => {
                     self.word(packed).and_then(|score| elements.add_scored(self, first, number(&score)))?
                 }
             }
-            elements.has_deadlines |= kind == code::HASH_EXPIRING_LISTPACK && self.word(packed)? != b"0";
         }
         Ok(())
     }
@@ -169,6 +230,15 @@ impl Input<'_> {
         Ok(match self.module_fields()? {
             // Versions 0 and 1 hold a tree instead of the text.
             Some(text) if matches!(id ^ JSON_MODULE, 2 | 3) => Piece::Json(text),
+            Some(bytes) if id ^ JSON_MODULE == 4 && level::CAPACITY <= self.level => {
+                let mut text = String::new();
+                let outcome = cbor::to_json(&bytes, &mut text, self.limit - self.spent());
+                self.spend(text.len())?;
+                match outcome {
+                    Some(()) => Piece::Json(text.into()),
+                    None => Piece::Omitted("a JSON document in an unknown encoding".into()),
+                }
+            }
             _ => Piece::Omitted(format!("a value of the module type {}", module_name(id))),
         })
     }

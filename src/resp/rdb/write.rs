@@ -10,19 +10,29 @@ pub const FILE_END: &[u8] = &[code::END];
 /// A node of a stream ends once it has this size, as in Redis.
 const NODE_BYTES: usize = 4096;
 
-/// An encoded value, with its type in the first byte.
-pub struct Value(Vec<u8>);
+/// An encoded value.
+pub struct Value {
+    /// The first is the type.
+    bytes: Vec<u8>,
+    /// A listpack has an element of 2^14 - 1 or 2^21 - 1 bytes. Redis 8.8.0 and Valkey 9.1.0 expect a shorter trailer after it than earlier
+    /// releases do, and each crashes on the other's form. No other encoding holds such a string.
+    pub has_ambiguous_trailer: bool,
+}
 
 impl Value {
+    fn new(bytes: Vec<u8>) -> Value {
+        Value { bytes, has_ambiguous_trailer: false }
+    }
+
     pub fn string(bytes: &[u8]) -> Value {
-        let mut value = Value(vec![code::STRING]);
+        let mut value = Value::new(vec![code::STRING]);
         value.word(bytes);
         value
     }
 
     /// In version 3 of RedisJSON's type: one string.
     pub fn json(text: &[u8]) -> Value {
-        let mut value = Value(vec![code::MODULE]);
+        let mut value = Value::new(vec![code::MODULE]);
         value.lengths([JSON_MODULE | 3, 5]);
         value.word(text);
         value.lengths([0]);
@@ -31,7 +41,7 @@ impl Value {
 
     /// The caller adds `len` elements. A score follows its member.
     pub fn collection(collection: Collection, len: usize) -> Value {
-        let mut value = Value(vec![match collection {
+        let mut value = Value::new(vec![match collection {
             Collection::List => code::LIST,
             Collection::Set => code::SET,
             Collection::SortedSet => code::SORTED_SET,
@@ -43,20 +53,20 @@ impl Value {
 
     pub fn word(&mut self, bytes: &[u8]) {
         self.lengths([bytes.len() as u64]);
-        self.0.put_slice(bytes);
+        self.bytes.put_slice(bytes);
     }
 
     pub fn score(&mut self, score: f64) {
-        self.0.put_f64_le(score);
+        self.bytes.put_f64_le(score);
     }
 
     fn lengths<const N: usize>(&mut self, numbers: [u64; N]) {
         for number in numbers {
             match number {
-                ..0x40 => self.0.put_u8(number as u8),
-                0x40..0x4000 => self.0.put_u16(0x4000 | number as u16),
-                0x4000..0x1_0000_0000 => self.0.put_uint(0x80 << 32 | number, 5),
-                _ => self.0.extend([0x81].into_iter().chain(number.to_be_bytes())),
+                ..0x40 => self.bytes.put_u8(number as u8),
+                0x40..0x4000 => self.bytes.put_u16(0x4000 | number as u16),
+                0x4000..0x1_0000_0000 => self.bytes.put_uint(0x80 << 32 | number, 5),
+                _ => self.bytes.extend([0x81].into_iter().chain(number.to_be_bytes())),
             }
         }
     }
@@ -72,7 +82,7 @@ impl Value {
         groups: &[(Group, Vec<Consumer>)],
         has_activity: bool,
     ) -> Value {
-        let (mut entries, mut nodes, mut count, mut len) = (entries.peekable(), Value(Vec::new()), 0, 0);
+        let (mut entries, mut nodes, mut count, mut len) = (entries.peekable(), Value::new(Vec::new()), 0, 0);
         let first = entries.peek().map_or(0, |entry| entry.0);
         while let Some(base) = entries.peek().map(|entry| entry.0) {
             let (mut node, before) = (Listpack::default(), len);
@@ -80,13 +90,16 @@ impl Value {
                 node.entry(base, &entry);
                 len += 1;
             }
+            nodes.has_ambiguous_trailer |= node.has_ambiguous_trailer;
             nodes.word(&base.to_be_bytes());
             nodes.word(&node.finish(len - before));
             count += 1;
         }
-        let mut value = Value(vec![if has_activity { code::STREAM_ACTIVITY } else { code::STREAM_COUNTERS }]);
+        let mut value =
+            Value::new(vec![if has_activity { code::STREAM_ACTIVITY } else { code::STREAM_COUNTERS }]);
+        value.has_ambiguous_trailer = nodes.has_ambiguous_trailer;
         value.lengths([count]);
-        value.0.append(&mut nodes.0);
+        value.bytes.append(&mut nodes.bytes);
         value.lengths([len]);
         [counters.last, first, counters.deleted_max].into_iter().for_each(|id| value.id(id));
         value.lengths([counters.added, groups.len() as u64]);
@@ -101,25 +114,25 @@ impl Value {
         self.id(group.last);
         self.lengths([group.read.unwrap_or(u64::MAX), all.len() as u64]);
         for pending in all {
-            self.0.put_u128(pending.id);
-            self.0.put_u64_le(pending.delivered_at);
+            self.bytes.put_u128(pending.id);
+            self.bytes.put_u64_le(pending.delivered_at);
             self.lengths([pending.deliveries]);
         }
         self.lengths([consumers.len() as u64]);
         for consumer in consumers {
             self.word(&consumer.name);
-            self.0.put_u64_le(consumer.seen_at);
+            self.bytes.put_u64_le(consumer.seen_at);
             if has_activity {
-                self.0.put_u64_le(consumer.active_at.unwrap_or(u64::MAX));
+                self.bytes.put_u64_le(consumer.active_at.unwrap_or(u64::MAX));
             }
             self.lengths([consumer.pending.len() as u64]);
-            consumer.pending.iter().for_each(|pending| self.0.put_u128(pending.id));
+            consumer.pending.iter().for_each(|pending| self.bytes.put_u128(pending.id));
         }
     }
 
     /// The reply to `DUMP`, with the lowest version that has its type.
     pub fn payload(self) -> Vec<u8> {
-        let mut bytes = self.0;
+        let mut bytes = self.bytes;
         bytes.put_u16_le(match bytes[0] {
             code::STREAM_ACTIVITY => 11,
             code::STREAM_COUNTERS => 10,
@@ -131,16 +144,16 @@ impl Value {
 
     /// The bytes of a key in a file.
     pub fn record(mut self, key: &Key) -> Vec<u8> {
-        let mut head = Value(vec![code::DATABASE]);
+        let mut head = Value::new(vec![code::DATABASE]);
         head.lengths([key.database]);
         if let Some(deadline) = key.deadline {
-            head.0.put_u8(code::DEADLINE_MS);
-            head.0.put_u64_le(deadline);
+            head.bytes.put_u8(code::DEADLINE_MS);
+            head.bytes.put_u64_le(deadline);
         }
-        head.0.put_u8(self.0[0]);
+        head.bytes.put_u8(self.bytes[0]);
         head.word(&key.name);
-        self.0.splice(..1, head.0);
-        self.0
+        self.bytes.splice(..1, head.bytes);
+        self.bytes
     }
 }
 
@@ -149,12 +162,14 @@ impl Value {
 struct Listpack {
     bytes: Vec<u8>,
     elements: usize,
+    has_ambiguous_trailer: bool,
 }
 
 impl Listpack {
     fn element(&mut self, head: &[u8], body: &[u8]) {
         let len = head.len() + body.len();
         let count = back_length_bytes(len);
+        self.has_ambiguous_trailer |= count != len.ilog2() as usize / 7 + 1;
         self.bytes.put_slice(head);
         self.bytes.put_slice(body);
         self.bytes.extend(

@@ -164,11 +164,12 @@ fn decode(state: &State, payload: &[u8]) -> Result<Vec<Piece>, CommandError> {
         return Err(too_large());
     }
     let (payload, mut pieces) = (joined(&state.table, payload), Vec::new());
-    if !rdb::is_intact(&payload) {
+    if !rdb::is_intact(&payload, state.level) {
         return Err(CommandError::text("ERR DUMP payload version or checksum are wrong"));
     }
     let mut rest = &payload[..];
     let mut input = Input::new(&mut rest, DECODED_BYTES_MAX);
+    input.level = state.level;
     let outcome = input.payload(&mut |piece| pieces.push(piece));
     state.measure(input.spent());
     match outcome {
