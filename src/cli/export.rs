@@ -8,7 +8,7 @@ use crate::output::Output;
 use crate::tls::ConnectArgs;
 use clap::Args;
 use quorate_core::base::{GROUP_ONE, GroupId};
-use quorate_import::report::{Report, show};
+use quorate_import::report::{NAMES_MAX, Report, show};
 use quorate_node::control::backup::file::Reader;
 use quorate_node::control::backup::{Manifest, Progress as _};
 use quorate_node::startup::recovery::queued::QueuedWrites;
@@ -55,15 +55,24 @@ pub(crate) fn run(args: &ExportArgs, output: Output) -> Result<(), Failure> {
         file.write_all(bytes).map_err(unwritable)
     };
     put(write::FILE_HEAD)?;
-    let mut converter = Converter { put, report: Report::default(), indexes: Vec::new(), has_json: false };
+    let mut converter = Converter {
+        put,
+        report: Report::default(),
+        indexes: Vec::new(),
+        has_json: false,
+        ambiguous: Vec::new(),
+    };
     match (&args.class, &args.from) {
         (Some(class), _) => converter.read_survivors(&args.survivor, class, output)?,
         (None, Some(backup)) => converter.read_backup(verify::open(backup)?, output)?,
         (None, None) => converter.read_backup(args.take_backup(output)?, output)?,
     }
-    let Converter { put, mut report, mut indexes, has_json } = converter;
+    let Converter { put, mut report, mut indexes, has_json, ambiguous } = converter;
     put(write::FILE_END)?;
     report.notes.extend(has_json.then(|| "It has JSON documents, so Redis needs its JSON module.".into()));
+    report.notes.extend(ambiguous.iter().map(|key| {
+        format!("warning: Redis 8.8.0 and Valkey 9.1.0 crash on the stream {key}, which has a string of 16,378 or 2,097,146 bytes; load the file into an earlier release, or delete that entry.")
+    }));
     // An alias needs its index.
     indexes.sort_by_key(|line| !line.to_ascii_uppercase().starts_with("\"FT.CREATE"));
     file.write_all(&checksum.finalize().to_le_bytes())
@@ -110,6 +119,8 @@ struct Converter<'a> {
     /// The lines that create the indexes.
     indexes: Vec<String>,
     has_json: bool,
+    /// The first keys with `write::Value::has_ambiguous_trailer`.
+    ambiguous: Vec<String>,
 }
 
 impl Converter<'_> {
@@ -168,7 +179,7 @@ impl Converter<'_> {
     }
 
     fn convert(&mut self, manifest: &Manifest, group: GroupId, state: &Imported) -> Result<(), Failure> {
-        let Converter { put, report, indexes, has_json } = self;
+        let Converter { put, report, indexes, has_json, ambiguous } = self;
         // Partitions on different nodes are listed as classes with one prefix. Beside those, group 1 serves no keys.
         let prefix = manifest.groups().find(|(id, _)| *id == group).map(|(_, class)| &class.prefix);
         for (key, kind, value) in state.to_redis() {
@@ -181,6 +192,9 @@ impl Converter<'_> {
             match value {
                 _ if !is_served => {}
                 Some(value) => {
+                    ambiguous.extend(
+                        (value.has_ambiguous_trailer && ambiguous.len() < NAMES_MAX).then(|| show(&key)),
+                    );
                     put(&value.record(&key))?;
                     report.keys += 1;
                     *has_json |= kind == "ReJSON-RL";

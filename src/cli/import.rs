@@ -1,31 +1,27 @@
 //! `quorate import`: copies a Redis server or an RDB file into a cluster, and compares both sides.
 
+mod dry_run;
+mod file;
+mod server;
+
 use crate::backup::count;
 use crate::backup::progress::Progress;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::tls::ConnectArgs;
 use clap::Args;
-use quorate_import::follow::Follower;
-use quorate_import::indexes;
+use quorate_import::commands::Statistics;
 use quorate_import::link::Server;
 use quorate_import::live::Live;
 use quorate_import::report::{NAMES_MAX, Report};
 use quorate_import::target::Target;
-use quorate_import::values::Pass;
+use quorate_import::values::{GEO_SET, Pass};
 use quorate_node::control::backup::Progress as _;
-use quorate_node::control::members;
-use quorate_resp::rdb::{self, Next};
 use quorate_runtime::tls::{Connector, Trust};
-use serde_json::json;
-use signal_hook::consts::SIGINT;
+use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-/// How often `--follow` starts over before it gives up.
-const RESTARTS_MAX: usize = 5;
 const NAMES_IN_TEXT: usize = 20;
 
 #[derive(Args, Debug)]
@@ -57,6 +53,12 @@ pub(crate) struct ImportArgs {
     /// Delete the cluster's keys that the source server does not have
     #[arg(long)]
     prune: bool,
+    /// Let --prune delete all keys if the source has none
+    #[arg(long, requires = "prune")]
+    allow_empty: bool,
+    /// Write nothing; say whether the data fits, what would be left out, and which of the source's commands the cluster lacks
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -64,24 +66,72 @@ pub(crate) struct ImportArgs {
 pub(crate) fn run(args: &ImportArgs, output: Output) -> Result<(), Failure> {
     let (start, live) = (Instant::now(), args.source()?.map(Live::connect).transpose()?);
     let mut target = Target::connect(args.servers()?, output.progress())?;
-    match live {
-        Some(live) => import_server(args, live, &mut target, output)?,
-        None => {
-            let path = Path::new(&args.from);
-            let keys =
-                read_file(path, Pass::Validate, &mut target, Progress::new("checking keys", 0, output))?;
-            read_file(path, Pass::Copy, &mut target, Progress::new("copying keys", keys, output))?;
-            begin_comparison(&mut target, start, output);
-            read_file(path, Pass::Compare(0), &mut target, Progress::new("comparing keys", keys, output))?;
-        }
+    if args.dry_run {
+        target.begin_comparison();
+        target.capacity = Some(dry_run::capacity(args, &mut target)?);
     }
-    let report = &target.report;
+    let statistics =
+        match live.map(|live| server::Import::prepare(args, live, &mut target, output)).transpose()? {
+            Some(import) if args.dry_run => Some(import.measure()?),
+            Some(import) => Some(import.run()?),
+            None => None,
+        };
+    if statistics.is_none() {
+        import_file(args, &mut target, output)?;
+    }
+    let report = &mut target.report;
+    report_commands(statistics.filter(|it| !it.is_empty()), args.dry_run, report);
     let indexes = if report.indexes == 0 { String::new() } else { format!("; indexes: {}", report.indexes) };
-    finish(
-        report,
-        &format!("Compared {}; the import took {:.1?}{indexes}.", count(report.keys, "key"), start.elapsed()),
-        output,
-    )
+    let keys = count(report.keys, "key");
+    let Some(capacity) = &target.capacity else {
+        return finish(
+            report,
+            &format!("Compared {keys}; the import took {:.1?}{indexes}.", start.elapsed()),
+            output,
+        );
+    };
+    let fields = dry_run::judge(capacity, report);
+    print(report, &format!("Read {keys}, and changed nothing{indexes}."), fields, output);
+    check(report, "the dry run found")
+}
+
+fn import_file(args: &ImportArgs, target: &mut Target, output: Output) -> Result<(), Failure> {
+    let (start, path) = (Instant::now(), Path::new(&args.from));
+    if args.dry_run {
+        return file::read(path, Pass::Measure, target, Progress::new("measuring keys", 0, output)).map(drop);
+    }
+    let keys = file::read(path, Pass::Validate, target, Progress::new("checking keys", 0, output))?;
+    file::read(path, Pass::Copy, target, Progress::new("copying keys", keys, output))?;
+    begin_comparison(target, start, output);
+    file::read(path, Pass::Compare(0), target, Progress::new("comparing keys", keys, output)).map(drop)
+}
+
+/// Only a dry run fails for a missing command, because the counts include whatever an operator has typed since the source started.
+fn report_commands(statistics: Option<Statistics>, is_dry_run: bool, report: &mut Report) {
+    let Some(statistics) = statistics else {
+        if let Some((sets, names)) = report.problems.remove(GEO_SET) {
+            let (sets, first) = (count(sets, "sorted set"), &names[0]);
+            report.notes.push(format!(
+                "{sets}, such as {first}, may hold positions; the geo commands are not supported."
+            ));
+        }
+        report.notes.extend(is_dry_run.then(|| "The source does not say which commands it has run.".into()));
+        return;
+    };
+    report.problems.retain(|reason, _| reason != GEO_SET || statistics.has_geo_commands());
+    let (used, administrative) = statistics.missing();
+    let mut note = |kind: &str, names: &[String]| {
+        let text = format!("The source has run {kind} that the cluster lacks: {}.", names.join(", "));
+        report.notes.extend((!names.is_empty()).then_some(text));
+    };
+    if is_dry_run {
+        note("administrative commands", &administrative);
+        for name in used {
+            report.add("commands that the source has run, and the cluster lacks", name);
+        }
+    } else {
+        note("commands", &used);
+    }
 }
 
 impl ImportArgs {
@@ -98,7 +148,11 @@ impl ImportArgs {
             ..Trust::default()
         };
         let wants_tls = wants_tls || trust.ca_file.is_some() || trust.identity.is_some();
-        Ok(Some(Server { tls: wants_tls.then(|| Connector::new(&trust)).transpose()?, ..server }))
+        Ok(Some(Server {
+            tls: wants_tls.then(|| Connector::new(&trust)).transpose()?,
+            is_source: true,
+            ..server
+        }))
     }
 
     fn servers(&self) -> Result<Vec<Server>, Failure> {
@@ -130,153 +184,14 @@ fn begin_comparison(target: &mut Target, start: Instant, output: Output) {
     target.begin_comparison();
 }
 
-/// Returns the number of keys.
-fn read_file(path: &Path, pass: Pass, target: &mut Target, mut progress: Progress) -> Result<usize, Failure> {
-    let unreadable = |error| Failure::io(path, "read it", &error);
-    if !path.metadata().map_err(unreadable)?.is_file() {
-        return Err(Failure::usage(format!(
-            "{} is not a regular file; name an RDB file, like dump.rdb",
-            path.display()
-        )));
-    }
-    let damaged = |damage| members::Failure {
-        kind: members::Kind::CheckFailed,
-        message: format!("cannot read {} {damage}; make a new one with `redis-cli --rdb`", path.display()),
-    };
-    let mut source =
-        std::io::BufReader::with_capacity(1 << 16, std::fs::File::open(path).map_err(unreadable)?);
-    let (mut file, mut keys, mut shown) = (rdb::File::open(&mut source).map_err(damaged)?, 0, (0, 0));
-    loop {
-        match file.advance().map_err(damaged)? {
-            Next::Key(key) => {
-                pass.visit(target, key, &mut |sink| file.value(sink).map_err(damaged)).map(|()| keys += 1)?
-            }
-            Next::Omitted(what) => target.problem("not supported", what),
-            Next::End => break,
-        }
-        if shown.1 + (1 << 16) < file.input.offset() {
-            progress.advance(keys - shown.0, file.input.offset() - shown.1);
-            shown = (keys, file.input.offset());
-        }
-    }
-    if file.input.offset() < path.metadata().map_err(unreadable)?.len() {
-        return Err(damaged(rdb::Damage {
-            offset: file.input.offset(),
-            what: "data follows the end, as in an append-only file".into(),
-        })
-        .into());
-    }
-    target.flush()?;
-    Ok(keys)
-}
-
-fn import_server(
-    args: &ImportArgs,
-    mut live: Live,
-    target: &mut Target,
-    output: Output,
-) -> Result<(), Failure> {
-    let (start, mut restarts, cut_over) = (Instant::now(), 0, &mut None);
-    let is_shard = live.info("cluster")?.get("cluster_enabled").is_some_and(|it| it == "1");
-    if is_shard && args.prune {
-        return Err(Failure::usage(
-            "--prune would delete the keys of the source cluster's other masters; leave it out",
-        ));
-    }
-    if !args.follow {
-        live.scan(Pass::Copy, target, &mut bar("copying keys", output), &mut |_, _| Ok(()))?;
-    }
-    while args.follow
-        && let Some(why) = follow(&mut live, target, cut_over, output)?
-    {
-        restarts += 1;
-        if RESTARTS_MAX < restarts {
-            let cure = "raise its client-output-buffer-limit for replicas, or stop the writers";
-            return Err(Failure::new(
-                Exit::ServerError,
-                format!("lost track of the source {restarts} times ({why}); {cure}"),
-            ));
-        }
-        output.progress()(&format!("Lost track of the source ({why}). Copying everything again."));
-    }
-    begin_comparison(target, start, output);
-    live.scan(live.comparison(), target, &mut bar("comparing keys", output), &mut |_, _| Ok(()))?;
-    let mut extra = 0;
-    live.extra_keys(target, &mut bar("listing the cluster's keys", output), &mut |target, key| {
-        extra += 1;
-        if args.prune {
-            target.write(&key, "UNLINK", &[]);
-        } else if 0 < restarts {
-            target.reject(&key, "the source may have deleted it unnoticed");
-        }
-    })?;
-    let fate = if args.prune { ", now deleted" } else { ", which --prune deletes" };
-    target
-        .report
-        .notes
-        .extend((0 < extra).then(|| format!("Only in the cluster: {}{fate}.", count(extra, "key"))));
-    for library in live.ask(&[b"FUNCTION", b"LIST"])?.items() {
-        target.problem(
-            "not supported",
-            format!("the library of functions \"{}\"", library.field("library_name").text().escape_ascii()),
-        );
-    }
-    if is_shard {
-        target.problem("not read; import from each master", "the other shards of this Redis Cluster".into());
-    }
-    Ok(indexes::copy(&mut live, target)?)
-}
-
-/// Copies everything, and then the changes until the cut-over. Returns why it has lost track, if so.
-fn follow(
-    live: &mut Live,
-    target: &mut Target,
-    cut_over: &mut Option<Arc<AtomicBool>>,
-    output: Output,
-) -> Result<Option<String>, Failure> {
-    let (follower, say) = (Follower::start(&live.server)?, output.progress());
-    live.scan(Pass::Copy, target, &mut bar("copying keys", output), &mut |live, target| {
-        if follower.is_half_full() { follower.copy(live, target).map(drop) } else { Ok(()) }
-    })?;
-    indexes::copy(live, target)?;
-    let cut_over = cut_over.get_or_insert_with(|| {
-        let flag = Arc::default();
-        // A second Ctrl-C ends the process. Registering fails only for signals that cannot be caught.
-        let _ = signal_hook::flag::register_conditional_default(SIGINT, Arc::clone(&flag));
-        let _ = signal_hook::flag::register(SIGINT, Arc::clone(&flag));
-        flag
-    });
-    output.print(
-        || "Following the source. To cut over, stop its writers and then press Ctrl-C.".into(),
-        || json!({"following": true}),
-    );
-    let (mut goal, mut keys, mut said_at) = (None, 0, Instant::now());
-    while follower.end().is_none() {
-        let (start, is_ending) = (Instant::now(), cut_over.load(Ordering::Relaxed));
-        let latest: u64 =
-            live.info("replication")?.get("master_repl_offset").and_then(|it| it.parse().ok()).unwrap_or(0);
-        let (copied, offset) = follower.copy(live, target)?;
-        if is_ending && *goal.get_or_insert(latest) <= offset {
-            return Ok(None);
-        }
-        keys += copied;
-        if Duration::from_secs(10) < said_at.elapsed() {
-            say(&format!(
-                "{} changed; the last round took {:.0?}, with {} bytes unread",
-                count(keys, "key"),
-                start.elapsed(),
-                latest.saturating_sub(offset)
-            ));
-            (keys, said_at) = (0, Instant::now());
-        }
-        // The pause keeps a large key that changes all the time from occupying the source.
-        std::thread::sleep(start.elapsed().clamp(Duration::from_millis(50), Duration::from_secs(2)));
-    }
-    Ok(follower.end())
-}
-
 /// Prints a report, and fails if there is a problem.
 pub(crate) fn finish(report: &Report, summary: &str, output: Output) -> Result<(), Failure> {
+    print(report, summary, json!({}), output);
+    check(report, "the copy is incomplete:")
+}
+
+/// `fields` go into the JSON form.
+fn print(report: &Report, summary: &str, mut fields: Value, output: Output) {
     let text = || {
         let mut lines = [&[summary.to_owned()], &report.notes[..]].concat();
         for (reason, (count, names)) in &report.problems {
@@ -292,13 +207,17 @@ pub(crate) fn finish(report: &Report, summary: &str, output: Output) -> Result<(
         .problems
         .iter()
         .map(|(reason, (count, names))| json!({"reason": reason, "count": count, "names": names}));
-    output.print(text, || json!({"keys": report.keys, "indexes": report.indexes, "notes": report.notes, "problems": Vec::from_iter(problems)}));
+    output.print(text, || {
+        (fields["keys"], fields["indexes"]) = (json!(report.keys), json!(report.indexes));
+        (fields["notes"], fields["problems"]) = (json!(report.notes), problems.collect());
+        fields
+    });
+}
+
+fn check(report: &Report, verdict: &str) -> Result<(), Failure> {
     match report.problems.values().map(|(count, _)| count).sum() {
         0 => Ok(()),
-        total => Err(Failure::new(
-            Exit::CheckFailed,
-            format!("the copy is incomplete: {}", count(total, "problem")),
-        )),
+        total => Err(Failure::new(Exit::CheckFailed, format!("{verdict} {}", count(total, "problem")))),
     }
 }
 

@@ -7,11 +7,12 @@ use super::live::Live;
 use super::target::Target;
 use super::values::Pass;
 use quorate_node::control::members::Failure;
+use quorate_resp::rdb::Input;
 use quorate_resp::read::{Item, number};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, Read};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Beyond it the stream is not read, and waits in the source's buffer.
 const BACKLOG_BYTES_MAX: usize = 128 << 20;
@@ -24,44 +25,70 @@ struct Changes {
     offset: u64,
     /// Why later changes are unknown.
     end: Option<String>,
+    /// The databases that a command has changed without naming keys, with that command. `None` stands for all.
+    gaps: BTreeMap<Option<u64>, String>,
+    /// When the last acknowledgement was sent, once they have ended.
+    acknowledged_at: Option<Instant>,
 }
 
-pub struct Follower(Arc<Mutex<Changes>>);
+/// A master with `min-replicas-to-write` counts every replica that has sent an acknowledgement lately, and must not count the import.
+///
+/// A replica that connects with `SYNC` need not send any once its stream has begun, so it counts only for its first seconds.
+#[derive(Clone, Copy)]
+pub struct Guard {
+    counts_for: Duration,
+}
+
+impl Guard {
+    /// Fails if those seconds would let the master accept writes that it refuses now.
+    pub fn of(live: &mut Live) -> Result<Option<Guard>, Failure> {
+        let info = live.info(Some("replication"))?;
+        let Some(good) = info.number("min_slaves_good_slaves").filter(|_| !info.is_replica()) else {
+            return Ok(None);
+        };
+        let settings = live.ask(&[b"CONFIG", b"GET", b"min-replicas-*"])?;
+        let needed = settings.field("min-replicas-to-write").number().unwrap_or(1);
+        if good < needed {
+            return Err(live.server.failure(&io::Error::other(format!(
+                "it has {good} of the {needed} replicas that min-replicas-to-write demands, and --follow would count as one; \
+                 restore its replicas, or import without --follow"
+            ))));
+        }
+        let lag = settings.field("min-replicas-max-lag").number::<u32>().unwrap_or(10);
+        // The master compares whole seconds, once a second.
+        Ok(Some(Guard { counts_for: Duration::from_secs(u64::from(lag) + 3) }))
+    }
+}
+
+fn lock(changes: &Mutex<Changes>) -> MutexGuard<'_, Changes> {
+    changes.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub struct Follower {
+    changes: Arc<Mutex<Changes>>,
+    guard: Option<Guard>,
+}
 
 impl Follower {
     /// It sees every change after it has returned.
-    pub fn start(server: &Server) -> Result<Follower, Failure> {
-        let failure = |error| server.failure(&error);
-        let mut link = server.connect().map_err(failure)?;
-        link.ask(&[b"REPLCONF", b"capa", b"eof"]).map_err(failure)?;
-        // Valkey sends a snapshot only to a release that can read it.
-        link.ask(&[b"REPLCONF", b"version", b"99.0.0"]).map_err(failure)?;
-        let refused = |error| {
-            io::Error::other(format!(
-                "--follow needs PSYNC, or else stop the writers and import without it: {error}"
-            ))
-        };
-        let reply = link.call(&[b"PSYNC", b"?", b"-1"]).map_err(refused).map_err(failure)?;
-        let offset = reply
-            .text()
-            .split(|byte| *byte == b' ')
-            .nth(2)
-            .and_then(number)
-            .ok_or_else(malformed)
-            .map_err(failure)?;
-        let changes = Arc::new(Mutex::new(Changes { offset, ..Changes::default() }));
-        let mut reader =
-            Reader { link, server: server.clone(), second: None, layouts: BTreeMap::new(), database: 0 };
+    pub fn start(live: &mut Live) -> Result<Follower, Failure> {
+        let guard = Guard::of(live)?;
+        let (mut reader, snapshot) =
+            Reader::connect(&live.server, guard.is_some()).map_err(|error| live.server.failure(&error))?;
+        let changes = Arc::new(Mutex::new(Changes { offset: snapshot.offset, ..Changes::default() }));
         let weak = Arc::downgrade(&changes);
         std::thread::spawn(move || {
-            let error = reader.run(offset, &weak).err()?;
-            Follower(weak.upgrade()?).changes().end.replace(error.to_string())
+            if let Err(error) = reader.run(snapshot, guard.is_some(), &weak)
+                && let Some(changes) = weak.upgrade()
+            {
+                lock(&changes).end = Some(error.to_string());
+            }
         });
-        Ok(Follower(changes))
+        Ok(Follower { changes, guard })
     }
 
     fn changes(&self) -> MutexGuard<'_, Changes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.changes)
     }
 
     pub fn is_half_full(&self) -> bool {
@@ -70,6 +97,22 @@ impl Follower {
 
     pub fn end(&self) -> Option<String> {
         self.changes().end.clone()
+    }
+
+    pub fn offset(&self) -> u64 {
+        self.changes().offset
+    }
+
+    /// Whether the source's `min-replicas-to-write` may still count this connection.
+    pub fn counts_as_replica(&self) -> bool {
+        self.guard.is_some_and(|guard| {
+            self.changes().acknowledged_at.is_none_or(|at| at.elapsed() < guard.counts_for)
+        })
+    }
+
+    /// The databases that have to be copied again, each with the command that is the cause. `None` stands for all.
+    pub fn take_gaps(&self) -> BTreeMap<Option<u64>, String> {
+        std::mem::take(&mut self.changes().gaps)
     }
 
     /// Copies the keys that have changed. Returns their number, and the offset that the target has reached.
@@ -98,26 +141,88 @@ struct Reader {
     database: u64,
 }
 
+/// A snapshot whose beginning has been read.
+struct Snapshot {
+    /// The line before it, with its length or its end mark.
+    line: Vec<u8>,
+    /// `Link::bytes_read` at its first byte.
+    start: u64,
+    head: Vec<u8>,
+    offset: u64,
+}
+
+/// What a command of the stream has changed.
+enum Effect {
+    Keys(Vec<(u64, Vec<u8>)>),
+    /// Unknown keys of one database or of all, and the command's name.
+    Gap(Option<u64>, String),
+}
+
 impl Reader {
-    fn run(&mut self, offset: u64, changes: &Weak<Mutex<Changes>>) -> io::Result<()> {
-        self.skip_snapshot()?;
+    fn connect(server: &Server, is_guarded: bool) -> io::Result<(Reader, Snapshot)> {
+        let refused = |command: &str, error: &dyn std::fmt::Display| {
+            io::Error::other(format!(
+                "--follow needs {command}, or else stop the writers and import without it: {error}"
+            ))
+        };
+        let mut link = server.connect()?;
+        link.call(&[b"COMMAND", b"INFO", b"PING"]).map_err(|error| refused("COMMAND", &error))?;
+        link.ask(&[b"REPLCONF", b"capa", b"eof"])?;
+        // Valkey sends a snapshot only to a release that can read it.
+        link.ask(&[b"REPLCONF", b"version", b"99.0.0"])?;
+        let offset = if is_guarded {
+            link.send(b"*1\r\n$4\r\nSYNC\r\n").map(|()| None)?
+        } else {
+            let reply = link.call(&[b"PSYNC", b"?", b"-1"]).map_err(|error| refused("PSYNC", &error))?;
+            Some(reply.text().split(|byte| *byte == b' ').nth(2).and_then(number).ok_or_else(malformed)?)
+        };
+        let (line, mut head) = (link.line()?, Vec::new());
+        if let Some(error) = line.trim_ascii_end().strip_prefix(b"-") {
+            return Err(refused(if is_guarded { "SYNC" } else { "PSYNC" }, &String::from_utf8_lossy(error)));
+        }
+        let start = link.bytes_read();
+        link.input.by_ref().take(SNAPSHOT_HEAD_BYTES).read_to_end(&mut head)?;
+        let (database, server) = (stream_database(&head), server.clone());
+        let offset = offset.map_or_else(|| snapshot_offset(&mut link, &mut head), Ok)?;
+        let reader = Reader { link, server, second: None, layouts: BTreeMap::new(), database };
+        Ok((reader, Snapshot { line, start, head, offset }))
+    }
+
+    fn run(
+        &mut self,
+        snapshot: Snapshot,
+        is_guarded: bool,
+        changes: &Weak<Mutex<Changes>>,
+    ) -> io::Result<()> {
+        let offset = snapshot.offset;
+        self.skip_snapshot(snapshot)?;
         // Offset 0, so that `WAIT` on the source does not count this connection as a copy.
         self.link.start_heartbeat(&[b"REPLCONF", b"ACK", b"0"]);
-        let start = self.link.bytes_read();
-        while let Some(follower) = changes.upgrade().map(Follower) {
-            if BACKLOG_BYTES_MAX < follower.changes().bytes {
+        let (start, chosen) = (self.link.bytes_read(), self.server.database);
+        let is_chosen = |database: u64| chosen.is_none_or(|chosen| chosen == database);
+        while let Some(changes) = changes.upgrade() {
+            if BACKLOG_BYTES_MAX < lock(&changes).bytes {
                 std::thread::sleep(Duration::from_millis(10));
                 continue;
             }
             let command = self.link.reply()?;
-            let keys = self.changed_keys(&command)?;
-            let mut changes = follower.changes();
-            for (database, name) in
-                keys.into_iter().filter(|it| self.server.database.is_none_or(|chosen| chosen == it.0))
-            {
-                let bytes = name.len() + 64;
-                if changes.keys.entry(database).or_default().insert(name) {
-                    changes.bytes += bytes;
+            let effect = self.effect(&command)?;
+            let mut changes = lock(&changes);
+            if is_guarded && changes.acknowledged_at.is_none() {
+                self.link.stop_heartbeat();
+                changes.acknowledged_at = Some(Instant::now());
+            }
+            match effect {
+                Effect::Keys(keys) => {
+                    for (database, name) in keys.into_iter().filter(|it| is_chosen(it.0)) {
+                        let bytes = name.len() + 64;
+                        if changes.keys.entry(database).or_default().insert(name) {
+                            changes.bytes += bytes;
+                        }
+                    }
+                }
+                Effect::Gap(database, name) => {
+                    changes.gaps.extend(database.is_none_or(is_chosen).then_some((database, name)))
                 }
             }
             changes.offset = offset.saturating_add(self.link.bytes_read() - start);
@@ -126,14 +231,11 @@ impl Reader {
     }
 
     /// Importing it instead would make the source buffer all changes until the whole copy is done.
-    fn skip_snapshot(&mut self) -> io::Result<()> {
-        let line = self.link.line()?;
-        let mut head = Vec::new();
-        self.link.input.by_ref().take(SNAPSHOT_HEAD_BYTES).read_to_end(&mut head)?;
-        self.database = stream_database(&head);
+    fn skip_snapshot(&mut self, snapshot: Snapshot) -> io::Result<()> {
+        let Snapshot { line, start, head, .. } = snapshot;
         let Some(mark) = line.trim_ascii_end().strip_prefix(b"$EOF:") else {
-            let len =
-                Item::header(&line).and_then(|it| it.1?.checked_sub(head.len())).ok_or_else(malformed)?;
+            let read = (self.link.bytes_read() - start) as usize;
+            let len = Item::header(&line).and_then(|it| it.1?.checked_sub(read)).ok_or_else(malformed)?;
             return io::copy(&mut self.link.input.by_ref().take(len as u64), &mut io::sink()).map(drop);
         };
         // Nothing follows the mark before the first acknowledgement.
@@ -154,32 +256,40 @@ impl Reader {
         }
     }
 
-    fn changed_keys(&mut self, command: &Reply) -> io::Result<Vec<(u64, Vec<u8>)>> {
-        let (name, words) = (
+    fn effect(&mut self, command: &Reply) -> io::Result<Effect> {
+        let (sent, words) = (
             command.at(0).text().to_ascii_uppercase(),
             Vec::from_iter(command.items().iter().map(Reply::text)),
         );
-        let destination = match &name[..] {
-            b"SELECT" => {
+        if !self.layouts.contains_key(&sent) {
+            let layout = self.ask(&[b"COMMAND", b"INFO", &sent])?.ok()?;
+            self.layouts.insert(sent.clone(), layout);
+        }
+        // After `rename-command` the stream has the new name, and `COMMAND INFO` gives the original one.
+        let layout = self.layouts[&sent].at(0);
+        let name = if *layout == Reply::Null { &sent[..] } else { layout.at(0).text() };
+        let name = String::from_utf8_lossy(name).to_ascii_uppercase();
+        let drops_documents = name.ends_with("FT.DROP") || command.at(2).text().eq_ignore_ascii_case(b"DD");
+        let destination = match name.trim_start_matches('_') {
+            "SELECT" => {
                 self.database = command.at(1).number().ok_or_else(malformed)?;
-                return Ok(Vec::new());
+                return Ok(Effect::Keys(Vec::new()));
             }
-            b"PING" | b"MULTI" | b"EXEC" | b"PUBLISH" | b"SPUBLISH" | b"REPLCONF" => return Ok(Vec::new()),
-            b"FLUSHDB" if self.server.database.is_some_and(|chosen| chosen != self.database) => {
-                return Ok(Vec::new());
+            "PING" | "MULTI" | "EXEC" | "PUBLISH" | "SPUBLISH" | "REPLCONF" | "SCRIPT" | "FUNCTION" => {
+                return Ok(Effect::Keys(Vec::new()));
             }
-            b"FLUSHALL" | b"FLUSHDB" | b"SWAPDB" => {
-                return Err(io::Error::other(format!("it ran {}", name.escape_ascii())));
+            "FLUSHDB" => return Ok(Effect::Gap(Some(self.database), name)),
+            search if search.contains("FT.") && search.contains("DROP") && drops_documents => {
+                return Ok(Effect::Gap(Some(self.database), name));
             }
-            b"MOVE" => command.at(2).number(),
-            b"COPY" => words.iter().skip(3).rev().find_map(|word| number(word)),
+            // Indexes are copied again at the cut-over.
+            search if search.starts_with("FT.") && !search.starts_with("FT.SUG") => {
+                return Ok(Effect::Keys(Vec::new()));
+            }
+            "MOVE" => command.at(2).number(),
+            "COPY" => words.iter().skip(3).rev().find_map(|word| number(word)),
             _ => None,
         };
-        if !self.layouts.contains_key(&name) {
-            let layout = self.ask(&[b"COMMAND", b"INFO", &name])?.ok()?;
-            self.layouts.insert(name.clone(), layout);
-        }
-        let layout = self.layouts[&name].at(0);
         let names: Vec<Vec<u8>> = match [3, 4, 5].map(|at| layout.at(at).number::<i16>().unwrap_or(0)) {
             [first @ (1..), last, step @ (1..)]
                 if !layout.at(2).items().iter().any(|flag| flag.is("movablekeys")) =>
@@ -200,13 +310,31 @@ impl Reader {
                 .map(|it| it.text().into())
                 .collect(),
         };
+        // Such as FLUSHALL, SWAPDB, or a command that the source does not describe.
+        if names.is_empty() {
+            return Ok(Effect::Gap(None, name));
+        }
         let databases = [self.database].into_iter().chain(destination);
-        Ok(databases.flat_map(|database| names.iter().map(move |name| (database, name.clone()))).collect())
+        Ok(Effect::Keys(
+            databases.flat_map(|database| names.iter().map(move |name| (database, name.clone()))).collect(),
+        ))
     }
 }
 
 /// Every snapshot for a replica is longer, and has the property below within it.
 const SNAPSHOT_HEAD_BYTES: u64 = 128;
+
+/// `SYNC` does not reply with the offset, but the snapshot has it in a property that ends soon after `head`.
+fn snapshot_offset(link: &mut Link, head: &mut Vec<u8>) -> io::Result<u64> {
+    for _ in 0..SNAPSHOT_HEAD_BYTES {
+        if head.ends_with(b"repl-offset") {
+            let text = Input::new(&mut link.input, SNAPSHOT_HEAD_BYTES).string();
+            return text.ok().and_then(|text| number(&text)).ok_or_else(malformed);
+        }
+        link.input.by_ref().take(1).read_to_end(head)?;
+    }
+    Err(malformed())
+}
 
 /// A source that is itself a replica begins its stream without `SELECT`.
 fn stream_database(head: &[u8]) -> u64 {

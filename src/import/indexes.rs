@@ -8,15 +8,34 @@ use quorate_node::control::members::Failure;
 /// The options of an index, and then each field.
 type Clauses<'a> = Vec<Vec<&'a [u8]>>;
 
-/// Creates the indexes that the target lacks, and reports those that differ.
-pub fn copy(live: &mut Live, target: &mut Target) -> Result<(), Failure> {
+/// What Valkey Search has in place of options that Quorate lacks, unless they were set.
+const VALKEY_DEFAULTS: [(&str, &str); 2] =
+    [("punctuation", ",.<>{}[]\"':;!@#$%^&*()-+=~/\\|?"), ("min_stem_size", "4")];
+
+/// The indexes of database 0. It reports those that cannot be listed or copied.
+pub fn names(live: &mut Live, target: &mut Target) -> Result<Vec<Vec<u8>>, Failure> {
+    let has_search = live.at_start.has("module:search");
+    // Only Valkey has indexes in other databases.
+    if has_search && live.at_start.has("valkey_version") {
+        for database in live.sizes()?.into_keys().filter(|database| *database != 0) {
+            for name in words(&live.ask_in(database, &[b"FT._LIST"])?) {
+                let name = format!("index \"{}\" in database {database}", name.escape_ascii());
+                target.problem("not supported: an index outside database 0", name);
+            }
+        }
+    }
     let names = if live.is_chosen(0) { live.ask(&[b"FT._LIST"])? } else { Reply::Null };
     if let Reply::Error(text) = &names
-        && !text.contains("unknown command")
+        && (has_search || !text.contains("unknown command"))
     {
         target.problem(text, "the list of indexes".into());
     }
-    for name in names.items().iter().map(Reply::text) {
+    Ok(words(&names).map(Vec::from).collect())
+}
+
+/// Creates the indexes that the target lacks, and reports those that differ.
+pub fn copy(live: &mut Live, target: &mut Target) -> Result<(), Failure> {
+    for name in names(live, target)?.iter().map(Vec::as_slice) {
         let info = live.ask(&[b"FT.INFO", name])?;
         let (wanted, counts) = (clauses(&info), counts(&info));
         let created = target.ask(0, &command(name, &wanted, &counts))?;
@@ -26,6 +45,12 @@ pub fn copy(live: &mut Live, target: &mut Target) -> Result<(), Failure> {
             (Reply::Error(text), ..) | (_, Reply::Error(text), Reply::Error(_)) => text,
             (_, Reply::Error(_), _) if !covers(&clauses(&copy), &wanted) => {
                 "exists with another definition; drop it, and import again"
+            }
+            _ if VALKEY_DEFAULTS
+                .iter()
+                .any(|(name, it)| *info.field(name) != Reply::Null && !info.field(name).is(it)) =>
+            {
+                "created without PUNCTUATION and MINSTEMSIZE, which are not supported"
             }
             _ if copy.field("num_docs").number::<f64>() < info.field("num_docs").number() => {
                 "has fewer documents; FT.INFO shows why"
@@ -71,22 +96,64 @@ fn clauses(info: &Reply) -> Clauses<'_> {
     for [name, value] in info.field("index_definition").items().as_chunks().0 {
         match name.text() {
             b"key_type" => options.extend([b"ON", value.text()]),
+            b"prefixes" if value.items().is_empty() => {}
+            b"score_field" if value.is("") => {}
             b"prefixes" => options.extend([b"PREFIX", COUNT].into_iter().chain(words(value))),
             b"indexes_all" => {}
             other => options.extend([other.strip_prefix(b"default_").unwrap_or(other), value.text()]),
         }
     }
-    if let list @ Reply::List(_) = info.field("stopwords_list") {
+    options.extend(info.field("with_offsets").is("0").then_some(&b"NOOFFSETS"[..]));
+    if let Some(list) = stopwords(info) {
         options.extend([b"STOPWORDS", COUNT].into_iter().chain(words(list)));
     }
     [options].into_iter().chain(info.field("attributes").items().iter().map(field)).collect()
 }
 
+fn stopwords(info: &Reply) -> Option<&Reply> {
+    ["stopwords_list", "stop_words"]
+        .map(|name| info.field(name))
+        .into_iter()
+        .find(|it| matches!(it, Reply::List(_)))
+}
+
+/// Valkey nests the options of a vector field.
+fn vector_options(index: &Reply) -> Vec<&[u8]> {
+    let algorithm = index.field("algorithm");
+    let mut clause = vec![algorithm.field("name").text(), COUNT];
+    let options = [
+        ("TYPE", index.field("data_type")),
+        ("dim", index.field("dimensions")),
+        ("distance_metric", index.field("distance_metric")),
+        ("M", algorithm.field("m")),
+        ("ef_construction", algorithm.field("ef_construction")),
+        ("ef_runtime", algorithm.field("ef_runtime")),
+    ];
+    for (name, value) in options.into_iter().filter(|(_, value)| **value != Reply::Null) {
+        clause.extend([name.as_bytes(), value.text()]);
+    }
+    clause
+}
+
 fn field(info: &Reply) -> Vec<&[u8]> {
-    let (mut words, mut clause) = (words(info), Vec::new());
-    while let Some(word) = words.next() {
-        let mut value = || words.next().unwrap_or_default();
+    let (mut items, mut clause) = (info.items().iter().peekable(), Vec::new());
+    while let Some(word) = items.next().map(Reply::text) {
+        let flag: Option<&[u8]> = match word {
+            b"CASESENSITIVE" => Some(word),
+            b"NO_STEM" => Some(b"NOSTEM"),
+            b"WITH_SUFFIX_TRIE" => Some(b"WITHSUFFIXTRIE"),
+            _ => None,
+        };
+        if flag.is_some() {
+            // Valkey lists these flags with 0 or 1.
+            let value = items.next_if(|it| it.is("0") || it.is("1"));
+            clause.extend(flag.filter(|_| value.is_none_or(|it| it.is("1"))));
+            continue;
+        }
+        let mut value = || items.next().map_or(&[][..], Reply::text);
         match word {
+            b"user_indexed_memory" | b"size" => _ = value(),
+            b"index" => clause.extend(items.next().into_iter().flat_map(vector_options)),
             b"identifier" | b"type" | b"coord_system" => clause.push(value()),
             b"attribute" => clause.extend([b"AS", value()]),
             b"algorithm" => clause.extend([value(), COUNT]),
@@ -102,8 +169,8 @@ fn field(info: &Reply) -> Vec<&[u8]> {
 
 /// The value of each `COUNT`, in order.
 fn counts(info: &Reply) -> Vec<String> {
-    let lists = [info.field("index_definition").field("prefixes"), info.field("stopwords_list")];
-    let lists = lists.into_iter().filter(|it| matches!(it, Reply::List(_))).map(|it| it.items().len());
+    let prefixes = Some(info.field("index_definition").field("prefixes")).filter(|it| !it.items().is_empty());
+    let lists = prefixes.into_iter().chain(stopwords(info)).map(|it| it.items().len());
     let vectors = info.field("attributes").items().iter().filter_map(|it| {
         field(it).into_iter().filter(|word| word != b"INDEXMISSING").rev().position(|word| word == COUNT)
     });
@@ -125,4 +192,48 @@ fn covers(found: &Clauses<'_>, wanted: &Clauses<'_>) -> bool {
     let has = |clause: &[&[u8]], word: &[u8]| word == b"UNF" || clause.contains(&word);
     found.len() == wanted.len()
         && found.iter().zip(wanted).all(|(found, wanted)| wanted.iter().all(|word| has(found, word)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Brackets enclose a list, and `_` is the empty string.
+    fn list(words: &mut std::str::SplitWhitespace<'_>) -> Reply {
+        let item = || match words.next()? {
+            "]" => None,
+            "[" => Some(list(words)),
+            "_" => Some(Reply::Text(Vec::new())),
+            word => Some(Reply::Text(word.into())),
+        };
+        Reply::List(std::iter::from_fn(item).collect())
+    }
+
+    fn create(info: &str) -> String {
+        let info = list(&mut info.split_whitespace());
+        String::from_utf8(command(b"i", &clauses(&info), &counts(&info)).join(&b' ')).unwrap()
+    }
+
+    #[test]
+    fn the_description_of_valkey_search_gives_the_same_index() {
+        let info = "index_definition [ key_type HASH prefixes [ doc: ] default_score 1 score_field _ ] attributes [
+            [ identifier size attribute index user_indexed_memory 9 type NUMERIC size 3 ]
+            [ identifier a attribute a type TAG SEPARATOR , CASESENSITIVE 0 size 1 ]
+            [ identifier b attribute b type TAG SEPARATOR | CASESENSITIVE 1 size 1 ]
+            [ identifier c attribute c type TAG SEPARATOR | CASESENSITIVE size 1 ]
+            [ identifier t attribute t type TEXT WITH_SUFFIX_TRIE 0 NO_STEM 1 WEIGHT 1 ]
+            [ identifier v attribute v type VECTOR index [ capacity 9 dimensions 4 distance_metric L2 size 0 data_type FLOAT32
+              algorithm [ name HNSW m 8 ef_construction 99 ef_runtime 7 ] ] ] ]
+            stop_words [ the ] with_offsets 0";
+        let expected = "FT.CREATE i ON HASH PREFIX 1 doc: score 1 NOOFFSETS STOPWORDS 1 the SCHEMA size AS index NUMERIC \
+            a AS a TAG SEPARATOR , b AS b TAG SEPARATOR | CASESENSITIVE c AS c TAG SEPARATOR | CASESENSITIVE t AS t TEXT NOSTEM WEIGHT 1 \
+            v AS v VECTOR HNSW 12 TYPE FLOAT32 dim 4 distance_metric L2 M 8 ef_construction 99 ef_runtime 7";
+        assert_eq!(create(info), expected);
+        let flat = "index_definition [ key_type JSON prefixes [ ] ] attributes [ [ identifier $.v attribute v type VECTOR
+            index [ dimensions 2 distance_metric IP data_type FLOAT32 algorithm [ name FLAT block_size 1024 ] ] ] ]";
+        assert_eq!(
+            create(flat),
+            "FT.CREATE i ON JSON SCHEMA $.v AS v VECTOR FLAT 6 TYPE FLOAT32 dim 2 distance_metric IP"
+        );
+    }
 }

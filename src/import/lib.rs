@@ -1,12 +1,16 @@
 //! Copies a Redis server or an RDB file into a cluster, and compares both sides.
 //!
-//! `live` and `follow` read a server. `values` and `indexes` make the commands, and `target` sends them.
+//! `live` and `follow` read a server, and `source` checks it. `values` and `indexes` make the commands, and `target` sends them.
+//! `capacity` and `commands` say whether the cluster has the memory and the commands that the source needs.
 #![allow(missing_docs)]
 
+pub mod capacity;
+pub mod commands;
 pub mod follow;
 pub mod indexes;
 pub mod link;
 pub mod live;
 pub mod report;
+pub mod source;
 pub mod target;
 pub mod values;

@@ -23,6 +23,7 @@ pub struct Server {
     pub password: Option<Vec<u8>>,
     pub database: Option<u64>,
     pub tls: Option<Connector>,
+    pub is_source: bool,
 }
 
 impl Server {
@@ -51,7 +52,7 @@ impl Server {
         let database = (!path.is_empty()).then(|| path.parse()).transpose();
         let database = database.map_err(|_| refuse(format!("`{path}` is not the number of a database")))?;
         let address = address::endpoint(&format!("redis://{host}")).map_err(|why| refuse(why.to_string()))?;
-        Ok((Server { address, user, password, database, tls: None }, wants_tls))
+        Ok((Server { address, user, password, database, tls: None, is_source: false }, wants_tls))
     }
 
     /// Connects and logs in.
@@ -80,9 +81,14 @@ impl Server {
 
     pub fn failure(&self, error: &io::Error) -> Failure {
         let (kind, cure) = match error.to_string().split(' ').next() {
-            Some("NOAUTH" | "WRONGPASS") => {
-                (members::Kind::ServerError, " (`quorate import --help` shows how to log in)")
-            }
+            Some("NOAUTH" | "WRONGPASS") if self.is_source => (
+                members::Kind::ServerError,
+                " (log in to the source with --from redis://USER:PASSWORD@HOST; --user is for the cluster)",
+            ),
+            Some("NOAUTH" | "WRONGPASS") => (
+                members::Kind::ServerError,
+                " (log in to the cluster with --user NAME, and --password or QUORATE_PASSWORD)",
+            ),
             _ if error.kind() == ErrorKind::Other => (members::Kind::ServerError, ""),
             _ => (members::Kind::NoConnection, "; check the server, and run the import again"),
         };
@@ -204,6 +210,10 @@ impl Link {
     /// Sends this command regularly while it reads.
     pub fn start_heartbeat(&mut self, words: &[&[u8]]) {
         encode(&mut self.input.get_mut().heartbeat.insert((Vec::new(), Instant::now())).0, words);
+    }
+
+    pub fn stop_heartbeat(&mut self) {
+        self.input.get_mut().heartbeat = None;
     }
 
     pub fn bytes_read(&self) -> u64 {

@@ -1,7 +1,8 @@
 //! [`Live`]: reads a running server with `SCAN` and `DUMP`, which managed services allow too.
 
 use super::link::{Link, Reply, Server, encode, malformed};
-use super::target::{CLOCK_SKEW, Target};
+use super::source::Info;
+use super::target::{CLOCK_SKEW, Target, now_ms};
 use super::values::Pass;
 use quorate_node::control::members::{self, Failure};
 use quorate_resp::database;
@@ -18,20 +19,51 @@ const BATCH_KEYS: usize = 1024;
 /// Takes the number of all keys, and the keys and bytes since its last call.
 pub type Progress<'a> = &'a mut dyn FnMut(usize, usize, u64);
 
+pub type Found<'a> = &'a mut dyn FnMut(&mut Target, Rc<Key>, Option<&str>);
+
 pub struct Live {
     pub server: Server,
+    pub at_start: Info,
     link: Link,
+    /// Whether `DUMP` counts as a use of its key, as it does before Redis 7.2.
+    touches_keys: bool,
     /// Redis 6 lacks `PEXPIRETIME`.
     has_deadlines: bool,
     batch_keys: usize,
 }
 
 impl Live {
+    /// Fails if the server is of a kind, or in a state, in which it may lack data.
     pub fn connect(server: Server) -> Result<Live, Failure> {
         let link = server.connect().map_err(|error| server.failure(&error))?;
-        let mut live = Live { server, link, has_deadlines: false, batch_keys: 1 };
-        live.has_deadlines = live.ask(&[b"PEXPIRETIME", b""])?.ok().is_ok();
+        let at_start = Info::default();
+        let mut live =
+            Live { server, at_start, link, touches_keys: true, has_deadlines: false, batch_keys: 1 };
+        live.at_start = live.check_health()?;
+        if live.at_start.text("cluster_enabled") == "1" && live.at_start.is_replica() {
+            live.with(|link| link.call(&[b"READONLY"]))?;
+        }
+        live.touches_keys = live.ask(&[b"CLIENT", b"NO-TOUCH", b"ON"])?.ok().is_err();
+        live.has_deadlines = live.refusal(&[b"PEXPIRETIME", b""])?.is_none();
         Ok(live)
+    }
+
+    /// Why the command fails for every key, if it does.
+    fn refusal(&mut self, words: &[&[u8]]) -> Result<Option<String>, Failure> {
+        Ok(match self.ask(words)? {
+            // The slot of this key need not have a master.
+            Reply::Error(text) if !concerns_key(&text) && !text.contains("slot not served") => Some(text),
+            _ => None,
+        })
+    }
+
+    pub fn eviction_warning(&self) -> Option<String> {
+        let policy = self.at_start.text("maxmemory_policy");
+        let evicts_by_use =
+            ["lru", "lfu"].iter().any(|it| policy.ends_with(it)) && !self.at_start.is_replica();
+        (self.touches_keys && evicts_by_use).then(|| {
+            format!("The source refuses CLIENT NO-TOUCH, so {policy} counts each read as a use; a replica or a file avoids that.")
+        })
     }
 
     fn with<T>(&mut self, work: impl FnOnce(&mut Link) -> io::Result<T>) -> Result<T, Failure> {
@@ -40,17 +72,16 @@ impl Live {
 
     /// In database 0.
     pub fn ask(&mut self, words: &[&[u8]]) -> Result<Reply, Failure> {
-        self.with(|link| link.select(0).and_then(|()| link.ask(words)))
+        self.ask_in(0, words)
     }
 
-    pub fn info(&mut self, section: &str) -> Result<BTreeMap<String, String>, Failure> {
-        let reply = self.with(|link| link.call(&[b"INFO", section.as_bytes()]))?;
-        let text = String::from_utf8_lossy(reply.text());
-        Ok(text
-            .lines()
-            .filter_map(|line| line.split_once(':'))
-            .map(|(name, value)| (name.into(), value.into()))
-            .collect())
+    pub fn ask_in(&mut self, database: u64, words: &[&[u8]]) -> Result<Reply, Failure> {
+        self.with(|link| link.select(database).and_then(|()| link.ask(words)))
+    }
+
+    pub fn info(&mut self, section: Option<&str>) -> Result<Info, Failure> {
+        let words = Vec::from_iter(["INFO"].into_iter().chain(section).map(str::as_bytes));
+        self.with(|link| link.call(&words)).map(|reply| Info::parse(&reply))
     }
 
     pub fn is_chosen(&self, database: u64) -> bool {
@@ -61,30 +92,82 @@ impl Live {
         Pass::Compare(if self.has_deadlines { 0 } else { CLOCK_SKEW })
     }
 
-    /// The number of keys of each database that has some.
-    fn sizes(&mut self) -> Result<BTreeMap<u64, usize>, Failure> {
+    /// The databases to read, with their numbers of keys. `INFO` alone is not enough: a proxy may list none, and a node of Quorate
+    /// counts only its own replicas.
+    pub fn sizes(&mut self) -> Result<BTreeMap<u64, usize>, Failure> {
         let parse = |(name, value): (String, String)| {
             Some((name.strip_prefix("db")?.parse().ok()?, value.split(['=', ',']).nth(1)?.parse().ok()?))
         };
-        Ok(self.info("keyspace")?.into_iter().filter_map(parse).filter(|it| self.is_chosen(it.0)).collect())
+        let mut sizes = BTreeMap::from_iter(self.info(Some("keyspace"))?.0.into_iter().filter_map(parse));
+        if sizes.is_empty() || self.at_start.has("quorate_version") {
+            for database in 0..database::COUNT as u64 {
+                let size = self.with(|link| match link.select(database) {
+                    Err(error) if error.kind() == io::ErrorKind::Other => Ok(Reply::Null),
+                    selected => selected.and_then(|()| link.ask(&[b"DBSIZE"])),
+                })?;
+                sizes.extend(size.number().filter(|size: &usize| 0 < *size).map(|size| (database, size)));
+            }
+        }
+        sizes.entry(self.server.database.unwrap_or(0)).or_default();
+        sizes.retain(|database, _| self.is_chosen(*database));
+        Ok(sizes)
     }
 
-    /// Visits all keys, and calls `between` after each page.
+    fn page(&mut self, database: u64, cursor: &[u8]) -> Result<Reply, Failure> {
+        self.with(|link| {
+            link.select(database).and_then(|()| link.call(&[b"SCAN", cursor, b"COUNT", b"1000"]))
+        })
+    }
+
+    /// Keys that have expired do not count, although `INFO` may still include them.
+    pub fn has_keys(&mut self) -> Result<bool, Failure> {
+        for database in self.sizes()?.into_keys() {
+            let mut cursor = Some(b"0".to_vec());
+            while let Some(at) = cursor {
+                let page = self.page(database, &at)?;
+                if !page.at(1).items().is_empty() {
+                    return Ok(true);
+                }
+                cursor = next_cursor(&page);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Fails if the user lacks a command or a database that the import needs.
+    pub fn check_access(&mut self) -> Result<(), Failure> {
+        self.sizes()?.into_keys().try_for_each(|database| self.page(database, b"0").map(drop))?;
+        if !self.has_keys()? {
+            return Ok(());
+        }
+        let commands: [&[&[u8]]; 4] = [&[b"DUMP", b""], &[b"EXISTS", b""], &[b"PTTL", b""], &[b"TIME"]];
+        for words in &commands[..if self.has_deadlines { 2 } else { 4 }] {
+            if let Some(text) = self.refusal(words)? {
+                let name = words[0].escape_ascii();
+                return Err(self
+                    .server
+                    .failure(&io::Error::other(format!("the import needs {name}: {text}"))));
+            }
+        }
+        Ok(())
+    }
+
+    /// Visits all keys, or `only` those of one database, and calls `between` after each page.
     pub fn scan(
         &mut self,
         pass: Pass,
+        only: Option<u64>,
         target: &mut Target,
         progress: Progress<'_>,
         between: &mut dyn FnMut(&mut Live, &mut Target) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let sizes = self.sizes()?;
+        let mut sizes = self.sizes()?;
+        sizes.retain(|database, _| only.is_none_or(|only| only == *database));
         let total = sizes.values().sum();
         for database in sizes.into_keys() {
             let mut cursor = Some(b"0".to_vec());
             while let Some(at) = cursor {
-                let page = self.with(|link| {
-                    link.select(database).and_then(|()| link.call(&[b"SCAN", &at, b"COUNT", b"1000"]))
-                })?;
+                let page = self.page(database, &at)?;
                 let (names, start) =
                     (Vec::from_iter(page.at(1).items().iter().map(Reply::text)), self.link.bytes_read());
                 self.visit(pass, target, database, &names)?;
@@ -116,8 +199,14 @@ impl Live {
             }
             self.with(|link| link.select(database).and_then(|()| link.send(&bytes)))?;
             for name in batch {
-                let deadline = self.read_deadline()?;
-                self.read_value(pass, target, Key { database, name: name.to_vec(), deadline })?;
+                let key = Key { database, name: name.to_vec(), deadline: None };
+                match self.read_deadline()? {
+                    Ok(deadline) => self.read_value(pass, target, Key { deadline, ..key })?,
+                    Err(text) => {
+                        self.with(Link::reply)?;
+                        target.reject(&Rc::new(key), &format!("the source refuses to read it: {text}"));
+                    }
+                }
             }
             let fitting = BATCH_BYTES * batch.len() / (self.link.bytes_read() - start) as usize;
             self.batch_keys = fitting.clamp(1, BATCH_KEYS.min(2 * self.batch_keys));
@@ -125,14 +214,22 @@ impl Live {
         Ok(())
     }
 
-    fn read_deadline(&mut self) -> Result<Option<u64>, Failure> {
-        let time = self.with(|link| link.reply()?.ok())?.number::<u64>();
+    /// The inner error concerns only the command's key.
+    fn key_reply(&mut self) -> Result<Result<Reply, String>, Failure> {
+        self.with(|link| match link.reply()? {
+            Reply::Error(text) if concerns_key(&text) => Ok(Err(text)),
+            reply => reply.ok().map(Ok),
+        })
+    }
+
+    fn read_deadline(&mut self) -> Result<Result<Option<u64>, String>, Failure> {
+        let time = self.key_reply()?.map(|reply| reply.number::<u64>());
         if self.has_deadlines {
             return Ok(time);
         }
         let now = self.with(|link| link.reply()?.ok())?;
         let [seconds, micros] = [0, 1].map(|at| now.at(at).number::<u32>().map_or(0, u64::from));
-        Ok(time.map(|left| left.saturating_add(1000 * seconds + micros / 1000)))
+        Ok(time.map(|time| time.map(|left| left.saturating_add(1000 * seconds + micros / 1000))))
     }
 
     fn read_value(&mut self, pass: Pass, target: &mut Target, key: Key) -> Result<(), Failure> {
@@ -149,7 +246,9 @@ impl Live {
             let Some(len) = len else { return Ok(()) };
             self.with(|link| {
                 let mut payload = link.input.by_ref().take(len as u64 + 2);
-                let outcome = Input::new(&mut payload, u64::MAX).payload(sink);
+                let mut input = Input::new(&mut payload, u64::MAX);
+                input.now = Some(now_ms());
+                let outcome = input.payload(sink);
                 io::copy(&mut payload, &mut io::sink())?;
                 if let Err(damage) = outcome {
                     sink(quorate_resp::rdb::Piece::Omitted(format!("an encoding in which {}", damage.what)));
@@ -159,12 +258,12 @@ impl Live {
         })
     }
 
-    /// Passes on the keys that only the target has.
+    /// Passes on the keys that only the target has. One that the user may not ask the source about comes with the error.
     pub fn extra_keys(
         &mut self,
         target: &mut Target,
         progress: Progress<'_>,
-        found: &mut dyn FnMut(&mut Target, Rc<Key>),
+        found: Found<'_>,
     ) -> Result<(), Failure> {
         let (sizes, mut total) = (self.sizes()?, 0);
         // Below feature level 4, or for a user without SELECT, there is one database.
@@ -187,8 +286,11 @@ impl Live {
                     self.with(|link| link.select(database).and_then(|()| link.send(&bytes)))?;
                 }
                 for name in names {
-                    if !is_used || self.with(|link| link.reply()?.ok())?.is("0") {
-                        found(target, Rc::new(Key { database, name: name.text().into(), deadline: None }));
+                    let key = || Rc::new(Key { database, name: name.text().into(), deadline: None });
+                    match is_used.then(|| self.key_reply()).transpose()? {
+                        Some(Err(text)) => found(target, key(), Some(&text)),
+                        Some(Ok(reply)) if !reply.is("0") => {}
+                        _ => found(target, key(), None),
                     }
                 }
                 progress(total, names.len(), 0);
@@ -197,6 +299,13 @@ impl Live {
         }
         target.flush()
     }
+}
+
+/// Whether an error concerns one key, and neither the command nor the state of the server.
+fn concerns_key(error: &str) -> bool {
+    error.starts_with("NOPERM") && !error.contains("to run")
+        || error.starts_with("MOVED")
+        || error.starts_with("ASK")
 }
 
 fn next_cursor(page: &Reply) -> Option<Vec<u8>> {

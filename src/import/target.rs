@@ -1,5 +1,6 @@
 //! [`Target`]: sends commands to the cluster in batches, and repeats them through failovers. Each must be idempotent.
 
+use super::capacity::Capacity;
 use super::link::{Link, Reply, Server, TIMEOUT, encode};
 use super::report::{Report, show};
 use quorate_node::control::members::Failure;
@@ -50,6 +51,8 @@ pub struct Target {
     is_comparing: bool,
     warn: Option<fn(&str)>,
     pub report: Report,
+    /// Only in a dry run.
+    pub capacity: Option<Capacity>,
 }
 
 impl Target {

@@ -1,6 +1,8 @@
 //! The commands that copy a value, and those that compare it. The latter are plain reads, so they share no code with `RESTORE`.
 
+use super::capacity;
 use super::link::Reply;
+use super::report::show;
 use super::target::{Target, now_ms};
 use quorate_core::limits::LARGE_VALUE_BYTES_MAX;
 use quorate_node::control::members::Failure;
@@ -9,10 +11,17 @@ use quorate_resp::rdb::{Collection, Consumer, Counters, Group, Key, Piece, Sink,
 use quorate_resp::read::number;
 use std::rc::Rc;
 
+/// The reason under which sorted sets are reported whose scores could all be geohashes. Only the source's commands can confirm it.
+pub const GEO_SET: &str = "a geo set: it arrives as a sorted set, but the geo commands are not supported";
+const HYPERLOGLOG: &str =
+    "a HyperLogLog: it arrives as a string, but PFADD, PFCOUNT and PFMERGE are not supported";
+
 #[derive(Clone, Copy)]
 pub enum Pass {
     /// Only reads the source.
     Validate,
+    /// Estimates the memory that a copy would take.
+    Measure,
     Copy,
     /// Expiry times may differ by so many milliseconds.
     Compare(u64),
@@ -25,6 +34,10 @@ struct Position {
     is_string: bool,
     collection: Option<Collection>,
     elements: usize,
+    /// Its estimated size in the cluster.
+    bytes: usize,
+    /// Set while all pieces look like a type whose commands are missing.
+    disguise: Option<&'static str>,
 }
 
 impl Pass {
@@ -52,10 +65,10 @@ impl Pass {
             }
             piece => {
                 let next = at.after(&piece);
-                if matches!(self, Pass::Copy) {
-                    copy(target, &key, &at, piece)
-                } else {
-                    compare(target, &key, &at, piece)
+                match self {
+                    Pass::Copy => copy(target, &key, &at, piece),
+                    Pass::Compare(_) => compare(target, &key, &at, piece),
+                    Pass::Validate | Pass::Measure => {}
                 }
                 at = next;
             }
@@ -66,7 +79,11 @@ impl Pass {
                 target.write(&key, "PEXPIREAT", &[&digits(deadline)])
             }
             (Pass::Compare(tolerance), _) if at.is_begun => compare_whole(target, &key, &at, tolerance),
+            (Pass::Measure, _) if at.is_begun => capacity::add(target, &key, at.bytes),
             _ => {}
+        }
+        if let Some(reason) = at.disguise.filter(|_| !matches!(self, Pass::Copy)) {
+            target.problem(reason, show(&key));
         }
         target.check()
     }
@@ -84,7 +101,25 @@ impl Position {
             is_string: matches!(piece, Piece::String(_)),
             collection,
             elements: self.elements + added,
+            bytes: self.bytes + capacity::size(piece),
+            disguise: disguise(piece).filter(|_| !self.is_begun || self.disguise.is_some()),
         }
+    }
+}
+
+/// Redis stores HyperLogLogs as strings, and geo sets as sorted sets.
+fn disguise(piece: &Piece) -> Option<&'static str> {
+    // A geohash has 52 bits. Smaller ones than these lie in Antarctica.
+    let is_geohash = |score: f64| score.fract() == 0.0 && (1 << 42..1u64 << 52).contains(&(score as u64));
+    match piece {
+        Piece::String(value) => {
+            matches!(value[..], [b'H', b'Y', b'L', b'L', 0 | 1, 0, 0, 0, _, _, _, _, _, _, _, _, ..])
+                .then_some(HYPERLOGLOG)
+        }
+        Piece::Elements(Collection::SortedSet, words) => {
+            words.iter().step_by(2).all(|score| number(score).is_some_and(is_geohash)).then_some(GEO_SET)
+        }
+        _ => None,
     }
 }
 

@@ -30,6 +30,12 @@ pub(super) fn run(addresses: &[String], output: Output) -> Result<(), Failure> {
     Ok(())
 }
 
+/// The groups that the list shows.
+pub(crate) fn merged(addresses: &[String]) -> Result<Vec<Value>, Failure> {
+    let answers = poll(addresses, usize::MAX, PATIENCE, fetch, |_| false);
+    Ok(merge(&answers).ok_or_else(|| answers.failure(1))?.1)
+}
+
 /// One node's report, with all pages joined.
 fn fetch(address: &str) -> Result<Value, ClientError> {
     let client = Client::new(address, PATIENCE, None);

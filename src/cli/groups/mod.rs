@@ -8,7 +8,7 @@
 pub(super) mod adapt;
 mod change;
 mod layout;
-mod list;
+pub(super) mod list;
 mod quota;
 mod switch;
 pub(super) mod trust;

@@ -112,8 +112,8 @@ impl<'a> Converter<'a> {
     fn typed_array(&mut self, tag: u64) -> Option<()> {
         // The low bits of a tag say: float, signed, little endian, and two for the width.
         let (is_float, is_signed, is_little, width) = match tag {
-            64..76 | 77..80 => (false, tag & 8 != 0, tag & 4 != 0, 1usize << (tag & 3)),
-            80..83 | 84..87 => (true, false, tag & 4 != 0, 2 << (tag & 3)),
+            64..=75 | 77..=79 => (false, tag & 8 != 0, tag & 4 != 0, 1usize << (tag & 3)),
+            80..=82 | 84..=86 => (true, false, tag & 4 != 0, 2 << (tag & 3)),
             BFLOAT16 => (true, false, true, 2),
             _ => return None,
         };

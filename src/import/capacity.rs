@@ -1,0 +1,93 @@
+//! [`Capacity`]: estimates what each partition of the cluster would hold after an import, as its quota counts it.
+
+use super::target::Target;
+use quorate_core::catalog::key_slot;
+use quorate_resp::rdb::{Collection, Key, Piece};
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+/// What the store counts beside the bytes of a key, of a small hash's field, and of an entry of a larger collection.
+const KEY_BYTES: usize = 64;
+const FIELD_BYTES: usize = 48;
+const ENTRY_BYTES: usize = 18;
+const SMALL_HASH_FIELDS_MAX: usize = 128;
+
+#[derive(Default)]
+pub struct Partition {
+    pub class: String,
+    pub prefix: Vec<u8>,
+    pub last_slot: u16,
+    /// 0 means no limit.
+    pub quota: u64,
+    /// What it holds now, with the keys added and without those that they replace.
+    pub bytes: Cell<u64>,
+}
+
+pub struct Capacity {
+    /// The partitions of each prefix, by rising slots.
+    classes: BTreeMap<Vec<u8>, Vec<Rc<Partition>>>,
+    prefix_lengths: BTreeSet<usize>,
+    /// Whether the cluster's user may run `MEMORY USAGE`.
+    can_measure: bool,
+}
+
+impl Capacity {
+    pub fn new(mut partitions: Vec<Partition>, can_measure: bool) -> Capacity {
+        partitions.sort_by_key(|partition| partition.last_slot);
+        let mut classes = BTreeMap::<_, Vec<_>>::new();
+        for partition in partitions {
+            classes.entry(partition.prefix.clone()).or_default().push(Rc::new(partition));
+        }
+        Capacity { prefix_lengths: classes.keys().map(Vec::len).collect(), classes, can_measure }
+    }
+
+    pub fn classes(&self) -> impl Iterator<Item = &[Rc<Partition>]> {
+        self.classes.values().map(Vec::as_slice)
+    }
+
+    fn partition(&self, name: &[u8]) -> Option<&Rc<Partition>> {
+        let class = self.prefix_lengths.iter().rev().find_map(|len| self.classes.get(name.get(..*len)?))?;
+        let slot = key_slot(name);
+        class.get(class.partition_point(|partition| partition.last_slot < slot))
+    }
+}
+
+/// Counts a key whose pieces have this `size`.
+pub fn add(target: &mut Target, key: &Rc<Key>, size: usize) {
+    target.report.keys += 1;
+    let Some(capacity) = &target.capacity else { return };
+    let Some(partition) = capacity.partition(&key.name).cloned() else { return };
+    partition.bytes.update(|bytes| bytes.saturating_add((KEY_BYTES + key.name.len() + size) as u64));
+    if capacity.can_measure {
+        target.expect(key, "MEMORY USAGE", &[], move |reply| {
+            partition.bytes.update(|bytes| bytes.saturating_sub(reply.number().unwrap_or(0)));
+            true
+        });
+    }
+}
+
+pub fn size(piece: &Piece) -> usize {
+    let bytes = |words: &[Vec<u8>]| words.iter().map(Vec::len).sum::<usize>();
+    match piece {
+        Piece::String(value) => value.len(),
+        Piece::Json(text) => FIELD_BYTES + text.len(),
+        Piece::Elements(Collection::Hash, words) if words.len() / 2 <= SMALL_HASH_FIELDS_MAX => {
+            bytes(words) + words.len() / 2 * FIELD_BYTES
+        }
+        // A member is in two trees, in one of them with its score.
+        Piece::Elements(Collection::SortedSet, words) => {
+            words.iter().skip(1).step_by(2).map(|member| 2 * (ENTRY_BYTES + member.len()) + 8).sum()
+        }
+        Piece::Elements(collection, words) => bytes(words) + words.len() / collection.width() * ENTRY_BYTES,
+        Piece::Entries(entries) => {
+            entries.iter().map(|(_, words)| ENTRY_BYTES + 9 + 4 * words.len() + bytes(words)).sum()
+        }
+        Piece::Counters(_) => 2 * KEY_BYTES,
+        // A pending entry is listed by its group and by its consumer.
+        Piece::Group(_, consumer) => {
+            KEY_BYTES + consumer.as_ref().map_or(0, |it| it.pending.len() * (2 * ENTRY_BYTES + 64))
+        }
+        _ => 0,
+    }
+}
