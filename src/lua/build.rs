@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 fn main() -> Result<(), Box<dyn Error>> {
-    for file in ["meter.patch", "meter.h", "meter.c", "rollback.c"] {
+    for file in ["meter.patch", "meter.h", "meter.c", "numbers.h", "rollback.c"] {
         println!("cargo::rerun-if-changed={file}");
     }
     let out = PathBuf::from(env::var("OUT_DIR")?);
@@ -33,6 +33,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         .include(".")
         .include(&patched)
         .define("LUA_USE_LINUX", None)
+        // Replicas on different processors must get the same results. See `numbers.h`.
+        .flag("-ffp-contract=off")
+        .flag("-fsigned-char")
         .warnings(false)
         // `mlua` does not depend on this crate, so the linker may see the archive before the calls into it.
         .link_lib_modifier("+whole-archive")

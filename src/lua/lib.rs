@@ -2,7 +2,7 @@
 //!
 //! Lua's hook counts instructions, but one instruction can walk a long hash chain, rehash a table or compare megabytes. `meter.patch` makes
 //! each such loop count its work, at the prices in `meter.h`. The counts depend on neither addresses nor the host. The patch changes the
-//! size of no object, because scripts also pay for their memory.
+//! size of no object, because scripts also pay for their memory. `numbers.h` makes arithmetic and conversions equal on all processors.
 //!
 //! To change the patch, edit a copy of `patched` in the build's output directory, and compare it with the original by `diff -U1 a b`.
 //! A change to what is counted needs a new feature level.

@@ -113,7 +113,7 @@ pub(super) fn all(lua: &Lua) -> mlua::Result<MultiValue> {
 
 /// The functions whose last digit differs between C libraries.
 fn elementary(name: &[u8], x: f64, y: f64) -> f64 {
-    match name {
+    let result = match name {
         b"acos" => libm::acos(x),
         b"asin" => libm::asin(x),
         b"atan" => libm::atan(x),
@@ -128,7 +128,9 @@ fn elementary(name: &[u8], x: f64, y: f64) -> f64 {
         b"tanh" => libm::tanh(x),
         b"atan2" => libm::atan2(x, y),
         _ => libm::pow(x, y),
-    }
+    };
+    // The sign of a new NaN depends on the processor, and a script can print it. This is that of x86-64.
+    if result.is_nan() && !x.is_nan() && !y.is_nan() { f64::from_bits(0xfff8 << 48) } else { result }
 }
 
 pub(super) fn new_string(lua: &Lua, budget: &Budget, bytes: &[u8]) -> mlua::Result<LuaString> {

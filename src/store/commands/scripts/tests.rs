@@ -366,3 +366,29 @@ fn a_script_reaches_only_the_keys_of_its_group() {
         assert!(ask(&mut store, &["EVAL", "return redis.call('dbsize')", "0"]).starts_with("-CROSSSLOT"));
     }
 }
+
+/// These are the results of GCC on x86-64. C leaves them to the processor.
+#[test]
+fn arithmetic_and_conversions_do_not_depend_on_the_processor() {
+    for (expression, result) in [
+        ("('%d'):format((2 ^ 60 + 1024) % 1000000007)", "536397568"),
+        (
+            "('%d %d %i'):format(1e19, -1 / 0, 0 / 0)",
+            "-9223372036854775808 -9223372036854775808 -9223372036854775808",
+        ),
+        (
+            "('%x %x %x %u'):format(-1, 1e19, 1e20, 0 / 0)",
+            "ffffffffffffffff 8ac7230489e80000 0 9223372036854775808",
+        ),
+        ("#('%c'):format(4294967361) .. ('hello'):sub(1e19) .. ('world'):sub(1, 1e19)", "0hello"),
+        ("table.concat({0 / 0, 1 % 0, 1 / 0 - 1 / 0, 1 / 0 * 0, -(0 / 0)}, ' ')", "-nan -nan -nan -nan nan"),
+        ("-(0 / 0) + 0 / 0 .. ' ' .. 0 / 0 * -(0 / 0)", "nan -nan"),
+        (
+            "table.concat({math.sqrt(-1), math.fmod(1, 0), math.log(-1), math.acos(2)}, ' ')",
+            "-nan -nan -nan -nan",
+        ),
+        ("(-2) ^ 0.5 .. ' ' .. (-1) ^ 0.5", "-nan -nan"),
+    ] {
+        assert_eq!(eval(&format!("return {expression}")), format!("\"{result}\""), "{expression}");
+    }
+}
