@@ -5,6 +5,8 @@ use std::ffi::c_void;
 use std::ptr::NonNull;
 
 unsafe extern "C" {
+    fn checkpoint_prepare(state: *const c_void, strings: u32);
+    fn checkpoint_make_room(state: *const c_void);
     fn checkpoint_take(state: *const c_void) -> Option<NonNull<c_void>>;
     fn checkpoint_restore(saved: NonNull<c_void>) -> bool;
     fn checkpoint_free(saved: NonNull<c_void>);
@@ -16,6 +18,7 @@ const SPARE_HANDLES: usize = 32;
 /// A Lua state as it was at one moment. `rollback.c` has the mechanism.
 pub struct Checkpoint {
     lua: Lua,
+    state: *const c_void,
     saved: NonNull<c_void>,
     bytes: usize,
 }
@@ -25,7 +28,9 @@ struct Taken;
 
 impl Checkpoint {
     /// Collects the garbage, stops the collector and removes the memory limit. `None` during a call, or if the state has had a checkpoint.
-    pub fn take(lua: &Lua) -> Option<Checkpoint> {
+    ///
+    /// It leaves room for `strings` more than a run needs.
+    pub fn take(lua: &Lua, strings: u32) -> Option<Checkpoint> {
         if lua.set_app_data(Taken).is_some() {
             return None;
         }
@@ -37,8 +42,28 @@ impl Checkpoint {
         lua.gc_collect().ok()?;
         lua.gc_stop();
         // SAFETY: the address of a thread is its `lua_State`. Without a memory limit, no allocation raises a Lua error.
-        let saved = unsafe { checkpoint_take(state) }?;
-        Some(Checkpoint { lua: lua.clone(), saved, bytes: lua.used_memory() })
+        let saved = unsafe {
+            checkpoint_prepare(state, strings);
+            checkpoint_take(state)
+        }?;
+        Some(Checkpoint { lua: lua.clone(), state, saved, bytes: lua.used_memory() })
+    }
+
+    /// Runs `load`, and then makes room for a run if that is needed. It removes the memory limit.
+    pub fn extend<R>(&self, load: impl FnOnce() -> mlua::Result<R>) -> mlua::Result<R> {
+        self.lua.set_memory_limit(0)?;
+        let loaded = load()?;
+        self.lua.set_memory_limit(0)?;
+        // SAFETY: `lua` keeps the state alive, and it has no memory limit.
+        unsafe { checkpoint_make_room(self.state) };
+        Ok(loaded)
+    }
+
+    /// A checkpoint of the present state in place of this one. No script can tell whether it was called. `None` during a call.
+    pub fn advance(self) -> Option<Checkpoint> {
+        // SAFETY: `lua` keeps the state alive, and this allocates nothing in it.
+        let saved = unsafe { checkpoint_take(self.state) }?;
+        Some(Checkpoint { lua: self.lua.clone(), state: self.state, saved, bytes: self.lua.used_memory() })
     }
 
     /// Undoes everything since the checkpoint. It fails after a collection, while a newer handle or userdata exists, and if the hash part

@@ -127,15 +127,25 @@ static void save_object(Checkpoint *saved, GCObject *object) {
 
 static bool is_idle(lua_State *L) { return L->ci == L->base_ci && !L->openupval && G(L)->gcstate == GCSpause && !G(L)->tmudata; }
 
-/* NULL if a call or a collection is in progress. The state must have no memory limit. */
+/* Makes room for a run, and for so many further strings before it. The state must have no memory limit, here and below. */
+void checkpoint_prepare(lua_State *L, uint32_t strings) {
+  if (!is_idle(L)) return;
+  if (L->stacksize < STACK_SLOTS) luaD_reallocstack(L, STACK_SLOTS);
+  if (L->size_ci < FRAMES) luaD_reallocCI(L, FRAMES);
+  luaZ_resizebuffer(L, &G(L)->buff, BUFFER_BYTES);
+  luaS_resize(L, twoto(ceillog2(G(L)->strt.nuse + strings + SPARE_STRINGS)));
+}
+
+/* Makes room for a run again, if a script has brought more strings than that. */
+void checkpoint_make_room(lua_State *L) {
+  if ((lu_int32)G(L)->strt.size < G(L)->strt.nuse + SPARE_STRINGS) checkpoint_prepare(L, 0);
+}
+
+/* NULL if a call or a collection is in progress. It changes nothing that a script could notice. */
 Checkpoint *checkpoint_take(lua_State *L) {
   global_State *g = G(L);
   Checkpoint *saved = L == g->mainthread && is_idle(L) ? calloc(1, sizeof *saved) : NULL;
   if (!saved) return NULL;
-  if (L->stacksize < STACK_SLOTS) luaD_reallocstack(L, STACK_SLOTS);
-  if (L->size_ci < FRAMES) luaD_reallocCI(L, FRAMES);
-  luaZ_resizebuffer(L, &g->buff, BUFFER_BYTES);
-  luaS_resize(L, twoto(ceillog2(g->strt.nuse + SPARE_STRINGS)));
   /* Every collection overwrites this, and its sweep never restores it. */
   g->estimate = MAX_LUMEM;
   *saved = (Checkpoint){L, g->rootgc, g->strt.nuse, 0, L->stacksize, L->size_ci, L->top - L->stack, L->ci->top - L->stack};

@@ -89,6 +89,9 @@ impl Budget {
     pub fn steps(&self) -> u64 {
         self.steps.get().min(STEPS_MAX)
     }
+    pub fn raise_to(&self, steps: u64) {
+        self.steps.set(self.steps.get().max(steps));
+    }
     pub fn steps_left(&self) -> u64 {
         STEPS_MAX - self.steps()
     }

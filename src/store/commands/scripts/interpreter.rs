@@ -10,6 +10,7 @@
 use super::budget::{self, Budget, MEMORY_BYTES_MAX, STEPS_MAX, out_of_memory};
 use super::calls::Host;
 use super::convert::{encode, unreadable};
+use super::libraries;
 use super::natives::{self, CHUNK_NAME};
 use super::source::{Source, compile_error};
 use crate::commands::reply::Reply;
@@ -23,8 +24,10 @@ use quorate_resp::batch::Args;
 
 /// An error that a script raises is cut after this many characters.
 const ERROR_CHARS_MAX: usize = 4096;
+/// A blank interpreter has room for so many strings of a script. Changing it needs a new feature level.
+const SCRIPT_STRINGS: u32 = 1024;
 
-/// This is the only bytecode that a state ever loads.
+/// A state loads no bytecode but this, and what `Bytecode::of` has compiled.
 fn compile_sandbox() -> Vec<u8> {
     let lua = Lua::new_with(StdLib::NONE, LuaOptions::new()).expect("a Lua state without libraries");
     lua.load(include_str!("sandbox.lua"))
@@ -50,53 +53,111 @@ pub(super) fn compile(lua: &Lua, budget: &Budget, code: &[u8]) -> Result<Functio
     })
 }
 
+/// A compiled script, which any interpreter can load.
+pub(super) struct Bytecode {
+    pub bytes: Vec<u8>,
+    /// What compiling has cost. Every run pays that, because another replica may have to compile.
+    pub steps: u64,
+    pub has_libraries: bool,
+}
+
+impl Bytecode {
+    pub fn of(budget: &Budget, source: &Source) -> Result<Bytecode, CommandError> {
+        let lua = Lua::new_with(StdLib::NONE, LuaOptions::new()).expect("a Lua state without libraries");
+        lua.gc_stop();
+        let bytes = compile(&lua, budget, &source.text)?.dump(false);
+        Ok(Bytecode { bytes, steps: budget.steps(), has_libraries: libraries::are_named(&source.text) })
+    }
+}
+
 pub(super) struct Interpreter {
     lua: Lua,
-    chunk: Function,
+    /// `None` while it is blank.
+    chunk: Option<Function>,
     main: Function,
     /// Below feature level 4 the memory of a run depends on the number of handles, so the sandbox and its arguments keep theirs.
     _handles: (Function, MultiValue),
-    /// What compiling has cost. Every run pays that, because another replica may have to compile.
+    /// What compiling its script has cost.
     pub steps: u64,
     /// `None` below feature level 4, because taking one changes the memory that a script pays for.
     checkpoint: Option<Checkpoint>,
 }
 
+fn new_state() -> Lua {
+    let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())
+        .expect("safe libraries");
+    budget::collect(&lua).expect("a new state has no finalizers that fail");
+    lua
+}
+
 impl Interpreter {
-    pub fn new(state: &mut State, budget: &Budget, source: &Source) -> Result<Interpreter, CommandError> {
-        let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())
-            .expect("safe libraries");
-        budget::collect(&lua).expect("a new state has no finalizers that fail");
+    /// Below feature level 5, a script is compiled before the sandbox is made, and the memory and steps of its runs depend on that.
+    pub fn compiling(
+        state: &mut State,
+        budget: &Budget,
+        source: &Source,
+    ) -> Result<Interpreter, CommandError> {
+        let lua = new_state();
         let chunk = compile(&lua, budget, &source.text)?;
+        let has_libraries = budget.is_metered() && libraries::are_named(&source.text);
+        Ok(Interpreter::with_sandbox(state, budget, (lua, Some(chunk)), has_libraries))
+    }
+
+    /// An interpreter that can `load` a script.
+    pub fn blank(state: &mut State, budget: &Budget, has_libraries: bool) -> Interpreter {
+        Interpreter::with_sandbox(state, budget, (new_state(), None), has_libraries)
+    }
+
+    fn with_sandbox(
+        state: &mut State,
+        budget: &Budget,
+        (lua, chunk): (Lua, Option<Function>),
+        has_libraries: bool,
+    ) -> Interpreter {
         let sandbox =
             lua.load(&state.sandbox.get_or_insert_with(compile_sandbox)[..]).set_mode(ChunkMode::Binary);
         let sandbox = sandbox.into_function().expect("the sandbox loads");
         let natives = natives::all(&lua).expect("there is no memory limit yet");
         let main = sandbox.call(natives.clone()).expect("the sandbox runs");
-        if budget.is_metered() {
-            super::libraries::add(&lua, &source.text).expect("there is no memory limit yet");
+        if has_libraries {
+            libraries::add(&lua).expect("there is no memory limit yet");
         }
         let checkpoint = budget.is_metered().then(|| {
             // A run that adds these could resize the table.
             ["KEYS", "ARGV"].into_iter().try_for_each(|name| lua.globals().raw_set(name, false)).ok()?;
-            Checkpoint::take(&lua)
+            Checkpoint::take(&lua, if chunk.is_none() { SCRIPT_STRINGS } else { 0 })
         });
-        Ok(Interpreter {
+        Interpreter {
             lua,
             chunk,
             main,
             _handles: (sandbox, natives),
             steps: budget.steps(),
             checkpoint: checkpoint.flatten(),
-        })
+        }
+    }
+
+    /// Loads a script into a blank interpreter. If it `stays`, `reset` keeps it. The run is the same either way.
+    ///
+    /// A `Budget` must exist, because it decides how Lua hashes the script's strings.
+    pub fn load(&mut self, code: &Bytecode, stays: bool) -> Result<(), CommandError> {
+        let checkpoint = self.checkpoint.take().expect("a blank interpreter has a checkpoint");
+        let chunk = self.lua.load(&code.bytes[..]).set_name(CHUNK_NAME).set_mode(ChunkMode::Binary);
+        let chunk = checkpoint.extend(|| chunk.into_function());
+        self.chunk =
+            Some(chunk.map_err(|_| compile_error("user_script: the script is too complex; simplify it"))?);
+        (self.steps, self.checkpoint) =
+            (code.steps, if stays { checkpoint.advance() } else { Some(checkpoint) });
+        Ok(())
     }
 
     pub fn bytes(&self) -> usize {
         self.lua.used_memory()
     }
 
-    /// Undoes the last run, and returns whether another may follow.
-    pub fn reset(&self) -> bool {
+    /// Undoes the last run, and the `load` of a script unless it `stays`. Returns whether the interpreter can be used again.
+    pub fn reset(&mut self, stays: bool) -> bool {
+        self.chunk.take_if(|_| !stays);
         self.checkpoint.as_ref().is_some_and(Checkpoint::restore)
     }
 
@@ -109,12 +170,12 @@ impl Interpreter {
         (args, count): (Args<'_>, usize),
         reply: &mut Reply<'_>,
     ) -> Outcome {
-        let lua = &self.lua;
+        let (lua, chunk) = (&self.lua, self.chunk.as_ref().expect("a script is loaded"));
         let ended: mlua::Result<(bool, Value)> = budget.start(lua).and_then(|()| {
             let keys =
                 strings(lua, budget, host, args.clone().take(count).map(quorate_resp::database::name))?;
             let argv = strings(lua, budget, host, args.skip(count))?;
-            natives::serve(lua, budget, host, || self.main.call((&self.chunk, keys, argv)))
+            natives::serve(lua, budget, host, || self.main.call((chunk, keys, argv)))
         });
         budget.stop_meter();
         let (line, text) = match ended {

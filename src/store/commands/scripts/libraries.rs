@@ -5,13 +5,11 @@ use super::{msgpack, structs};
 use mlua::{Lua, LuaString, Table};
 
 /// Only a script that names one of them gets them, so others start no slower.
-pub(super) fn add(lua: &Lua, script: &[u8]) -> mlua::Result<()> {
-    if ["bit", "cmsgpack", "struct"]
-        .iter()
-        .all(|name| memchr::memmem::find(script, name.as_bytes()).is_none())
-    {
-        return Ok(());
-    }
+pub(super) fn are_named(script: &[u8]) -> bool {
+    ["bit", "cmsgpack", "struct"].iter().any(|name| memchr::memmem::find(script, name.as_bytes()).is_some())
+}
+
+pub(super) fn add(lua: &Lua) -> mlua::Result<()> {
     let natives = (
         native(lua, |lua, budget, (name, x, y): (LuaString, f64, f64)| {
             budget.charge(lua, NATIVE_STEPS).map(|()| bitwise(&name.as_bytes(), x, y))

@@ -38,8 +38,7 @@ pub(crate) use replay::Replay;
 
 use self::budget::{Budget, START_STEPS};
 use self::calls::{Host, Run};
-use self::interpreter::Interpreter;
-use self::pool::Script;
+use self::pool::{Lease, Script};
 use self::source::{Flags, Source};
 use super::reply::Reply;
 use super::state::{Mode, State};
@@ -51,6 +50,7 @@ use quorate_core::base::{Prng, level};
 use quorate_resp::Op;
 use quorate_resp::batch::{Args, growth_max};
 use quorate_resp::blob::is_reference;
+use std::rc::Rc;
 
 /// The work of compiling one byte of a script, in steps.
 const COMPILE_STEPS: u64 = 4;
@@ -97,7 +97,7 @@ fn eval(state: &mut State, (op, database): (Op, u8), mut args: Args<'_>, reply: 
     if state.staged.is_none() && args.clone().any(is_reference) {
         return Err(CommandError::ReservedValue);
     }
-    let (sha, mut script) = match state.mode {
+    let (sha, script) = match state.mode {
         Mode::Script(_) => find_across_partitions(state, (op, script), args.clone().take(count), reply)?,
         _ => find(state, op, script, reply)?,
     };
@@ -115,14 +115,12 @@ fn eval(state: &mut State, (op, database): (Op, u8), mut args: Args<'_>, reply: 
     }
     // Replicas that owe no reply skip reads, so a read must not advance what writes depend on.
     let seed = if op.is_read() { state.prng.next_u64() } else { state.write_prng.next_u64() };
-    let interpreter = match &mut script.interpreter {
-        Some(interpreter) => interpreter,
-        none => {
-            let budget = Budget::new(state.level, START_STEPS + compile_steps);
-            let new = Interpreter::new(state, &budget, source);
-            none.insert(Box::new(new.inspect_err(|_| account(state, op, budget.steps(), reply))?))
-        }
+    let lease = {
+        let budget = Budget::new(state.level, START_STEPS + compile_steps);
+        Lease::take(state, &budget, script.clone())
+            .inspect_err(|_| account(state, op, budget.steps(), reply))?
     };
+    let interpreter = &lease.interpreter;
     let outer_prng = std::mem::replace(&mut state.prng, Prng::from_seed(seed));
     let (outer_work, staged) = (std::mem::take(&mut state.work), state.staged.take());
 
@@ -132,7 +130,7 @@ fn eval(state: &mut State, (op, database): (Op, u8), mut args: Args<'_>, reply: 
     );
     budget.note_lengths(source.longest_token, source.longest_token);
     let outcome = interpreter.run(&mut Host { state, run: &mut run }, &budget, &sha, (args, count), reply);
-    script.keep();
+    lease.end();
 
     (state.prng, state.work, state.staged) = (outer_prng, outer_work, staged);
     account(state, op, budget.steps(), reply);
@@ -177,23 +175,23 @@ fn find(
     op: Op,
     script: &[u8],
     reply: &mut Reply<'_>,
-) -> Result<(String, Script), CommandError> {
+) -> Result<(String, Rc<Script>), CommandError> {
     if matches!(op, Op::Evalsha | Op::EvalshaRo) {
         let sha = String::from_utf8_lossy(script).to_ascii_lowercase();
         let body = cache::get(state, &sha)
             .ok_or(CommandError::text("NOSCRIPT No matching script. Please use EVAL."))?;
-        return Ok((sha, Script::take(state.level, body)?));
+        return Script::get(state.level, &sha, body, None).map(|script| (sha, script));
     }
     let sha = sha1(script);
     if cache::get(state, &sha).is_some() {
-        return Ok((sha, Script::take(state.level, script)?));
+        return Script::get(state.level, &sha, script, None).map(|script| (sha, script));
     }
     let source = check(state, op, script, reply)?;
     if op == Op::Eval {
         let _is_only_a_cache =
             memory::with_overdraft(state, true, |state| cache::put(state, &sha, script, false));
     }
-    Ok((sha, Script::new(script, source)))
+    Script::get(state.level, &sha, script, Some(source)).map(|script| (sha, script))
 }
 
 /// Like `find`, and prepares the replay.
@@ -203,10 +201,13 @@ fn find_across_partitions<'a>(
     (op, script): (Op, &[u8]),
     keys: impl Iterator<Item = &'a [u8]>,
     reply: &mut Reply<'_>,
-) -> Result<(String, Script), CommandError> {
+) -> Result<(String, Rc<Script>), CommandError> {
     let Mode::Script(mut replay) = std::mem::take(&mut state.mode) else { return Err(CommandError::Syntax) };
     let found = match &replay.text {
-        Some(text) => (sha1(text), Script::take(state.level, text)?),
+        Some(text) => {
+            let sha = sha1(text);
+            Script::get(state.level, &sha, text, None).map(|script| (sha, script))?
+        }
         None => find(state, op, script, reply)
             .inspect(|(sha, _)| replay.begin(cache::get(state, sha).unwrap_or(script)))?,
     };

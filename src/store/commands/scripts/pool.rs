@@ -1,70 +1,177 @@
-//! The compiled scripts that a thread keeps for their next run. No result depends on what it holds, so all groups share it.
+//! The compiled scripts and the interpreters that a thread keeps for later runs. No result depends on them, so all groups share them.
 //!
-//! Each shard keeps 16 MiB of compiled scripts, about a hundred short ones, and undoes whatever a run has changed in the interpreter. So
-//! neither a result nor a budget depends on earlier runs. A script is compiled again after a run that makes more than about 500 strings or
-//! 4 MiB of objects.
+//! An interpreter is large, so only about a hundred scripts have one of their own. From feature level 5 on, the others are kept as
+//! bytecode, which a blank interpreter loads for one run. Whatever a run has changed in its interpreter is undone, so neither a result nor a
+//! budget depends on earlier runs. A run that makes more than about 500 strings or 4 MiB of objects uses its interpreter up.
 
-use super::interpreter::Interpreter;
+use super::budget::Budget;
+use super::interpreter::{Bytecode, Interpreter};
 use super::source::Source;
+use crate::commands::state::State;
 use crate::error::CommandError;
-use quorate_core::base::level;
+use quorate_core::base::{SortedMap, level};
 use quorate_core::limits::MIB;
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
+use std::rc::Rc;
 
-const BYTES_MAX: usize = 16 * MIB;
+const INTERPRETER_BYTES_MAX: usize = 16 * MIB;
+/// Enough for all scripts that a group can load.
+const COMPILED_BYTES_MAX: usize = 32 * MIB;
+/// In a full pool, so many runs use a blank interpreter before one script replaces the least recently used. Otherwise, scripts in rotation
+/// would all replace each other.
+const RUNS_PER_REPLACEMENT: u32 = 128;
 
 thread_local! {
-    /// The most recently used is the last.
-    static POOL: RefCell<Vec<Script>> = const { RefCell::new(Vec::new()) };
+    static POOL: RefCell<Pool> = RefCell::default();
+}
+
+#[derive(Default)]
+struct Pool {
+    /// By SHA-1.
+    scripts: SortedMap<String, Rc<Script>>,
+    script_bytes: usize,
+    /// The interpreters that have a script, with their sizes. The most recently used is the last.
+    owned: Vec<(Rc<Script>, Box<Interpreter>, usize)>,
+    owned_bytes: usize,
+    /// One without the optional libraries, and one with them.
+    blank: [Option<Box<Interpreter>>; 2],
+    blank_runs: u32,
 }
 
 /// A script that has passed `Source::check`.
 pub(super) struct Script {
-    /// The text identifies it, because two groups can hold different scripts with one SHA-1.
     text: Box<[u8]>,
+    level: u64,
     pub source: Source,
-    pub interpreter: Option<Box<Interpreter>>,
-    /// 0 until it has been in the pool.
-    bytes: usize,
+    bytecode: OnceCell<Bytecode>,
 }
 
 impl Script {
-    pub fn new(text: &[u8], source: Source) -> Script {
-        Script { text: text.into(), source, interpreter: None, bytes: 0 }
+    /// Finds it in the pool, or makes it from its `source`, if the caller has that.
+    pub fn get(
+        level: u64,
+        sha: &str,
+        text: &[u8],
+        source: Option<Source>,
+    ) -> Result<Rc<Script>, CommandError> {
+        // Two groups can hold different scripts with one SHA-1.
+        let is_same = |script: &&Rc<Script>| *script.text == *text && script.level == level;
+        if let Some(script) = POOL.with_borrow(|pool| pool.scripts.get(sha).filter(is_same).cloned()) {
+            return Ok(script);
+        }
+        let source = source.map_or_else(|| Source::of_checked(text), Ok)?;
+        let script = Rc::new(Script { text: text.into(), level, source, bytecode: OnceCell::new() });
+        POOL.with_borrow_mut(|pool| pool.add_script(sha, script.clone()));
+        Ok(script)
     }
 
-    /// Takes it out of the pool, or makes it.
-    pub fn take(level: u64, text: &[u8]) -> Result<Script, CommandError> {
-        let kept = POOL.with_borrow_mut(|pool| {
-            let at = pool.iter().rposition(|it| *it.text == *text).filter(|_| level::METERING <= level)?;
-            Some(pool.remove(at))
-        });
-        kept.map_or_else(|| Ok(Script::new(text, Source::of_checked(text)?)), Ok)
+    /// An estimate, which includes its bytecode.
+    fn bytes(&self) -> usize {
+        1024 + self.text.len() + 4 * self.source.text.len()
     }
+}
 
-    /// Puts it into the pool if it can run again.
-    pub fn keep(mut self) {
-        let Some(bytes) = self.interpreter.as_ref().filter(|it| it.reset()).map(|it| it.bytes()) else {
-            return;
-        };
-        POOL.with_borrow_mut(|pool| {
-            if self.bytes == 0 {
-                // The checkpoint is smaller than its state.
-                self.bytes = 2 * bytes + self.text.len() + self.source.text.len();
-                let mut excess =
-                    (self.bytes + pool.iter().map(|it| it.bytes).sum::<usize>()).saturating_sub(BYTES_MAX);
-                pool.retain(|it| {
-                    let is_kept = excess == 0 && it.text != self.text;
-                    excess = excess.saturating_sub(it.bytes);
-                    is_kept
-                });
+/// An interpreter with a script in it, for one run.
+pub(super) struct Lease {
+    pub interpreter: Box<Interpreter>,
+    script: Rc<Script>,
+    /// Whether the interpreter keeps the script afterwards.
+    stays: bool,
+}
+
+impl Lease {
+    /// `budget` pays for compiling, if that is needed.
+    pub fn take(state: &mut State, budget: &Budget, script: Rc<Script>) -> Result<Lease, CommandError> {
+        if let Some(interpreter) = POOL.with_borrow_mut(|pool| pool.take_owned(&script)) {
+            return Ok(Lease { interpreter, script, stays: true });
+        }
+        if script.level < level::CAPACITY {
+            let interpreter = Box::new(Interpreter::compiling(state, budget, &script.source)?);
+            return Ok(Lease { interpreter, script, stays: true });
+        }
+        let (code, is_new) = match script.bytecode.get() {
+            Some(code) => (code, false),
+            None => {
+                let code = Bytecode::of(budget, &script.source)?;
+                (script.bytecode.get_or_init(|| code), true)
             }
-            pool.push(self);
+        };
+        // A script whose text has data in it never runs again.
+        let (blank, stays) = POOL.with_borrow_mut(|pool| {
+            (pool.blank[usize::from(code.has_libraries)].take(), !is_new && pool.admits())
+        });
+        let mut interpreter =
+            blank.unwrap_or_else(|| Box::new(Interpreter::blank(state, budget, code.has_libraries)));
+        // A failure must cost the same on a replica that has just compiled the script, and on one that has not.
+        interpreter.load(code, stays).inspect_err(|_| budget.raise_to(code.steps))?;
+        Ok(Lease { interpreter, script, stays })
+    }
+
+    /// Returns the interpreter to the pool if it can run again.
+    pub fn end(self) {
+        let Lease { mut interpreter, script, stays } = self;
+        if !interpreter.reset(stays) {
+            return;
+        }
+        POOL.with_borrow_mut(|pool| match script.bytecode.get().filter(|_| !stays) {
+            Some(code) => pool.blank[usize::from(code.has_libraries)] = Some(interpreter),
+            None => pool.add_owned(script, interpreter),
         });
     }
 }
 
+impl Pool {
+    fn add_script(&mut self, sha: &str, script: Rc<Script>) {
+        self.script_bytes += script.bytes();
+        while COMPILED_BYTES_MAX < self.script_bytes {
+            // The neighbour of a hash is a random choice, which no order of runs defeats.
+            let next = self.scripts.range(sha.to_string()..).next().or(self.scripts.first_key_value());
+            let Some(victim) = next.map(|(sha, _)| sha.clone()) else { break };
+            self.script_bytes -= self.scripts.remove(&victim).map_or(0, |old| old.bytes());
+        }
+        self.script_bytes -= self.scripts.insert(sha.into(), script).map_or(0, |old| old.bytes());
+    }
+
+    fn take_owned(&mut self, script: &Rc<Script>) -> Option<Box<Interpreter>> {
+        let at = self.owned.iter().rposition(|(owner, ..)| Rc::ptr_eq(owner, script))?;
+        let (_, interpreter, bytes) = self.owned.remove(at);
+        self.owned_bytes -= bytes;
+        Some(interpreter)
+    }
+
+    /// Whether a further script gets an interpreter of its own.
+    fn admits(&mut self) -> bool {
+        self.blank_runs = (self.blank_runs + 1) % RUNS_PER_REPLACEMENT;
+        self.owned_bytes < INTERPRETER_BYTES_MAX || self.blank_runs == 0
+    }
+
+    fn add_owned(&mut self, script: Rc<Script>, interpreter: Box<Interpreter>) {
+        // The checkpoint is smaller than its state.
+        let bytes = 2 * interpreter.bytes() + script.bytes();
+        while self
+            .owned
+            .first()
+            .is_some_and(|(.., oldest)| INTERPRETER_BYTES_MAX + oldest <= self.owned_bytes + bytes)
+        {
+            self.owned_bytes -= self.owned.remove(0).2;
+        }
+        self.owned_bytes += bytes;
+        self.owned.push((script, interpreter, bytes));
+    }
+}
+
+/// Empties the pool, and returns how many interpreters with a script, and how many blank ones, it had.
 #[cfg(test)]
-pub(super) fn clear() -> usize {
-    POOL.take().len()
+pub(super) fn clear() -> (usize, usize) {
+    let pool = POOL.take();
+    (pool.owned.len(), pool.blank.iter().flatten().count())
+}
+
+/// The scripts that have an interpreter, and the number of those that have bytecode.
+#[cfg(test)]
+pub(super) fn contents() -> (Vec<Rc<Script>>, usize) {
+    POOL.with_borrow(|pool| {
+        let compiled = pool.scripts.values().filter(|script| script.bytecode.get().is_some());
+        (pool.owned.iter().map(|(script, ..)| script.clone()).collect(), compiled.count())
+    })
 }

@@ -1,9 +1,10 @@
 //! A run in a reused interpreter equals one in a new interpreter, as after a restart.
 
 use super::pool;
-use super::tests::{ask, eval};
+use super::tests::ask;
 use crate::tests::support::{keyspace, store_at};
-use quorate_core::base::level::METERING;
+use quorate_core::base::level::{CAPACITY, METERING};
+use std::rc::Rc;
 
 /// Each leaves traces in the state. The flag says whether they can be undone.
 const TRACES: [(&str, bool); 17] = [
@@ -42,24 +43,71 @@ const PROBE: &str = "
 fn no_result_and_no_count_of_steps_depends_on_earlier_runs() {
     let branches: String =
         (0..).zip(TRACES).map(|(at, (code, _))| format!("if ARGV[1] == '{at}' then {code} else")).collect();
-    let (script, mut store) = (format!("{branches} {PROBE} end"), store_at(METERING));
-    ask(&mut store, &["SCRIPT", "LOAD", &script]);
-    let mut run =
-        |case: &str| (ask(&mut store, &["EVAL", &script, "0", case]), keyspace(&mut store).state.work);
-    let expected = run("probe");
-    assert!(expected.0.starts_with("\"table: 1 nil 2 3.14") && 500_000 < expected.1, "{expected:?}");
-    for (at, (code, is_undone)) in (0..).zip(TRACES) {
-        let case = &format!("{at}");
-        let first = run(case);
-        assert_eq!(pool::clear(), usize::from(is_undone), "{code}");
-        assert_eq!([run(case), run(case), run("probe")], [first.clone(), first, expected.clone()], "{code}");
+    for level in [METERING, CAPACITY] {
+        let (script, mut store) = (format!("{branches} {PROBE} end"), store_at(level));
+        ask(&mut store, &["SCRIPT", "LOAD", &script]);
+        let mut run =
+            |case: &str| (ask(&mut store, &["EVAL", &script, "0", case]), keyspace(&mut store).state.work);
+        let expected = run("probe");
+        assert!(expected.0.starts_with("\"table: 1 nil 2 3.14") && 500_000 < expected.1, "{expected:?}");
+        for (at, (code, is_undone)) in (0..).zip(TRACES) {
+            let case = &format!("{at}");
+            pool::clear();
+            let first = run(case);
+            let (owned, blank) = pool::clear();
+            assert_eq!(owned + blank, usize::from(is_undone), "{code}");
+            // At level 5 these use a new interpreter, a blank one that was used, and the script's own.
+            assert_eq!([(); 3].map(|()| run(case)), [(); 3].map(|()| first.clone()), "{code}");
+            assert_eq!(run("probe"), expected, "{code}");
+        }
     }
 }
 
 #[test]
-fn the_pool_is_bounded() {
-    for number in 0..300 {
-        assert_eq!(eval(&format!("return {number}")), format!(":{number}"));
+fn a_blank_interpreter_keeps_no_trace_of_other_scripts() {
+    let many_strings =
+        format!("local t = {{{}}} return #t", String::from_iter((0..1500).map(|n| format!("'s{n}',"))));
+    let others = TRACES.map(|(code, _)| code).into_iter().chain(["return bit.band(3, 6)", &many_strings]);
+    let mut store = store_at(CAPACITY);
+    let mut run = |script: &str| {
+        ask(&mut store, &["SCRIPT", "LOAD", script]);
+        (ask(&mut store, &["EVAL", script, "0", "x"]), keyspace(&mut store).state.work)
+    };
+    let expected = run(PROBE);
+    for other in others {
+        pool::clear();
+        run(other);
+        assert_eq!(run(PROBE), expected, "{other}");
     }
-    assert!((64..200).contains(&pool::clear()));
+    pool::clear();
+    let [first, second, third] = [(); 3].map(|()| run(&many_strings));
+    assert_eq!((&*first.0, &second, &third, pool::clear()), (":1500", &first, &first, (1, 0)));
+}
+
+#[test]
+fn scripts_in_rotation_stay_compiled_and_seldom_replace_each_other() {
+    let mut store = store_at(CAPACITY);
+    let mut round = || {
+        for number in 0..400 {
+            assert_eq!(ask(&mut store, &["EVAL", &format!("return {number}"), "0"]), format!(":{number}"));
+        }
+        pool::contents()
+    };
+    let [first, second, third] = [(); 3].map(|()| round());
+    assert_eq!((first.0.len(), first.1, third.1), (0, 400, 400));
+    assert!((64..200).contains(&third.0.len()), "{}", third.0.len());
+    let replaced = third.0.iter().filter(|new| !second.0.iter().any(|old| Rc::ptr_eq(old, new))).count();
+    assert!(replaced <= 3, "{replaced}");
+}
+
+#[test]
+fn the_pool_is_bounded() {
+    let (mut store, padding) = (store_at(CAPACITY), "x".repeat(100_000));
+    for number in 0..100 {
+        assert_eq!(
+            ask(&mut store, &["EVAL", &format!("return {number} --{padding}"), "0"]),
+            format!(":{number}")
+        );
+    }
+    assert!((50..100).contains(&pool::contents().1));
 }
