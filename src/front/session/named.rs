@@ -21,6 +21,11 @@ const IN_TRANSACTION: &str =
     "ERR ONCE inside MULTI is not allowed; name the whole transaction with ONCE <id> <sequence> EXEC";
 const SPANS_GROUPS: &str = "CROSSSLOT This command spans several groups; send it without ONCE";
 
+/// The refusal of a named command that may have run before a resize or a new class separated its keys.
+pub(super) fn warn_of_retry(error: &str) -> String {
+    format!("{error}. If this is a retry, an earlier attempt may have run, so check its effect first")
+}
+
 impl Session {
     /// Takes a `ONCE` whose number of arguments is valid.
     #[inline(never)]
@@ -86,7 +91,7 @@ impl Session {
         if self.transaction.is_some() && op != Op::Exec {
             return Err(IN_TRANSACTION.into());
         }
-        let handle = self.route_named(desk, op, args)?;
+        let handle = self.route_named(desk, op, args).map_err(warn_of_retry)?;
         if let Some(error) = desk
             .refusal(handle, command, Op::Once)
             .or_else(|| desk.groups[handle].level_refusal(inner.name, op.level()).map(Cow::Owned))

@@ -7,6 +7,7 @@
 //! sends one byte of each of their chunks, which spreads the hashing over turns.
 
 use super::groups::Handle;
+use super::named::warn_of_retry;
 use super::{Burst, Desk, OUT_OF_MEMORY, Refusal, Session, Stop, Submission};
 use crate::batching::gather::Cost;
 use crate::batching::lane::Lane;
@@ -186,10 +187,13 @@ impl Session {
         }
         let error = match command.bytes {
             ..=COMMAND_BYTES_MAX => Layout::of(command.op, 0, args, false).err()?,
-            bytes => format!(
-                "ERR a command of {bytes} bytes exceeds the fixed limit of {COMMAND_BYTES_MAX} for keys in several partitions; split \
-                 it, or send a pipeline without MULTI"
-            ).into(),
+            bytes => {
+                let error = format!(
+                    "ERR a command of {bytes} bytes exceeds the fixed limit of {COMMAND_BYTES_MAX} for keys in several partitions; \
+                     split it, or send a pipeline without MULTI"
+                );
+                if command.op == Op::Once { warn_of_retry(&error) } else { error }.into()
+            }
         };
         Some(Err(Refusal::Error(error)))
     }

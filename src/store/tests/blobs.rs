@@ -49,12 +49,21 @@ fn stage(index: usize, bytes: &[u8]) -> Vec<u8> {
 
 /// The entries that run a command whose last argument is `value`.
 fn upload(op: Op, args: &[&[u8]], value: &[u8]) -> Vec<Vec<u8>> {
+    upload_for(value, &[0; 8], |reference| encode(op, &[args, &[reference]].concat()))
+}
+
+/// The entries that stage `value`, and run the command that `make` builds around its reference.
+pub(super) fn upload_for(
+    value: &[u8],
+    fingerprint: &[u8],
+    make: impl FnOnce(&[u8]) -> Vec<u8>,
+) -> Vec<Vec<u8>> {
     let parts = (0..).zip(value.chunks(CHUNK_BYTES)).map(|(chunk, bytes)| Part { chunk, len: bytes.len() });
-    let body = encode(op, &[args, &[&Reference::encode(parts)]].concat());
+    let body = make(&Reference::encode(parts));
     let chunks = value.chunks(CHUNK_BYTES).chain([&body[..]]);
     let mut entries: Vec<_> = chunks.enumerate().map(|(index, bytes)| stage(index, bytes)).collect();
     let body = Reference::encode([Part { chunk: entries.len() as u64 - 1, len: body.len() }]);
-    entries.push(encode(Op::Staged, &[&[1; 24], &body, &[0; 8]]));
+    entries.push(encode(Op::Staged, &[&[1; 24], &body, fingerprint]));
     entries
 }
 

@@ -10,6 +10,7 @@ use quorate_core::base::hex::to_hex;
 use quorate_core::base::{Stamp, level};
 use quorate_resp::Op;
 use quorate_resp::batch::{self, FLAG_RESP3, Reader};
+use quorate_resp::blob::CHUNK_BYTES;
 use quorate_resp::named::{ClientId, Name};
 
 const NOW: Stamp = Stamp(1000);
@@ -280,4 +281,36 @@ fn the_formats_are_stable() {
     assert_eq!(ask(&mut store, body.clone()), ":2");
     let found = format!("{}\n{}\n", to_hex(&body), to_hex(&snapshot(&mut store)));
     assert_eq!(found, include_str!("named.hex"));
+}
+
+/// A resize decides whether a large command is staged, or reaches the record whole through a coordinator.
+#[test]
+fn a_retry_is_recognised_whether_or_not_its_values_are_staged() {
+    let value = "v".repeat(CHUNK_BYTES + 1);
+    let whole = |sequence| wrap(name(CLIENT, sequence), 0, &exec(0, &[&format!("SET a {value}"), "INCR n"]));
+    let staged = |sequence, value: &str| {
+        super::blobs::upload_for(
+            value.as_bytes(),
+            &blake3::hash(value.as_bytes()).as_bytes()[..8],
+            |reference| {
+                let steps = [batch::encode(Op::Set, &[b"a", reference]), batch_of(&["INCR n"])];
+                wrap(name(CLIENT, sequence), 0, &super::transactions::exec(1, 0, &steps.concat()))
+            },
+        )
+    };
+    let last = |store: &mut Store, batches: Vec<Vec<u8>>| {
+        batches.into_iter().fold(String::new(), |_, it| ask(store, it))
+    };
+    let store = &mut store_at(level::CAPACITY);
+    assert_eq!([last(store, staged(1, &value)), ask(store, whole(1))], ["[+OK :1]"; 2]);
+    assert_eq!([ask(store, whole(2)), last(store, staged(2, &value))], ["[+OK :2]"; 2]);
+    let refusal = last(store, staged(2, &value.to_uppercase()));
+    assert!(
+        refusal.contains("different command, which has run") && !refusal.contains("new sequence"),
+        "{refusal}"
+    );
+
+    let old = &mut store_at(level::METERING);
+    assert_eq!([ask(old, whole(1)), last(old, staged(2, &value))], ["[+OK :1]", "[+OK :2]"]);
+    assert!(ask(old, whole(2)).ends_with("use a new sequence for each command"));
 }

@@ -24,8 +24,9 @@ use quorate_core::base::{Prng, level};
 use quorate_core::limits::{BATCH_REPLIES_MAX, REPLIES_MADE_MAX};
 use quorate_core::machine::Replies;
 use quorate_resp::Op;
+use quorate_resp::acl::decode_number;
 use quorate_resp::batch::{Command, FLAG_RESP3, Frames, write_frame};
-use quorate_resp::blob::is_reference;
+use quorate_resp::blob::{CHUNK_BYTES, is_reference, mark_values};
 use quorate_resp::coordination::UNRECORDED;
 use quorate_resp::named::Name;
 use quorate_resp::reply::Version;
@@ -43,7 +44,21 @@ pub(crate) fn once(state: &mut State, command: &Command<'_>, mut replies: Option
         None => Ok(()),
     });
     if let (Err(error), Some(replies)) = (outcome, replies) {
-        write_error(replies, &error);
+        write_error(replies, &if level::CAPACITY <= level { with_safe_advice(error) } else { error });
+    }
+}
+
+/// Under a new name, a command that has run would run again. Replicas compare replies, so lower feature levels keep their texts.
+fn with_safe_advice(error: CommandError) -> CommandError {
+    match error {
+        CommandError::SequenceReused { sequence } => CommandError::text(format!(
+            "ERR sequence {sequence} of this client id has named a different command, which has run; this one has not. A retry must \
+             have the same arguments, database and user, and each sequence must name only one command"
+        )),
+        CommandError::ClientExpired { .. } => {
+            CommandError::text(format!("{error}, but repeat this command only if it has not taken effect"))
+        }
+        _ => error,
     }
 }
 
@@ -65,11 +80,12 @@ fn run(
     let inner = command.without_first_argument().as_op(name.op, FLAG_RESP3);
     // A reply can hold more than the command names, so a restricted user must not get one that was made for somebody else.
     let user = state.access.scope.as_ref().map_or(0, |scope| scope.fingerprint);
-    let context = state.staged.unwrap_or(0) ^ user;
+    let (context, level) = (state.staged.unwrap_or(0) ^ user, state.level);
     let fingerprint_at = |level| fingerprint(&inner, level) ^ context;
-    let fingerprint = fingerprint_at(state.level);
+    let fingerprint = fingerprint_at(level);
     // The level may have risen since the first attempt.
-    let is_same = |first: u64| first == fingerprint || first == fingerprint_at(level::GROUPS);
+    let is_same =
+        |first: u64| first == fingerprint || (level::GROUPS..level).any(|it| first == fingerprint_at(it));
     if let Mode::Record(reply) = &mut state.mode {
         let reply = std::mem::take(reply);
         // The command has run, so the client gets its reply even if the name has expired meanwhile.
@@ -143,27 +159,36 @@ fn with_resp3_steps(command: &Command<'_>) -> Option<Vec<u8>> {
 
 /// Detects the reuse of a sequence for another command. It omits what differs between connections: the protocol version, the watch,
 /// the replies that a front end has made for local commands, and the chunks of large values. The front end hashes those values.
+///
+/// Whether a command is staged depends on the partitions, which can change before a retry. So from feature level 5 on, the values that an
+/// upload would put into chunks are hashed as the front end does it.
 fn fingerprint(command: &Command<'_>, level: u64) -> u64 {
-    let mut hasher = blake3::Hasher::new();
-    let mut add = |opcode: u8, args: &mut dyn Iterator<Item = &[u8]>| {
+    let (mut hasher, mut large) = (blake3::Hasher::new(), None::<Box<blake3::Hasher>>);
+    let mut add = |opcode: u8, args: &mut dyn Iterator<Item = (&[u8], bool)>| {
         hasher.update(&[0, opcode]);
         // Each node appends the number of its own receivers.
         let is_counted =
             level::METERING <= level && matches!(Op::from_u8(opcode), Some(Op::Publish | Op::Spublish));
-        for arg in args.take(if is_counted { 2 } else { usize::MAX }) {
-            let arg = if is_reference(arg) { &[] } else { arg };
+        for (mut arg, is_value) in args.take(if is_counted { 2 } else { usize::MAX }) {
+            if is_reference(arg) {
+                arg = &[];
+            } else if is_value && CHUNK_BYTES < arg.len() && level::CAPACITY <= level {
+                large.get_or_insert_default().update(std::mem::take(&mut arg));
+            }
             hasher.update(&[1]).update(&(arg.len() as u32).to_le_bytes()).update(arg);
         }
     };
     if command.op == Op::Exec {
         add(Op::Exec as u8, &mut std::iter::empty());
         for step in Frames::new(command.args().nth(1).unwrap_or_default()) {
-            add(step.opcode, &mut step.args().filter(|_| step.opcode != LITERAL));
+            let op = step.command().map_or(Op::Exec, |command| command.op);
+            add(step.opcode, &mut mark_values(op, step.args()).filter(|_| step.opcode != LITERAL));
         }
     } else {
-        add(command.op as u8, &mut command.args());
+        add(command.op as u8, &mut mark_values(command.op, command.args()));
     }
-    u64::from_le_bytes(*hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes"))
+    let number = |hasher: &blake3::Hasher| decode_number(hasher.finalize().as_bytes());
+    number(&hasher) ^ large.map_or(0, |large| number(&large))
 }
 
 /// Appends the RESP3 `reply` of a command in the client's version.
