@@ -47,6 +47,12 @@ pub trait Listener: Send + Sync {
     fn changed_to(&self, fields: &[u8]) {
         Table::decode(fields).into_iter().for_each(|table| self.changed(table));
     }
+    /// The same for a change of the table of `version`: the fields that have changed, with `None` for a removed one. If it returns
+    /// false, `changed_to` follows.
+    #[doc(hidden)]
+    fn edited(&self, _version: u64, _fields: &[(&[u8], Option<&[u8]>)]) -> bool {
+        false
+    }
     /// A zero-trust group has refused a write of this node or native client, at this time of the log.
     #[doc(hidden)]
     fn refused_write(&self, _sender: NodeId, _time_ms: u64) {}
@@ -119,19 +125,32 @@ impl Default for Table {
 impl Table {
     pub fn of_fields<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Table {
         let mut table = Table::default();
-        for (field, value) in fields {
-            let name = String::from_utf8_lossy(field.get(1..).unwrap_or_default()).into_owned();
-            match field.first() {
-                Some(&USER_FIELD) => {
-                    let (created, user) = decode_user(&name, value);
-                    table.users.insert(name, Account::new(user, created));
-                }
-                Some(&GROUP_FIELD) => _ = table.groups.insert(name, decode_quota(value)),
-                _ if field == VERSION_FIELD => table.version = decode_number(value),
-                _ => {}
-            }
-        }
+        fields.for_each(|(field, value)| table.put(field, Some(value)));
         table
+    }
+
+    /// A copy with the changes that `Listener::edited` reports. It shares the other accounts.
+    #[doc(hidden)]
+    pub fn edited(&self, fields: &[(&[u8], Option<&[u8]>)]) -> Table {
+        let mut table =
+            Table { version: self.version, users: self.users.clone(), groups: self.groups.clone() };
+        fields.iter().for_each(|(field, value)| table.put(field, *value));
+        table
+    }
+
+    fn put(&mut self, field: &[u8], value: Option<&[u8]>) {
+        let name = String::from_utf8_lossy(field.get(1..).unwrap_or_default()).into_owned();
+        match (field.first(), value) {
+            (Some(&USER_FIELD), Some(value)) => {
+                let (created, user) = decode_user(&name, value);
+                self.users.insert(name, Account::new(user, created));
+            }
+            (Some(&USER_FIELD), None) => _ = self.users.remove(&name),
+            (Some(&GROUP_FIELD), Some(value)) => _ = self.groups.insert(name, decode_quota(value)),
+            (Some(&GROUP_FIELD), None) => _ = self.groups.remove(&name),
+            (_, Some(value)) if field == VERSION_FIELD => self.version = decode_number(value),
+            _ => {}
+        }
     }
 
     /// Reads the list that `USERS` returns.

@@ -295,6 +295,10 @@ impl Table {
     pub fn track_usage(&mut self, prefixes: &[Vec<u8>]) {
         self.usage.track(prefixes, self.buckets.records());
     }
+    /// Makes `usage` know the size of the keys without a deadline.
+    pub fn track_lasting(&mut self) {
+        self.usage.track_lasting(self.buckets.records());
+    }
     /// Makes `usage` sum up these prefixes.
     pub fn select_usage(&mut self, prefixes: &[Vec<u8>]) {
         self.track_usage(prefixes);
@@ -435,7 +439,7 @@ impl Table {
         if let Some(journal) = &mut self.journal {
             journal.note_replaced(place, record.key());
         }
-        self.usage.count(&record, 1);
+        self.usage.count_new(&record);
         self.databases.count(place.bucket, &record, 1);
         if let Some(fields) = record.fields_mut() {
             fields.take_changes();

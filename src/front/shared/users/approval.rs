@@ -3,17 +3,19 @@
 use super::{Shared, Users};
 use quorate_core::base::{Digest, NodeId, SortedMap, lock};
 use quorate_core::catalog::Catalog;
-use quorate_resp::acl::{Table, digest};
+use quorate_resp::acl::{Table, decode_list, digest, encode_list};
 use std::sync::atomic::Ordering;
 
 #[derive(Debug, Default)]
 pub(super) struct Approval {
     /// See `Policy::users`.
     allowed: Option<[Digest; 2]>,
-    /// The digest of the table in use.
+    /// The digest of the table in use, if `allowed` is set.
     current: Digest,
+    /// Until then its fields, which `edit` changes without hashing them all.
+    fields: SortedMap<Vec<u8>, Vec<u8>>,
     /// The last table that was not taken. Its catalog may arrive later.
-    waiting: Option<(Digest, Table)>,
+    waiting: Option<(Vec<u8>, Digest, Table)>,
 }
 
 impl Approval {
@@ -25,18 +27,42 @@ impl Approval {
 impl Shared {
     pub(super) fn offer(&self, fields: &[u8]) {
         let mut approval = lock(&self.approval);
-        approval.waiting = Table::decode(fields).map(|table| (digest(fields), table));
+        approval.waiting = Table::decode(fields).map(|table| (fields.to_vec(), digest(fields), table));
         self.review(&mut approval);
+    }
+
+    /// See `Listener::edited`.
+    pub(super) fn edit(&self, version: u64, fields: &[(&[u8], Option<&[u8]>)]) -> bool {
+        let (mut approval, table) = (lock(&self.approval), self.table.latest());
+        if approval.allowed.is_some() || table.version != version {
+            return false;
+        }
+        let table = table.edited(fields);
+        if self.is_newer(&table) {
+            for (name, value) in fields {
+                match value {
+                    Some(value) => approval.fields.insert(name.to_vec(), value.to_vec()),
+                    None => approval.fields.remove(*name),
+                };
+            }
+            approval.waiting = None;
+            self.adopt(table);
+        }
+        true
     }
 
     fn review(&self, approval: &mut Approval) {
         let Approval { allowed, current, .. } = *approval;
-        let is_newer = |(digest, table): &mut (Digest, Table)| match allowed {
+        let is_newer = |(_, digest, table): &mut (Vec<u8>, Digest, Table)| match allowed {
             None => self.is_newer(table),
             Some(allowed) => allowed.contains(digest) && ![*digest, allowed[1]].contains(&current),
         };
-        if let Some((digest, table)) = approval.waiting.take_if(is_newer) {
+        if let Some((fields, digest, table)) = approval.waiting.take_if(is_newer) {
             approval.current = digest;
+            if let (None, Some(mut list)) = (allowed, decode_list(&fields)) {
+                approval.fields =
+                    std::iter::from_fn(|| Some((list.next()?.into(), list.next()?.into()))).collect();
+            }
             self.adopt(table);
         }
         if !approval.holds() {
@@ -51,7 +77,11 @@ impl Users {
     pub fn follow(&self, catalog: &Catalog) {
         if let Some(policy) = catalog.policy() {
             let mut approval = lock(&self.0.approval);
-            approval.allowed = Some(policy.users);
+            if approval.allowed.replace(policy.users).is_none() {
+                let fields = std::mem::take(&mut approval.fields);
+                let list = Vec::from_iter(fields.iter().flat_map(|(name, value)| [name, value]));
+                approval.current = digest(&encode_list(&list));
+            }
             self.0.review(&mut approval);
         }
     }
@@ -74,6 +104,25 @@ mod tests {
     use quorate_core::catalog::policy::Policy;
     use quorate_core::protocol::ProtocolKind;
     use quorate_resp::acl::{VERSION_FIELD, encode_list};
+
+    #[test]
+    fn an_edit_shares_the_other_accounts_and_gives_the_digest_of_the_whole_table() {
+        let (users, class) = (Users::default(), Class::new_default(ProtocolKind::DEFAULT, 1, NodeSet(14), 4));
+        let (user, [one, two]) =
+            ([&[0; 8][..], &encode_list(&["on"])].concat(), [1, 2].map(u64::to_le_bytes));
+        users.0.offer(&encode_list(&[&b"ub"[..], &user, b"uc", &user, VERSION_FIELD, &one]));
+        let before = users.0.table.latest();
+        let edit = [(&b"ua"[..], Some(&user[..])), (b"uc", None), (VERSION_FIELD, Some(&two))];
+        assert_eq!([0, 1, 1].map(|version| users.0.edit(version, &edit)), [false, true, false]);
+        let after = users.0.table.latest();
+        assert_eq!(Vec::from_iter(after.users.keys()), ["a", "b", "default"]);
+        assert!(std::sync::Arc::ptr_eq(&before.users["b"], &after.users["b"]));
+
+        let whole = digest(&encode_list(&[&b"ua"[..], &user, b"ub", &user, VERSION_FIELD, &two]));
+        let policy = Policy { users: [whole; 2], ..Policy::new(GROUP_ONE, Default::default()) };
+        users.follow(&Catalog::genesis(Default::default(), class, &[]).with_policy(policy));
+        assert!(users.is_approved() && !users.0.edit(2, &edit));
+    }
 
     #[test]
     fn a_forged_withheld_or_replayed_table_lets_nobody_in() {

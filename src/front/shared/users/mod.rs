@@ -100,6 +100,9 @@ impl Listener for Shared {
     fn changed_to(&self, fields: &[u8]) {
         self.offer(fields);
     }
+    fn edited(&self, version: u64, fields: &[(&[u8], Option<&[u8]>)]) -> bool {
+        self.edit(version, fields)
+    }
     fn refused_write(&self, sender: NodeId, time_ms: u64) {
         lock(&self.refusals).insert(sender, time_ms);
     }

@@ -72,6 +72,15 @@ pub(crate) fn publish(state: &State) {
     }
 }
 
+/// Like `publish`, after a change of only these users or classes. Parsing all users again would make creating many of them quadratic.
+fn publish_edit<'a>(state: &State, before: u64, kind: u8, names: impl Iterator<Item = &'a [u8]>) {
+    let Some(listener) = &state.access.listener else { return };
+    let names = Vec::from_iter(names.map(|name| field_name(kind, name)).chain([VERSION_FIELD.to_vec()]));
+    if !listener.edited(before, &Vec::from_iter(names.iter().map(|name| (&name[..], field(state, name))))) {
+        publish(state);
+    }
+}
+
 /// USERS, with or without a version.
 pub(crate) fn read(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if args.next().is_none_or(|known| decode_number(known) == version(state)) {
@@ -106,7 +115,8 @@ pub(crate) fn change(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -
 }
 
 fn edit(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let version = version(state).saturating_add(1).max(state.now.0);
+    let before = version(state);
+    let version = before.saturating_add(1).max(state.now.0);
     let (mut verb, mut logins) = (next(&mut args)?, Logins::default());
     if verb == LOGINS && level::METERING <= state.level {
         (logins, verb) = (Logins::decode(next(&mut args)?), next(&mut args)?);
@@ -114,6 +124,7 @@ fn edit(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
     if verb == SET_USER && state.level < level::METERING {
         args.clone().try_for_each(|rule| check_level(rule, state.level))?;
     }
+    let names = args.clone().take(if verb == DELETE_USERS { usize::MAX } else { 1 });
     match verb {
         SET_USER => set_user(state, version, logins, args).map(|()| reply.ok()),
         SET_GROUP => set_group(state, version, args).map(|()| reply.ok()),
@@ -121,7 +132,7 @@ fn edit(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
         _ => Err(CommandError::Syntax),
     }?;
     state.measure(fields(state).map_or(0, Fields::weight) / 4);
-    publish(state);
+    publish_edit(state, before, if verb == SET_GROUP { GROUP_FIELD } else { USER_FIELD }, names);
     Ok(())
 }
 
