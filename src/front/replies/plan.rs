@@ -68,6 +68,8 @@ pub(crate) enum Purpose {
     Hold,
     /// Tells the other nodes that a blocked client still waits or has given up. It does not count either.
     Notice,
+    /// Tells a cache which keys a stale read has used. It does not count.
+    Use,
     /// Nor do these two of `contention`, whose replies go to `Settled::peeked`.
     Awaited,
     Overtaking,

@@ -242,9 +242,11 @@ impl Desk {
             Purpose::Fetch => Op::Fetch,
             Purpose::Hold => Op::Hold,
             Purpose::Notice => Op::Relay,
+            Purpose::Use => Op::Touch,
             Purpose::Awaited | Purpose::Overtaking => Op::Peek,
         };
-        let (batch, first) = self.groups.add((handle, kind), (op, 0, cost), args.iter().copied());
+        let flags = if purpose == Purpose::Use { FLAG_UNLOCKED } else { 0 };
+        let (batch, first) = self.groups.add((handle, kind), (op, flags, cost), args.iter().copied());
         let range = Range { batch, first, count: 1, silent: true };
         self.flush_replies();
         self.plans.push(Plan::Internal(InternalPlan { kind, range, purpose }));

@@ -553,8 +553,9 @@ impl Session {
         }
         self.room_for(desk, handle, reply).map_err(Refusal::Wait)?;
         let (mode, is_logged) = self.choose_way(&desk.groups[handle], op, burst.answered)?;
-        let is_sampled = desk.groups[handle].samples_reads && !is_logged && !mode.allows_stale();
-        let is_logged = is_logged || is_sampled && desk.uses.is_due(desk.now, op, args.clone());
+        let is_sampled =
+            desk.groups[handle].samples_reads && !is_logged && desk.uses.is_due(desk.now, op, args.clone());
+        let is_logged = is_logged || is_sampled && !mode.allows_stale();
         if is_logged && burst.answered < self.sequence.newest.read {
             self.demote(desk, handle, burst)?;
         }
@@ -580,8 +581,8 @@ impl Session {
             desk.counters.reads_in_log += u64::from(is_read);
             Road::Write
         };
-        if is_sampled && is_logged {
-            desk.uses.note(desk.now, op, args.clone());
+        if is_sampled {
+            desk.report_use((handle, road), op, args.clone());
         }
         self.promised += reply;
         let flags = if road == Road::Read && mode.allows_stale() { FLAG_UNLOCKED } else { 0 };

@@ -1,5 +1,13 @@
-//! [`Uses`]: chooses the reads of a cache that go through the log, so that all replicas learn which keys are in use.
+//! [`Uses`]: chooses the reads of a cache that the log records, so that all replicas learn which keys are in use.
+//!
+//! Such a read goes through the log itself. One that may be stale must not wait for a quorum, so a `TOUCH` goes in its place.
 
+use super::Desk;
+use super::groups::Handle;
+use crate::batching::gather::Cost;
+use crate::batching::reply_size::SMALL_BYTES;
+use crate::outcome::Kind as Road;
+use crate::replies::plan::Purpose;
 use quorate_core::base::Instant;
 use quorate_resp::Op;
 use quorate_resp::coordination::locks;
@@ -28,9 +36,75 @@ impl Uses {
             && op.keys(args).map(|key| cell(now, key)).any(|(at, value)| self.0.get(at) != Some(&value))
     }
 
-    #[inline(never)]
-    pub fn note<'a>(&mut self, now: Instant, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) {
+    fn note<'a>(&mut self, now: Instant, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) {
         self.0.resize(CELLS, 0);
         op.keys(args).map(|key| cell(now, key)).for_each(|(at, value)| self.0[at] = value);
+    }
+}
+
+impl Desk {
+    /// Call it just before a read that `is_due` is added to the batch of `road`. If it cannot be reported now, the next read is due too.
+    #[inline(never)]
+    pub(super) fn report_use<'a>(
+        &mut self,
+        (handle, road): (Handle, Road),
+        op: Op,
+        args: impl Iterator<Item = &'a [u8]> + Clone,
+    ) {
+        if road == Road::Write || self.touch(handle, &Vec::from_iter(op.keys(args.clone()))) {
+            self.uses.note(self.now, op, args);
+        }
+    }
+
+    fn touch(&mut self, handle: Handle, keys: &[&[u8]]) -> bool {
+        // The read itself needs what `has_room` has promised, and reports that cannot commit must not crowd out commands.
+        let has_room = self.plans.len() + 5 <= self.plans_room
+            && self.demands.len() + 5 <= self.demands_room
+            && self.groups.pending_bytes() < self.options.pending_bytes_max / 4;
+        let cost = Cost { growth: 0, reply: SMALL_BYTES };
+        has_room
+            && self.groups[handle].view.leader.get() != 0
+            && self.send_internal((handle, Road::Write), Purpose::Use, cost, keys).is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::replies::plan::Plan;
+    use crate::session::groups::FIRST;
+    use crate::session::tests::Client;
+    use quorate_core::wire::hop::Demand;
+    use quorate_resp::Op;
+    use quorate_resp::batch::Reader;
+
+    /// The commands that reach the log, with their keys, and whether a reply waits for them.
+    fn logged(mode: &str, leader: u64) -> (Vec<(Op, Vec<u8>)>, bool) {
+        let mut client = Client::new();
+        client.desk.view.facts.leader.set(leader);
+        client.desk.groups[FIRST].samples_reads = true;
+        client.run(format!("CLIENT READMODE {mode}\r\n").as_bytes());
+        client.run(b"HGET a field\r\nHGET a field\r\nMGET b c\r\n");
+        client.leave();
+        let mut commands = Vec::new();
+        for demand in &client.demands {
+            if let Demand::Write { body, .. } = demand {
+                commands
+                    .extend(Reader::new(body.bytes()).map(|it| (it.op, Vec::from_iter(it.keys()).concat())));
+            }
+        }
+        (commands, client.plans.iter().any(|plan| matches!(plan, Plan::Write(_))))
+    }
+
+    #[test]
+    fn a_stale_read_reports_its_keys_once_and_does_not_wait_for_that() {
+        for mode in ["LOCAL", "BOUNDED 500"] {
+            assert_eq!(
+                logged(mode, 1),
+                (vec![(Op::Touch, b"a".to_vec()), (Op::Touch, b"bc".to_vec())], false)
+            );
+            assert_eq!(logged(mode, 0), (Vec::new(), false));
+        }
+        let (commands, waits) = logged("LINEARIZABLE", 1);
+        assert_eq!((&commands[0], waits), (&(Op::Hget, b"a".to_vec()), true));
     }
 }

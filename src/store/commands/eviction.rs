@@ -3,21 +3,29 @@
 //! As in Redis, a victim is the worst of a few sampled keys. The use of keys lies in hidden records, as one array of cells that keys share by
 //! their hash. Reads count only if they are in the log, where the front ends put a sample of them. Changing a rule needs a new feature level.
 //!
+//! From feature level 5 on, only a write that has taken effect causes evictions. One that would not fit after all possible evictions is
+//! refused, and an upload does not count until its command has run.
+//!
 //! ```text
 //! chunks::PREFIX · r · number u32   CELLS times u32. LRU: the time of the last use. LFU: its period u16 · uses u16
 //! ```
 
 use super::memory::Limit;
+use super::scripts::{self, overdrawn};
 use super::state::State;
 use super::system::acl::author::Author;
 use super::types::blob::collect;
+use super::upload::staged_weight;
+use super::work::stores_result;
 use crate::table::hidden::is_hidden;
 use crate::table::record::Record;
-use crate::table::{Place, chunks, in_order};
-use quorate_core::base::Stamp;
+use crate::table::{Place, chunks, in_order, usage};
+use quorate_core::base::{SortedSet, Stamp, level};
+use quorate_core::limits::BATCH_BYTES_MAX;
 use quorate_core::machine::quota::Eviction::{self, *};
 use quorate_resp::Op;
 use quorate_resp::batch::{Command, Reader};
+use quorate_resp::blob::{Reference, mark_values};
 use quorate_resp::coordination::locks::{self, Locks};
 use quorate_resp::coordination::unnamed;
 use quorate_resp::events::Class;
@@ -45,6 +53,13 @@ pub(crate) struct Cache {
     pub bytes: u64,
     /// Whether the running entry records the use of keys.
     pub follows_use: bool,
+    /// Whether the running entry follows the rules of feature level 5.
+    pub checks_fit: bool,
+    /// Whether a script may pass the limit by its overdraft.
+    pub has_overdraft: bool,
+    /// When the entry began: the bytes of the hidden records, which are never evicted, and those of the uploads.
+    hidden_bytes: u64,
+    staged_bytes: u64,
 }
 
 impl Cache {
@@ -137,6 +152,72 @@ fn is_volatile(policy: Eviction) -> bool {
     matches!(policy, VolatileLru | VolatileLfu | VolatileRandom | VolatileTtl)
 }
 
+/// The limit as it would be after every key that may go had gone.
+#[inline(never)]
+pub(crate) fn emptied(state: &State) -> Limit {
+    let Cache { bytes, hidden_bytes, has_overdraft, policy, .. } = state.cache;
+    let mut used = hidden_bytes;
+    if is_volatile(policy) {
+        // Keys that share chunks count them twice.
+        let lasting = state.table.usage().lasting().min(counted(state).saturating_sub(hidden_bytes));
+        used += lasting.saturating_sub(if has_overdraft { overdrawn(bytes) - bytes } else { 0 });
+    }
+    Limit { bytes, used, reserved: Default::default() }
+}
+
+/// The key that the command adds to, unless it replaces the value.
+fn extended_key<'a>(command: &Command<'a>) -> Option<&'a [u8]> {
+    use Op::*;
+    let replaces = match command.op {
+        Set | Setex | Psetex | Setnx | Getset | Mset | Msetnx | Restore | Copy | Rename | Renamenx => true,
+        Zrangestore | JsonMset => true,
+        // Its growth includes the offset.
+        Setrange => true,
+        JsonSet => matches!(command.args().nth(1), Some(b"$" | b".")),
+        op => stores_result(op),
+    };
+    command.keys().next().filter(|_| !replaces)
+}
+
+/// Whether commands that add `growth` bytes would not fit with their large values and the keys that they extend, whatever is evicted.
+#[inline(never)]
+pub(crate) fn never_fits<'a>(
+    state: &State,
+    growth: u64,
+    commands: impl IntoIterator<Item = Command<'a>>,
+) -> bool {
+    let (mut needed, mut seen) = (growth, SortedSet::new());
+    let mut commands = commands.into_iter().filter(|command| 0 < state.growth(command)).peekable();
+    while let Some(command) = commands.next() {
+        if state.staged.is_some() {
+            let values = mark_values(command.op, command.args()).filter(|(_, is_value)| *is_value);
+            needed +=
+                values.filter_map(|(arg, _)| Reference::parse(arg)).map(|it| it.len() as u64).sum::<u64>();
+        }
+        let Some(key) = extended_key(&command).filter(|key| !seen.contains(key)) else { continue };
+        // `emptied` has counted the keys that cannot go.
+        let may_go = |record: &&Record| !is_volatile(state.cache.policy) || record.deadline() != Stamp::ZERO;
+        let record = state.table.find(state.table.place(key), key).filter(|it| !it.is_expired(state.now));
+        needed += record.filter(may_go).map_or(0, usage::size);
+        // A single command allocates nothing.
+        if commands.peek().is_some() {
+            seen.insert(key);
+        }
+    }
+    0 < growth && emptied(state).free(state.level) < needed
+}
+
+/// The bytes that evictions keep within the limit.
+fn counted(state: &State) -> u64 {
+    state.table.used_memory().saturating_sub(if state.cache.checks_fit { staged_weight(state) } else { 0 })
+}
+
+fn hidden_bytes(state: &State) -> u64 {
+    let (uses, weight) = (&state.table.blobs().uses, |key: &[u8]| state.look(key).map_or(0, Record::weight));
+    let blocks = uses.first().map_or(0, |key| weight(key)) * (1 + uses.len() as u64);
+    state.table.hidden().bytes + blocks + weight(&scripts::cache_key())
+}
+
 /// Adds the records that it has looked at to `examined`.
 fn choose(state: &State, held: &[&Locks], random: u64, examined: &mut usize) -> Option<Vec<u8>> {
     let (table, needs_deadline, before) = (&state.table, is_volatile(state.cache.policy), *examined);
@@ -177,7 +258,7 @@ fn evict(state: &mut State, held: &[&Locks], examined_max: usize) -> bool {
         || state.routing.is_frozen()
         || held.iter().any(|it| it.as_slice().last() == Some(&locks::WHOLE));
     let mut examined = 0;
-    while state.cache.bytes < state.table.used_memory() && examined < examined_max && !must_wait {
+    while state.cache.bytes < counted(state) && examined < examined_max && !must_wait {
         if 0 == if is_volatile(state.cache.policy) { state.expiring() } else { state.keys() } {
             return false;
         }
@@ -212,18 +293,27 @@ pub(crate) fn before_entry(state: &mut State, held: &[&Locks]) {
     Vec::from_iter(unused.cloned()).iter().for_each(|key| _ = state.remove(key));
     // The size of the indexes must be the same on all replicas.
     super::search::begin_entry(state, &[]);
-    let before = state.table.used_memory();
+    state.cache.checks_fit = 0 < state.cache.bytes && level::CAPACITY <= state.level;
+    if state.cache.checks_fit {
+        (state.cache.hidden_bytes, state.cache.staged_bytes) = (hidden_bytes(state), staged_weight(state));
+        if is_volatile(state.cache.policy) {
+            state.table.track_lasting();
+        }
+    }
+    let before = counted(state);
     if 0 < state.cache.bytes && evict(state, held, EXAMINED_MAX) {
         let limit = Limit { bytes: state.cache.bytes, used: 0, reserved: Default::default() };
         // After the limit was lowered, the entry may use half of what has just been freed.
-        state.memory_max = limit.ceiling().max(before.midpoint(state.table.used_memory()));
+        state.memory_max = limit.ceiling().max(before.midpoint(counted(state)));
     }
+    state.memory_max = state.memory_max.saturating_add(state.cache.staged_bytes);
 }
 
 pub(crate) fn after_entry(state: &mut State, held: &[&Locks], entry_bytes: usize) {
     // Work that the entry has left expects its keys.
     if 0 < state.cache.bytes && !state.search.has_work() && !super::types::model::has_work(state) {
-        evict(state, held, EXAMINED_MAX + entry_bytes);
+        let uploaded = state.cache.staged_bytes.saturating_sub(staged_weight(state)) as usize;
+        evict(state, held, EXAMINED_MAX + entry_bytes + uploaded.min(BATCH_BYTES_MAX));
     }
-    (state.cache.bytes, state.cache.follows_use) = (0, false);
+    state.cache = Cache { policy: state.cache.policy, ..Cache::default() };
 }

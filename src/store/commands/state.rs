@@ -1,6 +1,7 @@
 //! What commands work on: the records, and the time by which they expire.
 
 use super::channels::{Class, Events};
+use super::eviction;
 use super::memory::Limit;
 use crate::error::CommandError;
 use crate::routing::Routing;
@@ -67,7 +68,7 @@ pub(crate) struct State {
     /// Whether a resize has yet to fill the group. It is a function of the records.
     pub is_importing: bool,
     /// How the running entry evicts. No part of the state.
-    pub cache: super::eviction::Cache,
+    pub cache: eviction::Cache,
     /// No part of the state.
     pub statistics: super::statistics::Statistics,
 }
@@ -135,7 +136,8 @@ impl State {
             return false;
         }
         let copied = if command.op == Op::Copy { self.source_weight(command) } else { 0 };
-        self.is_full_by(self.growth(command) + copied)
+        let growth = self.growth(command) + copied;
+        self.is_full_by(growth) || self.cache.checks_fit && eviction::never_fits(self, growth, [*command])
     }
     /// The logical bytes that must be free before the command runs.
     #[inline(always)]
@@ -167,6 +169,12 @@ impl State {
         let (used, reserved) = (self.table.used_memory(), self.table.timers().reserved());
         let limit = Limit { bytes: self.memory_max, used, reserved };
         if refuses(limit) {
+            return Some(limit);
+        }
+        if self.cache.checks_fit
+            && let limit = eviction::emptied(self)
+            && refuses(limit)
+        {
             return Some(limit);
         }
         self.access.scope.as_ref()?.memory.as_ref()?.find_limit(self, refuses)

@@ -3,6 +3,7 @@
 use crate::table::Table;
 use quorate_resp::batch::Command;
 use quorate_resp::command::{Group, keys};
+use quorate_resp::coordination::locks::FLAG_UNLOCKED;
 use quorate_resp::statistics::{Count, Observer, Sizes};
 use std::cell::Cell;
 use std::sync::Arc;
@@ -49,6 +50,8 @@ impl Statistics {
 fn keys_read(command: &Command<'_>) -> u64 {
     match command.op.group() {
         Group::Search | Group::Scripting | Group::Server => 0,
+        // It reports a stale read, which has been counted.
+        _ if command.op == quorate_resp::Op::Touch && command.flags & FLAG_UNLOCKED != 0 => 0,
         _ if command.op.key_layout() == keys::ONE => 1,
         _ => command.keys().count() as u64,
     }

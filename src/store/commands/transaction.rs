@@ -1,5 +1,6 @@
 //! `WATCH` and `EXEC`. The front queues the commands after `MULTI` and sends them as one `EXEC` (`resp::transaction`).
 
+use super::eviction;
 use super::execute::{answer_counted, write_error};
 use super::reply::Reply;
 use super::state::{Mode, State};
@@ -102,7 +103,7 @@ fn admit<'a>(state: &mut State, mut args: Args<'a>) -> Result<Option<Frames<'a>>
     if !unchecked.is_clean() {
         return Err(CommandError::Syntax);
     }
-    if state.memory_max != 0 && state.is_full_by(growth(state, steps.clone())) {
+    if state.memory_max != 0 && is_too_large(state, steps.clone()) {
         return Err(CommandError::OutOfMemory);
     }
     if is_unchanged {
@@ -152,6 +153,12 @@ fn union_growth<'a>(state: &State, steps: impl Iterator<Item = Command<'a>> + Cl
         }
     }
     sizes.values().sum::<u64>().saturating_sub(sizes.into_keys().map(stored).sum())
+}
+
+fn is_too_large(state: &State, steps: Frames<'_>) -> bool {
+    let growth = growth(state, steps.clone());
+    let commands = steps.filter_map(|step| step.command_at(state.level));
+    state.is_full_by(growth) || state.cache.checks_fit && eviction::never_fits(state, growth, commands)
 }
 
 /// The logical bytes that must be free before the steps run.

@@ -65,7 +65,11 @@ fn add_chunk(state: &mut State, key: &[u8], index: usize, bytes: &[u8]) -> Outco
     let allowance =
         STAGED_COMMAND_BYTES_MAX as u64 + state.table.timers().reserved().unused.min(state.memory_max);
     let is_allowed = level::METERING <= state.level && state.table.blobs().staged_bytes() < allowance;
-    if state.memory_max != 0 && !is_allowed && state.is_full_by(bytes.len() as u64 + CHUNK_OVERHEAD) {
+    let is_full = || match state.cache.checks_fit {
+        true => allowance + state.cache.bytes < state.table.blobs().staged_bytes(),
+        false => state.is_full_by(bytes.len() as u64 + CHUNK_OVERHEAD),
+    };
+    if state.memory_max != 0 && !is_allowed && is_full() {
         return Err(CommandError::OutOfMemory);
     }
     if STAGED_BYTES_MAX < state.table.blobs().staged_bytes() + bytes.len() as u64 {
@@ -75,6 +79,11 @@ fn add_chunk(state: &mut State, key: &[u8], index: usize, bytes: &[u8]) -> Outco
     let deadline = Stamp(state.now.0.saturating_add(LEASE_MS).min(i64::MAX as u64));
     state.put_string(state.table.place(key), key, &chunks, deadline);
     Ok(())
+}
+
+/// At least the logical bytes of all unfinished uploads.
+pub(crate) fn staged_weight(state: &State) -> u64 {
+    state.table.blobs().staged_bytes() + CHUNK_OVERHEAD * state.table.blobs().staged_chunks()
 }
 
 /// Stages a chunk of a transaction's message. A full store takes it too, because the transaction may have begun elsewhere.

@@ -1,18 +1,25 @@
 //! A class as a cache.
 
-use super::support::{OPTIONS, ask, command, entry_after};
-use super::transactions::{restore, snapshot};
+use super::blobs::upload_for;
+use super::support::{OPTIONS, apply_batch, ask, command, entry_after, tick};
+use super::transactions::{batch_of, exec, restore, snapshot};
 use crate::transcript::words;
 use crate::{Replies, Store};
 use quorate_core::base::hex::{from_hex, to_hex};
 use quorate_core::base::{NodeId, NodeSet, Prng, Stamp, level};
 use quorate_core::machine::quota::{Eviction, Quota};
 use quorate_core::wire::Entry;
+use quorate_resp::acl::encode_list;
+use quorate_resp::{Op, batch};
 
 const LIMIT: u64 = 1 << 20;
 
 fn cache(eviction: Eviction) -> Store {
-    let mut store = Store::new(OPTIONS).starting_at(level::METERING, NodeSet(0b10));
+    cache_at(level::METERING, eviction)
+}
+
+fn cache_at(level: u64, eviction: Eviction) -> Store {
+    let mut store = Store::new(OPTIONS).starting_at(level, NodeSet(0b10));
     let vote = Quota { version: 1, bytes: LIMIT, eviction }.vote(NodeId(1));
     let entry = entry_after(&store, Stamp(1000), Vec::new());
     store.apply(&Entry { origin: vote.origin, sequence: vote.sequence, floor: vote.floor, ..entry }, None);
@@ -22,8 +29,12 @@ fn cache(eviction: Eviction) -> Store {
 /// One replica writes no replies, and often restarts from its snapshot.
 #[test]
 fn replicas_evict_the_same_keys_and_keep_what_the_policy_values() {
-    for (policy, name) in &Eviction::ALL[1..] {
-        let (mut first, mut second, mut prng) = (cache(*policy), cache(*policy), Prng::from_seed(1));
+    let levels = [level::METERING, level::CAPACITY];
+    for (level, (policy, name)) in
+        levels.into_iter().flat_map(|level| Eviction::ALL[1..].iter().map(move |it| (level, it)))
+    {
+        let ([mut first, mut second], mut prng) =
+            ([(); 2].map(|()| cache_at(level, *policy)), Prng::from_seed(1));
         let mut lines = ["FT.CREATE i PREFIX 1 h SCHEMA g TAG", "SET read 1 EX 999999", "SET lasting 1"]
             .map(String::from)
             .to_vec();
@@ -51,6 +62,83 @@ fn replicas_evict_the_same_keys_and_keep_what_the_policy_values() {
         assert!(LIMIT * 3 / 4 < first.memory(), "{name}");
         assert!(name.ends_with("random") || ask(&mut first, "EXISTS read") == ":1", "{name}");
         assert!(name.starts_with("allkeys") || ask(&mut first, "EXISTS lasting") == ":1", "{name}");
+    }
+}
+
+/// A cache that is about 80 % full of keys that expire.
+fn filled(level: u64, eviction: Eviction) -> Store {
+    let mut store = cache_at(level, eviction);
+    (0..80).for_each(|key| {
+        assert_eq!(ask(&mut store, &format!("SETEX k{key} 999 {}", "v".repeat(10_000))), "+OK")
+    });
+    store
+}
+
+/// The batches that upload a value for the command that `wrap` makes of `SET big <value>`.
+fn large_set(len: usize, wrap: impl Fn(&[u8]) -> Vec<u8>) -> Vec<Vec<u8>> {
+    upload_for(&vec![b'v'; len], &[0; 8], |reference| wrap(&batch::encode(Op::Set, &[b"big", reference])))
+}
+
+/// The replies to the last batch.
+fn run(store: &mut Store, batches: Vec<Vec<u8>>) -> String {
+    let replies = batches.into_iter().map(|body| apply_batch(store, Stamp(1000), 0, body).bytes);
+    String::from_utf8(replies.reduce(|_, last| last).unwrap()).unwrap()
+}
+
+#[test]
+fn a_write_that_can_never_fit_evicts_nothing() {
+    let (line, half) = (|line: &str| vec![batch_of(&[line])], "v".repeat(600_000));
+    for policy in [Eviction::AllLru, Eviction::AllRandom, Eviction::VolatileTtl] {
+        let store = &mut filled(level::CAPACITY, policy);
+        let writes = [
+            large_set(2 << 20, <[u8]>::to_vec),
+            large_set(LIMIT as usize - 100, <[u8]>::to_vec),
+            large_set(2 << 20, |set| exec(1, 0, &[&batch_of(&["SET small 1"]), set].concat())),
+            line("SETRANGE big 2000000 x"),
+            line(&format!("MSET a {half} b {half}")),
+            line(r#"EVAL "return redis.call('SET', 'big', ('x'):rep(2e6))" 0"#),
+            line(r#"EVAL "return redis.call('RPUSH', 'big', ('x'):rep(7e5), ('y'):rep(7e5))" 0"#),
+        ];
+        for (at, write) in writes.into_iter().enumerate() {
+            let reply = run(store, write);
+            assert!(reply.contains("OOM ") && store.len() == 80, "{policy:?} {at}: {reply} {}", store.len());
+        }
+        store.check();
+    }
+    let old = &mut filled(level::METERING, Eviction::AllLru);
+    run(old, large_set(2 << 20, <[u8]>::to_vec));
+    assert_eq!(old.len(), 0);
+}
+
+#[test]
+fn an_upload_evicts_only_once_its_command_has_stored_it() {
+    let store = &mut filled(level::CAPACITY, Eviction::AllLru);
+    let mut batches = large_set(700_000, <[u8]>::to_vec);
+    let staged = batches.pop().unwrap();
+    let scope = batch::encode(Op::Scope, &[&encode_list(&["u", "~big", "+@all", "memory=500000"])]);
+    run(store, batches.clone());
+    assert!(run(store, vec![[scope, staged.clone()].concat()]).contains("-QUOTA "));
+    assert_eq!(store.len(), 80);
+
+    run(store, batches);
+    tick(store, Stamp(1100));
+    assert_eq!(run(store, vec![staged]), "+OK\r\n");
+    assert_eq!(ask(store, "STRLEN big"), ":700000");
+    assert!((25..36).contains(&store.len()) && store.memory() <= LIMIT, "{}", store.len());
+}
+
+#[test]
+fn a_write_must_fit_beside_its_own_key_and_beside_the_keys_that_cannot_go() {
+    let value = "v".repeat(600_000);
+    for (policy, refused) in [(Eviction::AllLru, "APPEND big"), (Eviction::VolatileLru, "SETEX other 999")] {
+        let store = &mut filled(level::CAPACITY, policy);
+        tick(store, Stamp(1100));
+        assert_eq!(ask(store, &format!("SET big {value}")), "+OK");
+        let keys = store.len();
+        assert!(ask(store, &format!("{refused} {value}")).starts_with("-OOM "), "{policy:?}");
+        assert_eq!((store.len(), &*ask(store, "EXPIRE big 999")), (keys, ":1"));
+        assert_eq!(ask(store, &format!("SETEX other 999 {value}")), "+OK");
+        store.check();
     }
 }
 

@@ -19,7 +19,7 @@ pub(super) fn with_overdraft<R>(state: &mut State, granted: bool, body: impl FnO
         return body(state);
     }
     let set = |state: &mut State, memory_max, has_overdraft| {
-        state.memory_max = memory_max;
+        (state.memory_max, state.cache.has_overdraft) = (memory_max, has_overdraft);
         if let Some(quota) = state.access.scope.as_mut().and_then(|scope| scope.memory.as_mut()) {
             quota.has_overdraft = has_overdraft;
         }

@@ -8,6 +8,7 @@ use super::containment::contain;
 use super::schema::{FieldKind, Schema};
 use super::source::{INDEXED_BYTES_MAX, from_hash};
 use super::{Budget, Search};
+use crate::commands::eviction;
 use crate::commands::memory::Limit;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
@@ -76,12 +77,13 @@ impl Effect {
 /// What indexes may still take. A user's quota covers only records.
 pub(super) fn free_bytes(state: &State) -> u64 {
     let (used, reserved) = (state.table.used_memory(), state.table.timers().reserved());
-    match (state.memory_max, state.search.memory_max) {
+    let free = match (state.memory_max, state.search.memory_max) {
         (0, 0) => u64::MAX,
         // A transaction was admitted whole, by the size of its commands.
         (0, bytes) => Limit { bytes, used, reserved }.ceiling().saturating_sub(used),
         (bytes, _) => Limit { bytes, used, reserved }.free(state.level),
-    }
+    };
+    if state.cache.checks_fit { free.min(eviction::emptied(state).free(state.level)) } else { free }
 }
 
 /// Runs a command in a store whose indexes are charged.

@@ -44,8 +44,9 @@ pub(crate) struct Index {
     held_bytes: u64,
     /// The packed bytes of those chunks.
     held_packed_bytes: u64,
-    /// The bytes that uploads refer to.
+    /// The bytes and the chunks that uploads refer to.
     staged_bytes: u64,
+    staged_chunks: u64,
     /// The keys of the holds, by deadline.
     holds: BTreeSet<(Stamp, Box<[u8]>)>,
     /// The number of records under `PREFIX`, and of those that expire.
@@ -84,6 +85,9 @@ impl Index {
     }
     pub fn staged_bytes(&self) -> u64 {
         self.staged_bytes
+    }
+    pub fn staged_chunks(&self) -> u64 {
+        self.staged_chunks
     }
     pub fn held_bytes(&self) -> u64 {
         self.held_bytes + self.held_packed_bytes
@@ -249,6 +253,7 @@ impl Index {
                 }
                 User::Upload => {
                     self.staged_bytes = self.staged_bytes.wrapping_add_signed(change * part.len as i64);
+                    self.staged_chunks = self.staged_chunks.wrapping_add_signed(change);
                 }
                 _ => {}
             }
