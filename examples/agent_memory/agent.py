@@ -3,6 +3,8 @@
 pip install -r examples/agent_memory/requirements.txt
 python examples/agent_memory/agent.py --quorate target/release/quorate
 
+The agent has one URL, which lists all nodes as Sentinels, so its library finds a running node by itself.
+
 The first run downloads sentence-transformers/all-MiniLM-L6-v2 in ONNX form (90 MB), which needs no torch. The agent
 has no language model: it stores statements, and answers a question with the memory that is closest in meaning.
 """
@@ -91,6 +93,12 @@ def wait_until_ready(url: str) -> None:
     sys.exit(f"{url} did not answer within 30 s; if its port is taken, pass another --base-port")
 
 
+def find_leader(url: str) -> str:
+    with redis.Redis.from_url(url, decode_responses=True) as client:
+        host, port = client.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "default")
+    return f"redis://{host}:{port}"
+
+
 @contextlib.contextmanager
 def cluster(binary: str, base_port: int, native: bool) -> Iterator[dict[str, "subprocess.Popen[bytes]"]]:
     """The nodes of a cluster in a temporary directory, by their URLs, and then its native client."""
@@ -123,13 +131,15 @@ def main() -> None:
         parser.error(f"{arguments.quorate} is not a program; run `cargo build --release` and pass --quorate")
     embedder = Embedder(arguments.model)
     with cluster(arguments.quorate, arguments.base_port, arguments.native) as nodes:
-        urls = list(nodes)
-        first, second = [urls[-1]] * 2 if arguments.native else urls[:2]
-        print(f"Talking to {first}")
-        before = converse(first, embedder, STATEMENTS)
-        nodes[urls[0]].kill()
-        print(f"Killed the node at {urls[0]}. Talking to {second}")
-        after = converse(second, embedder, QUESTIONS)
+        addresses = [url.removeprefix("redis://") for url in nodes]
+        url = f"redis://{addresses[-1]}" if arguments.native else f"redis+sentinel://{','.join(addresses)}/default"
+        print(f"Talking to {url}")
+        before = converse(url, embedder, STATEMENTS)
+        leader = find_leader(next(iter(nodes)))
+        nodes[leader].kill()
+        nodes[leader].wait()
+        print(f"Killed the leader at {leader}")
+        after = converse(url, embedder, QUESTIONS)
     answers = after[len(before) + 1 :: 2]
     if after[: len(before)] != before or answers != [f"You told me: {text}" for text in STATEMENTS]:
         sys.exit("The agent has lost a message or a memory.")

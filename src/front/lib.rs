@@ -8,6 +8,7 @@
 //! - `acl` knows the user of each connection and checks its rules, and `quota` its quotas.
 //! - The `hub` brings the stores' events. They wake connections that wait (`blocking`, `waiters`) and become messages (`pubsub`, `subscribers`).
 //!   Later commands give way to those that wait (`fairness`).
+//! - `discovery` sends Sentinel clients to a node that is ready, and `setup` spares them errors that they would not recover from.
 //! - During a network partition, a connection can have its writes queued (`deferred`) and ask how stale its reads were (`staleness`).
 //!
 //! What flows down is a ring of [`replies::plan::Planned`]: for each connection, in its order, where its next replies will come from. What flows

@@ -17,6 +17,7 @@ static DIFFERENT: &[(&str, &str)] = &[
         "Describes [partitions](../using/clients.md#cluster-clients), and works without cluster mode.",
         "cluster",
     ),
+    ("Every node [answers it](../using/clients.md#failover-with-sentinel), for every user.", "sentinel"),
     ("Works without cluster mode, and changes nothing.", "readonly readwrite"),
     (
         "`SET` changes only `slowlog-log-slower-than`, `slowlog-max-len` (at most 4,096) and `notify-keyspace-events`, one at a \

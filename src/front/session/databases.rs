@@ -32,14 +32,12 @@ impl Session {
         match integer(args.at(1)).map(database::of_number) {
             None => self.error(desk, NOT_AN_INTEGER),
             Some(None) => self.error(desk, database::OUT_OF_RANGE),
-            // A node that is loading has not reached the current level yet. Each command checks again.
-            Some(Some(1..))
-                if !desk.loading
-                    && let Some(error) = desk.groups[FIRST].level_refusal("select", level::METERING) =>
-            {
-                self.error(desk, &error)
-            }
             Some(Some(database)) => {
+                // Each command checks the level again.
+                let refusal = desk.groups[FIRST].level_refusal("select", level::METERING);
+                if let Some(error) = refusal.filter(|_| database != 0 && desk.knows_level()) {
+                    return self.error(desk, &error);
+                }
                 self.set_database(desk, database);
                 self.reply(desk, |out| out.ok());
             }

@@ -18,6 +18,7 @@ mod outages;
 mod partitions;
 mod pause;
 pub(crate) mod route;
+mod setup;
 pub(crate) mod span;
 pub(crate) mod subscribers;
 pub(crate) mod transaction;
@@ -400,7 +401,7 @@ impl Session {
         }
         let is_open = command.flags.has(Flags::NO_AUTH);
         match command.kind {
-            _ if !self.authenticated && !is_open => self.reject(desk, Some(command), NO_AUTH),
+            _ if !self.authenticated && !is_open => return self.take_unauthenticated(desk, command, burst),
             _ if desk.pause.is_some() && self.wait_for_resize(desk, command, args) => {
                 return Taken::Not(Stop::Blocked);
             }
@@ -420,7 +421,7 @@ impl Session {
             }
             Kind::Data(Op::Once) => return self.take_named(desk, command, args, burst),
             Kind::Data(op) => return self.take_data(desk, (command, op), args, burst),
-            _ if desk.loading && !command.flags.has(Flags::LOADING) && !is_open => {
+            _ if desk.loading && !command.flags.has(Flags::LOADING) && !is_open && !self.is_subscriber => {
                 self.reject(desk, Some(command), LOADING);
             }
             _ if let Some(arg) = args.from(1).find(|arg| BULK_BYTES_MAX < arg.len()) => {
@@ -443,6 +444,9 @@ impl Session {
             Local::Acl => self.take_acl(desk, args, burst),
             Local::Auth | Local::Hello => local::log_in(what, self, desk, args, burst),
             _ => {
+                if let Err(stop) = self.await_setup(desk, what, args, burst) {
+                    return Taken::Not(stop);
+                }
                 local::answer(what, self, desk, args);
                 Taken::Yes
             }

@@ -1,10 +1,12 @@
 //! What an outage of some groups means for a front end's subscribers.
 //!
-//! A subscription that can get no message is closed and refused, so that its client tries another node. One that has lost only some of
-//! its groups is closed once, so that its client knows of the gap, and may then go on with the other groups.
+//! A subscription that can get no message is closed every few seconds, so that its client may try another node. One that has lost only
+//! some of its groups is closed once, so that its client knows of the gap. Subscribing succeeds meanwhile (`setup`): the subscriber gets
+//! its messages when the node catches up, or is closed.
 
-use super::{Desk, REMOVED};
+use super::Desk;
 use crate::replies::scan;
+use crate::shared::discovery::is_event_channel;
 use crate::shared::hub::{KEYEVENT_PREFIX, KEYSPACE_PREFIX, Topic, after_database};
 use crate::shared::outages::Outages;
 use crate::shared::routes::Routes;
@@ -13,8 +15,6 @@ use quorate_resp::glob::literal_prefix;
 use std::ops::Range;
 use std::sync::Arc;
 
-const CANNOT_DELIVER: &str =
-    "CLUSTERDOWN this node cannot follow the group that carries these messages; subscribe at another node";
 /// What the channels of both kinds of notification begin with.
 pub(super) const NOTIFICATION_PREFIX: &[u8] = b"__key";
 
@@ -22,10 +22,11 @@ pub(super) const NOTIFICATION_PREFIX: &[u8] = b"__key";
 fn sources(routes: &Routes, topic: Topic, name: &[u8]) -> Vec<Range<u32>> {
     let only = |group: GroupId| Vec::from_iter(Some(group.0..group.0 + 1));
     let below = |prefix: &[u8]| scan::classes(routes, prefix).map(|class| class.ids()).collect();
+    if let Some(key) = after_database(name, KEYSPACE_PREFIX).filter(|_| topic == Topic::Channel) {
+        return only(routes.router.group_of(key));
+    }
     match topic {
-        Topic::Channel if let Some(key) = after_database(name, KEYSPACE_PREFIX) => {
-            only(routes.router.group_of(key))
-        }
+        Topic::Channel if is_event_channel(name) => Vec::new(),
         Topic::Channel if name.starts_with(KEYEVENT_PREFIX) => below(b""),
         Topic::Pattern if name.starts_with(NOTIFICATION_PREFIX) => {
             let keys = after_database(name, KEYSPACE_PREFIX);
@@ -46,6 +47,11 @@ fn silent_sources(
     groups.map(move |(group, view)| is_down(*group) || !view.is_member && is_down(GROUP_ONE))
 }
 
+fn is_silent(routes: &Routes, subscription: (Topic, &[u8]), is_down: impl Fn(GroupId) -> bool) -> bool {
+    let mut sources = silent_sources(routes, subscription, is_down).peekable();
+    sources.peek().is_some() && sources.all(|is_silent| is_silent)
+}
+
 impl Desk {
     /// Whether the group has been unavailable to this node for a while, and still is.
     pub fn is_down(&self, group: GroupId) -> bool {
@@ -53,14 +59,9 @@ impl Desk {
         self.groups.routes().is_some_and(|routes| self.outages.0.has(routes, group, unlinked))
     }
 
-    /// Why this node cannot take a subscription.
-    pub fn subscription_refusal(&self, topic: Topic, name: &[u8]) -> Option<&'static str> {
-        if self.is_removed {
-            return Some(REMOVED);
-        }
-        let routes = self.groups.routes().filter(|_| !self.outages.0.groups.is_empty())?;
-        let mut silent = silent_sources(routes, (topic, name), |group| self.is_down(group));
-        silent.all(|is_silent| is_silent).then_some(CANNOT_DELIVER)
+    /// Whether all messages of a subscription come through group 1.
+    pub fn needs_group_one(&self, topic: Topic, name: &[u8]) -> bool {
+        self.groups.routes().is_none_or(|routes| is_silent(routes, (topic, name), |group| group == GROUP_ONE))
     }
 
     #[cold]
@@ -69,7 +70,7 @@ impl Desk {
         let Some(routes) = self.groups.routes().filter(|_| !outages.groups.is_empty()) else { return };
         let new = &outages.groups - &before.groups;
         let is_affected = |topic, name: &[u8]| {
-            silent_sources(routes, (topic, name), |group| outages.groups.contains(&group)).all(|it| it)
+            is_silent(routes, (topic, name), |group| outages.groups.contains(&group))
                 || !new.is_empty()
                     && silent_sources(routes, (topic, name), |group| new.contains(&group)).any(|it| it)
         };

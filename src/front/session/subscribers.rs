@@ -245,7 +245,8 @@ struct Delivery<'a> {
 impl Delivery<'_> {
     fn try_pattern(&mut self, message: &Message, name: &[u8], seats: &SortedSet<u32>) {
         let pattern = Pattern::new(name);
-        if pattern.matches(&message.channel) {
+        // An application that subscribes to `*` expects only its own messages.
+        if pattern.matches(&message.channel) && (name.starts_with(b"+") || !message.is_announcement()) {
             self.send(message, Some(name), seats);
         } else if pattern.is_too_costly() {
             let why = "comparing one of its patterns with a channel takes too long; use a shorter pattern";

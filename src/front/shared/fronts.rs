@@ -1,6 +1,7 @@
 //! [`Fronts`]: the few numbers that the front ends of a node's shards share.
 
 use super::census::Census;
+use super::discovery::Discovery;
 use super::latencies::Latencies;
 use super::outages::Outages;
 use super::partition::Partition;
@@ -42,6 +43,7 @@ pub struct Fronts {
     census: Arc<Census>,
     pub(crate) cursors: Arc<Mutex<super::cursors::Cursors>>,
     partition: Arc<Partition>,
+    discovery: Arc<Discovery>,
     transactions: Arc<Transactions>,
     /// What the replicas of eventual groups publish.
     replications: Arc<Mutex<SortedMap<GroupId, Weak<Mutex<Replication>>>>>,
@@ -78,6 +80,7 @@ impl Fronts {
             cursors: Arc::default(),
             census: Arc::new(Census::new(shards)),
             partition: Arc::default(),
+            discovery: Arc::default(),
             transactions: Arc::default(),
             replications: Arc::default(),
         }
@@ -154,6 +157,9 @@ impl Fronts {
     /// Which groups this node is cut off from, and the way to its queue of writes.
     pub fn partition(&self) -> &Partition {
         &self.partition
+    }
+    pub(crate) fn discovery(&self) -> &Discovery {
+        &self.discovery
     }
     pub(crate) fn statistics(&self) -> &Arc<Statistics> {
         &self.statistics

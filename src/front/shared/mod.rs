@@ -3,6 +3,7 @@
 pub mod caller;
 pub(crate) mod census;
 mod cursors;
+pub mod discovery;
 pub(crate) mod fronts;
 pub(crate) mod hub;
 pub(crate) mod latencies;

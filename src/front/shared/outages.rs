@@ -32,7 +32,7 @@ impl Outages {
     }
 }
 
-fn lacks_quorum(partition: &Partition, group: GroupId, view: &GroupView) -> bool {
+pub(super) fn lacks_quorum(partition: &Partition, group: GroupId, view: &GroupView) -> bool {
     match view.availability.is_eventual {
         true => view.availability.voters.without(partition.apart()).is_empty(),
         false => partition.is_cut_off(group, view),

@@ -8,7 +8,7 @@ use quorate_runtime::config::{ConfigError, Layers, Origin};
 use quorate_runtime::http::token;
 use quorate_runtime::io::backend;
 
-const RELOADABLE: [&str; 9] = [
+const RELOADABLE: [&str; 10] = [
     "log_lines.level",
     "client.password",
     "client.password_file",
@@ -16,6 +16,7 @@ const RELOADABLE: [&str; 9] = [
     "client.pipeline_max",
     "client.output_bytes_max",
     "client.subscriber_bytes_max",
+    "client.sentinel_names",
     "client.input_bytes_max",
     "client.input_bytes_total_max",
 ];
@@ -31,6 +32,7 @@ pub struct Source<'a> {
 /// Applies the settings that hold for the whole process.
 pub fn configure_process(layers: &Layers) -> Result<(), ConfigError> {
     let (io, level) = layers.of_process()?;
+    quorate_front::shared::discovery::set_aliases(layers.sentinel_names()?);
     backend::choose(io);
     log_lines::set_level(level);
     let set = layers.all().filter(|(.., origin)| !matches!(origin, Origin::Default));

@@ -35,7 +35,7 @@ pub const NAMES: [&str; 24] = [
 /// follow the name of an ordinary or administrative one that takes arguments.
 type Subcommands = (&'static str, &'static str, &'static str, &'static str);
 
-const CONTAINERS: [Subcommands; 15] = [
+const CONTAINERS: [Subcommands; 16] = [
     (
         "acl",
         "cat:-2 genpass:-2 help whoami",
@@ -63,6 +63,12 @@ const CONTAINERS: [Subcommands; 15] = [
     ("object", "", "", "encoding freq help idletime refcount"),
     ("pubsub", "channels:-2 help numpat numsub:-2 shardchannels:-2 shardnumsub:-2", "", ""),
     ("script", "exists:-3 flush:-2 help kill load:3", "", "debug"),
+    (
+        "sentinel",
+        "ckquorum:3 get-master-addr-by-name:3 help master:3 masters myid replicas:3 sentinels:3 slaves:3",
+        "",
+        "config failover flushconfig info-cache is-master-down-by-addr monitor remove reset set",
+    ),
     ("slowlog", "help", "get:-2 len reset", ""),
     ("xgroup", "create:-5 createconsumer:5 delconsumer:5 destroy:4 help setid:-5", "", ""),
     ("xinfo", "consumers:4 groups:3 help stream:-3", "", ""),

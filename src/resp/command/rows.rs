@@ -301,5 +301,6 @@ commands! {
         Ssubscribe "ssubscribe" -2 [PUBSUB LOADING] Pubsub "7.0.0" "Subscribes to shard channels.";
         Sunsubscribe "sunsubscribe" -1 [PUBSUB LOADING] Pubsub "7.0.0" "Unsubscribes from shard channels.";
         Pubsub "pubsub" -2 [PUBSUB LOADING] Pubsub "2.8.0" "Describes the subscriptions of this node.";
+        Sentinel "sentinel" -2 [LOADING] Connection "2.8.4" "Tells Sentinel clients which node to use.";
     }
 }

@@ -266,6 +266,12 @@ pub const KNOBS: &[Knob] = &[
         "The keyspace notifications that this node publishes, in the flags of Redis, such as `KEA`. Each event costs up to two messages.",
     ),
     knob(
+        "client.sentinel_names",
+        Text,
+        Derived("none"),
+        "Service names for Sentinel clients beside the names of the classes, separated by commas. `mymaster` stands for the default class, and `queue=jobs` for the class `jobs`.",
+    ),
+    knob(
         "client.input_bytes_max",
         size(64 * KIB, 16 * 1024 * MIB),
         Value("64MiB"),

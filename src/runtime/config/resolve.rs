@@ -31,7 +31,28 @@ impl Layers {
         Ok((self.word("io.backend")?, self.word("log_lines.level")?))
     }
 
-    /// The same, but threshold keys may be missing.
+    /// `client.sentinel_names`, each with its class. They too hold for a whole process.
+    #[doc(hidden)]
+    pub fn sentinel_names(&self) -> Result<Vec<(String, String)>, ConfigError> {
+        const KEY: &str = "client.sentinel_names";
+        let (text, mut names) = (self.text(KEY).unwrap_or_default(), Vec::<(String, String)>::new());
+        for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
+            let (name, class) =
+                entry.split_once('=').unwrap_or((entry, quorate_core::catalog::DEFAULT_CLASS));
+            let is_word = |it: &str| !it.is_empty() && it.bytes().all(|b| b.is_ascii_graphic() && b != b'=');
+            if !is_word(name) || !is_word(class) {
+                let cure = "write NAME or NAME=CLASS without spaces, and separate several with commas";
+                return Err(self.bad(KEY, format!("{entry:?} is not a service name"), cure));
+            }
+            if names.iter().any(|(known, _)| known == name) {
+                return Err(self.bad(KEY, format!("{name:?} occurs twice"), "give each name one class"));
+            }
+            names.push((name.into(), class.into()));
+        }
+        Ok(names)
+    }
+
+    /// The same as `resolve`, but threshold keys may be missing.
     pub(super) fn resolve_undealt(&self) -> Result<Resolved, ConfigError> {
         let cluster = self.cluster()?;
         let node = self.node(&cluster)?;
@@ -65,6 +86,7 @@ impl Layers {
         };
         self.check_groups(&config)?;
         self.of_process()?;
+        self.sentinel_names()?;
         Ok(config)
     }
 

@@ -4,6 +4,7 @@
 //! once a turn (`watched`); one that can costs nothing but its own bytes.
 
 mod census;
+mod disconnect;
 mod events;
 mod unauthenticated;
 mod users;
@@ -91,6 +92,8 @@ pub struct Take {
     users_epoch: u64,
     /// The last request of the `Census` that it has answered.
     census: u64,
+    /// The `Discovery::disconnections` that it has carried out.
+    disconnections: u64,
 }
 
 /// The token value that identifies the accept operation.
@@ -138,6 +141,7 @@ impl Take {
             activity: Activity::default(),
             users_epoch: 0,
             census: 0,
+            disconnections: 0,
         }
     }
 
@@ -685,6 +689,7 @@ impl Agent for Take {
         let seated = self.seat_arrivals(driver);
         self.wake = None;
         self.follow_users(driver);
+        self.follow_disconnections(driver);
         self.search(driver);
         let done = self.attend(driver) + self.follow_events(driver) + self.fetch_values(driver);
         let done = done + self.answer_census(driver) + self.hand_demands(driver) + seated;

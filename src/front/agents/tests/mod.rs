@@ -8,6 +8,7 @@ mod large_tests;
 mod outage_tests;
 mod partitions;
 mod pubsub_tests;
+mod sentinel_tests;
 mod span_tests;
 
 use crate::batching::gather::Lingering;

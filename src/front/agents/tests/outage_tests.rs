@@ -31,9 +31,10 @@ fn ask_anew(node: &mut Node, commands: &str) -> (Fd, String) {
 
 #[test]
 fn an_outage_closes_the_subscriptions_that_depend_on_its_group() {
-    for (down, command, is_closed, is_refused) in [
+    for (down, command, is_closed, is_silent) in [
         (1, "SUBSCRIBE news", true, true),
         (1, "SSUBSCRIBE news", true, true),
+        (1, "SUBSCRIBE +switch-master", false, false),
         (1, "PSUBSCRIBE __keyspace@0__:a:*", false, false),
         (2, "PSUBSCRIBE n*", false, false),
         (2, "SUBSCRIBE __keyspace@0__:a:1", true, true),
@@ -48,12 +49,10 @@ fn an_outage_closes_the_subscriptions_that_depend_on_its_group() {
         assert!(!node.front.driver.at(old).closed, "an election is no outage");
         pass(&mut node, &mut watch, OUTAGE_AFTER / 2);
         let (new, reply) = ask_anew(&mut node, command);
-        let outcome = (node.front.driver.at(old).closed, reply.starts_with("-CLUSTERDOWN"));
-        assert_eq!(outcome, (is_closed, is_refused), "{command}");
+        assert!(reply.starts_with("*3"), "{command}: {reply}");
+        assert_eq!(node.front.driver.at(old).closed, is_closed, "{command}");
         pass(&mut node, &mut watch, OUTAGE_AFTER);
-        assert!(!node.front.driver.at(new).closed, "{command}");
-        node.view(down).leader.set(2);
-        assert!(node.ask(new, command).starts_with("*3"), "{command}");
+        assert_eq!(node.front.driver.at(new).closed, is_silent, "{command}");
     }
 }
 
@@ -122,10 +121,13 @@ fn a_removed_node_takes_no_command_on_data() {
     let (mut node, _) = watched();
     node.routes.latest().fronts.set_removed();
     node.view(1).leader.set(0);
-    for command in ["SET a:1 v", "GET a:1", "DBSIZE", "SUBSCRIBE c", "CLIENT WRITEMODE DEFERRED; SET k v"] {
+    for command in ["SET a:1 v", "GET a:1", "DBSIZE", "CLIENT WRITEMODE DEFERRED; SET k v"] {
         assert!(ask_anew(&mut node, command).1.contains("-CLUSTERDOWN this node was removed"), "{command}");
     }
-    assert!(node.asked.is_empty());
+    let (subscriber, reply) = ask_anew(&mut node, "SUBSCRIBE c");
+    node.front.driver.now = node.front.driver.now.after(OUTAGE_AFTER);
+    assert_eq!(reply + &node.replies(subscriber), "");
+    assert!(node.front.driver.at(subscriber).closed && node.asked.is_empty());
 }
 
 #[test]

@@ -5,6 +5,7 @@ use crate::arguments::Args;
 use crate::replies::plan::{Boundary, Plan, SpanPlan};
 use crate::session::groups::FIRST;
 use crate::session::local::command::Entry;
+use crate::session::local::sentinel::is_discovery;
 use crate::session::local::{compose, integer, other_subcommand};
 use crate::session::{Burst, Desk, Refusal, Session, Taken, wrong_number};
 use quorate_core::base::hex::to_hex;
@@ -343,8 +344,10 @@ fn dry_run(desk: &Desk, args: Args, out: &mut Writer) {
     let outer = checked_outer(command).map_or(Ok(()), |once| account.user.check(once, std::iter::empty()));
     let (command, first) = named(command, args.from(4));
     match outer.and_then(|()| account.user.check(command, args.from(3 + first))) {
-        Ok(()) => out.ok(),
-        Err(denial) => out.bulk(denial.text(&account.user.name, true).as_bytes()),
+        Err(denial) if !is_discovery(command, args.from(3 + first)) => {
+            out.bulk(denial.text(&account.user.name, true).as_bytes());
+        }
+        _ => out.ok(),
     }
 }
 

@@ -1,6 +1,8 @@
 //! The checks between parsing a command and taking it: the user's rules, and the quotas of the user and of the keys' classes.
 
 use crate::arguments::Args;
+use crate::session::local::sentinel::is_discovery;
+use crate::session::setup::is_setup;
 use crate::session::transaction::ends_transaction;
 use crate::session::{Burst, Desk, Refusal, Session, Stop, Taken};
 use crate::shared::users::log::Event;
@@ -97,20 +99,26 @@ impl Session {
         burst: &Burst,
     ) -> Result<(), Refusal> {
         if !self.login.is_charged {
-            self.confirm(desk, (command, args, first), burst)?;
+            match self.confirm(desk, (command, args, first), burst) {
+                Err(Refusal::Error(_)) if self.may_subscribe_later(desk, outer) => {
+                    return Err(Refusal::Wait(self.hold_subscription(desk)));
+                }
+                outcome => outcome?,
+            }
             // A client that pipelines would otherwise run the commands of its transaction one by one, or leave it open.
             let is_free = command.kind == Kind::Local(Local::Multi) || ends_transaction(command);
-            if !is_free && let Err(error) = self.charge(desk, command, args, first) {
-                desk.counters.refused_quota += 1;
+            if !is_free && let Err(refusal) = self.charge(desk, command, args, first) {
+                desk.counters.refused_quota += u64::from(matches!(refusal, Refusal::Error(_)));
                 let until =
                     self.login.paused_until.map_or(desk.now.after(PAUSE_MIN), |at| at.after(PAUSE_STEP));
                 self.login.paused_until = Some(until.min(desk.now.after(PAUSE_MAX)));
-                return Err(Refusal::Error(error.into()));
+                return Err(refusal);
             }
             self.login.is_charged = true;
         }
         let account = self.login.account.as_ref().expect("the connection is authenticated");
         if account.is_restricted
+            && !is_discovery(command, args.from(first))
             && let Err(denial) = checked_outer(outer)
                 .map_or(Ok(()), |once| account.user.check(once, std::iter::empty()))
                 .and_then(|()| check_counted(desk, account, command, args.from(first)))
@@ -132,7 +140,13 @@ impl Session {
         Ok(())
     }
 
-    fn charge(&mut self, desk: &Desk, command: &Command, args: Args, first: usize) -> Result<(), String> {
+    fn may_subscribe_later(&self, desk: &Desk, command: &Command) -> bool {
+        let has_messages = desk.fronts.hub().is_connected() && !desk.is_witness();
+        is_setup(command) && self.transaction.is_none() && has_messages
+    }
+
+    fn charge(&mut self, desk: &Desk, command: &Command, args: Args, first: usize) -> Result<(), Refusal> {
+        let refuse = |error: String| Refusal::Error(error.into());
         if self.login.meter.is_none() && desk.access.groups.is_empty() {
             return Ok(());
         }
@@ -140,8 +154,9 @@ impl Session {
         let (login, bytes) = (&mut self.login, args.from(0).map(<[u8]>::len).sum::<usize>() as u64);
         let user = &login.account.as_ref().expect("the connection is authenticated").user;
         if let Some(meter) = &login.meter {
-            meter.hold(&user.quota, &mut login.leases)?;
-            meter.charge(&user.quota, None, bytes, desk.now)?;
+            meter.hold(&user.quota, &mut login.leases).map_err(refuse)?;
+            let delay = |error| if is_setup(command) { Refusal::Wait(Stop::Waiting) } else { refuse(error) };
+            meter.charge(&user.quota, None, bytes, desk.now).map_err(delay)?;
         }
         // A command that the user may not run must not use up the quota of somebody else's class.
         let Kind::Data(op) = command.kind else { return Ok(()) };
@@ -163,8 +178,8 @@ impl Session {
         }
         for (quota, meter) in others.into_iter().chain([head]).filter_map(|name| desk.access.groups.get(name))
         {
-            meter.hold(quota, &mut login.leases)?;
-            meter.charge(quota, Some(client), bytes, desk.now)?;
+            meter.hold(quota, &mut login.leases).map_err(refuse)?;
+            meter.charge(quota, Some(client), bytes, desk.now).map_err(refuse)?;
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 use crate::session::local::client;
 use crate::session::transaction::Transaction;
 use crate::session::{Burst, Desk, Session, Stop};
+use crate::shared::discovery::is_event_channel;
 use crate::shared::hub::Topic;
 use crate::shared::quota::{Lease, Meter, Subject};
 use crate::shared::users::log::Event;
@@ -13,7 +14,8 @@ use quorate_resp::acl::{Account, Budget, DEFAULT, PasswordHash, Quota, User, has
 use std::sync::Arc;
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
-const NOT_KNOWN_YET: &str = "LOADING this node does not know the users yet; try again, or use another node";
+/// With this code, clients try another node.
+const NO_USERS: &str = "LOADING this node is a witness and knows no users; use another node";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Credential {
@@ -54,6 +56,8 @@ pub(crate) struct Login {
     /// No command is taken before this many are answered, nor before this time.
     pub(crate) resume_at: u64,
     pub(crate) paused_until: Option<Instant>,
+    /// Since when the first command of the input is held back (`setup`).
+    pub(crate) held_since: Option<Instant>,
     /// The command at `resume_at` is a read of `sync`.
     pub(crate) is_probing: bool,
     /// The outcome of that read, and when it came.
@@ -177,7 +181,8 @@ impl Session {
         let has_lost = |topic, user: &User| {
             let names = desk.subscribers.names(self.seat, topic);
             let budget = Budget::default();
-            !names.iter().all(|name| user.may_subscribe(name, topic == Topic::Pattern, &budget))
+            let mut names = names.iter().filter(|name| topic != Topic::Channel || !is_event_channel(name));
+            !names.all(|name| user.may_subscribe(name, topic == Topic::Pattern, &budget))
         };
         if let Some(account) = account.as_ref().filter(|account| self.is_subscriber && account.is_restricted)
         {
@@ -201,10 +206,10 @@ impl Session {
 
     /// Whether `AUTH` with a password alone is pointless.
     pub(crate) fn is_default_open(desk: &Desk) -> bool {
-        desk.access.table.users[DEFAULT].user.is_open(desk.secret)
+        desk.access.table.users[DEFAULT].user.is_open(desk.secret) && !desk.may_lack_users()
     }
 
-    /// Call it before `log_in`. Fails while the attempt must wait: after wrong passwords, or for the newest table.
+    /// Call it before `log_in`. Fails while the attempt must wait: after wrong passwords, or for a newer table.
     pub(crate) fn await_login(
         &mut self,
         desk: &mut Desk,
@@ -221,21 +226,30 @@ impl Session {
         }
         // A cluster that has no users pays no read for its one password.
         let (access, credential) = (&desk.access, Credential::Password(hash_password(password)));
-        let is_right =
-            access.table.find(name).is_some_and(|account| is_valid(&account.user, credential, desk));
-        if is_right && access.is_confirmed && access.table.version == 0 {
-            Ok(())
-        } else {
-            self.sync(desk, burst)
+        let is_right = access.table.find(name).map(|account| is_valid(&account.user, credential, desk));
+        if is_right == Some(true) && access.is_confirmed && access.table.version == 0 {
+            return Ok(());
         }
+        self.sync(desk, burst)?;
+        if desk.access.is_confirmed || desk.is_witness() {
+            return Ok(());
+        }
+        match is_right {
+            _ if desk.loading && name != DEFAULT.as_bytes() => {}
+            Some(true) => return Ok(()),
+            Some(false) if !desk.may_lack_users() => return Ok(()),
+            // A missing reply tells as much as an error, so it must slow down guessing too.
+            _ => lock(&desk.fronts.users().0.throttle).fail(key, desk.now),
+        }
+        Err(self.hold_or_close(desk))
     }
 
     /// Makes the connection this user, or fails with the error for the client and changes nothing.
     pub(crate) fn log_in(&mut self, desk: &mut Desk, name: &[u8], password: &[u8]) -> Result<(), String> {
         let (credential, found) =
             (Credential::Password(hash_password(password)), desk.access.table.find(name).cloned());
-        if !desk.access.is_confirmed && name != DEFAULT.as_bytes() && (desk.loading || found.is_none()) {
-            return Err(NOT_KNOWN_YET.to_string());
+        if found.is_none() && desk.is_witness() {
+            return Err(NO_USERS.to_string());
         }
         let Some(account) = found.filter(|account| is_valid(&account.user, credential, desk)) else {
             desk.counters.authentications_failed += 1;

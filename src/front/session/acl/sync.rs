@@ -12,6 +12,8 @@ use crate::replies::order::failure_text;
 use crate::replies::plan::{Boundary, Dropped, Plan, SpanPlan};
 use crate::replies::scan;
 use crate::session::groups::{FIRST, Handle};
+use crate::session::local::pubsub::change_of;
+use crate::session::local::sentinel::is_discovery;
 use crate::session::route::owner;
 use crate::session::span::needs_every_group;
 use crate::session::{Burst, Desk, LOADING, REMOVED, Refusal, Session, Stop, Submission};
@@ -39,7 +41,9 @@ fn needs_users(command: &Command, args: Args) -> bool {
     match command.kind {
         // Its commands were checked when they were queued.
         Kind::Data(op) => op != Op::Exec,
-        Kind::Local(Local::Subscribe | Local::Psubscribe | Local::Ssubscribe) => true,
+        Kind::Local(Local::Subscribe | Local::Psubscribe | Local::Ssubscribe) => {
+            !is_discovery(command, args.from(1))
+        }
         Kind::Local(Local::Acl) => !["WHOAMI", "CAT", "GENPASS", "HELP"].iter().any(|name| args.is(1, name)),
         Kind::Local(Local::Config) => args.is(1, "SET"),
         Kind::Local(_) => false,
@@ -54,6 +58,12 @@ fn refusal(why: Failure) -> Refusal {
 }
 
 impl Desk {
+    /// Whether the node has yet to apply changes of users that its own log may hold.
+    pub(super) fn may_lack_users(&self) -> bool {
+        !self.access.is_confirmed
+            && (self.loading || !self.fronts.users().is_as_logged(self.view.facts.applied.get()))
+    }
+
     /// Whether a lease makes the table as good as one that a read of group 1 would bring.
     pub(super) fn take_leased_users(&mut self) -> bool {
         let is_leased = self.fronts.users().is_leased(self.now);
@@ -125,7 +135,14 @@ impl Session {
 
     /// Whether the command would wait for a quorum of group 1 anyway. It could then run after changes that the table lacks.
     fn needs_leader(&self, desk: &Desk, command: &Command, args: Args, first: usize) -> bool {
-        let Kind::Data(op) = command.kind else { return false };
+        let op = match command.kind {
+            Kind::Data(op) => op,
+            // A subscription that begins before the replica has caught up would get old messages again.
+            Kind::Local(what) => {
+                let needs_first = |(topic, _)| args.from(1).all(|name| desk.needs_group_one(topic, name));
+                return change_of(what).is_some_and(needs_first);
+            }
+        };
         let routes = desk.groups.routes().filter(|_| !desk.groups.is_single());
         let is_for_first =
             routes.is_none_or(|routes| match (op, owner(&routes.router, op, args.from(first))) {

@@ -53,7 +53,7 @@ fn a_node_that_has_not_confirmed_its_users_submits_nothing() {
     assert_eq!(client.ask("PING"), "+PONG\r\n");
     client.ask("SET a 1");
     answer_probe(&mut client, Dropped::Failed(Failure::Behind));
-    assert_eq!(client.ask("SET a 1\r\nSUBSCRIBE c\r\nACL LIST").matches("-TRYAGAIN").count(), 3);
+    assert_eq!(client.ask("SET a 1\r\nACL LIST").matches("-TRYAGAIN").count(), 2);
     client.desk.now = client.desk.now.after(Duration::from_secs(1));
     client.ask("SET a 1");
     publish(&client, 5, "default", "off");
@@ -75,6 +75,101 @@ fn without_a_quorum_stale_reads_go_by_the_stored_users_unless_the_log_has_newer_
         assert!(client.ask("GET a\r\nSET a 1").contains("-CLUSTERDOWN"));
         assert_eq!(sent(&mut client), expected);
     }
+}
+
+/// A connection to a node that is loading, and has waited its first moment for that.
+fn loading(options: Options) -> Client {
+    let mut client = Client::with(options);
+    let doorbell = std::sync::Arc::new(quorate_runtime::io::driver::NoDoorbell);
+    client.desk.fronts.hub().connect(&[doorbell as _], None);
+    client.desk.access.set_source(UserSource::Replica);
+    client.desk.access.grace = Some((client.desk.now, true));
+    client.set_loading(true);
+    client
+}
+
+fn ask_after(client: &mut Client, millis: u64, command: &str) -> String {
+    client.desk.now = client.desk.now.after(Duration::from_millis(millis));
+    client.ask(command)
+}
+
+#[test]
+fn a_subscription_waits_while_the_node_loads_and_is_closed_if_no_leader_appears() {
+    for command in ["SUBSCRIBE c", "PSUBSCRIBE c*", "SSUBSCRIBE c"] {
+        for outcome in [Dropped::Reply("+OK\r\n".into()), Dropped::Failed(Failure::NoLeader)] {
+            let (mut client, has_leader) = (loading(Options::at("")), matches!(outcome, Dropped::Reply(_)));
+            assert_eq!(client.ask(command) + &ask_after(&mut client, 60_000, command), "");
+            assert!(!client.session.closing);
+            client.set_loading(false);
+            ask_after(&mut client, 5_000, command);
+            answer_probe(&mut client, outcome);
+            let reply = client.ask(command);
+            assert_eq!((reply.starts_with("*3"), reply.is_empty()), (has_leader, !has_leader), "{reply}");
+            assert_eq!(client.session.closing, !has_leader);
+        }
+    }
+}
+
+#[test]
+fn a_login_that_the_node_cannot_check_yet_gets_no_error() {
+    let commands = ["AUTH app pw", "HELLO 3 AUTH app pw", "AUTH default new", "SELECT 1", "HELLO 3", "INFO"];
+    for (command, is_known_in_time) in commands.into_iter().flat_map(|it| [(it, true), (it, false)]) {
+        let mut client = loading(Options { password: Some("old".into()), ..Options::at("") });
+        if !command.contains("AUTH") {
+            client.session.set_certificate_user(b"app");
+        }
+        assert_eq!(client.ask(command), "", "{command}");
+        if !is_known_in_time {
+            assert_eq!((&ask_after(&mut client, 3_000, command)[..], client.session.closing), ("", true));
+            continue;
+        }
+        client.set_loading(false);
+        publish(&client, 1, if command.contains("default") { "default" } else { "app" }, "on nopass +@all");
+        let mut reply = ask_after(&mut client, 100, command);
+        if command.contains("AUTH") {
+            answer_probe(&mut client, Dropped::Reply("+OK\r\n".into()));
+            reply = client.ask(command);
+        }
+        assert!(reply.starts_with(['+', '%', '$']), "{command}: {reply}");
+    }
+    assert_eq!(loading(Options::at("")).ask("AUTH pw"), "+OK\r\n", "the log may give `default` a password");
+}
+
+#[test]
+fn select_is_not_refused_by_the_level_of_a_node_that_has_not_caught_up() {
+    let mut client = starting();
+    client.desk.view.facts.level.set(1);
+    client.ask("SELECT 1");
+    assert_eq!(sent(&mut client), [Op::Dbsize]);
+    *client.session.flow.dropped() = Some(Dropped::Failed(Failure::NoLeader));
+    client.session.flow.set_answered(client.session.planned);
+    assert_eq!(client.ask("SELECT 1"), "+OK\r\n");
+}
+
+#[test]
+fn a_quota_of_commands_delays_the_setup_of_a_connection() {
+    let mut client = Client::new();
+    publish(&client, 1, "default", "on nopass +@all commands-per-second=2");
+    assert_eq!(client.ask(&"SELECT 1\r\n".repeat(3)), "+OK\r\n+OK\r\n");
+    assert_eq!(ask_after(&mut client, 500, "SELECT 1"), "+OK\r\n");
+}
+
+#[test]
+fn discovery_needs_a_login_and_no_permission() {
+    let mut client = Client::with(Options { password: Some("sesame".into()), ..Options::at("") });
+    client
+        .desk
+        .fronts
+        .hub()
+        .connect(&[std::sync::Arc::new(quorate_runtime::io::driver::NoDoorbell) as _], None);
+    publish(&client, 1, "app", "on nopass +get");
+    assert_eq!(client.ask("SENTINEL MASTERS\r\nSUBSCRIBE +switch-master").matches("-NOAUTH").count(), 2);
+    assert!(client.ask("AUTH app x\r\nSENTINEL HELP").starts_with("+OK\r\n*"));
+    assert!(client.ask("SUBSCRIBE +switch-master news").starts_with("-NOPERM"));
+    assert!(client.ask("SUBSCRIBE +switch-master +replica-reconf-done").starts_with("*3"));
+    publish(&client, 2, "app", "on nopass +set");
+    client.ask("PING");
+    assert!(!client.session.closing);
 }
 
 #[test]

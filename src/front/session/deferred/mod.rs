@@ -61,7 +61,7 @@ pub(crate) fn write_mode(session: &mut Session, desk: &mut Desk, args: Args) {
         return session.error(desk, NOT_A_NODE);
     }
     let refusal = desk.groups[FIRST].level_refusal("client|writemode", Op::Deferred.level());
-    if let Some(error) = refusal.filter(|_| defers && !desk.loading) {
+    if let Some(error) = refusal.filter(|_| defers && desk.knows_level()) {
         return session.error(desk, &error);
     }
     if defers {

@@ -5,7 +5,7 @@ type Line = (&'static str, &'static str);
 
 const HELP: Line = ("HELP", "Print this help.");
 
-const HELPS: [(&str, &[Line]); 9] = [
+const HELPS: [(&str, &[Line]); 10] = [
     (
         "ACL",
         &[
@@ -111,6 +111,19 @@ const HELPS: [(&str, &[Line]); 9] = [
             ("NUMSUB [<channel> ...]", "Return the number of subscribers of each channel at this node."),
             ("SHARDCHANNELS [<pattern>]", "Like CHANNELS, for shard channels."),
             ("SHARDNUMSUB [<channel> ...]", "Like NUMSUB, for shard channels."),
+        ],
+    ),
+    (
+        "SENTINEL",
+        &[
+            ("CKQUORUM <name>", "Return whether this node knows a node that can serve a class."),
+            ("GET-MASTER-ADDR-BY-NAME <name>", "Return the host and port of the node to use for a class."),
+            ("MASTER <name>", "Describe the node to use for a class."),
+            ("MASTERS", "Describe the node to use for each class."),
+            ("MYID", "Return the ID of this node."),
+            ("REPLICAS <name>", "Describe the nodes other than the master."),
+            ("SENTINELS <name>", "Describe the nodes other than this one."),
+            ("SLAVES <name>", "Like REPLICAS."),
         ],
     ),
     (

@@ -193,8 +193,8 @@ fn stats(desk: &Desk) -> String {
 fn replication(desk: &Desk) -> String {
     let view = &desk.view;
     let (committed, applied) = (view.facts.committed.get(), view.facts.applied.get());
-    let mut text = lines(&[("role", view.role().to_string())]);
-    if view.leads() {
+    let mut text = lines(&[("role", if desk.is_master() { "master" } else { "slave" }.to_string())]);
+    if desk.is_master() {
         let followers = view.followers(desk.now);
         line(&mut text, format_args!("connected_slaves:{}", followers.len()));
         for (place, follower) in followers.iter().enumerate() {
@@ -248,7 +248,7 @@ pub(crate) fn role(session: &mut Session, desk: &mut Desk) {
     compose(session, desk, |desk, out| {
         let view = &desk.view;
         let (committed, applied) = (view.facts.committed.get() as i64, view.facts.applied.get() as i64);
-        if view.leads() {
+        if desk.is_master() {
             out.array(3);
             out.bulk(b"master");
             out.integer(committed);

@@ -9,6 +9,7 @@ pub(crate) mod info;
 pub(crate) mod latency;
 pub(crate) mod pubsub;
 pub(crate) mod read_mode;
+pub(crate) mod sentinel;
 pub(crate) mod staleness;
 pub(crate) mod wait;
 
@@ -22,6 +23,7 @@ use quorate_resp::reply::{Version, Writer};
 /// Answers a command of the node's own.
 pub(crate) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: Args) {
     desk.fronts.statistics().count_local(what);
+    session.login.held_since = None;
     match what {
         Local::Acl => super::acl::commands::answer(session, desk, args),
         Local::Auth => auth(session, desk, args),
@@ -45,6 +47,7 @@ pub(crate) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: 
         Local::Reset => reset(session, desk),
         Local::Role => info::role(session, desk),
         Local::Select => session.select(desk, args),
+        Local::Sentinel => sentinel::answer(session, desk, args),
         Local::Slowlog => latency::slowlog(session, desk, args),
         Local::Subscribe
         | Local::Unsubscribe
@@ -117,7 +120,11 @@ pub(crate) fn log_in(
     } else {
         greeting(args).ok().and_then(|it| it.credentials)
     };
-    if let Some(Err(stop)) = given.map(|given| session.await_login(desk, given, burst)) {
+    let outcome = match given {
+        Some(given) => session.await_login(desk, given, burst),
+        None => session.await_certificate_user(desk, burst),
+    };
+    if let Err(stop) = outcome {
         return Taken::Not(stop);
     }
     answer(what, session, desk, args);
@@ -214,7 +221,7 @@ fn hello(session: &mut Session, desk: &mut Desk, args: Args) {
         out.bulk(b"mode");
         out.bulk(b"standalone");
         out.bulk(b"role");
-        out.bulk(if desk.view.leads() { b"master" } else { b"replica" });
+        out.bulk(if desk.is_master() { b"master" } else { b"replica" });
         out.bulk(b"modules");
         write_modules(out);
     });

@@ -6,10 +6,10 @@ use crate::replies::order::failure_text;
 use crate::session::groups::Handle;
 use crate::session::subscribers::SUBSCRIBED_BYTES_MAX;
 use crate::session::{Burst, Desk, Session, Taken, wrong_number};
+use crate::shared::discovery::is_event_channel;
 use crate::shared::hub::{Notifications, Topic};
 use bytes::Bytes;
 use quorate_core::wire::hop::Failure;
-use quorate_core::wire::roster::Roster;
 use quorate_resp::Op;
 use quorate_resp::acl::Budget;
 use quorate_resp::command::{Command, Kind, Local};
@@ -109,13 +109,8 @@ pub(crate) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: 
     if adds && !hub.0.is_connected() {
         return session.error(desk, NO_STORE);
     }
-    let is_witness =
-        |(roster, _): &(Roster, u64)| roster.latest().membership.witnesses.contains(desk.view.node);
-    if adds && desk.view.roster.as_ref().is_some_and(is_witness) {
+    if adds && desk.is_witness() && !(topic == Topic::Channel && args.from(1).all(is_event_channel)) {
         return session.reply(desk, |out| out.raw(failure_text(Failure::Witness).as_bytes()));
-    }
-    if adds && let Some(error) = args.from(1).find_map(|name| desk.subscription_refusal(topic, name)) {
-        return session.error(desk, error);
     }
     if adds && !desk.subscribers.has_space(args.from(1)) {
         let error = format!(

@@ -13,6 +13,7 @@ pub(crate) use notifications::{KEYEVENT_PREFIX, KEYSPACE_PREFIX, Notifications, 
 pub(crate) use queues::{GRACE, QueueId, Queues, Turn};
 
 use super::caller::Caller;
+use super::discovery::is_event_channel;
 use bytes::Bytes;
 use quorate_core::base::{GroupId, Number, Slot, SortedMap, SortedSet, Stamp, lock};
 use quorate_resp::events::{Class, Event, Events, RelayHead};
@@ -80,6 +81,10 @@ pub(crate) struct Message {
 }
 
 impl Message {
+    /// Whether it is on a channel where only the node itself publishes.
+    pub fn is_announcement(&self) -> bool {
+        self.topic == Topic::Channel && is_event_channel(&self.channel)
+    }
     /// The memory that it takes in a queue.
     pub fn weight(&self) -> usize {
         size_of::<Message>() + self.channel.len() + self.payload.as_ref().map_or(0, Bytes::len)
@@ -264,10 +269,18 @@ impl Hub {
         if source.needs_relay {
             self.0.relay.send(source, &messages);
         }
+        messages.retain(|message| !message.is_announcement());
+        self.deliver(&messages);
+        if events.has_lost() {
+            self.report_gap();
+        }
+    }
+
+    /// Hands messages to the shards that have subscribers.
+    pub(crate) fn deliver(&self, messages: &[Message]) {
         let bytes: usize = messages.iter().map(Message::weight).sum();
-        for shard in
-            (0..self.0.inboxes.len()).filter(|shard| 0 < bytes && has_subscribers(&self.0.inboxes[*shard]))
-        {
+        let has_subscribers = |shard: &usize| self.0.inboxes[*shard].has_subscribers.load(Ordering::Acquire);
+        for shard in (0..self.0.inboxes.len()).filter(|shard| 0 < bytes && has_subscribers(shard)) {
             self.post(shard, |mail| {
                 if mail.bytes < INBOX_BYTES_MAX {
                     mail.messages.extend(messages.iter().cloned());
@@ -276,9 +289,6 @@ impl Hub {
                     mail.has_lost_messages = true;
                 }
             });
-        }
-        if events.has_lost() {
-            self.report_gap();
         }
     }
 
@@ -381,6 +391,9 @@ impl Hub {
 
     /// How many subscriptions of this node a message to `channel` matches, and the steps that counting them took.
     pub(crate) fn receivers(&self, topic: Topic, channel: &[u8]) -> (usize, usize) {
+        if topic == Topic::Channel && is_event_channel(channel) {
+            return (0, 0);
+        }
         let subscribed = &self.interests().subscribed;
         let (mut receivers, mut steps) = (*subscribed[topic as usize].get(channel).unwrap_or(&0), 0);
         for (name, count) in &subscribed[Topic::Pattern as usize] {

@@ -6,14 +6,17 @@
 //! A connection fails in both directions when packets are lost in one. So a node sends its row as a datagram to each member without a
 //! link. The key of its MAC comes from the sender's earlier heartbeats.
 //!
+//! The [`Report`] for Sentinel clients is shorter than a row, so earlier releases skip it.
+//!
 //! ```text
-//! heartbeat   0 · key [32] · row...
+//! heartbeat   0 · key [32] · row... · report
 //! datagram    row · receiver u8 · MAC [32]
 //! row         position u8 · incarnation u64 · number u64 · linked u64 · heard by datagram u64
 //! ```
 
 use bytes::{Buf, BufMut};
 use quorate_core::base::{NodeId, NodeSet, SortedMap};
+use quorate_front::shared::discovery::Report;
 use std::time::{Duration, Instant};
 
 /// A link without a heartbeat for this long does not work, and a row without an update no longer counts.
@@ -56,6 +59,8 @@ struct Peer {
     /// The arrival and the stamp of its last datagram.
     datagram: Option<(Instant, (u64, u64))>,
     row: Option<(Instant, Row)>,
+    /// From its last heartbeat on the present link.
+    report: Option<Report>,
 }
 
 fn is_recent(at: Instant, now: Instant) -> bool {
@@ -96,6 +101,7 @@ impl Gossip {
             let peer = self.peers.entry(node).or_default();
             peer.beat =
                 connected.contains(node).then(|| peer.beat.filter(|_| expects_heartbeats).unwrap_or(now));
+            peer.report = peer.report.filter(|_| connected.contains(node));
         }
     }
 
@@ -115,7 +121,9 @@ impl Gossip {
         if sender.key.replace(*key) != Some(*key) {
             sender.datagram = None;
         }
-        for row in rows.as_chunks::<ROW_BYTES>().0.iter().map(Row::decode) {
+        let (rows, report) = rows.as_chunks::<ROW_BYTES>();
+        sender.report = Report::decode(report);
+        for row in rows.iter().map(Row::decode) {
             let Some(peer) = self.peers.get_mut(&row.node) else { continue };
             // A relayed row can be old or forged, so it never replaces what its own node says.
             let is_news = |(at, held): (Instant, Row)| {
@@ -151,7 +159,11 @@ impl Gossip {
         std::iter::once(self.own).chain(self.peers.values().filter_map(|peer| peer.row(now))).collect()
     }
 
-    /// The heartbeat for what `rows` has returned.
+    pub fn reports(&self) -> SortedMap<NodeId, Report> {
+        self.peers.iter().filter_map(|(node, peer)| Some((*node, peer.report?))).collect()
+    }
+
+    /// The heartbeat for what `rows` has returned, without its report.
     pub fn heartbeat(&self, rows: &[Row]) -> Vec<u8> {
         let lacks_link = |row: &Row| self.members.without(row.linked).iter().any(|node| node != row.node);
         let mut bytes = [&[0][..], &self.key].concat();

@@ -1,5 +1,5 @@
 //! The thread that exchanges heartbeats, and publishes the node's [`Connectivity`] to its status, its front ends and its log.
-//! It also finds outages of groups, and renews the lease on the users.
+//! It also finds outages of groups, follows the masters for Sentinel clients, and renews the lease on the users.
 
 use super::gossip::{DATAGRAM_BYTES, Gossip, Row};
 use super::removal;
@@ -13,6 +13,8 @@ use crate::status::Status;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use quorate_core::base::{GroupId, NodeId, NodeSet, level};
 use quorate_core::wire::members::Membership;
+use quorate_front::Member;
+use quorate_front::shared::discovery::{self, Health, MasterWatch, Nodes};
 use quorate_front::shared::outages::OutageWatch;
 use quorate_runtime::io::{Entropy, SystemEntropy, clock, listener};
 use quorate_runtime::meter::{Metered, Report};
@@ -42,6 +44,9 @@ struct Monitor {
     events: EventSink,
     gossip: Gossip,
     outages: OutageWatch,
+    masters: MasterWatch,
+    /// The last report that was made for a heartbeat.
+    report: discovery::Report,
     /// The socket, and the way to the thread that sends on it. That thread may wait for a name server.
     datagrams: Option<(UdpSocket, Sender<Round>)>,
     /// The description that was logged last, and the present one with its beginning.
@@ -73,6 +78,8 @@ pub(super) fn start(
         events: events.clone(),
         gossip: Gossip::new(config.node.id, context.status.facts().boot, key),
         outages: OutageWatch::new(OUTAGE_MIN.max(2 * config.raft.election_max)),
+        masters: MasterWatch::default(),
+        report: discovery::Report::default(),
         datagrams,
         logged: String::new(),
         present: (String::new(), Instant::now()),
@@ -130,13 +137,17 @@ impl Monitor {
             self.gossip.receive_datagram(now, &buffer[..length]);
         }
         let rows = self.gossip.rows(now);
-        if sends && has_heartbeats && 1 < members.len() {
-            let body = Topic::Partition.wrap(&self.gossip.heartbeat(&rows));
-            self.probe.question(0, Question::Send { to: connected, body });
-            self.send_datagrams(membership, &rows[0]);
-        }
         self.publish(now, self.analyse(membership, members, &rows), membership);
         removal::follow(&self.directory, membership, &self.events);
+        let report = self.follow_masters(membership, connected, facts.disk_error.is_some());
+        // Clients may be waiting for what a new report says.
+        let is_news = std::mem::replace(&mut self.report, report) != report;
+        if (sends || is_news) && has_heartbeats && 1 < members.len() {
+            let mut heartbeat = self.gossip.heartbeat(&rows);
+            report.encode(&mut heartbeat);
+            self.probe.question(0, Question::Send { to: connected, body: Topic::Partition.wrap(&heartbeat) });
+            self.send_datagrams(membership, &rows[0]);
+        }
         let routes = self.directory.routes().latest();
         self.outages.step(
             clock::monotonic(),
@@ -146,6 +157,20 @@ impl Monitor {
         if let Some(access) = self.probe.groups().filter(|_| !membership.witnesses.contains(me)) {
             routes.fronts.users().renew_lease(&routes, &access.caller, clock::monotonic());
         }
+    }
+
+    fn follow_masters(
+        &mut self,
+        membership: &Membership,
+        connected: NodeSet,
+        is_log_stalled: bool,
+    ) -> discovery::Report {
+        let serving = membership.members.iter().filter(|member| !membership.witnesses.contains(member.id));
+        let members = Vec::from_iter(serving.map(|member| Member::at(member.id, &member.client)));
+        let (me, routes) = (self.directory.config().node.id, self.directory.routes().latest());
+        let nodes = Nodes { me, members: &members, unlinked: NodeSet(!connected.0), routes: &routes };
+        let health = Health { is_drained: !self.status.healing.may_lead(), is_log_stalled };
+        self.masters.step(clock::monotonic(), &nodes, health, self.gossip.reports())
     }
 
     fn send_datagrams(&self, membership: &Membership, own: &Row) {

@@ -110,9 +110,12 @@ impl Host<'_> {
         let (name, args) =
             words.split_first().ok_or("ERR Please specify at least one argument for this redis lib call")?;
         let level = self.state.level;
-        let Some(command) =
-            table::find(name).filter(|it| !matches!(it.kind, Kind::Data(op) if level < op.level()))
-        else {
+        let is_known = |kind| match kind {
+            Kind::Data(op) => op.level() <= level,
+            // Replicas of earlier releases do not know it, and the error must be the same on all.
+            Kind::Local(what) => what != Local::Sentinel,
+        };
+        let Some(command) = table::find(name).filter(|it| is_known(it.kind)) else {
             return Err(support::refusal(name, level)
                 .map_or("ERR Unknown Redis command called from script".into(), Cow::from));
         };

@@ -263,14 +263,13 @@ fn check_level(rule: &[u8], level: u64) -> Outcome {
         .filter(|name| quorate_resp::support::refusal(name, level).is_none())
         .filter_map(quorate_resp::table::find)
     {
-        if let quorate_resp::command::Kind::Data(op) = command.kind
-            && level < op.level()
-        {
-            return Err(CommandError::text(quorate_resp::command::level_error(
-                command.name,
-                op.level(),
-                level,
-            )));
+        let needed = match command.kind {
+            quorate_resp::command::Kind::Data(op) => op.level(),
+            _ if command.name == "sentinel" => quorate_core::base::level::METERING,
+            _ => continue,
+        };
+        if level < needed {
+            return Err(CommandError::text(quorate_resp::command::level_error(command.name, needed, level)));
         }
     }
     Ok(())

@@ -1,0 +1,108 @@
+//! The commands with which a client sets up a connection: logins, subscriptions, `SELECT`, `CLIENT` and `INFO`.
+//!
+//! Stock clients send them once for each connection, and repeat them only on a new one. After an error they stay deaf, use the wrong
+//! database, or exit. So a condition that will pass never answers them with an error: they wait, and then the connection is closed.
+
+use super::groups::FIRST;
+use super::local::{self, sentinel};
+use super::{Burst, Desk, NO_AUTH, Session, Stop, Taken};
+use crate::arguments::Args;
+use quorate_core::base::level;
+use quorate_resp::command::{Command, Kind, Local};
+use std::time::Duration;
+
+/// It is below the default timeout of redis-py, and lets a client that knows other nodes try them.
+const HOLD_MAX: Duration = Duration::from_secs(3);
+const POLL: Duration = Duration::from_millis(50);
+
+pub(crate) fn is_setup(command: &Command) -> bool {
+    let Kind::Local(what) = command.kind else { return false };
+    local::pubsub::change_of(what).is_some()
+        || matches!(what, Local::Select | Local::Client | Local::Info | Local::Readonly | Local::Sentinel)
+}
+
+impl Desk {
+    /// A node that has just started shows the feature level of its snapshot until it has caught up.
+    pub(crate) fn knows_level(&self) -> bool {
+        !self.loading && self.access.is_confirmed
+    }
+
+    pub(crate) fn is_witness(&self) -> bool {
+        let roster = self.view.roster.as_ref();
+        roster.is_some_and(|(roster, _)| roster.latest().membership.witnesses.contains(self.view.node))
+    }
+}
+
+impl Session {
+    /// Has the first command of the input tried again soon. Returns false instead once it has waited for `limit`.
+    pub(crate) fn hold(&mut self, desk: &Desk, limit: Duration) -> bool {
+        let since = *self.login.held_since.get_or_insert(desk.now);
+        let waits = desk.now.since(since) < limit && !self.is_ending && !desk.draining;
+        if waits {
+            self.login.paused_until = Some(desk.now.after(POLL));
+        }
+        waits
+    }
+
+    pub(crate) fn hold_or_close(&mut self, desk: &Desk) -> Stop {
+        self.closing |= !self.hold(desk, HOLD_MAX);
+        if self.closing { Stop::Closing } else { Stop::Waiting }
+    }
+
+    /// Loading ends by itself, so a subscription waits for all of it.
+    pub(crate) fn hold_subscription(&mut self, desk: &Desk) -> Stop {
+        self.login.held_since.take_if(|_| desk.loading);
+        self.hold_or_close(desk)
+    }
+
+    /// Fails while the user of the connection's certificate may be one that the node has not learnt of yet.
+    pub(crate) fn await_certificate_user(&mut self, desk: &mut Desk, burst: &Burst) -> Result<(), Stop> {
+        let is_known = self.authenticated || self.login.certificate.is_none() || desk.access.is_confirmed;
+        if is_known || desk.is_witness() {
+            return Ok(());
+        }
+        self.sync(desk, burst)?;
+        Err(self.hold_or_close(desk))
+    }
+
+    #[cold]
+    pub(super) fn take_unauthenticated(
+        &mut self,
+        desk: &mut Desk,
+        command: &Command,
+        burst: &Burst,
+    ) -> Taken {
+        if is_setup(command)
+            && let Err(stop) = self.await_certificate_user(desk, burst)
+        {
+            return Taken::Not(stop);
+        }
+        self.reject(desk, Some(command), NO_AUTH);
+        Taken::Yes
+    }
+
+    /// Fails while a local command must wait.
+    pub(super) fn await_setup(
+        &mut self,
+        desk: &mut Desk,
+        what: Local,
+        args: Args,
+        burst: &Burst,
+    ) -> Result<(), Stop> {
+        let needs_level =
+            what == Local::Select && args.at(1) != b"0" || what == Local::Client && args.is(1, "WRITEMODE");
+        match what {
+            Local::Sentinel => sentinel::await_master(self, desk, args),
+            Local::Subscribe | Local::Psubscribe | Local::Ssubscribe if desk.is_removed => {
+                Err(self.hold_or_close(desk))
+            }
+            _ if needs_level
+                && !desk.access.is_confirmed
+                && desk.groups[FIRST].level_refusal("", level::METERING).is_some() =>
+            {
+                self.sync(desk, burst)
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,301 @@
+//! Which node Sentinel clients are sent to. `session::local::sentinel` has the commands.
+//!
+//! A class's *master* is the leader of its first group. Any node serves any key, so without a usable leader another node is named, by a
+//! rule that gives the same answer on all nodes. The nodes learn each other's health from a [`Report`] in their heartbeats.
+//!
+//! Clients check that the named node calls itself a master, which by itself only the leader of group 1 does. So a node that has been asked
+//! reports the other nodes that it names, its *stand-ins*, and they do the same. A cluster without Sentinel clients has none.
+
+use super::hub::{Message, Topic};
+use super::outages::lacks_quorum;
+use super::routes::Routes;
+use super::view::Member;
+use quorate_core::base::{GROUP_ONE, Instant, NodeId, NodeSet, Number, SortedMap, lock};
+use quorate_core::catalog::{Class, ClassState};
+use std::sync::Mutex;
+use std::time::Duration;
+
+const SWITCH_MASTER: &str = "+switch-master";
+/// How long after its last answer a node reports stand-ins.
+const ASKED_FOR: Duration = Duration::from_secs(60);
+/// A master that is not the leader is announced after this time, so that an election makes clients move only once.
+const ANNOUNCE_AFTER: Duration = Duration::from_secs(1);
+/// A node that cannot serve for this long closes its connections.
+const DISCONNECT_AFTER: Duration = Duration::from_secs(3);
+
+/// Further service names, each with its class.
+static ALIASES: Mutex<Vec<(String, String)>> = Mutex::new(Vec::new());
+
+/// Applies `client.sentinel_names` to this process.
+pub fn set_aliases(aliases: Vec<(String, String)>) {
+    *lock(&ALIASES) = aliases;
+}
+
+/// Every service name with its class. A class hides an alias of the same name.
+pub(crate) fn services(routes: &Routes) -> SortedMap<String, &Class> {
+    let classes = routes.router.classes().iter().filter(|class| class.state == ClassState::Active);
+    let mut services: SortedMap<_, _> = classes.map(|class| (class.name.clone(), class)).collect();
+    for (alias, name) in lock(&ALIASES).iter() {
+        if let Some(class) = services.get(name).copied().filter(|class| class.name == *name) {
+            services.entry(alias.clone()).or_insert(class);
+        }
+    }
+    services
+}
+
+/// Whether Sentinel clients subscribe to this channel. They connect to whatever address arrives on it, so only the node publishes there.
+pub(crate) fn is_event_channel(name: &[u8]) -> bool {
+    [SWITCH_MASTER, "+replica-reconf-done", "+slave-reconf-done"].iter().any(|it| it.as_bytes() == name)
+}
+
+/// What a node tells the others about its client port.
+///
+/// ```text
+/// report   flags u8, in the order of the fields · stand-ins u64
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Report {
+    /// It is loading, stopping, removed, isolated or being repaired.
+    pub(crate) is_unready: bool,
+    /// It is drained or cannot serve some group, so it is named only as a leader or a last resort.
+    pub(crate) is_avoided: bool,
+    /// It calls itself a master.
+    pub(crate) is_master: bool,
+    /// It has answered a Sentinel client recently.
+    pub(crate) is_asked: bool,
+    pub(crate) stand_ins: NodeSet,
+}
+
+impl Report {
+    /// Appends the report to a heartbeat.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let flags = [self.is_unready, self.is_avoided, self.is_master, self.is_asked];
+        out.push(flags.into_iter().rev().fold(0, |bits, flag| bits << 1 | u8::from(flag)));
+        out.extend(self.stand_ins.0.to_le_bytes());
+    }
+
+    /// Later releases may append fields.
+    pub fn decode(bytes: &[u8]) -> Option<Report> {
+        let (flags, rest) = bytes.split_first()?;
+        let [is_unready, is_avoided, is_master, is_asked] = [0, 1, 2, 3].map(|bit| flags >> bit & 1 != 0);
+        let stand_ins = NodeSet(u64::from_le_bytes(*rest.first_chunk()?));
+        Some(Report { is_unready, is_avoided, is_master, is_asked, stand_ins })
+    }
+}
+
+/// The nodes that serve clients, as one of them sees them.
+#[derive(Clone, Copy)]
+pub struct Nodes<'a> {
+    /// This node. It is not among the members if it is a witness.
+    pub me: NodeId,
+    /// By rising id.
+    pub members: &'a [Member],
+    /// The nodes to which it has no link.
+    pub unlinked: NodeSet,
+    /// Its routes.
+    pub routes: &'a Routes,
+}
+
+impl Nodes<'_> {
+    pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
+        node == self.me || !self.unlinked.or(self.routes.fronts.partition().apart()).contains(node)
+    }
+
+    fn has_failed(&self) -> bool {
+        let fronts = &self.routes.fronts;
+        fronts.is_removed()
+            || fronts.are_reads_stopped()
+            || self.routes.groups[&GROUP_ONE].repairing.get() != 0
+    }
+
+    fn is_unready(&self) -> bool {
+        self.has_failed()
+            || self.routes.fronts.is_closed()
+            || self.routes.groups[&GROUP_ONE].loaded.get() == 0
+    }
+
+    fn leader(&self, class: &Class) -> Option<NodeId> {
+        let leader = self.routes.groups.get(&class.first_group)?.leader.get();
+        let has_one = leader != 0 && !class.protocol.capabilities().is_leaderless();
+        u8::try_from(leader).ok().filter(|_| has_one).map(NodeId)
+    }
+
+    fn first_leader(&self) -> Option<NodeId> {
+        self.leader(self.routes.router.class_of(b""))
+    }
+
+    /// Whether the node calls itself a master without being a stand-in.
+    fn leads_group_one(&self, node: NodeId) -> bool {
+        let first = self.routes.router.class_of(b"");
+        first.protocol.capabilities().is_leaderless() || self.leader(first) == Some(node)
+    }
+}
+
+/// What only the node knows of its health.
+#[derive(Clone, Copy, Default)]
+pub struct Health {
+    /// The operator or healing keeps leaderships away from it.
+    pub is_drained: bool,
+    /// It cannot append to its log.
+    pub is_log_stalled: bool,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The newest report of each linked node, and of this one. Earlier releases send none.
+    reports: SortedMap<NodeId, Report>,
+    asked_at: Option<Instant>,
+    /// Some node has answered a Sentinel client since this one started.
+    is_in_use: bool,
+}
+
+impl State {
+    fn is_ready(&self, nodes: &Nodes, node: NodeId) -> bool {
+        match node == nodes.me {
+            true => !nodes.is_unready(),
+            false => nodes.is_reachable(node) && self.reports.get(&node).is_none_or(|it| !it.is_unready),
+        }
+    }
+
+    fn master<'a>(&self, nodes: &Nodes<'a>, class: &Class) -> Option<&'a Member> {
+        let (group, fronts) = (class.first_group, &nodes.routes.fronts);
+        let (view, partition) = (nodes.routes.groups.get(&group)?, fronts.partition());
+        let is_cut_off = lacks_quorum(partition, group, view) && !partition.is_mending(nodes.unlinked);
+        if is_cut_off || fronts.is_removed() {
+            return None;
+        }
+        let (leader, first_leader) = (nodes.leader(class), nodes.first_leader());
+        let rank = |member: &&Member| {
+            let node = member.node;
+            let is_avoided = self.reports.get(&node).is_none_or(|report| report.is_avoided);
+            let lacks_replica = group != GROUP_ONE && !view.availability.voters.contains(node);
+            (leader != Some(node), is_avoided, lacks_replica, first_leader != Some(node))
+        };
+        nodes.members.iter().filter(|member| self.is_ready(nodes, member.node)).min_by_key(rank)
+    }
+}
+
+/// What the front ends of a node share with its [`MasterWatch`].
+#[derive(Debug, Default)]
+pub(crate) struct Discovery {
+    state: Mutex<State>,
+    is_stand_in: Number,
+    /// Rises when the front ends are to close their connections.
+    pub disconnections: Number,
+}
+
+impl Discovery {
+    /// The master of a class, for a client. `None` if this node knows no node that can serve the class.
+    pub fn master<'a>(&self, nodes: &Nodes<'a>, class: &Class, now: Instant) -> Option<&'a Member> {
+        let mut state = lock(&self.state);
+        state.asked_at = Some(now);
+        let master = state.master(nodes, class)?;
+        if master.node == nodes.me && !nodes.leads_group_one(nodes.me) {
+            self.is_stand_in.set(1);
+        }
+        Some(master)
+    }
+
+    pub fn is_ready(&self, nodes: &Nodes, node: NodeId) -> bool {
+        lock(&self.state).is_ready(nodes, node)
+    }
+
+    /// Whether a named node has yet to learn that it must call itself a master.
+    pub fn is_unaware(&self, nodes: &Nodes, node: NodeId) -> bool {
+        node != nodes.me
+            && !nodes.leads_group_one(node)
+            && lock(&self.state).reports.get(&node).is_some_and(|report| !report.is_master)
+    }
+
+    pub fn is_stand_in(&self) -> bool {
+        self.is_stand_in.get() != 0
+    }
+}
+
+struct Announced {
+    master: Member,
+    /// Since when another node is named.
+    outdated_since: Option<Instant>,
+}
+
+/// Follows the masters of all classes, and announces their changes.
+#[derive(Default)]
+pub struct MasterWatch {
+    /// By service name.
+    announced: SortedMap<String, Announced>,
+    failing_since: Option<Instant>,
+    has_disconnected: bool,
+}
+
+impl MasterWatch {
+    /// Call it a few times per second with the reports of the linked nodes. Returns this node's.
+    pub fn step(
+        &mut self,
+        now: Instant,
+        nodes: &Nodes,
+        health: Health,
+        mut reports: SortedMap<NodeId, Report>,
+    ) -> Report {
+        let (fronts, services) = (&nodes.routes.fronts, services(nodes.routes));
+        let lacks_group =
+            nodes.routes.groups.values().any(|it| it.loaded.get() == 0 || it.repairing.get() != 0);
+        let mut state = lock(&fronts.discovery().state);
+        let mut own = Report {
+            is_unready: nodes.is_unready(),
+            is_avoided: health.is_drained || health.is_log_stalled || lacks_group,
+            is_asked: state.asked_at.is_some_and(|at| now < at.after(ASKED_FOR)),
+            ..Report::default()
+        };
+        reports.insert(nodes.me, own);
+        state.is_in_use |= reports.values().any(|report| report.is_asked);
+        state.reports = reports;
+        self.announced.retain(|name, _| services.contains_key(name));
+        let mut messages = Vec::new();
+        for (name, class) in services {
+            let Some(master) = state.master(nodes, class) else { continue };
+            if own.is_asked && !nodes.leads_group_one(master.node) {
+                own.stand_ins.insert(master.node);
+            }
+            messages.extend(self.follow(now, name, master, nodes.leader(class) == Some(master.node)));
+        }
+        let is_stand_in = state.reports.values().chain([&own]).any(|it| it.stand_ins.contains(nodes.me));
+        fronts.discovery().is_stand_in.set(is_stand_in.into());
+        let is_failing = nodes.has_failed() || health.is_log_stalled || fronts.partition().is_node_cut_off();
+        let is_failing = is_failing && state.is_in_use;
+        drop(state);
+        fronts.hub().deliver(&messages);
+        self.disconnect_if(is_failing, now, nodes.routes);
+        Report { is_master: is_stand_in || nodes.leads_group_one(nodes.me), ..own }
+    }
+
+    /// The announcement of a service's master, if one is due.
+    fn follow(&mut self, now: Instant, name: String, master: &Member, is_leader: bool) -> Option<Message> {
+        let new = || Announced { master: master.clone(), outdated_since: None };
+        let announced = self.announced.entry(name.clone()).or_insert_with(new);
+        if announced.master == *master {
+            announced.outdated_since = None;
+            return None;
+        }
+        if !is_leader && now < announced.outdated_since.get_or_insert(now).after(ANNOUNCE_AFTER) {
+            return None;
+        }
+        let old = std::mem::replace(announced, new()).master;
+        let payload = format!("{name} {} {} {} {}", old.host, old.port, master.host, master.port);
+        let (channel, payload) = (SWITCH_MASTER.into(), Some(payload.into()));
+        Some(Message { topic: Topic::Channel, channel, payload, group: GROUP_ONE })
+    }
+
+    /// Most Sentinel clients look for another node only when their connection breaks.
+    fn disconnect_if(&mut self, is_failing: bool, now: Instant, routes: &Routes) {
+        if !is_failing {
+            (self.failing_since, self.has_disconnected) = (None, false);
+        } else if self.failing_since.get_or_insert(now).after(DISCONNECT_AFTER) <= now {
+            self.failing_since = Some(now);
+            // Clients may return to a node that is cut off, for its stale reads and eventual classes.
+            if !std::mem::replace(&mut self.has_disconnected, true) || routes.fronts.is_removed() {
+                routes.fronts.discovery().disconnections.add(1);
+                routes.fronts.wake();
+            }
+        }
+    }
+}
