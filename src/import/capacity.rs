@@ -60,7 +60,7 @@ pub fn add(target: &mut Target, key: &Rc<Key>, size: usize) {
     let Some(partition) = capacity.partition(&key.name).cloned() else { return };
     partition.bytes.update(|bytes| bytes.saturating_add((KEY_BYTES + key.name.len() + size) as u64));
     if capacity.can_measure {
-        target.expect(key, "MEMORY USAGE", &[], move |reply| {
+        target.expect(key, "MEMORY USAGE", &[b"SAMPLES", b"0"], move |reply| {
             partition.bytes.update(|bytes| bytes.saturating_sub(reply.number().unwrap_or(0)));
             true
         });

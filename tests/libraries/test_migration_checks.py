@@ -108,19 +108,8 @@ def test_a_replica_must_be_in_sync_at_the_cut_over(cluster: Cluster, start_redis
 def test_a_write_during_the_import_is_reported(cluster: Cluster, start_redis: Any) -> None:
     port = start_redis()
     connect(port)("SET a 1")
-    writer = [
-        "redis-cli",
-        "-p",
-        port,
-        "-r",
-        -1,
-        "-i",
-        0.001,
-        "EVAL",
-        "redis.call('set', 'b', 1); redis.call('del', 'b')",
-        0,
-    ]
-    cluster.box.spawn("writer", writer).expect("")
+    script = "redis.call('set', 'b', 1); redis.call('del', 'b'); return 'wrote'"
+    cluster.box.spawn("writer", ["redis-cli", "-p", port, "-r", -1, "-i", 0.001, "EVAL", script, 0]).expect("wrote")
     # The election makes the import outlast many writes.
     cluster.kill_leader()
     code, report = tool(cluster, "import", "--from", f"127.0.0.1:{port}")

@@ -58,7 +58,7 @@ const GROUPS: &[(&str, &str, &str)] = &[
     ("init", "Security", "tls post-quantum zero-trust clients operator-key"),
     ("init", "Joining a running cluster", "join id region ca-key"),
     ("import", "Source", "from from-cacert from-cert follow"),
-    ("import", "Cluster", "config to user password prune"),
+    ("import", "Cluster", "config to user password prune allow-empty dry-run"),
     ("plan", "Load", "rate value-bytes reads workload connections in-flight"),
 ];
 
