@@ -5,6 +5,7 @@
 //! - `search`: indexes and queries. `scripts`: Lua. `transaction`: `WATCH` and `EXEC`. `channels`: `PUBLISH`.
 //! - `dump`: Redis's serialization. `eviction`: a class as a cache. `statistics`: the counts of `INFO`.
 //! - `upload`: commands that do not fit a log entry. `system`: commands on the records that clients do not see.
+//! - `syntax`: the grammar of searches and JSON paths at each feature level.
 
 #[cfg(feature = "canaries")]
 pub(crate) mod canary;
@@ -23,6 +24,7 @@ pub(crate) mod scripts;
 pub(crate) mod search;
 pub(crate) mod state;
 pub(crate) mod statistics;
+pub(crate) mod syntax;
 pub mod system;
 pub(crate) mod transaction;
 pub mod types;

@@ -340,11 +340,18 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Runs the steps on the matches, and writes the reply.
-    pub fn run(&self, reply: &mut Reply<'_>, context: Context<'_>, matches: (usize, &[u32])) -> Outcome {
+    /// Runs the steps on the matches of one index.
+    pub fn run(&self, context: Context<'_>, matches: (usize, &[u32])) -> Parsed<(usize, Vec<Row>)> {
         let mut bytes = 0;
-        let (total, rows) =
-            self.rows(matches, context.meter, &mut |slot| self.cells(context, slot, &mut bytes))?;
+        self.rows(matches, context.meter, &mut |slot| self.cells(context, slot, &mut bytes))
+    }
+
+    pub fn write(
+        &self,
+        reply: &mut Reply<'_>,
+        context: Context<'_>,
+        (total, rows): (usize, Vec<Row>),
+    ) -> Outcome {
         write_results(reply, total, (rows.len(), 1), |reply, at| {
             let pairs =
                 self.content(rows[at].slot.map(|slot| Found::new(context, slot)).as_ref(), &rows[at].cells)?;

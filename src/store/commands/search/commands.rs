@@ -18,6 +18,7 @@ use super::{Budget, info};
 use crate::commands::channels::Class;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
+use crate::commands::syntax;
 use crate::commands::system::acl::scope::check_index;
 use crate::commands::types::blob::collect;
 use crate::error::{CommandError, Outcome};
@@ -39,7 +40,7 @@ const DELETED_PER_STEP: usize = 256;
 /// The work of sorting the prefixes again, for each byte of the definitions.
 const DEFINITION_BYTE_WORK: u64 = 4;
 
-/// The index was created at `level::METERING`, and follows its rules.
+/// The index follows the rules of `level::METERING`.
 const FLAG_METERING: u8 = 0x10;
 /// The index counts against the memory limit. A restored replica needs to know that before it learns the feature level.
 const FLAG_CHARGED: u8 = 0x20;
@@ -130,8 +131,9 @@ fn search(state: &mut State, (op, name): (Op, &[u8]), args: Args<'_>, reply: &mu
     let index = &state.search.indexes[name];
     check_fences(state, &index.schema)?;
     let prepared = prepared.filter(|job| job.index_id == index.id && job.level == state.level);
-    let job = prepared.unwrap_or_else(|| Job::new(op, rest, index, state.level, state.search.is_exact));
-    job.answer(index, &state.table, reply)
+    let job =
+        prepared.unwrap_or_else(|| Job::new(op, rest.clone(), index, state.level, state.search.is_exact));
+    job.answer(rest, index, &state.table, reply)
 }
 
 fn definitions_key() -> Vec<u8> {
@@ -176,9 +178,8 @@ pub(super) fn altered(state: &State, args: Args<'_>) -> Parsed<Vec<u8>> {
         words.remove(1);
     }
     let name = words.first().copied().unwrap_or_default();
-    let old = definition(state, name)
-        .filter(|_| state.search.indexes.contains_key(name))
-        .ok_or_else(|| unknown_index(name))?;
+    let (old, index) =
+        definition(state, name).zip(state.search.indexes.get(name)).ok_or_else(|| unknown_index(name))?;
     let new = match &words[..] {
         [_, MARKER, whole @ ..] => [&[name], whole].concat(),
         [_, schema, add, fields @ ..] if is(schema, "SCHEMA") && is(add, "ADD") => {
@@ -186,7 +187,15 @@ pub(super) fn altered(state: &State, args: Args<'_>) -> Parsed<Vec<u8>> {
         }
         _ => return Err(error("FT.ALTER takes SCHEMA ADD and the new fields")),
     };
-    Ok(batch::encode(Op::FtCreate, &new))
+    let new = batch::encode(Op::FtCreate, &new);
+    // A new field must not put the existing ones under the rules of level 3.
+    if syntax::accepts_level_3(state.level) && level::METERING <= index.schema.level && words[1] != MARKER {
+        for mut args in Frames::new(&new).map(|frame| frame.args()) {
+            args.next();
+            Schema::parse(args, level::METERING)?;
+        }
+    }
+    Ok(new)
 }
 
 pub(super) fn unknown_index(name: &[u8]) -> CommandError {
@@ -278,14 +287,17 @@ fn check_fences(state: &State, schema: &Schema) -> Outcome {
 
 /// Creates an index, or replaces the one of the same name.
 fn create(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let mut definition = Vec::new();
-    let is_charged = level::METERING <= state.level;
-    let flags = if is_charged { FLAG_METERING | FLAG_CHARGED } else { 0 };
-    batch::write(&mut definition, Op::FtCreate, flags, args.clone());
-    let mut options = args.clone();
+    let (mut definition, mut options) = (Vec::new(), args.clone());
     let name = options.next().unwrap_or_default();
+    let (schema, is_charged) = (Schema::parse(options, state.level), level::METERING <= state.level);
+    let flags = match &schema {
+        Ok(schema) if level::METERING <= schema.level => FLAG_METERING | FLAG_CHARGED,
+        _ if is_charged => FLAG_CHARGED,
+        _ => 0,
+    };
+    batch::write(&mut definition, Op::FtCreate, flags, args.clone());
     admit_definition(state, name, &definition)?;
-    let schema = Schema::parse(options, state.level.min(level::METERING))?;
+    let schema = schema?;
     check_index(state, op, &schema.prefixes, READ)?;
     check_fences(state, &schema)?;
     let account = is_charged.then(|| open_account(state, &schema, args, definition.len())).transpose()?;

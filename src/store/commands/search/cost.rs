@@ -42,6 +42,11 @@ impl Meter {
         self.spent.get()
     }
 
+    /// Below `level::METERING` a search has no limits.
+    pub fn has_limit(&self) -> bool {
+        self.limit.get().is_some()
+    }
+
     pub fn add(&self, work: usize) {
         self.spent.set(self.spent().saturating_add(work as u64));
     }

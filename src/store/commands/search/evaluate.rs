@@ -153,14 +153,22 @@ impl Evaluator<'_> {
                 .filter(|left| 0 < *left)?;
         }
         Some(if self.query.scores_per_field {
-            self.idf(postings) * self.saturated(field, count, document)
+            self.idf(field, stem, postings) * self.saturated(field, count, document)
         } else {
             0.0
         })
     }
 
-    fn idf(self, postings: &Postings) -> f64 {
-        let (all, containing) = (self.index.slots.len() as f64, postings.len() as f64);
+    fn idf(self, field: usize, term: &[u8], postings: &Postings) -> f64 {
+        let (all, containing) = match self.query.corpus.as_ref().filter(|it| it.field_length(field).is_some())
+        {
+            Some(corpus) => {
+                let containing =
+                    corpus.containing(self.index, (Vocabulary::Field(field), term), postings.len());
+                (corpus.documents.max(containing) as f64, containing as f64)
+            }
+            None => (self.index.slots.len() as f64, postings.len() as f64),
+        };
         ln(1.0 + (all - containing + 0.5) / (containing + 0.5))
     }
 
@@ -186,9 +194,9 @@ impl Evaluator<'_> {
         let (tags, dictionary): (SortedSet<&Term>, _) = (matched.collect(), self.index.dictionary(field)?);
         budget.spend(200 * tags.len());
         tags.iter()
-            .filter_map(|tag| Some(((Vocabulary::Tags(field), &tag[..]), dictionary.postings(tag)?)))
+            .filter_map(|tag| Some(((Vocabulary::Field(field), &tag[..]), dictionary.postings(tag)?)))
             .map(|(tag, postings)| match self.query.scores_per_field {
-                true => self.idf(postings),
+                true => self.idf(field, tag.1, postings),
                 false => score::of_term(self, document, score::idf(self, tag, postings.len()), 1.0),
             })
             .reduce(|a, b| a + b)
@@ -225,7 +233,9 @@ impl Evaluator<'_> {
         else {
             return 0.0;
         };
-        let average = dictionary.length as f64 / self.index.slots.len() as f64;
+        let whole = self.query.corpus.as_ref().and_then(|it| Some((it.field_length(field)?, it.documents)));
+        let (words, documents) = whole.unwrap_or((dictionary.length, self.index.slots.len() as u64));
+        let average = words as f64 / documents as f64;
         let (count, length) = (count as f64, document.values[field].terms().len() as f64);
         weight * count * (K1 + 1.0) / (count + K1 * (1.0 - B + B * length / average))
     }

@@ -16,7 +16,8 @@ use super::request::{Order, Output, Request};
 use super::results::{Context, fold_case, write_page};
 use super::source::SortKey;
 use crate::commands::reply::Reply;
-use crate::error::Outcome;
+use crate::commands::syntax;
+use crate::error::{CommandError, Outcome};
 use crate::table::Table;
 use quorate_core::base::level;
 use quorate_resp::Op;
@@ -187,15 +188,15 @@ impl Job {
     fn admit(&self, index: &Index, meter: &Meter) -> Parsed<&Request> {
         meter.add(self.parse_work as usize);
         let request = self.request.as_ref().map_err(Clone::clone)?;
-        if !request.query.is_legacy() {
+        if level::METERING <= self.level {
             let graph = graph_search(index, &request.query, self.is_exact);
             meter.admit(request, index, graph.map(|(_, breadth)| GRAPH_COST * breadth))?;
         }
         Ok(request)
     }
 
-    /// Does the rest of the search, and writes the reply.
-    pub fn answer(mut self, index: &Index, table: &Table, reply: &mut Reply<'_>) -> Outcome {
+    /// Does the rest of the search, and writes the reply. `args` are those of `new`.
+    pub fn answer(mut self, args: Args<'_>, index: &Index, table: &Table, reply: &mut Reply<'_>) -> Outcome {
         let (meter, progress, partial) = (&Meter::default(), self.progress.take(), self.partial.take());
         let outcome = self.admit(index, meter).and_then(|request| {
             let search = || finish(progress, index, request, self.is_exact);
@@ -209,7 +210,12 @@ impl Job {
                 arrange(request, search(), &|slot| Rank::second(context.evaluator, request.order, slot));
             match &request.output {
                 Output::Page(page) => write_page(reply, context, page, (total, &slots)),
-                Output::Pipeline(pipeline) => pipeline.run(reply, context, (total, &slots)),
+                Output::Pipeline(pipeline) => match pipeline.run(context, (total, &slots)) {
+                    Err(refusal) if syntax::accepts_level_3(self.level) && !request.query.is_legacy() => {
+                        aggregate_at_level_3(args, reply, context, (total, &slots), refusal)
+                    }
+                    rows => pipeline.write(reply, context, rows?),
+                },
             }
         });
         // Other searches run on one replica only, and a graph may have spared them the scan.
@@ -223,6 +229,24 @@ impl Job {
     pub fn uses_graph(&self) -> bool {
         self.progress.as_ref().is_some_and(|progress| progress.candidates.is_some())
     }
+}
+
+/// Runs the steps again after level 4 has refused them. Both attempts count against the same limits.
+fn aggregate_at_level_3(
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+    context: Context<'_>,
+    matches: (usize, &[u32]),
+    refusal: CommandError,
+) -> Outcome {
+    let index = context.evaluator.index;
+    let Ok(Request { query, output: Output::Pipeline(pipeline), .. }) =
+        &Request::with_level_3_steps(args, &index.schema, context.meter)
+    else {
+        return Err(refusal);
+    };
+    let context = Context { evaluator: Evaluator { index, query }, ..context };
+    pipeline.write(reply, context, pipeline.run(context, matches).map_err(|_| refusal)?)
 }
 
 /// The probe and the number of candidates, if the query may use a graph.

@@ -73,7 +73,7 @@ pub(super) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>, meter: 
         options,
         meter,
         is_legacy: query.is_legacy(),
-        is_old_index: schema.level < level::METERING,
+        is_old_index: query.scores_per_field,
         query,
         clauses: 0,
         patterns: 0,
@@ -113,7 +113,7 @@ struct Parser<'a> {
     options: &'a Options<'a>,
     meter: &'a Meter,
     is_legacy: bool,
-    /// The index was created below `level::METERING`.
+    /// The index or the query follows the rules of level 3.
     is_old_index: bool,
     query: Query,
     clauses: usize,
@@ -351,7 +351,7 @@ impl<'a> Parser<'a> {
 
     /// Those of the named fields that are in `scope`, which is sorted.
     fn text_fields(&self, names: &[impl AsRef<[u8]>], scope: &[usize]) -> Parsed<Vec<usize>> {
-        if self.schema.has("NOFIELDS") {
+        if self.schema.has("NOFIELDS") && !self.is_legacy {
             return Err(error(
                 "the index has NOFIELDS, so a query cannot name a TEXT field; create it without that option",
             ));
@@ -690,7 +690,7 @@ impl Parser<'_> {
     }
 
     fn phrase(&mut self, scope: Scope<'_>, mut texts: Vec<Vec<u8>>) -> Parsed<Node> {
-        if 1 < texts.len() && self.schema.has("NOOFFSETS") {
+        if 1 < texts.len() && self.schema.has("NOOFFSETS") && !self.is_legacy {
             return Err(error(
                 "the index has NOOFFSETS, so it cannot match a phrase; create it without that option",
             ));
@@ -839,7 +839,9 @@ impl Parser<'_> {
         {
             let (center, radius) =
                 (geo::checked([self.number()?, self.number()?]).map_err(error)?, self.number()?);
-            self.require(0.0 < radius, "the radius must be above 0")?;
+            if radius <= 0.0 {
+                return Err(error("the radius must be above 0"));
+            }
             let radius = radius * choose("the unit", self.value("a unit")?, geo::UNITS)?.1;
             return Ok(self.if_indexed(field, Node::Geo { field, center, radius }));
         }

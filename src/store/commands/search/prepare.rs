@@ -96,7 +96,7 @@ impl Task {
         if is_new
             && level::METERING <= state.level
             && state.search.planned.is_none()
-            && let Ok(schema) = Schema::parse(args, level::METERING)
+            && let Ok(schema) = Schema::parse(args, state.level)
         {
             let (command, account) = (self.command.clone(), Account::new(&schema));
             state.search.planned = Some(Box::new(Planned { command, schema, account }));

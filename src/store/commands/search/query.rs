@@ -17,9 +17,9 @@ pub(super) struct Query {
     pub scorer: super::score::Scorer,
     /// Only greater keys match.
     pub after: Option<Vec<u8>>,
-    /// An index from below `level::METERING` scores each field as a text of its own. Others use `score`.
+    /// If the index or the query follows the rules of level 3, each field is scored as a text of its own. Otherwise `score` applies.
     pub scores_per_field: bool,
-    /// The feature level by whose rules it is read and answered.
+    /// The feature level by whose rules it is read and answered. See `syntax`.
     pub level: u64,
     /// 0 for none.
     pub timeout_ms: u64,
@@ -171,7 +171,7 @@ impl Node {
 }
 
 impl Query {
-    /// Whether the rules before `level::METERING` apply. Old log entries need them, because `ONCE` stores replies.
+    /// Whether the rules before `level::METERING` apply. Old log entries need them, and so does what level 4 refuses.
     pub fn is_legacy(&self) -> bool {
         self.level < level::METERING
     }

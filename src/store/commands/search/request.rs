@@ -8,6 +8,7 @@ use super::partitions::MARKER;
 use super::query::{Node, Query};
 use super::schema::{FIELDS_MAX, FieldKind, Schema};
 use super::score::Scorer;
+use crate::commands::syntax;
 use crate::commands::types::json::Path;
 use quorate_core::base::level;
 use quorate_core::base::{Arrange, SortedSet};
@@ -28,6 +29,9 @@ const SCORERS: &[&str] = &[
     "DOCSCORE",
     "HAMMING",
 ];
+
+/// A coordinator puts it before the query to ask for [`Request::with_level_3_steps`]. It is not a valid query.
+pub(super) const LEVEL_3_STEPS: &[u8] = b"\xff\0level 3";
 
 pub(super) struct Request {
     pub query: Query,
@@ -104,6 +108,26 @@ pub(super) enum Origin {
 impl Request {
     /// `args` follow the index's name.
     pub fn parse(op: Op, args: Args<'_>, schema: &Schema, level: u64, meter: &Meter) -> Parsed<Request> {
+        let mut rest = args.clone();
+        if op == Op::FtAggregate && syntax::accepts_level_3(level) && rest.next() == Some(LEVEL_3_STEPS) {
+            return Request::with_level_3_steps(rest, schema, meter);
+        }
+        syntax::parse_at(level, |level| Request::parse_by(op, args.clone(), schema, [level; 2], meter))
+    }
+
+    /// An aggregation whose steps have failed on the values of its matches, as in arithmetic on a null. Level 3 may accept those values.
+    /// The query keeps the rules of level 4, so the matches are the same.
+    pub fn with_level_3_steps(args: Args<'_>, schema: &Schema, meter: &Meter) -> Parsed<Request> {
+        Request::parse_by(Op::FtAggregate, args, schema, [level::METERING, level::GROUPS], meter)
+    }
+
+    fn parse_by(
+        op: Op,
+        args: Args<'_>,
+        schema: &Schema,
+        [level, steps_level]: [u64; 2],
+        meter: &Meter,
+    ) -> Parsed<Request> {
         // Any argument may be looked up among the fields.
         meter.add(args.clone().map(|arg| 200 + 4 * schema.fields.len() + 16 * arg.len()).sum());
         let mut args = Arguments(args);
@@ -113,20 +137,21 @@ impl Request {
         }
         let (mut steps, mut asked) = (Vec::new(), None);
         while let Some((keyword, sent)) = args.keyword() {
-            if sent == MARKER && level::METERING <= level {
+            if sent == MARKER && level::METERING <= steps_level {
                 asked = Some((
                     args.value("a window")?,
                     args.count("WINDOW", 0, ROWS_MAX)?,
                     args.list("a window", 3)?,
                 ));
             } else if !parse_option(&keyword, &mut args, &mut options, schema)? {
-                steps.push(Step::parse(&keyword, sent, &mut args, level)?);
+                steps.push(Step::parse(&keyword, sent, &mut args, steps_level)?);
             }
         }
         let mut query = parser::parse(text, schema, &options, meter)?;
         let shows_scores = steps.iter().any(|step| matches!(step, Step::AddScores))
             || matches!(asked, Some((window::TEXT, ..)));
         query.scorer = scorer(&options, &query, shows_scores)?;
+        query.level = steps_level;
         let is_by_row = query.knn.is_none()
             && !steps
                 .iter()

@@ -179,7 +179,7 @@ impl<'a> Found<'a> {
         let mut visits = 0;
         let selected = path.select_counted(root, &mut visits);
         self.context.meter.charge(32 * visits)?;
-        selected.or_else(|| self.context.evaluator.query.is_legacy().then(Vec::new)).ok_or_else(|| {
+        selected.or_else(|| (!self.context.meter.has_limit()).then(Vec::new)).ok_or_else(|| {
             let (path, key) = (quoted(text), quoted(&self.document.key));
             error(format_args!(
                 "the path {path} passed its limit after {visits} visits in {key}; use a simpler path"

@@ -8,13 +8,14 @@
 //! With `INDEXEMPTY`, an empty text is also found by `""` without a field and by a fuzzy word, and an empty tag by `w'*'`. With
 //! `INDEXMISSING`, a JSON null or an empty array is not missing.
 //!
-//! An index that was created below feature level 4 keeps the rules of level 3 for its options, paths, stems, tags, numbers and vectors. It
-//! scores each field by itself, and sorts JSON as if it were `SORTABLE`. It splits words at line breaks, and finds stop words in any
-//! phrase.
+//! An index that was created below feature level 4, or whose definition only level 3 accepts, keeps the rules of level 3 for its options,
+//! paths, stems, tags, numbers and vectors. It scores each field by itself, and sorts JSON as if it were `SORTABLE`. It splits words at
+//! line breaks, and finds stop words in any phrase.
 
 use super::arguments::{Arguments, Parsed, choose, error, parse_count, parse_factor, quoted, unsupported};
 use super::text::{LANGUAGES, STOPWORDS, Stemming, lowercase};
 use super::vectors::{ELEMENTS, Element};
+use crate::commands::syntax;
 use crate::commands::types::json::Path;
 use quorate_core::base::{SortedSet, level};
 use quorate_learn::distance::Metric;
@@ -43,7 +44,7 @@ const FLAGS: &[(&str, &[&str])] = &[
 pub(super) const OPTIONS: &[&str] = &["NOFIELDS", "NOOFFSETS", "NOHL", "MAXTEXTFIELDS"];
 
 pub(crate) struct Schema {
-    /// The feature level at which the index was created. It keeps reading its definition and its documents by the rules of that level.
+    /// The feature level whose grammar accepted the definition. The index keeps reading it, and its documents, by the rules of that level.
     pub level: u64,
     options: SortedSet<&'static str>,
     pub is_json: bool,
@@ -71,7 +72,7 @@ pub(crate) struct Field {
     pub attribute: Attribute,
     pub kind: FieldKind,
     pub flags: Vec<&'static str>,
-    /// The index was created below `level::METERING`.
+    /// The index follows the rules of level 3.
     pub is_legacy: bool,
 }
 
@@ -108,6 +109,10 @@ pub(crate) struct VectorOptions {
 impl Schema {
     /// `args` follow the index's name.
     pub fn parse(args: Args<'_>, level: u64) -> Parsed<Schema> {
+        syntax::parse_at(level, |level| Schema::parse_by(args.clone(), level))
+    }
+
+    fn parse_by(args: Args<'_>, level: u64) -> Parsed<Schema> {
         let mut args = Arguments(args);
         let mut schema = Schema {
             level,

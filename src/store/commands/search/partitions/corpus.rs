@@ -4,11 +4,11 @@ use crate::commands::search::Budget;
 use crate::commands::search::dictionary::Term;
 use crate::commands::search::index::Index;
 use crate::commands::search::query::{Node, Query, Terms};
-use crate::commands::search::schema::FieldKind;
+use crate::commands::search::schema::{FIELDS_MAX, FieldKind};
 use crate::commands::search::score::Form;
 use crate::commands::search::text::Pattern;
 use bytes::{Buf, BufMut};
-use quorate_core::base::SortedMap;
+use quorate_core::base::{SortedMap, level};
 use quorate_resp::waiting::hash;
 use std::ops::Bound;
 
@@ -19,15 +19,15 @@ const TERMS_MAX: usize = 32 << 10;
 #[derive(Clone, Copy)]
 pub(in crate::commands::search) enum Vocabulary {
     Text(Form),
-    /// Of one field.
-    Tags(usize),
+    /// The tags or the stems of one field.
+    Field(usize),
 }
 
 impl Vocabulary {
     fn id(self, term: &[u8]) -> u64 {
         let number = match self {
             Vocabulary::Text(form) => form as u64,
-            Vocabulary::Tags(field) => 2 + field as u64,
+            Vocabulary::Field(field) => 2 + field as u64,
         };
         hash(term) ^ number.wrapping_mul(0x9E37_79B9_7F4A_7C15)
     }
@@ -36,9 +36,14 @@ impl Vocabulary {
     fn first<'i>(self, index: &'i Index, from: Bound<&[u8]>) -> Option<(&'i Term, usize)> {
         match self {
             Vocabulary::Text(form) => index.statistics.first(form, from),
-            Vocabulary::Tags(field) => index.dictionary(field)?.first(from),
+            Vocabulary::Field(field) => index.dictionary(field)?.first(from),
         }
     }
+}
+
+/// The id under which the number of words in a field is counted.
+fn length_id(field: usize) -> u64 {
+    Vocabulary::Field(FIELDS_MAX + field).id(b"")
 }
 
 #[derive(Default)]
@@ -54,6 +59,11 @@ impl Corpus {
     pub fn containing(&self, index: &Index, (vocabulary, term): (Vocabulary, &[u8]), local: usize) -> u64 {
         let estimate = || self.documents.saturating_mul(local as u64) / index.slots.len().max(1) as u64;
         self.containing.get(&vocabulary.id(term)).map_or_else(estimate, |count| (*count).into())
+    }
+
+    /// The words or tags in a field of all documents. Only a query that `scores_per_field` has it, from `level::CAPACITY` on.
+    pub fn field_length(&self, field: usize) -> Option<u64> {
+        self.containing.get(&length_id(field)).map(|length| (*length).into())
     }
 
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Corpus> {
@@ -95,16 +105,24 @@ pub(in crate::commands::search) struct Census {
     /// The patterns that are left to expand, and the term that the last of them has reached.
     patterns: Vec<(Vocabulary, Pattern)>,
     after: Option<Term>,
+    /// Whether it counts the stems and the length of each field.
+    is_per_field: bool,
 }
 
 impl Census {
-    pub(super) fn begin(index: &Index, query: &Query) -> Census {
-        let corpus = Corpus {
+    pub(super) fn begin(index: &Index, query: &Query, level: u64) -> Census {
+        let mut corpus = Corpus {
             documents: index.slots.len() as u64,
             length: index.statistics.length,
             ..Corpus::default()
         };
-        let mut census = Census { version: index.version, corpus, patterns: Vec::new(), after: None };
+        let is_per_field = query.scores_per_field && level::CAPACITY <= level;
+        for field in (0..index.schema.fields.len()).filter(|_| is_per_field) {
+            let length = index.dictionary(field).map_or(0, |dictionary| dictionary.length);
+            corpus.containing.insert(length_id(field), length.try_into().unwrap_or(u32::MAX));
+        }
+        let mut census =
+            Census { version: index.version, corpus, patterns: Vec::new(), after: None, is_per_field };
         census.visit(index, &query.root);
         census
     }
@@ -123,13 +141,19 @@ impl Census {
                 }
                 Terms::Pattern(pattern) => self.patterns.push((words, pattern.clone())),
             },
+            Node::Stem { field, stem, .. } if self.is_per_field => {
+                self.count(index, Vocabulary::Field(*field), stem)
+            }
+            Node::Phrase { field, words, .. } if self.is_per_field => {
+                words.iter().for_each(|word| self.count(index, Vocabulary::Field(*field), &word.stem))
+            }
             Node::Tags { field, tags } => {
-                tags.iter().for_each(|tag| self.count(index, Vocabulary::Tags(*field), tag))
+                tags.iter().for_each(|tag| self.count(index, Vocabulary::Field(*field), tag))
             }
             Node::Pattern { field, pattern, .. }
                 if matches!(index.schema.fields[*field].kind, FieldKind::Tag { .. }) =>
             {
-                self.patterns.push((Vocabulary::Tags(*field), pattern.clone()));
+                self.patterns.push((Vocabulary::Field(*field), pattern.clone()));
             }
             _ => {}
         }

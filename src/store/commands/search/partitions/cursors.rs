@@ -49,8 +49,14 @@ impl Scatter<'_> {
             return self.read().await;
         }
         cursor.command = frame(command.op as u8, command.flags, &words);
-        self.refill(&mut cursor).await?;
-        self.page(cursor)
+        match self.refill(&mut cursor).await {
+            Ok(()) => self.page(cursor),
+            // The word may be a name, as in `LOAD 1 withcursor`.
+            Err(Stop::Reply(refusal)) => {
+                self.aggregate_instead(&Vec::from_iter(command.args().skip(1)), refusal).await
+            }
+            Err(stop) => Err(stop),
+        }
     }
 
     /// FT.CURSOR READ | DEL name id [COUNT count], with the name first.

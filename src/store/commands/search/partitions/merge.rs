@@ -54,11 +54,12 @@ pub(super) struct Matches {
 
 impl Matches {
     pub fn of(command: &Command<'_>, schema: &Schema, answers: &[(GroupId, Bytes)]) -> Parsed<Matches> {
+        // The partitions have accepted it, and no level changes the meaning of what an earlier one from 4 on accepts.
         let request = Request::parse(
             command.op,
             command.without_first_argument().args(),
             schema,
-            level::METERING,
+            level::CAPACITY,
             &Meter::default(),
         )?;
         let (mut total, mut hits, mut matches) = (0usize, Vec::new(), Vec::new());

@@ -21,7 +21,8 @@ const EAGER_BYTES_MAX: usize = 256 * KIB;
 const CONTENTS_BYTES_MAX: usize = MIB;
 
 pub(in crate::commands::search) enum Partial {
-    Census(Option<Census>),
+    /// With the feature level.
+    Census(Option<Census>, u64),
     Matches,
     /// Of these encoded keys.
     Contents(Vec<u8>),
@@ -40,7 +41,7 @@ impl Partial {
             request.query.corpus = corpus.and_then(Corpus::decode);
             match question {
                 Question::Contents => Partial::Contents(keys.unwrap_or_default().to_vec()),
-                _ if request.query.corpus.is_none() && request.needs_scores() => Partial::Census(None),
+                _ if request.query.corpus.is_none() && request.needs_scores() => Partial::Census(None, level),
                 _ => Partial::Matches,
             }
         });
@@ -50,9 +51,11 @@ impl Partial {
     /// Returns whether its work is done, or `None` if that is the search itself.
     pub fn step(&mut self, index: &Index, request: &Request, budget: &mut Budget) -> Option<bool> {
         match self {
-            Partial::Census(census) => {
-                Some(census.get_or_insert_with(|| Census::begin(index, &request.query)).step(index, budget))
-            }
+            Partial::Census(census, level) => Some(
+                census
+                    .get_or_insert_with(|| Census::begin(index, &request.query, *level))
+                    .step(index, budget),
+            ),
             Partial::Matches => None,
             Partial::Contents(_) => Some(true),
         }
@@ -68,9 +71,9 @@ impl Partial {
     ) -> Parsed<Vec<u8>> {
         let index = context.evaluator.index;
         match self {
-            Partial::Census(begun) => {
+            Partial::Census(begun, level) => {
                 let begun = begun.filter(|census| !is_exact || census.version == index.version);
-                let mut census = begun.unwrap_or_else(|| Census::begin(index, &request.query));
+                let mut census = begun.unwrap_or_else(|| Census::begin(index, &request.query, level));
                 census.step(index, &mut Budget::unlimited());
                 Ok([&[CORPUS][..], &census.corpus.encode_for(&census.corpus)].concat())
             }

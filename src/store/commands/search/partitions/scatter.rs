@@ -9,11 +9,13 @@ use super::merge::Matches;
 use super::merge::{self, Document, Results, malformed};
 use super::{MARKER, Question, spans_partitions};
 use crate::commands::scripts::Share;
+use crate::commands::search::aggregate::ROWS_MAX;
 use crate::commands::search::alias_target;
 use crate::commands::search::arguments::error;
 use crate::commands::search::commands::unknown_index;
 use crate::commands::search::commands::{EXISTS, INTERNAL_ERROR, schema_of};
 use crate::commands::search::containment::contain;
+use crate::commands::search::request::LEVEL_3_STEPS;
 use crate::error::CommandError;
 use bytes::Bytes;
 use quorate_core::base::{GroupId, SortedMap};
@@ -309,7 +311,30 @@ impl Scatter<'_> {
             return Ok(merge::info(&self.answers().await?, self.version()).ok_or_else(malformed)?.into());
         }
         let matches = self.matches().await?;
-        Ok(self.finish(matches).await?.1.into())
+        let may_retry = self.command().op == Op::FtAggregate
+            && !matches.request.query.is_legacy()
+            && matches.total <= ROWS_MAX;
+        match self.finish(matches).await {
+            Err(Stop::Reply(refusal)) if may_retry => {
+                let args = Vec::from_iter(self.command().args().skip(1).map(Vec::from));
+                let args = [LEVEL_3_STEPS].into_iter().chain(args.iter().map(Vec::as_slice));
+                self.aggregate_instead(&Vec::from_iter(args), refusal).await
+            }
+            outcome => Ok(outcome?.1.into()),
+        }
+    }
+
+    /// Tries another reading of a refused aggregation. If that is refused too, the first error is the reply.
+    pub async fn aggregate_instead(&mut self, args: &[&[u8]], refusal: Bytes) -> Result<Bytes, Stop> {
+        self.aggregate(args);
+        let outcome = match self.matches().await {
+            Ok(matches) => self.finish(matches).await,
+            Err(stop) => Err(stop),
+        };
+        match outcome {
+            Err(Stop::Reply(_)) => Err(Stop::Reply(refusal)),
+            outcome => Ok(outcome?.1.into()),
+        }
     }
 
     pub async fn matches(&mut self) -> Result<Matches, Stop> {

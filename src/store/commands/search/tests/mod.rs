@@ -5,6 +5,7 @@ mod costs;
 mod documents;
 pub(super) mod failures;
 mod fuzz;
+mod levels;
 mod limits;
 mod naive;
 mod options;

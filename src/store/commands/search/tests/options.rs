@@ -1,7 +1,8 @@
 //! Options and rules for text that follow Redis in an index of `level::METERING`, and not in an older one.
 
-use super::{ask, keys, old_store_with, store_with};
+use super::{ask, keys, old_store_with, run_all, store_at, store_with};
 use crate::Store;
+use quorate_core::base::level;
 
 fn both(lines: &[&str]) -> [Store; 2] {
     [store_with(lines), old_store_with(lines)]
@@ -51,8 +52,8 @@ fn stop_words_short_patterns_control_characters_and_empty_values() {
             "{query}"
         );
     }
-    let [new, old] = stores.each_mut().map(|store| ask(store, r#"FT.SEARCH i "@g:{old king of spain}""#));
-    assert!(new.contains("DIALECT 2") && old.starts_with('['), "{new} {old}");
+    let store = &mut run_all(store_at(level::METERING), &["FT.CREATE i SCHEMA g TAG"]);
+    assert!(ask(store, r#"FT.SEARCH i "@g:{old king of spain}""#).contains("DIALECT 2"));
 }
 
 #[test]

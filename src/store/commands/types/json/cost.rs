@@ -4,7 +4,8 @@
 //! Scanned or skipped text counts a quarter of its bytes.
 
 use super::parser::Dialect;
-use super::{Json, Path};
+use super::{Json, Path, level3};
+use crate::commands::syntax;
 use crate::commands::work::WORK_MAX;
 use crate::error::{CommandError, Outcome};
 
@@ -55,6 +56,23 @@ impl Cost {
     pub fn parse_path(&mut self, text: &[u8]) -> Result<Path, CommandError> {
         self.add(PATH_BYTE_WORK * text.len());
         Path::parse(text, self.level)
+    }
+    /// Like `parse_path`, but refuses a path that would change every value because of a misread filter.
+    pub fn parse_target(&mut self, text: &[u8]) -> Result<Path, CommandError> {
+        let path = self.parse_path(text)?;
+        if path.dialect == Dialect::Level3
+            && self.accepts_level_3()
+            && let Some(name) = level3::misread_condition(&path.segments)
+        {
+            return Err(CommandError::text(format!(
+                "ERR invalid JSON path: '{}' is not a supported condition; if it is a name, write it as [\"name\"]",
+                name.escape_debug()
+            )));
+        }
+        Ok(path)
+    }
+    pub fn accepts_level_3(&self) -> bool {
+        syntax::accepts_level_3(self.level)
     }
     /// Returns the work, which each further copy of the argument costs again.
     pub fn add_argument(&mut self, text: &[u8]) -> usize {

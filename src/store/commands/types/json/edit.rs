@@ -99,7 +99,7 @@ pub(super) fn run(
     cost: &mut Cost,
 ) -> Outcome {
     let has_path = usize::from(op == Op::JsonStrappend) < args.clone().count();
-    let path = cost.parse_path(if has_path { next(&mut args)? } else { b"." })?;
+    let path = cost.parse_target(if has_path { next(&mut args)? } else { b"." })?;
     let counted = match op {
         Op::JsonArrtrim => 2,
         Op::JsonArrpop | Op::JsonArrinsert => 1,

@@ -1,7 +1,7 @@
 //! How a path was read before `level::METERING`. Old log entries and index definitions depend on every detail, also on the errors.
 
 use super::parser::{self, Dialect};
-use super::path::{PATH_DEPTH_MAX, Segment};
+use super::path::{Filter, Operand, PATH_DEPTH_MAX, Segment, Selector};
 
 pub(super) fn parse(text: &str) -> Result<Vec<Segment>, String> {
     parser::parse(&standardize(text)?, Dialect::Level3, false)
@@ -72,6 +72,40 @@ fn bracket_end(text: &str) -> Result<usize, String> {
         }
     }
     Err("a bracket is not closed".into())
+}
+
+/// The name in a negated test for existence that looks like a condition, as in `!(@.id NOT IN [1,2])`.
+///
+/// Level 3 takes an operator that it lacks for part of a name. No value has that member, so the negation selects them all.
+pub(super) fn misread_condition(segments: &[Segment]) -> Option<&str> {
+    segments.iter().flat_map(|segment| &segment.selectors).find_map(|selector| match selector {
+        Selector::Filter(filter) => misread_in(filter, false),
+        _ => None,
+    })
+}
+
+fn misread_in(filter: &Filter, is_negated: bool) -> Option<&str> {
+    match filter {
+        Filter::Any(filters) | Filter::All(filters) => {
+            filters.iter().find_map(|it| misread_in(it, is_negated))
+        }
+        Filter::Not(filter) => misread_in(filter, !is_negated),
+        Filter::Exists(Operand::Query { segments, .. }) => {
+            segments.iter().flat_map(|segment| &segment.selectors).find_map(|selector| match selector {
+                Selector::Name(name) if is_negated && has_operator(name) => Some(name.as_str()),
+                Selector::Filter(filter) => misread_in(filter, is_negated),
+                _ => None,
+            })
+        }
+        Filter::Exists(_) | Filter::Compare(..) => None,
+    }
+}
+
+fn has_operator(name: &str) -> bool {
+    const OF_OTHER_LANGUAGES: &str = "and or not is eq ne lt le gt ge like between contains includes exists";
+    name.to_ascii_lowercase().split_whitespace().skip(1).any(|word| {
+        parser::word_operator(word).is_some() || OF_OTHER_LANGUAGES.split(' ').any(|other| other == word)
+    })
 }
 
 /// How the names of other functions end.

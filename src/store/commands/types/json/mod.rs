@@ -12,6 +12,8 @@ mod cost;
 mod edit;
 mod filter;
 mod level3;
+#[cfg(test)]
+mod level_tests;
 mod members;
 mod parser;
 mod path;
@@ -116,7 +118,8 @@ fn joined<'a>(table: &'a Table, value: Value<'a>) -> Cow<'a, [u8]> {
 /// The optional last argument. The default is the root, as a legacy path.
 fn last_path(mut args: Args<'_>, op: Op, cost: &mut Cost) -> Result<Path, CommandError> {
     match (args.next(), args.next()) {
-        (text, None) => cost.parse_path(text.unwrap_or(b".")),
+        (text, None) if op.is_read() => cost.parse_path(text.unwrap_or(b".")),
+        (text, None) => cost.parse_target(text.unwrap_or(b".")),
         _ => Err(CommandError::Arity(op.name().to_ascii_lowercase())),
     }
 }

@@ -51,7 +51,7 @@ pub(super) fn parse(text: &str, dialect: Dialect, is_legacy: bool) -> Parsed<Vec
     Ok(segments)
 }
 
-fn word_operator(word: &str) -> Option<(Operator, bool)> {
+pub(super) fn word_operator(word: &str) -> Option<(Operator, bool)> {
     Some(match word {
         "in" | "nin" => (Operator::In, word == "nin"),
         "anyof" | "noneof" => (Operator::AnyOf, word == "noneof"),

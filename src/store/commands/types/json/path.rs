@@ -4,6 +4,7 @@ use super::level3;
 use super::parser::{self, Dialect};
 use super::select::Selection;
 use super::value::Json;
+use crate::commands::syntax;
 use crate::error::CommandError;
 
 pub(super) const PATH_BYTES_MAX: usize = 1024;
@@ -82,7 +83,8 @@ pub(super) enum Operator {
 impl Path {
     /// A path of a JSON command, with its meaning at this feature level. `$a` is a legacy path to the member `$a`.
     pub fn parse(text: &[u8], level: u64) -> Result<Path, CommandError> {
-        Path::new(text, level, !matches!(text, [b'$'] | [b'$', b'.' | b'[', ..]))
+        let is_legacy = !matches!(text, [b'$'] | [b'$', b'.' | b'[', ..]);
+        syntax::parse_at(level, |level| Path::new(text, level, is_legacy))
     }
     /// A path of a search schema, `RETURN` or `LOAD`. There `$a` means `$.a`.
     pub fn of_attribute(text: &[u8], level: u64) -> Result<Path, CommandError> {

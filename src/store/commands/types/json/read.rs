@@ -121,7 +121,7 @@ fn get_options<'a>(
             _ if is("NEWLINE") => &mut style.newline,
             _ if is("SPACE") => &mut style.space,
             _ if is("NOESCAPE") => continue,
-            _ if is("FORMAT") && dialect == Dialect::Redis => {
+            _ if is("FORMAT") && dialect == Dialect::Redis && !cost.accepts_level_3() => {
                 return Err(CommandError::text(
                     "ERR FORMAT is not supported; write .format for a member of that name",
                 ));

@@ -12,7 +12,7 @@ use quorate_core::base::{NodeSet, Prng, Stamp, level};
 use quorate_core::wire::Entry;
 
 /// Its members are sorted, as `serde_json` sorts them.
-const DOCUMENT: &str =
+pub(super) const DOCUMENT: &str =
     r#"{"a":[1,2.5,"x",[3,4,5],{"a":1,"b":[]},null],"b":{"a":{"a":2,"b":"x"},"b":true},"c":1}"#;
 
 pub(super) fn ask(store: &mut Store, words: &[&str]) -> String {
@@ -28,7 +28,7 @@ pub(super) fn store_at(level: u64, document: &str) -> Store {
 }
 
 /// The text of the document `d`.
-fn text_of(store: &mut Store) -> String {
+pub(super) fn text_of(store: &mut Store) -> String {
     ask(store, &["JSON.GET", "d"]).trim_matches('"').replace('\\', "")
 }
 
@@ -38,7 +38,7 @@ fn selected(path: &Path, document: &str) -> String {
 }
 
 /// A path with a few tokens inserted or substituted.
-fn damaged_path(prng: &mut Prng) -> String {
+pub(super) fn damaged_path(prng: &mut Prng) -> String {
     const TOKENS: &str = " ; ; ;\t;\u{a0};$;@;.;..;*;[;];(;);?;';\";\\;,;:;-;0;1;9;a;e;é;!;=;<;==;&&;||;\0;.a;[0];['a'];.5;e1;~; in ;\
         true;null;!@;&&@.b;||@.a==@.c;||@>=@;||value(1);||length(!@)==@.x;\\u0061;\\ud83d;\\ud83d\\ude00;\\n;9007199254740991;9007199254740992";
     let (tokens, mut path): (Vec<&str>, Vec<char>) =

@@ -51,7 +51,7 @@ pub(super) fn run(
         reply.count(deleted);
         return Ok(());
     }
-    let path = cost.parse_path(next(&mut args)?)?;
+    let path = cost.parse_target(next(&mut args)?)?;
     match op {
         Op::JsonNumincrby => numincrby(state, (key, &path), next(&mut args)?, reply, cost),
         Op::JsonArrappend => arrappend(state, (key, &path), args, reply, cost),
@@ -241,6 +241,9 @@ impl Rewrite {
             if path.is_root() {
                 continue;
             }
+            if path.dialect == Dialect::Level3 {
+                return Ok(());
+            }
             if self.parsed.is_none() {
                 self.parsed = load(state, key, cost)?;
             }
@@ -262,7 +265,7 @@ impl Rewrite {
         [key, path, value]: [&[u8]; 3],
         cost: &mut Cost,
     ) -> Result<bool, CommandError> {
-        let path = cost.parse_path(path)?;
+        let path = cost.parse_target(path)?;
         // Without this, the values of many changes could pile up in one document before its size is checked.
         if let Some(document) = &self.parsed
             && !path.is_root()
@@ -364,8 +367,13 @@ fn put(
     match mode {
         Mode::IfPresent if locations.is_empty() => return Ok(false),
         Mode::Merge if is_level_3 && value == Json::Null => _ = remove(root, locations),
+        // Level 3 deletes with this patch, so it replies OK where level 4 refuses to add a value.
+        Mode::Merge if locations.is_empty() && value == Json::Null && cost.accepts_level_3() => {
+            let is_set = add(root, path, value, cost).unwrap_or(true) || new_member(path).is_none();
+            return Ok(count(&mut cost.visits, 0).map(|()| is_set)?);
+        }
         _ if locations.is_empty() => return add(root, path, value, cost),
-        Mode::IfAbsent if is_level_3 || path.is_static() => return Ok(false),
+        Mode::IfAbsent if is_level_3 || path.is_static() || cost.accepts_level_3() => return Ok(false),
         Mode::IfAbsent => return Err(not_static()),
         Mode::Merge if !is_level_3 && outermost(locations.clone()).len() < locations.len() => {
             check_copies(&locations, value.depth(), size, cost)?;
@@ -406,7 +414,8 @@ fn add(root: &mut Json, path: &Path, value: Json, cost: &mut Cost) -> Result<boo
         (locate(parents, path.dialect, root, cost)?, matches!(*last.selectors, [Selector::Index(_)]));
     let out_of_range = || CommandError::text("ERR array index out of range");
     let Some(location) = locations.iter().next() else {
-        return if is_index && path.dialect == Dialect::Redis { Err(out_of_range()) } else { Ok(false) };
+        let is_refused = is_index && path.dialect == Dialect::Redis && !cost.accepts_level_3();
+        return if is_refused { Err(out_of_range()) } else { Ok(false) };
     };
     if DEPTH_MAX < location.len() + 1 + value.depth() {
         return Err(too_deep());

@@ -1,0 +1,79 @@
+//! Level 5 answers what level 4 accepts as level 4 does, and the rest of level 3's syntax as level 3 does.
+
+use super::Path;
+use super::tests::{DOCUMENT, ask, damaged_path, store_at, text_of};
+use quorate_core::base::{Prng, level};
+
+const LEVELS: [u64; 3] = [level::GROUPS, level::METERING, level::CAPACITY];
+
+#[test]
+fn generated_commands_get_the_result_of_level_4_or_else_of_level_3() {
+    const COMMANDS: &str = "GET P;GET P format;MGET P;TYPE P;ARRLEN P;OBJKEYS P;DEL P;SET P 7;SET P 7 NX;SET P 7 XX;\
+        MERGE P null;MERGE P {};NUMINCRBY P 1;ARRAPPEND P 7;MSET P 7;MSET P {} d P 8";
+    const ODD_PATHS: &str = "$.a=b;$.b.<a>;c~;$~;-$;$..a=b;$.x.y[0];$.x.y;$.a[9];$[?@.a b];$.a[?@.a b==1]";
+    let (commands, odd) = (Vec::from_iter(COMMANDS.split(';')), Vec::from_iter(ODD_PATHS.split(';')));
+    let document = DOCUMENT.replace(r#""c":"#, r#""a=b":[1],"c~":2,"d":{"a b":1},"c":"#);
+    let (prng, mut stores) = (&mut Prng::from_seed(3), LEVELS.map(|level| store_at(level, &document)));
+    let (mut kept, mut repaired) = (0, 0);
+    for round in 0..12_000 {
+        let path = if round % 8 == 0 {
+            odd[prng.below(odd.len() as u64) as usize].into()
+        } else {
+            damaged_path(prng)
+        };
+        let line =
+            format!("JSON.{}", commands[prng.below(commands.len() as u64) as usize].replacen(' ', " d ", 1));
+        let words = Vec::from_iter(line.split(' ').map(|word| if word == "P" { &path } else { word }));
+        let [three, four, five] = stores.each_mut().map(|store| {
+            ask(store, &["JSON.SET", "d", "$", &document]);
+            (ask(store, &words), text_of(store))
+        });
+        // A path that both levels parse keeps the matches of level 4, and so the errors that follow from them.
+        let matches = |level| {
+            let root = super::Json::parse(document.as_bytes()).unwrap();
+            let found = Path::parse(path.as_bytes(), level).ok()?.select_counted(&root, &mut 0)?;
+            Some(Vec::from_iter(found.into_iter().map(super::Json::to_text)))
+        };
+        if !four.0.starts_with('-') {
+            assert_eq!(five, four, "{words:?}");
+            kept += 1;
+        } else if matches(level::METERING).is_none_or(|found| Some(found) == matches(level::GROUPS)) {
+            let is_refused = three.0.starts_with('-');
+            assert!(is_refused || five == three, "{words:?}: {five:?} {three:?}");
+            repaired += usize::from(!is_refused);
+        }
+        assert!(!five.0.starts_with('-') || five.1 == document.replace('\\', ""), "{words:?}");
+    }
+    assert!(1000 < kept && 500 < repaired, "{kept} {repaired}");
+}
+
+#[test]
+fn a_write_refuses_an_unknown_operator_that_would_select_everything() {
+    let document = r#"[{"id":1,"shirt size":2},{"id":3,"first name":"a"}]"#;
+    let store = &mut store_at(level::CAPACITY, document);
+    for condition in
+        ["@.id not in [1,2]", "@.id IN [1,2]", "@.id contains ['x']", "@.id is null", "@[?@.id eq 1]"]
+    {
+        let path = &format!("$[?(!({condition}))]");
+        for words in
+            [&["JSON.DEL", "d", path][..], &["JSON.SET", "d", path, "0"], &["JSON.MSET", "d", path, "0"]]
+        {
+            assert!(ask(store, words).contains("is not a supported condition"), "{words:?}");
+        }
+        assert!(ask(store, &["JSON.CLEAR", "d", path]).starts_with('-'));
+        assert_eq!(ask(store, &["JSON.TYPE", "d", path]), r#"["object" "object"]"#);
+    }
+    // Level 3 would take `id in` for a name, and set every element.
+    assert!(ask(store, &["JSON.SET", "d", "$[?(!(@.id in [1,3]))]", "0"]).starts_with('-'));
+    assert_eq!(text_of(store), document);
+    assert_eq!(ask(store, &["JSON.SET", "d", "$[?@.shirt size==2].id", "5"]), "+OK");
+    assert_eq!(ask(store, &["JSON.DEL", "d", "$[?!@.first name]"]), ":1");
+    assert_eq!(text_of(store), r#"[{"id":3,"first name":"a"}]"#);
+}
+
+#[test]
+fn the_newer_commands_take_the_paths_of_level_3() {
+    let store = &mut store_at(level::CAPACITY, r#"{"a=b":[true]}"#);
+    assert_eq!(ask(store, &["JSON.TOGGLE", "d", "$.a=b[0]"]), "[:0]");
+    assert_eq!(ask(store, &["JSON.ARRINDEX", "d", "$.a=b", "false"]), "[:0]");
+}
