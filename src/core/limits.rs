@@ -38,6 +38,9 @@ pub const BATCH_BYTES_MAX: usize =
     BULK_BYTES_MAX
     // the command's other arguments: key, options
     + 64 * KIB;
+/// Bytes of an argument that is not a stored value, such as a key. A command that fits a batch is not checked, so any key that it can
+/// create must be valid in longer commands too.
+pub const ARGUMENT_BYTES_MAX: usize = BATCH_BYTES_MAX;
 /// Bytes of a message's or record's flat heads, without the entries it lists.
 pub const HEAD_BYTES_MAX: usize = 128;
 /// Bytes that an entry adds to a frame besides its body: a flat head and a line of the table of bodies.

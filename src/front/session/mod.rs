@@ -48,7 +48,7 @@ use fairness::Fairness;
 use groups::{FIRST, Groups, Handle};
 use local::pubsub;
 use quorate_core::base::{GroupId, Instant, Latest, Number, Prng, ReadMode, Stamp};
-use quorate_core::limits::BULK_BYTES_MAX;
+use quorate_core::limits::ARGUMENT_BYTES_MAX;
 use quorate_core::wire::hop::Demand;
 use quorate_resp::acl::{Account, PasswordHash, hash_password};
 use quorate_resp::command::{Command, Flags, Group, Kind, Local};
@@ -424,7 +424,7 @@ impl Session {
             _ if desk.loading && !command.flags.has(Flags::LOADING) && !is_open && !self.is_subscriber => {
                 self.reject(desk, Some(command), LOADING);
             }
-            _ if let Some(arg) = args.from(1).find(|arg| BULK_BYTES_MAX < arg.len()) => {
+            _ if let Some(arg) = args.from(1).find(|arg| ARGUMENT_BYTES_MAX < arg.len()) => {
                 self.reject(desk, Some(command), &upload::not_a_value(arg.len()));
             }
             Kind::Local(Local::Client) if !local::connections::is_ready(self, desk, args) => {

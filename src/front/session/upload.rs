@@ -16,7 +16,7 @@ use crate::outcome::Kind as Road;
 use crate::replies::plan::Purpose;
 use bytes::BufMut;
 use quorate_core::base::{GroupId, Instant, level};
-use quorate_core::limits::{ARGUMENTS_MAX, BATCH_BYTES_MAX, BULK_BYTES_MAX, STAGED_COMMAND_BYTES_MAX};
+use quorate_core::limits::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, BATCH_BYTES_MAX, STAGED_COMMAND_BYTES_MAX};
 use quorate_resp::Op;
 use quorate_resp::batch::{Frames, write_frame};
 use quorate_resp::blob::{CHUNK_BYTES, Part, RESERVED_VALUE, Reference, UploadId, is_reference, mark_values};
@@ -126,7 +126,7 @@ impl Layout {
         arg: &'a [u8],
         is_value: bool,
     ) -> Result<Cow<'a, [u8]>, Refused> {
-        if !is_value && BULK_BYTES_MAX < arg.len() {
+        if !is_value && ARGUMENT_BYTES_MAX < arg.len() {
             return Err(not_a_value(arg.len()).into());
         } else if is_value && is_reference(arg) {
             return Err(RESERVED_VALUE.into());
@@ -167,7 +167,7 @@ fn check_size(bytes: usize) -> Result<(), Refused> {
 
 pub(crate) fn not_a_value(len: usize) -> String {
     format!(
-        "ERR an argument of {len} bytes exceeds the fixed limit of {BULK_BYTES_MAX} bytes for keys, fields and options; \
+        "ERR an argument of {len} bytes exceeds the fixed limit of {ARGUMENT_BYTES_MAX} bytes for keys, fields and options; \
          client.bulk_bytes_max applies only to values that are stored"
     )
 }

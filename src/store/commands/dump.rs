@@ -182,10 +182,11 @@ fn decode(state: &State, payload: &[u8]) -> Result<Vec<Piece>, CommandError> {
 
 /// Finds every reason to refuse a piece, and moves its large values into chunks. Unused chunks are freed after the command.
 fn prepare(state: &mut State, piece: &mut Piece) -> Outcome {
+    let max = super::keys::name_bytes_max(state.level);
     let check_name = |name: &[u8]| match name.len() {
-        ..=BULK_BYTES_MAX => Ok(()),
+        len if len <= max => Ok(()),
         len => Err(CommandError::text(format!(
-            "ERR a name has {len} bytes, above the limit of {BULK_BYTES_MAX}; shorten it"
+            "ERR a name has {len} bytes, above the limit of {max}; shorten it"
         ))),
     };
     let mut chunk = |value: &mut Vec<u8>, is_element| {

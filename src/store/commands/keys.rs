@@ -21,12 +21,18 @@ use crate::table::{Table, in_order};
 use quorate_core::base::Prng;
 use quorate_core::base::bounds::SMALL_MAX;
 use quorate_core::base::level;
+use quorate_core::limits::{ARGUMENT_BYTES_MAX, BULK_BYTES_MAX};
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
 use quorate_resp::blob::Reference;
 use quorate_resp::database;
 use std::borrow::Cow;
 use std::cell::Cell;
+
+/// The longest key, field or member in a script's call or a `RESTORE` payload.
+pub(crate) fn name_bytes_max(level: u64) -> usize {
+    if level < level::CAPACITY { BULK_BYTES_MAX } else { ARGUMENT_BYTES_MAX }
+}
 
 /// DEL key..., UNLINK key...: large values are dropped in later steps either way.
 pub(crate) fn del(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

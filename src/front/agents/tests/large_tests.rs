@@ -248,11 +248,32 @@ fn a_value_that_cannot_be_sent_whole_becomes_an_error_or_closes_the_connection()
 }
 
 #[test]
+fn a_key_that_a_short_command_can_create_works_in_long_ones_and_in_scripts() {
+    let (mut node, big) = (Node::new(Options::at("x")), value(1, 2 * MIB));
+    let fd = node.connect();
+    let [a, b] = [MIB + 1, BATCH_BYTES_MAX].map(|len| "k".repeat(len));
+    for (words, reply) in [
+        (&["SET", &a, "v"][..], "+OK"),
+        (&["RENAME", &a, &b], "+OK"),
+        (&["SET", &a, &big], "+OK"),
+        (&["EVAL", "return redis.call('STRLEN', KEYS[1])", "1", &a], ":2097152"),
+        (&["HSET", "h", &a, "1", &b, "2"], ":2"),
+        (&["EVAL", "return redis.call('RESTORE', 'i', 0, redis.call('DUMP', 'h'))", "0"], "+OK"),
+        (&["HEXISTS", "i", &b], ":1"),
+        (&["DEL", &a, &b], ":2"),
+        (&["GET", &format!("{b}k")], "-ERR an argument of 1114113 bytes exceeds the fixed limit of 1114112"),
+    ] {
+        let got = node.ask(fd, &[words]);
+        assert!(got.starts_with(reply), "{}: {got:.200}", words[0]);
+    }
+}
+
+#[test]
 fn an_exceeded_limit_is_named() {
     let (mut node, big) = (Node::new(Options::at("x")), value(1, 2 * MIB));
     let fd = node.connect();
     for words in [&["GET", &big][..], &["ECHO", &big], &["HSET", "h", &big, "v"]] {
-        assert!(node.ask(fd, &[words]).contains("2097152 bytes exceeds the fixed limit of 1048576"));
+        assert!(node.ask(fd, &[words]).contains("2097152 bytes exceeds the fixed limit of 1114112"));
     }
     node.front.view.facts.level.set(level::TRANSACTIONS);
     assert!(node.ask(fd, &[&["SET", "k", &big]]).contains("needs feature level 3"));

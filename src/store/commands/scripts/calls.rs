@@ -5,6 +5,7 @@ use super::memory::with_overdraft;
 use super::source;
 use crate::commands::carry::inline_values;
 use crate::commands::execute::execute;
+use crate::commands::keys::name_bytes_max;
 use crate::commands::reply::Reserve;
 use crate::commands::state::{Mode, State};
 use crate::commands::system::acl::scope;
@@ -175,6 +176,7 @@ impl Host<'_> {
         args: &[Vec<u8>],
         replies: &mut Replies,
     ) -> Result<(), Refused> {
+        let max = name_bytes_max(self.state.level);
         let (State { mode: Mode::Script(replay), share, .. }, words) =
             (&mut *self.state, args.iter().map(Vec::as_slice))
         else {
@@ -196,7 +198,7 @@ impl Host<'_> {
         }
         // `run` refuses such a call in any partition.
         let is_valid = mark_values(op, words.clone())
-            .all(|(arg, is_value)| if is_value { !is_reference(arg) } else { arg.len() <= BULK_BYTES_MAX });
+            .all(|(arg, is_value)| if is_value { !is_reference(arg) } else { arg.len() <= max });
         if replay.call.is_none()
             && is_valid
             && share.as_ref().is_some_and(|share| op.keys(words.clone()).any(|key| !share.contains(key)))
@@ -234,7 +236,7 @@ impl Host<'_> {
                 return Err(CommandError::OutOfMemory.to_string().into());
             }
         }
-        let mut encoded: Vec<Cow<'_, [u8]>> = Vec::new();
+        let (mut encoded, max) = (Vec::<Cow<'_, [u8]>>::new(), name_bytes_max(self.state.level));
         for (arg, is_value) in mark_values(op, args) {
             encoded.push(match arg.len() {
                 _ if is_value && is_reference(arg) => return Err(RESERVED_VALUE.into()),
@@ -244,11 +246,11 @@ impl Host<'_> {
                     builder.push(self.state, arg);
                     builder.finish(self.state).into()
                 }
+                len if len <= max => arg.into(),
                 len => {
-                    return Err(format!(
-                        "ERR an argument of {len} bytes exceeds {BULK_BYTES_MAX}, and is not a value"
-                    )
-                    .into());
+                    return Err(
+                        format!("ERR an argument of {len} bytes exceeds {max}, and is not a value").into()
+                    );
                 }
             });
         }
