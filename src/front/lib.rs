@@ -76,6 +76,7 @@ pub use batching::gather::{Batcher, Lingering};
 pub use batching::reply_size::Extent;
 pub use options::Options;
 pub use session::acl::commands::acl_change;
+pub use session::local::cluster::show_single_master;
 pub use shared::fronts::Fronts;
 pub use shared::hub::{Hub, Source};
 pub use shared::users::{UserSource, Users};

@@ -79,6 +79,24 @@ fn every_node_serves_every_key_and_commands_span_groups() {
 }
 
 #[test]
+fn with_a_single_master_a_client_that_asks_every_master_counts_each_key_once() {
+    let mut cluster = start(init("groups-master", "1", "[1, 2]").patient());
+    let (mut client, keys) = (cluster.client(1), keys());
+    keys.iter().for_each(|key| _ = client.ask_until(format!("SET {key} 1"), Reply::is_ok));
+    cluster.set(3, "client", "single_master", true);
+    cluster.restart(3);
+    await_true(|| 1 < masters(&mut client).len(), || "node 1 to show several masters".into());
+    let mut single = cluster.client(3);
+    single.ask_until("DBSIZE", |reply| *reply == Reply::Integer(keys.len() as i64));
+    let announced = masters(&mut single);
+    let asked = (1..=3).map(|node| cluster.client(node));
+    let counts = asked
+        .filter_map(|mut it| announced.contains(&it.call("CLUSTER MYID").text()).then(|| it.call("DBSIZE")));
+    assert_eq!(Vec::from_iter(counts), [Reply::Integer(keys.len() as i64)]);
+    assert_eq!(single.call("CLUSTER NODES").text().matches("master").count(), 1);
+}
+
+#[test]
 fn connections_of_all_shards_have_their_own_ids_and_watches() {
     let cluster = start(init("groups-watch", "2", "[1, 2]").patient());
     for node in [1, 3] {

@@ -35,6 +35,7 @@ pub fn configure_process(layers: &Layers) -> Result<(), ConfigError> {
     quorate_front::shared::discovery::set_aliases(layers.sentinel_names()?);
     backend::choose(io);
     log_lines::set_level(level);
+    quorate_front::show_single_master(layers.single_master()?);
     let set = layers.all().filter(|(.., origin)| !matches!(origin, Origin::Default));
     *lock(&SETTINGS) = set
         .map(|(knob, text, _)| (knob.key.into(), text.filter(|_| !knob.secret).unwrap_or("(hidden)".into())))

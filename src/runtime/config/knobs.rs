@@ -290,6 +290,12 @@ pub const KNOBS: &[Knob] = &[
         "Maximum bytes of commands in progress over all connections. From half of it, pipelines wait for their replies; beyond it, commands get `-OVERLOADED`. Uses up to this much memory.",
     ),
     knob(
+        "client.single_master",
+        Boolean,
+        Value("false"),
+        "The CLUSTER commands show one master for all slots, instead of each partition's leader. Cluster clients that ask every master then count and scan each key once, but send all commands through that node. Set it on all nodes.",
+    ),
+    knob(
         "client.batch_bytes_max",
         size(0, 256 * KIB),
         Value("256KiB"),

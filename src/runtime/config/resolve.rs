@@ -25,6 +25,12 @@ impl Layers {
         Ok(config)
     }
 
+    /// `client.single_master`, which holds for a whole process.
+    #[doc(hidden)]
+    pub fn single_master(&self) -> Result<bool, ConfigError> {
+        self.boolean("client.single_master")
+    }
+
     /// `io.backend` and `log_lines.level`, which hold for a whole process.
     #[doc(hidden)]
     pub fn of_process(&self) -> Result<(&'static str, &'static str), ConfigError> {
@@ -220,6 +226,7 @@ impl Layers {
     }
 
     fn client(&self, own: &Member) -> Result<Client, ConfigError> {
+        self.single_master()?;
         let listen = self.address("client.listen")?.unwrap_or_else(|| own.client.clone());
         let client = Client {
             password: self.password()?,

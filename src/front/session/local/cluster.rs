@@ -12,6 +12,17 @@ use quorate_core::catalog::{SLOTS, key_slot};
 use quorate_resp::reply::Writer;
 use std::fmt::Write;
 use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+static IS_SINGLE_MASTER: AtomicBool = AtomicBool::new(false);
+
+/// Applies `client.single_master` to the whole process.
+///
+/// Every node answers `DBSIZE`, `KEYS` and `SCAN` for the whole cluster, and cannot tell whether its client also asks the other masters.
+#[doc(hidden)]
+pub fn show_single_master(is_single: bool) {
+    IS_SINGLE_MASTER.store(is_single, Relaxed);
+}
 
 /// One partition of the default class. All nodes are its members.
 struct Partition {
@@ -70,7 +81,7 @@ impl<'a> Topology<'a> {
             let master = leader.filter(|leader| is_up(view, *leader)).unwrap_or(view.node);
             Partition { slots, has_leader: leader.is_some(), master }
         };
-        let partitions = match desk.groups.routes() {
+        let mut partitions = match desk.groups.routes() {
             None => vec![partition(0..=SLOTS - 1, view.facts.leader.get())],
             Some(routes) => {
                 let class = routes.router.class_of(b"");
@@ -78,6 +89,11 @@ impl<'a> Topology<'a> {
                 groups.map(|(id, group)| partition(class.slots(*id), group.leader.get())).collect()
             }
         };
+        if IS_SINGLE_MASTER.load(Relaxed)
+            && let [first, others @ ..] = &mut partitions[..]
+        {
+            others.iter_mut().for_each(|other| other.master = first.master);
+        }
         let names = view.members.iter().map(|member| (member.node, view.name_of(member.node))).collect();
         Topology { view, partitions, names }
     }
