@@ -115,7 +115,10 @@ impl Rank {
                 .distance(probe, slot, budget)
                 .map_or(Rank::Missing, |distance| Rank::number(distance, is_descending)),
             Order::Field { field, is_descending, ignores_case } => {
-                match document.and_then(|document| document.sort_key(field)) {
+                match document
+                    .and_then(|document| document.sort_key(field))
+                    .filter(|_| !evaluator.query.is_legacy())
+                {
                     Some(SortKey::Null) if is_descending => return Rank::Null,
                     Some(SortKey::Null) => return Rank::Number(i64::MIN),
                     Some(SortKey::Array(text)) => {

@@ -764,7 +764,7 @@ impl Parser<'_> {
     fn tag(&mut self, field: usize) -> Parsed<Tag> {
         let (field, is_legacy) = (&self.schema.fields[field], self.is_legacy);
         let normalize = |tag: &[u8]| match field.has("CASESENSITIVE") {
-            _ if is_legacy => field.normalize_tag(tag),
+            _ if is_legacy => field.normalize_tag(tag.trim_ascii()),
             true => tag.to_vec(),
             false => lowercase(tag),
         };

@@ -1,10 +1,10 @@
 //! How definitions and documents are read.
 
-use super::{ask, blob, keys, old_store_with, store_with};
+use super::{ask, blob, keys, old_store_with, store_at, store_with};
 use crate::commands::search::text::{LANGUAGES, Pattern};
 use crate::tests::support::tick;
 use crate::tests::transactions::{restore, snapshot};
-use quorate_core::base::{Prng, Stamp};
+use quorate_core::base::{Prng, Stamp, level};
 
 #[test]
 fn any_word_is_found_in_every_language_at_both_levels() {
@@ -79,7 +79,8 @@ fn a_definition_that_level_4_refuses_still_loads() {
         &format!("ON JSON SCHEMA $.v[0,1] VECTOR FLAT 6 {vector}"),
     ] {
         let create = format!("FT.CREATE i {definition}");
-        assert!(ask(&mut store_with(&[]), &create).starts_with("-ERR"), "{definition}");
+        assert!(ask(&mut store_at(level::METERING), &create).starts_with("-ERR"), "{definition}");
+        assert_eq!(ask(&mut store_at(level::CAPACITY), &create), "+OK");
         let mut upgraded = restore(&snapshot(&mut old_store_with(&[&create])));
         ask(&mut upgraded, "SET a b");
         assert_eq!(ask(&mut restore(&snapshot(&mut upgraded)), "FT._LIST"), r#"["i"]"#);
@@ -113,8 +114,8 @@ fn an_index_keeps_the_rules_of_the_level_that_created_it() {
         ("SCHEMA t TEXT", "HSET a t ads", "ad", "[:1", "[:0"),
         ("SCHEMA t TEXT", "HSET a t ads", "ads", "[:1", "[:1"),
         ("SCHEMA t TEXT", "HSET a t tried", "try", "[:1", "[:1"),
-        ("NOFIELDS SCHEMA t TEXT", "HSET a t x", "@t:x", "[:1", "-ERR the index has NOFIELDS"),
-        ("NOOFFSETS SCHEMA t TEXT", "HSET a t x,y", r#"\"x y\""#, "[:1", "-ERR the index has NOOFFSETS"),
+        ("NOFIELDS SCHEMA t TEXT", "HSET a t x", "@t:x", "[:1", "[:1"),
+        ("NOOFFSETS SCHEMA t TEXT", "HSET a t x,y", r#"\"x y\""#, "[:1", "[:1"),
         ("NOFIELDS NOOFFSETS SCHEMA t TEXT", "HSET a t x,y", "x y", "[:1", "[:1"),
         ("ON JSON SCHEMA $.t AS t TAG", json, "@t:{x}", "[:1", "[:0"),
         ("ON JSON SCHEMA $.t AS t TAG", json, r"@t:{\\ x}", "[:0", "[:1"),
@@ -127,6 +128,14 @@ fn an_index_keeps_the_rules_of_the_level_that_created_it() {
             assert!(reply.starts_with(expected), "{definition}, {query}: {reply}");
         }
     }
+}
+
+#[test]
+fn level_4_refuses_what_nofields_and_nooffsets_forbid() {
+    let store = &mut store_at(level::METERING);
+    ask(store, "FT.CREATE i NOFIELDS NOOFFSETS SCHEMA t TEXT");
+    assert!(ask(store, "FT.SEARCH i @t:x").starts_with("-ERR the index has NOFIELDS"));
+    assert!(ask(store, r#"FT.SEARCH i "\"x y\"""#).starts_with("-ERR the index has NOOFFSETS"));
 }
 
 #[test]

@@ -20,7 +20,7 @@ const DATA: &[&str] = &[
     r#"JSON.SET j2 $ {"t":"dogs","g":"red","n":null,"v":[99]}"#,
     r#"JSON.SET j3 $ {"u":"green","n":2,"v":[102]}"#,
 ];
-const CLAUSES: &str = r#"*;green;dogs;the;3.5;-7;gre*;*een;%grean%;w'gr?en';W'd*';'green leaves';"green leaves";"dogs"*;$p;$p*;a\b;\;it's;@t:green;@t|u:(dogs);@u:*;@g:{red};@g:{a.b};@g:{a/b|r*};@g:{ };@g:{*$p};@g:{w'r*'};@g:{w'$x'};@g:{old king of spain};@g:{"a.b"};@n:[1 2];@n>1;ismissing(@n);@v:[VECTOR_RANGE -1 $q];@v:[VECTOR_RANGE 9 $q];(green)=>{$weight:2}"#;
+const CLAUSES: &str = r#"*;green;dogs;the;3.5;-7;gre*;*een;%grean%;w'gr?en';W'd*';'green leaves';"green leaves";"dogs"*;$p;$p*;a\b;\;it's;@t:green;@t|u:(dogs);@u:*;@g:{red};@g:{a.b};@g:{ a.b };@g:{a/b|r*};@g:{ };@g:{*$p};@g:{w'r*'};@g:{w'$x'};@g:{old king of spain};@g:{"a.b"};@n:[1 2];@n>1;ismissing(@n);@v:[VECTOR_RANGE -1 $q];@v:[VECTOR_RANGE 9 $q];(green)=>{$weight:2}"#;
 const JOINTS: &str = " ; ; ;|; | ; -; ~;,;'";
 const ENDINGS: &str = ";;;;;=>[KNN 2 @v $q];=>[KNN 2 @v $q AS a AS b];=>[KNN 2 @v $q HYBRID_POLICY x];=>[KNN 2 @v $q BATCH_SIZE 0]";
 const OPTIONS: &str = ";;DIALECT 2;DIALECT 2;VERBATIM;NOSTOPWORDS;SCORER other;SCORER TFIDF;TIMEOUT 500";

@@ -1,7 +1,7 @@
 //! Level 5 answers what level 4 accepts as level 4 does, and the rest of level 3's syntax as level 3 does.
 
 use super::Path;
-use super::tests::{DOCUMENT, ask, damaged_path, store_at, text_of};
+use super::tests::{DOCUMENT, ask, damaged_path, random_path, store_at, text_of};
 use quorate_core::base::{Prng, level};
 
 const LEVELS: [u64; 3] = [level::GROUPS, level::METERING, level::CAPACITY];
@@ -16,10 +16,10 @@ fn generated_commands_get_the_result_of_level_4_or_else_of_level_3() {
     let (prng, mut stores) = (&mut Prng::from_seed(3), LEVELS.map(|level| store_at(level, &document)));
     let (mut kept, mut repaired) = (0, 0);
     for round in 0..12_000 {
-        let path = if round % 8 == 0 {
-            odd[prng.below(odd.len() as u64) as usize].into()
-        } else {
-            damaged_path(prng)
+        let path = match round % 8 {
+            0 => odd[prng.below(odd.len() as u64) as usize].into(),
+            1 | 2 => random_path(prng),
+            _ => damaged_path(prng),
         };
         let line =
             format!("JSON.{}", commands[prng.below(commands.len() as u64) as usize].replacen(' ', " d ", 1));
@@ -38,7 +38,8 @@ fn generated_commands_get_the_result_of_level_4_or_else_of_level_3() {
             assert_eq!(five, four, "{words:?}");
             kept += 1;
         } else if matches(level::METERING).is_none_or(|found| Some(found) == matches(level::GROUPS)) {
-            let is_refused = three.0.starts_with('-');
+            // The next test covers the one refusal that stays to protect the document.
+            let is_refused = three.0.starts_with('-') || five.0.contains("is not a supported condition");
             assert!(is_refused || five == three, "{words:?}: {five:?} {three:?}");
             repaired += usize::from(!is_refused);
         }

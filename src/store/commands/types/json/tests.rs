@@ -51,7 +51,7 @@ pub(super) fn damaged_path(prng: &mut Prng) -> String {
     path.into_iter().collect()
 }
 
-fn random_path(prng: &mut Prng) -> String {
+pub(super) fn random_path(prng: &mut Prng) -> String {
     const SEGMENTS: &str = ".a .b .* ..a ..* ['b'] [0] [-1] [9] [1:] [::-2] [-2:9] [4:1:-1] [::0] [?@.a] [?!@.b] [?@>1] [?@=='x'] \
         [?(@.a==$.c||@<=2.5)&&@!=1] [?length(@)>=2] [?count(@.*)==2] [?@==$.b.a] [?value(@..b)=='x'] ..[?@==null]";
     let segments: Vec<&str> = SEGMENTS.split(' ').collect();
