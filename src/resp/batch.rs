@@ -171,9 +171,16 @@ impl<'a> Command<'a> {
             Op::Xgroup if !creates(self.args()) => 0,
             // A sorted set stores each member twice, and a stream each consumer's name.
             Op::Zadd | Op::Zincrby | Op::Xgroup => growth + self.args.len() as u64,
+            Op::Hsetex => growth + 2 * self.bytes_beside_values(),
             Op::Incrbyfloat | Op::Hincrbyfloat => growth + FLOAT_BYTES_MAX as u64,
             _ => growth,
         }
+    }
+    /// A field's deadline stores its name twice more.
+    #[inline(never)]
+    fn bytes_beside_values(&self) -> u64 {
+        let others = super::blob::mark_values(self.op, self.args()).filter(|(_, is_value)| !is_value);
+        others.map(|(arg, _)| arg.len() as u64).sum()
     }
 }
 

@@ -16,6 +16,7 @@ use super::Op;
 use bytes::{Buf, BufMut};
 use quorate_core::base::GroupId;
 use quorate_core::limits::KIB;
+use std::ops::Range;
 
 /// The size of a full chunk.
 pub const CHUNK_BYTES: usize = 64 * KIB;
@@ -37,7 +38,8 @@ pub const UPLOAD_LOST: &str = "TRYAGAIN a part of this large command was lost, o
 /// The front end that makes an upload chooses its id.
 pub type UploadId = [u8; 24];
 
-/// Whether the argument at `index` is a value, which may be large. `previous` is the argument before it.
+/// Whether the argument at `index` is a value, which may be large. `previous` is the argument before it. Only [`mark_values`] finds those
+/// of `HSETEX`.
 #[inline]
 pub fn is_value(op: Op, index: usize, previous: &[u8]) -> bool {
     use Op::*;
@@ -68,9 +70,19 @@ pub fn mark_values<'a>(
     op: Op,
     args: impl Iterator<Item = &'a [u8]>,
 ) -> impl Iterator<Item = (&'a [u8], bool)> {
-    let mut previous = &[][..];
-    args.enumerate()
-        .map(move |(index, arg)| (arg, is_value(op, index, std::mem::replace(&mut previous, arg))))
+    // The indices of the fields and values of `HSETEX`, whose options may come before or after them.
+    let (mut last, mut pairs) = (&[][..], None::<Range<usize>>);
+    args.enumerate().map(move |(index, arg)| {
+        let previous = std::mem::replace(&mut last, arg);
+        if op != Op::Hsetex {
+            return (arg, is_value(op, index, previous));
+        }
+        if pairs.is_none() && 2 <= index && previous.eq_ignore_ascii_case(b"FIELDS") {
+            let count = crate::read::number::<u32>(arg).unwrap_or(0) as usize;
+            pairs = Some(index + 1..index + 1 + 2 * count);
+        }
+        (arg, pairs.as_ref().is_some_and(|pairs| pairs.contains(&index) && (index - pairs.start) % 2 == 1))
+    })
 }
 
 /// Whether the bytes begin like a reference. Clients cannot store such a value.
@@ -198,6 +210,17 @@ impl<'a> Window<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_values_of_hsetex_are_found_among_options_and_names_that_look_like_them() {
+        let values = |line: &'static str| {
+            let marked = mark_values(Op::Hsetex, line.split(' ').map(str::as_bytes));
+            Vec::from_iter(marked.filter(|it| it.1).map(|it| it.0)).join(&b' ')
+        };
+        assert_eq!(values("FIELDS FXX EX 5 fields 2 FIELDS 1 b v"), b"1 v");
+        assert_eq!(values("k FIELDS 1 a v FNX EX 5"), b"v");
+        assert_eq!(values("k FIELDS x a v"), b"");
+    }
 
     #[test]
     fn a_slice_keeps_only_the_parts_that_hold_its_bytes() {

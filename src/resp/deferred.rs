@@ -78,7 +78,7 @@ pub fn is_queueable<'a>(op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) ->
         Set => args.skip(2).any(|option| option.eq_ignore_ascii_case(b"GET")),
         Getdel | Getex | Getset | Lpop | Rpop | Lmove | Rpoplpush | Lmpop | Spop | Zpopmin | Zpopmax
         | Zmpop => true,
-        Xclaim | Xautoclaim | JsonArrpop => true,
+        Hgetex | Hgetdel | Xclaim | Xautoclaim | JsonArrpop => true,
         _ => false,
     };
     let is_plain = match op.group() {

@@ -2,7 +2,7 @@
 
 use quorate_core::base::level;
 
-/// The advice, and the names. Scripts and ACL rules depend on this list, so it keeps the commands that level 4 has added.
+/// The advice, and the names. Scripts and ACL rules depend on this list, so it keeps the commands that later levels have added.
 pub(crate) static ABSENT_AT_LEVEL_3: [(&str, &str); 10] = [
     (
         "geo commands are not supported",

@@ -48,12 +48,12 @@ struct Place {
     /// Whether the name has a dot or an underscore.
     has_punctuation: bool,
     /// Into `COMMANDS`, plus one; 0 for an empty place.
-    command: u8,
+    command: u16,
 }
 
-/// An open table with linear probing, made by the compiler. Less than half full; `GET` and `SET` come first, so they need no probing.
+/// An open table with linear probing, made by the compiler. About half full; `GET` and `SET` come first, so they need no probing.
 static INDEX: [Place; PLACES] = {
-    assert!(COMMANDS.len() < u8::MAX as usize && PLACES == 1 << (64 - 55));
+    assert!(COMMANDS.len() < PLACES * 5 / 8 && PLACES == 1 << (64 - 55));
     let mut index = [Place { words: (0, 0), len: 0, has_punctuation: false, command: 0 }; PLACES];
     let mut i = 0;
     while i < COMMANDS.len() {
@@ -69,7 +69,7 @@ static INDEX: [Place; PLACES] = {
             letters += 1;
         }
         let has_punctuation = letters < name.len();
-        index[at] = Place { words, len: name.len() as u8, has_punctuation, command: i as u8 + 1 };
+        index[at] = Place { words, len: name.len() as u8, has_punctuation, command: i as u16 + 1 };
         i += 1;
     }
     index
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn the_opcodes_of_released_feature_levels_are_fixed() {
         let count = |level| Op::ALL.iter().filter(|op| op.level() == level).count();
-        assert_eq!((count(1), count(2)), (41, 19));
+        assert_eq!([1, 2, 3, 4].map(count), [41, 19, 139, 22]);
         assert!(Op::ALL.iter().all(|op| (*op as u8) < 240));
     }
 

@@ -75,8 +75,17 @@ const OTHERS: &str = "HSET $h $e $e ?$e,$e; HSETNX $h $e $e; HDEL $h $e ?$e; HGE
     HINCRBY $h $e $n; HLEN|HGETALL|HKEYS|HVALS $h; HRANDFIELD $h ?$n|-3 ?WITHVALUES; HSCAN $h 0 COUNT 99999 ?NOVALUES; \
     TYPE|EXISTS|PEXPIRETIME|GET $k; COPY $k $k ?REPLACE; RENAME|RENAMENX $k $k; PEXPIREAT $k 9000000000000; \
     DEL $k; SET $k v";
+/// Every deadline has long passed, or is far away, so that no reply depends on the clock.
+const FIELD_EXPIRY: &str = "HSET $h $e $n ?$e,$e; HSETNX $h $e $e; HDEL $h $e ?$e; HINCRBY|HINCRBYFLOAT $h $e $n; \
+    HLEN|HGETALL $h; HEXPIREAT $h $S ?$c FIELDS 2 $e $e; HPEXPIREAT $h $M ?$c FIELDS 3 $e $e $e ?$c; \
+    HEXPIRE|HPEXPIRE $h 0|-1|x|99999999999999 ?$c FIELDS 1 $e; HPERSIST|HGETDEL $h FIELDS 2 $e $e; \
+    HTTL|HPTTL|HEXPIRETIME|HPEXPIRETIME $h FIELDS 3 $e $e $e; HPEXPIRETIME $h FIELDS 4 $e $e $e $e; \
+    HSETEX $h ?FNX|fxx ?EXAT|PXAT,$S FIELDS 2 $e $n $e $e; HSETEX $h ?PXAT,$M FIELDS 1 $e $e ?KEEPTTL ?FXX|FNX; \
+    HSETEX $h KEEPTTL FIELDS 2 $e $e $e $e; HGETEX $h ?EXAT,$S FIELDS 2 $e $e; HGETEX $h ?PERSIST FIELDS 1 $e ?PXAT,$M; \
+    HGETEX $h EX|PX 0|-1 FIELDS 1 $e; COPY $h $k REPLACE; TYPE|PEXPIRETIME $h";
 /// These make collections of several pages.
 const BULK: &str = "RPUSH $l; SADD $s; ZADD $z; ZADD x; HSET $h";
+const ALL: &[&str] = &[LISTS, LISTS, SETS, SORTED_SETS, SORTED_SETS, OTHERS];
 const KEYS: &[&str] = &["l1", "l2", "s1", "s2", "z1", "z2", "h1"];
 const STRAY: &[&str] =
     &["", "0", "1", "-1", "2", "1.5", "nan", "(", "(1", "COUNT", "LIMIT", "WITHSCORES", "NX", "1e999"];
@@ -101,15 +110,18 @@ fn word(prng: &mut Prng, choices: &str, is_large: bool) -> String {
         "$b" => format!("{}{}", pick(prng, &["", "", "("]), word(prng, "$f|$f|-inf|+inf", is_large)),
         "$x" if prng.chance(1, 4) => pick(prng, &["-", "+"]).into(),
         "$x" => format!("{}{}", pick(prng, &["[", "("]), word(prng, "$e", is_large)),
+        "$c" => pick(prng, &["NX", "XX", "GT", "lt"]).into(),
+        "$S" | "$M" if prng.chance(1, 8) => pick(prng, &["0", "5", "70368744177664"]).into(),
+        "$S" => (9_000_000_000 + prng.below(3)).to_string(),
+        "$M" => (9_000_000_000_000 + 500 * prng.below(5)).to_string(),
         "$t" => pick(prng, &["0", "1", "0.25", "0", "1", "-1", "soon"]).into(),
         literal => literal.into(),
     }
 }
 
-fn generate(prng: &mut Prng, is_large: bool) -> Vec<Vec<u8>> {
+fn generate(prng: &mut Prng, groups: &[&str], is_large: bool) -> Vec<Vec<u8>> {
     let is_bulk = is_large && prng.chance(1, 8);
-    let group =
-        if is_bulk { BULK } else { pick(prng, &[LISTS, LISTS, SETS, SORTED_SETS, SORTED_SETS, OTHERS]) };
+    let group = if is_bulk { BULK } else { pick(prng, groups) };
     let template = pick(prng, &group.split("; ").collect::<Vec<_>>());
     let mut parts: Vec<&str> = template.split(' ').collect();
     if is_bulk {
@@ -164,10 +176,31 @@ fn normalize(command: &[Vec<u8>], reply: String) -> String {
 
 #[test]
 fn random_commands_on_small_collections_get_the_replies_of_redis() {
-    compare("small-collections", 40, 600, |prng| generate(prng, false), normalize);
+    compare("small-collections", 40, 600, |prng| generate(prng, ALL, false), normalize);
 }
 
 #[test]
 fn random_commands_on_paged_collections_get_the_replies_of_redis() {
-    compare("paged-collections", 6, 700, |prng| generate(prng, true), normalize);
+    compare("paged-collections", 6, 700, |prng| generate(prng, ALL, true), normalize);
+}
+
+#[test]
+fn random_commands_on_expiring_fields_get_the_replies_of_redis() {
+    let Some(mut redis) = Redis::start_recent("field-options") else { return };
+    if redis.connection.call(&words("HGETEX h FIELDS 1 f PERSIST")).starts_with('-') {
+        return crate::skip("QUORATE_REDIS_SERVER names no Redis 8 that takes options after FIELDS");
+    }
+    // The two clocks differ.
+    let without_times = |command: &[Vec<u8>], reply: String| match &command[0][..] {
+        b"HTTL" | b"HPTTL" if reply.starts_with('[') => {
+            let numbers = reply.trim_matches(['[', ']']).split(' ');
+            Vec::from_iter(
+                numbers.map(|it| if 9 < it.len() { format!("({} digits)", it.len()) } else { it.into() }),
+            )
+            .join(" ")
+        }
+        _ => normalize(command, reply),
+    };
+    compare("small-fields", 20, 600, |prng| generate(prng, &[FIELD_EXPIRY], false), without_times);
+    compare("paged-fields", 4, 1000, |prng| generate(prng, &[FIELD_EXPIRY], true), without_times);
 }

@@ -26,9 +26,10 @@ impl Op {
     #[inline]
     pub fn level(self) -> u64 {
         match self as u8 {
-            ..=33 | 40..=51 => level::FIRST,
+            ..=15 | 20..=33 | 40..=51 => level::FIRST,
             64..=82 => level::TRANSACTIONS,
-            34..=39 | 52..=63 | 89..=97 => level::METERING,
+            34..=37 | 52..=61 | 89..=96 => level::METERING,
+            16..=19 | 38 | 39 | 62 | 63 | 97 | 105..=109 => level::CAPACITY,
             _ => level::GROUPS,
         }
     }

@@ -89,6 +89,18 @@ commands! {
         Hstrlen = 81 "HSTRLEN" 3 [READONLY FAST] ONE "RO" "3.2.0" "Returns the length of the value of a field of a hash.";
         Hincrbyfloat = 82 "HINCRBYFLOAT" 4 [WRITE DENYOOM FAST] ONE "RW access update" "2.6.0" "Adds a number to the floating-point value of a field of a hash.";
         Hrandfield = 88 "HRANDFIELD" -2 [READONLY] ONE "RO access" "6.2.0" "Returns random fields of a hash.";
+        Hexpire = 105 "HEXPIRE" -6 [WRITE FAST] ONE "RW update" "7.4.0" "Sets the expiry of fields in seconds from now.";
+        Hpexpire = 106 "HPEXPIRE" -6 [WRITE FAST] ONE "RW update" "7.4.0" "Sets the expiry of fields in milliseconds from now.";
+        Hexpireat = 107 "HEXPIREAT" -6 [WRITE FAST] ONE "RW update" "7.4.0" "Sets the expiry of fields as a Unix time in seconds.";
+        Hpexpireat = 108 "HPEXPIREAT" -6 [WRITE FAST] ONE "RW update" "7.4.0" "Sets the expiry of fields as a Unix time in milliseconds.";
+        Hpersist = 109 "HPERSIST" -5 [WRITE FAST] ONE "RW update" "7.4.0" "Removes the expiry of fields.";
+        Httl = 16 "HTTL" -5 [READONLY FAST] ONE "RO access" "7.4.0" "Returns the seconds until fields expire.";
+        Hpttl = 17 "HPTTL" -5 [READONLY FAST] ONE "RO access" "7.4.0" "Returns the milliseconds until fields expire.";
+        Hexpiretime = 18 "HEXPIRETIME" -5 [READONLY FAST] ONE "RO access" "7.4.0" "Returns the expiry of fields as a Unix time in seconds.";
+        Hpexpiretime = 19 "HPEXPIRETIME" -5 [READONLY FAST] ONE "RO access" "7.4.0" "Returns the expiry of fields as a Unix time in milliseconds.";
+        Hsetex = 38 "HSETEX" -6 [WRITE DENYOOM FAST] ONE "RW update" "8.0.0" "Sets fields of a hash and their expiry.";
+        Hgetex = 39 "HGETEX" -5 [WRITE FAST] ONE "RW access update" "8.0.0" "Returns the values of fields and sets their expiry.";
+        Hgetdel = 62 "HGETDEL" -5 [WRITE FAST] ONE "RW access delete" "8.0.0" "Returns the values of fields and deletes the fields.";
     }
     data Transactions {
         Exec = 65 "EXEC" 1 [NOSCRIPT] NONE "" "1.2.0" "Runs all commands of a transaction atomically.";

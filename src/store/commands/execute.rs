@@ -302,7 +302,8 @@ fn run_group(state: &mut State, (op, database): (Op, u8), args: Args<'_>, reply:
         Group::Pubsub => super::channels::publish(state, op, args, reply),
         Group::Connection | Group::Cluster => Err(CommandError::Syntax),
         Group::Search => metered(state, op, reply, |state, reply| super::search::run(state, op, args, reply)),
-        Group::Generic | Group::String | Group::Hash | Group::Server => Err(CommandError::Syntax),
+        Group::Hash => hashes::expiry::run(state, op, args, reply),
+        Group::Generic | Group::String | Group::Server => Err(CommandError::Syntax),
         Group::Scripting => {
             atomically(state, |state| super::scripts::run(state, (op, database), args, reply))
         }

@@ -40,9 +40,11 @@ impl Unit {
 
     /// The moment that `number` of this unit means, which may lie before the epoch. Feature level 1 refuses `i64::MAX`.
     fn moment(self, number: i64, now: Stamp, level: u64) -> Option<i64> {
-        let base = if self.relative { now.0 as i64 } else { 0 };
-        let moment = number.checked_mul(self.millis)?.checked_add(base)?;
-        (moment < i64::MAX || level::TRANSACTIONS <= level).then_some(moment)
+        self.since_epoch(number, now).filter(|moment| *moment < i64::MAX || level::TRANSACTIONS <= level)
+    }
+    /// In milliseconds. `None` if that overflows.
+    pub fn since_epoch(self, number: i64, now: Stamp) -> Option<i64> {
+        number.checked_mul(self.millis)?.checked_add(if self.relative { now.0 as i64 } else { 0 })
     }
 
     /// The deadline that an option of SET or GETEX gives: in the unit, above zero.
@@ -63,7 +65,7 @@ impl Unit {
 
 /// Under which circumstances EXPIRE and its kin have an effect.
 #[derive(Default)]
-struct Conditions {
+pub(crate) struct Conditions {
     without: bool,
     with: bool,
     later: bool,
@@ -74,12 +76,8 @@ impl Conditions {
     fn parse(args: Args<'_>) -> Result<Conditions, CommandError> {
         let mut conditions = Conditions::default();
         for option in args {
-            match () {
-                _ if option.eq_ignore_ascii_case(b"NX") => conditions.without = true,
-                _ if option.eq_ignore_ascii_case(b"XX") => conditions.with = true,
-                _ if option.eq_ignore_ascii_case(b"GT") => conditions.later = true,
-                _ if option.eq_ignore_ascii_case(b"LT") => conditions.earlier = true,
-                _ => return Err(CommandError::ExpireOption(String::from_utf8_lossy(option).into_owned())),
+            if !conditions.add(option) {
+                return Err(CommandError::ExpireOption(String::from_utf8_lossy(option).into_owned()));
             }
         }
         if conditions.without && (conditions.with || conditions.later || conditions.earlier) {
@@ -90,8 +88,22 @@ impl Conditions {
         }
         Ok(conditions)
     }
+    /// Returns false if the option is no condition.
+    pub fn add(&mut self, option: &[u8]) -> bool {
+        match () {
+            _ if option.eq_ignore_ascii_case(b"NX") => self.without = true,
+            _ if option.eq_ignore_ascii_case(b"XX") => self.with = true,
+            _ if option.eq_ignore_ascii_case(b"GT") => self.later = true,
+            _ if option.eq_ignore_ascii_case(b"LT") => self.earlier = true,
+            _ => return false,
+        }
+        true
+    }
+    pub fn count(&self) -> usize {
+        [self.without, self.with, self.later, self.earlier].into_iter().map(usize::from).sum()
+    }
     /// No deadline counts as the latest of all.
-    fn allow(&self, current: Stamp, moment: i64) -> bool {
+    pub fn allow(&self, current: Stamp, moment: i64) -> bool {
         let current = (current != Stamp::ZERO).then_some(current.0 as i64);
         !(self.without && current.is_some()
             || self.with && current.is_none()

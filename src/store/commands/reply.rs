@@ -97,7 +97,7 @@ impl Reserve {
 /// The commands that return data which they remove, and so call [`Reserve::admit`].
 fn needs_admission(op: Op) -> bool {
     use Op::*;
-    matches!(op, Set | Getset | Getdel | Spop | JsonArrpop)
+    matches!(op, Set | Getset | Getdel | Hgetex | Hgetdel | Spop | JsonArrpop)
         || matches!(op, Lpop | Rpop | Blpop | Brpop | Lmpop | Blmpop)
         || matches!(op, Zpopmin | Zpopmax | Bzpopmin | Bzpopmax | Zmpop | Bzmpop)
 }

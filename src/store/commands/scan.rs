@@ -10,6 +10,7 @@ use super::keys::kind_name;
 use super::reply::Reply;
 use super::state::State;
 use super::system::acl::scope::is_listed;
+use super::types::hashes::deadlines::Expiring;
 use super::types::hashes::{self, Hash};
 use super::types::sorted_sets::score;
 use super::types::strings::next;
@@ -160,7 +161,10 @@ pub(crate) fn hscan(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) ->
     let options = Options::parse(args, false, state.level)?;
     let items = match hash {
         Hash::Fields(_, fields) => fields.items(),
-        Hash::Paged(tree) => return entries(tree, Type::Hash, cursor, &options, reply),
+        Hash::Paged(tree) => return entries(tree, Type::Hash, None, cursor, &options, reply),
+        Hash::Expiring(hash) => {
+            return entries(hash.stored(), Type::Hash, Some(hash), cursor, &options, reply);
+        }
     };
     let (low, high) = if items.len() <= ORDERED_MAX {
         (0, items.len())
@@ -192,13 +196,14 @@ pub(crate) fn members(state: &State, kind: Type, mut args: Args<'_>, reply: &mut
     if !options.values {
         return Err(CommandError::NoValuesInScan);
     }
-    entries(collection.tree(0), kind, cursor, &Options { values: kind != Type::Set, ..options }, reply)
+    entries(collection.tree(0), kind, None, cursor, &Options { values: kind != Type::Set, ..options }, reply)
 }
 
 /// One step through a tree of hashed keys. As in Redis, one step covers a small collection.
 fn entries(
     tree: Tree<'_>,
     kind: Type,
+    deadlines: Option<Expiring<'_>>,
     cursor: usize,
     options: &Options<'_>,
     reply: &mut Reply<'_>,
@@ -213,7 +218,9 @@ fn entries(
             break;
         }
         (visited, last) = (visited + 1, entry.key.order);
-        found.extend(Some(entry).filter(|entry| options.matches(entry.key.name)));
+        if !deadlines.is_some_and(|hash| hash.is_expired(entry.key)) && options.matches(entry.key.name) {
+            found.push(entry);
+        }
     }
     options.charge(visited, reply)?;
     head(reply, cursor as usize, (1 + usize::from(options.values)) * found.len());

@@ -227,13 +227,23 @@ impl State {
     /// its place inherits nothing.
     pub fn settle(&mut self, key: &[u8]) -> (Place, Option<&Record>) {
         let place = self.table.place(key);
-        if 0 < self.table.deadlines().len()
+        if 0 < self.table.deadlines().len() + self.table.field_deadlines().len()
             && self.table.find(place, key).is_some_and(|r| r.is_expired(self.now))
         {
-            self.table.remove(place, key);
-            self.notify(Class::Expired, "expired", key);
+            self.expire(place, key, self.now);
         }
         (place, self.table.find(place, key))
+    }
+    /// Removes and reports a record that had expired at `time`, by its own deadline or by those of its fields.
+    #[cold]
+    pub fn expire(&mut self, place: Place, key: &[u8], time: Stamp) {
+        if self.table.find(place, key).is_some_and(|record| record.has_deadline_passed(time)) {
+            self.notify(Class::Expired, "expired", key);
+        } else {
+            self.notify(Class::Hash, "hexpired", key);
+            self.notify(Class::Generic, "del", key);
+        }
+        self.table.remove(place, key);
     }
     /// Takes the record of `key` out; whether it could be seen.
     pub fn remove(&mut self, key: &[u8]) -> bool {

@@ -7,6 +7,7 @@ use super::state::{Mode, State};
 use super::system::acl::author;
 use super::system::named::records;
 use super::types::blob::{self, collect};
+use super::types::hashes::deadlines::next_expiry;
 use super::types::strings::next;
 use super::work::{self, Cost};
 use crate::error::{CommandError, Outcome};
@@ -24,8 +25,8 @@ pub(crate) fn watch(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>
     let tickets = Ticket::decode_after(next(&mut args)?).ok_or(CommandError::Syntax)?;
     // A key that has expired is removed now, so that its removal does not count as a change later.
     let settle = |key| {
-        let (place, found) = state.settle(key);
-        (place, found.map(|record| record.deadline()))
+        let (place, _) = state.settle(key);
+        (place, state.table.find(place, key).map(|record| next_expiry(&state.table, record, state.now)))
     };
     let keys: Vec<_> = args.map(settle).collect();
     state.table.watches_mut().add(state.origin, tickets, state.now, &keys)?;
@@ -122,6 +123,11 @@ fn grows_with_data(op: Op) -> bool {
         Copy | Rename
             | Renamenx
             | Restore
+            | Hexpire
+            | Hpexpire
+            | Hexpireat
+            | Hpexpireat
+            | Hgetex
             | Smove
             | Xreadgroup
             | Xclaim

@@ -18,6 +18,7 @@ use crate::commands::state::State;
 use crate::commands::system::catalog::{self, Authority, Internal};
 use crate::commands::system::{acl, audit};
 use crate::commands::types::blob::collect;
+use crate::commands::types::hashes::deadlines as fields;
 use crate::commands::types::{crdt, model};
 use crate::error::Damage;
 use crate::options::Options;
@@ -48,6 +49,8 @@ const PURGED_PER_ENTRY: usize = 64;
 const PURGED_PER_EMPTY: usize = 4096;
 /// Creating a key that expires takes at least this many bytes of commands.
 const EXPIRING_BYTES_MIN: usize = 24;
+/// The same for a field of a hash. An entry frees expired fields by the same rules as keys.
+const EXPIRING_FIELD_BYTES_MIN: usize = 8;
 
 /// The keys of one group, with their values, deadlines and watches.
 pub struct Keyspace {
@@ -337,11 +340,15 @@ impl StateMachine for Keyspace {
         self.log_time = now;
         let now = if self.state.is_importing { Stamp::ZERO } else { now };
         self.state.now = now;
-        let count = match entry_bytes {
+        let count = |bytes_min| match entry_bytes {
             0 => PURGED_PER_EMPTY,
-            bytes => PURGED_PER_ENTRY + bytes / EXPIRING_BYTES_MIN,
+            bytes => PURGED_PER_ENTRY + bytes / bytes_min,
         };
-        self.state.purge(self.parts.frozen_time().unwrap_or(now), count);
+        let time = self.parts.frozen_time().unwrap_or(now);
+        self.state.purge(time, count(EXPIRING_BYTES_MIN));
+        if 0 < self.state.table.field_deadlines().len() {
+            fields::purge(&mut self.state, time, count(EXPIRING_FIELD_BYTES_MIN));
+        }
         if self.state.search.is_charged {
             self.state.search.charge_changes(&mut self.state.table);
         }
@@ -357,7 +364,9 @@ impl StateMachine for Keyspace {
         // The host reads this once per entry, possibly before the entry's work has set the next timer. So a timer that is already due
         // asks for one more entry.
         let timer = table.timers().first().map(|(due, _)| due);
-        let deadline = table.deadlines().first().map(|(deadline, _)| match self.parts.frozen_time() {
+        let of_keys = table.deadlines().first().map(|(deadline, _)| deadline);
+        let first = of_keys.into_iter().chain(fields::next_purge(&self.state)).min();
+        let deadline = first.map(|deadline| match self.parts.frozen_time() {
             // No entry can purge this key yet, but other keys still need time to pass. A long wait gets fewer entries.
             Some(frozen) if frozen < deadline => {
                 let now = self.state.now.0;

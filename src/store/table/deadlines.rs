@@ -6,17 +6,21 @@ use std::collections::BTreeMap;
 
 /// Deadlines in order, each with the place of its key; equal ones (places may collide) are counted, so that the order in which
 /// records are purged is a function of the records alone.
-#[derive(Default)]
+#[derive(Default, PartialEq, Eq, Debug)]
 pub(crate) struct Deadlines {
     counts: BTreeMap<(Stamp, Place), u32>,
 }
 
 impl Deadlines {
     /// A record changes its deadline; zero stands for none, before it is made and after it is gone, too.
+    #[inline]
     pub fn change(&mut self, place: Place, from: Stamp, to: Stamp) {
-        if from == to {
-            return;
+        if from != to {
+            self.replace(place, from, to);
         }
+    }
+    #[inline(never)]
+    fn replace(&mut self, place: Place, from: Stamp, to: Stamp) {
         if from != Stamp::ZERO {
             let count = self.counts.get_mut(&(from, place)).expect("every deadline is counted");
             *count -= 1;

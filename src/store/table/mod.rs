@@ -110,6 +110,8 @@ pub(super) struct Table {
     extents: Extents,
     /// Invariant: the deadlines of all records that have one.
     deadlines: Deadlines,
+    /// Invariant: the first deadline of a field in each hash that has one.
+    field_deadlines: Deadlines,
     digesting: Digesting,
     saving: Option<Box<Saving>>,
     /// A second snapshot in progress, for a backup.
@@ -154,6 +156,7 @@ impl Table {
             memory: 0,
             extents: Extents::new(Bounds::new(key.hasher(), bits)),
             deadlines: Deadlines::default(),
+            field_deadlines: Deadlines::default(),
             digesting: Digesting::new(1 << bits),
             saving: None,
             export: None,
@@ -248,6 +251,15 @@ impl Table {
     }
     pub fn deadlines(&self) -> &Deadlines {
         &self.deadlines
+    }
+    pub fn field_deadlines(&self) -> &Deadlines {
+        &self.field_deadlines
+    }
+    /// The hash whose field expires first.
+    pub fn first_with_field_deadline(&self) -> Option<(Place, &Record)> {
+        let (deadline, place) = self.field_deadlines.first()?;
+        let due = self.search(place).filter(|record| record.first_field_deadline() == deadline);
+        Some((place, due.min_by_key(|record| record.key())?))
     }
     pub fn hidden(&self) -> &Hidden {
         &self.hidden
@@ -364,7 +376,9 @@ impl Table {
         let record = self.buckets.find_mut(place, which)?;
         let (before, weight, deadline) = (record.lengths(), record.weight(), record.deadline());
         let (was_plain, mut references) = (record.is_plain(), Before::default());
+        let mut field_deadline = Stamp::ZERO;
         if !was_plain {
+            field_deadline = record.first_field_deadline();
             self.hidden.remove(record);
             self.timers.remove(record);
             references = self.blobs.before_change(record);
@@ -383,6 +397,7 @@ impl Table {
             self.blobs.after_change(references, record);
             self.timers.add(record);
             self.hidden.add(record);
+            self.field_deadlines.change(place, field_deadline, record.first_field_deadline());
         }
         self.watches.changed(place);
         let after = record.lengths();
@@ -452,6 +467,7 @@ impl Table {
         self.extents.key(&record);
         self.used.insert(place.bucket as usize);
         self.deadlines.change(place, Stamp::ZERO, record.deadline());
+        self.field_deadlines.change(place, Stamp::ZERO, record.first_field_deadline());
         debug_assert_eq!(record.mark(), place.mark);
         self.buckets.insert(place, record);
         self.extents.change(place.bucket, (0, 0), lengths, &self.buckets);
@@ -510,6 +526,7 @@ impl Table {
             self.clear_at_once();
         }
         self.graveyard.bury_deadlines(std::mem::take(&mut self.deadlines));
+        self.graveyard.bury_deadlines(std::mem::take(&mut self.field_deadlines));
         self.extents.clear();
         self.watches.flushed();
         self.hidden = Hidden::default();
@@ -654,14 +671,13 @@ impl Table {
         let mut timers = Timers::default();
         records().for_each(|(_, record)| timers.add(record));
         assert_eq!(self.timers, timers);
-        let mut expected: Vec<_> = records()
-            .filter(|(_, r)| r.deadline() != Stamp::ZERO)
-            .map(|(at, r)| (r.deadline(), Place { bucket: at as u32, mark: r.mark() }))
-            .collect();
-        expected.sort_unstable();
-        assert_eq!(self.deadlines.first(), expected.first().copied());
-        expected.dedup();
-        assert_eq!(self.deadlines.len(), expected.len());
+        let (mut of_keys, mut of_fields) = (Deadlines::default(), Deadlines::default());
+        for (at, record) in records() {
+            let place = Place { bucket: at as u32, mark: record.mark() };
+            of_keys.change(place, Stamp::ZERO, record.deadline());
+            of_fields.change(place, Stamp::ZERO, record.first_field_deadline());
+        }
+        assert_eq!((&self.deadlines, &self.field_deadlines), (&of_keys, &of_fields));
     }
 
     /// The records at this place are going to change.
@@ -705,6 +721,7 @@ impl Table {
         self.memory -= record.weight();
         self.extents.change(place.bucket, lengths, (0, 0), &self.buckets);
         self.deadlines.change(place, record.deadline(), Stamp::ZERO);
+        self.field_deadlines.change(place, record.first_field_deadline(), Stamp::ZERO);
         Some(record)
     }
 }

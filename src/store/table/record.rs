@@ -2,7 +2,7 @@
 
 use super::Place;
 use super::collection::pages::{self, Page};
-use super::collection::{Collection, Node, Type};
+use super::collection::{Collection, FieldDeadlines, Node, Type};
 use super::fields::Fields;
 use super::hidden::is_hidden;
 use super::prefetch::Lines;
@@ -280,11 +280,32 @@ impl Record {
         let Value::String(bytes) = &self.value else { return false };
         !is_hidden(self.key()) && !is_reference(&bytes[Record::string_range(self.head, bytes)])
     }
-    /// Whether it cannot be seen at `now`.
+    /// Whether it cannot be seen at `now`: its deadline has passed, or those of all its fields have.
     #[inline]
     pub fn is_expired(&self, now: Stamp) -> bool {
+        self.has_deadline_passed(now) || self.field_deadlines().is_some_and(|all| all.have_all_passed(now))
+    }
+    #[inline]
+    pub fn has_deadline_passed(&self, now: Stamp) -> bool {
         let deadline = self.deadline();
         deadline != Stamp::ZERO && deadline <= now
+    }
+    /// `None` unless it is a hash in which a field has a deadline.
+    #[inline]
+    pub fn field_deadlines(&self) -> Option<FieldDeadlines> {
+        let Value::Other(other) = &self.value else { return None };
+        match &other.0 {
+            // The hidden hash of an eventual group has another meta.
+            Other::Collection(key, collection) if collection.kind() == Type::Hash => {
+                FieldDeadlines::decode(&collection.meta).filter(|_| !is_hidden(key))
+            }
+            _ => None,
+        }
+    }
+    /// When its first field expires; 0 for never.
+    #[inline]
+    pub fn first_field_deadline(&self) -> Stamp {
+        self.field_deadlines().map_or(Stamp::ZERO, |all| all.first)
     }
     /// Whether `SCAN`, `KEYS` and `RANDOMKEY` may return it at `now`.
     pub fn is_listed(&self, now: Stamp) -> bool {

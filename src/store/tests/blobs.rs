@@ -134,6 +134,24 @@ fn edits_and_copies_of_large_strings_equal_those_of_plain_vectors() {
 }
 
 #[test]
+fn the_chunks_of_a_field_are_freed_when_it_expires() {
+    let (mut store, value) = (Store::new(OPTIONS), bytes(&mut Prng::from_seed(1), 3 * CHUNK_BYTES + 5));
+    run(&mut store, 0, upload(Op::Hset, &[b"h", b"a"], &value));
+    run(&mut store, 0, upload(Op::Hsetex, &[b"h", b"PX", b"10", b"FIELDS", b"1", b"b"], &value));
+    assert_eq!(ask(&mut store, Op::Hpexpire, &[b"h", b"20", b"FIELDS", b"1", b"a"]), "*1\r\n:1");
+    assert!([b"a", b"b"].into_iter().all(|name| read(&mut store, Op::Hget, &[b"h", name]) == value));
+    let forged = Reference::encode([Part { chunk: 0, len: 5 }]);
+    assert!(
+        ask(&mut store, Op::Hsetex, &[b"h", b"FIELDS", b"1", b"c", &forged]).contains("must not begin with")
+    );
+    wait(&mut store, 10);
+    assert!((value.len()..value.len() + 2000).contains(&(store.memory() as usize)));
+    wait(&mut store, 10);
+    wait(&mut store, GRACE_MS);
+    assert_eq!((stored_bytes(&mut store), store.next_deadline()), (COUNTER_BYTES, None));
+}
+
+#[test]
 fn a_reader_keeps_its_version_for_the_grace_period_or_while_it_holds_it() {
     let (mut store, value) = (Store::new(OPTIONS), bytes(&mut Prng::from_seed(1), 3 * CHUNK_BYTES + 5));
     run(&mut store, 0, upload(Op::Hset, &[b"h", b"f"], &value));

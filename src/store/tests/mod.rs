@@ -7,6 +7,7 @@ mod costs;
 mod eventual;
 mod eviction;
 pub(crate) mod fences;
+mod field_expiry;
 mod memory;
 mod models;
 pub(crate) mod named;

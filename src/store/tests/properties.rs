@@ -14,7 +14,11 @@ use std::collections::BTreeSet;
 fn random_command(prng: &mut Prng) -> String {
     let key = format!("k{}", prng.below(60));
     let (a, b) = (prng.below(300), prng.below(30));
-    match prng.below(24) {
+    match prng.below(28) {
+        24 => format!("HPEXPIRE h{} {} FIELDS 2 f{a} f{b}", b % 4, a * 10),
+        25 => format!("HSETEX {key} PX {} FIELDS 2 f{a} 1 f{b} 2", b * 40),
+        26 => format!("HGETEX h{} PERSIST FIELDS 1 f{b}", b % 4),
+        27 => format!("HGETDEL {key} FIELDS 1 f{b}"),
         20 => format!("RENAME {key} k{b}"),
         21 => format!("COPY h{} {key} REPLACE", b % 4),
         22 => format!("RENAMENX h{} {key}", b % 4),

@@ -192,7 +192,9 @@ impl Largest {
             Get | Getrange | Getdel | Getex | Getset | Hget => string(),
             // With GET among its options it returns what was there.
             Set if args.clone().nth(2).is_some() => string(),
-            Hmget => string() * (1 + args.clone().count()) as u64,
+            Hmget | Hgetex | Hgetdel => string() * (1 + args.clone().count()) as u64,
+            Hexpire | Hpexpire | Hexpireat | Hpexpireat | Hpersist | Httl | Hpttl | Hexpiretime
+            | Hpexpiretime => SMALL_BYTES * args.count() as u64,
             Mget => args.map(|key| self.string(key) + SMALL_BYTES).sum(),
             Hgetall | Hkeys | Hvals | Hscan => self.record(key()) + SMALL_BYTES,
             Dump => self.record(key()) + 4 * SMALL_BYTES,

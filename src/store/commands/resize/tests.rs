@@ -114,7 +114,8 @@ fn random_write(prng: &mut Prng) -> String {
         2 => format!("LPUSH {list} {n}{text}"),
         3 => format!("{} {list} 2", ["LPOP", "RPOP"][n as usize % 2]),
         4 => format!("LSET {list} {n} {text}"),
-        5 | 6 => format!("HSET {hash} {n} {text} f{n} {n}"),
+        5 => format!("HSET {hash} {n} {text} f{n} {n}"),
+        6 => format!("HSETEX {hash} PX {} FIELDS 2 {n} {text} f{n} {n}", 1 + prng.below(3000)),
         7 => format!("HDEL {hash} {n}"),
         8 | 9 => format!("ZADD {zset} {} {n}{text}", prng.below(99)),
         10 => format!("XADD {stream} MAXLEN 150 * f {text}"),
@@ -166,6 +167,20 @@ fn a_new_group_expires_nothing_and_answers_nothing_until_it_is_complete() {
             .iter()
             .all(|line| ask(rig.store(old), line).starts_with("-TRYAGAIN"))
     );
+}
+
+#[test]
+fn fields_expire_in_the_new_group_and_not_in_the_frozen_one() {
+    let (mut rig, [old, new]) = (Rig::new(1, 1), [2, 3].map(GroupId));
+    let pairs: String = (0..300).map(|n| format!(" {n} v")).collect();
+    rig.write(&format!("HSETEX a PX 10 FIELDS 300 {pairs}"));
+    rig.begin();
+    while rig.step(old) != CopyStep::CaughtUp {}
+    rig.write("HPEXPIRE a 5000 FIELDS 1 7");
+    tick(rig.store(new), Stamp(2000));
+    rig.finish();
+    assert_eq!(["HLEN a", "HPTTL a FIELDS 1 7"].map(|line| ask(rig.store(new), line)), [":1", "[:4000]"]);
+    assert_eq!([old, new].map(|group| rig.store(group).next_deadline()), [None, Some(Stamp(1010))]);
 }
 
 #[test]

@@ -31,7 +31,7 @@ use crate::commands::types::json::{self, Json};
 use crate::table::Table;
 use crate::table::hidden::is_hidden;
 use crate::table::record::Record;
-use quorate_core::base::level;
+use quorate_core::base::{Stamp, level};
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
@@ -175,7 +175,7 @@ impl<'a> Stored<'a> {
             let root = self.json.get_or_init(|| contain(|| json::document(table, record))?).as_ref()?;
             Some(Cost::of_json(schema, key, root, json::document_bytes(table, record)))
         } else {
-            Hash::of(table, record).map(|hash| Cost::of_hash(schema, key, |name| hash.get(name)))
+            Hash::of(table, record, Stamp::ZERO).map(|hash| Cost::of_hash(schema, key, |name| hash.get(name)))
         }
     }
 }

@@ -22,6 +22,7 @@ use crate::table::Table;
 use quorate_core::base::{SortedMap, level};
 use quorate_resp::Op;
 use quorate_resp::batch::{Command, FLOAT_BYTES_MAX};
+use quorate_resp::blob::mark_values;
 use std::cell::LazyCell;
 
 /// The work of testing whether an index or a prefix concerns a record.
@@ -176,11 +177,20 @@ fn estimate(state: &State, command: &Command<'_>, effect: &mut Effect) -> Outcom
         }
         Op::Hincrby => args.take(1).map(|name| (name, Some(&LONGEST_NUMBER[..DIGITS_MAX]))).collect(),
         Op::Hincrbyfloat => args.take(1).map(|name| (name, Some(&LONGEST_NUMBER[..]))).collect(),
+        Op::Hsetex => {
+            let pairs = args.zip(mark_values(Op::Hsetex, command.args()).skip(2));
+            pairs.filter_map(|(name, (value, is_value))| is_value.then_some((name, Some(value)))).collect()
+        }
         Op::Hdel => args.map(|name| (name, None)).collect(),
+        Op::Hgetdel => args.skip(2).map(|name| (name, None)).collect(),
+        // The indexes read the document again.
+        Op::Hexpire | Op::Hpexpire | Op::Hexpireat | Op::Hpexpireat | Op::Hpersist | Op::Hgetex => {
+            Written::new()
+        }
         _ => return Ok(()),
     };
     match hashes::read(state, key) {
-        Ok(hash) if hash.is_some() || command.op != Op::Hdel => effect.include(state, key, |schema| {
+        Ok(hash) if hash.is_some() || command.op.may_grow() => effect.include(state, key, |schema| {
             let get = |name: &[u8]| written.get(name).copied().unwrap_or_else(|| hash?.get(name));
             let rewritten = || hash.map_or(0, |hash| rewritten_bytes(&state.table, schema, hash, &written));
             (!schema.is_json).then(|| (Cost::of_hash(schema, key, get), rewritten()))

@@ -11,6 +11,7 @@ use super::schema::{FieldKind, Schema};
 use super::score::{Frequencies, Statistics};
 use super::source::{Input, Inputs, Invalid, SortKey, Source, for_each_term};
 use super::vectors::Vectors;
+use crate::commands::types::hashes::deadlines::next_expiry;
 use crate::commands::types::json;
 use crate::table::Table;
 use crate::table::changes::Change;
@@ -46,7 +47,7 @@ pub(crate) struct Index {
     /// These count panics on this replica alone.
     pub rebuilds: usize,
     pub failed_searches: usize,
-    /// Of documents and failures. An expired record is invisible long before the table reports its removal.
+    /// When documents and failures must be read again. An expired record or field is invisible long before the table reports its removal.
     deadlines: BTreeSet<(Stamp, Key)>,
     /// The first bucket that the initial scan has not read.
     next_bucket: usize,
@@ -95,6 +96,10 @@ pub(crate) struct Document {
 }
 
 impl Document {
+    /// The last time at which the record shows the fields that were indexed.
+    pub fn valid_until(&self) -> Stamp {
+        Stamp(self.deadline.0.checked_sub(1).unwrap_or(u64::MAX))
+    }
     pub fn sort_key(&self, field: usize) -> Option<&SortKey> {
         let at = self.sort_keys.binary_search_by_key(&field, |(field, _)| *field).ok()?;
         Some(&self.sort_keys[at].1)
@@ -250,12 +255,16 @@ impl Index {
             self.quarantined.remove(key);
             return self.read(table, now, key, budget);
         }
+        let record = table.find(table.place(key), key);
+        if record.is_some_and(|record| record.field_deadlines().is_some()) {
+            return self.read(table, now, key, budget);
+        }
         budget.spend(500);
         let deadline = match self.slots.get(key) {
             Some(slot) => self.documents[*slot as usize].as_mut().map(|document| &mut document.deadline),
             None => self.failures.get_mut(key).map(|failure| &mut failure.deadline),
         };
-        if let (Some(deadline), Some(record)) = (deadline, table.find(table.place(key), key)) {
+        if let (Some(deadline), Some(record)) = (deadline, record) {
             let key = Key::from(key);
             self.deadlines.remove(&(std::mem::replace(deadline, record.deadline()), key.clone()));
             self.deadlines.extend((record.deadline() != Stamp::ZERO).then_some((record.deadline(), key)));
@@ -267,7 +276,7 @@ impl Index {
         let mut bytes = 0;
         // This depends on the record alone, so a panic makes the document invalid on every replica.
         let inputs = contain(|| {
-            let source = Source::of(table, record?, &self.schema)?;
+            let source = Source::of(table, record?, &self.schema, now)?;
             #[cfg(test)]
             super::tests::failures::inject("read", key);
             Some(source.inputs(&self.schema, &mut bytes))
@@ -277,7 +286,7 @@ impl Index {
         let parsed =
             record.filter(|_| self.schema.is_json).map_or(0, |record| json::document_bytes(table, record));
         budget.spend(500 + 100 * self.columns.len() + bytes + 10 * parsed);
-        let deadline = record.map_or(Stamp::ZERO, |record| record.deadline());
+        let deadline = record.map_or(Stamp::ZERO, |record| next_expiry(table, record, now));
         if contain(|| self.replace(key, deadline, inputs, budget)).is_none() {
             self.rebuild_without(key);
         }

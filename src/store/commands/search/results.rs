@@ -84,7 +84,7 @@ impl<'a> Found<'a> {
             let parsed = json::document_bytes(table, record);
             meter.allow_for(parsed);
             meter.add(200 + 10 * parsed);
-            Source::of(table, record, &evaluator.index.schema)
+            Source::of(table, record, &evaluator.index.schema, self.document.valid_until())
         };
         self.source.get_or_init(read).as_ref()
     }

@@ -10,7 +10,7 @@ use crate::commands::types::hashes::Hash;
 use crate::commands::types::json::{self, Json};
 use crate::table::Table;
 use crate::table::record::Record;
-use quorate_core::base::level;
+use quorate_core::base::{Stamp, level};
 use std::borrow::Cow;
 
 /// A document is indexed in one step, so the bytes of its indexed values are limited.
@@ -70,12 +70,12 @@ pub(super) struct Invalid {
 }
 
 impl<'a> Source<'a> {
-    /// `None` if the record is not of the schema's type.
-    pub fn of(table: &'a Table, record: &'a Record, schema: &Schema) -> Option<Source<'a>> {
+    /// The record as it is seen at `now`. `None` if it is not of the schema's type.
+    pub fn of(table: &'a Table, record: &'a Record, schema: &Schema, now: Stamp) -> Option<Source<'a>> {
         if schema.is_json {
             json::document(table, record).map(Source::Json)
         } else {
-            Hash::of(table, record).map(|hash| Source::Hash(hash, table))
+            Hash::of(table, record, now).map(|hash| Source::Hash(hash, table))
         }
     }
 

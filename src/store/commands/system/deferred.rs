@@ -13,6 +13,7 @@ use super::{acl, named};
 use crate::commands::execute::{execute, write_error};
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
+use crate::commands::types::hashes::Hash;
 use crate::commands::work;
 use crate::error::{CommandError, Outcome};
 use crate::table::collection::{self, Reader};
@@ -56,7 +57,9 @@ pub(crate) fn run(state: &mut State, command: &Command<'_>, replies: Option<&mut
     let mut args = command.args();
     let (head, commands) = (args.next().and_then(Head::decode), args.next().unwrap_or_default());
     let scope = batch::Reader::new(commands).nth(1).filter(|scope| scope.op == Op::Scope);
-    let write = head.zip(deferred::command_of(commands));
+    // Older replicas cannot read a command of a later level. Released entries were not checked, and keep their results.
+    let is_known = |inner: &Command<'_>| inner.op.level() <= state.level.max(level::METERING);
+    let write = head.zip(deferred::command_of(commands).filter(is_known));
     let result = write.map(|(head, inner)| match acl::author::admit(state, command) {
         Ok(()) => run_once(state, &head, &inner.as_op(inner.op, FLAG_RESP3), scope),
         Err(error) => deferred::Outcome::error(Status::Failed, &error.to_string()).encode(),
@@ -211,6 +214,10 @@ fn version(state: &State, key: &[u8]) -> Result<u64, CommandError> {
             }
         }
         View::Page(_) => return Err(CommandError::ReservedKey),
+    }
+    // A field's expiry is a change, although the field is still stored.
+    if let Some(expired @ 1..) = Hash::of(&state.table, record, state.now).map(Hash::expired_count) {
+        hasher.update(&(expired as u64).to_le_bytes());
     }
     Ok(u64::from_le_bytes(*hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes")).max(1))
 }

@@ -42,6 +42,7 @@ const fn classify(op: Op) -> Cost {
         | Pexpiretime | Dbsize | Watch | Publish | Spublish => Cost::Proportional,
         Hget | Hmget | Hexists | Hlen | Hstrlen | Llen | Lindex | Scard | Sismember | Smismember | Zcard
         | Zscore | Zmscore | Zcount | Zlexcount | Zrank | Zrevrank | Xlen => Cost::Proportional,
+        Httl | Hpttl | Hexpiretime | Hpexpiretime => Cost::Proportional,
         // A history has at most 256 writers, and so at most as many heads and counters.
         VersionPublish | VersionMerge | VersionCompare => Cost::Proportional,
         Hold | Relay | ConflictResolve => Cost::Proportional,
@@ -71,6 +72,7 @@ const fn classify(op: Op) -> Cost {
         Move | Restore => Cost::Measured,
         // Any change of a collection can move long keys or references to another page.
         Hset | Hmset | Hsetnx | Hdel | Hincrby | Sadd | Srem | Spop | Smove => Cost::Measured,
+        Hexpire | Hpexpire | Hexpireat | Hpexpireat | Hpersist | Hsetex | Hgetex | Hgetdel => Cost::Measured,
         Lpush | Rpush | Lpushx | Rpushx | Lpop | Rpop | Lset | Linsert | Lrem | Ltrim | Lmove | Rpoplpush
         | Lmpop | Blpop | Brpop | Blmove | Brpoplpush | Blmpop => Cost::Measured,
         Zadd | Zincrby | Zrem | Zremrangebyrank | Zremrangebyscore | Zremrangebylex | Zpopmin | Zpopmax

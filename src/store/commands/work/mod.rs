@@ -211,7 +211,7 @@ fn adds_slow_float(state: &State, command: &Command<'_>) -> bool {
     let mut args = command.args();
     let stored = args.next().and_then(|key| state.look(key)).and_then(|record| match record.view() {
         View::String(value) => Some(value),
-        _ => Hash::of(&state.table, record)?.get(args.clone().next()?),
+        _ => Hash::of(&state.table, record, state.now)?.get(args.clone().next()?),
     });
     stored.is_some_and(is_slow) || args.last().is_some_and(is_slow)
 }

@@ -48,6 +48,25 @@ fn no_key_expires_between_the_steps_of_a_transaction() {
     assert_eq!(store.len(), 0);
 }
 
+#[test]
+fn no_field_expires_between_the_steps_of_a_transaction() {
+    let mut store = Store::new(OPTIONS);
+    apply_batch(
+        &mut store,
+        Stamp(1000),
+        0,
+        [batch("HSETEX a PX 50 FIELDS 1 f 5"), batch("HSET a g 1")].concat(),
+    );
+    send(&mut store, 1000, (1, Verb::Prepare, 1), &part("a", &[]));
+    for (ms, step, sum) in [(1000, 1, b":6\r\n"), (9100, 2, b":7\r\n")] {
+        let reply = send(&mut store, ms, (1, Verb::Run, step), &batch("HINCRBY a f 1"));
+        assert_eq!(reply, Status::Ok.reply(1, sum));
+    }
+    assert!(Some(Stamp(9100)) < store.next_deadline(), "the leader would log empty entries without a pause");
+    send(&mut store, 9100, (1, Verb::Commit, 0), &[]);
+    assert_eq!(ask(&mut store, "HKEYS a"), "[\"g\"]");
+}
+
 /// The fixture has a snapshot with each kind of record, and then the log entry that commits transaction 2. Never regenerate it.
 #[test]
 fn stored_transactions_can_be_finished() {

@@ -11,10 +11,12 @@
 //! In a branch, an entry's key is the lower bound of a child, and its value is the child's page number u64 and its count u64.
 //! The shape of the trees is replicated state: changing a limit of `node` or a rule of `editor` needs a new feature level.
 
+mod field_deadlines;
 pub(crate) mod node;
 pub(crate) mod pages;
 pub(crate) mod tree;
 
+pub(crate) use field_deadlines::FieldDeadlines;
 pub(crate) use node::{Entry, Key, Node};
 pub(crate) use tree::{Reader, Tree};
 

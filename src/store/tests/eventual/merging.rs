@@ -74,9 +74,9 @@ fn a_refused_command_names_its_reason_and_changes_nothing() {
     let mut group = Group::new(1);
     let commands =
         ["SET k v NX", "SET k v GET", "SETNX k v", "WATCH ticket k", "EVAL return 1 k", "SPOP k", "LPOP k"];
-    for command in
-        commands.into_iter().chain(["BLPOP k 0", "EXPIRE k 1 GT", "RPUSH k v", "APPEND k v", "ONCE name k"])
-    {
+    let others = ["BLPOP k 0", "EXPIRE k 1 GT", "RPUSH k v", "APPEND k v", "ONCE name k"];
+    let on_fields = ["HEXPIRE k 1 FIELDS 1 f", "HSETEX k FIELDS 1 f v", "HGETDEL k FIELDS 1 f"];
+    for command in commands.into_iter().chain(others).chain(on_fields) {
         let reply = group.call(1, command);
         assert!(reply.starts_with("-ERR ") && reply.contains("needs consensus"), "{command}: {reply}");
     }

@@ -260,7 +260,7 @@ fn check_level(rule: &[u8], level: u64) -> Outcome {
         .split(|byte| b" ()|".contains(byte))
         .filter_map(|word| word.strip_prefix(b"+").or(word.strip_prefix(b"-")));
     for command in words
-        .filter(|name| quorate_resp::support::refusal(name, level).is_none())
+        .filter(|name| quorate_resp::support::refusal(name, quorate_core::base::level::GROUPS).is_none())
         .filter_map(quorate_resp::table::find)
     {
         let needed = match command.kind {

@@ -1,8 +1,15 @@
 //! Commands on hashes. A small hash is a record of `Fields`. From feature level 3 on, a write turns a large one into a collection with
-//! one tree, from hashed names to values.
+//! one tree, from hashed names to values. From level 5 on, so does the first deadline of a field.
+//!
+//! - [`Hash`] reads a hash in any form, and `writer` changes one.
+//! - `deadlines` stores and enforces the deadlines of fields. `expiry` has their commands, and `arguments` parses those.
+
+mod arguments;
+pub(crate) mod deadlines;
+pub(crate) mod expiry;
+mod writer;
 
 use super::blob::Value;
-use super::collection::editor::Editor;
 use super::collection::random::{Sample, begin_pair};
 use super::floats::Float;
 use super::strings::next;
@@ -13,32 +20,36 @@ use crate::error::{CommandError, Outcome};
 use crate::numbers::{DIGITS_MAX, decimal, integer, parse_i64};
 use crate::table::Table;
 use crate::table::collection::{Key, Reader, Tree, Type};
-use crate::table::fields::{Fields, ORDERED_MAX};
-use crate::table::locator::Locator;
+use crate::table::fields::Fields;
 use crate::table::record::{Record, View};
-use quorate_core::base::{Arrange, Stamp, level};
+use deadlines::Expiring;
+use quorate_core::base::Stamp;
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
+use writer::{Expiry, Writer};
 
 const FIELDS: usize = 0;
-/// A hash with several fields and more logical bytes, or with more than `ORDERED_MAX` fields, becomes a collection. Changing either
-/// limit needs a new feature level.
-const RECORD_BYTES_MAX: u64 = 256 << 10;
 
-/// A hash in either form, to be read.
+/// A hash in any form, to be read. It shows no expired field.
 #[derive(Clone, Copy)]
 pub(crate) enum Hash<'a> {
     Fields(&'a Table, &'a Fields),
     Paged(Tree<'a>),
+    Expiring(Expiring<'a>),
 }
 
 impl<'a> Hash<'a> {
-    /// `None` if the record has another type.
-    pub fn of(table: &'a Table, record: &'a Record) -> Option<Hash<'a>> {
+    /// The hash as it is seen at `now`. `None` if the record has another type.
+    #[inline]
+    pub fn of(table: &'a Table, record: &'a Record, now: Stamp) -> Option<Hash<'a>> {
         match record.view() {
             View::Hash(fields) => Some(Hash::Fields(table, fields)),
             View::Collection(collection) if collection.kind() == Type::Hash => {
-                Some(Hash::Paged(Reader::new(table, collection).tree(FIELDS)))
+                let reader = Reader::new(table, collection);
+                Some(match collection.meta.is_empty() {
+                    true => Hash::Paged(reader.tree(FIELDS)),
+                    false => Hash::Expiring(Expiring::new(reader, now)),
+                })
             }
             _ => None,
         }
@@ -47,34 +58,56 @@ impl<'a> Hash<'a> {
         match self {
             Hash::Fields(_, fields) => fields.len(),
             Hash::Paged(tree) => tree.len(),
+            Hash::Expiring(hash) => hash.len(),
         }
+    }
+    /// The number of expired fields that are still stored.
+    pub fn expired_count(self) -> usize {
+        if let Hash::Expiring(hash) = self { hash.expired_count() } else { 0 }
     }
     pub fn get(self, name: &[u8]) -> Option<&'a [u8]> {
         match self {
             Hash::Fields(table, fields) => fields.get(table.field_mark(name), name),
             Hash::Paged(tree) => tree.get(Key::hashed(name)),
+            Hash::Expiring(hash) => hash.get(name),
         }
+    }
+    /// `None` if the field is missing, and zero if it has no deadline.
+    pub fn deadline(self, name: &[u8]) -> Option<Stamp> {
+        self.get(name)?;
+        Some(if let Hash::Expiring(hash) = self { hash.deadline(Key::hashed(name)) } else { Stamp::ZERO })
     }
     /// The names and values.
     pub fn iter(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
         let (items, entries) = match self {
             Hash::Fields(_, fields) => (fields.items(), None),
             Hash::Paged(tree) => (&[][..], Some(tree.iter())),
+            Hash::Expiring(hash) => (&[][..], Some(hash.stored().iter())),
         };
-        let entries = entries.into_iter().flatten().map(|entry| (entry.key.name, entry.value));
+        let entries = entries.into_iter().flatten().filter(move |entry| !self.hides(entry.key));
+        let entries = entries.map(|entry| (entry.key.name, entry.value));
         items.iter().map(|field| (field.name(), field.value())).chain(entries)
     }
+    /// Whether a stored field has expired.
+    #[inline]
+    fn hides(self, key: Key<'_>) -> bool {
+        matches!(self, Hash::Expiring(hash) if hash.is_expired(key))
+    }
+    /// The stored field with this rank.
     fn at(self, rank: usize) -> Option<(&'a [u8], &'a [u8])> {
-        match self {
-            Hash::Fields(_, fields) => fields.items().get(rank).map(|field| (field.name(), field.value())),
-            Hash::Paged(tree) => tree.at(rank).map(|entry| (entry.key.name, entry.value)),
-        }
+        let tree = match self {
+            Hash::Fields(_, fields) => return fields.items().get(rank).map(|it| (it.name(), it.value())),
+            Hash::Paged(tree) => tree,
+            Hash::Expiring(hash) => hash.stored(),
+        };
+        tree.at(rank).map(|entry| (entry.key.name, entry.value))
     }
 }
 
 /// The hash at `key`.
 pub(crate) fn read<'s>(state: &'s State, key: &[u8]) -> Result<Option<Hash<'s>>, CommandError> {
-    state.look(key).map(|record| Hash::of(&state.table, record).ok_or(CommandError::WrongType)).transpose()
+    let hash = |record| Hash::of(&state.table, record, state.now).ok_or(CommandError::WrongType);
+    state.look(key).map(hash).transpose()
 }
 
 /// HSET key field value..., HMSET key field value...
@@ -83,7 +116,7 @@ pub(crate) fn hset(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Re
     let mut hash = Writer::open(state, key)?;
     let mut fresh = 0;
     while let (Some(name), Some(value)) = (args.next(), args.next()) {
-        fresh += usize::from(hash.put(state, name, value)?);
+        fresh += usize::from(hash.put(state, name, value, Expiry::Clear)?);
     }
     state.notify(Class::Hash, "hset", key);
     if op == Op::Hmset {
@@ -100,7 +133,7 @@ pub(crate) fn hsetnx(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_
     let mut hash = Writer::open(state, key)?;
     let free = field(state, key, name)?.is_none();
     if free {
-        hash.put(state, name, value)?;
+        hash.put(state, name, value, Expiry::Clear)?;
         state.notify(Class::Hash, "hset", key);
     }
     reply.integer(i64::from(free));
@@ -116,7 +149,7 @@ pub(crate) fn hincrby(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'
         None => 0,
     };
     let sum = value.checked_add(by).ok_or(CommandError::IncrementOverflow)?;
-    hash.put(state, name, decimal(sum, &mut [0; DIGITS_MAX]))?;
+    hash.put(state, name, decimal(sum, &mut [0; DIGITS_MAX]), Expiry::Keep)?;
     state.notify(Class::Hash, "hincrby", key);
     reply.integer(sum);
     Ok(())
@@ -135,7 +168,7 @@ pub(crate) fn hincrbyfloat(state: &mut State, mut args: Args<'_>, reply: &mut Re
         None => Float::ZERO,
     };
     let sum = value.sum(by)?;
-    hash.put(state, name, sum.as_bytes())?;
+    hash.put(state, name, sum.as_bytes(), Expiry::Keep)?;
     state.notify(Class::Hash, "hincrbyfloat", key);
     reply.bulk(sum.as_bytes());
     Ok(())
@@ -157,11 +190,7 @@ pub(crate) fn hdel(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>)
         gone += usize::from(hash.remove(state, name)?);
     }
     if 0 < gone {
-        state.notify(Class::Hash, "hdel", key);
-        if read(state, key)?.is_some_and(|hash| hash.len() == 0) {
-            state.remove(key);
-            state.notify(Class::Generic, "del", key);
-        }
+        hash.finish_removal(state);
     }
     reply.count(gone);
     Ok(())
@@ -201,7 +230,7 @@ pub(crate) fn hlen(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
 pub(crate) fn all(state: &State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let hash = read(state, next(&mut args)?)?;
     let len = hash.map_or(0, Hash::len);
-    reply.looked_at(len);
+    reply.looked_at(len + hash.map_or(0, Hash::expired_count));
     if op == Op::Hgetall {
         reply.map(len);
     } else {
@@ -223,7 +252,11 @@ pub(crate) fn hrandfield(state: &mut State, mut args: Args<'_>, reply: &mut Repl
     let key = next(&mut args)?;
     let mut sample = Sample::parse(args, Some("WITHVALUES"), &mut state.prng)?;
     let hash = read(state, key)?;
-    let ranks = sample.begin(hash.map_or(0, Hash::len), reply)?;
+    let mut ranks = sample.begin(hash.map_or(0, Hash::len), reply)?;
+    if let Some(Hash::Expiring(hash)) = hash {
+        reply.looked_at(hash.expired_count());
+        hash.skip_expired(&mut ranks);
+    }
     for (name, value) in ranks.into_iter().filter_map(|rank| hash?.at(rank)) {
         begin_pair(reply, sample.has_values);
         reply.bulk(name);
@@ -236,76 +269,4 @@ pub(crate) fn hrandfield(state: &mut State, mut args: Args<'_>, reply: &mut Repl
 
 fn field<'a>(state: &'a State, key: &[u8], name: &[u8]) -> Result<Option<&'a [u8]>, CommandError> {
     Ok(read(state, key)?.and_then(|hash| hash.get(name)))
-}
-
-/// A key that holds a hash or nothing, to be changed.
-struct Writer<'k> {
-    record: Locator<'k>,
-    is_paged: bool,
-}
-
-impl<'k> Writer<'k> {
-    fn open(state: &mut State, key: &'k [u8]) -> Result<Writer<'k>, CommandError> {
-        let (place, found) = state.settle(key);
-        let is_paged = match found.map(Record::view) {
-            None | Some(View::Hash(_)) => false,
-            Some(View::Collection(collection)) if collection.kind() == Type::Hash => true,
-            Some(_) => return Err(CommandError::WrongType),
-        };
-        Ok(Writer { record: Locator::new(&mut state.table, place, key), is_paged })
-    }
-
-    /// Sets a field, and creates the hash if needed. Returns true if the field is new.
-    fn put(&mut self, state: &mut State, name: &[u8], value: &[u8]) -> Result<bool, CommandError> {
-        let Locator { key, place, .. } = self.record;
-        if self.is_paged {
-            return Ok(Editor::reopen(state, self.record, Type::Hash)?.put(FIELDS, Key::hashed(name), value));
-        }
-        let mark = state.table.field_mark(name);
-        let set = |record: &mut Record| {
-            let fields = record.fields_mut().expect("`open` has checked the type");
-            let is_new = fields.set(mark, name, value);
-            (is_new, ORDERED_MAX < fields.len() || (1 < fields.len() && RECORD_BYTES_MAX < fields.weight()))
-        };
-        let Some((is_new, is_large)) = self.record.update(&mut state.table, set) else {
-            let mut fields = Fields::default();
-            fields.set(mark, name, value);
-            state.table.insert(place, Record::hash(place.mark, key, fields, Stamp::ZERO));
-            return Ok(true);
-        };
-        if is_large && level::GROUPS <= state.level {
-            self.convert(state);
-        }
-        Ok(is_new)
-    }
-
-    /// Returns true if the field existed. The hash may be empty afterwards.
-    fn remove(&mut self, state: &mut State, name: &[u8]) -> Result<bool, CommandError> {
-        if self.is_paged {
-            return Ok(Editor::reopen(state, self.record, Type::Hash)?.remove(FIELDS, Key::hashed(name)));
-        }
-        // Every update counts as a change for WATCH.
-        let stored = || Hash::of(&state.table, self.record.find(&state.table)?)?.get(name);
-        if !state.table.watches().is_empty() && stored().is_none() {
-            return Ok(false);
-        }
-        let mark = state.table.field_mark(name);
-        let remove =
-            |record: &mut Record| record.fields_mut().is_some_and(|fields| fields.remove(mark, name));
-        Ok(self.record.update(&mut state.table, remove) == Some(true))
-    }
-
-    /// Moves the fields into a collection. Only a hash that was written below feature level 3 can have many.
-    #[cold]
-    fn convert(&mut self, state: &mut State) {
-        let record = state.table.take(self.record.place, self.record.key).expect("it was just changed");
-        let deadline = record.deadline();
-        let fields = record.into_fields().expect("it was just changed");
-        let mut sorted: Vec<_> = fields.items().iter().map(|f| (Key::hashed(f.name()), f.value())).collect();
-        sorted.arrange_by_key(|(key, _)| *key);
-        let mut editor = Editor::replacing(state, self.record.key, Type::Hash);
-        sorted.into_iter().for_each(|(key, value)| _ = editor.add(FIELDS, key, value));
-        state.put_deadline(self.record.place, self.record.key, deadline);
-        self.is_paged = true;
-    }
 }

@@ -1,0 +1,166 @@
+//! How the deadlines of fields are stored, read and enforced.
+//!
+//! A hash with deadlines is a collection, whatever its size. Beside its fields it has two more trees, and its meta sums them up
+//! ([`FieldDeadlines`]):
+//!
+//! ```text
+//! BY_NAME   hashed name -> deadline u64
+//! BY_TIME   (deadline, name) -> nothing
+//! ```
+//! Like a key, a field is invisible from the first entry whose timestamp has reached its deadline, and [`purge`] frees it in bounded steps.
+//! Changing a limit of this module needs a new feature level.
+
+use super::FIELDS;
+use crate::commands::channels::Class;
+use crate::commands::state::State;
+use crate::commands::types::collection::editor::Editor;
+use crate::table::Table;
+use crate::table::collection::{Entry, FieldDeadlines, Key, Reader, Tree, Type};
+use crate::table::locator::Locator;
+use crate::table::record::{Record, View};
+use quorate_core::base::{Arrange, Stamp};
+
+const BY_NAME: usize = 1;
+const BY_TIME: usize = 2;
+/// A purge ends after the field that takes its keys, names and values beyond this many bytes.
+const PURGED_BYTES: usize = 8 << 20;
+
+/// A hash with deadlines, as it is seen at one time.
+#[derive(Clone, Copy)]
+pub(crate) struct Expiring<'a> {
+    reader: Reader<'a>,
+    now: Stamp,
+}
+
+impl<'a> Expiring<'a> {
+    pub(super) fn new(reader: Reader<'a>, now: Stamp) -> Expiring<'a> {
+        Expiring { reader, now }
+    }
+    /// All stored fields, expired or not.
+    pub fn stored(self) -> Tree<'a> {
+        self.reader.tree(FIELDS)
+    }
+    /// Zero if the field has none, or is missing.
+    pub fn deadline(self, key: Key<'_>) -> Stamp {
+        let bytes = self.reader.tree(BY_NAME).get(key).and_then(<[u8]>::first_chunk);
+        bytes.map_or(Stamp::ZERO, |bytes| Stamp(u64::from_le_bytes(*bytes)))
+    }
+    pub fn is_expired(self, key: Key<'_>) -> bool {
+        FieldDeadlines::decode(self.reader.meta()).is_some_and(|all| all.first <= self.now)
+            && (1..=self.now.0).contains(&self.deadline(key).0)
+    }
+    /// The number of expired fields that are still stored.
+    pub fn expired_count(self) -> usize {
+        self.reader.tree(BY_TIME).rank(Key::new(self.now.0.saturating_add(1), &[]))
+    }
+    #[inline(never)]
+    pub(super) fn len(self) -> usize {
+        self.stored().len().saturating_sub(self.expired_count())
+    }
+    #[inline(never)]
+    pub(super) fn get(self, name: &[u8]) -> Option<&'a [u8]> {
+        let key = Key::hashed(name);
+        self.stored().get(key).filter(|_| !self.is_expired(key))
+    }
+    /// Turns ranks among the visible fields into ranks among the stored ones.
+    pub(super) fn skip_expired(self, ranks: &mut [usize]) {
+        let mut gaps = Vec::from_iter(self.expired().map(|it| self.stored().rank(Key::hashed(it.key.name))));
+        gaps.arrange();
+        // Each becomes the number of visible fields before it.
+        gaps.iter_mut().zip(0..).for_each(|(gap, earlier)| *gap = gap.saturating_sub(earlier));
+        ranks.iter_mut().for_each(|rank| *rank += gaps.partition_point(|gap| gap <= rank));
+    }
+    fn expired(self) -> impl Iterator<Item = Entry<'a>> {
+        self.reader.tree(BY_TIME).range(0..self.expired_count())
+    }
+}
+
+/// The first time after `now` at which a record that has not expired changes by itself: it expires, or one of its fields does. Zero for
+/// never.
+pub(crate) fn next_expiry(table: &Table, record: &Record, now: Stamp) -> Stamp {
+    let (View::Collection(collection), Some(_)) = (record.view(), record.field_deadlines()) else {
+        return record.deadline();
+    };
+    let hash = Expiring::new(Reader::new(table, collection), now);
+    let of_field = hash.reader.tree(BY_TIME).at(hash.expired_count()).map(|entry| Stamp(entry.key.order));
+    let of_key = Some(record.deadline()).filter(|deadline| *deadline != Stamp::ZERO);
+    of_field.into_iter().chain(of_key).min().unwrap_or(Stamp::ZERO)
+}
+
+/// Changes a field's deadline, where zero stands for none. Call it also after a field was added or removed.
+pub(super) fn change(editor: &mut Editor<'_>, key: Key<'_>, from: Stamp, to: Stamp) {
+    if from != to {
+        if from != Stamp::ZERO {
+            editor.remove(BY_TIME, Key::new(from.0, key.name));
+        }
+        if to == Stamp::ZERO {
+            editor.remove(BY_NAME, key);
+        } else {
+            editor.put(BY_NAME, key, &to.0.to_le_bytes());
+            editor.add(BY_TIME, Key::new(to.0, key.name), &[]);
+        }
+    }
+    update_meta(editor);
+}
+
+fn update_meta(editor: &mut Editor<'_>) {
+    let (reader, by_time) = (editor.read(), editor.read().tree(BY_TIME));
+    let at = |rank| by_time.at(rank).map(|entry| Stamp(entry.key.order));
+    let meta = at(0).map(|first| {
+        let last = (by_time.len() == reader.len()).then(|| at(by_time.len() - 1)).flatten();
+        FieldDeadlines { first, last: last.unwrap_or(Stamp::ZERO) }.encode()
+    });
+    let meta = meta.as_ref().map_or(&[][..], |meta| meta);
+    if meta != reader.meta() {
+        editor.set_meta(meta);
+    }
+}
+
+/// When `purge` has work next.
+#[inline]
+pub(crate) fn next_purge(state: &State) -> Option<Stamp> {
+    // The groups that replace a frozen one expire its fields. An edit here could reach them after the end of the copy.
+    state.table.field_deadlines().first().map(|(deadline, _)| deadline).filter(|_| !state.routing.is_frozen())
+}
+
+/// Frees up to `count` fields that had expired at `time`. A hash that has no others goes whole, and counts as one.
+#[inline(never)]
+pub(crate) fn purge(state: &mut State, time: Stamp, mut count: usize) {
+    let mut bytes = 0;
+    while 0 < count
+        && bytes < PURGED_BYTES
+        && next_purge(state).is_some_and(|deadline| deadline <= time)
+        && let Some((place, record)) = state.table.first_with_field_deadline()
+    {
+        let key = record.key().to_vec();
+        bytes += key.len();
+        if record.is_expired(time) {
+            state.expire(place, &key, time);
+            count -= 1;
+            continue;
+        }
+        let locator = Locator::new(&mut state.table, place, &key);
+        let mut editor = Editor::reopen(state, locator, Type::Hash).expect("only a hash has such deadlines");
+        count -= remove_expired(&mut editor, time, count, &mut bytes).max(1);
+        state.notify(Class::Hash, "hexpired", &key);
+    }
+}
+
+/// Returns how many fields it has removed, and adds their size to `bytes`.
+fn remove_expired(editor: &mut Editor<'_>, time: Stamp, count: usize, bytes: &mut usize) -> usize {
+    let (hash, mut names) = (Expiring::new(editor.read(), time), Vec::new());
+    for Entry { key: Key { name, .. }, .. } in hash.expired().take(count) {
+        names.push(name.to_vec());
+        *bytes += 3 * name.len() + hash.stored().get(Key::hashed(name)).map_or(0, <[u8]>::len);
+        if PURGED_BYTES <= *bytes {
+            break;
+        }
+    }
+    for key in names.iter().map(|name| Key::hashed(name)) {
+        editor.remove(FIELDS, key);
+        editor.remove(BY_NAME, key);
+    }
+    editor.remove_range(BY_TIME, 0..names.len());
+    update_meta(editor);
+    names.len()
+}

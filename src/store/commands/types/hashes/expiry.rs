@@ -1,0 +1,171 @@
+//! The commands on the deadlines of fields, and `HGETDEL`. They need feature level 5.
+
+use super::arguments::{Expire, FieldList, Options, only_fields};
+use super::writer::{Expiry, Writer};
+use super::{Hash, read};
+use crate::commands::channels::Class;
+use crate::commands::memory;
+use crate::commands::reply::Reply;
+use crate::commands::state::State;
+use crate::commands::types::strings::next;
+use crate::error::{CommandError, Outcome};
+use quorate_core::base::Stamp;
+use quorate_resp::Op;
+use quorate_resp::batch::Args;
+
+/// The replies for one field.
+const MISSING: i64 = -2;
+const NO_DEADLINE: i64 = -1;
+const CONDITION_FAILED: i64 = 0;
+const CHANGED: i64 = 1;
+const DELETED: i64 = 2;
+
+/// More than the logical bytes of a deadline, beside two copies of its field's name.
+const DEADLINE_BYTES: usize = 48;
+
+pub(crate) fn run(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let key = next(&mut args)?;
+    match op {
+        Op::Hexpire | Op::Hpexpire | Op::Hexpireat | Op::Hpexpireat => hexpire(state, op, key, args, reply),
+        Op::Httl | Op::Hpttl | Op::Hexpiretime | Op::Hpexpiretime => httl(state, op, key, args, reply),
+        Op::Hpersist => hpersist(state, key, args, reply),
+        Op::Hsetex => hsetex(state, key, args, reply),
+        Op::Hgetex | Op::Hgetdel => hgetex(state, op, key, args, reply),
+        _ => Err(CommandError::Syntax),
+    }
+}
+
+/// HEXPIRE, HPEXPIRE, HEXPIREAT or HPEXPIREAT key time [NX | XX | GT | LT] FIELDS count field...
+fn hexpire(state: &mut State, op: Op, key: &[u8], args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let mut hash = Writer::open(state, key)?;
+    let Expire { deadline, conditions, fields } = Expire::parse(op, args, state.now)?;
+    admit_deadlines(state, &hash, fields.clone(), deadline)?;
+    let (has_passed, mut has_changed) = (deadline <= state.now, false);
+    reply.array(fields.clone().count());
+    for name in fields {
+        let result = match deadline_of(state, &hash, name) {
+            None => MISSING,
+            Some(old) if !conditions.allow(old, deadline.0 as i64) => CONDITION_FAILED,
+            Some(_) if has_passed => hash.remove(state, name).map(|_| DELETED)?,
+            Some(old) => hash.set_deadline(state, name, old, deadline).map(|()| CHANGED)?,
+        };
+        has_changed |= CHANGED <= result;
+        reply.integer(result);
+    }
+    if has_changed && has_passed {
+        hash.finish_removal(state);
+    } else if has_changed {
+        state.notify(Class::Hash, "hexpire", key);
+    }
+    Ok(())
+}
+
+/// HTTL, HPTTL, HEXPIRETIME or HPEXPIRETIME key FIELDS count field... Unlike `TTL`, these round seconds up.
+fn httl(state: &State, op: Op, key: &[u8], args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (hash, fields) = (read(state, key)?, only_fields(args)?);
+    let since = if matches!(op, Op::Httl | Op::Hpttl) { state.now.0 } else { 0 };
+    let unit = if matches!(op, Op::Httl | Op::Hexpiretime) { 1000 } else { 1 };
+    reply.array(fields.clone().count());
+    for name in fields {
+        reply.integer(match hash.and_then(|hash| hash.deadline(name)) {
+            None => MISSING,
+            Some(Stamp::ZERO) => NO_DEADLINE,
+            Some(deadline) => deadline.0.saturating_sub(since).div_ceil(unit) as i64,
+        });
+    }
+    Ok(())
+}
+
+/// HPERSIST key FIELDS count field...
+fn hpersist(state: &mut State, key: &[u8], args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (mut hash, fields, mut has_changed) = (Writer::open(state, key)?, only_fields(args)?, false);
+    reply.array(fields.clone().count());
+    for name in fields {
+        let result = match deadline_of(state, &hash, name) {
+            None => MISSING,
+            Some(Stamp::ZERO) => NO_DEADLINE,
+            Some(old) => hash.set_deadline(state, name, old, Stamp::ZERO).map(|()| CHANGED)?,
+        };
+        has_changed |= result == CHANGED;
+        reply.integer(result);
+    }
+    if has_changed {
+        state.notify(Class::Hash, "hpersist", key);
+    }
+    Ok(())
+}
+
+/// HSETEX key [FNX | FXX] [EX | PX | EXAT | PXAT time | KEEPTTL] FIELDS count field value...
+fn hsetex(state: &mut State, key: &[u8], args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let Options { expiry, must_exist, mut fields } = Options::parse(Op::Hsetex, args, state.now)?;
+    let (mut hash, expiry) = (Writer::open(state, key)?, expiry.unwrap_or(Expiry::Clear));
+    let exists = |name| hash.read(state).is_some_and(|hash| hash.get(name).is_some());
+    if must_exist.is_some_and(|wanted| fields.clone().step_by(2).any(|name| exists(name) != wanted)) {
+        reply.integer(0);
+        return Ok(());
+    }
+    let has_passed = matches!(expiry, Expiry::At(deadline) if deadline <= state.now);
+    while let (Some(name), Some(value)) = (fields.next(), fields.next()) {
+        _ = if has_passed { hash.remove(state, name)? } else { hash.put(state, name, value, expiry)? };
+    }
+    state.notify(Class::Hash, "hset", key);
+    if has_passed {
+        hash.finish_removal(state);
+    } else if matches!(expiry, Expiry::At(_)) {
+        state.notify(Class::Hash, "hexpire", key);
+    }
+    reply.integer(1);
+    Ok(())
+}
+
+/// HGETEX key [EX | PX | EXAT | PXAT time | PERSIST] FIELDS count field..., and HGETDEL key FIELDS count field..., which is the same
+/// with a deadline that has passed.
+fn hgetex(state: &mut State, op: Op, key: &[u8], args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let mut hash = Writer::open(state, key)?;
+    let (expiry, fields) = match op {
+        Op::Hgetdel => (Expiry::At(Stamp::ZERO), only_fields(args)?),
+        _ => Options::parse(op, args, state.now).map(|it| (it.expiry.unwrap_or(Expiry::Keep), it.fields))?,
+    };
+    if let Expiry::At(deadline) = expiry {
+        admit_deadlines(state, &hash, fields.clone(), deadline)?;
+    }
+    // As `Reply` counts them.
+    let sizes = fields.clone().map(|name| 24 + value_of(hash.read(state), name).map_or(0, <[u8]>::len));
+    let bytes = sizes.sum();
+    state.reserve.admit(bytes, state.level)?;
+    let (has_passed, mut has_changed) = (matches!(expiry, Expiry::At(at) if at <= state.now), false);
+    reply.array(fields.clone().count());
+    for name in fields {
+        reply.value_or_null(value_of(hash.read(state), name));
+        match (expiry, deadline_of(state, &hash, name)) {
+            (Expiry::Keep, _) | (_, None) | (Expiry::Clear, Some(Stamp::ZERO)) => continue,
+            (Expiry::Clear, Some(old)) => hash.set_deadline(state, name, old, Stamp::ZERO)?,
+            (Expiry::At(_), _) if has_passed => _ = hash.remove(state, name)?,
+            (Expiry::At(deadline), Some(old)) => hash.set_deadline(state, name, old, deadline)?,
+        }
+        has_changed = true;
+    }
+    if has_changed && has_passed {
+        hash.finish_removal(state);
+    } else if has_changed {
+        state.notify(Class::Hash, if expiry == Expiry::Clear { "hpersist" } else { "hexpire" }, key);
+    }
+    Ok(())
+}
+
+fn value_of<'s>(hash: Option<Hash<'s>>, name: &[u8]) -> Option<&'s [u8]> {
+    hash?.get(name)
+}
+
+fn deadline_of(state: &State, hash: &Writer<'_>, name: &[u8]) -> Option<Stamp> {
+    hash.read(state)?.deadline(name)
+}
+
+/// As in Redis, a full store still sets deadlines, because they free memory later.
+fn admit_deadlines(state: &State, hash: &Writer<'_>, fields: FieldList<'_>, deadline: Stamp) -> Outcome {
+    if state.memory_max == 0 || deadline <= state.now {
+        return Ok(());
+    }
+    let new = fields.filter(|name| deadline_of(state, hash, name) == Some(Stamp::ZERO));
+    memory::admit_within_margin(state, new.map(|name| (2 * name.len() + DEADLINE_BYTES) as u64).sum())
+}
