@@ -60,6 +60,7 @@ pub(crate) fn run(args: &ExportArgs, output: Output) -> Result<(), Failure> {
         report: Report::default(),
         indexes: Vec::new(),
         has_json: false,
+        has_field_deadlines: false,
         ambiguous: Vec::new(),
     };
     match (&args.class, &args.from) {
@@ -67,9 +68,12 @@ pub(crate) fn run(args: &ExportArgs, output: Output) -> Result<(), Failure> {
         (None, Some(backup)) => converter.read_backup(verify::open(backup)?, output)?,
         (None, None) => converter.read_backup(args.take_backup(output)?, output)?,
     }
-    let Converter { put, mut report, mut indexes, has_json, ambiguous } = converter;
+    let Converter { put, mut report, mut indexes, has_json, has_field_deadlines, ambiguous } = converter;
     put(write::FILE_END)?;
     report.notes.extend(has_json.then(|| "It has JSON documents, so Redis needs its JSON module.".into()));
+    report.notes.extend(
+        has_field_deadlines.then(|| "It has hash fields that expire, so it needs Redis 7.4 or newer.".into()),
+    );
     report.notes.extend(ambiguous.iter().map(|key| {
         format!("warning: Redis 8.8.0 and Valkey 9.1.0 crash on the stream {key}, which has a string of 16,378 or 2,097,146 bytes; load the file into an earlier release, or delete that entry.")
     }));
@@ -119,6 +123,7 @@ struct Converter<'a> {
     /// The lines that create the indexes.
     indexes: Vec<String>,
     has_json: bool,
+    has_field_deadlines: bool,
     /// The first keys with `write::Value::has_ambiguous_trailer`.
     ambiguous: Vec<String>,
 }
@@ -179,7 +184,7 @@ impl Converter<'_> {
     }
 
     fn convert(&mut self, manifest: &Manifest, group: GroupId, state: &Imported) -> Result<(), Failure> {
-        let Converter { put, report, indexes, has_json, ambiguous } = self;
+        let Converter { put, report, indexes, has_json, has_field_deadlines, ambiguous } = self;
         // Partitions on different nodes are listed as classes with one prefix. Beside those, group 1 serves no keys.
         let prefix = manifest.groups().find(|(id, _)| *id == group).map(|(_, class)| &class.prefix);
         for (key, kind, value) in state.to_redis() {
@@ -195,6 +200,7 @@ impl Converter<'_> {
                     ambiguous.extend(
                         (value.has_ambiguous_trailer && ambiguous.len() < NAMES_MAX).then(|| show(&key)),
                     );
+                    *has_field_deadlines |= value.has_field_deadlines();
                     put(&value.record(&key))?;
                     report.keys += 1;
                     *has_json |= kind == "ReJSON-RL";

@@ -75,6 +75,10 @@ pub fn size(piece: &Piece) -> usize {
         Piece::Elements(Collection::Hash, words) if words.len() / 2 <= SMALL_HASH_FIELDS_MAX => {
             bytes(words) + words.len() / 2 * FIELD_BYTES
         }
+        // The name is in three trees.
+        Piece::ExpiringFields(fields) => {
+            fields.iter().map(|field| 3 * (ENTRY_BYTES + field.name.len()) + 8 + field.value.len()).sum()
+        }
         // A member is in two trees, in one of them with its score.
         Piece::Elements(Collection::SortedSet, words) => {
             words.iter().skip(1).step_by(2).map(|member| 2 * (ENTRY_BYTES + member.len()) + 8).sum()

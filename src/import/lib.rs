@@ -6,6 +6,7 @@
 
 pub mod capacity;
 pub mod commands;
+mod fields;
 pub mod follow;
 pub mod indexes;
 pub mod link;

@@ -5,6 +5,7 @@ use super::link::{Link, Reply, Server, TIMEOUT, encode};
 use super::report::{Report, show};
 use quorate_node::control::members::Failure;
 use quorate_resp::rdb::Key;
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
@@ -28,7 +29,24 @@ fn is_transient(error: &str) -> bool {
         .any(|code| error.starts_with(code))
 }
 
+/// What else a check may get than the reply that it expects.
+pub enum Tolerance {
+    None,
+    /// An error, because the cluster's feature level or the user's rules may not allow the command.
+    Refusal,
+    /// Any reply for `CLOCK_SKEW` after the first wrong one, because the source may have expired something earlier. It is repeated.
+    Lag(OnceCell<Instant>),
+}
+
+impl Tolerance {
+    fn allows_retry(&self) -> bool {
+        let is_recent = |first: &Instant| first.elapsed() < Duration::from_millis(CLOCK_SKEW);
+        matches!(self, Tolerance::Lag(first) if is_recent(first.get_or_init(Instant::now)))
+    }
+}
+
 struct Step {
+    tolerance: Tolerance,
     key: Rc<Key>,
     bytes: Range<usize>,
     accepts: Box<dyn Fn(&Reply) -> bool>,
@@ -129,12 +147,24 @@ impl Target {
         args: &[&[u8]],
         accepts: impl Fn(&Reply) -> bool + 'static,
     ) {
+        self.expect_with(Tolerance::None, key, command, args, accepts);
+    }
+
+    pub fn expect_with(
+        &mut self,
+        tolerance: Tolerance,
+        key: &Rc<Key>,
+        command: &str,
+        args: &[&[u8]],
+        accepts: impl Fn(&Reply) -> bool + 'static,
+    ) {
         if self.failure.is_some() {
             return;
         }
         let (start, words) = (self.bytes.len(), command.split(' ').map(str::as_bytes).chain([&key.name[..]]));
         encode(&mut self.bytes, &Vec::from_iter(words.chain(args.iter().copied())));
         self.steps.push(Step {
+            tolerance,
             key: key.clone(),
             bytes: start..self.bytes.len(),
             accepts: Box::new(accepts),
@@ -187,16 +217,22 @@ impl Target {
             let (mut repeats, mut problem) = (false, None);
             for (step, reply) in steps.iter().zip(&mut replies) {
                 match reply {
-                    Reply::Error(text) if is_transient(text) => (repeats, transient) = (true, Some(text)),
+                    Reply::Error(text) if is_transient(text) => {
+                        (repeats, transient) = (true, Some(&text[..]))
+                    }
+                    Reply::Error(_) if matches!(step.tolerance, Tolerance::Refusal) => {}
                     Reply::Error(text) => problem = problem.or(Some(&text[..])),
                     _ if (step.accepts)(reply) => {}
+                    _ if step.tolerance.allows_retry() => {
+                        (repeats, transient) = (true, Some("TRYAGAIN fields are expiring"))
+                    }
                     _ => problem = problem.or(Some("differs; if the source takes writes, use --follow")),
                 }
             }
             problem.filter(|_| !repeats).into_iter().for_each(|reason| self.reject(&steps[0].key, reason));
             repeats
         });
-        transient.map_or(Ok(()), |text| Err(io::Error::other(text.clone())))
+        transient.map_or(Ok(()), |text| Err(io::Error::other(text)))
     }
 
     /// Reports a key, unless it has expired meanwhile.

@@ -1,6 +1,7 @@
 //! The commands that copy a value, and those that compare it. The latter are plain reads, so they share no code with `RESTORE`.
 
 use super::capacity;
+use super::fields::{self, Deadlines};
 use super::link::Reply;
 use super::report::show;
 use super::target::{Target, now_ms};
@@ -34,6 +35,7 @@ struct Position {
     is_string: bool,
     collection: Option<Collection>,
     elements: usize,
+    deadlines: Deadlines,
     /// Its estimated size in the cluster.
     bytes: usize,
     /// Set while all pieces look like a type whose commands are missing.
@@ -67,7 +69,7 @@ impl Pass {
                 let next = at.after(&piece);
                 match self {
                     Pass::Copy => copy(target, &key, &at, piece),
-                    Pass::Compare(_) => compare(target, &key, &at, piece),
+                    Pass::Compare(tolerance) => compare(target, &key, &at, piece, tolerance),
                     Pass::Validate | Pass::Measure => {}
                 }
                 at = next;
@@ -93,6 +95,7 @@ impl Position {
     fn after(&self, piece: &Piece) -> Position {
         let (collection, added) = match piece {
             Piece::Elements(collection, words) => (Some(*collection), words.len() / collection.width()),
+            Piece::ExpiringFields(fields) => (Some(Collection::Hash), fields.len()),
             Piece::Entries(entries) => (None, entries.len()),
             _ => (None, 0),
         };
@@ -101,6 +104,7 @@ impl Position {
             is_string: matches!(piece, Piece::String(_)),
             collection,
             elements: self.elements + added,
+            deadlines: self.deadlines.after(piece),
             bytes: self.bytes + capacity::size(piece),
             disguise: disguise(piece).filter(|_| !self.is_begun || self.disguise.is_some()),
         }
@@ -130,7 +134,9 @@ fn sizes(piece: &Piece) -> impl Iterator<Item = usize> {
         Piece::Entries(entries) => (&[], entries),
         _ => (&[], &[]),
     };
-    words.iter().chain(entries.iter().flat_map(|entry| &entry.1)).map(Vec::len)
+    let fields = if let Piece::ExpiringFields(fields) = piece { &fields[..] } else { &[] };
+    let fields = fields.iter().flat_map(|field| [&field.name, &field.value]);
+    words.iter().chain(entries.iter().flat_map(|entry| &entry.1)).chain(fields).map(Vec::len)
 }
 
 /// A node would close the connection on a larger value.
@@ -169,6 +175,7 @@ fn copy(target: &mut Target, key: &Rc<Key>, at: &Position, piece: Piece) {
             }
             return target.write(key, collection.command().name(), &slices(&words));
         }
+        (Piece::ExpiringFields(expiring), _) => return fields::copy(target, key, expiring),
         (Piece::Entries(some), _) => {
             (counters.last, entries) = (some.last().map_or(0, |entry| entry.0), some)
         }
@@ -189,7 +196,7 @@ fn lists(reply: &Reply, words: &[Vec<u8>]) -> bool {
     each(reply, words, |item, word| item.is(word))
 }
 
-fn compare(target: &mut Target, key: &Rc<Key>, at: &Position, piece: Piece) {
+fn compare(target: &mut Target, key: &Rc<Key>, at: &Position, piece: Piece, tolerance: u64) {
     let parse = |text: &[u8]| serde_json::from_slice::<serde_json::Value>(text).ok();
     let columns = |words: Vec<Vec<u8>>| -> (Vec<_>, Vec<_>) {
         let mut words = words.into_iter();
@@ -217,9 +224,11 @@ fn compare(target: &mut Target, key: &Rc<Key>, at: &Position, piece: Piece) {
             });
         }
         Piece::Elements(Collection::Hash, words) => {
-            let (fields, values) = columns(words);
-            target.expect(key, "HMGET", &slices(&fields), move |reply| lists(reply, &values));
+            let (names, values) = columns(words);
+            target.expect(key, "HMGET", &slices(&names), move |reply| lists(reply, &values));
+            fields::compare_lasting(target, key, &slices(&names));
         }
+        Piece::ExpiringFields(expiring) => fields::compare(target, key, expiring, tolerance),
         Piece::Elements(Collection::SortedSet, words) => {
             let (scores, members) = columns(words);
             target.expect(key, "ZMSCORE", &slices(&members), move |reply| {
@@ -262,17 +271,17 @@ fn compare_group(target: &mut Target, key: &Rc<Key>, group: Group, consumer: Opt
 }
 
 fn compare_whole(target: &mut Target, key: &Rc<Key>, end: &Position, tolerance: u64) {
-    let (len, deadline) = (end.elements, key.deadline);
-    if let Some(collection) = end.collection {
-        let command = match collection {
-            Collection::List => "LLEN",
-            Collection::Set => "SCARD",
-            Collection::SortedSet => "ZCARD",
-            Collection::Hash => "HLEN",
-        };
-        target.expect(key, command, &[], move |reply| reply.number() == Some(len));
+    let (len, deadline, of_fields) = (end.elements, key.deadline, end.deadlines.clone());
+    let mut count = |command| target.expect(key, command, &[], move |reply| reply.number() == Some(len));
+    match end.collection {
+        Some(Collection::List) => count("LLEN"),
+        Some(Collection::Set) => count("SCARD"),
+        Some(Collection::SortedSet) => count("ZCARD"),
+        Some(Collection::Hash) => fields::compare_count(target, key, len, of_fields.clone()),
+        None => {}
     }
     target.expect(key, "PEXPIRETIME", &[], move |reply| match deadline {
+        _ if reply.is("-2") && 0 < len && of_fields.may_be_gone() == len => true,
         Some(deadline) => reply.number().is_some_and(|found| deadline.abs_diff(found) <= tolerance),
         None => reply.is("-1"),
     });

@@ -37,6 +37,7 @@ static DIFFERENT: &[(&str, &str)] = &[
     ("Lists search and JSON, which are built in.", "module"),
     ("[Counts the copies in a class](../using/clients.md#differences-from-redis).", "wait"),
     ("Cannot change the [database](../using/clients.md#databases) in a transaction or a script.", "select"),
+    ("Counts no [expired field](../using/collections.md#expiry-of-hash-fields).", "hlen"),
     ("A value may have 32 MiB.", "dump"),
     (
         "A value may have 128 MiB when decoded. `IDLETIME` and `FREQ` are ignored. `APPEND` merges a stream into the stored one.",

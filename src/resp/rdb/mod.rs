@@ -128,6 +128,8 @@ pub enum Piece {
     Json(Vec<u8>),
     /// The arguments of `Collection::command` after the key.
     Elements(Collection, Vec<Vec<u8>>),
+    /// The fields of a hash that have a deadline, from feature level 5 on. The others come as `Elements`.
+    ExpiringFields(Vec<ExpiringField>),
     /// Entries of a stream, by rising id.
     Entries(Vec<Entry>),
     /// Follows the last entries.
@@ -136,6 +138,17 @@ pub enum Piece {
     Group(Group, Option<Consumer>),
     /// Describes something that no other piece can hold.
     Omitted(String),
+}
+
+/// Redis's latest deadline of a hash field, in the year 4199. A later one from Valkey is read as this.
+pub const FIELD_DEADLINE_MAX: u64 = (1 << 46) - 1;
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct ExpiringField {
+    pub name: Vec<u8>,
+    pub value: Vec<u8>,
+    /// In milliseconds since the Unix epoch.
+    pub deadline: u64,
 }
 
 /// An id, and fields alternating with values.

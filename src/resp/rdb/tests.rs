@@ -63,11 +63,6 @@ fn the_files_of_three_servers_have_the_same_data() {
 fn what_no_piece_can_hold_is_named() {
     for keys in SAMPLES[1..].iter().map(|sample| read(sample).unwrap()) {
         assert!(keys.contains_key("a library of functions"));
-        for key in ["0 fields None", "0 long-fields None"] {
-            assert!(
-                matches!(&keys[key][..], [Piece::Elements(..), Piece::Omitted(what)] if what.contains("hash fields"))
-            );
-        }
     }
     assert_eq!(
         read(SAMPLES[1]).unwrap()["0 array None"],
@@ -102,10 +97,27 @@ fn fields_that_have_expired_are_dropped_in_every_encoding() {
             .concat(),
     ];
     for bytes in encodings {
-        for (now, left) in [(99, "a 1 b 2 c 3"), (100, "b 2 c 3"), (109, "b 2 c 3"), (110, "c 3")] {
-            let pieces = value_at(&bytes, NEWEST, Some(now)).unwrap();
-            assert_eq!(pieces[0], Piece::Elements(Collection::Hash, words(left)));
-            assert_eq!(pieces.len(), 1 + usize::from(now < 110));
+        let fields = [("a", "1", 100), ("b", "2", 110)].map(|(name, value, deadline)| ExpiringField {
+            name: name.into(),
+            value: value.into(),
+            deadline,
+        });
+        for (now, expired) in [(99, 0), (100, 1), (109, 1), (110, 2)] {
+            let mut expected = vec![Piece::Elements(Collection::Hash, words("c 3"))];
+            expected.extend((expired < 2).then(|| Piece::ExpiringFields(fields[expired..].into())));
+            assert_eq!(value_at(&bytes, NEWEST, Some(now)).unwrap(), expected);
+        }
+        let older = value_at(&bytes, METERING, None).unwrap();
+        assert_eq!(older[1], Piece::Omitted("the expiry times of hash fields".into()));
+    }
+}
+
+#[test]
+fn the_samples_have_the_deadlines_of_fields() {
+    for keys in SAMPLES[1..].iter().map(|sample| read(sample).unwrap()) {
+        for key in ["0 fields None", "0 long-fields None"] {
+            let Some(Piece::ExpiringFields(fields)) = keys[key].last() else { panic!("{:?}", keys[key]) };
+            assert_eq!(fields[0].deadline, 4_102_444_800_000);
         }
     }
 }

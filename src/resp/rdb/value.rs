@@ -3,7 +3,9 @@
 use super::Collection::{self, Hash, List, Set, SortedSet};
 use super::input::Decoded;
 use super::packed::{Format, Packed};
-use super::{Input, JSON_MODULE, PIECE_WEIGHT, Piece, Sink, WORD_WEIGHT, cbor, code};
+use super::{
+    ExpiringField, FIELD_DEADLINE_MAX, Input, JSON_MODULE, PIECE_WEIGHT, Piece, Sink, WORD_WEIGHT, cbor, code,
+};
 use crate::read::number;
 use crate::reply::double_text;
 use quorate_core::base::level;
@@ -13,8 +15,10 @@ use std::rc::Rc;
 struct Elements<'s> {
     collection: Collection,
     words: Vec<Vec<u8>>,
+    expiring: Vec<ExpiringField>,
+    /// Of `words` and `expiring`.
     weight: usize,
-    has_deadlines: bool,
+    has_lost_deadlines: bool,
     /// The deadlines of `code::HASH_EXPIRING` are relative to this one.
     earliest: u64,
     sink: Sink<'s>,
@@ -22,19 +26,39 @@ struct Elements<'s> {
 
 impl Elements<'_> {
     fn add<const N: usize>(&mut self, words: [Vec<u8>; N]) {
+        self.reserve(&words);
+        self.words.extend(words);
+    }
+
+    fn reserve(&mut self, words: &[Vec<u8>]) {
         let weight: usize = words.iter().map(|word| WORD_WEIGHT + word.len()).sum();
         if PIECE_WEIGHT < self.weight + weight {
             self.flush();
         }
         self.weight += weight;
-        self.words.extend(words);
     }
 
-    fn add_field(&mut self, input: &Input<'_>, words: [Vec<u8>; 2], deadline: Option<u64>) {
-        if deadline.zip(input.now).is_none_or(|(deadline, now)| now < deadline) {
-            self.has_deadlines |= deadline.is_some();
-            self.add(words);
+    fn add_field(
+        &mut self,
+        input: &mut Input<'_>,
+        words: [Vec<u8>; 2],
+        deadline: Option<u64>,
+    ) -> Decoded<()> {
+        match deadline {
+            Some(deadline) if input.now.is_some_and(|now| deadline <= now) => {}
+            Some(deadline) if level::CAPACITY <= input.level => {
+                // The store keeps the name twice more.
+                input.spend(2 * words[0].len())?;
+                self.reserve(&words);
+                let [name, value] = words;
+                self.expiring.push(ExpiringField { name, value, deadline: deadline.min(FIELD_DEADLINE_MAX) });
+            }
+            _ => {
+                self.has_lost_deadlines |= deadline.is_some();
+                self.add(words);
+            }
         }
+        Ok(())
     }
 
     fn add_scored(&mut self, input: &Input<'_>, member: Vec<u8>, score: Option<f64>) -> Decoded<()> {
@@ -46,8 +70,12 @@ impl Elements<'_> {
     }
 
     fn flush(&mut self) {
-        if 0 < std::mem::take(&mut self.weight) {
+        self.weight = 0;
+        if !self.words.is_empty() {
             (self.sink)(Piece::Elements(self.collection, std::mem::take(&mut self.words)));
+        }
+        if !self.expiring.is_empty() {
+            (self.sink)(Piece::ExpiringFields(std::mem::take(&mut self.expiring)));
         }
     }
 }
@@ -105,15 +133,16 @@ impl Input<'_> {
             _ => return Err(self.damage(format!("{kind} is not a known type"))),
         };
         let earliest = if matches!(kind, HASH_EXPIRING | HASH_EXPIRING_LISTPACK) { self.time()? } else { 0 };
+        let (words, expiring) = Default::default();
         let mut elements =
-            Elements { collection, words: Vec::new(), weight: 0, has_deadlines: false, earliest, sink };
+            Elements { collection, words, expiring, weight: 0, has_lost_deadlines: false, earliest, sink };
         match format {
             Some(format) => self.packed(kind, format, &mut elements)?,
             None if HASH_TEMPLATE_LISTPACK <= kind => self.template_hash(kind, &mut elements)?,
             None => (0..self.length()?).try_for_each(|_| self.element(kind, &mut elements))?,
         }
         elements.flush();
-        if elements.has_deadlines {
+        if elements.has_lost_deadlines {
             (elements.sink)(Piece::Omitted("the expiry times of hash fields".into()));
         }
         Ok(())
@@ -147,7 +176,7 @@ impl Input<'_> {
                     code::HASH_EXPIRING_VALKEY => Some(self.time()?).filter(|time| *time != u64::MAX),
                     _ => delay.map(|delay| elements.earliest.saturating_add(delay)),
                 };
-                elements.add_field(self, words, deadline);
+                elements.add_field(self, words, deadline)?;
             }
             _ => elements.add([self.string()?]),
         }
@@ -215,7 +244,7 @@ impl Input<'_> {
                         (kind == code::HASH_EXPIRING_LISTPACK).then(|| self.word(packed)).transpose()?;
                     let deadline =
                         time.filter(|time| time != b"0").map(|time| number(&time).unwrap_or(u64::MAX));
-                    elements.add_field(self, words, deadline);
+                    elements.add_field(self, words, deadline)?;
                 }
                 SortedSet => {
                     self.word(packed).and_then(|score| elements.add_scored(self, first, number(&score)))?

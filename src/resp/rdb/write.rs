@@ -51,6 +51,24 @@ impl Value {
         value
     }
 
+    /// A hash of `len` fields, of which the first expires at `earliest`. It needs Redis 7.4. The caller adds each with `field_deadline`,
+    /// its name and its value.
+    pub fn expiring_hash(earliest: u64, len: usize) -> Value {
+        let mut value = Value::new(vec![code::HASH_EXPIRING]);
+        value.bytes.put_u64_le(earliest);
+        value.lengths([len as u64]);
+        value
+    }
+
+    /// `delay` counts from the hash's earliest deadline.
+    pub fn field_deadline(&mut self, delay: Option<u64>) {
+        self.lengths([delay.map_or(0, |delay| delay + 1)]);
+    }
+
+    pub fn has_field_deadlines(&self) -> bool {
+        self.bytes[0] == code::HASH_EXPIRING
+    }
+
     pub fn word(&mut self, bytes: &[u8]) {
         self.lengths([bytes.len() as u64]);
         self.bytes.put_slice(bytes);
@@ -134,6 +152,7 @@ impl Value {
     pub fn payload(self) -> Vec<u8> {
         let mut bytes = self.bytes;
         bytes.put_u16_le(match bytes[0] {
+            code::HASH_EXPIRING => 12,
             code::STREAM_ACTIVITY => 11,
             code::STREAM_COUNTERS => 10,
             _ => 9,

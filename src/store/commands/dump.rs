@@ -7,6 +7,8 @@ use super::system::quota;
 use super::types::blob::{Builder, Value};
 use super::types::collection::args::{at_least, is};
 use super::types::crdt::Execute;
+use super::types::hashes::deadlines::Expiring;
+use super::types::hashes::{self, Hash};
 use super::types::sorted_sets::score;
 use super::types::{json, streams};
 use super::work::WORK_MAX;
@@ -14,7 +16,7 @@ use crate::commands::types::strings::next;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::integer;
 use crate::table::Table;
-use crate::table::collection::{Reader, Type};
+use crate::table::collection::{Key, Reader, Type};
 use crate::table::record::{Kind, Record, View};
 use quorate_core::base::{Stamp, level};
 use quorate_core::limits::{BULK_BYTES_MAX, REPLY_BYTES_MAX};
@@ -35,8 +37,13 @@ fn joined<'a>(table: &'a Table, stored: &'a [u8]) -> Cow<'a, [u8]> {
     }
 }
 
-/// Fails if Redis has no such type, or if the value has more than about `bytes_max` bytes.
-pub(crate) fn encode(table: &Table, record: &Record, bytes_max: usize) -> Result<write::Value, CommandError> {
+/// The value as it is seen at `now`. Fails if Redis has no such type, or if the value has more than about `bytes_max` bytes.
+pub(crate) fn encode(
+    table: &Table,
+    record: &Record,
+    now: Stamp,
+    bytes_max: usize,
+) -> Result<write::Value, CommandError> {
     let too_large = || {
         CommandError::text(format!(
             "ERR the value exceeds {bytes_max} bytes, the limit of DUMP; use `quorate export`"
@@ -72,7 +79,10 @@ pub(crate) fn encode(table: &Table, record: &Record, bytes_max: usize) -> Result
             Type::List => elements(Collection::List, collection.len()),
             Type::Set => elements(Collection::Set, collection.len()),
             Type::SortedSet => elements(Collection::SortedSet, collection.len()),
-            Type::Hash => elements(Collection::Hash, collection.len()),
+            Type::Hash => match Hash::of(table, record, now) {
+                Some(Hash::Expiring(hash)) => encode_expiring(hash, &load),
+                _ => elements(Collection::Hash, collection.len()),
+            },
             Type::Stream => streams::dump::encode(Reader::new(table, collection), &load),
         },
         other => {
@@ -85,13 +95,29 @@ pub(crate) fn encode(table: &Table, record: &Record, bytes_max: usize) -> Result
     left.get().map(|_| value).ok_or_else(too_large)
 }
 
+fn encode_expiring(expiring: Expiring<'_>, load: &dyn Fn(&[u8]) -> Vec<u8>) -> write::Value {
+    let (hash, earliest) = (Hash::Expiring(expiring), expiring.next_deadline());
+    let mut out = match earliest {
+        Some(earliest) => write::Value::expiring_hash(earliest.0, hash.len()),
+        None => write::Value::collection(Collection::Hash, hash.len()),
+    };
+    for (name, stored) in hash.iter() {
+        if let Some(earliest) = earliest {
+            out.field_deadline(expiring.deadline(Key::hashed(name)).0.checked_sub(earliest.0));
+        }
+        out.word(name);
+        out.word(&load(stored));
+    }
+    out
+}
+
 /// DUMP key.
 pub(crate) fn dump(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let Some(record) = state.look(next(&mut args)?) else {
         reply.null();
         return Ok(());
     };
-    let encoded = encode(&state.table, record, REPLY_BYTES_MAX);
+    let encoded = encode(&state.table, record, state.now, REPLY_BYTES_MAX);
     let payload = encoded.inspect_err(|_| state.measure(REPLY_BYTES_MAX as u64))?.payload();
     state.measure(payload.len() as u64);
     reply.bulk(&payload);
@@ -206,6 +232,9 @@ fn prepare(state: &mut State, piece: &mut Piece) -> Outcome {
         Piece::Elements(collection, words) => words.iter_mut().zip(1..).try_for_each(|(word, at)| {
             if is_value(collection.command(), at, &[]) { chunk(word, true) } else { check_name(word) }
         }),
+        Piece::ExpiringFields(fields) => fields
+            .iter_mut()
+            .try_for_each(|field| check_name(&field.name).and_then(|()| chunk(&mut field.value, true))),
         Piece::Entries(entries) => {
             entries.iter_mut().flat_map(|entry| &mut entry.1).try_for_each(|word| chunk(word, true))
         }
@@ -232,6 +261,7 @@ fn store(state: &mut State, key: &[u8], piece: &Piece, execute: Execute) -> Outc
             batch::Reader::new(&frame)
                 .try_for_each(|command| execute(state, &command, &mut Reply::nowhere()))?;
         }
+        Piece::ExpiringFields(fields) => hashes::expiry::restore(state, key, fields)?,
         _ => streams::dump::merge(state, key, piece)?,
     }
     Ok(())

@@ -102,7 +102,7 @@ impl Imported {
                 (
                     key,
                     crate::commands::keys::kind_name(record.view()),
-                    crate::commands::dump::encode(&self.table, record, usize::MAX).ok(),
+                    crate::commands::dump::encode(&self.table, record, self.stamp, usize::MAX).ok(),
                 )
             },
         )

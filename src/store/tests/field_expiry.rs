@@ -198,6 +198,26 @@ fn a_full_store_sets_deadlines_within_its_margin() {
 }
 
 #[test]
+fn a_dump_has_the_deadlines_and_no_expired_field() {
+    let mut store = behind_with_purging();
+    for line in ["HSET h a 1 b 2 c 3 d 4", "HPEXPIREAT h 1100 FIELDS 1 a", "HPEXPIREAT h 1200 FIELDS 1 b"] {
+        ask(&mut store, line);
+    }
+    ask(&mut store, "HPEXPIREAT h 9000000000000 FIELDS 1 c");
+    let line = format!("RESTORE r 0 {}", at(&mut store, 1100, "DUMP h"));
+    for (now, expected) in [(1000, "[:-2 :1200 :9000000000000 :-1]"), (1200, "[:-2 :-2 :9000000000000 :-1]")]
+    {
+        let steps = [(&line[..], "+OK"), ("HPEXPIRETIME r FIELDS 4 a b c d", expected)];
+        assert_replies(&mut Store::new(OPTIONS), now, &steps);
+    }
+    assert!(ask(&mut store_at(level::METERING), &line).contains("the expiry times of hash fields"));
+    ask(&mut store, "HDEL h c d");
+    let line = format!("RESTORE h 0 {} REPLACE", ask(&mut store, "DUMP h"));
+    ask(&mut store, "HSET h e 5");
+    assert_replies(&mut store, 1200, &[(&line[..], "+OK"), ("EXISTS h", ":0")]);
+}
+
+#[test]
 fn level_4_refuses_the_commands_as_its_release_does() {
     let mut store = store_at(level::METERING);
     ask(&mut store, "HSET h a 1");
@@ -207,8 +227,9 @@ fn level_4_refuses_the_commands_as_its_release_does() {
     assert!(ask(&mut store, "SETACL user u +hsetex").contains("needs feature level 5"));
 }
 
-/// The value and the deadline of each field. `u64::MAX` stands for none, and is -1 in a reply.
-type Model = BTreeMap<String, (u64, u64)>;
+/// A value and a deadline. `u64::MAX` stands for none, and is -1 in a reply.
+type Field = (u64, u64);
+type Model = BTreeMap<String, Field>;
 
 /// Makes a random change, and returns the command that does the same.
 fn change(model: &mut Model, prng: &mut Prng, now: u64) -> String {
@@ -216,7 +237,7 @@ fn change(model: &mut Model, prng: &mut Prng, now: u64) -> String {
     let names = Vec::from_iter((first..first + count).map(|number| format!("f{number}")));
     let (deadline, value) = (now + prng.below(4) * 20, prng.below(9));
     let (list, pairs) = (names.join(" "), names.join(&format!(" {value} ")) + &format!(" {value}"));
-    let mut apply = |change: &dyn Fn(Option<(u64, u64)>) -> Option<(u64, u64)>| {
+    let mut apply = |change: &dyn Fn(Option<Field>) -> Option<Field>| {
         for name in &names {
             let new = change(model.remove(name));
             model.extend(new.map(|new| (name.clone(), new)));
@@ -252,7 +273,7 @@ fn change(model: &mut Model, prng: &mut Prng, now: u64) -> String {
 
 fn assert_equal(store: &mut Store, model: &Model) {
     let all = strings(&ask(store, "HGETALL h"));
-    let found = BTreeMap::from_iter(all.chunks(2).map(|pair| (&pair[0], pair[1].parse().unwrap())));
+    let found = BTreeMap::from_iter(all.chunks(2).map(|pair| (&pair[0], pair[1].parse::<u64>().unwrap())));
     assert_eq!(found, BTreeMap::from_iter(model.iter().map(|(name, field)| (name, field.0))));
     assert_eq!(ask(store, "EXISTS h"), format!(":{}", model.len().min(1)));
     let sample = BTreeSet::from_iter(strings(&ask(store, "HRANDFIELD h 20")));

@@ -121,7 +121,7 @@ fn edit(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
     if verb == LOGINS && level::METERING <= state.level {
         (logins, verb) = (Logins::decode(next(&mut args)?), next(&mut args)?);
     }
-    if verb == SET_USER && state.level < level::METERING {
+    if verb == SET_USER && state.level < level::CAPACITY {
         args.clone().try_for_each(|rule| check_level(rule, state.level))?;
     }
     let names = args.clone().take(if verb == DELETE_USERS { usize::MAX } else { 1 });
@@ -260,12 +260,12 @@ fn check_level(rule: &[u8], level: u64) -> Outcome {
         .split(|byte| b" ()|".contains(byte))
         .filter_map(|word| word.strip_prefix(b"+").or(word.strip_prefix(b"-")));
     for command in words
-        .filter(|name| quorate_resp::support::refusal(name, quorate_core::base::level::GROUPS).is_none())
+        .filter(|name| quorate_resp::support::refusal(name, level::GROUPS).is_none())
         .filter_map(quorate_resp::table::find)
     {
         let needed = match command.kind {
             quorate_resp::command::Kind::Data(op) => op.level(),
-            _ if command.name == "sentinel" => quorate_core::base::level::METERING,
+            _ if command.name == "sentinel" => level::CAPACITY,
             _ => continue,
         };
         if level < needed {

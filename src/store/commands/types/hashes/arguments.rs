@@ -9,10 +9,8 @@ use crate::numbers::{integer, parse_i64};
 use quorate_core::base::Stamp;
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
+use quorate_resp::rdb::FIELD_DEADLINE_MAX;
 use std::iter::Take;
-
-/// Redis's latest deadline of a field, in the year 4199.
-pub(super) const DEADLINE_MAX: i64 = (1 << 46) - 1;
 
 /// The names of fields. In `HSETEX`, a value follows each.
 pub(super) type FieldList<'a> = Take<Args<'a>>;
@@ -101,10 +99,12 @@ impl<'a> Options<'a> {
                 expiry = Some(Expiry::At(deadline(unit, number, now, name)?));
             } else if is(option, keyword) {
                 expiry = Some(meaning);
-            } else if op != Op::Hsetex || !(is(option, "FXX") || is(option, "FNX")) {
+            } else if op == Op::Hsetex && (is(option, "FXX") || is(option, "FNX")) {
+                if must_exist.replace(is(option, "FXX")).is_some() {
+                    return Err(CommandError::text("ERR Only one of FXX or FNX arguments can be specified"));
+                }
+            } else {
                 return Err(unknown(option));
-            } else if must_exist.replace(is(option, "FXX")).is_some() {
-                return Err(CommandError::text("ERR Only one of FXX or FNX arguments can be specified"));
             }
         }
         Ok(Options { expiry, must_exist, fields: fields.ok_or(CommandError::text(NO_FIELDS))? })
@@ -128,7 +128,7 @@ fn take_fields<'a>(
     if fields.is_some() {
         return Err(CommandError::text("ERR FIELDS keyword specified multiple times"));
     }
-    let count = args.next().and_then(parse_i64).filter(|count| (1..=i32::MAX.into()).contains(count));
+    let count = args.next().and_then(parse_i64).filter(|count| (1..=i64::from(i32::MAX)).contains(count));
     let words = width * count.ok_or(CommandError::text(bad_count))? as usize;
     *fields = Some(args.clone().take(words));
     args.nth(words - 1).map(drop).ok_or(CommandError::text("ERR wrong number of arguments"))
@@ -139,6 +139,6 @@ fn deadline(unit: Unit, text: &[u8], now: Stamp, command: &'static str) -> Resul
     if number < 0 {
         return Err(CommandError::text("ERR invalid expire time, must be >= 0"));
     }
-    let moment = unit.since_epoch(number, now).filter(|moment| *moment <= DEADLINE_MAX);
+    let moment = unit.since_epoch(number, now).filter(|moment| *moment as u64 <= FIELD_DEADLINE_MAX);
     moment.map(|moment| Stamp(moment as u64)).ok_or(CommandError::ExpireTime(command))
 }

@@ -53,6 +53,10 @@ impl<'a> Expiring<'a> {
     pub fn expired_count(self) -> usize {
         self.reader.tree(BY_TIME).rank(Key::new(self.now.0.saturating_add(1), &[]))
     }
+    /// When the next field expires.
+    pub fn next_deadline(self) -> Option<Stamp> {
+        self.reader.tree(BY_TIME).at(self.expired_count()).map(|entry| Stamp(entry.key.order))
+    }
     #[inline(never)]
     pub(super) fn len(self) -> usize {
         self.stored().len().saturating_sub(self.expired_count())
@@ -68,7 +72,7 @@ impl<'a> Expiring<'a> {
         gaps.arrange();
         // Each becomes the number of visible fields before it.
         gaps.iter_mut().zip(0..).for_each(|(gap, earlier)| *gap = gap.saturating_sub(earlier));
-        ranks.iter_mut().for_each(|rank| *rank += gaps.partition_point(|gap| gap <= rank));
+        ranks.iter_mut().for_each(|rank| *rank += gaps.partition_point(|gap| *gap <= *rank));
     }
     fn expired(self) -> impl Iterator<Item = Entry<'a>> {
         self.reader.tree(BY_TIME).range(0..self.expired_count())
@@ -81,8 +85,7 @@ pub(crate) fn next_expiry(table: &Table, record: &Record, now: Stamp) -> Stamp {
     let (View::Collection(collection), Some(_)) = (record.view(), record.field_deadlines()) else {
         return record.deadline();
     };
-    let hash = Expiring::new(Reader::new(table, collection), now);
-    let of_field = hash.reader.tree(BY_TIME).at(hash.expired_count()).map(|entry| Stamp(entry.key.order));
+    let of_field = Expiring::new(Reader::new(table, collection), now).next_deadline();
     let of_key = Some(record.deadline()).filter(|deadline| *deadline != Stamp::ZERO);
     of_field.into_iter().chain(of_key).min().unwrap_or(Stamp::ZERO)
 }

@@ -12,6 +12,7 @@ use crate::error::{CommandError, Outcome};
 use quorate_core::base::Stamp;
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
+use quorate_resp::rdb::ExpiringField;
 
 /// The replies for one field.
 const MISSING: i64 = -2;
@@ -149,6 +150,15 @@ fn hgetex(state: &mut State, op: Op, key: &[u8], args: Args<'_>, reply: &mut Rep
         hash.finish_removal(state);
     } else if has_changed {
         state.notify(Class::Hash, if expiry == Expiry::Clear { "hpersist" } else { "hexpire" }, key);
+    }
+    Ok(())
+}
+
+/// Sets those fields of a `RESTORE` that have not expired.
+pub(crate) fn restore(state: &mut State, key: &[u8], fields: &[ExpiringField]) -> Outcome {
+    let (mut hash, now) = (Writer::open(state, key)?, state.now);
+    for field in fields.iter().filter(|field| now.0 < field.deadline) {
+        hash.put(state, &field.name, &field.value, Expiry::At(Stamp(field.deadline)))?;
     }
     Ok(())
 }
