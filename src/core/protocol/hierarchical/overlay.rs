@@ -190,7 +190,9 @@ impl Hierarchical {
             self.failed_term = Some(term);
             return out.fault(self.me, FaultKind::Malformed);
         };
-        self.requests.sessions().for_each(|(origin, last)| core.recall_settled(origin, last));
+        self.requests
+            .sessions()
+            .for_each(|(origin, last)| core.recall_settled_at(origin, last, self.delivery.delivered));
         self.proofs.iter().for_each(|known| core.recall(&known.proof));
         core.set_room(self.room);
         let mut own = Outbox::default();

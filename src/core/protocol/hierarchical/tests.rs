@@ -111,3 +111,27 @@ fn a_node_keeps_the_commits_behind_the_state_that_it_fetches_within_a_limit() {
         assert_eq!(core.journal.commit_at(vote.slot.next()).is_some(), is_kept);
     }
 }
+
+#[test]
+fn a_new_representative_takes_a_batch_again_that_was_ordered_after_a_gap() {
+    let out = &mut Outbox::default();
+    let mut core = representative(out);
+    let origin = crate::base::Origin { node: NodeId(4), lane: 0, boot: 1 };
+    for (sequence, slot) in [3, 1, 2].into_iter().zip(BASE.slot.0 + 1..) {
+        let (slot, kind) = (Slot(slot), EntryKind::Batch);
+        let entry = Entry { slot, kind, origin, sequence, floor: 1, ..Entry::default() };
+        commit(&mut core, Record::Pbft { group: GROUP, note: Note::Learned { entry: entry.clone() } }, out);
+        commit(&mut core, Record::Entry { group: GROUP, entry }, out);
+    }
+    core.settle(LATER, out);
+    assert_eq!(core.requests.sessions().collect::<Vec<_>>(), [(origin, 2)]);
+    assert_eq!(core.overlay().unwrap().executed().0, BASE.slot.0 + 3);
+    for (sequence, is_taken) in [(2, false), (3, true)] {
+        let mut batch = crate::wire::Batch { origin, sequence, floor: 1, ..Default::default() };
+        batch.signature = Keyring::new(key(4, 0), []).sign(&pbft::signed_batch(GROUP, &batch));
+        let (before, message) = (core.overlay().unwrap().held(), pbft::Message::Request { batch }.into());
+        core.step(LATER, Input::Receive { from: NodeId(4), message }, out);
+        core.settle(LATER, out);
+        assert_eq!(core.overlay().unwrap().held() != before, is_taken, "batch {sequence}");
+    }
+}

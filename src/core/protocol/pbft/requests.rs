@@ -132,6 +132,8 @@ struct Queue {
     assigned_bytes: usize,
     /// The newest boot of each lane, and its newest executed sequence.
     executed: SortedMap<u8, (u64, u64)>,
+    /// The lanes whose entry in `executed` is from a later slot than this replica had executed, with that slot.
+    recalled_at: SortedMap<u8, Slot>,
     /// When each has last had a marker ordered again.
     repeated: SortedMap<NodeId, Instant>,
 }
@@ -279,7 +281,17 @@ impl Requests {
         if origin.node != OPERATOR {
             let queue = self.queues.entry(origin.node).or_default();
             queue.executed.insert(origin.lane, (origin.boot, last));
+            queue.recalled_at.remove(&origin.lane);
         }
+    }
+    /// Like `recall`, from the state at `slot`, which this replica has yet to reach. The entries up to there must not be judged again:
+    ///
+    /// 1. The log holds batches 3, 1 and 2 of a lane. Batch 3 is a gap, so the state says 2.
+    /// 2. Judged against 2, batch 3 seems to have taken effect. Its origin sends it again, and this replica drops it as a replay.
+    /// 3. Each later batch then follows a gap in the store, and is dropped in the same way.
+    pub fn recall_ahead(&mut self, origin: Origin, last: u64, slot: Slot) {
+        self.recall(origin, last);
+        self.queues.entry(origin.node).and_modify(|queue| _ = queue.recalled_at.insert(origin.lane, slot));
     }
     /// Whether the primary may assign a slot to the batch: each node has a share of so many batches and bytes, or one that is longer.
     pub fn admit(&mut self, batch: &Batch, (batches_max, bytes_max): (usize, usize)) -> Admitted {
@@ -343,6 +355,7 @@ impl Requests {
         // What an operator says is the store's alone to judge: of two amendments for one epoch the later may be the one that takes effect.
         if node != OPERATOR
             && newest.0 <= boot
+            && queue.recalled_at.get(&lane).is_none_or(|slot| *slot < entry.slot)
             && judge(last, entry.sequence, entry.floor) == Verdict::Applied
         {
             *newest = (boot, entry.sequence);

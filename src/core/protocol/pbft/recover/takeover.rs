@@ -3,7 +3,7 @@
 //! A node's own snapshot may be older than such a log assumes: an earlier writer may have fetched a state that this node lacks.
 
 use super::{EMPTY, Pbft, Replay, Setup};
-use crate::base::{Instant, Slot, Stamp};
+use crate::base::{Instant, Origin, Slot, Stamp};
 use crate::protocol::Hole;
 use crate::protocol::pbft::Patience;
 
@@ -40,6 +40,11 @@ impl Pbft {
         pbft.delivery.skipped = committed;
         pbft.changing.patience = patience;
         Ok(pbft)
+    }
+
+    /// Like `recall_settled`, from the state at `slot`, which may be later than the snapshot.
+    pub(crate) fn recall_settled_at(&mut self, origin: Origin, last: u64, slot: Slot) {
+        self.requests.recall_ahead(origin, last, slot);
     }
 
     #[cfg(test)]

@@ -158,3 +158,28 @@ fn a_start_holds_a_part_of_a_log_that_is_longer_than_memory() {
         replica.step(Instant::ZERO, Input::Applied { slot: Slot(applied) }, &mut out);
     }
 }
+
+#[test]
+fn a_batch_that_was_ordered_after_a_gap_is_taken_again_whichever_snapshot_a_restart_begins_with() {
+    let origin = Origin { node: NodeId(2), lane: 0, boot: 1 };
+    // The slot of the snapshot, and the last batch that has taken effect there.
+    for (snapshot, last) in [(0, None), (1, None), (2, Some(1)), (3, Some(2))] {
+        let mut replay = Replay::new(&options());
+        for (sequence, slot) in [3, 1, 2].into_iter().zip(1..) {
+            let (slot, kind) = (Slot(slot), EntryKind::Batch);
+            let entry = Entry { slot, kind, origin, sequence, floor: 1, ..Entry::default() };
+            replay.record(Record::Pbft { group: GROUP_ONE, note: Note::Learned { entry } }).unwrap();
+        }
+        let mut replica =
+            Pbft::recover(setup(), Instant::ZERO, (Slot(snapshot), Stamp::ZERO), replay).unwrap();
+        last.into_iter().for_each(|last| replica.recall_settled(origin, last));
+        let mut out = Outbox::default();
+        out.enter(GROUP_ONE);
+        replica.settle(Instant::ZERO, &mut out);
+        assert_eq!(replica.executed, Slot(3));
+        let is_news = |sequence| {
+            replica.requests.is_news(&crate::wire::Batch { origin, sequence, floor: 1, ..Default::default() })
+        };
+        assert_eq!([2, 3].map(is_news), [false, true], "from slot {snapshot}");
+    }
+}
