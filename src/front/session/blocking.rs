@@ -315,6 +315,11 @@ impl Blocked {
 }
 
 impl Session {
+    /// Whether its next command is a blocking one or `WAIT`, for which the client chooses the timeout.
+    pub(crate) fn waits_without_limit(&self) -> bool {
+        self.blocked.is_some() || self.written.since.is_some()
+    }
+
     /// Takes a command that can block, outside a transaction. Returns `None` if it is to be submitted like any other.
     #[inline(never)]
     pub(crate) fn take_blocking(

@@ -11,6 +11,9 @@
 //!
 //! Every command gets its own error because a client library reads one reply per command. On an early end of stream it would report a
 //! broken connection instead of the error, and might send the whole pipeline again.
+//!
+//! The commands behind a blocking one are a backlog too. The end of the stream comes after them, so only reading them shows that the client
+//! has left and must get no element.
 
 use super::{Seat, WAITING_BYTES_MAX};
 use crate::options::Options;
@@ -127,6 +130,16 @@ impl Seat {
         stall.input.1 = now;
         self.stall = Some(stall);
         Verdict::Wait { until, reads: false }
+    }
+
+    /// Whether to buffer the commands behind one that may wait for ever. `total` is the backlog of all connections.
+    pub fn buffers_while_blocked(&mut self, options: &Options, total: usize) -> bool {
+        let is_blocked = self.stop == Stop::Blocked && self.session.waits_without_limit();
+        let buffers = is_blocked && self.reached_limit(options, total).is_none();
+        if buffers {
+            self.backlog.get_or_insert_default();
+        }
+        buffers
     }
 
     /// Starts or continues the stall.

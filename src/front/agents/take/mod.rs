@@ -386,12 +386,16 @@ impl Take {
         }
     }
 
-    /// Deals with a connection that does not read its replies (`seat::backlog`). Returns whether to read from it despite its hold.
+    /// Deals with a connection that does not read its replies, or is blocked (`backlog`). Returns whether to read from it despite its hold.
     fn stall(&mut self, index: u32, hold: Option<Hold>, driver: &dyn Driver) -> bool {
         let Some(seat) = self.seats[index as usize].as_mut() else { return false };
         if seat.finished || hold != Some(Hold::Unread) {
             seat.end_stall();
-            return false;
+            let reads = hold.is_some() && seat.buffers_while_blocked(&self.desk.options, self.backlog_bytes);
+            if reads {
+                self.recount(index);
+            }
+            return reads;
         }
         let (now, fd) = (self.desk.now, seat.fd);
         let totals = Totals { unsent: self.ports.settled.unsent.get(), backlog: self.backlog_bytes };

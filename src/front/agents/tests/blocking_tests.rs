@@ -157,3 +157,35 @@ fn an_error_ends_the_wait_and_nothing_is_taken_for_a_client_that_has_left() {
     assert!(front.driver.at(fd).closed && front.waiting.is_empty());
     assert_eq!(front.take.hub().interests().blocked, 0);
 }
+
+/// A connection that waits in `BLPOP`, with 200 kB of commands behind it.
+fn blocked_with_backlog(options: Options) -> (Front, Fd) {
+    let mut front = Front::with_replica(options);
+    let fd = front.connect();
+    front.say(fd, b"BLPOP q 0\r\n");
+    answer(&mut front, &["BLPOP q 0"], NIL);
+    front.say(fd, format!("ECHO {}\r\n", "x".repeat(1993)).repeat(100).as_bytes());
+    (front, fd)
+}
+
+#[test]
+fn a_client_that_leaves_behind_a_long_pipeline_gets_no_element() {
+    let (mut front, fd) = blocked_with_backlog(Options::at("x"));
+    front.driver.at(fd).ended = true;
+    front.run();
+    front.happen(Class::List, "q", "rpush");
+    answer_leaving(&mut front);
+    assert!(front.driver.at(fd).closed && front.waiting.is_empty());
+    assert_eq!(front.heard(fd), NIL);
+}
+
+#[test]
+fn the_commands_behind_a_blocked_one_are_buffered_within_the_limit_and_all_run_later() {
+    let (mut front, fd) = blocked_with_backlog(Options { backlog_bytes_max: 64_000, ..Options::at("x") });
+    assert_eq!(front.driver.at(fd).input.len(), 200_000 - 64_000);
+    front.happen(Class::List, "q", "rpush");
+    answer(&mut front, &["BLPOP q 0"], POPPED);
+    assert!(
+        front.heard(fd) == POPPED.to_string() + &format!("$1993\r\n{}\r\n", "x".repeat(1993)).repeat(100)
+    );
+}

@@ -25,7 +25,7 @@ pub(crate) struct Written {
     /// The eventual groups.
     open: SortedMap<GroupId, LastWrite>,
     /// When the current `WAIT` began.
-    since: Option<Instant>,
+    pub since: Option<Instant>,
 }
 
 /// What is known of a connection's last write in an eventual group.
