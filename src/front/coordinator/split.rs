@@ -182,15 +182,17 @@ impl<'a> Atomic<'a> {
             groups = self.class.groups().collect();
             groups.iter().for_each(|group| self.share(*group).locks.push(locks::WHOLE));
         }
+        if matches!(op, Xread | Xreadgroup)
+            && let Some(streams) = each_stream(command)
+        {
+            let send = |(args, piece): (&Vec<&[u8]>, usize)| self.push(groups[piece], head, args);
+            return (Merge::Streams, streams.iter().zip(pieces).map(send).collect());
+        }
         let (width, tail) = match op {
             Mset => (2, 0),
             JsonMset => (3, 0),
             JsonMget => (1, 1),
             Mget | Del | Unlink | Exists | Touch => (1, 0),
-            Xread | Xreadgroup if let Some(streams) = each_stream(command) => {
-                let send = |(args, piece): (&Vec<&[u8]>, usize)| self.push(groups[piece], head, args);
-                return (Merge::Streams, streams.iter().zip(pieces).map(send).collect());
-            }
             _ => (0, args.len()),
         };
         // With a wrong number of arguments, each group gets all of them and refuses them.

@@ -37,16 +37,19 @@ impl Discovery {
 
     pub fn receive(&mut self, from: NodeId, message: &Message) {
         match message {
-            Message::Catalog { body } if let Some(versions) = Versions::decode(body.bytes()) => {
-                self.versions.insert(from, versions);
-            }
-            Message::Catalog { body } if let Some(catalog) = Catalog::decode(body.bytes()) => {
+            Message::Catalog { body } => {
+                if let Some(versions) = Versions::decode(body.bytes()) {
+                    self.versions.insert(from, versions);
+                    return;
+                }
+                let Some(catalog) = Catalog::decode(body.bytes()) else { return };
                 self.catalogs.insert(from, body.digest());
                 if catalog.signature.is_some() || self.is_over(3, &self.catalogs, |it| *it == body.digest()) {
                     let _rejected = self.directory.offer(catalog);
                 }
             }
-            Message::Members { body } if let Some(Notice(membership)) = Notice::decode(body.bytes()) => {
+            Message::Members { body } => {
+                let Some(Notice(membership)) = Notice::decode(body.bytes()) else { return };
                 self.memberships.insert(from, body.digest());
                 let (directory, roll) = (&self.directory, self.directory.roster().latest());
                 let is_signed = |key| approval::is_signed(&membership, directory.config().cluster.id, key);

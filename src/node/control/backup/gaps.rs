@@ -56,12 +56,10 @@ impl Gaps {
             let groups: Vec<_> =
                 self.missing.iter().filter(|group| class.groups().any(|id| id.0 == group.id)).collect();
             let (name, reason) = (&class.name, &groups.first()?.reason);
-            let part = match groups.len() {
-                _ if let [first, _, ..] = manifest.sets_of(class) => {
-                    format!("partition {} of ", class.first_group - first.first_group)
-                }
-                count if count == class.partitions as usize => String::new(),
-                count => format!("{count} of the {} partitions of ", class.partitions),
+            let part = match (manifest.sets_of(class), groups.len()) {
+                ([first, _, ..], _) => format!("partition {} of ", class.first_group - first.first_group),
+                (_, count) if count == class.partitions as usize => String::new(),
+                (_, count) => format!("{count} of the {} partitions of ", class.partitions),
             };
             let has_users = groups.iter().any(|group| group.id == GROUP_ONE.0);
             let users = if has_users { ", and with it all users and their access rules" } else { "" };

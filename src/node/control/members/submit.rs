@@ -268,9 +268,10 @@ fn summary(
         Request::Replace(old, new) => {
             format!("node {} has replaced node {old}, which stops by itself if it is running", new.id)
         }
-        Request::Resize { name, .. } if let Some(class) = catalog.named(name) => {
-            format!("{name}: {}", catalog.size_of(class))
-        }
+        Request::Resize { name, .. } => match catalog.named(name) {
+            Some(class) => format!("{name}: {}", catalog.size_of(class)),
+            None => "the change is complete".into(),
+        },
         Request::Trust(super::Trust::Enable(_)) => "zero trust is on".into(),
         Request::Rebalance => super::balance::describe(catalog, now),
         Request::Quota(name, 0, _) => format!("{name}: no memory quota"),

@@ -138,10 +138,10 @@ impl Host<'_> {
                 self.run.has_written |= !op.is_read()
                     && (!replies.bytes.starts_with(b"-") || replies.bytes.starts_with(b"-INDETERMINATE"));
             }
-            (Kind::Local(Local::Time), _) if let Mode::Script(replay) = &self.state.mode => {
-                out.time(replay.now.0)
-            }
-            (Kind::Local(Local::Time), _) => out.time(self.state.now.0),
+            (Kind::Local(Local::Time), _) => match &self.state.mode {
+                Mode::Script(replay) => out.time(replay.now.0),
+                _ => out.time(self.state.now.0),
+            },
             (Kind::Local(Local::Select), [number]) if level::METERING <= level => {
                 let number = crate::numbers::integer(number).map_err(|error| error.to_string())?;
                 self.run.database = database::of_number(number).ok_or(database::OUT_OF_RANGE)?;

@@ -180,11 +180,12 @@ fn format(args: &[Cell]) -> Option<Cell> {
 /// Each point is one text or two numbers. The result is in meters, to the centimeter.
 fn distance(args: &[Cell]) -> Option<Cell> {
     let mut rest = args.iter();
-    let mut point = || match rest.next()? {
-        first if let Some(longitude) = first.as_number() => {
-            geo::checked([longitude, rest.next()?.as_number()?]).ok()
+    let mut point = || {
+        let first = rest.next()?;
+        match first.as_number() {
+            Some(longitude) => geo::checked([longitude, rest.next()?.as_number()?]).ok(),
+            None => geo::parse(&text(first)?).ok(),
         }
-        first => geo::parse(&text(first)?).ok(),
     };
     Some(Cell::of((100.0 * geo::distance(point()?, point()?)).round() / 100.0))
 }

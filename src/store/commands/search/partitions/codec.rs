@@ -45,7 +45,7 @@ pub(super) fn put_rank(out: &mut Vec<u8>, rank: &Rank) {
 
 pub(super) fn rank(field: &[u8]) -> Rank {
     match field {
-        [0, number @ ..] if let Ok(number) = number.try_into() => Rank::Number(i64::from_le_bytes(number)),
+        [0, number @ ..] => number.try_into().map(i64::from_le_bytes).map_or(Rank::Missing, Rank::Number),
         [1, text @ ..] => Rank::Ascending(text.into()),
         [2, text @ ..] => Rank::Descending(Reverse(text.into())),
         [3] => Rank::Null,
@@ -65,7 +65,7 @@ pub(super) fn put_cell(out: &mut Vec<u8>, cell: &Cell) {
 
 pub(super) fn cell(field: &[u8]) -> Cell {
     match field {
-        [0, number @ ..] if let Ok(number) = number.try_into() => Cell::of(f64::from_le_bytes(number)),
+        [0, number @ ..] => number.try_into().map(f64::from_le_bytes).map_or(Cell::Missing, Cell::of),
         [1, text @ ..] => Cell::Text(text.into()),
         [2] => Cell::Nil,
         _ => Cell::Missing,
