@@ -1,6 +1,6 @@
 //! `quorate client`: a native client of a PBFT group, for Redis clients beside it.
 
-use super::exit::Failure;
+use super::exit::{Exit, Failure};
 use super::output::Output;
 use super::settings::Settings;
 use super::start::stop_with_stdin;
@@ -10,9 +10,11 @@ use quorate_bench::LoadError;
 use quorate_bench::local::NativeClient;
 use quorate_core::base::NodeId;
 use quorate_core::crypto::SecretKey;
+use quorate_node::error::{CoreError, RunError};
 use quorate_node::identity::{keys, members};
 use quorate_node::native_client::Outside;
-use quorate_runtime::config::{ClientCerts, address};
+use quorate_node::startup::reload::{Source, check_protected};
+use quorate_runtime::config::address;
 use quorate_runtime::io::clock::wall;
 use quorate_runtime::io::{Driver, process};
 use serde_json::json;
@@ -43,24 +45,13 @@ pub struct ClientArgs {
 
 /// Runs the command.
 pub fn run(args: &ClientArgs, output: Output) -> Result<(), Failure> {
-    let mut config = args.settings.resolve()?;
+    let (layers, mut config) = (args.settings.layers()?, args.settings.resolve()?);
     if args.tls && config.tls.is_none() {
         return Err(Failure::usage("--tls needs a certificate; set tls.cert_file and tls.key_file"));
     }
     config.tls.take_if(|_| !args.tls && quorate_runtime::config::is_local(&args.listen));
-    let needs_certificate = config.tls.as_ref().is_some_and(|tls| tls.client_certs == ClientCerts::Required);
     let secret = read_key(&args.key_file)?;
-    if config.client.password.is_none()
-        && !config.client.insecure
-        && !needs_certificate
-        && !quorate_runtime::config::is_local(&args.listen)
-    {
-        let message = format!(
-            "--listen is {}, but a non-loopback address needs a password; set client.password_file, or pass --insecure",
-            args.listen
-        );
-        return Err(Failure::usage(message));
-    }
+    check_protected(&config, &args.listen).map_err(Failure::usage)?;
     let lineage = certificate_chain::read(&config, args.charter.as_deref(), members::beginning_of)?;
     process::share_memory();
     if args.stop_with_stdin {
@@ -74,7 +65,13 @@ pub fn run(args: &ClientArgs, output: Output) -> Result<(), Failure> {
         );
     };
     let (listen, life) = (args.listen.clone(), next_life(&args.key_file));
-    Ok(Outside { config, secret, lineage, listen, life }.run(announce)?)
+    let read = || args.settings.layers().map_err(|failure| failure.message);
+    let client = Outside { config, secret, lineage, listen, life };
+    client.run_reloading(Some(Source { layers, read: &read }), announce).map_err(|error| match error {
+        // It has no data that could be damaged, so its supervisor may start it again.
+        RunError::Core(CoreError::Failed { why, .. }) => Failure::new(Exit::Error, why),
+        error => error.into(),
+    })
 }
 
 /// The time, unless the clock has been set back since the last life, of which a file beside the key tells. Where none can be written the clock

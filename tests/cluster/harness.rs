@@ -367,7 +367,7 @@ impl Cluster {
         let mut process = Process::spawn(command).expect("quorate runs");
         let line = process.wait_ready().unwrap_or_default();
         assert!(line.contains("ready"), "client {id} said {line:?}");
-        Outside { _process: process, address }
+        Outside { process, address }
     }
 
     /// `kill -9`.
@@ -484,13 +484,20 @@ impl Cluster {
 
 /// A native client of a cluster.
 pub struct Outside {
-    _process: Process,
+    process: Process,
     pub address: String,
 }
 
 impl Outside {
     pub fn client(&self) -> Client {
         await_some(|| Client::connect(&self.address).ok(), || "the client takes connections".to_string())
+    }
+    pub fn await_exit(&mut self) -> Option<i32> {
+        await_some(|| self.process.try_wait().expect("it is ours"), || "the client stops".into()).code()
+    }
+    pub fn hang_up(&self) {
+        // SAFETY: plain system call on a child of ours that has not been waited for.
+        assert_eq!(unsafe { libc::kill(self.process.id() as i32, libc::SIGHUP) }, 0);
     }
 }
 

@@ -72,6 +72,38 @@ fn outlives_the_primary(mut cluster: Cluster) {
 }
 
 #[test]
+fn a_client_that_a_second_process_displaces_exits_and_serves_after_a_restart() {
+    let mut cluster = start("displaced", &[]);
+    let mut first = cluster.start_client(64);
+    assert_eq!(first.client().served("SET key value"), Reply::ok());
+    cluster.kill(4);
+    let mut second = cluster.configured(1, "client --listen 127.0.0.1:0");
+    second.arg("--key-file").arg(cluster.dir.join("client-64.key"));
+    let second = std::thread::spawn(move || second.run());
+    assert_eq!(first.await_exit(), Some(1));
+    assert_eq!(cluster.start_client(64).client().served("GET key"), Reply::bulk("value"));
+    let (code, _, said) = second.join().unwrap();
+    assert!(code == Some(1) && said.contains("with the key of native client 64"), "{said}");
+    assert!(!said.contains("replace node"), "{said}");
+}
+
+#[test]
+fn a_client_reloads_its_password() {
+    let cluster = start("client-password", &[]);
+    let file = cluster.dir.join("password");
+    std::fs::write(&file, "old").unwrap();
+    let outside =
+        cluster.start_client_with(64, &["--set", &format!("client.password_file={}", file.display())]);
+    let mut kept = outside.client();
+    assert_eq!(kept.served("AUTH old"), Reply::ok());
+    std::fs::write(&file, "new").unwrap();
+    outside.hang_up();
+    outside.client().ask_until("AUTH new", Reply::is_ok);
+    assert!(outside.client().served("AUTH old").is_error("WRONGPASS"));
+    assert_eq!(kept.served("SET key value"), Reply::ok());
+}
+
+#[test]
 fn a_client_whom_no_operator_has_let_in_is_told_so() {
     let cluster = start("stranger", &[]);
     let key = cluster.dir.join("stranger.key");
@@ -143,7 +175,7 @@ fn a_native_client_fills_no_node_beyond_maxmemory_and_one_restart_after_another_
 fn a_native_client_spans_partitions_and_follows_new_and_resized_classes() {
     let flags = ["--clients", "1", "--partitions", "2", "--group", "rules:pbft:rules:"];
     let mut cluster = Cluster::init_flags("native-classes", 4, &flags).serving();
-    let outside = cluster.start_client(64);
+    let mut outside = cluster.start_client(64);
     let mut client = outside.client();
     cluster.ctl_ok("groups create --name late --protocol pbft --prefix late:");
     for line in ["MSET {a} 1 {b} 2", "SET late:a 3", "FT.CREATE rules:index PREFIX 1 rules: SCHEMA t TEXT"] {
@@ -158,6 +190,7 @@ fn a_native_client_spans_partitions_and_follows_new_and_resized_classes() {
     assert_eq!(client.served("FT.SEARCH rules:index tea LIMIT 0 0"), Reply::Array(vec![Reply::Integer(1)]));
     assert_eq!(client.served("DBSIZE"), cluster.served(1, "DBSIZE"));
     cluster.ctl_ok("members remove-client --id 64");
-    assert!(!client.call("DEL rules:a").is_served());
+    assert!(!client.command(&["DEL", "rules:a"]).is_ok_and(|reply| reply.is_served()));
+    assert_eq!(outside.await_exit(), Some(1));
     assert_eq!(cluster.served(1, "HGET rules:a t"), Reply::bulk("tea"));
 }

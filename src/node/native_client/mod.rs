@@ -21,12 +21,13 @@ use crate::events::{Event, EventSink};
 use crate::groups::Directory;
 use crate::identity::members;
 use crate::sizes::Sizes;
+use crate::startup::reload::Source;
 use crate::startup::threads::{DRAIN_PAUSE, ring_options};
 use crate::startup::tls::{Reloading, secure};
 use crate::startup::wiring::{self, Identified};
 use crate::startup::{STALL_AFTER, signals};
 use crate::status::{Facts as StatusFacts, Status};
-use crossbeam::channel::{Receiver, never};
+use crossbeam::channel::{bounded, never, select};
 use driver::Beside;
 use quorate_core::base::bounds::Bounds;
 use quorate_core::base::ring::{Consumer, Producer, ring};
@@ -39,7 +40,7 @@ use quorate_core::wire::members::NativeClient;
 use quorate_core::wire::roster::Roster;
 use quorate_front::native::{Auth, ClientAgent, Core, Ports, Settings};
 use quorate_front::replies::plan::Settled;
-use quorate_front::{Extent, Facts, Member, Reply, Take, TakePorts, UserSource, View, exchange};
+use quorate_front::{Extent, Facts, Fronts, Member, Reply, Take, TakePorts, UserSource, View, exchange};
 use quorate_runtime::auth::Open;
 use quorate_runtime::config::{ClientAuth, LineFormat, Resolved};
 use quorate_runtime::io::driver::Doorbell;
@@ -50,7 +51,7 @@ use quorate_runtime::net::rx::{Following, Rings as RxRings};
 use quorate_runtime::net::tx::Tx;
 use router::GroupRouter;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// What this process knows of the length of replies, for want of a store: it bounds the memory that a connection's replies may take
 /// before they come. A longer reply comes all the same.
@@ -76,9 +77,10 @@ pub struct Outside {
     pub life: u64,
 }
 
-/// The numbers that agents, and cannot start the shutdown thread, tell each other.
+/// What the agents share with the thread that acts on signals.
 #[derive(Clone, Default)]
 struct Shared {
+    fronts: OnceLock<Fronts>,
     drain: Number,
     core: Number,
     clients: Number,
@@ -107,6 +109,16 @@ impl Outside {
 
     /// Runs until SIGTERM or SIGINT. Calls `announce` with its id when it is ready.
     pub fn run(&self, announce: impl FnOnce(NodeId)) -> Result<(), RunError> {
+        self.run_reloading(None, announce)
+    }
+
+    /// Like [`run`](Self::run), and SIGHUP reloads settings from `source`.
+    #[doc(hidden)]
+    pub fn run_reloading(
+        &self,
+        source: Option<Source>,
+        announce: impl FnOnce(NodeId),
+    ) -> Result<(), RunError> {
         let id = self.listed()?;
         let format = match self.config.log_lines.format {
             LineFormat::Text => LogFormat::Text,
@@ -114,7 +126,7 @@ impl Outside {
         };
         let (events, lines) = LogLines::start(format, id.0)
             .map_err(machine("cannot start the logging thread", "raise the process limit (ulimit -u)"))?;
-        let ended = self.live(id, &events, announce);
+        let ended = self.live(id, source, &events, announce);
         drop(events);
         lines.join();
         ended
@@ -146,19 +158,40 @@ impl Outside {
         Ok(Uring::new(ring_options(&self.config))?)
     }
 
-    fn live(&self, id: NodeId, events: &EventSink, announce: impl FnOnce(NodeId)) -> Result<(), RunError> {
-        let (signals, shared) = (signals::signals(events, false, None)?, Shared::default());
+    fn live(
+        &self,
+        id: NodeId,
+        mut source: Option<Source>,
+        events: &EventSink,
+        announce: impl FnOnce(NodeId),
+    ) -> Result<(), RunError> {
+        let ((hang_up, hangups), shared) = (bounded(1), Shared::default());
+        let signals = signals::signals(events, false, source.as_ref().map(|_| hang_up.clone()))?;
         let mut driver = self.driver()?;
         let tls = Reloading::start(&self.config, false, events)?;
         let doorbell = driver.doorbell();
         let core = self.core(id, events, &shared, tls.as_ref(), doorbell.clone());
-        let within = self.config.times.drain_within;
-        let end = move || end_in_order(&signals, &shared, doorbell.as_ref(), within);
-        std::thread::Builder::new()
-            .name("ending".into())
-            .spawn(end)
-            .map_err(machine("cannot start the shutdown thread", "raise the process limit (ulimit -u)"))?;
-        event_loop::run(core, &mut driver, || announce(id))?;
+        let (running, ended) = bounded::<()>(0);
+        let follow_signals = || {
+            loop {
+                select! {
+                    recv(ended) -> _ => return,
+                    recv(signals) -> _ => return end_in_order(&shared, doorbell.as_ref(), self.config.times.drain_within),
+                    recv(hangups) -> _ => (),
+                }
+                if let Some((source, fronts)) = source.as_mut().zip(shared.fronts.get()) {
+                    source.reload(fronts, Some(&self.listen), events);
+                    doorbell.ring();
+                }
+            }
+        };
+        std::thread::scope(|scope| {
+            let _running = running;
+            std::thread::Builder::new().name("ending".into()).spawn_scoped(scope, follow_signals).map_err(
+                machine("cannot start the shutdown thread", "raise the process limit (ulimit -u)"),
+            )?;
+            event_loop::run(core, &mut driver, || announce(id)).map_err(RunError::from)
+        })?;
         events.emit(Event::Stop { why: "a signal".into() });
         Ok(())
     }
@@ -211,6 +244,7 @@ impl Outside {
         let (demands, planned, settled) = (ring(capacity), ring(capacity), Settled::default());
         let (first_answers, other_answers, first_outgoing) = (ring(capacity), ring(capacity), ring(capacity));
         let routes = Latest::new(routes::first_only(&directory.latest().catalog, &view.facts));
+        shared.fronts.get_or_init(|| routes.latest().fronts.clone());
         let doorbells = vec![doorbell; config.cluster.shards.into()];
         let (dispatcher, collector) =
             exchange::connect_without_stores(capacity, &routes, &doorbells[..1]).0.remove(0);
@@ -352,17 +386,8 @@ impl Outside {
     }
 }
 
-/// Waits for a signal; then everything that was asked is answered, for so long at most.
-fn end_in_order(
-    signals: &Receiver<i32>,
-    shared: &Shared,
-    doorbell: &dyn Doorbell,
-    within: std::time::Duration,
-) {
-    // No signal comes any more when the process has ended otherwise.
-    if signals.recv().is_err() {
-        return;
-    }
+/// Lets the agents answer the open commands, for `within` at most, and then stops them.
+fn end_in_order(shared: &Shared, doorbell: &dyn Doorbell, within: std::time::Duration) {
     shared.drain.set(1);
     let until = clock::monotonic().after(within);
     while (shared.core.get() == 0 || shared.clients.get() == 0) && clock::monotonic() < until {

@@ -154,7 +154,8 @@ fn live(
         admin: ready.admin.to_string(),
         kernel: std::mem::take(&mut threads.ring),
     });
-    let mut reload = || source.iter_mut().for_each(|source| source.reload(&directory, events));
+    let mut reload =
+        || source.iter_mut().for_each(|it| it.reload(&directory.routes().latest().fronts, None, events));
     let ended = match threads.wait(&signals, &node.removed, (&hangups, &mut reload)) {
         Err(error) => Err(error),
         Ok(why) => {

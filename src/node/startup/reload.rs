@@ -1,10 +1,10 @@
-//! What SIGHUP changes in a running node: the log level, the tokens, the client password and the limits of clients.
+//! What SIGHUP changes in a running node or native client: the log level, the tokens, the client password and the limits of clients.
 
 use crate::events::{Event, EventSink, log_lines};
-use crate::groups::Directory;
 use crate::status::SETTINGS;
 use quorate_core::base::lock;
-use quorate_runtime::config::{ConfigError, Layers, Origin};
+use quorate_front::Fronts;
+use quorate_runtime::config::{ClientCerts, ConfigError, Layers, Origin, Resolved, is_local};
 use quorate_runtime::http::token;
 use quorate_runtime::io::backend;
 
@@ -26,7 +26,7 @@ pub struct Source<'a> {
     /// Those that the node has started with, at first.
     pub layers: Layers,
     /// Reads the file, the environment and the flags.
-    pub read: &'a dyn Fn() -> Result<Layers, String>,
+    pub read: &'a (dyn Fn() -> Result<Layers, String> + Sync),
 }
 
 /// Applies the settings that hold for the whole process.
@@ -43,18 +43,30 @@ pub fn configure_process(layers: &Layers) -> Result<(), ConfigError> {
     Ok(())
 }
 
+/// Fails if anybody who reaches `listen` could use a native client without logging in.
+pub fn check_protected(config: &Resolved, listen: &str) -> Result<(), String> {
+    let needs_certificate = config.tls.as_ref().is_some_and(|tls| tls.client_certs == ClientCerts::Required);
+    if config.client.password.is_some() || config.client.insecure || needs_certificate || is_local(listen) {
+        return Ok(());
+    }
+    Err(format!(
+        "--listen is {listen}, but a non-loopback address needs a password; set client.password_file, or pass --insecure"
+    ))
+}
+
 impl Source<'_> {
-    pub(super) fn reload(&mut self, directory: &Directory, events: &EventSink) {
+    /// Reloads the settings of a node, or of the native client that listens on `native`.
+    pub(crate) fn reload(&mut self, fronts: &Fronts, native: Option<&str>, events: &EventSink) {
         for error in token::reload() {
             events.emit(Event::Warning { what: format!("{error}; the previous token stays in use") });
         }
-        let outcome = self.apply(directory).unwrap_or_else(|why| {
+        let outcome = self.apply(fronts, native).unwrap_or_else(|why| {
             format!("the previous settings stay in use, and a restart would fail: {why}")
         });
         events.emit(Event::Warning { what: format!("SIGHUP: {outcome}") });
     }
 
-    fn apply(&mut self, directory: &Directory) -> Result<String, String> {
+    fn apply(&mut self, fronts: &Fronts, native: Option<&str>) -> Result<String, String> {
         let new = (self.read)()?;
         new.resolve().map_err(|error| error.to_string())?;
         let changed =
@@ -66,18 +78,20 @@ impl Source<'_> {
             mixed.settings.remove(key);
             mixed.settings.extend(new.settings.get(key).map(|setting| (*key, setting.clone())));
         }
-        let mut config = mixed
-            .resolve()
-            .and_then(|config| configure_process(&mixed).map(|()| config))
-            .map_err(|error| error.to_string())?;
-        super::limit_connections(&mut config);
-        directory.routes().latest().fronts.reload(super::wiring::client_options(&config));
+        let mut config = mixed.resolve().map_err(|error| error.to_string())?;
+        match native {
+            Some(listen) => check_protected(&config, listen)?,
+            None => super::limit_connections(&mut config),
+        }
+        configure_process(&mixed).map_err(|error| error.to_string())?;
+        fronts.reload(super::wiring::client_options(&config));
         self.layers = mixed;
         let left = if left.is_empty() {
             String::new()
         } else {
             format!("; only a restart changes {}", left.join(", "))
         };
-        Ok(format!("reloaded {}{left}", [&["the tokens", "the password"], &taken[..]].concat().join(", ")))
+        let files = if native.is_some() { &["the password"][..] } else { &["the tokens", "the password"] };
+        Ok(format!("reloaded {}{left}", [files, &taken].concat().join(", ")))
     }
 }

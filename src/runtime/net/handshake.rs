@@ -552,17 +552,20 @@ fn supports_level(identity: &Identity, own: &Continuity, hello: &Hello) -> Resul
 /// Incarnations only rise.
 fn lives_on(identity: &Identity, lives: &Lives, hello: &Hello) -> Result<(), HandshakeError> {
     let (them, life) = (hello.node, hello.boot);
-    match lives.get(&them) {
-        // A stranger's life says nothing about a member's.
-        Some(met) if life < *met && hello.cluster == identity.cluster => Err(refused(
-            RefusalCode::Life,
-            format!(
-                "node {them} has incarnation {life}, but node {} has seen incarnation {met}: its data directory is an older copy that has lost votes and entries; replace node {them}",
-                identity.node
-            ),
-        )),
-        _ => Ok(()),
-    }
+    // A stranger's life says nothing about a member's.
+    let Some(met) = lives.get(&them).filter(|met| life < **met && hello.cluster == identity.cluster) else {
+        return Ok(());
+    };
+    let us = identity.node;
+    let text = match is_client(them) {
+        true => format!(
+            "native client {them} has incarnation {life}, but node {us} has seen incarnation {met}: a later process uses its key; give each process a key of its own"
+        ),
+        false => format!(
+            "node {them} has incarnation {life}, but node {us} has seen incarnation {met}: its data directory is an older copy that has lost votes and entries; replace node {them}"
+        ),
+    };
+    Err(refused(RefusalCode::Life, text))
 }
 
 fn refused(code: RefusalCode, text: String) -> HandshakeError {

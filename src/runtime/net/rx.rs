@@ -13,6 +13,7 @@ mod addresses;
 mod closing;
 mod connections;
 mod handshakes;
+mod rejections;
 mod roster;
 mod shards;
 mod turn;
@@ -133,6 +134,7 @@ pub struct Rx {
     level_checked: u64,
     /// Peers that have shown that this node has lost durable state.
     contradicted_by: NodeSet,
+    rejections: rejections::Rejections,
     failure: Option<String>,
     counters: Counters,
 }
@@ -269,6 +271,7 @@ impl Rx {
             alternatives: Default::default(),
             level_checked: 0,
             contradicted_by: NodeSet::default(),
+            rejections: Default::default(),
             failure: None,
             counters: Counters::default(),
         }

@@ -88,6 +88,7 @@ impl Rx {
         state.numbers.level.set(level);
         clock.into_iter().for_each(|clock| state.numbers.set_clock(now, clock));
         self.contradicted_by.remove(peer);
+        self.rejections.forget(peer);
         self.due_by(now.after(self.settings.silence_max));
         self.await_turn(id);
         if let Err(error) = taken {
@@ -113,6 +114,12 @@ impl Rx {
         }
         if let Some(peer) = handshake.peer().filter(|_| handshake.is_contradicted()) {
             self.contradicted(peer, &error.to_string());
+        }
+        // The links of other shards are also refused where the numbers of shards differ.
+        if let Some(node) = dialled.filter(|_| is_client(self.identity.node) && self.shard() == 0) {
+            let nodes = self.peers.keys().filter(|id| !is_client(**id)).count();
+            let why = self.rejections.count(now, self.identity.node, node, nodes, error);
+            self.failure = self.failure.take().or(why);
         }
         if dialled.is_none() {
             self.note_refused_key(&handshake, error);

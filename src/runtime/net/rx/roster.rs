@@ -79,6 +79,7 @@ impl Rx {
         for id in changed {
             // Only present members count against the bound on Byzantine ones.
             self.contradicted_by.remove(id);
+            self.rejections.forget(id);
             // The next holder of the position may have a lower incarnation.
             self.lives.remove(&id);
             let why = match others.contains_key(&id) {
