@@ -400,32 +400,35 @@ impl Session {
             return taken;
         }
         let is_open = command.flags.has(Flags::NO_AUTH);
+        if !self.authenticated && !is_open {
+            return self.take_unauthenticated(desk, command, burst);
+        }
+        if desk.pause.is_some() && self.wait_for_resize(desk, command, args) {
+            return Taken::Not(Stop::Blocked);
+        }
+        if self.partition.is_on
+            && let Some(taken) = self.take_with_fallback(desk, command, args, burst)
+        {
+            return taken;
+        }
+        if let Kind::Data(op) = command.kind
+            && (desk.fronts.hub().has_queues() || desk.remote_waiters.has_groups)
+            && let Some(stop) = self.give_way(desk, op, args, burst)
+        {
+            return Taken::Not(stop);
+        }
         match command.kind {
-            _ if !self.authenticated && !is_open => return self.take_unauthenticated(desk, command, burst),
-            _ if desk.pause.is_some() && self.wait_for_resize(desk, command, args) => {
-                return Taken::Not(Stop::Blocked);
-            }
-            _ if self.partition.is_on
-                && let Some(taken) = self.take_with_fallback(desk, command, args, burst) =>
-            {
-                return taken;
-            }
             Kind::Local(what @ (Local::Ifversion | Local::Receipt)) => {
                 return self.take_for_queue(desk, what, args, burst);
-            }
-            Kind::Data(op)
-                if (desk.fronts.hub().has_queues() || desk.remote_waiters.has_groups)
-                    && let Some(stop) = self.give_way(desk, op, args, burst) =>
-            {
-                return Taken::Not(stop);
             }
             Kind::Data(Op::Once) => return self.take_named(desk, command, args, burst),
             Kind::Data(op) => return self.take_data(desk, (command, op), args, burst),
             _ if desk.loading && !command.flags.has(Flags::LOADING) && !is_open && !self.is_subscriber => {
                 self.reject(desk, Some(command), LOADING);
             }
-            _ if let Some(arg) = args.from(1).find(|arg| ARGUMENT_BYTES_MAX < arg.len()) => {
-                self.reject(desk, Some(command), &upload::not_a_value(arg.len()));
+            _ if args.from(1).any(|arg| ARGUMENT_BYTES_MAX < arg.len()) => {
+                let bytes = args.from(1).map(<[u8]>::len).find(|bytes| ARGUMENT_BYTES_MAX < *bytes);
+                self.reject(desk, Some(command), &upload::not_a_value(bytes.unwrap_or_default()));
             }
             Kind::Local(Local::Client) if !local::connections::is_ready(self, desk, args) => {
                 return Taken::Not(Stop::Full);

@@ -154,10 +154,10 @@ impl Session {
                 (Op::Keys | Op::Scan, _) => {
                     routes.router.class_of(&scan::prefix(op, args)).first_group == GROUP_ONE
                 }
-                _ if let Some(key) = op.keys(args.from(1)).next() => {
-                    routes.router.class_of(key).first_group == GROUP_ONE
-                }
-                _ => needs_every_group(op, args),
+                _ => match op.keys(args.from(1)).next() {
+                    Some(key) => routes.router.class_of(key).first_group == GROUP_ONE,
+                    None => needs_every_group(op, args),
+                },
             });
         let may_be_stale = op.is_read() && self.read_mode.allows_stale() && self.transaction.is_none();
         is_for_first && !may_be_stale
