@@ -1,6 +1,5 @@
 //! [`Capacity`]: estimates what each partition of the cluster would hold after an import, as its quota counts it.
 
-use super::target::Target;
 use quorate_core::catalog::key_slot;
 use quorate_resp::rdb::{Collection, Key, Piece};
 use std::cell::Cell;
@@ -51,19 +50,12 @@ impl Capacity {
         let slot = key_slot(name);
         class.get(class.partition_point(|partition| partition.last_slot < slot))
     }
-}
 
-/// Counts a key whose pieces have this `size`.
-pub fn add(target: &mut Target, key: &Rc<Key>, size: usize) {
-    target.report.keys += 1;
-    let Some(capacity) = &target.capacity else { return };
-    let Some(partition) = capacity.partition(&key.name).cloned() else { return };
-    partition.bytes.update(|bytes| bytes.saturating_add((KEY_BYTES + key.name.len() + size) as u64));
-    if capacity.can_measure {
-        target.expect(key, "MEMORY USAGE", &[b"SAMPLES", b"0"], move |reply| {
-            partition.bytes.update(|bytes| bytes.saturating_sub(reply.number().unwrap_or(0)));
-            true
-        });
+    /// Counts a key whose pieces have this `size`. Returns its partition, if the cluster can tell the size of the key that it replaces.
+    pub fn add(&self, key: &Key, size: usize) -> Option<Rc<Partition>> {
+        let partition = self.partition(&key.name)?;
+        partition.bytes.update(|bytes| bytes.saturating_add((KEY_BYTES + key.name.len() + size) as u64));
+        self.can_measure.then(|| partition.clone())
     }
 }
 

@@ -1,6 +1,6 @@
 //! [`Statistics`]: the commands that a server has run, and those of them that Quorate lacks.
 
-use super::source::Info;
+use super::info::Info;
 use quorate_resp::acl::categories;
 use quorate_resp::command::Flags;
 use quorate_resp::table;

@@ -9,6 +9,7 @@ pub mod commands;
 mod fields;
 pub mod follow;
 pub mod indexes;
+pub mod info;
 pub mod link;
 pub mod live;
 pub mod report;

@@ -1,7 +1,7 @@
 //! [`Live`]: reads a running server with `SCAN` and `DUMP`, which managed services allow too.
 
+use super::info::Info;
 use super::link::{Link, Reply, Server, encode, malformed};
-use super::source::Info;
 use super::target::{CLOCK_SKEW, Target, now_ms};
 use super::values::Pass;
 use quorate_node::control::members::{self, Failure};

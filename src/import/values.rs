@@ -81,7 +81,7 @@ impl Pass {
                 target.write(&key, "PEXPIREAT", &[&digits(deadline)])
             }
             (Pass::Compare(tolerance), _) if at.is_begun => compare_whole(target, &key, &at, tolerance),
-            (Pass::Measure, _) if at.is_begun => capacity::add(target, &key, at.bytes),
+            (Pass::Measure, _) if at.is_begun => measure(target, &key, at.bytes),
             _ => {}
         }
         if let Some(reason) = at.disguise.filter(|_| !matches!(self, Pass::Copy)) {
@@ -109,6 +109,18 @@ impl Position {
             disguise: disguise(piece).filter(|_| !self.is_begun || self.disguise.is_some()),
         }
     }
+}
+
+/// Counts a key of a dry run, less the one that it would replace.
+fn measure(target: &mut Target, key: &Rc<Key>, size: usize) {
+    target.report.keys += 1;
+    let Some(partition) = target.capacity.as_ref().and_then(|capacity| capacity.add(key, size)) else {
+        return;
+    };
+    target.expect(key, "MEMORY USAGE", &[b"SAMPLES", b"0"], move |reply| {
+        partition.bytes.update(|bytes| bytes.saturating_sub(reply.number().unwrap_or(0)));
+        true
+    });
 }
 
 /// Redis stores HyperLogLogs as strings, and geo sets as sorted sets.

@@ -4,9 +4,9 @@ use super::ImportArgs;
 use crate::exit::Failure;
 use indicatif::HumanBytes;
 use quorate_import::capacity::{Capacity, Partition};
+use quorate_import::info::Info;
 use quorate_import::link::Reply;
 use quorate_import::report::Report;
-use quorate_import::source::Info;
 use quorate_import::target::Target;
 use serde_json::{Value, json};
 
