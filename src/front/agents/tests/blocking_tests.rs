@@ -184,6 +184,7 @@ fn the_commands_behind_a_blocked_one_are_buffered_within_the_limit_and_all_run_l
     let (mut front, fd) = blocked_with_backlog(Options { backlog_bytes_max: 64_000, ..Options::at("x") });
     assert_eq!(front.driver.at(fd).input.len(), 200_000 - 64_000);
     front.happen(Class::List, "q", "rpush");
+    answer(&mut front, &["PEEK keys list q"], ":1\r\n");
     answer(&mut front, &["BLPOP q 0"], POPPED);
     assert!(
         front.heard(fd) == POPPED.to_string() + &format!("$1993\r\n{}\r\n", "x".repeat(1993)).repeat(100)
