@@ -97,19 +97,15 @@ impl Topology {
             ConfigError::BadValue(bad) if bad.key.starts_with(GROUPS_KEY) => {
                 Failure::usage(format!("--group {}: {}; {}", bad.value, bad.limit, bad.cure))
             }
-            ConfigError::BadValue(bad) if bad.key == "cluster.partitions" => {
-                Failure::usage(format!("--partitions is {}, but {}; {}", bad.value, bad.limit, bad.cure))
-            }
-            ConfigError::BadValue(bad)
-                if let Some(flag) = [
-                    ("group.protocol", "--protocol"),
-                    ("group.f", "--f"),
-                    ("log.segment_bytes", "--segment-bytes"),
-                ]
-                .iter()
-                .find(|it| it.0 == bad.key) =>
-            {
-                Failure::usage(format!("{} is {}, but {}; {}", flag.1, bad.value, bad.limit, bad.cure))
+            ConfigError::BadValue(bad) => {
+                let flag = match &bad.key[..] {
+                    "cluster.partitions" => "--partitions",
+                    "group.protocol" => "--protocol",
+                    "group.f" => "--f",
+                    "log.segment_bytes" => "--segment-bytes",
+                    _ => return ConfigError::BadValue(bad).into(),
+                };
+                Failure::usage(format!("{flag} is {}, but {}; {}", bad.value, bad.limit, bad.cure))
             }
             error => error.into(),
         }
