@@ -29,7 +29,7 @@
 //!
 //! Searches have read batches of their own, which other reads may overtake. So a read waits for its connection's unanswered search.
 //!
-//! `TTL`, `PTTL`, `XPENDING` and `XINFO` count as writes here: time passes with the log.
+//! `TTL`, `PTTL`, `HTTL`, `HPTTL`, `XPENDING` and `XINFO` count as writes here: time passes with the log.
 //!
 //! By 1 and 2 a read takes effect between its arrival and its reply and after everything that was answered before it came, on any
 //! connection of any node: in the log because its place is decided after it came, by the index because the leader proves its

@@ -48,7 +48,8 @@ impl Session {
         answered: u64,
     ) -> Result<(ReadMode, bool), Refusal> {
         // Time passes with the log: where nothing is written, what is left of it would stand still.
-        let is_logged = !op.is_read() || matches!(op, Op::Ttl | Op::Pttl | Op::Xpending | Op::Xinfo);
+        let is_logged = !op.is_read()
+            || matches!(op, Op::Ttl | Op::Pttl | Op::Httl | Op::Hpttl | Op::Xpending | Op::Xinfo);
         // The replica keeps the order of reads only within a mode.
         if answered < self.read_mode_after {
             return Err(Refusal::Wait(Stop::Waiting));

@@ -57,6 +57,20 @@ fn a_batch_has_one_mode_and_a_change_waits_for_earlier_commands() {
 }
 
 #[test]
+fn a_remaining_time_is_read_through_the_log_whose_time_stands_still_without_writes() {
+    for (command, way) in [
+        ("PTTL a", "log"),
+        ("HTTL a FIELDS 1 f", "log"),
+        ("HPTTL a FIELDS 1 f", "log"),
+        ("HEXPIRETIME a FIELDS 1 f", "linearizable"),
+    ] {
+        let mut client = Client::new();
+        client.run(format!("{command}\r\n").as_bytes());
+        assert_eq!(batches(&mut client), [way], "{command}");
+    }
+}
+
+#[test]
 fn without_a_leader_stale_reads_stay_out_of_the_log() {
     let mut client = Client::new();
     client.run(b"CLIENT READMODE LOCAL\r\nGET a\r\nSET a 1\r\nGET a\r\nTTL a\r\n");
