@@ -53,7 +53,9 @@ class Cluster(LocalCluster):
         self.applications: dict[str, Child] = {}
         self.is_byzantine = "pbft" in flags or "honeybadger" in flags
         if self.ca:
-            self.ask(f"ACL SETUSER {USER[0]} on >{USER[1]} ~app:* &app:news &app:alerts:* +@read +@write +@pubsub +info")
+            self.ask(
+                f"ACL SETUSER {USER[0]} on >{USER[1]} ~app:* &app:news &app:alerts:* +@read +@write +@pubsub +info"
+            )
             self.ask("ACL SETUSER admin on >admin ~* &* +@all")
             self.options.update(username="admin", password="admin")
             self.ask("ACL SETUSER default off")
@@ -137,7 +139,9 @@ def box(tmp_path: Path) -> Iterator[Sandbox]:
         pytest.param(3, "--group app:eventual:app:", "app", id="eventual", marks=pytest.mark.full),
     ],
 )
-def test_clients_go_on_after_a_kill_a_drain_and_a_replacement(box: Sandbox, size: int, flags: str, service: str) -> None:
+def test_clients_go_on_after_a_kill_a_drain_and_a_replacement(
+    box: Sandbox, size: int, flags: str, service: str
+) -> None:
     cluster = Cluster(box, size, flags, service)
     cluster.start_applications(CLIENTS, service, cluster.nodes)
     cluster.check_applications("at first")

@@ -426,9 +426,8 @@ impl Session {
             _ if desk.loading && !command.flags.has(Flags::LOADING) && !is_open && !self.is_subscriber => {
                 self.reject(desk, Some(command), LOADING);
             }
-            _ if args.from(1).any(|arg| ARGUMENT_BYTES_MAX < arg.len()) => {
-                let bytes = args.from(1).map(<[u8]>::len).find(|bytes| ARGUMENT_BYTES_MAX < *bytes);
-                self.reject(desk, Some(command), &upload::not_a_value(bytes.unwrap_or_default()));
+            _ if ARGUMENT_BYTES_MAX < longest_argument(args) => {
+                self.reject(desk, Some(command), &upload::not_a_value(longest_argument(args)));
             }
             Kind::Local(Local::Client) if !local::connections::is_ready(self, desk, args) => {
                 return Taken::Not(Stop::Full);
@@ -772,6 +771,10 @@ fn extend(last: &mut Range, next: &Range) -> bool {
         last.batch == next.batch && last.silent == next.silent && last.first + last.count == next.first;
     last.count += if joins { next.count } else { 0 };
     joins
+}
+
+fn longest_argument(args: Args) -> usize {
+    args.from(1).map(<[u8]>::len).max().unwrap_or(0)
 }
 
 #[cfg(test)]

@@ -220,7 +220,7 @@ fn command_describes_keys_and_filters_names() {
         ("COMMAND GETKEYS GET", "-ERR Invalid number of arguments specified for command"),
         ("COMMAND GETKEYS PING a", "-ERR The command has no key arguments"),
         ("COMMAND GETKEYS nosuch a", "-ERR Invalid command specified"),
-        ("COMMAND LIST FILTERBY PATTERN HGET*", "*2 $4 hget $7 hgetall"),
+        ("COMMAND LIST FILTERBY PATTERN HGET*", "*4 $4 hget $7 hgetall $6 hgetex $7 hgetdel"),
         (
             "COMMAND LIST FILTERBY ACLCAT transaction",
             "*6 $4 exec $5 watch $4 once $5 multi $7 discard $7 unwatch",
