@@ -21,9 +21,14 @@ const IN_TRANSACTION: &str =
     "ERR ONCE inside MULTI is not allowed; name the whole transaction with ONCE <id> <sequence> EXEC";
 const SPANS_GROUPS: &str = "CROSSSLOT This command spans several groups; send it without ONCE";
 
-/// The refusal of a named command that may have run before a resize or a new class separated its keys.
+/// The refusal of a named command that may have run before a resize or a new class separated its keys. The remedy stays last,
+/// because released Python clients recognise the error by its end.
 pub(super) fn warn_of_retry(error: &str) -> String {
-    format!("{error}. If this is a retry, an earlier attempt may have run, so check its effect first")
+    const WARNING: &str = "if this is a retry, an earlier attempt may have run, so check its effect first";
+    match error.split_once("; ") {
+        Some((cause, remedy)) => format!("{cause}; {WARNING}; otherwise {remedy}"),
+        None => format!("{error}; {WARNING}"),
+    }
 }
 
 impl Session {
