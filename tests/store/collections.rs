@@ -184,6 +184,19 @@ fn random_commands_on_paged_collections_get_the_replies_of_redis() {
     compare("paged-collections", 6, 700, |prng| generate(prng, ALL, true), normalize);
 }
 
+/// A mutated argument can be a short relative time. Later replies would depend on the clock, so it becomes 0.
+fn generate_for_fields(prng: &mut Prng, is_large: bool) -> Vec<Vec<u8>> {
+    let mut command = generate(prng, &[FIELD_EXPIRY], is_large);
+    let is_relative = matches!(&command[0][..], b"HEXPIRE" | b"HPEXPIRE");
+    for at in 2..command.len() {
+        let is_time = (is_relative && at == 2) || matches!(&command[at - 1][..], b"EX" | b"PX");
+        if is_time && command[at].len() < 7 && command[at].iter().all(u8::is_ascii_digit) {
+            command[at] = b"0".to_vec();
+        }
+    }
+    command
+}
+
 #[test]
 fn random_commands_on_expiring_fields_get_the_replies_of_redis() {
     let Some(mut redis) = Redis::start_recent("field-options") else { return };
@@ -201,6 +214,6 @@ fn random_commands_on_expiring_fields_get_the_replies_of_redis() {
         }
         _ => normalize(command, reply),
     };
-    compare("small-fields", 20, 600, |prng| generate(prng, &[FIELD_EXPIRY], false), without_times);
-    compare("paged-fields", 4, 1000, |prng| generate(prng, &[FIELD_EXPIRY], true), without_times);
+    compare("small-fields", 20, 600, |prng| generate_for_fields(prng, false), without_times);
+    compare("paged-fields", 4, 1000, |prng| generate_for_fields(prng, true), without_times);
 }
