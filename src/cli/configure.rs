@@ -7,6 +7,8 @@ use super::settings::Settings;
 use clap::Subcommand;
 use quorate_runtime::config::Layers;
 use quorate_runtime::config::Origin;
+use quorate_runtime::config::auto::Choice;
+use quorate_runtime::config::cpus;
 use quorate_runtime::config::dealings;
 use quorate_runtime::config::knobs::{Fallback, GROUPS_KEY, Kind, Knob, MEMBERS_KEY};
 use quorate_runtime::config::layers::WrittenMember;
@@ -51,7 +53,8 @@ fn check(settings: &Settings, output: Output) -> Result<(), Failure> {
         Exit::Usage => Failure { exit: Exit::CheckFailed, ..failure },
         _ => failure,
     })?;
-    let Findings { problems, notes } = preflight::examine(&config);
+    let Findings { problems, mut notes } = preflight::examine(&config);
+    notes.extend(automatic_placement(&settings.layers()?).map(|choice| choice.explain()));
     if !problems.is_empty() {
         let message = format!("node {} cannot run with this configuration:", config.member_id());
         return Err(Failure::new(Exit::CheckFailed, [vec![message], problems].concat().join("\n  - ")));
@@ -75,6 +78,11 @@ fn check(settings: &Settings, output: Output) -> Result<(), Failure> {
     Ok(())
 }
 
+/// `None` also if a setting that the choice needs is invalid, because `show` must work on any configuration.
+fn automatic_placement(layers: &Layers) -> Option<Choice> {
+    layers.automatic_placement().ok().flatten()
+}
+
 fn to_text(layers: &Layers) -> String {
     let row = |(knob, value, origin): (&Knob, Option<String>, Origin)| {
         vec![
@@ -87,6 +95,7 @@ fn to_text(layers: &Layers) -> String {
     };
     let head = ["KEY", "VALUE", "LIMITS", "FROM", "MEANING"].map(String::from).to_vec();
     let mut text = columns(&std::iter::once(head).chain(layers.all().map(row)).collect::<Vec<_>>());
+    text.extend(automatic_placement(layers).map(|choice| format!("\n{}\n", choice.explain())));
     for (array, tables) in [(MEMBERS_KEY, &layers.members), (GROUPS_KEY, &layers.groups)] {
         if !tables.is_empty() {
             text += &format!("\n{array}\n");
@@ -110,7 +119,12 @@ fn to_json(layers: &Layers) -> serde_json::Value {
     };
     let [members, groups] =
         [&layers.members, &layers.groups].map(|all| all.iter().map(table).collect::<Vec<_>>());
-    json!({"settings": layers.all().map(setting).collect::<Vec<_>>(), "members": members, "groups": groups})
+    let mut shown = json!({"settings": layers.all().map(setting).collect::<Vec<_>>(), "members": members, "groups": groups});
+    if let Some(Choice { threads, cpus, reason }) = automatic_placement(layers) {
+        shown["placement"] =
+            json!({"cores": threads, "pin": !cpus.is_empty(), "cpus": cpus::list(&cpus), "reason": reason});
+    }
+    shown
 }
 
 fn shown(knob: &Knob, value: Option<String>) -> String {

@@ -132,6 +132,9 @@ fn create_in(
     if args.hosts.is_empty() || neighbours.any(|member| host_of(&member.peer) == host_of(&node.peer)) {
         layers.add_flag("--hosts", "placement.pin", "false")?;
     }
+    if !args.hosts.is_empty() && !layers.settings.contains_key("placement.cores") {
+        layers.add_flag("--hosts", "placement.cores", "auto")?;
+    }
     Newcomer { id: member_id, region, group, layers, node, dir }.create(args.ca_key.as_deref())
 }
 
@@ -374,6 +377,21 @@ mod tests {
         let warnings = inherit::warnings(&layers, &old, &args, &typed);
         let named: Vec<_> = warnings.iter().filter_map(|text| text.split(' ').next()).collect();
         assert_eq!(named, ["client.listen", "--protocol"]);
+    }
+
+    #[test]
+    fn a_newcomer_on_a_host_chooses_its_threads_unless_it_inherits_a_number() {
+        let scratch = Scratch::new("join-threads");
+        let of = &init::create(&args(scratch.path(), "pbft", None)).unwrap().nodes[0].config;
+        let cores = |id, hosts: &[&str]| {
+            let hosts = hosts.iter().map(|host| host.to_string()).collect();
+            let node = create(&InitArgs { hosts, ..args(scratch.path(), "pbft", Some(id)) }, of).unwrap();
+            Layers::from_file(&node.config).unwrap().settings.remove("placement.cores").map(|it| it.text)
+        };
+        assert_eq!((cores(5, &[]), cores(6, &["127.0.0.2"])), (None, Some("auto".into())));
+        let text = std::fs::read_to_string(of).unwrap();
+        std::fs::write(of, text.replace("[placement]\n", "[placement]\ncores = 3\n")).unwrap();
+        assert_eq!(cores(7, &["127.0.0.3"]), Some("3".into()));
     }
 
     #[test]

@@ -30,7 +30,7 @@ pub struct Overrides {
     /// quorum-sync, or none (acknowledges before syncing; a crash can lose writes)
     #[arg(long, value_name = "WHEN")]
     durability: Option<String>,
-    /// Number of data-plane threads per shard, or the roles of each (see placement.cores)
+    /// Number of data-plane threads per shard, auto, or the roles of each (see placement.cores)
     #[arg(long, value_name = "N|ROLES")]
     cores: Option<String>,
     /// Busy-poll instead of sleeping: lower latency, but each thread uses a full core

@@ -1,6 +1,6 @@
 //! Nodes whose roles are spread over several threads: the same agents, other rings between them.
 
-use super::harness::{Cluster, await_true};
+use super::harness::{Cluster, Run, await_true, quorate};
 use super::load::Load;
 
 /// Writes with nothing wrong, and after a fault.
@@ -48,4 +48,30 @@ fn roles_on_several_threads_keep_every_promise_under_load() {
         }
         load.finish(&cluster);
     }
+}
+
+#[test]
+fn auto_starts_the_threads_that_config_shows_and_logs_them_once() {
+    let cluster = Cluster::init_flags("placement-auto", 1, &["--shards", "2"]);
+    cluster.set(1, "placement", "cores", "auto");
+    cluster.set(1, "placement", "pin", true);
+    let config = |words: &str| {
+        let (code, out, error) = quorate().args(words.split(' ')).arg(cluster.config_path(1)).run();
+        assert_eq!(code, Some(0), "{error}");
+        out
+    };
+    let shown: serde_json::Value = serde_json::from_str(&config("config show -o json --config")).unwrap();
+    let (threads, reason) = (&shown["placement"]["cores"], shown["placement"]["reason"].as_str().unwrap());
+    assert!(
+        config("config show --config").contains(reason) && config("config check --config").contains(reason)
+    );
+
+    let cluster = cluster.serving();
+    assert!(cluster.client(1).served("SET k v").is_ok());
+    assert_eq!(core_threads(&cluster, 1) as u64, 2 * threads.as_u64().unwrap());
+    cluster.signal(1, libc::SIGHUP);
+    cluster.await_log(1, "SIGHUP: reloaded");
+    let log = cluster.stderr(1);
+    assert_eq!((log.matches("placement.cores").count(), log.matches(reason).count()), (1, 1), "{log}");
+    assert!(!log.contains("only a restart"), "{log}");
 }

@@ -72,8 +72,8 @@ fn a_host_that_would_fail_or_lose_writes_exits_7() {
 fn the_placement_follows_siblings_numa_nodes_and_isolation() {
     let host = Tree::server();
     let cpus = |line: &str| host.ok(line)["placement"]["cpus"].as_str().expect("a list").to_owned();
-    assert_eq!(cpus("check --profile throughput"), "14,16,18");
-    assert_eq!(cpus("check --profile throughput --shards 4"), "4,6,8,10,12,14,16,18");
+    assert_eq!(cpus("check --profile throughput"), "4,6,8,10,12,14,16,18");
+    assert_eq!(cpus("check --profile throughput --shards 4"), "12,14,16,18,4,6,8,10,32,34,36,38,24,26,28,30");
     assert_eq!(cpus("check --profile latency --shards 10"), "2,4,6,8,10,12,14,16,18,38");
     host.put("sys/class/net/eth0/device/numa_node", "1");
     assert_eq!(cpus("check --profile latency"), "38");
@@ -93,6 +93,15 @@ fn the_placement_follows_siblings_numa_nodes_and_isolation() {
     let shown =
         quorate().args(["config", "show", "--config"]).arg(cluster.config_path(1)).output().expect("it runs");
     assert!(shown.status.success() && String::from_utf8_lossy(&shown.stdout).contains("4,6"), "{shown:?}");
+}
+
+#[test]
+fn under_a_quota_the_placement_has_fewer_threads_and_pins_none() {
+    let host = Tree::server();
+    host.put("proc/self/cgroup", "0::/node");
+    host.put("sys/fs/cgroup/node/cpu.max", "400000 100000");
+    let placement = &host.ok("check")["placement"];
+    assert_eq!((&placement["cores"], &placement["pin"]), (&3.into(), &false.into()));
 }
 
 #[test]
@@ -124,7 +133,10 @@ fn apply_reaches_the_profile_and_revert_restores_the_first_values() {
     assert_eq!(host.ok("apply --profile latency")["changes"], serde_json::json!([]));
 
     host.put("proc/sys/vm/swappiness", "30");
+    // With three cores for the node, more CPUs near the card do housekeeping than it has queues, so packets are steered.
+    host.put("sys/devices/system/cpu/isolated", "14-19");
     host.ok("apply --profile throughput");
+    host.put("sys/devices/system/cpu/isolated", "");
     assert_eq!(host.get("proc/sys/net/ipv4/tcp_wmem"), "4096 16384 33554432");
     assert_eq!(host.get("sys/class/net/eth0/queues/rx-3/rps_cpus"), "3fff");
     let tuned = host.files();

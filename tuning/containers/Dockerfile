@@ -12,10 +12,11 @@ COPY --from=build --chown=10001:10001 /data /data
 USER 10001:10001
 WORKDIR /data
 VOLUME /data
-# A container's name may resolve only after it has started, and it shares its cores with others.
+# A container's name may resolve only after it has started.
 ENV QUORATE_CLIENT__LISTEN=0.0.0.0:7001
 ENV QUORATE_PEER__LISTEN=0.0.0.0:7101
 ENV QUORATE_ADMIN__LISTEN=0.0.0.0:7201
+# A bundle sets placement.cores = "auto". That would pin within a cpuset, which may be a pool that other containers share.
 ENV QUORATE_PLACEMENT__PIN=false
 EXPOSE 7001 7101 7101/udp 7201
 ENTRYPOINT ["quorate"]

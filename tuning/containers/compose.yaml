@@ -9,6 +9,8 @@ x-node: &node
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+  # The nodes do not know that they share a machine. To divide it among them, add `cpus` or `cpuset`.
+  environment: {QUORATE_PLACEMENT__CORES: auto}
   ulimits: {nofile: 65536, memlock: 8388608}
 
 services:

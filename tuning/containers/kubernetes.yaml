@@ -78,6 +78,8 @@ spec:
           args: [start, --config, /data/node-$(ID).toml]
           env:
             - *id
+            # With exclusive CPUs from the static CPU manager, also set QUORATE_PLACEMENT__PIN to "true".
+            - {name: QUORATE_PLACEMENT__CORES, value: auto}
             - {name: QUORATE_ADMIN__TOKEN_FILE, value: /run/secrets/shared/admin.token}
             - {name: QUORATE_ADMIN__READ_TOKEN_FILE, value: /run/secrets/shared/read.token}
             - {name: QUORATE_CLIENT__PASSWORD_FILE, value: /run/secrets/shared/client.password}

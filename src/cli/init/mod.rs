@@ -454,10 +454,10 @@ impl Plan {
         if !group.is_empty() {
             text += &format!("[group]\n{group}\n");
         }
-        if self.shares_its_host(node) {
-            // Several nodes on one machine: pinned to the same cores they would only wait for each other.
-            text += "[placement]\npin = false\n\n";
-        }
+        let cores = if self.together { "" } else { "cores = \"auto\"\n" };
+        // Nodes that are pinned to the same cores would only wait for each other.
+        let pin = if self.shares_its_host(node) { "pin = false\n" } else { "" };
+        text += &format!("[placement]\n{cores}{pin}\n");
         if !self.together {
             text += "[client]\npassword_file = \"client.password\"\n\n";
         }
@@ -684,9 +684,15 @@ mod tests {
     fn nodes_that_share_a_host_are_not_pinned_to_the_same_core() {
         let scratch = Scratch::new("init-shared");
         let layout = create(&args(scratch.path(), 1, &["a b A"])).unwrap();
-        let pin =
-            |n: &NodeLayout| config::Layers::from_file(&n.config).unwrap().resolve().unwrap().placement.pin;
-        assert_eq!(layout.nodes.iter().map(pin).collect::<Vec<_>>(), [false, true, false]);
+        let placement = |node: &NodeLayout| {
+            let settings = config::Layers::from_file(&node.config).unwrap().settings;
+            ["placement.cores", "placement.pin"]
+                .map(|key| settings.get(key).map_or("", |it| &it.text).to_owned())
+        };
+        let written: Vec<_> = layout.nodes.iter().map(placement).collect();
+        assert_eq!(written, [["auto", "false"], ["auto", ""], ["auto", "false"]]);
+        let local = create(&args(&scratch.path().join("local"), 1, &[])).unwrap();
+        assert_eq!(placement(&local.nodes[0]), ["", "false"]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The knobs and profiles of `tuning/`. The two links in this folder keep those files inside the published crate.
 
 use crate::Failure;
+use quorate_core::limits::CORES_MAX;
 use quorate_runtime::config::{text_file, units};
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -163,8 +164,8 @@ impl Profile {
         }
         let File { description, placement, wanted } =
             toml::from_str(text).map_err(|error| error.to_string())?;
-        if !(1..=7).contains(&placement.threads) {
-            return Err(format!("placement.threads is {}; use 1 to 7", placement.threads));
+        if !(1..=CORES_MAX).contains(&placement.threads) {
+            return Err(format!("placement.threads is {}; use 1 to {CORES_MAX}", placement.threads));
         }
         let knobs = knobs();
         let wanted = wanted.into_iter().map(|(key, value)| {

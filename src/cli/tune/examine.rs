@@ -1,7 +1,7 @@
 //! Finds the current value of each knob on a host, and what to write to get the wanted one. It changes nothing.
 
 use super::catalog::{Compare, Kind, Knob};
-use super::host::{Cpus, Mount, Root, list_of, mask_of, short_mask};
+use super::host::{Cpus, Mount, Root, idle_states, irqs, list_of, mask_of, short_mask};
 use super::placement::Placement;
 use super::probes;
 use std::path::PathBuf;
@@ -170,7 +170,7 @@ impl Host {
         let mut targets = Vec::new();
         for nic in &self.nics {
             let cpus = self.housekeeping_near(nic);
-            for (irq, cpu) in self.root.irqs(nic).iter().zip(cpus.iter().cycle()) {
+            for (irq, cpu) in irqs(&self.root, nic).iter().zip(cpus.iter().cycle()) {
                 let Some(target) = self.file(&format!("proc/irq/{irq}/smp_affinity_list")) else { continue };
                 let holds = self.root.cpus(&target.name).is_subset(&self.placement.housekeeping);
                 targets.push(match is_wanted && self.is_pinned() {
@@ -234,7 +234,7 @@ impl Host {
                 None => target,
             })
         };
-        self.root.idle_states(cpu).iter().filter_map(examine).collect()
+        idle_states(&self.root, cpu).iter().filter_map(examine).collect()
     }
 
     fn isolated_cores(&self, is_wanted: bool) -> Target {

@@ -153,7 +153,8 @@ impl HostArgs {
         }
         let nics = if self.nic.is_empty() { root.nics() } else { self.nic.clone() };
         let measured = root.is_this_machine().then(|| nearest_existing(&self.dir));
-        let mount = root.mount_of(&measured.clone().unwrap_or_else(|| Path::new("/").join(&self.dir)));
+        let mount =
+            host::mount_of(&root, &measured.clone().unwrap_or_else(|| Path::new("/").join(&self.dir)));
         let placement = Placement::plan(&root, &nics, self.shards.into(), profile.placement);
         Ok(Host { root, nics, mount, measured, placement })
     }

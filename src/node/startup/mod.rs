@@ -152,7 +152,7 @@ fn live(
         clients: ready.clients,
         peers: ready.peers,
         admin: ready.admin.to_string(),
-        kernel: std::mem::take(&mut threads.ring),
+        kernel: with_placement(&threads.ring, source.as_ref()),
     });
     let mut reload =
         || source.iter_mut().for_each(|it| it.reload(&directory.routes().latest().fronts, None, events));
@@ -168,6 +168,12 @@ fn live(
     drop(threads);
     drop(node);
     ended
+}
+
+/// Appends what `placement.cores = "auto"` has chosen. `Event` is a released type, so the choice cannot have an event of its own.
+fn with_placement(kernel: &str, source: Option<&reload::Source>) -> String {
+    let choice = source.and_then(|source| source.layers.automatic_placement().ok()?);
+    choice.map_or(kernel.into(), |choice| format!("{kernel}; {}", choice.explain()))
 }
 
 /// A replica that drains takes no further batch, and transactions across partitions need several.

@@ -20,13 +20,24 @@ pub fn parse(text: &str) -> Result<Vec<usize>, String> {
     Ok(cpus)
 }
 
+/// Writes CPUs as [`parse`] reads them, in their order.
+pub fn list<'a>(cpus: impl IntoIterator<Item = &'a usize>) -> String {
+    let cpus: Vec<usize> = cpus.into_iter().copied().collect();
+    let runs = cpus.chunk_by(|a, b| a + 1 == *b).map(|run| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        _ => run[0].to_string(),
+    });
+    runs.collect::<Vec<_>>().join(",")
+}
+
 #[cfg(test)]
 mod tests {
-    use super::parse;
+    use super::{list, parse};
 
     #[test]
     fn lists_keep_their_order_and_name_each_cpu_once() {
         assert_eq!(parse("8, 2-4,"), Ok(vec![8, 2, 3, 4]));
+        assert_eq!(list(&[8, 2, 3, 4]), "8,2-4");
         assert_eq!(parse(""), Ok(vec![]));
         for text in ["4-2", "1,0-3", "1024", "-1", "0x3", "1 2"] {
             assert!(parse(text).is_err(), "{text}");

@@ -3,13 +3,14 @@
 //! - [`knobs`]: the table of all settings, each with unit, limits, default and cost. `config show` prints it.
 //! - [`layers`]: flag over environment over file over default; every value remembers where it came from.
 //! - [`cluster`]: what is equal on every node. [`process`]: what may differ. [`cores`]: which roles share a thread.
-//!   [`quorate_core::limits`]: every maximum.
+//!   [`auto`]: how many threads suit this host. [`quorate_core::limits`]: every maximum.
 //!
 //! Whoever runs with a [`Resolved`] never meets a missing or contradictory value.
 
 mod adapt;
 pub mod address;
 mod agreement;
+pub mod auto;
 mod catalog;
 pub mod cluster;
 pub mod cores;

@@ -1,5 +1,6 @@
 //! From layers to a [`Resolved`]: kinds, limits, and the relations between settings.
 
+use super::auto::Choice;
 use super::cluster::{Cluster, Member, NativeClient};
 use super::cores::Cores;
 use super::error::{BadValue, Invalid};
@@ -195,7 +196,7 @@ impl Layers {
         }
     }
 
-    fn node(&self, cluster: &Cluster) -> Result<Node, ConfigError> {
+    pub(super) fn node(&self, cluster: &Cluster) -> Result<Node, ConfigError> {
         let member_id = MemberId::new(self.integer("node.id")? as u32).expect("the setting is at least 1");
         let id = member_id.position();
         if cluster.member(id).is_none() || member_id.generation() != cluster.joined_generation {
@@ -379,16 +380,26 @@ impl Layers {
 
     fn placement(&self) -> Result<Placement, ConfigError> {
         let key = "placement.cores";
-        let cure = "write a number of threads, or the roles of each thread: \"rx take tx reply, open seal, replica store, log\"";
-        Ok(Placement {
-            cores: Cores::parse(&self.text(key).unwrap_or_default())
-                .map_err(|limit| self.bad(key, limit, cure))?,
-            first_core: self.integer("placement.first_core")? as usize,
-            cpus: super::cpus::parse(&self.text("placement.cpus").unwrap_or_default())
-                .map_err(|limit| self.bad("placement.cpus", limit, "write it like \"2,4-7\""))?,
-            pin: self.boolean("placement.pin")?,
-            spin: self.boolean("placement.spin")?,
-        })
+        let cure = "write \"auto\", a number of threads, or the roles of each thread: \"rx take tx reply, open seal, replica store, log\"";
+        let (cores, cpus, pin) = match self.automatic_placement()? {
+            Some(Choice { threads, cpus, .. }) => {
+                let pin = !cpus.is_empty();
+                (Cores::Number(threads), cpus, pin)
+            }
+            None => (
+                Cores::parse(&self.text(key).unwrap_or_default())
+                    .map_err(|limit| self.bad(key, limit, cure))?,
+                self.listed_cpus()?,
+                self.boolean("placement.pin")?,
+            ),
+        };
+        let first_core = self.integer("placement.first_core")? as usize;
+        Ok(Placement { cores, first_core, cpus, pin, spin: self.boolean("placement.spin")? })
+    }
+
+    pub(super) fn listed_cpus(&self) -> Result<Vec<usize>, ConfigError> {
+        super::cpus::parse(&self.text("placement.cpus").unwrap_or_default())
+            .map_err(|limit| self.bad("placement.cpus", limit, "write it like \"2,4-7\""))
     }
 
     fn log_lines(&self) -> Result<LogLines, ConfigError> {
@@ -401,7 +412,7 @@ impl Layers {
 
     // ---- the cluster ------------------------------------------------------------------------------------------------
 
-    fn cluster(&self) -> Result<Cluster, ConfigError> {
+    pub(super) fn cluster(&self) -> Result<Cluster, ConfigError> {
         if self.members.is_empty()
             && !self.settings.values().any(|s| matches!(s.origin, Origin::File { .. }))
             && self.text("cluster.id").is_none()
