@@ -1,14 +1,17 @@
-//! The contract between a consensus core and whatever drives it: production shards, tests, benches and the simulator.
+//! The interface between a consensus core and its driver, which is a production shard, a test, a benchmark or the simulator.
 //!
-//! A core never waits, never reads a clock, never draws entropy, never touches a file or a socket, and never fails: a bad message
-//! from a peer is a [`Fault`], a broken invariant of our own panics.
+//! A *core* is one replica's state machine for one protocol, and implements [`Protocol`]. It takes [`Input`]s and fills an [`Outbox`], as
+//! etcd's Raft takes `Step` and returns `Ready`. It never blocks, reads a clock, draws entropy, or touches a file or a socket. It returns no
+//! errors: an invalid message from a peer is reported as a [`Fault`], and a broken invariant panics.
+//!
+//! Each log record that a core writes gets a *ticket*, which is an increasing sequence number. A *slot* is a log index.
 //!
 //! # The driver's duties
-//! 1. Call [`Protocol::step`] any number of times in a burst, then [`Protocol::settle`] once, then read [`Protocol::deadline`].
-//! 2. Drain the lanes of the [`Outbox`] whole and in order. Between lanes the only order is the one that tickets state.
-//! 3. Write records in the order of the lane; say [`Input::Durable`] with a rising, cumulative ticket.
-//! 4. Hold a send back until the ticket it names is durable. Sends may be lost, repeated and reordered after that.
-//! 5. At start, replay what was stored (see the core's `recover`) before the first `step`.
+//! 1. In each turn, call [`Protocol::step`] any number of times, then call [`Protocol::settle`] once, and then read [`Protocol::deadline`].
+//! 2. Drain each queue of the [`Outbox`] completely and in order. Only tickets order the items of different queues.
+//! 3. Write the records in the order of their queue. Report progress with [`Input::Durable`], whose ticket is cumulative and increases.
+//! 4. Hold each message back until the ticket that it names is durable. After that it may be lost, duplicated or reordered.
+//! 5. At startup, replay the stored records (see the core's `recover`) before the first `step`.
 
 pub mod amendment;
 pub mod attacks;
@@ -56,47 +59,47 @@ use crate::base::{Body, Digest, Instant, JobId, NodeId, NodeSet, Slot, Stamp, Te
 use crate::wire::hop::StateHead;
 use crate::wire::{Batch, Entry};
 
-/// What the outside tells a core.
+/// An event that the driver passes to a core.
 #[derive(Clone, Debug)]
 pub enum Input<M> {
-    /// A message from a peer: authentic, well formed, within limits; not yet believed.
+    /// A message from a peer. It is authenticated, well formed and within the size limits, but the core must still validate its content.
     Receive {
-        /// The peer whose key opened the frame.
+        /// The peer whose key authenticated the frame.
         from: NodeId,
         /// The message received.
         message: M,
     },
-    /// Commands, of this node's clients or forwarded by another's. Refused (`Outbox::refuse`) unless this core leads or its
-    /// submission is [`Submission::Local`].
+    /// Proposes a batch from this node's clients, or one that another node has forwarded. The core refuses it (`Outbox::refuse`) unless it
+    /// is the leader or its protocol uses [`Submission::Local`].
     Propose {
-        /// The commands and whose they are.
+        /// The commands and their origin.
         batch: Batch,
-        /// This node's wall clock; the entry's stamp is the larger of it and the previous entry's stamp.
+        /// This node's wall clock. The entry's timestamp is the later of this and the previous entry's timestamp.
         clock: Stamp,
     },
-    /// A batch of this node's clients is on its way to whoever leads, who must have it ordered soon. An operator's reconfiguration
-    /// request also arrives this way, and is ignored unless [`Lead::judge`] accepts it.
+    /// A client's batch has been sent to the leader, which must order it soon. An operator's reconfiguration request also arrives this way,
+    /// and is ignored unless [`Lead::judge`] finds it valid.
     Heard {
-        /// Who tells: this node itself for those of its own clients.
+        /// The node that reports the batch. For the batches of this node's clients, that is this node.
         from: NodeId,
-        /// The commands, and whose they are.
+        /// The commands and their origin.
         batch: Batch,
     },
-    /// This node's wall clock, for a core that judges the stamps of others or keeps a log of its own.
+    /// This node's wall clock, for a core that validates other replicas' timestamps or appends to a log of its own.
     Clock {
         /// The current wall-clock time.
         clock: Stamp,
     },
-    /// The store's digest that the core asked for in `Outbox::digests`.
+    /// The state digest that the core requested in `Outbox::digests`.
     Digested {
         /// The last slot applied to the digested state.
         slot: Slot,
         /// The digest of the whole state.
         digest: Digest,
     },
-    /// Answer these reads once it is known up to which slot they must see (`Outbox::reads`), or refuse them.
+    /// Requests a read index. The core answers in `Outbox::reads` once it knows which slot the reads must see, or refuses them.
     Read {
-        /// Names the reads of a burst; rises by one.
+        /// Identifies the reads of one turn. It increases by one with each request.
         id: u64,
     },
     /// Every record up to and including `ticket` is on stable storage.
@@ -109,23 +112,23 @@ pub enum Input<M> {
         /// The last applied slot. It never decreases.
         slot: Slot,
     },
-    /// Old entries or a piece of a snapshot that the core asked for in `Outbox::ships`.
+    /// The old entries or the snapshot chunk that the core requested in `Outbox::ships`.
     Fetched {
         /// The id of the request that this answers.
         job: JobId,
         /// The result of the read.
         found: Fetched,
     },
-    /// A snapshot of the own store at `slot` is on stable storage: what lies at and below may leave the log.
+    /// A local snapshot at `slot` is on stable storage, so the log may be compacted up to and including that slot.
     Snapshotted {
         /// The last slot that the snapshot holds.
         slot: Slot,
-        /// Its size, for whom it will be shipped to.
+        /// The snapshot's size in bytes, which is needed to send it to a follower.
         bytes: u64,
     },
-    /// A snapshot that came in pieces (`Outbox::installs`) has become the store's state and is on stable storage.
+    /// A snapshot that arrived in chunks (`Outbox::installs`) is on stable storage and has replaced the store's state.
     Installed {
-        /// The last slot that it holds.
+        /// The last slot that the snapshot holds.
         slot: Slot,
         /// The term of the entry at `slot`.
         term: Term,
@@ -133,46 +136,46 @@ pub enum Input<M> {
         stamp: Stamp,
         /// The snapshot's size, in bytes.
         bytes: u64,
-        /// What a core must know of it.
+        /// The snapshot's membership and client sessions.
         head: StateHead,
     },
-    /// Pieces of a snapshot (`Outbox::installs`) were lost on their way to the disk: they are wanted again from `next` on.
+    /// Chunks of a snapshot (`Outbox::installs`) were lost before they reached the disk. The transfer must resume at `next`.
     Rewound {
         /// The last slot that the snapshot holds.
         slot: Slot,
-        /// Everything below is staged, in bytes.
+        /// The byte offset below which all chunks are staged.
         next: u64,
     },
-    /// These ranges of the certified state that comes in (`Outbox::installs`) are wanted next.
+    /// The transfer of a certified state (`Outbox::installs`) needs these ranges next.
     Wanted {
         /// The state's slot.
         slot: Slot,
         /// The ranges wanted, encoded as in `Fetch::Ranges`.
         ranges: Body,
     },
-    /// What came of a certified state is not what was certified.
+    /// The data received for a certified state does not match its certified digest.
     Poisoned {
         /// The state's slot.
         slot: Slot,
     },
-    /// The link to this peer came up anew: what was sent before may be lost. Re-send what still matters.
+    /// The connection to this peer was reestablished, so earlier messages may be lost. The core resends those that still matter.
     Lost {
-        /// The peer at the other end of the link.
+        /// The peer that has reconnected.
         peer: NodeId,
     },
-    /// The peers to which this node has a live link, whenever they change. The host promises that it notices a silent peer, so a core
-    /// that has received this input may quiesce: stop its timers and messages while it has nothing to do.
+    /// The set of connected peers has changed. The driver promises to detect a silent peer, so a core that has received this input may
+    /// quiesce: it stops its timers and messages while it has nothing to do.
     Links {
         /// The connected nodes, which may include nodes outside the group.
         linked: NodeSet,
     },
     /// A request waits for the leader. A quiescent core restarts its timers, so that it notices if the leader is gone.
     Wake,
-    /// Orderly shutdown: hand leadership over.
+    /// The node is shutting down gracefully, so a leader transfers its leadership.
     Drain,
-    /// An operator wishes that another replica leads. It is given up when it does not come true soon.
+    /// An operator requests a leadership transfer. The core abandons the transfer if it does not complete soon.
     Transfer {
-        /// Which; `None` for whoever is furthest.
+        /// The new leader, or `None` for the most up-to-date replica.
         to: Option<NodeId>,
     },
     /// The deadline that this core asked for has passed.
@@ -182,76 +185,77 @@ pub enum Input<M> {
 /// How long after its last request a group stays awake. A group with steady traffic then never pays for waking.
 const QUIESCE_AFTER: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// What an errand brought back.
+/// The result of an asynchronous disk read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fetched {
-    /// Consecutive entries from the slot asked for, at least one.
+    /// At least one entry, consecutive from the requested slot.
     Entries(Vec<Entry>),
-    /// A piece of the snapshot at `slot`.
+    /// A chunk of the snapshot at `slot`.
     Piece {
-        /// The snapshot's last slot, its term and stamp.
+        /// The last slot that the snapshot holds.
         slot: Slot,
         /// The term of the entry at `slot`.
         term: Term,
         /// The timestamp of the entry at `slot`.
         stamp: Stamp,
-        /// Where the piece begins, in bytes.
+        /// The chunk's offset, in bytes.
         offset: u64,
         /// The snapshot's whole size in bytes.
         total: u64,
         /// The chunk's bytes.
         body: Body,
     },
-    /// It is no longer there (compacted meanwhile): decide anew.
+    /// The data has been compacted since the request, so the core must decide again what to send.
     Gone,
 }
 
-/// The rules that every core obeys. Closed by an enum of engines where a node hosts several, open to tests, benches and the simulator.
+/// The interface of every consensus core. A node that hosts several protocols wraps their cores in the enum [`Engine`]. Tests, benchmarks
+/// and the simulator may add other implementations.
 pub trait Protocol {
-    /// What its replicas tell each other.
+    /// The messages that the protocol's replicas exchange.
     type Message;
-    /// Takes one fact. Called many times in a burst.
+    /// Processes one input. The driver may call it many times in a turn.
     fn step(&mut self, now: Instant, input: Input<Self::Message>, out: &mut Outbox);
-    /// Ends the burst: what was gathered goes out as one message a peer.
+    /// Ends the turn. The output that has accumulated for each peer is sent as one message.
     fn settle(&mut self, now: Instant, out: &mut Outbox);
-    /// When to be told `Timeout`. Read once a burst, after `settle`.
+    /// When the core next needs [`Input::Timeout`]. The driver reads it once per turn, after `settle`.
     fn deadline(&self) -> Option<Instant>;
-    /// Panics when an invariant does not hold. Every step in the simulator, sampled in production.
+    /// Panics if an invariant does not hold. The simulator calls it after every step, and production after a sample of them.
     fn check(&self);
 }
 
-/// What a replica's log has room for.
+/// How much free space a replica's log has.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Room {
-    /// Nothing that carries commands.
+    /// There is no space for entries that carry commands.
     None,
-    /// Little: a batch was refused that is larger than what is left.
+    /// Some space is left, but a batch that was larger has been refused.
     Little,
     /// There is space for any batch.
     #[default]
     Enough,
 }
 
-/// Why a replica last ceased to know who leads, or stood for election.
+/// Why a replica last lost its leader or started an election.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Cause {
-    /// It has just started.
+    /// The replica has just started.
     #[default]
     Start,
-    /// The leader was silent for an election time-out.
+    /// The leader was silent for an election timeout.
     Silence,
-    /// It led, and heard no majority.
+    /// The replica was the leader, and stepped down because no majority responded (etcd's `CheckQuorum`).
     Doubt,
     /// Another replica has begun a later term.
     LaterTerm,
-    /// Leadership is handed over in order.
+    /// Leadership is being transferred.
     HandedOver,
     /// The primary is being replaced.
     ViewChange,
 }
 
 impl Cause {
-    /// All of them, each at the place of its number (`as u64`).
+    /// All causes, indexed by their discriminant (`as u64`).
     pub const ALL: [Cause; 6] =
         [Cause::Start, Cause::Silence, Cause::Doubt, Cause::LaterTerm, Cause::HandedOver, Cause::ViewChange];
 
@@ -268,34 +272,34 @@ impl Cause {
     }
 }
 
-/// Where a replica stands in its group.
+/// A replica's status in its group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Standing {
-    /// Who leads, as far as is known.
+    /// The leader, if this replica knows one.
     pub leader: Option<NodeId>,
     /// The term, view or ballot.
     pub term: u64,
     /// The newest committed slot.
     pub commit: Slot,
-    /// The newest slot of the own log.
+    /// The last slot of this replica's log.
     pub last: Slot,
-    /// Slots that this replica has decided since its start because all had accepted them: PBFT's fast path.
+    /// How many slots this replica has committed since it started on PBFT's fast path, which needs the votes of all replicas.
     pub fast: u64,
-    /// Elections that this replica has stood in since its start.
+    /// How many elections this replica has been a candidate in since it started.
     pub elections: u64,
-    /// What moved the last of them, or the loss of the last leader.
+    /// The cause of the last election, or of the last loss of a leader.
     pub cause: Cause,
 }
 
-/// A replica as its leader sees it.
+/// A follower's replication progress, as its leader sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FollowerStanding {
     /// The follower's id.
     pub id: NodeId,
-    /// Its log agrees, durably, up to here.
+    /// The last slot up to which the follower's durable log matches the leader's (Raft's `matchIndex`).
     pub matched: Slot,
     /// When the follower last replied.
     pub heard: Instant,
-    /// How it is being served, in a word.
+    /// One word that says how the leader currently replicates to this follower.
     pub mode: &'static str,
 }

@@ -1,10 +1,18 @@
-//! The values that a node's agents pass to each other over rings. Agents never call or name each other.
+//! The values that a node's agents pass to each other over ring buffers. Agents never call or name each other.
 //!
 //! ```text
 //! rx -> open: Incoming       open -> replica: Opened     take -> replica: Demand      replica -> log: Stored
 //! replica -> store: Decided  replica, store -> seal: Outgoing   seal -> tx: SealedFrame   store, replica, take -> reply: Answer
 //! rx -> seal: SealLink       rx -> tx: SendLink
 //! ```
+//!
+//! `rx` and `tx` receive from and send to peers. `open` verifies incoming frames, and `seal` authenticates outgoing ones. `take` parses
+//! client commands and `reply` sends the results; together they are a *front end*. `replica` runs the consensus cores, `log` writes the
+//! write-ahead log, and `store` applies committed entries. The snapshot manager exchanges [`Keep`], [`Kept`] and [`Load`] with the replica
+//! and the store.
+//!
+//! A *link* is an authenticated connection to a peer, and a *slot* is a log index. The *origin* of a batch is the front end or native
+//! client that submitted it.
 
 use super::compare::{Command, Report};
 use super::frame::Lane;
@@ -20,41 +28,41 @@ use bytes::Bytes;
 
 pub use super::opened::Opened;
 
-/// What a state says beside its records, and a core that has not executed what made it must know.
+/// The metadata of a snapshot. A core that installs the snapshot needs it, because it has not seen the entries that produced the state.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StateHead {
-    /// The group's members, as [`super::members::Members`] encodes them; empty where they were never changed.
+    /// The group's members, as [`super::members::Members`] encodes them. It is empty if they have never changed.
     pub members: Body,
-    /// The last batch of each origin that took effect.
+    /// For each origin, the sequence number of its last batch that took effect.
     pub settled: Vec<(Origin, u64)>,
 }
 
-/// One life of the connection to a peer. Rises; never reused by a process.
+/// Identifies one connection to a peer. Ids increase, and a process never reuses one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Hash)]
 pub struct LinkId(pub u64);
 
-/// rx -> open: what came in over links.
+/// rx -> open: frames from peers, and changes of the links that carry them.
 #[derive(Debug)]
 pub enum Incoming {
-    /// A link is up: what it brings is opened with these keys.
+    /// A link is established. Its frames are verified with these keys.
     Up {
         /// The peer at the other end of the link.
         peer: NodeId,
         /// The new link, which replaces any earlier link to this peer.
         link: LinkId,
-        /// For what the peer says.
+        /// The keys for the frames that the peer sends.
         keys: DirectionKeys,
     },
-    /// A whole frame, of which only the length is checked.
+    /// A complete frame. Only its length has been checked.
     Frame {
         /// The peer at the other end.
         peer: NodeId,
-        /// The link that it came over.
+        /// The link on which the frame arrived.
         link: LinkId,
         /// The frame's bytes, aligned to 16 bytes.
         frame: Bytes,
     },
-    /// The link is gone.
+    /// The link is closed.
     Down {
         /// The peer at the other end of the link.
         peer: NodeId,
@@ -63,19 +71,19 @@ pub enum Incoming {
     },
 }
 
-/// rx -> seal: to whom something can be said.
+/// rx -> seal: changes of the links on which frames can be sent.
 #[derive(Debug)]
 pub enum SealLink {
-    /// A link is up.
+    /// A link is established.
     Up {
         /// The peer at the other end of the link.
         peer: NodeId,
         /// The new link, which replaces any earlier link to this peer.
         link: LinkId,
-        /// For what this node says.
+        /// The keys for the frames that this node sends.
         keys: DirectionKeys,
     },
-    /// The link is gone.
+    /// The link is closed.
     Down {
         /// The peer at the other end of the link.
         peer: NodeId,
@@ -84,19 +92,19 @@ pub enum SealLink {
     },
 }
 
-/// rx -> tx: where frames go.
+/// rx -> tx: changes of the sockets to which frames are written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SendLink {
-    /// A link is up, and nothing is being sent over it.
+    /// A link is established, and no send is in progress on it.
     Up {
         /// The peer at the other end of the link.
         peer: NodeId,
         /// The new link, which replaces any earlier link to this peer.
         link: LinkId,
-        /// The driver's name for its socket. Both agents of the network live on one core, since sockets belong to a driver.
+        /// The I/O driver's handle of the socket. A socket belongs to one driver, so `rx` and `tx` share a thread.
         socket: u32,
     },
-    /// The link is gone: its socket is about to be closed, nothing may be sent over it.
+    /// The link is closed. Its socket is about to be closed too, so nothing more may be sent on it.
     Down {
         /// The peer at the other end of the link.
         peer: NodeId,
@@ -105,12 +113,13 @@ pub enum SendLink {
     },
 }
 
-/// seal -> tx: a frame that is ready to leave. It leaves or its link ends: `seal` has counted it.
+/// seal -> tx: a frame that is ready to be sent. It has used up a value of the link's frame counter, so `tx` must send it or close the
+/// link.
 #[derive(Debug)]
 pub struct SealedFrame {
     /// The destination node.
     pub peer: NodeId,
-    /// The link whose keys sealed it.
+    /// The link whose keys authenticated the frame.
     pub link: LinkId,
     /// The priority queue in which the frame waits.
     pub lane: Lane,
@@ -118,54 +127,56 @@ pub struct SealedFrame {
     pub sealed: Sealed,
 }
 
-/// rx -> whoever tells operators.
+/// rx -> the event log: changes of links that operators should see.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LinkEvent {
-    /// A link is up.
+    /// A link is established.
     Up {
         /// The peer at the other end of the link.
         peer: NodeId,
         /// The peer's address.
         address: String,
     },
-    /// A link is gone.
+    /// A link is closed.
     Down {
         /// The peer at the other end of the link.
         peer: NodeId,
         /// The reason, as text for operators.
         why: String,
     },
-    /// A connection came to nothing. Told once until the reason changes.
+    /// A connection attempt has failed. It is reported again only when the reason changes.
     Refused {
-        /// A peer, or the address of a stranger.
+        /// The peer, or the remote address if the connection was not authenticated.
         who: String,
         /// The reason, and which side refused.
         why: String,
     },
 }
 
-/// What flows back from the network, one set a peer. Each is a number whose latest value counts.
+/// The feedback about one peer that flows between the network agents and the replica. Each field is a shared counter, of which only the
+/// latest value matters.
 #[derive(Clone, Debug, Default)]
 pub struct PeerNumbers {
-    /// Rises each time the link comes up anew or something for the peer was dropped: what was sent before may be lost. To the replica.
+    /// Increases when the link is reestablished or a message for the peer is dropped, so earlier messages may be lost. The replica reads
+    /// it.
     pub lost: Number,
-    /// Bytes of sealed frames that have left `tx`, over all links. To `seal`, which bounds what waits.
+    /// The bytes of frames that have left `tx`, summed over all links to the peer. `seal` reads it to bound the backlog.
     pub left: Number,
-    /// The last link that brought a frame that could not be opened. To `rx`, which closes it.
+    /// The last link that delivered an invalid frame. `rx` reads it and closes that link.
     pub refused: Number,
-    /// The last link over which nothing more could be sent. To `rx`, which closes it.
+    /// The last link on which nothing more could be sent. `rx` reads it and closes that link.
     pub stalled: Number,
-    /// Until when the replica wants no link to it, for it has flooded (`base::Instant`). To `rx`.
+    /// The time (`base::Instant`) until which the replica blocks the peer for flooding. `rx` reads it and allows no link until then.
     pub barred: Number,
-    /// The highest feature level that the peer supports; 0 while there is no link. From `rx`.
+    /// The highest feature level that the peer supports, or 0 while there is no link. `rx` writes it.
     pub level: Number,
-    /// The peer's wall clock minus this node's monotonic clock, in milliseconds, wrapping; 0 while it is unknown.
+    /// The peer's wall clock minus this node's monotonic clock, in milliseconds and wrapping. It is 0 while unknown.
     pub clock_offset: Number,
-    /// The peer's incarnation on its latest link. Set before any `position` of that incarnation.
+    /// The peer's incarnation on its latest link. It is set before any `position` of that incarnation.
     pub incarnation: Number,
     /// The highest durable log position that the peer has reported.
     pub position: Number,
-    /// The generation of the node that `incarnation` and `position` were seen of (`members::MemberId`).
+    /// The generation (`members::MemberId`) of the member that `incarnation` and `position` describe.
     pub generation: Number,
 }
 
@@ -175,11 +186,11 @@ impl PeerNumbers {
         let offset = self.clock_offset.get();
         (offset != 0).then(|| Stamp(offset.wrapping_add(now.millis())))
     }
-    /// The peer's wall clock showed `clock` at `now`.
+    /// Records that the peer's wall clock showed `clock` at `now`.
     pub fn set_clock(&self, now: Instant, clock: Stamp) {
         self.clock_offset.set(clock.0.wrapping_sub(now.millis()));
     }
-    /// Forgets what was seen of an earlier holder of the peer's position.
+    /// Resets `incarnation` and `position` if a new member has replaced the one that they describe.
     pub fn follow_generation(&self, generation: u32) {
         if self.generation.get() < generation.into() {
             self.position.set(0);
@@ -187,59 +198,59 @@ impl PeerNumbers {
             self.generation.set(generation.into());
         }
     }
-    /// The last incarnation and log position that were seen of the peer. The position is read first, so it is never of a later incarnation.
+    /// Returns the peer's last known incarnation and log position. The position is read first, so it never belongs to a later incarnation.
     pub fn seen(&self) -> (u64, u64) {
         let position = self.position.get();
         (self.incarnation.get(), position)
     }
 }
 
-/// What a leader knows of another member, for whoever tells clients and operators. From the replica; about every 50 ms.
+/// A follower's replication progress as its leader sees it, for reports to clients and operators. The replica updates it about every 50 ms.
 #[derive(Clone, Debug, Default)]
 pub struct FollowerNumbers {
-    /// Its log agrees, durably, up to this slot.
+    /// The last slot up to which the follower's durable log matches the leader's (Raft's `matchIndex`).
     pub matched: Number,
-    /// When it was last heard, by this node's clock (`base::Instant`).
+    /// When the follower last replied, by this node's clock (`base::Instant`).
     pub heard: Number,
-    /// 1 while it is sent a snapshot, for the log no longer has what it needs.
+    /// It is 1 while the follower is sent a snapshot, because the entries that it needs have been compacted.
     pub restored: Number,
 }
 
-/// replica -> seal: a message that is free to leave. Those of one turn for one peer share a frame.
+/// replica -> seal: a message that may be sent now. One turn's messages for the same peer share a frame.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Outgoing {
     /// The destination node.
     pub to: NodeId,
-    /// The group it is about.
+    /// The group that the message belongs to.
     pub group: GroupId,
     /// The message to send.
     pub message: Message,
 }
 
-/// take -> replica: what clients of this node want.
+/// take -> replica: a request from this node's clients.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Demand {
     /// Selects the group of the values that follow (`wire::grouped`).
     Group(GroupId),
-    /// Commands that change something, and reads that must follow them on their connection.
+    /// A batch of writes. It also holds the reads that must follow a write of their connection.
     Write {
-        /// Numbers the lane's batches, from 1, without holes: it becomes the batch's sequence.
+        /// The batch's sequence number. Each front end numbers its batches consecutively from 1.
         sequence: u64,
         /// The commands, in `resp::batch` form.
         body: Body,
-        /// Upper bound of the logical bytes by which the commands can make the store grow.
+        /// An upper bound of the logical bytes by which the commands can grow the store.
         growth: u64,
-        /// When it left the front. While it is with the front: when its first command came.
+        /// When the batch left the front end. Until then, this is when its first command arrived.
         left: Instant,
     },
-    /// Commands that only read.
+    /// A batch of linearizable reads.
     Read {
-        /// Numbers the lane's reads, from 1, without holes.
+        /// The batch's id. Each front end numbers its batches of reads consecutively from 1.
         id: u64,
         /// The commands, in `resp::batch` form.
         body: Bytes,
     },
-    /// Like `Read`, in another mode than the linearizable one. Both share their numbers.
+    /// Like `Read`, in a mode other than linearizable. Both take their ids from the same sequence.
     ReadAs {
         /// See `Read::id`.
         id: u64,
@@ -261,32 +272,32 @@ impl Demand {
     }
 }
 
-/// replica -> store: what has been decided, in the order of the group's log.
+/// replica -> store: committed entries and other work for the store, in the order of the group's log.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Decided {
-    /// The next entry.
+    /// The next committed entry.
     Commit {
         /// The group that this belongs to.
         group: GroupId,
-        /// Its slot is one above the last.
+        /// The entry. Its slot directly follows that of the previous one.
         entry: Entry,
-        /// When it was seen to be committed.
+        /// When the replica learned that the entry is committed.
         at: Instant,
-        /// Its origin has said that it waits for no reply to it any more.
+        /// Whether the entry's origin has reported that it no longer waits for the replies.
         is_answered: bool,
     },
-    /// A native client asks what the store holds now.
+    /// A native client's read of the store's current state, which is not ordered through the log.
     Ask {
         /// The group that is read from.
         group: GroupId,
         /// The client that sent the read.
         origin: Origin,
-        /// What its reply is to name.
+        /// Identifies the read; the reply repeats it.
         id: u64,
         /// The commands, in `resp::batch` form.
         body: Bytes,
     },
-    /// A native client has sent a batch again: it may have missed the replies.
+    /// A native client has retransmitted a batch, so it may have missed the replies.
     Again {
         /// The group that ordered the batch.
         group: GroupId,
@@ -295,16 +306,16 @@ pub enum Decided {
         /// The batch's sequence number.
         sequence: u64,
     },
-    /// The state's digest is wanted as it is after `slot`, the newest of those before: say it as `Digested`.
+    /// Requests the digest of the state after `slot`, which is the last entry before this value. The store answers with `Digested`.
     Digest {
         /// The group that this belongs to.
         group: GroupId,
         /// The slot after which the digest is taken.
         slot: Slot,
-        /// A snapshot is to be made of this state.
+        /// Whether the store must also take a snapshot of this state.
         keep: bool,
     },
-    /// Answer these reads as soon as `slot` is applied.
+    /// Reads that the store answers as soon as it has applied `slot`.
     Read {
         /// The group that is read from.
         group: GroupId,
@@ -317,23 +328,23 @@ pub enum Decided {
     },
 }
 
-/// store -> replica: a digest that was asked for by `Decided::Digest`. The core asks for few at a time, so the ring is never full.
+/// store -> replica: the digest that `Decided::Digest` requested. A core has few such requests outstanding, so the ring is never full.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Digested {
     /// The group that this belongs to.
     pub group: GroupId,
     /// The last slot applied to the digested state.
     pub slot: Slot,
-    /// Of the whole state, the slot's stamp and the sessions included.
+    /// The digest of the whole state, including the slot's timestamp and the session table.
     pub digest: Digest,
 }
 
-/// store, replica, take -> reply: something for clients. The sequence and id are those of `Demand`.
+/// store, replica, take -> reply: the outcome of a client request. Sequence numbers and ids are those of the `Demand`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
     /// Selects the group of the values that follow (`wire::grouped`).
     Group(GroupId),
-    /// The replies to a batch's commands, one after another; `ends[i]` is where the i-th ends.
+    /// The concatenated replies to a batch of writes.
     Write {
         /// The batch's sequence number.
         sequence: u64,
@@ -343,10 +354,10 @@ pub enum Answer {
         ends: Vec<u32>,
         /// When the replies were produced.
         made: Instant,
-        /// In which epoch the batch took effect; none in that of the group's first members, whom no state names.
+        /// The epoch in which the batch took effect, with its voters. It is `None` in the initial epoch, whose members no state records.
         voices: Option<Voices>,
     },
-    /// The replies to reads.
+    /// The concatenated replies to a batch of reads.
     Read {
         /// The id of the `Demand::Read`.
         id: u64,
@@ -355,31 +366,31 @@ pub enum Answer {
         /// The end offset in `replies` of each command's reply.
         ends: Vec<u32>,
     },
-    /// No replies will come for this batch: each of its commands gets this error.
+    /// A batch of writes has failed. Each of its commands gets this error.
     WriteFailed {
         /// The batch's sequence number.
         sequence: u64,
         /// The reason for the failure.
         why: Failure,
     },
-    /// A leader's snapshot brought the effects of this front's batches up to `sequence`, or went past them, without their replies:
-    /// those that have no answer yet are indeterminate.
+    /// An installed snapshot includes or has skipped this front end's batches up to `sequence`, but lacks their replies. The outcome of
+    /// those that are still unanswered is indeterminate.
     Superseded {
         /// The highest sequence number affected.
         sequence: u64,
     },
-    /// What another replica says that the replies to a batch are.
+    /// Another replica's attestation of the replies to a batch.
     Vouched {
         /// The batch's sequence number.
         sequence: u64,
         /// The replica that attests to the replies.
         from: NodeId,
-        /// In which epoch it took effect there.
+        /// The epoch in which the batch took effect on that replica.
         epoch: u64,
         /// The digest of the replies.
         digest: Digest,
     },
-    /// No replies will come for these reads.
+    /// A batch of reads has failed.
     ReadFailed {
         /// The id of the `Demand::Read`.
         id: u64,
@@ -388,30 +399,30 @@ pub enum Answer {
     },
 }
 
-/// Why commands have no reply. All but `Indeterminate` say that nothing was appended; a read may be told any.
+/// Why commands have failed. Every variant but `Indeterminate` guarantees that nothing was appended to the log. A read can get any of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Failure {
-    /// No leader within `write_wait`, or none that could prove that it leads: `-CLUSTERDOWN`.
+    /// Within `write_wait` there was no leader, or none that could confirm its leadership: `-CLUSTERDOWN`.
     NoLeader,
-    /// More in flight than the limits allow: `-OVERLOADED`.
+    /// More requests are in flight than the limits allow: `-OVERLOADED`.
     Overloaded,
-    /// The memory bound: `-OOM`.
+    /// The memory limit is reached: `-OOM`.
     OutOfMemory,
-    /// The disk of the leader's log, or of this node's, is full: `-OVERLOADED`.
+    /// The disk that holds the leader's log, or this node's, is full: `-OVERLOADED`.
     DiskFull,
-    /// It may have been appended, and may yet take effect: `-INDETERMINATE`.
+    /// The batch may have been appended, and may still take effect: `-INDETERMINATE`.
     Indeterminate,
-    /// A read: what it must see is decided, and did not come to this node within `write_wait`: `-TRYAGAIN`.
+    /// The entries that a read must see are committed, but did not reach this node within `write_wait`: `-TRYAGAIN`.
     Behind,
-    /// A bounded read: the replica could not confirm within `write_wait` that it is recent enough: `-STALE`.
+    /// For a read with bounded staleness, the replica could not confirm within `write_wait` that it is recent enough: `-STALE`.
     Stale,
-    /// A local read: the replica has just started, and has not learnt within `write_wait` what is committed: `-LOADING`.
+    /// For a local read, the replica has just started and has not learned the commit index within `write_wait`: `-LOADING`.
     Recovering,
     /// The replica's state differs from the others', and is being repaired: `-TRYAGAIN`.
     Repairing,
-    /// Other replicas say, as many as one of which must be correct, that the replies are others than this node's: `-UNVERIFIED`.
+    /// So many replicas attest to replies other than this node's that at least one of them is correct: `-UNVERIFIED`.
     Unverified,
-    /// The node is going down and the commands were not appended: `-CLUSTERDOWN`.
+    /// The node is shutting down, and the commands were not appended: `-CLUSTERDOWN`.
     Draining,
     /// The group was dropped, or this shard has not started it yet. The commands were not appended: `-TRYAGAIN`.
     NoGroup,
@@ -419,10 +430,10 @@ pub enum Failure {
     Witness,
 }
 
-/// replica -> log: a record as bytes, with a group, a kind and a place.
+/// replica -> log: an encoded record, with its group, kind and slot.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Stored {
-    /// Its ticket; rises by one a record.
+    /// The record's sequence number, by which the log reports durability. It increases by one with each record.
     pub ticket: Ticket,
     /// The group that this belongs to.
     pub group: GroupId,
@@ -430,23 +441,23 @@ pub struct Stored {
     pub kind: RecordKind,
     /// The slot, for kinds that have one.
     pub place: Slot,
-    /// A flat head, at most `META_MAX` bytes.
+    /// The record's encoded header, of at most `META_MAX` bytes.
     pub meta: Meta,
     /// The payload that follows the header.
     pub body: Body,
 }
 
-/// Largest head of a record, in bytes.
+/// The maximum size of a record's header, in bytes.
 pub const META_MAX: usize = 80;
 
-/// A short byte string in place.
+/// A record's header, stored inline.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Meta {
     len: u8,
     bytes: [u8; META_MAX],
 }
 impl Meta {
-    /// Copies `bytes`, at most `META_MAX`.
+    /// Copies `bytes`, which must be no longer than `META_MAX`.
     pub fn new(bytes: &[u8]) -> Meta {
         assert!(bytes.len() <= META_MAX);
         let mut meta = Meta { len: bytes.len() as u8, bytes: [0; META_MAX] };
@@ -464,29 +475,29 @@ impl std::fmt::Debug for Meta {
     }
 }
 
-/// What a record does to the group's places.
+/// How a record changes its group's log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum RecordKind {
-    /// Has no place; the newest of its group and kind counts.
+    /// Has no slot. Only the group's newest record of this kind is needed.
     Vote = 1,
-    /// Cuts the group's places at `place` and above, then stands at `place`.
+    /// Truncates the group's log from slot `place` on, and then occupies that slot.
     Entry = 2,
-    /// Places at and below `place` are no longer needed.
+    /// Advances the compaction index: the slots up to and including `place` are no longer needed.
     Floor = 3,
-    /// As `Floor`, and places above are void.
+    /// Like `Floor`, and also discards all later slots.
     Reset = 4,
-    /// Stands at `place` beside whatever stands there, until a floor reaches it.
+    /// Is kept at slot `place`, in addition to the other records there, until that slot is compacted.
     Note = 5,
-    /// As `Vote`, for a group whose protocol has views.
+    /// Like `Vote`, for a group whose protocol has views.
     View = 6,
-    /// As `Note`; the newest at its place can be read back (`LogFetch`).
+    /// Like `Note`, but the newest one at each slot can be read back (`LogFetch`).
     Value = 7,
-    /// The group is gone for good: none of its records is needed any more, and none follows.
+    /// Deletes the group permanently. None of its records is needed any more, and no more follow.
     Drop = 8,
 }
 
-/// replica -> log: old entries are wanted.
+/// replica -> log: a request to read old entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogFetch {
     /// Identifies the request; the answer repeats it.
@@ -497,27 +508,27 @@ pub struct LogFetch {
     pub from: Slot,
     /// The maximum number of entries to return.
     pub count: usize,
-    /// Most bytes of bodies (but at least one entry).
+    /// The maximum total size of the bodies. At least one entry is returned, whatever its size.
     pub bytes: usize,
 }
 
-/// log -> replica: what a `LogFetch` has found.
+/// log -> replica: the result of a `LogFetch`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogFetched {
     /// The id of the request that this answers.
     pub job: JobId,
     /// The group that is read from.
     pub group: GroupId,
-    /// Consecutive records of entries or values from the place asked for; empty when it has left the log.
+    /// Consecutive `Entry` or `Value` records from the requested slot on. It is empty if that slot has been compacted.
     pub records: Vec<Stored>,
 }
 
-/// Names a snapshot of a group's state.
+/// Identifies a snapshot of a group's state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SnapshotId {
     /// The group that this belongs to.
     pub group: GroupId,
-    /// The last slot that it holds.
+    /// The last slot that the snapshot holds.
     pub slot: Slot,
     /// The term of the entry at `slot`.
     pub term: Term,
@@ -525,59 +536,61 @@ pub struct SnapshotId {
     pub stamp: Stamp,
 }
 
-/// Of which state a piece is, and which part.
+/// Identifies the certified state that a chunk belongs to, and the part of it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Certified {
     /// The state's digest, which enough replicas have signed.
     pub digest: Digest,
-    /// The numbers of the ranges, 32 bits each, little endian; none for the outline.
+    /// The indexes of the ranges, as little-endian 32-bit integers. It is empty for the list of the state's Merkle leaves.
     pub ranges: Body,
 }
 
-/// store, replica -> keeper: snapshots to be kept, pieces of a leader's snapshot, pieces wanted.
+/// store, replica -> snapshot manager: local snapshots to write, chunks of another replica's snapshot, and requests to read chunks.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Keep {
     /// Selects the group of the values that follow (`wire::grouped`).
     Group(GroupId),
-    /// The log has durably dropped this group: delete its snapshots.
+    /// The log has durably dropped this group, so its snapshots are to be deleted.
     Drop(GroupId),
-    /// A snapshot of the own store begins.
+    /// Begins a snapshot of the local store.
     Begin(SnapshotId),
     /// Like `Begin`, for a temporary snapshot that the protocol does not learn of.
     Export(SnapshotId),
-    /// Something for the comparison of replicas, or for a requested snapshot.
+    /// A message about the comparison of replicas, or about a requested snapshot.
     Report(Report),
     /// The next bytes of the snapshot.
     Chunk(Bytes),
-    /// It is whole: make it durable, say `Kept::Snapshotted`.
+    /// Ends the snapshot. The manager makes it durable and answers with `Kept::Snapshotted`.
     End,
-    /// A piece of a leader's snapshot: stage it; when whole and verified make it durable, hand it to the store, say `Kept::Installed`.
+    /// A chunk of the leader's snapshot, which the manager stages. Once the snapshot is complete and verified, the manager makes it
+    /// durable, passes it to the store and answers with `Kept::Installed`.
     Piece {
         /// The snapshot that the chunk belongs to.
         id: SnapshotId,
-        /// Where the piece begins, in bytes. 0 starts anew.
+        /// The chunk's offset, in bytes. An offset of 0 restarts the transfer.
         offset: u64,
         /// The snapshot's whole size in bytes.
         total: u64,
         /// The chunk's bytes.
         body: Body,
     },
-    /// A piece of a certified state from a source that is not trusted: of its outline, or of ranges that were wanted. Say `Kept::Wanted`
-    /// when it is whole and more is missing, `Kept::Poisoned` when it is not what was certified; when nothing is missing make the
-    /// state a durable snapshot, hand it to the store, say `Kept::Installed`.
+    /// A chunk of a certified state from an untrusted source: part of its Merkle leaves, or of the requested ranges. When that part is
+    /// complete, the manager answers with `Kept::Wanted` if more ranges are missing, or with `Kept::Poisoned` if the data does not match
+    /// the certified digest. If nothing is missing, it makes the state a durable snapshot, passes it to the store and answers with
+    /// `Kept::Installed`.
     Range {
         /// The certified state that the chunk belongs to.
         id: SnapshotId,
-        /// Where the piece begins, in bytes. 0 starts anew.
+        /// The chunk's offset, in bytes. An offset of 0 restarts the transfer.
         offset: u64,
-        /// The whole size of what was wanted, in bytes.
+        /// The total size of the requested part, in bytes.
         total: u64,
         /// The chunk's bytes.
         body: Body,
         /// The certified values against which the chunk is verified.
         certified: Certified,
     },
-    /// A piece of the outline of a durable snapshot, or of its ranges, is wanted: say `Kept::Fetched`.
+    /// Requests a chunk of a durable snapshot's Merkle leaves, or of some of its ranges. The manager answers with `Kept::Fetched`.
     FetchRange {
         /// Identifies the request; the answer repeats it.
         job: JobId,
@@ -592,22 +605,22 @@ pub enum Keep {
         /// The maximum size of the chunk, in bytes.
         bytes: usize,
     },
-    /// Proof that a replica lies: make it durable, tell operators.
+    /// Proof that a replica is Byzantine. The manager makes it durable and reports it to operators.
     Proof {
         /// The replica that is proved faulty.
         accused: NodeId,
-        /// The proof's kind, in a word.
+        /// One word that names the kind of proof.
         kind: &'static str,
         /// The encoded proof.
         proof: Body,
     },
-    /// A piece of the newest durable snapshot is wanted: say `Kept::Fetched`.
+    /// Requests a chunk of a durable snapshot. The manager answers with `Kept::Fetched`.
     Fetch {
         /// Identifies the request; the answer repeats it.
         job: JobId,
         /// The group that is read from.
         group: GroupId,
-        /// Which snapshot; `None` for the newest.
+        /// The last slot of the snapshot, or `None` for the newest snapshot.
         slot: Option<Slot>,
         /// The chunk's offset, in bytes.
         offset: u64,
@@ -616,48 +629,48 @@ pub enum Keep {
     },
 }
 
-/// keeper -> replica: results from the snapshot manager.
+/// snapshot manager -> replica: results and requests.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Kept {
-    /// A snapshot of the own store is durable.
+    /// A snapshot of the local store is durable.
     Snapshotted {
         /// The snapshot that became durable.
         id: SnapshotId,
         /// The snapshot's size, in bytes.
         bytes: u64,
     },
-    /// A leader's snapshot is durable, and has been handed to the store whole.
+    /// The leader's snapshot is durable, and all of it has been passed to the store.
     Installed {
         /// The snapshot that was installed.
         id: SnapshotId,
         /// The snapshot's size, in bytes.
         bytes: u64,
-        /// What a core must know of it.
+        /// The snapshot's membership and client sessions.
         head: StateHead,
     },
-    /// Pieces of a leader's snapshot did not come to the disk (a full ring, a full disk, damage): they are wanted again from `next`
-    /// on, where 0 means anew.
+    /// Chunks of the leader's snapshot did not reach the disk, because of a full ring, a full disk or corruption. The transfer must resume
+    /// at `next`, where 0 restarts it.
     Rewound {
         /// The snapshot being received.
         id: SnapshotId,
-        /// Everything below is staged, in bytes.
+        /// The byte offset below which all chunks are staged.
         next: u64,
     },
-    /// These ranges of a certified state are wanted next.
+    /// The transfer of a certified state needs these ranges next.
     Wanted {
         /// The state being transferred.
         id: SnapshotId,
         /// The ranges wanted, encoded as in `Certified::ranges`.
         ranges: Body,
     },
-    /// What came of a certified state is not what was certified: it is wanted again, from another source.
+    /// The data received for a certified state does not match its certified digest. It must be fetched again from another source.
     Poisoned {
         /// The state that failed verification.
         id: SnapshotId,
     },
     /// A message for the snapshot managers of other nodes (`forward::Message::Compare`).
     Send {
-        /// The group that it is about.
+        /// The group that the message belongs to.
         group: GroupId,
         /// The destination nodes.
         to: NodeSet,
@@ -666,32 +679,32 @@ pub enum Kept {
     },
     /// The group's state is about to be repaired, so another replica should lead.
     StepDown(GroupId),
-    /// The piece that was wanted; `None` when that snapshot is no longer there.
+    /// The answer to `Keep::Fetch` or `Keep::FetchRange`.
     Fetched {
         /// The id of the request that this answers.
         job: JobId,
         /// The group that is read from.
         group: GroupId,
-        /// Which snapshot, its size, where the piece begins, and the piece.
+        /// The snapshot, its size, the chunk's offset and the chunk's bytes. It is `None` if the snapshot no longer exists.
         piece: Option<(SnapshotId, u64, u64, Body)>,
     },
 }
 
-/// keeper -> store: the state that a leader's snapshot brings, or that an own one is wanted.
+/// snapshot manager -> store: a snapshot to install, or a request to take one.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Load {
     /// Selects the group of the values that follow (`wire::grouped`).
     Group(GroupId),
-    /// A state begins; the present one stays in force until `End`.
+    /// Begins a new state. The current one stays in use until `End`.
     Begin(SnapshotId),
     /// Like `Begin`, for a state that replaces a divergent one of the same slot.
     Repair(SnapshotId),
-    /// Something for the comparison of replicas, or for a requested snapshot.
+    /// A message about the comparison of replicas, or about a requested snapshot.
     Command(Command),
     /// The next bytes of the snapshot.
     Chunk(Bytes),
-    /// It is whole and verified: it becomes the store's state if it is newer.
+    /// The new state is complete and verified. It replaces the store's state if it is newer.
     End,
-    /// The newest snapshot cannot be read any more: whoever needs one needs another, however little has come since.
+    /// The newest snapshot has become unreadable. The store must take another one, however few entries it has applied since.
     Wanted,
 }

@@ -1,7 +1,10 @@
-//! One shard: many groups, one outbox, one log stream, one gate. This very type runs in production, fed by rings, and in the
-//! simulator, fed by its queues.
+//! [`Shard`] drives the replicas of many consensus groups on one thread. They share one outbox, one write-ahead log and one *gate*, which
+//! holds back each message until the log records that it depends on are durable.
 //!
-//! Feed it any number of facts, then call [`Shard::settle`] once: that ends the burst.
+//! A shard does no I/O, so the same type runs in production, fed by ring buffers, and in the simulator, fed by its queues. In each *turn*,
+//! the driver passes in any number of inputs and then calls [`Shard::settle`] once, which returns the turn's [`Effects`].
+//!
+//! One group's replica is a [`Seat`]. It holds the consensus core, and the queues of this node's writes and reads for that group.
 
 mod eras;
 mod merging;
@@ -36,23 +39,23 @@ use quorate_core::wire::sequence::Verdict;
 use quorate_core::wire::{Batch, EntryKind, Message, Record};
 use quorate_runtime::config::Times;
 
-/// The most timeouts in one burst. It is well below the messages of a burst, so that an overloaded shard completes the elections that it
-/// has begun before it begins more.
-const TIMEOUTS_PER_BURST: usize = 32;
+/// The most timeouts that one turn handles. It is well below the number of messages in a turn, so that an overloaded shard completes the
+/// elections that it has begun before it begins more.
+const TIMEOUTS_PER_TURN: usize = 32;
 
 /// The most groups that refresh their read index without a read, per call of `refresh_read_indexes`.
 const REFRESHES_MAX: usize = 16;
 
-/// What a shard is made of.
+/// The configuration of a shard.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// This node's id.
     pub me: NodeId,
-    /// All members of the groups, where a core does not say.
+    /// The members of each group whose core does not track its own membership.
     pub members: NodeSet,
-    /// This shard's number on its node: the lane of its front.
+    /// This shard's index on its node, which is also the id of its front end.
     pub lane: u8,
-    /// This life of the node.
+    /// The node's incarnation, which identifies this run of the process.
     pub boot: u64,
     /// The options for routing batches to the leader.
     pub route: route::Options,
@@ -62,107 +65,112 @@ pub struct Options {
     pub guards: Guards,
 }
 
-/// What a burst has brought: one lane a room, drained whole by the driver.
+/// The output of one turn, with one queue per destination. The driver drains each queue completely.
 #[derive(Default, Debug, PartialEq)]
 pub struct Effects {
-    /// Free to leave, in order.
+    /// Messages that may be sent now, in order.
     pub outgoing: Vec<Outgoing>,
-    /// To the log, in order, with rising tickets.
+    /// Records for the log, in the order of their increasing tickets.
     pub records: Vec<(Ticket, Record)>,
     /// Committed entries, reads and digest requests for the store.
     pub decided: Vec<Decided>,
     /// Requests to the log to read old entries.
     pub fetches: Vec<LogFetch>,
-    /// To the keeper of snapshots.
+    /// Requests to the snapshot manager.
     pub keeps: Vec<Keep>,
-    /// To the clients of this node. Here and in `keeps`, selectors (`wire::grouped`) enclose the values of groups other than group 1.
+    /// Answers for this node's clients. Here and in `keeps`, selectors (`wire::grouped`) enclose the values of groups other than group 1.
     pub answers: Vec<Answer>,
     /// Protocol violations by peers.
     pub faults: Vec<Fault>,
 }
 
-/// Many groups that share a core, a log stream and a gate.
+/// The replicas of many groups that share a thread, a log and a gate.
 pub struct Shard<E> {
     options: Options,
     /// If set, each group's time limits follow from these and its protocol, instead of from `options`.
     times: Option<Times>,
-    seats: SortedMap<GroupId, Seat<E>>,
-    /// The eras of the groups that have switched protocols. A dropped group stays until its last records are handed over.
+    replicas: SortedMap<GroupId, Seat<E>>,
+    /// The era of each group that has switched protocols; every switch begins a new one. A dropped group stays here until its last records
+    /// have been passed to the log.
     eras: SortedMap<GroupId, u32>,
-    out: Outbox,
-    /// Without it, each core runs its own tasks.
+    outbox: Outbox,
+    /// Runs expensive computations on another thread. Without it, each core runs its own.
     offload: Option<Offload>,
     gate: Gate,
-    /// Links that came up anew while the gate was full.
-    unheard: NodeSet,
-    /// The peers with a live link, once the host has allowed groups to quiesce.
-    linked: Option<NodeSet>,
+    /// The peers that reconnected while the gate was full. The cores resend to them once it has space.
+    resend_to: NodeSet,
+    /// The connected peers. It is `None` until the driver allows groups to quiesce.
+    connected: Option<NodeSet>,
     /// The groups that were not quiescent when they were last settled.
     awake: SortedSet<GroupId>,
-    /// Those of them that may wait for a write. Only they get `Input::Durable`, so a sync does not cost a step of every group.
+    /// The awake groups that may be waiting for a write. Only they get `Input::Durable`, so a sync does not cost a step of every group.
     writing: SortedSet<GroupId>,
+    /// The ticket up to which all records are durable.
     durable: Ticket,
     /// The groups that the last `settle` covered.
     settled: Vec<GroupId>,
     /// The latencies of groups that have quiesced or were dropped.
-    pub(super) past: Timings,
-    /// The clock of a majority, while the own one disagrees with it.
-    pub(super) corrected: Option<Stamp>,
+    pub(super) past_timings: Timings,
+    /// The time of a majority of the nodes, while this node's clock disagrees with it.
+    pub(super) majority_time: Option<Stamp>,
     /// See `Monitor::ceiling`.
     pub(super) clock_ceiling: Option<Stamp>,
     pub(super) read_policy: ReadPolicy,
     deadlines: Deadlines,
     pub(super) pauses: pauses::Pauses,
+    /// The groups that the next `settle` must cover. It may contain duplicates.
     touched: Vec<GroupId>,
-    free: Vec<Send>,
+    /// The messages that have passed the gate.
+    sendable: Vec<Send>,
     dispatches: Vec<Dispatch>,
-    /// Answers that came up between two settles.
+    /// Answers for clients that have been produced since the last `settle`.
     answers: Vec<(GroupId, Answer)>,
-    /// Refusals that are to be told to other nodes.
-    replies: Vec<Outgoing>,
-    /// What native clients ask of the store alone.
-    asked: Vec<Decided>,
-    handed: Ticket,
-    /// Messages that found no room.
-    unroomed: u64,
-    /// Bytes that the log can still take; all there are while its disk is not full.
-    room: u64,
-    /// False while an operator has drained this node.
+    /// Refusals of batches that other nodes have forwarded.
+    peer_refusals: Vec<Outgoing>,
+    /// Requests of native clients that go straight to the store, without being ordered.
+    native_requests: Vec<Decided>,
+    /// The ticket of the last record that was passed to the driver.
+    last_ticket: Ticket,
+    /// How many messages were dropped because the disk or the gate was full.
+    messages_dropped: u64,
+    /// How many more bytes the log can take. It is `u64::MAX` while the disk is not full.
+    log_space: u64,
+    /// Whether this node may lead. It is false while an operator has drained the node.
     is_eligible: bool,
 }
 
 impl<E: Lead> Shard<E> {
-    /// No group yet.
+    /// Creates a shard without groups.
     pub fn new(options: Options) -> Shard<E> {
         Shard {
             options,
             times: None,
-            seats: SortedMap::new(),
+            replicas: SortedMap::new(),
             eras: SortedMap::new(),
-            out: Outbox::default(),
+            outbox: Outbox::default(),
             offload: None,
             gate: Gate::default(),
-            unheard: NodeSet::default(),
-            linked: None,
+            resend_to: NodeSet::default(),
+            connected: None,
             awake: SortedSet::new(),
             writing: SortedSet::new(),
             durable: Ticket::ZERO,
             settled: Vec::new(),
-            past: Timings::default(),
-            corrected: None,
+            past_timings: Timings::default(),
+            majority_time: None,
             clock_ceiling: None,
             read_policy: ReadPolicy::default(),
             deadlines: Deadlines::default(),
             pauses: Default::default(),
             touched: Vec::new(),
-            free: Vec::new(),
+            sendable: Vec::new(),
             dispatches: Vec::new(),
             answers: Vec::new(),
-            replies: Vec::new(),
-            asked: Vec::new(),
-            handed: Ticket::ZERO,
-            unroomed: 0,
-            room: u64::MAX,
+            peer_refusals: Vec::new(),
+            native_requests: Vec::new(),
+            last_ticket: Ticket::ZERO,
+            messages_dropped: 0,
+            log_space: u64::MAX,
             is_eligible: true,
         }
     }
@@ -176,11 +184,11 @@ impl<E: Lead> Shard<E> {
     pub(crate) fn set_offload(&mut self, offload: Option<Offload>) {
         self.offload = offload;
     }
-    /// Returns completed computations to their cores, and says how many.
+    /// Passes completed computations back to their cores, and returns how many there were.
     pub(super) fn take_results(&mut self) -> usize {
         let mut count = 0;
         while let Some((group, task)) = self.offload.as_mut().and_then(Offload::next_result) {
-            let tasks = self.seats.get_mut(&group).and_then(|seat| seat.engine.tasks());
+            let tasks = self.replicas.get_mut(&group).and_then(|replica| replica.engine.tasks());
             tasks.expect("this core queued the task").complete(task);
             self.touched.push(group);
             count += 1;
@@ -188,7 +196,7 @@ impl<E: Lead> Shard<E> {
         count
     }
 
-    /// Hosts a group. Its core has been recovered.
+    /// Adds a group, whose core must already have been recovered from the log.
     pub fn add(&mut self, group: GroupId, engine: E) {
         self.add_with(group, engine, self.options.members, self.options.guards.memory_max);
     }
@@ -199,62 +207,64 @@ impl<E: Lead> Shard<E> {
             None => (self.options.route, self.options.reads),
         };
         let route = group::route(self.origin(), route, engine.capabilities(), self.times.is_some());
-        let mut seat = Seat::new(engine, route, reads, Guards { memory_max, ..self.options.guards });
-        seat.initial_members = members;
-        seat.modes.has_leases =
-            self.read_policy.promises_since.is_some_and(|at| seat.engine.allow_leases(at));
-        if self.is_short() {
-            seat.engine.set_room(Room::None);
+        let mut replica = Seat::new(engine, route, reads, Guards { memory_max, ..self.options.guards });
+        replica.initial_members = members;
+        replica.modes.has_leases =
+            self.read_policy.promises_since.is_some_and(|at| replica.engine.allow_leases(at));
+        if self.is_low_on_space() {
+            replica.engine.set_room(Room::None);
         }
-        seat.engine.set_eligible(self.is_eligible);
-        if let Some(tasks) = seat.engine.tasks().filter(|_| self.offload.is_some()) {
+        replica.engine.set_eligible(self.is_eligible);
+        if let Some(tasks) = replica.engine.tasks().filter(|_| self.offload.is_some()) {
             tasks.offload();
         }
-        let replaced = self.seats.insert(group, seat);
+        let replaced = self.replicas.insert(group, replica);
         assert!(replaced.is_none(), "group {group} is hosted twice");
         self.touched.push(group);
     }
-    /// Drops a group for good: fails its outstanding requests and logs the drop. Its snapshots may be deleted once the ticket is durable.
-    /// The group need not be hosted.
+    /// Drops a group permanently: fails its outstanding requests and logs the drop. Its snapshots may be deleted once the returned ticket
+    /// is durable. The group need not be hosted here.
     pub fn drop_group(&mut self, group: GroupId) -> Ticket {
-        if let Some(mut seat) = self.seats.remove(&group) {
+        if let Some(mut replica) = self.replicas.remove(&group) {
             let write = |(sequence, why)| (group, Answer::WriteFailed { sequence, why });
-            self.answers.extend(seat.route.abandon().map(write));
+            self.answers.extend(replica.route.abandon().map(write));
             let read = |id| (group, Answer::ReadFailed { id, why: Failure::NoGroup });
-            self.answers.extend(seat.reads.abandon().chain(seat.modes.abandon()).map(read));
-            seat.fold_timings(&mut self.past);
+            self.answers.extend(replica.reads.abandon().chain(replica.modes.abandon()).map(read));
+            replica.fold_timings(&mut self.past_timings);
         }
         self.offload.iter_mut().for_each(|offload| offload.forget(group));
         self.awake.remove(&group);
         self.writing.remove(&group);
         self.deadlines.set(group, None);
-        self.out.append(Record::Drop { group: self.log_id(group) })
+        self.outbox.append(Record::Drop { group: self.log_id(group) })
     }
     /// Logs a new version of the catalog. Call it before adding the groups that are new in it.
     pub fn log_catalog(&mut self, body: Body) -> Ticket {
-        self.out.append(Record::Catalog { body })
+        self.outbox.append(Record::Catalog { body })
     }
-    /// Tells every group which peers have a live link, and returns whether that has changed. Groups quiesce only after the first call.
+    /// Tells every group which peers are connected, and returns whether that has changed. Groups quiesce only after the first call.
     pub fn links(&mut self, now: Instant, linked: NodeSet) -> bool {
-        let is_news = self.linked.replace(linked) != Some(linked);
-        if is_news {
+        let has_changed = self.connected.replace(linked) != Some(linked);
+        if has_changed {
             self.step_all(now, |_, _| Some(Input::Links { linked }));
         }
-        is_news
+        has_changed
     }
-    /// Allows lease reads, given that the rates of the nodes' clocks differ by at most `drift_percent`. Staleness bounds allow for the
-    /// same drift. Call it before the first input, in every life of a node that has ever called it.
+    /// Allows lease reads, given that the rates of the nodes' clocks differ by at most `drift_percent`. Staleness bounds allow for the same
+    /// drift. Call it before the first input, in every run of a node that has ever called it.
     pub fn allow_leases(&mut self, now: Instant, drift_percent: u8) {
         assert!(drift_percent < 100);
         let policy = &mut self.read_policy;
         (policy.promises_since, policy.may_lease, policy.drift_percent) = (Some(now), true, drift_percent);
-        self.seats.values_mut().for_each(|seat| seat.modes.has_leases = seat.engine.allow_leases(now));
+        self.replicas
+            .values_mut()
+            .for_each(|replica| replica.modes.has_leases = replica.engine.allow_leases(now));
     }
     /// Call it once a second. A group that never quiesces refreshes its read index now, and a few others do with their next write.
     pub(super) fn refresh_read_indexes(&mut self, now: Instant) {
         self.read_policy.refreshes = REFRESHES_MAX;
-        if let Some(seat) = self.seats.get_mut(&GROUP_ONE).filter(|_| self.linked.is_none())
-            && seat.refresh_read_index(now, REFRESH_AFTER / 2)
+        if let Some(replica) = self.replicas.get_mut(&GROUP_ONE).filter(|_| self.connected.is_none())
+            && replica.refresh_read_index(now, REFRESH_AFTER / 2)
         {
             self.touched.push(GROUP_ONE);
         }
@@ -272,98 +282,102 @@ impl<E: Lead> Shard<E> {
         &self.settled
     }
 
-    /// The group's seat.
+    /// Returns the group's replica, if this shard hosts it.
     pub fn seat(&self, group: GroupId) -> Option<&Seat<E>> {
-        self.seats.get(&group)
+        self.replicas.get(&group)
     }
-    /// Who is in the group.
+    /// Returns the group's current members.
     pub(super) fn members(&self, group: GroupId) -> NodeSet {
-        self.seats.get(&group).map_or(self.options.members, Seat::members)
+        self.replicas.get(&group).map_or(self.options.members, Seat::members)
     }
-    /// An operator's batch, which its signature vouches for: the core has it ordered, whoever leads.
+    /// Submits a reconfiguration request. The operator's signature authorizes it, so the core gets it ordered whichever replica leads.
     pub fn amend(&mut self, now: Instant, clock: Stamp, group: GroupId, batch: Batch) {
         let from = self.options.me;
-        self.tell_clock(now, clock, group);
+        self.update_clock(now, clock, group);
         self.step(now, group, |_| Input::Heard { from, batch });
     }
     /// Sends this node's vote for a feature level to the leader, unless it is committed. The caller repeats it.
     pub(super) fn vote(&mut self, group: GroupId, vote: Vote) {
-        if let Some(seat) = self.seats.get_mut(&group).filter(|seat| seat.voted != Some(vote)) {
-            seat.vote = Some(vote);
+        if let Some(replica) = self.replicas.get_mut(&group).filter(|replica| replica.voted != Some(vote)) {
+            replica.vote = Some(vote);
             self.touched.push(group);
         }
     }
-    /// Holds another key of this node's own, to sign with once the group's members list it.
+    /// Gives the group's core a further signing key of this node, which it uses once the group's membership lists that key.
     pub fn hold(&mut self, group: GroupId, key: SigningKey) {
-        if let Some(seat) = self.seats.get_mut(&group) {
-            seat.engine.hold(key);
+        if let Some(replica) = self.replicas.get_mut(&group) {
+            replica.engine.hold(key);
         }
     }
     /// Iterates over the shard's replicas, with their group ids.
     pub fn seats(&self) -> impl Iterator<Item = (GroupId, &Seat<E>)> {
-        self.seats.iter().map(|(group, seat)| (*group, seat))
+        self.replicas.iter().map(|(group, replica)| (*group, replica))
     }
-    /// When to call `settle` although nothing has come.
+    /// When the driver must call `settle` even if no input has arrived.
     pub fn deadline(&self) -> Option<Instant> {
         self.deadlines.next()
     }
-    /// Whether demands of the front may be handed over.
+    /// Whether the group can accept more requests from the front end.
     pub fn has_room(&self, group: GroupId) -> bool {
-        self.seats.get(&group).is_some_and(|s| s.route.has_room() && s.reads.has_room() && s.modes.has_room())
+        self.replicas
+            .get(&group)
+            .is_some_and(|it| it.route.has_room() && it.reads.has_room() && it.modes.has_room())
     }
-    /// Whether batches of this node's clients are outstanding.
+    /// Whether no batch of this node's clients is outstanding.
     pub fn is_quiet(&self) -> bool {
-        self.seats.values().all(|s| s.route.is_empty())
+        self.replicas.values().all(|s| s.route.is_empty())
     }
-    /// How many messages wait for their tickets.
+    /// How many messages wait in the gate for their records to become durable.
     pub fn held(&self) -> usize {
         self.gate.len()
     }
 
-    /// A message of a peer.
+    /// Processes an authenticated message from a peer.
     pub fn receive(&mut self, now: Instant, clock: Stamp, opened: Opened) {
         let Opened { from, group, message, checks, .. } = opened;
-        self.tell_clock(now, clock, group);
+        self.update_clock(now, clock, group);
         if !checks.is_empty()
-            && let Some(seat) = self.seats.get_mut(&group)
+            && let Some(replica) = self.replicas.get_mut(&group)
         {
-            seat.engine.checked(checks);
+            replica.engine.checked(checks);
         }
         match message {
-            Message::Forward(message) => self.forwarded(now, clock, from, group, message),
-            // As if it had been lost on its way: it comes again when there is room on the disk, or the disk has caught up. Heartbeats and
-            // votes are heard all the same, so this replica neither loses its leader nor disturbs the others.
-            message if (self.is_short() || self.gate.is_full()) && message.takes_room() => self.unroomed += 1,
+            Message::Forward(message) => self.on_forwarded(now, clock, from, group, message),
+            // The message is dropped as if the network had lost it. The sender repeats it, and it is accepted once the disk has space or
+            // has caught up. Heartbeats and votes are still processed, so this replica neither loses its leader nor disturbs the others.
+            message if (self.is_low_on_space() || self.gate.is_full()) && message.takes_room() => {
+                self.messages_dropped += 1
+            }
             message => self.step(now, group, |_| Input::Receive { from, message }),
         }
     }
 
-    /// Commands of this node's clients.
-    pub fn demand(&mut self, now: Instant, group: GroupId, demand: Demand) {
-        let is_short = self.is_short();
-        let Some(seat) = self.seats.get_mut(&group) else {
-            return self.refuse(group, demand, Failure::NoGroup);
+    /// Submits a request from this node's clients.
+    pub fn demand(&mut self, now: Instant, group: GroupId, request: Demand) {
+        let is_low = self.is_low_on_space();
+        let Some(replica) = self.replicas.get_mut(&group) else {
+            return self.refuse(group, request, Failure::NoGroup);
         };
-        if self.linked.is_some() && !allows_stale(&demand) && seat.needs_wake() {
-            self.out.enter(group);
-            seat.step(now, Input::Wake, &mut self.out);
+        if self.connected.is_some() && !allows_stale(&request) && replica.needs_wake() {
+            self.outbox.enter(group);
+            replica.step(now, Input::Wake, &mut self.outbox);
         }
-        match demand {
+        match request {
             Demand::Group(_) => unreachable!("the caller removes selectors"),
-            // This node could not apply it, so it could not answer.
-            Demand::Write { sequence, .. } if is_short => {
+            // This node could not log and apply the write, so it could never answer it.
+            Demand::Write { sequence, .. } if is_low => {
                 self.answers.push((group, Answer::WriteFailed { sequence, why: Failure::DiskFull }));
             }
-            Demand::Write { sequence, body, growth, .. } => seat.route.submit(now, sequence, body, growth),
-            Demand::Read { id, body } => seat.reads.submit(now, id, body),
-            Demand::ReadAs { id, body, mode } => seat.submit_read(now, id, body, mode),
+            Demand::Write { sequence, body, growth, .. } => replica.route.submit(now, sequence, body, growth),
+            Demand::Read { id, body } => replica.reads.submit(now, id, body),
+            Demand::ReadAs { id, body, mode } => replica.submit_read(now, id, body, mode),
         }
         self.touched.push(group);
     }
 
     /// Fails a request without submitting it.
-    pub(super) fn refuse(&mut self, group: GroupId, demand: Demand, why: Failure) {
-        match demand {
+    pub(super) fn refuse(&mut self, group: GroupId, request: Demand, why: Failure) {
+        match request {
             Demand::Write { sequence, .. } => {
                 self.answers.push((group, Answer::WriteFailed { sequence, why }))
             }
@@ -374,60 +388,62 @@ impl<E: Lead> Shard<E> {
         }
     }
 
-    /// The log can take so many bytes more; `u64::MAX` while its disk is not full. A replica whose log is short of room takes no entries,
-    /// and hands leadership to one that does.
+    /// Sets how many more bytes the log can take, which is `u64::MAX` while the disk is not full. A replica that is low on space accepts no
+    /// entries, and transfers leadership to one that does.
     pub fn room(&mut self, bytes: u64) {
-        let was_short = self.is_short();
-        self.room = bytes;
-        let (is_short, is_free) = (self.is_short(), bytes == u64::MAX);
-        if was_short != is_short || is_free {
-            for (&group, seat) in &mut self.seats {
-                seat.engine.set_room(if is_short { Room::None } else { Room::Enough });
+        let was_low = self.is_low_on_space();
+        self.log_space = bytes;
+        let (is_low, is_unlimited) = (self.is_low_on_space(), bytes == u64::MAX);
+        if was_low != is_low || is_unlimited {
+            for (&group, replica) in &mut self.replicas {
+                replica.engine.set_room(if is_low { Room::None } else { Room::Enough });
                 self.touched.push(group);
             }
         }
     }
-    /// Messages that were not taken in for want of room.
+    /// How many messages were dropped because the disk or the gate was full.
     pub fn unroomed(&self) -> u64 {
-        self.unroomed
+        self.messages_dropped
     }
-    fn is_short(&self) -> bool {
-        self.room < LOG_RESERVE
+    fn is_low_on_space(&self) -> bool {
+        self.log_space < LOG_RESERVE
     }
 
-    /// Every record up to `ticket` is on stable storage.
+    /// Reports that every record up to and including `ticket` is on stable storage.
     pub fn durable(&mut self, now: Instant, ticket: Ticket) {
-        self.gate.open(ticket, &mut self.free);
+        self.gate.open(ticket, &mut self.sendable);
         self.durable = ticket;
         self.touched.extend(&self.writing);
         self.touched.sort_unstable();
         self.touched.dedup();
         for &group in &self.touched {
-            if let Some(seat) = self.seats.get_mut(&group) {
-                self.out.enter(group);
-                seat.step(now, Input::Durable { ticket }, &mut self.out);
+            if let Some(replica) = self.replicas.get_mut(&group) {
+                self.outbox.enter(group);
+                replica.step(now, Input::Durable { ticket }, &mut self.outbox);
             }
         }
         if !self.gate.is_full() {
-            std::mem::take(&mut self.unheard).iter().for_each(|peer| self.repeat(now, peer));
+            std::mem::take(&mut self.resend_to).iter().for_each(|peer| self.resend(now, peer));
         }
     }
 
-    /// The store has applied everything up to `slot`; it holds `memory` logical bytes and next expires a key at `due`.
+    /// Reports that the store has applied all entries up to `slot`, holds `memory` logical bytes, and next expires a key at `due`.
     pub fn applied(&mut self, now: Instant, group: GroupId, slot: Slot, memory: u64, due: Option<Stamp>) {
         place::enter_slot(group, slot);
-        let Some(seat) = self.seats.get_mut(&group).filter(|seat| seat.era.has(slot)) else { return };
-        seat.applied(slot);
-        seat.store_says(memory, due);
+        let Some(replica) = self.replicas.get_mut(&group).filter(|replica| replica.era.has(slot)) else {
+            return;
+        };
+        replica.applied(slot);
+        replica.store_says(memory, due);
         self.step(now, group, |_| Input::Applied { slot });
     }
 
-    /// The store's digest that a core asked for.
+    /// Passes a state digest to the core that requested it.
     pub fn digested(&mut self, now: Instant, Digested { group, slot, digest }: Digested) {
         self.step_at(now, group, slot, Input::Digested { slot, digest });
     }
 
-    /// What was fetched for the core.
+    /// Passes the result of a disk read to the core that requested it.
     pub fn fetched(&mut self, now: Instant, group: GroupId, job: JobId, found: Fetched) {
         match found {
             Fetched::Piece { slot, .. } => self.step_at(now, group, slot, Input::Fetched { job, found }),
@@ -435,68 +451,68 @@ impl<E: Lead> Shard<E> {
         }
     }
 
-    /// A snapshot of the own store is durable.
+    /// Reports that a snapshot of the local store is durable.
     pub fn snapshotted(&mut self, now: Instant, id: SnapshotId, bytes: u64) {
         self.step_at(now, id.group, id.slot, Input::Snapshotted { slot: id.slot, bytes });
     }
 
-    /// A leader's snapshot has become the store's state, in which this front's batches up to `sequence` are settled.
+    /// Reports that the leader's snapshot has replaced the store's state. It covers this front end's batches up to `sequence`.
     pub fn installed(&mut self, now: Instant, id: SnapshotId, bytes: u64, head: StateHead, sequence: u64) {
-        if let Some(seat) = self.seats.get_mut(&id.group) {
-            seat.is_forked |= !seat.route.may_have_made(sequence, None);
-            seat.route.settle(sequence);
+        if let Some(replica) = self.replicas.get_mut(&id.group) {
+            replica.is_forked |= !replica.route.may_have_made(sequence, None);
+            replica.route.settle(sequence);
         }
         let SnapshotId { slot, term, stamp, .. } = id;
         self.step_at(now, id.group, slot, Input::Installed { slot, term, stamp, bytes, head });
     }
 
-    /// Pieces of a leader's snapshot are wanted again from `next` on.
+    /// Reports that the transfer of the leader's snapshot must resume at the byte offset `next`.
     pub fn rewound(&mut self, now: Instant, id: SnapshotId, next: u64) {
         self.step(now, id.group, |_| Input::Rewound { slot: id.slot, next });
     }
 
-    /// These ranges of a certified state are wanted next.
+    /// Reports which ranges the transfer of a certified state needs next.
     pub fn wanted(&mut self, now: Instant, id: SnapshotId, ranges: Body) {
         self.step(now, id.group, |_| Input::Wanted { slot: id.slot, ranges });
     }
 
-    /// What came of a certified state is not what was certified.
+    /// Reports that the data received for a certified state does not match its certified digest.
     pub fn poisoned(&mut self, now: Instant, id: SnapshotId) {
         self.step(now, id.group, |_| Input::Poisoned { slot: id.slot });
     }
 
-    /// What was sent to `peer` may be lost.
+    /// Reports that messages to `peer` may have been lost.
     pub fn lost(&mut self, now: Instant, peer: NodeId) {
-        self.seats.values_mut().for_each(|seat| seat.route.lost(peer));
-        self.touched.extend(self.seats.keys());
+        self.replicas.values_mut().for_each(|replica| replica.route.lost(peer));
+        self.touched.extend(self.replicas.keys());
         if self.gate.is_full() {
-            // What is said again would wait for the disk as well, and a link that flaps would have it said without end.
-            self.unheard.insert(peer);
+            // Resent messages would wait for the disk too, and a flapping connection would add more of them without limit.
+            self.resend_to.insert(peer);
         } else {
-            self.repeat(now, peer);
+            self.resend(now, peer);
         }
     }
-    fn repeat(&mut self, now: Instant, peer: NodeId) {
-        self.step_all(now, |group, seat| {
-            (group == GROUP_ONE || seat.members().contains(peer)).then_some(Input::Lost { peer })
+    fn resend(&mut self, now: Instant, peer: NodeId) {
+        self.step_all(now, |group, replica| {
+            (group == GROUP_ONE || replica.members().contains(peer)).then_some(Input::Lost { peer })
         });
     }
     fn step_all(&mut self, now: Instant, input: impl Fn(GroupId, &Seat<E>) -> Option<Input<Message>>) {
-        for (&group, seat) in &mut self.seats {
-            let Some(input) = input(group, seat) else { continue };
-            self.out.enter(group);
-            seat.step(now, input, &mut self.out);
+        for (&group, replica) in &mut self.replicas {
+            let Some(input) = input(group, replica) else { continue };
+            self.outbox.enter(group);
+            replica.step(now, input, &mut self.outbox);
             self.touched.push(group);
         }
     }
 
-    /// Orderly shutdown: leadership is handed over, what was certainly not appended fails.
+    /// Begins a graceful shutdown: transfers leadership, and fails the batches that have certainly not been appended.
     pub fn drain(&mut self, now: Instant) {
         let mut failed = Vec::new();
-        for (&group, seat) in &mut self.seats {
-            self.out.enter(group);
-            seat.step(now, Input::Drain, &mut self.out);
-            seat.route.drain(&mut failed);
+        for (&group, replica) in &mut self.replicas {
+            self.outbox.enter(group);
+            replica.step(now, Input::Drain, &mut self.outbox);
+            replica.route.drain(&mut failed);
             self.answers.extend(
                 failed.drain(..).map(|(sequence, why)| (group, Answer::WriteFailed { sequence, why })),
             );
@@ -504,52 +520,55 @@ impl<E: Lead> Shard<E> {
         }
     }
 
-    /// Makes the replica of one group, which is about to be removed from it, hand over leadership and not seek it again.
+    /// Makes a replica that is about to be removed from its group transfer leadership, and not seek it again.
     pub(super) fn withdraw(&mut self, now: Instant, group: GroupId) {
-        let Some(seat) = self.seats.get_mut(&group) else { return };
-        seat.engine.set_eligible(false);
-        let is_rotating = seat.engine.is_leader() && seat.engine.heir().is_some();
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        replica.engine.set_eligible(false);
+        let is_rotating = replica.engine.is_leader() && replica.engine.heir().is_some();
         self.step(now, group, |_| if is_rotating { Input::Transfer { to: None } } else { Input::Wake });
     }
 
-    /// Says whether this node should lead. If not, its leaders hand over.
+    /// Sets whether this node may lead. If it may not, its leaders transfer their leadership.
     pub(super) fn set_eligible(&mut self, now: Instant, is_eligible: bool) {
         self.is_eligible = is_eligible;
-        self.seats.values_mut().for_each(|seat| seat.engine.set_eligible(is_eligible));
-        self.touched.extend(self.seats.keys());
+        self.replicas.values_mut().for_each(|replica| replica.engine.set_eligible(is_eligible));
+        self.touched.extend(self.replicas.keys());
         // Where leadership rotates, the core has no notion of eligibility.
-        let hand_over =
+        let transfer =
             |core: &E| if core.heir().is_some() { Input::Transfer { to: None } } else { Input::Wake };
-        self.step_all(now, |_, seat| {
-            (!is_eligible && seat.engine.is_leader()).then(|| hand_over(&seat.engine))
+        self.step_all(now, |_, replica| {
+            (!is_eligible && replica.engine.is_leader()).then(|| transfer(&replica.engine))
         });
     }
 
-    /// An operator wishes that another replica leads the group: `to`, or whoever is furthest.
+    /// Transfers the group's leadership at an operator's request, to `to` or else to the most up-to-date replica.
     pub fn transfer(&mut self, now: Instant, group: GroupId, to: Option<NodeId>) {
         self.step(now, group, |_| Input::Transfer { to });
     }
 
     /// Replaces a group's election or view-change timeout (see [`Lead::set_timeout`]).
     pub fn set_timeout(&mut self, group: GroupId, timeout: std::time::Duration) {
-        if let Some(seat) = self.seats.get_mut(&group).filter(|seat| seat.timeout != timeout) {
-            seat.timeout = timeout;
-            seat.engine.set_timeout(timeout);
+        if let Some(replica) = self.replicas.get_mut(&group).filter(|replica| replica.timeout != timeout) {
+            replica.timeout = timeout;
+            replica.engine.set_timeout(timeout);
         }
     }
     pub(super) fn take_failed_primaries(&mut self, group: GroupId) -> NodeSet {
-        self.seats.get_mut(&group).map(|seat| seat.engine.take_failed_primaries()).unwrap_or_default()
+        self.replicas
+            .get_mut(&group)
+            .map(|replica| replica.engine.take_failed_primaries())
+            .unwrap_or_default()
     }
 
-    /// Its number on its node.
+    /// Returns this shard's index on its node.
     pub fn number(&self) -> u8 {
         self.options.lane
     }
-    /// Ends the burst: time-outs that are due, one settle a touched group, all lanes.
+    /// Ends the turn: fires the timeouts that are due, settles each group that had an input, and appends all output to `effects`.
     pub fn settle(&mut self, now: Instant, clock: Stamp, effects: &mut Effects) {
         self.settle_with(now, clock, &mut || (now, Instant::ZERO), effects);
     }
-    /// Like `settle`, for a host whose `now` may be older than the burst's inputs.
+    /// Like `settle`, for a driver whose `now` may be older than the turn's inputs.
     pub(super) fn settle_with(
         &mut self,
         now: Instant,
@@ -557,7 +576,7 @@ impl<E: Lead> Shard<E> {
         fresh: FreshClock,
         effects: &mut Effects,
     ) {
-        for _ in 0..TIMEOUTS_PER_BURST {
+        for _ in 0..TIMEOUTS_PER_TURN {
             let Some(group) = self.deadlines.pop_due(now) else { break };
             self.time_out(now, clock, group);
         }
@@ -569,49 +588,50 @@ impl<E: Lead> Shard<E> {
         }
         self.touched = std::mem::replace(&mut self.settled, touched);
         self.touched.clear();
-        self.hand_over(effects);
+        self.collect_effects(effects);
     }
 
-    /// The newest ticket that was handed out.
+    /// The ticket of the last record that was passed to the driver.
     pub fn handed(&self) -> Ticket {
-        self.handed
+        self.last_ticket
     }
 
-    /// Panics when an invariant does not hold.
+    /// Panics if an invariant does not hold.
     pub fn check(&self) {
-        self.seats.values().for_each(Seat::check);
+        self.replicas.values().for_each(Seat::check);
     }
 
     fn step(&mut self, now: Instant, group: GroupId, input: impl FnOnce(&E) -> Input<Message>) {
-        if let Some(seat) = self.seats.get_mut(&group) {
-            self.out.enter(group);
-            let input = input(&seat.engine);
-            seat.step(now, input, &mut self.out);
+        if let Some(replica) = self.replicas.get_mut(&group) {
+            self.outbox.enter(group);
+            let input = input(&replica.engine);
+            replica.step(now, input, &mut self.outbox);
             self.touched.push(group);
         }
     }
 
-    /// Gives the core an input about the state at `slot`, unless that is of another era.
+    /// Gives the core an input about the state at `slot`, unless that slot belongs to another era.
     fn step_at(&mut self, now: Instant, group: GroupId, slot: Slot, input: Input<Message>) {
-        if self.seats.get(&group).is_some_and(|seat| seat.era.has(slot)) {
+        if self.replicas.get(&group).is_some_and(|replica| replica.era.has(slot)) {
             self.step(now, group, |_| input);
         }
     }
 
-    /// Tells the clock to a core that judges stamps, or has a log of its own. A store's packets come without a time.
-    fn tell_clock(&mut self, now: Instant, clock: Stamp, group: GroupId) {
-        let Some(seat) = self.seats.get_mut(&group) else { return };
-        if seat.capabilities.is_byzantine() {
-            self.out.enter(group);
-            seat.step(now, Input::Clock { clock }, &mut self.out);
-        } else if seat.capabilities.is_eventual() && clock != Stamp::ZERO {
-            self.out.enter(group);
-            seat.tell_time(now, self.corrected.unwrap_or(clock), self.clock_ceiling, &mut self.out);
+    /// Gives the wall clock to a core that validates timestamps or appends to a log of its own. Packets from the store carry no time, so a
+    /// zero clock is not passed to an eventual core.
+    fn update_clock(&mut self, now: Instant, clock: Stamp, group: GroupId) {
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        if replica.capabilities.is_byzantine() {
+            self.outbox.enter(group);
+            replica.step(now, Input::Clock { clock }, &mut self.outbox);
+        } else if replica.capabilities.is_eventual() && clock != Stamp::ZERO {
+            self.outbox.enter(group);
+            replica.tell_time(now, self.majority_time.unwrap_or(clock), self.clock_ceiling, &mut self.outbox);
         }
     }
 
-    /// Another node's route speaks to this one's.
-    fn forwarded(
+    /// Handles a message of the forwarding protocol, by which other nodes and native clients submit requests and get their outcome.
+    fn on_forwarded(
         &mut self,
         now: Instant,
         clock: Stamp,
@@ -626,37 +646,41 @@ impl<E: Lead> Shard<E> {
                     return;
                 }
                 if is_client && 1 < attempt {
-                    self.asked.push(Decided::Again { group, origin: batch.origin, sequence: batch.sequence });
+                    self.native_requests.push(Decided::Again {
+                        group,
+                        origin: batch.origin,
+                        sequence: batch.sequence,
+                    });
                 }
-                if self.linked.is_some() && self.seats.get(&group).is_some_and(Seat::needs_wake) {
+                if self.connected.is_some() && self.replicas.get(&group).is_some_and(Seat::needs_wake) {
                     self.step(now, group, |_| Input::Wake);
                 }
                 let (boot, lane, sequence) = (batch.origin.boot, batch.origin.lane, batch.sequence);
-                let is_backup = |seat: &Seat<E>| seat.rebroadcasts() && !seat.engine.is_leader();
-                if self.seats.get(&group).is_some_and(is_backup) {
+                let is_backup = |replica: &Seat<E>| replica.rebroadcasts() && !replica.engine.is_leader();
+                if self.replicas.get(&group).is_some_and(is_backup) {
                     return self.step(now, group, |_| Input::Heard { from, batch });
                 }
                 if batch.origin.node == from
                     && let Err(why) = self.propose(now, clock, group, batch)
                 {
                     let message = forward::Message::Refused { boot, lane, sequence, attempt, why }.into();
-                    self.replies.push(Outgoing { to: from, group, message });
+                    self.peer_refusals.push(Outgoing { to: from, group, message });
                 }
             }
             forward::Message::Refused { boot, lane, sequence, attempt, why } => {
                 if (boot, lane) == (self.options.boot, self.options.lane) {
-                    self.refused(now, group, from, sequence, attempt, why);
+                    self.on_refused(now, group, from, sequence, attempt, why);
                 }
             }
             forward::Message::Read { boot, lane, id, body } => {
                 if !self.members(group).contains(from) {
                     let (origin, body) = (Origin { node: from, lane, boot }, body.bytes().clone());
-                    self.ask(now, group, Decided::Ask { group, origin, id, body });
+                    self.on_fast_read(now, group, Decided::Ask { group, origin, id, body });
                 }
             }
             forward::Message::StaleRead { boot, id, after, bound_ms, body } => {
-                if let Some(seat) = self.seats.get_mut(&group).filter(|_| group != GROUP_ONE) {
-                    seat.take_routed_read(now, (from, boot), (id, after, bound_ms), body);
+                if let Some(replica) = self.replicas.get_mut(&group).filter(|_| group != GROUP_ONE) {
+                    replica.take_routed_read(now, (from, boot), (id, after, bound_ms), body);
                     self.touched.push(group);
                 }
             }
@@ -668,7 +692,7 @@ impl<E: Lead> Shard<E> {
                     self.touched.push(group);
                 }
             }
-            // It is about the node, so the agent takes it.
+            // These concern the whole node, so the replica agent handles them.
             forward::Message::Report { .. }
             | forward::Message::Compare { .. }
             | forward::Message::Admin { .. }
@@ -677,20 +701,20 @@ impl<E: Lead> Shard<E> {
         }
     }
 
-    /// A native client asks what the own store holds. It relies on it that no replica shows less than it has shown before, and an earlier
-    /// life may have executed what is not on the disk: nobody waits for the record that a slot is decided. So nothing is shown before
-    /// the store has applied something that was ordered for this life; meanwhile clients have their reads ordered.
-    fn ask(&mut self, now: Instant, group: GroupId, ask: Decided) {
-        let Some(seat) = self.seats.get_mut(&group) else { return };
-        if seat.reads.is_current(seat.applied) || canary::on(Canary::FastReadAfterAmnesia) {
-            self.asked.push(ask);
+    /// Handles a native client's unordered read of the local store. The client relies on a replica never showing an older state than it has
+    /// shown before. But an earlier run may have applied entries whose commit records are not on disk, because nothing waits for those. So
+    /// the store answers only once it has applied a slot that was ordered for this run. Until then, clients have their reads ordered.
+    fn on_fast_read(&mut self, now: Instant, group: GroupId, read: Decided) {
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        if replica.reads.is_current(replica.applied) || canary::on(Canary::FastReadAfterAmnesia) {
+            self.native_requests.push(read);
             self.touched.push(group);
-        } else if let Some(round) = seat.reads.begin(now) {
+        } else if let Some(round) = replica.reads.begin(now) {
             self.step(now, group, |_| Input::Read { id: round });
         }
     }
 
-    fn refused(
+    fn on_refused(
         &mut self,
         now: Instant,
         group: GroupId,
@@ -699,72 +723,76 @@ impl<E: Lead> Shard<E> {
         attempt: u32,
         why: Refusal,
     ) {
-        let Some(seat) = self.seats.get_mut(&group) else { return };
-        if seat.rebroadcasts() {
-            seat.route.loosen(sequence);
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        if replica.rebroadcasts() {
+            replica.route.loosen(sequence);
         }
-        if let Some((sequence, why)) = seat.route.refused(now, from, sequence, attempt, why) {
+        if let Some((sequence, why)) = replica.route.refused(now, from, sequence, attempt, why) {
             self.answers.push((group, Answer::WriteFailed { sequence, why }));
         }
         self.touched.push(group);
     }
 
-    /// Lets the core append a batch, if this node may propose and its bounds allow.
+    /// Proposes a batch to the core, if this node may propose and its limits allow it.
     fn propose(&mut self, now: Instant, clock: Stamp, group: GroupId, batch: Batch) -> Result<(), Refusal> {
-        let is_short = self.is_short();
-        let seat = self.seats.get_mut(&group).ok_or(Refusal::NotLeader)?;
-        if let Err(why) = seat.admit(&batch, self.room) {
+        let is_low = self.is_low_on_space();
+        let replica = self.replicas.get_mut(&group).ok_or(Refusal::NotLeader)?;
+        if let Err(why) = replica.admit(&batch, self.log_space) {
             if matches!(why, Refusal::DiskFull) {
-                // Too large for what is left of the disk, where smaller ones may still fit: another may have room for it.
-                seat.engine.set_room(if is_short { Room::None } else { Room::Little });
+                // This batch exceeds the remaining disk space, although smaller ones may still fit. Another replica may have space for it.
+                replica.engine.set_room(if is_low { Room::None } else { Room::Little });
                 self.touched.push(group);
             }
             return Err(why);
         }
-        self.out.enter(group);
-        if seat.capabilities.is_eventual() {
-            seat.tell_time(now, self.corrected.unwrap_or(clock), self.clock_ceiling, &mut self.out);
+        self.outbox.enter(group);
+        if replica.capabilities.is_eventual() {
+            replica.tell_time(now, self.majority_time.unwrap_or(clock), self.clock_ceiling, &mut self.outbox);
         }
-        let (growth, bytes, clock) =
-            (batch.growth, batch.body.len(), seat.time.stamp(now, seat.clock(clock, self.corrected)));
+        let (growth, bytes, clock) = (
+            batch.growth,
+            batch.body.len(),
+            replica.time.stamp(now, replica.clock(clock, self.majority_time)),
+        );
         self.touched.push(group);
-        seat.step(now, Input::Propose { batch, clock }, &mut self.out);
-        let refusals = &mut seat.output.refusals;
+        replica.step(now, Input::Propose { batch, clock }, &mut self.outbox);
+        let refusals = &mut replica.output.refusals;
         let refusal = refusals.iter().position(|r| matches!(r.what, Refused::Batch(_)));
         match refusal.map(|index| refusals.remove(index).why) {
             None => {
-                seat.appended(now, growth, bytes);
+                replica.appended(now, growth, bytes);
                 Ok(())
             }
             Some(RefusalKind::NotLeader { .. }) => Err(Refusal::NotLeader),
             Some(RefusalKind::Draining) => Err(Refusal::Draining),
             Some(RefusalKind::Overloaded) => Err(Refusal::Overloaded),
             Some(RefusalKind::Unsigned) => Err(Refusal::Unsigned),
-            // It is on its way already.
+            // The batch is already being ordered.
             Some(RefusalKind::Void) => Ok(()),
         }
     }
 
     fn time_out(&mut self, now: Instant, clock: Stamp, group: GroupId) {
         self.touched.push(group);
-        let Some(seat) = self.seats.get_mut(&group) else { return };
-        if seat.engine.deadline().is_some_and(|at| at <= now) {
-            self.out.enter(group);
-            seat.step(now, Input::Timeout, &mut self.out);
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        if replica.engine.deadline().is_some_and(|at| at <= now) {
+            self.outbox.enter(group);
+            replica.step(now, Input::Timeout, &mut self.outbox);
         }
-        if seat.excused_until <= now {
+        if replica.excused_until <= now {
             let mut failed = Vec::new();
-            seat.route.expire(now, &mut failed);
+            replica.route.expire(now, &mut failed);
             self.answers.extend(
                 failed.drain(..).map(|(sequence, why)| (group, Answer::WriteFailed { sequence, why })),
             );
-            seat.reads.expire(now, &mut failed);
-            seat.modes.expire(now, &mut failed);
+            replica.reads.expire(now, &mut failed);
+            replica.modes.expire(now, &mut failed);
             self.answers.extend(failed.drain(..).map(|(id, why)| (group, Answer::ReadFailed { id, why })));
         }
-        if seat.wants_stamp(now, seat.clock(clock, self.corrected)) {
-            seat.note_stamp_attempt(now);
-            // An empty batch carries the stamp alone. If a leader's core refuses, it no longer leads, and the next leader will.
+        if replica.wants_stamp(now, replica.clock(clock, self.majority_time)) {
+            replica.note_stamp_attempt(now);
+            // An empty batch only advances the log's time. If the core refuses it, this replica no longer leads, and the next leader will
+            // propose one.
             let _ = self.propose(now, clock, group, Batch::default());
         }
     }
@@ -778,48 +806,48 @@ impl<E: Lead> Shard<E> {
         effects: &mut Effects,
     ) {
         self.dispatch(now, clock, group, effects);
-        let Some(seat) = self.seats.get_mut(&group) else { return };
-        self.out.enter(group);
-        if let Some(linked) = self.linked.filter(|_| !std::mem::replace(&mut seat.knows_links, true)) {
-            seat.step(now, Input::Links { linked }, &mut self.out);
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        self.outbox.enter(group);
+        if let Some(linked) = self.connected.filter(|_| !std::mem::replace(&mut replica.knows_links, true)) {
+            replica.step(now, Input::Links { linked }, &mut self.outbox);
         }
-        if seat.capabilities.is_eventual() {
-            seat.tell_time(now, self.corrected.unwrap_or(clock), self.clock_ceiling, &mut self.out);
+        if replica.capabilities.is_eventual() {
+            replica.tell_time(now, self.majority_time.unwrap_or(clock), self.clock_ceiling, &mut self.outbox);
         }
         let may_lease = self.read_policy.may_lease;
-        self.read_policy.may_lease &= seat.era.allows_leases();
-        seat.ask_for_reads(now, &mut self.read_policy, fresh, &mut self.out);
+        self.read_policy.may_lease &= replica.era.allows_leases();
+        replica.ask_for_reads(now, &mut self.read_policy, fresh, &mut self.outbox);
         self.read_policy.may_lease = may_lease;
-        seat.settle(now, &mut self.out);
-        self.pauses.is_imminent |= seat.announce_long_entries(now, &mut self.out);
+        replica.settle(now, &mut self.outbox);
+        self.pauses.is_imminent |= replica.announce_long_entries(now, &mut self.outbox);
         if let Some(offload) = &mut self.offload
-            && let Some(tasks) = seat.engine.tasks()
+            && let Some(tasks) = replica.engine.tasks()
         {
             offload.submit(group, tasks);
         }
-        seat.time_trips(now);
-        let mut output = std::mem::take(&mut seat.output);
-        Self::deliver(now, clock, (group, seat), &mut output, effects);
-        seat.output = output;
+        replica.time_trips(now);
+        let mut output = std::mem::take(&mut replica.output);
+        Self::deliver(now, clock, (group, replica), &mut output, effects);
+        replica.output = output;
         if group != GROUP_ONE {
-            seat.note_backlog();
+            replica.note_backlog();
         }
-        seat.serve_reads(now, group, &mut self.read_policy, &mut effects.decided, &mut self.answers);
-        seat.serve_routed_reads(group, &self.read_policy, fresh, &mut effects.decided);
-        // Leadership may have changed in this burst: what waits goes to the new leader in the next, which is due at once.
-        seat.follow();
-        self.deadlines.set(group, seat.deadline(now, seat.clock(clock, self.corrected)));
+        replica.serve_reads(now, group, &mut self.read_policy, &mut effects.decided, &mut self.answers);
+        replica.serve_routed_reads(group, &self.read_policy, fresh, &mut effects.decided);
+        // Leadership may have changed in this turn. Waiting requests go to the new leader in the next turn, which is due at once.
+        replica.follow();
+        self.deadlines.set(group, replica.deadline(now, replica.clock(clock, self.majority_time)));
         // A Byzantine-tolerant core holds back its own votes until all earlier records are durable, whichever group wrote them.
         let may_wait =
-            group == GROUP_ONE || seat.capabilities.is_byzantine() || self.durable < seat.last_ticket;
-        match may_wait && !seat.engine.is_quiescent() {
+            group == GROUP_ONE || replica.capabilities.is_byzantine() || self.durable < replica.last_ticket;
+        match may_wait && !replica.engine.is_quiescent() {
             true => self.writing.insert(group),
             false => self.writing.remove(&group),
         };
-        if !seat.engine.is_quiescent() {
+        if !replica.engine.is_quiescent() {
             self.awake.insert(group);
         } else if self.awake.remove(&group) && group != GROUP_ONE {
-            seat.fold_timings(&mut self.past);
+            replica.fold_timings(&mut self.past_timings);
         }
     }
 
@@ -827,71 +855,71 @@ impl<E: Lead> Shard<E> {
     fn deliver(
         now: Instant,
         clock: Stamp,
-        (group, seat): (GroupId, &mut Seat<E>),
+        (group, replica): (GroupId, &mut Seat<E>),
         output: &mut Output,
         effects: &mut Effects,
     ) {
-        let own = seat.route.origin();
+        let own = replica.route.origin();
         let mut digests = output.digests.drain(..).peekable();
         // Entries that do not follow the start of the era belong to no state.
-        let has_state = !seat.era.is_empty;
+        let has_state = !replica.era.is_empty;
         for commit in output.commits.drain(..).filter(|_| has_state) {
             let mut entry = commit.entry;
-            // The digest after a slot is asked for behind that slot and before the next.
+            // A request for the digest after a slot must follow that slot's entry and precede the next one.
             while let Some(d) = digests.next_if(|d| d.slot < entry.slot) {
                 effects.decided.push(Decided::Digest { group, slot: d.slot, keep: d.keep });
             }
             if canary::on(Canary::ExpiryByLocalClock) {
                 entry.stamp = clock;
             }
-            seat.committed(now, entry.slot);
+            replica.committed(now, entry.slot);
             if group != GROUP_ONE {
-                seat.era.note_delivered(&entry, own.node);
-                seat.note_client_entry(&entry);
+                replica.era.note_delivered(&entry, own.node);
+                replica.note_client_entry(&entry);
             }
-            seat.modes.has_written |= entry.kind == EntryKind::Batch;
-            if seat.timed_from <= entry.slot {
-                seat.time.committed(now, entry.stamp);
+            replica.modes.has_written |= entry.kind == EntryKind::Batch;
+            if replica.timed_from <= entry.slot {
+                replica.time.committed(now, entry.stamp);
             }
             if entry.origin.node == own.node {
-                seat.voted = Vote::of(entry.origin, entry.sequence).or(seat.voted);
+                replica.voted = Vote::of(entry.origin, entry.sequence).or(replica.voted);
             }
             if entry.origin == own {
-                seat.is_forked |= !seat.route.may_have_made(entry.sequence, Some(&entry.body));
-                seat.time_own_batch(now, entry.sequence);
-                if seat.era.is_open() {
-                    seat.route.time(now, entry.sequence, entry.floor);
-                    let _: Verdict = seat.route.committed(entry.sequence, entry.floor);
+                replica.is_forked |= !replica.route.may_have_made(entry.sequence, Some(&entry.body));
+                replica.time_own_batch(now, entry.sequence);
+                if replica.era.is_open() {
+                    replica.route.time(now, entry.sequence, entry.floor);
+                    let _: Verdict = replica.route.committed(entry.sequence, entry.floor);
                 }
             }
-            let is_answered = seat.engine.is_answered(&entry);
+            let is_answered = replica.engine.is_answered(&entry);
             effects.decided.push(Decided::Commit { group, entry, at: now, is_answered });
         }
         effects.decided.extend(digests.map(|d| Decided::Digest { group, slot: d.slot, keep: d.keep }));
-        seat.hold_reads_at_seal(&mut output.reads);
+        replica.hold_reads_at_seal(&mut output.reads);
         for read in output.reads.drain(..) {
-            seat.read_granted(now, read.id, read.slot);
+            replica.read_granted(now, read.id, read.slot);
         }
         for refusal in output.refusals.drain(..) {
             if let Refused::Reads { id } = refusal.what {
-                seat.read_refused(now, id);
+                replica.read_refused(now, id);
             }
         }
     }
 
-    /// Hands what waits to whoever leads: to the own core, or over the link.
+    /// Sends the waiting batches and votes to the leader, which is the local core or a peer.
     fn dispatch(&mut self, now: Instant, clock: Stamp, group: GroupId, effects: &mut Effects) {
-        let Some(seat) = self.seats.get_mut(&group) else { return };
-        seat.follow();
-        seat.route.dispatch(now, &mut self.dispatches);
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        replica.follow();
+        replica.route.dispatch(now, &mut self.dispatches);
         let mut dispatches = std::mem::take(&mut self.dispatches);
-        let is_signed = seat.capabilities.is_byzantine() || seat.rebroadcasts();
-        let vote = seat.vote.take().zip(seat.proposer());
+        let is_signed = replica.capabilities.is_byzantine() || replica.rebroadcasts();
+        let vote = replica.vote.take().zip(replica.proposer());
         // In an idle group, all replicas must see the vote as a retry, or only this one would suspect a dead primary.
         let attempt = 1 + u32::from(group != GROUP_ONE);
         dispatches.extend(vote.map(|(vote, to)| Dispatch { to, attempt, batch: vote.batch() }));
-        dispatches.extend(seat.take_era_vote());
-        dispatches.extend(seat.take_quota_vote());
+        dispatches.extend(replica.take_era_vote());
+        dispatches.extend(replica.take_quota_vote());
         for Dispatch { to, attempt, mut batch } in dispatches.drain(..) {
             if is_signed {
                 self.sign_and_share(now, group, (to, attempt), &mut batch, effects);
@@ -901,7 +929,7 @@ impl<E: Lead> Shard<E> {
                 if let Err(why) = self.propose(now, clock, group, batch)
                     && is_routed
                 {
-                    self.refused(now, group, to, sequence, attempt, why);
+                    self.on_refused(now, group, to, sequence, attempt, why);
                 }
             } else {
                 let message = forward::Message::Batch { batch, attempt }.into();
@@ -911,7 +939,7 @@ impl<E: Lead> Shard<E> {
         self.dispatches = dispatches;
     }
 
-    /// Signs a batch. Under `Submission::LeaderThenAll`, also shows it to the own core, and on a retry to all replicas.
+    /// Signs a batch. Under `Submission::LeaderThenAll`, also passes it to the local core, and on a retry to all replicas.
     fn sign_and_share(
         &mut self,
         now: Instant,
@@ -921,14 +949,14 @@ impl<E: Lead> Shard<E> {
         effects: &mut Effects,
     ) {
         let (me, members) = (self.options.me, self.members(group));
-        let Some(seat) = self.seats.get_mut(&group) else { return };
-        seat.engine.vouch(batch);
-        if !seat.rebroadcasts() {
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        replica.engine.vouch(batch);
+        if !replica.rebroadcasts() {
             return;
         }
         if to != me {
-            self.out.enter(group);
-            seat.step(now, Input::Heard { from: me, batch: batch.clone() }, &mut self.out);
+            self.outbox.enter(group);
+            replica.step(now, Input::Heard { from: me, batch: batch.clone() }, &mut self.outbox);
         }
         if 1 < attempt {
             for other in members.iter().filter(|other| ![me, to].contains(other)) {

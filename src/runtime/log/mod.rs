@@ -1,17 +1,21 @@
 //! The write-ahead log: one stream per shard, shared by the shard's groups.
 //!
-//! A record is bytes with a group, a kind and a slot (`wire::hop::Stored`); this module does not interpret
-//! the bytes. Records are grouped into *batches*, each of which is one durable write. Batches are appended to
-//! *segments*: files of fixed size that are zeroed once and then reused indefinitely. Durability is reported
-//! as one increasing number, the highest ticket up to which all records are on stable storage.
+//! The principal type is [`Log`], which [`LogAgent`] connects to the replica. A record is a byte string with a
+//! group, a kind and a slot (`wire::hop::Stored`), and this module does not interpret the bytes. Records are
+//! grouped into *batches*, each of which is one durable write. Batches are appended to *segments*: files of
+//! fixed size that are zeroed once and then reused indefinitely. Each record has an increasing sequence number,
+//! its *ticket*. Durability is reported as the highest ticket up to which all records are on stable storage.
 //!
 //! ```text
-//! segment   header block | batch | batch | ... | unused          record.rs, segment.rs: the bytes
-//! batch     header | record | record | ... | zeros to 4096       writer.rs: what is in flight; compact.rs: segments made and reused
-//! record    head | meta | body                                   scan.rs, recover.rs: after a crash; fetch.rs: old entries
+//! segment   header block | batch | batch | ... | unused
+//! batch     header | record | record | ... | zeros up to a multiple of 4096 bytes
+//! record    header | metadata | body
 //! ```
 //!
-//! Segments leave the log oldest first (`retire`). When an idle or stalled group pins the oldest one, its live
+//! `record` and `segment` define these formats. `writer` tracks the writes in flight, and `compact` creates and
+//! reuses segments. `scan` and `recover` read the log after a crash, and `fetch` reads old entries.
+//!
+//! Segments are released oldest first (`retire`). When an idle or stalled group still needs the oldest one, its live
 //! records are copied (`rewrite`) to the *archive* (`archive`), which recovery reads before the segments (`live`).
 //!
 //! # Distinguishing a torn tail from damage
@@ -26,9 +30,9 @@
 //! batch is ambiguous only for that period.
 //!
 //! # Why batches after a truncation never become valid again
-//! The batch that reuses a truncated batch's number carries the new run's generation, so its checksum differs
-//! and the old successors no longer chain to anything. What their headers record remains true, because none
-//! of them records a truncated batch as durable. The truncated batch itself is erased, because its
+//! The batch that reuses a truncated batch's number carries the new run's incarnation number, so its checksum
+//! differs and the old successors no longer chain to anything. What their headers record remains true, because
+//! none of them records a truncated batch as durable. The truncated batch itself is erased, because its
 //! replacement may be written to the next segment.
 
 pub mod agent;
@@ -67,13 +71,13 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Version of the bytes on disk: superblock, segments, batches, records.
+/// The version of the on-disk formats of the superblock, segments, batches and records.
 pub const FORMAT_VERSION: u32 = 1;
 
-/// Whose log this is. It is bound into every header and checksum, so that another node's bytes never verify here.
+/// The owner of a log. Every header and checksum covers it, so another node's data never passes verification here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// Drawn when the cluster was made.
+    /// The cluster's id, which was chosen at random when the cluster was created.
     pub cluster: [u8; 16],
     /// The node's id.
     pub node: NodeId,
@@ -86,43 +90,43 @@ impl fmt::Display for Identity {
     }
 }
 
-/// Where a shard's segments are in a node's data directory.
+/// Returns the directory of a shard's segments within a node's data directory.
 pub fn directory(data: &Path, shard: u16) -> PathBuf {
     data.join(if shard == 0 { "wal".to_string() } else { format!("wal-{shard}") })
 }
 
-/// How a shard's log is kept.
+/// The configuration of one shard's log.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Where the segments are. It exists.
+    /// The directory of the segments, which must exist.
     pub directory: PathBuf,
     /// The cluster and node that own the log.
     pub identity: Identity,
-    /// Which of the node's shards.
+    /// The index of the shard on its node.
     pub shard: u16,
-    /// This life of the node (`Superblock::generation`). Above that of every earlier life.
+    /// The node's incarnation number (`Superblock::generation`), which is higher than that of every earlier run.
     pub generation: u64,
-    /// An earlier life has recovered this log (`Superblock::established`), so an empty directory means that it was wiped.
+    /// Whether an earlier run has recovered this log (`Superblock::established`). If so, an empty directory means that it was wiped.
     pub established: bool,
-    /// Size of a segment. Larger ones change less often; a new one costs that many bytes of zeros, once.
+    /// The size of a segment. With larger segments the log switches files less often, but each new one must be filled with zeros once.
     pub segment_bytes: u32,
-    /// Up to how many bytes share a write.
+    /// The most bytes that are grouped into one write.
     pub batch_bytes: usize,
-    /// Largest body of a record.
+    /// The maximum size of a record's body.
     pub body_max: usize,
-    /// How many batches may be in flight. More hide the disk's latency, and lengthen what a crash leaves ambiguous.
+    /// How many batches may be in flight. More of them hide the disk's latency, but lengthen the tail that a crash leaves ambiguous.
     pub window: usize,
-    /// How many segments are kept ready ahead of need.
+    /// How many spare segments are prepared in advance.
     pub spares: usize,
-    /// Each batch is synced. Otherwise (`durability = "none"`) nobody waits for the log, which writes now and then, and a crash may lose what
-    /// was acknowledged.
+    /// Whether each batch is synced. With `durability = "none"`, nothing waits for the log, which then writes only occasionally, and a
+    /// crash may lose acknowledged writes.
     pub durable: bool,
-    /// After how long a quiet the newest batch's durability is written down.
+    /// How long the log must be idle before it writes a durability marker for the newest batch.
     pub seal_after: Duration,
 }
 
 impl Options {
-    /// What a node uses unless told otherwise.
+    /// Returns a node's default options.
     pub fn usual(directory: PathBuf, identity: Identity, generation: u64, established: bool) -> Options {
         Options {
             directory,
@@ -139,7 +143,7 @@ impl Options {
             seal_after: Duration::from_millis(50),
         }
     }
-    /// Panics when the settings contradict each other; `config` has checked them before.
+    /// Panics if the options contradict each other. `config` has already validated those that a user can set.
     pub(crate) fn check(&self) {
         let block = driver::ALIGN;
         assert!(
@@ -151,7 +155,7 @@ impl Options {
     }
 }
 
-/// Takes the first of a queue if it is of that kind.
-fn pop_if<T>(queue: &mut std::collections::VecDeque<T>, is: impl FnOnce(&T) -> bool) -> Option<T> {
-    if queue.front().is_some_and(is) { queue.pop_front() } else { None }
+/// Removes and returns the first item of `queue` if it satisfies `predicate`.
+fn pop_if<T>(queue: &mut std::collections::VecDeque<T>, predicate: impl FnOnce(&T) -> bool) -> Option<T> {
+    if queue.front().is_some_and(predicate) { queue.pop_front() } else { None }
 }

@@ -77,7 +77,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 fault_metrics::report_evidence(to, group, members, &seat.engine.convicted());
             }
         }
-        let mut timings = self.is_shared().then(|| self.shard.past.clone());
+        let mut timings = self.is_shared().then(|| self.shard.past_timings.clone());
         for group in self.shard.awake() {
             let Some((seat, progress)) = self.shard.seat(group).zip(self.progress.get(&group)) else {
                 continue;

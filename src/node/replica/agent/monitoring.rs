@@ -15,7 +15,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
 
     /// Gives the shard the clock of a majority while the own one disagrees with it.
     pub(super) fn correct_clock(&mut self, now: Instant, wall: Stamp) {
-        self.shard.corrected = self.monitor.as_ref().and_then(|monitor| monitor.correction(now, wall));
+        self.shard.majority_time = self.monitor.as_ref().and_then(|monitor| monitor.correction(now, wall));
         self.shard.clock_ceiling = self.monitor.as_ref().and_then(|monitor| monitor.ceiling(now));
     }
 

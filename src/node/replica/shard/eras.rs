@@ -123,14 +123,14 @@ impl<E: Lead> Shard<E> {
     }
     /// Forgets the eras of dropped groups. No record may be waiting.
     pub(in crate::replica) fn forget_dropped_eras(&mut self) {
-        self.eras.retain(|group, _| self.seats.contains_key(group));
+        self.eras.retain(|group, _| self.replicas.contains_key(group));
     }
 
     /// Sets the era of a core that was just added, whose store is at `state`.
     pub(in crate::replica) fn set_era(&mut self, group: GroupId, number: u32, state: EraState) {
-        let Some(seat) = self.seats.get_mut(&group) else { return };
-        seat.era = SeatEra::new(number);
-        seat.era.follow_store(state);
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        replica.era = SeatEra::new(number);
+        replica.era.follow_store(state);
         match number {
             0 => self.eras.remove(&group),
             _ => self.eras.insert(group, number),
@@ -140,28 +140,28 @@ impl<E: Lead> Shard<E> {
     /// The store is at `state`, and has applied this node's batches up to `settled`. Call it before `applied`.
     #[inline]
     pub(in crate::replica) fn follow_store(&mut self, group: GroupId, state: EraState, settled: u64) {
-        let Some(seat) = self.seats.get_mut(&group) else { return };
-        seat.era.follow_store(state);
-        if seat.era.is_closing {
-            seat.route.settle(settled);
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        replica.era.follow_store(state);
+        if replica.era.is_closing {
+            replica.route.settle(settled);
         }
     }
 
     /// Sends this node's vote for the next era, unless it is committed. The caller repeats it.
     pub(in crate::replica) fn vote_for_era(&mut self, now: Instant, group: GroupId, attempt: u32) {
-        if let Some(seat) = self.seats.get_mut(&group).filter(|seat| !seat.era.has_voted) {
-            seat.era.vote = Some(attempt);
+        if let Some(replica) = self.replicas.get_mut(&group).filter(|replica| !replica.era.has_voted) {
+            replica.era.vote = Some(attempt);
             self.step(now, group, |_| Input::Wake);
         }
     }
 
     /// Makes the core log its decisions, and returns the ticket at which they are durable.
     pub(in crate::replica) fn log_decisions(&mut self, group: GroupId) -> Ticket {
-        if let Some(seat) = self.seats.get_mut(&group) {
-            self.out.enter(group);
-            seat.engine.log_decisions(&mut self.out);
+        if let Some(replica) = self.replicas.get_mut(&group) {
+            self.outbox.enter(group);
+            replica.engine.log_decisions(&mut self.outbox);
         }
-        self.out.last_ticket()
+        self.outbox.last_ticket()
     }
     /// Whether all records up to `ticket` count as durable.
     pub(in crate::replica) fn is_durable(&self, ticket: Ticket) -> bool {
@@ -169,14 +169,14 @@ impl<E: Lead> Shard<E> {
     }
     /// Logs records that no core has written, and returns the ticket at which they are durable.
     pub(in crate::replica) fn log(&mut self, records: impl IntoIterator<Item = Record>) -> Ticket {
-        records.into_iter().for_each(|record| _ = self.out.append(record));
-        self.out.last_ticket()
+        records.into_iter().for_each(|record| _ = self.outbox.append(record));
+        self.outbox.last_ticket()
     }
 
     /// The store is about to begin the next era at `base`, which the present core must not hear of.
     pub(in crate::replica) fn end_era_before(&mut self, group: GroupId, base: Slot) {
-        if let Some(seat) = self.seats.get_mut(&group) {
-            seat.era.slots.end = base;
+        if let Some(replica) = self.replicas.get_mut(&group) {
+            replica.era.slots.end = base;
         }
     }
 
@@ -188,20 +188,20 @@ impl<E: Lead> Shard<E> {
         (engine, records): (E, Vec<Record>),
         (members, memory_max): (NodeSet, u64),
     ) {
-        let Some(mut old) = self.seats.remove(&group) else { return };
-        old.fold_timings(&mut self.past);
+        let Some(mut old) = self.replicas.remove(&group) else { return };
+        old.fold_timings(&mut self.past_timings);
         self.gate.forget(group);
         self.offload.iter_mut().for_each(|offload| offload.forget(group));
         // The new log exists before the old one goes, so a restart never runs the old era without its records.
         self.log(records.into_iter().chain([Record::Drop { group: self.log_id(group) }]));
         self.add_with(group, engine, members, memory_max);
-        self.seats.get_mut(&group).expect("it was just added").take_requests_of(old);
+        self.replicas.get_mut(&group).expect("it was just added").take_requests_of(old);
     }
 
     /// A member has entered the era of this core. It has dropped what was sent to it long before that.
     pub(in crate::replica) fn note_entered(&mut self, now: Instant, group: GroupId, peer: NodeId) {
-        let seat = self.seats.get_mut(&group).filter(|seat| seat.members().contains(peer));
-        if seat.is_some_and(|seat| seat.era.entered.insert(peer)) {
+        let replica = self.replicas.get_mut(&group).filter(|replica| replica.members().contains(peer));
+        if replica.is_some_and(|replica| replica.era.entered.insert(peer)) {
             self.step(now, group, |_| Input::Lost { peer });
         }
     }

@@ -10,9 +10,11 @@ use quorate_core::protocol::{Input, Lead, Outbox};
 impl<E: Lead> Shard<E> {
     /// `placement` is that of the catalog that was logged last.
     pub(crate) fn set_hosts(&mut self, group: GroupId, placement: &Placement) {
-        if let Some(seat) = self.seats.get_mut(&group).filter(|seat| seat.capabilities.is_eventual()) {
-            seat.initial_members = placement.positions();
-            seat.engine.set_hosts(placement.merging_hosts());
+        if let Some(replica) =
+            self.replicas.get_mut(&group).filter(|replica| replica.capabilities.is_eventual())
+        {
+            replica.initial_members = placement.positions();
+            replica.engine.set_hosts(placement.merging_hosts());
             self.touched.push(group);
         }
     }

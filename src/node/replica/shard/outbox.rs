@@ -1,4 +1,4 @@
-//! Turns what the cores have left in the outbox into the effects of a burst.
+//! Turns what the cores have left in the outbox into the effects of a turn.
 
 use super::{Effects, Shard};
 use quorate_core::base::{GROUP_ONE, Ticket};
@@ -8,19 +8,23 @@ use quorate_core::wire::grouped::append_selected;
 use quorate_core::wire::hop::{Keep, LogFetch, Outgoing, SnapshotId};
 
 impl<E: Lead> Shard<E> {
-    pub(super) fn hand_over(&mut self, effects: &mut Effects) {
-        let first = self.handed.0 + 1;
-        let records = self.out.records.drain(..);
+    pub(super) fn collect_effects(&mut self, effects: &mut Effects) {
+        let first = self.last_ticket.0 + 1;
+        let records = self.outbox.records.drain(..);
         effects.records.extend((first..).map(Ticket).zip(records));
-        self.handed = self.out.last_ticket();
-        assert_eq!(effects.records.last().map_or(self.handed, |(t, _)| *t), self.handed, "a ticket a record");
-        self.gate.admit(&mut self.out.sends, &mut self.free);
+        self.last_ticket = self.outbox.last_ticket();
+        assert_eq!(
+            effects.records.last().map_or(self.last_ticket, |(t, _)| *t),
+            self.last_ticket,
+            "a ticket a record"
+        );
+        self.gate.admit(&mut self.outbox.sends, &mut self.sendable);
         let me = self.options.me;
-        let mut free = std::mem::take(&mut self.free);
-        for Send { group, to, message, .. } in free.drain(..) {
+        let mut sendable = std::mem::take(&mut self.sendable);
+        for Send { group, to, message, .. } in sendable.drain(..) {
             match to {
                 // It was held in the gate while its group was dropped.
-                _ if group != GROUP_ONE && !self.seats.contains_key(&group) => (),
+                _ if group != GROUP_ONE && !self.replicas.contains_key(&group) => (),
                 Target::One(to) => effects.outgoing.push(Outgoing { to, group, message }),
                 Target::Others => {
                     for to in self.members(group).iter().filter(|n| *n != me) {
@@ -29,23 +33,23 @@ impl<E: Lead> Shard<E> {
                 }
             }
         }
-        self.free = free;
-        effects.outgoing.append(&mut self.replies);
-        effects.decided.append(&mut self.asked);
+        self.sendable = sendable;
+        effects.outgoing.append(&mut self.peer_refusals);
+        effects.decided.append(&mut self.native_requests);
         if !self.answers.is_empty() {
             append_selected(&mut effects.answers, self.answers.drain(..));
         }
-        let Outbox { faults, ships, convictions, installs, .. } = &self.out;
+        let Outbox { faults, ships, convictions, installs, .. } = &self.outbox;
         if !(faults.is_empty() && ships.is_empty() && convictions.is_empty() && installs.is_empty()) {
-            self.hand_over_rare(effects);
+            self.collect_rare_effects(effects);
         }
     }
 
-    /// Most bursts have none of these, and then fetch none of this code.
+    /// Most turns have none of these effects, so this code is kept out of the hot path.
     #[inline(never)]
-    fn hand_over_rare(&mut self, effects: &mut Effects) {
-        effects.faults.append(&mut self.out.faults);
-        for ship in self.out.ships.drain(..) {
+    fn collect_rare_effects(&mut self, effects: &mut Effects) {
+        effects.faults.append(&mut self.outbox.faults);
+        for ship in self.outbox.ships.drain(..) {
             let (job, group) = (ship.job, ship.group);
             match ship.fetch {
                 Fetch::Entries { from, count, bytes } => {
@@ -61,8 +65,8 @@ impl<E: Lead> Shard<E> {
         }
         let proof =
             |c: Conviction| (c.group, Keep::Proof { accused: c.accused, kind: c.kind, proof: c.proof });
-        append_selected(&mut effects.keeps, self.out.convictions.drain(..).map(proof));
-        for i in self.out.installs.drain(..) {
+        append_selected(&mut effects.keeps, self.outbox.convictions.drain(..).map(proof));
+        for i in self.outbox.installs.drain(..) {
             let id = SnapshotId { group: i.group, slot: i.slot, term: i.term, stamp: i.stamp };
             let (offset, total, body) = (i.offset, i.total, i.body);
             effects.keeps.push(match i.certified {

@@ -43,7 +43,7 @@ impl<E: Lead> Shard<E> {
         }
         *until = now.after(pause).max(*until).min(since.after(GRACE_MAX));
         for group in self.awake.iter() {
-            if let Some(seat) = self.seats.get_mut(group) {
+            if let Some(seat) = self.replicas.get_mut(group) {
                 seat.excused_until = *until;
                 seat.engine.excuse_silence(*until);
             }

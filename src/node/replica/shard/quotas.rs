@@ -20,12 +20,12 @@ impl<E: Lead> Seat<E> {
 impl<E: Lead> Shard<E> {
     /// Sends this node's vote. The caller repeats it.
     pub(in crate::replica) fn vote_for_quota(&mut self, now: Instant, group: GroupId, quota: Quota) {
-        self.seats.entry(group).and_modify(|seat| seat.quota_vote = Some(quota));
+        self.replicas.entry(group).and_modify(|replica| replica.quota_vote = Some(quota));
         self.wake(now, group);
     }
 
     /// Sets the size above which a leader refuses batches before they reach the log.
     pub(in crate::replica) fn set_memory_max(&mut self, group: GroupId, bytes: u64) {
-        self.seats.entry(group).and_modify(|seat| seat.guards.memory_max = bytes);
+        self.replicas.entry(group).and_modify(|replica| replica.guards.memory_max = bytes);
     }
 }
