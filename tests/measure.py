@@ -16,7 +16,7 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT / "scripts"))
 
 from local_cluster import LaunchError, sandbox
-from measuring import adapt, bench, detection, growth, peers, protocols
+from measuring import adapt, bench, detection, growth, page, peers, protocols, scaling
 from measuring.cluster import Cluster
 from measuring.ledger import BATCH, REFUSED, EventualLedger, Ledger, TransactionLedger
 from measuring.model import Report, Runs, Setup
@@ -102,6 +102,26 @@ class Page(unittest.TestCase):
         for load, mark in marks.items():
             found = [row for row in rows if f"| {mark:,} " in row]
             self.assertIn(len(found), (1,) if load in required else (0, 1), f"{load}: {found}")
+
+    def test_a_run_with_spread_is_compared_only_with_another(self) -> None:
+        for section in SECTIONS.values():
+            spreads = {case.name: "--spread" in case.flags for case in section.cases}
+            for case in section.cases:
+                self.assertEqual(spreads[case.name], spreads[case.base or case.name], f"{section.name}: {case.name}")
+
+    def test_only_flags_with_their_default_value_leave_a_row(self) -> None:
+        self.assertEqual(page.without_defaults("-t 2s --nodes 3 --warm-up 1s5", "--warm-up 1s -t 2s"), "--nodes 3 --warm-up 1s5")
+
+    def test_the_threads_table_has_the_leaders_busiest_thread(self) -> None:
+        def run(**threads: float) -> list[Report]:
+            leader = {"role": "leader", "threads": [{"roles": roles, "cpu_us_per_op": us} for roles, us in threads.items()]}
+            report = {"achieved_per_s": 1, "by_node": [{"role": "follower", "threads": [{"roles": "log", "cpu_us_per_op": 9}]}, leader]}
+            with mock.patch.object(bench, "local", return_value=report):
+                return [scaling.leader_threads(mock.Mock(), "")]
+
+        section = SECTIONS["threads"]
+        table = section.render(section.cases[:2], {"raft-1": run(rx=4), "raft-2": run(take=2, store=3)})
+        self.assertIn("| Raft, 1 | 4 us |  | all | 4 us |\n| Raft, 2 | 3 us | 75 % | store | 5 us |\n", table)
 
     def test_the_peers_table_shows_wins_gaps_and_failures(self) -> None:
         runs = {

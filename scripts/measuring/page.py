@@ -6,7 +6,7 @@ from pathlib import Path
 
 from .model import ROOT, MeasureError, Section
 from .runner import Result
-from .sections import OVERVIEW
+from .sections import OVERVIEW, SECTIONS
 
 PAGE = ROOT / "docs/reference/performance.md"
 
@@ -28,9 +28,24 @@ def _provenance(section: Section, result: Result) -> str:
     return " ".join(sentences) + "\n"
 
 
+def without_defaults(flags: str, defaults: str) -> str:
+    """Both are flags of `quorate bench`, and each flag of `defaults` has a value."""
+    words, flags = defaults.split(), f" {flags} "
+    for flag, value in zip(words[::2], words[1::2], strict=True):
+        flags = flags.replace(f" {flag} {value} ", " ")
+    return flags.strip()
+
+
 def render(section: Section, result: Result) -> str:
+    """On the page, the flags that rows have by default stand once, below their table."""
     cases = [case for case in section.cases if case.name in result["runs"]]
-    return f"{section.render(cases, result['runs'])}\n{_provenance(section, result)}"
+    defaults = section.defaults if section.name in SECTIONS and not result["is_smoke"] else ""
+    runs = {
+        name: [report | {"flags": without_defaults(report.get("flags", ""), defaults)} for report in reports]
+        for name, reports in result["runs"].items()
+    }
+    note = f"Default flags: `{defaults}`. " if defaults else ""
+    return f"{section.render(cases, runs)}\n{note}{_provenance(section, result)}"
 
 
 def _around(page: Path, name: str) -> tuple[str, str]:

@@ -1,6 +1,7 @@
-"""How work spreads over nodes and shards, and what a resize costs."""
+"""How work spreads over threads, nodes and shards, and what a resize costs."""
 
 import time
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from itertools import pairwise
@@ -11,7 +12,7 @@ from local_cluster import Node, sandbox
 from . import bench
 from .cluster import Cluster
 from .maintenance import fill
-from .model import Report, Setup
+from .model import MeasureError, Report, Setup
 
 PARTITIONS = 12
 # Long pipelines keep the batches of each partition large, so that the work per command shows.
@@ -40,6 +41,23 @@ def busiest(setup: Setup, flags: str) -> Report:
             for node, began in zip(cluster.nodes, before, strict=True)
         ]
         return report | {"node_us": max(map(sum, spent)), "shard_us": max(map(max, spent))}
+
+
+def leader_threads(setup: Setup, flags: str) -> Report:
+    """Adds the CPU per command of the leader's data-plane threads."""
+    report = bench.local(setup, flags)
+    threads: list[Report] = next((node["threads"] for node in report["by_node"] if node["role"] == "leader"), [])
+    if not threads or not report["achieved_per_s"]:
+        raise MeasureError("no leader has reported its threads under load")
+    top = max(threads, key=lambda thread: thread["cpu_us_per_op"])
+    total = sum(thread["cpu_us_per_op"] for thread in threads)
+    return report | {"thread_us": top["cpu_us_per_op"], "threads_us": total, "roles": top["roles"] if len(threads) > 1 else "all"}
+
+
+def usual_roles(reports: list[Report], _base: list[Report]) -> str:
+    """The roles of the thread that was the busiest in most runs."""
+    counts = Counter(str(report["roles"]) for report in reports if "roles" in report)
+    return counts.most_common(1)[0][0] if counts else ""
 
 
 def resize(setup: Setup, _flags: str) -> Report:

@@ -238,14 +238,36 @@ GROUPS = Section(
     [
         Case("one", "One group", "--nodes 3", shown_in=IN_PROTOCOLS),
         Case("busy", "16 busy groups", "--nodes 3 --groups 16", "one"),
-        Case("strict", "16 partitions, any key at any node", "--nodes 3 --partitions 16 --spread", "one"),
-        Case("relaxed", "The same in relaxed order", "--nodes 3 --partitions 16 --spread --relaxed-order", "one"),
         Case("idle", "10,000 idle groups beside one", "--nodes 3 --idle-groups 10000 --warm-up 65s", "one", once=True),
+        Case("spread", "One group, any key at any node", "--nodes 3 --spread"),
+        Case("strict", "The same with 16 partitions", "--nodes 3 --partitions 16 --spread", "spread"),
+        Case("relaxed", "The same in relaxed order", "--nodes 3 --partitions 16 --spread --relaxed-order", "spread"),
         Case("read", "One linearizable read in flight", ONE_READ),
         Case("lease", "The same with a lease", f"{ONE_READ} --read-mode lease", "read"),
     ],
     throughput(),
     SHORT,
+)
+
+THREAD_CPU = Figure(field("thread_us"), "us")
+THREADS = Section(
+    "threads",
+    [
+        Case(
+            f"{name}-{count}",
+            f"{title}, {count}",
+            f"{flags} --set placement.cores={count}",
+            f"{name}-1" if count > 1 else "",
+            scaling.leader_threads,
+        )
+        for name, title, flags in (("raft", "Raft", "--nodes 3"), ("pbft", "PBFT", PBFT4))
+        for count in (1, 2, 4, 8)
+    ],
+    by_case(
+        "Protocol, threads",
+        {"Busiest thread": own(THREAD_CPU), "Share": share(THREAD_CPU), "Roles": scaling.usual_roles, "All threads": own(Figure(field("threads_us"), "us"))},
+    ),
+    "--warm-up 2s -t 3s",
 )
 
 NODE_CPU, SHARD_CPU = Figure(field("node_us"), "us"), Figure(field("shard_us"), "us")
@@ -397,6 +419,6 @@ SECTIONS = {
     for section in (
         *(OVERVIEW, PEERS, BASELINES, PROTOCOLS, ASYNCHRONOUS, CLUSTER_SIZE, VALUE_SIZE, KEYS, MEMORY),
         *(WORKLOADS, COLLECTIONS, LARGE, MAINTENANCE, HEALING, SPARE),
-        *(SECURITY, QUOTAS, GROUPS, SCALING, RESIZE, BATCHING, IO_URING, ATTACKS, SOAK),
+        *(SECURITY, QUOTAS, GROUPS, THREADS, SCALING, RESIZE, BATCHING, IO_URING, ATTACKS, SOAK),
     )
 }

@@ -104,6 +104,7 @@ pub(super) fn run(
     let mut setup = report.setup_rows();
     setup.push(("machine", report.machine()));
     setup.extend(best.measured.recorder.details.rows(report.topology.is_none()));
+    setup.extend(best.measured.recorder.details.thread_rows());
     let Report { protocol, nodes, workload, host, command, .. } = report;
     let (slo, objective) = (objective.to_string(), objective.clone());
     let ladder = Ladder {

@@ -40,6 +40,7 @@ pub fn page(report: &Report, recorder: &Recorder) -> String {
         throughput(report, recorder),
         latency_over_time(report, recorder),
         fault_table(report),
+        thread_table(&recorder.details),
         stage_table(&report.stages),
         stages_by_node(&recorder.details),
         stages_over_time(report, recorder),
@@ -164,6 +165,19 @@ fn fault_table(report: &Report) -> String {
         rows.push(escape_all([fault.kind.clone()].into_iter().chain(effect)));
     }
     table("Faults", "numbers", &["fault", "node", "from", "until", "longest outage", "90 % of normal"], &rows)
+}
+
+fn thread_table(details: &Details) -> String {
+    let Some(node) = details.busiest_node() else { return String::new() };
+    let mut rows = Vec::new();
+    for thread in &node.threads {
+        let names = [thread.number.to_string(), thread.shard.to_string(), thread.roles.clone()];
+        let mut cells = escape_all(names.into_iter().chain(details.usage(thread.cores)));
+        cells.push(format!("<div class=bar style=\"width:{:.1}%\"></div>", 100.0 * thread.cores.min(1.0)));
+        rows.push(cells);
+    }
+    let columns = ["thread", "shard", "roles", "CPU per command", "of a core", "to scale"];
+    table(&format!("Threads of node {}, the busiest", node.id), "numbers wide", &columns, &rows)
 }
 
 fn stage_table(stages: &[StageReport]) -> String {

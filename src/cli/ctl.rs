@@ -55,7 +55,7 @@ enum Ask {
     /// It shows group 1, or that of --group, whose members must then agree on its leader. It warns of followers that are catching up,
     /// of wrong clocks and of groups without a leader.
     Status,
-    /// Show nodes, groups, rates and stages live in the terminal
+    /// Show nodes, threads, groups, rates and stages live in the terminal
     Top(TopArgs),
     /// Measure the latency of each stage, and name the slowest stage and peer
     Latency(LatencyArgs),

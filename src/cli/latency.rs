@@ -108,7 +108,7 @@ fn slowest_stage(activity: &Activity) -> Option<SlowestStage> {
 }
 
 impl Report {
-    fn of(earlier: &Overview, Sample { overview, detection }: &Sample) -> Report {
+    fn of(earlier: &Overview, Sample { overview, detection, .. }: &Sample) -> Report {
         let recent = Activity::between(earlier, overview);
         let since_start = recent.stage(Stage::Queue).count() == 0;
         let activity = if since_start { Activity::between(&Overview::default(), overview) } else { recent };
@@ -216,7 +216,7 @@ mod tests {
             (1..).zip(round_trips).map(|(node, ms)| json!({"node": node, "rtt_ms": ms})).collect();
         let report = Report::of(
             &Overview::default(),
-            &Sample { overview, detection: json!({"matrix": [{"peers": peers}]}) },
+            &Sample { overview, detection: json!({"matrix": [{"peers": peers}]}), ..Sample::default() },
         );
         let stage = report.slowest_stage.unwrap();
         (stage.stage, stage.node, report.slowest_peer.unwrap().node)

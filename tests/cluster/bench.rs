@@ -47,6 +47,27 @@ fn a_bench_starts_its_own_cluster_and_reports() {
     decode_elsewhere(&turn.dir.join("results"));
 }
 
+#[test]
+fn a_bench_reports_each_thread_and_names_the_busiest() {
+    let turn = Cluster::init("bench-threads", 1);
+    let flags = "--nodes 1 --shards 2 --set placement.cores=2 --duration 2s --warm-up 1s";
+    let report = bench(&turn, &format!("bench {flags} --results results -o json"));
+    let threads = report["busiest_node"]["threads"].as_array().expect("threads");
+    let places =
+        threads.iter().map(|it| ["thread", "shard"].map(|name| it[name].as_u64().expect("a number")));
+    assert_eq!(places.collect::<Vec<_>>(), [[0, 0], [1, 0], [2, 1], [3, 1]], "{report}");
+    let has_role = |role| threads.iter().any(|it| it["roles"].as_str().expect("text").contains(role));
+    assert!(["take", "replica", "log", "store"].into_iter().all(has_role), "{report}");
+    let us = |thread: &serde_json::Value| thread["cpu_us_per_op"].as_f64().expect("a number");
+    let busiest = &report["busiest_thread"];
+    assert!(0.0 < us(busiest) && threads.contains(busiest), "{report}");
+    assert!(threads.iter().all(|thread| us(thread) <= us(busiest)), "{report}");
+    let saved = |name| std::fs::read_to_string(turn.dir.join("results").join(name)).expect("it is saved");
+    assert!(
+        saved("report.json").contains("busiest_thread") && saved("report.html").contains("Threads of node 1")
+    );
+}
+
 /// The histograms that it wrote say the same to a reader that shares no line with their writer.
 fn decode_elsewhere(results: &Path) {
     if !has("python3") {

@@ -50,10 +50,27 @@ fn a_plan_reports_draws_and_searches() {
 }
 
 #[test]
+fn cores_become_the_threads_of_one_partition() {
+    let turn = Cluster::init("plan-threads", 1);
+    let [one, four, sharded] = ["--cores 1", "--cores 4", "--cores 4 --shards 2"]
+        .map(|flags| plan(&turn, &format!("--nodes 3 -c 8 -P 512 {flags}")).1);
+    let layout =
+        |report: &Value| ["partitions", "threads_per_shard"].map(|name| report[name].as_u64().unwrap());
+    assert_eq!([&one, &four, &sharded].map(layout), [[1, 1], [1, 4], [2, 2]]);
+    assert!(one["predicted_per_s"].as_f64() < four["predicted_per_s"].as_f64(), "{one} {four}");
+    assert_eq!(sharded["threads"][3]["shard"], 1, "{sharded}");
+    let busiest = &four["busiest_thread"];
+    assert_eq!(busiest["utilization"], four["utilization"]["thread"], "{four}");
+    assert!(busiest["cpu_us_per_op"].as_f64() < one["busiest_thread"]["cpu_us_per_op"].as_f64(), "{four}");
+}
+
+#[test]
 fn calibration_is_saved_and_then_used() {
     let turn = Cluster::init("plan-calibrate", 5);
     assert_eq!(plan(&turn, "-c 1 -P 1").1["calibration"], Value::Null);
     let (code, fitted) = plan(&turn, "calibrate");
     assert!(code == 0 && fitted["file"].is_string(), "{fitted}");
+    let factors = fitted["calibration"]["roles"].as_object().expect("a factor for each role");
+    assert!(factors.len() == 9 && factors.values().any(|factor| *factor != 1.0), "{fitted}");
     assert_eq!(plan(&turn, "-c 1 -P 1").1["calibration"], fitted["file"]);
 }

@@ -1,6 +1,7 @@
 //! What the nodes say of themselves during a load, and what that explains.
 
 mod tail;
+mod threads;
 mod watch;
 
 pub(crate) use tail::Finding;
@@ -38,6 +39,8 @@ pub struct StageReport {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Details {
     pub nodes: Vec<Node>,
+    /// The throughput of the load, by which the threads' CPU time is divided.
+    pub commands_per_s: f64,
     /// Each generator's host, and the share of a core that it has used.
     pub generators: Vec<(String, f64)>,
     /// With the number of neighbours.
@@ -54,6 +57,10 @@ pub(crate) struct Node {
     pub description: Value,
     /// The cores that it has used; `None` unless it has answered throughout.
     pub cores: Option<f64>,
+    /// Its data-plane threads; empty unless it has answered throughout.
+    pub threads: Vec<threads::Thread>,
+    /// Its role in group 1 at the end.
+    pub role: String,
     pub resident_bytes: u64,
     /// In the order of `Stage::ALL`.
     pub stages: [Series; Stage::ALL.len()],
@@ -119,7 +126,7 @@ impl Node {
         .replace(char::is_control, " ")
     }
 
-    fn to_json(&self) -> Value {
+    fn to_json(&self, threads: Value) -> Value {
         let stage = |(stage, series): (Stage, &Series)| {
             let (nanos, timeline) = (
                 series.total(),
@@ -139,6 +146,7 @@ impl Node {
         };
         let mut node = self.description.clone();
         (node["cpu_cores"], node["resident_bytes"]) = (self.cores.into(), self.resident_bytes.into());
+        (node["role"], node["threads"]) = (self.role.as_str().into(), threads);
         node["stages"] = self.timed_stages().map(stage).collect();
         node["events"] = self
             .events
@@ -242,6 +250,7 @@ impl Details {
         }
         rows.extend(tail::explain(&self.nodes).into_iter().map(|finding| ("tail", finding.text)));
         rows.extend(self.warnings().into_iter().map(|text| ("warning", text)));
+        rows.extend(self.busiest_thread_row());
         rows
     }
 
@@ -249,7 +258,8 @@ impl Details {
     pub fn added_to(&self, mut report: Value) -> Value {
         let finding =
             |Finding { node, stage, text, .. }| json!({"node": node, "stage": stage.name(), "text": text});
-        report["by_node"] = self.nodes.iter().map(Node::to_json).collect();
+        report["by_node"] = self.nodes.iter().map(|node| node.to_json(self.threads_to_json(node))).collect();
+        self.add_busiest(&mut report);
         report["tail"] = tail::explain(&self.nodes).into_iter().map(finding).collect();
         report["generators"] =
             self.generators.iter().map(|(host, busy)| json!({"host": host, "cpu_cores": busy})).collect();

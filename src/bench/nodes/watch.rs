@@ -1,6 +1,6 @@
 //! [`Watcher`]: samples every node during a load, each from a thread of its own, so that a frozen node delays no other.
 
-use super::{Node, histogram_of};
+use super::{Node, histogram_of, threads};
 use crate::plan::Plan;
 use quorate_runtime::http::client::{Client, in_parallel};
 use quorate_runtime::meter::Stage;
@@ -95,6 +95,7 @@ fn watch(
     while due < length && is_alive() {
         due = length.min(now() + PERIOD);
         node.cores = None;
+        node.threads.clear();
         while now() + PROBE_PERIOD < due {
             std::thread::sleep(Duration::from_secs_f64(PROBE_PERIOD));
             let asked = now();
@@ -106,6 +107,9 @@ fn watch(
         let Ok(sample) = sample else { continue };
         node.cores = (sample.0["boot"] == first.0["boot"])
             .then(|| (sample.number("cpu_seconds") - first.number("cpu_seconds")) / (sample.1 - first.1));
+        // The load ends at `length`, however late the last reply comes.
+        node.threads = threads::between(&first.0, &sample.0, sample.1.min(length) - first.1);
+        node.role = sample.0["role"].as_str().unwrap_or_default().into();
         node.resident_bytes = sample.number("resident_bytes") as u64;
         seen = node.add_events(&sample, seen);
         if due == length || length / INTERVALS_MAX <= sample.1 - before.1 {

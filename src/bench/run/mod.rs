@@ -319,6 +319,7 @@ impl Testbed {
                 scenario,
             )
         };
+        measured.recorder.details.commands_per_s = report.achieved_per_s;
         Ok(Outcome { report, measured, started: usage.started })
     }
 
@@ -403,8 +404,9 @@ fn with_details(mut report: Report, plan: &Plan, details: &Details, scenario: &S
 impl Outcome {
     /// The report for people, with what the nodes have said.
     pub fn to_text(&self) -> String {
-        self.report.to_text()
-            + &crate::report::table(&self.measured.recorder.details.rows(self.report.topology.is_none()))
+        let details = &self.measured.recorder.details;
+        let rows = [details.rows(self.report.topology.is_none()), details.thread_rows()].concat();
+        self.report.to_text() + &crate::report::table(&rows)
     }
 
     /// The same for programs.

@@ -7,8 +7,8 @@ use clap::Args;
 use quorate_bench::data_dir::Place;
 use quorate_bench::units::grouped;
 use quorate_runtime::io::affinity;
-use quorate_sim::capacity::fit::{self, Sample};
-use quorate_sim::capacity::{Calibration, Setup};
+use quorate_sim::capacity::fit::{self, ROLE_PROBE_THREADS, RoleSample, Sample};
+use quorate_sim::capacity::{Calibration, RoleFactors, Setup};
 use serde_json::{Value, json};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -37,6 +37,7 @@ pub(super) struct CalibrateArgs {
 /// A calibration, and its file unless it is the built-in one.
 pub(super) struct Model {
     pub calibration: Calibration,
+    pub roles: RoleFactors,
     pub file: Option<PathBuf>,
 }
 
@@ -48,7 +49,7 @@ fn usual_file() -> Option<PathBuf> {
 
 pub(super) fn load(named: Option<&Path>) -> Result<Model, Failure> {
     let Some(file) = named.map(PathBuf::from).or_else(|| usual_file().filter(|file| file.exists())) else {
-        return Ok(Model { calibration: Calibration::default(), file: None });
+        return Ok(Model { calibration: Calibration::default(), roles: RoleFactors::built_in(), file: None });
     };
     let text = std::fs::read_to_string(&file).map_err(|error| Failure::io(&file, "read it", &error))?;
     let invalid = |why| {
@@ -57,7 +58,8 @@ pub(super) fn load(named: Option<&Path>) -> Result<Model, Failure> {
             file.display()
         ))
     };
-    Ok(Model { calibration: Calibration::parse(&text).map_err(invalid)?, file: Some(file) })
+    let calibration = Calibration::parse(&text).map_err(invalid)?;
+    Ok(Model { calibration, roles: RoleFactors::parse(&text).map_err(invalid)?, file: Some(file) })
 }
 
 pub(super) fn run(args: &CalibrateArgs, output: Output) -> Result<(), Failure> {
@@ -78,14 +80,14 @@ pub(super) fn run(args: &CalibrateArgs, output: Output) -> Result<(), Failure> {
         disk_bytes_per_s,
         ..Calibration::default()
     };
-    let (probes, mut samples) = (fit::probes(), Vec::new());
-    for (index, setup) in probes.iter().enumerate() {
-        output.progress()(&format!("benchmark {} of {}: {}", index + 1, probes.len(), flags(setup)));
-        samples.push(measure(setup, place.path())?);
-    }
+    let (samples, role_samples) = measure_all(place.path(), output)?;
     output.progress()("fitting the costs");
-    let model = Model { calibration: fit::fit(&host, &samples), file: Some(file.clone()) };
-    let text = serde_json::to_string_pretty(&model.calibration).expect("plain data") + "\n";
+    let calibration = fit::fit(&host, &samples);
+    let model =
+        Model { roles: fit::fit_roles(&calibration, &role_samples), calibration, file: Some(file.clone()) };
+    let mut saved = json!(model.calibration);
+    saved["roles"] = json!(model.roles);
+    let text = serde_json::to_string_pretty(&saved).expect("plain data") + "\n";
     std::fs::write(&file, text).map_err(|error| Failure::io(&file, "write it", &error))?;
     let runs: Vec<_> = samples
         .iter()
@@ -104,7 +106,7 @@ pub(super) fn run(args: &CalibrateArgs, output: Output) -> Result<(), Failure> {
     };
     output.print(text, || {
         let run = |(flags, measured, modelled): &(String, f64, f64)| json!({"flags": flags, "achieved_per_s": measured, "predicted_per_s": modelled});
-        json!({"file": file, "calibration": model.calibration, "benchmarks": runs.iter().map(run).collect::<Value>()})
+        json!({"file": file, "calibration": saved, "benchmarks": runs.iter().map(run).collect::<Value>()})
     });
     Ok(())
 }
@@ -141,34 +143,70 @@ fn flags(setup: &Setup) -> String {
     )
 }
 
-fn measure(setup: &Setup, dir: &Path) -> Result<Sample, Failure> {
-    let failed =
-        |why: String| Failure::new(Exit::Error, format!("`quorate bench {}` failed: {why}", flags(setup)));
-    let mut command = Command::new(std::env::current_exe().map_err(|error| failed(error.to_string()))?);
-    command.arg("bench").args(flags(setup).split(' ')).args([
-        "-t",
-        "2s",
-        "--warm-up",
-        "700ms",
-        "--no-results",
-        "-o",
-        "json",
-    ]);
-    let out = command.arg("--dir").arg(dir).output().map_err(|error| failed(error.to_string()))?;
-    let report: Value = serde_json::from_slice(&out.stdout).unwrap_or_default();
-    let number = |value: &Value| {
-        let why = || {
-            failed(
-                String::from_utf8_lossy(&out.stderr).lines().last().unwrap_or("no command succeeded").into(),
-            )
-        };
-        value.as_f64().filter(|number| 0.0 < *number).ok_or_else(why)
+fn measure_all(dir: &Path, output: Output) -> Result<(Vec<Sample>, Vec<RoleSample>), Failure> {
+    let (probes, role_probes) = (fit::probes(), fit::role_probes());
+    let (count, mut begun) = (probes.len() + role_probes.len(), 0);
+    let mut run = |flags: String| {
+        begun += 1;
+        output.progress()(&format!("benchmark {begun} of {count}: {flags}"));
+        Run::of(flags, dir)
     };
-    Ok(Sample {
-        setup: setup.clone(),
-        per_second: number(&report["achieved_per_s"])?,
-        nodes_us: number(&report["cpu_us_per_op"]["nodes"])?,
-        generator_us: number(&report["cpu_us_per_op"]["load"])?,
-        memory_bytes: number(&report["memory_bytes_per_node"])? as u64,
-    })
+    let (mut samples, mut role_samples) = (Vec::new(), Vec::new());
+    for setup in probes {
+        samples.push(run(flags(&setup))?.sample(setup)?);
+    }
+    for setup in role_probes {
+        let flags = format!("{} --set placement.cores={ROLE_PROBE_THREADS}", flags(&setup));
+        role_samples.push(run(flags)?.role_sample(setup)?);
+    }
+    Ok((samples, role_samples))
+}
+
+/// One run of `quorate bench`.
+struct Run {
+    flags: String,
+    report: Value,
+    /// The last line of its standard error, which explains a missing figure.
+    complaint: String,
+}
+
+fn failed(flags: &str, why: &dyn std::fmt::Display) -> Failure {
+    Failure::new(Exit::Error, format!("`quorate bench {flags}` failed: {why}"))
+}
+
+impl Run {
+    fn of(flags: String, dir: &Path) -> Result<Run, Failure> {
+        let mut command = Command::new(std::env::current_exe().map_err(|error| failed(&flags, &error))?);
+        command
+            .arg("bench")
+            .args(flags.split(' '))
+            .args("-t 2s --warm-up 700ms --no-results -o json".split(' '));
+        let out = command.arg("--dir").arg(dir).output().map_err(|error| failed(&flags, &error))?;
+        let complaint =
+            String::from_utf8_lossy(&out.stderr).lines().last().unwrap_or("no command succeeded").into();
+        Ok(Run { flags, report: serde_json::from_slice(&out.stdout).unwrap_or_default(), complaint })
+    }
+
+    /// The positive number at a JSON pointer.
+    fn number(&self, pointer: &str) -> Result<f64, Failure> {
+        let number = self.report.pointer(pointer).and_then(Value::as_f64);
+        number.filter(|number| 0.0 < *number).ok_or_else(|| failed(&self.flags, &self.complaint))
+    }
+
+    fn sample(&self, setup: Setup) -> Result<Sample, Failure> {
+        Ok(Sample {
+            setup,
+            per_second: self.number("/achieved_per_s")?,
+            nodes_us: self.number("/cpu_us_per_op/nodes")?,
+            generator_us: self.number("/cpu_us_per_op/load")?,
+            memory_bytes: self.number("/memory_bytes_per_node")? as u64,
+        })
+    }
+
+    fn role_sample(&self, setup: Setup) -> Result<RoleSample, Failure> {
+        self.number("/busiest_node/cpu_us_per_op")?;
+        let thread = |it: &Value| Some((it["roles"].as_str()?.to_owned(), it["cpu_us_per_op"].as_f64()?));
+        let threads = self.report["busiest_node"]["threads"].as_array().into_iter().flatten();
+        Ok(RoleSample { setup, threads: threads.filter_map(thread).collect() })
+    }
 }

@@ -1,5 +1,6 @@
 //! [`Estimate`]: a prediction with the band in which a measurement should lie.
 
+use super::calibrate::Model;
 use quorate_bench::units::grouped;
 use quorate_sim::capacity::{Calibration, Prediction, Setup};
 
@@ -20,15 +21,16 @@ impl Estimate {
         prediction: Prediction,
         setup: &Setup,
         partitions: usize,
-        calibration: &Calibration,
+        Model { calibration, roles, .. }: &Model,
     ) -> Estimate {
         let run = |setup: &Setup, factor: f64| {
             let Calibration { slowdown, loopback_us, sync_us, .. } = *calibration;
             let (slowdown, loopback_us, sync_us) =
                 (slowdown * factor, loopback_us * factor, sync_us.map(|us| us * factor));
-            setup.predict_partitioned(
+            setup.predict_with_roles(
                 partitions,
                 &Calibration { slowdown, loopback_us, sync_us, ..calibration.clone() },
+                roles,
             )
         };
         let ends = std::thread::scope(|scope| {

@@ -54,7 +54,7 @@ pub(super) struct PlanArgs {
     /// Give each node a host of its own with this many cores [default: all nodes and the load share this host, as in `bench`]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=64))]
     cores: Option<u8>,
-    /// Shards per node [default: one for each of --cores]
+    /// Shards per node, which divide --cores among their threads [default: 1; with a target, more if one cannot carry the rate]
     #[arg(long, value_name = "S", value_parser = clap::value_parser!(u8).range(1..=64))]
     shards: Option<u8>,
     /// Partitions of the keys. Each connection uses one, at its leader [default: one for each shard]
@@ -69,7 +69,7 @@ pub(super) struct PlanArgs {
     /// Commands per second (open loop), or `max` (closed loop)
     #[arg(long, default_value = "max", value_parser = parse_rate, value_name = "N|max")]
     rate: Rate,
-    /// Number of connections [default: 64, or 16 for each shard]
+    /// Number of connections [default: 64, or 16 for each of --shards, or else of --cores]
     #[arg(long, short, value_parser = clap::value_parser!(u32).range(1..))]
     connections: Option<u32>,
     /// Commands in flight per connection [default: 16; with a target, as many as its rate needs]
@@ -140,11 +140,11 @@ impl PlanArgs {
     }
 
     fn predict(&self, setup: &Setup, model: &Model) -> Prediction {
-        setup.predict_partitioned(self.partitions(setup), &model.calibration)
+        setup.predict_with_roles(self.partitions(setup), &model.calibration, &model.roles)
     }
 
     fn estimate(&self, prediction: Prediction, setup: &Setup, model: &Model) -> Estimate {
-        Estimate::around(prediction, setup, self.partitions(setup), &model.calibration)
+        Estimate::around(prediction, setup, self.partitions(setup), model)
     }
 
     fn named_protocol(&self) -> Option<ProtocolName> {
@@ -169,19 +169,19 @@ impl PlanArgs {
         cores: Option<u8>,
     ) -> Result<Setup, Failure> {
         let (regions, usual) = (self.replicating_regions(), if self.regions.is_some() { 3 } else { 5 });
-        let shards = usize::from(self.shards.or(cores).unwrap_or(1));
+        let usual_connections = 64.max(16 * usize::from(self.shards.or(cores).unwrap_or(1)));
         let wan = self.wan.filter(|_| self.regions.is_none() || 1 < regions);
         let setup = Setup {
             protocol,
             nodes: nodes.or(self.nodes.map(usize::from)).unwrap_or(usual) * regions,
             regions,
-            shards,
+            shards: self.shards.map_or(1, usize::from),
             cores: cores.map(usize::from),
             wan: wan.map(|Shape { latency, jitter, bandwidth, .. }| Link { latency, jitter, bandwidth }),
             is_durable: self.durability != "none",
             disk_latency: self.disk_latency,
             rate: if let Rate::PerSecond(rate) = self.rate { Some(rate) } else { None },
-            connections: self.connections.map_or(64.max(16 * shards), |count| count as usize),
+            connections: self.connections.map_or(usual_connections, |count| count as usize),
             in_flight: self.in_flight.map_or(16, |count| count as usize),
             value_bytes: self.value_bytes as usize,
             reads: self.workload.map_or(f64::from(self.reads) / 100.0, Mix::read_share),

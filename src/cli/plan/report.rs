@@ -9,7 +9,7 @@ use quorate_bench::page::{Curve, scaling_page};
 use quorate_bench::report::Latency;
 use quorate_core::limits::NODES_MAX;
 use quorate_sim::ProtocolName;
-use quorate_sim::capacity::{Prediction, Setup};
+use quorate_sim::capacity::{Prediction, Setup, ThreadLoad};
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -43,7 +43,12 @@ pub(super) fn caveat(model: &Model) -> String {
 pub(super) fn row(setup: &Setup, prediction: &Prediction) -> Vec<String> {
     let (name, latency) = (setup.protocol.kind().name().to_owned(), latency(prediction));
     let cores = setup.cores.map_or("shared".into(), |cores| cores.to_string());
-    let (rate, bottleneck) = (rate(prediction), prediction.bottleneck.into());
+    let cores = if setup.shards == 1 { cores } else { format!("{cores}, {} shards", setup.shards) };
+    let bottleneck = match prediction.busiest_thread() {
+        Some(thread) if prediction.bottleneck == "thread" => format!("thread ({})", thread.roles),
+        _ => prediction.bottleneck.into(),
+    };
+    let rate = rate(prediction);
     vec![
         name,
         setup.nodes.to_string(),
@@ -55,10 +60,24 @@ pub(super) fn row(setup: &Setup, prediction: &Prediction) -> Vec<String> {
     ]
 }
 
-fn explain(bottleneck: &str) -> &'static str {
-    match bottleneck {
+fn explain_thread(busiest: &ThreadLoad) -> String {
+    let roles = &busiest.roles;
+    // These roles never get a second thread.
+    let is_alone = ["replica", "store", "log", "rx tx"].contains(&roles.as_str());
+    let cure = if is_alone {
+        "more cores do not split it, but more partitions on more hosts or shards do"
+    } else {
+        "add cores"
+    };
+    format!("thread {} ({roles}) is busy; {cure}", busiest.thread)
+}
+
+fn explain(prediction: &Prediction) -> String {
+    if let Some(busiest) = prediction.busiest_thread().filter(|_| prediction.bottleneck == "thread") {
+        return explain_thread(busiest);
+    }
+    let text = match prediction.bottleneck {
         "cpu" => "the cores of a host are busy; add cores",
-        "thread" => "one thread is busy; spread the keys over more shards",
         "disk" => "a disk's bandwidth is used up",
         "network" => "a link's bandwidth is used up",
         "generator" => "the load generator's thread is busy",
@@ -66,7 +85,21 @@ fn explain(bottleneck: &str) -> &'static str {
             "nothing is busy; the clients wait for round trips and syncs, so put more commands in flight"
         }
         _ => "the cluster keeps up with the offered rate",
+    };
+    text.into()
+}
+
+/// Nothing for a node with one thread.
+fn thread_table(threads: &[ThreadLoad]) -> String {
+    if threads.len() < 2 {
+        return String::new();
     }
+    let head = ["THREAD", "SHARD", "BUSY", "CPU/COMMAND", "ROLES"].map(String::from).to_vec();
+    let row = |it: &ThreadLoad| {
+        let busy = format!("{:.0} %", 100.0 * it.utilization);
+        vec![it.thread.to_string(), it.shard.to_string(), busy, duration(it.cpu_us_per_op), it.roles.clone()]
+    };
+    columns(&std::iter::once(head).chain(threads.iter().map(row)).collect::<Vec<_>>()) + "\n"
 }
 
 pub(super) fn to_text(setup: &Setup, estimate: &Estimate, model: &Model) -> String {
@@ -96,9 +129,10 @@ pub(super) fn to_text(setup: &Setup, estimate: &Estimate, model: &Model) -> Stri
         ),
         ("memory", format!("{} per node", megabytes(prediction.memory_bytes as f64))),
         ("utilization", shares.map(|(name, share)| format!("{name} {:.0} %", share * 100.0)).join(", ")),
-        ("bottleneck", format!("{}: {}", prediction.bottleneck, explain(prediction.bottleneck))),
+        ("bottleneck", format!("{}: {}", prediction.bottleneck, explain(prediction))),
     ];
-    format!("{}\n{}", columns(&rows.map(|(name, text)| vec![name.to_owned(), text])), caveat(model))
+    let summary = columns(&rows.map(|(name, text)| vec![name.to_owned(), text]));
+    format!("{summary}\n{}{}", thread_table(&prediction.threads), caveat(model))
 }
 
 pub(super) fn to_json(setup: &Setup, estimate: &Estimate, model: &Model) -> Value {
@@ -122,6 +156,9 @@ pub(super) fn to_json(setup: &Setup, estimate: &Estimate, model: &Model) -> Valu
         "cpu_us_per_op": prediction.cpu_us_per_op,
         "utilization": prediction.utilization,
         "bottleneck": prediction.bottleneck,
+        "threads_per_shard": setup.threads_per_shard(),
+        "threads": prediction.threads,
+        "busiest_thread": prediction.busiest_thread(),
     })
 }
 

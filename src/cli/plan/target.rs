@@ -73,6 +73,20 @@ pub(super) fn run(args: &PlanArgs, model: &Model, output: Output) -> Result<(), 
     }
 }
 
+/// The cores and shards to try, in order. Threads come first, because clients pay nothing for them. More shards then split the roles
+/// that have only one thread.
+fn layouts(args: &PlanArgs) -> Vec<(u8, u8)> {
+    let sizes = args.cores.map_or(CORES.to_vec(), |cores| vec![cores]);
+    let mut layouts: Vec<_> = sizes.iter().map(|cores| (*cores, args.shards.unwrap_or(1))).collect();
+    if let (None, Some(&cores)) = (args.shards, sizes.last()) {
+        let most = args.partitions.map_or(cores, |count| count.min(cores));
+        layouts.extend(
+            (2..=most).filter(|it| it.is_power_of_two() || *it == most).map(|shards| (cores, shards)),
+        );
+    }
+    layouts
+}
+
 /// The smallest hosts that meet the target, or else the last that were tried.
 fn smallest(
     args: &PlanArgs,
@@ -85,8 +99,8 @@ fn smallest(
     let needed = if protocol.capabilities().is_byzantine() { 3 * faults + 1 } else { 2 * faults + 1 };
     let nodes = (args.nodes.is_none() && args.regions.is_none()).then_some(needed);
     let mut last = None;
-    for cores in args.cores.map_or(CORES.to_vec(), |cores| vec![cores]) {
-        let mut setup = args.setup(protocol, nodes, Some(cores))?;
+    for (cores, shards) in layouts(args) {
+        let mut setup = Setup { shards: shards.into(), ..args.setup(protocol, nodes, Some(cores))? };
         if args.in_flight.is_none() {
             // By Little's law, this many are in flight when every command takes as long as the objective allows.
             let window = rate as f64 * slo.limits_us().map(|(_, us)| us).fold(0.0, f64::max) / 1e6;

@@ -6,6 +6,7 @@ use crate::agent::NodeAgent;
 use crate::events::{Event, EventSink};
 use crate::groups::status::{StoreStatus, Told};
 use crate::status::groups::{fill_replica, fill_role};
+use crate::status::threads::ThreadTime;
 use crate::status::{Facts, PeerFacts, Status};
 use quorate_core::base::ring::Consumer;
 use quorate_core::base::{NodeId, Number, Reign};
@@ -14,10 +15,10 @@ use quorate_core::protocol::Cause;
 use quorate_core::wire::hop::{LinkEvent, PeerNumbers};
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::roster::Roster;
-use quorate_runtime::io::Driver;
+use quorate_runtime::io::{Driver, process};
 use quorate_runtime::log::Told as LogTold;
 use quorate_runtime::meter::turn::Turns;
-use quorate_runtime::meter::{Board, Figures};
+use quorate_runtime::meter::{Board, Figures, Metered, Report};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,6 +94,9 @@ pub struct ReplicaSight {
 /// Publishes one core's metrics, events and heartbeats.
 pub struct Watch {
     core: usize,
+    shard: u8,
+    /// The names of its agents. Empty in the simulator, whose nodes have no threads of their own.
+    roles: String,
     status: Arc<Status>,
     board: Arc<Board>,
     events: EventSink,
@@ -115,7 +119,9 @@ impl Watch {
         let (figures, turns) = (Figures::new(labels), Turns::new(agents));
         // The board gives back what lay there, so both copies need the labels.
         board.publish(core, &mut figures.clone());
-        Watch { core, status, board, events, figures, turns, sights }
+        let shard = labels.iter().find(|(name, _)| *name == "shard").and_then(|(_, it)| it.parse().ok());
+        let (shard, roles) = (shard.unwrap_or(0), agents.join(" "));
+        Watch { core, shard, roles, status, board, events, figures, turns, sights }
     }
 
     /// An agent has taken a turn.
@@ -161,11 +167,13 @@ impl Watch {
 
     /// Once a second.
     pub fn report(&mut self, agents: &[Box<dyn NodeAgent>], driver: &dyn Driver) {
-        use quorate_runtime::meter::{Metered, Report};
         self.figures.clear();
         driver.report(&self.core.to_string(), &mut self.figures);
         agents.iter().for_each(|agent| agent.report(&mut self.figures));
         self.turns.report(&mut self.figures);
+        if !self.roles.is_empty() {
+            self.report_cpu_time();
+        }
         if self.core == 0 {
             let (help, uptime) =
                 ("How long the node had run when its metrics were refreshed.", self.status.uptime());
@@ -187,6 +195,23 @@ impl Watch {
                 facts.clock_warning = clock_warning;
             });
         }
+    }
+
+    fn report_cpu_time(&mut self) {
+        let cpu_seconds = process::thread_cpu_time().as_secs_f64();
+        self.figures.gauge(
+            "quorate_thread_cpu_seconds",
+            "CPU time that a data-plane thread has used. It only rises.",
+            &[("thread", &self.core.to_string()), ("roles", &self.roles)],
+            cpu_seconds,
+        );
+        self.status.threads.publish(ThreadTime {
+            thread: self.core as u32,
+            shard: self.shard,
+            roles: self.roles.clone(),
+            cpu_seconds,
+            uptime: self.status.uptime().as_secs_f64(),
+        });
     }
 }
 

@@ -8,6 +8,7 @@ pub(crate) mod healing;
 pub(crate) mod model_quality;
 pub mod overview;
 pub mod snapshot_requests;
+pub mod threads;
 
 use crate::observations::{Connectivity, Reports};
 use crate::sync::env;
@@ -258,6 +259,7 @@ pub struct Status {
     pub(crate) adapt: adapt::Shared,
     pub(crate) monitors: Reports,
     pub(crate) summaries: Summaries,
+    pub(crate) threads: threads::ThreadTimes,
     pub(crate) model_quality: ModelQuality,
     facts: Mutex<Facts>,
     /// Of the shards from 1 on.
@@ -288,6 +290,7 @@ impl Status {
             monitors: Reports::default(),
             shards: Mutex::new((1..facts.shards).map(|_| ShardFacts::default()).collect()),
             summaries: Summaries::default(),
+            threads: Default::default(),
             model_quality: ModelQuality::default(),
             facts: Mutex::new(facts),
             proofs: Mutex::default(),

@@ -1,6 +1,7 @@
 //! [`Overview`]: the JSON of `GET /overview`. Nodes are named by their member ids, and counters run from a node's start.
 
 use super::GroupCounts;
+use super::threads::ThreadTime;
 use crate::observations::Connectivity;
 use quorate_core::base::{NodeId, SortedMap};
 use quorate_runtime::meter::Buckets;
@@ -201,6 +202,8 @@ pub(crate) struct State {
     pub(crate) asked_at: Option<Instant>,
     pub(crate) answered_at: SortedMap<NodeId, Instant>,
     pub(crate) received: SortedMap<NodeId, (Instant, Summary)>,
+    /// The threads that came with each summary.
+    pub(crate) threads: SortedMap<NodeId, Vec<ThreadTime>>,
     /// The groups that each node led at its last summary.
     pub(crate) leads: SortedMap<NodeId, Vec<u32>>,
     /// By member id.

@@ -10,6 +10,29 @@ pub fn cpu_time(process: u32) -> Option<Duration> {
     if unsafe { libc::clock_getcpuclockid(process, &mut clock) } != 0 {
         return None;
     }
+    read_cpu_clock(clock)
+}
+
+/// The CPU clock of one thread, which any thread of the process can read.
+#[derive(Clone, Copy, Debug)]
+pub struct ThreadClock(libc::clockid_t);
+
+impl ThreadClock {
+    /// That of the calling thread.
+    pub fn current() -> Option<ThreadClock> {
+        let mut clock = 0;
+        // SAFETY: the calling thread exists, and `clock` outlives the call.
+        let result = unsafe { libc::pthread_getcpuclockid(libc::pthread_self(), &mut clock) };
+        (result == 0).then_some(ThreadClock(clock))
+    }
+
+    /// `None` once the thread has ended.
+    pub fn cpu_time(self) -> Option<Duration> {
+        read_cpu_clock(self.0)
+    }
+}
+
+fn read_cpu_clock(clock: libc::clockid_t) -> Option<Duration> {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` is a valid timespec that outlives the call.
     if unsafe { libc::clock_gettime(clock, &mut time) } != 0 {

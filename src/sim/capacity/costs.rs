@@ -4,7 +4,7 @@ use quorate_core::base::Prng;
 use serde::{Deserialize, Serialize};
 
 /// The built-in calibration, which `plan calibrate` has fitted on the 2-core host of `docs/reference/performance.md`.
-const DEFAULT: &str = include_str!("default.json");
+pub(super) const DEFAULT: &str = include_str!("default.json");
 /// The ranks of `Calibration::sync_us`, in thousandths.
 const RANKS: [u64; 5] = [0, 500, 900, 990, 999];
 
@@ -34,9 +34,8 @@ pub struct Work {
     pub coded_kilobyte: f64,
 }
 
-/// The costs of one kind of host.
+/// The costs of one kind of host. Its file also holds the factors of the roles, which are read separately.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 pub struct Calibration {
     /// The host's cores.
     pub cores: usize,
@@ -93,6 +92,9 @@ impl Work {
     pub(super) fn plus(self, more: Work) -> Work {
         let (own, more) = (self.to_array(), more.to_array());
         Work::from_array(std::array::from_fn(|kind| own[kind] + more[kind]))
+    }
+    pub(super) fn times(self, factor: f64) -> Work {
+        Work::from_array(self.to_array().map(|count| count * factor))
     }
     /// The microseconds that these counts take at these costs.
     pub(super) fn at(self, costs: Work) -> f64 {

@@ -1,9 +1,11 @@
 //! Fits a [`Calibration`] to benchmarks. The model counts each benchmark's work per command, and least squares finds the costs that
 //! explain the measured CPU times. Batch sizes depend on the costs, so this is repeated.
 
-use super::{Calibration, Prediction, Setup, Work};
+use super::roles::ROLES;
+use super::{Calibration, Prediction, RoleFactors, Setup, Work};
 use crate::options::ProtocolName;
 use quorate_core::base::Arrange;
+use quorate_runtime::config::cores::Role;
 
 const ROUNDS: usize = 3;
 /// How strongly a cost is held near its built-in value, scaled to this host. It decides where the benchmarks cannot tell two costs apart.
@@ -24,6 +26,50 @@ pub struct Sample {
     pub generator_us: f64,
     /// The resident memory of a node.
     pub memory_bytes: u64,
+}
+
+/// What `bench` has measured for one of [`role_probes`].
+#[derive(Clone, Debug)]
+pub struct RoleSample {
+    /// The configuration.
+    pub setup: Setup,
+    /// The threads of the busiest node: the names of their roles, and their CPU time per command.
+    pub threads: Vec<(String, f64)>,
+}
+
+/// With so many threads, the roles that a layout can separate have threads of their own.
+pub const ROLE_PROBE_THREADS: usize = 8;
+
+/// The configurations to measure with [`ROLE_PROBE_THREADS`] threads. Long pipelines keep the wake-ups from hiding the work.
+pub fn role_probes() -> Vec<Setup> {
+    let probe = |(protocol, nodes)| Setup { in_flight: 64, ..Setup::new(protocol, nodes) };
+    [(ProtocolName::Raft, 3), (ProtocolName::Pbft, 4)].map(probe).into()
+}
+
+/// Finds the factors that give each role its measured share of a node's CPU time. Only shares are used, because threads that compete for
+/// the cores of one host cost more than they do on cores of their own.
+pub fn fit_roles(fitted: &Calibration, samples: &[RoleSample]) -> RoleFactors {
+    let ratios = |sample: &RoleSample| share_ratios(&sample.setup.predict(fitted).role_us, &sample.threads);
+    let ratios: Vec<(Role, f64)> = samples.iter().flat_map(ratios).collect();
+    let factor = |role: Role| {
+        let mean = geometric_mean(ratios.iter().filter(|it| it.0 == role).map(|it| it.1));
+        (role.agent().to_owned(), mean.clamp(*RoleFactors::RANGE.start(), *RoleFactors::RANGE.end()))
+    };
+    RoleFactors(Role::ALL.map(factor).into())
+}
+
+/// For each role, the measured share of its threads divided by their modelled share.
+pub(super) fn share_ratios(role_us: &[f64; ROLES], threads: &[(String, f64)]) -> Vec<(Role, f64)> {
+    let has = |names: &str, role: Role| names.split(' ').any(|name| name == role.agent());
+    let owners = |role| threads.iter().filter(move |(names, _)| has(names, role));
+    let modelled = |(names, _): &(String, f64)| -> f64 {
+        let own = Role::ALL.into_iter().filter(|role| has(names, *role));
+        own.map(|role| role_us[role as usize] / owners(role).count() as f64).sum()
+    };
+    let scale = role_us.iter().sum::<f64>() / threads.iter().map(|it| it.1).sum::<f64>();
+    let ratio =
+        |role| scale * owners(role).map(|it| it.1).sum::<f64>() / owners(role).map(modelled).sum::<f64>();
+    Role::ALL.map(|role| (role, ratio(role))).into()
 }
 
 /// The configurations to measure. Each stresses other costs.

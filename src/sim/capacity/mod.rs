@@ -1,7 +1,8 @@
 //! The capacity planner: a discrete-event simulation that runs the real shards and protocol cores on modelled cores, disks and links.
 //!
 //! - `costs`: what each kind of work costs on one kind of host. `fit` derives that from benchmarks.
-//! - `load`: the load generator. `node`: one thread of a node, which counts its work. `partition`: one of its replicas.
+//! - `load`: the load generator. `node`: one shard of a node, which counts its work. `partition`: one of its replicas.
+//! - `roles`: which role does that work, and on which threads.
 //! - `model`: the event loop, which turns that work into time.
 
 mod costs;
@@ -10,13 +11,16 @@ mod load;
 mod model;
 mod node;
 mod partition;
+mod roles;
 #[cfg(test)]
 mod tests;
 
 pub use costs::{Calibration, Work};
+pub use roles::RoleFactors;
 
 use crate::options::ProtocolName;
 use quorate_core::crypto::threshold;
+use quorate_core::limits::CORES_MAX;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -32,9 +36,10 @@ pub struct Setup {
     pub nodes: usize,
     /// The regions over which the members are spread evenly. The clients are in the first.
     pub regions: usize,
-    /// The threads of each node. Each runs one group, with an equal share of the keys.
+    /// The shards of each node. Each runs one group, with an equal share of the keys.
     pub shards: usize,
-    /// The cores of each node's own host. With `None`, all nodes and the load generator share the calibrated host, as in `bench`.
+    /// The cores of each node's own host, which its shards divide among their threads. With `None`, each shard has one thread, and all
+    /// nodes and the load generator share the calibrated host, as in `bench`.
     pub cores: Option<usize>,
     /// The links between regions; with one region, between all nodes.
     pub wan: Option<Link>,
@@ -88,10 +93,30 @@ pub struct Prediction {
     pub bottleneck: &'static str,
     /// How far the highest term or view has risen under the load.
     pub leader_changes: u64,
+    /// The threads of the node that has the busiest.
+    #[doc(hidden)]
+    pub threads: Vec<ThreadLoad>,
+    /// The CPU time of each role on the busiest node, in proportion.
+    role_us: [f64; roles::ROLES],
     /// The work of all nodes per command.
     work: Work,
     /// The pipelines that clients send per command.
     pipelines: f64,
+}
+
+/// The predicted load of one thread.
+#[derive(Clone, Debug, Serialize)]
+pub struct ThreadLoad {
+    /// Its number in the node.
+    pub thread: usize,
+    /// Its shard.
+    pub shard: usize,
+    /// The names of its roles, separated by spaces.
+    pub roles: String,
+    /// Its CPU time per command of the whole load.
+    pub cpu_us_per_op: f64,
+    /// The share of the time for which it is busy.
+    pub utilization: f64,
 }
 
 /// The share of the time for which the busiest resource of each kind is in use.
@@ -144,7 +169,24 @@ impl Setup {
     /// The same with so many groups, which are spread over the shards. Each connection uses one of them.
     #[doc(hidden)]
     pub fn predict_partitioned(&self, partitions: usize, calibration: &Calibration) -> Prediction {
-        threshold::with_stand_in(|| model::Model::new(self, partitions, calibration).run())
+        self.predict_with_roles(partitions, calibration, &RoleFactors::built_in())
+    }
+
+    /// The same with calibrated factors for the roles.
+    #[doc(hidden)]
+    pub fn predict_with_roles(
+        &self,
+        partitions: usize,
+        calibration: &Calibration,
+        roles: &RoleFactors,
+    ) -> Prediction {
+        threshold::with_stand_in(|| model::Model::new(self, partitions, calibration, roles).run())
+    }
+
+    /// The value of `placement.cores`.
+    #[doc(hidden)]
+    pub fn threads_per_shard(&self) -> usize {
+        self.cores.map_or(1, |cores| (cores / self.shards).clamp(1, CORES_MAX))
     }
 
     /// The index of the replica that leads the partition at this place of a shard.
@@ -152,7 +194,7 @@ impl Setup {
         place * self.shards % (self.nodes / self.regions)
     }
 
-    /// The thread that a connection talks to: its partition's leader, or without one each node of the first region in turn.
+    /// The shard that a connection talks to: its partition's leader, or without one each node of the first region in turn.
     fn entry(&self, connection: usize, partitions: usize) -> usize {
         let partition = connection % partitions;
         let index = match self.protocol.capabilities().is_leaderless() {
@@ -185,6 +227,14 @@ impl Setup {
     }
     fn farthest(&self) -> Duration {
         self.wan.map_or(Duration::ZERO, |link| link.latency + link.jitter)
+    }
+}
+
+impl Prediction {
+    /// The thread that bounds the throughput when cores are added.
+    #[doc(hidden)]
+    pub fn busiest_thread(&self) -> Option<&ThreadLoad> {
+        self.threads.iter().max_by(|a, b| a.cpu_us_per_op.total_cmp(&b.cpu_us_per_op))
     }
 }
 

@@ -1,12 +1,16 @@
 //! [`Model`]: threads take turns on the cores of their hosts. A turn takes all inputs that wait, and its outputs leave when it ends.
+//!
+//! A `Thread` here is the load generator's, or the one that runs a shard's replica. The module `threads` adds a shard's others.
 
 #[cfg(test)]
 mod adaptation;
+mod threads;
 
 use super::load::Generator;
 use super::node::{Input, Node};
 use super::partition::{self, Partition, Turn};
-use super::{Calibration, Link, Prediction, Setup, Utilization, Work};
+use super::roles::{Layout, ROLES, RoleWork};
+use super::{Calibration, Link, Prediction, RoleFactors, Setup, Utilization, Work};
 use quorate_core::base::{Instant, Prng, SortedMap};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -20,14 +24,24 @@ const CARD_BYTES_PER_S: f64 = 1.25e9;
 const PHASE_MAX: Duration = Duration::from_secs(30);
 /// An open loop has kept up if it achieves this share of its rate.
 const KEPT_UP: f64 = 0.95;
+/// Each doubling of the busy shards multiplies the work per command by this, because more batches cross threads and connections spread
+/// unevenly. It is fitted to the table in `docs/reference/performance.md#scaling-and-resizing`, and a test compares the two.
+const SHARD_DOUBLING: f64 = 1.27;
 
 /// The generator answers so many pipelines in a turn, because its first requests are served while it writes the others.
 const GENERATOR_BURST: usize = 16;
 
 enum Event {
+    /// An input reaches a shard, or the generator.
     Arrival(Input),
+    /// A job has passed one role on another thread than the replica's.
+    Step(Box<threads::Job>),
+    /// An input has passed the roles before the replica.
+    Ready(Input),
     Timer,
     TurnEnds(Turn),
+    /// Outputs have passed the roles after the replica.
+    Leaves(Turn),
 }
 
 #[derive(Default)]
@@ -41,7 +55,7 @@ struct Thread {
     busy_ns: u64,
 }
 
-/// A resource that passes bytes in order.
+/// A resource that serves in order.
 #[derive(Clone, Copy, Default)]
 struct Channel {
     free_at: Instant,
@@ -70,6 +84,11 @@ pub(super) struct Model<'a> {
     nodes: Vec<Node<'a>>,
     generator: Generator<'a>,
     threads: Vec<Thread>,
+    layout: Layout,
+    /// For each of `nodes`, the threads of the layout. The entry of the replica's thread is unused.
+    helpers: Vec<Vec<Channel>>,
+    /// The factor on all work that `SHARD_DOUBLING` gives.
+    shard_overhead: f64,
     machines: Vec<Machine>,
     partitions: usize,
     /// The thread that each connection talks to.
@@ -81,6 +100,8 @@ pub(super) struct Model<'a> {
     /// When the last frame between two threads arrives. TCP keeps their order.
     arrivals: SortedMap<(usize, usize), Instant>,
     work: Work,
+    /// The CPU time of each member's roles.
+    member_us: Vec<[f64; ROLES]>,
     /// The bytes that each member has sent and logged.
     bytes: Vec<[u64; 2]>,
 }
@@ -92,7 +113,11 @@ fn nanos(us: f64) -> Duration {
 impl Channel {
     /// Returns when the last of the bytes has passed.
     fn pass(&mut self, now: Instant, bytes: usize, bytes_per_s: f64) -> Instant {
-        let takes = Duration::from_secs_f64(bytes as f64 / bytes_per_s);
+        self.occupy(now, Duration::from_secs_f64(bytes as f64 / bytes_per_s))
+    }
+
+    /// Returns when it is free again.
+    fn occupy(&mut self, now: Instant, takes: Duration) -> Instant {
         self.busy_ns += takes.as_nanos() as u64;
         self.free_at = self.free_at.max(now).after(takes);
         self.free_at
@@ -100,7 +125,13 @@ impl Channel {
 }
 
 impl<'a> Model<'a> {
-    pub fn new(setup: &'a Setup, partitions: usize, calibration: &'a Calibration) -> Model<'a> {
+    pub fn new(
+        setup: &'a Setup,
+        partitions: usize,
+        calibration: &'a Calibration,
+        roles: &RoleFactors,
+    ) -> Model<'a> {
+        let layout = Layout::new(setup.threads_per_shard(), roles);
         let common = partition::settings(setup, setup.disk_latency.unwrap_or_default());
         let begins = Instant::ZERO.after(4 * common.raft.election_max);
         let count = setup.nodes * setup.shards;
@@ -126,6 +157,10 @@ impl<'a> Model<'a> {
             nodes: (0..count).map(node).collect(),
             generator: Generator::new(setup, begins),
             threads: Vec::new(),
+            helpers: vec![vec![Channel::default(); layout.threads.len()]; count],
+            layout,
+            shard_overhead: SHARD_DOUBLING.powf((setup.shards.min(partitions) as f64).log2()),
+            member_us: vec![[0.0; ROLES]; setup.nodes],
             machines: match setup.cores {
                 Some(cores) => (0..=setup.nodes).map(|_| machine(cores)).collect(),
                 None => vec![machine(calibration.cores)],
@@ -170,7 +205,9 @@ impl<'a> Model<'a> {
         (self.work, self.bytes) = (Work::default(), vec![[0; 2]; self.setup.nodes]);
         self.threads.iter_mut().for_each(|thread| thread.busy_ns = 0);
         let of_machines = self.machines.iter_mut().flat_map(|machine| [&mut machine.disk, &mut machine.card]);
-        of_machines.chain(self.links.values_mut()).for_each(|channel| channel.busy_ns = 0);
+        let helpers = self.helpers.iter_mut().flatten();
+        self.member_us.fill([0.0; ROLES]);
+        of_machines.chain(self.links.values_mut()).chain(helpers).for_each(|channel| channel.busy_ns = 0);
         let since = self.now;
         self.advance(since, least + 40 * trips, 8 * windows);
         self.prediction(self.now.since(since), term(&self) - first_term)
@@ -183,15 +220,20 @@ impl<'a> Model<'a> {
             let Some(((at, _), (thread, event))) = self.agenda.pop_first() else { return self.now = latest };
             self.now = at;
             match event {
-                Event::Arrival(input) => self.threads[thread].inbox.push(input),
-                Event::Timer if self.threads[thread].timer != Some(at) => continue,
-                Event::Timer => self.threads[thread].timer = None,
-                Event::TurnEnds(turn) => {
-                    self.end_turn(thread, turn);
-                    continue;
+                Event::Arrival(input) if self.has_helpers(thread) => self.receive(thread, input),
+                Event::Step(job) => self.step(thread, *job),
+                Event::Arrival(input) | Event::Ready(input) => {
+                    self.threads[thread].inbox.push(input);
+                    self.wake(thread);
                 }
+                Event::Timer if self.threads[thread].timer != Some(at) => (),
+                Event::Timer => {
+                    self.threads[thread].timer = None;
+                    self.wake(thread);
+                }
+                Event::TurnEnds(turn) => self.end_turn(thread, turn),
+                Event::Leaves(outputs) => self.emit(thread, outputs),
             }
-            self.wake(thread);
         }
     }
 
@@ -233,16 +275,25 @@ impl<'a> Model<'a> {
     }
 
     fn serve(&mut self, thread: usize, inputs: Vec<Input>) -> (Turn, f64) {
+        let mut received = RoleWork::default();
+        inputs.iter().for_each(|input| input.count(self.setup, &mut received));
         let (turn, costs) = (self.nodes[thread].turn(self.now, inputs), self.calibration.cpu_us);
-        self.work = self.work.plus(turn.work);
+        let turns = self.layout.turn_share(self.layout.replica) * self.shard_overhead;
+        let (member, mut us) = (self.member(thread), turns * costs.turn);
+        self.work.turn += turns;
+        for work in [&received, &turn.work] {
+            let role_us = self.role_us(work);
+            us += self.layout.replica_us(&role_us);
+            self.member_us[member].iter_mut().zip(role_us).for_each(|(sum, more)| *sum += more);
+            self.work = self.work.plus(work.total().times(self.shard_overhead));
+        }
         // On one host, a proxy receives and sends each frame that crosses the WAN.
         let is_proxied = |to: usize| self.setup.cores.is_none() && self.is_far(thread % self.setup.nodes, to);
         let proxied = turn.frames.iter().filter(|(to, _)| is_proxied(*to));
         let proxy: f64 = proxied
             .map(|(_, (_, bytes))| costs.turn + 2.0 * costs.frame + costs.kilobyte * *bytes as f64 / 1000.0)
             .sum();
-        let us = turn.work.at(costs) + proxy;
-        (turn, us)
+        (turn, us + proxy)
     }
 
     fn generate(&mut self, inputs: Vec<Input>) -> (Turn, f64) {
@@ -258,8 +309,24 @@ impl<'a> Model<'a> {
     }
 
     fn end_turn(&mut self, thread: usize, turn: Turn) {
-        let (generator, index, host) =
-            (self.nodes.len(), thread % self.setup.nodes, self.threads[thread].host);
+        if self.has_helpers(thread) {
+            self.hand_over(thread, turn)
+        } else {
+            self.emit(thread, turn)
+        }
+        self.set_timer(
+            thread,
+            self.nodes.get(thread).map_or_else(|| self.generator.deadline(self.now), Node::deadline),
+        );
+        let host = self.threads[thread].host;
+        self.machines[host].running -= 1;
+        self.threads[thread].is_awake = false;
+        if self.threads[thread].inbox.is_empty() { self.dispatch(host) } else { self.wake(thread) }
+    }
+
+    /// Gives a turn's outputs to the network and the disk.
+    fn emit(&mut self, thread: usize, turn: Turn) {
+        let (generator, index) = (self.nodes.len(), thread % self.setup.nodes);
         for (to, (messages, bytes)) in turn.frames {
             let receiver = thread - index + to;
             let at = self.send(thread, receiver, bytes);
@@ -275,13 +342,6 @@ impl<'a> Model<'a> {
             let to = if thread == generator { self.entries[pipeline.connection] } else { generator };
             self.schedule(arrives, to, Event::Arrival(Input::Pipeline(pipeline)));
         }
-        self.set_timer(
-            thread,
-            self.nodes.get(thread).map_or_else(|| self.generator.deadline(self.now), Node::deadline),
-        );
-        self.machines[host].running -= 1;
-        self.threads[thread].is_awake = false;
-        if self.threads[thread].inbox.is_empty() { self.dispatch(host) } else { self.wake(thread) }
     }
 
     fn is_far(&self, one: usize, other: usize) -> bool {
@@ -327,14 +387,17 @@ impl<'a> Model<'a> {
         let highest = |busy: &mut dyn Iterator<Item = u64>| {
             (busy.max().unwrap_or(0) as f64 / elapsed.as_nanos() as f64).min(1.0)
         };
-        let (nodes, generator) = self.threads.split_at(self.nodes.len());
+        let generator = &self.threads[self.nodes.len()..];
         let per_core = |(host, machine): (usize, &Machine)| {
-            self.threads.iter().filter(|it| it.host == host).map(|it| it.busy_ns).sum::<u64>()
+            let local = self.threads.iter().enumerate().filter(|(_, it)| it.host == host);
+            let helpers =
+                |shard| self.helpers.get(shard).into_iter().flatten().map(|it: &Channel| it.busy_ns);
+            local.map(|(shard, it)| it.busy_ns + helpers(shard).sum::<u64>()).sum::<u64>()
                 / machine.cores as u64
         };
         Utilization {
             cpu: highest(&mut self.machines.iter().enumerate().map(per_core)),
-            thread: highest(&mut nodes.iter().map(|thread| thread.busy_ns)),
+            thread: highest(&mut (0..self.nodes.len()).flat_map(|shard| self.busy_ns(shard))),
             disk: highest(&mut self.machines.iter().map(|machine| machine.disk.busy_ns)),
             network: highest(
                 &mut self.machines.iter().map(|it| &it.card).chain(self.links.values()).map(|it| it.busy_ns),
@@ -359,6 +422,7 @@ impl<'a> Model<'a> {
         let busiest =
             |kind: usize| self.bytes.iter().map(|bytes| bytes[kind]).max().unwrap_or(0) as f64 / seconds;
         let data = self.setup.keys.saturating_mul(self.setup.value_bytes as u64 + self.calibration.key_bytes);
+        let sum = |us: &[f64; ROLES]| us.iter().sum::<f64>();
         let caches = (self.setup.shards.min(self.partitions) - 1) * partition::TAIL_BYTES;
         Prediction {
             per_second,
@@ -374,6 +438,13 @@ impl<'a> Model<'a> {
             },
             utilization,
             leader_changes,
+            threads: self.thread_loads(elapsed, commands),
+            role_us: self
+                .member_us
+                .iter()
+                .copied()
+                .max_by(|a, b| sum(a).total_cmp(&sum(b)))
+                .unwrap_or_default(),
             work,
             pipelines: self.generator.answered_pipelines as f64 / commands,
         }

@@ -1,10 +1,12 @@
-//! [`Node`]: one thread of a node. Its partitions share its turns, its frames and its log.
+//! [`Node`]: one shard of a node. Its partitions share its turns, its frames and its log.
 
+use super::Setup;
 use super::load::Pipeline;
 use super::partition::{Frame, Partition, Turn, Write};
-use super::{Setup, Work};
+use super::roles::RoleWork;
 use quorate_core::base::{GROUP_ONE, Instant, NodeId, Stamp};
 use quorate_core::wire::hop::Opened;
+use quorate_runtime::config::cores::Role;
 
 /// The writes that a log has in flight.
 const LOG_WINDOW: usize = 4;
@@ -18,11 +20,33 @@ pub(super) enum Input {
 
 pub(super) struct Node<'a> {
     setup: &'a Setup,
-    /// Of all threads of the node.
+    /// Of all shards of the node.
     partition_count: usize,
     pub partitions: Vec<Partition<'a>>,
     unwritten: Write,
     writing: usize,
+}
+
+impl Input {
+    /// Adds the work of receiving it.
+    pub fn count(&self, setup: &Setup, work: &mut RoleWork) {
+        match self {
+            Input::Frame(_, (messages, bytes)) => {
+                work.add_frame([Role::Rx, Role::Open], messages.len(), *bytes)
+            }
+            Input::Durable(_) => (),
+            Input::Pipeline(pipeline) => {
+                let (commands, shards, take) =
+                    (pipeline.commands as f64, setup.shards as f64, &mut work[Role::Take]);
+                take.frame += 1.0;
+                take.request += commands;
+                // A value travels once between client and node, in the request or in the reply.
+                take.kilobyte += commands * (super::COMMAND_BYTES + setup.value_bytes as f64) / 1000.0;
+                // Most connections end on another shard than their group, and that shard wakes this one.
+                take.turn += (shards - 1.0) / shards;
+            }
+        }
+    }
 }
 
 impl<'a> Node<'a> {
@@ -38,9 +62,9 @@ impl<'a> Node<'a> {
         self.partitions.iter().filter_map(Partition::deadline).min()
     }
 
+    /// The turn's work is without that of receiving the inputs.
     pub fn turn(&mut self, now: Instant, inputs: Vec<Input>) -> Turn {
-        let work = Work { turn: 1.0, ..Work::default() };
-        let mut turn = Turn { work, write: std::mem::take(&mut self.unwritten), ..Turn::default() };
+        let mut turn = Turn { write: std::mem::take(&mut self.unwritten), ..Turn::default() };
         inputs.into_iter().for_each(|input| self.take(now, input, &mut turn.work));
         self.partitions.iter_mut().for_each(|partition| partition.turn(now, &mut turn));
         if self.writing == LOG_WINDOW {
@@ -48,19 +72,18 @@ impl<'a> Node<'a> {
         }
         let writes = !turn.write.tickets.is_empty();
         self.writing += usize::from(writes);
-        let sent: usize = turn.frames.iter().map(|(_, (_, bytes))| bytes).sum();
-        turn.work.kilobyte += (sent + turn.write.bytes) as f64 / 1000.0;
-        turn.work.frame += (turn.frames.len() + turn.pipelines.len()) as f64;
-        turn.work.sync += f64::from(self.setup.is_durable && writes);
+        for (_, (messages, bytes)) in &turn.frames {
+            turn.work.add_frame([Role::Tx, Role::Seal], messages.len(), *bytes);
+        }
+        turn.work[Role::Reply].frame += turn.pipelines.len() as f64;
+        turn.work[Role::Log].kilobyte += turn.write.bytes as f64 / 1000.0;
+        turn.work[Role::Log].sync += f64::from(self.setup.is_durable && writes);
         turn
     }
 
-    fn take(&mut self, now: Instant, input: Input, work: &mut Work) {
+    fn take(&mut self, now: Instant, input: Input, work: &mut RoleWork) {
         match input {
-            Input::Frame(from, (messages, bytes)) => {
-                work.frame += 1.0;
-                work.message += messages.len() as f64;
-                work.kilobyte += bytes as f64 / 1000.0;
+            Input::Frame(from, (messages, _)) => {
                 for (place, message) in messages {
                     let opened = Opened::assumed(NodeId(from as u8 + 1), GROUP_ONE, message);
                     self.partitions[place].host.shard.receive(now, Stamp(now.millis()), opened);

@@ -1,7 +1,8 @@
 //! [`Partition`]: one replica of one group. The shard, its core and the batching rule are real, and the store only counts.
 
+use super::Setup;
 use super::load::Pipeline;
-use super::{Setup, Work};
+use super::roles::RoleWork;
 use crate::host::{Common, Effect, Host};
 use bytes::Bytes;
 use quorate_core::base::{Body, GROUP_ONE, Instant, ReadMode, SortedMap, Stamp, Ticket, Tuning};
@@ -11,6 +12,7 @@ use quorate_core::wire::hop::{Answer, Decided, Demand, Digested, LogFetch, Outgo
 use quorate_core::wire::{EntryKind, Message, Record, codec};
 use quorate_front::{Batcher, Lingering};
 use quorate_node::replica::{Effects, group};
+use quorate_runtime::config::cores::Role;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -30,7 +32,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// What a turn has done. Each frame has the index of its receiver, its messages by partition, and its size.
 #[derive(Default)]
 pub(super) struct Turn {
-    pub work: Work,
+    pub work: RoleWork,
     pub frames: Vec<(usize, Frame)>,
     pub write: Write,
     pub pipelines: Vec<Pipeline>,
@@ -38,7 +40,7 @@ pub(super) struct Turn {
 
 pub(super) type Frame = (Vec<(usize, Message)>, usize);
 
-/// One write of a thread's log.
+/// One write of a shard's log.
 #[derive(Default)]
 pub(super) struct Write {
     pub tickets: Vec<(usize, Ticket)>,
@@ -47,7 +49,7 @@ pub(super) struct Write {
 
 pub(super) struct Partition<'a> {
     setup: &'a Setup,
-    /// Its place among the partitions of its thread.
+    /// Its place among the partitions of its shard.
     place: usize,
     pub host: Host,
     pub tuning: Tuning,
@@ -137,17 +139,10 @@ impl<'a> Partition<'a> {
         }
     }
 
-    pub fn take(&mut self, pipeline: Pipeline, work: &mut Work) {
+    pub fn take(&mut self, pipeline: Pipeline, work: &mut RoleWork) {
         self.tuning.count_sent(pipeline.commands as u32, false);
-        let (commands, shards) = (pipeline.commands as f64, self.setup.shards as f64);
-        work.frame += 1.0;
-        work.request += commands;
-        // A value travels once between client and node, in the request or in the reply.
-        work.kilobyte += commands * (super::COMMAND_BYTES + self.setup.value_bytes as f64) / 1000.0;
         let reads = if pipeline.is_read_only { 1.0 } else { 1.0 - self.setup.write_share() };
-        work.execution += commands * reads;
-        // Most connections end on another shard than their group, and that shard wakes this one.
-        work.turn += (shards - 1.0) / shards;
+        work[Role::Store].execution += pipeline.commands as f64 * reads;
         match pipeline.is_read_only {
             true => self.gathered_reads.push(pipeline),
             false => self.waiting.push_back(pipeline),
@@ -238,21 +233,21 @@ impl<'a> Partition<'a> {
         has_inputs
     }
 
-    fn count(&self, effects: &Effects, work: &mut Work) {
+    fn count(&self, effects: &Effects, work: &mut RoleWork) {
         let capabilities = self.setup.protocol.capabilities();
-        work.message += effects.outgoing.len() as f64;
         let is_proposal = |(_, record): &&(Ticket, Record)| {
             matches!(record, Record::HoneyBadger { note: Note::Proposed { .. }, .. })
         };
-        work.decryption += (effects.records.iter().filter(is_proposal).count() * self.setup.nodes) as f64;
+        work[Role::Replica].decryption +=
+            (effects.records.iter().filter(is_proposal).count() * self.setup.nodes) as f64;
         for decided in &effects.decided {
             if let Decided::Commit { entry, .. } = decided
                 && entry.kind == EntryKind::Batch
             {
                 let bytes = entry.body.len() as f64;
-                work.execution += self.setup.write_share() * bytes / self.setup.command_bytes();
-                work.signature += f64::from(capabilities.is_byzantine());
-                work.coded_kilobyte +=
+                work[Role::Store].execution += self.setup.write_share() * bytes / self.setup.command_bytes();
+                work[Role::Open].signature += f64::from(capabilities.is_byzantine());
+                work[Role::Replica].coded_kilobyte +=
                     f64::from(capabilities.dealt_keys) * self.setup.expansion() * bytes / 1000.0;
             }
         }

@@ -1,7 +1,8 @@
 //! The model obeys the laws that hold for any real cluster, and the fit finds costs that are known.
 
-use super::fit::least_squares;
+use super::fit::{least_squares, share_ratios};
 use super::*;
+use quorate_runtime::config::cores::Role;
 use quorate_runtime::config::knobs::{self, Fallback};
 use quorate_runtime::config::units;
 
@@ -118,4 +119,86 @@ fn partitions_spread_the_leaders_over_the_links() {
     let [one, three] =
         [1, 3].map(|count| setup.predict_partitioned(count, &Calibration::default()).per_second);
     assert!((1.5..3.3).contains(&(three / one)), "{one} {three}");
+}
+
+/// A host on which one kind of work outweighs all others.
+fn with_cores(cores: usize, costly: impl Fn(&mut Work), roles: &str) -> Prediction {
+    let mut calibration = Calibration { slowdown: 1.0, ..Calibration::default() };
+    costly(&mut calibration.cpu_us);
+    let setup = Setup { cores: Some(cores), ..Setup::new(ProtocolName::Raft, 3) };
+    setup.predict_with_roles(
+        1,
+        &calibration,
+        &RoleFactors::parse(&format!(r#"{{"roles": {{{roles}}}}}"#)).unwrap(),
+    )
+}
+
+#[test]
+fn one_partition_gains_from_threads_until_its_busiest_is_full() {
+    let costly = |costs: &mut Work| (costs.request, costs.execution) = (40.0, 50.0);
+    let [one, eight, many] = [1, 8, 32].map(|cores| with_cores(cores, costly, ""));
+    assert!(one.per_second < 1e6 / 90.0 && one.bottleneck == "cpu", "{one:?}");
+    for run in [eight, many] {
+        assert!(
+            (0.8..1.02).contains(&(run.per_second * 50.0 / 1e6)) && run.bottleneck == "thread",
+            "{run:?}"
+        );
+        let busiest = run.busiest_thread().unwrap();
+        assert!(busiest.roles.contains("store") && (45.0..55.0).contains(&busiest.cpu_us_per_op), "{run:?}");
+    }
+}
+
+#[test]
+fn the_threads_of_a_role_share_its_work_times_its_factor() {
+    let costly = |costs: &mut Work| costs.request = 100.0;
+    let run = with_cores(8, costly, r#""take": 2"#);
+    let fronts = Vec::from_iter(run.threads.iter().filter(|it| it.roles.contains("take")));
+    let each = 200.0 / fronts.len() as f64;
+    assert!(fronts.iter().all(|it| (0.9..1.1).contains(&(it.cpu_us_per_op / each))), "{run:?}");
+    let [plain, scaled] = ["", r#""take": 2"#].map(|roles| with_cores(1, costly, roles).per_second);
+    assert_eq!(plain, scaled, "the total of one thread is fitted without the factors");
+}
+
+#[test]
+fn doubling_the_shards_gains_what_the_manual_has_measured() {
+    let page = include_str!("../../../docs/reference/performance.md");
+    let measured = |shards: usize| {
+        let row = page.lines().find(|line| line.starts_with(&format!("| 3, {shards} |"))).unwrap();
+        row.split('|').nth(4).unwrap().trim().trim_end_matches(" %").parse::<f64>().unwrap() / 100.0
+    };
+    let [one, two, four] = [1, 2, 4].map(|shards| {
+        let load = Setup { connections: 12, in_flight: 1024, ..Setup::new(ProtocolName::Raft, 3) };
+        let run =
+            Setup { shards, cores: Some(shards), ..load }.predict_partitioned(12, &Calibration::default());
+        run.per_second
+    });
+    for (predicted, shards) in [(one / two, 2), (two / four, 4)] {
+        assert!(
+            (predicted - measured(shards)).abs() < 0.1,
+            "{shards} shards: {predicted}; refit SHARD_DOUBLING"
+        );
+    }
+}
+
+#[test]
+fn measured_shares_become_factors() {
+    let threads = [
+        ("take reply", 2.0),
+        ("take reply", 4.0),
+        ("rx open replica dispatch log seal tx", 6.0),
+        ("store", 6.0),
+    ];
+    let ratios = share_ratios(&[1.0; roles::ROLES], &threads.map(|(names, us)| (names.into(), us)));
+    let of = |role| ratios.iter().find(|it| it.0 == role).unwrap().1;
+    assert_eq!([Role::Take, Role::Replica, Role::Store].map(of), [1.5, 0.5, 3.0]);
+}
+
+#[test]
+fn an_unknown_role_or_an_absurd_factor_is_refused() {
+    assert_eq!(RoleFactors::parse("{}"), Ok(RoleFactors::default()), "a calibration of an earlier release");
+    for (roles, why) in
+        [(r#"{"stor": 1}"#, "`stor`, which is not a role"), (r#"{"log": 0}"#, "outside 0.25 to 4")]
+    {
+        assert!(RoleFactors::parse(&format!(r#"{{"roles": {roles}}}"#)).unwrap_err().contains(why), "{why}");
+    }
 }

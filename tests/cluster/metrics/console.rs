@@ -104,5 +104,15 @@ fn top_shows_the_load_and_latency_names_a_slow_disk() {
     let has_load =
         |top: &Value| Some(0.0) < top["writes_per_second"].as_f64() && top["nodes"][2]["role"].is_string();
     await_some(|| Some(top()).filter(has_load), || top().to_string());
+    let has_threads = |top: &Value| {
+        let measured = |node: u64| {
+            let is_it = |it: &Value| it["node"] == node && Some(0.0) < it["cpu_us_per_op"].as_f64();
+            top["threads"].as_array().is_some_and(|threads| threads.iter().any(is_it))
+        };
+        (1..=3).all(measured) && top["busiest_thread"]["roles"].is_string()
+    };
+    await_some(|| Some(top()).filter(has_threads), || top().to_string());
+    let (_, metrics) = cluster.http_get(1, "/metrics").expect("metrics");
+    assert!(metrics.contains(r#"quorate_thread_cpu_seconds{node="1",thread="0",roles=""#), "{metrics}");
     load.finish(&cluster);
 }

@@ -13,6 +13,7 @@ use quorate_core::limits::NODES_MAX;
 use quorate_core::wire::members::Membership;
 use quorate_runtime::http::message::Response;
 use quorate_runtime::meter::{Buckets, Figures, Stage};
+use serde_json::{Value, json};
 use std::sync::Arc;
 
 pub(in crate::admin) async fn overview(context: &Context) -> Response {
@@ -25,11 +26,16 @@ pub(in crate::admin) async fn overview(context: &Context) -> Response {
     let (me, own_id) = (config.node.id, config.member_id().get());
     let mut leads = peers::state(context).leads.clone();
     leads.retain(|node, _| summaries.contains_key(node));
+    let mut threads = peers::state(context).threads.clone();
+    threads.retain(|node, _| summaries.contains_key(node));
     // A node that has yet to join shows itself too.
     let others = membership.nodes().iter().filter(|node| *node != me);
     let all = others.map(|node| (node, membership.id_at(node).get())).chain([(me, own_id)]);
+    let all: Vec<_> = all.collect();
+    let threads = all.iter().filter_map(|(node, id)| Some((id.to_string(), json!(threads.get(node)?))));
+    let threads = Value::from_iter(threads);
     let mut members: Vec<_> =
-        all.map(|(node, id)| MemberView { id, summary: summaries.remove(&node) }).collect();
+        all.into_iter().map(|(node, id)| MemberView { id, summary: summaries.remove(&node) }).collect();
     members.arrange_by_key(|member| member.id);
     let overview = Overview {
         node: own_id,
@@ -42,8 +48,8 @@ pub(in crate::admin) async fn overview(context: &Context) -> Response {
     };
     // `Overview` is released, so it cannot get another field.
     let fields = serde_json::to_string(&overview).expect("plain data");
-    let body =
-        format!("{{\"operations\":{},{}\n", serde_json::json!(groups.catalog.unfinished()), &fields[1..]);
+    let operations = json!(groups.catalog.unfinished());
+    let body = format!("{{\"operations\":{operations},\"threads\":{threads},{}\n", &fields[1..]);
     Response { status: 200, content_type: "application/json", body }
 }
 

@@ -1,6 +1,6 @@
 //! Exchanges summaries over the peer links, because one node's admin port is often all that an operator can reach.
 //!
-//! A request is the byte 0. A reply is the byte 1, and then a [`Summary`] as JSON. The byte 2 begins a point of `history`, and the
+//! A request is the byte 0. A reply is the byte 1, and then a [`Reply`] as JSON. The byte 2 begins a point of `history`, and the
 //! byte 3 the groups that the sender leads.
 
 use super::collect;
@@ -8,8 +8,10 @@ use crate::context::Context;
 use crate::groups::Directory;
 use crate::observations::Topic;
 use crate::status::overview::{State, Summary};
+use crate::status::threads::ThreadTime;
 use crate::sync::env;
-use quorate_core::base::{NodeId, NodeSet, SortedMap, level, lock};
+use quorate_core::base::{Arrange, NodeId, NodeSet, SortedMap, level, lock};
+use serde::{Deserialize, Serialize};
 use std::rc::Rc;
 use std::sync::MutexGuard;
 use std::time::Duration;
@@ -19,6 +21,8 @@ const REPLY: u8 = 1;
 const POINT: u8 = 2;
 const LEADS: u8 = 3;
 const REPLY_BYTES_MAX: usize = 16 << 10;
+/// So many threads take about a quarter of a reply.
+const THREADS_KEPT: usize = 32;
 /// However many consoles are open, a node asks at most this often. It answers each peer at most twice as often.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 /// How long a request waits for the peers. Later replies serve the next one.
@@ -26,6 +30,27 @@ const WAIT_MAX: Duration = Duration::from_millis(450);
 const POLL_EVERY: Duration = Duration::from_millis(10);
 /// An older summary is not shown.
 const AGE_MAX: Duration = Duration::from_secs(3);
+
+/// `Summary` is released, so it cannot get another field. Older nodes read a reply as a summary, and send no threads.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Reply {
+    #[serde(flatten)]
+    summary: Summary,
+    #[serde(default)]
+    threads: Vec<ThreadTime>,
+}
+
+impl Reply {
+    fn own(context: &Context, directory: &Directory) -> Reply {
+        let summary = collect::summary(context, &directory.latest());
+        Reply { summary, threads: context.status.threads.published() }
+    }
+
+    fn keep(self, state: &mut State, from: NodeId, now: std::time::Instant) {
+        state.received.insert(from, (now, self.summary));
+        state.threads.insert(from, self.threads);
+    }
+}
 
 pub(super) fn state(context: &Context) -> MutexGuard<'_, State> {
     lock(&context.status.summaries.0)
@@ -51,8 +76,8 @@ pub(super) async fn summaries(context: &Context, directory: &Directory) -> Sorte
         let now = env::now();
         context.send_to_peers(peers, Topic::Console, &[REQUEST]);
         // The own summary is as old as the others, or the peers would seem to lag.
-        let (own, mut state) = (collect::summary(context, &directory.latest()), state(context));
-        state.received.insert(directory.config().node.id, (now, own));
+        let (own, mut state) = (Reply::own(context, directory), state(context));
+        own.keep(&mut state, directory.config().node.id, now);
         *state.asked_at.insert(now)
     });
     let has_replied = |peer| state(context).received.get(&peer).is_some_and(|(at, _)| asked_at <= *at);
@@ -80,8 +105,8 @@ pub(crate) async fn serve_peers(context: Rc<Context>) {
                 state
                     .leads
                     .insert(from, groups.as_chunks().0.iter().map(|id| u32::from_le_bytes(*id)).collect());
-            } else if let Some(summary) = decode_reply(&bytes) {
-                state.received.insert(from, (now, summary));
+            } else if let Some(reply) = decode_reply(&bytes) {
+                reply.keep(&mut state, from, now);
             } else if bytes == [REQUEST]
                 && state.answered_at.get(&from).is_none_or(|at| *at + ASK_EVERY / 2 <= now)
             {
@@ -98,20 +123,29 @@ pub(crate) async fn serve_peers(context: Rc<Context>) {
                 Topic::Console,
                 &Vec::from_iter([LEADS].into_iter().chain(led.flat_map(|group| group.id.0.to_le_bytes()))),
             );
-            let reply = encode_reply(collect::summary(&context, &access.directory.latest()));
+            let reply = encode_reply(Reply::own(&context, &access.directory));
             context.send_to_peers(askers, Topic::Console, &reply);
         }
         mail.bell(Topic::Console).rung().await;
     }
 }
 
-/// A summary that is too long loses the ends of its lists.
-fn encode_reply(mut summary: Summary) -> Vec<u8> {
+/// A reply that is too long loses its least busy threads, and then the ends of its other lists.
+fn encode_reply(mut reply: Reply) -> Vec<u8> {
     loop {
         let mut bytes = vec![REPLY];
-        serde_json::to_writer(&mut bytes, &summary).expect("plain data");
+        serde_json::to_writer(&mut bytes, &reply).expect("plain data");
         if bytes.len() <= REPLY_BYTES_MAX {
             return bytes;
+        }
+        let Reply { summary, threads } = &mut reply;
+        let has_lists =
+            !(summary.classes.is_empty() && summary.evidence.is_empty() && summary.warnings.is_empty());
+        if THREADS_KEPT < threads.len() || !has_lists {
+            threads.arrange_by(|a, b| b.cpu_seconds.total_cmp(&a.cpu_seconds));
+            threads.truncate(threads.len() / 2);
+            threads.arrange_by_key(|time| time.thread);
+            continue;
         }
         summary.classes.truncate(summary.classes.len() / 2);
         summary.evidence.truncate(summary.evidence.len() / 2);
@@ -119,7 +153,7 @@ fn encode_reply(mut summary: Summary) -> Vec<u8> {
     }
 }
 
-fn decode_reply(bytes: &[u8]) -> Option<Summary> {
+fn decode_reply(bytes: &[u8]) -> Option<Reply> {
     serde_json::from_slice(bytes.strip_prefix(&[REPLY])?).ok()
 }
 
@@ -133,10 +167,22 @@ mod tests {
             b"\x01{\"boot\":2,\"role\":\"leader\",\"unlinked\":[3],\"evidence\":[[4,\"x\"]],\"later\":1}";
         let (role, evidence) = ("leader".into(), vec![(4, "x".into())]);
         let summary = Summary { boot: 2, role, unlinked: vec![3], evidence, ..Summary::default() };
-        assert_eq!(decode_reply(fixture).as_ref(), Some(&summary));
-        assert_eq!(decode_reply(&encode_reply(summary.clone())).as_ref(), Some(&summary));
+        assert_eq!(decode_reply(fixture), Some(Reply { summary: summary.clone(), threads: Vec::new() }));
+        let thread = |thread| ThreadTime { thread, cpu_seconds: thread.into(), ..ThreadTime::default() };
+        let reply = Reply { summary: summary.clone(), threads: vec![thread(0)] };
+        let bytes = encode_reply(reply.clone());
+        assert_eq!(decode_reply(&bytes).as_ref(), Some(&reply));
+        assert_eq!(
+            serde_json::from_slice::<Summary>(&bytes[1..]).unwrap(),
+            summary,
+            "as an older node reads it"
+        );
+        let many = Reply { threads: (0..4096).map(thread).collect(), ..reply.clone() };
+        let many = decode_reply(&encode_reply(many)).unwrap();
+        assert_eq!((&many.summary, many.threads.last()), (&summary, Some(&thread(4095))));
         assert_eq!([decode_reply(&[REQUEST]), decode_reply(&fixture[..20])], [None, None]);
-        let long = encode_reply(Summary { warnings: vec!["w".repeat(9000); 3], ..summary });
-        assert_eq!(decode_reply(&long).map(|summary| summary.warnings.len()), Some(1));
+        let summary = Summary { warnings: vec!["w".repeat(9000); 3], ..summary };
+        let long = decode_reply(&encode_reply(Reply { summary, ..reply })).unwrap();
+        assert_eq!((long.summary.warnings.len(), long.threads.len()), (1, 1));
     }
 }

@@ -91,6 +91,7 @@ pub(super) fn sample(context: &Context) -> Response {
         "stages": Value::from_iter(Stage::ALL.map(stage)),
         "stages_age": context.status.uptime().as_secs_f64() - context.board.total("quorate_uptime_seconds"),
         "round_trips": Value::from_iter(peers.map(|peer| (peer, own.total("quorate_peer_rtt_seconds", &[("peer", peer)])))),
+        "role": context.status.facts().role, "threads": context.status.threads.read(context.status.uptime()),
     });
     Response { status: 200, content_type: "application/json", body: sample.to_string() }
 }

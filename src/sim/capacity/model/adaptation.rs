@@ -145,7 +145,8 @@ fn over_wan(seed: u64, segments: &[Segment], leader: usize, adapts: bool) -> Vec
         cores: Some(1),
         ..Setup::new([Raft, MultiPaxos][seed as usize % 2], SITES)
     };
-    let mut model = Model { prng: Prng::from_seed(seed), ..Model::new(&setup, 1, &calibration) };
+    let mut model =
+        Model { prng: Prng::from_seed(seed), ..Model::new(&setup, 1, &calibration, &RoleFactors::default()) };
     model.enter(segments[0]);
     model.advance(model.begins, Duration::ZERO, 0);
     model.transfer(leader);
@@ -222,7 +223,8 @@ fn floors_hold_for_leaders() {
 /// The mean latency of a closed loop, with a fixed setting or with the bandit.
 fn batched(seed: u64, setup: &Setup, fixed: Option<usize>) -> f64 {
     let calibration = Calibration::default();
-    let mut model = Model { prng: Prng::from_seed(seed), ..Model::new(setup, 1, &calibration) };
+    let mut model =
+        Model { prng: Prng::from_seed(seed), ..Model::new(setup, 1, &calibration, &RoleFactors::default()) };
     model.nodes.iter().for_each(|node| node.partitions[0].tuning.batching.store(fixed.unwrap_or(0), Relaxed));
     model.advance(model.begins, Duration::from_secs(1), 0);
     if let Some(setting) = fixed {

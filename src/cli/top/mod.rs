@@ -1,4 +1,6 @@
-//! `quorate ctl top`: a live view of nodes, groups, rates and stages in the terminal.
+//! `quorate ctl top`: a live view of nodes, threads, groups, rates and stages in the terminal.
+
+mod threads;
 
 use super::activity::{Activity, Sample, Sampler, parse_window, rate, row, show_seconds};
 use super::exit::{Exit, Failure};
@@ -19,9 +21,12 @@ use std::io::{self, IsTerminal};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
+use threads::Threads;
 
 /// Rates cover this many intervals, because a node's metrics can be a second old.
 const INTERVALS: usize = 3;
+/// A border, a head and one row.
+const TABLE_LINES_MIN: u16 = 4;
 const HISTORY_MAX: usize = 512;
 const KEYS_EVERY: Duration = Duration::from_millis(100);
 
@@ -43,6 +48,9 @@ struct View {
     title: String,
     commands_per_second: f64,
     nodes: Table,
+    /// Names the busiest thread, if any node reports its threads.
+    busiest: Option<String>,
+    threads: Table,
     stages: Table,
     classes: Table,
     groups: Table,
@@ -122,7 +130,10 @@ fn to_json(earlier: &Sample, later: &Sample) -> Value {
         let all = activity.stage(stage);
         json!({"stage": stage.name(), "count": all.count(), "mean": all.mean(), "p50": all.quantile(0.5), "p99": all.quantile(0.99)})
     };
+    let threads =
+        Threads::between(earlier, later, activity.rate(|node| node.writes.saturating_add(node.reads)));
     json!({
+        "threads": threads.0, "busiest_thread": threads.busiest(),
         "writes_per_second": activity.rate(|node| node.writes), "reads_per_second": activity.rate(|node| node.reads),
         "nodes": later.overview.members.iter().map(node).collect::<Vec<_>>(), "groups": later.overview.groups,
         "stages": Stage::ALL.map(stage), "warnings": warnings(later),
@@ -256,8 +267,11 @@ impl View {
         let plural = if count == 1 { "" } else { "s" };
         let title =
             format!("{writes:.0} writes/s, {reads:.0} reads/s, {count} group{plural}, seen from node {node}");
+        let threads = Threads::between(earlier, later, writes + reads);
         View {
             title,
+            busiest: threads.headline(),
+            threads: threads.table(),
             commands_per_second: writes + reads,
             nodes,
             stages,
@@ -269,7 +283,8 @@ impl View {
 
     fn to_text(&self) -> String {
         let tables = [&self.nodes, &self.stages, &self.classes, &self.groups].map(|table| columns(table));
-        let text = format!("{}\n\n{}", self.title, tables.join("\n"));
+        let threads = self.busiest.as_ref().map(|busiest| format!("\n{}{busiest}\n", columns(&self.threads)));
+        let text = format!("{}\n\n{}{}", self.title, tables.join("\n"), threads.unwrap_or_default());
         self.warnings.iter().fold(text, |text, warning| format!("{text}warning: {warning}\n"))
     }
 
@@ -277,8 +292,9 @@ impl View {
     fn draw(&self, frame: &mut Frame, history: &VecDeque<u64>, scroll: usize) {
         let height = |rows: usize| Constraint::Length(rows as u16 + 2);
         let chart_height = if 34 <= frame.area().height { 6 } else { 0 };
-        let [title, chart, nodes, warnings, rest] = Layout::vertical([
+        let [title, busiest, chart, nodes, warnings, rest] = Layout::vertical([
             Constraint::Length(1),
+            Constraint::Length(self.busiest.is_some().into()),
             Constraint::Length(chart_height),
             height(self.nodes.len()),
             Constraint::Length(self.warnings.len().min(4) as u16),
@@ -287,6 +303,7 @@ impl View {
         .areas(frame.area());
         let bold = Style::new().add_modifier(Modifier::BOLD);
         frame.render_widget(Line::styled(format!("{}. Press q to quit.", self.title), bold), title);
+        frame.render_widget(Line::raw(self.busiest.as_deref().unwrap_or_default()), busiest);
         let rates: Vec<u64> =
             history.iter().take(chart.width.saturating_sub(2).into()).rev().copied().collect();
         let block =
@@ -297,8 +314,18 @@ impl View {
         let lines: Vec<Line> =
             self.warnings.iter().map(|warning| Line::styled(warning, Color::Red)).collect();
         frame.render_widget(Paragraph::new(lines), warnings);
-        let rows = [Constraint::Max(self.stages.len() as u16 + 2), Constraint::Min(4)];
-        let [upper, groups] = Layout::vertical(rows).areas(rest);
+        let stage_lines = self.stages.len() as u16 + 2;
+        // The threads get the lines that the other tables can spare, if those hold a row.
+        let spare = rest.height.saturating_sub(stage_lines + TABLE_LINES_MIN);
+        let has_threads = self.busiest.is_some() && TABLE_LINES_MIN <= spare;
+        let thread_lines = if has_threads { usize::from(spare).min(self.threads.len() + 2) } else { 0 };
+        let [threads, upper, groups] = Layout::vertical([
+            Constraint::Length(thread_lines as u16),
+            Constraint::Max(stage_lines),
+            Constraint::Min(TABLE_LINES_MIN),
+        ])
+        .areas(rest);
+        draw_table(frame, threads, " Threads ", (&self.threads, 0), |_| false);
         let [stages, classes] =
             Layout::horizontal([Constraint::Length(38), Constraint::Fill(1)]).areas(upper);
         draw_table(frame, stages, " Stages ", (&self.stages, 0), |_| false);
@@ -348,7 +375,32 @@ mod tests {
         });
         let detection =
             json!({"suspects": [{"node": 3, "cause": "unreachable", "explanation": "nobody reaches it"}]});
-        Sample { overview: serde_json::from_value(overview).unwrap(), detection }
+        let thread = |thread, roles, cores: f64| json!({"thread": thread, "roles": roles, "cpu_seconds": cores * uptime, "uptime": uptime});
+        let threads = json!({
+            "1": [thread(0, "take reply", 0.375), thread(1, "store", 0.5)],
+            "2": [thread(0, "idle", 0.0), thread(1, "lo\ng", 0.75)],
+        });
+        let threads = serde_json::from_value(threads).unwrap();
+        Sample { overview: serde_json::from_value(overview).unwrap(), threads, detection }
+    }
+
+    #[test]
+    fn threads_are_listed_from_the_busiest_with_their_cpu_per_command() {
+        let (earlier, later) = (sample(10.0, 0), sample(12.0, 250_000));
+        let expected = "NODE  THREAD  SHARD  CPU   CPU/CMD  ROLES\n\
+                        2     1       0      75 %  3.00 us  log\n\
+                        1     1       0      50 %  2.00 us  store\n\
+                        1     0       0      38 %  1.50 us  take reply\n\
+                        busiest: node 2, thread 1 (log)\n";
+        let text = View::of(&earlier, &later).to_text();
+        assert!(text.contains(expected), "{text}");
+        let json = to_json(&earlier, &later);
+        assert_eq!(
+            (&json["busiest_thread"], &json["threads"][3]["cpu_us_per_op"]),
+            (&json["threads"][3], &json!(3.0))
+        );
+        assert_eq!(to_json(&earlier, &sample(12.0, 0))["busiest_thread"]["cpu_us_per_op"], Value::Null);
+        assert_eq!(View::of(&earlier, &earlier).busiest, None, "no time has passed");
     }
 
     #[test]
@@ -366,6 +418,10 @@ mod tests {
                 assert!(text.contains(wanted), "{wanted} is missing in {text}");
             }
         }
+        assert!(
+            screen(80, 24).contains("busiest: node 2, thread 1 (log)")
+                && screen(160, 50).contains("take reply")
+        );
         assert_eq!(screen(1, 1).chars().count(), 1);
     }
 }
