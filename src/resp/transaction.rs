@@ -2,10 +2,12 @@
 //!
 //! ```text
 //! WATCH   [connection u32 · token u64 · previous token u64] [key]...
-//! EXEC    [connection u32 · token u64] [steps]
+//! EXEC    [connection u32 · token u64 · lock u64...] [steps]
 //! ```
 //! The front gives each `WATCH` a new token. Token 0 means that the connection watches nothing. `steps` has the layout of a batch, with two
 //! more opcodes, [`LITERAL`] and [`TIME`]. A transaction is one command, so no batch boundary can split it.
+//!
+//! From feature level 5 on, an `EXEC` in a class with partitions has the locks on its watched keys (`coordination::locks`).
 
 /// A step whose only argument is its reply: a command such as `PING` that the front has answered.
 pub const LITERAL: u8 = 254;
@@ -37,6 +39,12 @@ impl Ticket {
         let (connection, token) = bytes.split_first_chunk()?;
         let token = u64::from_le_bytes(token.try_into().ok()?);
         Some(Ticket { connection: u32::from_le_bytes(*connection), token })
+    }
+
+    /// The ticket and the encoded locks in the first argument of an `EXEC`.
+    pub fn decode_with_locks(bytes: &[u8]) -> Option<(Ticket, &[u8])> {
+        let (ticket, locks) = bytes.split_at_checked(Ticket::BYTES)?;
+        Some((Ticket::decode(ticket)?, locks))
     }
 
     /// The first argument of a `WATCH` that follows the one with the token `previous`.

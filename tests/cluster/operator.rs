@@ -126,6 +126,8 @@ fn a_damaged_copy_of_the_superblock_is_no_success_and_the_next_start_mends_it() 
         child.kill().and_then(|()| child.wait()).expect("it ran");
     }
     cluster.set(1, "placement", "cores", 9);
+    cluster.set(1, "placement", "first_core", 4000);
+    cluster.set(1, "placement", "pin", true);
     cluster.start_node(1);
-    cluster.await_log(1, "placement.cores is 9, but");
+    cluster.await_log(1, "no thread is pinned, because 9 threads");
 }

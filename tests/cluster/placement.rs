@@ -1,6 +1,6 @@
 //! Nodes whose roles are spread over several threads: the same agents, other rings between them.
 
-use super::harness::{Cluster, Run, await_true, quorate};
+use super::harness::{Cluster, Reply, Run, await_true, quorate};
 use super::load::Load;
 
 /// Writes with nothing wrong, and after a fault.
@@ -18,7 +18,7 @@ fn roles_on_several_threads_keep_every_promise_under_load() {
     // Signatures are checked on a core of their own, and the replica shares one with the sockets of peers.
     let chosen = "log, seal, reply take store, open, tx replica rx";
     for (protocol, nodes, cores) in
-        [("raft", 3, "2"), ("raft", 3, "4"), ("pbft", 4, "7"), ("pbft", 4, chosen)]
+        [("raft", 3, "2"), ("raft", 3, "8"), ("pbft", 4, "9"), ("pbft", 4, chosen)]
     {
         let threads = cores.parse().unwrap_or_else(|_| cores.split(',').count());
         let mut cluster = Cluster::init(&format!("placement-{threads}"), nodes);
@@ -74,4 +74,26 @@ fn auto_starts_the_threads_that_config_shows_and_logs_them_once() {
     let log = cluster.stderr(1);
     assert_eq!((log.matches("placement.cores").count(), log.matches(reason).count()), (1, 1), "{log}");
     assert!(!log.contains("only a restart"), "{log}");
+}
+
+#[test]
+fn the_front_ends_of_a_node_share_its_clients_and_act_as_one() {
+    let cluster = Cluster::init_flags("placement-fronts", 1, &["--partitions", "4"]);
+    let cluster = cluster.with("placement", "cores", 8).with("client", "connections_max", 12).serving();
+    let mut clients = Vec::from_iter((0..9).map(|_| cluster.client(1)));
+    let ids = Vec::from_iter(clients.iter_mut().map(|client| client.served(["CLIENT", "ID"])));
+    assert!((1..9).all(|at| !ids[..at].contains(&ids[at])), "{ids:?}");
+    assert_eq!(clients[0].call(["CLIENT", "LIST"]).text().lines().count(), 9);
+    assert!(clients[1].call(["INFO", "clients"]).text().contains("connected_clients:9"));
+    for (client, count) in clients.iter_mut().zip(1..) {
+        let script = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])";
+        assert_eq!(client.served(["EVAL", script, "2", "a", "b"]), Reply::Integer(count));
+    }
+    clients[1..4].iter_mut().for_each(|client| _ = client.call(["SUBSCRIBE", "news"]));
+    assert_eq!(
+        clients[0].call(["PUBSUB", "NUMSUB", "news"]),
+        Reply::Array(vec![Reply::bulk("news"), Reply::Integer(3)])
+    );
+    assert_eq!(clients[0].call(["PUBLISH", "news", "hello"]), Reply::Integer(3));
+    assert_eq!(clients[0].call(["CLIENT", "KILL", "TYPE", "normal"]), Reply::Integer(5));
 }

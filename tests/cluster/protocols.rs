@@ -203,12 +203,12 @@ fn groups_of_all_protocols_share_a_cluster_and_serve_through_other_nodes() {
     load.finish(&cluster);
 }
 
-/// The second thread of each node verifies signatures and runs the threshold cryptography.
+/// The first thread of each node verifies signatures and runs the threshold cryptography.
 #[test]
 fn honeybadger_serves_a_native_client_and_verified_replies_without_one_node() {
     let cluster = init("native", "honeybadger", &["--clients", "1"]);
     cluster.set_all("group", "verify", true);
-    cluster.set_all("placement", "cores", "2");
+    cluster.set_all("placement", "cores", "4");
     cluster.set_all("placement", "pin", false);
     let mut cluster = cluster.serving();
     let native = cluster.start_client(64);

@@ -71,7 +71,11 @@ fn started(mut cluster: Cluster) -> Cluster {
 
 #[test]
 fn every_client_and_tool_works_over_tls_and_none_without() {
-    let mut cluster = started(Cluster::init_flags("tls", 3, &["--tls", "--shards", "2"]).patient());
+    let mut cluster = started(Cluster::init_flags("tls", 3, &["--tls", "--shards", "2"]).patient().with(
+        "placement",
+        "cores",
+        5,
+    ));
     let (client, endpoint) = (cluster.clients[0].clone(), cluster.admins[0].clone());
     let (mut stream, value) = (open(&connector(&cluster, None), &client).unwrap(), "v".repeat(3 << 20));
     let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}", value.len());

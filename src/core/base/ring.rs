@@ -135,6 +135,43 @@ impl<T> Consumer<T> {
     }
 }
 
+impl<T: Send + 'static> Consumer<T> {
+    /// Lets any thread read how many values have entered the ring so far.
+    #[doc(hidden)]
+    pub fn arrivals(&self) -> Arrivals {
+        Arrivals(self.shared.clone())
+    }
+}
+
+impl<T: Send + 'static> Producer<T> {
+    /// Like [`Consumer::arrivals`].
+    #[doc(hidden)]
+    pub fn arrivals(&self) -> Arrivals {
+        Arrivals(self.shared.clone())
+    }
+}
+
+trait Counted: Send + Sync {
+    fn count(&self) -> usize;
+}
+
+impl<T: Send> Counted for Shared<T> {
+    fn count(&self) -> usize {
+        self.tail.load(Ordering::Relaxed)
+    }
+}
+
+/// The number of values that have entered a ring of any type.
+#[derive(Clone)]
+pub struct Arrivals(Arc<dyn Counted>);
+
+impl Arrivals {
+    /// The number so far.
+    pub fn count(&self) -> usize {
+        self.0.count()
+    }
+}
+
 /// How many bytes wait in a ring whose values differ in size, as its writing end knows by how many values are left there.
 #[derive(Default)]
 pub struct Load {

@@ -2,7 +2,7 @@
 //!
 //! A socket has one outstanding send; what is answered meanwhile leaves with the next.
 
-use crate::exchange::{Collector, Unverified};
+use crate::exchange::Collector;
 use crate::outcome::Kind;
 use crate::replies::order::Order;
 use crate::replies::plan::{Planned, Settled};
@@ -64,34 +64,22 @@ impl Reply {
         Reply { collector, ..self }
     }
 
-    /// Takes what has come over the rings. The answers that are taken were there before the plans were looked at: whatever is
-    /// answered has then been planned, although answers come by another way.
+    /// Takes what has come over the rings. `Take` runs on this thread, so each answer has had its plans.
     fn hear(&mut self, now: Instant) -> usize {
-        let counts = [self.answers[0].len(), self.answers[1].len()];
-        let mut heard = counts[0] + counts[1];
+        let mut planned = 0;
         while let Some(Planned { seat, plan }) = self.plans.pop() {
-            self.collector.planned(&plan);
+            self.collector.matcher.iter_mut().for_each(|matcher| matcher.planned(&plan));
             self.order.plan(seat, plan);
-            heard += 1;
+            planned += 1;
         }
-        heard += self.collector.begin_turn(now);
-        for (ring, count) in counts.into_iter().enumerate() {
-            for _ in 0..count {
-                let Some(answer) = self.answers[ring].pop() else { break };
-                if let Answer::Write { made, .. } = &answer {
-                    self.made.push(*made);
-                }
-                self.collector.answer(now, ring, answer);
-            }
-        }
-        heard += self.collector.end_turn(now);
-        for (kind, number, outcome) in self.collector.finished() {
+        let deliver = |(kind, number, outcome), made: Option<Instant>| {
+            self.made.extend(made);
             match kind {
                 Kind::Write => self.order.answer_write(number, outcome),
                 Kind::Read => self.order.answer_read(number, outcome),
             }
-        }
-        heard
+        };
+        planned + self.collector.work(now, &mut self.answers, deliver)
     }
 
     /// Sends to a seat, or closes it.
@@ -180,15 +168,10 @@ impl Metered for Reply {
         to.counter("quorate_client_sent_bytes_total", "Bytes sent to clients.", &[], self.bytes_out);
         let shard = ("shard", &*self.collector.shard().to_string());
         Stage::Reply.report(shard, &self.reply, to);
-        if let Some(Unverified { contradicted, unconfirmed }) = self.collector.unverified() {
-            let help = "Replies of this node that f+1 other nodes contradicted.";
-            to.counter("quorate_replies_contradicted_total", help, &[shard], contradicted);
-            let help = "Replies of this node that too few nodes confirmed in time.";
-            to.counter("quorate_replies_unconfirmed_total", help, &[shard], unconfirmed);
-        }
+        self.collector.matcher.iter().for_each(|matcher| matcher.report(to));
         let help = "Client connections dropped because a send failed or the client did not read its replies.";
         to.counter("quorate_client_connections_broken_total", help, &[], self.order.broken);
         let help = "Bytes of replies waiting to be sent.";
-        to.gauge("quorate_client_unsent_bytes", help, &[], self.order.unsent as f64);
+        to.share("quorate_client_unsent_bytes", help, &[], self.order.unsent as f64);
     }
 }

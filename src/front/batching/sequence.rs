@@ -3,9 +3,9 @@
 //! Commands are named by the connection's `planned` count after them, so one is answered once `Flow::answered` reaches its name. The
 //! comment of `front` states the rules.
 
+use super::destination::{Coordination, Destination};
 use super::gather::Mark;
-use super::lane::Lane;
-use quorate_core::base::{GROUP_ONE, GroupId, SortedMap};
+use quorate_core::base::{GROUP_ONE, SortedMap};
 
 /// The newest commands of a connection in one group.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,12 +31,12 @@ pub(crate) struct Sequence {
     /// Whether commands may overtake those for other groups (`CLIENT ORDER RELAXED`).
     pub is_relaxed: bool,
     /// The group that was entered last, and the newest commands in it.
-    group: GroupId,
+    group: Destination,
     pub newest: Newest,
     /// The newest command that was sent before that group was entered.
     before: u64,
     /// The other groups that may have unanswered commands.
-    others: SortedMap<GroupId, Newest>,
+    others: SortedMap<Destination, Newest>,
     /// Answered groups are removed from `others` when it has this many entries.
     prune_at: usize,
 }
@@ -47,7 +47,7 @@ impl Sequence {
     pub fn new() -> Sequence {
         Sequence {
             is_relaxed: false,
-            group: GROUP_ONE,
+            group: GROUP_ONE.into(),
             newest: Newest::default(),
             before: 0,
             others: SortedMap::new(),
@@ -60,35 +60,32 @@ impl Sequence {
         self.before.max(self.newest.last())
     }
 
-    /// The group or lane that was entered last.
-    pub fn group(&self) -> GroupId {
+    /// The group or class that was entered last.
+    pub fn group(&self) -> Destination {
         self.group
     }
 
     /// Whether a command may begin that involves other groups than the last one.
     pub fn may_leave(&self, answered: u64) -> bool {
-        (self.is_relaxed && Lane::of(self.group).is_none()) || self.last() <= answered
+        (self.is_relaxed && !self.group.is_class()) || self.last() <= answered
     }
 
     /// Makes `newest` describe `group`, unless a command for it must wait. The parts of one command do not wait for each other.
     #[inline]
-    pub fn enter(&mut self, group: GroupId, answered: u64, is_part: bool) -> bool {
-        if group == self.group && Lane::of(group) != Some(Lane::Single) {
+    pub fn enter(&mut self, group: Destination, answered: u64, is_part: bool) -> bool {
+        if group == self.group && group.coordination() != Some(Coordination::Single) {
             return self.before <= answered || self.is_relaxed || is_part;
         }
-        // A lane shares its keys with the groups, so relaxed order does not apply to it.
-        let may_enter = if Lane::of(group).is_some() {
-            self.last() <= answered
-        } else {
-            is_part || self.may_leave(answered)
-        };
+        // A class shares its keys with its groups, so relaxed order does not apply to it.
+        let may_enter =
+            if group.is_class() { self.last() <= answered } else { is_part || self.may_leave(answered) };
         if may_enter {
             self.switch(group, answered);
         }
         may_enter
     }
 
-    fn switch(&mut self, group: GroupId, answered: u64) {
+    fn switch(&mut self, group: Destination, answered: u64) {
         self.before = self.before.max(self.newest.last());
         if self.before <= answered {
             self.others.clear();

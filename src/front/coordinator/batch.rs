@@ -1,29 +1,68 @@
 //! Runs the commands of a batch, of any number of clients, as one transaction of two rounds.
+//!
+//! If some commands must wait for a partition or for a late transaction, their connections go on in a transaction of their own.
 
-use super::link::Link;
-use super::protocol::{Denial, Request, Share, lock};
-use super::split::{self, Atomic, OK, group_of, is_dependent, reach};
-use super::{program, search};
+use super::link::Answer;
+use super::locking::{Commands, Obstacle, Request, Share, Tries};
+use super::split::{self, Atomic, OK, group_of, reach};
+use super::transaction::items;
+use super::{Job, Task};
+use crate::batching::contents::Contents;
 use crate::outcome::Outcome;
 use crate::replies::order::failure_text;
-use bytes::Bytes;
-use quorate_core::base::{GroupId, ReadMode, SortedMap};
+use quorate_core::base::{GroupId, SortedSet};
 use quorate_core::catalog::Class;
 use quorate_core::wire::hop::Failure;
-use quorate_resp::batch::{Command, Frames, encode};
-use quorate_resp::coordination::search::names_index;
+use quorate_resp::batch::{Command, encode};
 use quorate_resp::coordination::{Scoped, locks, unnamed};
-use quorate_resp::events::PEEK_IDS;
 use quorate_resp::{Op, read};
+use std::future::poll_fn;
+use std::ops::Range;
+use std::task::Poll;
 
-/// A command in a share: its group, and its position there.
-type Piece = (GroupId, usize);
+/// A command of the batch, with its `SCOPE`.
+#[derive(Clone, Copy)]
+struct Item<'a> {
+    bytes: &'a [u8],
+    has_scope: bool,
+    /// That of its first reply.
+    position: u32,
+    connection: u32,
+    /// The group and the lock of its only key, if the front end has found them.
+    key: Option<(GroupId, u64)>,
+}
+
+/// A command in a group's share: its index there, and the indexes of its locks.
+struct Piece {
+    group: GroupId,
+    index: usize,
+    locks: Range<usize>,
+}
 
 enum Plan<'a> {
     Unchanged(Piece),
-    Atomic(Box<Atomic<'a>>, Vec<Piece>),
+    Atomic(Box<(Op, Atomic<'a>)>, Vec<Piece>),
     Watch(Vec<Piece>),
     Denied(Vec<u8>),
+}
+
+/// Commands that run as one transaction. It has all commands of each of its connections.
+struct Batch<'a> {
+    class: &'a Class,
+    commands: Vec<(Item<'a>, Plan<'a>)>,
+    request: Request<'static>,
+    /// Whether it has all commands that the front end has sent together, and has delivered no reply.
+    is_whole: bool,
+}
+
+impl<'a> Item<'a> {
+    fn parse(&self) -> (&'a [u8], Command<'a>) {
+        let parsed = Scoped::all(self.bytes).next().and_then(|it| Some((it.scope, it.frame.command()?)));
+        parsed.expect("an item is a known command")
+    }
+    fn positions(&self) -> Range<u32> {
+        self.position..self.position + 1 + u32::from(self.has_scope)
+    }
 }
 
 impl Plan<'_> {
@@ -36,187 +75,224 @@ impl Plan<'_> {
     }
 }
 
-fn add<'r>(request: &'r mut Request<'_>, group: GroupId, command: &[u8]) -> (Piece, &'r mut Vec<u64>) {
-    let Share { commands, count, locks } = request.shares.entry(group).or_default();
-    commands.extend_from_slice(command);
-    *count += 1;
-    ((group, *count - 1), locks)
+fn items_of<'a>(batch: &'a [u8], contents: Option<&Contents>) -> Vec<Item<'a>> {
+    let (mut all, mut position, mut start) = (Vec::new(), 0, 0);
+    let mut add = |bytes, has_scope, connection, key| {
+        all.push(Item { bytes, has_scope, position, connection, key });
+        position += 1 + u32::from(has_scope);
+    };
+    let Some(Contents { runs, commands }) = contents else {
+        let known = Scoped::all(batch).filter(|it| it.frame.command().is_some());
+        known.for_each(|it| add(it.bytes, !it.scope.is_empty(), 0, None));
+        return all;
+    };
+    let mut commands = commands.iter().peekable();
+    for run in runs {
+        while let Some(command) = commands.next_if(|command| command.end <= run.bytes.end) {
+            let bytes = &batch[std::mem::replace(&mut start, command.end)..command.end];
+            add(bytes, command.has_scope, run.connection, command.key);
+        }
+    }
+    all
 }
 
-fn plan<'a>(
-    class: &'a Class,
-    request: &mut Request<'_>,
-    (item, command): &(Scoped<'a>, Command<'a>),
-) -> Plan<'a> {
+fn add(request: &mut Request<'_>, group: GroupId, command: &[u8], lock: impl FnOnce(&mut Vec<u64>)) -> Piece {
+    let Share { commands, count, locks } = request.shares.entry(group).or_default();
+    let first = locks.len();
+    commands.extend_from_slice(command);
+    lock(locks);
+    *count += 1;
+    Piece { group, index: *count - 1, locks: first..locks.len() }
+}
+
+fn plan<'a>(class: &'a Class, request: &mut Request<'_>, item: &Item<'a>) -> Plan<'a> {
+    if let Some((group, lock)) = item.key {
+        return Plan::Unchanged(add(request, group, item.bytes, |needed| needed.push(lock)));
+    }
+    let (scope, command) = item.parse();
     if command.op == Op::Watch {
         let watch = |(group, tickets, _)| {
             let keys = command.keys().filter(|key| group_of(class, key) == group);
             let args: Vec<&[u8]> = std::iter::once(tickets).chain(keys).collect();
-            add(request, group, &[item.scope, &encode(Op::Watch, &args)].concat()).0
+            add(request, group, &[scope, &encode(Op::Watch, &args)].concat(), |_| ())
         };
-        return Plan::Watch(split::watches(command).into_iter().map(watch).collect());
+        return Plan::Watch(split::watches(&command).into_iter().map(watch).collect());
     }
-    if let Some((group, false)) = reach(class, &unnamed(*command)) {
-        let (piece, needed) = add(request, group, item.bytes);
-        locks::of_command(*command, needed);
-        return Plan::Unchanged(piece);
+    if let Some((group, false)) = reach(class, &unnamed(command)) {
+        return Plan::Unchanged(add(request, group, item.bytes, |needed| locks::of_command(command, needed)));
     }
-    let (atomic, mut pieces) = (Box::new(Atomic::of(class, command)), Vec::new());
-    for (group, share) in atomic.shares.iter() {
-        let (piece, needed) = add(request, *group, &atomic.exec(*group, item.scope, command.flags));
-        needed.extend(&share.locks);
-        pieces.push(piece);
-    }
-    Plan::Atomic(atomic, pieces)
+    let atomic = Atomic::of(class, &command);
+    let piece = |(group, share): (&GroupId, &Share)| {
+        add(request, *group, &atomic.exec(*group, scope, command.flags), |needed| needed.extend(&share.locks))
+    };
+    let pieces = atomic.shares.iter().map(piece).collect();
+    Plan::Atomic(Box::new((command.op, atomic)), pieces)
 }
 
-/// The replies to a batch.
-#[derive(Default)]
-struct Made(Vec<u8>, Vec<u32>);
-
-impl Made {
-    fn push(&mut self, item: &Scoped<'_>, reply: &[u8]) {
-        for reply in &[OK, reply][2 - item.replies()..] {
-            self.0.extend_from_slice(reply);
-            self.1.push(self.0.len() as u32);
-        }
+/// Appends a reply, after that to its `SCOPE`.
+pub(super) fn push_reply((bytes, ends): (&mut Vec<u8>, &mut Vec<u32>), has_scope: bool, reply: &[u8]) {
+    for reply in &[OK, reply][usize::from(!has_scope)..] {
+        bytes.extend_from_slice(reply);
+        ends.push(bytes.len() as u32);
     }
 }
 
-/// A group can deny some commands, and then the others try again without them.
-pub(super) async fn run(link: &Link, class: &Class, batch: &[u8]) -> Outcome {
-    let items: Vec<_> = Scoped::all(batch).filter_map(|item| Some((item, item.frame.command()?))).collect();
-    let mut request = Request::default();
-    let mut plans: Vec<Plan<'_>> = items.iter().map(|item| plan(class, &mut request, item)).collect();
-    let mut replies = Vec::new();
-    while !request.shares.is_empty() {
-        let denials = match lock(link, &request).await {
-            Ok(transaction) => {
-                replies = transaction.commit().await;
-                break;
-            }
-            Err(denials) => denials,
+impl<'a> Batch<'a> {
+    /// Plans the commands that have no reply yet.
+    fn new(
+        class: &'a Class,
+        items: impl Iterator<Item = (Item<'a>, Option<Vec<u8>>)>,
+        is_whole: bool,
+    ) -> Batch<'a> {
+        let mut request = Request::default();
+        let plan = |(item, error): (_, Option<_>)| {
+            (item, error.map_or_else(|| plan(class, &mut request, &item), Plan::Denied))
         };
-        request.shares.clear();
-        for (item, old) in items.iter().zip(&mut plans).filter(|(_, old)| !old.pieces().is_empty()) {
-            let concerns = |Denial { group, index, .. }: &&Denial| {
-                old.pieces().iter().any(|piece| *piece == (*group, index.unwrap_or(piece.1)))
+        Batch { class, commands: items.map(plan).collect(), request, is_whole }
+    }
+
+    /// Gives commands their errors. Returns the batch of the connections that must wait, if others need not.
+    fn avoid(&mut self, obstacles: &[Obstacle]) -> Option<Batch<'a>> {
+        let (mut waiting, mut all) = (SortedSet::new(), Vec::new());
+        for (item, plan) in std::mem::take(&mut self.commands) {
+            let concerns = |Obstacle { group, commands, .. }: &&Obstacle| {
+                plan.pieces().iter().filter(|piece| piece.group == *group).any(|piece| match commands {
+                    Commands::All => true,
+                    Commands::At(index) => piece.index == *index,
+                    Commands::With(kept) => {
+                        kept.excludes_declared(&self.request.shares[group].locks[piece.locks.clone()])
+                    }
+                })
             };
-            *old = match denials.iter().find(concerns) {
-                Some(denial) => Plan::Denied(split::refusal(item.1.op, &denial.error)),
-                None => plan(class, &mut request, item),
-            };
+            let error = obstacles.iter().filter(concerns).find_map(|obstacle| obstacle.error.as_ref());
+            let error = error.map(|error| split::refusal(item.parse().1.op, error));
+            if error.is_none() && obstacles.iter().any(|obstacle| concerns(&obstacle)) {
+                waiting.insert(item.connection);
+            }
+            all.push((item, if let Plan::Denied(error) = plan { Some(error) } else { error }));
+        }
+        let (late, others): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|(it, _)| waiting.contains(&it.connection));
+        if late.is_empty() || others.is_empty() {
+            *self = Batch::new(self.class, late.into_iter().chain(others), self.is_whole);
+            return None;
+        }
+        *self = Batch::new(self.class, others.into_iter(), false);
+        Some(Batch::new(self.class, late.into_iter(), false))
+    }
+
+    /// All replies, from the answers to the commit. Also returns the connections with a command whose reply is unknown.
+    fn replies(&self, answers: &[Answer]) -> (Outcome, SortedSet<u32>) {
+        let mut rests: Vec<&[u8]> = vec![&[]; self.class.partitions as usize];
+        let place = |group: &GroupId| (group.0 - self.class.first_group.0) as usize;
+        for (group, answer) in self.request.shares.keys().zip(answers) {
+            rests[place(group)] = items(answer).map_or(&[], |items| items);
+        }
+        let mut bytes = Vec::with_capacity(rests.iter().map(|rest| rest.len()).sum());
+        let (mut ends, mut pieces, mut unknown) =
+            (Vec::with_capacity(self.commands.len()), Vec::new(), SortedSet::new());
+        for (item, plan) in &self.commands {
+            pieces.clear();
+            for Piece { group, .. } in plan.pieces() {
+                pieces.extend(
+                    std::iter::from_fn(|| read::reply(&mut rests[place(group)])).nth(item.has_scope.into()),
+                );
+            }
+            let mut push = |reply: &[u8]| push_reply((&mut bytes, &mut ends), item.has_scope, reply);
+            match plan {
+                _ if pieces.len() < plan.pieces().len() => {
+                    unknown.insert(item.connection);
+                    push(failure_text(Failure::Indeterminate).as_bytes())
+                }
+                Plan::Denied(error) => push(error),
+                Plan::Atomic(atomic, _) => push(&split::reply_of(atomic.0, &atomic.1.merge(&pieces))),
+                Plan::Unchanged(_) | Plan::Watch(_) => {
+                    push(pieces.iter().find(|piece| **piece != OK).unwrap_or(&OK))
+                }
+            }
+        }
+        (Outcome::Replies(bytes.into(), ends), unknown)
+    }
+
+    /// The replies to some connections.
+    fn parts(&self, replies: &Outcome, is_wanted: impl Fn(u32) -> bool) -> Outcome {
+        let is_run = |(a, _): &(Item<'_>, _), (b, _): &(Item<'_>, _)| {
+            a.connection == b.connection && a.positions().end == b.position
+        };
+        let runs = Vec::from_iter(self.commands.chunk_by(is_run));
+        let parts =
+            replies.divide(runs.iter().map(|run| run[0].0.position..run[run.len() - 1].0.positions().end));
+        let wanted = parts.into_iter().zip(runs).filter(|(_, run)| is_wanted(run[0].0.connection));
+        Outcome::Parts(wanted.map(|(part, _)| part).collect())
+    }
+
+    /// The outcome of the commands whose connections are not `answered`.
+    fn outcome(&self, answers: &[Answer], answered: &SortedSet<u32>) -> Outcome {
+        match self.replies(answers).0 {
+            replies if self.is_whole && answered.is_empty() => replies,
+            replies => self.parts(&replies, |connection| !answered.contains(&connection)),
         }
     }
-    let mut rests: Vec<&[u8]> = vec![&[]; class.partitions as usize];
-    let position = |group: &GroupId| (group.0 - class.first_group.0) as usize;
-    request
-        .shares
-        .keys()
-        .zip(&replies)
-        .for_each(|(group, made)| rests[position(group)] = made.as_deref().unwrap_or_default());
-    let (mut made, mut pieces) = (Made::default(), Vec::new());
-    for ((item, command), plan) in items.iter().zip(&plans) {
-        pieces.clear();
-        for (group, _) in plan.pieces() {
-            pieces.extend(
-                std::iter::from_fn(|| read::reply(&mut rests[position(group)])).nth(item.replies() - 1),
-            );
-        }
-        match plan {
-            _ if pieces.len() < plan.pieces().len() => {
-                made.push(item, failure_text(Failure::Indeterminate).as_bytes())
+
+    /// Runs it with its locks, and returns its outcome unless it must try again.
+    async fn commit(&self, job: &Job, transaction: super::transaction::Transaction<'_>) -> Option<Outcome> {
+        let mut answered = SortedSet::new();
+        let mut progress = |answers: &[Answer]| {
+            job.delay();
+            // Without any reply of a group, the transaction may yet be aborted and the commands run again.
+            if job.number.is_some() && answers.iter().any(|answer| items(answer).is_some()) {
+                let (replies, unknown) = self.replies(answers);
+                if unknown.is_empty() {
+                    return;
+                }
+                job.deliver(self.parts(&replies, |it| !unknown.contains(&it) && !answered.contains(&it)));
+                let known =
+                    self.commands.iter().map(|(item, _)| item.connection).filter(|it| !unknown.contains(it));
+                answered.extend(known);
             }
-            Plan::Denied(error) => made.push(item, error),
-            Plan::Atomic(atomic, _) => made.push(item, &split::reply_of(command.op, &atomic.merge(&pieces))),
-            Plan::Unchanged(_) | Plan::Watch(_) => {
-                made.push(item, pieces.iter().find(|piece| **piece != OK).unwrap_or(&OK))
-            }
-        }
+        };
+        let answers = transaction.commit(&mut progress).await;
+        (!transaction.abort_if_unrun()).then(|| self.outcome(&answers, &answered))
     }
-    Outcome::Replies(made.0.into(), made.1)
+
+    fn run(mut self, mut tries: Tries<'a>) -> Task<'a, Outcome> {
+        Box::pin(async move {
+            while !self.request.shares.is_empty() {
+                let obstacles = match tries.lock(&self.request).await {
+                    Ok(transaction) => match self.commit(tries.job, transaction).await {
+                        Some(outcome) => return outcome,
+                        None => {
+                            tries.count_timeout();
+                            Vec::new()
+                        }
+                    },
+                    Err(obstacles) => obstacles,
+                };
+                if let Some(late) = self.avoid(&obstacles) {
+                    run_both([self.run(tries), late.run(tries)], tries.job).await;
+                    return Outcome::DELAYED;
+                }
+                if obstacles.iter().all(|obstacle| obstacle.error.is_none()) {
+                    let errors = tries.pause(&self.request).await;
+                    self.avoid(&errors);
+                }
+            }
+            self.outcome(&[], &SortedSet::new())
+        })
+    }
 }
 
-/// Runs a batch of one command.
-pub(super) async fn run_single(link: &Link, class: &Class, batch: &[u8]) -> Outcome {
-    let Some((item, command)) =
-        Scoped::all(batch).next().and_then(|item| Some((item, item.frame.command()?)))
-    else {
-        return Outcome::Failed(Failure::NoGroup);
-    };
-    let reply = if command.op == Op::Peek {
-        peek(link, class, &command).await.unwrap_or_else(|why| failure_text(why).into())
-    } else if names_index(command.op) {
-        search::run(link, class, item.scope, &command).await.unwrap_or_else(|why| failure_text(why).into())
-    } else if command.op == Op::Once
-        || Frames::new(&split::steps_of(&command)).any(|step| is_dependent(class, &step))
-    {
-        run_program(link, class, (batch, &unnamed(command))).await
-    } else {
-        match run(link, class, batch).await {
-            Outcome::Replies(replies, _) => replies[(item.replies() - 1) * OK.len()..].to_vec(),
-            failed => return failed,
-        }
-    };
-    // A blocked client tries again after a failure, and a watch must know of one.
-    let failures =
-        [Failure::Indeterminate, Failure::NoLeader, Failure::Overloaded, Failure::Behind, Failure::Draining];
-    if let Some(why) = failures.into_iter().find(|why| failure_text(*why).as_bytes() == reply) {
-        return Outcome::Failed(why);
-    }
-    let mut made = Made::default();
-    made.push(&item, &reply);
-    Outcome::Replies(made.0.into(), made.1)
-}
-
-async fn run_program(link: &Link, class: &Class, (program, command): (&[u8], &Command<'_>)) -> Vec<u8> {
-    let mut shares = Atomic::of(class, command).shares;
-    shares.values_mut().for_each(|share| share.commands = Vec::new());
-    let transaction = match lock(link, &Request { shares, program, is_barrier: false }).await {
-        Ok(transaction) => transaction,
-        Err(denials) => return denials[0].error.to_vec(),
-    };
-    let Some(reply) = program::run(&transaction, class, program).await else {
-        return failure_text(Failure::Indeterminate).into();
-    };
-    transaction.commit().await;
-    reply
-}
-
-/// Asks for a blocked client whether an attempt is worth it. That needs no locks.
-async fn peek(link: &Link, class: &Class, command: &Command<'_>) -> Result<Vec<u8>, Failure> {
-    let (args, mut batches) = (Vec::from_iter(command.args()), SortedMap::<GroupId, Vec<u8>>::new());
-    let [question, subject, keys @ ..] = &args[..] else { return Err(Failure::NoGroup) };
-    for key in keys {
-        batches.entry(group_of(class, key)).or_default().extend(encode(Op::Peek, &[question, subject, key]));
-    }
-    let groups = Vec::from_iter(batches.keys().copied());
-    let results = link
-        .call(
-            batches.into_iter().map(|(group, batch)| (group, batch.into())).collect(),
-            Some(ReadMode::Linearizable),
-        )
-        .await;
-    let replies: Vec<Bytes> =
-        results.into_iter().map(|result| Ok(result?.bytes)).collect::<Result<_, _>>()?;
-    let (mut rests, mut ids, mut unread) =
-        (Vec::from_iter(replies.iter().map(|bytes| &bytes[..])), Vec::new(), None);
-    for key in keys {
-        match read::reply(&mut rests[groups.partition_point(|group| *group < group_of(class, key))])
-            .unwrap_or_default()
-        {
-            b":0\r\n" => {}
-            [b'+', id @ .., _, _] if *question == PEEK_IDS => ids.push(id),
-            [b'+', has_unread, id @ .., _, _] => {
-                unread = unread.max(Some(*has_unread));
-                ids.push(id);
-            }
-            other => return Ok(other.to_vec()),
-        }
-    }
-    Ok(if ids.is_empty() {
-        b":0\r\n".to_vec()
-    } else {
-        [b"+", unread.as_slice(), &ids.join(&b' '), b"\r\n"].concat()
+/// Delivers the outcome of each as soon as it ends.
+async fn run_both(tasks: [Task<'_, Outcome>; 2], job: &Job) {
+    let mut tasks = Vec::from(tasks);
+    poll_fn(|context| {
+        tasks.retain_mut(|task| task.as_mut().poll(context).map(|parts| job.deliver(parts)).is_pending());
+        if tasks.is_empty() { Poll::Ready(()) } else { Poll::Pending }
     })
+    .await
+}
+
+pub(super) async fn run(job: &Job, class: &Class, batch: &[u8], contents: Option<&Contents>) -> Outcome {
+    let items = items_of(batch, contents).into_iter().map(|item| (item, None));
+    Batch::new(class, items, true).run(Tries::new(job)).await
 }

@@ -1,24 +1,23 @@
 //! [`Link`]: how transactions reach groups and wait.
 
 use super::Task;
-use crate::shared::caller::{Caller, Replies};
+use crate::outcome::{Outcome, Replies};
 use crate::shared::routes::Routes;
 use crate::shared::transactions::Signal;
 use bytes::Bytes;
-use quorate_core::base::{GroupId, Instant, Latest, NodeId, ReadMode, SortedMap, lock};
+use quorate_core::base::{Body, GroupId, Instant, Latest, NodeId, ReadMode, SortedMap, lock};
 use quorate_core::limits::BATCH_BYTES_MAX;
-use quorate_core::wire::hop::Failure;
+use quorate_core::wire::hop::{Demand, Failure};
 use quorate_resp::blob::{CHUNK_BYTES, UploadId};
 use quorate_resp::coordination::search::Scatter;
 use quorate_resp::coordination::{COORDINATOR_BYTES, Id, Message, Status, Verb};
 use quorate_resp::read;
 use std::future::poll_fn;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Poll;
 use std::time::Duration;
 
-/// A message that must get through is repeated for this long. Then recovery takes over.
-const REPEAT_FOR: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 const CHUNKS_PER_BATCH: usize = 16;
 
@@ -27,13 +26,24 @@ pub(super) type Round = Vec<(GroupId, Bytes)>;
 /// The status and the items of the reply to a message.
 pub(crate) type Answer = Result<(Status, Bytes), Failure>;
 
+/// Names a batch of the coordinator: its round, and its position there.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ticket(u64, usize);
+
 pub(super) struct Link {
     routes: Latest<Routes>,
-    caller: Caller,
-    signal: Arc<Signal>,
-    /// Only the coordinator's thread uses it.
+    pub signal: Arc<Signal>,
+    /// Only the coordinator's thread uses it. The lock makes the futures `Send`.
     state: Mutex<State>,
 }
+
+/// A round whose answers may still be on their way. They are discarded once it is dropped.
+pub(super) struct Sent<'l> {
+    link: &'l Link,
+    number: u64,
+}
+
+type Results = Vec<Option<Result<Replies, Failure>>>;
 
 #[derive(Default)]
 pub(super) struct State {
@@ -52,7 +62,13 @@ pub(super) struct State {
     pub silent: Vec<GroupId>,
     /// The `Forget` messages that wait to be sent together.
     pub forgets: SortedMap<GroupId, Vec<u8>>,
-    pub spawned: Vec<Task<()>>,
+    pub spawned: Vec<Task<'static, ()>>,
+    /// Its transactions that should poll a group.
+    pub news: Vec<(Id, GroupId)>,
+    /// The results of each round, and the number of those that are missing.
+    rounds: SortedMap<u64, (Results, usize)>,
+    pub outbox: Vec<(GroupId, Demand, Ticket)>,
+    pub outcomes: Vec<(u64, Outcome)>,
 }
 
 /// The pause before repeating something that has taken `waited` so far. A lock is usually free after a round or two.
@@ -85,8 +101,22 @@ pub(crate) fn answer_of(result: Result<Replies, Failure>) -> Answer {
 }
 
 impl Link {
-    pub fn new(routes: Latest<Routes>, caller: Caller, signal: Arc<Signal>) -> Link {
-        Link { routes, caller, signal, state: Mutex::default() }
+    pub fn new(routes: Latest<Routes>, signal: Arc<Signal>) -> Link {
+        Link { routes, signal, state: Mutex::default() }
+    }
+    pub fn begin_turn(&self, now: Instant) {
+        self.signal.is_raised.swap(false, SeqCst);
+        let State { now: time, wake_at, news, owned, .. } = &mut *self.state();
+        (*time, *wake_at) = (now, None);
+        for item in lock(&self.signal.news).drain(..).filter(|(id, _)| owned.contains(id)) {
+            news.extend((!news.contains(&item)).then_some(item));
+        }
+    }
+    pub fn answer(&self, Ticket(round, at): Ticket, result: Result<Replies, Failure>) {
+        if let Some((results, missing)) = self.state().rounds.get_mut(&round) {
+            (results[at], *missing) = (Some(result), *missing - 1);
+            self.signal.is_raised.fetch_or(*missing == 0, Relaxed);
+        }
     }
     pub fn state(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
@@ -100,6 +130,9 @@ impl Link {
     pub fn now(&self) -> Instant {
         self.state().now
     }
+    pub fn round_time(&self) -> Duration {
+        self.state().round_time
+    }
     pub fn node(&self) -> NodeId {
         NodeId(self.state().name[0])
     }
@@ -110,9 +143,9 @@ impl Link {
         id[COORDINATOR_BYTES..].copy_from_slice(&state.numbered.to_be_bytes());
         id
     }
-    pub fn spawn(&self, task: Task<()>) {
+    pub fn spawn(&self, task: Task<'static, ()>) {
         self.state().spawned.push(task);
-        self.signal.raise();
+        self.signal.is_raised.store(true, Relaxed);
     }
 
     /// Waits for a condition that changes only when the coordinator has work.
@@ -120,63 +153,81 @@ impl Link {
         poll_fn(|_| if holds() { Poll::Ready(()) } else { Poll::Pending }).await
     }
 
+    /// Whether `end` has come. If not, the coordinator has work then.
+    pub fn is_past(&self, end: Instant) -> bool {
+        let mut state = self.state();
+        state.wake_at = state.wake_at.into_iter().chain(Some(end).filter(|end| state.now < *end)).min();
+        end <= state.now
+    }
+
     pub async fn sleep(&self, time: Duration) {
         let end = self.now().after(time);
-        let is_over = || {
-            let mut state = self.state();
-            state.wake_at = state.wake_at.into_iter().chain(Some(end).filter(|end| state.now < *end)).min();
-            end <= state.now
-        };
-        self.until(&is_over).await
+        self.until(&|| self.is_past(end)).await
+    }
+
+    /// Sends all batches at once: reads in `mode`, or else writes.
+    pub fn send(&self, round: Round, mode: Option<ReadMode>) -> Sent<'_> {
+        let mut state = self.state();
+        state.numbered += 1;
+        let (number, left) = (state.numbered, state.now);
+        state.rounds.insert(number, (vec![None; round.len()], round.len()));
+        for (at, (group, batch)) in round.into_iter().enumerate() {
+            let demand = match mode {
+                Some(mode) => Demand::read(0, batch, mode),
+                None => Demand::Write { sequence: 0, body: Body::new(batch), growth: 0, left },
+            };
+            state.outbox.push((group, demand, Ticket(number, at)));
+        }
+        Sent { link: self, number }
     }
 
     /// Sends writes whose loss recovery makes up for.
     pub fn post(&self, round: Round) {
-        round.into_iter().for_each(|(group, batch)| self.caller.call(group, batch, true, |_| ()));
+        self.send(round, None);
     }
 
-    /// Sends all batches at once: reads in `mode`, or else writes.
+    /// Like `send`, and waits for all results.
     pub async fn call(&self, round: Round, mode: Option<ReadMode>) -> Vec<Result<Replies, Failure>> {
-        let results = Arc::new(Mutex::new((vec![Err(Failure::Draining); round.len()], round.len())));
-        for (at, (group, batch)) in round.into_iter().enumerate() {
-            let (results, signal) = (results.clone(), self.signal.clone());
-            let callback = move |result| {
-                let (all, missing) = &mut *lock(&results);
-                (all[at], *missing) = (result, *missing - 1);
-                if *missing == 0 {
-                    signal.raise();
-                }
-            };
-            match mode {
-                Some(mode) => self.caller.read(group, batch, mode, callback),
-                None => self.caller.call(group, batch, true, callback),
-            }
-        }
-        self.until(&|| lock(&results).1 == 0).await;
-        std::mem::take(&mut lock(&results).0)
+        let sent = self.send(round, mode);
+        sent.wait(None).await;
+        sent.take().into_iter().flatten().collect()
     }
 
     /// Sends one message of any size to each group.
-    pub async fn ask(&self, mut round: Round) -> Vec<Answer> {
+    pub async fn ask(&self, round: Round) -> Vec<Answer> {
+        self.ask_within(round, None).await
+    }
+
+    /// Like `ask`. The outcome of a message is unknown if its answer takes longer than `limit`.
+    pub async fn ask_within(&self, round: Round, limit: Option<Duration>) -> Vec<Answer> {
         let groups = Vec::from_iter(round.iter().map(|(group, _)| *group));
-        for (group, message) in round.iter_mut().filter(|(_, message)| BATCH_BYTES_MAX < message.len()) {
-            match self.upload(*group, message).await {
-                Ok(short) => *message = short,
-                Err(why) => {
-                    return vec![
-                        Err(if why == Failure::Indeterminate { Failure::NoLeader } else { why });
-                        groups.len()
-                    ];
-                }
-            }
-        }
-        let results = self.call(round, None).await;
-        let silent = &mut self.state().silent;
-        silent.retain(|group| !groups.contains(group));
-        silent.extend(
-            groups.iter().zip(&results).filter(|(_, result)| result.is_err()).map(|(group, _)| group),
-        );
+        let sent = match self.shorten(round).await {
+            Ok(round) => self.send(round, None),
+            Err(why) => return vec![Err(why); groups.len()],
+        };
+        sent.wait(limit.map(|limit| self.now().after(limit))).await;
+        let results =
+            Vec::from_iter(sent.take().into_iter().map(|it| it.unwrap_or(Err(Failure::Indeterminate))));
+        self.note_silence(groups.into_iter().zip(results.iter().map(Result::is_err)));
         results.into_iter().map(answer_of).collect()
+    }
+
+    pub fn note_silence(&self, groups: impl Iterator<Item = (GroupId, bool)>) {
+        let silent = &mut self.state().silent;
+        for (group, is_silent) in groups {
+            silent.retain(|other| *other != group);
+            silent.extend(is_silent.then_some(group));
+        }
+    }
+
+    /// Stages the messages that do not fit a batch. After an error, none of the messages has been sent.
+    pub async fn shorten(&self, mut round: Round) -> Result<Round, Failure> {
+        for (group, message) in round.iter_mut().filter(|(_, message)| BATCH_BYTES_MAX < message.len()) {
+            let staged = self.upload(*group, message).await;
+            *message =
+                staged.map_err(|why| if why == Failure::Indeterminate { Failure::NoLeader } else { why })?;
+        }
+        Ok(round)
     }
 
     /// Stages a message, and returns the one that stands for it.
@@ -195,19 +246,31 @@ impl Link {
         }
         Ok(Message { extra: &upload, ..Message::new(Verb::Large, id) }.encode().into())
     }
+}
 
-    /// Like `ask`, and repeats the messages that fail.
-    pub async fn insist(&self, round: Round) -> Vec<Answer> {
-        let (begun, mut answers) = (self.now(), vec![Err(Failure::NoLeader); round.len()]);
-        let mut missing: Vec<usize> = (0..round.len()).collect();
-        loop {
-            let new = self.ask(missing.iter().map(|at| round[*at].clone()).collect()).await;
-            missing.iter().zip(new).for_each(|(at, answer)| answers[*at] = answer);
-            missing.retain(|at| !matches!(answers[*at], Ok(_) | Err(Failure::Draining | Failure::NoGroup)));
-            if missing.is_empty() || REPEAT_FOR <= self.now().since(begun) {
-                return answers;
-            }
-            self.sleep(Duration::from_millis(1) + pause_after(self.now().since(begun))).await;
-        }
+impl Sent<'_> {
+    /// Waits for all results, at most until `end`. Returns whether they have come.
+    pub async fn wait(&self, end: Option<Instant>) -> bool {
+        let is_complete = || self.link.state().rounds[&self.number].1 == 0;
+        self.link.until(&|| is_complete() || end.is_some_and(|end| self.link.is_past(end))).await;
+        is_complete()
+    }
+
+    /// The results that have come since the last call.
+    pub fn take(&self) -> Results {
+        let mut state = self.link.state();
+        state
+            .rounds
+            .get_mut(&self.number)
+            .into_iter()
+            .flat_map(|(results, _)| results)
+            .map(Option::take)
+            .collect()
+    }
+}
+
+impl Drop for Sent<'_> {
+    fn drop(&mut self) {
+        self.link.state().rounds.remove(&self.number);
     }
 }

@@ -1,86 +1,137 @@
-//! [`Coordinator`]: runs one shard's commands across partitions. `docs/internals/groups.md#transactions` has the protocol.
+//! [`Coordinator`]: runs one front end's commands across partitions. `docs/internals/groups.md#transactions` has the protocol.
 //!
 //! Each transaction is a future that sees only its [`Link`]: the time, and the replies of groups. So the simulator runs it unchanged.
 
 mod batch;
 mod commands;
 mod link;
+mod locking;
 mod program;
-mod protocol;
 mod recovery;
 mod search;
+mod single;
 pub(crate) mod split;
+mod transaction;
 
-pub(crate) use link::{answer_of, pause_after};
+pub(crate) use link::{Ticket, answer_of, pause_after};
 
+use crate::batching::contents::Contents;
+use crate::batching::destination::{Coordination, Destination};
 use crate::outcome::Outcome;
-use crate::shared::caller::Caller;
+use crate::shared::caller::{Call, Callback};
 use crate::shared::routes::Routes;
-use crate::shared::transactions::{Lane, Signal};
+use crate::shared::transactions::Signal;
 use bytes::Bytes;
 use link::Link;
 use quorate_core::base::{GroupId, Instant, Latest, NodeId, lock};
-use quorate_core::wire::hop::Failure;
+use quorate_core::wire::hop::{Demand, Failure};
 use quorate_resp::coordination::locks::Locks;
-use quorate_runtime::io::driver::Doorbell;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::mpsc::Receiver;
 use std::task::{Context, Poll, Waker};
 
-/// The transactions of one lane that run at a time. The front end limits those that wait.
+/// The single commands of one class that run at a time. The front end limits those that wait.
 const RUNNING_MAX: usize = 16;
 
-type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+type Task<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+/// A class, by its first group, and how to run a batch over its partitions.
+type Target = (GroupId, Coordination);
 
-/// A batch of a lane, and who waits for it.
-struct Job<R> {
-    requester: R,
-    lane: GroupId,
-    /// In [`Lane::Single`], its keys. Waiting here for an earlier job costs less than asking the groups again and again.
+/// One batch, as the future that runs it sees it.
+struct Job {
+    link: Arc<Link>,
+    /// The front end's number for it; `None` for a call from another thread.
+    number: Option<u64>,
+    is_delayed: AtomicBool,
+}
+
+impl Job {
+    /// Sends some replies ahead of the others.
+    fn deliver(&self, parts: Outcome) {
+        self.link.state().outcomes.extend(self.number.map(|number| (number, parts)));
+    }
+
+    /// It waits for a partition or a late transaction, so later batches must not wait for it.
+    fn delay(&self) {
+        if !self.is_delayed.swap(true, Relaxed) {
+            self.deliver(Outcome::DELAYED);
+            self.link.signal.is_raised.store(true, Relaxed);
+        }
+    }
+}
+
+struct Entry {
+    job: Arc<Job>,
+    target: Target,
+    callback: Option<Callback>,
+    /// The keys of a single command. Waiting here for an earlier one costs less than waiting in the groups.
     keys: Locks,
-    task: Task<Outcome>,
+    task: Task<'static, Outcome>,
     is_running: bool,
     outcome: Option<Outcome>,
 }
 
-pub(crate) struct Coordinator<R> {
+pub(crate) struct Coordinator {
     link: Arc<Link>,
-    signal: Arc<Signal>,
-    jobs: Vec<Job<R>>,
+    /// Only the first front end gets calls from other threads.
+    calls: Option<Receiver<Call>>,
+    entries: Vec<Entry>,
     /// Recovery and clean-up.
-    chores: Vec<Task<()>>,
+    chores: Vec<Task<'static, ()>>,
     deadline: Option<Instant>,
 }
 
-impl<R> Coordinator<R> {
+/// The batches for groups, and the outcomes for the front end by their numbers.
+type Output = (Vec<(GroupId, Demand, Ticket)>, Vec<(u64, Outcome)>);
+
+impl Coordinator {
     pub fn new(
-        shard: u8,
+        front: u8,
         routes: Latest<Routes>,
-        caller: Caller,
-        doorbell: Arc<dyn Doorbell>,
-    ) -> Coordinator<R> {
-        let signal = Arc::new(Signal { is_raised: true.into(), doorbell });
-        let link = Arc::new(Link::new(routes, caller, signal.clone()));
+        signal: Arc<Signal>,
+        calls: Option<Receiver<Call>>,
+    ) -> Coordinator {
+        let link = Arc::new(Link::new(routes, signal.clone()));
         let mut chores: Vec<Task<()>> = vec![Box::pin(recovery::forget_committed(link.clone()))];
-        if shard == 0 {
-            *lock(&link.routes().fronts.transactions().watcher) = Some(signal.clone());
+        if front == 0 {
+            *lock(&link.routes().fronts.transactions().watcher) = Some(signal);
             chores.push(Box::pin(recovery::watch(link.clone())));
         }
-        Coordinator { link, signal, jobs: Vec::new(), chores, deadline: None }
+        Coordinator { link, calls, entries: Vec::new(), chores, deadline: None }
     }
 
     /// Gives it the name that its transactions begin with. `generation` differs for each start of a node.
-    pub fn identify(&self, node: NodeId, shard: u8, generation: u64) {
-        self.link.state().name.copy_from_slice(&[&[node.0, shard][..], &generation.to_be_bytes()].concat());
+    pub fn identify(&self, node: NodeId, front: u8, generation: u64) {
+        let name = &mut self.link.state().name;
+        name.copy_from_slice(&[&[node.0, front][..], &generation.to_be_bytes()].concat());
+        lock(&self.link.routes().fronts.transactions().coordinators).insert(*name, self.link.signal.clone());
     }
 
-    pub fn submit(&mut self, lane: GroupId, body: Bytes, requester: R) {
-        let keys =
-            if Lane::of(lane) == Some(Lane::Single) { split::named_keys(&body) } else { Locks::default() };
-        let task = Box::pin(run(self.link.clone(), lane, body));
-        self.jobs.push(Job { requester, lane, keys, task, is_running: false, outcome: None });
-        self.signal.is_raised.store(true, Relaxed);
+    /// Takes the front end's batch with this number.
+    pub fn submit(&mut self, target: Target, number: u64, body: Bytes, contents: Option<Box<Contents>>) {
+        self.add(target, (Some(number), None), body, contents);
+        self.link.signal.is_raised.store(true, Relaxed);
+    }
+
+    fn add(
+        &mut self,
+        target: Target,
+        (number, callback): (Option<u64>, Option<Callback>),
+        body: Bytes,
+        contents: Option<Box<Contents>>,
+    ) {
+        let keys = if target.1 == Coordination::Single { split::named_keys(&body) } else { Locks::default() };
+        let job = Arc::new(Job { link: self.link.clone(), number, is_delayed: false.into() });
+        let task = Box::pin(run(job.clone(), target, body, contents));
+        self.entries.push(Entry { job, target, callback, keys, task, is_running: false, outcome: None });
+    }
+
+    /// Takes a group's answer to one of its batches.
+    pub fn answer(&mut self, ticket: Ticket, outcome: Outcome) {
+        self.link.answer(ticket, outcome.into_result());
     }
 
     /// When `work` must run although nothing has arrived.
@@ -90,51 +141,75 @@ impl<R> Coordinator<R> {
 
     #[inline]
     pub fn has_work(&self, now: Instant) -> bool {
-        self.signal.is_raised.load(Relaxed) || self.deadline.is_some_and(|at| at <= now)
+        self.link.signal.is_raised.load(Relaxed) || self.deadline.is_some_and(|at| at <= now)
     }
 
-    /// Advances all transactions, and returns those that have ended.
-    #[inline(never)]
-    pub fn work(&mut self, now: Instant) -> Vec<(R, Outcome)> {
-        self.signal.is_raised.swap(false, SeqCst);
-        self.link.state().now = now;
+    /// Advances all transactions.
+    pub fn work(&mut self, now: Instant) -> Output {
+        self.link.begin_turn(now);
+        while let Some(Call { to, batch, callback, .. }) =
+            self.calls.as_ref().and_then(|it| it.try_recv().ok())
+        {
+            let Destination::Class(class, coordination) = to else { unreachable!("those go to a shard") };
+            self.add((class, coordination), (None, Some(callback)), batch, None);
+        }
         let context = &mut Context::from_waker(Waker::noop());
-        for at in 0..self.jobs.len() {
-            if self.jobs[at].is_running || self.may_begin(at) {
-                let job = &mut self.jobs[at];
-                job.is_running = true;
-                if let Poll::Ready(outcome) = job.task.as_mut().poll(context) {
-                    job.outcome = Some(outcome);
+        for at in 0..self.entries.len() {
+            if self.entries[at].is_running || self.may_begin(at) {
+                let entry = &mut self.entries[at];
+                entry.is_running = true;
+                if let Poll::Ready(outcome) = entry.task.as_mut().poll(context) {
+                    entry.outcome = Some(outcome);
                 }
             }
         }
         self.chores.append(&mut self.link.state().spawned);
         self.chores.retain_mut(|chore| chore.as_mut().poll(context).is_pending());
-        self.deadline = self.link.state().wake_at.take();
-        let ended = self.jobs.extract_if(.., |job| job.outcome.is_some());
-        ended.filter_map(|job| Some((job.requester, job.outcome?))).collect()
+        for Entry { job, callback, outcome, .. } in
+            self.entries.extract_if(.., |entry| entry.outcome.is_some())
+        {
+            match (callback, outcome.expect("it has ended")) {
+                (Some(callback), outcome) => callback(outcome.into_result()),
+                (None, outcome) => job.deliver(outcome),
+            }
+        }
+        let mut state = self.link.state();
+        self.deadline = if self.link.signal.is_raised.load(SeqCst) { Some(now) } else { state.wake_at };
+        (std::mem::take(&mut state.outbox), std::mem::take(&mut state.outcomes))
     }
 
+    /// Batches never share a connection, so they need no order. Barriers would only wait for each other in the groups.
     fn may_begin(&self, at: usize) -> bool {
-        let job = &self.jobs[at];
-        let mut earlier =
-            self.jobs[..at].iter().filter(|other| other.lane == job.lane && other.outcome.is_none());
-        earlier.clone().filter(|other| other.is_running).count() < RUNNING_MAX
-            && earlier.all(|other| {
-                Lane::of(job.lane) == Some(Lane::Single) && !other.keys.excludes(job.keys.as_slice())
-            })
+        let Entry { target, keys, .. } = &self.entries[at];
+        let is_ahead = |other: &&Entry| {
+            other.target == *target && other.outcome.is_none() && !other.job.is_delayed.load(Relaxed)
+        };
+        let mut ahead = self.entries[..at].iter().filter(is_ahead);
+        match target.1 {
+            Coordination::Batched => true,
+            Coordination::Barrier => ahead.next().is_none(),
+            Coordination::Single => {
+                ahead.clone().filter(|other| other.is_running).count() < RUNNING_MAX
+                    && ahead.all(|other| !other.keys.excludes(keys.as_slice()))
+            }
+        }
     }
 }
 
-async fn run(link: Arc<Link>, lane: GroupId, body: Bytes) -> Outcome {
-    let routes = link.routes();
+async fn run(
+    job: Arc<Job>,
+    (class, coordination): Target,
+    body: Bytes,
+    contents: Option<Box<Contents>>,
+) -> Outcome {
+    let routes = job.link.routes();
     let may_run = routes.fronts.transactions().begin();
-    let outcome = match routes.router.class_with(Lane::first_group(lane)) {
+    let outcome = match (routes.router.class_with(class), coordination) {
         _ if !may_run => Outcome::Failed(Failure::Draining),
-        None => Outcome::Failed(Failure::NoGroup),
-        Some(class) if Lane::of(lane) == Some(Lane::Barrier) => protocol::barrier(&link, class, body).await,
-        Some(class) if Lane::of(lane) == Some(Lane::Single) => batch::run_single(&link, class, &body).await,
-        Some(class) => batch::run(&link, class, &body).await,
+        (None, _) => Outcome::Failed(Failure::NoGroup),
+        (Some(class), Coordination::Barrier) => single::barrier(&job, class, body).await,
+        (Some(class), Coordination::Single) => single::run(&job, class, &body).await,
+        (Some(class), Coordination::Batched) => batch::run(&job, class, &body, contents.as_deref()).await,
     };
     routes.fronts.transactions().end();
     outcome

@@ -3,17 +3,15 @@
 //! The steps follow from the command and from the replies to earlier steps, and groups record those. So any node can run the program
 //! again from the start, and finishes it. Changing which steps a command makes needs a new feature level.
 
-use super::protocol::Transaction;
 use super::split::{self, Atomic, OK, is_dependent, reach};
+use super::transaction::{Transaction, items};
 use bytes::Bytes;
 use quorate_core::base::GroupId;
 use quorate_core::catalog::Class;
 use quorate_core::limits::MIB;
 use quorate_resp::batch::{Command, FLAG_RESP3, Frames, Reader, write_frame};
 use quorate_resp::command::Group;
-use quorate_resp::coordination::{
-    CARRIED_BYTES_MAX, Message, SUSPENDED, Scoped, Status, UNRECORDED, Verb, unnamed,
-};
+use quorate_resp::coordination::{CARRIED_BYTES_MAX, Message, SUSPENDED, Scoped, UNRECORDED, Verb, unnamed};
 use quorate_resp::{Op, read};
 
 /// How often a script may change partitions, and the bytes of all its steps.
@@ -75,11 +73,8 @@ impl Program<'_> {
             .iter()
             .map(|(group, body)| (*group, Message { verb, id, number, extra, body }.encode().into()))
             .collect();
-        let answers = self.transaction.link.insist(round).await;
-        answers
-            .into_iter()
-            .map(|answer| answer.ok().filter(|(status, _)| *status == Status::Ok).map(|(_, reply)| reply))
-            .collect()
+        let answers = self.transaction.run(round, &mut |_| ()).await;
+        answers.iter().map(|answer| items(answer).cloned()).collect()
     }
 
     pub async fn step(&mut self, verb: Verb, group: GroupId, extra: &[u8], body: &[u8]) -> Option<Bytes> {

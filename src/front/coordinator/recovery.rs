@@ -2,7 +2,8 @@
 
 use super::link::{Link, answer_of, integer, to_all};
 use super::program;
-use super::protocol::{Transaction, Verdict};
+use super::transaction::{Transaction, Verdict};
+use bytes::Bytes;
 use quorate_core::base::{GroupId, Instant, ReadMode, SortedMap};
 use quorate_resp::coordination::{Id, Message, Verb, decode_groups};
 use quorate_resp::read;
@@ -92,7 +93,8 @@ async fn recover(link: Arc<Link>, id: Id, groups: Vec<GroupId>, is_old: bool) {
         return;
     };
     if is_old {
-        transaction.commit().await;
+        transaction.set_committed();
+        transaction.commit(&mut |_| ()).await;
         return;
     }
     match transaction.inquire().await {
@@ -100,11 +102,11 @@ async fn recover(link: Arc<Link>, id: Id, groups: Vec<GroupId>, is_old: bool) {
         Verdict::Aborted => _ = link.ask(transaction.to_all(Verb::Abort)).await,
         Verdict::Committed(program) => {
             if program.is_empty() || program::run(&transaction, class, &program).await.is_some() {
-                link.ask(to_all(
-                    &transaction.groups,
-                    Message { number: 1, ..Message::new(Verb::Commit, id) },
-                ))
-                .await;
+                // An enqueued part that was taken over runs only after `Confirm`. Below feature level 5, that has no effect.
+                let [confirm, commit] =
+                    [Verb::Confirm, Verb::Commit].map(|verb| Message { number: 1, ..Message::new(verb, id) });
+                let batch = Bytes::from([confirm.encode(), commit.encode()].concat());
+                link.ask(transaction.groups.iter().map(|group| (*group, batch.clone())).collect()).await;
             }
         }
     }

@@ -1,9 +1,9 @@
 //! Splits commands by partition, and merges the replies. [`Atomic`] makes one `EXEC` for each group.
 //!
-//! In a lane, the first argument of `WATCH` and `EXEC` has one frame for each watched group: `[group u32] [ticket] [locks]`.
+//! In a batch for the coordinator, the first argument of `WATCH` and `EXEC` has one frame for each watched group: `[group u32] [ticket] [locks]`.
 
 use super::link::integer;
-use super::protocol::Share;
+use super::locking::Share;
 use quorate_core::base::{GroupId, SortedMap};
 use quorate_core::catalog::{Class, key_slot};
 use quorate_resp::Op;

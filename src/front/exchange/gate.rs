@@ -1,58 +1,131 @@
-//! [`Gates`]: holds a group's batches back while one of them waits for the locks of a transaction, and then submits them again in order.
+//! [`Gates`]: keeps the commands that wait for the locks of a transaction, and submits them again in the order of their connections.
 //!
-//! A store that turns a write away also turns away the node's later ones, until a `Resume` succeeds. The answer to that message therefore
-//! shows that all of them are back. New transactions wait from then until the `Release` that follows the batches.
+//! A store that turns a write away also turns away the node's later ones. The group's gate then *closes*, and sends a `Resume`, whose
+//! answer shows that all of them are back and tells which connections must wait. Their commands are *parked*, and the others go again.
+//! Once those have run, the gate opens for all but the parked connections, and probes until a lock is free.
 
-use super::Requester;
+use super::{Request, Requester};
+use crate::batching::contents::{Contents, Run};
 use crate::coordinator::{answer_of, pause_after};
-use crate::shared::caller::Replies;
-use quorate_core::base::{Body, GroupId, Instant, SortedMap};
+use crate::outcome::{Outcome, Replies};
+use bytes::Bytes;
+use quorate_core::base::{Body, GroupId, Instant, SortedMap, SortedSet};
+use quorate_core::limits::MIB;
 use quorate_core::wire::hop::{Demand, Failure};
+use quorate_resp::batch::{Frames, write_frame};
 use quorate_resp::command::Group;
+use quorate_resp::coordination::locks::{self, Locks};
 use quorate_resp::coordination::{Id, Message, OPCODE, Scoped, Status, Verb};
+use quorate_resp::read;
+use quorate_runtime::io::driver::Doorbell;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-/// What comes back to a dispatcher from its collector. The limits on batches in flight bound the queue.
-pub(super) enum Returned {
-    Batch(Demand, Requester),
-    Answer(Verb, Result<Replies, Failure>),
+/// The bytes of commands that may be parked in one group. Further ones fail with `Overloaded`.
+const PARKED_BYTES_MAX: usize = 64 * MIB;
+/// A connection that needs more locks asks for the whole group.
+const LOCKS_MAX: usize = 4096;
+/// The connections that do not fit into a question of this size wait for a later one.
+const QUESTION_BYTES_MAX: usize = MIB / 2;
+
+/// What a gate asks its group.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Question {
+    /// Which connections must wait? The node's batches may run again.
+    Resume,
+    /// Which connections must wait?
+    Probe,
+    /// None waits any more.
+    Release,
 }
 
+/// What comes back to a submitter from its matcher. The limits on batches in flight bound the queue.
+pub(super) enum Returned {
+    Batch(Request),
+    Answer(GroupId, Question, Result<Replies, Failure>),
+}
+
+/// The matcher's way to the gates.
+pub(super) struct Returns(Sender<Returned>, Arc<dyn Doorbell>);
+
+impl Returns {
+    pub fn send(&self, returned: Returned) {
+        // The gates are gone only when the node has stopped.
+        _ = self.0.send(returned);
+        self.1.ring();
+    }
+}
+
+/// Whose commands must keep their order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Owner {
+    Connection {
+        front: u8,
+        index: u32,
+    },
+    /// The connections of a batch without [`Contents`].
+    Front(u8),
+    /// The node itself. What needs no lock, such as a message for subscribers, does not depend on what does.
+    Node {
+        needs_locks: bool,
+    },
+}
+
+#[derive(Default)]
 struct Gate {
-    /// The batches that the store has turned away, and those that have come since.
-    returned: Vec<(Demand, Requester)>,
-    held: Vec<(Demand, Requester)>,
-    since: Instant,
-    /// When to send the next `Resume`. `None` while a message is unanswered.
-    resume_at: Option<Instant>,
+    /// Each connection's commands are in the order of these three lists, and none of a parked one's is in flight.
+    parked: Vec<Request>,
+    returned: Vec<Request>,
+    /// What has come while it was closed.
+    held: Vec<Request>,
+    is_closed: bool,
+    /// The owners and the bytes of `parked`.
+    waiting: SortedSet<Owner>,
+    parked_bytes: usize,
+    /// The owners that the last question has listed.
+    asked: Vec<Owner>,
+    /// When to ask next. `None` while a question is unanswered.
+    ask_at: Option<Instant>,
 }
 
 pub(super) struct Gates {
-    closed: SortedMap<GroupId, Gate>,
-    pub sender: Sender<(GroupId, Returned)>,
-    receiver: Receiver<(GroupId, Returned)>,
-    /// What the dispatcher must submit before anything else.
-    pub ready: VecDeque<(GroupId, Demand, Requester)>,
-    pub failed: Vec<(Requester, Failure)>,
+    gates: SortedMap<GroupId, Gate>,
+    receiver: Receiver<Returned>,
+    /// What the submitter must submit before anything else.
+    pub ready: VecDeque<Request>,
+    /// Outcomes for the matcher to deliver.
+    pub finished: Vec<(Requester, Outcome)>,
+}
+
+fn body_of(demand: &Demand) -> &Bytes {
+    match demand {
+        Demand::Write { body, .. } => body.bytes(),
+        Demand::Read { body, .. } | Demand::ReadAs { body, .. } => body,
+        Demand::Group(_) => unreachable!("a request names its group beside its batch"),
+    }
+}
+
+/// Whether a batch has messages of transactions, which no lock stops.
+pub(super) fn is_message(demand: &Demand) -> bool {
+    body_of(demand).first() == Some(&OPCODE)
 }
 
 /// Whether a batch must keep its place behind one that waits for a lock.
 pub(super) fn is_ordered(demand: &Demand, requester: &Requester) -> bool {
     match demand {
-        Demand::Write { body, .. } => body.bytes().first() != Some(&OPCODE),
+        Demand::Write { .. } => !is_message(demand),
         Demand::ReadAs { mode, .. } if mode.allows_stale() => false,
-        Demand::Read { body, .. } | Demand::ReadAs { body, .. } => {
-            let first = Scoped::all(body).next().and_then(|first| first.frame.command());
+        _ => {
+            let first = Scoped::all(body_of(demand)).next().and_then(|first| first.frame.command());
             matches!(requester, Requester::Front { .. })
                 && first.is_some_and(|first| first.op.group() != Group::Search)
         }
-        Demand::Group(_) => false,
     }
 }
 
-/// A read goes through the log the second time, so that it runs before the `Release`.
-fn logged(demand: Demand, left: Instant) -> Demand {
+/// Sends a read through the log. That keeps a repeated one in order with the writes, and within the gate's reservation.
+pub(super) fn logged(demand: Demand, left: Instant) -> Demand {
     match demand {
         Demand::Read { body, .. } | Demand::ReadAs { body, .. } => {
             Demand::Write { sequence: 0, body: Body::new(body), growth: 0, left }
@@ -61,97 +134,252 @@ fn logged(demand: Demand, left: Instant) -> Demand {
     }
 }
 
-impl Gates {
-    pub fn new() -> Gates {
-        let (sender, receiver) = channel();
-        Gates { closed: SortedMap::new(), sender, receiver, ready: VecDeque::new(), failed: Vec::new() }
+fn add_locks(commands: &[u8], out: &mut Vec<u64>) {
+    for frame in Frames::new(commands) {
+        match frame.command() {
+            Some(command) => locks::of_command(command, out),
+            None => out.push(locks::WHOLE),
+        }
+    }
+}
+
+impl Request {
+    /// Its commands, by owner.
+    fn runs(&self) -> Vec<(Owner, &[u8])> {
+        let body = &body_of(&self.demand)[..];
+        match &self.requester {
+            Requester::Front { front, contents: Some(contents), .. } => {
+                let owner = |run: &Run| Owner::Connection { front: *front, index: run.connection };
+                contents.runs.iter().map(|run| (owner(run), &body[run.bytes.clone()])).collect()
+            }
+            Requester::Front { front, .. } => vec![(Owner::Front(*front), body)],
+            _ => {
+                let mut needed = Vec::new();
+                add_locks(body, &mut needed);
+                vec![(Owner::Node { needs_locks: !needed.is_empty() }, body)]
+            }
+        }
     }
 
-    /// Returns a new batch unless it must wait.
-    #[inline]
-    pub fn pass(
+    /// The commands of the owners that may go on, and those of the `waiting` ones.
+    fn divide(self, waiting: &SortedSet<Owner>) -> (Option<Request>, Option<Request>) {
+        let must_wait = Vec::from_iter(self.runs().iter().map(|(owner, _)| waiting.contains(owner)));
+        match (must_wait.contains(&false), must_wait.contains(&true)) {
+            (_, false) => (Some(self), None),
+            (false, true) => (None, Some(self)),
+            (true, true) => (self.select(|at| !must_wait[at]), self.select(|at| must_wait[at])),
+        }
+    }
+
+    /// A batch of some of its runs.
+    fn select(&self, is_wanted: impl Fn(usize) -> bool) -> Option<Request> {
+        let Requester::Front { front, kind, number, contents: Some(ref all), .. } = self.requester else {
+            return None;
+        };
+        let (mut bytes, mut runs) = (Vec::new(), Vec::new());
+        for (_, run) in all.runs.iter().enumerate().filter(|(at, _)| is_wanted(*at)) {
+            runs.push(Run { bytes: bytes.len()..bytes.len() + run.bytes.len(), ..run.clone() });
+            bytes.extend_from_slice(&body_of(&self.demand)[run.bytes.clone()]);
+        }
+        let demand = match self.demand {
+            Demand::Write { left, .. } => {
+                Demand::Write { sequence: 0, body: Body::new(bytes.into()), growth: 0, left }
+            }
+            Demand::ReadAs { mode, .. } => Demand::read(0, bytes.into(), mode),
+            _ => Demand::Read { id: 0, body: bytes.into() },
+        };
+        let contents = Some(Box::new(Contents { runs, commands: Vec::new() }));
+        let requester = Requester::Front { front, kind, number, contents, is_part: true };
+        Some(Request { group: self.group, demand, requester })
+    }
+}
+
+impl Gate {
+    fn requests(&self) -> impl Iterator<Item = &Request> {
+        self.parked.iter().chain(&self.returned).chain(&self.held)
+    }
+
+    /// When the command that has waited longest left its front end.
+    fn since(&self, now: Instant) -> Instant {
+        let left =
+            |request: &Request| if let Demand::Write { left, .. } = request.demand { left } else { now };
+        self.requests().map(left).fold(now, Instant::min)
+    }
+
+    /// Parks the commands of the waiting connections, and returns the others.
+    fn sift(
         &mut self,
-        group: GroupId,
-        demand: Demand,
-        requester: Requester,
-    ) -> Option<(Demand, Requester)> {
-        match self.closed.get_mut(&group) {
-            Some(gate) if is_ordered(&demand, &requester) => gate.held.push((demand, requester)),
-            _ => return Some((demand, requester)),
+        request: Request,
+        now: Instant,
+        finished: &mut Vec<(Requester, Outcome)>,
+    ) -> Option<Request> {
+        let (free, waiting) = request.divide(&self.waiting);
+        let Some(Request { group, demand, requester }) = waiting else { return free };
+        if PARKED_BYTES_MAX < self.parked_bytes {
+            finished.push((requester, Outcome::Failed(Failure::Overloaded)));
+            return free;
+        }
+        if let Requester::Front { front, kind, number, .. } = requester {
+            let whole = Requester::Front { front, kind, number, contents: None, is_part: false };
+            finished.push((whole, Outcome::DELAYED));
+        }
+        self.parked_bytes += body_of(&demand).len();
+        self.parked.push(Request { group, demand: logged(demand, now), requester });
+        free
+    }
+
+    /// The body of a question: the locks of each owner.
+    fn list_owners(&mut self) -> Vec<u8> {
+        let (mut needed, mut body) = (SortedMap::<Owner, Vec<u64>>::new(), Vec::new());
+        for (owner, commands) in self.requests().flat_map(Request::runs) {
+            let needed = needed.entry(owner).or_default();
+            if needed.len() <= LOCKS_MAX {
+                add_locks(commands, needed);
+            }
+        }
+        self.asked.clear();
+        self.waiting.retain(|owner| needed.contains_key(owner));
+        for (owner, needed) in needed {
+            let needed = Locks::new(if needed.len() <= LOCKS_MAX { needed } else { vec![locks::WHOLE] });
+            if body.len() < QUESTION_BYTES_MAX {
+                write_frame(&mut body, 0, 0, std::iter::once(&needed.encode()[..]));
+                self.asked.push(owner);
+            }
+        }
+        body
+    }
+
+    /// The owners that must wait, by the items of an answer. Below feature level 5 there are none.
+    fn blocked(&self, items: &[u8]) -> SortedSet<Owner> {
+        let verdicts = read::bulk(items).unwrap_or_default();
+        let listed = self.asked.iter().zip(verdicts).filter(|(_, verdict)| **verdict != 0);
+        let unlisted = self.waiting.iter().filter(|owner| self.asked.binary_search(owner).is_err());
+        listed.map(|(owner, _)| owner).chain(unlisted).copied().collect()
+    }
+}
+
+impl Gates {
+    /// `doorbell` wakes their thread.
+    pub fn new(doorbell: Arc<dyn Doorbell>) -> (Gates, Returns) {
+        let (sender, receiver) = channel();
+        let gates = Gates { gates: SortedMap::new(), receiver, ready: VecDeque::new(), finished: Vec::new() };
+        (gates, Returns(sender, doorbell))
+    }
+
+    /// Returns those commands of a new batch that need not wait.
+    #[inline]
+    pub fn pass(&mut self, request: Request, now: Instant) -> Option<Request> {
+        match self.gates.get_mut(&request.group) {
+            Some(gate) if is_ordered(&request.demand, &request.requester) => match gate.is_closed {
+                true => gate.held.push(request),
+                false => return gate.sift(request, now, &mut self.finished),
+            },
+            _ => return Some(request),
         }
         None
     }
 
     pub fn deadline(&self) -> Option<Instant> {
-        self.closed.values().filter_map(|gate| gate.resume_at).min()
+        self.gates.values().filter_map(|gate| gate.ask_at).min()
     }
 
     /// Takes what has come back.
     pub fn work(&mut self, now: Instant) {
-        while let Ok((group, returned)) = self.receiver.try_recv() {
+        while let Ok(returned) = self.receiver.try_recv() {
             match returned {
-                Returned::Batch(demand, requester) => {
-                    self.close(group, now).returned.push((logged(demand, now), requester))
+                Returned::Batch(Request { group, demand, requester }) => {
+                    let request = Request { group, demand: logged(demand, now), requester };
+                    self.close(group, now).returned.push(request)
                 }
-                Returned::Answer(verb, result) => {
-                    self.follow(group, (verb, answer_of(result).map(|(status, _)| status)), now)
+                Returned::Answer(group, question, result) => {
+                    let Some(gate) = self.gates.remove(&group) else { continue };
+                    match answer_of(result) {
+                        Ok(answer) => self.follow((group, gate), question, answer, now),
+                        Err(why) => self.fail(gate, why),
+                    }
                 }
             }
         }
-        let due = self
-            .closed
-            .iter_mut()
-            .filter_map(|(group, gate)| gate.resume_at.take_if(|at| *at <= now).map(|_| *group));
-        due.collect::<Vec<_>>().into_iter().for_each(|group| self.send(group, Verb::Resume, now));
+        for (group, gate) in self.gates.iter_mut() {
+            if gate.ask_at.take_if(|at| *at <= now).is_some() {
+                let question = if gate.is_closed { Question::Resume } else { Question::Probe };
+                self.ready.push_back(ask(*group, gate, question, now));
+            }
+        }
     }
 
     fn close(&mut self, group: GroupId, now: Instant) -> &mut Gate {
-        self.closed.entry(group).or_insert_with(|| {
-            // A full ring may have kept batches here that the last gate has let go.
-            let is_held =
-                |(other, demand, requester): &(_, _, _)| *other == group && is_ordered(demand, requester);
+        let gate = self.gates.entry(group).or_insert_with(|| Gate { ask_at: Some(now), ..Gate::default() });
+        if !std::mem::replace(&mut gate.is_closed, true) {
+            // A full ring may have kept batches here that the gate has let go.
+            let is_held = |it: &Request| it.group == group && is_ordered(&it.demand, &it.requester);
             let (held, others): (VecDeque<_>, _) = self.ready.drain(..).partition(is_held);
-            self.ready = others;
-            let held = held.into_iter().map(|(_, demand, requester)| (demand, requester)).collect();
-            Gate { returned: Vec::new(), held, since: now, resume_at: Some(now) }
-        })
+            (gate.held, self.ready, gate.ask_at) = (held.into(), others, gate.ask_at.map(|_| now));
+        }
+        gate
     }
 
-    fn follow(&mut self, group: GroupId, answer: (Verb, Result<Status, Failure>), now: Instant) {
-        let Some(mut gate) = self.closed.remove(&group) else { return };
-        let for_group = |(demand, requester)| (group, demand, requester);
-        match answer {
-            (Verb::Release, Ok(_)) if gate.returned.is_empty() => {
-                return self.ready.extend(gate.held.into_iter().map(for_group));
+    fn follow(
+        &mut self,
+        (group, mut gate): (GroupId, Gate),
+        question: Question,
+        answer: (Status, Bytes),
+        now: Instant,
+    ) {
+        let (mut blocked, pause) = (gate.blocked(&answer.1), pause_after(now.since(gate.since(now))));
+        if question != Question::Resume {
+            // Only at a `Resume` are all of a connection's reads back, so only then can it begin to wait.
+            blocked.retain(|owner| gate.waiting.contains(owner));
+        }
+        let is_unchanged = !blocked.is_empty() && blocked.len() == gate.waiting.len();
+        match question {
+            Question::Resume if answer.0 != Status::Ok => gate.ask_at = Some(now.after(pause)),
+            Question::Resume => {
+                let held = std::mem::take(&mut gate.held);
+                gate.parked.extend(gate.returned.drain(..).chain(held));
+                self.resubmit(group, &mut gate, blocked, now);
             }
-            (Verb::Resume, Ok(Status::Ok)) => {
-                let writes = gate.held.extract_if(.., |(demand, _)| matches!(demand, Demand::Write { .. }));
-                self.ready.extend(gate.returned.drain(..).chain(writes).map(for_group));
-                self.send(group, Verb::Release, now);
-            }
-            (_, Ok(_)) => gate.resume_at = Some(now.after(pause_after(now.since(gate.since)))),
-            (_, Err(why)) => {
-                let why = if matches!(why, Failure::Indeterminate | Failure::Unverified) {
-                    Failure::NoLeader
-                } else {
-                    why
-                };
-                return self.failed.extend(
-                    gate.returned.into_iter().chain(gate.held).map(|(_, requester)| (requester, why)),
-                );
+            _ if !gate.returned.is_empty() => gate.ask_at = Some(now),
+            Question::Probe if !is_unchanged => self.resubmit(group, &mut gate, blocked, now),
+            Question::Probe | Question::Release => {
+                for request in std::mem::take(&mut gate.held) {
+                    self.ready.extend(gate.sift(request, now, &mut self.finished));
+                }
+                if question == Question::Release {
+                    return;
+                }
+                (gate.is_closed, gate.ask_at) = (false, Some(now.after(pause)));
             }
         }
-        self.closed.insert(group, gate);
+        self.gates.insert(group, gate);
     }
 
-    fn send(&mut self, group: GroupId, verb: Verb, left: Instant) {
-        let (body, sender) =
-            (Body::new(Message::new(verb, Id::default()).encode().into()), self.sender.clone());
-        let callback = Box::new(move |result| _ = sender.send((group, Returned::Answer(verb, result))));
-        self.ready.push_back((
-            group,
-            Demand::Write { sequence: 0, body, growth: 0, left },
-            Requester::Call(callback),
-        ));
+    /// Submits the parked commands of all but the `blocked` owners, and then a question whose answer shows that they have run or are back.
+    fn resubmit(&mut self, group: GroupId, gate: &mut Gate, blocked: SortedSet<Owner>, now: Instant) {
+        (gate.waiting, gate.parked_bytes, gate.is_closed) = (blocked, 0, true);
+        for Request { group, demand, requester } in std::mem::take(&mut gate.parked) {
+            let request = Request { group, demand: logged(demand, now), requester };
+            self.ready.extend(gate.sift(request, now, &mut self.finished));
+        }
+        let question = if gate.waiting.is_empty() { Question::Release } else { Question::Probe };
+        self.ready.push_back(ask(group, gate, question, now));
     }
+
+    fn fail(&mut self, Gate { parked, returned, held, .. }: Gate, why: Failure) {
+        // The question may have taken effect, but these commands have not.
+        let why =
+            if matches!(why, Failure::Indeterminate | Failure::Unverified) { Failure::NoLeader } else { why };
+        let all = [parked, returned, held].into_iter().flatten();
+        self.finished.extend(all.map(|request| (request.requester, Outcome::Failed(why))));
+    }
+}
+
+fn ask(group: GroupId, gate: &mut Gate, question: Question, now: Instant) -> Request {
+    let (body, waited_ms) = (&gate.list_owners(), now.since(gate.since(now)).as_millis() as u64);
+    let verb = if question == Question::Release { Verb::Release } else { Verb::Resume };
+    let number = u32::from(question == Question::Probe);
+    let message = Message { verb, id: Id::default(), number, extra: &waited_ms.to_le_bytes(), body };
+    let demand =
+        Demand::Write { sequence: 0, body: Body::new(message.encode().into()), growth: 0, left: now };
+    Request { group, demand, requester: Requester::Gate(group, question) }
 }

@@ -1,50 +1,85 @@
-//! The exchange carries batches from the front end of any shard to the shard that hosts their group, and carries the answers back.
+//! The exchange carries batches from any front end to the shard that hosts their group, and carries the answers back.
 //!
 //! ```text
-//!  shard A                                      shard B
-//!  sessions -> Dispatcher ----- requests -----> Dispatcher -> replica -> store
-//!                                                   | notices     |        |
-//!  order    <- Collector  <---- results ------- Collector <-------+--------+
+//!  front end                                    shard
+//!  sessions -> Dispatcher ----- requests -----> Submitter -> replica -> store
+//!              | coordinator                        | notices   |         |
+//!  order    <- Collector  <---- results ------- Matcher <-------+---------+
 //! ```
 //!
-//! A front end numbers its batches over all groups, but a replica needs consecutive numbers within each group. The [`Dispatcher`] of the
-//! group's shard renumbers each batch and tells its [`Collector`] who sent it. The collector verifies the answer and returns it under the
-//! original number. Every batch gets exactly one answer.
+//! A front end numbers its batches over all groups, but a replica needs consecutive numbers within each group. The [`Submitter`] of the
+//! group's shard renumbers each batch and tells its [`Matcher`] who sent it. The matcher verifies the answer and returns it under the
+//! original number. Every command gets exactly one answer.
 //!
-//! The two halves of a shard run on one thread, inside `Take` and `Reply`. Each pair of shards has its own single-producer rings. Nothing
-//! waits for a full ring: values queue in front of it, and collectors always empty their rings, so a cycle of shards cannot deadlock.
+//! Where each shard has one front end, its submitter and its matcher run inside that front end. With more front ends they are agents of
+//! their own, on the threads of the replica and of the store, so that no batch waits for another front end's thread.
+//!
+//! Each pair of a front end and a shard has its own single-producer rings. Nothing waits for a full ring: values queue in front of it,
+//! and collectors always empty their rings, so a cycle cannot deadlock.
 
+mod agents;
 mod collector;
 mod dispatcher;
 mod gate;
+mod matcher;
 mod queued;
+mod submitter;
 
 use super::Verification;
-use crate::coordinator::Coordinator;
-use crate::outcome::{Key, Kind, Outcome};
+use crate::batching::contents::Contents;
+use crate::coordinator::{Coordinator, Ticket};
+use crate::outcome::{Finished, Key, Kind, Outcome};
 use crate::shared::caller::{Callback, Caller};
 use crate::shared::routes::Routes;
+use crate::shared::transactions::Signal;
+pub use agents::{Collect, Dispatch};
 pub use collector::Collector;
-pub(super) use collector::Unverified;
 pub use dispatcher::Dispatcher;
-use quorate_core::base::ring::{Consumer, ring};
-use quorate_core::base::{GroupId, Latest};
-use quorate_core::wire::hop::{Demand, Failure};
-use quorate_runtime::io::driver::Doorbell;
-
+pub use matcher::Matcher;
 use queued::Queued;
+use quorate_core::base::ring::{Consumer, ring};
+use quorate_core::base::{GroupId, Instant, Latest};
+use quorate_core::catalog::GROUPS_MAX;
+use quorate_core::wire::hop::Demand;
+use quorate_runtime::io::driver::{Doorbell, NoDoorbell};
 use std::sync::Arc;
+pub use submitter::Submitter;
 
-/// The capacity of a ring between two shards. There are two for each ordered pair of shards, so they are smaller than a shard's own rings.
+/// The capacity of a ring between a front end and a shard. There are two for each pair, so they are smaller than a shard's own rings.
 const CROSSING_MAX: usize = 256;
+/// The number of batches that may wait for one shard. One command can make a batch for every group. Further batches fail with
+/// `Overloaded`, so that a stalled shard does not stop the front ends.
+const WAITING_MAX: usize = GROUPS_MAX as usize;
 
-/// A batch in the numbering of the front end that made it.
-type Request = (GroupId, Demand);
+/// A batch for a group, and who waits for its answer.
+struct Request {
+    group: GroupId,
+    demand: Demand,
+    requester: Requester,
+}
 
-/// Who waits for the answer to a batch.
 enum Requester {
-    Front { shard: u8, kind: Kind, number: u64 },
+    /// The clients of a front end. If `is_part`, the batch has only some runs of the one with this number.
+    Front {
+        front: u8,
+        kind: Kind,
+        number: u64,
+        contents: Option<Box<Contents>>,
+        is_part: bool,
+    },
+    Coordinator {
+        front: u8,
+        ticket: Ticket,
+    },
     Call(Callback),
+    Gate(GroupId, gate::Question),
+}
+
+/// What comes back to a front end.
+enum Response {
+    /// With the time at which the store made the replies to a write batch.
+    Clients(Finished, Option<Instant>),
+    Coordinator(Ticket, Outcome),
 }
 
 /// A batch without an answer.
@@ -53,31 +88,29 @@ struct Open {
     verification: Option<Verification>,
     /// The batch, if its group can turn it away because of a lock.
     copy: Option<Box<Demand>>,
+    made: Option<Instant>,
 }
 
-/// What a dispatcher tells the collector of its own shard.
+/// What a submitter tells the matcher of its shard.
 enum Notice {
     /// The batch is going to the replica. The notice is in its ring first, so it arrives before any answer.
     Submitted(Key, Open),
-    /// The coordinator has run the batch.
-    Finished(Requester, Outcome),
     /// The batch did not reach a replica.
-    Refused(Requester, Failure),
+    Finished(Requester, Outcome),
     /// The group has left the catalog.
     Dropped(GroupId),
 }
 
-/// One shard's connection to another.
+/// The writing end of a ring to another thread.
 struct Link<T> {
-    outgoing: Queued<T>,
-    incoming: Consumer<T>,
+    queue: Queued<T>,
     doorbell: Arc<dyn Doorbell>,
 }
 
 impl<T> Link<T> {
-    /// Moves queued values into the ring, and wakes the other shard if it got any since the last call. Returns whether it did.
+    /// Moves queued values into the ring, and wakes the other thread if it got any since the last call. Returns whether it did.
     fn flush(&mut self) -> bool {
-        let has_sent = self.outgoing.flush();
+        let has_sent = self.queue.flush();
         if has_sent {
             self.doorbell.ring();
         }
@@ -85,62 +118,124 @@ impl<T> Link<T> {
     }
 }
 
-/// Connects the shards of a node, and returns the two halves of each. `doorbells[s]` wakes the thread that runs `Take` and `Reply` of shard
-/// `s`; there is one for each shard. `capacity` is that of a shard's own rings.
+/// The ends of the rings that one front end or shard writes, by the number of their reader, and of those that it reads.
+struct Ends<Out, In> {
+    /// `None` between a shard and the front end that it runs in.
+    outgoing: Vec<Option<Link<Out>>>,
+    incoming: Vec<Consumer<In>>,
+}
+
+/// What wakes the threads of a shard's [`Submitter`] and [`Matcher`].
+#[derive(Clone)]
+pub struct ShardDoorbells {
+    /// That of the replica, unless the submitter runs inside a front end.
+    pub submitter: Arc<dyn Doorbell>,
+    /// That of the store, unless the matcher runs inside a front end.
+    pub matcher: Arc<dyn Doorbell>,
+}
+
+/// The parts of a node's exchange.
+pub struct Exchange {
+    /// For each front end.
+    pub fronts: Vec<(Dispatcher, Collector)>,
+    /// For each shard. It is empty if they run inside the front ends.
+    pub shards: Vec<(Submitter, Matcher)>,
+    /// The way in for other threads.
+    pub caller: Caller,
+}
+
+/// Connects the shards of a node with one front end each, and returns the two halves of each. `doorbells[s]` wakes the thread that runs
+/// `Take` and `Reply` of shard `s`. `capacity` is that of a shard's own rings.
 pub fn connect(
     capacity: usize,
     routes: &Latest<Routes>,
     doorbells: &[Arc<dyn Doorbell>],
 ) -> (Vec<(Dispatcher, Collector)>, Caller) {
-    let (halves, caller) = connect_without_stores(capacity, routes, doorbells);
-    routes.latest().fronts.hub().connect(doorbells, Some(caller.clone()));
-    (halves, caller)
+    let Exchange { fronts, caller, .. } =
+        Exchange::new(capacity, routes, doorbells, None).with_stores(routes, doorbells);
+    (fronts, caller)
 }
 
-/// The same for a native client, which gets no events.
-#[doc(hidden)]
-pub fn connect_without_stores(
-    capacity: usize,
-    routes: &Latest<Routes>,
-    doorbells: &[Arc<dyn Doorbell>],
-) -> (Vec<(Dispatcher, Collector)>, Caller) {
-    assert_eq!(doorbells.len(), usize::from(routes.latest().shards), "one doorbell for each shard");
-    let verifies = routes.latest().groups.values().any(|view| view.verification.is_some());
-    let (caller, calls) = Caller::new(doorbells, routes.latest().fronts.shard_map().clone());
-    let links = mesh(capacity, doorbells).into_iter().zip(mesh(capacity, doorbells));
-    let halves = links.zip(calls).zip(0..).map(|(((requests, results), calls), shard)| {
-        let (notify, notices) = ring(capacity);
-        let coordinator =
-            Coordinator::new(shard, routes.clone(), caller.clone(), doorbells[usize::from(shard)].clone());
-        let gates = gate::Gates::new();
-        let collector = Collector::new(shard, results, (notices, gates.sender.clone()), verifies);
-        (
-            Dispatcher::new(
-                shard,
-                routes.clone(),
-                requests,
-                Queued::new(notify),
-                calls,
-                (coordinator, gates),
-            ),
-            collector,
-        )
-    });
-    (halves.collect(), caller)
-}
-
-/// For each shard, its links by the number of the other shard. A shard has no link to itself.
-fn mesh<T>(capacity: usize, doorbells: &[Arc<dyn Doorbell>]) -> Vec<Vec<Option<Link<T>>>> {
-    let (shards, capacity) = (doorbells.len(), capacity.min(CROSSING_MAX));
-    let mut links: Vec<Vec<_>> = (0..shards).map(|_| (0..shards).map(|_| None).collect()).collect();
-    for (a, b) in (0..shards).flat_map(|a| (0..a).map(move |b| (a, b))) {
-        let ((to_b, from_a), (to_a, from_b)) = (ring(capacity), ring(capacity));
-        let link = |to, incoming, other: usize| {
-            Some(Link { outgoing: Queued::new(to), incoming, doorbell: doorbells[other].clone() })
-        };
-        (links[a][b], links[b][a]) = (link(to_b, from_b, b), link(to_a, from_a, a));
+impl Exchange {
+    /// `fronts` wakes each front end. Without `shards`, each shard runs inside the front end with its number.
+    pub fn new(
+        capacity: usize,
+        routes: &Latest<Routes>,
+        fronts: &[Arc<dyn Doorbell>],
+        shards: Option<&[ShardDoorbells]>,
+    ) -> Exchange {
+        let (latest, is_apart) = (routes.latest(), shards.is_some());
+        let inside =
+            |front: &Arc<dyn Doorbell>| ShardDoorbells { submitter: front.clone(), matcher: front.clone() };
+        let shards = shards.map_or_else(|| fronts.iter().map(inside).collect(), Vec::from);
+        assert_eq!((fronts.len(), shards.len()), (latest.fronts.count(), latest.shards.into()));
+        let signals = Vec::from_iter(fronts.iter().cloned().map(Signal::new));
+        let mut takers = Vec::from_iter(shards.iter().map(|it| it.submitter.clone()));
+        takers.push(signals[0].clone());
+        let (caller, mut calls) = Caller::new(&takers, latest.fronts.shard_map().clone());
+        let mut class_calls = calls.pop();
+        let (front_ends, shard_ends) = mesh(capacity.min(CROSSING_MAX), fronts, &shards, is_apart);
+        let verifies = latest.groups.values().any(|view| view.verification.is_some());
+        let mut of_shards =
+            shard_ends.into_iter().zip(calls).zip(shards).zip(0..).map(|(((ends, calls), bells), shard)| {
+                let unneeded =
+                    || ShardDoorbells { submitter: Arc::new(NoDoorbell), matcher: Arc::new(NoDoorbell) };
+                let (bells, (notify, notices)) = (if is_apart { bells } else { unneeded() }, ring(capacity));
+                let (gates, returns) = gate::Gates::new(bells.submitter);
+                let notify = Link { queue: Queued::new(notify), doorbell: bells.matcher };
+                let submitter = Submitter::new(shard, routes.clone(), (ends.incoming, calls), notify, gates);
+                (submitter, Matcher::new(shard, ends.outgoing, notices, returns, verifies))
+            });
+        let fronts = front_ends.into_iter().zip(signals).zip(0..).map(|((ends, signal), front): (_, u8)| {
+            let (submitter, matcher) = if is_apart { None } else { of_shards.next() }.unzip();
+            let coordinator = Coordinator::new(front, routes.clone(), signal, class_calls.take());
+            let (answers, outcomes) = (ring(CROSSING_MAX), ring(CROSSING_MAX));
+            let (shard, loop_back) = (front % latest.shards, (Queued::new(outcomes.0), answers.1));
+            let shared =
+                dispatcher::Shared::new(front, latest.fronts.clone(), ends.outgoing, coordinator, loop_back);
+            let collector =
+                Collector::new(shard, ends.incoming, (Queued::new(answers.0), outcomes.1), matcher);
+            (Dispatcher::new(shard, shared, submitter), collector)
+        });
+        Exchange { fronts: fronts.collect(), shards: of_shards.collect(), caller }
     }
-    links
+
+    /// Lets the events of the node's stores wake the front ends. A native client has none.
+    pub fn with_stores(self, routes: &Latest<Routes>, fronts: &[Arc<dyn Doorbell>]) -> Exchange {
+        routes.latest().fronts.hub().connect(fronts, Some(self.caller.clone()));
+        self
+    }
+}
+
+type Mesh = (Vec<Ends<Request, Response>>, Vec<Ends<Response, Request>>);
+
+/// The ends of each front end, and of each shard.
+fn mesh(capacity: usize, fronts: &[Arc<dyn Doorbell>], shards: &[ShardDoorbells], is_apart: bool) -> Mesh {
+    let mut of_fronts = Vec::from_iter(fronts.iter().map(|_| Ends { outgoing: vec![], incoming: vec![] }));
+    let mut of_shards = Vec::from_iter(shards.iter().map(|_| Ends { outgoing: vec![], incoming: vec![] }));
+    for (front, of_front) in of_fronts.iter_mut().enumerate() {
+        for (shard, of_shard) in of_shards.iter_mut().enumerate() {
+            if front == shard && !is_apart {
+                of_front.outgoing.push(None);
+                of_shard.outgoing.push(None);
+                continue;
+            }
+            let (requests, responses) = (ring(capacity), ring(capacity));
+            let (there, back) = (shards[shard].submitter.clone(), fronts[front].clone());
+            of_front.outgoing.push(Some(Link { queue: Queued::new(requests.0), doorbell: there }));
+            of_shard.outgoing.push(Some(Link { queue: Queued::new(responses.0), doorbell: back }));
+            of_shard.incoming.push(requests.1);
+            of_front.incoming.push(responses.1);
+        }
+    }
+    (of_fronts, of_shards)
+}
+
+/// Flushes all links. Returns how many have sent, and whether values still wait, for which no reader wakes the writer.
+fn flush_all<T>(links: &mut [Option<Link<T>>]) -> (usize, bool) {
+    links.iter_mut().flatten().fold((0, false), |(count, is_blocked), link| {
+        (count + usize::from(link.flush()), is_blocked || 0 < link.queue.waiting())
+    })
 }
 
 #[cfg(test)]

@@ -1,10 +1,9 @@
 //! The exchange between several shards on one thread. The tests play the front ends and the replicas.
 
-use super::collector::DROPPED_WAIT;
-use super::dispatcher::WAITING_MAX;
+use super::matcher::DROPPED_WAIT;
 use super::*;
 use crate::Fronts;
-use crate::outcome::Outcome;
+use crate::batching::contents::Outbound;
 use crate::shared::caller::{CALLS_MAX, Replies};
 use crate::shared::routes::GroupView;
 use bytes::Bytes;
@@ -14,7 +13,7 @@ use quorate_core::catalog::{Catalog, Class, Router};
 use quorate_core::crypto::ClusterId;
 use quorate_core::protocol::ProtocolKind;
 use quorate_core::wire::grouped::Selection;
-use quorate_core::wire::hop::Answer;
+use quorate_core::wire::hop::{Answer, Failure};
 use quorate_core::wire::members::Voices;
 use std::collections::BTreeMap;
 use std::sync::mpsc::channel;
@@ -56,6 +55,7 @@ struct Shard {
     dispatcher: Dispatcher,
     collector: Collector,
     demands: (Producer<Demand>, Consumer<Demand>),
+    answers: (Producer<Answer>, [Consumer<Answer>; 2]),
     selection: Selection,
     rings: Number,
     /// The outcomes that its front end has got, as text.
@@ -69,6 +69,12 @@ struct Node {
     now: Instant,
 }
 
+impl Shard {
+    fn matcher(&self) -> &Matcher {
+        self.collector.matcher.as_ref().unwrap()
+    }
+}
+
 impl Node {
     fn new(shards: u8, groups: u32, capacity: usize) -> Node {
         let routes = Latest::new(routes(shards, groups));
@@ -77,7 +83,9 @@ impl Node {
         let (halves, caller) = connect(capacity, &routes, &bells);
         let shard = |((dispatcher, collector), rings)| {
             let (demands, selection) = (ring(capacity), Selection::default());
-            Shard { dispatcher, collector, demands, selection, rings, outcomes: Vec::new() }
+            let (of_store, answers) = ring(64);
+            let answers = (of_store, [answers, ring(2).1]);
+            Shard { dispatcher, collector, demands, answers, selection, rings, outcomes: Vec::new() }
         };
         Node {
             shards: halves.into_iter().zip(rings).map(shard).collect(),
@@ -94,18 +102,18 @@ impl Node {
             }
             Kind::Read => Demand::Read { id: number, body },
         };
-        self.shards[shard].dispatcher.send(GroupId(group), demand);
+        self.shards[shard].dispatcher.send(Outbound { to: GroupId(group).into(), demand, contents: None });
     }
     fn turn(&mut self, shard: usize) -> usize {
-        let (Shard { dispatcher, collector, demands, outcomes, .. }, now) =
+        let (Shard { dispatcher, collector, demands, answers, outcomes, .. }, now) =
             (&mut self.shards[shard], self.now);
-        let done = dispatcher.work(now, &mut demands.0) + collector.begin_turn(now) + collector.end_turn(now);
+        let done = dispatcher.work(now, &mut demands.0);
         let text = |outcome| match outcome {
             Outcome::Replies(bytes, _) => String::from_utf8_lossy(&bytes).into_owned(),
             other => format!("{other:?}"),
         };
-        outcomes.extend(collector.finished().map(|(kind, number, outcome)| (kind, number, text(outcome))));
-        done
+        done + collector
+            .work(now, &mut answers.1, |(kind, number, it), _| outcomes.push((kind, number, text(it))))
     }
     fn settle(&mut self) {
         while 0 < (0..self.shards.len()).map(|shard| self.turn(shard)).sum::<usize>() {}
@@ -116,7 +124,7 @@ impl Node {
     }
     fn answer(&mut self, shard: usize, group: GroupId, answer: Answer) {
         for answer in [Answer::Group(group), answer] {
-            self.shards[shard].collector.answer(self.now, 0, answer);
+            self.shards[shard].answers.0.push(answer).unwrap();
         }
     }
     /// Answers the next batch of a shard with its own body. Returns the batch's name.
@@ -171,7 +179,7 @@ fn every_batch_returns_once_to_its_sender_through_tiny_rings_in_any_schedule() {
                 all(Kind::Write).chain(all(Kind::Read)).collect::<Vec<_>>(),
                 "seed {seed}"
             );
-            assert!(shard.collector.is_idle());
+            assert!(shard.matcher().is_idle());
         }
     }
 }
@@ -238,7 +246,7 @@ fn batches_of_a_dropped_or_unknown_group_are_answered() {
     node.now = node.shards[1].collector.deadline().expect("two batches are open");
     assert_eq!(node.now, Instant::ZERO.after(DROPPED_WAIT));
     assert_eq!(node.outcomes(0), ["2 Failed(Indeterminate)", "1 Failed(NoGroup)"]);
-    assert!(node.shards[1].collector.is_idle());
+    assert!(node.shards[1].matcher().is_idle());
 }
 
 #[test]
@@ -253,11 +261,8 @@ fn only_the_replies_of_a_verifying_group_wait_for_other_replicas() {
     assert_eq!(node.outcomes(0), ["2 0:2"]);
     node.now = node.shards[1].collector.deadline().expect("one batch is open");
     assert_eq!(node.outcomes(0), ["1 Failed(Indeterminate)"]);
-    let collector = &node.shards[1].collector;
-    assert_eq!(
-        (collector.unverified().map(|totals| totals.unconfirmed), collector.is_idle()),
-        (Some(1), true)
-    );
+    let matcher = node.shards[1].matcher();
+    assert_eq!((matcher.unverified.map(|totals| totals.unconfirmed), matcher.is_idle()), (Some(1), true));
 }
 
 #[test]
@@ -276,6 +281,7 @@ fn calls_share_a_group_with_front_ends_and_each_gets_one_result() {
     }
     node.settle();
     let batches: Vec<_> = std::iter::from_fn(|| node.echo(1)).map(|(id, kind, n)| (id.0, kind, n)).collect();
+    node.settle();
     assert_eq!(batches, [(2, Kind::Write, 1), (2, Kind::Write, 2), (2, Kind::Read, 1), (6, Kind::Write, 1)]);
     let echoed = Ok(Bytes::from_static(b"call"));
     assert_eq!(received.try_iter().collect::<Vec<_>>(), [Err(Failure::NoGroup), echoed.clone(), echoed]);

@@ -12,15 +12,15 @@
 use super::groups::Handle;
 use super::{Burst, Desk, Refusal, Replies, Session, Stop, Taken};
 use crate::arguments::Args;
+use crate::batching::destination::{Coordination, Destination};
 use crate::batching::gather::Cost;
-use crate::batching::lane::Lane;
 use crate::batching::reply_size::SMALL_BYTES;
 use crate::outcome::Kind as Road;
 use crate::replies::order::failure_text;
 use crate::replies::plan::{Boundary, Dropped, Plan, Purpose, SpanPlan};
 use crate::shared::hub::Turn;
 use bytes::Bytes;
-use quorate_core::base::{GroupId, Instant, Stamp};
+use quorate_core::base::{Instant, Stamp};
 use quorate_core::wire::hop::Failure;
 use quorate_resp::Op;
 use quorate_resp::command::Group;
@@ -61,7 +61,7 @@ pub(crate) struct Blocked {
     origin: String,
     connection: u64,
     /// The group of the last attempt, if it pops.
-    popped_group: Option<GroupId>,
+    popped_group: Option<Destination>,
     /// The probe whose outcome has not been looked at, and the connection's `planned` after it.
     probe: Option<(Step, u64)>,
     /// The probe to send without waiting.
@@ -256,8 +256,10 @@ impl Blocked {
 
     /// Tells the other nodes that a pop still waits, or has given up. Returns whether it could.
     fn announce(&self, desk: &mut Desk, status: Status) -> bool {
-        let exists =
-            |group: &GroupId| desk.groups.routes().is_none_or(|routes| routes.groups.contains_key(group));
+        let exists = |to: &Destination| {
+            !to.is_class()
+                && desk.groups.routes().is_none_or(|routes| routes.groups.contains_key(&to.group()))
+        };
         let may_tell = self.has_waited && self.failing.is_none() && !desk.draining;
         let Some(group) = self.popped_group.filter(exists).filter(|_| may_tell) else { return false };
         let (head, notice) = (NOTICE_HEAD.encode(), Notice::of_status(self.connection, status).encode());
@@ -317,7 +319,7 @@ impl Blocked {
 impl Session {
     /// Whether its next command is a blocking one or `WAIT`, for which the client chooses the timeout.
     pub(crate) fn waits_without_limit(&self) -> bool {
-        self.blocked.is_some() || self.written.since.is_some()
+        self.current.blocked.is_some() || self.in_flight.written.since.is_some()
     }
 
     /// Takes a command that can block, outside a transaction. Returns `None` if it is to be submitted like any other.
@@ -332,10 +334,10 @@ impl Session {
         let wait = timeout_ms(op, args);
         // A probe must be alone in its range. And a long aggregation follows the entry that closes the round, so a model's read within
         // that entry would miss the connection's own push.
-        if burst.answered < self.sequence.last() && (wait.is_some() || op.group() == Group::Model) {
+        if burst.answered < self.in_flight.sequence.last() && (wait.is_some() || op.group() == Group::Model) {
             return Some(Taken::Not(Stop::Waiting));
         }
-        let is_limited = self.blocked.is_none() && op.group() != Group::Model;
+        let is_limited = self.current.blocked.is_none() && op.group() != Group::Model;
         let wait = match wait? {
             Ok(wait) if !is_limited || wait <= (i64::MAX as u64).saturating_sub(desk.clock.0) => wait,
             other => {
@@ -343,18 +345,21 @@ impl Session {
                 return Some(Taken::Yes);
             }
         };
-        let mut blocked =
-            self.blocked.take().unwrap_or_else(|| Box::new(Blocked::begin(desk, self.seat, op, args, wait)));
+        let mut blocked = self
+            .current
+            .blocked
+            .take()
+            .unwrap_or_else(|| Box::new(Blocked::begin(desk, self.seat, op, args, wait)));
         let outcome = match self.next_step(desk, &mut blocked, (handle, op), args) {
             Ok(Some(step)) => self.probe(desk, (&mut blocked, step), (handle, op), args, burst),
             Ok(None) => Err(Refusal::Wait(Stop::Blocked)),
             Err(reply) => {
                 self.reply(desk, |out| out.raw(&reply));
-                self.closing |= self.is_ending;
+                self.input.is_closing |= self.input.is_ending;
                 Ok(())
             }
         };
-        self.blocked = Some(blocked);
+        self.current.blocked = Some(blocked);
         Some(self.taken(desk, outcome))
     }
 
@@ -378,15 +383,18 @@ impl Session {
             blocked.retry_at = now.after(if is_notified { RECHECK } else { blocked.pause });
         }
         // After a resize, it must queue up in the key's new group.
-        let group = Lane::first_group(desk.groups[handle].id);
-        if blocked.popped_group.take_if(|old| Lane::first_group(*old) != group).is_some() {
+        let group = desk.groups[handle].id.group();
+        if blocked.popped_group.take_if(|old| old.group() != group).is_some() {
             desk.fronts.hub().queues().end(blocked.connection);
             desk.fronts.hub().queues().begin(blocked.connection, (desk.shard, self.seat));
             blocked.next = Some(Step::Attempt);
         }
         // Stale reads succeed during an outage, so they would find nothing for ever.
         let is_idle = has_learned && blocked.has_waited && blocked.failing.is_none() && !blocked.has_seen;
-        if is_idle && self.read_mode.allows_stale() && desk.is_down(desk.groups[handle].id) {
+        if is_idle
+            && self.settings.read_mode.allows_stale()
+            && matches!(desk.groups[handle].id, Destination::Group(id) if desk.is_down(id))
+        {
             return Err(blocked.error(Failure::NoLeader));
         }
         // Elements that an attempt has taken are worth more than a punctual timeout.
@@ -402,10 +410,10 @@ impl Session {
         }
         let is_late = blocked.next.is_none() && !blocked.has_seen && until.is_some_and(|until| until <= now);
         // No element is taken for a client that has left.
-        if is_late || self.is_ending && blocked.has_probed {
+        if is_late || self.input.is_ending && blocked.has_probed {
             return Err(match blocked.failing {
                 Some((_, why)) if blocked.is_uncertain || !blocked.has_waited => blocked.error(why),
-                _ if self.version.flags() != 0 => Bytes::from_static(b"_\r\n"),
+                _ if self.settings.version.flags() != 0 => Bytes::from_static(b"_\r\n"),
                 _ if op.group() == Group::Model => Bytes::from_static(b"$-1\r\n"),
                 _ => Bytes::from_static(b"*-1\r\n"),
             });
@@ -431,7 +439,7 @@ impl Session {
         args: Args,
         burst: &Burst,
     ) -> Result<(), Refusal> {
-        let (replies, handle) = (self.replies, desk.in_lane(handle, Lane::Single));
+        let (replies, handle) = (self.output.replies, desk.coordinated(handle, Coordination::Single));
         if step == Step::Attempt {
             self.attempt(desk, blocked, (handle, op), args, burst)?;
             blocked.popped_group = (!op.is_read()).then_some(desk.groups[handle].id);
@@ -452,9 +460,9 @@ impl Session {
         // The probe's range is the last plan.
         let boundary = Boundary::Probe { is_attempt: step == Step::Attempt };
         desk.plans.insert(desk.plans.len() - 1, Plan::Span(SpanPlan(boundary)));
-        (blocked.probe, blocked.next, blocked.has_probed) = (Some((step, self.planned)), None, true);
+        (blocked.probe, blocked.next, blocked.has_probed) = (Some((step, self.output.planned)), None, true);
         // `CLIENT REPLY SKIP` holds until the command ends.
-        (self.upload, self.replies) = (None, replies);
+        (self.current.upload, self.output.replies) = (None, replies);
         Err(Refusal::Wait(Stop::Waiting))
     }
 
@@ -492,7 +500,7 @@ impl Session {
     /// Whether the blocked command has got its reply. `None` while its probe is unanswered.
     #[inline]
     pub(crate) fn probe_outcome(&self, answered: u64) -> Option<bool> {
-        let Some((_, probe)) = self.blocked.as_ref().and_then(|blocked| blocked.probe) else {
+        let Some((_, probe)) = self.current.blocked.as_ref().and_then(|blocked| blocked.probe) else {
             return Some(false);
         };
         (probe <= answered).then(|| self.flow.dropped().is_none())
@@ -500,7 +508,7 @@ impl Session {
 
     /// The error for a command that cannot go on. It must not say that nothing was executed if an earlier attempt may have been.
     pub(crate) fn honest<'a>(&self, error: &'a str) -> &'a str {
-        let is_uncertain = self.blocked.as_ref().is_some_and(|blocked| {
+        let is_uncertain = self.current.blocked.as_ref().is_some_and(|blocked| {
             let is_last = |(step, probe)| step == Step::Attempt && self.flow.last_uncertain() == probe;
             blocked.is_uncertain || blocked.is_named && blocked.probe.is_some_and(is_last)
         });
@@ -510,7 +518,7 @@ impl Session {
     /// Forgets the blocked command, if there is one. Only with `may_plan` does it tell the other nodes.
     #[inline]
     pub(crate) fn end_blocking(&mut self, desk: &mut Desk, may_plan: bool) {
-        if let Some(blocked) = self.blocked.take() {
+        if let Some(blocked) = self.current.blocked.take() {
             self.leave_queues(desk, &blocked, may_plan);
         }
     }
@@ -518,8 +526,8 @@ impl Session {
     #[inline(never)]
     fn leave_queues(&mut self, desk: &mut Desk, blocked: &Blocked, may_plan: bool) {
         let is_served = self.flow.dropped().take().is_none() && blocked.probe.is_some();
-        if self.replies == Replies::SkipNext {
-            self.replies = Replies::On;
+        if self.output.replies == Replies::SkipNext {
+            self.output.replies = Replies::On;
         }
         desk.waiters.remove((desk.fronts.hub(), desk.shard), self.seat);
         desk.fronts.hub().queues().end(blocked.connection);

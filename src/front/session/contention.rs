@@ -221,7 +221,7 @@ impl Session {
         let handle = desk.groups.select(question.group);
         match self.submit_probe(desk, (handle, Op::Peek), question.args.iter().map(Vec::as_slice), burst) {
             Ok(()) => {
-                self.fairness.question = Some((self.planned, Box::new(question)));
+                self.fairness.question = Some((self.output.planned, Box::new(question)));
                 Some(Stop::Waiting)
             }
             Err(Refusal::Wait(stop)) => Some(stop),

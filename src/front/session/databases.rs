@@ -25,7 +25,7 @@ impl Session {
     /// The flags of its commands in a batch.
     #[inline]
     pub(super) fn flags(&self) -> u8 {
-        self.version.flags() | database::flags(self.database)
+        self.settings.version.flags() | database::flags(self.settings.database)
     }
 
     pub(super) fn select(&mut self, desk: &mut Desk, args: Args) {
@@ -45,7 +45,7 @@ impl Session {
     }
 
     pub(super) fn set_database(&mut self, desk: &mut Desk, database: u8) {
-        self.database = database;
+        self.settings.database = database;
         client::identity(self, desk).into_iter().for_each(|identity| identity.database = database);
     }
 }

@@ -84,7 +84,7 @@ pub(crate) struct Desk {
     /// Plans of the session that runs. Handed on before `demands`, so that reply knows of a batch before its answer can come.
     pub plans: Vec<Plan>,
     /// Batches that were closed because they are full.
-    pub demands: Vec<(GroupId, Demand)>,
+    pub demands: Vec<crate::batching::contents::Outbound>,
     /// Local replies that are not yet a plan, and how many commands they answer.
     pub replies: Vec<u8>,
     pub replied: u32,
@@ -258,7 +258,7 @@ impl Desk {
     }
     pub fn route_by(&mut self, routes: Latest<Routes>, shard: u8) {
         (self.shard, self.fronts) = (shard, routes.latest().fronts.clone());
-        self.options.divide(self.fronts.shards());
+        self.options.divide(self.fronts.count());
         self.groups = Groups::routed(routes, &self.options);
         pubsub::set_notifications(self, self.options.notify_keyspace_events.as_bytes())
             .expect("the configuration has checked the flags");

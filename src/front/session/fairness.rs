@@ -110,7 +110,11 @@ impl Session {
     /// Returns why a command for the store must wait. Call it only while the hub has queues, or some group has no replica here.
     #[inline(never)]
     pub(crate) fn give_way(&mut self, desk: &mut Desk, op: Op, args: Args, burst: &Burst) -> Option<Stop> {
-        if op.group() == Group::String || self.blocked.is_some() || self.upload.is_some() || desk.draining {
+        if op.group() == Group::String
+            || self.current.blocked.is_some()
+            || self.current.upload.is_some()
+            || desk.draining
+        {
             return None;
         }
         let (op, first) = match op {
@@ -121,7 +125,8 @@ impl Session {
             _ => (op, 1),
         };
         self.fairness.pipeline.take_if(|pipeline| pipeline.position != burst.planned);
-        let is_pipelined = burst.answered < self.sequence.last() || self.fairness.pipeline.is_some();
+        let is_pipelined =
+            burst.answered < self.in_flight.sequence.last() || self.fairness.pipeline.is_some();
         let mut effect = Effect { is_pipelined, ..Effect::default() };
         match &self.transaction {
             None => effect.add(desk, op, args.from(first)),
@@ -140,7 +145,7 @@ impl Session {
         // A `PEEK` may have taken the command's place in the rings.
         let stop = stop.or((!desk.has_room()).then_some(Stop::Full));
         match &mut self.fairness.pipeline {
-            Some(pipeline) if stop.is_some() => pipeline.position = self.planned,
+            Some(pipeline) if stop.is_some() => pipeline.position = self.output.planned,
             Some(pipeline) if effect.pushes => pipeline.inquiry.note_push(),
             _ => {}
         }
@@ -160,7 +165,7 @@ impl Session {
             return None;
         }
         if *has_pushed {
-            if burst.answered < self.sequence.last() {
+            if burst.answered < self.in_flight.sequence.last() {
                 return Some(Stop::Waiting);
             }
             (*has_pushed, pipeline.has_polled) = (false, false);

@@ -7,8 +7,9 @@
 
 use super::Stop;
 use crate::View;
+use crate::batching::contents::{Contents, Outbound, Routed};
+use crate::batching::destination::{Coordination, Destination};
 use crate::batching::gather::{Cost, Gather, Lingering, Mark, REPLIES_AIM, Road};
-use crate::batching::lane::Lane;
 use crate::batching::reply_size::Largest;
 use crate::options::Options;
 use crate::outcome::Kind;
@@ -30,13 +31,17 @@ use std::time::Duration;
 /// than 256, or 32 where the node is not a member. The difference is left to the admin endpoint.
 const MEMBER_BATCHES_MAX: usize = 240;
 const OTHER_BATCHES_MAX: usize = 28;
-/// The same for one front end and `Lane::Single`. The batches of `Lane::Batched` run one by one, so only one waits there.
+/// The same for one front end's coordinator and one class: its single commands, and its batches.
 const SINGLE_BATCHES_MAX: usize = 128;
+const CLASS_BATCHES_MAX: usize = 16;
+/// A batch for the coordinator costs two log entries in each partition, so it waits longer for the one before it.
+const CLASS_LINGER: Duration = Duration::from_millis(4);
 /// A group may have this many bytes of commands, and of replies, in flight although other groups have used up the node's limit.
 const RESERVED_BYTES: u64 = 64 << 10;
 /// How long an idle group keeps its state, unless more than `KEPT_MAX` groups have one.
 const KEPT_FOR: Duration = Duration::from_secs(1);
 const KEPT_MAX: usize = 1024;
+const FRESH_FOR: Duration = Duration::from_millis(5);
 /// `GroupView::level` of a native client that has not learnt it yet.
 const LEVEL_UNKNOWN: u64 = 0;
 
@@ -47,9 +52,9 @@ pub(crate) struct Handle(usize);
 /// The state of group 1, which is always kept.
 pub(crate) const FIRST: Handle = Handle(0);
 
-/// One group's open batches, its batches in flight, and its published numbers as of this turn.
+/// The open batches of a group or of a class's coordinator, its batches in flight, and its published numbers as of this turn.
 pub(crate) struct Group {
-    pub id: GroupId,
+    pub id: Destination,
     pub view: Arc<GroupView>,
     pub gather: Gather,
     pub largest: Largest,
@@ -59,9 +64,12 @@ pub(crate) struct Group {
     eviction: Eviction,
     /// Whether it evicts by the use of keys, and may soon have to.
     pub samples_reads: bool,
-    /// The batched lane of its class, if commands can span the partitions of that.
-    pub lane: Option<GroupId>,
-    /// If it is a lane, those partitions.
+    /// The first group of its class, if commands can span the partitions of that.
+    pub class: Option<GroupId>,
+    /// Of the open write batch and read batch, if it had such a class when they began.
+    contents: [Contents; 2],
+    has_contents: [bool; 2],
+    /// If it stands for the coordinator, those partitions.
     partitions: Vec<Arc<GroupView>>,
     /// The logical size of its store in bytes.
     pub memory: u64,
@@ -76,7 +84,7 @@ pub(crate) struct Group {
 
 /// A batch that has left and is not answered.
 struct InFlight {
-    group: GroupId,
+    group: Destination,
     /// Its number in that group's `Road`.
     number: u64,
     body: Bytes,
@@ -95,9 +103,11 @@ pub(crate) struct Groups {
     is_single: bool,
     are_reads_stopped: bool,
     states: Vec<Group>,
-    handles: SortedMap<GroupId, Handle>,
+    handles: SortedMap<Destination, Handle>,
     /// The groups that may have gathered commands.
-    open: Vec<GroupId>,
+    open: Vec<Destination>,
+    /// The connection whose commands are being added.
+    pub connection: u32,
     /// When the first lingering batch must leave.
     due: Option<Instant>,
     /// The last number that a write batch got, and a read batch.
@@ -115,7 +125,7 @@ pub(crate) struct Groups {
 }
 
 impl Group {
-    fn new(id: GroupId, view: Arc<GroupView>) -> Group {
+    fn new(id: Destination, view: Arc<GroupView>) -> Group {
         Group {
             id,
             gather: Gather::new(Lingering::LEADER),
@@ -125,7 +135,9 @@ impl Group {
             reads_in_log: view.verification.is_some(),
             eviction: Eviction::Never,
             samples_reads: false,
-            lane: None,
+            class: None,
+            contents: Default::default(),
+            has_contents: [false; 2],
             partitions: Vec::new(),
             memory: 0,
             numbers: [0; 2],
@@ -145,13 +157,20 @@ impl Group {
         let lingering = Lingering::of(view.replicas.get());
         let lingering = view.tuning.as_ref().map_or(lingering, |tuning| lingering.tuned(tuning));
         gather.lingering = Lingering { open_max: lingering.open_max.min(self.batches_max), ..lingering };
-        match Lane::of(self.id) {
+        match self.id.coordination() {
             None => {}
-            Some(Lane::Batched) => (gather.lingering.open_max, gather.is_serial) = (1, true),
+            Some(Coordination::Batched) => {
+                // Without a queue for locks, two batches with a common key would both repeat their rounds.
+                let open_max = if view.level.get() < level::CAPACITY { 1 } else { CLASS_BATCHES_MAX };
+                let (linger, linger_few) = (CLASS_LINGER, CLASS_LINGER);
+                (gather.lingering, gather.is_serial) =
+                    (Lingering { linger, linger_few, open_max, ..lingering }, true);
+            }
             Some(_) => gather.lingering.linger = Duration::ZERO,
         }
         self.memory = view.extent.memory.get();
         self.samples_reads = self.eviction.follows_use()
+            && !self.id.is_class()
             && 0 < view.memory_max
             && (!view.is_member || view.memory_max / 2 < self.memory);
         let writes = &gather.writes;
@@ -178,11 +197,10 @@ impl Group {
     }
 
     fn follow(&mut self, routes: &Routes) {
-        let class = routes.router.class_with(Lane::first_group(self.id));
+        let class = routes.router.class_with(self.id.group());
         self.eviction = class.map_or(Eviction::Never, |class| routes.router.catalog().eviction(class));
-        self.lane =
-            class.filter(|class| is_transactional(class)).map(|class| Lane::Batched.id(class.first_group));
-        if let Some(lane) = Lane::of(self.id) {
+        self.class = class.filter(|class| is_transactional(class)).map(|class| class.first_group);
+        if let Some(coordination) = self.id.coordination() {
             self.partitions = class
                 .into_iter()
                 .flat_map(|class| class.groups())
@@ -195,14 +213,16 @@ impl Group {
                     ..GroupView::default()
                 });
             }
-            (self.reads_in_log, self.batches_max) =
-                (true, if lane == Lane::Batched { 2 } else { SINGLE_BATCHES_MAX });
+            (self.reads_in_log, self.batches_max) = (
+                true,
+                if coordination == Coordination::Batched { CLASS_BATCHES_MAX } else { SINGLE_BATCHES_MAX },
+            );
             return;
         }
-        // With one group on one shard, the replica holds the front end back through its ring instead.
+        // With one group and one front end, the replica holds the front end back through its ring instead.
         let whole = if self.view.is_member { MEMBER_BATCHES_MAX } else { OTHER_BATCHES_MAX };
-        let is_alone = routes.groups.len() == 1 && routes.shards == 1;
-        self.batches_max = if is_alone { usize::MAX } else { (whole / usize::from(routes.shards)).max(1) };
+        let is_alone = routes.groups.len() == 1 && routes.fronts.count() == 1;
+        self.batches_max = if is_alone { usize::MAX } else { (whole / routes.fronts.count()).max(1) };
     }
 
     /// The error for a command that needs a higher feature level than the group is known to have.
@@ -251,12 +271,15 @@ impl Groups {
             loaded: facts.loaded.clone(),
             ..GroupView::default()
         };
-        Groups::of(Group { reads_in_log: options.reads_in_log, ..Group::new(GROUP_ONE, Arc::new(only)) })
+        Groups::of(Group {
+            reads_in_log: options.reads_in_log,
+            ..Group::new(GROUP_ONE.into(), Arc::new(only))
+        })
     }
 
     /// The groups of `source`, now and later.
     pub fn routed(source: Latest<Routes>, options: &Options) -> Groups {
-        let mut first = Group::new(GROUP_ONE, source.latest().groups[&GROUP_ONE].clone());
+        let mut first = Group::new(GROUP_ONE.into(), source.latest().groups[&GROUP_ONE].clone());
         first.reads_in_log |= options.reads_in_log;
         let mut groups = Groups { source: Some(source), ..Groups::of(first) };
         groups.follow_routes();
@@ -273,6 +296,7 @@ impl Groups {
             states: vec![first],
             handles: SortedMap::new(),
             open: Vec::new(),
+            connection: 0,
             due: None,
             numbered: [0; 2],
             in_flight: Default::default(),
@@ -318,9 +342,9 @@ impl Groups {
     pub fn is_settled(&self) -> bool {
         self.in_flight.iter().all(SortedMap::is_empty)
     }
-    /// Whether these groups and their lanes have no commands.
+    /// Whether these groups and their coordinators have no commands.
     pub fn are_idle(&self, ids: &std::ops::Range<u32>) -> bool {
-        self.states.iter().all(|group| group.is_idle() || !ids.contains(&Lane::first_group(group.id).0))
+        self.states.iter().all(|group| group.is_idle() || !ids.contains(&group.id.group().0))
     }
     /// When `close_due` must run although nothing has arrived.
     pub fn due(&self) -> Option<Instant> {
@@ -337,6 +361,11 @@ impl Groups {
     /// Whether a write batch was answered since the last `refresh`.
     pub fn has_answered_writes(&self, settled: &Settled) -> bool {
         self.in_flight[Kind::Write as usize].keys().next().is_some_and(|first| *first <= settled.writes.get())
+    }
+
+    /// Whether the last `refresh` was so long ago that the thread must have slept.
+    pub fn is_outdated(&self, now: Instant) -> bool {
+        self.turn.1.after(FRESH_FOR) < now
     }
 
     /// Accounts for the answered batches, and adopts new routes. Returns whether there were any.
@@ -387,9 +416,10 @@ impl Groups {
         self.is_single = routes.groups.len() == 1;
         for group in &mut self.states {
             // A group gets another view when it moves to this node or away from it.
-            if let Some(view) = routes.groups.get(&group.id).filter(|view| !Arc::ptr_eq(view, &group.view)) {
+            let view = routes.groups.get(&group.id.group()).filter(|_| !group.id.is_class());
+            if let Some(view) = view.filter(|view| !Arc::ptr_eq(view, &group.view)) {
                 group.reads_in_log =
-                    view.verification.is_some() || group.id == GROUP_ONE && group.reads_in_log;
+                    view.verification.is_some() || group.id == GROUP_ONE.into() && group.reads_in_log;
                 (group.largest, group.view) = (Largest::of(&view.extent), view.clone());
             }
             group.follow(&routes);
@@ -420,13 +450,14 @@ impl Groups {
     // ---- commands -----------------------------------------------------------------------------------------------
 
     #[inline]
-    fn find(&self, id: GroupId) -> Option<Handle> {
-        if id == GROUP_ONE { Some(FIRST) } else { self.handles.get(&id).copied() }
+    fn find(&self, id: Destination) -> Option<Handle> {
+        if id == GROUP_ONE.into() { Some(FIRST) } else { self.handles.get(&id).copied() }
     }
 
     /// The state of a group that the routes have.
     #[inline]
-    pub fn select(&mut self, id: GroupId) -> Handle {
+    pub fn select(&mut self, id: impl Into<Destination>) -> Handle {
+        let id = id.into();
         let handle = self.find(id).unwrap_or_else(|| self.create(id));
         let group = &mut self.states[handle.0];
         if group.used.0 != self.turn.0 {
@@ -436,10 +467,10 @@ impl Groups {
     }
 
     #[cold]
-    fn create(&mut self, id: GroupId) -> Handle {
+    fn create(&mut self, id: Destination) -> Handle {
         let routes = self.routes.as_ref().expect("only routes name other groups");
         let mut group =
-            Group::new(id, if Lane::of(id).is_some() { Arc::default() } else { routes.groups[&id].clone() });
+            Group::new(id, if id.is_class() { Arc::default() } else { routes.groups[&id.group()].clone() });
         group.follow(routes);
         group.refresh(self.turn, self.are_reads_stopped);
         let handle = Handle(self.states.len());
@@ -482,7 +513,7 @@ impl Groups {
         (handle, kind): (Handle, Kind),
         (bytes, reply): (usize, u64),
         (bytes_max, now): (usize, Instant),
-        demands: &mut Vec<(GroupId, Demand)>,
+        demands: &mut Vec<Outbound>,
     ) -> Result<(), Stop> {
         let group = &mut self[handle];
         let bytes_max =
@@ -504,7 +535,7 @@ impl Groups {
         handle: Handle,
         (mode, is_search): (ReadMode, bool),
         now: Instant,
-        demands: &mut Vec<(GroupId, Demand)>,
+        demands: &mut Vec<Outbound>,
     ) -> Result<(), Stop> {
         let Group { gather, batches_max, .. } = &self[handle];
         if 0 < gather.reads.count() && *batches_max <= gather.reads.in_flight() {
@@ -526,6 +557,11 @@ impl Groups {
             if !std::mem::replace(&mut group.is_listed, true) {
                 self.open.push(group.id);
             }
+            group.has_contents[kind as usize] = group.class.is_some() || group.id.is_class();
+        }
+        if group.has_contents[kind as usize] {
+            let (position, offset) = (group.road(kind).count(), group.road(kind).len());
+            group.contents[kind as usize].enter(self.connection, position, offset);
         }
         (group.numbers[kind as usize], group.road(kind).count())
     }
@@ -544,7 +580,7 @@ impl Groups {
         let seals = level::FIRST < op.level()
             && (group.view.level.get() == LEVEL_UNKNOWN
                 || matches!(op, Op::FtAlter | Op::FtCreate | Op::FtDropindex));
-        let seals = seals || (Lane::of(group.id) == Some(Lane::Single) && op != Op::Scope);
+        let seals = seals || (group.id.coordination() == Some(Coordination::Single) && op != Op::Scope);
         let road = group.road(kind);
         self.pending_bytes += road.add(op, flags, cost, args) as u64;
         self.pending_reply += cost.reply;
@@ -554,12 +590,19 @@ impl Groups {
         place
     }
 
+    /// Describes the command that was added last to a batch for the coordinator.
+    pub fn describe(&mut self, handle: Handle, has_scope: bool, key: Option<(GroupId, u64)>) {
+        let Group { gather, contents, .. } = &mut self[handle];
+        contents[Kind::Write as usize].commands.push(Routed { end: gather.writes.len(), has_scope, key });
+    }
+
     /// Moves the reads after `mark` to the write batch. Returns the number of the read batch and their new place.
     pub fn demote(&mut self, handle: Handle, mark: &Mark) -> (u64, (u64, u32)) {
         let place = self.place(handle, Kind::Write);
         let (group, reads) = (&mut self.states[handle.0], Kind::Read as usize);
         let id = group.numbers[reads];
         group.gather.demote(mark);
+        group.contents[reads].end_at(group.gather.reads.count(), group.gather.reads.len());
         if group.gather.reads.count() == 0 {
             // The number is free again unless another group has taken a later one. So an only group's numbers have no holes.
             group.numbers[reads] = 0;
@@ -571,14 +614,14 @@ impl Groups {
     // ---- batches leave ------------------------------------------------------------------------------------------
 
     /// Closes an open batch, if it holds anything.
-    pub fn close(&mut self, handle: Handle, kind: Kind, now: Instant, demands: &mut Vec<(GroupId, Demand)>) {
+    pub fn close(&mut self, handle: Handle, kind: Kind, now: Instant, demands: &mut Vec<Outbound>) {
         let gather = &mut self[handle].gather;
         let demand = if kind == Kind::Write { gather.leave_writes(now) } else { gather.leave_reads() };
         self.send(handle, demand, demands);
     }
 
     /// Closes every batch that need not wait for more commands or for earlier batches.
-    pub fn close_due(&mut self, now: Instant, demands: &mut Vec<(GroupId, Demand)>) {
+    pub fn close_due(&mut self, now: Instant, demands: &mut Vec<Outbound>) {
         self.due = None;
         let mut open = std::mem::take(&mut self.open);
         open.retain(|id| {
@@ -598,7 +641,7 @@ impl Groups {
 
     /// Replaces the group's own number of a closed batch with the front end's.
     #[inline]
-    fn send(&mut self, handle: Handle, demand: Option<Demand>, demands: &mut Vec<(GroupId, Demand)>) {
+    fn send(&mut self, handle: Handle, demand: Option<Demand>, demands: &mut Vec<Outbound>) {
         let Some(mut demand) = demand else { return };
         let is_stale = matches!(&demand, Demand::ReadAs { mode, .. } if mode.allows_stale());
         let (kind, number, body, begun) = match &mut demand {
@@ -616,9 +659,13 @@ impl Groups {
         if let Some(tuning) = &group.view.tuning {
             tuning.count_sent(commands, is_stale);
         }
+        let contents = group.has_contents[kind as usize].then(|| {
+            group.contents[kind as usize].end_at(commands, body.len());
+            Box::new(std::mem::take(&mut group.contents[kind as usize]))
+        });
         let batch = InFlight { group: group.id, number: own, body, begun, commands, left };
         self.in_flight[kind as usize].insert(*number, batch);
-        demands.push((group.id, demand));
+        demands.push(Outbound { to: group.id, demand, contents });
     }
 }
 

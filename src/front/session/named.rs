@@ -4,8 +4,8 @@ use super::groups::{FIRST, Handle};
 use super::route::{CROSS_KEYS, owner};
 use super::{Burst, Desk, Refusal, Session, Submission, Taken, wrong_number};
 use crate::arguments::Args;
+use crate::batching::destination::Coordination;
 use crate::batching::gather::Cost;
-use crate::batching::lane::Lane;
 use crate::batching::reply_size::batch_bytes;
 use quorate_core::base::{GROUP_ONE, level};
 use quorate_resp::command::{Command, Kind, Local};
@@ -110,19 +110,19 @@ impl Session {
     fn route_named(&mut self, desk: &mut Desk, op: Op, args: Args) -> Result<Handle, &'static str> {
         let group = match desk.groups.routes() {
             Some(_) if op == Op::Exec && !desk.groups.is_single() => {
-                self.transaction_group(desk)?.unwrap_or(GROUP_ONE)
+                self.transaction_group(desk)?.unwrap_or(GROUP_ONE.into())
             }
             Some(routes) if !desk.groups.is_single() => {
                 match owner(&routes.router, op, args.from(COMMAND_AT + 1)) {
-                    Some(group) => group,
+                    Some(group) => group.into(),
                     None if op.key_layout() == quorate_resp::command::keys::EVERY => {
                         return Err(SPANS_GROUPS);
                     }
                     None => {
                         let group = desk
-                            .lane_for(op, &Vec::from_iter(args.from(COMMAND_AT + 1)))?
+                            .class_for(op, &Vec::from_iter(args.from(COMMAND_AT + 1)))?
                             .ok_or(CROSS_KEYS)?;
-                        Lane::of(group).map_or(group, |_| Lane::Single.id(group))
+                        group.with(Coordination::Single)
                     }
                 }
             }
@@ -151,8 +151,8 @@ impl Session {
         let cost = Cost { growth, reply: largest.reply(name.op, arguments.clone()) };
         largest.note(bytes, name.op, arguments.clone());
         let mut inner = Submission { handle, op: name.op, bytes, cost, is_part: false };
-        if desk.groups[handle].lane.is_some() {
-            self.choose_lane(desk, &mut inner, (args, COMMAND_AT + 1), burst);
+        if desk.groups[handle].class.is_some() {
+            self.choose_destination(desk, &mut inner, (args, COMMAND_AT + 1), burst);
         }
         match self.submit_as(desk, name, inner, arguments, burst) {
             Ok(()) => {}

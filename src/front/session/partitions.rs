@@ -1,13 +1,13 @@
 //! Decides which commands go to the coordinator: those with keys in several partitions of a class, and pipelines that change partitions.
 
-use super::groups::Handle;
+use super::groups::{self, Handle};
 use super::route::owner;
-use super::{Burst, Desk, Session, Submission, Taken};
+use super::{Burst, Desk, Refusal, Session, Stop, Submission, Taken};
 use crate::arguments::Args;
+use crate::batching::destination::{Coordination, Destination};
 use crate::batching::reply_size::{SMALL_BYTES, batch_bytes};
 use crate::coordinator::split::{is_dependent, is_separable, write_watch};
 use crate::replies::order::failure_text;
-use crate::shared::transactions::Lane;
 use quorate_core::base::{GroupId, SortedMap, level};
 use quorate_core::limits::{ARGUMENTS_MAX, BULK_BYTES_MAX, REPLY_BYTES_MAX};
 use quorate_core::wire::hop::Failure;
@@ -27,6 +27,8 @@ pub(crate) struct Partitions {
     is_mixed: bool,
     /// The group of its last command.
     last: Option<GroupId>,
+    /// The number of the coordinator's batch that has its last command.
+    batch: u64,
     /// For each watched partition, the token of the last `WATCH` there and the locks on its keys.
     pub watches: SortedMap<GroupId, (u64, Locks)>,
 }
@@ -34,163 +36,197 @@ pub(crate) struct Partitions {
 /// A group refuses a watch with more keys anyway.
 const WATCHED_MAX: usize = 1 << 16;
 
-impl Desk {
-    /// The batched lane of a group's class, if commands may span its partitions.
-    pub(super) fn lane_of(&mut self, group: GroupId) -> Option<Handle> {
-        let handle = self.groups.select(group);
-        let lane = self.groups[handle].lane.filter(|_| self.has_coordinator)?;
-        Some(self.groups.select(lane)).filter(|lane| self.has_level(*lane))
+/// An `EXEC` with more watched keys in one partition waits for all locks there.
+const EXEC_LOCKS_MAX: usize = 1024;
+
+impl Partitions {
+    /// The coordinator's batches run side by side, so a connection has unanswered commands in only one.
+    pub fn enter_batch(&mut self, class: &groups::Group, has_unanswered: bool) -> Result<(), Refusal> {
+        if has_unanswered && self.batch != class.gather.writes.number() {
+            return Err(Refusal::Wait(Stop::Waiting));
+        }
+        self.batch = class.gather.writes.number();
+        Ok(())
     }
 
-    /// The group or the lane that can run the commands of two groups or lanes together.
-    pub(super) fn join(&mut self, one: GroupId, other: GroupId) -> Option<GroupId> {
+    /// The group and the lock of a command with one key that has just joined a pipeline.
+    #[inline(never)]
+    pub fn key_of<'a>(&self, op: Op, mut args: impl Iterator<Item = &'a [u8]>) -> Option<(GroupId, u64)> {
+        self.last.zip(locks::of_first_argument(op, args.next()?))
+    }
+}
+
+impl Desk {
+    /// The coordinator's batches for the class of a group, if commands may span its partitions.
+    pub(super) fn coordinator_of(&mut self, group: Destination) -> Option<Handle> {
+        let handle = self.groups.select(group);
+        let class = self.groups[handle].class.filter(|_| self.has_coordinator)?;
+        Some(self.groups.select(Destination::Class(class, Coordination::Batched)))
+            .filter(|it| self.has_level(*it))
+    }
+
+    /// The destination that can run the commands of two others together.
+    pub(super) fn join(&mut self, one: Destination, other: Destination) -> Option<Destination> {
         if one == other {
             return Some(one);
         }
-        let lane = self.lane_of(one).filter(|lane| self.lane_of(other) == Some(*lane))?;
-        Some(Lane::Single.id(self.groups[lane].id))
+        let class = self.coordinator_of(one).filter(|class| self.coordinator_of(other) == Some(*class))?;
+        Some(self.groups[class].id.with(Coordination::Single))
     }
 
-    /// The lane for a command with keys in several groups, if they are partitions of one class.
-    pub(super) fn lane_for(&mut self, op: Op, args: &[&[u8]]) -> Result<Option<GroupId>, &'static str> {
+    /// The destination of a command with keys in several groups, if they are partitions of one class.
+    pub(super) fn class_for(&mut self, op: Op, args: &[&[u8]]) -> Result<Option<Destination>, &'static str> {
         let Some(routes) = self.groups.routes().cloned() else { return Ok(None) };
         let mut groups: Vec<GroupId> =
             op.keys(args.iter().copied()).map(|key| routes.router.group_of(key)).collect();
-        if let Some(home) = groups.first().copied().filter(|_| names_index(op)) {
+        if let Some(home) = groups.first().map(|home| Destination::Group(*home)).filter(|_| names_index(op)) {
             // Without transactions, its home refuses an index that does span partitions.
-            return Ok(Some(self.lane_of(home).map_or(home, |lane| Lane::Single.id(self.groups[lane].id))));
+            return Ok(Some(
+                self.coordinator_of(home).map_or(home, |it| self.groups[it].id.with(Coordination::Single)),
+            ));
         }
         groups.sort_unstable();
         groups.dedup();
         // The groups of a class have consecutive ids.
-        let Some(lane) = groups.first().zip(groups.last()).and_then(|(first, last)| self.join(*first, *last))
+        let Some(class) = groups
+            .first()
+            .zip(groups.last())
+            .and_then(|(first, last)| self.join((*first).into(), (*last).into()))
         else {
             return Ok(None);
         };
-        // It would hold up the other commands of its batch.
         if groups.iter().any(|group| self.is_down(*group)) {
             return Err(failure_text(Failure::NoLeader)[1..].trim_end());
         }
         let is_batched =
             is_separable(op) && op != Op::Watch && batch_bytes(args.iter().copied()) <= BULK_BYTES_MAX;
-        Ok(Some(if is_batched { Lane::Batched.id(lane) } else { lane }))
+        Ok(Some(if is_batched { class.with(Coordination::Batched) } else { class }))
     }
 
-    /// The lane for an index that may span partitions. It needs no transactions.
-    pub(super) fn index_lane(&mut self, op: Op, args: Args) -> Option<GroupId> {
+    /// The coordinator, for an index that may span partitions. It needs no transactions.
+    pub(super) fn class_for_index(&mut self, op: Op, args: Args) -> Option<Destination> {
         let name = args.at(1 + usize::from(op == Op::FtCursor));
         let class = self.groups.routes()?.router.class_of(name);
         let id = (self.has_coordinator && (is_scattered(class, name) || needs_coordinator(op, args.from(1))))
-            .then(|| Lane::Single.id(class.first_group))?;
-        let lane = self.groups.select(id);
-        self.has_level(lane).then_some(id)
+            .then_some(Destination::Class(class.first_group, Coordination::Single))?;
+        let handle = self.groups.select(id);
+        self.has_level(handle).then_some(id)
     }
 
-    /// The level of a lane that is loading is not known yet, and its commands get `-LOADING`.
-    fn has_level(&self, lane: Handle) -> bool {
-        level::METERING <= self.groups[lane].view.level.get() || self.groups[lane].is_loading
+    /// The level of a class that is loading is not known yet, and its commands get `-LOADING`.
+    fn has_level(&self, coordinator: Handle) -> bool {
+        level::METERING <= self.groups[coordinator].view.level.get() || self.groups[coordinator].is_loading
     }
 
-    /// The other lane of the same class. A real group stays as it is.
-    pub(super) fn in_lane(&mut self, handle: Handle, lane: Lane) -> Handle {
-        let id = self.groups[handle].id;
-        if Lane::of(id).is_some() { self.groups.select(lane.id(id)) } else { handle }
+    /// The same class with another coordination. A group stays as it is.
+    pub(super) fn coordinated(&mut self, handle: Handle, coordination: Coordination) -> Handle {
+        self.groups.select(self.groups[handle].id.with(coordination))
     }
 
-    /// A bound on the reply to a command in a lane. Only the groups know the sizes of single keys.
-    pub(super) fn reply_in_lane(&mut self, lane: Handle, op: Op, args: &[&[u8]]) -> u64 {
+    /// A bound on the reply to a command for the coordinator. Only the groups know the sizes of single keys.
+    pub(super) fn reply_in_class(&mut self, coordinator: Handle, op: Op, args: &[&[u8]]) -> u64 {
         match self.groups.routes().and_then(|routes| owner(&routes.router, op, args.iter().copied())) {
             None if op == Op::Mget => args
                 .iter()
-                .map(|key| self.reply_in_lane(lane, Op::Get, &[key]))
+                .map(|key| self.reply_in_class(coordinator, Op::Get, &[key]))
                 .sum::<u64>()
                 .min(REPLY_BYTES_MAX as u64),
             group => {
-                let handle = group.map_or(lane, |group| self.groups.select(group));
+                let handle = group.map_or(coordinator, |group| self.groups.select(group));
                 self.groups[handle].largest.reply(op, args.iter().copied())
             }
         }
     }
 
-    /// The lane of a transaction, and a bound on its reply. One that is watched or named runs alone.
-    pub(super) fn plan_exec(&mut self, lane: Handle, steps: &[u8], runs_alone: bool) -> (Handle, u64) {
-        let first = Lane::first_group(self.groups[lane].id);
+    /// How the coordinator runs a transaction, and a bound on its reply. One that is watched or named runs alone.
+    pub(super) fn plan_exec(&mut self, coordinator: Handle, steps: &[u8], runs_alone: bool) -> (Handle, u64) {
+        let first = self.groups[coordinator].id.group();
         let class = self.groups.routes().and_then(|routes| routes.router.class_with(first));
         let is_simple = class.is_some_and(|class| !Frames::new(steps).any(|step| is_dependent(class, &step)));
         let mut reply = SMALL_BYTES;
         for step in Frames::new(steps) {
             let args = Vec::from_iter(step.args());
             reply += step.command().map_or(64 + batch_bytes(step.args()) as u64, |step| {
-                self.reply_in_lane(lane, step.op, &args)
+                self.reply_in_class(coordinator, step.op, &args)
             });
         }
         let is_batched = is_simple && !runs_alone && steps.len() <= BULK_BYTES_MAX;
         (
-            self.in_lane(lane, if is_batched { Lane::Batched } else { Lane::Single }),
+            self.coordinated(
+                coordinator,
+                if is_batched { Coordination::Batched } else { Coordination::Single },
+            ),
             reply.min(REPLY_BYTES_MAX as u64),
         )
     }
 }
 
 impl Session {
-    /// Takes a command for the lane of an index. The coordinator gets the connection's read mode as a last argument.
+    /// Takes a command on an index that spans partitions. The coordinator gets the connection's read mode as a last argument.
     #[inline(never)]
     pub(super) fn take_scattered(
         &mut self,
         desk: &mut Desk,
-        (lane, op): (Handle, Op),
+        (coordinator, op): (Handle, Op),
         args: Args,
         burst: &Burst,
     ) -> Taken {
-        let (mode, mut words) = (self.read_mode.to_string(), Vec::from_iter(args.from(1)));
+        let (mode, mut words) = (self.settings.read_mode.to_string(), Vec::from_iter(args.from(1)));
         words.push(mode.as_bytes());
         // The name of the index comes first.
         words.swap(0, usize::from(op == Op::FtCursor));
-        let outcome =
-            self.submit(desk, desk.submission(lane, op, words.iter().copied()), words.iter().copied(), burst);
+        let outcome = self.submit(
+            desk,
+            desk.submission(coordinator, op, words.iter().copied()),
+            words.iter().copied(),
+            burst,
+        );
         let home = desk.groups.routes().map(|routes| routes.router.group_of(words[0]));
         if let Some(home) = home
-            .filter(|_| op.is_read() && self.read_mode.allows_stale())
+            .filter(|_| op.is_read() && self.settings.read_mode.allows_stale())
             .map(|home| desk.groups.select(home))
         {
-            self.partition.last_read.note(&desk.groups[home], self.read_mode);
+            self.partition.last_read.note(&desk.groups[home], self.settings.read_mode);
         }
         self.taken(desk, outcome)
     }
 
     /// Completes the submission of a command in a class with partitions. Its arguments begin at `first`.
     #[inline(never)]
-    pub(super) fn choose_lane(
+    pub(super) fn choose_destination(
         &mut self,
         desk: &mut Desk,
         command: &mut Submission,
         (args, first): (Args, usize),
         burst: &Burst,
     ) {
-        match Lane::of(desk.groups[command.handle].id) {
+        match desk.groups[command.handle].id.coordination() {
             Some(_) => {
                 command.cost.reply =
-                    desk.reply_in_lane(command.handle, command.op, &Vec::from_iter(args.from(first)))
+                    desk.reply_in_class(command.handle, command.op, &Vec::from_iter(args.from(first)))
             }
             None => self.join_pipeline(desk, command, burst),
         }
     }
 
-    /// Moves a command of one partition to the batched lane if it is part of a pipeline that changes partitions. There it need not wait
+    /// Moves a command of one partition to the coordinator's batch if it is part of a pipeline that changes partitions. There it need not wait
     /// for the commands before it.
     fn join_pipeline(&mut self, desk: &mut Desk, command: &mut Submission, burst: &Burst) {
-        let (group, lane, op) =
-            (desk.groups[command.handle].id, desk.groups[command.handle].lane, command.op);
-        let previous = self.partitions.last.replace(group);
-        let is_pipelined = burst.answered < self.sequence.last();
-        let is_behind_lane = is_pipelined && Some(self.sequence.group()) == lane;
+        let (group, op) = (desk.groups[command.handle].id.group(), command.op);
+        let batched =
+            desk.groups[command.handle].class.map(|it| Destination::Class(it, Coordination::Batched));
+        let previous = self.in_flight.partitions.last.replace(group);
+        let is_pipelined = burst.answered < self.in_flight.sequence.last();
+        let follows_batch = is_pipelined && Some(self.in_flight.sequence.group()) == batched;
         let joins = match is_pipelined {
-            true if previous == Some(group) => is_behind_lane,
+            true if previous == Some(group) => follows_batch,
             true => {
-                self.partitions.is_mixed = true;
-                is_behind_lane
+                self.in_flight.partitions.is_mixed = true;
+                follows_batch
             }
-            false => self.partitions.has_more && std::mem::take(&mut self.partitions.is_mixed),
+            false => {
+                self.in_flight.partitions.has_more && std::mem::take(&mut self.in_flight.partitions.is_mixed)
+            }
         };
         // The others wait for an entry's end or for an index, or are staged.
         let may_join = || {
@@ -199,15 +235,23 @@ impl Session {
                 && !op.flags().has(Flags::BLOCKING)
                 && command.bytes <= 4 * ARGUMENTS_MAX
         };
-        if joins && !self.sequence.is_relaxed && !self.partition.is_on && may_join() && !desk.is_down(group) {
-            command.handle =
-                desk.lane_of(group).filter(|lane| !desk.groups[*lane].is_loading).unwrap_or(command.handle);
+        if joins
+            && !self.in_flight.sequence.is_relaxed
+            && !self.partition.is_on
+            && may_join()
+            && !desk.is_down(group)
+        {
+            command.handle = desk
+                .coordinator_of(group.into())
+                .filter(|it| !desk.groups[*it].is_loading)
+                .unwrap_or(command.handle);
         }
     }
 
     /// Whether a `WATCH` has failed here, so that no group knows the connection's token.
     fn is_watch_broken(&self) -> bool {
-        self.partitions.watches.values().map(|(token, _)| *token).max().unwrap_or(0) != self.watch
+        self.in_flight.partitions.watches.values().map(|(token, _)| *token).max().unwrap_or(0)
+            != self.watch.token
     }
 
     /// The first argument of a `WATCH` in a class with partitions, and the watches that hold once it is submitted.
@@ -217,8 +261,8 @@ impl Session {
         token: u64,
         keys: &[&[u8]],
     ) -> (Vec<u8>, Vec<(GroupId, Locks)>) {
-        if self.watch == 0 || self.is_watch_broken() {
-            self.partitions.watches.clear();
+        if self.watch.token == 0 || self.is_watch_broken() {
+            self.in_flight.partitions.watches.clear();
         }
         let mut added = SortedMap::<GroupId, Vec<u64>>::new();
         for (key, routes) in keys.iter().filter_map(|key| Some((key, desk.groups.routes()?))) {
@@ -226,9 +270,9 @@ impl Session {
         }
         let (mut argument, mut watches, is_single) = (Vec::new(), Vec::new(), added.len() == 1);
         for (group, mut keys) in added {
-            let known = self.partitions.watches.get(&group);
+            let known = self.in_flight.partitions.watches.get(&group);
             let previous =
-                if self.is_watch_broken() { self.watch } else { known.map_or(0, |(token, _)| *token) };
+                if self.is_watch_broken() { self.watch.token } else { known.map_or(0, |(token, _)| *token) };
             match self.ticket(desk, token).encode_after(previous) {
                 tickets if is_single => argument.extend(tickets),
                 tickets => write_watch(&mut argument, group, &tickets, &Locks::default()),
@@ -240,18 +284,31 @@ impl Session {
         (argument, watches)
     }
 
-    /// The first argument of an `EXEC` in a lane.
-    pub(super) fn watched_partitions(&self, desk: &Desk, lane: GroupId) -> Vec<u8> {
-        let mut argument = Vec::new();
+    /// The first argument of an `EXEC`.
+    pub(super) fn exec_argument(&self, desk: &Desk, handle: Handle) -> Vec<u8> {
+        let (groups::Group { id, view, .. }, mut argument) = (&desk.groups[handle], Vec::new());
+        if !id.is_class() {
+            let watched = self.in_flight.partitions.watches.get(&id.group()).filter(|(token, locks)| {
+                *token == self.watch.token
+                    && locks.as_slice().len() <= EXEC_LOCKS_MAX
+                    && level::CAPACITY <= view.level.get()
+            });
+            argument.extend(self.ticket(desk, self.watch.token).encode());
+            argument.extend(watched.map(|(_, locks)| locks.encode()).unwrap_or_default());
+            return argument;
+        }
         let mut add = |group, token, locks: &Locks| {
             write_watch(&mut argument, group, &self.ticket(desk, token).encode(), locks)
         };
-        match self.watch {
+        match self.watch.token {
             0 => {}
-            token if self.is_watch_broken() => add(Lane::first_group(lane), token, &Locks::default()),
-            _ => {
-                self.partitions.watches.iter().for_each(|(group, (token, locks))| add(*group, *token, locks))
-            }
+            token if self.is_watch_broken() => add(id.group(), token, &Locks::default()),
+            _ => self
+                .in_flight
+                .partitions
+                .watches
+                .iter()
+                .for_each(|(group, (token, locks))| add(*group, *token, locks)),
         }
         argument
     }

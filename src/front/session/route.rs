@@ -3,6 +3,7 @@
 use super::groups::{FIRST, Handle};
 use super::{Desk, Session};
 use crate::arguments::Args;
+use crate::batching::destination::Destination;
 use crate::batching::search;
 use crate::replies::scan;
 use quorate_core::base::{GROUP_ONE, GroupId};
@@ -68,28 +69,33 @@ impl Session {
         }
     }
 
-    fn find_group(&mut self, desk: &mut Desk, op: Op, args: Args) -> Result<Option<GroupId>, &'static str> {
-        let index_lane = if names_index(op) { desk.index_lane(op, args) } else { None };
-        let Some(routes) = desk.groups.routes() else { return Ok(Some(GROUP_ONE)) };
+    fn find_group(
+        &mut self,
+        desk: &mut Desk,
+        op: Op,
+        args: Args,
+    ) -> Result<Option<Destination>, &'static str> {
+        let of_index = if names_index(op) { desk.class_for_index(op, args) } else { None };
+        let Some(routes) = desk.groups.routes() else { return Ok(Some(GROUP_ONE.into())) };
         let is_queued = self.transaction.is_some();
-        if op == Op::FtCreate && !search::is_reachable(&routes.router, index_lane.is_some(), args.from(1)) {
+        if op == Op::FtCreate && !search::is_reachable(&routes.router, of_index.is_some(), args.from(1)) {
             return Err(search::CROSS_INDEX);
         }
-        if index_lane.is_some() && !is_queued {
-            return Ok(index_lane);
+        if of_index.is_some() && !is_queued {
+            return Ok(of_index);
         }
         if op == Op::Scan && scan::is_for_group_one(routes, args.at(1), is_queued) {
-            return Ok(Some(GROUP_ONE));
+            return Ok(Some(GROUP_ONE.into()));
         }
         if op == Op::Exec || matches!(op, Op::Watch | Op::Publish | Op::Spublish) && is_queued {
-            return Ok(self.transaction_group(desk)?.or(Some(GROUP_ONE)));
+            return Ok(self.transaction_group(desk)?.or(Some(GROUP_ONE.into())));
         }
-        let owner = owner(&routes.router, op, args.from(1));
+        let owner = owner(&routes.router, op, args.from(1)).map(Destination::Group);
         let can_split = op.key_layout() == keys::EVERY || matches!(op, Op::Mget | Op::Exists | Op::Touch);
         let owner = match owner {
             // A stale read needs no quorum, so it takes no locks.
-            None if is_queued || !can_split || !self.read_mode.allows_stale() => {
-                desk.lane_for(op, &Vec::from_iter(args.from(1)))?
+            None if is_queued || !can_split || !self.settings.read_mode.allows_stale() => {
+                desk.class_for(op, &Vec::from_iter(args.from(1)))?
             }
             owner => owner,
         };

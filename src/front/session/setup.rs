@@ -37,7 +37,7 @@ impl Session {
     /// Has the first command of the input tried again soon. Returns false instead once it has waited for `limit`.
     pub(crate) fn hold(&mut self, desk: &Desk, limit: Duration) -> bool {
         let since = *self.login.held_since.get_or_insert(desk.now);
-        let waits = desk.now.since(since) < limit && !self.is_ending && !desk.draining;
+        let waits = desk.now.since(since) < limit && !self.input.is_ending && !desk.draining;
         if waits {
             self.login.paused_until = Some(desk.now.after(POLL));
         }
@@ -45,8 +45,8 @@ impl Session {
     }
 
     pub(crate) fn hold_or_close(&mut self, desk: &Desk) -> Stop {
-        self.closing |= !self.hold(desk, HOLD_MAX);
-        if self.closing { Stop::Closing } else { Stop::Waiting }
+        self.input.is_closing |= !self.hold(desk, HOLD_MAX);
+        if self.input.is_closing { Stop::Closing } else { Stop::Waiting }
     }
 
     /// Loading ends by itself, so a subscription waits for all of it.
@@ -57,7 +57,8 @@ impl Session {
 
     /// Fails while the user of the connection's certificate may be one that the node has not learnt of yet.
     pub(crate) fn await_certificate_user(&mut self, desk: &mut Desk, burst: &Burst) -> Result<(), Stop> {
-        let is_known = self.authenticated || self.login.certificate.is_none() || desk.access.is_confirmed;
+        let is_known =
+            self.login.is_authenticated || self.login.certificate.is_none() || desk.access.is_confirmed;
         if is_known || desk.is_witness() {
             return Ok(());
         }

@@ -183,7 +183,7 @@ impl Session {
         args: Args,
         burst: &Burst,
     ) -> Taken {
-        if !self.sequence.may_leave(burst.answered) {
+        if !self.in_flight.sequence.may_leave(burst.answered) {
             return Taken::Not(Stop::Waiting);
         }
         let routes = desk.groups.routes().expect("only routes name several groups").clone();
@@ -193,7 +193,7 @@ impl Session {
         let work = Work::new(&routes, op, args, &mut desk.random);
         desk.flush_replies();
         desk.plans.push(Plan::Span(SpanPlan::begin(op, needs_every_group(op, args))));
-        let (is_silent, start) = (self.is_silent(), self.planned);
+        let (is_silent, start) = (self.output.is_silent(), self.output.planned);
         let span = Span { command, op, work, routes, is_silent, has_skipped: false, start, resume_at: 0 };
         self.continue_span(desk, Box::new(span), args, burst)
     }
@@ -210,7 +210,7 @@ impl Session {
             Ok(()) => None,
             Err(Refusal::Error(error)) => Some(error),
             Err(Refusal::Wait(stop)) => {
-                self.span = Some(span);
+                self.current.span = Some(span);
                 return Taken::Not(stop);
             }
         };
@@ -228,7 +228,7 @@ impl Session {
             Work::Groups(_) | Work::Draw(_) => Layout::Plain,
         };
         desk.plans.push(Plan::Span(SpanPlan::end(End { layout, error, is_silent: span.is_silent })));
-        self.planned += 1;
+        self.output.planned += 1;
     }
 
     /// Returns `Ok` when no further part is needed. The desk then has space for one more plan.
@@ -247,10 +247,10 @@ impl Session {
                 return Ok(());
             }
             let routes = desk.groups.routes().expect("a span has routes");
-            let unanswered = self.planned - burst.answered.max(span.start);
+            let unanswered = self.output.planned - burst.answered.max(span.start);
             match (span.work.next(), &span.work) {
                 (Some(_), _) if PARTS_MAX <= unanswered => {
-                    span.resume_at = self.planned - PARTS_MAX / 2;
+                    span.resume_at = self.output.planned - PARTS_MAX / 2;
                     return Err(Refusal::Wait(Stop::Waiting));
                 }
                 (Some(group), _) if desk.is_down(group) && !needs_every_group(span.op, args) => {
@@ -269,7 +269,7 @@ impl Session {
                 (Some(_), _) => return Err(Refusal::Error(DROPPED.into())),
                 (None, Work::Keys { .. }) => return Ok(()),
                 (None, _) if 0 < unanswered => {
-                    span.resume_at = self.planned;
+                    span.resume_at = self.output.planned;
                     return Err(Refusal::Wait(Stop::Waiting));
                 }
                 (None, Work::Draw(_)) => {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::shared::view::{Facts, Member};
 use quorate_core::base::{NodeId, level};
-use quorate_core::wire::hop::FollowerNumbers;
+use quorate_core::wire::hop::{Demand, FollowerNumbers};
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::roster::{Roll, Roster};
 use quorate_resp::batch::Reader;
@@ -92,7 +92,7 @@ impl Client {
         for road in [Road::Write, Road::Read] {
             self.desk.groups.close(FIRST, road, self.desk.now, &mut self.desk.demands);
         }
-        self.demands.extend(self.desk.demands.drain(..).map(|(_, demand)| demand));
+        self.demands.extend(self.desk.demands.drain(..).map(|batch| batch.demand));
     }
     /// Runs inline commands and returns the local replies to them.
     pub fn ask(&mut self, commands: &str) -> String {
@@ -112,7 +112,7 @@ impl Client {
         Arc::make_mut(&mut self.desk.groups[FIRST].view).memory_max = bytes;
     }
     fn answer_all(&mut self) {
-        self.session.flow.set_answered(self.session.planned);
+        self.session.flow.set_answered(self.session.output.planned);
     }
 }
 
@@ -339,7 +339,7 @@ fn what_is_left_of_time_is_asked_of_the_log_in_its_order() {
     };
     let batches: Vec<u64> = client.plans.iter().map(of).collect();
     assert!(batches.is_sorted(), "{batches:?}");
-    assert_eq!(client.session.planned, 3);
+    assert_eq!(client.session.output.planned, 3);
 }
 
 #[test]
@@ -419,6 +419,6 @@ fn hostile_bytes_are_commands_or_errors() {
                 _ => 0,
             })
             .sum();
-        assert_eq!(planned, client.session.planned, "seed {seed}");
+        assert_eq!(planned, client.session.output.planned, "seed {seed}");
     }
 }

@@ -10,7 +10,6 @@ use super::groups::Handle;
 use super::named::warn_of_retry;
 use super::{Burst, Desk, OUT_OF_MEMORY, Refusal, Session, Stop, Submission};
 use crate::batching::gather::Cost;
-use crate::batching::lane::Lane;
 use crate::batching::reply_size::{SMALL_BYTES, batch_bytes};
 use crate::outcome::Kind as Road;
 use crate::replies::plan::Purpose;
@@ -173,7 +172,7 @@ pub(crate) fn not_a_value(len: usize) -> String {
 }
 
 impl Session {
-    /// Like `submit`, for a command that `is_large`. `None` if it goes to a lane like any other: the coordinator stages its parts.
+    /// Like `submit`, for a command that `is_large`. `None` if it goes to the coordinator like any other, which stages its parts.
     #[cold]
     pub(crate) fn submit_large(
         &mut self,
@@ -182,7 +181,7 @@ impl Session {
         args: &[&[u8]],
         burst: &Burst,
     ) -> Option<Result<(), Refusal>> {
-        if Lane::of(desk.groups[command.handle].id).is_none() {
+        if !desk.groups[command.handle].id.is_class() {
             return Some(self.stage(desk, command, args, burst));
         }
         let error = match command.bytes {
@@ -206,8 +205,8 @@ impl Session {
         args: &[&[u8]],
         burst: &Burst,
     ) -> Result<(), Refusal> {
-        let target = (desk.groups[command.handle].id, desk.groups.version());
-        let mut upload = match self.upload.take().filter(|upload| upload.target == target) {
+        let target = (desk.groups[command.handle].id.group(), desk.groups.version());
+        let mut upload = match self.current.upload.take().filter(|upload| upload.target == target) {
             Some(upload) => upload,
             None => Box::new(self.begin_upload(desk, command, args, burst, false)?),
         };
@@ -221,13 +220,13 @@ impl Session {
         });
         match outcome {
             Ok(()) => desk.counters.staged += 1,
-            Err(Refusal::Wait(_)) => self.upload = Some(upload),
+            Err(Refusal::Wait(_)) => self.current.upload = Some(upload),
             // A non-member learns only now that the group is full.
             Err(Refusal::Error(ref error))
                 if error.starts_with("OOM") && command.op == Op::Once && !upload.layout.is_lookup =>
             {
                 let lookup = Submission { cost: Cost { growth: 0, ..command.cost }, ..command };
-                self.upload = Some(Box::new(self.begin_upload(desk, lookup, args, burst, true)?));
+                self.current.upload = Some(Box::new(self.begin_upload(desk, lookup, args, burst, true)?));
                 return self.stage(desk, lookup, args, burst);
             }
             Err(Refusal::Error(_)) => {}
@@ -254,7 +253,7 @@ impl Session {
             return Err(Refusal::Error(error.into()));
         }
         // The outcome of an earlier command can still break the watch, whose token is encoded now.
-        if self.watch != 0 && burst.answered < self.planned {
+        if self.watch.token != 0 && burst.answered < self.output.planned {
             return Err(Refusal::Wait(Stop::Waiting));
         }
         if group.is_full_by(cost.growth) {
@@ -271,13 +270,13 @@ impl Session {
         out.put_u64_le(u64::from(desk.shard) << 56 | desk.uploads);
         Ok(Upload {
             id,
-            target: (group.id, desk.groups.version()),
+            target: (group.id.group(), desk.groups.version()),
             fingerprint: (op == Op::Once && 0 < value_bytes).then(Default::default),
             growth: cost.growth.saturating_sub(value_bytes as u64),
             may_pass_limit: cost.growth == 0 && !desk.groups[handle].largest.is_unmetered,
             layout,
             next: 0,
-            start: (self.planned, 0),
+            start: (self.output.planned, 0),
             retries: 0,
             waiting_since: None,
             resume_at: 0,
@@ -296,19 +295,20 @@ impl Session {
         if let Some(since) = upload.waiting_since.take() {
             let waited = desk.now.since(since);
             let window = if waited < FAST {
-                2 * self.window
+                2 * self.current.window
             } else if SLOW < waited {
-                self.window / 2
+                self.current.window / 2
             } else {
-                self.window
+                self.current.window
             };
-            self.window = window.clamp(WINDOW_MIN, WINDOW_MAX);
+            self.current.window = window.clamp(WINDOW_MIN, WINDOW_MAX);
         }
         self.recover(upload, burst)?;
         while let Some(chunk) = upload.layout.chunk(upload.next, args) {
-            let unanswered = self.planned - burst.answered.max(upload.start.0);
+            let unanswered = self.output.planned - burst.answered.max(upload.start.0);
             // The window covers the other connections' commands too, but each connection may have one chunk in flight.
-            let is_crowded = self.window * CHUNK_BYTES as u64 <= desk.groups[handle].gather.pending_bytes();
+            let is_crowded =
+                self.current.window * CHUNK_BYTES as u64 <= desk.groups[handle].gather.pending_bytes();
             let sent = if WINDOW_MAX <= unanswered || 0 < unanswered && is_crowded {
                 Err(Stop::Waiting)
             } else {
@@ -325,7 +325,7 @@ impl Session {
                 Err(_) => {
                     // Each attempt parses the command again, so it waits for half of the answers.
                     (upload.resume_at, upload.waiting_since) =
-                        (self.planned - unanswered / 2, Some(desk.now));
+                        (self.output.planned - unanswered / 2, Some(desk.now));
                     return Err(Refusal::Wait(Stop::Waiting));
                 }
             }
@@ -337,17 +337,17 @@ impl Session {
                 *hashed += 1;
             }
             upload.next += 1;
-            self.planned += 1;
+            self.output.planned += 1;
         }
-        upload.resume_at = self.planned;
-        if burst.answered < self.planned { Err(Refusal::Wait(Stop::Waiting)) } else { Ok(()) }
+        upload.resume_at = self.output.planned;
+        if burst.answered < self.output.planned { Err(Refusal::Wait(Stop::Waiting)) } else { Ok(()) }
     }
 
     /// After an error for a chunk: waits for the later ones, and then goes back to it or gives up.
     fn recover(&mut self, upload: &mut Upload, burst: &Burst) -> Result<(), Refusal> {
         let mut failed = self.flow.chunk_error();
-        if failed.is_some() && burst.answered < self.planned {
-            upload.resume_at = self.planned;
+        if failed.is_some() && burst.answered < self.output.planned {
+            upload.resume_at = self.output.planned;
             return Err(Refusal::Wait(Stop::Waiting));
         }
         // An error before `start` is that of an upload which was given up.
@@ -361,7 +361,7 @@ impl Session {
         if !error.may_retry || index == 0 || RETRIES_MAX < upload.retries {
             return Err(Refusal::Error(error.text.into()));
         }
-        (upload.start, upload.next, self.window) = ((self.planned, index), index, WINDOW_MIN);
+        (upload.start, upload.next, self.current.window) = ((self.output.planned, index), index, WINDOW_MIN);
         Ok(())
     }
 }

@@ -1,5 +1,8 @@
 //! [`Caller`]: submits single batches to any group from outside the data plane.
 
+pub use crate::outcome::Replies;
+
+use crate::batching::destination::{Coordination, Destination};
 use bytes::Bytes;
 use quorate_core::base::{GroupId, ReadMode};
 use quorate_core::catalog::shards::ShardMap;
@@ -11,19 +14,10 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 /// The number of calls that may wait for one shard. Further calls fail with [`Failure::Overloaded`].
 pub const CALLS_MAX: usize = 1024;
 
-/// The replies to the commands of one batch.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Replies {
-    /// All replies, encoded as RESP.
-    pub bytes: Bytes,
-    /// The end offset in `bytes` of each command's reply.
-    pub ends: Vec<u32>,
-}
-
 pub(crate) type Callback = Box<dyn FnOnce(Result<Replies, Failure>) + Send>;
 
 pub(crate) struct Call {
-    pub group: GroupId,
+    pub to: Destination,
     pub batch: Bytes,
     pub is_write: bool,
     pub mode: ReadMode,
@@ -33,11 +27,12 @@ pub(crate) struct Call {
 /// A handle to the exchange for other threads. All clones are equivalent.
 #[derive(Clone)]
 pub struct Caller {
-    shards: Arc<[Mailbox]>,
+    /// One for each shard, and last that of a coordinator.
+    mailboxes: Arc<[Mailbox]>,
     map: ShardMap,
 }
 
-/// One shard's queue of calls, and the doorbell of its dispatcher.
+/// A queue of calls, and the doorbell of the thread that empties it.
 type Mailbox = (SyncSender<Call>, Arc<dyn Doorbell>);
 
 impl Caller {
@@ -46,8 +41,8 @@ impl Caller {
             let (sender, receiver) = sync_channel(CALLS_MAX);
             ((sender, doorbell.clone()), receiver)
         };
-        let (shards, receivers): (Vec<_>, _) = doorbells.iter().map(connect).unzip();
-        (Caller { shards: shards.into(), map }, receivers)
+        let (mailboxes, receivers): (Vec<_>, _) = doorbells.iter().map(connect).unzip();
+        (Caller { mailboxes: mailboxes.into(), map }, receivers)
     }
 
     /// Submits `batch`, in `resp::batch` form, to `group`. A write goes through the log, and claims no memory from the group's quota.
@@ -62,7 +57,13 @@ impl Caller {
         is_write: bool,
         callback: impl FnOnce(Result<Replies, Failure>) + Send + 'static,
     ) {
-        self.send(Call { group, batch, is_write, mode: ReadMode::default(), callback: Box::new(callback) });
+        self.send(Call {
+            to: group.into(),
+            batch,
+            is_write,
+            mode: ReadMode::default(),
+            callback: Box::new(callback),
+        });
     }
 
     /// Like [`Caller::call`] for a read, in any mode. The read is linearizable if the group verifies replies or has no replica here.
@@ -73,11 +74,27 @@ impl Caller {
         mode: ReadMode,
         callback: impl FnOnce(Result<Replies, Failure>) + Send + 'static,
     ) {
-        self.send(Call { group, batch, is_write: false, mode, callback: Box::new(callback) });
+        self.send(Call { to: group.into(), batch, is_write: false, mode, callback: Box::new(callback) });
+    }
+
+    /// Like [`Caller::call`] for a transaction over the partitions of the class that begins with `first_group`.
+    #[doc(hidden)]
+    pub fn coordinate(
+        &self,
+        first_group: GroupId,
+        coordination: Coordination,
+        batch: Bytes,
+        callback: impl FnOnce(Result<Replies, Failure>) + Send + 'static,
+    ) {
+        let (to, mode) = (Destination::Class(first_group, coordination), ReadMode::default());
+        self.send(Call { to, batch, is_write: true, mode, callback: Box::new(callback) });
     }
 
     fn send(&self, call: Call) {
-        let (calls, doorbell) = &self.shards[usize::from(self.map.of(call.group))];
+        let (calls, doorbell) = &self.mailboxes[match call.to {
+            Destination::Group(group) => self.map.of(group).into(),
+            Destination::Class(..) => self.mailboxes.len() - 1,
+        }];
         match calls.try_send(call) {
             Ok(()) => doorbell.ring(),
             Err(TrySendError::Full(call)) => (call.callback)(Err(Failure::Overloaded)),

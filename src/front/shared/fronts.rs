@@ -1,4 +1,4 @@
-//! [`Fronts`]: the few numbers that the front ends of a node's shards share.
+//! [`Fronts`]: the few numbers that the front ends of a node share.
 
 use super::census::Census;
 use super::discovery::Discovery;
@@ -58,8 +58,14 @@ struct Traffic {
 }
 
 impl Fronts {
-    /// The state of a node with `shards` shards and no connections.
+    /// The state of a node with `shards` shards, one front end for each, and no connections.
     pub fn new(shards: u8) -> Fronts {
+        Fronts::of(shards, ShardMap::new(shards, shards))
+    }
+
+    /// The same for `count` front ends.
+    #[doc(hidden)]
+    pub fn of(count: u8, shard_map: ShardMap) -> Fronts {
         Fronts {
             open: Number::default(),
             last_id: Number::default(),
@@ -70,15 +76,15 @@ impl Fronts {
             outages: Latest::new(Outages::default()),
             reads_stopped: Number::default(),
             rate_limited: Number::default(),
-            traffic: (0..shards).map(|_| Traffic::default()).collect(),
+            traffic: (0..count).map(|_| Traffic::default()).collect(),
             activity: Activity::default(),
-            hub: Hub::new(shards),
-            shard_map: ShardMap::new(shards, shards),
+            hub: Hub::new(count),
+            shard_map,
             users: Users::default(),
             latencies: Arc::default(),
             statistics: Arc::default(),
             cursors: Arc::default(),
-            census: Arc::new(Census::new(shards)),
+            census: Arc::new(Census::new(count)),
             partition: Arc::default(),
             discovery: Arc::default(),
             transactions: Arc::default(),
@@ -89,7 +95,7 @@ impl Fronts {
     /// The same for a node that runs more shards than its cluster began with.
     #[doc(hidden)]
     pub fn with_initial_shards(self, initial: u8) -> Fronts {
-        Fronts { shard_map: ShardMap::new(initial, self.shards() as u8), ..self }
+        Fronts { shard_map: ShardMap::new(initial, self.count() as u8), ..self }
     }
     /// The shard of each group.
     #[doc(hidden)]
@@ -167,7 +173,7 @@ impl Fronts {
     /// Makes every shard take the password and those limits that can change while connections are open.
     #[doc(hidden)]
     pub fn reload(&self, mut options: crate::options::Options) {
-        options.divide(self.shards());
+        options.divide(self.count());
         self.census
             .shards
             .iter()
@@ -199,7 +205,8 @@ impl Fronts {
         &self.users
     }
 
-    pub(crate) fn shards(&self) -> usize {
+    /// The number of front ends.
+    pub(crate) fn count(&self) -> usize {
         self.traffic.len()
     }
 
@@ -221,7 +228,7 @@ impl Fronts {
     }
     /// Each shard calls this once. Returns whether it was the last.
     pub(crate) fn finish_drain(&self) -> bool {
-        self.drained.add(1) + 1 == self.shards() as u64
+        self.drained.add(1) + 1 == self.count() as u64
     }
     pub(crate) fn publish(&self, shard: u8, commands: u64, bytes_in: u64) {
         let traffic = &self.traffic[usize::from(shard)];
@@ -240,7 +247,7 @@ impl Fronts {
     /// Makes every front end take a turn.
     #[doc(hidden)]
     pub fn wake(&self) {
-        (0..self.shards()).for_each(|shard| self.hub.ring(shard as u8));
+        (0..self.count()).for_each(|shard| self.hub.ring(shard as u8));
     }
 
     pub(crate) fn open(&self) -> u64 {

@@ -70,7 +70,7 @@ impl OutageWatch {
         if found != self.published || !found.groups.is_empty() && self.repeat_at <= now {
             routes.fronts.outages().put(found.clone());
             (self.published, self.repeat_at) = (found, now.after(self.duration_min));
-            (0..routes.shards).for_each(|shard| routes.fronts.hub().ring(shard));
+            routes.fronts.wake();
         }
     }
 }

@@ -1,22 +1,34 @@
-//! [`Transactions`]: what the coordinators of a node share with its stores and its main thread, and the [`Lane`]s that lead to them.
+//! [`Transactions`]: what the coordinators of a node share with its stores and its main thread.
 
-pub use crate::batching::lane::Lane;
+pub use crate::batching::destination::Coordination;
 
 use quorate_core::base::{GroupId, SortedMap, lock};
 use quorate_resp::coordination::search::Scatter;
+use quorate_resp::coordination::{COORDINATOR_BYTES, Id};
 use quorate_runtime::io::driver::Doorbell;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
+/// The notices that wait for one coordinator. It finds out about further ones when it renews its requests.
+const NEWS_MAX: usize = 4096;
+
 /// Tells a coordinator, from any thread, that it has work.
 pub(crate) struct Signal {
     pub is_raised: AtomicBool,
     pub doorbell: Arc<dyn Doorbell>,
+    /// Its transactions about which a local replica has news.
+    pub news: Mutex<Vec<(Id, GroupId)>>,
 }
 
 impl Signal {
-    pub fn raise(&self) {
+    pub fn new(doorbell: Arc<dyn Doorbell>) -> Arc<Signal> {
+        Arc::new(Signal { is_raised: true.into(), doorbell, news: Mutex::default() })
+    }
+}
+
+impl Doorbell for Signal {
+    fn ring(&self) {
         self.is_raised.store(true, SeqCst);
         self.doorbell.ring();
     }
@@ -35,6 +47,8 @@ pub struct Transactions {
     groups: Mutex<SortedMap<GroupId, Weak<()>>>,
     /// That of the coordinator which watches those.
     pub(crate) watcher: Mutex<Option<Arc<Signal>>>,
+    /// Those of all coordinators, by the beginning of their ids.
+    pub(crate) coordinators: Mutex<SortedMap<[u8; COORDINATOR_BYTES], Arc<Signal>>>,
     /// The node sets it, because front ends do not know the store.
     pub scatter: OnceLock<Scatter>,
     is_stopping: AtomicBool,
@@ -46,8 +60,21 @@ impl Transactions {
     pub fn announce(&self, group: GroupId) -> Arc<()> {
         let token = Arc::new(());
         lock(&self.groups).insert(group, Arc::downgrade(&token));
-        lock(&self.watcher).iter().for_each(|signal| signal.raise());
+        lock(&self.watcher).iter().for_each(|signal| signal.ring());
         token
+    }
+    /// The local replica of `group` has news about a transaction, which may be another node's.
+    pub fn notify(&self, id: &Id, group: GroupId) {
+        let Some(signal) = id.first_chunk().and_then(|name| lock(&self.coordinators).get(name).cloned())
+        else {
+            return;
+        };
+        let mut news = lock(&signal.news);
+        if news.len() < NEWS_MAX {
+            news.push((*id, group));
+        }
+        drop(news);
+        signal.ring();
     }
     pub(crate) fn announced(&self) -> Vec<GroupId> {
         let mut groups = lock(&self.groups);

@@ -55,6 +55,8 @@ impl Observable for Keyspace {
         self.report_to(fronts.observer(group));
         let transactions = fronts.transactions().clone();
         self.announce_transactions(std::sync::Arc::new(move || transactions.announce(group)));
+        let transactions = fronts.transactions().clone();
+        self.notify_coordinators(std::sync::Arc::new(move |id| transactions.notify(id, group)));
     }
     fn follow_class(&mut self, class: &Class) {
         self.follow_protocol(class);

@@ -6,6 +6,7 @@
 pub(crate) mod clock_warning;
 pub(crate) mod reporting;
 pub(crate) mod shard_reporting;
+pub(crate) mod wakeups;
 
 use super::agent::NodeAgent;
 use crate::error::CoreError;

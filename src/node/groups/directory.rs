@@ -9,6 +9,7 @@ use crate::identity::members;
 use crate::observations::Detection;
 use crate::sizes::Sizes;
 use quorate_core::base::{GROUP_ONE, GroupId, Latest, Number, SortedMap, SortedSet, lock};
+use quorate_core::catalog::shards::ShardMap;
 use quorate_core::catalog::{Catalog, Router};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::protocol::bft::EpochCertificate;
@@ -102,9 +103,23 @@ struct Shared {
 impl Directory {
     /// The directory at version 0 of the catalog. `certificate` holds the members with which group 1 starts on this node.
     pub fn new(config: &Resolved, sizes: &Sizes, certificate: &EpochCertificate) -> Directory {
+        Directory::with_fronts(config, sizes, certificate, 1)
+    }
+
+    /// The same for a node with this many front ends for each shard.
+    #[doc(hidden)]
+    pub fn with_fronts(
+        config: &Resolved,
+        sizes: &Sizes,
+        certificate: &EpochCertificate,
+        fronts: usize,
+    ) -> Directory {
+        let shard_map = ShardMap::new(config.cluster.initial_shards(), config.cluster.shards);
+        let fronts = Fronts::of(config.cluster.shards * fronts as u8, shard_map);
         let roster = Roster::new(members::roll(config, sizes, certificate));
         let (config, sizes) = (Arc::new(config.clone()), *sizes);
-        let (groups, routes) = build(Arc::new(config.catalog()), None, SortedSet::new(), (&config, sizes, 0));
+        let (groups, routes) =
+            build(Arc::new(config.catalog()), (None, fronts), SortedSet::new(), (&config, sizes, 0));
         groups.first().told.replicas.set(certificate.membership.members.len() as u64);
         let (groups, routes) = (Latest::new(groups), Latest::new(routes));
         let (changing, durable, recovered) = Default::default();
@@ -283,7 +298,7 @@ impl Directory {
             return;
         }
         let node = (&self.0.config, self.0.sizes, self.0.recovered.load(Ordering::Acquire));
-        let (groups, routes) = build(catalog, Some(previous), retiring, node);
+        let (groups, routes) = build(catalog, (Some(previous), previous.1.fronts.clone()), retiring, node);
         let is_resizing = groups.catalog.resize().or(current.catalog.resize()).is_some();
         self.0.groups.put(groups);
         self.0.routes.put(routes);
@@ -296,15 +311,11 @@ impl Directory {
 /// Makes the groups of a catalog, and reuses those that have not changed. The first `recovered` shards have replicas.
 fn build(
     catalog: Arc<Catalog>,
-    previous: Option<(&Groups, &Routes)>,
+    (previous, fronts): (Option<(&Groups, &Routes)>, Fronts),
     mut retiring: SortedSet<GroupId>,
     (config, sizes, recovered): (&Arc<Resolved>, Sizes, u8),
 ) -> (Groups, Routes) {
     let shards = config.cluster.shards;
-    let fronts = previous.map_or_else(
-        || Fronts::new(shards).with_initial_shards(config.cluster.initial_shards()),
-        |(_, routes)| routes.fronts.clone(),
-    );
     fronts.transactions().scatter.get_or_init(|| quorate_store::scatter);
     fronts.users().follow(&catalog);
     let (mut all, mut views) = (BTreeMap::new(), BTreeMap::new());

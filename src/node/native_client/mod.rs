@@ -247,7 +247,7 @@ impl Outside {
         shared.fronts.get_or_init(|| routes.latest().fronts.clone());
         let doorbells = vec![doorbell; config.cluster.shards.into()];
         let (dispatcher, collector) =
-            exchange::connect_without_stores(capacity, &routes, &doorbells[..1]).0.remove(0);
+            exchange::Exchange::new(capacity, &routes, &doorbells[..1], None).fronts.remove(0);
         let options = quorate_front::Options {
             address: self.listen.clone(),
             reads_in_log: !config.group.fast_reads,

@@ -638,6 +638,7 @@ impl<E: Lead + Send> Agent for ReplicaAgent<E> {
         }
         let has_backlog = |hosting: &Hosting<E>| hosting.has_backlog(self.durable_seen);
         let must_retry = !self.waiting.outgoing.is_empty()
+            || 0 < self.waiting.behind_store()
             || self.applying.has_backlog()
             || self.hosting.as_ref().is_some_and(has_backlog);
         let retry = must_retry.then(|| self.now.after(FULL_PAUSE));

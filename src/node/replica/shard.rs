@@ -819,7 +819,8 @@ impl<E: Lead> Shard<E> {
         replica.ask_for_reads(now, &mut self.read_policy, fresh, &mut self.outbox);
         self.read_policy.may_lease = may_lease;
         replica.settle(now, &mut self.outbox);
-        self.pauses.is_imminent |= replica.announce_long_entries(now, &mut self.outbox);
+        self.pauses.is_imminent |=
+            !self.pauses.is_store_apart && replica.announce_long_entries(now, &mut self.outbox);
         if let Some(offload) = &mut self.offload
             && let Some(tasks) = replica.engine.tasks()
         {

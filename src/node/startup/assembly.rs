@@ -1,5 +1,6 @@
 //! Builds a running node from its recovered shards: the agents of each thread, the admin endpoint and the background threads.
 
+use super::distribution::{Distribution, Share};
 use super::probe::{DataPlaneProbe, NodeProbe};
 use super::recovery::BootedShard;
 use super::safeguards::Safeguards;
@@ -10,7 +11,6 @@ use super::{STALL_AFTER, reclaim, snapshots};
 use crate::admin::guard::Guard;
 use crate::admin::server::Limits as HttpLimits;
 use crate::admin::{Service, ServiceOptions};
-use crate::agent::NodeAgent;
 use crate::byzantine::{self, Gang, Lies};
 use crate::context::Context;
 use crate::control::{adapt, healing, partition};
@@ -115,7 +115,7 @@ pub(crate) fn assemble(
             (KeeperBell::default(), booted.snapshots.clone(), !booted.log.is_buffered());
         let mut wired = common.wire(shard, (begun, booted), &bell, liars.clone(), embedding.take());
         let sights = sights(&wired, shard, is_direct);
-        let agents = std::mem::take(&mut wired.agents);
+        let agents = Distribution::new(threads, shard, &mut wired, common.is_embedded || liars.is_some());
         let Wired { keeper, probe, keys: maker, sight, links, peers: numbers, levels, caller, .. } = wired;
         let replica = (shard == 0).then_some(sight);
         cores.extend(common.cores(shard, agents, Sights { links: Some(links), replica, ..sights }));
@@ -166,19 +166,13 @@ impl Common<'_> {
     }
 
     /// Distributes one shard's agents over its threads. Each sight goes to the thread of the agent that it watches.
-    fn cores(&self, shard: u8, mut agents: Vec<(Role, Box<dyn NodeAgent>)>, mut sights: Sights) -> Vec<Core> {
+    fn cores(&self, shard: u8, mut distribution: Distribution<'_>, mut sights: Sights) -> Vec<Core> {
         let config = self.directory.config();
         let (node, number) = (config.node.id.to_string(), shard.to_string());
         let labels = [("node", &*node), ("shard", &*number)];
         let labels = if config.cluster.shards == 1 { &labels[..1] } else { &labels };
-        // An embedded node lacks some roles.
-        let is_absent = |role: &Role| self.is_embedded && agents.iter().all(|(of, _)| of != role);
-        let absent: Vec<Role> = self.threads.placement.cores.concat().into_iter().filter(is_absent).collect();
         let core = |(core, roles): (usize, &Vec<Role>)| {
-            let take = |role: &Role| {
-                let at = agents.iter().position(|(of, _)| of == role)?;
-                Some(agents.swap_remove(at).1)
-            };
+            let Share { agents, names, neighbours } = distribution.take(core);
             let (has_rx, has_replica) = (roles.contains(&Role::Rx), roles.contains(&Role::Replica));
             let sights = Sights {
                 links: sights.links.take_if(|_| has_rx),
@@ -189,15 +183,13 @@ impl Common<'_> {
                 catalog: sights.catalog.take_if(|_| has_replica),
                 shard_log: sights.shard_log.take_if(|_| has_replica),
             };
-            let names: Vec<&'static str> =
-                roles.iter().filter(|role| !absent.contains(role)).map(|role| role.agent()).collect();
             let (index, status, board) =
                 (self.threads.index(shard, core), self.status.clone(), self.board.clone());
             Core {
                 // The thread inserts those that are running already.
-                agents: roles.iter().filter_map(take).collect(),
+                agents,
                 begun: Vec::new(),
-                neighbours: self.threads.neighbours(shard, core),
+                neighbours,
                 watch: Watch::new(index, status, board, self.events.clone(), &names, labels, sights),
                 stop: self.threads.stop.clone(),
             }

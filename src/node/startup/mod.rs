@@ -1,6 +1,7 @@
 //! Starts a node, assembles it from its parts, and stops it. [`run`] does all three.
 
 pub(crate) mod assembly;
+mod distribution;
 pub(crate) mod early_agents;
 pub mod new_cluster;
 pub mod placement;
@@ -22,7 +23,6 @@ use crate::events::log_lines::{LogFormat, LogLines};
 use crate::events::{Event, EventSink};
 use crate::{groups, identity, startup};
 use quorate_core::base::NodeId;
-use quorate_runtime::config::cores::Role;
 use quorate_runtime::config::{LineFormat, Resolved};
 use quorate_runtime::io::{clock, process};
 use quorate_runtime::log::{FORMAT_VERSION, superblock};
@@ -30,7 +30,7 @@ use recovery::BootedShard;
 use std::net::SocketAddr;
 use std::time::Duration;
 use threads::Threads;
-use wiring::{Ending, begin_shards};
+use wiring::{Ending, begin_placed};
 
 /// A core whose loop does not turn for this long is stalled.
 pub(crate) const STALL_AFTER: Duration = Duration::from_secs(5);
@@ -114,16 +114,18 @@ fn live(
         events.emit(Event::Warning { what });
     }
     let Some((origin, directory)) = threads.known(&signals)? else { return Ok(()) };
-    let fronts: Vec<_> =
-        (0..config.cluster.shards).map(|shard| threads.doorbell(shard, Role::Take)).collect();
-    let (mut begun, mut ahead) = (begin_shards(&directory, origin, &fronts), Vec::new());
+    let doorbell = |shard, thread| threads.doorbell_at(shard, thread);
+    let (mut begun, mut ahead) =
+        (begin_placed(&directory, origin, &threads.placement, &doorbell), Vec::new());
     for (begun, shard) in begun.iter_mut().zip(0..) {
-        let places = [Role::Take, Role::Reply].map(|role| threads.place_of(shard, role));
-        let agents = begun
-            .clients
-            .take()
-            .map(|agents| startup::tls::secure(tls.as_ref(), &config.client.listen, agents));
-        ahead.extend(places.into_iter().zip(agents.into_iter().flatten()));
+        let fronts = begun.clients.take().into_iter().chain(begun.more_clients.drain(..));
+        for (places, agents) in threads.front_places(shard).zip(fronts) {
+            ahead.extend(places.into_iter().zip(startup::tls::secure(
+                tls.as_ref(),
+                &config.client.listen,
+                agents,
+            )));
+        }
     }
     threads.run_ahead(ahead);
     let endings: Vec<Ending> = begun.iter().map(|shard| shard.ending.clone()).collect();

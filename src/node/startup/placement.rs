@@ -1,63 +1,83 @@
-//! Which roles share a core: a value, chosen in the configuration, not code.
+//! [`Placement`]: which roles of a shard share a thread.
 //!
-//! The roles of a core stand in the order in which a burst passes through them, so that on a fused core one turn carries it all the
-//! way: received, opened, stepped, logged, applied, sealed, sent, answered.
+//! A thread's roles are in pipeline order, so that one turn carries a batch through all of them.
 
+use quorate_runtime::config::Resolved;
 use quorate_runtime::config::cores::{Cores, Role};
 
-/// The roles of each core.
+/// The front ends of a node. Each has its own rings to each shard, and a share of the node's limits.
+const FRONTS_MAX: usize = 128;
+/// Peers are divided among the threads that authenticate, so more would rarely have work.
+const AUTHENTICATORS_MAX: usize = 8;
+
+/// The roles of each thread of a shard. All shards have the same placement.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Placement {
-    /// One list a core, none of them empty; each role stands once.
+    /// One list for each thread, none of them empty. `take`, `reply`, `open` and `seal` may be in several, the other roles in one.
     pub cores: Vec<Vec<Role>>,
 }
 
 impl Placement {
-    /// What the operator has chosen, or how a shard uses so many cores. More than seven change nothing. All shards have the same placement.
+    /// The operator's list of roles, or the layout for a number of threads. From two threads on, no vote waits for the store.
     ///
-    /// Splitting by role pays only where a role is dear: a hop to a sleeping core costs about 2.5 us, so one core is the default.
+    /// Waking a thread costs microseconds, so roles are separated in the order of their cost, and one thread is the default.
     pub fn of(cores: &Cores) -> Placement {
         use Role::*;
-        let number = match cores {
+        let count = match cores {
             Cores::Number(number) => *number,
             Cores::Roles(threads) => return Placement { cores: threads.clone() },
         };
-        let cores = match number {
-            0 | 1 => vec![vec![Rx, Open, Take, Replica, Log, Store, Seal, Tx, Reply]],
-            2 => vec![vec![Rx, Open, Take, Seal, Tx, Reply], vec![Replica, Log, Store]],
-            3 => vec![vec![Rx, Open, Take, Seal, Tx, Reply], vec![Replica, Store], vec![Log]],
-            4 => vec![vec![Rx, Take, Tx, Reply], vec![Open, Seal], vec![Replica, Store], vec![Log]],
-            5 => vec![vec![Rx, Take, Tx, Reply], vec![Open, Seal], vec![Replica], vec![Store], vec![Log]],
-            6 => {
-                vec![vec![Rx, Tx], vec![Take, Reply], vec![Open, Seal], vec![Replica], vec![Store], vec![Log]]
-            }
-            _ => vec![
-                vec![Rx, Tx],
-                vec![Take, Reply],
-                vec![Open],
-                vec![Seal],
-                vec![Replica],
-                vec![Store],
-                vec![Log],
-            ],
+        let (consensus, network) = (vec![Rx, Open, Replica, Log, Seal, Tx], vec![Rx, Open, Seal, Tx]);
+        let mut cores = match count {
+            0 | 1 => vec![Role::ALL.into()],
+            2 => vec![consensus, vec![Take, Store, Reply]],
+            3 => vec![consensus, vec![Store]],
+            4 | 5 => vec![network, vec![Replica, Log], vec![Store]],
+            6 | 7 => vec![network, vec![Replica], vec![Log], vec![Store]],
+            _ => vec![vec![Rx, Tx], vec![Replica], vec![Log], vec![Store]],
         };
+        let authenticators = if count < 8 { 0 } else { (count.div_ceil(4) - 1).min(AUTHENTICATORS_MAX) };
+        cores.extend(std::iter::repeat_n(vec![Open, Seal], authenticators));
+        cores.resize(count.max(1), vec![Take, Reply]);
         Placement { cores }
     }
 
-    /// Whether signatures are checked where frames are opened, before the replica sees them: wherever that takes them off the replica's core.
-    pub fn judges(&self) -> bool {
-        self.core_of(Role::Open) != self.core_of(Role::Replica)
+    /// Like [`Placement::of`], without the front ends that exceed the limit of a node.
+    pub fn of_node(config: &Resolved) -> Placement {
+        let mut placement = Placement::of(&config.placement.cores);
+        let fronts_max = FRONTS_MAX / usize::from(config.cluster.shards);
+        for thread in Vec::from_iter(placement.threads_of(Role::Take).skip(fronts_max)) {
+            placement.cores[thread].retain(|role| !matches!(role, Role::Take | Role::Reply));
+        }
+        placement.cores.retain(|roles| !roles.is_empty());
+        placement
     }
 
-    /// The core on which `role` stands.
+    /// Whether signatures are checked where frames are opened, which pays if that takes them off the replica's thread.
+    pub fn judges(&self) -> bool {
+        self.threads_of(Role::Open).any(|thread| thread != self.core_of(Role::Replica))
+    }
+
+    /// Whether a long command leaves the shard able to exchange heartbeats and votes.
+    pub(crate) fn is_store_apart(&self) -> bool {
+        let roles = &self.cores[self.core_of(Role::Store)];
+        roles.iter().all(|role| matches!(role, Role::Store | Role::Take | Role::Reply))
+    }
+
+    /// The threads that have a role.
+    pub fn threads_of(&self, role: Role) -> impl Iterator<Item = usize> {
+        (0..self.cores.len()).filter(move |thread| self.cores[*thread].contains(&role))
+    }
+
+    /// The first thread that has a role.
     pub fn core_of(&self, role: Role) -> usize {
         self.place_of(role).0
     }
 
-    /// The core on which `role` stands, and its place there.
+    /// The first thread that has a role, and the role's position there.
     pub fn place_of(&self, role: Role) -> (usize, usize) {
         let place = |(core, roles): (usize, &Vec<Role>)| Some((core, roles.iter().position(|r| *r == role)?));
-        self.cores.iter().enumerate().find_map(place).expect("each role stands somewhere")
+        self.cores.iter().enumerate().find_map(place).expect("each role has a thread")
     }
 }
 
@@ -66,17 +86,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_role_stands_once_whatever_the_number_of_cores() {
-        for cores in 0..9 {
-            let placement = Placement::of(&Cores::Number(cores));
-            assert_eq!(placement.judges(), 2 <= cores);
-            let all: Vec<Role> = placement.cores.concat();
-            assert_eq!(all.len(), 9);
-            assert!(all.iter().enumerate().all(|(i, role)| !all[..i].contains(role)));
-            assert!(placement.cores.len() <= cores.max(1));
-            assert!(placement.cores.iter().all(|roles| !roles.is_empty()));
-            // Both name the same sockets.
-            assert_eq!(placement.core_of(Role::Take), placement.core_of(Role::Reply));
+    fn every_number_of_threads_is_used_and_can_be_written_as_a_list() {
+        for count in 1..=quorate_core::limits::CORES_MAX {
+            let placement = Placement::of(&Cores::Number(count));
+            let names = |roles: &Vec<Role>| Vec::from_iter(roles.iter().map(|role| role.agent())).join(" ");
+            let list = Vec::from_iter(placement.cores.iter().map(names)).join(", ");
+            assert_eq!(Cores::parse(&list), Ok(Cores::Roles(placement.cores.clone())));
+            assert_eq!((placement.cores.len(), placement.is_store_apart()), (count, 2 <= count));
+            assert_eq!(placement.judges(), 4 <= count);
+            assert_eq!(1 < placement.threads_of(Role::Take).count(), 5 <= count);
+            assert_eq!(1 < placement.threads_of(Role::Open).count(), 9 <= count);
         }
     }
 }

@@ -78,7 +78,7 @@ struct Awake {
 impl Threads {
     /// Starts them. Each core's makes its driver and waits for its agents; the other one begins to read, and shows `observer` the log.
     pub(crate) fn start(config: &Resolved, observer: Option<RecordObserver>) -> Result<Threads, RunError> {
-        let placement = Placement::of(&config.placement.cores);
+        let placement = Placement::of_node(config);
         let (tell, words) = unbounded();
         let (tell_bell, bells) = unbounded();
         let count = placement.cores.len() * usize::from(config.cluster.shards);
@@ -244,15 +244,23 @@ impl Threads {
         usize::from(shard) * self.placement.cores.len() + core
     }
 
-    /// Where a shard's agent runs.
-    pub(crate) fn place_of(&self, shard: u8, role: Role) -> Place {
-        let (core, slot) = self.placement.place_of(role);
-        (self.index(shard, core), slot)
+    /// Where the agents of a shard's front ends run: `take` and `reply` of each.
+    pub(crate) fn front_places(&self, shard: u8) -> impl Iterator<Item = [Place; 2]> {
+        self.placement.threads_of(Role::Take).map(move |thread| {
+            let slot = |role| self.placement.cores[thread].iter().position(|other| *other == role);
+            [Role::Take, Role::Reply]
+                .map(|role| (self.index(shard, thread), slot(role).expect("they share a thread")))
+        })
     }
 
-    /// Wakes a shard's agent.
+    /// Wakes one of a shard's threads.
+    pub(crate) fn doorbell_at(&self, shard: u8, thread: usize) -> Arc<dyn Doorbell> {
+        self.doorbells[self.index(shard, thread)].clone()
+    }
+
+    /// Wakes a shard's first agent of a role.
     pub(crate) fn doorbell(&self, shard: u8, role: Role) -> Arc<dyn Doorbell> {
-        self.doorbells[self.place_of(shard, role).0].clone()
+        self.doorbell_at(shard, self.placement.core_of(role))
     }
 
     /// The doorbells of the other threads of the same shard. Other shards are woken only by whoever hands them something.
@@ -324,7 +332,7 @@ fn pinned_cpus(config: &Resolved, count: usize) -> Option<Vec<usize>> {
 /// Describes the threads, cores and locked memory that the configuration asks for and will not get.
 pub fn resource_warnings(config: &Resolved) -> Vec<String> {
     let (wanted, first) = (config.placement.cores.count(), config.placement.first_core);
-    let (each, allowed) = (Placement::of(&config.placement.cores).cores.len(), affinity::cores());
+    let (each, allowed) = (Placement::of_node(config).cores.len(), affinity::cores());
     let count = each * usize::from(config.cluster.shards);
     let mut warnings = Vec::from_iter(backend::take_warning());
     if config.client.password.as_ref().is_some_and(|it| it.0.trim() != it.0) {
@@ -332,7 +340,8 @@ pub fn resource_warnings(config: &Resolved) -> Vec<String> {
     }
     if each < wanted {
         warnings.push(format!(
-            "placement.cores is {wanted}, but one shard uses at most {each} threads; starting {count}"
+            "placement.cores is {wanted}, but each of {} shards uses at most {each} threads; starting {count}",
+            config.cluster.shards
         ));
     }
     let each_shard = if each < count { format!(" ({each} for each shard)") } else { String::new() };
@@ -412,7 +421,8 @@ fn read_back(
             .and_then(|()| quorate_runtime::fs::sync_directory(path.parent().unwrap_or(&config.node.dir)));
         made.map_err(|error| RunError::Unreadable { path, error })?;
     }
-    let directory = Directory::new(config, &Sizes::NODE, known.charter());
+    let fronts = Placement::of_node(config).threads_of(Role::Take).count();
+    let directory = Directory::with_fronts(config, &Sizes::NODE, known.charter(), fronts);
     let _ = tell.send(Word::Known(known.origin, directory.clone()));
     let (secrets, entropy) = (Secrets::read(config)?, &mut SystemEntropy);
     let files = &mut SnapshotFiles::of(&config.node.dir);

@@ -6,6 +6,7 @@ use crate::events::{Event, EventSink};
 use crossbeam::channel::{RecvTimeoutError, Sender, bounded};
 use quorate_core::base::{Instant, lock};
 use quorate_runtime::config::Resolved;
+use quorate_runtime::config::cores::Role;
 use quorate_runtime::http::client::Access;
 use quorate_runtime::io::{Agent, Completion, Driver, clock};
 use quorate_runtime::meter::{Metered, Report};
@@ -54,19 +55,24 @@ impl Reloading {
         };
         let thread = std::thread::Builder::new().name("tls".into()).spawn(run);
         thread.map_err(machine("cannot start the thread that reloads certificates", MORE_PROCESSES))?;
-        let handshakes_max = (config.client.connections_max / 8 / usize::from(config.cluster.shards))
-            .clamp(HANDSHAKES_MIN, HANDSHAKES_MAX);
+        let handshakes_max =
+            (config.client.connections_max / 8 / fronts(config)).clamp(HANDSHAKES_MIN, HANDSHAKES_MAX);
         Ok(Some(Reloading { credentials, handshakes_max, _running }))
     }
 }
 
 /// How many of `files` descriptors client connections may take. Sockets in a handshake or being closed need the rest.
 pub(crate) fn files_for_clients(config: &Resolved, files: usize) -> usize {
-    let reserved = 2 * HANDSHAKES_MIN * usize::from(config.cluster.shards);
+    let reserved = 2 * HANDSHAKES_MIN * fronts(config);
     if config.tls.is_some() { files.saturating_sub(reserved) / 5 * 4 } else { files }
 }
 
-/// Puts `take` and `reply` of one shard on a TLS layer, if there is TLS and `address` is no Unix socket.
+fn fronts(config: &Resolved) -> usize {
+    let each = super::placement::Placement::of_node(config).threads_of(Role::Take).count();
+    each * usize::from(config.cluster.shards)
+}
+
+/// Puts `take` and `reply` of one front end on a TLS layer, if there is TLS and `address` is no Unix socket.
 pub(crate) fn secure(
     tls: Option<&Reloading>,
     address: &str,

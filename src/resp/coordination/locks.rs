@@ -7,8 +7,11 @@ use crate::command::{Group, keys};
 use crate::transaction::Ticket;
 use crate::waiting::hash;
 
-/// The lock on a whole group, for a command whose keys are known only when it runs.
+/// The lock on a whole group.
 pub const WHOLE: u64 = u64::MAX;
+/// The lock on keys that a command does not declare, such as those of a script. It counts as [`WHOLE`], except against a transaction
+/// that is late. The command then runs, and fails if it does use a key of that transaction.
+pub const UNDECLARED: u64 = u64::MAX - 1;
 /// A flag of a read that may be stale, and so waits for no lock.
 pub const FLAG_UNLOCKED: u8 = 4;
 
@@ -25,25 +28,50 @@ pub fn of_command(command: Command<'_>, out: &mut Vec<u64>) {
         return of_step(command, out);
     }
     let mut args = command.args();
-    // Only the store knows the watched keys.
-    out.extend(args.next().and_then(Ticket::decode).filter(|ticket| ticket.token != 0).map(|_| WHOLE));
+    match args.next().and_then(Ticket::decode_with_locks) {
+        Some((ticket, [])) if ticket.token != 0 => out.push(WHOLE),
+        Some((_, watched)) => out.extend(decoded(watched)),
+        None => {}
+    }
     Frames::new(args.next().unwrap_or_default())
         .filter_map(|step| step.command())
         .for_each(|step| of_step(step, out));
 }
 
+/// The only lock of a command, if it follows from its first argument.
+#[inline]
+pub fn of_first_argument(op: Op, key: &[u8]) -> Option<u64> {
+    let is_plain = op.key_layout() == keys::ONE && op.group() != Group::Search && !op.is_internal();
+    (is_plain && op != Op::Once).then(|| of_key(key, !op.is_read()))
+}
+
+fn decoded(bytes: &[u8]) -> impl Iterator<Item = u64> {
+    bytes.as_chunks().0.iter().map(|lock| u64::from_le_bytes(*lock))
+}
+
 fn of_step(command: Command<'_>, out: &mut Vec<u64>) {
     use Op::*;
+    let declared = |command: &Command<'_>, out: &mut Vec<u64>| {
+        out.extend(command.keys().map(|key| of_key(key, !command.op.is_read())))
+    };
     match command.op {
         op if op.is_read() && command.flags & FLAG_UNLOCKED != 0 => {}
-        Eval | Evalsha | EvalRo | EvalshaRo | Flushall | Flushdb | FtDropindex | Staged | Deferred => {
-            out.push(WHOLE)
+        Flushall | Flushdb | FtDropindex => out.push(WHOLE),
+        Eval | Evalsha | EvalRo | EvalshaRo => {
+            declared(&command, out);
+            out.push(UNDECLARED);
+        }
+        Staged => out.push(UNDECLARED),
+        Deferred => {
+            let queued = command.args().nth(1).and_then(crate::deferred::command_of);
+            queued.iter().for_each(|queued| declared(queued, out));
+            out.push(UNDECLARED);
         }
         op if op == Watch || op.group() == Group::Search => {}
         op if op.key_layout() == keys::ONE => {
             out.extend(command.args().next().map(|key| of_key(key, !op.is_read())))
         }
-        op => out.extend(command.keys().map(|key| of_key(key, !op.is_read()))),
+        _ => declared(&command, out),
     }
 }
 
@@ -60,7 +88,7 @@ impl Locks {
     }
     /// Reads what `encode` has written.
     pub fn decode(bytes: &[u8]) -> Locks {
-        Locks::new(bytes.as_chunks().0.iter().map(|lock| u64::from_le_bytes(*lock)).collect())
+        Locks::new(decoded(bytes).collect())
     }
     /// Eight bytes for each lock.
     pub fn encode(&self) -> Vec<u8> {
@@ -73,9 +101,46 @@ impl Locks {
     /// Whether one of its locks excludes one of the others.
     pub fn excludes(&self, others: &[u64]) -> bool {
         let Some(last) = self.0.last() else { return false };
-        let has = |lock: u64| self.0.binary_search(&lock).is_ok();
-        others
-            .iter()
-            .any(|lock| WHOLE == *lock.max(last) || has(lock | 1) || (lock & 1 == 1 && has(lock ^ 1)))
+        others.iter().any(|lock| UNDECLARED <= *lock.max(last) || self.has_key_of(*lock))
+    }
+    /// The same without [`UNDECLARED`].
+    pub fn excludes_declared(&self, others: &[u64]) -> bool {
+        let Some(last) = self.0.iter().rfind(|lock| **lock != UNDECLARED) else { return false };
+        let mut declared = others.iter().filter(|lock| **lock != UNDECLARED);
+        declared.any(|lock| WHOLE == *lock.max(last) || self.has_key_of(*lock))
+    }
+
+    fn has_key_of(&self, lock: u64) -> bool {
+        let at = self.0.partition_point(|own| own >> 1 < lock >> 1);
+        self.0[at..].iter().take_while(|own| *own >> 1 == lock >> 1).any(|own| (own | lock) & 1 == 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn undeclared_keys_conflict_with_all_others_unless_only_declared_ones_count() {
+        let ([read, write], other) = ([false, true].map(|it| of_key(b"k", it)), of_key(b"other", true));
+        for (held, needed, always, declared) in [
+            (&[read][..], &[read, other][..], false, false),
+            (&[read], &[write], true, true),
+            (&[write, other], &[read], true, true),
+            (&[write], &[other, UNDECLARED], true, false),
+            (&[other, UNDECLARED], &[write], true, false),
+            (&[write, UNDECLARED], &[read, UNDECLARED], true, true),
+            (&[WHOLE], &[read], true, true),
+            (&[read], &[WHOLE], true, true),
+            (&[], &[WHOLE], false, false),
+            (&[WHOLE], &[], false, false),
+        ] {
+            let held = Locks::new(held.into());
+            assert_eq!(
+                (held.excludes(needed), held.excludes_declared(needed)),
+                (always, declared),
+                "{held:?}"
+            );
+        }
     }
 }

@@ -69,8 +69,8 @@ pub const COORDINATOR_BYTES: usize = 10;
 /// What a message asks of a group. The numbers are in logs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Verb {
-    /// Asks for the locks in attempt `number`. The first attempt has the [`Part`] as its body. The items are the log's time, and then the
-    /// index and the error of each refused command.
+    /// Asks for the locks in attempt `number`, below feature level 5. The first attempt has the [`Part`] as its body. The items are the
+    /// log's time, and then the index and the error of each refused command.
     Prepare,
     /// Runs the part's commands and releases its locks. It records the replies if `number` is 1.
     Commit,
@@ -78,11 +78,14 @@ pub enum Verb {
     Abort,
     /// Removes a committed part.
     Forget,
-    /// Forbids further attempts. The items are the attempt that holds the locks, or 0, and the program.
+    /// Takes the part over from its coordinator. The items are the attempt that holds the locks or 0, the program, and a 1 if the part was
+    /// enqueued.
     Inquire,
     /// A read. The items are the id, progress, patience and groups of each part.
     List,
-    /// Asks whether the sender's batches may run again, and keeps further transactions from locking meanwhile.
+    /// Lets the sender's batches run again, unless `number` is 1, and reserves their keys. The body has a frame with the locks of each
+    /// connection that waits, and `extra` the milliseconds since the first began. The item has a byte for each frame: 1 while it must wait.
+    /// Below feature level 5, all connections wait until no lock is held, and the whole group is reserved.
     Resume,
     /// Ends that reservation.
     Release,
@@ -90,7 +93,7 @@ pub enum Verb {
     Chunk,
     /// Stands for the message in the upload `extra`.
     Large,
-    /// Runs the commands of the body. This and all later verbs are *steps*: each runs once for its `number`, and its reply is recorded.
+    /// Runs the commands of the body. This and the verbs up to `Script` are *steps*: each runs once for its `number`, and its reply is recorded.
     Run,
     /// Like `Run`, and replies with large values themselves.
     Inline,
@@ -110,13 +113,20 @@ pub enum Verb {
     Record,
     /// Continues the script whose history is `extra`.
     Script,
+    /// Like `Prepare`, but a part that must wait gets its locks as soon as they are free. After the time, `Ok` has a 1 if an older
+    /// transaction waits for them, and `Stuck` has a 1 if its commands are to fail, and the locks that a late transaction keeps from it.
+    Enqueue,
+    /// A read of what attempt `number` of an `Enqueue` would answer now.
+    Poll,
+    /// Tells an enqueued part that was taken over that another group has begun to run the transaction.
+    Confirm,
 }
 
 #[rustfmt::skip]
-const VERBS: [Verb; 20] = {
+const VERBS: [Verb; 23] = {
     use Verb::*;
     [Prepare, Commit, Abort, Forget, Inquire, List, Resume, Release, Chunk, Large, Run, Inline, Check, Rehearse, Export, Borrow, Remove,
-     LookUp, Record, Script]
+     LookUp, Record, Script, Enqueue, Poll, Confirm]
 };
 
 /// A request to one group. Its [`Verb`] gives the other fields their meaning.
@@ -170,7 +180,7 @@ pub struct Part<'a> {
 }
 
 impl<'a> Part<'a> {
-    /// The body of a first [`Verb::Prepare`].
+    /// The body of a first [`Verb::Prepare`] or [`Verb::Enqueue`].
     pub fn encode(&self) -> Vec<u8> {
         let head =
             [&self.priority.to_le_bytes()[..], &self.patience_ms.to_le_bytes(), &[self.is_barrier.into()]]
@@ -197,11 +207,11 @@ pub fn decode_groups(bytes: &[u8]) -> Vec<GroupId> {
 pub enum Status {
     /// The group has done what was asked.
     Ok,
-    /// Others hold the locks, or come first.
+    /// Others hold the locks, or come first. For a step or a commit: the part needs a `Confirm`.
     Wait,
     /// A command of the part cannot be admitted.
     Refused,
-    /// A transaction that cannot end holds the locks.
+    /// A transaction that is late, or cannot end, holds the locks.
     Stuck,
     /// The part is unknown, or another node has taken it over.
     Gone,

@@ -29,6 +29,9 @@ pub enum Role {
 /// They name the same sockets, so they share a thread.
 const PAIRS: [[Role; 2]; 2] = [[Role::Rx, Role::Tx], [Role::Take, Role::Reply]];
 
+/// Several threads can share the work of these: each takes some of the clients, or some of the peers.
+const REPEATABLE: [Role; 4] = [Role::Take, Role::Reply, Role::Open, Role::Seal];
+
 impl Role {
     /// All of them, in their order.
     pub const ALL: [Role; 9] = {
@@ -62,7 +65,7 @@ impl Role {
 pub enum Cores {
     /// So many; `node::placement` says which roles each plays.
     Number(usize),
-    /// The roles of each. Every role stands once, those of a thread in their order.
+    /// The roles of each. Those of a thread are in pipeline order, and only `take`, `reply`, `open` and `seal` may be on several.
     Roles(Vec<Vec<Role>>),
 }
 
@@ -80,12 +83,18 @@ impl Cores {
         if threads.iter().any(Vec::is_empty) {
             return Err("a thread has no role".into());
         }
+        if CORES_MAX < threads.len() {
+            return Err(format!("it lists {} threads, and the limit is {CORES_MAX}", threads.len()));
+        }
         let named = threads.concat();
         for role in Role::ALL {
-            match named.iter().filter(|named| **named == role).count() {
-                0 => return Err(format!("`{}` is missing", role.agent())),
-                1 => (),
-                _ => return Err(format!("`{}` appears more than once", role.agent())),
+            let count = named.iter().filter(|named| **named == role).count();
+            let threads_with_it = threads.iter().filter(|roles| roles.contains(&role)).count();
+            if count == 0 {
+                return Err(format!("`{}` is missing", role.agent()));
+            }
+            if 1 < count && !(REPEATABLE.contains(&role) && count == threads_with_it) {
+                return Err(format!("`{}` appears more than once", role.agent()));
             }
         }
         for [one, other] in PAIRS {
@@ -121,6 +130,8 @@ mod tests {
         let threads =
             vec![vec![Log], vec![Seal], vec![Take, Store, Reply], vec![Open], vec![Rx, Replica, Tx]];
         assert_eq!((chosen.count(), chosen), (5, Cores::Roles(threads)));
+        let repeated = Cores::parse("rx tx replica log store, take reply open seal, take reply open, seal");
+        assert_eq!(repeated.map(|cores| cores.count()), Ok(4));
     }
 
     #[test]
@@ -132,7 +143,12 @@ mod tests {
             ("rx tx open take reply replica log store seal,", "a thread has no role"),
             ("rx tx open take reply, replica log judge", "`judge` is neither"),
             ("rx tx open take reply, replica log store", "`seal` is missing"),
-            ("rx tx open take reply seal, replica log store seal", "`seal` appears more than once"),
+            ("rx tx open take reply seal seal, replica log store", "`seal` appears more than once"),
+            ("rx tx open take reply seal store, replica log store", "`store` appears more than once"),
+            (
+                "rx tx open take reply seal, replica log store, take",
+                "`take` and `reply` use the same sockets",
+            ),
             ("rx open take reply seal, tx replica log store", "`rx` and `tx` use the same sockets"),
             ("rx tx open take seal, reply replica log store", "`take` and `reply` use the same sockets"),
         ] {

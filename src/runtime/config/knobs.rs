@@ -607,7 +607,7 @@ pub const KNOBS: &[Knob] = &[
         "placement.cores",
         Text,
         Value("1"),
-        "Number of data-plane threads per shard, 1 to 64; at most 7 are used. More threads help only if each has its own core, because waking another core takes time. Can also list the roles of each thread: 4 means `rx take tx reply, open seal, replica store, log`.",
+        "Number of data-plane threads per shard, 1 to 64, or `auto` to choose from the CPUs that the process may use. More threads help only if each has its own core. Can also list the roles of each thread: 4 means `rx open seal tx, replica log, store, take reply`. The roles `take reply`, `open` and `seal` may be on several threads.",
     ),
     knob(
         "placement.first_core",

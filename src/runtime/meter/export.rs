@@ -75,6 +75,8 @@ struct Family {
 enum Value {
     Counter(u64),
     Gauge(f64),
+    /// A gauge whose equal series add up.
+    Share(f64),
     Latency(Box<Latency>),
 }
 
@@ -195,6 +197,7 @@ impl Figures {
             Some((_, known)) => match (known, value) {
                 (Value::Counter(sum), Value::Counter(more)) => *sum += more,
                 (Value::Gauge(largest), Value::Gauge(other)) => *largest = largest.max(other),
+                (Value::Share(sum), Value::Share(more)) => *sum += more,
                 (Value::Latency(sum), Value::Latency(more)) => sum.add(&more),
                 _ => unreachable!("values of one kind are of one shape"),
             },
@@ -210,7 +213,7 @@ impl Figures {
     ) {
         let kind = match value {
             Value::Counter(_) => "counter",
-            Value::Gauge(_) => "gauge",
+            Value::Gauge(_) | Value::Share(_) => "gauge",
             Value::Latency(_) => "histogram",
         };
         self.put(name, help, kind, self.labelled(labels), value);
@@ -231,7 +234,9 @@ impl Figures {
             for (labels, value) in &family.series {
                 match value {
                     Value::Counter(count) => line(&mut out, name, "", labels, None, &count.to_string()),
-                    Value::Gauge(level) => line(&mut out, name, "", labels, None, &float(*level)),
+                    Value::Gauge(level) | Value::Share(level) => {
+                        line(&mut out, name, "", labels, None, &float(*level))
+                    }
                     Value::Latency(latency) => write_latency(&mut out, name, labels, latency),
                 }
             }
@@ -246,7 +251,7 @@ impl Figures {
                 let labels = labels.iter().map(|(k, v)| ((*k).to_string(), json!(v)));
                 let value = match value {
                     Value::Counter(count) => json!(count),
-                    Value::Gauge(level) => json!(level),
+                    Value::Gauge(level) | Value::Share(level) => json!(level),
                     Value::Latency(latency) => latency.to_json(),
                 };
                 json!({ "labels": labels.collect::<Map<_, _>>(), "value": value })
@@ -289,7 +294,7 @@ impl Figures {
     pub fn total(&self, name: &str, only: &[(&str, &str)]) -> f64 {
         let number = |sum: f64, value: &Value| match value {
             Value::Counter(count) => sum + *count as f64,
-            Value::Gauge(level) => sum + level,
+            Value::Gauge(level) | Value::Share(level) => sum + level,
             Value::Latency(_) => sum,
         };
         self.selected(name, only).into_iter().fold(0.0, number)
@@ -339,6 +344,9 @@ impl Report for Figures {
     }
     fn gauge(&mut self, name: &'static str, help: &'static str, labels: &[(&'static str, &str)], value: f64) {
         self.report(name, help, labels, Value::Gauge(value));
+    }
+    fn share(&mut self, name: &'static str, help: &'static str, labels: &[(&'static str, &str)], value: f64) {
+        self.report(name, help, labels, Value::Share(value));
     }
     fn latency(
         &mut self,

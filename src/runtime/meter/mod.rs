@@ -42,6 +42,10 @@ pub trait Report {
     }
     /// A number that rises and falls.
     fn gauge(&mut self, name: &'static str, help: &'static str, labels: &[(&'static str, &str)], value: f64);
+    /// One thread's part of a gauge that is the sum over several.
+    fn share(&mut self, name: &'static str, help: &'static str, labels: &[(&'static str, &str)], value: f64) {
+        self.gauge(name, help, labels, value);
+    }
     /// A distribution of nanoseconds, exported in seconds. Cumulative since the start.
     fn latency(
         &mut self,

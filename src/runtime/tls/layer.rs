@@ -497,6 +497,6 @@ impl Metered for Layer {
             to.counter("quorate_tls_handshakes_total", help, &[("outcome", outcome)], count);
         }
         let help = "Unfinished TLS handshakes on the client port.";
-        to.gauge("quorate_tls_handshakes", help, &[], self.handshakes.len() as f64);
+        to.share("quorate_tls_handshakes", help, &[], self.handshakes.len() as f64);
     }
 }

@@ -10,7 +10,7 @@ use crate::violation::hold;
 use quorate_core::base::{GroupId, ReadMode, SortedMap};
 use quorate_core::catalog::{Class, Router};
 use quorate_core::wire::hop::Failure;
-use quorate_front::shared::transactions::Lane;
+use quorate_front::shared::transactions::Coordination;
 use quorate_resp::coordination::is_transactional;
 use quorate_resp::{Op, batch};
 use quorate_store::Store;
@@ -118,8 +118,9 @@ impl World {
         let (from, amount) = (self.prng.below(ACCOUNTS as u64) as usize, 1 + self.prng.below(99) as i64);
         let (pair, [debit, credit]) = ([from, (from + 1) % ACCOUNTS], [VERSION - amount, VERSION + amount]);
         let ([payer, payee], kind) = (pair.map(|at| &all[at].key), self.prng.below(8));
-        let [batched, single] = [Lane::Batched, Lane::Single].map(|lane| lane.id(present.first_group));
-        let (group, accounts, body) = match kind {
+        let [batched, single] =
+            [Coordination::Batched, Coordination::Single].map(|it| (present.first_group, Some(it)));
+        let ((group, coordination), accounts, body) = match kind {
             0 | 1 => {
                 let steps =
                     encode(&[&format!("INCRBY {payer} {debit}"), &format!("INCRBY {payee} {credit}")]);
@@ -129,7 +130,7 @@ impl World {
                 (single, pair.into(), encode(&[&format!("EVAL {SCRIPT} 2 {payer} {payee} {debit} {credit}")]))
             }
             3 => (
-                routes.router.group_of(payer.as_bytes()),
+                (routes.router.group_of(payer.as_bytes()), None),
                 vec![from],
                 encode(&[&format!("INCRBY {payer} {VERSION}")]),
             ),
@@ -143,7 +144,10 @@ impl World {
         let call = Call { class: class.first_group, accounts, is_write: kind < 4, began: self.now };
         call.accounts.iter().for_each(|at| all[*at].version_max += u64::from(call.is_write));
         self.say_of(node, format_args!("< group {group}: bank command {kind} on {:?}", call.accounts));
-        self.submit_batch((node, group), body, None, Waiter::Bank(call));
+        match coordination {
+            Some(coordination) => self.coordinate((node, group), coordination, body, Waiter::Bank(call)),
+            None => self.submit_batch((node, group), body, None, Waiter::Bank(call)),
+        }
     }
 
     fn read_account(&mut self, node: usize, class: GroupId, at: usize) {

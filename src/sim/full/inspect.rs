@@ -133,6 +133,22 @@ impl World {
         self.turn(node);
     }
 
+    /// Gives a transaction over the partitions of the class that begins with `group` to a node, unless that is down.
+    pub(super) fn coordinate(
+        &mut self,
+        (node, group): (usize, GroupId),
+        coordination: quorate_front::shared::transactions::Coordination,
+        batch: Vec<u8>,
+        waiter: Waiter,
+    ) {
+        let Some(life) = &self.nodes[node].life else { return };
+        let answered = self.calls.answered.0.clone();
+        life.caller.coordinate(group, coordination, batch.into(), move |result| {
+            drop(answered.send((waiter, result)))
+        });
+        self.turn(node);
+    }
+
     /// After a turn of `node`.
     pub(super) fn take_replies(&mut self, node: usize) {
         while let Ok((waiter, result)) = self.calls.answered.1.try_recv() {

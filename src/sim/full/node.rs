@@ -22,13 +22,13 @@ use quorate_node::identity::keys::Secrets;
 use quorate_node::identity::members;
 use quorate_node::probe::Probe;
 use quorate_node::sizes::Sizes;
+use quorate_node::startup::placement::Placement;
 use quorate_node::startup::recovery::{BootedShard, SnapshotFiles, boot_shard, identify_with};
 use quorate_node::startup::simulated::Services;
-use quorate_node::startup::wiring::{Ending, Surroundings, Wired, begin_shards, wire_shard};
-use quorate_runtime::config::cores::Cores;
+use quorate_node::startup::wiring::{Ending, Surroundings, Wired, begin_placed, wire_shard};
+use quorate_runtime::config::cores::{Cores, Role};
 use quorate_runtime::config::{self, Cluster, Member, Resolved};
 use quorate_runtime::http::token::{self, Token};
-use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::{Completion, Driver, Entropy};
 use quorate_runtime::log::Identity;
 use quorate_runtime::log::superblock::{self, Superblock};
@@ -37,7 +37,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-const AGENTS_PER_SHARD: usize = 9;
 /// Passes over all agents in one turn, after which time must go on.
 const PASSES_MAX: usize = 64;
 
@@ -91,6 +90,8 @@ pub struct Life {
     pub(super) position: Number,
     /// Of each shard.
     pub(super) peers: Vec<BTreeMap<NodeId, PeerNumbers>>,
+    /// The agents whose thread is busy with a long command.
+    pub(super) stalled: &'static [&'static str],
     completions: Vec<Completion>,
     /// In how many passes of the last turn each agent had something to do, the keeper last.
     restless: Vec<u64>,
@@ -361,7 +362,8 @@ impl Node {
             (std::mem::take(&mut self.shelf.errors_due), std::mem::take(&mut self.shelf));
         let entered = keeper.process.enter(begun, wall, &mut shelf);
         let booted = identify_with(&config, &mut driver, seed).and_then(|mut known| {
-            let directory = Directory::new(&config, &common.sizes, known.charter());
+            let fronts = Placement::of_node(&config).threads_of(Role::Take).count();
+            let directory = Directory::with_fronts(&config, &common.sizes, known.charter(), fronts);
             let (secrets, files) = (Secrets::read(&config)?, &mut SnapshotFiles::of(&data()));
             let boot =
                 |shard| boot_shard(&mut known, &directory, shard, &secrets, &mut driver, &mut entropy, files);
@@ -404,9 +406,8 @@ impl Node {
         mut entropy: Seeded,
         events: &EventSink,
     ) -> Result<Parts, RunError> {
-        let doorbells: Vec<_> = shards.iter().map(|_| Arc::new(Silent) as Arc<dyn Doorbell>).collect();
-        let origin = shards[0].origin;
-        let mut begun = begin_shards(&directory, origin, &doorbells).into_iter();
+        let (origin, placement) = (shards[0].origin, Placement::of_node(directory.config()));
+        let mut begun = begin_placed(&directory, origin, &placement, &|_, _| Arc::new(Silent)).into_iter();
         let (mut agents, mut peers, mut first) = (Vec::new(), Vec::new(), None);
         let services = Services::start(&directory, shards, admin_token(), events, |_, booted, bell| {
             let around = Surroundings {
@@ -418,8 +419,8 @@ impl Node {
             };
             let mut wired =
                 wire_shard(begun.next().expect("one for each shard"), secrets.clone(), booted, around);
-            assert_eq!(wired.agents.len(), AGENTS_PER_SHARD);
             agents.extend(wired.agents.drain(..).map(|(_, agent)| agent));
+            agents.extend(wired.helpers.drain(..).map(|helper| helper.agent));
             peers.push(wired.peers.clone());
             let Wired { sight, store, ending, caller, .. } = &wired;
             let (told, position) = (sight.told.clone(), sight.log.position.clone());
@@ -458,6 +459,7 @@ impl Node {
             incarnation,
             position,
             peers,
+            stalled: &[],
             completions: Vec::new(),
         });
     }
@@ -502,9 +504,8 @@ fn is_passing(error: &RunError) -> bool {
 
 impl Life {
     pub(super) fn report_shard(&self, shard: u8, to: &mut dyn quorate_runtime::meter::Report) {
-        self.agents[usize::from(shard) * AGENTS_PER_SHARD..][..AGENTS_PER_SHARD]
-            .iter()
-            .for_each(|agent| agent.report(to));
+        let of_shard = self.agents.chunks(self.agents.len() / self.peers.len()).nth(shard.into());
+        of_shard.into_iter().flatten().for_each(|agent| agent.report(to));
     }
 
     /// The agents that never came to an end of their work in a whole turn, with how often they worked in it.
@@ -551,6 +552,9 @@ impl Life {
                 continue;
             }
             let agent = &mut self.agents[usize::from(index)];
+            if self.stalled.contains(&agent.name()) {
+                continue;
+            }
             place::enter_agent(agent.name());
             let worked = agent.work(&mut self.driver);
             self.restless[usize::from(index)] += u64::from(0 < worked);
@@ -608,7 +612,8 @@ impl Life {
     }
     /// When it is to be called although nothing has happened.
     pub fn deadline(&self) -> Option<Instant> {
-        self.agents.iter().filter_map(|agent| agent.deadline()).chain(self.keeper.deadline()).min()
+        let running = self.agents.iter().filter(|agent| !self.stalled.contains(&agent.name()));
+        running.filter_map(|agent| agent.deadline()).chain(self.keeper.deadline()).min()
     }
     /// Reports the metrics of all agents.
     pub fn report(&self, to: &mut dyn quorate_runtime::meter::Report) {

@@ -11,6 +11,7 @@ use crate::options::{Fault, Options, ProtocolName};
 use quorate_core::base::{NodeId, NodeSet, Prng};
 use quorate_core::limits::NODES_MAX;
 use quorate_node::sizes::Sizes;
+use quorate_runtime::config::cores::Cores;
 use quorate_runtime::config::{Cluster, Resolved};
 use quorate_runtime::log::record::batch_bytes;
 use std::time::Duration;
@@ -181,6 +182,10 @@ impl Swarm {
             swarm.add_groups(&mut Prng::from_seed(seed.rotate_left(29) ^ 2), options);
         }
         let mut swarm = swarm.within(options);
+        // By high bits, so that the small seeds which tests name keep their runs.
+        if (seed >> 32) % 4 == 1 {
+            swarm.configure = |config| config.placement.cores = Cores::Number(9);
+        }
         swarm.trains = seed % 8 == 7 && !options.groups;
         if options.members
             && options.faults.has(Fault::Reconfigure)

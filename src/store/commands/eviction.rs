@@ -224,7 +224,7 @@ fn choose(state: &State, held: &[&Locks], random: u64, examined: &mut usize) -> 
     let may_go = |record: &Record| {
         !is_hidden(record.key())
             && (!needs_deadline || record.deadline() != Stamp::ZERO)
-            && !held.iter().any(|locks| locks.excludes(&[locks::of_key(record.key(), true)]))
+            && !held.iter().any(|locks| locks.excludes_declared(&[locks::of_key(record.key(), true)]))
     };
     let mut sample = Vec::new();
     for (at, bucket) in table.buckets_around((random >> 32) as usize % table.bucket_count()) {

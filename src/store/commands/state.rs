@@ -13,6 +13,7 @@ use quorate_core::base::{GroupId, Origin, Prng, Stamp, level};
 use quorate_resp::Op;
 use quorate_resp::batch::{Command, may_pass_limit};
 use quorate_resp::blob::Reference;
+use quorate_resp::coordination::locks::{self, Locks};
 use quorate_resp::statistics::Count;
 use std::cell::Cell;
 
@@ -63,6 +64,8 @@ pub(crate) struct State {
     pub access: super::system::acl::Access,
     /// How the running commands belong to a transaction across partitions. No part of the state.
     pub mode: Mode,
+    /// The locks of other transactions, while commands with undeclared keys run beside them. No part of the state.
+    pub held_locks: Vec<Locks>,
     /// Set while this replica copies the group for a resize. No part of the state.
     pub source: Option<Box<super::resize::source::Source>>,
     /// Whether a resize has yet to fill the group. It is a function of the records.
@@ -100,6 +103,16 @@ impl State {
     /// How many of them expire.
     pub fn expiring(&self) -> usize {
         self.table.deadlines().len().saturating_sub(self.table.hidden().len() + self.table.blobs().expiring())
+    }
+
+    /// Whether another transaction has locked a key of a command that was not known when its entry began.
+    #[inline]
+    pub fn is_locked(&self, command: &Command<'_>) -> bool {
+        self.held_locks.iter().any(|held| {
+            let mut needed = Vec::new();
+            locks::of_command(*command, &mut needed);
+            held.excludes_declared(&needed)
+        })
     }
 
     /// Reports a change of `key` under Redis's name for it. This feeds keyspace notifications, and wakes the clients that wait for the key.

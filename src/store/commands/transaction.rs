@@ -75,7 +75,9 @@ pub(crate) fn exec(state: &mut State, command: &Command<'_>, mut replies: Option
 
 /// The steps to run, or `None` if a watched key has changed. Except in a check, the watch ends either way.
 fn admit<'a>(state: &mut State, mut args: Args<'a>) -> Result<Option<Frames<'a>>, CommandError> {
-    let ticket = Ticket::decode(next(&mut args)?).ok_or(CommandError::Syntax)?;
+    let (ticket, _) = Ticket::decode_with_locks(next(&mut args)?)
+        .filter(|(_, locks)| locks.is_empty() || level::CAPACITY <= state.level)
+        .ok_or(CommandError::Syntax)?;
     let steps = Frames::new(next(&mut args)?);
     let is_check = matches!(state.mode, Mode::Check);
     let is_unchanged = match ticket.token {

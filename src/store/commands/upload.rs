@@ -111,9 +111,12 @@ pub(crate) fn run(state: &mut State, staged: &Command<'_>, replies: Option<&mut 
     let outcome = take(state, staged.args()).and_then(|(body, fingerprint)| {
         let mut frames = Frames::new(&body);
         let command = frames.next().and_then(|frame| frame.command_at(state.level));
-        command
+        let command = command
             .filter(|command| frames.is_clean() && !command.op.is_internal())
             .ok_or(CommandError::Syntax)?;
+        if state.is_locked(&command) {
+            return Err(CommandError::text(quorate_resp::coordination::STUCK));
+        }
         Ok((body, fingerprint))
     });
     match (outcome, replies) {

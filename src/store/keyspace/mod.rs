@@ -30,7 +30,7 @@ use crate::table::format::{self, Header};
 use crate::table::prefetch::Commands;
 use crate::table::saving::Saving;
 use bytes::Bytes;
-use participant::{Announce, Parts};
+use participant::{Announce, Notify, Parts};
 use quorate_core::base::bounds::Bounds;
 use quorate_core::base::{Digest, GROUP_ONE, Origin, Prng, Stamp, level};
 use quorate_core::catalog::{Catalog, Class};
@@ -65,6 +65,7 @@ pub struct Keyspace {
     /// The time of the running entry, which commands do not see while a resize fills the group.
     log_time: Stamp,
     announcement: Option<(Announce, Option<Arc<()>>)>,
+    notify: Option<Notify>,
 }
 
 impl Keyspace {
@@ -94,6 +95,7 @@ impl Keyspace {
             search: Default::default(),
             access: Default::default(),
             mode: Default::default(),
+            held_locks: Vec::new(),
             source: None,
             is_importing: false,
             cache: Default::default(),
@@ -108,6 +110,7 @@ impl Keyspace {
             parts: Parts::default(),
             log_time: Stamp::ZERO,
             announcement: None,
+            notify: None,
         }
     }
     /// See [`Store::of_class`](super::Store::of_class).

@@ -95,7 +95,7 @@ impl Seat {
         let timeout = |usual: Duration| options.stall_max.min(if is_cut { CUT_AFTER } else { usual });
         let close_at = stall.input.1.after(timeout(options.stall_max));
         let buffer_at = stall.since.after(BUFFER_AFTER);
-        let is_discarding = self.rejection.is_some() || self.session.closing;
+        let is_discarding = self.rejection.is_some() || self.session.input.is_closing;
         if !is_discarding && now < buffer_at {
             return Verdict::Wait { until: buffer_at, reads: false };
         }
@@ -166,7 +166,7 @@ impl Seat {
     fn reached_limit(&self, options: &Options, total: usize) -> Option<(&'static str, usize)> {
         if self.rest.len() < WAITING_BYTES_MAX || self.stop == Stop::Starved {
             None
-        } else if !self.session.authenticated {
+        } else if !self.session.login.is_authenticated {
             Some(("the limit before AUTH", WAITING_BYTES_MAX))
         } else if options.backlog_bytes_max <= self.rest.len() {
             Some(("client.input_bytes_max", options.backlog_bytes_max))
@@ -190,7 +190,7 @@ impl Seat {
 
     /// One turn of a connection whose commands are rejected. `is_crowded`: incomplete commands of all connections exceed their limit.
     pub fn reject(&mut self, desk: &mut Desk, is_crowded: bool) -> Stop {
-        if self.session.span.is_some() && !desk.has_room() {
+        if self.session.current.span.is_some() && !desk.has_room() {
             return Stop::Full;
         }
         let Some(mut has_reply) = self.session.probe_outcome(self.session.flow.answered()) else {
@@ -198,7 +198,7 @@ impl Seat {
         };
         self.session.end_blocking(desk, false);
         // The first command is partly executed, so it cannot be discarded with the others.
-        if let Some(span) = self.session.span.take() {
+        if let Some(span) = self.session.current.span.take() {
             self.session.end_span(desk, *span, Some("OVERLOADED pipeline too long".into()));
             has_reply = true;
         }
@@ -209,7 +209,7 @@ impl Seat {
         }
         let has_more = self.discard(desk, is_crowded);
         let (session, rejection) = (&mut self.session, self.rejection.as_mut().expect("the caller checked"));
-        let is_answered = session.flow.answered() == session.planned;
+        let is_answered = session.flow.answered() == session.output.planned;
         let unsent = session.flow.unsent();
         if 0 < rejection.owed && is_answered && unsent < desk.options.unsent_bytes_max.min(1 << 20) {
             if desk.plans_room <= desk.plans.len() {
@@ -222,7 +222,8 @@ impl Seat {
             desk.flush_replies();
             rejection.owed -= count;
         } else if rejection.owed == 0 && is_answered && unsent == 0 && !has_more {
-            (session.closing, session.astray) = (true, rejection.is_lost || !self.rest.is_empty());
+            (session.input.is_closing, session.input.is_malformed) =
+                (true, rejection.is_lost || !self.rest.is_empty());
             return Stop::Closing;
         }
         if has_more { Stop::Budget } else { Stop::Unread }
@@ -231,7 +232,8 @@ impl Seat {
     /// Counts and drops buffered commands. Returns whether whole commands may be left.
     fn discard(&mut self, desk: &mut Desk, is_crowded: bool) -> bool {
         let rejection = self.rejection.as_mut().expect("the caller checked");
-        let limits = if self.session.authenticated { &desk.options.limits } else { &Limits::UNAUTHENTICATED };
+        let limits =
+            if self.session.login.is_authenticated { &desk.options.limits } else { &Limits::UNAUTHENTICATED };
         for _ in 0..REJECTIONS_MAX {
             if rejection.is_lost {
                 self.rest.clear();

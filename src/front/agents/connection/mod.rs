@@ -109,14 +109,14 @@ impl Seat {
     pub fn waits(&self) -> bool {
         self.finished
             || self.ended
-            || self.session.closing
+            || self.session.input.is_closing
             || !matches!(self.stop, Stop::Starved | Stop::Blocked)
     }
 
     /// Whether the connection has said all that it will be heard to say.
     pub fn is_at_its_end(&self, now: Instant) -> bool {
         let lingers = !self.ended && self.linger.is_some_and(|until| now < until);
-        (self.session.closing && !lingers) || (self.ended && self.stop == Stop::Starved)
+        (self.session.input.is_closing && !lingers) || (self.ended && self.stop == Stop::Starved)
     }
 
     /// Why this connection should not be read from, if so. `unsent` is that of all connections.

@@ -236,7 +236,9 @@ impl Take {
             session.set_certificate_user(name.as_bytes());
         }
         session.follow_users(&mut self.desk);
-        if let Some(identity) = self.desk.directory[place].as_ref().filter(|_| !session.authenticated) {
+        if let Some(identity) =
+            self.desk.directory[place].as_ref().filter(|_| !session.login.is_authenticated)
+        {
             self.strangers.insert(identity.id, &identity.peer, index);
         }
         self.seats[place] = Some(Seat::new(session, fd, self.lives));
@@ -252,7 +254,7 @@ impl Take {
             self.plan_messages(index);
         }
         let Some(seat) = self.seats[index as usize].as_mut() else { return };
-        seat.session.is_ending = seat.ended;
+        seat.session.input.is_ending = seat.ended;
         // Before the run: an answer that comes meanwhile is news.
         (seat.answered, seat.sent) = (seat.session.flow.answered(), seat.session.flow.sent());
         self.desk.plans_room = self.ports.plans.room();
@@ -282,7 +284,7 @@ impl Take {
     fn bound_rest(&mut self, index: u32) {
         let Some(seat) = self.seats[index as usize].as_mut() else { return };
         let passed = self.desk.options.partial_bytes_max < self.rest_bytes && !seat.rest.is_empty();
-        let is_known = seat.session.authenticated;
+        let is_known = seat.session.login.is_authenticated;
         if passed && is_known && seat.stop == Stop::Starved && self.evict_stranger() {
             return;
         }
@@ -297,10 +299,10 @@ impl Take {
             seat.session.give_up(&mut self.desk, &error);
             self.desk.flush_replies();
         }
-        if seat.session.astray {
+        if seat.session.input.is_malformed {
             seat.linger.get_or_insert(self.desk.now.after(LINGER));
         }
-        if seat.session.closing {
+        if seat.session.input.is_closing {
             seat.rest.clear();
             self.recount(index);
         }
@@ -309,7 +311,7 @@ impl Take {
     /// Ends a connection that has begun a command and not said who it is: those who have come first.
     fn evict_stranger(&mut self) -> bool {
         let is_stranger =
-            |seat: &Seat| !seat.session.authenticated && !seat.finished && !seat.rest.is_empty();
+            |seat: &Seat| !seat.session.login.is_authenticated && !seat.finished && !seat.rest.is_empty();
         let found = self.seats.iter().position(|seat| seat.as_ref().is_some_and(is_stranger));
         let Some(index) = found.filter(|_| self.desk.plans.len() < self.ports.plans.room()) else {
             return false;
@@ -492,6 +494,7 @@ impl Take {
             let Some(fetcher) = &mut seat.fetcher else { return false };
             self.desk.plans_room = self.ports.plans.room();
             self.desk.demands_room = self.dispatcher.space(&mut self.ports.demands);
+            self.desk.groups.connection = index;
             let fetching = fetcher.step(&mut self.desk, &seat.session.flow, seat.received);
             submitted += self.desk.plans.len();
             match fetching {
@@ -566,12 +569,12 @@ impl Take {
         desk.close_due_batches();
         let count = desk.demands.len();
         desk.counters.batches += count as u64;
-        for (group, mut demand) in desk.demands.drain(..) {
-            if let Demand::Write { left, .. } = &mut demand {
+        for mut batch in desk.demands.drain(..) {
+            if let Demand::Write { left, .. } = &mut batch.demand {
                 let came = std::mem::replace(left, driver.fresh());
                 self.receive.saturating_record(left.since(came).as_nanos() as u64);
             }
-            self.dispatcher.send(group, demand);
+            self.dispatcher.send(batch);
         }
         count.max(self.dispatcher.work(desk.now, &mut self.ports.demands))
     }
@@ -627,7 +630,7 @@ impl Take {
     fn take_in(&mut self, index: u32, bytes: &[u8]) {
         let Some(seat) = self.seats[index as usize].as_mut() else { return };
         seat.received += bytes.len() as u64;
-        if seat.session.closing {
+        if seat.session.input.is_closing {
             return;
         }
         if seat.stop == Stop::Starved || seat.rejection.is_some() {
@@ -662,7 +665,10 @@ impl Agent for Take {
         self.desk.now = driver.now();
         self.desk.clock = driver.clock();
         // A client's next commands can arrive before `work` runs again. Its answered ones must not count as load any more.
-        if self.desk.groups.has_answered_writes(&self.ports.settled) {
+        // Nor does anything wake an idle front end to tell it that the node has loaded its data, or has other routes.
+        if self.desk.groups.has_answered_writes(&self.ports.settled)
+            || self.desk.groups.is_outdated(self.desk.now)
+        {
             self.desk.refresh(&self.ports.settled);
         }
         let value = completion.token.value;
@@ -769,16 +775,16 @@ impl Metered for Take {
             to.counter("quorate_read_mode_commands_total", help, &[("mode", mode)], count);
         }
         Stage::Receive.report(("shard", &self.dispatcher.shard().to_string()), &self.receive, to);
-        to.gauge("quorate_client_connections", "Open client connections.", &[], self.open as f64);
+        to.share("quorate_client_connections", "Open client connections.", &[], self.open as f64);
         let unfinished = (self.rest_bytes + self.backlog_bytes) as f64;
-        to.gauge(
+        to.share(
             "quorate_client_unfinished_bytes",
             "Bytes received from clients and not yet parsed.",
             &[],
             unfinished,
         );
         let pending = self.desk.groups.pending_bytes() as f64;
-        to.gauge(
+        to.share(
             "quorate_client_pending_bytes",
             "Bytes of commands that are waiting for a reply.",
             &[],

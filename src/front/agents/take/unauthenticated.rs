@@ -19,7 +19,7 @@ impl Take {
         while 0 < self.ports.plans.room()
             && let Some((_, index)) = self.strangers.evict()
         {
-            let is_stranger = |seat: &Seat| !seat.session.authenticated && !seat.finished;
+            let is_stranger = |seat: &Seat| !seat.session.login.is_authenticated && !seat.finished;
             if self.seats[index as usize].as_ref().is_some_and(is_stranger) {
                 self.desk.counters.connections_refused += 1;
                 self.finish(index, Plan::Abandon);

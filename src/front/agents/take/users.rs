@@ -20,7 +20,7 @@ impl Take {
         for index in 0..self.seats.len() {
             if let Some(seat) = self.seats[index].as_mut().filter(|seat| !seat.finished) {
                 seat.session.follow_users(&mut self.desk);
-                if seat.session.closing {
+                if seat.session.input.is_closing {
                     self.follow_up(index as u32, driver);
                 }
             }

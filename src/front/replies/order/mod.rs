@@ -56,25 +56,36 @@ impl Road {
             batch.seats.push(seat);
         }
     }
-    /// Takes the first answer to a batch; tells whose it is.
-    fn answer(&mut self, number: u64, outcome: Outcome) -> Vec<u32> {
-        let Some(batch) = self.batches.get_mut(&number).filter(|b| b.outcome.is_none()) else {
-            return Vec::new();
-        };
-        batch.outcome = Some(outcome);
-        let seats = std::mem::take(&mut batch.seats);
+    /// Takes an answer to a batch. Returns the connections that wait for it, and whether it is the first.
+    fn answer(&mut self, number: u64, outcome: Outcome) -> (Vec<u32>, bool) {
+        let Some(batch) = self.batches.get_mut(&number) else { return (Vec::new(), false) };
+        match (&mut batch.outcome, outcome) {
+            (None, outcome) => batch.outcome = Some(outcome),
+            (Some(Outcome::Parts(parts)), outcome) => {
+                match outcome {
+                    Outcome::Parts(more) => parts.extend(more),
+                    whole => parts.push((0..u32::MAX, whole)),
+                }
+                return (batch.seats.clone(), false);
+            }
+            _ => return (Vec::new(), false),
+        }
+        let has_more = matches!(batch.outcome, Some(Outcome::Parts(_)));
+        let seats = if has_more { batch.seats.clone() } else { std::mem::take(&mut batch.seats) };
         let unanswered = self.batches.range(self.settled + 1..).find(|(_, batch)| batch.outcome.is_none());
         self.settled = unanswered.map_or(self.planned, |(number, _)| number - 1);
-        seats
+        (seats, true)
     }
-    /// Passes the outcome of a range's batch to `write`, if it is there.
+    /// If a range is answered, passes its outcome and its place in that to `write`.
     #[inline]
-    fn serve(&mut self, range: &Range, write: impl FnOnce(&Outcome)) -> bool {
+    fn serve(&mut self, range: &Range, write: impl FnOnce(&Outcome, &Range)) -> bool {
         let Some(batch) = self.batches.get_mut(&range.batch) else {
             unreachable!("a batch is kept while a range of it is not served")
         };
-        let Some(outcome) = &batch.outcome else { return false };
-        write(outcome);
+        let Some((outcome, first)) = batch.outcome.as_ref().and_then(|it| it.at(range.first)) else {
+            return false;
+        };
+        write(outcome, &Range { first, ..*range });
         batch.ranges -= 1;
         if batch.ranges == 0 {
             self.batches.remove(&range.batch);
@@ -83,7 +94,16 @@ impl Road {
     }
 }
 
+const UNDIVIDED: &str = "`Outcome::at` has chosen the part";
+
 impl Outcome {
+    /// The outcome that has the reply at this position, if it has come, and the position there.
+    #[inline]
+    fn at(&self, position: u32) -> Option<(&Outcome, u32)> {
+        let Outcome::Parts(parts) = self else { return Some((self, position)) };
+        let (positions, part) = parts.iter().find(|(positions, _)| positions.contains(&position))?;
+        Some((part, position - positions.start))
+    }
     /// Whether the batch got an error although it may take effect.
     fn is_uncertain(&self) -> bool {
         matches!(self, Outcome::Failed(Failure::Indeterminate | Failure::Unverified))
@@ -109,6 +129,7 @@ impl Outcome {
                 replies.slice(start as usize..ends[range.first as usize] as usize)
             }
             Outcome::Failed(why) => Bytes::from_static(failure_text(*why).as_bytes()),
+            Outcome::Parts(_) => unreachable!("{UNDIVIDED}"),
         }
     }
     /// Notes the first error for a chunk of an upload. `position` is the connection's `answered` before it.
@@ -154,6 +175,7 @@ impl Outcome {
                 (0..count).for_each(|_| outbox.push_small(CUT_OFF.as_bytes()))
             }
             Outcome::Failed(why) => (0..count).for_each(|_| outbox.push_small(failure_text(*why).as_bytes())),
+            Outcome::Parts(_) => unreachable!("{UNDIVIDED}"),
         }
     }
     /// Adds the replies to a range to a merge. `merging` is the number of bytes that all merges hold.
@@ -167,6 +189,7 @@ impl Outcome {
                 }
                 Outcome::Failed(why) if merge.skip(*why) => continue,
                 Outcome::Failed(why) => failure_text(*why).as_bytes(),
+                Outcome::Parts(_) => unreachable!("{UNDIVIDED}"),
             };
             merge.add(reply, self.is_uncertain(), others);
         }
@@ -438,8 +461,8 @@ impl Order {
     }
     fn answer(&mut self, kind: Kind, number: u64, outcome: Outcome) {
         let road = if kind == Kind::Write { &mut self.writes } else { &mut self.reads };
-        let seats = road.answer(number, outcome);
-        if road.settled < number && !seats.is_empty() {
+        let (seats, is_first) = road.answer(number, outcome);
+        if road.settled < number && is_first {
             self.early.push((kind, number));
         }
         seats.into_iter().for_each(|seat| self.list(seat));
@@ -455,7 +478,8 @@ impl Order {
         for (seat, mut until) in std::mem::take(&mut self.delayed) {
             let line = self.lines[seat as usize].as_mut().expect("a line stays while it has plans");
             if let Some(Plan::Span(SpanPlan(Boundary::Delay(batch)))) = line.waiting.front()
-                && self.writes.batches.get(batch).is_some_and(|batch| batch.outcome.is_some())
+                && let Some(outcome) = self.writes.batches.get(batch).and_then(|batch| batch.outcome.as_ref())
+                && !matches!(line.waiting.get(1), Some(Plan::Write(range)) if outcome.at(range.first).is_none())
                 && *until.get_or_insert(now.after(CHANGE_DELAY)) <= now
             {
                 line.pop_plan();
@@ -530,7 +554,7 @@ impl Order {
         let (before, mut is_whole) = (line.outbox.bytes, true);
         line.internal.retain(|InternalPlan { kind, range, purpose }| {
             let road = if *kind == Kind::Write { &mut self.writes } else { &mut self.reads };
-            !road.serve(range, |outcome| {
+            !road.serve(range, |outcome, range| {
                 if *purpose == Purpose::Fetch && !line.broken {
                     let may_retry = matches!(outcome, Outcome::Failed(_));
                     is_whole = line.flow.streams().fetched(&mut line.outbox, outcome.first(range), may_retry);
@@ -565,7 +589,7 @@ impl Order {
                     let writes = matches!(plan, Plan::Write(_));
                     let road = if writes { &mut self.writes } else { &mut self.reads };
                     let answered = line.answered + u64::from(range.count);
-                    let is_served = road.serve(range, |outcome| {
+                    let is_served = road.serve(range, |outcome, range| {
                         if writes && outcome.is_uncertain() {
                             line.flow.set_last_uncertain(answered);
                         }
@@ -590,7 +614,9 @@ impl Order {
                     range.count
                 }
                 Plan::Internal(InternalPlan { range, .. }) => {
-                    let note = |outcome: &Outcome| outcome.note_chunk(range, &line.flow, line.answered);
+                    let note = |outcome: &Outcome, range: &Range| {
+                        outcome.note_chunk(range, &line.flow, line.answered)
+                    };
                     if !self.writes.serve(range, note) {
                         break;
                     }

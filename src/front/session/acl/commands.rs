@@ -117,7 +117,8 @@ impl Session {
             desk.plans.insert(desk.plans.len() - 1, Plan::Span(SpanPlan(Boundary::Delay(range.batch))));
         }
         // The next command goes by the new table. The change does not log out the connection that makes it.
-        (self.login.resume_at, self.login.is_guarded, self.login.at) = (self.planned, true, Stamp::ZERO);
+        (self.login.resume_at, self.login.is_guarded, self.login.at) =
+            (self.output.planned, true, Stamp::ZERO);
         Ok(())
     }
 }

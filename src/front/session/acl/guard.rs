@@ -81,7 +81,7 @@ impl Session {
         }
         let (command, first) = named(outer, args.from(1));
         self.login.scope = None;
-        if !self.authenticated || command.flags.has(Flags::NO_AUTH) {
+        if !self.login.is_authenticated || command.flags.has(Flags::NO_AUTH) {
             return None;
         }
         match self.admit(desk, outer, (command, args, first), burst) {
@@ -131,7 +131,7 @@ impl Session {
         }
         // Such a name would reach another database without `SELECT`.
         if account.is_restricted
-            && self.database == 0
+            && self.settings.database == 0
             && matches!(command.kind, Kind::Data(op) if op.keys(args.from(first)).any(|key| database::split(key).1 != 0))
         {
             return Err(Refusal::Error(database::RESERVED_KEY.into()));

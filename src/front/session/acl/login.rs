@@ -28,13 +28,14 @@ enum Credential {
 
 #[derive(Debug, Default)]
 pub(crate) struct Login {
+    pub is_authenticated: bool,
     /// Whether commands must pass `Session::guard`.
     pub is_guarded: bool,
     /// The first command of the input has been charged to the quotas.
     pub is_charged: bool,
     /// The user whose rules travel with that command.
     pub scope: Option<Arc<Account>>,
-    /// Invariant: set exactly while `Session::authenticated`.
+    /// Invariant: set exactly while `is_authenticated`.
     pub(crate) account: Option<Arc<Account>>,
     credential: Credential,
     /// The `Access::epoch` that all this follows; 0 for none.
@@ -62,6 +63,12 @@ pub(crate) struct Login {
     pub(crate) is_probing: bool,
     /// The outcome of that read, and when it came.
     pub(crate) synced: Option<(Result<(), Failure>, Instant)>,
+}
+
+impl Login {
+    pub fn new(is_authenticated: bool) -> Login {
+        Login { is_authenticated, ..Login::default() }
+    }
 }
 
 impl Session {
@@ -92,14 +99,16 @@ impl Session {
     #[cold]
     fn update_login(&mut self, desk: &mut Desk, burst: &Burst) -> Result<(), Stop> {
         self.login.paused_until.take_if(|until| *until <= desk.now);
-        if !self.closing && (burst.answered < self.login.resume_at || self.login.paused_until.is_some()) {
+        if !self.input.is_closing
+            && (burst.answered < self.login.resume_at || self.login.paused_until.is_some())
+        {
             return Err(Stop::Waiting);
         }
         self.login.resume_at = 0;
         self.finish_probe(desk);
         let is_leased = desk.take_leased_users();
         self.follow_users(desk);
-        if self.login.is_pending && !self.closing {
+        if self.login.is_pending && !self.input.is_closing {
             if !is_leased {
                 self.sync(desk, burst)?;
             }
@@ -131,12 +140,13 @@ impl Session {
     fn follow_account(&mut self, desk: &mut Desk, old: &Account) {
         let (table, login) = (desk.access.table.clone(), &self.login);
         let Some(new) = table.users.get(&old.user.name).filter(|new| new.created == old.created) else {
-            self.closing = true;
+            self.input.is_closing = true;
             return self.set_account(desk, None);
         };
         let is_in_doubt = login.is_provisional || login.is_pending || table.version < login.at.0;
         if is_in_doubt && !is_valid(&new.user, login.credential, desk) {
-            self.closing |= self.is_subscriber || self.blocked.is_some() || self.span.is_some();
+            self.input.is_closing |=
+                self.is_subscriber || self.current.blocked.is_some() || self.current.span.is_some();
             self.end_transaction();
             return self.set_account(desk, None);
         }
@@ -150,7 +160,8 @@ impl Session {
     }
 
     fn log_in_implicitly(&mut self, desk: &mut Desk) {
-        if self.closing || self.login.account.is_some() && self.login.credential != Credential::None {
+        if self.input.is_closing || self.login.account.is_some() && self.login.credential != Credential::None
+        {
             return;
         }
         let table = desk.access.table.clone();
@@ -162,7 +173,7 @@ impl Session {
             self.enter(desk, table.users[DEFAULT].clone(), Credential::None);
             self.login.is_pending |= table.version != 0;
         } else if self.login.account.is_none() {
-            self.authenticated = false;
+            self.login.is_authenticated = false;
         }
     }
 
@@ -187,14 +198,15 @@ impl Session {
         if let Some(account) = account.as_ref().filter(|account| self.is_subscriber && account.is_restricted)
         {
             let topics = [Topic::Channel, Topic::Pattern, Topic::ShardChannel];
-            self.closing |= topics.into_iter().any(|topic| has_lost(topic, &account.user));
+            self.input.is_closing |= topics.into_iter().any(|topic| has_lost(topic, &account.user));
             desk.composed += 32 * desk.subscribers.counts(self.seat).iter().sum::<usize>();
         }
         if let Some(identity) = client::identity(self, desk) {
             identity.account = account.clone();
         }
-        (self.authenticated, self.login.account, self.login.meter) = (account.is_some(), account, meter);
-        client::set_relaxed(self, desk, self.chosen_order);
+        (self.login.is_authenticated, self.login.account, self.login.meter) =
+            (account.is_some(), account, meter);
+        client::set_relaxed(self, desk, self.settings.chosen_order);
     }
 
     /// For `RESET`.
@@ -277,7 +289,7 @@ impl Session {
         let client = identity.map(|identity| {
             client::line(
                 self.seat,
-                &crate::session::Identity { command: self.last_command, ..identity.clone() },
+                &crate::session::Identity { command: self.input.last_command, ..identity.clone() },
                 desk,
             )
         });

@@ -101,8 +101,8 @@ impl Session {
         let failure = self.login.synced.and_then(|(outcome, _)| outcome.err());
         let may_go_on = match access.source {
             UserSource::Remote => {
-                let can_wait =
-                    desk.now < access.asked_at.after(REFETCH_AFTER) || burst.answered < self.sequence.last();
+                let can_wait = desk.now < access.asked_at.after(REFETCH_AFTER)
+                    || burst.answered < self.in_flight.sequence.last();
                 can_wait
                     && access.is_confirmed
                     && access.fetched_at.is_some_and(|at| desk.now < at.after(FETCHED_AGE_MAX))
@@ -159,7 +159,8 @@ impl Session {
                     None => needs_every_group(op, args),
                 },
             });
-        let may_be_stale = op.is_read() && self.read_mode.allows_stale() && self.transaction.is_none();
+        let may_be_stale =
+            op.is_read() && self.settings.read_mode.allows_stale() && self.transaction.is_none();
         is_for_first && !may_be_stale
     }
 
@@ -204,7 +205,8 @@ impl Session {
         if let Err(refusal) = self.submit_probe(desk, (FIRST, op), args, burst) {
             return refusal;
         }
-        (self.login.resume_at, self.login.is_probing, desk.access.asked_at) = (self.planned, true, desk.now);
+        (self.login.resume_at, self.login.is_probing, desk.access.asked_at) =
+            (self.output.planned, true, desk.now);
         Refusal::Wait(Stop::Waiting)
     }
 
@@ -217,18 +219,18 @@ impl Session {
         burst: &Burst,
     ) -> Result<(), Refusal> {
         // A probe must be alone in its range.
-        if burst.answered < self.sequence.last() {
+        if burst.answered < self.in_flight.sequence.last() {
             return Err(Refusal::Wait(Stop::Waiting));
         }
         if !desk.has_room() {
             return Err(Refusal::Wait(Stop::Full));
         }
         let read = Submission { is_part: true, ..desk.submission(handle, op, args.clone()) };
-        let mode = std::mem::replace(&mut self.read_mode, ReadMode::Linearizable);
+        let mode = std::mem::replace(&mut self.settings.read_mode, ReadMode::Linearizable);
         // The counters are those of the clients' commands.
         let (counters, scope) = (desk.counters, self.login.scope.take());
         let submitted = self.submit(desk, read, args, burst);
-        (self.read_mode, desk.counters, self.login.scope) = (mode, counters, scope);
+        (self.settings.read_mode, desk.counters, self.login.scope) = (mode, counters, scope);
         submitted?;
         desk.plans.insert(desk.plans.len() - 1, Plan::Span(SpanPlan(Boundary::Probe { is_attempt: false })));
         Ok(())

@@ -44,7 +44,7 @@ fn sent(client: &mut Client) -> Vec<Op> {
 fn answer_probe(client: &mut Client, outcome: Dropped) {
     assert_eq!(sent(client), [Op::Users]);
     *client.session.flow.dropped() = Some(outcome);
-    client.session.flow.set_answered(client.session.planned);
+    client.session.flow.set_answered(client.session.output.planned);
 }
 
 #[test]
@@ -99,13 +99,13 @@ fn a_subscription_waits_while_the_node_loads_and_is_closed_if_no_leader_appears(
         for outcome in [Dropped::Reply("+OK\r\n".into()), Dropped::Failed(Failure::NoLeader)] {
             let (mut client, has_leader) = (loading(Options::at("")), matches!(outcome, Dropped::Reply(_)));
             assert_eq!(client.ask(command) + &ask_after(&mut client, 60_000, command), "");
-            assert!(!client.session.closing);
+            assert!(!client.session.input.is_closing);
             client.set_loading(false);
             ask_after(&mut client, 5_000, command);
             answer_probe(&mut client, outcome);
             let reply = client.ask(command);
             assert_eq!((reply.starts_with("*3"), reply.is_empty()), (has_leader, !has_leader), "{reply}");
-            assert_eq!(client.session.closing, !has_leader);
+            assert_eq!(client.session.input.is_closing, !has_leader);
         }
     }
 }
@@ -120,7 +120,10 @@ fn a_login_that_the_node_cannot_check_yet_gets_no_error() {
         }
         assert_eq!(client.ask(command), "", "{command}");
         if !is_known_in_time {
-            assert_eq!((&ask_after(&mut client, 3_000, command)[..], client.session.closing), ("", true));
+            assert_eq!(
+                (&ask_after(&mut client, 3_000, command)[..], client.session.input.is_closing),
+                ("", true)
+            );
             continue;
         }
         client.set_loading(false);
@@ -142,7 +145,7 @@ fn select_is_not_refused_by_the_level_of_a_node_that_has_not_caught_up() {
     client.ask("SELECT 1");
     assert_eq!(sent(&mut client), [Op::Dbsize]);
     *client.session.flow.dropped() = Some(Dropped::Failed(Failure::NoLeader));
-    client.session.flow.set_answered(client.session.planned);
+    client.session.flow.set_answered(client.session.output.planned);
     assert_eq!(client.ask("SELECT 1"), "+OK\r\n");
 }
 
@@ -169,7 +172,7 @@ fn discovery_needs_a_login_and_no_permission() {
     assert!(client.ask("SUBSCRIBE +switch-master +replica-reconf-done").starts_with("*3"));
     publish(&client, 2, "app", "on nopass +set");
     client.ask("PING");
-    assert!(!client.session.closing);
+    assert!(!client.session.input.is_closing);
 }
 
 #[test]
@@ -197,7 +200,7 @@ fn only_commands_that_reach_beyond_their_keys_carry_the_rules() {
     let mut client = Client::new();
     client.ask("KEYS *");
     assert_eq!(sent(&mut client), [Op::Keys]);
-    client.session.flow.set_answered(client.session.planned);
+    client.session.flow.set_answered(client.session.output.planned);
     publish(&client, 1, "default", "on nopass ~a* +@all");
     client.ask("KEYS *\r\nGET a\r\nSET a 1");
     assert_eq!(sent(&mut client), [Op::Scope, Op::Keys, Op::Get, Op::Set]);

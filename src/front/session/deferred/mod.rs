@@ -8,7 +8,6 @@ use super::local::staleness::LastRead;
 use super::route::{CROSS_KEYS, Target, owner};
 use super::{Burst, Desk, REMOVED, Session, Stop, Taken, wrong_number};
 use crate::arguments::Args;
-use crate::batching::lane::Lane;
 use crate::batching::reply_size::batch_bytes;
 use crate::shared::partition::{Request, Responder, Response, Write};
 use quorate_resp::command::{Command, Flags, Kind, Local};
@@ -78,7 +77,7 @@ impl Session {
     }
     /// Call it after a change of a mode.
     pub(crate) fn review_fallback(&mut self) {
-        self.partition.is_on = self.partition.defers || self.read_mode.allows_stale();
+        self.partition.is_on = self.partition.defers || self.settings.read_mode.allows_stale();
     }
 
     /// Sees each valid and permitted command of a connection that has a fallback. `None` lets the command take the usual way.
@@ -92,7 +91,7 @@ impl Session {
     ) -> Option<Taken> {
         let op = match command.kind {
             Kind::Local(Local::Client)
-                if args.is(1, "STALENESS") && burst.answered < self.sequence.last() =>
+                if args.is(1, "STALENESS") && burst.answered < self.in_flight.sequence.last() =>
             {
                 return Some(Taken::Not(Stop::Waiting));
             }
@@ -103,15 +102,15 @@ impl Session {
             self.partition.last_read.begin(desk.now);
         }
         let is_write = command.flags.has(Flags::WRITE) || matches!(op, Op::Eval | Op::Evalsha | Op::Exec);
-        let has_begun = self.upload.is_some() || self.blocked.is_some();
+        let has_begun = self.current.upload.is_some() || self.current.blocked.is_some();
         if !self.partition.defers || !is_write || has_begun || op == Op::Exec && self.transaction.is_none() {
             return None;
         }
         let target = match if op == Op::Once { Target::Several } else { self.route(desk, op, args) } {
-            Target::Group(handle) if Lane::of(desk.groups[handle].id).is_some() => Target::Several,
+            Target::Group(handle) if desk.groups[handle].id.is_class() => Target::Several,
             target => target,
         };
-        let is_committed = self.partition.committed_at == Some(self.planned);
+        let is_committed = self.partition.committed_at == Some(self.output.planned);
         let error = match target {
             Target::Group(handle) if !is_committed && !must_queue(desk, handle) => return None,
             Target::Several if desk.fronts.partition().queued() == 0 => return None,
@@ -145,7 +144,7 @@ impl Session {
             && !args.is(0, "ONCE")
             && is_queueable(op, args.from(first))
             && group_of(desk, op, args, first).is_some_and(|handle| must_queue(desk, handle));
-        self.partition.committed_at = commits.then_some(self.planned);
+        self.partition.committed_at = commits.then_some(self.output.planned);
         commits
     }
 
@@ -217,7 +216,7 @@ impl Session {
         (args, first): (Args, usize),
         burst: &Burst,
     ) -> Taken {
-        if burst.answered < self.sequence.last() {
+        if burst.answered < self.in_flight.sequence.last() {
             return Taken::Not(Stop::Waiting);
         }
         let (group, bytes) = (&desk.groups[handle], batch_bytes(args.from(first)));
@@ -237,8 +236,8 @@ impl Session {
         let mut command = Vec::with_capacity(bytes);
         batch::write(&mut command, op, 0, args.from(first));
         let (user, credentials) = (self.user_name().into(), self.unconfirmed_credentials(desk));
-        let write = Write { group: group.id, user, credentials, version, command: command.into() };
-        let may_wait = !desk.fronts.partition().is_cut_off(group.id, &group.view);
+        let write = Write { group: group.id.group(), user, credentials, version, command: command.into() };
+        let may_wait = !desk.fronts.partition().is_cut_off(group.id.group(), &group.view);
         self.ask_queue(desk, |responder| Request::Write { write, may_wait, responder })
     }
 
@@ -248,8 +247,8 @@ impl Session {
             return Taken::Yes;
         };
         let (response, hub) = (Response::default(), desk.fronts.hub().clone());
-        self.partition.waiting = Some((self.planned, response.clone()));
-        queue(request(Responder { response, version: self.version, hub, shard: desk.shard }));
+        self.partition.waiting = Some((self.output.planned, response.clone()));
+        queue(request(Responder { response, version: self.settings.version, hub, shard: desk.shard }));
         // A connection that has stopped for this reason runs in every turn, and the responder causes one.
         Taken::Not(Stop::Full)
     }
@@ -258,7 +257,7 @@ impl Session {
     #[cold]
     pub(crate) fn resume_queued(&mut self, desk: &mut Desk) -> Option<Taken> {
         let (planned, response) =
-            self.partition.waiting.take().filter(|(planned, _)| *planned == self.planned)?;
+            self.partition.waiting.take().filter(|(planned, _)| *planned == self.output.planned)?;
         if let Some(reply) = response.get() {
             self.reply(desk, |out| out.raw(reply));
             return Some(Taken::Yes);
@@ -281,7 +280,9 @@ fn must_queue(desk: &Desk, handle: Handle) -> bool {
     let (group, partition) = (&desk.groups[handle], desk.fronts.partition());
     let lacks_leader = group.view.is_member && group.view.leader.get() == 0;
     !group.view.availability.is_eventual
-        && (lacks_leader || partition.is_cut_off(group.id, &group.view) || partition.has_queued(group.id))
+        && (lacks_leader
+            || partition.is_cut_off(group.id.group(), &group.view)
+            || partition.has_queued(group.id.group()))
 }
 
 #[cfg(test)]

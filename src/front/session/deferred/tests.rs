@@ -22,7 +22,7 @@ fn deferring() -> (Client, Receiver<Request>) {
 
 fn answer_all(client: &mut Client) {
     client.leave();
-    client.session.flow.set_answered(client.session.planned);
+    client.session.flow.set_answered(client.session.output.planned);
 }
 
 #[test]

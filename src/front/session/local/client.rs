@@ -30,7 +30,7 @@ pub(crate) fn set_name(session: &Session, desk: &mut Desk, name: &[u8]) -> Resul
 pub(crate) fn set_relaxed(session: &mut Session, desk: &mut Desk, chosen: Option<bool>) {
     let mut accounts = session.login.account.iter().chain(desk.access.table.users.get(DEFAULT));
     let is_relaxed = chosen.or_else(|| accounts.find_map(|account| account.user.is_relaxed)) == Some(true);
-    (session.chosen_order, session.sequence.is_relaxed) = (chosen, is_relaxed);
+    (session.settings.chosen_order, session.in_flight.sequence.is_relaxed) = (chosen, is_relaxed);
     if let Some(identity) = identity(session, desk) {
         identity.is_relaxed = is_relaxed;
     }
@@ -123,15 +123,15 @@ fn set_info(session: &Session, desk: &mut Desk, args: Args) -> Result<(), String
 /// ON is answered; OFF and SKIP are not, and SKIP changes nothing while replies are off.
 fn reply(session: &mut Session, desk: &mut Desk, args: Args) {
     if args.is(2, "ON") {
-        session.replies = Replies::On;
+        session.output.replies = Replies::On;
         session.reply(desk, |out| out.ok());
     } else if args.is(2, "OFF") {
-        session.replies = Replies::Off;
+        session.output.replies = Replies::Off;
         session.no_reply(desk);
     } else if args.is(2, "SKIP") {
         session.no_reply(desk);
-        if session.replies == Replies::On {
-            session.replies = Replies::SkipNext;
+        if session.output.replies == Replies::On {
+            session.output.replies = Replies::SkipNext;
         }
     } else {
         session.error(desk, "ERR syntax error");

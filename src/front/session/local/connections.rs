@@ -28,12 +28,13 @@ fn request(desk: &Desk) -> u64 {
 
 /// Whether a `CLIENT` command has what it needs from the other shards. It asks them at the first call.
 pub(crate) fn is_ready(session: &mut Session, desk: &Desk, args: Args) -> bool {
-    if desk.fronts.shards() == 1 || !args.is(1, "LIST") && !args.is(1, "KILL") {
+    if desk.fronts.count() == 1 || !args.is(1, "LIST") && !args.is(1, "KILL") {
         return true;
     }
-    session.census.get_or_insert_with(|| request(desk));
+    session.current.census.get_or_insert_with(|| request(desk));
     // A shard that has drained answers no more.
     session
+        .current
         .census
         .take_if(|request| desk.draining || desk.fronts.census().has_answers(*request, desk.shard))
         .is_some()
@@ -152,7 +153,7 @@ pub(super) fn kill(session: &mut Session, desk: &mut Desk, args: Args) {
             count += 1;
             match Some(connection.id) == own {
                 // It still gets this reply.
-                true => session.closing = true,
+                true => session.input.is_closing = true,
                 false => _ = lock(&desk.fronts.census().shards[shard]).killed.insert(connection.id),
             }
         }

@@ -40,7 +40,7 @@ pub(crate) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: 
         Local::Ping => ping(session, desk, args),
         Local::Quit => {
             session.reply(desk, |out| out.ok());
-            session.closing = true;
+            session.input.is_closing = true;
         }
         // Cluster clients send READONLY by themselves, so it must not weaken reads.
         Local::Readonly | Local::Readwrite => session.reply(desk, |out| out.ok()),
@@ -61,7 +61,7 @@ pub(crate) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: 
         Local::Multi => session.multi(desk),
         Local::Discard => session.discard(desk),
         Local::Unwatch => {
-            session.watch = 0;
+            session.watch.token = 0;
             session.reply(desk, |out| out.ok());
         }
     }
@@ -70,7 +70,7 @@ pub(crate) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: 
 /// Writes a reply that tells of what is on the desk.
 pub(crate) fn compose(session: &mut Session, desk: &mut Desk, write: impl FnOnce(&Desk, &mut Writer)) {
     let mut bytes = Vec::new();
-    write(desk, &mut Writer::new(&mut bytes, session.version));
+    write(desk, &mut Writer::new(&mut bytes, session.settings.version));
     session.reply(desk, |out| out.raw(&bytes));
 }
 
@@ -177,7 +177,7 @@ fn greeting<'a>(args: Args<'a>) -> Result<Greeting<'a>, usize> {
 
 fn hello(session: &mut Session, desk: &mut Desk, args: Args) {
     let version = match args.get(1).map(integer) {
-        None => session.version,
+        None => session.settings.version,
         Some(Some(2)) => Version::Resp2,
         Some(Some(3)) => Version::Resp3,
         Some(Some(_)) => return session.error(desk, "NOPROTO unsupported protocol version"),
@@ -195,7 +195,7 @@ fn hello(session: &mut Session, desk: &mut Desk, args: Args) {
     {
         return session.error(desk, &error);
     }
-    if !session.authenticated {
+    if !session.login.is_authenticated {
         return session.error(desk, HELLO_NEEDS_AUTH);
     }
     if let Some(name) = greeting.name
@@ -203,7 +203,7 @@ fn hello(session: &mut Session, desk: &mut Desk, args: Args) {
     {
         return session.error(desk, &text);
     }
-    session.version = version;
+    session.settings.version = version;
     let id = client::identity(session, desk).map_or(0, |identity| {
         identity.version = version;
         identity.id
@@ -243,8 +243,8 @@ fn ping(session: &mut Session, desk: &mut Desk, args: Args) {
 fn reset(session: &mut Session, desk: &mut Desk) {
     session.end_transaction();
     session.unsubscribe_all(desk);
-    session.version = Version::Resp2;
-    session.replies = Replies::On;
+    session.settings.version = Version::Resp2;
+    session.output.replies = Replies::On;
     client::set_relaxed(session, desk, None);
     read_mode::set(session, desk, Default::default());
     session.set_deferring(false);

@@ -57,7 +57,7 @@ impl Session {
     /// In RESP2 a subscriber could not tell replies from messages, so it may send only a few commands.
     #[inline]
     pub(crate) fn is_listening_only(&self) -> bool {
-        self.is_subscriber && self.version == Version::Resp2
+        self.is_subscriber && self.settings.version == Version::Resp2
     }
 
     /// Refuses a command that such a subscriber may not send. Returns whether it did.
@@ -125,7 +125,7 @@ pub(crate) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: 
     };
     let mut confirmations = Vec::new();
     let mut confirm = |name: Option<&[u8]>, [channels, patterns, shard_channels]: [usize; 3]| {
-        let mut out = Writer::new(&mut confirmations, session.version);
+        let mut out = Writer::new(&mut confirmations, session.settings.version);
         out.push(3);
         out.bulk(&kind);
         out.bulk_or_null(name);

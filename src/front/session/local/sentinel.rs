@@ -69,7 +69,7 @@ pub(crate) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
     let outcome = match desk.groups.routes() {
         Some(routes) => {
             let (name, out) =
-                (args.get(2).unwrap_or_default(), &mut Writer::new(&mut bytes, session.version));
+                (args.get(2).unwrap_or_default(), &mut Writer::new(&mut bytes, session.settings.version));
             Sentinel::new(session, desk, routes).write(known.name, name, guess, out)
         }
         None => Err("ERR this server has no classes".into()),

@@ -42,7 +42,7 @@ impl LastRead {
 
     /// The read goes to the replica of `group`, in a mode that allows stale answers.
     pub fn note(&mut self, group: &Group, mode: ReadMode) {
-        if self.parts.last().is_some_and(|part| part.group == group.id) {
+        if self.parts.last().is_some_and(|part| part.group == group.id.group()) {
             return;
         }
         let availability = &group.view.availability;
@@ -58,7 +58,7 @@ impl LastRead {
         };
         let is_degrading = matches!(mode, ReadMode::Degrade(_));
         let degraded = is_degrading.then(|| availability.degraded.get());
-        self.parts.push(Part { group: group.id, staleness_ms, degraded });
+        self.parts.push(Part { group: group.id.group(), staleness_ms, degraded });
     }
 }
 

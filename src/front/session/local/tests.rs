@@ -127,7 +127,7 @@ fn hello_decides_the_version_of_what_follows_and_of_itself() {
 fn quit_is_answered_and_nothing_follows() {
     let mut client = Client::new();
     assert_eq!(client.ask("QUIT\r\nPING"), "+OK\r\n");
-    assert!(client.session.closing);
+    assert!(client.session.input.is_closing);
 }
 
 #[test]
@@ -313,7 +313,7 @@ fn every_local_command_answers_odd_arguments() {
                 let line = Vec::from_iter([command.name, subcommand].into_iter().chain(args)).join(" ");
                 let mut client = Client::new();
                 client.ask(&line);
-                assert_eq!(client.session.planned, 1, "{line}");
+                assert_eq!(client.session.output.planned, 1, "{line}");
             }
         }
     }

@@ -18,7 +18,7 @@ const POLL: Duration = Duration::from_millis(10);
 #[derive(Debug, Default)]
 pub(crate) struct Written {
     /// The group of the last write, unless a `WAIT` has followed.
-    last: Option<GroupId>,
+    last: Option<crate::batching::destination::Destination>,
     has_first: bool,
     /// The fewest copies that an acknowledgement of another group has proved.
     fewest: Option<usize>,
@@ -69,9 +69,9 @@ impl Written {
         match view.availability.is_eventual {
             // It goes to every group, and writes no key.
             _ if op == Op::Script => return,
-            _ if *id == GROUP_ONE => self.has_first = true,
-            true if view.is_member => _ = self.open.insert(*id, LastWrite::Submitted),
-            true => _ = self.open.insert(*id, LastWrite::Forwarded),
+            _ if *id == GROUP_ONE.into() => self.has_first = true,
+            true if view.is_member => _ = self.open.insert(id.group(), LastWrite::Submitted),
+            true => _ = self.open.insert(id.group(), LastWrite::Forwarded),
             false => {
                 let copies =
                     (view.availability.voters.len() / 2).min(view.availability.quorum.saturating_sub(1));
@@ -108,29 +108,31 @@ pub(super) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
     if let Err(error) = parse(args) {
         return session.error(desk, error);
     }
-    let is_unanswered = !session.written.open.is_empty() && session.flow.answered() < session.sequence.last();
+    let is_unanswered = !session.in_flight.written.open.is_empty()
+        && session.flow.answered() < session.in_flight.sequence.last();
     // A queued write is on this node alone.
     let is_queued = session.partition.is_on && 0 < desk.fronts.partition().queued();
-    let copies = if is_unanswered || is_queued { 0 } else { session.written.copies(desk).0 };
+    let copies = if is_unanswered || is_queued { 0 } else { session.in_flight.written.copies(desk).0 };
     session.reply(desk, |out| out.integer(copies as i64));
 }
 
 /// Takes a `WAIT` outside a transaction.
 pub(crate) fn take(session: &mut Session, desk: &mut Desk, args: Args, burst: &Burst) -> Taken {
     if let Ok((wanted, timeout_ms)) = parse(args)
-        && !session.written.open.is_empty()
+        && !session.in_flight.written.open.is_empty()
     {
-        if burst.answered < session.sequence.last() {
+        if burst.answered < session.in_flight.sequence.last() {
             return Taken::Not(Stop::Waiting);
         }
-        let waited = desk.now.since(*session.written.since.get_or_insert(desk.now));
+        let waited = desk.now.since(*session.in_flight.written.since.get_or_insert(desk.now));
         let is_late = timeout_ms != 0 && Duration::from_millis(timeout_ms) <= waited;
-        let (copies, most) = session.written.copies(desk);
-        if (copies as i64) < wanted && copies < most && !is_late && !session.is_ending && !desk.draining {
+        let (copies, most) = session.in_flight.written.copies(desk);
+        if (copies as i64) < wanted && copies < most && !is_late && !session.input.is_ending && !desk.draining
+        {
             return Taken::Not(session.park(desk, desk.now.after(POLL)));
         }
     }
-    session.written.since = None;
+    session.in_flight.written.since = None;
     answer(session, desk, args);
     Taken::Yes
 }

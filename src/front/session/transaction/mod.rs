@@ -5,7 +5,7 @@
 //! node before `EXEC`, so one that is refused or discarded has no effect. The store keeps the watched keys; a connection only keeps the token
 //! of its last `WATCH`.
 //!
-//! A transaction runs in the group of its watched keys and queued commands, in group 1 if it has no keys, or in a lane (`partitions`).
+//! A transaction runs in the group of its watched keys and queued commands, in group 1 if it has no keys, or through the coordinator (`partitions`).
 
 use super::acl::commands::is_change;
 use super::groups::{FIRST, Handle};
@@ -14,10 +14,10 @@ use super::route::{CROSS_TRANSACTION, owner};
 use super::upload::is_large;
 use super::{Burst, Desk, OUT_OF_MEMORY, Refusal, Session, Stop, Submission, Taken};
 use crate::arguments::Args;
+use crate::batching::destination::Destination;
 use crate::batching::gather::Cost;
-use crate::batching::lane::Lane;
 use crate::batching::reply_size::{self, Largest, batch_bytes};
-use quorate_core::base::{GroupId, Number, level};
+use quorate_core::base::{Number, level};
 use quorate_core::limits::{ARGUMENTS_MAX, BATCH_BYTES_MAX, REPLY_BYTES_MAX};
 use quorate_resp::Op;
 use quorate_resp::batch::{Frames, write_frame_part};
@@ -44,7 +44,7 @@ pub(crate) struct Queue {
     /// The bytes at the end of `steps` that belong to a command which is partly copied.
     partial: usize,
     /// The group of the queued keys, by the routes of `Groups::version` `version`.
-    group: Option<GroupId>,
+    group: Option<Destination>,
     version: u64,
     /// Bytes queued by all connections. This queue's share is taken off when it is dropped, also with its connection.
     total: Number,
@@ -104,14 +104,17 @@ impl Session {
     }
 
     pub(crate) fn end_transaction(&mut self) {
-        (self.transaction, self.watch) = (None, 0);
+        (self.transaction, self.watch.token) = (None, 0);
     }
 
     /// The group to which the watched keys and the queued commands bind the transaction. Fails if new routes have separated them.
-    pub(crate) fn transaction_group(&mut self, desk: &mut Desk) -> Result<Option<GroupId>, &'static str> {
+    pub(crate) fn transaction_group(&mut self, desk: &mut Desk) -> Result<Option<Destination>, &'static str> {
         let version = desk.groups.version();
-        let watched =
-            self.watched.filter(|(_, at)| self.watch != 0 && *at == version).map(|(group, _)| group);
+        let watched = self
+            .watch
+            .destination
+            .filter(|(_, at)| self.watch.token != 0 && *at == version)
+            .map(|(group, _)| group);
         let Some(Transaction::Open(queue)) = &mut self.transaction else { return Ok(watched) };
         if queue.version != version
             && let Some(routes) = desk.groups.routes().cloned()
@@ -121,8 +124,8 @@ impl Session {
                 .filter_map(|step| step.command().filter(|step| step.op.group() != Group::Pubsub))
             {
                 let group = match owner(&routes.router, step.op, step.args()) {
-                    None => desk.lane_for(step.op, &Vec::from_iter(step.args()))?,
-                    group => group,
+                    None => desk.class_for(step.op, &Vec::from_iter(step.args()))?,
+                    group => group.map(Destination::Group),
                 };
                 bound = Some(
                     group
@@ -137,7 +140,9 @@ impl Session {
 
     /// After a change of the routes, a watched key may belong to a group that does not know of the watch. So the watch fails.
     fn check_watched_group(&mut self, desk: &mut Desk) {
-        if self.watch != 0 && self.watched.take_if(|(_, at)| *at != desk.groups.version()).is_some() {
+        if self.watch.token != 0
+            && self.watch.destination.take_if(|(_, at)| *at != desk.groups.version()).is_some()
+        {
             self.fail_watch(desk);
         }
     }
@@ -155,9 +160,9 @@ impl Session {
 
     /// The client may not have waited for the reply to a `WATCH` that is refused. The store never sees this token, so `EXEC` returns nil.
     pub(crate) fn fail_watch(&mut self, desk: &mut Desk) {
-        self.watched = self.watched.filter(|_| self.watch != 0);
+        self.watch.destination = self.watch.destination.filter(|_| self.watch.token != 0);
         desk.watches += 1;
-        self.watch = desk.watches;
+        self.watch.token = desk.watches;
     }
 
     fn abort(&mut self, desk: &mut Desk, error: &str) {
@@ -226,13 +231,13 @@ impl Session {
         let selects = what == Local::Select
             && local::integer(args.at(1))
                 .and_then(quorate_resp::database::of_number)
-                .is_some_and(|it| it != self.database);
+                .is_some_and(|it| it != self.settings.database);
         if sets_user || subscribes || selects || what == Local::Client && sets_client {
             return Err(NOT_ALLOWED.to_string());
         }
-        self.captured = Some(Vec::new());
+        self.output.captured = Some(Vec::new());
         local::answer(what, self, desk, args);
-        let reply = self.captured.take().unwrap_or_default();
+        let reply = self.output.captured.take().unwrap_or_default();
         // Redis checks a subcommand's name and arity when it queues it.
         let is_invalid = reply.starts_with(b"-ERR unknown subcommand")
             || what != Local::Ping && reply.starts_with(b"-ERR wrong number of arguments");
@@ -302,22 +307,24 @@ impl Session {
             self.abort(desk, &error);
             return Taken::Yes;
         }
-        if self.watch != 0 && self.flow.answered() < self.last_watch {
+        if self.watch.token != 0 && self.flow.answered() < self.watch.after_last {
             self.transaction = Some(Transaction::Open(queue));
             return Taken::Not(Stop::Waiting);
         }
         // A WATCH with an unknown outcome can take effect after the reads that it should protect, and so miss a write between them.
-        if self.watch != 0 && self.before_watch < self.flow.last_uncertain() {
+        if self.watch.token != 0 && self.watch.before_first < self.flow.last_uncertain() {
             self.fail_watch(desk);
         }
         self.check_watched_group(desk);
-        let ticket = self.ticket(desk, self.watch).encode();
-        let id = desk.groups[handle].id;
-        let watches = Lane::of(id).map(|_| self.watched_partitions(desk, id));
+        let ticket = self.ticket(desk, self.watch.token).encode();
+        let (is_class, is_partition) =
+            (desk.groups[handle].id.is_class(), desk.groups[handle].class.is_some());
+        let watches = (is_class || is_partition).then(|| self.exec_argument(desk, handle));
         let bytes = EXEC_OVERHEAD + queue.steps.len() + watches.as_ref().map_or(0, Vec::len);
-        let (handle, cost) = if watches.is_some() {
-            let (lane, reply) = desk.plan_exec(handle, &queue.steps, self.watch != 0 || name.is_some());
-            (lane, Cost { growth: 0, reply })
+        let (handle, cost) = if is_class {
+            let (class, reply) =
+                desk.plan_exec(handle, &queue.steps, self.watch.token != 0 || name.is_some());
+            (class, Cost { growth: 0, reply })
         } else {
             (handle, cost(&mut desk.groups[handle].largest, &queue.steps))
         };
@@ -346,30 +353,34 @@ impl Session {
     pub(crate) fn watch(&mut self, desk: &mut Desk, handle: Handle, args: Args, burst: &Burst) -> Taken {
         self.check_watched_group(desk);
         let token = desk.watches + 1;
-        let (tickets, watches) = match desk.groups[handle].lane {
+        let (tickets, watches) = match desk.groups[handle].class {
             Some(_) => self.extend_watches(desk, token, &Vec::from_iter(args.from(1))),
-            None => (self.ticket(desk, token).encode_after(self.watch).to_vec(), Vec::new()),
+            None => (self.ticket(desk, token).encode_after(self.watch.token).to_vec(), Vec::new()),
         };
         let arguments = once(&tickets[..]).chain(args.from(1).map(|key| -> &[u8] { key }));
         let cost = Cost { growth: 0, reply: reply_size::SMALL_BYTES };
         let bytes = batch_bytes(arguments.clone());
-        if self.watch == 0 {
-            self.before_watch = self.planned;
+        if self.watch.token == 0 {
+            self.watch.before_first = self.output.planned;
         }
         if is_large(bytes, &arguments) {
             self.error(desk, &format!("ERR WATCH exceeds {BATCH_BYTES_MAX} bytes or {ARGUMENTS_MAX} arguments; watch fewer keys at once"));
         } else {
             let watch = Submission { handle, op: Op::Watch, bytes, cost, is_part: false };
             match self.submit(desk, watch, arguments, burst) {
-                Ok(()) => self.last_watch = self.planned,
+                Ok(()) => self.watch.after_last = self.output.planned,
                 Err(Refusal::Error(error)) => self.error(desk, &error),
                 Err(Refusal::Wait(stop)) => return Taken::Not(stop),
             }
         }
-        let (group, earlier) = (desk.groups[handle].id, self.watched.filter(|_| self.watch != 0));
-        (desk.watches, self.watch) = (token, token);
-        self.partitions.watches.extend(watches.into_iter().map(|(group, locks)| (group, (token, locks))));
-        self.watched = Some((
+        let (group, earlier) =
+            (desk.groups[handle].id, self.watch.destination.filter(|_| self.watch.token != 0));
+        (desk.watches, self.watch.token) = (token, token);
+        self.in_flight
+            .partitions
+            .watches
+            .extend(watches.into_iter().map(|(group, locks)| (group, (token, locks))));
+        self.watch.destination = Some((
             earlier.and_then(|(bound, _)| desk.join(bound, group)).unwrap_or(group),
             desk.groups.version(),
         ));

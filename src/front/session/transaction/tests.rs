@@ -50,7 +50,7 @@ fn exec_that_must_wait_for_an_earlier_read_keeps_its_commands() {
     assert_eq!(batches(&mut client), [[Op::Get]]);
     assert_eq!(client.run(b"EXEC\r\n").stop, Stop::Waiting);
     assert!(0 < client.desk.queued_bytes.get());
-    client.session.flow.set_answered(client.session.planned);
+    client.session.flow.set_answered(client.session.output.planned);
     client.ask("EXEC");
     assert_eq!(batches(&mut client), [[Op::Exec]]);
 }

@@ -9,6 +9,7 @@
 //! A node without a replica sees neither changes nor other nodes' clients. Its front ends fill *polled* queues with their own, and ask
 //! the store about the others (`contention`).
 
+use crate::batching::destination::Destination;
 use quorate_core::base::{GroupId, Instant, SortedMap, SortedSet};
 use quorate_resp::waiting::{ANY_KIND, LIST, Notice, SORTED_SET, Status};
 use std::ops::RangeInclusive;
@@ -35,7 +36,7 @@ pub(crate) enum Turn {
 }
 
 struct Waiter {
-    group: GroupId,
+    group: Destination,
     /// Rises with each client that begins to wait.
     ticket: u64,
     queues: SortedSet<QueueId>,
@@ -185,7 +186,8 @@ impl Queues {
         }
     }
 
-    pub fn apply(&mut self, group: GroupId, notice: &Notice, is_polled: bool) {
+    pub fn apply(&mut self, group: impl Into<Destination>, notice: &Notice, is_polled: bool) {
+        let group = group.into();
         for (key, _) in notice.keys.iter().filter(|(_, is_ready)| !is_ready) {
             if let Some(queue) = self.queues.get_mut(&(*key, notice.kind)) {
                 queue.is_polled = is_polled;
@@ -207,7 +209,7 @@ impl Queues {
         }
     }
 
-    fn add(&mut self, group: GroupId, notice: &Notice, ids: SortedSet<QueueId>, is_polled: bool) {
+    fn add(&mut self, group: Destination, notice: &Notice, ids: SortedSet<QueueId>, is_polled: bool) {
         let (ticket, local) = (self.next_ticket, self.locals.get(&notice.connection));
         self.next_ticket += 1;
         for id in &ids {

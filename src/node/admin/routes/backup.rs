@@ -16,7 +16,7 @@ use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{Arrange, Digest, GROUP_ONE, GroupId, Number, level};
 use quorate_core::wire::hop::Failure;
 use quorate_front::shared::caller::Caller;
-use quorate_front::shared::transactions::Lane;
+use quorate_front::shared::transactions::Coordination;
 use quorate_resp::coordination::is_transactional;
 use quorate_runtime::http::message::{Request, Response};
 use std::io;
@@ -49,7 +49,8 @@ pub(in crate::admin) async fn survey(context: &Context) -> Response {
         Err(refusal) => return refusal,
     };
     // Once group 1 has answered a read, the directory has every catalog that was committed before.
-    let stale = submit(caller, GROUP_ONE, Marker([0; 32]), false).await.err();
+    let stale =
+        submit(caller, Target::Group { id: GROUP_ONE, is_ordered: false }, Marker([0; 32])).await.err();
     let (groups, roll) = (directory.latest(), directory.roster().latest());
     let members = roll.membership.members.iter().filter(|member| !member.admin.is_empty());
     let sizes = groups.all.values().map(|group| (group.id.0, group.store.memory.get()));
@@ -76,10 +77,21 @@ pub(in crate::admin) async fn barrier(context: &Context, request: &Request) -> R
     let (Ok(access), Some(class), Ok(marker)) = (access(context), class, request.body[..].try_into()) else {
         return Response::text(400, "the request is invalid; use `quorate ctl backup`\n");
     };
-    match submit(&access.caller, Lane::Barrier.id(class), Marker(marker), true).await {
+    match submit(&access.caller, Target::Class(class), Marker(marker)).await {
         Ok(()) => Response::text(200, ""),
         Err(why) => Response::text(503, format!("a partition of the class {why}\n")),
     }
+}
+
+/// Where a marker goes.
+#[derive(Clone, Copy)]
+enum Target {
+    Group {
+        id: GroupId,
+        is_ordered: bool,
+    },
+    /// All partitions of the class that begins with this group, under a barrier.
+    Class(GroupId),
 }
 
 /// The captures of one `POST /backup/capture`. Dropping it cancels them.
@@ -143,11 +155,11 @@ impl Captured {
             }
         }
         let barrier = whole.zip(marker).map(|(class, marker)| {
-            let ((sender, verdict), caller, lane) =
-                (env::channel(1), caller.clone(), Lane::Barrier.id(class.first_group));
+            let ((sender, verdict), caller, class) =
+                (env::channel(1), caller.clone(), Target::Class(class.first_group));
             let all = Vec::from_iter(captures.iter().map(|(id, ..)| known.all[id].store.captures.clone()));
             submissions.push(env::spawn(async move {
-                sender.send(submit(&caller, lane, marker, true).await).await;
+                sender.send(submit(&caller, class, marker).await).await;
                 all.iter().for_each(|captures| captures.give_up(hash, NO_DATA.into()));
             }));
             verdict
@@ -274,22 +286,21 @@ impl Output<'_> {
 
 /// Submits the marker. If that does not start the capture, it fails the capture.
 async fn trigger(caller: Caller, captures: Captures, group: GroupId, marker: Marker, is_ordered: bool) {
-    let why = submit(&caller, group, marker, is_ordered).await.err();
+    let why = submit(&caller, Target::Group { id: group, is_ordered }, marker).await.err();
     let why = why.map_or(NO_DATA.into(), |why| format!("the group {why}"));
     captures.give_up(marker.hash(), why);
 }
 
 /// The error completes a sentence about the group.
-async fn submit(
-    caller: &Caller,
-    group: GroupId,
-    marker: Marker,
-    is_ordered: bool,
-) -> Result<(), &'static str> {
+async fn submit(caller: &Caller, target: Target, marker: Marker) -> Result<(), &'static str> {
     let until = env::now() + SUBMIT_FOR;
     loop {
         let (give, take) = once();
-        caller.call(group, marker.batch(), is_ordered, move |result| give.give(result));
+        let callback = move |result| give.give(result);
+        match target {
+            Target::Group { id, is_ordered } => caller.call(id, marker.batch(), is_ordered, callback),
+            Target::Class(first) => caller.coordinate(first, Coordination::Barrier, marker.batch(), callback),
+        }
         let left = until.saturating_duration_since(env::now()).max(RETRY_PAUSE);
         let why = match env::timeout(left, take).await {
             Some(Some(Ok(_))) => return Ok(()),
@@ -297,7 +308,7 @@ async fn submit(
             Some(Some(Err(Failure::Witness))) => return Err("has only a witness on this node"),
             Some(Some(Err(Failure::Repairing))) => return Err(REPAIRING),
             // Some captures may have begun, and cannot begin again.
-            Some(Some(Err(Failure::Indeterminate))) if Lane::of(group).is_some() => {
+            Some(Some(Err(Failure::Indeterminate))) if matches!(target, Target::Class(_)) => {
                 return Err("was too slow, or changed its leader");
             }
             Some(Some(Err(Failure::NoGroup))) => "does not exist on this node",

@@ -16,6 +16,10 @@ use std::collections::VecDeque;
 /// The messages per hosted group that may wait for space in the ring. When a node fails, all its groups send at once.
 const OUTGOING_PER_GROUP: usize = 8;
 
+/// The values that may wait for a store on another thread, or for the front end on that thread, before the replica waits too. It takes no
+/// batches of its own clients meanwhile, and cores keep far fewer entries unapplied.
+const BEHIND_STORE_MAX: usize = 64 << 10;
+
 /// The values that found their ring full.
 #[derive(Default)]
 pub(super) struct Waiting {
@@ -25,6 +29,12 @@ pub(super) struct Waiting {
     fetches: VecDeque<LogFetch>,
     pub keeps: VecDeque<(GroupId, Keep)>,
     pub outgoing: VecDeque<Outgoing>,
+}
+
+impl Waiting {
+    pub fn behind_store(&self) -> usize {
+        self.decided.len() + self.answers.len()
+    }
 }
 
 impl<E: Lead + Send> ReplicaAgent<E> {
@@ -49,7 +59,10 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let records = records.inspect(|stored| self.probing.sensor.count_logged(stored.body.len()));
         pass(records, &mut waiting.records, |record| ports.records.push(record));
         self.counts.decided += effects.decided.len() as u64;
+        let is_store_behind = shard.pauses.is_store_apart && !waiting.decided.is_empty();
         let decided = effects.decided.drain(..).filter(|d| match d {
+            // Native clients ask again.
+            Decided::Ask { .. } | Decided::Again { .. } => !is_store_behind,
             Decided::Read { id, slot, .. } if PROBE < *id => {
                 probes.iter_mut().filter(|p| p.0 == *id).for_each(|p| p.1 = Some(*slot));
                 false
@@ -158,10 +171,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         pass(std::iter::empty(), &mut waiting.keeps, |(group, keep)| {
             selections.keeps.push(&mut ports.keeps, group, keep).map_err(|keep| (group, keep))
         });
-        !(waiting.records.is_empty()
-            && waiting.decided.is_empty()
-            && waiting.answers.is_empty()
-            && waiting.fetches.is_empty())
+        let behind_max = if self.shard.pauses.is_store_apart { BEHIND_STORE_MAX } else { 0 };
+        !waiting.records.is_empty() || !waiting.fetches.is_empty() || behind_max < waiting.behind_store()
     }
 }
 

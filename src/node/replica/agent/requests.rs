@@ -16,7 +16,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     pub(super) fn take_requests(&mut self, now: Instant, fresh: impl Fn() -> Instant) -> usize {
         let (mut count, mut taken) = (self.take_backlogs(now), None);
         for _ in 0..BURST_MAX {
-            if !self.is_shared() && self.blocks_ring() {
+            if 0 < self.waiting.behind_store() || !self.is_shared() && self.blocks_ring() {
                 break;
             }
             let Some((group, demand)) = self.selections.demands.pop(&mut self.ports.demands) else { break };

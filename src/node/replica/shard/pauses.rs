@@ -1,6 +1,6 @@
 //! Keeps a long command from costing an election, or failing the requests that wait behind it.
 //!
-//! The store shares its thread with the replica, which is silent while a command runs. Followers usually learn of a commit from the next
+//! A store with a thread of its own needs none of this. Otherwise the replica is silent while a command runs. Followers usually learn of a commit from the next
 //! message, so they would wait for the silent leader, replace it, and only then pause in their turn. Instead:
 //!
 //! 1. A leader announces the commit of an entry that may take long, before its store gets it. So all replicas pause together.
@@ -27,6 +27,8 @@ const GRACE_MAX: Duration = Duration::from_secs(10);
 pub(in crate::replica) struct Pauses {
     /// An entry that may take long is committed. The host sends the messages first, and then clears this.
     pub is_imminent: bool,
+    /// The store shares its thread with no agent that heartbeats and votes pass through.
+    pub is_store_apart: bool,
     /// The end and the length of the first pause of the current series.
     since: Instant,
     first: Duration,
@@ -34,6 +36,10 @@ pub(in crate::replica) struct Pauses {
 }
 
 impl<E: Lead> Shard<E> {
+    pub(crate) fn set_store_apart(&mut self, is_apart: bool) {
+        self.pauses.is_store_apart = is_apart;
+    }
+
     /// The thread has been busy for `pause`. Timeouts were last checked at `checked`.
     pub fn resume(&mut self, now: Instant, pause: Duration, checked: Instant) {
         let Pauses { since, first, until, .. } = &mut self.pauses;

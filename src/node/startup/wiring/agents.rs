@@ -41,38 +41,31 @@ impl Application {
 
 pub(super) struct Agents {
     pub rx: Rx,
-    pub open: Open,
+    pub open: Vec<Open>,
     pub replica: ReplicaAgent<Engine>,
     pub mouth: Option<Mouth>,
     pub log: LogAgent,
-    pub seal: Seal,
+    pub seal: Vec<Seal>,
     pub tx: Tx,
 }
 
 impl Agents {
     pub fn around(self, application: Application) -> Vec<(Role, Box<dyn NodeAgent>)> {
         let Application { store, take, reply, tap, redirects, notice } = application;
-        let agents = [
-            (
-                Role::Rx,
-                redirects
-                    .and_then(|redirects| boxed(self.rx.redirecting_by(redirects).refusing_with(notice))),
-            ),
-            (Role::Open, boxed(self.open)),
-            (Role::Take, take),
-            (Role::Replica, Some(behind(self.mouth, self.replica.tapped(tap)))),
-            (Role::Log, boxed(self.log)),
-            (Role::Store, Some(store)),
-            (Role::Seal, boxed(self.seal)),
-            (Role::Tx, boxed(self.tx)),
-            (Role::Reply, reply),
-        ];
-        let agents: Vec<_> = agents.into_iter().filter_map(|(role, agent)| Some((role, agent?))).collect();
+        let rx = redirects.map(|redirects| self.rx.redirecting_by(redirects).refusing_with(notice));
+        let mut agents = Vec::from_iter(rx.map(|rx| boxed(Role::Rx, rx)));
+        agents.extend(self.open.into_iter().map(|open| boxed(Role::Open, open)));
+        agents.extend(take.map(|take| (Role::Take, take)));
+        agents.push((Role::Replica, behind(self.mouth, self.replica.tapped(tap))));
+        agents.extend([boxed(Role::Log, self.log), (Role::Store, store)]);
+        agents.extend(self.seal.into_iter().map(|seal| boxed(Role::Seal, seal)));
+        agents.push(boxed(Role::Tx, self.tx));
+        agents.extend(reply.map(|reply| (Role::Reply, reply)));
         assert!(agents.iter().all(|(role, agent)| role.agent() == agent.name()));
         agents
     }
 }
 
-fn boxed(agent: impl NodeAgent + 'static) -> Option<Box<dyn NodeAgent>> {
-    Some(Box::new(agent))
+fn boxed(role: Role, agent: impl NodeAgent + 'static) -> (Role, Box<dyn NodeAgent>) {
+    (role, Box::new(agent))
 }

@@ -2,23 +2,28 @@
 
 use super::Ending;
 use super::ports::{self, PeerPort};
+use super::spread::Spread;
 use crate::agent::NodeAgent;
 use crate::groups::Directory;
 use crate::groups::status::{StoreStatus, Told};
 use crate::identity::members;
 use crate::sizes::Sizes;
+use crate::startup::placement::Placement;
 use quorate_core::base::ring::{Consumer, Producer, ring};
 use quorate_core::base::{GROUP_ONE, NodeId, Number, Origin};
 use quorate_core::limits::STAGED_COMMAND_BYTES_MAX;
 use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::wire::hop::{Answer, Demand, PeerNumbers};
+use quorate_front::exchange::{Collect, Collector, Dispatch, Dispatcher, Exchange, ShardDoorbells};
 use quorate_front::replies::plan::Settled;
 use quorate_front::shared::caller::Caller;
 use quorate_front::shared::routes::GroupView;
-use quorate_front::{Facts, Member, Reply, Take, TakePorts, View, exchange};
+use quorate_front::{Facts, Member, Reply, Take, TakePorts, View};
 use quorate_resp::parse::Limits;
 use quorate_runtime::config::Resolved;
+use quorate_runtime::config::cores::{Cores, Role};
 use quorate_runtime::io::driver::{Doorbell, NoDoorbell};
+use quorate_runtime::io::port::SharedPort;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -26,12 +31,15 @@ use std::sync::Arc;
 pub struct Begun {
     /// `take` and `reply`, which need nothing that is stored. The caller may take them out and run them ahead of the others.
     pub clients: Option<[Box<dyn NodeAgent>; 2]>,
+    /// The same for its further front ends.
+    pub(crate) more_clients: Vec<[Box<dyn NodeAgent>; 2]>,
     /// The numbers of an orderly end. All shards of a node share `drain` and `clients`.
     pub ending: Ending,
     pub(super) directory: Directory,
     pub(super) caller: Caller,
     pub(super) shard: u8,
     pub(super) front: FrontEnds,
+    pub(super) spread: Spread,
     pub(super) peer_port: Option<PeerPort>,
     pub(super) view: View,
     pub(super) numbers: BTreeMap<NodeId, PeerNumbers>,
@@ -56,11 +64,9 @@ pub(crate) struct ClientEnds {
 impl Begun {
     /// Drops the client port, for a caller that submits batches itself.
     pub(crate) fn replace_clients(&mut self) -> ClientEnds {
-        let capacity = self.directory.sizes().ring_values;
-        let (demands, answers, refusals) = (ring(capacity), ring(capacity), ring(capacity));
-        self.clients = None;
-        self.front = FrontEnds { demands: demands.1, answers: answers.0, refusals: refusals.0 };
-        ClientEnds { demands: demands.0, answers: answers.1, refusals: refusals.1 }
+        let ends;
+        (self.clients, (self.front, ends)) = (None, client_rings(self.directory.sizes().ring_values));
+        ends
     }
 }
 
@@ -70,37 +76,67 @@ pub fn begin(config: &Resolved, sizes: &Sizes, origin: Origin, charter: &EpochCe
     begin_shards(&Directory::new(config, sizes, charter), origin, &[Arc::new(NoDoorbell)]).remove(0)
 }
 
-/// Begins every shard of a node. `doorbells` has one for each shard, which wakes the thread of its `take` and `reply`.
+/// Begins every shard of a node with one agent for each role. `doorbells` has one for each shard, which wakes the thread of its `take`
+/// and `reply`.
 pub fn begin_shards(directory: &Directory, origin: Origin, doorbells: &[Arc<dyn Doorbell>]) -> Vec<Begun> {
-    let (config, capacity) = (directory.config(), directory.sizes().ring_values);
-    let (first, of_node) = (directory.latest().first().clone(), Ending::default());
+    let placement = Placement::of(&Cores::Number(1));
+    begin_placed(directory, origin, &placement, &|shard, _| doorbells[usize::from(shard)].clone())
+}
+
+/// Begins every shard of a node. `directory` must have been made for `placement`, and `doorbell` wakes a thread of a shard.
+#[doc(hidden)]
+pub fn begin_placed(
+    directory: &Directory,
+    origin: Origin,
+    placement: &Placement,
+    doorbell: &dyn Fn(u8, usize) -> Arc<dyn Doorbell>,
+) -> Vec<Begun> {
+    let (config, capacity, routes) = (directory.config(), directory.sizes().ring_values, directory.routes());
+    let (first, of_node, shards) =
+        (directory.latest().first().clone(), Ending::default(), 0..config.cluster.shards);
     let view = client_view(directory, origin, &of_node);
-    let (halves, caller) = exchange::connect(capacity, &directory.routes(), doorbells);
-    let mut shared = ports::share(doorbells);
-    let begin = |((dispatcher, collector), shard): (_, u8)| {
-        let (client_port, peer_port) = shared[usize::from(shard)].take().unzip();
+    // Front end `f` belongs to shard `f % shards`.
+    let of_thread = |thread| shards.clone().map(move |shard| doorbell(shard, thread));
+    let doorbells = Vec::from_iter(placement.threads_of(Role::Take).flat_map(of_thread));
+    let apart = Vec::from_iter(shards.clone().map(|shard| ShardDoorbells {
+        submitter: doorbell(shard, placement.core_of(Role::Replica)),
+        matcher: doorbell(shard, placement.core_of(Role::Store)),
+    }));
+    let apart = (apart.len() < doorbells.len()).then_some(&apart[..]);
+    let exchange = Exchange::new(capacity, &routes, &doorbells, apart).with_stores(&routes, &doorbells);
+    let (mut apart, caller) = (exchange.shards.into_iter(), exchange.caller);
+    let fronts = exchange.fronts.into_iter().zip(ports::for_clients(&doorbells)).zip(0..);
+    let mut fronts = Vec::from_iter(fronts.map(|((halves, port), number)| Front { number, halves, port }));
+    let begin = |(shard, peer_port): (u8, _)| {
         let (told, store_told) =
             if shard == 0 { (first.told.clone(), first.store.clone()) } else { Default::default() };
-        let (plans, planned) = ring(capacity);
-        let (demand, demands) = ring(capacity);
-        let (answers, answered) = ring(capacity);
-        let (refusals, refused) = ring(capacity);
-        let settled = Settled::default();
-        let ports = TakePorts { plans, demands: demand, settled: settled.clone() };
-        let take = Take::new(client_options(config), view.clone(), ports);
-        let take = take
-            .routing(directory.routes(), shard)
-            .dispatching(dispatcher)
-            .with_users(quorate_front::UserSource::Replica);
-        let take = client_port.into_iter().fold(take, Take::sharing);
-        let reply = Reply::new(planned, answered, refused, settled, None).collecting(collector);
+        let mut spread = Spread { placement: placement.clone(), helpers: Vec::new(), crossings: Vec::new() };
+        let (front, ends) = client_rings(capacity);
+        let mut ends = Some(ends);
+        if let Some(((submitter, matcher), ends)) =
+            apart.next().and_then(|halves| Some((halves, ends.take()?)))
+        {
+            spread.connect(Role::Replica, Role::Store, ends.refusals.arrivals());
+            spread.add(Role::Replica, true, Dispatch { submitter, demands: ends.demands });
+            spread.add(Role::Store, false, Collect { matcher, answers: [ends.answers, ends.refusals] });
+        } else {
+            spread.connect(Role::Take, Role::Replica, front.demands.arrivals());
+            spread.connect(Role::Store, Role::Reply, front.answers.arrivals());
+            spread.connect(Role::Replica, Role::Reply, front.refusals.arrivals());
+        }
+        let own = fronts.extract_if(.., |front| front.number % config.cluster.shards == shard);
+        let mut more_clients = Vec::from_iter(
+            own.map(|it| it.agents(directory, &view, ends.take().unwrap_or_else(|| client_rings(1).1))),
+        );
         Begun {
-            clients: Some([Box::new(take), Box::new(reply)]),
+            clients: Some(more_clients.remove(0)),
+            more_clients,
             ending: Ending { replica: told.drained.clone(), ..of_node.clone() },
             directory: directory.clone(),
             caller: caller.clone(),
             shard,
-            front: FrontEnds { demands, answers, refusals },
+            front,
+            spread,
             peer_port,
             view: view.clone(),
             numbers: members::possible_peers(config).map(|id| (id, PeerNumbers::default())).collect(),
@@ -108,7 +144,34 @@ pub fn begin_shards(directory: &Directory, origin: Origin, doorbells: &[Arc<dyn 
             store_told,
         }
     };
-    halves.into_iter().zip(0..).map(begin).collect()
+    shards.clone().zip(ports::for_peers(shards.len())).map(begin).collect()
+}
+
+fn client_rings(capacity: usize) -> (FrontEnds, ClientEnds) {
+    let (demands, answers, refusals) = (ring(capacity), ring(capacity), ring(capacity));
+    let front = FrontEnds { demands: demands.1, answers: answers.0, refusals: refusals.0 };
+    (front, ClientEnds { demands: demands.0, answers: answers.1, refusals: refusals.1 })
+}
+
+/// What one front end has for itself.
+struct Front {
+    number: u8,
+    halves: (Dispatcher, Collector),
+    port: Option<SharedPort>,
+}
+
+impl Front {
+    /// `ends` lead to the replica and the store if the shard's side of the exchange runs inside this front end, and nowhere otherwise.
+    fn agents(self, directory: &Directory, view: &View, ends: ClientEnds) -> [Box<dyn NodeAgent>; 2] {
+        let ((plans, planned), settled) = (ring(directory.sizes().ring_values), Settled::default());
+        let ports = TakePorts { plans, demands: ends.demands, settled: settled.clone() };
+        let take = Take::new(client_options(directory.config()), view.clone(), ports)
+            .routing(directory.routes(), self.number)
+            .dispatching(self.halves.0)
+            .with_users(quorate_front::UserSource::Replica);
+        let reply = Reply::new(planned, ends.answers, ends.refusals, settled, None).collecting(self.halves.1);
+        [Box::new(self.port.into_iter().fold(take, Take::sharing)), Box::new(reply)]
+    }
 }
 
 /// What the client port may use.

@@ -11,11 +11,15 @@
 mod agents;
 mod front;
 mod ports;
+mod relay;
 mod rings;
+mod spread;
 
 pub(crate) use agents::Application;
-pub use front::{Begun, begin, begin_shards};
+pub use front::{Begun, begin, begin_placed, begin_shards};
 pub(crate) use front::{ClientEnds, client_options};
+pub(crate) use spread::Crossing;
+pub use spread::Helper;
 
 use super::probe::DataPlaneProbe;
 use super::recovery::{Booted, BootedShard, Recovered};
@@ -40,7 +44,7 @@ use quorate_core::base::{GROUP_ONE, NodeId, Number, Origin};
 use quorate_core::catalog::{Catalog, Class};
 use quorate_core::limits::NODES_MAX;
 use quorate_core::protocol::Engine;
-use quorate_core::wire::hop::{LinkEvent, Outgoing, PeerNumbers, SealLink, SealedFrame};
+use quorate_core::wire::hop::{Incoming, LinkEvent, Opened, Outgoing, PeerNumbers, SealLink, SealedFrame};
 use quorate_core::wire::roster::{Roll, Roster};
 use quorate_front::shared::caller::Caller;
 use quorate_runtime::auth::seal::{Renewal, Settings as SealSettings};
@@ -57,6 +61,7 @@ use quorate_runtime::net::rx::{Following, PeerAddress, Rings as RxRings, Rx, Set
 use quorate_runtime::net::tx::Tx;
 use quorate_store::Store;
 use rings::Rings;
+use spread::Spread;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,8 +78,12 @@ pub(crate) const SEND_STALL_MAX: Duration = Duration::from_secs(5);
 
 /// A shard's agents, and what others hold of them.
 pub struct Wired {
-    /// One a role, but for those that run already.
+    /// One for each role of each thread, except those that run already.
     pub agents: Vec<(Role, Box<dyn NodeAgent>)>,
+    /// The agents that connect a role's several threads. There are none unless the shard was begun with a placement.
+    #[doc(hidden)]
+    pub helpers: Vec<Helper>,
+    pub(crate) crossings: Vec<Crossing>,
     /// For the keeper of snapshots.
     pub keeper: snapshots::Ports,
     /// Lets the admin thread send requests to the data plane.
@@ -162,12 +171,13 @@ pub(crate) fn wire_embedded(
 ) -> Wired {
     let Begun { clients, ending, directory, caller, shard, front, view, numbers, told, .. } = begun;
     let (peer_port, store_told) = (begun.peer_port, begun.store_told);
+    let (mut spread, more_clients) = (begun.spread, begun.more_clients);
     let Surroundings { doorbells, keeper: bell, entropy, liars, judges } = around;
     let (config, sizes, roster) = (directory.config(), directory.sizes(), directory.roster().clone());
     let (rings, mouth) = Rings::new(sizes).around(&directory, liars);
     let BootedShard { origin, log, rest, .. } = booted;
     let (ask, questions) = crossbeam::channel::bounded(sizes.errands_max);
-    let (ends, keeper) = rings.connect(front, questions, &roster, bell, doorbells);
+    let (ends, keeper) = rings.connect(front, questions, &roster, (bell, doorbells), &mut spread);
     let (durable, log_told) = (ends.log.durable.clone(), ends.log.told.clone());
     let heard = heard(!log.is_durable(), &durable, &log_told, &store_told, &numbers, &ending);
     let probe = Arc::new(DataPlaneProbe::new(ask, doorbells(Role::Replica)));
@@ -177,13 +187,14 @@ pub(crate) fn wire_embedded(
     let first = directory.latest().first().clone();
     let (continuity, monitor) = own_state(config, &rest.superblock, rest.history, &log_told, &first.store);
     let (levels, peers) = (continuity.levels.clone(), numbers.clone());
-    let (open, offload) = make_open(Open::new(ends.open.0, ends.open.1, numbers.clone()), &directory, judges);
-    let seal = make_seal(config, config.node.id, ends.seal.0, ends.seal.1, ends.seal.2, &numbers);
+    let (open, offload) = make_open(ends.open, &numbers, &directory, judges.then_some(&mut spread));
+    let seal = |(outgoing, links, out)| make_seal(config, config.node.id, outgoing, links, out, &numbers);
+    let seal = ends.seal.into_iter().map(seal).collect();
     let tx = Tx::new(SEND_STALL_MAX, ends.tx.0, ends.tx.1, numbers);
     let mut sight =
         ReplicaSight::new(config.node.id, (&told, &store_told), &view.facts, roster.clone(), log_told);
     sight.peers = peers.clone();
-    let (core, stores) = make_shard(&directory, origin, rest.replicas, offload);
+    let (core, stores) = make_shard(&directory, origin, rest.replicas, offload, &spread);
     let (me, nodes) = (config.node.id, config.cluster.nodes());
     let replies =
         ReplySender::new(GROUP_ONE, ends.replies, told.leader.clone(), (me, nodes), std::iter::empty());
@@ -201,10 +212,13 @@ pub(crate) fn wire_embedded(
     let rx =
         peer_port.into_iter().fold(rx.checking(continuity), |rx, port| port.give_to(rx, doorbells(Role::Rx)));
     let log = make_log(log, ends.log, directory.clone());
-    let agents = Agents { rx, open, replica, mouth, log, seal, tx }.around(application);
-    let (links, store) = (ends.links, store_told);
+    let mut agents = Agents { rx, open, replica, mouth, log, seal, tx }.around(application);
+    agents.extend(more_clients.into_iter().flat_map(|pair| [Role::Take, Role::Reply].into_iter().zip(pair)));
+    let (links, store, Spread { helpers, crossings, .. }) = (ends.links, store_told, spread);
     Wired {
         agents,
+        helpers,
+        crossings,
         roster,
         keys,
         keeper,
@@ -236,6 +250,7 @@ fn make_shard(
     origin: Origin,
     replicas: Vec<Recovered>,
     offload: Option<Offload>,
+    spread: &Spread,
 ) -> (Shard<Engine>, Vec<Store>) {
     let (config, groups) = (directory.config(), directory.latest());
     let (route, reads) = group::waits(config.times.write_wait, config.times.answer_within);
@@ -253,6 +268,7 @@ fn make_shard(
     });
     shard.set_times(config.times.clone());
     shard.set_offload(offload);
+    shard.set_store_apart(spread.placement.is_store_apart());
     let mut stores = Vec::new();
     for Recovered { group: id, engine, store } in replicas {
         match groups.all.get(&id) {
@@ -286,14 +302,26 @@ fn own_state(
     (continuity, Monitor::new(config.node.id, levels, log.position.clone(), config.group.clock_skew_max))
 }
 
-/// If `open` is not on the replica's thread, it also verifies signatures and runs the cores' expensive computations.
-fn make_open(open: Open, directory: &Directory, has_own_thread: bool) -> (Open, Option<Offload>) {
-    if !has_own_thread {
-        return (open, None);
-    }
+/// With `apart`, which says that `open` is not on the replica's thread, each also verifies signatures, and the last runs the cores'
+/// expensive computations.
+fn make_open(
+    ends: Vec<(Consumer<Incoming>, Producer<Opened>)>,
+    numbers: &BTreeMap<NodeId, PeerNumbers>,
+    directory: &Directory,
+    apart: Option<&mut Spread>,
+) -> (Vec<Open>, Option<Offload>) {
+    let open = |(incoming, out)| Open::new(incoming, out, numbers.clone());
+    let Some(spread) = apart else { return (ends.into_iter().map(open).collect(), None) };
+    let mut all =
+        Vec::from_iter(ends.into_iter().map(|ends| open(ends).judging(Some(make_judge(directory)))));
     let (tasks, results) = (ring(directory.sizes().errands_max), ring(directory.sizes().errands_max));
-    let open = open.judging(Some(make_judge(directory))).computing(tasks.1, results.0);
-    (open, Some(Offload::new(tasks.0, results.1)))
+    let replica = spread.placement.core_of(Role::Replica);
+    let last = spread.placement.threads_of(Role::Open).last().unwrap_or(replica);
+    spread.cross(replica, last, tasks.0.arrivals());
+    spread.cross(last, replica, results.0.arrivals());
+    let computing = all.pop().map(|open| open.computing(tasks.1, results.0));
+    all.extend(computing);
+    (all, Some(Offload::new(tasks.0, results.1)))
 }
 
 /// Checks the signatures of all Byzantine-tolerant groups that this node hosts.

@@ -33,18 +33,19 @@ impl PeerPort {
     }
 }
 
-/// Each shard's ends of the client address and the peer address; `None` for an only shard. `fronts` wakes each shard's `take`.
-pub(super) fn share(fronts: &[Arc<dyn Doorbell>]) -> Vec<Option<(SharedPort, PeerPort)>> {
-    if fronts.len() == 1 {
+/// Each front end's end of the client address; `None` for an only one. `fronts` wakes each.
+pub(super) fn for_clients(fronts: &[Arc<dyn Doorbell>]) -> Vec<Option<SharedPort>> {
+    if fronts.len() == 1 { vec![None] } else { SharedPort::among(fronts).into_iter().map(Some).collect() }
+}
+
+/// Each shard's end of the peer address; `None` for an only shard.
+pub(super) fn for_peers(count: usize) -> Vec<Option<PeerPort>> {
+    if count == 1 {
         return vec![None];
     }
-    let late: Vec<Arc<LateDoorbell>> = fronts.iter().map(|_| Arc::default()).collect();
+    let late: Vec<Arc<LateDoorbell>> = (0..count).map(|_| Arc::default()).collect();
     let doorbells: Vec<Arc<dyn Doorbell>> = late.iter().map(|doorbell| doorbell.clone() as _).collect();
-    let shards = Shards::new(fronts.len());
-    let peers = SharedPort::among(&doorbells).into_iter().zip(late).map(|(port, doorbell)| PeerPort {
-        port,
-        doorbell,
-        shards: shards.clone(),
-    });
-    SharedPort::among(fronts).into_iter().zip(peers).map(Some).collect()
+    let (ports, shards) = (SharedPort::among(&doorbells), Shards::new(count));
+    let end = |(port, doorbell)| Some(PeerPort { port, doorbell, shards: shards.clone() });
+    ports.into_iter().zip(late).map(end).collect()
 }

@@ -2,6 +2,7 @@
 
 use super::Doorbells;
 use super::front::FrontEnds;
+use super::spread::Spread;
 use crate::apply::Ports as StorePorts;
 use crate::byzantine::{Gang, Mouth};
 use crate::groups::Directory;
@@ -43,16 +44,18 @@ pub(super) struct Rings {
     loads: (Producer<Load>, Consumer<Load>),
 }
 
+pub(super) type SealEnds = ([Consumer<Outgoing>; 2], Consumer<SealLink>, Producer<SealedFrame>);
+
 /// The ends of the rings, by the agent that holds them.
 pub(super) struct Ends {
     pub rx: RxRings,
-    pub open: (Consumer<Incoming>, Producer<Opened>),
+    pub open: Vec<(Consumer<Incoming>, Producer<Opened>)>,
     pub replica: ReplicaPorts,
     pub log: LogRings,
     /// Without its reply sender, which is made around `replies`.
     pub store: StorePorts,
     pub replies: Producer<Outgoing>,
-    pub seal: ([Consumer<Outgoing>; 2], Consumer<SealLink>, Producer<SealedFrame>),
+    pub seal: Vec<SealEnds>,
     pub tx: (Consumer<SealedFrame>, Consumer<SendLink>),
     pub links: Consumer<LinkEvent>,
 }
@@ -94,15 +97,25 @@ impl Rings {
         (self, mouth)
     }
 
+    /// Notes the rings between roles that have one agent each. The log wakes the replica itself.
+    fn note_crossings(&self, spread: &mut Spread) {
+        spread.connect(Role::Replica, Role::Log, self.records.0.arrivals());
+        spread.connect(Role::Replica, Role::Log, self.fetches.0.arrivals());
+        spread.connect(Role::Log, Role::Replica, self.fetched.0.arrivals());
+        spread.connect(Role::Replica, Role::Store, self.decided.0.arrivals());
+        spread.connect(Role::Store, Role::Replica, self.digested.0.arrivals());
+    }
+
     /// Hands out the ends. `bell` wakes the snapshot manager.
     pub fn connect(
         self,
         front: FrontEnds,
         questions: Receiver<Question>,
         roster: &Roster,
-        bell: Arc<dyn Doorbell>,
-        doorbells: Doorbells,
+        (bell, doorbells): (Arc<dyn Doorbell>, Doorbells),
+        spread: &mut Spread,
     ) -> (Ends, snapshots::Ports) {
+        self.note_crossings(spread);
         let keeper = snapshots::Ports {
             from_store: self.store_keeps.1,
             from_replica: self.replica_keeps.1,
@@ -147,15 +160,39 @@ impl Rings {
             (self.incoming.0, self.seal_links.0, self.send_links.0, self.link_events.0);
         let ends = Ends {
             rx: RxRings { open, seal, tx, events },
-            open: (self.incoming.1, self.opened.0),
+            open: open_ends(spread, self.incoming.1, self.opened.0),
             replica,
             log,
             store,
             replies: self.vouched.0,
-            seal: ([self.outgoing.1, self.vouched.1], self.seal_links.1, self.sealed.0),
+            seal: seal_ends(spread, ([self.outgoing.1, self.vouched.1], self.seal_links.1, self.sealed.0)),
             tx: (self.sealed.1, self.send_links.1),
             links: self.link_events.1,
         };
         (ends, keeper)
     }
+}
+
+fn open_ends(
+    spread: &mut Spread,
+    incoming: Consumer<Incoming>,
+    opened: Producer<Opened>,
+) -> Vec<(Consumer<Incoming>, Producer<Opened>)> {
+    let incoming = spread.divide((Role::Rx, Role::Open), incoming, |incoming| match incoming {
+        Incoming::Frame { peer, frame, .. } => (*peer, frame.len()),
+        Incoming::Up { peer, .. } | Incoming::Down { peer, .. } => (*peer, 0),
+    });
+    incoming.into_iter().zip(spread.join((Role::Open, Role::Replica), opened)).collect()
+}
+
+fn seal_ends(spread: &mut Spread, ([of_replica, of_store], links, sealed): SealEnds) -> Vec<SealEnds> {
+    let of_replica = spread.divide((Role::Replica, Role::Seal), of_replica, |message| (message.to, 0));
+    let of_store = spread.divide((Role::Store, Role::Seal), of_store, |message| (message.to, 0));
+    let links = spread.divide((Role::Rx, Role::Seal), links, |link| {
+        let (SealLink::Up { peer, .. } | SealLink::Down { peer, .. }) = link;
+        (*peer, 0)
+    });
+    let messages = of_replica.into_iter().zip(of_store).map(<[_; 2]>::from);
+    let sealed = spread.join((Role::Seal, Role::Tx), sealed);
+    messages.zip(links).zip(sealed).map(|((messages, links), sealed)| (messages, links, sealed)).collect()
 }

@@ -2,8 +2,12 @@
 
 pub mod eventual;
 pub mod operations;
+#[cfg(test)]
+mod outages;
 pub mod reads;
 pub mod regions;
+#[cfg(test)]
+mod threads;
 
 use super::messages::Carried;
 use super::{GroupMix, Swarm};

@@ -18,7 +18,7 @@ fn world(nodes: usize, protocol: ProtocolKind) -> World {
     world_with(nodes, Definition::new("a", protocol, "a:"))
 }
 
-fn world_with(nodes: usize, class: Definition) -> World {
+pub(super) fn world_with(nodes: usize, class: Definition) -> World {
     let options = Options { faults: Faults::NONE, nodes: Some(nodes), ..Options::of(0) };
     let mut swarm = Swarm::of(0, &options.with_operations());
     let only = GroupMix { switches: true, ..GroupMix::of(vec![class]) };

@@ -19,6 +19,7 @@ use quorate_core::machine::Replies;
 use quorate_resp::batch::{Reader, write};
 use quorate_resp::blob::{RESERVED_VALUE, is_reference, mark_values};
 use quorate_resp::command::{Flags, Kind, Local, keys};
+use quorate_resp::coordination::STUCK;
 use quorate_resp::coordination::search::has_hash_tag;
 use quorate_resp::reply::{Version, Writer};
 use quorate_resp::{Op, table};
@@ -34,6 +35,9 @@ const STEP_WORK: usize = 4;
 const ORPHAN_BYTES_MAX: u64 = 32 << 20;
 
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
+/// Clients retry on `TRYAGAIN`, which would repeat those writes.
+const LOCKED_AFTER_WRITES: &str = "ERR Script attempted to access an undeclared key that is locked by a transaction that waits for an \
+                                   unavailable partition; its earlier writes remain. Pass that key in KEYS, and the script waits for it";
 const WRONG_NUMBER: &str = "ERR Wrong number of args calling Redis command from script";
 
 /// The keys that a group owns unless they are fenced. The front end routes by `KEYS`, so only a script can name others.
@@ -256,6 +260,9 @@ impl Host<'_> {
         }
         let mut frame = Vec::new();
         write(&mut frame, op, self.run.command_flags(), encoded.iter().map(|arg| &**arg));
+        if Reader::new(&frame).any(|command| self.state.is_locked(&command)) {
+            return Err(if self.run.has_written { LOCKED_AFTER_WRITES } else { STUCK }.into());
+        }
         // As in a staged command, the references among the values are genuine.
         self.state.staged = Some(0);
         // Each call has replies of its own.

@@ -1,5 +1,8 @@
-//! A group's side of transactions across partitions: it answers their messages, and keeps other batches away from their locks.
+//! A group's side of transactions across partitions: it answers their messages. `guard` keeps other batches away from their locks, and
+//! `queue` decides who gets a lock next.
 
+mod guard;
+mod queue;
 mod steps;
 mod table;
 #[cfg(test)]
@@ -8,12 +11,9 @@ mod tests;
 pub(super) use table::Parts;
 
 use super::Keyspace;
-use crate::commands::execute::refuse;
 use crate::commands::reply::Reserve;
 use crate::commands::state::Mode;
 use crate::commands::upload;
-use crate::error::CommandError;
-use crate::routing::{FENCE, SET};
 use crate::table::format::LENGTH_MAX;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::level;
@@ -21,8 +21,8 @@ use quorate_core::catalog::clients::sender_of;
 use quorate_core::limits::{BATCH_REPLIES_MAX, MIB};
 use quorate_core::machine::Replies;
 use quorate_resp::Op;
-use quorate_resp::batch::{Frame, Frames};
-use quorate_resp::coordination::{Id, LOCKED, Message, OPCODE, STUCK, Scoped, Status, Verb, locks};
+use quorate_resp::batch::Frames;
+use quorate_resp::coordination::{Id, Message, OPCODE, Scoped, Status, Verb};
 use quorate_resp::reply::{Version, Writer};
 use std::sync::Arc;
 use table::{Open, Phase};
@@ -36,6 +36,8 @@ const COMMIT_STEP: u32 = u32::MAX;
 
 /// Tells the node that the group has open parts, for as long as the result lives.
 pub type Announce = Arc<dyn Fn() -> Arc<()> + Send + Sync>;
+/// Tells the coordinator of a transaction, if it runs on this node, that its part has got its locks or should give them up.
+pub type Notify = Arc<dyn Fn(&Id) + Send + Sync>;
 
 fn bare(status: Status) -> Vec<u8> {
     status.reply(0, &[])
@@ -48,21 +50,18 @@ fn push(replies: &mut Option<&mut Replies>, reply: &[u8]) {
     }
 }
 
-fn add_locks(frame: &Frame<'_>, out: &mut Vec<u64>) {
-    match frame.command() {
-        Some(command) => locks::of_command(command, out),
-        // A new fence would refuse a part that has been admitted.
-        None if matches!(frame.opcode, SET | FENCE) => out.push(locks::WHOLE),
-        None => {}
-    }
-}
-
 impl Keyspace {
     /// From now on, calls `announce` whenever the group gets its first open part.
     #[doc(hidden)]
     pub fn announce_transactions(&mut self, announce: Announce) {
         self.announcement = Some((announce, None));
         self.update_announcement();
+    }
+
+    /// From now on, calls `notify` whenever a poll of an enqueued part would have news.
+    #[doc(hidden)]
+    pub fn notify_coordinators(&mut self, notify: Notify) {
+        self.notify = Some(notify);
     }
 
     pub(super) fn update_announcement(&mut self) {
@@ -94,55 +93,30 @@ impl Keyspace {
         if self.state.level < level::METERING || batch.is_empty() || self.state.crdt.is_some() {
             return self.run(batch, is_entry, replies);
         }
-        if batch.first() == Some(&OPCODE) {
-            for frame in Frames::new(batch) {
-                let message =
-                    Message::decode(&frame).filter(|message| is_entry || message.verb == Verb::List);
-                let reply = message.and_then(|message| self.receive(message, replies.is_some()));
-                push(&mut replies, &reply.unwrap_or_else(|| bare(Status::Gone)));
-            }
-            if is_entry {
-                self.end_entry();
-            }
-            return self.update_announcement();
+        if batch.first() != Some(&OPCODE) {
+            return self.run_unless_locked(batch, is_entry, replies);
         }
-        let (now, node, mut needed) = (self.state.now, self.sender(), Vec::new());
-        if self.parts.open.values().any(Open::holds_locks)
-            && (is_entry || !canary::on(Canary::ReadIgnoresLocks))
-        {
-            Frames::new(batch).for_each(|frame| add_locks(&frame, &mut needed));
+        let (has_queue, mut has_changes) = (self.has_queue(), false);
+        for frame in Frames::new(batch) {
+            let is_known = |message: &Message<'_>| has_queue || message.verb < Verb::Enqueue;
+            let message = Message::decode(&frame).filter(|message| {
+                is_known(message) && (is_entry || matches!(message.verb, Verb::List | Verb::Poll))
+            });
+            has_changes |= is_entry && message.is_some_and(|message| message.verb != Verb::Forget);
+            let reply = message.and_then(|message| self.receive(message, replies.is_some()));
+            push(&mut replies, &reply.unwrap_or_else(|| bare(Status::Gone)));
         }
-        let meets = |is_stuck| self.parts.held(now, is_stuck).any(|held| held.excludes(&needed));
-        if meets(false)
-            || (is_entry && self.parts.is_stopped(node) && !canary::on(Canary::BatchOvertakesLocked))
-        {
-            if is_entry {
-                self.parts.reserve(&mut self.state, node, true);
-            }
-            Frames::new(batch).for_each(|_| push(&mut replies, LOCKED));
-        } else if meets(true) {
-            self.run_unless_stuck(batch, is_entry, replies);
-        } else {
-            self.run(batch, is_entry, replies);
+        if has_queue && has_changes {
+            self.advance_queue();
         }
+        if is_entry {
+            self.end_entry();
+        }
+        self.update_announcement();
     }
 
-    #[cold]
-    fn run_unless_stuck(&mut self, batch: &[u8], is_entry: bool, mut replies: Option<&mut Replies>) {
-        let (mut start, mut end) = (0, 0);
-        for command in Scoped::all(batch) {
-            let mut needed = Vec::new();
-            add_locks(&command.frame, &mut needed);
-            if self.parts.held(self.state.now, true).any(|held| held.excludes(&needed)) {
-                self.run(&batch[start..end], is_entry, replies.as_deref_mut());
-                start = end + command.bytes.len();
-                if let Some(replies) = &mut replies {
-                    (0..command.replies()).for_each(|_| refuse(replies, &CommandError::text(STUCK)));
-                }
-            }
-            end += command.bytes.len();
-        }
-        self.run(&batch[start..], is_entry, replies);
+    fn has_queue(&self) -> bool {
+        level::CAPACITY <= self.state.level
     }
 
     /// The node or the native client that has submitted the entry.
@@ -159,18 +133,19 @@ impl Keyspace {
             return matches!(verb, Verb::Resume | Verb::Release).then(|| bare(Status::Ok));
         }
         match verb {
-            Verb::Prepare if self.state.routing.is_frozen() => return Some(bare(Status::Stuck)),
+            Verb::Prepare | Verb::Enqueue if self.state.routing.is_frozen() => {
+                return Some(bare(Status::Stuck));
+            }
             Verb::Prepare => return self.prepare_part(id, number, body),
+            Verb::Enqueue => return self.enqueue(id, number, body),
+            Verb::Poll => return self.poll(&id, number),
+            Verb::Confirm => self.confirm(id)?,
             Verb::Inquire => return self.inquire(id),
             Verb::List => return Some(self.list_parts()),
             Verb::Abort if phase? < Phase::Running => self.parts.delete(&mut self.state, &id),
             Verb::Forget if phase? == Phase::Committed => self.parts.delete(&mut self.state, &id),
             Verb::Abort | Verb::Forget => return Some(bare(Status::Running)),
-            Verb::Resume => {
-                let must_wait = self.parts.held(self.state.now, false).next().is_some();
-                self.parts.reserve(&mut self.state, node, must_wait);
-                return Some(bare(if must_wait { Status::Wait } else { Status::Ok }));
-            }
+            Verb::Resume => return Some(self.resume(message)),
             Verb::Release => self.parts.release(&mut self.state, node),
             Verb::Chunk => upload::add_to_message(&mut self.state, extra, number, body).ok()?,
             Verb::Large => {
@@ -188,9 +163,9 @@ impl Keyspace {
         Some(bare(Status::Ok))
     }
 
-    /// A new attempt shows that the previous one has failed, so the part may lose its locks here.
-    fn prepare_part(&mut self, id: Id, attempt: u32, encoded: &[u8]) -> Option<Vec<u8>> {
-        let mut open = match self.parts.open.get(&id) {
+    /// Takes a part out of the table for a new attempt, or makes it.
+    fn begin_attempt(&mut self, id: Id, attempt: u32, encoded: &[u8]) -> Option<Open> {
+        let open = match self.parts.open.get(&id) {
             None if self.authority.is_some_and(|authority| authority.is_byzantine) => return None,
             None => Open::create(&mut self.state, &id, encoded)?,
             Some(open) if open.is_taken_over || Phase::Running <= open.phase || attempt <= open.attempt => {
@@ -198,27 +173,45 @@ impl Keyspace {
             }
             Some(_) => self.parts.open.remove(&id)?,
         };
-        let (mut status, mut count, mut items) =
-            (self.parts.judge(&id, &open, self.state.now), 1, Vec::new());
+        Some(Open { attempt, changed: self.state.now, ..open })
+    }
+
+    /// A new attempt shows that the previous one has failed, so the part may lose its locks here.
+    fn prepare_part(&mut self, id: Id, attempt: u32, encoded: &[u8]) -> Option<Vec<u8>> {
+        let mut open = self.begin_attempt(id, attempt, encoded)?;
+        let status = self.parts.judge(&id, &open, self.state.now);
+        let refusal = (status == Status::Ok).then(|| self.refusal(&id)).flatten();
+        open.phase = if status == Status::Ok && refusal.is_none() { Phase::Locked } else { Phase::Waiting };
+        self.parts.save(&mut self.state, id, open);
+        refusal.or_else(|| Some(self.timed_reply(status, 0, |_| ())))
+    }
+
+    /// A reply whose first item is the log's time. `write` adds `count` more.
+    fn timed_reply(&self, status: Status, count: usize, write: impl FnOnce(&mut Writer<'_>)) -> Vec<u8> {
+        let mut items = Vec::new();
         let mut out = Writer::new(&mut items, Version::Resp2);
         out.integer(self.state.now.0 as i64);
-        let commands = table::part(&self.state, &id)
-            .filter(|_| status == Status::Ok)
-            .map_or(&[][..], |part| part.commands);
+        write(&mut out);
+        status.reply(1 + count, &items)
+    }
+
+    /// The reply for a part with an `EXEC` that would not run.
+    fn refusal(&mut self, id: &Id) -> Option<Vec<u8>> {
+        let commands = table::part(&self.state, id).map_or(&[][..], |part| part.commands);
         let atomic =
             Scoped::all(commands).enumerate().filter(|(_, command)| command.frame.opcode == Op::Exec as u8);
-        for (index, exec) in atomic.map(|(index, exec)| (index, exec.bytes.to_vec())).collect::<Vec<_>>() {
-            let verdict = self.run_one(Mode::Check, &exec);
-            if verdict != b"+OK\r\n" {
-                out.integer(index as i64);
-                out.raw(&verdict);
-                (status, count) = (Status::Refused, count + 2);
+        let mut verdicts = Vec::from_iter(atomic.map(|(index, exec)| (index, exec.bytes.to_vec())));
+        verdicts.retain_mut(|(_, bytes)| {
+            *bytes = self.run_one(Mode::Check, bytes);
+            bytes != b"+OK\r\n"
+        });
+        let write = |out: &mut Writer<'_>| {
+            for (index, verdict) in &verdicts {
+                out.integer(*index as i64);
+                out.raw(verdict);
             }
-        }
-        open.phase = if status == Status::Ok { Phase::Locked } else { Phase::Waiting };
-        (open.attempt, open.changed) = (attempt, self.state.now);
-        self.parts.save(&mut self.state, id, open);
-        Some(status.reply(count, &items))
+        };
+        (!verdicts.is_empty()).then(|| self.timed_reply(Status::Refused, 2 * verdicts.len(), write))
     }
 
     fn inquire(&mut self, id: Id) -> Option<Vec<u8>> {
@@ -231,10 +224,15 @@ impl Keyspace {
         let status = [Status::Wait, Status::Ok, Status::Running, Status::Committed][open.phase as usize];
         let mut items = Vec::new();
         let mut out = Writer::new(&mut items, Version::Resp2);
-        out.integer(if open.holds_locks() { open.attempt.into() } else { 0 });
+        // The attempts of an enqueued transaction are numbered separately in each group.
+        let (is_enqueued, attempt) = (open.origin.is_some(), open.origin.map_or(open.attempt, |_| 1));
+        out.integer(if open.holds_locks() { attempt.into() } else { 0 });
         out.bulk(table::part(&self.state, &id).map_or(&[], |part| part.program));
+        if is_enqueued {
+            out.integer(1);
+        }
         self.parts.save(&mut self.state, id, Open { is_taken_over: true, ..open });
-        Some(status.reply(2, &items))
+        Some(status.reply(2 + usize::from(is_enqueued), &items))
     }
 
     fn list_parts(&self) -> Vec<u8> {
@@ -254,13 +252,18 @@ impl Keyspace {
     fn advance_part(&mut self, message: Message<'_>, is_answered: bool) -> Option<Vec<u8>> {
         let (id, is_commit) = (message.id, message.verb == Verb::Commit);
         let step = if is_commit { COMMIT_STEP } else { message.number };
-        if step <= self.parts.open.get(&id).filter(|open| open.phase != Phase::Waiting)?.step {
+        let open = self.parts.open.get(&id).filter(|open| open.phase != Phase::Waiting)?;
+        if open.needs_confirmation() {
+            return Some(bare(Status::Wait));
+        }
+        if step <= open.step {
             return Some(
                 table::recorded(&self.state, &id, step).map_or_else(|| bare(Status::Committed), Vec::from),
             );
         }
         let mut open = self.parts.open.remove(&id)?;
         let now = self.state.now;
+        self.expose_held_locks(open.terms.locks.as_slice());
         open.began = open.frozen_time().unwrap_or(now);
         (open.phase, open.step, open.changed, self.state.now) = (Phase::Running, step, now, open.began);
         let (is_recorded, mut made) = (!is_commit || message.number == 1, Replies::default());
@@ -277,6 +280,7 @@ impl Keyspace {
             Status::Ok.reply(1, &self.run_step(message))
         };
         (self.state.now, self.state.reserve) = (now, reserve);
+        self.state.held_locks.clear();
         // A commit without replies is not recorded, so a barrier's coordinator learns that another node has ended it.
         if is_recorded && reply.len() <= LENGTH_MAX && !(is_commit && made.ends.is_empty()) {
             table::record(&mut self.state, &id, step, &reply);

@@ -3,25 +3,30 @@
 //! They are hidden records, so snapshots and digests cover them. They survive `FLUSHALL`, and do not count against the memory quota.
 //!
 //! ```text
-//! PREFIX · h · id                phase u8 · is taken over u8 · attempt u32 · step u32 · changed u64 · began u64 · group u32...
+//! PREFIX · h · id                phase u8 · flags u8 · attempt u32 · step u32 · changed u64 · began u64 · origin, if enqueued · group u32...
 //! PREFIX · p · id                the part, until it commits
-//! PREFIX · r · id · step u32     a recorded reply
+//! PREFIX · r · id · step u32     a recorded reply; for step 0, the refusal of an enqueued part
 //! PREFIX · f · coordinator       the highest number of that coordinator that may no longer be prepared
-//! PREFIX · w · node u8           is stopped u8 · reserved until u64
+//! PREFIX · w · node u8           is stopped u8 · reserved until u64 · from feature level 5 on: priority u64 · lock u64...
+//! origin                         node u8 · shard u8 · incarnation u64
 //! ```
 //! Changing a time of this module needs a new feature level.
 
 use crate::commands::state::State;
 use crate::table::audit::{PREFIX, TRANSACTIONS};
 use bytes::{Buf, BufMut};
-use quorate_core::base::{SortedMap, Stamp};
-use quorate_resp::coordination::locks::Locks;
+use quorate_core::base::{NodeId, Origin, SortedMap, Stamp};
+use quorate_resp::coordination::locks::{Locks, WHOLE};
 use quorate_resp::coordination::{COORDINATOR_BYTES, Id, Part, Status};
 
 /// Commands stop waiting for a part that is this far beyond its patience, and fail.
 const STUCK_MS: u64 = 3_000;
 /// A reservation lasts this long, so that a dead node's does not stay.
 const RESERVED_MS: u64 = 500;
+
+const IS_TAKEN_OVER: u8 = 1;
+const IS_ENQUEUED: u8 = 2;
+const IS_REFUSED: u8 = 4;
 
 const HEADER: u8 = b'h';
 const PART: u8 = b'p';
@@ -43,6 +48,10 @@ pub(super) enum Phase {
 pub(super) struct Open {
     pub phase: Phase,
     pub is_taken_over: bool,
+    /// Who has enqueued it, and so owns its watches. `None` for a part of feature level 4.
+    pub origin: Option<Origin>,
+    /// It was enqueued, and its commands were not admitted when its turn came.
+    pub is_refused: bool,
     pub attempt: u32,
     pub step: u32,
     /// When it last made progress.
@@ -56,17 +65,26 @@ pub(super) struct Open {
 /// What follows from the part's record. It is empty after the commit.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub(super) struct Terms {
-    priority: u64,
+    pub priority: u64,
     pub patience_ms: u32,
-    is_barrier: bool,
-    locks: Locks,
+    pub is_barrier: bool,
+    pub locks: Locks,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// The locks for which a node's batches wait. Younger transactions must leave them free.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Claim {
+    pub priority: u64,
+    pub locks: Locks,
+}
+
+#[derive(PartialEq, Eq, Debug)]
 struct Waiter {
     /// A batch of the node was turned away, so its later ones must not run first.
     is_stopped: bool,
     reserved_until: Stamp,
+    /// `None` below feature level 5, where it reserves the whole group.
+    claim: Option<Claim>,
 }
 
 /// It is a function of the records.
@@ -136,10 +154,18 @@ impl Open {
 
     fn load(state: &State, id: &Id) -> Option<Open> {
         use Phase::*;
-        let (mut head, groups) = get(state, HEADER, id)?.split_at_checked(26)?;
+        let (mut head, mut groups) = get(state, HEADER, id)?.split_at_checked(26)?;
+        let (phase, flags) = (head.get_u8(), head.get_u8());
+        let origin = groups.split_off(..if flags & IS_ENQUEUED == 0 { 0 } else { 10 })?;
         Some(Open {
-            phase: *[Waiting, Locked, Running, Committed].get(usize::from(head.get_u8()))?,
-            is_taken_over: head.get_u8() != 0,
+            phase: *[Waiting, Locked, Running, Committed].get(usize::from(phase))?,
+            is_taken_over: flags & IS_TAKEN_OVER != 0,
+            origin: origin.split_first_chunk().map(|([node, lane], mut boot)| Origin {
+                node: NodeId(*node),
+                lane: *lane,
+                boot: boot.get_u64_le(),
+            }),
+            is_refused: flags & IS_REFUSED != 0,
             attempt: head.get_u32_le(),
             step: head.get_u32_le(),
             changed: Stamp(head.get_u64_le()),
@@ -158,11 +184,21 @@ impl Open {
         matches!(self.phase, Phase::Locked | Phase::Running)
     }
 
+    /// An enqueued transaction is committed once any group has begun to run it. Whoever has taken it over must see all such groups.
+    pub fn needs_confirmation(&self) -> bool {
+        self.phase == Phase::Locked && self.is_taken_over && self.origin.is_some()
+    }
+
     pub fn frozen_time(&self) -> Option<Stamp> {
         (self.phase == Phase::Running).then_some(self.began)
     }
 
-    fn is_stuck(&self, now: Stamp) -> bool {
+    /// Its coordinator has been silent for so long that others may take it over.
+    pub fn is_late(&self, now: Stamp) -> bool {
+        u64::from(self.terms.patience_ms) <= now.0.saturating_sub(self.changed.0)
+    }
+
+    pub fn is_stuck(&self, now: Stamp) -> bool {
         STUCK_MS + u64::from(self.terms.patience_ms) <= now.0.saturating_sub(self.changed.0)
     }
 }
@@ -174,11 +210,13 @@ impl Parts {
             Some((id, Open::load(state, &id)?))
         };
         let waiter = |name: Vec<u8>| {
-            let mut value = get(state, WAITER, &name).filter(|value| value.len() == 9)?;
-            Some((
-                *name.first()?,
-                Waiter { is_stopped: value.get_u8() != 0, reserved_until: Stamp(value.get_u64_le()) },
-            ))
+            let (mut head, claim) = get(state, WAITER, &name)?.split_at_checked(9)?;
+            let claim = claim.split_first_chunk().map(|(priority, locks)| Claim {
+                priority: u64::from_le_bytes(*priority),
+                locks: Locks::decode(locks),
+            });
+            let (is_stopped, reserved_until) = (head.get_u8() != 0, Stamp(head.get_u64_le()));
+            Some((*name.first()?, Waiter { is_stopped, reserved_until, claim }))
         };
         Parts {
             open: names(state, HEADER, &[]).into_iter().filter_map(open).collect(),
@@ -198,12 +236,19 @@ impl Parts {
     }
 
     pub(super) fn save(&mut self, state: &mut State, id: Id, open: Open) {
-        let mut value = Vec::with_capacity(26 + open.groups.len());
-        value.put_slice(&[open.phase as u8, open.is_taken_over.into()]);
+        let mut value = Vec::with_capacity(36 + open.groups.len());
+        let flags = u8::from(open.is_taken_over) * IS_TAKEN_OVER
+            + u8::from(open.origin.is_some()) * IS_ENQUEUED
+            + u8::from(open.is_refused) * IS_REFUSED;
+        value.put_slice(&[open.phase as u8, flags]);
         value.put_u32_le(open.attempt);
         value.put_u32_le(open.step);
         value.put_u64_le(open.changed.0);
         value.put_u64_le(open.began.0);
+        if let Some(Origin { node, lane, boot }) = open.origin {
+            value.put_slice(&[node.0, lane]);
+            value.put_u64_le(boot);
+        }
         value.put_slice(&open.groups);
         put(state, HEADER, &id, &value);
         self.open.insert(id, open);
@@ -216,7 +261,7 @@ impl Parts {
         state.remove(&key(HEADER, id));
     }
 
-    /// Whether a part that is not in the table may have its locks. A younger holder gives way to an older waiter, so there is no deadlock.
+    /// Whether a part of feature level 4 that is not in the table may have its locks. A younger holder gives way to an older waiter, so there is no deadlock.
     pub(super) fn judge(&self, id: &Id, own: &Open, now: Stamp) -> Status {
         // A reservation waits for all holders, so whoever waits for it does too.
         let is_reserved = self.waiters.values().any(|waiter| now < waiter.reserved_until);
@@ -233,22 +278,41 @@ impl Parts {
         if must_wait { Status::Wait } else { Status::Ok }
     }
 
-    /// The locks that commands must respect: those that they wait for, or those that make them fail.
-    pub(super) fn held(&self, now: Stamp, is_stuck: bool) -> impl Iterator<Item = &Locks> {
-        let counts = move |open: &&Open| {
-            open.holds_locks() && !open.terms.is_barrier && open.is_stuck(now) == is_stuck
-        };
-        self.open.values().filter(counts).map(|open| &open.terms.locks)
+    /// The parts whose locks commands must respect.
+    pub(super) fn holders(&self) -> impl Iterator<Item = &Open> {
+        self.open.values().filter(|open| open.holds_locks() && !open.terms.is_barrier)
+    }
+
+    /// Whether the batches of a node wait for one of these locks, since before `priority`.
+    pub(super) fn is_claimed(&self, locks: &Locks, priority: u64, now: Stamp) -> bool {
+        self.waiters.values().filter(|waiter| now < waiter.reserved_until).any(|waiter| match &waiter.claim {
+            Some(claim) => claim.priority <= priority && claim.locks.excludes(locks.as_slice()),
+            None => locks.excludes(&[WHOLE]),
+        })
+    }
+
+    pub(super) fn has_waiters(&self) -> bool {
+        !self.waiters.is_empty() || self.open.values().any(|open| open.phase == Phase::Waiting)
+    }
+
+    pub(super) fn claim(&self, node: u8) -> Claim {
+        self.waiters.get(&node).and_then(|waiter| waiter.claim.clone()).unwrap_or_default()
     }
 
     pub(super) fn is_stopped(&self, node: u8) -> bool {
         self.waiters.get(&node).is_some_and(|waiter| waiter.is_stopped)
     }
 
-    pub(super) fn reserve(&mut self, state: &mut State, node: u8, is_stopped: bool) {
+    pub(super) fn reserve(&mut self, state: &mut State, node: u8, is_stopped: bool, claim: Option<Claim>) {
         let reserved_until = Stamp(state.now.0.saturating_add(RESERVED_MS));
-        put(state, WAITER, &[node], &[&[is_stopped.into()][..], &reserved_until.0.to_le_bytes()].concat());
-        self.waiters.insert(node, Waiter { is_stopped, reserved_until });
+        let mut value = vec![is_stopped.into()];
+        value.put_u64_le(reserved_until.0);
+        if let Some(Claim { priority, locks }) = &claim {
+            value.put_u64_le(*priority);
+            value.put_slice(&locks.encode());
+        }
+        put(state, WAITER, &[node], &value);
+        self.waiters.insert(node, Waiter { is_stopped, reserved_until, claim });
     }
 
     pub(super) fn release(&mut self, state: &mut State, node: u8) {
@@ -257,11 +321,9 @@ impl Parts {
             state.remove(&key(WAITER, &[node]));
         }
     }
-}
 
-impl Parts {
     /// All locks that are held.
     pub fn locks(&self) -> Vec<&Locks> {
-        [false, true].into_iter().flat_map(|is_stuck| self.held(Stamp::ZERO, is_stuck)).collect()
+        self.holders().map(|open| &open.terms.locks).collect()
     }
 }

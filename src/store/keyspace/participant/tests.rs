@@ -83,3 +83,38 @@ fn stored_transactions_can_be_finished() {
     let committed = apply_batch(&mut store, Stamp(1100), 0, lines.next().unwrap());
     assert_eq!(committed.bytes, Status::Ok.reply(1, b":9\r\n"));
 }
+
+/// Transaction 1 holds `a`, and 2 waits for it.
+fn with_a_queue() -> Store {
+    let mut store = Store::new(OPTIONS);
+    for id in [1, 2] {
+        send(&mut store, 1000, (id, Verb::Enqueue, 1), &part("a", &batch("INCR a")));
+    }
+    assert_eq!(apply_batch(&mut store, Stamp(1000), 0, batch("DEL a")).bytes, LOCKED);
+    store
+}
+
+/// The fixture is a snapshot of `with_a_queue`. Never regenerate it.
+#[test]
+fn a_waiting_part_gets_its_locks_in_the_entry_that_frees_them() {
+    println!(
+        "{}",
+        quorate_core::base::hex::to_hex(&crate::tests::transactions::snapshot(&mut with_a_queue()))
+    );
+    for mut store in [with_a_queue(), restore(&from_hex(include_str!("queue.hex").trim()).unwrap())] {
+        assert_eq!(send(&mut store, 1001, (2, Verb::Commit, 0), &[]), Status::Gone.reply(0, &[]));
+        for (id, count) in [(1, b":1\r\n"), (2, b":2\r\n")] {
+            assert_eq!(send(&mut store, 1001, (id, Verb::Commit, 0), &[]), Status::Ok.reply(1, count));
+        }
+    }
+}
+
+#[test]
+fn a_part_that_was_taken_over_runs_only_once_it_is_confirmed() {
+    let mut store = with_a_queue();
+    send(&mut store, 1001, (1, Verb::Inquire, 0), &[]);
+    assert_eq!(send(&mut store, 1001, (1, Verb::Commit, 0), &[]), Status::Wait.reply(0, &[]));
+    send(&mut store, 1001, (1, Verb::Confirm, 0), &[]);
+    assert_eq!(send(&mut store, 1001, (1, Verb::Abort, 0), &[]), Status::Running.reply(0, &[]));
+    assert_eq!(send(&mut store, 1001, (1, Verb::Commit, 0), &[]), Status::Ok.reply(1, b":1\r\n"));
+}

@@ -3,25 +3,31 @@
 use super::*;
 use quorate_core::base::canary::Canary;
 
-fn three() -> (Cluster, [Client; 3]) {
-    let mut cluster = Cluster::new(3, 4);
+/// Locks have a queue only in the second.
+const LEVELS: [u64; 2] = [level::METERING, level::NEWEST];
+
+fn three(level: u64) -> (Cluster, [Client; 3]) {
+    let mut cluster = Cluster::at_level(3, 4, level);
     let clients = [0, 1, 2].map(|node| cluster.connect(node));
     (cluster, clients)
 }
 
 /// The scenario has this result, and another one with the canary.
-fn guards(canary: Canary, expected: &str, scenario: fn() -> String) {
-    assert_eq!(scenario(), expected, "without {canary:?}");
-    #[cfg(feature = "canaries")]
-    assert_ne!(quorate_core::base::canary::with(canary, scenario), expected);
+fn guards(canary: Canary, expected: &str, levels: &[u64], scenario: fn(u64) -> String) {
+    for level in levels {
+        assert_eq!(scenario(*level), expected, "without {canary:?} at level {level}");
+        #[cfg(feature = "canaries")]
+        assert_ne!(quorate_core::base::canary::with(canary, || scenario(*level)), expected, "level {level}");
+    }
 }
 
 #[test]
 fn a_coordinator_can_stop_between_any_two_messages_and_return_later() {
     let script = "EVAL redis.call('SET',KEYS[2],redis.call('GETDEL',KEYS[1])) 2 a b";
-    for command in ["MULTI; DEL a; SET b 1; EXEC", "RENAME a b", script, "ONCE 1-c 1 RENAME a b"] {
+    let commands = ["MULTI; DEL a; SET b 1; EXEC", "RENAME a b", script, "ONCE 1-c 1 RENAME a b"];
+    for (command, level) in commands.into_iter().flat_map(|command| LEVELS.map(|level| (command, level))) {
         for (rounds, late) in (0..10).flat_map(|rounds| [(rounds, 1), (rounds, 4)]) {
-            let (mut cluster, [first, second, _]) = three();
+            let (mut cluster, [first, second, _]) = three(level);
             cluster.ask(first, "SET a 1");
             cluster.send(first, command);
             cluster.run_for(rounds);
@@ -45,8 +51,8 @@ fn a_coordinator_can_stop_between_any_two_messages_and_return_later() {
 
 #[test]
 fn a_read_waits_for_a_commit_that_has_reached_another_partition() {
-    guards(Canary::ReadIgnoresLocks, "$1 1$1 1", || {
-        let (mut cluster, [first, second, _]) = three();
+    guards(Canary::ReadIgnoresLocks, "$1 1$1 1", &LEVELS, |level| {
+        let (mut cluster, [first, second, _]) = three(level);
         cluster.send(first, "MSET a 1 b 1");
         cluster.run_for(1);
         cluster.stalled = vec![(0, 1)];
@@ -57,8 +63,8 @@ fn a_read_waits_for_a_commit_that_has_reached_another_partition() {
 
 #[test]
 fn a_write_stays_behind_an_earlier_one_that_waits_for_a_lock() {
-    guards(Canary::BatchOvertakesLocked, "$-1", || {
-        let (mut cluster, [first, second, third]) = three();
+    guards(Canary::BatchOvertakesLocked, "$-1", &LEVELS, |level| {
+        let (mut cluster, [first, second, third]) = three(level);
         cluster.stalled = vec![(0, 1), (1, 4)];
         for (client, command) in [(first, "MSET a 1 b 1"), (second, "SET a 2"), (second, "SET {a}later 2")] {
             cluster.send(client, command);
@@ -72,8 +78,8 @@ fn a_write_stays_behind_an_earlier_one_that_waits_for_a_lock() {
 
 #[test]
 fn a_part_that_comes_after_the_abort_is_refused() {
-    guards(Canary::PreparedAfterAbort, "+OK*2 $1 1 $1 1", || {
-        let (mut cluster, [first, second, _]) = three();
+    guards(Canary::PreparedAfterAbort, "+OK*2 $1 1 $1 1", &LEVELS, |level| {
+        let (mut cluster, [first, second, _]) = three(level);
         cluster.stalled = vec![(0, 1)];
         cluster.send(first, "MSET a 1 b 1");
         cluster.run_for(500);
@@ -84,8 +90,8 @@ fn a_part_that_comes_after_the_abort_is_refused() {
 
 #[test]
 fn a_coordinator_that_has_lost_an_answer_does_not_run_the_transaction_again() {
-    guards(Canary::AbortOnTimeout, "*2 $1 1 $1 1", || {
-        let (mut cluster, [first, second, _]) = three();
+    guards(Canary::AbortOnTimeout, "*2 $1 1 $1 1", &LEVELS[..1], |level| {
+        let (mut cluster, [first, second, _]) = three(level);
         cluster.lossy = vec![(0, 1)];
         cluster.send(first, "MULTI; INCR a; INCR b; EXEC");
         cluster.run_for(1);
@@ -98,8 +104,24 @@ fn a_coordinator_that_has_lost_an_answer_does_not_run_the_transaction_again() {
 }
 
 #[test]
-fn an_unavailable_partition_fails_only_the_keys_that_it_keeps_locked() {
-    let (mut cluster, [first, second, _]) = three();
+fn a_coordinator_that_has_lost_the_answers_to_its_commit_does_not_run_the_transaction_again() {
+    guards(Canary::AbortOnTimeout, "*2 $1 1 $1 1", &LEVELS[1..], |level| {
+        let (mut cluster, [first, second, _]) = three(level);
+        cluster.send(first, "MULTI; INCR a; INCR b; EXEC");
+        cluster.run_for(1);
+        cluster.lossy = vec![(0, 1), (0, 4)];
+        cluster.run_for(1);
+        cluster.lossy.clear();
+        cluster.run_for(500);
+        cluster.wait(first, 4);
+        cluster.run_for(500);
+        cluster.ask(second, "MGET a b")
+    });
+}
+
+#[test]
+fn at_level_4_an_unavailable_partition_fails_only_the_keys_that_it_keeps_locked() {
+    let (mut cluster, [first, second, _]) = three(level::METERING);
     cluster.stalled = (0..3).map(|node| (node, 1)).collect();
     cluster.send(first, "MSET a 1 b 1");
     cluster.run_for(5);
@@ -120,8 +142,8 @@ fn contending_clients_all_finish_without_an_error() {
         "MGET a b c d",
         "GET a",
     ];
-    for seed in 0..8 {
-        let (mut cluster, prng) = (Cluster::new(3, 4), &mut Prng::from_seed(seed));
+    for (seed, level) in (0..8).flat_map(|seed| LEVELS.map(|level| (seed, level))) {
+        let (mut cluster, prng) = (Cluster::at_level(3, 4, level), &mut Prng::from_seed(seed));
         let mut clients = Vec::from_iter((0..18).map(|at| (cluster.connect(at % 3), commands[at / 3], 10)));
         clients.iter().for_each(|(client, command, _)| cluster.send(*client, command));
         while clients.iter().any(|(.., left)| 0 < *left) {
@@ -141,4 +163,26 @@ fn contending_clients_all_finish_without_an_error() {
         assert_eq!(cluster.ask(clients[0].0, "MGET a b c d"), "*4 $2 90 $2 90 $2 30 $2 30");
         cluster.check();
     }
+}
+
+#[test]
+fn pipelines_that_share_a_key_take_two_entries_in_each_group_and_overlap() {
+    let mut cluster = Cluster::new(3, 4);
+    let clients = Vec::from_iter((0..6).map(|at| cluster.connect(at % 3)));
+    clients.iter().for_each(|client| _ = cluster.ask(*client, "GET b; GET a; GET b"));
+    cluster.run_for(200);
+    (cluster.stalled, cluster.entries) = ((0..3).flat_map(|node| [(node, 1), (node, 4)]).collect(), 0);
+    for client in &clients {
+        cluster.send(*client, "INCR a; INCR b");
+        cluster.run_for(5);
+    }
+    assert!(
+        cluster.members.iter().all(|member| member.queue.len() == 4),
+        "two transactions of each front end"
+    );
+    cluster.stalled.clear();
+    let mut replies = Vec::from_iter(clients.iter().map(|client| cluster.wait(*client, 2)));
+    replies.sort();
+    assert_eq!(replies, Vec::from_iter((1..=6).map(|count| format!(":{count} :{count}"))));
+    assert_eq!(cluster.entries, 6 * 2 * 2);
 }

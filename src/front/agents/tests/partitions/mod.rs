@@ -2,15 +2,18 @@
 
 mod commands;
 mod faults;
+mod outages;
 mod search;
 
 use super::group_tests::{catalog, routes};
 use super::*;
 use crate::exchange;
 use quorate_core::base::{Body, GroupId, Latest, NodeId, NodeSet, Origin, Prng, Term, level};
+use quorate_core::machine::Applier;
 use quorate_core::wire::{Entry, EntryKind};
 use quorate_resp::read;
-use quorate_store::{HashKey, Replies, Store};
+use quorate_store::{HashKey, Keyspace, Replies, Store};
+use std::borrow::BorrowMut;
 
 /// A node and one of its connections.
 type Client = (usize, Fd);
@@ -19,6 +22,7 @@ struct Member {
     front: Front,
     selected: u32,
     queue: Vec<(u32, Demand)>,
+    transactions: Arc<crate::shared::transactions::Transactions>,
     _announced: Vec<Arc<()>>,
 }
 
@@ -31,6 +35,8 @@ struct Cluster {
     stalled: Vec<(usize, u32)>,
     /// Those between which writes run, but fail with an unknown outcome.
     lossy: Vec<(usize, u32)>,
+    /// The entries of all groups.
+    entries: usize,
 }
 
 /// Splits at spaces outside double quotes, and decodes backslash escapes.
@@ -61,8 +67,9 @@ fn pick<T: Copy>(prng: &mut Prng, choices: &[T]) -> T {
 }
 
 impl Member {
-    fn new(node: u8, partitions: u32) -> Member {
+    fn new(node: u8, partitions: u32, level: u64) -> Member {
         let routes = Latest::new(routes(catalog(partitions, &[]), None));
+        routes.latest().groups.values().for_each(|view| view.level.set(level));
         let transactions = routes.latest().fronts.transactions().clone();
         transactions.scatter.set(quorate_store::scatter).unwrap();
         let (dispatcher, collector) =
@@ -75,6 +82,7 @@ impl Member {
             front: Front { take, reply, prompt: false, ..front },
             selected: 1,
             queue: Vec::new(),
+            transactions,
             _announced,
         }
     }
@@ -83,18 +91,32 @@ impl Member {
 impl Cluster {
     /// With four partitions, the keys `b`, `c`, `d` and `a` are in groups 1 to 4.
     fn new(nodes: u8, partitions: u32) -> Cluster {
+        Cluster::at_level(nodes, partitions, level::NEWEST)
+    }
+
+    fn at_level(nodes: u8, partitions: u32, level: u64) -> Cluster {
         let catalog = catalog(partitions, &[]);
         let store = |group| {
             let options =
                 quorate_store::Options { group: GroupId(group), key: HashKey([7; 16]), bucket_bits: 4 };
             Store::new(options)
-                .starting_at(level::NEWEST, NodeSet(0b1110))
+                .starting_at(level, NodeSet(0b1110))
                 .of_class(&catalog, catalog.default_class())
         };
-        let members = (1..=nodes).map(|node| Member::new(node, partitions)).collect();
+        let members = Vec::from_iter((1..=nodes).map(|node| Member::new(node, partitions, level)));
+        let replicas = |group| {
+            let (mut both, all) =
+                ([group; 2].map(store), Vec::from_iter(members.iter().map(|it| it.transactions.clone())));
+            let applier: &mut Applier<Keyspace> = both[0].borrow_mut();
+            applier.machine_mut().notify_coordinators(Arc::new(move |id| {
+                all.iter().for_each(|it| it.notify(id, GroupId(group)))
+            }));
+            both
+        };
         Cluster {
+            stores: (1..=partitions).map(replicas).collect(),
             members,
-            stores: (1..=partitions).map(|group| [group; 2].map(store)).collect(),
+            entries: 0,
             now_ms: 1,
             stalled: Vec::new(),
             lossy: Vec::new(),
@@ -125,6 +147,7 @@ impl Cluster {
         };
         store.apply(&entry, Some(out));
         silent.apply(&entry, None);
+        self.entries += 1;
     }
 
     fn execute(&mut self, way: (usize, u32), demand: Demand) -> Answer {

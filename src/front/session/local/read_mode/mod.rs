@@ -14,7 +14,7 @@ pub(crate) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
     }
     let text = |index| args.get(index).map(|arg| String::from_utf8_lossy(&arg[..arg.len().min(128)]));
     let Some(name) = text(2) else {
-        let mode = session.read_mode.to_string();
+        let mode = session.settings.read_mode.to_string();
         return session.reply(desk, |out| out.bulk(mode.as_bytes()));
     };
     // The second form is the one that the command returns.
@@ -28,8 +28,8 @@ pub(crate) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
 }
 
 pub(crate) fn set(session: &mut Session, desk: &mut Desk, mode: ReadMode) {
-    if std::mem::replace(&mut session.read_mode, mode) != mode {
-        session.read_mode_after = session.sequence.last();
+    if std::mem::replace(&mut session.settings.read_mode, mode) != mode {
+        session.settings.read_mode_after = session.in_flight.sequence.last();
         session.partition.last_read.begin(desk.now);
         session.review_fallback();
     }
@@ -51,31 +51,34 @@ impl Session {
         let is_logged = !op.is_read()
             || matches!(op, Op::Ttl | Op::Pttl | Op::Httl | Op::Hpttl | Op::Xpending | Op::Xinfo);
         // The replica keeps the order of reads only within a mode.
-        if answered < self.read_mode_after {
+        if answered < self.settings.read_mode_after {
             return Err(Refusal::Wait(Stop::Waiting));
         }
         let is_routed = || {
-            matches!(self.read_mode, ReadMode::Bounded(_) | ReadMode::Local)
+            matches!(self.settings.read_mode, ReadMode::Bounded(_) | ReadMode::Local)
                 && group.view.tuning.as_ref().is_some_and(|tuning| tuning.routes_reads)
         };
-        if self.read_mode == ReadMode::Linearizable
+        if self.settings.read_mode == ReadMode::Linearizable
             || group.reads_in_log
             || !(group.view.is_member || is_routed())
         {
             return Ok((ReadMode::Linearizable, is_logged));
         }
-        if self.read_mode.allows_stale() && op.is_read() && (!is_logged || group.view.leader.get() == 0) {
-            self.partition.last_read.note(group, self.read_mode);
+        if self.settings.read_mode.allows_stale()
+            && op.is_read()
+            && (!is_logged || group.view.leader.get() == 0)
+        {
+            self.partition.last_read.note(group, self.settings.read_mode);
         }
-        if !self.read_mode.allows_stale() || group.view.leader.get() != 0 {
-            return Ok((self.read_mode, is_logged));
+        if !self.settings.read_mode.allows_stale() || group.view.leader.get() != 0 {
+            return Ok((self.settings.read_mode, is_logged));
         }
         // Without a leader, a read that joined the connection's writes in the log would fail with them.
-        let is_logged = is_logged && !(op.is_read() && self.read_mode == ReadMode::Local);
-        let newest = &self.sequence.newest;
+        let is_logged = is_logged && !(op.is_read() && self.settings.read_mode == ReadMode::Local);
+        let newest = &self.in_flight.sequence.newest;
         match answered < if is_logged { newest.read } else { newest.write } {
             true => Err(Refusal::Wait(Stop::Waiting)),
-            false => Ok((self.read_mode, is_logged)),
+            false => Ok((self.settings.read_mode, is_logged)),
         }
     }
 }

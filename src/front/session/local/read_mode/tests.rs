@@ -19,7 +19,7 @@ fn batches(client: &mut Client) -> Vec<String> {
 }
 
 fn answer_all(client: &mut Client) {
-    client.session.flow.set_answered(client.session.planned);
+    client.session.flow.set_answered(client.session.output.planned);
 }
 
 #[test]

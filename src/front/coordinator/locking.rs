@@ -1,0 +1,338 @@
+//! Gets the locks of a transaction in all its groups.
+//!
+//! From feature level 5 on, it asks once and then waits in the groups' queues. Whatever takes longer than its patience, it waits for
+//! without any locks, so that it holds up nobody else.
+
+use super::Job;
+use super::link::{Answer, Link, Round, answer_of, integer, pause_after, to_all};
+use super::transaction::{PATIENCE, Transaction, Verdict, is_uncertain, items, status};
+use crate::replies::order::failure_text;
+use bytes::Bytes;
+use quorate_core::base::canary::{self, Canary};
+use quorate_core::base::{GroupId, Instant, ReadMode, SortedMap, level};
+use quorate_core::wire::hop::Failure;
+use quorate_resp::coordination::locks::{Locks, UNDECLARED, WHOLE};
+use quorate_resp::coordination::{Id, Message, Part, STUCK, Status, Verb};
+use quorate_resp::read;
+use std::time::Duration;
+
+const PATIENCE_MAX: Duration = Duration::from_secs(4);
+/// A barrier that is taken over fails its backup, and its replica may first have to catch up.
+const BARRIER_PATIENCE: Duration = Duration::from_secs(2);
+const LOCK_WITHIN: Duration = Duration::from_secs(10);
+const CONTENDED: &str =
+    "-TRYAGAIN other transactions kept the keys locked for 10 s; the command was not executed\r\n";
+
+/// What a transaction needs in one group.
+#[derive(Default)]
+pub(super) struct Share {
+    pub commands: Vec<u8>,
+    pub count: usize,
+    pub locks: Vec<u64>,
+}
+
+#[derive(Default)]
+pub(super) struct Request<'a> {
+    pub shares: SortedMap<GroupId, Share>,
+    pub program: &'a [u8],
+    pub is_barrier: bool,
+}
+
+/// Why some commands of a group's share could not run.
+pub(super) struct Obstacle {
+    pub group: GroupId,
+    pub commands: Commands,
+    /// Their reply. Without one they may try again later.
+    pub error: Option<Bytes>,
+}
+
+pub(super) enum Commands {
+    All,
+    At(usize),
+    /// Those that need one of these locks.
+    With(Locks),
+}
+
+/// The tries to get the locks for some commands.
+#[derive(Clone, Copy)]
+pub(super) struct Tries<'j> {
+    pub job: &'j Job,
+    begun: Instant,
+    /// It stays, so that commands which try again come before newer ones.
+    priority: u64,
+    /// How often a group has been too slow, or another node has taken the transaction over.
+    timeouts: u32,
+}
+
+impl<'j> Tries<'j> {
+    pub fn new(job: &'j Job) -> Tries<'j> {
+        let (begun, priority) = (job.link.now(), job.link.state().log_time);
+        Tries { job, begun, priority, timeouts: 0 }
+    }
+
+    fn waited(&self) -> Duration {
+        self.job.link.now().since(self.begun)
+    }
+
+    pub fn is_over(&self) -> bool {
+        LOCK_WITHIN <= self.waited()
+    }
+
+    /// Makes others wait longer before they take the next try over.
+    pub fn count_timeout(&mut self) {
+        self.timeouts += 1;
+    }
+
+    /// Gets the locks. Otherwise it has none, and no command has had an effect. Without an obstacle, all may try again.
+    pub async fn lock(&mut self, request: &Request<'_>) -> Result<Transaction<'j>, Vec<Obstacle>> {
+        let (link, groups) = (&*self.job.link, Vec::from_iter(request.shares.keys().copied()));
+        let all = |group: &GroupId, error: Option<&'static str>| Obstacle {
+            group: *group,
+            commands: Commands::All,
+            error: error.map(Bytes::from),
+        };
+        let silent = Vec::from_iter(
+            link.state().silent.iter().filter(|it| groups.contains(it)).map(|it| all(it, None)),
+        );
+        if self.is_over() || !silent.is_empty() {
+            return Err(if self.is_over() {
+                groups.iter().map(|it| all(it, Some(CONTENDED))).collect()
+            } else {
+                silent
+            });
+        }
+        let routes = link.routes();
+        let has_queue = |group| routes.groups.get(group).is_some_and(|it| level::CAPACITY <= it.level.get());
+        let (has_queues, transaction) =
+            (groups.iter().all(has_queue), Transaction::new(link, link.new_id(), groups.clone()));
+        let least = 3 * link.round_time() + if request.is_barrier { BARRIER_PATIENCE } else { PATIENCE };
+        let patience = PATIENCE_MAX.min(least * (1 << self.timeouts.min(5)));
+        let first = self.first_round(&transaction, request, has_queues, patience);
+        let answers = match has_queues {
+            true => self.wait_in_queues(&transaction, first, patience).await,
+            false => self.repeat_attempts(&transaction, first).await,
+        };
+        let is_granted = |answer: &Answer| status(answer) == Ok(Status::Ok);
+        if answers.iter().all(is_granted) {
+            if !has_queues {
+                transaction.set_committed();
+            }
+            return Ok(transaction);
+        }
+        let abort = transaction.to_all(Verb::Abort);
+        if has_queues
+            || !answers.iter().all(|it| is_granted(it) || is_uncertain(it))
+            || canary::on(Canary::AbortOnTimeout)
+        {
+            link.post(abort);
+        } else {
+            match transaction.inquire().await {
+                Verdict::Committed(_) => return Ok(transaction),
+                Verdict::Aborted if link.ask(abort).await.iter().any(is_granted) => {}
+                _ => {
+                    return Err(groups
+                        .iter()
+                        .map(|it| all(it, Some(failure_text(Failure::Indeterminate))))
+                        .collect());
+                }
+            }
+        }
+        self.timeouts +=
+            u32::from(answers.iter().any(|it| is_uncertain(it) || status(it) == Ok(Status::Gone)));
+        Err(groups.iter().zip(&answers).flat_map(|(group, answer)| obstacles(*group, answer)).collect())
+    }
+
+    /// Waits until another try is worth it. Returns the errors for groups that stay unavailable.
+    pub async fn pause(&self, request: &Request<'_>) -> Vec<Obstacle> {
+        let link = &*self.job.link;
+        let silent = Vec::from_iter(
+            request.shares.keys().copied().filter(|group| link.state().silent.contains(group)),
+        );
+        self.job.delay();
+        link.sleep(Duration::from_millis(1) + pause_after(self.waited())).await;
+        let sent = link.now();
+        // It changes nothing, but needs a quorum.
+        let answers = link.ask(to_all(&silent, Message::new(Verb::Forget, Id::default()))).await;
+        if !answers.is_empty() && answers.iter().all(Result::is_ok) && link.round_time().is_zero() {
+            link.state().round_time = link.now().since(sent);
+        }
+        let error = |(group, answer): (GroupId, Answer)| {
+            let why = match answer.err()? {
+                Failure::Overloaded if !self.is_over() => return None,
+                Failure::Indeterminate | Failure::Unverified => Failure::NoLeader,
+                why => why,
+            };
+            Some(Obstacle { group, commands: Commands::All, error: Some(failure_text(why).into()) })
+        };
+        silent.into_iter().zip(answers).filter_map(error).collect()
+    }
+
+    /// Gets the locks for one command, or else its error.
+    pub async fn lock_whole(&mut self, request: &Request<'_>) -> Result<Transaction<'j>, Bytes> {
+        let first_error =
+            |all: Vec<Obstacle>| all.into_iter().find_map(|obstacle| obstacle.error).map_or(Ok(()), Err);
+        loop {
+            match self.lock(request).await {
+                Ok(transaction) => return Ok(transaction),
+                Err(obstacles) => first_error(obstacles)?,
+            }
+            first_error(self.pause(request).await)?;
+        }
+    }
+
+    fn first_round(
+        &self,
+        transaction: &Transaction<'_>,
+        request: &Request<'_>,
+        has_queues: bool,
+        patience: Duration,
+    ) -> Round {
+        let groups = &Vec::from_iter(transaction.groups.iter().flat_map(|group| group.0.to_le_bytes()));
+        let verb = if has_queues { Verb::Enqueue } else { Verb::Prepare };
+        let (message, mut program) =
+            (Message { number: 1, ..Message::new(verb, transaction.id) }, request.program);
+        let (priority, patience_ms, is_barrier) =
+            (self.priority, patience.as_millis() as u32, request.is_barrier);
+        let encode = |(group, Share { commands, locks, .. }): (&GroupId, &Share)| {
+            let known = |lock: &u64| if *lock == UNDECLARED && !has_queues { WHOLE } else { *lock };
+            let (locks, program) =
+                (&Locks::new(locks.iter().map(known).collect()).encode(), std::mem::take(&mut program));
+            let part = Part { priority, patience_ms, is_barrier, groups, locks, commands, program };
+            (*group, Message { body: &part.encode(), ..message }.encode().into())
+        };
+        request.shares.iter().map(encode).collect()
+    }
+
+    /// Whether a transaction with these answers waits for locks, and may go on doing so.
+    fn must_wait(&self, answers: &[Answer]) -> bool {
+        answers.iter().all(|answer| matches!(status(answer), Ok(Status::Ok | Status::Wait)))
+            && answers.iter().any(|answer| status(answer) == Ok(Status::Wait))
+            && !self.is_over()
+    }
+
+    /// Below feature level 5, a group grants locks only in an attempt. Returns the last answers.
+    async fn repeat_attempts(&self, transaction: &Transaction<'_>, mut round: Round) -> Vec<Answer> {
+        let (link, mut message) =
+            (transaction.link, Message { number: 1, ..Message::new(Verb::Prepare, transaction.id) });
+        loop {
+            let answers = timed(link, round, None).await;
+            if !self.must_wait(&answers) {
+                return answers;
+            }
+            link.sleep(pause_after(self.waited())).await;
+            message.number += 1;
+            round = to_all(&transaction.groups, message);
+        }
+    }
+
+    /// Returns the last answers. While it waits in one group, it makes a new attempt only where an older transaction wants its locks,
+    /// and in all groups before they would think it dead.
+    async fn wait_in_queues(
+        &self,
+        transaction: &Transaction<'_>,
+        first: Round,
+        patience: Duration,
+    ) -> Vec<Answer> {
+        let Transaction { link, id, groups, .. } = transaction;
+        let (mut renew_at, mut attempts) = (link.now().after(patience / 2), vec![1; groups.len()]);
+        let mut answers = timed(link, first, Some(patience)).await;
+        let round = |verb, attempts: &[u32], positions: &[usize]| -> Round {
+            let message = |at: usize| Message { number: attempts[at], ..Message::new(verb, *id) }.encode();
+            positions.iter().map(|at| (groups[*at], message(*at).into())).collect()
+        };
+        while self.must_wait(&answers) {
+            let renews = renew_at <= link.now();
+            let repeated = Vec::from_iter((0..groups.len()).filter(|at| renews || is_wanted(&answers[*at])));
+            if repeated.is_empty() {
+                let polled = self.await_news(transaction, &answers, renew_at).await;
+                let sent = link.send(round(Verb::Poll, &attempts, &polled), Some(ReadMode::Local));
+                sent.wait(Some(renew_at)).await;
+                for (at, result) in polled.into_iter().zip(sent.take()) {
+                    result.and_then(|it| answer_of(it).ok()).into_iter().for_each(|it| answers[at] = Ok(it));
+                }
+                continue;
+            }
+            renew_at = if renews { link.now().after(patience / 2) } else { renew_at };
+            repeated.iter().for_each(|at| attempts[*at] += 1);
+            let new = link.ask_within(round(Verb::Enqueue, &attempts, &repeated), Some(patience)).await;
+            repeated.into_iter().zip(new).for_each(|(at, answer)| answers[at] = answer);
+        }
+        answers
+    }
+
+    /// Returns the positions of the groups that are worth a poll. A local replica reports its news, and the others are polled regularly.
+    async fn await_news(
+        &self,
+        transaction: &Transaction<'_>,
+        answers: &[Answer],
+        end: Instant,
+    ) -> Vec<usize> {
+        let (Transaction { link, id, groups, .. }, routes) = (transaction, transaction.link.routes());
+        let is_remote = |at: &usize| routes.groups.get(&groups[*at]).is_some_and(|view| !view.is_member);
+        let mut polled = Vec::from_iter((0..groups.len()).filter(is_remote));
+        let pause = match polled.iter().any(|at| status(&answers[*at]) == Ok(Status::Wait)) {
+            true => pause_after(self.waited()),
+            false => pause_after(self.waited()).max(link.round_time()),
+        };
+        let end = if polled.is_empty() { end } else { end.min(link.now().after(pause)) };
+        let has_news = || link.state().news.iter().any(|(other, _)| other == id);
+        link.until(&|| has_news() || link.is_past(end)).await;
+        for (_, group) in link.state().news.extract_if(.., |(other, _)| other == id) {
+            polled.extend(groups.binary_search(&group).ok().filter(|at| !is_remote(at)));
+        }
+        polled
+    }
+}
+
+/// Asks for locks, and notes what the answers show of the groups' time and speed.
+async fn timed(link: &Link, round: Round, limit: Option<Duration>) -> Vec<Answer> {
+    let sent = link.now();
+    let answers = link.ask_within(round, limit).await;
+    if answers.iter().all(|answer| matches!(status(answer), Ok(Status::Ok | Status::Wait))) {
+        let times = answers.iter().flatten().filter_map(|(_, items)| integer(&mut &items[..]));
+        let mut state = link.state();
+        (state.log_time, state.round_time) = (times.min().unwrap_or(0) as u64, state.now.since(sent));
+    }
+    answers
+}
+
+/// Whether a group has granted locks for which an older transaction waits.
+fn is_wanted(answer: &Answer) -> bool {
+    items(answer).is_some_and(|items| {
+        let mut rest = &items[..];
+        integer(&mut rest).and_then(|_| integer(&mut rest)) == Some(1)
+    })
+}
+
+/// What a group's answer to an aborted transaction means for its commands.
+fn obstacles(group: GroupId, answer: &Answer) -> Vec<Obstacle> {
+    let (status, items) = match answer {
+        Ok(answer) => answer,
+        Err(why) => {
+            let may_pass = is_uncertain(answer) || *why == Failure::Overloaded;
+            let error = (!may_pass).then(|| failure_text(*why).into());
+            return vec![Obstacle { group, commands: Commands::All, error }];
+        }
+    };
+    let (mut rest, mut found) = (&items[..], Vec::new());
+    integer(&mut rest);
+    match status {
+        Status::Refused => {
+            while let (Some(index), Some(error)) = (integer(&mut rest), read::reply(&mut rest)) {
+                found.push(Obstacle {
+                    group,
+                    commands: Commands::At(index as usize),
+                    error: Some(items.slice_ref(error)),
+                });
+            }
+        }
+        Status::Stuck => {
+            let error = (integer(&mut rest) != Some(0)).then(|| format!("-{STUCK}\r\n").into());
+            let commands =
+                read::bulk(rest).map_or(Commands::All, |locks| Commands::With(Locks::decode(locks)));
+            found.push(Obstacle { group, commands, error });
+        }
+        _ => {}
+    }
+    found
+}

@@ -1,0 +1,177 @@
+//! [`Transaction`]: runs the steps and the commit of a transaction that has its locks, and finds out what became of another node's.
+//!
+//! An enqueued transaction is committed once any group has begun to run it. Until then its coordinator may abort it, so a partition that
+//! fails meanwhile leaves no lock behind in the others. A transaction of feature level 4 is committed once all groups have granted the
+//! same attempt.
+
+use super::link::{Answer, Link, Round, answer_of, integer, pause_after, to_all};
+use bytes::Bytes;
+use quorate_core::base::GroupId;
+use quorate_core::base::canary::{self, Canary};
+use quorate_core::wire::hop::Failure;
+use quorate_resp::coordination::{Id, Message, Status, Verb};
+use quorate_resp::read;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// Others take a transaction over after this long without progress, plus a few rounds. It is about an election timeout.
+pub(super) const PATIENCE: Duration = Duration::from_millis(200);
+/// A message that must get through is repeated for this long. Then recovery takes over.
+const REPEAT_FOR: Duration = Duration::from_secs(5);
+
+/// Is shown the answers so far when some are late.
+pub(super) type Progress<'a> = &'a mut (dyn FnMut(&[Answer]) + Send);
+
+/// A transaction that this node runs or recovers.
+pub(super) struct Transaction<'l> {
+    pub link: &'l Link,
+    pub id: Id,
+    pub groups: Vec<GroupId>,
+    is_committed: AtomicBool,
+    /// A message that would commit it has an unknown outcome.
+    may_be_committed: AtomicBool,
+}
+
+pub(super) enum Verdict {
+    /// With its program, if steps may be left.
+    Committed(Bytes),
+    /// Or else it has committed everywhere, and was forgotten.
+    Aborted,
+    Unknown,
+}
+
+pub(super) fn status(answer: &Answer) -> Result<Status, Failure> {
+    answer.as_ref().map(|(status, _)| *status).map_err(|why| *why)
+}
+
+pub(super) fn is_uncertain(answer: &Answer) -> bool {
+    matches!(answer, Err(Failure::Indeterminate | Failure::Unverified))
+}
+
+/// The items of an `Ok`.
+pub(super) fn items(answer: &Answer) -> Option<&Bytes> {
+    answer.as_ref().ok().filter(|(status, _)| *status == Status::Ok).map(|(_, items)| items)
+}
+
+impl<'l> Transaction<'l> {
+    pub fn new(link: &'l Link, id: Id, groups: Vec<GroupId>) -> Transaction<'l> {
+        link.state().owned.push(id);
+        Transaction { link, id, groups, is_committed: false.into(), may_be_committed: false.into() }
+    }
+
+    pub fn to_all(&self, verb: Verb) -> Round {
+        to_all(&self.groups, Message::new(verb, self.id))
+    }
+
+    pub fn set_committed(&self) {
+        self.is_committed.store(true, Relaxed);
+    }
+
+    /// After a step or a commit without a reply: aborts the transaction if it has certainly not run, and returns whether it did.
+    pub fn abort_if_unrun(&self) -> bool {
+        let is_unrun = !self.is_committed.load(Relaxed) && !self.may_be_committed.load(Relaxed);
+        if is_unrun {
+            self.link.post(self.to_all(Verb::Abort));
+        }
+        is_unrun
+    }
+
+    /// Takes it over, and settles whether it is committed. Every node that asks comes to the same verdict.
+    pub async fn inquire(&self) -> Verdict {
+        let answers = self.link.ask(self.to_all(Verb::Inquire)).await;
+        let any = |wanted: Status| answers.iter().any(|answer| status(answer) == Ok(wanted));
+        let parse = |(_, items): &(Status, Bytes)| {
+            let mut rest = &items[..];
+            let (attempt, program) = (integer(&mut rest).unwrap_or(0), read::item(&mut rest));
+            (attempt, program.map(|program| items.slice_ref(program.bytes)), integer(&mut rest).is_some())
+        };
+        let parts = Vec::from_iter(answers.iter().flatten().map(parse));
+        let program = answers.first().and_then(|first| parse(first.as_ref().ok()?).1);
+        let verdict = match program {
+            _ if any(Status::Committed) => Verdict::Committed(Bytes::new()),
+            _ if parts.iter().any(|(attempt, ..)| *attempt == 0 || *attempt != parts[0].0) => {
+                Verdict::Aborted
+            }
+            Some(program) if any(Status::Running) => Verdict::Committed(program),
+            _ if parts.len() < answers.len() => Verdict::Unknown,
+            _ if parts.iter().any(|(.., is_enqueued)| *is_enqueued) => Verdict::Aborted,
+            program => program.map_or(Verdict::Unknown, Verdict::Committed),
+        };
+        self.is_committed.fetch_or(matches!(verdict, Verdict::Committed(_)), Relaxed);
+        verdict
+    }
+
+    /// Sends steps or commits, and repeats those that fail. A group in which another node has taken the transaction over runs them only
+    /// once it has been told that the transaction is committed.
+    pub async fn run(&self, round: Round, progress: Progress<'_>) -> Vec<Answer> {
+        let (link, begun) = (self.link, self.link.now());
+        let mut answers = vec![Err(Failure::NoLeader); round.len()];
+        let mut missing = Vec::from_iter(0..round.len());
+        loop {
+            self.send(&round, &missing, &mut answers, progress).await;
+            if canary::on(Canary::AbortOnTimeout) && answers.iter().any(is_uncertain) {
+                self.may_be_committed.store(false, Relaxed);
+                return answers;
+            }
+            let (is_committed, mut taken_over) = (self.is_committed.load(Relaxed), Vec::new());
+            missing = Vec::from_iter((0..round.len()).filter(|at| match status(&answers[*at]) {
+                Ok(Status::Wait) if is_committed => {
+                    taken_over.push(round[*at].0);
+                    true
+                }
+                other => !matches!(other, Ok(_) | Err(Failure::Draining | Failure::NoGroup)),
+            }));
+            if missing.is_empty() || REPEAT_FOR <= link.now().since(begun) {
+                return answers;
+            }
+            progress(&answers);
+            link.post(to_all(&taken_over, Message::new(Verb::Confirm, self.id)));
+            link.sleep(Duration::from_millis(1) + pause_after(link.now().since(begun))).await;
+        }
+    }
+
+    /// Sends the messages at `positions` once, and stores their answers.
+    async fn send(&self, round: &Round, positions: &[usize], answers: &mut [Answer], progress: Progress<'_>) {
+        let sent = match self.link.shorten(positions.iter().map(|at| round[*at].clone()).collect()).await {
+            Ok(round) => self.link.send(round, None),
+            Err(why) => return positions.iter().for_each(|at| answers[*at] = Err(why)),
+        };
+        let mut end = Some(self.link.now().after(PATIENCE + 3 * self.link.round_time()));
+        loop {
+            let is_complete = sent.wait(end.take()).await;
+            for (at, result) in positions.iter().zip(sent.take()) {
+                if result.is_some() || !is_complete {
+                    self.link.note_silence(std::iter::once((round[*at].0, !matches!(result, Some(Ok(_))))));
+                }
+                result.into_iter().for_each(|result| answers[*at] = answer_of(result));
+            }
+            let has_run = |answer| matches!(status(answer), Ok(Status::Ok | Status::Committed));
+            self.is_committed.fetch_or(answers.iter().any(has_run), Relaxed);
+            self.may_be_committed.fetch_or(answers.iter().any(is_uncertain), Relaxed);
+            if is_complete {
+                return;
+            }
+            progress(answers);
+        }
+    }
+
+    /// Runs the shares and releases the locks. The items of each answer are the group's replies.
+    pub async fn commit(&self, progress: Progress<'_>) -> Vec<Answer> {
+        let answers = self.run(self.to_all(Verb::Commit), progress).await;
+        let has_ended = |answer| matches!(status(answer), Ok(Status::Ok | Status::Committed | Status::Gone));
+        if self.is_committed.load(Relaxed) && answers.iter().all(has_ended) {
+            let (forget, mut state) = (Message::new(Verb::Forget, self.id).encode(), self.link.state());
+            self.groups.iter().for_each(|group| state.forgets.entry(*group).or_default().extend(&forget));
+        }
+        answers
+    }
+}
+
+impl Drop for Transaction<'_> {
+    fn drop(&mut self) {
+        let mut state = self.link.state();
+        state.owned.retain(|id| *id != self.id);
+        state.news.retain(|(id, _)| *id != self.id);
+    }
+}

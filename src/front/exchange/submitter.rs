@@ -1,0 +1,221 @@
+//! [`Submitter`]: takes the batches for one shard's groups from all front ends and callers, and submits them to the replica.
+
+use super::gate::Gates;
+use super::{Link, Notice, Open, Request, Requester};
+use crate::outcome::{Kind, Outcome};
+use crate::shared::caller::Call;
+use crate::shared::routes::Routes;
+use quorate_core::base::ring::{Consumer, Producer};
+use quorate_core::base::{Body, GroupId, Instant, Latest, SortedMap};
+use quorate_core::wire::grouped::Selection;
+use quorate_core::wire::hop::{Demand, Failure};
+use quorate_runtime::io::agent::FULL_PAUSE;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::mpsc::Receiver;
+
+/// The number of batches that one turn takes from each source.
+const BURST_MAX: usize = 4096;
+
+/// The way into one shard.
+pub struct Submitter {
+    shard: u8,
+    latest: Latest<Routes>,
+    seen: u64,
+    routes: Arc<Routes>,
+    /// From the front ends on other threads.
+    requests: Vec<Consumer<Request>>,
+    calls: Receiver<Call>,
+    notices: Link<Notice>,
+    selection: Selection,
+    /// The last write number and read number of each group that has been used, and whether its class has partitions.
+    numbers: SortedMap<GroupId, ([u64; 2], bool)>,
+    /// Whether any has.
+    has_partitions: bool,
+    gates: Gates,
+    /// The source that is served next: a ring, then the front end that it runs in, and then the calls.
+    source: usize,
+    /// When to try the matcher's full ring again.
+    retry_at: Option<Instant>,
+}
+
+impl Submitter {
+    pub(super) fn new(
+        shard: u8,
+        latest: Latest<Routes>,
+        (requests, calls): (Vec<Consumer<Request>>, Receiver<Call>),
+        notices: Link<Notice>,
+        gates: Gates,
+    ) -> Submitter {
+        Submitter {
+            shard,
+            routes: latest.latest(),
+            latest,
+            seen: 0,
+            requests,
+            calls,
+            notices,
+            selection: Selection::default(),
+            numbers: SortedMap::new(),
+            has_partitions: false,
+            gates,
+            source: 0,
+            retry_at: None,
+        }
+    }
+
+    /// Whether it serves several front ends or groups.
+    pub(super) fn is_shared(&self) -> bool {
+        !self.requests.is_empty() || 1 < self.routes.groups.len()
+    }
+
+    pub(super) fn is_blocked(&self) -> bool {
+        0 < self.notices.queue.waiting()
+    }
+
+    /// `local` has the batches of the front end that it runs in. Returns how much it did.
+    pub(super) fn work(
+        &mut self,
+        now: Instant,
+        local: &mut VecDeque<Request>,
+        replica: &mut Producer<Demand>,
+    ) -> usize {
+        let mut done = usize::from(self.is_blocked() && self.notices.flush());
+        self.follow_routes();
+        if self.has_partitions {
+            self.gates.work(now);
+        }
+        self.retry_at = None;
+        done += self.serve(now, local, replica);
+        while let Some((requester, outcome)) = self.gates.finished.pop() {
+            self.tell(Notice::Finished(requester, outcome));
+            done += 1;
+        }
+        if self.is_blocked() {
+            self.retry_at = Some(now.after(FULL_PAUSE));
+        }
+        done
+    }
+
+    /// When `work` must run although nothing has arrived.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let of_gates = self.has_partitions.then(|| self.gates.deadline()).flatten();
+        self.retry_at.into_iter().chain(of_gates).min()
+    }
+
+    /// Sends a notice after which no answer comes that would wake the matcher.
+    #[cold]
+    fn tell(&mut self, notice: Notice) {
+        self.notices.queue.push(notice);
+        self.notices.flush();
+    }
+
+    fn refuse(&mut self, requester: Requester) {
+        self.tell(Notice::Finished(requester, Outcome::Failed(Failure::NoGroup)));
+    }
+
+    /// Adopts a new catalog, and forgets the groups that it has dropped.
+    fn follow_routes(&mut self) {
+        let Some(routes) = self.latest.news(&mut self.seen) else { return };
+        for group in Vec::from_iter(self.numbers.keys().copied().filter(|id| !routes.groups.contains_key(id)))
+        {
+            self.numbers.remove(&group);
+            self.tell(Notice::Dropped(group));
+        }
+        self.routes = routes;
+    }
+
+    /// Submits one batch from each source in turn, until all are empty or a ring is full. Returns the number of batches.
+    fn serve(
+        &mut self,
+        now: Instant,
+        local: &mut VecDeque<Request>,
+        replica: &mut Producer<Demand>,
+    ) -> usize {
+        let sources = self.requests.len() + 2;
+        let (mut count, mut empty) = (0, 0);
+        while empty < sources && count < BURST_MAX * sources {
+            // A batch may need a selector too, unless group 1 is the only group there has ever been.
+            let needed = if self.routes.router.catalog().next_group == GroupId(2) { 1 } else { 2 };
+            if replica.room() < needed || !self.notices.queue.has_space() {
+                self.retry_at = Some(now.after(FULL_PAUSE));
+                break;
+            }
+            let source = self.source;
+            self.source = if source + 1 < sources { source + 1 } else { 0 };
+            let is_new = self.gates.ready.is_empty();
+            let Some(request) =
+                (if is_new { self.take(source, now, local) } else { self.gates.ready.pop_front() })
+            else {
+                empty += 1;
+                continue;
+            };
+            (count, empty) = (count + 1, 0);
+            let Some(request) = (if is_new { self.gates.pass(request, now) } else { Some(request) }) else {
+                continue;
+            };
+            // The sender may have seen a newer catalog since this turn began.
+            if !self.routes.groups.contains_key(&request.group) {
+                self.follow_routes();
+            }
+            // New routes can use up the space that was there, and a batch must not overtake its notice.
+            let group = request.group;
+            if !self.selection.has_space(replica, group) || !self.notices.queue.has_space() {
+                self.refuse(request.requester);
+            } else if let Some(demand) = self.register(request, now) {
+                assert!(self.selection.push(replica, group, demand).is_ok(), "the ring had space");
+            }
+        }
+        count
+    }
+
+    /// The next batch of one source.
+    fn take(&mut self, source: usize, now: Instant, local: &mut VecDeque<Request>) -> Option<Request> {
+        match source.checked_sub(self.requests.len()) {
+            None => self.requests[source].pop(),
+            Some(0) => local.pop_front(),
+            Some(_) => {
+                let Call { to, batch, is_write, mode, callback } = self.calls.try_recv().ok()?;
+                let demand = match is_write {
+                    true => Demand::Write { sequence: 0, body: Body::new(batch), growth: 0, left: now },
+                    false => Demand::read(0, batch, mode),
+                };
+                Some(Request { group: to.group(), demand, requester: Requester::Call(callback) })
+            }
+        }
+    }
+
+    /// Gives a batch its group's next number and tells the matcher. Returns the batch for the replica, unless its group does not exist.
+    fn register(
+        &mut self,
+        Request { group, mut demand, requester }: Request,
+        now: Instant,
+    ) -> Option<Demand> {
+        let is_here = self.routes.fronts.shard_map().of(group) == self.shard;
+        let Some(view) = self.routes.groups.get(&group).filter(|_| is_here) else {
+            // A batch for a group that was unknown may also have come to the wrong shard.
+            self.refuse(requester);
+            return None;
+        };
+        // Only replies to log entries can be verified. A front end has made that choice itself.
+        if view.verification.is_some() && !matches!(requester, Requester::Front { .. }) {
+            demand = super::gate::logged(demand, now);
+        }
+        let (kind, number) = match &mut demand {
+            Demand::Write { sequence, .. } => (Kind::Write, sequence),
+            Demand::Read { id, .. } | Demand::ReadAs { id, .. } => (Kind::Read, id),
+            Demand::Group(_) => unreachable!("front ends name the group beside each batch"),
+        };
+        let is_partition =
+            || self.routes.router.catalog().whole_of(group.0).is_some_and(|class| 1 < class.partitions);
+        let (numbers, is_partition) = self.numbers.entry(group).or_insert_with(|| ([0; 2], is_partition()));
+        numbers[kind as usize] += 1;
+        *number = numbers[kind as usize];
+        self.has_partitions |= *is_partition;
+        let key = (group, kind, *number);
+        let copy = (*is_partition && !super::gate::is_message(&demand)).then(|| Box::new(demand.clone()));
+        let open = Open { requester, verification: view.verification.clone(), copy, made: None };
+        self.notices.queue.push(Notice::Submitted(key, open));
+        Some(demand)
+    }
+}

@@ -1,0 +1,138 @@
+//! [`Output`]: counts a connection's replies and reserves memory for them. Local replies are written here too.
+
+use super::groups::Handle;
+use super::{Desk, Session, Stop};
+use quorate_resp::reply::Writer;
+use std::collections::VecDeque;
+
+/// A connection that has read all its replies may reserve this much, however much others leave unread.
+const SHARE_BYTES: u64 = 64 << 10;
+
+/// The setting of `CLIENT REPLY`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum Replies {
+    #[default]
+    On,
+    Off,
+    SkipNext,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Output {
+    pub replies: Replies,
+    /// The commands whose replies are planned. `Flow::answered` is at most this.
+    pub planned: u64,
+    /// While this is set, a local reply goes here instead of to the client.
+    pub captured: Option<Vec<u8>>,
+    /// For each run with unanswered commands: `planned` at its end, and the most bytes that its replies can have.
+    reservations: VecDeque<(u64, u64)>,
+    /// Their sum, and that of the current run.
+    reserved: u64,
+}
+
+impl Output {
+    pub fn reserved(&self) -> u64 {
+        self.reserved
+    }
+
+    #[inline]
+    pub fn reserve(&mut self, bytes: u64) {
+        self.reserved += bytes;
+    }
+
+    /// `before` is what was reserved when the run began.
+    #[inline]
+    pub(super) fn end_run(&mut self, before: u64) {
+        if before < self.reserved {
+            self.reservations.push_back((self.planned, self.reserved - before));
+        }
+    }
+
+    /// Frees the reservations of the runs that are answered.
+    #[inline]
+    pub(super) fn release(&mut self, answered: u64) {
+        while let Some((planned, bytes)) = self.reservations.front()
+            && *planned <= answered
+        {
+            self.reserved -= bytes;
+            self.reservations.pop_front();
+        }
+    }
+
+    /// Whether the client must read some replies before it gets more.
+    #[inline]
+    pub(super) fn is_full(&self, desk: &Desk, unsent: u64) -> bool {
+        desk.options.unsent_bytes_max <= unsent + self.reserved
+            || ((0 < unsent || SHARE_BYTES < self.reserved)
+                && desk.options.unsent_bytes_total_max < desk.unsent)
+    }
+
+    /// Whether the current command gets no reply. Call it once for each command.
+    #[inline]
+    pub fn is_silent(&mut self) -> bool {
+        match self.replies {
+            Replies::On => false,
+            Replies::Off => true,
+            Replies::SkipNext => {
+                self.replies = Replies::On;
+                true
+            }
+        }
+    }
+}
+
+impl Session {
+    /// Checks that a reply of this many bytes fits the connection's limit and the node's.
+    #[inline(always)]
+    pub(super) fn room_for(&self, desk: &Desk, handle: Handle, reply: u64) -> Result<(), Stop> {
+        let own = self.flow.unsent() + self.output.reserved;
+        if 0 < own && desk.options.unsent_bytes_max < own + reply {
+            return Err(Stop::Unread);
+        }
+        if desk.groups.fits_reply(handle, reply) { Ok(()) } else { Err(Stop::Full) }
+    }
+
+    /// Answers a command locally, in the order of the connection.
+    pub fn reply(&mut self, desk: &mut Desk, write: impl FnOnce(&mut Writer)) {
+        if let Some(captured) = &mut self.output.captured {
+            write(&mut Writer::new(captured, self.settings.version));
+            desk.composed += captured.len();
+            return;
+        }
+        let start = desk.replies.len();
+        write(&mut Writer::new(&mut desk.replies, self.settings.version));
+        desk.composed += desk.replies.len() - start;
+        if self.output.is_silent() {
+            desk.replies.truncate(start);
+        }
+        self.output.reserved += (desk.replies.len() - start) as u64;
+        desk.replied += 1;
+        self.output.planned += 1;
+    }
+
+    /// Answers a command with pushes, which `CLIENT REPLY` does not suppress.
+    pub fn reply_with_pushes(&mut self, desk: &mut Desk, pushes: &[u8]) {
+        let was_off = std::mem::take(&mut self.output.replies) == Replies::Off;
+        self.reply(desk, |out| out.raw(pushes));
+        self.output.replies = if was_off { Replies::Off } else { Replies::On };
+    }
+
+    /// Takes a command that gets no reply at all.
+    pub fn no_reply(&mut self, desk: &mut Desk) {
+        desk.replied += 1;
+        self.output.planned += 1;
+    }
+
+    /// Sends a last error, after input that cannot be parsed.
+    pub fn give_up(&mut self, desk: &mut Desk, text: &str) {
+        self.output.replies = Replies::On;
+        self.error(desk, text);
+        (self.input.is_closing, self.input.is_malformed) = (true, true);
+    }
+
+    /// Answers a command with an error.
+    pub fn error(&mut self, desk: &mut Desk, text: &str) {
+        desk.fronts.statistics().count_error(text.as_bytes(), 1);
+        self.reply(desk, |out| out.error(text));
+    }
+}

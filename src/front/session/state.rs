@@ -1,0 +1,91 @@
+//! The parts of a [`super::Session`] that several of its modules use.
+
+use super::blocking::Blocked;
+use super::local::wait::Written;
+use super::partitions::Partitions;
+use super::span::Span;
+use super::upload::{Upload, WINDOW_FIRST};
+use crate::batching::destination::Destination;
+use crate::batching::sequence::Sequence;
+use quorate_core::base::ReadMode;
+use quorate_resp::reply::Version;
+
+/// What the client has chosen with `HELLO`, `SELECT` and `CLIENT`.
+#[derive(Debug)]
+pub(crate) struct Settings {
+    pub version: Version,
+    pub database: u8,
+    /// Whether its last `CLIENT ORDER` was `RELAXED`.
+    pub chosen_order: Option<bool>,
+    pub read_mode: ReadMode,
+    /// The last command for a group before `read_mode` was set.
+    pub read_mode_after: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Input {
+    /// The last command that was known.
+    pub last_command: &'static str,
+    /// No further command is parsed, after `QUIT` or a protocol error.
+    pub is_closing: bool,
+    /// There was a protocol error, so the client may still be sending.
+    pub is_malformed: bool,
+    /// Nothing more will arrive, so a blocking command does not wait.
+    pub is_ending: bool,
+}
+
+/// What later commands must know of earlier ones, to take effect after them.
+#[derive(Debug)]
+pub(crate) struct InFlight {
+    pub sequence: Sequence,
+    pub written: Written,
+    pub(super) partitions: Partitions,
+}
+
+/// The progress of the first command of the input, if it takes several turns.
+#[derive(Debug)]
+pub(crate) struct Current {
+    /// It spans groups, and is partly submitted.
+    pub span: Option<Box<Span>>,
+    pub blocked: Option<Box<Blocked>>,
+    pub upload: Option<Box<Upload>>,
+    /// How many chunks an upload may have in flight. The next upload begins with the same number.
+    pub window: u64,
+    /// The request to the other front ends that a `CLIENT LIST` or `KILL` waits for.
+    pub census: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Watch {
+    /// That of the last `WATCH`; 0 if nothing is watched.
+    pub token: u64,
+    /// Where the last `WATCH` went, and `Groups::version` at that time. Stale while nothing is watched.
+    pub destination: Option<(Destination, u64)>,
+    /// `Output::planned` before the first `WATCH` that is in force, and after the last one that went into the log.
+    pub before_first: u64,
+    pub after_last: u64,
+}
+
+impl Default for Settings {
+    fn default() -> Settings {
+        Settings {
+            version: Version::Resp2,
+            database: 0,
+            chosen_order: None,
+            read_mode: ReadMode::default(),
+            read_mode_after: 0,
+        }
+    }
+}
+
+impl Default for InFlight {
+    fn default() -> InFlight {
+        InFlight { sequence: Sequence::new(), written: Written::default(), partitions: Partitions::default() }
+    }
+}
+
+impl Default for Current {
+    fn default() -> Current {
+        Current { span: None, blocked: None, upload: None, window: WINDOW_FIRST, census: None }
+    }
+}

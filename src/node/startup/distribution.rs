@@ -1,0 +1,100 @@
+//! Distributes the agents of a shard over its threads, and decides which threads wake which.
+
+use super::threads::Threads;
+use super::wiring::{Crossing, Helper, Wired};
+use crate::agent::NodeAgent;
+use crate::event_loop::wakeups::Wakeups;
+use quorate_runtime::config::cores::Role;
+use quorate_runtime::io::driver::Doorbell;
+use std::sync::Arc;
+
+/// The roles that publish counters, each with those that read them: space in rings and queues, the state of links, and progress.
+const FEEDBACK: [(Role, &[Role]); 6] = [
+    (Role::Rx, &[Role::Replica]),
+    (Role::Open, &[Role::Rx]),
+    (Role::Replica, &[Role::Rx, Role::Store, Role::Take]),
+    (Role::Store, &[Role::Replica, Role::Take]),
+    (Role::Seal, &[Role::Replica]),
+    (Role::Tx, &[Role::Seal]),
+];
+
+/// The agents of a shard that have no thread yet.
+pub(super) struct Distribution<'t> {
+    threads: &'t Threads,
+    shard: u8,
+    agents: Vec<(Role, Box<dyn NodeAgent>)>,
+    helpers: Vec<Helper>,
+    /// `None` if the shard has further rings, so that each thread must wake all others.
+    crossings: Option<Vec<Crossing>>,
+    /// Whether the front ends' agents run already.
+    has_early_fronts: bool,
+}
+
+/// What one thread runs.
+pub(super) struct Share {
+    /// Without those that run already.
+    pub agents: Vec<Box<dyn NodeAgent>>,
+    /// Of all that do work, in their order.
+    pub names: Vec<&'static str>,
+    pub neighbours: Vec<Arc<dyn Doorbell>>,
+}
+
+impl<'t> Distribution<'t> {
+    /// `has_own_rings` is for an embedded node, and for one that a test makes Byzantine.
+    pub fn new(threads: &'t Threads, shard: u8, wired: &mut Wired, has_own_rings: bool) -> Distribution<'t> {
+        let (agents, helpers) = (std::mem::take(&mut wired.agents), std::mem::take(&mut wired.helpers));
+        let crossings = (!has_own_rings).then(|| std::mem::take(&mut wired.crossings));
+        let has_early_fronts = agents.iter().all(|(role, _)| *role != Role::Take);
+        Distribution { threads, shard, agents, helpers, crossings, has_early_fronts }
+    }
+
+    /// Call it for each thread in turn.
+    pub fn take(&mut self, thread: usize) -> Share {
+        let roles = &self.threads.placement.cores[thread];
+        let mut share = Share { agents: Vec::new(), names: Vec::new(), neighbours: Vec::new() };
+        // Agents that run already keep their positions, so nothing may come before them.
+        if !roles.contains(&Role::Take) {
+            self.add_helpers(&mut share, |helper| helper.runs_first && roles.contains(&helper.host));
+        }
+        for role in roles {
+            let agent = self.agents.iter().position(|(of, _)| of == role).map(|at| self.agents.remove(at).1);
+            let is_early = self.has_early_fronts && matches!(role, Role::Take | Role::Reply);
+            share.names.extend((agent.is_some() || is_early).then_some(role.agent()));
+            share.agents.extend(agent);
+        }
+        self.add_helpers(&mut share, |helper| roles.contains(&helper.host));
+        match self.wakeups(thread) {
+            None => share.neighbours = self.threads.neighbours(self.shard, thread),
+            Some(wakeups) if wakeups.is_empty() => {}
+            Some(wakeups) => {
+                share.neighbours.push(wakeups.doorbell());
+                share.agents.push(Box::new(wakeups));
+            }
+        }
+        share
+    }
+
+    fn add_helpers(&mut self, share: &mut Share, belongs: impl Fn(&mut Helper) -> bool) {
+        for Helper { agent, .. } in self.helpers.extract_if(.., belongs) {
+            share.names.push(agent.name());
+            share.agents.push(agent);
+        }
+    }
+
+    fn wakeups(&self, thread: usize) -> Option<Wakeups> {
+        let (placement, mut wakeups) = (&self.threads.placement, Wakeups::default());
+        for Crossing { to, arrivals, .. } in self.crossings.as_ref()?.iter().filter(|it| it.from == thread) {
+            wakeups.add_ring(arrivals.clone(), self.threads.doorbell_at(self.shard, *to));
+        }
+        let published = FEEDBACK.iter().filter(|(role, _)| placement.cores[thread].contains(role));
+        let mut readers = Vec::from_iter(published.flat_map(|(_, readers)| readers.iter().copied()));
+        // Only a shard's sole front end writes to the replica itself.
+        readers.retain(|role| *role != Role::Take || placement.threads_of(Role::Take).count() == 1);
+        for (other, roles) in placement.cores.iter().enumerate().filter(|(other, _)| *other != thread) {
+            if roles.iter().any(|role| readers.contains(role)) {
+                wakeups.add_reader(self.threads.doorbell_at(self.shard, other));
+            }
+        }
+        Some(wakeups)
+    }
+}

@@ -1,0 +1,81 @@
+//! [`Relay`]: divides a ring's values among the threads that authenticate, by peer, or joins theirs again.
+//!
+//! It runs on the thread of the agent at the single ring's other end, which so need not know how many there are. The values of one peer
+//! keep their order.
+
+use quorate_core::base::ring::{Consumer, Load, Producer};
+use quorate_core::base::{Instant, NodeId};
+use quorate_runtime::io::agent::FULL_PAUSE;
+use quorate_runtime::io::{Agent, Driver};
+use quorate_runtime::meter::{Metered, Report};
+
+/// The writers of these rings limit the bytes that they have in them. A relay adds little to that: it keeps at most this many bytes in
+/// a ring that it divides into, and this many values in one that it joins into.
+const DIVIDED_BYTES_MAX: usize = 1 << 20;
+const JOINED_MAX: usize = 64;
+
+/// The peer of a value, and its size in bytes where its ring limits that.
+pub(super) type Classify<T> = fn(&T) -> (NodeId, usize);
+
+pub(super) struct Relay<T> {
+    inputs: Vec<Consumer<T>>,
+    outputs: Vec<(Producer<T>, Load)>,
+    classify: Classify<T>,
+    /// The input that is served next.
+    next: usize,
+    retry_at: Option<Instant>,
+}
+
+impl<T> Relay<T> {
+    pub fn dividing(input: Consumer<T>, outputs: Vec<Producer<T>>, classify: Classify<T>) -> Relay<T> {
+        let outputs = outputs.into_iter().map(|ring| (ring, Load::default())).collect();
+        Relay { inputs: vec![input], outputs, classify, next: 0, retry_at: None }
+    }
+
+    pub fn joining(inputs: Vec<Consumer<T>>, output: Producer<T>) -> Relay<T> {
+        let outputs = vec![(output, Load::default())];
+        Relay { inputs, outputs, classify: |_| (NodeId(0), 0), next: 0, retry_at: None }
+    }
+
+    /// Moves the next value of one input. `None` if there is none, and false if its ring is full.
+    fn step(&mut self, input: usize) -> Option<bool> {
+        let (peer, bytes) = (self.classify)(self.inputs[input].waiting().next()?);
+        let (count, is_joining) = (self.outputs.len(), 1 < self.inputs.len());
+        let (ring, load) = &mut self.outputs[usize::from(peer.0) % count];
+        let is_full = ring.room() == 0 || is_joining && JOINED_MAX <= ring.capacity() - ring.room();
+        if is_full || DIVIDED_BYTES_MAX <= load.bytes(ring) {
+            return Some(false);
+        }
+        load.add(bytes);
+        Some(ring.push(self.inputs[input].pop()?).is_ok())
+    }
+}
+
+impl<T: Send> Agent for Relay<T> {
+    fn name(&self) -> &'static str {
+        "relay"
+    }
+    fn work(&mut self, driver: &mut dyn Driver) -> usize {
+        let (mut done, mut empty, limit) = (0, 0, self.inputs[0].capacity());
+        self.retry_at = None;
+        while empty < self.inputs.len() && done < limit {
+            match self.step(self.next) {
+                Some(true) => (done, empty) = (done + 1, 0),
+                Some(false) => {
+                    self.retry_at = Some(driver.now().after(FULL_PAUSE));
+                    break;
+                }
+                None => empty += 1,
+            }
+            self.next = (self.next + 1) % self.inputs.len();
+        }
+        done
+    }
+    fn deadline(&self) -> Option<Instant> {
+        self.retry_at
+    }
+}
+
+impl<T> Metered for Relay<T> {
+    fn report(&self, _: &mut dyn Report) {}
+}

@@ -1,0 +1,62 @@
+//! Nodes with several threads.
+
+use crate::full::counters::WRITE;
+use crate::full::{Swarm, World};
+use crate::options::{Options, ProtocolName};
+use quorate_core::base::{GROUP_ONE, ReadMode};
+use quorate_runtime::config::cores::Cores;
+
+#[test]
+fn several_front_ends_and_authenticators_keep_all_invariants_under_faults() {
+    for (seed, protocol) in (1..).zip([ProtocolName::Raft, ProtocolName::Pbft].repeat(4)) {
+        let mut swarm = Swarm::of(seed, &Options { protocol, groups: 4 < seed, ..Options::of(seed) });
+        swarm.configure = |config| config.placement.cores = Cores::Number(9);
+        World::run_swarm(seed, swarm, 10_000);
+    }
+}
+
+/// Returns the terms of all nodes before and after the stores of some have stood still for eight seconds, under load.
+fn stall(protocol: ProtocolName, agents: &'static [&'static str], only_leader: bool) -> [Vec<u64>; 2] {
+    let options =
+        Options { protocol, nodes: Some(4), faults: crate::options::Faults::NONE, ..Options::of(0) };
+    let mut swarm = super::swarm(4, Vec::new());
+    (swarm.protocol, swarm.pbft) = (protocol, Swarm::of(0, &options).pbft);
+    swarm.configure = |config| config.placement.cores = Cores::Number(2);
+    let mut world = World::new(1, swarm);
+    let load = |world: &mut World, rounds| {
+        for round in 0..rounds {
+            world.count(round % 4, GROUP_ONE, (round % 3 == 0).then_some(ReadMode::Linearizable));
+            world.run_for(5);
+        }
+    };
+    let terms = |world: &World| {
+        Vec::from_iter(world.nodes.iter().flat_map(|it| &it.life).map(|it| it.told.term.get()))
+    };
+    world.run_for(2000);
+    load(&mut world, 100);
+    let (before, leader) =
+        (terms(&world), world.nodes[0].life.as_ref().unwrap().told.leader.get() as usize - 1);
+    for (names, rounds) in [(agents, 1600), (&[], 600)] {
+        for node in (0..4).filter(|node| !only_leader || *node == leader) {
+            world.nodes[node].life.as_mut().unwrap().stalled = names;
+            world.nudge(node);
+        }
+        load(&mut world, rounds);
+    }
+    let served = world.counters.answers(leader, GROUP_ONE).served[WRITE];
+    load(&mut world, 100);
+    assert!(served < world.counters.answers(leader, GROUP_ONE).served[WRITE], "{}", world.standing());
+    [before, terms(&world)]
+}
+
+#[test]
+fn a_long_command_causes_no_election_if_the_store_has_its_own_thread() {
+    for protocol in [ProtocolName::Raft, ProtocolName::MultiPaxos, ProtocolName::Pbft] {
+        for only_leader in [true, false] {
+            let [before, after] = stall(protocol, &["take", "store", "reply"], only_leader);
+            assert_eq!(before, after, "{protocol:?}, only the leader: {only_leader}");
+        }
+    }
+    let [before, after] = stall(ProtocolName::Raft, &["take", "store", "reply", "replica"], true);
+    assert!(before < after, "on one thread it does");
+}
