@@ -20,6 +20,8 @@ use std::time::Duration;
 
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 const CHUNKS_PER_BATCH: usize = 16;
+/// Copying a longer batch costs more than another log entry.
+const SHARED_BYTES_MAX: usize = 64 << 10;
 
 /// A batch for each of some groups.
 pub(super) type Round = Vec<(GroupId, Bytes)>;
@@ -60,8 +62,8 @@ pub(super) struct State {
     pub owned: Vec<Id>,
     /// The groups that have not answered their last message.
     pub silent: Vec<GroupId>,
-    /// The `Forget` messages that wait to be sent together.
-    pub forgets: SortedMap<GroupId, Vec<u8>>,
+    /// The `Forget` messages that wait for another message to their group, and since when.
+    pub forgets: SortedMap<GroupId, (Instant, Vec<u8>)>,
     pub spawned: Vec<Task<'static, ()>>,
     /// Its transactions that should poll a group.
     pub news: Vec<(Id, GroupId)>,
@@ -202,7 +204,7 @@ impl Link {
     pub async fn ask_within(&self, round: Round, limit: Option<Duration>) -> Vec<Answer> {
         let groups = Vec::from_iter(round.iter().map(|(group, _)| *group));
         let sent = match self.shorten(round).await {
-            Ok(round) => self.send(round, None),
+            Ok(round) => self.send(self.with_forgets(round), None),
             Err(why) => return vec![Err(why); groups.len()],
         };
         sent.wait(limit.map(|limit| self.now().after(limit))).await;
@@ -210,6 +212,19 @@ impl Link {
             Vec::from_iter(sent.take().into_iter().map(|it| it.unwrap_or(Err(Failure::Indeterminate))));
         self.note_silence(groups.into_iter().zip(results.iter().map(Result::is_err)));
         results.into_iter().map(answer_of).collect()
+    }
+
+    fn with_forgets(&self, mut round: Round) -> Round {
+        let forgets = &mut self.state().forgets;
+        for (group, batch) in &mut round {
+            if forgets.get(group).is_some_and(|(_, waiting)| waiting.len() + batch.len() <= SHARED_BYTES_MAX)
+                && let Some((_, mut both)) = forgets.remove(group)
+            {
+                both.extend_from_slice(batch);
+                *batch = both.into();
+            }
+        }
+        round
     }
 
     pub fn note_silence(&self, groups: impl Iterator<Item = (GroupId, bool)>) {

@@ -117,7 +117,12 @@ pub(super) async fn forget_committed(link: Arc<Link>) {
     loop {
         link.until(&|| !link.state().forgets.is_empty()).await;
         link.sleep(FORGET_EVERY).await;
-        let forgets = std::mem::take(&mut link.state().forgets);
-        link.post(forgets.into_iter().map(|(group, batch)| (group, batch.into())).collect());
+        let (now, mut round) = (link.now(), Vec::new());
+        link.state().forgets.retain(|group, (since, batch)| {
+            let is_due = since.after(FORGET_EVERY) <= now;
+            round.extend(is_due.then(|| (*group, std::mem::take(batch).into())));
+            !is_due
+        });
+        link.post(round);
     }
 }

@@ -162,7 +162,10 @@ impl<'l> Transaction<'l> {
         let has_ended = |answer| matches!(status(answer), Ok(Status::Ok | Status::Committed | Status::Gone));
         if self.is_committed.load(Relaxed) && answers.iter().all(has_ended) {
             let (forget, mut state) = (Message::new(Verb::Forget, self.id).encode(), self.link.state());
-            self.groups.iter().for_each(|group| state.forgets.entry(*group).or_default().extend(&forget));
+            let now = state.now;
+            for group in &self.groups {
+                state.forgets.entry(*group).or_insert_with(|| (now, Vec::new())).1.extend(&forget);
+            }
         }
         answers
     }

@@ -34,8 +34,11 @@ const OTHER_BATCHES_MAX: usize = 28;
 /// The same for one front end's coordinator and one class: its single commands, and its batches.
 const SINGLE_BATCHES_MAX: usize = 128;
 const CLASS_BATCHES_MAX: usize = 16;
-/// A batch for the coordinator costs two log entries in each partition, so it waits longer for the one before it.
-const CLASS_LINGER: Duration = Duration::from_millis(4);
+/// A batch for the coordinator costs two log entries in each partition. While another is in flight, it waits to have this many commands
+/// for each, but at most this long for each.
+const COMMANDS_PER_PARTITION: u32 = 32;
+const LINGER_PER_PARTITION: Duration = Duration::from_millis(2);
+const LINGER_PARTITIONS_MAX: usize = 16;
 /// A group may have this many bytes of commands, and of replies, in flight although other groups have used up the node's limit.
 const RESERVED_BYTES: u64 = 64 << 10;
 /// How long an idle group keeps its state, unless more than `KEPT_MAX` groups have one.
@@ -162,9 +165,11 @@ impl Group {
             Some(Coordination::Batched) => {
                 // Without a queue for locks, two batches with a common key would both repeat their rounds.
                 let open_max = if view.level.get() < level::CAPACITY { 1 } else { CLASS_BATCHES_MAX };
-                let (linger, linger_few) = (CLASS_LINGER, CLASS_LINGER);
-                (gather.lingering, gather.is_serial) =
-                    (Lingering { linger, linger_few, open_max, ..lingering }, true);
+                let partitions = self.partitions.len().min(LINGER_PARTITIONS_MAX) as u32;
+                let (few, linger_few) =
+                    (COMMANDS_PER_PARTITION * partitions, LINGER_PER_PARTITION * partitions);
+                gather.lingering = Lingering { few, linger_few, open_max, ..lingering };
+                gather.is_serial = true;
             }
             Some(_) => gather.lingering.linger = Duration::ZERO,
         }

@@ -11,6 +11,7 @@ use quorate_core::wire::hop::{Answer, Decided, Failure};
 use quorate_core::wire::{Entry, EntryKind};
 use quorate_resp::batch::Frames;
 use quorate_resp::command::Group;
+use quorate_resp::coordination;
 use quorate_store::BatchKind;
 use std::borrow::BorrowMut;
 
@@ -159,7 +160,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         shared.offer_catalog(self.id, applier.machine());
         let made = clock();
         shared.latency.saturating_record(made.since(at).as_nanos() as u64);
-        self.snapshots.count_entry(entry.body.len());
+        self.snapshots
+            .count_entry(entry.body.len(), entry.body.bytes().first() == Some(&coordination::OPCODE));
         self.counts.count_entry(admission);
         self.comparing.count_entry(&entry);
         self.capture_at_marker(entry.body.bytes(), true);

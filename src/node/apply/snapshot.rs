@@ -93,8 +93,9 @@ impl Snapshots {
     pub fn request_export(&mut self) {
         self.is_export_requested = true;
     }
-    pub fn count_entry(&mut self, body_bytes: usize) {
-        self.entries_since += 1;
+    /// A transaction has two entries in each of its partitions, which share one threshold. So only the bytes of its entries count.
+    pub fn count_entry(&mut self, body_bytes: usize, is_transaction: bool) {
+        self.entries_since += u64::from(!is_transaction);
         self.bytes_since += body_bytes as u64 + ENTRY_OVERHEAD;
     }
     /// Requests a snapshot, unless the protocol schedules them.
@@ -269,9 +270,9 @@ mod tests {
             let (bytes, within) = (threshold << 20, std::time::Duration::ZERO);
             let mut snapshots =
                 Snapshots::new(Triggers { entries: 9, bytes, ahead: 0, beside: 0, every: 9, within });
-            snapshots.count_entry((due - 1) << 20);
+            snapshots.count_entry((due - 1) << 20, false);
             assert!(!snapshots.is_due(state << 20));
-            snapshots.count_entry(1 << 20);
+            snapshots.count_entry(1 << 20, false);
             assert!(snapshots.is_due(state << 20));
         }
     }

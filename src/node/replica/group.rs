@@ -119,6 +119,9 @@ pub struct Seat<E> {
     last_append: Instant,
     /// No request expires before this instant (`shard::pauses`).
     pub(super) excused_until: Instant,
+    /// Since when a store on another thread has had entries and applied none. Only Byzantine-tolerant groups keep it.
+    pub(super) store_busy_since: Option<Instant>,
+    pub(super) contention: super::shard::contention::Contention,
     /// Nanoseconds from the proposal of an entry to its commit, at the leader.
     pub quorum: Histogram<u64>,
     trips: Trips,
@@ -165,6 +168,8 @@ impl<E: Lead> Seat<E> {
             due: None,
             last_append: Instant::ZERO,
             excused_until: Instant::ZERO,
+            store_busy_since: None,
+            contention: Default::default(),
             quorum: timings::unallocated(),
             initial_members: NodeSet::default(),
             knows_links: false,

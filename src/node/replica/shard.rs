@@ -6,6 +6,7 @@
 //!
 //! One group's replica is a [`Seat`]. It holds the consensus core, and the queues of this node's writes and reads for that group.
 
+pub(super) mod contention;
 mod eras;
 mod merging;
 mod outbox;
@@ -434,6 +435,7 @@ impl<E: Lead> Shard<E> {
             return;
         };
         replica.applied(slot);
+        replica.store_busy_since = None;
         replica.store_says(memory, due);
         self.step(now, group, |_| Input::Applied { slot });
     }
@@ -819,8 +821,11 @@ impl<E: Lead> Shard<E> {
         replica.ask_for_reads(now, &mut self.read_policy, fresh, &mut self.outbox);
         self.read_policy.may_lease = may_lease;
         replica.settle(now, &mut self.outbox);
-        self.pauses.is_imminent |=
-            !self.pauses.is_store_apart && replica.announce_long_entries(now, &mut self.outbox);
+        replica.announce_to_coordinators(now, &mut self.outbox);
+        match self.pauses.is_store_apart {
+            true => replica.follow_store_pause(now),
+            false => self.pauses.is_imminent |= replica.announce_long_entries(now, &mut self.outbox),
+        }
         if let Some(offload) = &mut self.offload
             && let Some(tasks) = replica.engine.tasks()
         {

@@ -115,16 +115,13 @@ fn live(
     }
     let Some((origin, directory)) = threads.known(&signals)? else { return Ok(()) };
     let doorbell = |shard, thread| threads.doorbell_at(shard, thread);
-    let (mut begun, mut ahead) =
-        (begin_placed(&directory, origin, &threads.placement, &doorbell), Vec::new());
+    let mut begun = begin_placed(&directory, origin, &threads.placement, &doorbell);
+    let mut ahead = Vec::new();
     for (begun, shard) in begun.iter_mut().zip(0..) {
         let fronts = begun.clients.take().into_iter().chain(begun.more_clients.drain(..));
-        for (places, agents) in threads.front_places(shard).zip(fronts) {
-            ahead.extend(places.into_iter().zip(startup::tls::secure(
-                tls.as_ref(),
-                &config.client.listen,
-                agents,
-            )));
+        let secured = fronts.map(|agents| startup::tls::secure(tls.as_ref(), &config.client.listen, agents));
+        for (places, agents) in threads.front_places(shard).zip(secured) {
+            ahead.extend(places.into_iter().zip(agents));
         }
     }
     threads.run_ahead(ahead);

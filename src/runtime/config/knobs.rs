@@ -534,7 +534,7 @@ pub const KNOBS: &[Knob] = &[
         "raft.snapshot_threshold",
         integer(1, 1 << 40),
         Value("10000"),
-        "Take a snapshot after this many applied entries. A lower value speeds up restarts but writes more.",
+        "Take a snapshot after this many applied entries, not counting those of transactions across partitions. A lower value speeds up restarts but writes more.",
     ),
     knob(
         "raft.snapshot_threshold_bytes",

@@ -358,7 +358,8 @@ fn a_stalled_group_leaves_the_node_wide_limits_to_the_others() {
 #[test]
 fn the_batches_in_flight_stay_below_the_replicas_limit() {
     for (is_member, shards, limit) in [(true, 1, 240), (true, 4, 60), (false, 2, 14)] {
-        let routes = Routes { shards, ..three(|view| view.is_member = is_member) };
+        let routes =
+            Routes { shards, fronts: crate::Fronts::new(shards), ..three(|view| view.is_member = is_member) };
         let options = Options { batch_bytes_max: 30, ..Options::at("x") };
         let mut node = Node::with(options, view(), Latest::new(routes), 0);
         let [writer, reader] = [(); 2].map(|()| node.front.connect());

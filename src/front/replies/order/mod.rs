@@ -577,7 +577,6 @@ impl Order {
         let Some(line) = self.lines[seat as usize].as_mut() else { return };
         line.listed = false;
         let (before, mut parts) = ((line.outbox.bytes, line.answered), 0);
-        let statistics = self.statistics.as_deref();
         while let Some(plan) = line.waiting.front() {
             let outbox = (!line.broken).then_some(&mut line.outbox);
             let count = match plan {
@@ -589,7 +588,7 @@ impl Order {
                     let writes = matches!(plan, Plan::Write(_));
                     let road = if writes { &mut self.writes } else { &mut self.reads };
                     let answered = line.answered + u64::from(range.count);
-                    let is_served = road.serve(range, |outcome, range| {
+                    let deliver = |outcome: &Outcome, range: &Range| {
                         if writes && outcome.is_uncertain() {
                             line.flow.set_last_uncertain(answered);
                         }
@@ -605,10 +604,16 @@ impl Order {
                             *line.flow.dropped() = Some(dropped);
                             parts += 1;
                         } else if let Some(outbox) = outbox.filter(|_| !range.silent) {
-                            outcome.write(range, outbox, &line.flow, self.is_cut_off, statistics);
+                            outcome.write(
+                                range,
+                                outbox,
+                                &line.flow,
+                                self.is_cut_off,
+                                self.statistics.as_deref(),
+                            );
                         }
-                    });
-                    if !is_served {
+                    };
+                    if !road.serve(range, deliver) {
                         break;
                     }
                     range.count

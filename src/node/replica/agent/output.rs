@@ -92,25 +92,30 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             pass(fetches, &mut waiting.fetches, |fetch| ports.fetches.push(fetch));
         }
         if !effects.keeps.is_empty() {
-            for (group, keep) in drain_selected(&mut effects.keeps) {
-                // A slow disk must not stop this replica. The snapshot manager asks for a dropped chunk again once a later one arrives.
-                match selections.keeps.push(&mut ports.keeps, group, keep) {
-                    Err(Keep::Piece { offset, total, body, .. }) if offset + (body.len() as u64) < total => {
-                        self.counts.pieces_dropped += 1
-                    }
-                    Err(Keep::Range { .. }) => self.counts.pieces_dropped += 1,
-                    Err(Keep::Report(_)) => self.counts.messages_dropped += 1,
-                    Err(keep) => waiting.keeps.push_back((group, keep)),
-                    Ok(()) => {}
-                }
-            }
-            ports.keeper.ring();
+            self.hand_over_keeps();
         }
         self.send();
         if !self.effects.faults.is_empty() {
             self.note_faults();
         }
         self.answer_probes();
+    }
+
+    fn hand_over_keeps(&mut self) {
+        let ReplicaAgent { effects, waiting, ports, selections, .. } = self;
+        for (group, keep) in drain_selected(&mut effects.keeps) {
+            // A slow disk must not stop this replica. The snapshot manager asks for a dropped chunk again once a later one arrives.
+            match selections.keeps.push(&mut ports.keeps, group, keep) {
+                Err(Keep::Piece { offset, total, body, .. }) if offset + (body.len() as u64) < total => {
+                    self.counts.pieces_dropped += 1
+                }
+                Err(Keep::Range { .. }) => self.counts.pieces_dropped += 1,
+                Err(Keep::Report(_)) => self.counts.messages_dropped += 1,
+                Err(keep) => waiting.keeps.push_back((group, keep)),
+                Ok(()) => {}
+            }
+        }
+        ports.keeper.ring();
     }
 
     fn send(&mut self) {

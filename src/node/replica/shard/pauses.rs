@@ -1,10 +1,13 @@
 //! Keeps a long command from costing an election, or failing the requests that wait behind it.
 //!
-//! A store with a thread of its own needs none of this. Otherwise the replica is silent while a command runs. Followers usually learn of a commit from the next
-//! message, so they would wait for the silent leader, replace it, and only then pause in their turn. Instead:
+//! A replica that shares the store's thread is silent while a command runs. Followers usually learn of a commit from the next message, so
+//! they would wait for the silent leader, replace it, and only then pause in their turn. Instead:
 //!
 //! 1. A leader announces the commit of an entry that may take long, before its store gets it. So all replicas pause together.
 //! 2. After a pause, a shard gives its peers as long again to finish. Meanwhile it suspects no leader and lets no request expire.
+//!
+//! With the store on another thread, messages go on. But a Byzantine-tolerant group orders only a window of slots beyond its last
+//! checkpoint, which needs the stores. So the second rule holds for the pauses of its store.
 //!
 //! Only timeouts move. Leases and staleness bounds count the whole pause.
 
@@ -22,6 +25,8 @@ const LONG_BATCH_BYTES: usize = 512 << 10;
 const LARGE_STORE_BYTES: u64 = 2 << 20;
 /// A series of pauses postpones timeouts by at most this after the first, so that a shard that is always busy still notices failures.
 const GRACE_MAX: Duration = Duration::from_secs(10);
+/// A store that applies nothing for this long is in a long command.
+const STORE_PAUSE_MIN: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub(in crate::replica) struct Pauses {
@@ -58,6 +63,18 @@ impl<E: Lead> Shard<E> {
 }
 
 impl<E: Lead> Seat<E> {
+    pub(super) fn follow_store_pause(&mut self, now: Instant) {
+        if !self.capabilities.is_byzantine() || self.engine.commit() <= self.applied {
+            return;
+        }
+        let since = *self.store_busy_since.get_or_insert(now);
+        let until = now.after(now.since(since)).min(since.after(2 * GRACE_MAX));
+        if STORE_PAUSE_MIN <= now.since(since) && self.excused_until < until {
+            self.excused_until = until;
+            self.engine.excuse_silence(until);
+        }
+    }
+
     /// Returns whether this burst has committed an entry that may take long, and for which peers need this replica's messages.
     #[inline]
     pub(super) fn announce_long_entries(&mut self, now: Instant, out: &mut Outbox) -> bool {

@@ -170,8 +170,7 @@ pub(crate) fn wire_embedded(
     embedding: Option<Embedding>,
 ) -> Wired {
     let Begun { clients, ending, directory, caller, shard, front, view, numbers, told, .. } = begun;
-    let (peer_port, store_told) = (begun.peer_port, begun.store_told);
-    let (mut spread, more_clients) = (begun.spread, begun.more_clients);
+    let Begun { peer_port, store_told, mut spread, more_clients, .. } = begun;
     let Surroundings { doorbells, keeper: bell, entropy, liars, judges } = around;
     let (config, sizes, roster) = (directory.config(), directory.sizes(), directory.roster().clone());
     let (rings, mouth) = Rings::new(sizes).around(&directory, liars);

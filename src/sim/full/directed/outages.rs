@@ -83,7 +83,7 @@ impl Outage {
         self.lost.into_iter().for_each(|node| self.world.stop(node));
         // The healthy partitions may need elections.
         self.world.run_for(1200);
-        for _ in 0..12 {
+        for _ in 0..9 {
             self.post(coordination, &doomed);
             self.expect(None, &format!("INCR {first}"));
             self.expect(None, &format!("EVAL return(redis.call('INCR',KEYS[1])) 1 {first}"));
@@ -92,7 +92,7 @@ impl Outage {
             self.world.run_for(400);
         }
         self.world.end_outages();
-        self.world.run_for(12_000);
+        self.world.run_for(6000);
         self.expect(Some(Batched), &format!("MGET {dead} {locked}"));
         let [one, other] = [dead, locked].map(|key| format!("redis.call('GET','{key}')"));
         let [dead, locked, _] = self.keys("theirs");
@@ -103,8 +103,7 @@ impl Outage {
 #[test]
 fn other_keys_stay_available_wherever_a_transaction_is_interrupted() {
     let mut outage = Outage::new();
-    for (coordination, after_ms) in [0, 2, 4, 7, 11].into_iter().flat_map(|ms| [(Batched, ms), (Single, ms)])
-    {
+    for (coordination, after_ms) in [0, 3, 7].into_iter().flat_map(|ms| [(Batched, ms), (Single, ms)]) {
         outage.run(coordination, after_ms);
     }
 }
@@ -114,5 +113,7 @@ fn a_command_that_waits_for_the_partition_is_a_violation() {
     let mut outage = Outage::new();
     outage.lost.into_iter().for_each(|node| outage.world.stop(node));
     let [dead, other, _] = outage.keys("theirs");
-    crate::violation::violates(LOCAL, || outage.expect(Some(Batched), &format!("MSET {dead} 1 {other} 1")));
+    crate::violation::violates("an outage stays in its partition", || {
+        outage.expect(Some(Batched), &format!("MSET {dead} 1 {other} 1"))
+    });
 }

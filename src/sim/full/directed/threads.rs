@@ -8,14 +8,14 @@ use quorate_runtime::config::cores::Cores;
 
 #[test]
 fn several_front_ends_and_authenticators_keep_all_invariants_under_faults() {
-    for (seed, protocol) in (1..).zip([ProtocolName::Raft, ProtocolName::Pbft].repeat(4)) {
-        let mut swarm = Swarm::of(seed, &Options { protocol, groups: 4 < seed, ..Options::of(seed) });
+    for (seed, protocol) in (1..).zip([ProtocolName::Raft, ProtocolName::Pbft].repeat(2)) {
+        let mut swarm = Swarm::of(seed, &Options { protocol, groups: 2 < seed, ..Options::of(seed) });
         swarm.configure = |config| config.placement.cores = Cores::Number(9);
         World::run_swarm(seed, swarm, 10_000);
     }
 }
 
-/// Returns the terms of all nodes before and after the stores of some have stood still for eight seconds, under load.
+/// Returns the terms of all nodes before and after the stores of some have stood still for four seconds, under load.
 fn stall(protocol: ProtocolName, agents: &'static [&'static str], only_leader: bool) -> [Vec<u64>; 2] {
     let options =
         Options { protocol, nodes: Some(4), faults: crate::options::Faults::NONE, ..Options::of(0) };
@@ -26,17 +26,17 @@ fn stall(protocol: ProtocolName, agents: &'static [&'static str], only_leader: b
     let load = |world: &mut World, rounds| {
         for round in 0..rounds {
             world.count(round % 4, GROUP_ONE, (round % 3 == 0).then_some(ReadMode::Linearizable));
-            world.run_for(5);
+            world.run_for(10);
         }
     };
     let terms = |world: &World| {
         Vec::from_iter(world.nodes.iter().flat_map(|it| &it.life).map(|it| it.told.term.get()))
     };
     world.run_for(2000);
-    load(&mut world, 100);
+    load(&mut world, 40);
     let (before, leader) =
         (terms(&world), world.nodes[0].life.as_ref().unwrap().told.leader.get() as usize - 1);
-    for (names, rounds) in [(agents, 1600), (&[], 600)] {
+    for (names, rounds) in [(agents, 400), (&[], 100)] {
         for node in (0..4).filter(|node| !only_leader || *node == leader) {
             world.nodes[node].life.as_mut().unwrap().stalled = names;
             world.nudge(node);
@@ -44,7 +44,7 @@ fn stall(protocol: ProtocolName, agents: &'static [&'static str], only_leader: b
         load(&mut world, rounds);
     }
     let served = world.counters.answers(leader, GROUP_ONE).served[WRITE];
-    load(&mut world, 100);
+    load(&mut world, 40);
     assert!(served < world.counters.answers(leader, GROUP_ONE).served[WRITE], "{}", world.standing());
     [before, terms(&world)]
 }

@@ -269,12 +269,12 @@ impl Keyspace {
         let (is_recorded, mut made) = (!is_commit || message.number == 1, Replies::default());
         let reserve = std::mem::replace(&mut self.state.reserve, Reserve::WHOLE);
         let reply = if is_commit {
-            let commands = table::part(&self.state, &id).map_or(Vec::new(), |part| part.commands.to_vec());
-            open.commit(&mut self.state, &id);
+            let record = open.commit(&mut self.state, &id);
+            let commands = record.as_ref().and_then(table::part_in).map_or(&[][..], |part| part.commands);
             made.spent =
                 BATCH_REPLIES_MAX.saturating_sub(COMMIT_REPLIES_MAX / (open.groups.len() / 4).max(1));
             self.state.reserve = Reserve::beside(BATCH_REPLIES_MAX - made.spent);
-            self.run_as(Mode::Admitted, &commands, (is_recorded || is_answered).then_some(&mut made));
+            self.run_as(Mode::Admitted, commands, (is_recorded || is_answered).then_some(&mut made));
             Status::Ok.reply(made.ends.len(), &made.bytes)
         } else {
             Status::Ok.reply(1, &self.run_step(message))

@@ -12,8 +12,9 @@
 //! ```
 //! Changing a time of this module needs a new feature level.
 
-use crate::commands::state::State;
+use crate::commands::state::{State, as_string};
 use crate::table::audit::{PREFIX, TRANSACTIONS};
+use crate::table::record::Record;
 use bytes::{Buf, BufMut};
 use quorate_core::base::{NodeId, Origin, SortedMap, Stamp};
 use quorate_resp::coordination::locks::{Locks, WHOLE};
@@ -118,6 +119,10 @@ pub(super) fn part<'s>(state: &'s State, id: &Id) -> Option<Part<'s>> {
     Part::decode(get(state, PART, id)?)
 }
 
+pub(super) fn part_in(record: &Record) -> Option<Part<'_>> {
+    Part::decode(as_string(record).ok()?)
+}
+
 pub(super) fn recorded<'s>(state: &'s State, id: &Id, step: u32) -> Option<&'s [u8]> {
     get(state, REPLY, &[&id[..], &step.to_le_bytes()].concat())
 }
@@ -175,9 +180,11 @@ impl Open {
         })
     }
 
-    pub fn commit(&mut self, state: &mut State, id: &Id) {
-        state.remove(&key(PART, id));
+    /// Takes the part's record out of the table.
+    pub fn commit(&mut self, state: &mut State, id: &Id) -> Option<Record> {
         (self.phase, self.terms) = (Phase::Committed, Terms::default());
+        let key = key(PART, id);
+        state.table.take(state.table.place(&key), &key)
     }
 
     pub fn holds_locks(&self) -> bool {

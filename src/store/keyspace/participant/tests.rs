@@ -97,10 +97,6 @@ fn with_a_queue() -> Store {
 /// The fixture is a snapshot of `with_a_queue`. Never regenerate it.
 #[test]
 fn a_waiting_part_gets_its_locks_in_the_entry_that_frees_them() {
-    println!(
-        "{}",
-        quorate_core::base::hex::to_hex(&crate::tests::transactions::snapshot(&mut with_a_queue()))
-    );
     for mut store in [with_a_queue(), restore(&from_hex(include_str!("queue.hex").trim()).unwrap())] {
         assert_eq!(send(&mut store, 1001, (2, Verb::Commit, 0), &[]), Status::Gone.reply(0, &[]));
         for (id, count) in [(1, b":1\r\n"), (2, b":2\r\n")] {

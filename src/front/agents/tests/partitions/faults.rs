@@ -82,8 +82,12 @@ fn a_part_that_comes_after_the_abort_is_refused() {
         let (mut cluster, [first, second, _]) = three(level);
         cluster.stalled = vec![(0, 1)];
         cluster.send(first, "MSET a 1 b 1");
+        cluster.run_for(1);
+        cluster.paused = Some(0);
         cluster.run_for(500);
         cluster.stalled.clear();
+        cluster.run_for(5);
+        cluster.paused = None;
         cluster.wait(first, 1) + &cluster.ask(second, "MGET a b")
     });
 }
@@ -176,8 +180,11 @@ fn pipelines_that_share_a_key_take_two_entries_in_each_group_and_overlap() {
         cluster.send(*client, "INCR a; INCR b");
         cluster.run_for(5);
     }
-    assert!(
-        cluster.members.iter().all(|member| member.queue.len() == 4),
+    let writes =
+        |member: &Member| member.queue.iter().filter(|(_, it)| matches!(it, Demand::Write { .. })).count();
+    assert_eq!(
+        Vec::from_iter(cluster.members.iter().map(writes)),
+        [4; 3],
         "two transactions of each front end"
     );
     cluster.stalled.clear();

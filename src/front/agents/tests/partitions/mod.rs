@@ -35,6 +35,8 @@ struct Cluster {
     stalled: Vec<(usize, u32)>,
     /// Those between which writes run, but fail with an unknown outcome.
     lossy: Vec<(usize, u32)>,
+    /// The node whose front end does not run.
+    paused: Option<usize>,
     /// The entries of all groups.
     entries: usize,
 }
@@ -116,6 +118,7 @@ impl Cluster {
         Cluster {
             stores: (1..=partitions).map(replicas).collect(),
             members,
+            paused: None,
             entries: 0,
             now_ms: 1,
             stalled: Vec::new(),
@@ -180,7 +183,9 @@ impl Cluster {
             self.now_ms += u64::from(node == 0);
             let Member { front, selected, queue, .. } = &mut self.members[node];
             front.driver.now = Instant(self.now_ms * 1_000_000);
-            front.run();
+            if self.paused != Some(node) {
+                front.run();
+            }
             for demand in front.waiting.drain(..) {
                 match demand {
                     Demand::Group(group) => *selected = group.0,
