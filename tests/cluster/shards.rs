@@ -149,7 +149,7 @@ fn an_older_copy_of_one_shards_log_is_refused_and_a_restart_is_not() {
 #[test]
 fn a_byzantine_group_on_another_shard_has_its_signatures_checked_on_a_dedicated_core() {
     let cluster = Cluster::init_flags("shards-mixed", 4, &["--shards", "2", "--group", "rules:pbft:rules:"])
-        .with("placement", "cores", "2")
+        .with("placement", "cores", "4")
         .patient()
         .serving();
     (1..=4).for_each(|node| await_groups(&cluster, node));

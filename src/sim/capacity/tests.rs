@@ -59,12 +59,13 @@ fn an_open_loop_falls_behind_on_one_shard_and_keeps_up_on_four() {
     let mut slow = Calibration::default();
     slow.cpu_us.execution = 100.0 / slow.slowdown;
     let run = |rate, shards| {
-        let load = Setup { rate: Some(rate), connections: 64, ..small(ProtocolName::Raft, 3) };
+        let load = Setup { rate: Some(rate), connections: 64, in_flight: 16, ..small(ProtocolName::Raft, 3) };
         let run = Setup { shards, cores: Some(shards), ..load }.predict(&slow);
         (run.per_second, run.bottleneck == "none")
     };
-    assert_eq!((run(3000, 1), run(15_000, 4)), ((3000.0, true), (15_000.0, true)));
-    assert!(matches!(run(15_000, 1), (..10_000.0, false)));
+    // By the measured table, four shards carry about 2.2 times as much as one.
+    assert_eq!((run(3000, 1), run(10_500, 4)), ((3000.0, true), (10_500.0, true)));
+    assert!(matches!(run(10_500, 1), (..10_000.0, false)));
 }
 
 #[test]

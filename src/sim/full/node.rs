@@ -552,7 +552,7 @@ impl Life {
                 continue;
             }
             let agent = &mut self.agents[usize::from(index)];
-            if self.stalled.contains(&agent.name()) {
+            if !self.stalled.is_empty() && self.stalled.contains(&agent.name()) {
                 continue;
             }
             place::enter_agent(agent.name());
@@ -612,7 +612,10 @@ impl Life {
     }
     /// When it is to be called although nothing has happened.
     pub fn deadline(&self) -> Option<Instant> {
-        let running = self.agents.iter().filter(|agent| !self.stalled.contains(&agent.name()));
+        let running = self
+            .agents
+            .iter()
+            .filter(|agent| self.stalled.is_empty() || !self.stalled.contains(&agent.name()));
         running.filter_map(|agent| agent.deadline()).chain(self.keeper.deadline()).min()
     }
     /// Reports the metrics of all agents.

@@ -243,7 +243,7 @@ impl Swarm {
     }
 
     /// Raises the limits that are too small for PBFT.
-    fn fit(&mut self, pbft: &Pbft) {
+    pub(super) fn fit(&mut self, pbft: &Pbft) {
         self.sizes.pbft = Some(pbft.sizes);
         // Frames are long: in segments of a few bytes most of what happens would be their arriving.
         self.segment_bytes = self.segment_bytes.max(100);

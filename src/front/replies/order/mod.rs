@@ -577,6 +577,7 @@ impl Order {
         let Some(line) = self.lines[seat as usize].as_mut() else { return };
         line.listed = false;
         let (before, mut parts) = ((line.outbox.bytes, line.answered), 0);
+        let statistics = self.statistics.as_deref();
         while let Some(plan) = line.waiting.front() {
             let outbox = (!line.broken).then_some(&mut line.outbox);
             let count = match plan {
@@ -604,13 +605,7 @@ impl Order {
                             *line.flow.dropped() = Some(dropped);
                             parts += 1;
                         } else if let Some(outbox) = outbox.filter(|_| !range.silent) {
-                            outcome.write(
-                                range,
-                                outbox,
-                                &line.flow,
-                                self.is_cut_off,
-                                self.statistics.as_deref(),
-                            );
+                            outcome.write(range, outbox, &line.flow, self.is_cut_off, statistics);
                         }
                     };
                     if !road.serve(range, deliver) {
@@ -619,9 +614,7 @@ impl Order {
                     range.count
                 }
                 Plan::Internal(InternalPlan { range, .. }) => {
-                    let note = |outcome: &Outcome, range: &Range| {
-                        outcome.note_chunk(range, &line.flow, line.answered)
-                    };
+                    let note = |it: &Outcome, range: &Range| it.note_chunk(range, &line.flow, line.answered);
                     if !self.writes.serve(range, note) {
                         break;
                     }

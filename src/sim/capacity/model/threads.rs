@@ -83,10 +83,13 @@ impl Model<'_> {
         )
     }
 
-    /// The threads of the node that has the busiest.
+    /// The threads of the node that has the busiest. All stores and logs are about equally busy, and then the other threads decide.
     pub(super) fn thread_loads(&self, elapsed: Duration, commands: f64) -> Vec<ThreadLoad> {
         let shards = 0..self.nodes.len();
-        let busiest = shards.clone().max_by_key(|shard| self.busy_ns(*shard).max()).map(|it| self.member(it));
+        let peak = |shard: usize| self.busy_ns(shard).max().unwrap_or(0);
+        let highest = shards.clone().map(peak).max().unwrap_or(0);
+        let near = shards.clone().filter(|shard| highest / 10 * 9 <= peak(*shard));
+        let busiest = near.max_by_key(|shard| self.busy_ns(*shard).sum::<u64>()).map(|it| self.member(it));
         let mut loads = Vec::new();
         for shard in shards.filter(|shard| Some(self.member(*shard)) == busiest) {
             for (roles, busy_ns) in self.layout.threads.iter().zip(self.busy_ns(shard)) {

@@ -68,7 +68,7 @@ impl Outage {
             world.calls.last.take()
         });
         let has_run = matches!(&reply, Some(Ok(replies)) if !replies[0].starts_with('-'));
-        hold!(LOCAL, has_run, "{command} is answered with {reply:?}");
+        hold!(LOCAL, has_run, "{command} is answered with {reply:?}\n{}", world.standing());
     }
 
     /// The nodes fail this long after a transaction has begun. Its client keeps trying, and others use other keys.
@@ -81,8 +81,8 @@ impl Outage {
         self.post(coordination, &doomed);
         self.world.run_for(after_ms);
         self.lost.into_iter().for_each(|node| self.world.stop(node));
-        // The healthy partitions may need elections.
-        self.world.run_for(1200);
+        // The healthy partitions may need elections, which idle groups spread over 1.35 s.
+        self.world.run_for(2000);
         for _ in 0..9 {
             self.post(coordination, &doomed);
             self.expect(None, &format!("INCR {first}"));

@@ -5,6 +5,7 @@ use crate::full::{Swarm, World};
 use crate::options::{Options, ProtocolName};
 use quorate_core::base::{GROUP_ONE, ReadMode};
 use quorate_runtime::config::cores::Cores;
+use std::time::Duration;
 
 #[test]
 fn several_front_ends_and_authenticators_keep_all_invariants_under_faults() {
@@ -20,7 +21,17 @@ fn stall(protocol: ProtocolName, agents: &'static [&'static str], only_leader: b
     let options =
         Options { protocol, nodes: Some(4), faults: crate::options::Faults::NONE, ..Options::of(0) };
     let mut swarm = super::swarm(4, Vec::new());
-    (swarm.protocol, swarm.pbft) = (protocol, Swarm::of(0, &options).pbft);
+    swarm.protocol = protocol;
+    if let Some(mut pbft) = Swarm::of(0, &options).pbft {
+        // The load fills the smaller window in a second. A primary that alone falls a whole window behind is replaced.
+        let window = if only_leader { 512 } else { 64 };
+        (pbft.sizes.window, pbft.sizes.checkpoint_every, pbft.sizes.snapshot_every) =
+            (window, 16, 2 * window);
+        (pbft.sizes.cache_entries_max, pbft.request_timeout) =
+            (10 * window as usize, Duration::from_millis(400));
+        swarm.fit(&pbft);
+        swarm.pbft = Some(pbft);
+    }
     swarm.configure = |config| config.placement.cores = Cores::Number(2);
     let mut world = World::new(1, swarm);
     let load = |world: &mut World, rounds| {
@@ -45,7 +56,11 @@ fn stall(protocol: ProtocolName, agents: &'static [&'static str], only_leader: b
     }
     let served = world.counters.answers(leader, GROUP_ONE).served[WRITE];
     load(&mut world, 40);
-    assert!(served < world.counters.answers(leader, GROUP_ONE).served[WRITE], "{}", world.standing());
+    assert!(
+        served < world.counters.answers(leader, GROUP_ONE).served[WRITE],
+        "{only_leader} {}",
+        world.standing()
+    );
     [before, terms(&world)]
 }
 

@@ -178,7 +178,7 @@ fn pipelines_that_share_a_key_take_two_entries_in_each_group_and_overlap() {
     (cluster.stalled, cluster.entries) = ((0..3).flat_map(|node| [(node, 1), (node, 4)]).collect(), 0);
     for client in &clients {
         cluster.send(*client, "INCR a; INCR b");
-        cluster.run_for(5);
+        cluster.run_for(10);
     }
     let writes =
         |member: &Member| member.queue.iter().filter(|(_, it)| matches!(it, Demand::Write { .. })).count();

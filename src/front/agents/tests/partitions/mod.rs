@@ -21,6 +21,7 @@ type Client = (usize, Fd);
 struct Member {
     front: Front,
     selected: u32,
+    paused_ms: u64,
     queue: Vec<(u32, Demand)>,
     transactions: Arc<crate::shared::transactions::Transactions>,
     _announced: Vec<Arc<()>>,
@@ -35,7 +36,7 @@ struct Cluster {
     stalled: Vec<(usize, u32)>,
     /// Those between which writes run, but fail with an unknown outcome.
     lossy: Vec<(usize, u32)>,
-    /// The node whose front end does not run.
+    /// The node whose front end and clock stand still.
     paused: Option<usize>,
     /// The entries of all groups.
     entries: usize,
@@ -83,6 +84,7 @@ impl Member {
         Member {
             front: Front { take, reply, prompt: false, ..front },
             selected: 1,
+            paused_ms: 0,
             queue: Vec::new(),
             transactions,
             _announced,
@@ -181,8 +183,9 @@ impl Cluster {
     fn run_for(&mut self, millis: u64) {
         for node in (0..self.members.len()).cycle().take(self.members.len() * millis as usize) {
             self.now_ms += u64::from(node == 0);
-            let Member { front, selected, queue, .. } = &mut self.members[node];
-            front.driver.now = Instant(self.now_ms * 1_000_000);
+            let Member { front, selected, queue, paused_ms, .. } = &mut self.members[node];
+            *paused_ms += u64::from(self.paused == Some(node));
+            front.driver.now = Instant((self.now_ms - *paused_ms) * 1_000_000);
             if self.paused != Some(node) {
                 front.run();
             }
