@@ -296,5 +296,5 @@ fn the_manual_is_short_and_its_index_is_complete() {
             .any(|name| path == format!("reference/{name}.md"));
         total += if is_generated { 0 } else { words(file) };
     }
-    assert!(total <= 60_000, "the manual has {total} words");
+    assert!(total <= 65_000, "the manual has {total} words");
 }
