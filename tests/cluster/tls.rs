@@ -281,7 +281,13 @@ fn strangers_cannot_keep_clients_or_operators_out() {
 
 #[test]
 fn only_authenticated_clients_fill_a_plaintext_port() {
-    let mut cluster = Cluster::init("plain-strangers", 1);
+    // With 16 threads, the connections rarely share a front end.
+    [1, 16].into_iter().for_each(fill_a_plaintext_port);
+}
+
+fn fill_a_plaintext_port(threads: i64) {
+    let mut cluster =
+        Cluster::init(&format!("plain-strangers-{threads}"), 1).with("placement", "cores", threads);
     cluster.set(1, "client", "connections_max", 4);
     cluster.set(1, "client", "password", "secret");
     cluster.start_node(1);

@@ -51,6 +51,10 @@ pub struct Fronts {
 
 #[derive(Debug, Default)]
 struct Traffic {
+    /// Each of its connections that has not authenticated holds a clone.
+    unauthenticated: Arc<()>,
+    /// How many of them other front ends have asked it to close.
+    displacements: Number,
     commands: Number,
     bytes_in: Number,
     /// The first new group of the resize for which the shard has paused.
@@ -218,6 +222,26 @@ impl Fronts {
             self.refused.add(1);
         }
         is_admitted
+    }
+    /// A connection of this front end counts as unauthenticated while the result lives.
+    pub(crate) fn count_unauthenticated(&self, front: u8) -> Arc<()> {
+        self.traffic[usize::from(front)].unauthenticated.clone()
+    }
+    /// Asks another front end to close a connection that has not authenticated. Returns false if none has one.
+    pub(crate) fn ask_to_displace(&self, asking: u8) -> bool {
+        let left = |it: &Traffic| {
+            (Arc::strong_count(&it.unauthenticated) as u64 - 1).saturating_sub(it.displacements.get())
+        };
+        let others = self.traffic.iter().zip(0..).filter(|(it, front)| *front != asking && 0 < left(it));
+        let Some((other, front)) = others.max_by_key(|(it, _)| left(it)) else { return false };
+        other.displacements.add(1);
+        self.hub.ring(front);
+        true
+    }
+    /// The requests of `ask_to_displace` that a front end has yet to carry out.
+    #[inline]
+    pub(crate) fn displacements(&self, front: u8) -> &Number {
+        &self.traffic[usize::from(front)].displacements
     }
     /// Counts an admitted connection as closed.
     pub(crate) fn release(&self) {

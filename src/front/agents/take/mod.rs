@@ -240,6 +240,7 @@ impl Take {
             self.desk.directory[place].as_ref().filter(|_| !session.login.is_authenticated)
         {
             self.strangers.insert(identity.id, &identity.peer, index);
+            session.login.unauthenticated = Some(self.desk.fronts.count_unauthenticated(self.desk.shard));
         }
         self.seats[place] = Some(Seat::new(session, fd, self.lives));
         self.open += 1;
@@ -696,6 +697,7 @@ impl Agent for Take {
         if !self.desk.draining && self.desk.view.facts.drain.get() == 1 {
             self.begin_drain(driver);
         }
+        self.displace_for_others(driver);
         let seated = self.seat_arrivals(driver);
         self.wake = None;
         self.follow_users(driver);

@@ -29,6 +29,8 @@ enum Credential {
 #[derive(Debug, Default)]
 pub(crate) struct Login {
     pub is_authenticated: bool,
+    /// From `Fronts::count_unauthenticated`, until its first login.
+    pub unauthenticated: Option<Arc<()>>,
     /// Whether commands must pass `Session::guard`.
     pub is_guarded: bool,
     /// The first command of the input has been charged to the quotas.
@@ -204,6 +206,7 @@ impl Session {
         if let Some(identity) = client::identity(self, desk) {
             identity.account = account.clone();
         }
+        self.login.unauthenticated.take_if(|_| account.is_some());
         (self.login.is_authenticated, self.login.account, self.login.meter) =
             (account.is_some(), account, meter);
         client::set_relaxed(self, desk, self.settings.chosen_order);
