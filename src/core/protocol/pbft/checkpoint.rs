@@ -23,6 +23,8 @@ use std::hash::{Hash, Hasher};
 const KEPT_MAX: usize = 16;
 /// The log is not kept for a peer that has been silent for this many status intervals.
 const SILENCE_MAX: u32 = 16;
+/// How many checkpoints the store may lag behind the replica.
+const ADOPTED_MAX: usize = 256;
 
 /// What is known of checkpoints.
 #[derive(Clone, Debug)]
@@ -35,6 +37,8 @@ pub(super) struct Checkpoints {
     own: SortedMap<Slot, (Digest, Stamp)>,
     /// Digests that the store was asked for: the stamps of their slots.
     asked: SortedMap<Slot, Stamp>,
+    /// Digests that came from peers, and that the store has yet to confirm.
+    adopted: SortedMap<Slot, Digest>,
     /// Words about slots within the window.
     votes: SortedMap<Slot, Tally>,
     /// The newest words of each about states that can be transferred, signed. Several, for whoever holds an older state may not have made
@@ -66,6 +70,7 @@ impl Checkpoints {
             low: stable,
             own: SortedMap::new(),
             asked: SortedMap::new(),
+            adopted: SortedMap::new(),
             votes: SortedMap::new(),
             snapshots: SortedMap::new(),
             signed: SortedMap::new(),
@@ -221,6 +226,29 @@ impl Pbft {
 
     /// The store's digest: the own word, said when it is on the disk.
     pub(super) fn digested(&mut self, slot: Slot, digest: Digest, out: &mut Outbox) {
+        if self.checkpoints.adopted.get(&slot).is_some_and(|adopted| *adopted != digest) {
+            out.fault(self.me, FaultKind::StateDiverges { slot });
+        }
+        self.checkpoints.adopted.retain(|later, _| slot < *later);
+        self.vote_checkpoint(slot, digest, out);
+    }
+
+    /// Keeps the window moving while the store is busy with a long command. One of `f + 1` equal votes is correct, and this replica has
+    /// the entries that lead to that state, so it may cast the same vote.
+    pub(super) fn adopt_checkpoints(&mut self, out: &mut Outbox) {
+        while self.checkpoints.stable.slot.0 + self.options.window / 2 <= self.executed.0 {
+            let Checkpoints { asked, votes, adopted, .. } = &self.checkpoints;
+            let Some(&slot) = asked.keys().next() else { return };
+            // The next epoch starts from a snapshot of this state.
+            let may_adopt = adopted.len() < ADOPTED_MAX && self.boundary() != Some(slot);
+            let agreed = votes.get(&slot).and_then(|tally| tally.agreed(self.quorum.weak()));
+            let Some(digest) = agreed.filter(|_| may_adopt) else { return };
+            self.checkpoints.adopted.insert(slot, digest);
+            self.vote_checkpoint(slot, digest, out);
+        }
+    }
+
+    fn vote_checkpoint(&mut self, slot: Slot, digest: Digest, out: &mut Outbox) {
         let Some(stamp) = self.checkpoints.asked.remove(&slot) else { return };
         if slot <= self.checkpoints.stable.slot {
             return;
@@ -304,6 +332,7 @@ impl Pbft {
         }
         if is_within && self.checkpoints.stable.slot < vote.slot {
             self.count_checkpoint(from, vote, out);
+            self.adopt_checkpoints(out);
         }
         self.judge_checkpoint(vote.slot, out);
     }

@@ -540,6 +540,7 @@ impl Pbft {
             let entry = self.value_at(slot, digest);
             self.execute_one(now, digest, entry, out);
         }
+        self.adopt_checkpoints(out);
         self.slots.collect(self.executed);
         self.heed_store(now);
         self.deliver(out);

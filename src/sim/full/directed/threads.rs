@@ -16,19 +16,24 @@ fn several_front_ends_and_authenticators_keep_all_invariants_under_faults() {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Stalled {
+    All,
+    Leader,
+    /// So the quorum needs the leader's votes.
+    LeaderWithNodeDown,
+}
+
 /// Returns the terms of all nodes before and after the stores of some have stood still for four seconds, under load.
-fn stall(protocol: ProtocolName, agents: &'static [&'static str], only_leader: bool) -> [Vec<u64>; 2] {
+fn stall(protocol: ProtocolName, agents: &'static [&'static str], who: Stalled) -> [Vec<u64>; 2] {
     let options =
         Options { protocol, nodes: Some(4), faults: crate::options::Faults::NONE, ..Options::of(0) };
     let mut swarm = super::swarm(4, Vec::new());
     swarm.protocol = protocol;
     if let Some(mut pbft) = Swarm::of(0, &options).pbft {
-        // The load fills the smaller window in a second. A primary that alone falls a whole window behind is replaced.
-        let window = if only_leader { 512 } else { 64 };
-        (pbft.sizes.window, pbft.sizes.checkpoint_every, pbft.sizes.snapshot_every) =
-            (window, 16, 2 * window);
-        (pbft.sizes.cache_entries_max, pbft.request_timeout) =
-            (10 * window as usize, Duration::from_millis(400));
+        // The load fills this window in a second.
+        (pbft.sizes.window, pbft.sizes.checkpoint_every, pbft.sizes.snapshot_every) = (64, 16, 128);
+        (pbft.sizes.cache_entries_max, pbft.request_timeout) = (640, Duration::from_millis(400));
         swarm.fit(&pbft);
         swarm.pbft = Some(pbft);
     }
@@ -36,7 +41,9 @@ fn stall(protocol: ProtocolName, agents: &'static [&'static str], only_leader: b
     let mut world = World::new(1, swarm);
     let load = |world: &mut World, rounds| {
         for round in 0..rounds {
-            world.count(round % 4, GROUP_ONE, (round % 3 == 0).then_some(ReadMode::Linearizable));
+            if world.nodes[round % 4].life.is_some() {
+                world.count(round % 4, GROUP_ONE, (round % 3 == 0).then_some(ReadMode::Linearizable));
+            }
             world.run_for(10);
         }
     };
@@ -45,10 +52,14 @@ fn stall(protocol: ProtocolName, agents: &'static [&'static str], only_leader: b
     };
     world.run_for(2000);
     load(&mut world, 40);
-    let (before, leader) =
-        (terms(&world), world.nodes[0].life.as_ref().unwrap().told.leader.get() as usize - 1);
+    let leader = world.nodes[0].life.as_ref().unwrap().told.leader.get() as usize - 1;
+    if who == Stalled::LeaderWithNodeDown {
+        world.stop((leader + 1) % 4);
+        load(&mut world, 40);
+    }
+    let before = terms(&world);
     for (names, rounds) in [(agents, 400), (&[], 100)] {
-        for node in (0..4).filter(|node| !only_leader || *node == leader) {
+        for node in (0..4).filter(|node| who == Stalled::All || *node == leader) {
             world.nodes[node].life.as_mut().unwrap().stalled = names;
             world.nudge(node);
         }
@@ -56,22 +67,18 @@ fn stall(protocol: ProtocolName, agents: &'static [&'static str], only_leader: b
     }
     let served = world.counters.answers(leader, GROUP_ONE).served[WRITE];
     load(&mut world, 40);
-    assert!(
-        served < world.counters.answers(leader, GROUP_ONE).served[WRITE],
-        "{only_leader} {}",
-        world.standing()
-    );
+    assert!(served < world.counters.answers(leader, GROUP_ONE).served[WRITE], "{who:?} {}", world.standing());
     [before, terms(&world)]
 }
 
 #[test]
 fn a_long_command_causes_no_election_if_the_store_has_its_own_thread() {
     for protocol in [ProtocolName::Raft, ProtocolName::MultiPaxos, ProtocolName::Pbft] {
-        for only_leader in [true, false] {
-            let [before, after] = stall(protocol, &["take", "store", "reply"], only_leader);
-            assert_eq!(before, after, "{protocol:?}, only the leader: {only_leader}");
+        for who in [Stalled::All, Stalled::Leader, Stalled::LeaderWithNodeDown] {
+            let [before, after] = stall(protocol, &["take", "store", "reply"], who);
+            assert_eq!(before, after, "{protocol:?}, {who:?}");
         }
     }
-    let [before, after] = stall(ProtocolName::Raft, &["take", "store", "reply", "replica"], true);
+    let [before, after] = stall(ProtocolName::Raft, &["take", "store", "reply", "replica"], Stalled::Leader);
     assert!(before < after, "on one thread it does");
 }
