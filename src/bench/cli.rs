@@ -111,7 +111,7 @@ pub struct BenchArgs {
     /// How commands are spread over time [default: even; bursty for --workload context]
     #[arg(long, value_enum, value_name = "HOW")]
     arrivals: Option<Arrivals>,
-    /// ycsb-a, -b, -c, -d or -f; context; agent-memory (JSON and scripts); vector-search (with its recall); or a TOML file. In place of --reads
+    /// ycsb-a, -b, -c, -d or -f; context; agent-memory (JSON and scripts); archive (ten times the cache); vector-search (with its recall); or a TOML file. In place of --reads
     #[arg(long, value_parser = parse_workload, value_name = "NAME|FILE", conflicts_with = "reads")]
     workload: Option<Chosen>,
     /// Raise the rate until --slo is missed, and report the highest rate that meets it
@@ -130,8 +130,8 @@ pub struct BenchArgs {
     /// Commands in flight per connection
     #[arg(long, short = 'P', default_value_t = 16)]
     pub in_flight: usize,
-    /// Size of a value, like 256 or 1KiB
-    #[arg(long, short = 'd', default_value_t = 256, value_parser = |text: &str| units::size(text).map(|bytes| bytes as usize))]
+    /// Size of a value, like 256 or 1KiB; 4KiB by default for archive
+    #[arg(long, short = 'd', default_value_t = 256, default_value_if("workload", "archive", "4KiB"), value_parser = |text: &str| units::size(text).map(|bytes| bytes as usize))]
     pub value_bytes: usize,
     /// Number of distinct keys; 10000 by default for vector-search
     #[arg(long, default_value_t = 100_000, value_parser = units::integer, default_value_if("workload", "vector-search", "10000"))]
@@ -290,6 +290,9 @@ impl BenchArgs {
         }
         if self.no_batching {
             set.extend(["client.batch_bytes_max=0".into(), "raft.max_log_entries_per_append=1".into()]);
+        }
+        if matches!(&self.workload, Some(Chosen::Script(script)) if script.name == "archive") {
+            set.push(format!("store.cache_bytes={}", self.keys.saturating_mul(self.value_bytes as u64) / 10));
         }
         set.extend_from_slice(&self.set);
         if self.protocol() != "raft" {

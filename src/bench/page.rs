@@ -280,11 +280,11 @@ fn latency_over_time(report: &Report, recorder: &Recorder) -> String {
 
 fn stages_by_node(details: &Details) -> String {
     let mut rows = Vec::new();
-    for (stage, node) in
-        Stage::ALL.into_iter().flat_map(|stage| details.nodes.iter().map(move |node| (stage, node)))
+    for ((stage, name), node) in
+        Stage::names().enumerate().flat_map(|stage| details.nodes.iter().map(move |node| (stage, node)))
     {
-        let nanos = node.stages[stage as usize].total();
-        let head = [stage.name().into(), node.id.to_string(), grouped(nanos.len() as f64)];
+        let nanos = node.stages[stage].total();
+        let head = [name.into(), node.id.to_string(), grouped(nanos.len() as f64)];
         rows.extend((!nanos.is_empty()).then(|| {
             head.into_iter()
                 .chain([0.5, 0.9, 0.99, 0.999, 1.0].map(|it| duration(quantile(&nanos, it))))
@@ -301,7 +301,7 @@ fn stages_by_node(details: &Details) -> String {
 
 fn stages_over_time(report: &Report, recorder: &Recorder) -> String {
     let (mut charts, end) = (String::new(), TICK.as_secs_f64() * recorder.ticks().len() as f64);
-    for stage in Stage::ALL {
+    for (stage, name) in Stage::names().enumerate() {
         let mut lines = Vec::new();
         for (node, class) in recorder
             .details
@@ -309,7 +309,7 @@ fn stages_over_time(report: &Report, recorder: &Recorder) -> String {
             .iter()
             .zip(["a", "b", "d", "c", "a dashed", "b dashed", "d dashed"].into_iter().cycle())
         {
-            let steps = node.stages[stage as usize].over_time().flat_map(|(time, nanos)| {
+            let steps = node.stages[stage].over_time().flat_map(|(time, nanos)| {
                 [time.start, time.end].map(|at| (at.clamp(0.0, end), quantile(&nanos, 0.99)))
             });
             lines.extend(Some((class, node.id, Vec::from_iter(steps))).filter(|it| !it.2.is_empty()));
@@ -323,7 +323,7 @@ fn stages_over_time(report: &Report, recorder: &Recorder) -> String {
             chart.line(class, &format!("node {id}"), points.into_iter().map(Some))
         });
         mark_events(&mut chart, recorder);
-        charts += &chart.finish(&format!("Stage {}: p99 over time", stage.name()));
+        charts += &chart.finish(&format!("Stage {name}: p99 over time"));
     }
     charts
 }

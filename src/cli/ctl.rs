@@ -109,6 +109,10 @@ enum Ask {
     },
     /// Write a backup of all groups to a file while the cluster serves
     Backup(BackupArgs),
+    /// Erase deleted and overwritten data from the files of all members, and free its space
+    ///
+    /// The cluster serves meanwhile. Backups are not changed. Exits with 5, and names the members, if some did not finish.
+    Compact(crate::compact::CompactArgs),
     /// Make a node hand over every leadership, for example before maintenance
     Drain(DrainArgs),
     /// Show what the cluster is doing about faults, or set how far it may go
@@ -219,6 +223,7 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
             let token = nodes.token(what.token_file.as_ref())?;
             take::run(what, &nodes.addresses, nodes.config.as_ref(), &token, output)
         }
+        Ask::Compact(what) => crate::compact::run(what, &nodes.addresses, &token()?, output),
         Ask::Healing { what } => {
             healing::run(what.as_ref(), &nodes.addresses, |file| nodes.token(file), output)
         }

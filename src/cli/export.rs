@@ -1,4 +1,4 @@
-//! `quorate export`: converts a backup, or a class of stopped nodes, to an RDB file, with one group in memory at a time.
+//! `quorate export`: converts a backup, or a class of stopped nodes, to an RDB file, with the keys of one group in memory at a time.
 
 use crate::backup::progress::Progress;
 use crate::backup::take::{BackupArgs, save};
@@ -13,13 +13,15 @@ use quorate_node::control::backup::file::Reader;
 use quorate_node::control::backup::{Manifest, Progress as _};
 use quorate_node::startup::recovery::queued::QueuedWrites;
 use quorate_node::startup::recovery::survivor::{combine, describe};
+use quorate_node::value_files::ValueFiles;
 use quorate_resp::rdb::{CRC, write};
 use quorate_runtime::fs as durable;
 use quorate_runtime::http::token::Token;
 use quorate_store::snapshot::import::{Import, Imported};
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Seek, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use tempfile::TempDir;
 
 #[derive(Args, Debug)]
 pub(crate) struct ExportArgs {
@@ -57,6 +59,7 @@ pub(crate) fn run(args: &ExportArgs, output: Output) -> Result<(), Failure> {
     put(write::FILE_HEAD)?;
     let mut converter = Converter {
         put,
+        directory: durable::parent(&args.to),
         report: Report::default(),
         indexes: Vec::new(),
         has_json: false,
@@ -68,7 +71,7 @@ pub(crate) fn run(args: &ExportArgs, output: Output) -> Result<(), Failure> {
         (None, Some(backup)) => converter.read_backup(verify::open(backup)?, output)?,
         (None, None) => converter.read_backup(args.take_backup(output)?, output)?,
     }
-    let Converter { put, mut report, mut indexes, has_json, has_field_deadlines, ambiguous } = converter;
+    let Converter { put, mut report, mut indexes, has_json, has_field_deadlines, ambiguous, .. } = converter;
     put(write::FILE_END)?;
     report.notes.extend(has_json.then(|| "It has JSON documents, so Redis needs its JSON module.".into()));
     report.notes.extend(
@@ -119,6 +122,8 @@ impl ExportArgs {
 /// Writes the keys of one group after another.
 struct Converter<'a> {
     put: &'a mut dyn FnMut(&[u8]) -> Result<(), Failure>,
+    /// Where the values of a large group wait.
+    directory: &'a Path,
     report: Report,
     /// The lines that create the indexes.
     indexes: Vec<String>,
@@ -129,20 +134,27 @@ struct Converter<'a> {
 }
 
 impl Converter<'_> {
+    /// The directory must outlive the state.
+    fn import(&self, group: GroupId) -> Result<(Import<'static>, TempDir), Failure> {
+        let scratch = tempfile::tempdir_in(self.directory).map_err(|error| self.unwritable(&error))?;
+        let values = ValueFiles::offline(scratch.path(), 0, crate::settings::cache_bytes()?);
+        Ok((Import::whole(group, quorate_store::BUCKET_BITS).with_values(values), scratch))
+    }
+
+    fn unwritable(&self, error: &std::io::Error) -> Failure {
+        Failure::io(self.directory, "write in it", error)
+    }
+
     fn read_backup(&mut self, mut reader: Reader<BufReader<File>>, output: Output) -> Result<(), Failure> {
         let manifest = reader.header.manifest.clone();
         let mut progress = Progress::new("converting groups", manifest.groups().count(), output);
         while let Some(group) = reader.next_group()? {
-            let mut import = Import::whole(group, quorate_store::BUCKET_BITS);
+            let (mut import, _scratch) = self.import(group)?;
             reader.read_group(|bytes| {
                 progress.add_bytes(bytes.len());
                 import.feed(bytes)
             })?;
-            self.convert(
-                &manifest,
-                group,
-                &import.finish().map_err(|why| reader.invalid_group(group, why))?,
-            )?;
+            self.convert(&manifest, group, import.finish().map_err(|why| reader.invalid_group(group, why))?)?;
             progress.step();
         }
         for warning in reader.gaps().warnings(&manifest) {
@@ -173,8 +185,8 @@ impl Converter<'_> {
                 if 0 < recovered.unusable {
                     self.report.add("entries after a gap in the log are lost", format!("group {group}"));
                 }
-                let import = Import::whole(group, quorate_store::BUCKET_BITS);
-                self.convert(&manifest, group, &force::state_of(recovered, import, &mut progress))?;
+                let (import, _scratch) = self.import(group)?;
+                self.convert(&manifest, group, force::state_of(recovered, import, &mut progress))?;
             } else {
                 self.report.add("no named survivor has a replica", format!("group {group}"));
             }
@@ -183,11 +195,12 @@ impl Converter<'_> {
         Ok(())
     }
 
-    fn convert(&mut self, manifest: &Manifest, group: GroupId, state: &Imported) -> Result<(), Failure> {
-        let Converter { put, report, indexes, has_json, has_field_deadlines, ambiguous } = self;
+    fn convert(&mut self, manifest: &Manifest, group: GroupId, mut state: Imported) -> Result<(), Failure> {
+        state.write_values().map_err(|error| self.unwritable(&error))?;
+        let Converter { put, report, indexes, has_json, has_field_deadlines, ambiguous, .. } = self;
         // Partitions on different nodes are listed as classes with one prefix. Beside those, group 1 serves no keys.
         let prefix = manifest.groups().find(|(id, _)| *id == group).map(|(_, class)| &class.prefix);
-        for (key, kind, value) in state.to_redis() {
+        for (key, kind, value) in state.stream_to_redis() {
             // A group can still hold keys whose prefix has gone to another class.
             let classes =
                 manifest.classes.iter().filter(|class| key.name.starts_with(class.prefix.as_bytes()));

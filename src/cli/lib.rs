@@ -15,6 +15,7 @@ mod chosen_group;
 pub mod client;
 pub mod cluster;
 pub mod command;
+mod compact;
 pub mod configure;
 pub mod ctl;
 pub mod demo;

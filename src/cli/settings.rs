@@ -74,6 +74,14 @@ pub fn file_and_environment(config: &Path) -> Result<Layers, Failure> {
     Ok(layers)
 }
 
+/// `store.cache_bytes` for a command that has no configuration file.
+pub(crate) fn cache_bytes() -> Result<u64, Failure> {
+    const NAME: &str = "QUORATE_STORE__CACHE_BYTES";
+    let mut layers = Layers::from_text("", Path::new(""))?;
+    layers.add_environment(std::env::var(NAME).ok().map(|value| (NAME.to_owned(), value)))?;
+    Ok(layers.memory_limits()?[0])
+}
+
 impl Overrides {
     fn add_to(&self, layers: &mut Layers) -> Result<(), Failure> {
         let named = [

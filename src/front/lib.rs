@@ -21,6 +21,7 @@
 //!    before the write. Otherwise the connection waits for the read's reply.
 //!
 //! Searches have read batches of their own, which other reads may overtake. So a read waits for its connection's unanswered search.
+//! While the node has cold values, each connection has read batches of its own, one at a time, which overtake those that wait for the disk.
 //! `TTL`, `PTTL`, `HTTL`, `HPTTL`, `XPENDING` and `XINFO` count as writes here, because the store's time advances with the log.
 //!
 //! By rules 1 and 2, a read sees every write that was answered before the read arrived, on any connection of any node. Its position in the
@@ -68,6 +69,8 @@ pub use session::acl::commands::acl_change;
 pub use session::local::cluster::show_single_master;
 pub use shared::fronts::Fronts;
 pub use shared::hub::{Hub, Source};
+#[doc(hidden)]
+pub use shared::storage::{StorageFigures, StorageSource};
 pub use shared::users::{UserSource, Users};
 pub use shared::view::{Facts, Member, View};
 pub use verify::Verification;

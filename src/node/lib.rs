@@ -24,6 +24,8 @@ pub mod snapshots;
 pub mod startup;
 pub mod status;
 pub mod sync;
+#[doc(hidden)]
+pub mod value_files;
 
 pub mod agent;
 mod shamir;

@@ -14,6 +14,10 @@ pub const FLAG_RESP3: u8 = 1;
 /// The command has more arguments than its count can say. It is ignored below feature level 3.
 pub const FLAG_WIDE: u8 = 2;
 
+/// The connection of this read has no unanswered read in an earlier batch, so it may overtake those.
+#[doc(hidden)]
+pub const FLAG_OVERTAKES: u8 = 8;
+
 /// These bits hold the selected database, from feature level 4 on.
 pub const FLAGS_DATABASE: u8 = 0xf0;
 /// The flags that describe the client's connection, which the parts of a command keep.

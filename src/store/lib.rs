@@ -16,6 +16,9 @@ mod table;
 mod tests;
 #[cfg(test)]
 mod transcript;
+#[doc(hidden)]
+#[allow(missing_docs)]
+pub mod values;
 
 #[doc(hidden)]
 pub use commands::resize::source::{CopyOrder, CopyStep};
@@ -24,6 +27,10 @@ pub use commands::search::{BatchKind, Prepared, scatter};
 pub use error::CommandError;
 pub use error::Damage;
 pub use keyspace::Keyspace;
+#[doc(hidden)]
+pub use keyspace::compaction::Remains;
+#[doc(hidden)]
+pub use keyspace::storage::SnapshotPurpose;
 pub use options::Options;
 pub use quorate_core::machine::{Admission, Replies, Sessions};
 pub use snapshot::export::ExportStep;

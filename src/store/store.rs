@@ -67,6 +67,12 @@ impl Store {
         keyspace.send_packets_to(&packets);
         self
     }
+    /// See [`Keyspace::use_values`].
+    #[doc(hidden)]
+    pub fn use_values(&mut self, values: &Arc<crate::values::Values>) {
+        let level = self.level();
+        self.0.machine_mut().use_values(values, level);
+    }
     /// The newest committed catalog. Only group 1 holds one, from version 1 on. Compare its `version` to notice a change.
     pub fn catalog(&self) -> Option<&Arc<Catalog>> {
         self.0.machine().catalog()
@@ -193,7 +199,7 @@ impl Store {
     pub fn replace(&mut self, loading: Loading) -> Result<bool, Damage> {
         let is_newer = self.0.finish_restore(loading.0)?;
         let state = &mut self.0.machine_mut().state;
-        state.search.complete_accounts(&mut state.table);
+        state.local.search.complete_accounts(&mut state.table);
         Ok(is_newer)
     }
     /// Adds all writes of another replica of the same eventual group, outside any log. The time is proportional to both states.

@@ -62,6 +62,7 @@ mod search;
 mod shards;
 mod slow_network;
 mod snapshots;
+mod storage;
 mod streams;
 mod switching;
 mod tls;

@@ -9,10 +9,11 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-const KEYS: usize = 1000;
+const KEYS: usize = 4000;
 
+/// Most are short, and so stand in the snapshots themselves.
 fn value(key: usize) -> String {
-    format!("value of {key:04};").repeat(40)
+    format!("value of {key:04};").repeat(if key % 100 == 99 { 40 } else { 9 })
 }
 
 /// Repeats `work` until the metric is at least `least`.

@@ -62,8 +62,8 @@ pub(crate) struct Node {
     /// Its role in group 1 at the end.
     pub role: String,
     pub resident_bytes: u64,
-    /// In the order of `Stage::ALL`.
-    pub stages: [Series; Stage::ALL.len()],
+    /// In the order of `Stage::names`.
+    pub stages: [Series; Stage::ALL.len() + 1],
     /// Each probe's peer and microseconds.
     pub round_trips: Vec<(u64, f64)>,
     pub events: Vec<(String, Range<f64>)>,
@@ -102,8 +102,8 @@ impl Series {
 }
 
 impl Node {
-    pub fn timed_stages(&self) -> impl Iterator<Item = (Stage, &Series)> {
-        Stage::ALL.into_iter().zip(&self.stages).filter(|it| !it.1.intervals.is_empty())
+    pub fn timed_stages(&self) -> impl Iterator<Item = (&'static str, &Series)> {
+        Stage::names().zip(&self.stages).filter(|it| !it.1.intervals.is_empty())
     }
 
     pub fn summary(&self) -> String {
@@ -127,7 +127,7 @@ impl Node {
     }
 
     fn to_json(&self, threads: Value) -> Value {
-        let stage = |(stage, series): (Stage, &Series)| {
+        let stage = |(name, series): (&'static str, &Series)| {
             let (nanos, timeline) = (
                 series.total(),
                 series
@@ -137,7 +137,7 @@ impl Node {
             let figures = [("p50_us", 0.5), ("p99_us", 0.99), ("p999_us", 0.999), ("max_us", 1.0)]
                 .map(|(name, it)| (name, quantile(&nanos, it).into()));
             (
-                stage.name(),
+                name,
                 Value::from_iter(figures.into_iter().chain([
                     ("count", nanos.len().into()),
                     ("p99_us_over_time", Value::from_iter(timeline)),
@@ -160,9 +160,9 @@ impl Node {
 impl Details {
     /// The stages that were timed, over all nodes.
     pub fn stages(&self) -> Vec<StageReport> {
-        let report = |stage: Stage| {
+        let report = |(stage, name): (usize, &str)| {
             let nanos = histogram_of(
-                self.nodes.iter().flat_map(|node| &node.stages[stage as usize].intervals).map(|it| &it.1),
+                self.nodes.iter().flat_map(|node| &node.stages[stage].intervals).map(|it| &it.1),
             );
             let at_most = |share| {
                 Buckets::bounds()
@@ -171,14 +171,14 @@ impl Details {
                     .find(|us| nanos.lowest_equivalent(nanos.value_at_quantile(share)) <= 1000 * us)
             };
             StageReport {
-                stage: stage.name().into(),
+                stage: name.into(),
                 count: nanos.len(),
                 mean_us: nanos.mean() / 1e3,
                 p50_at_most_us: at_most(0.5),
                 p99_at_most_us: at_most(0.99),
             }
         };
-        Stage::ALL.into_iter().map(report).filter(|it| 0 < it.count).collect()
+        Stage::names().enumerate().map(report).filter(|it| 0 < it.count).collect()
     }
 
     /// The lines of `stages.hlog`.

@@ -150,9 +150,9 @@ impl Node {
     }
 
     fn add_interval(&mut self, before: &Sample, sample: &Sample) {
-        for (stage, series) in Stage::ALL.into_iter().zip(&mut self.stages) {
+        for (name, series) in Stage::names().zip(&mut self.stages) {
             let read = |it: &Sample| {
-                histogram_of([&it.0["stages"][stage.name()]
+                histogram_of([&it.0["stages"][name]
                     .as_array()
                     .into_iter()
                     .flatten()
@@ -163,7 +163,7 @@ impl Node {
             if (sample.0["boot"] != before.0["boot"] || gained.subtract(read(before)).is_ok())
                 && !gained.is_empty()
             {
-                series.tag = format!("node-{}/{}", self.id, stage.name());
+                series.tag = format!("node-{}/{}", self.id, name);
                 let pairs = gained
                     .iter_recorded()
                     .flat_map(|it| [it.value_iterated_to(), it.count_at_value()])

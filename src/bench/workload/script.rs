@@ -6,8 +6,9 @@ use quorate_runtime::config::{text_file, units};
 use std::io::Write;
 use toml::{Table, Value};
 
-const BUILT_IN: [(&str, &str); 2] = [
+const BUILT_IN: [(&str, &str); 3] = [
     ("agent-memory", include_str!("agent-memory.toml")),
+    ("archive", include_str!("archive.toml")),
     ("vector-search", include_str!("vector-search.toml")),
 ];
 const OPERATIONS_MAX: usize = 64;
@@ -101,8 +102,7 @@ impl Script {
         if let Some((_, text)) = BUILT_IN.iter().find(|it| it.0.eq_ignore_ascii_case(name)) {
             return Script::parse(text);
         }
-        let cure =
-            "use ycsb-a, ycsb-b, ycsb-c, ycsb-d, ycsb-f, context, agent-memory, vector-search or a TOML file";
+        let cure = "use ycsb-a, ycsb-b, ycsb-c, ycsb-d, ycsb-f, context, agent-memory, archive, vector-search or a TOML file";
         Script::parse(
             &text_file::read(name.as_ref(), text_file::CONFIG_BYTES_MAX)
                 .map_err(|error| format!("{error}; {cure}"))?,

@@ -14,8 +14,7 @@ use clap::Args;
 use quorate_node::control::backup::restore::{definitions, keep_regions};
 use quorate_node::control::backup::{Locations, Manifest, Progress as _};
 use quorate_node::startup::new_cluster::NewCluster;
-use quorate_runtime::config::knobs::{self, Fallback};
-use quorate_runtime::config::{Layers, units};
+use quorate_runtime::config::Layers;
 use quorate_runtime::fs as durable;
 use serde_json::{Value, json};
 use std::fs;
@@ -119,9 +118,10 @@ impl<'a> Target<'a> {
             init.faulty = init.faulty.or(Some(default_class.faulty.into()));
         }
         let mut groups = definitions(manifest, init.nodes)?;
+        let usual = init::maxmemory_for_disk(&init)?;
         if default_class.maxmemory.is_some() {
             // That quota becomes `store.maxmemory`, which the other classes must not inherit.
-            groups.iter_mut().for_each(|class| class.memory_max = class.memory_max.or_else(default_quota));
+            groups.iter_mut().for_each(|class| class.memory_max = class.memory_max.or(Some(usual)));
         }
         let regions = args.keep_regions.then(|| keep_regions(manifest, locations, init.nodes, &mut groups));
         let topology = Topology {
@@ -131,6 +131,7 @@ impl<'a> Target<'a> {
             groups,
             partitions: Some(default_class.partitions),
             replicas: None,
+            maxmemory: default_class.maxmemory.or(Some(usual)),
             token_key: None,
             shards: Some(args.shards.unwrap_or(manifest.shards)),
         };
@@ -182,11 +183,9 @@ impl<'a> Target<'a> {
     ) -> Result<(), Failure> {
         let layout =
             init::create_exactly(&InitArgs { dir: partial.to_owned(), ..self.init.clone() }, &self.topology)?;
-        if let Some(bytes) = self.manifest.classes[0].maxmemory {
-            layout.nodes.iter().try_for_each(|node| set_quota(&node.config, bytes))?;
-        }
         let config = |node: &crate::files::NodeLayout| Layers::from_file(&node.config)?.resolve();
-        let mut cluster = NewCluster::open(layout.nodes.iter().map(config).collect::<Result<_, _>>()?)?;
+        let nodes = layout.nodes.iter().map(config).collect::<Result<_, _>>()?;
+        let mut cluster = NewCluster::open(nodes)?.with_cache(crate::settings::cache_bytes()?);
         fill(&mut cluster)?;
         let mut progress = Progress::new("writing the logs of nodes", self.nodes(), output);
         Ok(cluster.finish(|| progress.step())?)
@@ -216,19 +215,6 @@ impl<'a> Target<'a> {
         );
         Ok(())
     }
-}
-
-fn default_quota() -> Option<u64> {
-    let Fallback::Value(text) = knobs::find("store.maxmemory")?.fallback else { return None };
-    units::size(text).ok()
-}
-
-/// Adds `store.maxmemory` to a configuration that `init` has just written.
-fn set_quota(file: &Path, bytes: u64) -> Result<(), Failure> {
-    let text = fs::read_to_string(file)
-        .map(|text| format!("{text}\n[store]\nmaxmemory = \"{}\"\n", units::show_size(bytes)));
-    text.and_then(|text| durable::update(file, text.as_bytes(), 0o644))
-        .map_err(|error| Failure::io(file, "write it", &error))
 }
 
 /// Moves the configuration files last, because a node cannot start without one.

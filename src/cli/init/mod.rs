@@ -106,7 +106,8 @@ pub fn run(args: &InitArgs, output: Output) -> Result<(), Failure> {
 }
 
 pub(super) fn run_with(args: &InitArgs, topology: &Topology, output: Output) -> Result<(), Failure> {
-    let layout = create_with(args, topology)?;
+    let maxmemory = topology.maxmemory.map_or_else(|| maxmemory_for_disk(args), Ok)?;
+    let layout = create_with(args, &Topology { maxmemory: Some(maxmemory), ..topology.clone() })?;
     let first = layout.first_config()?;
     let (catalog, shards) = (first.catalog(), first.cluster.shards);
     let names = hosts::names(args, 1)?;
@@ -116,7 +117,7 @@ pub(super) fn run_with(args: &InitArgs, topology: &Topology, output: Output) -> 
         if names.is_empty() { Default::default() } else { hosts::write_bundles(&layout)? };
     output.print(
         || {
-            layout.to_text(&topology::to_text(&catalog, shards))
+            layout.to_text(&(topology::to_text(&catalog, shards) + &describe_maxmemory(maxmemory)))
                 + &args.security.advice(&layout.dir)
                 + &deployment
                 + &warnings.iter().map(|text| format!("\nWarning: {text}.")).collect::<String>()
@@ -124,6 +125,7 @@ pub(super) fn run_with(args: &InitArgs, topology: &Topology, output: Output) -> 
         || {
             let mut json = layout.to_json();
             topology::add_to_json(&mut json, &catalog, shards);
+            json["maxmemory"] = json!(maxmemory);
             json["warnings"] = json!(warnings);
             json["bundles"] = json!(bundles);
             json["ca_file"] = json!(first.tls.as_ref().map(|tls| &tls.ca_file));
@@ -132,6 +134,24 @@ pub(super) fn run_with(args: &InitArgs, topology: &Topology, output: Output) -> 
         },
     );
     Ok(())
+}
+
+/// Half of a node's part of the free disk, in whole GiB. The rest is for garbage, checkpoints and the log.
+pub(super) fn maxmemory_for_disk(args: &InitArgs) -> Result<u64, Failure> {
+    let names = hosts::names(args, 1)?;
+    let sharing = names.iter().map(|name| names.iter().filter(|other| *other == name).count()).max();
+    let dir = std::path::absolute(&args.dir).unwrap_or_default();
+    let free = dir.ancestors().find_map(quorate_runtime::io::host::space).map_or(0, |[free, _]| free);
+    let gibibytes = (free / 2 / sharing.unwrap_or(args.nodes).max(1) as u64) >> 30;
+    Ok((gibibytes.max(1) << 30).min(quorate_core::catalog::quotas::QUOTA_BYTES_MAX))
+}
+
+fn describe_maxmemory(bytes: u64) -> String {
+    let limit =
+        if bytes == 0 { "any amount of".into() } else { format!("up to {} of", units::show_size(bytes)) };
+    format!(
+        "\nEach class may hold {limit} data (store.maxmemory). What does not fit in memory stays on disk.\n"
+    )
 }
 
 /// The arguments with what `--zero-trust` implies.
@@ -453,6 +473,9 @@ impl Plan {
             .collect();
         if !group.is_empty() {
             text += &format!("[group]\n{group}\n");
+        }
+        if let Some(bytes) = self.topology.maxmemory {
+            text += &format!("[store]\nmaxmemory = \"{}\"\n\n", units::show_size(bytes));
         }
         let cores = if self.together { "" } else { "cores = \"auto\"\n" };
         // Nodes that are pinned to the same cores would only wait for each other.

@@ -38,6 +38,9 @@ pub(crate) struct Topology {
     /// Regions of --nodes nodes each [default: 3], as a count or as names like eu,us,ap; each gets a class for the keys that begin with its name and a colon, and four or more share a hierarchical one for global:
     #[arg(long, value_name = "R", value_parser = regions::parse)]
     pub regions: Option<RegionNames>,
+    /// Limit on the data of each class, like 200GiB; 0 for none [default: half of this disk's free space, divided among the nodes of a host]
+    #[arg(long, value_name = "SIZE", value_parser = units::size, conflicts_with = "join")]
+    pub maxmemory: Option<u64>,
     /// The key of the operator's token, in a zero-trust cluster.
     #[arg(skip)]
     pub token_key: Option<SigningKey>,
@@ -54,6 +57,7 @@ impl Topology {
             replicas: None,
             shards: Some(cluster.initial_shards()),
             regions: RegionNames::of(&cluster.regions),
+            maxmemory: None,
             token_key: None,
             has_same_ports: false,
         }
@@ -102,6 +106,7 @@ impl Topology {
                     "cluster.partitions" => "--partitions",
                     "group.protocol" => "--protocol",
                     "group.f" => "--f",
+                    "store.maxmemory" => "--maxmemory",
                     "log.segment_bytes" => "--segment-bytes",
                     _ => return ConfigError::BadValue(bad).into(),
                 };

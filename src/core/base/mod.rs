@@ -45,6 +45,23 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Data that two threads change in short steps, none of which waits for anything else.
+#[doc(hidden)]
+#[derive(Default)]
+pub struct Locked<T>(Mutex<T>);
+
+impl<T> Locked<T> {
+    /// Wraps the data.
+    pub fn new(value: T) -> Locked<T> {
+        Locked(Mutex::new(value))
+    }
+    /// See [`lock`].
+    #[inline]
+    pub fn lock(&self) -> MutexGuard<'_, T> {
+        lock(&self.0)
+    }
+}
+
 /// A member of the cluster, from 1 to `limits::NODES_MAX`, or above that a native client. It names a configured identity, never an
 /// address.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Hash)]

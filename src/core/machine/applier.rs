@@ -2,11 +2,13 @@
 
 use super::era::{self, EraState};
 use super::level::Genesis;
+use super::memory_alarm;
 use super::quota::{self, Quota};
 use super::{Admission, Context, Digestible, Replies, Sessions, StateMachine, reply_cache};
 use crate::base::canary::{self, Canary};
 use crate::base::{Digest, GROUP_ONE, GroupId, NodeSet, Slot, Stamp, Term, level};
 use crate::crypto::sign::OPERATOR;
+use crate::wire::compaction::Marker;
 use crate::wire::hop::SnapshotId;
 use crate::wire::members::{Members, Membership};
 use crate::wire::{self, Entry, EntryKind};
@@ -26,6 +28,8 @@ pub struct Applier<M> {
     era: EraState,
     /// Invariant: equals `Quota::of(&sessions)`.
     quota: Option<Quota>,
+    /// Invariant: equals `memory_alarm::full_until` of the sessions and the voters.
+    full_until: Option<Stamp>,
     applied: Slot,
     term: Term,
     /// The log's time at the last applied entry.
@@ -64,6 +68,7 @@ impl<M: StateMachine> Applier<M> {
             level: genesis.level,
             era: EraState::default(),
             quota: None,
+            full_until: None,
             applied: Slot::ZERO,
             term: Term::ZERO,
             now: Stamp::ZERO,
@@ -81,8 +86,20 @@ impl<M: StateMachine> Applier<M> {
 
     /// Puts another machine in the place of this one. It must have the same replicated state.
     pub fn map_machine<N>(self, map: impl FnOnce(M) -> N) -> Applier<N> {
-        let Applier { group, machine, sessions, genesis, level, era, quota, applied, term, now, digesting } =
-            self;
+        let Applier {
+            group,
+            machine,
+            sessions,
+            genesis,
+            level,
+            era,
+            quota,
+            applied,
+            term,
+            now,
+            digesting,
+            ..
+        } = self;
         Applier {
             group,
             machine: map(machine),
@@ -91,6 +108,7 @@ impl<M: StateMachine> Applier<M> {
             level,
             era,
             quota,
+            full_until: self.full_until,
             applied,
             term,
             now,
@@ -123,6 +141,12 @@ impl<M: StateMachine> Applier<M> {
     #[inline]
     pub fn quota(&self) -> Option<Quota> {
         self.quota
+    }
+    /// Whether writes are refused because members are out of memory. `None` if none has ever been.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_full(&self) -> Option<bool> {
+        self.full_until.map(|until| self.now < until)
     }
     /// The session table, the reply cache and the membership.
     pub fn sessions(&self) -> &Sessions {
@@ -169,12 +193,24 @@ impl<M: StateMachine> Applier<M> {
         if (members_changed || entry.origin.lane == quota::LANE) && level::METERING <= self.level {
             self.count_quota_votes();
         }
+        if members_changed || entry.origin.lane == memory_alarm::LANE {
+            self.count_alarms();
+        }
         admission
+    }
+
+    fn voters(&self) -> NodeSet {
+        self.sessions.members().now().map_or(self.genesis.members, |(_, now)| now.voters())
+    }
+
+    #[cold]
+    fn count_alarms(&mut self) {
+        self.full_until = memory_alarm::full_until(&self.sessions, self.voters());
     }
 
     #[cold]
     fn count_quota_votes(&mut self) {
-        let voters = self.sessions.members().now().map_or(self.genesis.members, |(_, now)| now.voters());
+        let voters = self.voters();
         Quota::count_votes(&mut self.sessions, voters);
         self.quota = Quota::of(&self.sessions);
     }
@@ -198,6 +234,7 @@ impl<M: StateMachine> Applier<M> {
         }
         *self.sessions.members_mut() = Members::at(base, membership);
         self.era = EraState { number: self.era.number + 1, base, seal: None }.record(&mut self.sessions);
+        self.count_alarms();
     }
 
     /// Does all [work](StateMachine::has_work) that the last entry has left. The methods that need it call this themselves, so a caller
@@ -219,7 +256,19 @@ impl<M: StateMachine> Applier<M> {
         if admission != Admission::Applied {
             return admission;
         }
+        if let Some(marker) =
+            Marker::of(entry.origin, entry.sequence).filter(|_| level::CAPACITY <= self.level)
+        {
+            if marker == Marker::Purge {
+                self.sessions.drop_replies();
+                self.machine.purge();
+            }
+            return admission;
+        }
         self.quota.iter().for_each(|quota| self.machine.set_eviction(quota.eviction));
+        if let Some(is_full) = self.is_full() {
+            self.machine.set_full(is_full && level::CAPACITY <= self.level);
+        }
         let context = Context {
             slot: entry.slot,
             now: self.now,
@@ -293,6 +342,7 @@ impl<M: StateMachine> Applier<M> {
         self.level = self.genesis.level(&sessions);
         (self.era, self.quota) = (EraState::of(&sessions), Quota::of(&sessions));
         self.sessions = sessions;
+        self.count_alarms();
         self.digesting = None;
         if canary::on(Canary::LastRepliesForgotten) {
             self.sessions.set_last_replies(Default::default());

@@ -13,6 +13,8 @@
 mod applier;
 pub mod era;
 mod level;
+#[doc(hidden)]
+pub mod memory_alarm;
 pub mod quota;
 pub mod reply_cache;
 pub mod sessions;
@@ -91,6 +93,14 @@ pub trait StateMachine {
     /// Is called before `apply` if the memory quota has ever changed.
     #[doc(hidden)]
     fn set_eviction(&mut self, _policy: quota::Eviction) {}
+
+    /// Is called before `apply` if a member has ever been out of memory. While `is_full`, the state must not grow.
+    #[doc(hidden)]
+    fn set_full(&mut self, _is_full: bool) {}
+
+    /// Removes a bounded part of what deleted and overwritten data has left in the state. It is called instead of `apply`.
+    #[doc(hidden)]
+    fn purge(&mut self) {}
 
     /// The log's time at an entry with this timestamp, if it was `previous` before. It may go back only where no other replica shares the log.
     #[doc(hidden)]

@@ -92,6 +92,13 @@ impl ReplyCache {
         lane.push(sequence, CachedReply { digest, replies: Some(Bytes::copy_from_slice(replies)) });
         lane.shrink();
     }
+    /// Reduces all replies to their digests.
+    pub(super) fn drop_replies(&mut self) {
+        for lane in self.lanes.values_mut() {
+            lane.cached.iter_mut().for_each(|(_, cached)| cached.replies = None);
+            lane.bytes = 0;
+        }
+    }
     /// Removes the lanes of these clients, whose ids go to others.
     pub(super) fn forget(&mut self, clients: &[NodeId]) {
         self.lanes.retain(|(client, _), _| !clients.contains(client));

@@ -148,6 +148,9 @@ impl Sessions {
     pub fn last_replies(&self) -> &ReplyCache {
         &self.last_replies
     }
+    pub(super) fn drop_replies(&mut self) {
+        self.last_replies.drop_replies();
+    }
     /// Replaces the reply cache.
     pub fn set_last_replies(&mut self, last_replies: ReplyCache) {
         self.last_replies = last_replies;

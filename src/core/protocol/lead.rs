@@ -109,6 +109,8 @@ capabilities! {
         fn announce_commit(&mut self) {};
         /// Whether this replica should lead. While it should not, it hands leadership over if another can take it, and campaigns late.
         fn set_eligible(&mut self, _is_eligible: bool) {};
+        /// From the next snapshot on, the log keeps no entries up to this position for followers that might fall behind.
+        fn trim_log(&mut self, _through: Slot) {};
         /// Writes the records of decisions that the core has put off. With `StateTransfer::Certified`, a restart then commits all that
         /// is committed now, without any peer.
         fn log_decisions(&mut self, _out: &mut Outbox) {};

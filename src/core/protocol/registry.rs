@@ -63,6 +63,23 @@ pub struct Settings {
     pub pbft: pbft::Settings,
 }
 
+impl Settings {
+    /// The same for a Byzantine-tolerant group whose snapshots cost what has changed, so that its log need not grow with its quota.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_short_log(mut self, protocol: ProtocolKind) -> Settings {
+        use super::bft::{SNAPSHOT_BYTES_MIN, snapshot_bytes};
+        if self.memory_mib_max != 0 && SNAPSHOT_BYTES_MIN < snapshot_bytes(self.memory_mib_max) {
+            let usual = match protocol {
+                ProtocolKind::HoneyBadger => super::honeybadger::usual_sizes(&self),
+                _ => pbft::Sizes::usual(),
+            };
+            self.pbft.sizes.get_or_insert(usual);
+        }
+        self
+    }
+}
+
 /// Declares the enums that have one variant per protocol.
 macro_rules! declare {
     ($($(#[$doc:meta])* $name:ident($core:ty): $traits:tt,)+) => {

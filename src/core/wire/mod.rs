@@ -20,6 +20,8 @@ mod codec_paxos;
 mod codec_pbft;
 mod codec_raft;
 mod codec_record;
+#[doc(hidden)]
+pub mod compaction;
 pub mod compare;
 pub mod crdt;
 pub mod entry;

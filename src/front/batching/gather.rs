@@ -286,6 +286,8 @@ pub(crate) struct Gather {
     pub read_mode: ReadMode,
     /// Whether they are searches. Those get batches of their own, which other reads can overtake.
     pub has_searches: bool,
+    /// The connection of the last of them, if the group keeps connections apart.
+    pub reader: u32,
     /// When the gathered writes were first found waiting; none while there are none.
     lingering_since: Option<Instant>,
     /// Until when an idle group waits for the clients of the last batch: a fraction of its latency, in case they do not return.
@@ -303,6 +305,7 @@ impl Gather {
             reads: Road::new(),
             read_mode,
             has_searches: false,
+            reader: 0,
             lingering_since: None,
             clients_back_by: Instant::ZERO,
             is_serial: false,

@@ -14,8 +14,8 @@ pub(crate) struct Newest {
     pub write: u64,
     /// The newest that took a read index.
     pub read: u64,
-    /// Its batch, if it is a search.
-    pub search_batch: Option<u64>,
+    /// Its batch, and whether it is a search.
+    pub read_batch: (u64, bool),
     /// The state of the read batch before the first read of the burst that sent `read`. `None` if an earlier read was still unanswered.
     pub mark: Option<Mark>,
 }

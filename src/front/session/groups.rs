@@ -64,6 +64,8 @@ pub(crate) struct Group {
     pub is_loading: bool,
     pub is_repairing: bool,
     pub reads_in_log: bool,
+    /// Whether each connection gets read batches of its own, because a batch waits for all its cold values.
+    pub isolates_reads: bool,
     eviction: Eviction,
     /// Whether it evicts by the use of keys, and may soon have to.
     pub samples_reads: bool,
@@ -105,6 +107,7 @@ pub(crate) struct Groups {
     version: u64,
     is_single: bool,
     are_reads_stopped: bool,
+    has_cold_values: bool,
     states: Vec<Group>,
     handles: SortedMap<Destination, Handle>,
     /// The groups that may have gathered commands.
@@ -136,6 +139,7 @@ impl Group {
             is_loading: false,
             is_repairing: false,
             reads_in_log: view.verification.is_some(),
+            isolates_reads: false,
             eviction: Eviction::Never,
             samples_reads: false,
             class: None,
@@ -152,7 +156,7 @@ impl Group {
     }
 
     /// Call it after the answered batches are accounted for, so that growth is never counted too low.
-    fn refresh(&mut self, turn: (u64, Instant), are_reads_stopped: bool) {
+    fn refresh(&mut self, turn: (u64, Instant), (are_reads_stopped, has_cold_values): (bool, bool)) {
         if !self.partitions.is_empty() {
             self.sum_up_partitions();
         }
@@ -183,6 +187,7 @@ impl Group {
         self.largest.is_unmetered = (level::FIRST..level::METERING).contains(&view.level.get());
         self.is_loading = view.loaded.get() == 0;
         self.is_repairing = are_reads_stopped || view.repairing.get() != 0;
+        self.isolates_reads = has_cold_values && view.is_member && level::CAPACITY <= view.level.get();
         self.used = turn;
     }
 
@@ -297,6 +302,7 @@ impl Groups {
             routes: None,
             version: 0,
             are_reads_stopped: false,
+            has_cold_values: false,
             is_single: true,
             states: vec![first],
             handles: SortedMap::new(),
@@ -391,7 +397,8 @@ impl Groups {
         }
         self.follow_routes();
         self.are_reads_stopped = self.routes.as_ref().is_some_and(|routes| routes.fronts.are_reads_stopped());
-        self.states[FIRST.0].refresh(self.turn, self.are_reads_stopped);
+        self.has_cold_values = self.routes.as_ref().is_some_and(|routes| routes.fronts.has_cold_values());
+        self.states[FIRST.0].refresh(self.turn, (self.are_reads_stopped, self.has_cold_values));
         if 1 < self.states.len() {
             self.evict(now);
         }
@@ -466,7 +473,7 @@ impl Groups {
         let handle = self.find(id).unwrap_or_else(|| self.create(id));
         let group = &mut self.states[handle.0];
         if group.used.0 != self.turn.0 {
-            group.refresh(self.turn, self.are_reads_stopped);
+            group.refresh(self.turn, (self.are_reads_stopped, self.has_cold_values));
         }
         handle
     }
@@ -477,7 +484,7 @@ impl Groups {
         let mut group =
             Group::new(id, if id.is_class() { Arc::default() } else { routes.groups[&id.group()].clone() });
         group.follow(routes);
-        group.refresh(self.turn, self.are_reads_stopped);
+        group.refresh(self.turn, (self.are_reads_stopped, self.has_cold_values));
         let handle = Handle(self.states.len());
         self.states.push(group);
         self.handles.insert(id, handle);
@@ -550,6 +557,16 @@ impl Groups {
         self[handle].gather.read_mode = mode;
         self[handle].gather.has_searches = is_search;
         Ok(())
+    }
+
+    /// Closes the open read batch if it is another connection's, unless too many are in flight.
+    pub fn isolate_reads(&mut self, handle: Handle, now: Instant, demands: &mut Vec<Outbound>) {
+        let connection = self.connection;
+        let Group { gather, batches_max, .. } = &mut self[handle];
+        let is_other = std::mem::replace(&mut gather.reader, connection) != connection;
+        if is_other && gather.reads.in_flight() + 1 < MEMBER_BATCHES_MAX.min(*batches_max) {
+            self.close(handle, Kind::Read, now, demands);
+        }
     }
 
     /// The number of the open batch and the position of its next command. The caller must add that command.

@@ -9,6 +9,7 @@ use crate::outcome::Kind as Road;
 use crate::replies::plan::{Plan, Range};
 use quorate_core::base::ReadMode;
 use quorate_resp::Op;
+use quorate_resp::batch::FLAG_OVERTAKES;
 use quorate_resp::command::Group;
 use quorate_resp::coordination::locks::FLAG_UNLOCKED;
 use std::borrow::Cow;
@@ -98,7 +99,10 @@ impl Session {
             desk.report_use((handle, road), op, args.clone());
         }
         self.output.reserve(reply);
-        let flags = if road == Road::Read && mode.allows_stale() { FLAG_UNLOCKED } else { 0 };
+        let mut flags = if road == Road::Read && mode.allows_stale() { FLAG_UNLOCKED } else { 0 };
+        if road == Road::Read && desk.groups[handle].isolates_reads && op.group() != Group::Search {
+            flags |= FLAG_OVERTAKES;
+        }
         self.append(desk, submission, (road, flags), args);
         Ok(())
     }
@@ -113,10 +117,14 @@ impl Session {
     ) -> Result<(), Refusal> {
         let newest = &mut self.in_flight.sequence.newest;
         let is_search = op.group() == Group::Search;
-        // Later batches can overtake a search.
-        let running = newest.search_batch.filter(|_| burst.answered < newest.read);
-        if running.is_some() && !is_search {
+        let ((last_batch, was_search), isolates) = (newest.read_batch, desk.groups[handle].isolates_reads);
+        // Later batches can overtake a search, and a read that waits for the disk.
+        let running = ((was_search || isolates) && burst.answered < newest.read).then_some(last_batch);
+        if running.is_some() && is_search != was_search {
             return Err(Refusal::Wait(Stop::Waiting));
+        }
+        if isolates && running.is_none() {
+            desk.groups.isolate_reads(handle, desk.now, &mut desk.demands);
         }
         desk.select_read_batch(handle, (mode, is_search))?;
         if newest.read <= burst.planned {
@@ -127,7 +135,7 @@ impl Session {
         if running.is_some_and(|running| running != batch) {
             return Err(Refusal::Wait(Stop::Waiting));
         }
-        (newest.read, newest.search_batch) = (self.output.planned + 1, is_search.then_some(batch));
+        (newest.read, newest.read_batch) = (self.output.planned + 1, (batch, is_search));
         desk.counters.reads += 1;
         desk.counters.reads_by_mode[mode.index()] += 1;
         Ok(())

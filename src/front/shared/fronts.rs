@@ -171,6 +171,14 @@ impl Fronts {
     pub(crate) fn discovery(&self) -> &Discovery {
         &self.discovery
     }
+    /// Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn set_storage(&self, storage: Arc<dyn super::storage::StorageSource>) {
+        self.statistics.storage.get_or_init(|| storage);
+    }
+    pub(crate) fn has_cold_values(&self) -> bool {
+        self.statistics.storage.get().is_some_and(|storage| storage.has_cold_values())
+    }
     pub(crate) fn statistics(&self) -> &Arc<Statistics> {
         &self.statistics
     }

@@ -12,6 +12,7 @@ pub mod partition;
 pub(crate) mod quota;
 pub mod routes;
 pub(crate) mod statistics;
+pub(crate) mod storage;
 pub mod transactions;
 pub(crate) mod users;
 pub(crate) mod view;

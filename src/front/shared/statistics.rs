@@ -17,6 +17,7 @@ type SharedSizes = [[AtomicU64; 2]; database::COUNT];
 pub(crate) struct Statistics {
     counts: [AtomicU64; 4],
     pub bytes_out: AtomicU64,
+    pub storage: OnceLock<Arc<dyn super::storage::StorageSource>>,
     /// By `Local`.
     local_calls: [AtomicU64; 64],
     errors: Mutex<SortedMap<String, u64>>,
@@ -57,8 +58,15 @@ impl Observer for Replica {
 
 impl Default for Statistics {
     fn default() -> Statistics {
-        let (counts, bytes_out, errors, sizes) = Default::default();
-        Statistics { counts, bytes_out, local_calls: [const { AtomicU64::new(0) }; _], errors, sizes }
+        let (counts, bytes_out, storage, errors, sizes) = Default::default();
+        Statistics {
+            counts,
+            bytes_out,
+            storage,
+            local_calls: [const { AtomicU64::new(0) }; _],
+            errors,
+            sizes,
+        }
     }
 }
 

@@ -63,10 +63,14 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     }
 
     /// Continues the captures in progress, as fast as their readers take the pieces.
-    pub(super) fn step_capture(&mut self) -> usize {
+    pub(super) fn step_capture(&mut self, shared: &mut super::shared::Shared) -> usize {
         let (machine, mut done) = (self.state.borrow_mut().machine_mut(), 0);
         self.exporting.retain_mut(|capture| {
-            let has_worked = step(machine, &mut capture.outlet);
+            let mut has_worked = step(machine, &mut capture.outlet);
+            if machine.keyspace().is_some_and(|keyspace| keyspace.is_capture_waiting()) {
+                shared.await_reads(self.id);
+                has_worked = has_worked.map(|_| false);
+            }
             match (has_worked, &capture.outlet) {
                 (Some(true), _) => done += 1,
                 (Some(false), _) => self.is_blocked = true,
@@ -90,7 +94,10 @@ fn step(machine: &mut impl Observable, outlet: &mut Outlet) -> Option<bool> {
                     ExportStep::Pending => return Some(true),
                     ExportStep::Chunk(chunk) => Piece::Chunk(chunk),
                     ExportStep::Done => Piece::End,
-                    ExportStep::Abandoned => Piece::Failed("the replica has replaced its state".into()),
+                    ExportStep::Abandoned => {
+                        let why = machine.keyspace().and_then(|keyspace| keyspace.export_failure());
+                        Piece::Failed(why.unwrap_or("the replica has replaced its state".into()))
+                    }
                 },
             };
             (!matches!(piece, Piece::Chunk(_)), offer(sender, held, piece)?)

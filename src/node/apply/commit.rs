@@ -4,12 +4,15 @@ use super::Observable;
 use super::hosted::Hosted;
 use super::replies::GroupReplies;
 use super::shared::Shared;
-use quorate_core::base::{Instant, Origin, Stamp, level, place};
+use bytes::Bytes;
+use quorate_core::base::{Instant, Origin, Slot, Stamp, level, place};
 use quorate_core::limits::is_client;
 use quorate_core::machine::{Admission, Applier, Replies};
+use quorate_core::wire::compaction::Marker;
 use quorate_core::wire::hop::{Answer, Decided, Failure};
 use quorate_core::wire::{Entry, EntryKind};
-use quorate_resp::batch::Frames;
+use quorate_resp::Op;
+use quorate_resp::batch::{FLAG_OVERTAKES, Frames};
 use quorate_resp::command::Group;
 use quorate_resp::coordination;
 use quorate_store::BatchKind;
@@ -17,6 +20,9 @@ use std::borrow::BorrowMut;
 
 /// The most memory that is reserved for replies in advance.
 const REPLIES_HINT_MAX: usize = 256 << 10;
+
+/// The most reads that one read passes. The front ends keep fewer connections apart.
+const OVERTAKEN_MAX: usize = 256;
 
 /// The fields of a [`Decided::Commit`].
 pub(super) struct Committed {
@@ -61,7 +67,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 continue;
             }
             if let Some(held) = self.held.take() {
-                if self.applier().applied().next() < held.entry.slot {
+                if self.applier().applied().next() < held.entry.slot || !self.prefetch_entry(shared, &held) {
                     self.held = Some(held);
                     break;
                 }
@@ -79,6 +85,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 }
                 Some(Decided::Again { .. }) if self.is_fenced() => shared.spent.decided += 1,
                 Some(ask @ Decided::Ask { .. }) => {
+                    let Some(ask) = self.prefetch_fast_read(shared, ask) else { break };
                     shared.spent.decided += 1;
                     if !self.take_fast_read(shared, ask) {
                         break;
@@ -94,17 +101,22 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 Some(Decided::Digest { slot, keep, .. }) => self.digests.requested = Some((slot, keep)),
                 Some(Decided::Read { id, slot, body, .. }) => {
                     shared.spent.decided += 1;
-                    let is_next = slot <= self.applier().applied() && self.waiting.is_empty();
-                    if is_next && self.prepare(shared, &body, BatchKind::Read) {
-                        self.read(shared, id, &body);
-                    } else {
-                        self.waiting.push_back((slot, id, body));
-                    }
+                    self.take_read(shared, slot, id, body);
                 }
                 None => break,
             }
         }
         shared.spent.decided - before
+    }
+
+    #[inline]
+    fn take_read(&mut self, shared: &mut Shared, slot: Slot, id: u64, body: Bytes) {
+        let is_next = slot <= self.applier().applied() && self.waiting.is_empty();
+        if is_next && self.prefetch_read(shared, id, &body) && self.prepare(shared, &body, BatchKind::Read) {
+            self.read(shared, id, &body);
+        } else {
+            self.waiting.push_back((slot, id, body));
+        }
     }
 
     /// Applies the entry, or keeps holding it while its searches are not ready.
@@ -117,6 +129,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         shared.spent.body_bytes += held.entry.body.len();
         let before = self.applier().stamp();
         self.commit(shared, held, clock);
+        self.end_entry_prefetch();
         if self.applier().machine().has_work() {
             self.working = Some(before);
         } else {
@@ -165,6 +178,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         self.counts.count_entry(admission);
         self.comparing.count_entry(&entry);
         self.capture_at_marker(entry.body.bytes(), true);
+        if let Some(marker) =
+            Marker::of(entry.origin, entry.sequence).filter(|_| admission == Admission::Applied)
+        {
+            self.note_marker(shared, marker, (entry.origin, entry.sequence));
+        }
         shared.totals.entries += 1;
         if is_own && admission == Admission::Stale {
             let own =
@@ -200,7 +218,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     }
 
     fn read(&mut self, shared: &mut Shared, id: u64, batch: &[u8]) {
+        if self.prefetches.has_failed(id) {
+            return shared.answer(self.id, Answer::ReadFailed { id, why: Failure::Repairing });
+        }
         let Replies { bytes, ends, .. } = self.query(shared, batch);
+        self.prefetches.end_read(id);
         if self.is_fenced() {
             return shared.answer(self.id, Answer::ReadFailed { id, why: Failure::Repairing });
         }
@@ -214,6 +236,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let is_ready = self.prepare(shared, body, BatchKind::Entry { has_replies: true });
         if is_ready {
             self.read_unordered(shared, *origin, *id, body);
+            self.prefetches.end_fast_read();
         } else {
             self.searching.fast_read = Some(ask);
         }
@@ -240,6 +263,12 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         while !self.waiting.is_empty() && self.working.is_none() && shared.may_answer(self.id) {
             let is_ready = self.waiting.front().is_some_and(|(slot, ..)| *slot <= applied);
             let Some((slot, id, body)) = is_ready.then(|| self.waiting.pop_front()).flatten() else { break };
+            if !self.prefetch_read(shared, id, &body) {
+                self.waiting.push_front((slot, id, body));
+                self.prefetch_waiting(shared);
+                count += self.overtake_cold_reads(shared);
+                break;
+            }
             count += 1;
             let before = shared.spent.reply_bytes;
             if !self.prepare(shared, &body, BatchKind::Read) {
@@ -253,6 +282,31 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             self.read(shared, id, &body);
         }
         count
+    }
+
+    /// Answers the reads of other connections whose values are in memory. Returns their number.
+    fn overtake_cold_reads(&mut self, shared: &mut Shared) -> usize {
+        let (mut at, before) = (1, self.waiting.len());
+        while at <= OVERTAKEN_MAX
+            && shared.may_answer(self.id)
+            && let Some((slot, id, body)) = self.waiting.get(at).cloned()
+        {
+            let may_overtake = || {
+                Frames::new(&body)
+                    .all(|frame| frame.flags & FLAG_OVERTAKES != 0 || frame.opcode == Op::Scope as u8)
+            };
+            if slot <= self.applier().applied()
+                && !self.prefetches.is_waiting(id)
+                && may_overtake()
+                && self.prefetch_read(shared, id, &body)
+            {
+                self.waiting.remove(at);
+                self.read(shared, id, &body);
+            } else {
+                at += 1;
+            }
+        }
+        before - self.waiting.len()
     }
 
     /// Answers the reads that wait only for searches, and gives one of the next searches a step. From feature level 4 on, no front end
@@ -273,7 +327,12 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                     (*search, count) = (at, count + 1);
                 }
                 at += 1;
-            } else if let Some((_, id, body)) = self.waiting.remove(at) {
+            } else {
+                let (_, id, body) = self.waiting[at].clone();
+                if !self.prefetch_read(shared, id, &body) {
+                    break;
+                }
+                self.waiting.remove(at);
                 self.read(shared, id, &body);
             }
         }

@@ -28,7 +28,7 @@ pub(super) struct Factory<M: Observable, S> {
 }
 
 pub(super) struct Follower<M: Observable, S> {
-    directory: Directory,
+    pub directory: Directory,
     pub shard: u8,
     seen: u64,
     pub groups: Arc<Groups>,
@@ -51,8 +51,12 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Follower<M, S> {
         let group = newest.in_era(state.borrow().era().number);
         let replies = Some(GroupReplies::of(group, me, &self.losses));
         let mut hosted = Hosted::new(state, (self.factory.status)(group), group.triggers(), replies);
+        let level = hosted.applier().level();
+        if let Some((keyspace, files)) = hosted.keyspace().zip(self.directory.storage().values(self.shard)) {
+            keyspace.use_values(&files.values, level);
+        }
         hosted.fence = group.told.repairing.clone();
-        hosted.applied_quota = group.applied_quota.clone();
+        (hosted.applied_quota, hosted.usage) = (group.applied_quota.clone(), group.usage.clone());
         hosted.applier_mut().machine_mut().connect(id, &self.directory.routes().latest().fronts);
         if id != GROUP_ONE {
             hosted.eras = Some(Box::new(Eras::new(group, me, self.losses.clone())));
@@ -95,6 +99,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
         let (mut agent, _) = Self::without_groups(own, ports);
         agent.shared.replies_kept_for = 2 * directory.config().times.answer_within_max();
         agent.shared.compare_interval = directory.config().store.compare_interval;
+        agent.shared.cache = directory.storage().values(shard).map(super::cache::Cache::new);
+        agent.shared.directory = Some((directory.clone(), shard));
         agent.shared.catalogs = Some(CatalogOffers::new(directory.clone()));
         agent.shared.forwarder = Some(Forwarder::new(directory.clone()));
         agent.shared.tracker = directory.tracker().get().map(|tracker| tracker.for_shard(shard));
@@ -187,6 +193,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
 
     fn free_dropped(&mut self) -> usize {
         for count in 0..GROUPS_PER_TURN {
+            if let Some((directory, shard)) =
+                self.shared.directory.as_ref().filter(|_| 0 < count + self.dropped.len())
+            {
+                directory.compaction().shard(*shard).dropped.set(self.dropped.len() as u64);
+            }
             let Some(group) = self.dropped.front_mut() else { return count };
             let refused = group.refuse_input(&mut self.shared);
             if refused != Some(0) {
@@ -196,7 +207,10 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
                 group.abort_restore();
                 group.applier_mut().machine_mut().dispose();
             }
-            if RECLAIMED_PER_TURN <= group.applier_mut().machine_mut().reclaim(RECLAIMED_PER_TURN) {
+            let reclaimed = group.applier_mut().machine_mut().reclaim(RECLAIMED_PER_TURN);
+            let slot = group.applier().applied().next();
+            group.keyspace().into_iter().for_each(|keyspace| keyspace.retire_values(slot));
+            if RECLAIMED_PER_TURN <= reclaimed {
                 return count + 1;
             }
             self.dropped.pop_front();

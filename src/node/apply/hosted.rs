@@ -11,6 +11,7 @@ use super::shared::Shared;
 use super::snapshot::Snapshots;
 use super::status::Counts;
 use super::{Observable, Progress};
+use crate::groups::storage::Usage;
 use crate::groups::triggers::Triggers;
 use bytes::Bytes;
 use quorate_core::base::{GroupId, Instant, Number, Slot, Stamp};
@@ -34,6 +35,9 @@ pub(super) struct Hosted<M: Observable, S> {
     pub fence: Number,
     /// See `Group::applied_quota`.
     pub applied_quota: Number,
+    pub usage: Usage,
+    /// With the number of their compaction.
+    pub remains: Option<Box<(u64, quorate_store::Remains)>>,
     pub place: Place,
     pub backlog: Backlog,
     /// A committed entry that does not follow the last applied one. A restored snapshot will fill the gap.
@@ -41,7 +45,7 @@ pub(super) struct Hosted<M: Observable, S> {
     /// Set while the machine does the work that its last entry has left: the log time before that entry.
     pub working: Option<Stamp>,
     /// Reads whose slot is not yet applied, and all reads behind them. They are answered in order, so that a read never sees an older
-    /// state than an earlier read of its connection. Only searches can be overtaken.
+    /// state than an earlier read of its connection. Only searches and reads of cold values can be overtaken.
     pub waiting: VecDeque<(Slot, u64, Bytes)>,
     pub snapshots: Snapshots,
     pub restoring: Option<Box<Restoring<M>>>,
@@ -52,6 +56,7 @@ pub(super) struct Hosted<M: Observable, S> {
     pub eras: Option<Box<super::era::Eras>>,
     pub idle: Idle,
     pub searching: super::search::Searching,
+    pub prefetches: super::prefetch::Prefetches,
     /// The ring to the snapshot manager or to other nodes was full in the group's last turn.
     pub is_blocked: bool,
     /// The group was dropped, and its machine has been told to free its state.
@@ -76,6 +81,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             status,
             fence: Number::default(),
             applied_quota: Number::default(),
+            usage: Usage::default(),
+            remains: None,
             place: Place::default(),
             backlog: Backlog::default(),
             held: None,
@@ -88,6 +95,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             eras: None,
             idle: Idle::default(),
             searching: Default::default(),
+            prefetches: Default::default(),
             is_blocked: false,
             is_disposed: false,
             last_change: Instant::ZERO,
@@ -118,9 +126,10 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         self.rehash_if_due(shared);
         let mut background =
             self.step_rendezvous(shared) + self.step_snapshot(shared) + self.step_digest(shared);
-        background += self.step_capture();
+        background += self.step_capture(shared);
         let created = (shared.spent.body_bytes - bytes_before) / OBJECT_BYTES_MIN;
-        background += self.applier_mut().machine_mut().reclaim(RECLAIMED_PER_TURN + created);
+        let reclaimed = self.applier_mut().machine_mut().reclaim(RECLAIMED_PER_TURN + created);
+        background += reclaimed + self.retire_values(reclaimed == 0);
         shared.spent.background_steps += usize::from(0 < background);
         done += background;
         let done = if done == 0 { self.step_idle(shared) } else { done };
@@ -146,6 +155,10 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     #[inline]
     pub fn is_fenced(&self) -> bool {
         self.fence.get() != 0
+    }
+    #[inline]
+    pub fn keyspace(&mut self) -> Option<&mut quorate_store::Keyspace> {
+        self.applier_mut().machine_mut().keyspace()
     }
     pub fn applier(&self) -> &Applier<M> {
         self.state.borrow()

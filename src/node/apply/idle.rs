@@ -90,6 +90,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         if let Some(replies) = &mut self.replies {
             replies.forget();
         }
-        self.snapshots.shorten_log(self.applier().machine().size_bytes());
+        let bytes = self.snapshot_bytes();
+        self.snapshots.shorten_log(bytes);
     }
 }

@@ -3,7 +3,8 @@
 use super::hosted::Hosted;
 use super::shared::Shared;
 use super::{ApplyAgent, Observable};
-use quorate_core::base::{GroupId, Origin};
+use bytes::Bytes;
+use quorate_core::base::{GroupId, Origin, Slot};
 use quorate_core::machine::Applier;
 use quorate_core::wire::EntryKind;
 use quorate_core::wire::hop::{Answer, Decided, Failure};
@@ -50,6 +51,22 @@ impl Backlog {
         }
         shared.totals.backlog -= 1;
         Some(value)
+    }
+    pub fn iter(&self) -> impl Iterator<Item = &Decided> {
+        self.values.iter()
+    }
+    /// Takes all reads, in order.
+    pub fn take_reads(&mut self, shared: &mut Shared) -> Vec<(Slot, u64, Bytes)> {
+        let mut reads = Vec::with_capacity(self.reads);
+        if 0 < self.reads {
+            self.values.retain(|value| {
+                let Decided::Read { slot, id, body, .. } = value else { return true };
+                reads.push((*slot, *id, body.clone()));
+                false
+            });
+        }
+        shared.totals.backlog -= std::mem::take(&mut self.reads);
+        reads
     }
     pub fn is_empty(&self) -> bool {
         self.values.is_empty()

@@ -115,6 +115,10 @@ impl Observable for Keyspace {
         super::search::free(self.take_garbage());
         Keyspace::index_step(self) || (may_be_long && self.graph_step())
     }
+    #[inline]
+    fn keyspace(&mut self) -> Option<&mut Keyspace> {
+        Some(self)
+    }
     fn dispose(&mut self) {
         // A keyspace frees the table that it replaces in steps.
         self.install(self.begin_restore(SnapshotId::default()));

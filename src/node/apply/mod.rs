@@ -9,15 +9,18 @@
 //!   has what a group does when its input stops. `replies` sends replies to other nodes and to native clients. `compare` finds the slots
 //!   at which replicas are compared and repaired. `work` runs the long computation that an entry has left. `events` passes
 //!   messages and changes of keys to the front ends.
+//! - `prefetch` makes a batch wait for its cold values, and `cache` reads them and evicts others.
 //! - `era` takes a group's state from one protocol to the next.
 //! - `search` gives searches and indexes their steps.
 //! - `pace` spreads snapshots and digests over time, and `permits` limits how many snapshots are written at once.
 //! - `status`: published numbers and metrics. `keyspace` adds those of the Redis store, and is the only file that knows of it.
 //!   `merging` has the metrics of eventual groups.
 
+mod cache;
 mod capture;
 mod catalog;
 mod commit;
+mod compaction;
 mod compare;
 mod digest;
 mod era;
@@ -32,6 +35,7 @@ mod keyspace;
 mod merging;
 mod pace;
 mod permits;
+mod prefetch;
 mod replies;
 mod restore;
 mod schedule;
@@ -50,7 +54,7 @@ use quorate_core::base::{GroupId, Instant, Origin, SortedMap, incarnation, level
 use quorate_core::machine::Applier;
 use quorate_core::wire::hop::{Answer, Decided, Digested, Keep, Load};
 use quorate_runtime::io::agent::FULL_PAUSE;
-use quorate_runtime::io::driver::Doorbell;
+use quorate_runtime::io::driver::{Completion, Doorbell};
 use quorate_runtime::io::{Agent, Driver};
 pub use replies::ReplySender;
 pub use status::{Observable, Progress};
@@ -92,6 +96,8 @@ pub struct ApplyAgent<M: Observable, S = Applier<M>> {
     /// The last turn with input applied at least `LONG_TURN_BYTES`, so the next probably does too.
     are_turns_long: bool,
     has_yielded: bool,
+    /// It has warned that the node is out of memory.
+    was_full: bool,
 }
 
 /// Applying this much takes longer than an extra turn of the other agents.
@@ -118,6 +124,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
                 follower: None,
                 are_turns_long: false,
                 has_yielded: false,
+                was_full: false,
             },
             replies,
         )
@@ -160,7 +167,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
             Some(id) => self.groups.get(&id).and_then(|group| group.deadline(&self.shared)),
             None => self.schedule.deadline(),
         };
-        retry.into_iter().chain(due).min()
+        retry.into_iter().chain(due).chain(self.shared.cache.as_ref().and_then(cache::Cache::deadline)).min()
     }
 
     /// `clock` gives the current time, to measure how long applying takes.
@@ -172,6 +179,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
             Some(group) => group.turn(&mut self.shared, usize::MAX, clock),
             None => self.visit_groups(clock),
         };
+        done += self.evict();
         done + usize::from(
             self.shared.held.is_some() && self.shared.sole.is_some() && !self.shared.is_blocked,
         )
@@ -185,7 +193,8 @@ where
     fn name(&self) -> &'static str {
         "store"
     }
-    fn start(&mut self, _slot: u8, driver: &mut dyn Driver) -> std::io::Result<()> {
+    fn start(&mut self, slot: u8, driver: &mut dyn Driver) -> std::io::Result<()> {
+        self.shared.cache.iter_mut().for_each(|cache| cache.slot = slot);
         self.shared.now = driver.now();
         Ok(())
     }
@@ -202,7 +211,11 @@ where
             (self.are_turns_long, self.has_yielded) =
                 (LONG_TURN_BYTES <= self.shared.spent.body_bytes, false);
         }
-        done
+        done + self.shared.cache.as_mut().map_or(0, |cache| cache.start_reads(driver))
+    }
+    fn complete(&mut self, completion: Completion, driver: &mut dyn Driver) {
+        let woken = self.shared.cache.as_mut().map(|cache| cache.complete(completion, driver.now()));
+        woken.into_iter().flatten().for_each(|group| self.wake(group));
     }
     fn deadline(&self) -> Option<Instant> {
         self.next_turn()
@@ -215,12 +228,19 @@ where
                 level::NEWEST
             ));
         }
+        if let Some(why) = self.shared.cache.as_ref().and_then(|cache| cache.failure.as_ref()) {
+            return Some(crate::value_files::unreadable(why));
+        }
         let later = self.shared.superseded_by?;
         let evidence = format!("the log holds writes from a later start of this node (incarnation {later})");
         Some(incarnation::refusal(&evidence))
     }
     fn take_warnings(&mut self) -> Vec<String> {
+        let first = self.follower.as_ref().filter(|follower| follower.shard == 0);
+        let of_memory = first.and_then(|follower| follower.directory.storage().warning());
+        let of_memory =
+            (!std::mem::replace(&mut self.was_full, of_memory.is_some())).then_some(of_memory).flatten();
         let of_catalogs = self.shared.catalogs.iter_mut().flat_map(|catalogs| catalogs.warnings.drain(..));
-        self.shared.warnings.drain(..).chain(of_catalogs).collect()
+        self.shared.warnings.drain(..).chain(of_catalogs).chain(of_memory).collect()
     }
 }

@@ -17,7 +17,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
             let next = shared.held_load.take().or_else(|| shared.loads_at.pop(&mut shared.ports.loads));
             let Some((id, load)) = next else { return count };
             // Finishing a restore may produce an answer.
-            if !shared.has_answer_space(id) {
+            if !shared.has_answer_space(id) || shared.waits_for_disk(&load) {
                 shared.held_load = Some((id, load));
                 return count;
             }
@@ -67,6 +67,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 shared.offer_catalog(self.id, self.applier().machine());
                 let applied = self.applier().applied();
                 self.working = None;
+                self.prefetches.restored = applied;
                 self.report_skipped_events(shared);
                 self.snapshots.restart(self.id, shared);
                 self.follow_era(shared);

@@ -4,7 +4,7 @@ use super::Observable;
 use super::commit::Committed;
 use super::hosted::Hosted;
 use super::shared::Shared;
-use quorate_core::base::Instant;
+use quorate_core::base::{Instant, Origin};
 use quorate_core::limits::is_client;
 use quorate_core::machine::Applier;
 use quorate_core::machine::reply_cache::is_cached;
@@ -19,7 +19,7 @@ const GRAPH_PAUSE: Duration = Duration::from_millis(4);
 
 #[derive(Default)]
 pub(super) struct Searching {
-    /// The held entry, or `fast_read`, waits for its searches.
+    /// The held entry, or `fast_read`, waits for its searches or for the disk.
     pub blocks_entries: bool,
     /// A [`Decided::Ask`] that has left its queue.
     pub fast_read: Option<Decided>,
@@ -42,15 +42,21 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     #[inline]
     pub(super) fn prepare_entry(&mut self, shared: &mut Shared, committed: &Committed) -> bool {
-        let (entry, origin) = (&committed.entry, committed.entry.origin);
+        let entry = &committed.entry;
         if entry.kind != EntryKind::Batch || entry.slot <= self.applier().applied() {
             self.searching.blocks_entries = false;
             return true;
         }
-        let is_owed = self.replies.as_ref().is_some_and(|replies| replies.is_owed(origin.node))
-            && !(committed.is_answered && is_client(origin.node));
-        let has_replies = origin == shared.own || is_owed || is_cached(origin);
+        let has_replies = self.has_replies(shared, entry.origin, committed.is_answered);
         self.prepare(shared, entry.body.bytes(), BatchKind::Entry { has_replies })
+    }
+
+    /// Whether this replica makes the replies to a batch, and so runs its reads.
+    #[inline]
+    pub(super) fn has_replies(&self, shared: &Shared, origin: Origin, is_answered: bool) -> bool {
+        let is_owed = self.replies.as_ref().is_some_and(|replies| replies.is_owed(origin.node))
+            && !(is_answered && is_client(origin.node));
+        origin == shared.own || is_owed || is_cached(origin)
     }
 
     /// `is_busy` says whether the group has done other work in this turn.

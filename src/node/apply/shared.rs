@@ -1,5 +1,6 @@
 //! [`Shared`]: the rings, the budget of a turn and the totals that all groups of an agent have in common.
 
+use super::cache::Cache;
 use super::catalog::CatalogOffers;
 use super::events::Forwarder;
 use super::idle::Spacing;
@@ -71,6 +72,7 @@ pub(super) struct Shared {
     pub idle_spacing: Spacing,
     /// How long after its last input a group keeps replies for retries.
     pub replies_kept_for: Duration,
+    pub cache: Option<Cache>,
     pub catalogs: Option<CatalogOffers>,
     pub forwarder: Option<Forwarder>,
     pub tracker: Option<ShardTracker>,
@@ -85,6 +87,8 @@ pub(super) struct Shared {
     pub commands: PerClass<u64>,
     /// Nanoseconds from an entry's commit until its replies are ready.
     pub latency: Histogram<u64>,
+    /// With the shard, if the groups come from one.
+    pub directory: Option<(crate::groups::Directory, u8)>,
 }
 
 impl Shared {
@@ -112,6 +116,7 @@ impl Shared {
             permits: Permits::default(),
             idle_spacing: Spacing::default(),
             replies_kept_for: Duration::ZERO,
+            cache: None,
             catalogs: None,
             forwarder: None,
             tracker: None,
@@ -121,6 +126,7 @@ impl Shared {
             totals: Totals::default(),
             commands: PerClass::default(),
             latency: latencies(),
+            directory: None,
         };
         (shared, replies)
     }

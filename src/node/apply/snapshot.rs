@@ -6,9 +6,11 @@ use super::pace::Pace;
 use super::permits::{Claim, Pool};
 use super::shared::Shared;
 use crate::groups::triggers::Triggers;
+use crate::snapshot_files::format::CHECKPOINT_FILES_MAX;
 use quorate_core::base::{GroupId, Instant};
 use quorate_core::machine::Applier;
 use quorate_core::wire::hop::{Keep, SnapshotId};
+use quorate_store::SnapshotPurpose;
 use std::borrow::BorrowMut;
 
 const SAVED_BYTES_PER_TURN: usize = 64 << 10;
@@ -156,8 +158,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             }
             Phase::Idle if self.snapshots.is_export_requested => self.begin_export(shared.now),
             Phase::Idle => {
-                if self.snapshots.is_due(self.applier().machine().size_bytes())
-                    && shared.permits.acquire(self.id, &mut self.snapshots.claim)
+                let bytes = self.snapshot_bytes();
+                if self.snapshots.is_due(bytes) && shared.permits.acquire(self.id, &mut self.snapshots.claim)
                 {
                     let is_requested = std::mem::take(&mut self.snapshots.is_requested);
                     self.begin_snapshot(shared.now, is_requested);
@@ -181,13 +183,14 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 }
             }
         }
+        self.usage.compaction.is_saving.set((!self.snapshots.is_idle()).into());
         done + usize::from(before != self.snapshots.phase)
     }
 
     /// Begins a temporary snapshot, which does not shorten the log.
     pub(super) fn begin_export(&mut self, now: Instant) {
         let Snapshots { entries_since, bytes_since, bytes_ahead, .. } = self.snapshots;
-        self.begin_snapshot(now, true);
+        self.begin_snapshot_for(SnapshotPurpose::Export, now, true);
         let snapshots = &mut self.snapshots;
         (snapshots.is_export, snapshots.is_export_requested) = (true, false);
         if snapshots.is_scheduled_here() {
@@ -196,7 +199,20 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         }
     }
 
+    /// About the bytes that a snapshot writes, whatever has changed.
+    pub(super) fn snapshot_bytes(&mut self) -> u64 {
+        let full = self.keyspace().and_then(|keyspace| keyspace.checkpoint_bytes());
+        full.map_or(self.applier().machine().size_bytes(), |full| full / CHECKPOINT_FILES_MAX as u64)
+    }
+
     pub(super) fn begin_snapshot(&mut self, now: Instant, is_urgent: bool) {
+        self.prefetches.long_bytes_max = 0;
+        self.begin_snapshot_for(SnapshotPurpose::Checkpoint, now, is_urgent);
+    }
+
+    fn begin_snapshot_for(&mut self, purpose: SnapshotPurpose, now: Instant, is_urgent: bool) {
+        self.retire_values(false);
+        self.keyspace().into_iter().for_each(|keyspace| keyspace.set_snapshot_purpose(purpose));
         self.snapshots.is_export = false;
         let within = self.snapshots.triggers.within / if is_urgent { URGENT_SPEEDUP } else { 1 };
         self.snapshots.phase = Phase::Begin(self.applier_mut().begin_snapshot());
@@ -225,7 +241,12 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         // Steps wait for the snapshot manager. Writes do not, but they add at most the size of the state.
         let may_step = self.applier().machine().snapshot_ready_bytes() < SAVED_BYTES_PER_TURN;
         let is_complete = may_step && self.applier_mut().snapshot_step(SAVED_BYTES_PER_TURN);
-        let mut done = usize::from(may_step);
+        let waits = !is_complete && self.keyspace().is_some_and(|keyspace| keyspace.is_snapshot_waiting());
+        if waits {
+            shared.await_reads(self.id);
+            self.is_blocked = true;
+        }
+        let mut done = usize::from(may_step && !waits);
         while shared.has_keep_space(self.id) {
             let Some(chunk) = self.applier_mut().snapshot_chunk() else {
                 if is_complete {

@@ -89,6 +89,13 @@ pub trait Observable: Digestible {
         false
     }
 
+    /// The machine, if it can keep values on disk.
+    #[doc(hidden)]
+    #[inline]
+    fn keyspace(&mut self) -> Option<&mut quorate_store::Keyspace> {
+        None
+    }
+
     /// Leaves the whole state to `reclaim`, because the group was dropped. Otherwise the state is freed in one step.
     fn dispose(&mut self) {}
 
@@ -161,6 +168,7 @@ impl Counts {
 impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     pub(super) fn publish(&mut self, shared: &mut Shared) {
         self.publish_era();
+        self.publish_usage(shared.own.node);
         let memory = self.applier().machine().size_bytes();
         shared.totals.memory =
             shared.totals.memory - std::mem::replace(&mut self.counts.memory, memory) + memory;
@@ -245,6 +253,10 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Metered for ApplyAgent<M, S> {
         let last = follower.map_or(GroupId(u32::MAX), |follower| follower.groups.last_with_metrics());
         self.groups.range(..=last).for_each(|(_, group)| group.report(to));
         self.shared.commands.report_commands(to);
+        self.shared.cache.iter().for_each(|cache| cache.report(&[("shard", &shard)], to));
+        if let Some(follower) = follower.filter(|follower| follower.shard == 0) {
+            super::cache::report_memory(follower.directory.storage(), to);
+        }
         if follower.is_some() {
             self.shared.report_totals(&[("shard", &shard)], to);
         }

@@ -1,10 +1,12 @@
 //! [`Directory`]: the newest catalog that a node has accepted, shared by all its threads.
 
 use super::Group;
+use super::compaction::Compaction;
 use super::copies::Copying;
 use super::crash_loop::Tracker;
 use super::group::layout;
 use super::nodes::Unlogged;
+use super::storage::Storage;
 use crate::identity::members;
 use crate::observations::Detection;
 use crate::sizes::Sizes;
@@ -98,6 +100,8 @@ struct Shared {
     tracker: OnceLock<Arc<Tracker>>,
     copies: Mutex<SortedMap<GroupId, Copying>>,
     token_file: Mutex<Option<Option<VerifyingKey>>>,
+    storage: Arc<Storage>,
+    compaction: Compaction,
 }
 
 impl Directory {
@@ -116,6 +120,8 @@ impl Directory {
     ) -> Directory {
         let shard_map = ShardMap::new(config.cluster.initial_shards(), config.cluster.shards);
         let fronts = Fronts::of(config.cluster.shards * fronts as u8, shard_map);
+        let storage = Arc::new(Storage::new());
+        fronts.set_storage(storage.clone());
         let roster = Roster::new(members::roll(config, sizes, certificate));
         let (config, sizes) = (Arc::new(config.clone()), *sizes);
         let (groups, routes) =
@@ -126,6 +132,7 @@ impl Directory {
         let detection = Detection::new(routes.latest().fronts.activity.clone());
         let flush_delay_nanos = Number::new(config.log.flush_delay.as_nanos() as u64);
         let shared = Shared {
+            compaction: Compaction::new(config.cluster.shards),
             shards_used: config.cluster.initial_shards().into(),
             config,
             sizes,
@@ -141,8 +148,19 @@ impl Directory {
             tracker: OnceLock::new(),
             copies: Mutex::default(),
             token_file: Mutex::default(),
+            storage,
         };
         Directory(Arc::new(shared))
+    }
+
+    /// The node's long values and its memory.
+    #[doc(hidden)]
+    pub fn storage(&self) -> &Storage {
+        &self.0.storage
+    }
+
+    pub(crate) fn compaction(&self) -> &Compaction {
+        &self.0.compaction
     }
 
     /// The node's configuration.

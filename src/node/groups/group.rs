@@ -5,7 +5,7 @@ use super::status::{StoreStatus, Told};
 use super::triggers::Triggers;
 use crate::identity::members;
 use crate::sizes::Sizes;
-use quorate_core::base::{Arrange, GROUP_ONE, GroupId, NodeId, NodeSet, Number, Slot, Term, Tuning};
+use quorate_core::base::{Arrange, GROUP_ONE, GroupId, NodeId, NodeSet, Number, Slot, Term, Tuning, level};
 use quorate_core::catalog::regions::Regions;
 use quorate_core::catalog::{Class, Configuration, Placement};
 use quorate_core::crypto::ClusterId;
@@ -69,6 +69,7 @@ pub struct Group {
     pub(crate) quota: Option<Quota>,
     /// The version of the quota that its state has.
     pub(crate) applied_quota: Number,
+    pub(crate) usage: super::storage::Usage,
     /// Whether it was created in a zero-trust cluster.
     pub(super) starts_closed: bool,
     config: Arc<Resolved>,
@@ -138,6 +139,7 @@ impl Group {
             starts_closed: false,
             quota: None,
             applied_quota: kept.map(|group| group.applied_quota.clone()).unwrap_or_default(),
+            usage: kept.map(|group| group.usage.clone()).unwrap_or_default(),
             config,
             sizes,
         };
@@ -279,7 +281,7 @@ impl Group {
         let whole = self.sizes.protocol_settings(&self.config);
         let is_first = self.id == GROUP_ONE;
         let quorum = Quorum::new(self.class.members.len(), self.class.faulty.into());
-        Settings {
+        let settings = Settings {
             quorum: quorum.expect("a class is validated"),
             memory_mib_max: u32::try_from(self.initial_memory_max().div_ceil(1 << 20))
                 .expect("a quota is validated"),
@@ -290,6 +292,12 @@ impl Group {
             leader_offset: self.leader_offset(),
             regions: self.regions.clone(),
             ..whole
+        };
+        // The members must agree on the slots of snapshots, and only such a class has never had one of an older release.
+        if level::CAPACITY <= self.class.level {
+            settings.with_short_log(self.class.protocol)
+        } else {
+            settings
         }
     }
 

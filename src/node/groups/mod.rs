@@ -3,6 +3,7 @@
 //! Agents never tell each other about groups. Each checks the directory's version once per turn and reconciles its own state with it.
 
 pub mod captures;
+pub(crate) mod compaction;
 pub(crate) mod copies;
 pub mod crash_loop;
 mod directory;
@@ -14,6 +15,8 @@ mod per_class;
 pub(crate) mod permit;
 mod replicas;
 pub mod status;
+#[doc(hidden)]
+pub mod storage;
 pub mod token_key;
 pub mod triggers;
 

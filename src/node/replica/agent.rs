@@ -4,6 +4,7 @@
 //! taken meanwhile; what is weak by contract (messages to peers) is dropped and counted.
 
 mod admin_requests;
+mod compaction;
 mod detection;
 mod hosting;
 mod levels;

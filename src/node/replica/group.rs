@@ -10,11 +10,13 @@ use super::timings::{self, Timings};
 use super::window::Window;
 use hdrhistogram::Histogram;
 use quorate_core::base::{Instant, NodeId, NodeSet, Origin, Slot, Stamp, Ticket};
+use quorate_core::machine::memory_alarm::Alarm;
 use quorate_core::machine::quota::Quota;
 use quorate_core::protocol;
 use quorate_core::protocol::{
     Capabilities, Commit, DigestAt, Input, Lead, Outbox, ReadAt, ReadOrdering, Submission,
 };
+use quorate_core::wire::compaction::Marker;
 use quorate_core::wire::forward::Refusal;
 use quorate_core::wire::level::Vote;
 use quorate_core::wire::{Batch, Message};
@@ -134,6 +136,9 @@ pub struct Seat<E> {
     pub(super) voted: Option<Vote>,
     /// This node's vote for a quota, while it waits to be sent.
     pub(super) quota_vote: Option<Quota>,
+    pub(super) alarm_vote: Option<Alarm>,
+    /// The first of the markers to send, and the numbers of all.
+    pub(super) markers: Option<(Marker, std::ops::Range<u64>)>,
     /// The log holds a batch of this incarnation that this process did not make: it was resumed from a snapshot of its memory.
     pub(super) is_forked: bool,
     pub(super) era: SeatEra,
@@ -180,6 +185,8 @@ impl<E: Lead> Seat<E> {
             vote: None,
             voted: None,
             quota_vote: None,
+            alarm_vote: None,
+            markers: None,
             is_forked: false,
             era: SeatEra::new(0),
             routed: Default::default(),

@@ -8,6 +8,7 @@
 
 pub(super) mod contention;
 mod eras;
+mod markers;
 mod merging;
 mod outbox;
 mod pauses;
@@ -138,6 +139,8 @@ pub struct Shard<E> {
     log_space: u64,
     /// Whether this node may lead. It is false while an operator has drained the node.
     is_eligible: bool,
+    /// How many markers of compactions it has sent.
+    markers: u64,
 }
 
 impl<E: Lead> Shard<E> {
@@ -173,6 +176,7 @@ impl<E: Lead> Shard<E> {
             messages_dropped: 0,
             log_space: u64::MAX,
             is_eligible: true,
+            markers: 0,
         }
     }
 
@@ -926,6 +930,10 @@ impl<E: Lead> Shard<E> {
         dispatches.extend(vote.map(|(vote, to)| Dispatch { to, attempt, batch: vote.batch() }));
         dispatches.extend(replica.take_era_vote());
         dispatches.extend(replica.take_quota_vote());
+        dispatches.extend(replica.take_alarm_vote());
+        if replica.markers.is_some() {
+            replica.take_markers(&mut dispatches);
+        }
         for Dispatch { to, attempt, mut batch } in dispatches.drain(..) {
             if is_signed {
                 self.sign_and_share(now, group, (to, attempt), &mut batch, effects);

@@ -18,7 +18,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 /// What is read, checked and handed to the store at a time.
-const CHUNK_BYTES: usize = 256 * 1024;
+pub(super) const CHUNK_BYTES: usize = 256 * 1024;
 /// Chunks on their way to the store, whatever its ring holds: they are memory.
 const CHUNKS_AHEAD_MAX: usize = 8;
 /// Pieces that follow a lost one come in a flood; they are answered once in this time.
@@ -265,6 +265,7 @@ impl Core {
             Ok(()) => Ok(()),
             Err(error) => Err(error.to_string()),
         };
+        let outcome = if outcome.is_ok() { self.pull_values(&mut writer).await } else { outcome };
         if outcome.is_err() {
             writer.discard().await;
             return outcome;
@@ -308,7 +309,7 @@ impl Core {
         self.hand_over(volume.id.group, begin).await;
         // Only what stands before the buckets is looked at; the store judges the whole.
         let (mut offset, mut begun, mut head) = (0, Some(Inspection::of_any()), StateHead::default());
-        while offset < volume.bytes {
+        while offset < volume.len().await? {
             self.read_pace.spend(CHUNK_BYTES).await;
             let bytes = volume.piece(offset, CHUNK_BYTES).await?;
             if let Some(reading) = begun.as_mut().filter(|begun| begun.header().is_none()) {

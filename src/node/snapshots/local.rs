@@ -173,6 +173,7 @@ impl Core {
         self.failed(id, &error.to_string());
         // A full snapshot is next. It overwrites the spare file, so it may fit on a disk that has no space for a delta.
         self.newest(id.group).into_iter().for_each(|newest| drop(newest.baseline.take()));
+        self.note_base(id.group);
         self.fail_waiters(id.group, &format!("cannot write the snapshot: {error}"));
     }
 }

@@ -10,8 +10,10 @@
 //!
 //! One manager serves all groups of a shard. `local` writes their snapshots, `inbox` gives each group's transfers a fair share, and `retention`
 //! keeps no file open for an idle group. `snapshot_files` compresses snapshots and makes them incremental, `source` reads them back, and
-//! `requests` serves callers that want a snapshot now. `compare` checks the state against other replicas.
+//! `requests` serves callers that want a snapshot now. `compare` checks the state against other replicas. `values` writes and
+//! collects the segments of long values, and `pull` fetches those that a received checkpoint names.
 
+mod compaction;
 mod compare;
 mod counts;
 mod gather;
@@ -22,6 +24,7 @@ mod group_tests;
 mod inbox;
 mod install;
 mod local;
+mod pull;
 mod rate_limit;
 mod requests;
 mod retention;
@@ -29,6 +32,7 @@ mod scrub;
 mod source;
 #[cfg(test)]
 mod tests;
+mod values;
 mod writer;
 
 pub use counts::Counts;
@@ -207,7 +211,10 @@ impl Keeper {
     /// Works for ever. On the service thread's executor.
     pub async fn run(self) {
         let Ports { from_store, from_replica, to_replica, to_store, data_plane } = self.ports;
+        let files = self.directory.as_ref().and_then(|directory| directory.storage().values(self.shard));
         let core = Rc::new(Core {
+            segments: files.map(values::Segments::new),
+            pulls: pull::Pulls::default(),
             write_pace: self.limits.write,
             read_pace: self.limits.read,
             options: self.options,
@@ -233,6 +240,8 @@ impl Keeper {
             counts: self.counts,
         });
         core.open(self.newest).await;
+        core.tend_values();
+        core.tend_compactions();
         core.resume_copies();
         core.resume_fences(self.fences).await;
         let other = core.clone();
@@ -248,6 +257,8 @@ struct Core {
     options: Options,
     directory: Option<Directory>,
     shard: u8,
+    segments: Option<values::Segments>,
+    pulls: pull::Pulls,
     readers: Rc<Readers>,
     waiters: Waiters,
     comparisons: Comparisons,
@@ -327,6 +338,7 @@ impl Core {
                 self.disk_error(group, "removing a snapshot of a dropped group", &error);
             }
         }
+        self.drop_values(group);
         self.remove_fence(group);
         self.remove_mark(Mark::Copy, group);
     }
@@ -334,6 +346,10 @@ impl Core {
     /// Names a complete snapshot and puts it on its shelf, unless it is not newer than what is there. One at a time: an own and a
     /// received one may become complete together, and only the newer may stay.
     async fn publish(&self, writer: Writer) -> io::Result<Option<Rc<Volume>>> {
+        if let Err(error) = self.write_values(true).await {
+            writer.discard().await;
+            return Err(error);
+        }
         let _turn = self.publishing.acquire_permit(1).await?;
         if self.is_obsolete(writer.id) {
             writer.discard().await;
@@ -371,10 +387,10 @@ impl Core {
         }
         let volume = self.shelves.borrow_mut().get_mut(&group)?.ask(slot, env::now())?;
         self.read_pace.spend(bytes.min(PIECE_BYTES_MAX)).await;
-        match volume.piece(offset, bytes).await {
-            Ok(piece) => {
+        match async { Ok((volume.len().await?, volume.piece(offset, bytes).await?)) }.await {
+            Ok((total, piece)) => {
                 self.counts.of(group, |tally| tally.shipped_bytes += piece.len() as u64);
-                Some((volume.id, volume.bytes, offset, Body::new(piece)))
+                Some((volume.id, total, offset, Body::new(piece)))
             }
             Err(error) => {
                 self.disk_error(group, "reading a snapshot", &error);
@@ -392,8 +408,10 @@ impl Core {
         if error.raw_os_error().is_some_and(|number| TRANSIENT.contains(&number)) {
             return false;
         }
-        let mut shelves = self.shelves.borrow_mut();
-        shelves.get_mut(&id.group).is_some_and(|shelf| shelf.lose(id.slot))
+        let was_newest =
+            self.shelves.borrow_mut().get_mut(&id.group).is_some_and(|shelf| shelf.lose(id.slot));
+        self.note_base(id.group);
+        was_newest
     }
 
     /// Whether the store decides when the group takes snapshots. Otherwise its protocol does.
@@ -443,30 +461,33 @@ impl Core {
             group.snapshot.bytes.set(bytes);
         }
         self.clear_failure(id.group);
+        self.note_base(id.group);
         if let Some(replaced) = in_use {
             // If this fails, so do the reads, and the follower starts again.
             let _ = replaced.keep_open().await;
         }
         for path in files {
-            let is_reusable = reusable.as_ref() == Some(&path);
+            let is_reusable = reusable.as_ref() == Some(&path) && self.compaction().is_none();
             if let Err(error) = writer::retire(&self.options.directory, id.group, path, is_reusable).await {
                 // It goes at the next start.
                 self.disk_error(id.group, "removing an older snapshot", &error);
             }
         }
+        self.note_retention(id.group);
         volume
     }
 
     /// Closes the replaced snapshots that no follower reads any more.
     fn close_idle(&self) {
-        let (now, mut shelves) = (env::now(), self.shelves.borrow_mut());
+        let now = env::now();
         self.readers.close_idle(now);
-        self.shipping.borrow_mut().retain(|group| {
-            shelves.get_mut(group).is_some_and(|shelf| {
+        for group in self.shipping.take() {
+            if let Some(shelf) = self.shelves.borrow_mut().get_mut(&group) {
                 shelf.forget_idle(now);
-                shelf.has_older()
-            })
-        });
+                self.shipping.borrow_mut().extend(shelf.has_older().then_some(group));
+            }
+            self.note_retention(group);
+        }
     }
 
     /// Tells the replica. Waits while its ring is full: what is told here is few and must not be lost.

@@ -99,6 +99,10 @@ impl Core {
         self.answer_waiters(&volume).await;
     }
 
+    pub(super) fn export_slot(&self, group: GroupId) -> Option<Slot> {
+        self.waiters.exports.borrow().get(&group).map(|(volume, _)| volume.id.slot)
+    }
+
     /// The group's newest export.
     pub(super) fn export(&self, group: GroupId) -> Option<Rc<Volume>> {
         let mut exports = self.waiters.exports.borrow_mut();
@@ -114,6 +118,7 @@ impl Core {
             let _ = volume.keep_open().await;
         }
         let _ = env::file::remove(volume.path()).await;
+        self.note_retention(group);
     }
 
     pub(super) async fn delete_idle_exports(&self) {

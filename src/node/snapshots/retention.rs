@@ -109,6 +109,19 @@ impl Shelf {
         Some(placed.volume.clone())
     }
 
+    /// The slot of the oldest snapshot that can be read.
+    pub(super) fn oldest_slot(&self) -> Option<Slot> {
+        self.newest.iter().chain(&self.previous).chain(&self.older).map(|placed| placed.volume.id.slot).min()
+    }
+
+    /// The slot of the oldest file that it has open or names.
+    pub(super) fn oldest_file(&self) -> Slot {
+        let volumes =
+            self.newest.iter().chain(&self.previous).chain(&self.older).map(|placed| &placed.volume);
+        let slots = volumes.flat_map(|volume| volume.parts.iter().map(|part| part.slot));
+        slots.min().filter(|_| self.lost.is_empty()).unwrap_or_default()
+    }
+
     pub(super) fn forget_older(&mut self) {
         self.older.clear();
     }

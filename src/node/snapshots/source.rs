@@ -9,7 +9,7 @@ use quorate_core::base::lock;
 use quorate_core::wire::hop::SnapshotId;
 use quorate_store::Damage;
 use quorate_store::snapshot::ranges::{Index, Indexing, Segment};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
@@ -49,6 +49,7 @@ impl Readers {
 /// A snapshot's files. After [`Volume::close`] they are open only while it is being read.
 pub(super) struct Volume {
     pub(super) id: SnapshotId,
+    /// Its length, or for the delta of a checkpoint an upper bound.
     pub(super) bytes: u64,
     /// Its own file, then its bases.
     pub(super) parts: Vec<Part>,
@@ -69,6 +70,8 @@ struct Packed {
     reader: RefCell<Weak<Mutex<Reader>>>,
     /// Set by `keep_open`.
     kept: RefCell<Option<SharedReader>>,
+    /// The exact length, once somebody has asked.
+    len: Cell<Option<u64>>,
 }
 
 impl Volume {
@@ -80,7 +83,12 @@ impl Volume {
     }
 
     pub(super) fn packed(id: SnapshotId, bytes: u64, parts: Vec<Part>, readers: Rc<Readers>) -> Volume {
-        let form = Form::Packed(Packed { readers, reader: RefCell::default(), kept: RefCell::default() });
+        let form = Form::Packed(Packed {
+            readers,
+            reader: RefCell::default(),
+            kept: RefCell::default(),
+            len: Cell::new(None),
+        });
         Volume { id, bytes, parts, baseline: RefCell::default(), form, index: RefCell::default() }
     }
 
@@ -89,10 +97,11 @@ impl Volume {
         let own = path.clone();
         let describe = move || -> io::Result<_> {
             let reader = format::is_packed(&own)?.then(|| Reader::open(&own)).transpose()?;
-            Ok(reader.map(|reader| (reader.size(), reader.parts().to_vec())))
+            Ok(reader.map(|reader| (reader.size(), reader.parts().to_vec(), reader.baseline())))
         };
-        if let Some((bytes, parts)) = env::unblock(describe).await? {
-            return Ok(Volume::packed(id, bytes, parts, readers.clone()));
+        if let Some((bytes, parts, baseline)) = env::unblock(describe).await? {
+            let volume = Volume::packed(id, bytes, parts, readers.clone());
+            return Ok(Volume { baseline: baseline.map(Rc::new).into(), ..volume });
         }
         let file = File::open(&path, Open::Read).await?;
         Ok(Volume::new(id, file.size().await?, path, file))
@@ -161,6 +170,19 @@ impl Volume {
         Ok(reader)
     }
 
+    /// The exact length.
+    pub(super) async fn len(&self) -> io::Result<u64> {
+        let Form::Packed(packed) = &self.form else { return Ok(self.bytes) };
+        if let Some(len) = packed.len.get().or((self.parts.len() == 1).then_some(self.bytes)) {
+            return Ok(len);
+        }
+        let reader = self.open_packed(packed).await?;
+        packed.readers.keep(&reader);
+        let len = env::unblock_apart(move || lock(&reader).measure()).await?;
+        packed.len.set(Some(len));
+        Ok(len)
+    }
+
     /// Reads `length` bytes that the snapshot is known to have.
     async fn read_at(&self, offset: u64, length: usize) -> io::Result<Bytes> {
         let packed = match &self.form {
@@ -174,7 +196,7 @@ impl Volume {
         };
         let reader = self.open_packed(packed).await?;
         // Whoever has read the trailer is usually done.
-        match offset + (length as u64) < self.bytes {
+        match offset + (length as u64) < packed.len.get().unwrap_or(self.bytes) {
             true => packed.readers.keep(&reader),
             false => packed.readers.close(&reader),
         }
@@ -207,7 +229,7 @@ impl Volume {
     /// Reads the file up to its end or the first damage.
     async fn read(&self, pace: &Pace) -> io::Result<(Indexing, Result<(), Damage>)> {
         let (mut indexing, mut offset, mut read) = (Indexing::begin(), 0, Ok(()));
-        while offset < self.bytes && read.is_ok() {
+        while offset < self.len().await? && read.is_ok() {
             pace.spend(INDEXED_BYTES).await;
             let bytes = self.piece(offset, INDEXED_BYTES).await?;
             offset += bytes.len() as u64;
@@ -260,7 +282,7 @@ impl Volume {
     /// At most `bytes` bytes from `offset`; none at and behind the end.
     pub(super) async fn piece(&self, offset: u64, bytes: usize) -> io::Result<Bytes> {
         let bytes = bytes.min(PIECE_BYTES_MAX) as u64;
-        let want = self.bytes.saturating_sub(offset).min(bytes) as usize;
+        let want = self.len().await?.saturating_sub(offset).min(bytes) as usize;
         if want == 0 {
             return Ok(Bytes::new());
         }

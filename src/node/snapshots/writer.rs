@@ -55,6 +55,7 @@ struct Packing {
     encoder: Option<Encoder>,
     bytes: u64,
     baseline: Option<Baseline>,
+    lacks_base: bool,
     /// The snapshot that this one may be a delta on, and its files.
     base: Option<(Weak<Volume>, Vec<Part>)>,
     /// The spare file, until the form is chosen. Only a full snapshot takes it, because a delta would free most of its blocks.
@@ -206,6 +207,7 @@ impl Writer {
         let Some(packing) = &mut self.packing else { return Ok(()) };
         let Some(encoder) = packing.encoder.take() else { return Ok(()) };
         let output;
+        packing.lacks_base = encoder.lacks_base;
         (output, packing.bytes, packing.baseline) = encoder.finish();
         self.store(&output, pace).await
     }
@@ -214,6 +216,7 @@ impl Writer {
     pub(super) fn has_lost_base(&self, newest: Option<&Rc<Volume>>) -> bool {
         let base = self.packing.as_ref().and_then(|packing| packing.base.as_ref());
         base.is_some_and(|(base, _)| newest.is_none_or(|newest| !Rc::downgrade(newest).ptr_eq(base)))
+            || self.packing.as_ref().is_some_and(|packing| packing.lacks_base)
     }
 
     async fn store(&mut self, mut bytes: &[u8], pace: &Pace) -> io::Result<()> {
@@ -325,7 +328,7 @@ impl Writer {
 impl Packing {
     fn new(id: SnapshotId, baseline: Option<Rc<Baseline>>, readers: &Rc<Readers>) -> Packing {
         let (encoder, readers) = (Some(Encoder::new(id, baseline)), readers.clone());
-        Packing { encoder, bytes: 0, baseline: None, base: None, spare: None, readers }
+        Packing { encoder, bytes: 0, baseline: None, lacks_base: false, base: None, spare: None, readers }
     }
 }
 

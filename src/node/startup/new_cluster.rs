@@ -5,6 +5,7 @@ use crate::control::backup::restore::{Seed, Seeder};
 use crate::error::RunError;
 use crate::sizes::Sizes;
 use crate::snapshot_files;
+use crate::value_files::{self, ValueFiles};
 use quorate_core::base::{GroupId, Ticket};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::fs as durable;
@@ -13,7 +14,9 @@ use quorate_runtime::log::{self, Identity, Superblock};
 use quorate_store::snapshot::import::{Import, Imported};
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 /// The data directories that `init` has just made.
 pub struct NewCluster {
@@ -21,6 +24,10 @@ pub struct NewCluster {
     seeder: Seeder,
     /// One for each group that has data.
     seeds: Vec<Seed>,
+    /// Holds the segments of the group that is being imported.
+    staging: PathBuf,
+    /// The highest number of the segments that were installed.
+    last_segment: Arc<AtomicU32>,
 }
 
 impl NewCluster {
@@ -29,7 +36,17 @@ impl NewCluster {
         for snapshots in nodes.iter().map(|node| recovery::snapshots(&node.node.dir)) {
             fs::create_dir(&snapshots).map_err(unwritable(&snapshots))?;
         }
-        Ok(NewCluster { seeder: Seeder::new(&nodes[0], &Sizes::NODE), nodes, seeds: Vec::new() })
+        let (seeder, staging) = (Seeder::new(&nodes[0], &Sizes::NODE), nodes[0].node.dir.join("restoring"));
+        Ok(NewCluster { seeder, nodes, seeds: Vec::new(), staging, last_segment: Arc::default() })
+    }
+
+    /// Keeps at most this many bytes of a group's long values in memory. Each group must be installed before the next is imported.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_cache(mut self, bytes: u64) -> NewCluster {
+        let (staging, last) = (self.staging.clone(), self.last_segment.clone());
+        self.seeder.values = Some(Arc::new(move || ValueFiles::offline(&staging, last.load(Relaxed), bytes)));
+        self
     }
 
     /// What makes the states for `install`.
@@ -49,6 +66,7 @@ impl NewCluster {
 
     /// Writes the state to every member of `group`.
     pub fn install(&mut self, group: GroupId, mut state: Imported) -> Result<(), RunError> {
+        state.write_values().map_err(unwritable(&self.staging))?;
         if state.is_empty() {
             return Ok(());
         }
@@ -65,8 +83,35 @@ impl NewCluster {
         for path in &paths[1..] {
             fs::copy(&paths[0], path).and_then(|_| File::open(path)?.sync_all()).map_err(unwritable(path))?;
         }
+        self.install_values(&seed)?;
         self.seeds.push(seed);
         Ok(())
+    }
+
+    /// Copies the staged segments to the members, and moves them to the last.
+    fn install_values(&self, seed: &Seed) -> Result<(), RunError> {
+        let segments = value_files::segments(&self.staging).map_err(unwritable(&self.staging))?;
+        let Some(last) = segments.last() else { return Ok(()) };
+        self.last_segment.store(*last, Relaxed);
+        let members = self.nodes.iter().filter(|node| seed.members.contains(node.node.id));
+        for (node, left) in members.zip((0..seed.members.len()).rev()) {
+            let directory = value_files::directory(&node.node.dir, seed.shard);
+            let place = |(from, to): (PathBuf, PathBuf)| {
+                if left == 0 && fs::rename(&from, &to).is_ok() {
+                    return Ok(());
+                }
+                fs::copy(from, &to).and_then(|_| File::open(&to)?.sync_all())
+            };
+            let pairs = |segment: &u32| {
+                let [from, to] = [&self.staging, &directory].map(|it| value_files::paths(it, *segment));
+                from.into_iter().zip(to)
+            };
+            durable::create_directory(&directory)
+                .and_then(|()| segments.iter().flat_map(pairs).try_for_each(place))
+                .and_then(|()| durable::sync_directory(&directory))
+                .map_err(unwritable(&directory))?;
+        }
+        fs::remove_dir_all(&self.staging).map_err(unwritable(&self.staging))
     }
 
     /// Writes the logs. `progress` is called after each node.

@@ -36,6 +36,9 @@ pub fn configure_process(layers: &Layers) -> Result<(), ConfigError> {
     backend::choose(io);
     log_lines::set_level(level);
     quorate_front::show_single_master(layers.single_master()?);
+    for (limit, bytes) in crate::groups::storage::LIMITS.iter().zip(layers.memory_limits()?) {
+        limit.store(bytes, std::sync::atomic::Ordering::Relaxed);
+    }
     let set = layers.all().filter(|(.., origin)| !matches!(origin, Origin::Default));
     *lock(&SETTINGS) = set
         .map(|(knob, text, _)| (knob.key.into(), text.filter(|_| !knob.secret).unwrap_or("(hidden)".into())))

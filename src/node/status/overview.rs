@@ -197,6 +197,15 @@ impl Histogram {
 #[derive(Default)]
 pub(crate) struct Summaries(pub Mutex<State>);
 
+/// A node's cache and its values on disk.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct StorageTotals {
+    pub cache_bytes: u64,
+    pub disk_bytes: u64,
+    pub cache_hits: u64,
+    pub cold_reads: u64,
+}
+
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) asked_at: Option<Instant>,
@@ -204,6 +213,7 @@ pub(crate) struct State {
     pub(crate) received: SortedMap<NodeId, (Instant, Summary)>,
     /// The threads that came with each summary.
     pub(crate) threads: SortedMap<NodeId, Vec<ThreadTime>>,
+    pub(crate) storage: SortedMap<NodeId, Option<StorageTotals>>,
     /// The groups that each node led at its last summary.
     pub(crate) leads: SortedMap<NodeId, Vec<u32>>,
     /// By member id.

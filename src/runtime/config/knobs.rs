@@ -582,7 +582,19 @@ pub const KNOBS: &[Knob] = &[
         "store.maxmemory",
         size(0, MEMORY_BYTES_MAX as usize),
         Value("1GiB"),
-        "Limit on the logical size of keys and values of each class without a quota of its own, shared evenly by its partitions; a write that would exceed it gets `-OOM`. 0 means no limit. Resident memory can be twice as much. PBFT rounds it up to whole MiB, and there it must be equal on all nodes and clients.",
+        "Limit on the logical size of keys and values of each class without a quota of its own, shared evenly by its partitions; a write that would exceed it gets `-OOM`. 0 means no limit. `init` sets it from the free disk. PBFT rounds it up to whole MiB, and there it must be equal on all nodes and clients.",
+    ),
+    knob(
+        "store.cache_bytes",
+        size(0, MEMORY_BYTES_MAX as usize),
+        Derived("half of the host's or the cgroup's memory"),
+        "Memory for long values on this node. Further values stay on disk until they are read. Keys and values of at most 128 bytes are always in memory. It needs feature level 5, and may differ between nodes.",
+    ),
+    knob(
+        "store.ram_bytes",
+        size(0, MEMORY_BYTES_MAX as usize),
+        Derived("three quarters of the host's or the cgroup's memory"),
+        "Memory for all data on this node. The cache gives way to keys, short values, indexes and eventual classes. Once those alone need more on a third of a class's members, its writes that add data get `-OOM`. It needs feature level 5, and may differ between nodes.",
     ),
     knob(
         "store.compare_interval",

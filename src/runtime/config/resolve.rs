@@ -32,6 +32,18 @@ impl Layers {
         self.boolean("client.single_master")
     }
 
+    /// `store.cache_bytes` and `store.ram_bytes`, which hold for a whole process.
+    #[doc(hidden)]
+    pub fn memory_limits(&self) -> Result<[u64; 2], ConfigError> {
+        let ([cache, ram], memory) = (self.stated_limits()?, super::auto::Root("/".into()).memory_bytes());
+        Ok([cache.unwrap_or(memory / 2), ram.unwrap_or((memory / 4 * 3).max(cache.unwrap_or(0)))])
+    }
+
+    fn stated_limits(&self) -> Result<[Option<u64>; 2], ConfigError> {
+        let stated = |key| self.text(key).map(|_| self.size(key)).transpose();
+        Ok([stated("store.cache_bytes")?, stated("store.ram_bytes")?])
+    }
+
     /// `io.backend` and `log_lines.level`, which hold for a whole process.
     #[doc(hidden)]
     pub fn of_process(&self) -> Result<(&'static str, &'static str), ConfigError> {
@@ -228,6 +240,7 @@ impl Layers {
 
     fn client(&self, own: &Member) -> Result<Client, ConfigError> {
         self.single_master()?;
+        self.stated_limits()?;
         let listen = self.address("client.listen")?.unwrap_or_else(|| own.client.clone());
         let client = Client {
             password: self.password()?,

@@ -1,8 +1,8 @@
 //! The log agent. It receives records and read requests over rings, and returns the durable ticket and the
 //! read results.
 
-use super::Log;
 use super::flush_delay::FlushDelay;
+use super::{Erasure, Log};
 use crate::io::driver::Doorbell;
 use crate::io::{Agent, Completion, Driver};
 use crate::meter::stages::Stage;
@@ -60,6 +60,7 @@ pub struct LogAgent {
     /// Returns the last group that has metrics of its own.
     last_with_metrics: Box<dyn Fn() -> GroupId + Send + Sync>,
     flush_delay: FlushDelay,
+    erasure: Arc<Erasure>,
 }
 
 impl LogAgent {
@@ -69,7 +70,20 @@ impl LogAgent {
         rings.told.room.set(log.room_known());
         rings.told.position.set(log.durable_through);
         let (last_with_metrics, flush_delay) = (Box::new(|| GROUP_ONE), FlushDelay::default());
-        LogAgent { log, rings, write_at: None, is_behind: false, last_with_metrics, flush_delay }
+        LogAgent {
+            log,
+            rings,
+            write_at: None,
+            is_behind: false,
+            last_with_metrics,
+            flush_delay,
+            erasure: Arc::default(),
+        }
+    }
+    /// Erases the log whenever `erasure` asks for it. The agent notices that in its next turn.
+    #[doc(hidden)]
+    pub fn with_erasure(self, erasure: Arc<Erasure>) -> LogAgent {
+        LogAgent { erasure, ..self }
     }
     /// Makes every durable write take `nanos` longer. The number may change while the agent runs.
     pub fn with_flush_delay(mut self, nanos: Number) -> LogAgent {
@@ -200,7 +214,7 @@ impl Agent for LogAgent {
             }
             (self.write_at, self.is_behind) = (None, !records.is_empty());
         }
-        done += self.fetch(driver);
+        done += self.fetch(driver) + usize::from(self.log.erase(&self.erasure, driver));
         if self.log.seal_at().is_some_and(|at| at <= driver.now()) {
             done += usize::from(self.log.seal(driver));
         }

@@ -78,7 +78,7 @@ impl Log {
     /// When `prepare` has something to do again.
     pub fn prepare_at(&self) -> Option<Instant> {
         let retire_at = self.retiring.is_unfinished.then_some(Instant::ZERO);
-        [retire_at, self.prepare_segment_at(), self.rewrite_at()].into_iter().flatten().min()
+        [retire_at, self.prepare_segment_at(), self.rewrite_at(), self.erase_at()].into_iter().flatten().min()
     }
 
     /// Does the next step of preparing a segment, if one is wanted and it is time. Returns whether it did.
@@ -174,7 +174,8 @@ impl Log {
     /// Takes a free file, or makes one.
     fn begin_preparing(&mut self, driver: &mut dyn Driver) {
         let newest = self.spares.back().unwrap_or(self.active()).sequence;
-        let recycled = self.free.pop();
+        let recycled =
+            self.free.iter().rposition(|free| !self.is_dirty(free.file)).map(|at| self.free.remove(at));
         let named = recycled.is_some();
         let free = match recycled {
             Some(free) => {

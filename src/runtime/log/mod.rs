@@ -38,6 +38,7 @@
 pub mod agent;
 mod archive;
 pub mod compact;
+mod erase;
 pub mod error;
 pub mod fetch;
 mod files;
@@ -60,6 +61,8 @@ mod tests;
 
 pub use agent::{LogAgent, Rings, Told};
 pub use archive::Mark as ArchiveMark;
+#[doc(hidden)]
+pub use erase::Erasure;
 pub use error::{Fatal, LogError};
 pub use rewrite::bytes_max;
 pub use superblock::{Superblock, SuperblockError};

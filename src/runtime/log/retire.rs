@@ -64,7 +64,7 @@ impl Log {
         while let Some(segment) = pop_if(&mut self.retired, |s| s.sequence < stated) {
             self.free.push(Free { file: segment.file, filled: segment.bytes == self.options.segment_bytes });
         }
-        if self.index.is_shared() || self.archive_bytes() != 0 {
+        if self.index.is_shared() || self.archive_bytes() != 0 || self.erasing.is_some() {
             let is_pinned = 1 < self.segments.len() && !self.oldest_is_dead() && !self.retiring.is_unfinished;
             self.plan_rewrite(is_pinned);
         }

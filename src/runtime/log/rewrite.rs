@@ -153,11 +153,12 @@ impl Log {
 
     /// Starts a job if the archive or the segments exceed their budget.
     pub(super) fn plan_rewrite(&mut self, oldest_is_pinned: bool) {
-        if self.is_rewriting() {
+        let (must_compact, is_wiped) = self.archive_orders();
+        if self.is_rewriting() || is_wiped {
             return;
         }
         let (tail, segment_bytes) = (self.archive.committed, self.options.segment_bytes);
-        if archive_budget(self.index.usage().in_archive, segment_bytes) < tail.bytes {
+        if must_compact || archive_budget(self.index.usage().in_archive, segment_bytes) < tail.bytes {
             if self.archive.epoch_stated == tail.epoch {
                 self.start_job(Input::Archive { epoch: tail.epoch }, tail.bytes, tail.epoch + 1);
             }
@@ -166,7 +167,8 @@ impl Log {
         let oldest = &self.segments[0];
         // A group that has the log to itself delays nobody, and its next snapshot frees the segment.
         let is_alone = !oldest.highest.is_empty() && self.index.has_one_group_since(oldest.sequence);
-        if oldest_is_pinned && !is_alone && oldest.sequence < self.durable_end.segment && 0 < self.excess() {
+        let is_due = || self.is_dirty(oldest.file) || !is_alone && 0 < self.excess();
+        if oldest_is_pinned && oldest.sequence < self.durable_end.segment && is_due() {
             let input = Input::Segment { sequence: oldest.sequence, file: oldest.file };
             self.start_job(input, oldest.end.into(), tail.epoch.max(1));
         }

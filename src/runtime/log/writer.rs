@@ -30,6 +30,8 @@ use std::time::Duration;
 pub(super) const PREPARE: u64 = 1 << 62;
 /// Marks a token's value: a step of rewriting.
 pub(super) const REWRITE: u64 = 1 << 61;
+/// Marks a token's value: zeros that erase a file.
+pub(super) const ERASE: u64 = 1 << 60;
 /// Marks a token's value: a fetch, whose number follows.
 pub(super) const FETCH: u64 = 1 << 63;
 /// A longer burst is not held back, because one write at a time would limit the bandwidth.
@@ -52,6 +54,7 @@ pub struct Log {
     pub(super) preparing: Option<super::compact::Preparing>,
     pub(super) retiring: super::retire::Retiring,
     pub(super) archive: super::rewrite::Archive,
+    pub(super) erasing: Option<Box<super::erase::Erasing>>,
     /// The file system cannot set space aside.
     pub(super) cannot_allocate: bool,
     /// How long writes have taken lately.
@@ -194,6 +197,7 @@ impl Log {
             preparing: None,
             retiring: super::retire::Retiring::default(),
             archive: super::rewrite::Archive::default(),
+            erasing: None,
             create_at: Instant::ZERO,
             lacking: 0,
             cannot_allocate: false,
@@ -377,6 +381,10 @@ impl Log {
         self.figures.seals += 1;
         true
     }
+    /// Makes a batch due, with or without records.
+    pub(super) fn seal_now(&mut self, now: Instant) {
+        (self.sealed, self.seal_at) = (false, Some(now));
+    }
     /// When `seal` is due. Not while it could do nothing: whoever waits for it would not sleep.
     pub fn seal_at(&self) -> Option<Instant> {
         let has_room = ALIGN <= self.active().room() || self.has_next();
@@ -390,7 +398,7 @@ impl Log {
             "a record is larger than `body_max` allows"
         );
         let first = (BATCH_HEADER + need).next_multiple_of(ALIGN);
-        if self.active().room() < first {
+        if self.active().room() < first || self.must_change_segment() {
             if !self.has_next() {
                 self.figures.stalls += 1;
                 return None;
@@ -558,6 +566,9 @@ impl Log {
         }
         if completion.token.value & REWRITE != 0 {
             return self.rewritten(completion.outcome, driver);
+        }
+        if completion.token.value & ERASE != 0 {
+            return self.wiped(completion.outcome, driver);
         }
         let index = (completion.token.value - self.flights[0].number) as usize;
         let flight = &mut self.flights[index];

@@ -38,6 +38,14 @@ impl Stage {
         Stage::Reply,
     ];
 
+    /// The name of the stage that only commands on cold values have: from the submission of a read to its completion.
+    pub const COLD_READ: &str = "cold-read";
+
+    /// The names of `ALL`, and then `COLD_READ`.
+    pub fn names() -> impl Iterator<Item = &'static str> {
+        Stage::ALL.into_iter().map(Stage::name).chain([Stage::COLD_READ])
+    }
+
     /// The value of the label `stage`.
     pub fn name(self) -> &'static str {
         match self {
@@ -54,8 +62,13 @@ impl Stage {
 
     /// Tells the stage's latencies. `of` says of what: of a group, or of the shard whose groups share the agent that times the stage.
     pub fn report(self, of: (&'static str, &str), nanos: &Histogram<u64>, to: &mut dyn Report) {
+        Stage::report_named(self.name(), of, nanos, to);
+    }
+
+    /// The same for one of `names`.
+    pub fn report_named(name: &str, of: (&'static str, &str), nanos: &Histogram<u64>, to: &mut dyn Report) {
         let help = "Time that batches of commands spend in each stage of processing.";
-        to.latency("quorate_stage_seconds", help, &[of, ("stage", self.name())], nanos);
+        to.latency("quorate_stage_seconds", help, &[of, ("stage", name)], nanos);
     }
 }
 

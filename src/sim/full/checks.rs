@@ -20,6 +20,8 @@ use quorate_core::machine::era;
 use quorate_core::wire::hop::SnapshotId;
 use quorate_node::groups::Group;
 use quorate_runtime::meter::Report;
+use quorate_store::snapshot::merge::is_checkpoint;
+use quorate_store::snapshot::ranges::Indexing;
 
 /// Operations on files that a shard has under way at most: batches in flight, reads, the preparation of a segment, rewriting.
 const OPERATIONS_MAX: usize = 4 + 4 + 1 + 1;
@@ -163,6 +165,13 @@ impl Checks {
         );
     }
     fn snapshot(&mut self, group: &Group, id: SnapshotId, bytes: &[u8], node: usize) {
+        if is_checkpoint(bytes) {
+            let mut indexing = Indexing::begin();
+            let index = indexing.feed(bytes).and_then(|()| indexing.finish());
+            let digest = index.expect("a checkpoint that a node made or checked is whole").outline().digest();
+            let digest = u64::from_be_bytes(digest.0[..8].try_into().expect("eight bytes"));
+            return self.digest(id.group, id.slot.0, digest, node);
+        }
         let mut store = group.empty_store();
         let mut loading = store.loading(id);
         loading.feed(bytes).expect("a snapshot that a node made or checked is whole");

@@ -7,12 +7,14 @@
 use super::disk::{Disk, EIO, Inode, SECTOR};
 use bytes::Bytes;
 use quorate_core::base::{Instant, Prng, SortedMap, Stamp};
+use quorate_runtime::fs;
 use quorate_runtime::io::driver::{ALIGN, Buffer, BufferId, Doorbell, OpenOptions};
 use quorate_runtime::io::progress::{Progress, Step};
 use quorate_runtime::io::{Completion, Driver, Fd, FileId, Op, Outcome, Token};
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -56,10 +58,31 @@ pub enum Wish {
 }
 
 enum FileOperation {
-    Write { inode: Inode, offset: u64, buffer: Buffer, durable: bool, progress: Progress },
-    Read { inode: Inode, offset: u64, buffer: Buffer, progress: Progress },
-    SyncDirectory { path: PathBuf },
-    Allocate { inode: Inode, bytes: u64 },
+    /// A read of a segment. It has taken place, and only its completion waits.
+    Fetch {
+        buffer: Buffer,
+        error: Option<io::Error>,
+    },
+    Write {
+        inode: Inode,
+        offset: u64,
+        buffer: Buffer,
+        durable: bool,
+        progress: Progress,
+    },
+    Read {
+        inode: Inode,
+        offset: u64,
+        buffer: Buffer,
+        progress: Progress,
+    },
+    SyncDirectory {
+        path: PathBuf,
+    },
+    Allocate {
+        inode: Inode,
+        bytes: u64,
+    },
 }
 
 struct Socket {
@@ -133,6 +156,8 @@ pub struct SimDriver {
     prng: Prng,
     mode: Mode,
     files: Vec<Option<Inode>>,
+    /// The segments of values, which lie on the disk of the snapshots.
+    segments: SortedMap<FileId, fs::File>,
     operations: SortedMap<u64, FileOperation>,
     /// Under way when the node died in the midst of a start.
     cut_short: Vec<FileOperation>,
@@ -167,6 +192,7 @@ impl SimDriver {
             prng: Prng::from_seed(seed),
             mode: Mode::Starting(writes),
             files: Vec::new(),
+            segments: SortedMap::new(),
             operations: SortedMap::new(),
             cut_short: Vec::new(),
             tokens: SortedMap::new(),
@@ -188,9 +214,9 @@ impl SimDriver {
     pub fn has_died(&self) -> bool {
         self.mode == Mode::Dead
     }
-    /// Operations that are under way.
+    /// Operations on the log that are under way.
     pub fn outstanding(&self) -> usize {
-        self.operations.len()
+        self.operations.values().filter(|it| !matches!(it, FileOperation::Fetch { .. })).count()
     }
     /// Sockets that are open.
     pub fn sockets(&self) -> usize {
@@ -241,9 +267,13 @@ impl SimDriver {
                 buffer.len = progress.done();
                 Outcome::Read(buffer)
             }
-            (FileOperation::Write { buffer, .. } | FileOperation::Read { buffer, .. }, Err(error)) => {
-                Outcome::Failed { error, buffer: Some(buffer) }
-            }
+            (FileOperation::Fetch { buffer, .. }, Ok(_)) => Outcome::Read(buffer),
+            (
+                FileOperation::Write { buffer, .. }
+                | FileOperation::Read { buffer, .. }
+                | FileOperation::Fetch { buffer, .. },
+                Err(error),
+            ) => Outcome::Failed { error, buffer: Some(buffer) },
             (FileOperation::Allocate { .. }, Err(error)) => Outcome::Failed { error, buffer: None },
             (FileOperation::SyncDirectory { .. } | FileOperation::Allocate { .. }, _) => Outcome::Synced,
         };
@@ -264,6 +294,7 @@ impl SimDriver {
                 let count = self.disk.read(*inode, at, &mut buffer.space()[part])?;
                 Ok(progress.moved(count, || self.disk.len(*inode).saturating_sub(*offset)))
             }
+            FileOperation::Fetch { error, .. } => error.take().map_or(Ok(Step::Whole), Err),
             FileOperation::SyncDirectory { path } => {
                 self.disk.sync_directory(path);
                 Ok(Step::Whole)
@@ -294,6 +325,7 @@ impl SimDriver {
             FileOperation::Read { offset, progress, .. } => {
                 format!("read {operation}: {} bytes at {offset}", progress.left().end)
             }
+            FileOperation::Fetch { buffer, .. } => format!("cold read {operation}: {} bytes", buffer.len),
             FileOperation::SyncDirectory { path } => format!("sync {operation}: {}", path.display()),
             FileOperation::Allocate { bytes, .. } => format!("allocate {operation}: {bytes} bytes"),
         })
@@ -530,6 +562,11 @@ impl Driver for SimDriver {
         self.sockets.get(&fd.0).map(|s| s.peer.clone()).ok_or_else(|| ErrorKind::NotConnected.into())
     }
     fn open(&mut self, path: &Path, options: OpenOptions) -> io::Result<FileId> {
+        if path.extension().is_some_and(|extension| extension == "values") {
+            let id = FileId(self.segments.keys().next().map_or(u32::MAX, |lowest| lowest.0 - 1));
+            self.segments.insert(id, fs::File::open(path)?);
+            return Ok(id);
+        }
         let inode = self.disk.open(path, options.create)?;
         let place = self.files.iter().position(Option::is_none).unwrap_or(self.files.len());
         if place == self.files.len() {
@@ -545,7 +582,9 @@ impl Driver for SimDriver {
         Ok(self.disk.len(self.inode(file)))
     }
     fn close_file(&mut self, file: FileId) {
-        self.files[file.0 as usize] = None;
+        if self.segments.remove(&file).is_none() {
+            self.files[file.0 as usize] = None;
+        }
     }
     fn sync_directory(&mut self, path: &Path) -> io::Result<()> {
         self.disk.sync_directory(path);
@@ -571,6 +610,13 @@ impl Driver for SimDriver {
                 let (inode, progress) =
                     (self.inode(file), Progress::of_write(buffer.len, self.manners.direct));
                 self.submit_file(FileOperation::Write { inode, offset, buffer, durable, progress }, token);
+            }
+            Op::Read { file, offset, len, mut buffer } if self.segments.contains_key(&file) => {
+                let segment = &self.segments[&file];
+                buffer.len = segment.size().map_or(0, |size| len.min(size.saturating_sub(offset) as usize));
+                let len = buffer.len;
+                let error = segment.read_exact_at(&mut buffer.space()[..len], offset).err();
+                self.submit_file(FileOperation::Fetch { buffer, error }, token);
             }
             Op::Read { file, offset, len, buffer } => {
                 let (inode, progress) = (self.inode(file), Progress::of_read(len, self.manners.direct));

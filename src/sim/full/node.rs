@@ -368,6 +368,9 @@ impl Node {
             let boot =
                 |shard| boot_shard(&mut known, &directory, shard, &secrets, &mut driver, &mut entropy, files);
             let shards = (0..config.cluster.shards).map(boot).collect::<Result<Vec<_>, _>>()?;
+            // Replicas must agree whatever they have in memory.
+            let cache_bytes = [0, 1 << 10, u64::MAX][(self.index + self.lives as usize) % 3];
+            directory.storage().set_limits(cache_bytes, u64::MAX);
             self.wire(common, directory, &secrets, shards, entropy, &keeper.events)
         });
         drop(entered);

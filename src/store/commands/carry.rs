@@ -202,12 +202,12 @@ pub(crate) fn chunk_values(state: &mut State, commands: &[u8]) -> Option<Vec<u8>
     }
     let key = upload_key();
     state.put_string(state.table.place(&key), &key, &Reference::encode(parts), Stamp::ZERO);
-    state.staged = Some(0);
+    state.entry.staged = Some(0);
     Some(rewritten)
 }
 
 pub(crate) fn release_values(state: &mut State) {
-    state.staged = None;
+    state.entry.staged = None;
     state.remove(&upload_key());
 }
 

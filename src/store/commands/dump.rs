@@ -85,8 +85,8 @@ pub(crate) fn encode(
             },
             Type::Stream => streams::dump::encode(Reader::new(table, collection), &load),
         },
-        other => {
-            let kind = super::keys::kind_name(other);
+        _ => {
+            let kind = record.type_name();
             return Err(CommandError::text(format!(
                 "ERR Redis has no type {kind}; use `quorate ctl backup`"
             )));
@@ -148,7 +148,7 @@ pub(crate) fn restore(
             _ => return Err(CommandError::text("ERR Invalid FREQ value, must be >= 0 and <= 255")),
         }
     }
-    if !replaces && !appends && state.look(key).is_some() {
+    if !replaces && !appends && state.peek(key).is_some() {
         return Err(CommandError::text("BUSYKEY Target key name already exists."));
     }
     let ttl = u64::try_from(integer(ttl)?)
@@ -170,9 +170,9 @@ pub(crate) fn restore(
         state.remove(key);
     }
     // No part may fail now, and only the whole is announced.
-    let outer = (std::mem::take(&mut state.events), std::mem::take(&mut state.memory_max));
+    let outer = (std::mem::take(&mut state.local.events), std::mem::take(&mut state.entry.memory_max));
     let outcome = pieces.iter().try_for_each(|piece| store(state, key, piece, execute));
-    (state.events, state.memory_max) = outer;
+    (state.local.events, state.entry.memory_max) = outer;
     outcome?;
     deadline.into_iter().for_each(|deadline| state.put_deadline(state.table.place(key), key, deadline));
     state.notify(Class::Generic, "restore", key);
@@ -200,7 +200,9 @@ fn decode(state: &State, payload: &[u8]) -> Result<Vec<Piece>, CommandError> {
     state.measure(input.spent());
     match outcome {
         _ if DECODED_BYTES_MAX < input.spent() => Err(too_large()),
-        Ok(()) if state.memory_max != 0 && state.is_full_by(input.spent()) => Err(CommandError::OutOfMemory),
+        Ok(()) if state.entry.memory_max != 0 && state.is_full_by(input.spent()) => {
+            Err(CommandError::OutOfMemory)
+        }
         Ok(()) if !pieces.is_empty() => Ok(pieces),
         _ => Err(CommandError::text("ERR Bad data format")),
     }

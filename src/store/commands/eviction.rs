@@ -47,7 +47,7 @@ const EXAMINED_MAX: usize = 32 << 10;
 const FREED_MAX: usize = 1024;
 
 #[derive(Default)]
-pub(crate) struct Cache {
+pub(crate) struct Policy {
     pub policy: Eviction,
     /// The limit, while an entry of a cache runs; else 0.
     pub bytes: u64,
@@ -62,7 +62,7 @@ pub(crate) struct Cache {
     staged_bytes: u64,
 }
 
-impl Cache {
+impl Policy {
     fn blocks(&self) -> u64 {
         if self.policy.follows_use() { self.bytes.div_ceil(BYTES_PER_CELL * CELLS as u64) } else { 0 }
     }
@@ -80,7 +80,7 @@ fn block_key(number: u32) -> BlockKey {
 /// The block and the cell of a key. Neighbouring buckets share a block, so a sample reads few.
 fn locate(state: &State, place: Place) -> (BlockKey, usize) {
     let position = u128::from(place.bucket) << 32 | u128::from(place.mark);
-    let number = (position * u128::from(state.cache.blocks())) >> (32 + state.table.bits());
+    let number = (position * u128::from(state.entry.eviction.blocks())) >> (32 + state.table.bits());
     (block_key(number as u32), place.mark as usize % CELLS)
 }
 
@@ -110,7 +110,7 @@ fn uses(cell: u32, now: Stamp) -> u16 {
 }
 
 pub(crate) fn note_use(state: &mut State, command: &Command<'_>) {
-    let (now, policy) = (state.now, state.cache.policy);
+    let (now, policy) = (state.now, state.entry.eviction.policy);
     for key in command.keys() {
         change_cell(state, state.table.place(key), |cell| match policy {
             AllLru | VolatileLru => (now.0 / TICK_MS) as u32,
@@ -136,7 +136,7 @@ fn worth(state: &State, place: Place, record: &Record) -> u64 {
         let (key, at) = locate(state, place);
         u32::from_le_bytes(block(state, &key)[at])
     };
-    match state.cache.policy {
+    match state.entry.eviction.policy {
         _ if record.is_expired(state.now) => 0,
         AllLru | VolatileLru => match cell() {
             0 => 0,
@@ -155,7 +155,7 @@ fn is_volatile(policy: Eviction) -> bool {
 /// The limit as it would be after every key that may go had gone.
 #[inline(never)]
 pub(crate) fn emptied(state: &State) -> Limit {
-    let Cache { bytes, hidden_bytes, has_overdraft, policy, .. } = state.cache;
+    let Policy { bytes, hidden_bytes, has_overdraft, policy, .. } = state.entry.eviction;
     let mut used = hidden_bytes;
     if is_volatile(policy) {
         // Keys that share chunks count them twice.
@@ -189,15 +189,16 @@ pub(crate) fn never_fits<'a>(
     let (mut needed, mut seen) = (growth, SortedSet::new());
     let mut commands = commands.into_iter().filter(|command| 0 < state.growth(command)).peekable();
     while let Some(command) = commands.next() {
-        if state.staged.is_some() {
+        if state.entry.staged.is_some() {
             let values = mark_values(command.op, command.args()).filter(|(_, is_value)| *is_value);
             needed +=
                 values.filter_map(|(arg, _)| Reference::parse(arg)).map(|it| it.len() as u64).sum::<u64>();
         }
         let Some(key) = extended_key(&command).filter(|key| !seen.contains(key)) else { continue };
         // `emptied` has counted the keys that cannot go.
-        let may_go = |record: &&Record| !is_volatile(state.cache.policy) || record.deadline() != Stamp::ZERO;
-        let record = state.table.find(state.table.place(key), key).filter(|it| !it.is_expired(state.now));
+        let may_go =
+            |record: &&Record| !is_volatile(state.entry.eviction.policy) || record.deadline() != Stamp::ZERO;
+        let record = state.table.peek(state.table.place(key), key).filter(|it| !it.is_expired(state.now));
         needed += record.filter(may_go).map_or(0, usage::size);
         // A single command allocates nothing.
         if commands.peek().is_some() {
@@ -209,7 +210,11 @@ pub(crate) fn never_fits<'a>(
 
 /// The bytes that evictions keep within the limit.
 fn counted(state: &State) -> u64 {
-    state.table.used_memory().saturating_sub(if state.cache.checks_fit { staged_weight(state) } else { 0 })
+    state.table.used_memory().saturating_sub(if state.entry.eviction.checks_fit {
+        staged_weight(state)
+    } else {
+        0
+    })
 }
 
 fn hidden_bytes(state: &State) -> u64 {
@@ -220,7 +225,7 @@ fn hidden_bytes(state: &State) -> u64 {
 
 /// Adds the records that it has looked at to `examined`.
 fn choose(state: &State, held: &[&Locks], random: u64, examined: &mut usize) -> Option<Vec<u8>> {
-    let (table, needs_deadline, before) = (&state.table, is_volatile(state.cache.policy), *examined);
+    let (table, needs_deadline, before) = (&state.table, is_volatile(state.entry.eviction.policy), *examined);
     let may_go = |record: &Record| {
         !is_hidden(record.key())
             && (!needs_deadline || record.deadline() != Stamp::ZERO)
@@ -258,23 +263,23 @@ fn evict(state: &mut State, held: &[&Locks], examined_max: usize) -> bool {
         || state.routing.is_frozen()
         || held.iter().any(|it| it.as_slice().last() == Some(&locks::WHOLE));
     let mut examined = 0;
-    while state.cache.bytes < counted(state) && examined < examined_max && !must_wait {
-        if 0 == if is_volatile(state.cache.policy) { state.expiring() } else { state.keys() } {
+    while state.entry.eviction.bytes < counted(state) && examined < examined_max && !must_wait {
+        if 0 == if is_volatile(state.entry.eviction.policy) { state.expiring() } else { state.keys() } {
             return false;
         }
-        let random = state.write_prng.next_u64();
+        let random = state.entry.write_prng.next_u64();
         let Some(key) = choose(state, held, random, &mut examined) else { break };
         if state.remove(&key) {
             state.notify(Class::Evicted, "evicted", &key);
-            state.statistics.add(Count::Evicted, 1);
+            state.local.statistics.add(Count::Evicted, 1);
         }
         // Or the next key in this cell would inherit the count.
-        if matches!(state.cache.policy, AllLfu | VolatileLfu) {
+        if matches!(state.entry.eviction.policy, AllLfu | VolatileLfu) {
             change_cell(state, state.table.place(&key), |_| 0);
         }
         collect::after_command(state);
-        if state.search.is_charged {
-            state.search.charge_changes(&mut state.table);
+        if state.local.search.is_charged {
+            state.local.search.charge_changes(&mut state.table);
         }
     }
     true
@@ -283,37 +288,43 @@ fn evict(state: &mut State, held: &[&Locks], examined_max: usize) -> bool {
 /// Lets the entry pass the limit, if keys can be evicted afterwards. No key under the `held` locks is evicted.
 pub(crate) fn before_entry(state: &mut State, held: &[&Locks]) {
     // With zero trust, a node must not influence which keys go.
-    if matches!(state.access.author, Some(Author::Node)) {
+    if matches!(state.entry.access.author, Some(Author::Node)) {
         return;
     }
-    state.cache.bytes = if state.cache.policy == Never { 0 } else { state.memory_max };
-    state.cache.follows_use = 0 < state.cache.blocks();
-    let end = block_key(state.cache.blocks() as u32);
+    let never_evicts =
+        state.entry.eviction.policy == Never || state.entry.memory_max == super::system::quota::UNLIMITED;
+    state.entry.eviction.bytes = if never_evicts { 0 } else { state.entry.memory_max };
+    state.entry.eviction.follows_use = 0 < state.entry.eviction.blocks();
+    let end = block_key(state.entry.eviction.blocks() as u32);
     let unused = state.table.blobs().uses.iter().rev().take_while(|key| end[..] <= key[..]).take(FREED_MAX);
     Vec::from_iter(unused.cloned()).iter().for_each(|key| _ = state.remove(key));
     // The size of the indexes must be the same on all replicas.
     super::search::begin_entry(state, &[]);
-    state.cache.checks_fit = 0 < state.cache.bytes && level::CAPACITY <= state.level;
-    if state.cache.checks_fit {
-        (state.cache.hidden_bytes, state.cache.staged_bytes) = (hidden_bytes(state), staged_weight(state));
-        if is_volatile(state.cache.policy) {
+    state.entry.eviction.checks_fit = 0 < state.entry.eviction.bytes && level::CAPACITY <= state.level;
+    if state.entry.eviction.checks_fit {
+        (state.entry.eviction.hidden_bytes, state.entry.eviction.staged_bytes) =
+            (hidden_bytes(state), staged_weight(state));
+        if is_volatile(state.entry.eviction.policy) {
             state.table.track_lasting();
         }
     }
     let before = counted(state);
-    if 0 < state.cache.bytes && evict(state, held, EXAMINED_MAX) {
-        let limit = Limit { bytes: state.cache.bytes, used: 0, reserved: Default::default() };
+    if 0 < state.entry.eviction.bytes && evict(state, held, EXAMINED_MAX) {
+        let limit = Limit { bytes: state.entry.eviction.bytes, used: 0, reserved: Default::default() };
         // After the limit was lowered, the entry may use half of what has just been freed.
-        state.memory_max = limit.ceiling().max(before.midpoint(counted(state)));
+        state.entry.memory_max = limit.ceiling().max(before.midpoint(counted(state)));
     }
-    state.memory_max = state.memory_max.saturating_add(state.cache.staged_bytes);
+    state.entry.memory_max = state.entry.memory_max.saturating_add(state.entry.eviction.staged_bytes);
 }
 
 pub(crate) fn after_entry(state: &mut State, held: &[&Locks], entry_bytes: usize) {
     // Work that the entry has left expects its keys.
-    if 0 < state.cache.bytes && !state.search.has_work() && !super::types::model::has_work(state) {
-        let uploaded = state.cache.staged_bytes.saturating_sub(staged_weight(state)) as usize;
+    if 0 < state.entry.eviction.bytes
+        && !state.local.search.has_work()
+        && !super::types::model::has_work(state)
+    {
+        let uploaded = state.entry.eviction.staged_bytes.saturating_sub(staged_weight(state)) as usize;
         evict(state, held, EXAMINED_MAX + entry_bytes + uploaded.min(BATCH_BYTES_MAX));
     }
-    state.cache = Cache { policy: state.cache.policy, ..Cache::default() };
+    state.entry.eviction = Policy { policy: state.entry.eviction.policy, ..Policy::default() };
 }

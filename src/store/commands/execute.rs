@@ -2,7 +2,7 @@
 
 use super::channels::{Class, atomically};
 use super::reply::Reply;
-use super::state::State;
+use super::state::{EntryContext, LocalCaches, State};
 use super::system::acl::author;
 use super::system::acl::scope::metered;
 use super::system::named;
@@ -38,6 +38,49 @@ pub(crate) fn execute(state: &mut State, command: &Command<'_>, mut replies: Opt
     }
 }
 
+/// Whether a feature is in use that `execute_plain_set` lacks. It names every field, so that a new one does not compile until it is judged.
+#[inline(always)]
+fn needs_general_path(state: &State) -> bool {
+    let State {
+        routing,
+        entry,
+        local,
+        group: _,
+        table: _,
+        share: _,
+        now: _,
+        level: _,
+        crdt: _,
+        is_importing: _,
+    } = state;
+    let LocalCaches { search, sandbox: _, models: _, source: _, events: _, statistics: _ } = local;
+    let EntryContext {
+        access,
+        eviction,
+        origin: _,
+        prng: _,
+        write_prng: _,
+        // `is_full_for` has these.
+        memory_max: _,
+        is_full: _,
+        // A plain `SET` is not charged, and its reply is short.
+        work: _,
+        measured: _,
+        named_reply_bytes: _,
+        reserve: _,
+        // These concern only the steps of another command.
+        staged: _,
+        upload: _,
+        mode: _,
+        held_locks: _,
+    } = entry;
+    access.scope.is_some()
+        || access.author.is_some()
+        || search.is_charged
+        || eviction.follows_use
+        || routing.has_fences()
+}
+
 /// Does what `execute` would for a `SET` without options, unless a feature that `run` checks is in use. Returns whether it did.
 /// `slot` is a hint for `Table::overwrite`.
 #[inline(always)]
@@ -52,12 +95,7 @@ pub(crate) fn execute_plain_set(
     }
     let mut args = command.args();
     let (Some(key), Some(value), None) = (args.next(), args.next(), args.next()) else { return false };
-    let has_features = state.access.scope.is_some()
-        || state.access.author.is_some()
-        || state.search.is_charged
-        || state.cache.follows_use
-        || state.routing.has_fences();
-    if has_features || is_hidden(key) || is_reference(value) || state.is_full_for(command) {
+    if needs_general_path(state) || is_hidden(key) || is_reference(value) || state.is_full_for(command) {
         return false;
     }
     let place = state.table.place(key);
@@ -97,15 +135,15 @@ pub(crate) fn answer_counted(
     }
 }
 
-/// Replicas that owe no reply skip a read, so its work must not reach `State::work`.
+/// Replicas that owe no reply skip a read, so its work must not reach `EntryContext::work`.
 #[inline(never)]
 fn answer_read(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies>, limit: usize) {
     let Some(replies) = replies else { return };
     let before = replies.spent;
-    state.measured.set(0);
+    state.entry.measured.set(0);
     answer(state, command, Some(replies), limit);
     if level::METERING <= state.level {
-        replies.spent = replies.spent.max(before + state.measured.take() as usize);
+        replies.spent = replies.spent.max(before + state.entry.measured.take() as usize);
     }
 }
 
@@ -117,7 +155,7 @@ fn answer_write(
     limit: usize,
     is_step: bool,
 ) {
-    let before = state.work;
+    let before = state.entry.work;
     match work::begin(state, command, is_step) {
         Ok(()) => answer(state, command, replies, limit),
         Err(error) => replies.into_iter().for_each(|replies| write_error(replies, &error)),
@@ -137,14 +175,14 @@ fn answer(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies
         if is_read && BATCH_REPLIES_MAX <= spent {
             return write_error(replies, &CommandError::RepliesTooLong { limit: BATCH_REPLIES_MAX });
         }
-        spent = state.reserve.spent_before(command.op, state.level, replies);
+        spent = state.entry.reserve.spent_before(command.op, state.level, replies);
     }
     let mut reply = Reply::to(&mut replies.bytes, spent, limit, Version::of_flags(command.flags));
     reply.group = (level::GROUPS <= state.level).then_some(state.group);
-    let absent = state.statistics.absent.get();
+    let absent = state.local.statistics.absent.get();
     let outcome = run(state, command, &mut reply).and_then(|()| reply.whole(is_read));
     if is_read {
-        state.statistics.count_read(command, absent);
+        state.local.statistics.count_read(command, absent);
     }
     replies.spent += reply.spent;
     if let Err(error) = outcome {
@@ -178,19 +216,19 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
     author::admit(state, command)?;
     named::records::admit(state, command)?;
     blob::admit(state, command)?;
-    if state.access.scope.is_some() {
+    if state.entry.access.scope.is_some() {
         super::system::quota::admit(state, command)?;
     }
     if state.is_full_for(command) {
         return Err(CommandError::OutOfMemory);
     }
-    if state.cache.follows_use && !op.is_read() {
+    if state.entry.eviction.follows_use && !op.is_read() {
         super::eviction::note_use(state, command);
     }
     if state.crdt.is_some() {
         return super::types::crdt::run(state, command, reply, dispatch);
     }
-    if state.search.is_charged {
+    if state.local.search.is_charged {
         return super::search::run_charged(state, command, reply, dispatch);
     }
     dispatch(state, command, reply)

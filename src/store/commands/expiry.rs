@@ -125,7 +125,7 @@ pub(crate) fn expire(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut 
     let moment = unit.moment(integer(number)?, state.now, state.level);
     let moment = moment.ok_or(CommandError::ExpireTime(name))?;
     let now = state.now;
-    let (place, found) = state.settle(key);
+    let (place, found) = state.settle_unread(key);
     let effective = found.is_some_and(|record| conditions.allow(record.deadline(), moment));
     if effective && moment <= now.0 as i64 {
         state.table.remove(place, key);
@@ -141,7 +141,7 @@ pub(crate) fn expire(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut 
 /// TTL key, PTTL key, EXPIRETIME key, PEXPIRETIME key.
 pub(crate) fn ttl(state: &State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = args.next().ok_or(CommandError::Syntax)?;
-    reply.integer(match state.look(key).map(|r| r.deadline()) {
+    reply.integer(match state.peek(key).map(|r| r.deadline()) {
         None => -2,
         Some(Stamp::ZERO) => -1,
         Some(deadline) => {
@@ -158,7 +158,7 @@ pub(crate) fn persist(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'
     let key = args.next().ok_or(CommandError::Syntax)?;
     #[cfg(feature = "canaries")]
     super::canary::strike(key);
-    let (place, found) = state.settle(key);
+    let (place, found) = state.settle_unread(key);
     let had = found.is_some_and(|r| r.deadline() != Stamp::ZERO);
     if had {
         state.put_deadline(place, key, Stamp::ZERO);

@@ -49,7 +49,7 @@ pub(crate) fn del(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -> O
 
 /// EXISTS key..., TOUCH key...: a key that is named twice counts twice.
 pub(crate) fn exists(state: &State, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.count(args.filter(|key| state.look(key).is_some()).count());
+    reply.count(args.filter(|key| state.peek(key).is_some()).count());
     Ok(())
 }
 
@@ -57,8 +57,8 @@ pub(crate) fn exists(state: &State, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
 pub(crate) fn rename(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (from, to) = (next(&mut args)?, next(&mut args)?);
     state.look(from).ok_or(CommandError::NoSuchKey)?;
-    let moves = from != to && (op == Op::Rename || state.look(to).is_none());
-    if moves && state.look(to).is_none() {
+    let moves = from != to && (op == Op::Rename || state.peek(to).is_none());
+    if moves && state.peek(to).is_none() {
         memory::admit_within_margin(state, to.len().saturating_sub(from.len()) as u64)?;
     }
     if moves && let Some(record) = state.table.take(state.table.place(from), from) {
@@ -91,8 +91,8 @@ pub(crate) fn copy(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>)
     if from == to {
         return Err(CommandError::SameKey);
     }
-    let source = state.look(from).filter(|_| replace || state.look(to).is_none());
-    source.map_or(Ok(()), |source| model::admit_copy(state, source, state.look(to)))?;
+    let source = state.look(from).filter(|_| replace || state.peek(to).is_none());
+    source.map_or(Ok(()), |source| model::admit_copy(state, source, state.peek(to)))?;
     let copy = source.cloned();
     reply.integer(i64::from(copy.is_some()));
     if let Some(mut record) = copy {
@@ -127,7 +127,7 @@ pub(crate) fn move_key(state: &mut State, mut args: Args<'_>, reply: &mut Reply<
     if from == to {
         return Err(CommandError::SameKey);
     }
-    let moves = state.look(from).is_some() && state.look(to).is_none();
+    let moves = state.look(from).is_some() && state.peek(to).is_none();
     if moves && let Some(record) = state.table.take(state.table.place(from), from) {
         state.measure(record.weight());
         state.put_record(to, record);
@@ -160,12 +160,12 @@ pub(crate) fn memory(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -
             count => SAMPLES.max(count as usize),
         };
     }
-    let Some(record) = state.look(key) else {
+    let Some(record) = state.peek(key) else {
         reply.null();
         return Ok(());
     };
     let mut bytes = usage::size(record) as usize;
-    if let View::Collection(collection) = record.view() {
+    if let Some(View::Collection(collection)) = record.cached_view() {
         for tree in (0..TREES_MAX).map(|at| Reader::new(&state.table, collection).tree(at)) {
             let seen = tree.len().clamp(1, samples);
             let large: usize =
@@ -180,20 +180,8 @@ pub(crate) fn memory(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -
 
 /// TYPE key.
 pub(crate) fn kind(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let record = state.look(next(&mut args)?);
-    reply.simple(record.map_or("none", |r| kind_name(r.view())));
+    reply.simple(state.peek(next(&mut args)?).map_or("none", Record::type_name));
     Ok(())
-}
-
-/// The name that clients know a type by.
-pub(crate) fn kind_name(view: View<'_>) -> &'static str {
-    match view {
-        View::String(_) => "string",
-        View::Hash(_) => "hash",
-        View::Object(kind, _) => kind.name(),
-        View::Collection(collection) => collection.kind().name(),
-        View::Page(_) => "none",
-    }
 }
 
 /// Places that RANDOMKEY draws before it counts.
@@ -202,7 +190,7 @@ const DRAWS_MAX: usize = 1024;
 /// RANDOMKEY: draws places, as Redis does, until one holds a key to be seen. Where keys are few and buckets many that may take long: then
 /// the key of a drawn number is looked for.
 pub(crate) fn randomkey(state: &mut State, database: u8, reply: &mut Reply<'_>) -> Outcome {
-    let (table, mut prng, looked_at) = (&state.table, state.prng.clone(), Cell::new(0));
+    let (table, mut prng, looked_at) = (&state.table, state.entry.prng.clone(), Cell::new(0));
     let visible = |record: &&Record| {
         looked_at.set(looked_at.get() + 1);
         is_listed(state, database, record)
@@ -224,10 +212,10 @@ pub(crate) fn randomkey(state: &mut State, database: u8, reply: &mut Reply<'_>) 
                 as u64,
     );
     // A user who may see few keys makes it read many.
-    if state.access.scope.is_some() {
+    if state.entry.access.scope.is_some() {
         reply.looked_at(looked_at.get());
     }
-    state.prng = prng;
+    state.entry.prng = prng;
     Ok(())
 }
 
@@ -291,7 +279,7 @@ pub(crate) fn flush(
     }
     // Indexes belong to database 0.
     let spares = |only: &u8| {
-        state.table.keys_of(*only) < state.keys() || *only != 0 && !state.search.indexes.is_empty()
+        state.table.keys_of(*only) < state.keys() || *only != 0 && !state.local.search.indexes.is_empty()
     };
     if let Some(only) = only.filter(spares) {
         flush_one(state, only);

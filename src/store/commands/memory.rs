@@ -39,7 +39,7 @@ impl Limit {
 
 /// Admits a command that runs in a full store although it may add `growth` bytes.
 pub(crate) fn admit_within_margin(state: &State, growth: u64) -> Outcome {
-    if growth == 0 || state.memory_max == 0 || state.level < level::METERING {
+    if growth == 0 || state.entry.memory_max == 0 || state.level < level::METERING {
         return Ok(());
     }
     // Uploads have an allowance of their own, and end by themselves.

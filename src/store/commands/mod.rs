@@ -17,6 +17,7 @@ pub(crate) mod execute;
 pub(crate) mod expiry;
 pub(crate) mod keys;
 pub(crate) mod memory;
+pub(crate) mod prefetch;
 pub(crate) mod reply;
 pub(crate) mod resize;
 pub(crate) mod scan;

@@ -6,7 +6,6 @@
 //! For HSCAN of a large hash that is not yet a collection, the cursor falls from the number of fields to 0: a removal moves a
 //! field downwards only, so what has not been returned stays below the cursor (`fields` says how removal moves).
 
-use super::keys::kind_name;
 use super::reply::Reply;
 use super::state::State;
 use super::system::acl::scope::is_listed;
@@ -82,7 +81,7 @@ impl<'a> Options<'a> {
         }
     }
     fn wants(&self, record: &Record) -> bool {
-        let of_kind = |kind: &[u8]| kind.eq_ignore_ascii_case(kind_name(record.view()).as_bytes());
+        let of_kind = |kind: &[u8]| kind.eq_ignore_ascii_case(record.type_name().as_bytes());
         self.matches(database::name(record.key())) && self.kind.is_none_or(of_kind)
     }
 }

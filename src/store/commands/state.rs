@@ -1,10 +1,12 @@
-//! What commands work on: the records, and the time by which they expire.
+//! What commands work on: the records, the context of the running entry, and the replica's local caches.
 
 use super::channels::{Class, Events};
 use super::eviction;
 use super::memory::Limit;
+use super::reply::Reserve;
 use crate::error::CommandError;
 use crate::routing::Routing;
+use crate::table::chunks::reference_in;
 use crate::table::fields::Fields;
 use crate::table::hidden::is_hidden;
 use crate::table::record::{Kind, Record, View};
@@ -17,63 +19,92 @@ use quorate_resp::coordination::locks::{self, Locks};
 use quorate_resp::statistics::Count;
 use std::cell::Cell;
 
-/// The records at a moment of the log.
+/// The records at a moment of the log, and what follows from them. Snapshots and digests cover all of it but `entry` and `local`.
 pub(crate) struct State {
     pub group: GroupId,
     pub table: Table,
     pub routing: Routing,
-    /// The keys that the group owns, if not all. It follows from the group's class, and is not stored.
+    /// The keys that the group owns, if not all. It follows from the group's class.
     pub share: Option<super::scripts::Share>,
-    /// The compiled sandbox of scripts, once one has run. No part of the state.
-    pub sandbox: Option<Vec<u8>>,
-    /// The stamp of the last applied entry: a record whose deadline it has reached cannot be seen.
+    /// The time of the last applied entry. A record whose deadline it has reached cannot be seen.
     pub now: Stamp,
-    /// Picks for RANDOMKEY. No part of the state: for reads that ride in the log it begins anew with each entry, as a function of its slot,
-    /// so that replicas that carry out an entry pick alike.
-    pub prng: Prng,
-    /// The same for writes, such as SPOP. Replicas that owe no reply skip reads, so `prng` does not advance alike on all of them.
-    pub write_prng: Prng,
-    /// With more logical bytes than this, commands that could make it grow take no effect; 0 for no bound. No part of the state either:
-    /// the entry says it that is being carried out.
-    pub memory_max: u64,
     /// The feature level in force. The applier supplies it with each batch.
     pub level: u64,
-    /// Who submitted the entry that is being applied. No part of the state.
-    pub origin: Origin,
-    /// What that entry has been charged so far (`work`). No part of the state.
-    pub work: u64,
-    /// The work of the running command, which is charged when it ends. No part of the state.
-    pub measured: Cell<u64>,
-    /// The cost of the replies to that entry's named commands, which every replica produces. No part of the state.
-    pub named_reply_bytes: usize,
-    /// The space for the replies to that entry's writes. No part of the state.
-    pub reserve: super::reply::Reserve,
-    /// While a staged command runs: the fingerprint of its large values. No part of the state.
-    pub staged: Option<u64>,
-    /// While a staged command runs: the key of its upload. No part of the state.
-    pub upload: Option<Vec<u8>>,
-    /// What the front ends have yet to learn of that entry. No part of the state.
-    pub events: Events,
-    /// Set if the group is eventual. It is a function of the records.
+    /// Set if the group is eventual.
     pub crdt: Option<Box<super::types::crdt::Replica>>,
-    /// The aggregation in progress. No part of the state.
-    pub models: super::types::model::Progress,
-    /// The contents of the indexes. No part of the state.
-    pub search: super::search::Search,
-    /// The rules of the running command's user. No part of the state.
-    pub access: super::system::acl::Access,
-    /// How the running commands belong to a transaction across partitions. No part of the state.
-    pub mode: Mode,
-    /// The locks of other transactions, while commands with undeclared keys run beside them. No part of the state.
-    pub held_locks: Vec<Locks>,
-    /// Set while this replica copies the group for a resize. No part of the state.
-    pub source: Option<Box<super::resize::source::Source>>,
-    /// Whether a resize has yet to fill the group. It is a function of the records.
+    /// Whether a resize has yet to fill the group.
     pub is_importing: bool,
-    /// How the running entry evicts. No part of the state.
-    pub cache: eviction::Cache,
-    /// No part of the state.
+    pub entry: EntryContext,
+    pub local: LocalCaches,
+}
+
+/// What holds while one entry or read runs. What a write may depend on is equal on all replicas.
+pub(crate) struct EntryContext {
+    /// Who has submitted the entry.
+    pub origin: Origin,
+    /// The random choices of reads. It is seeded with each entry's slot.
+    pub prng: Prng,
+    /// Those of writes, such as SPOP. Replicas that owe no reply skip reads, so `prng` does not advance alike on all of them.
+    pub write_prng: Prng,
+    /// The limit on logical bytes; 0 for none.
+    pub memory_max: u64,
+    /// The members are out of memory, so nothing is free, whatever the limit is.
+    pub is_full: bool,
+    pub eviction: eviction::Policy,
+    /// What the entry has been charged so far (`work`).
+    pub work: u64,
+    /// The work of the running command, which is charged when it ends.
+    pub measured: Cell<u64>,
+    /// The cost of the replies to the entry's named commands, which every replica produces.
+    pub named_reply_bytes: usize,
+    /// The space for the replies to its writes.
+    pub reserve: Reserve,
+    /// While a staged command runs: the fingerprint of its large values, and the key of its upload.
+    pub staged: Option<u64>,
+    pub upload: Option<Vec<u8>>,
+    /// The rules of the running command's user.
+    pub access: super::system::acl::Access,
+    pub mode: Mode,
+    /// The locks of other transactions, while commands with undeclared keys run beside them.
+    pub held_locks: Vec<Locks>,
+}
+
+/// What only this replica has. No reply depends on it.
+#[derive(Default)]
+pub(crate) struct LocalCaches {
+    /// The compiled sandbox of scripts, once one has run.
+    pub sandbox: Option<Vec<u8>>,
+    /// The contents of the indexes.
+    pub search: super::search::Search,
+    /// The aggregation in progress.
+    pub models: super::types::model::Progress,
+    /// Set while this replica copies the group for a resize.
+    pub source: Option<Box<super::resize::source::Source>>,
+    /// What the front ends have yet to learn.
+    pub events: Events,
     pub statistics: super::statistics::Statistics,
+}
+
+impl Default for EntryContext {
+    fn default() -> EntryContext {
+        EntryContext {
+            origin: Origin::default(),
+            prng: Prng::from_seed(0),
+            write_prng: Prng::from_seed(0),
+            memory_max: 0,
+            is_full: false,
+            eviction: Default::default(),
+            work: 0,
+            measured: Cell::new(0),
+            named_reply_bytes: 0,
+            reserve: Reserve::WHOLE,
+            staged: None,
+            upload: None,
+            access: Default::default(),
+            mode: Mode::Whole,
+            held_locks: Vec::new(),
+        }
+    }
 }
 
 /// What the commands of a transaction across partitions do differently.
@@ -108,7 +139,7 @@ impl State {
     /// Whether another transaction has locked a key of a command that was not known when its entry began.
     #[inline]
     pub fn is_locked(&self, command: &Command<'_>) -> bool {
-        self.held_locks.iter().any(|held| {
+        self.entry.held_locks.iter().any(|held| {
             let mut needed = Vec::new();
             locks::of_command(*command, &mut needed);
             held.excludes_declared(&needed)
@@ -119,21 +150,21 @@ impl State {
     #[inline]
     pub fn notify(&mut self, class: Class, event: &'static str, key: &[u8]) {
         if class == Class::Expired {
-            self.statistics.add(Count::Expired, u64::from(!is_hidden(key)));
+            self.local.statistics.add(Count::Expired, u64::from(!is_hidden(key)));
         }
-        record(&mut self.events, class, event, key);
+        record(&mut self.local.events, class, event, key);
     }
     /// Reports work of the running command. In a write it must not depend on whether, or how far, the reply is made.
     #[inline]
     pub fn measure(&self, work: u64) {
-        self.measured.set(self.measured.get().saturating_add(work));
+        self.entry.measured.set(self.entry.measured.get().saturating_add(work));
     }
     /// Removes up to `count` records that had expired at `time`.
     pub fn purge(&mut self, time: Stamp, count: usize) {
         if self.crdt.is_some() {
             return super::types::crdt::purge(self, count);
         }
-        let State { events, routing, table, statistics, .. } = self;
+        let State { routing, table, local: LocalCaches { events, statistics, .. }, .. } = self;
         // The groups that replace a frozen one report its keys.
         table.purge(time, count, |key| {
             if !routing.is_frozen() {
@@ -145,12 +176,13 @@ impl State {
     /// Whether the command could take the records past their bound: the same at every replica, for it follows from state and entry alone.
     #[inline(always)]
     pub fn is_full_for(&self, command: &Command<'_>) -> bool {
-        if self.memory_max == 0 {
+        if self.entry.memory_max == 0 {
             return false;
         }
         let copied = if command.op == Op::Copy { self.source_weight(command) } else { 0 };
         let growth = self.growth(command) + copied;
-        self.is_full_by(growth) || self.cache.checks_fit && eviction::never_fits(self, growth, [*command])
+        self.is_full_by(growth)
+            || self.entry.eviction.checks_fit && eviction::never_fits(self, growth, [*command])
     }
     /// The logical bytes that must be free before the command runs.
     #[inline(always)]
@@ -180,27 +212,38 @@ impl State {
     #[inline(always)]
     pub fn find_limit(&self, refuses: impl Fn(Limit) -> bool) -> Option<Limit> {
         let (used, reserved) = (self.table.used_memory(), self.table.timers().reserved());
-        let limit = Limit { bytes: self.memory_max, used, reserved };
+        let limit = Limit { bytes: self.entry.memory_max, used, reserved };
         if refuses(limit) {
             return Some(limit);
         }
-        if self.cache.checks_fit
+        if self.entry.is_full
+            && let limit = (Limit { bytes: used, used, reserved: Default::default() })
+            && refuses(limit)
+        {
+            return Some(limit);
+        }
+        if self.entry.eviction.checks_fit
             && let limit = eviction::emptied(self)
             && refuses(limit)
         {
             return Some(limit);
         }
-        self.access.scope.as_ref()?.memory.as_ref()?.find_limit(self, refuses)
+        self.entry.access.scope.as_ref()?.memory.as_ref()?.find_limit(self, refuses)
     }
     /// Logical bytes of the record that the command's first argument names.
     pub fn source_weight(&self, command: &Command<'_>) -> u64 {
-        command.args().next().and_then(|key| self.look(key)).map_or(0, Record::size)
+        command.args().next().and_then(|key| self.peek(key)).map_or(0, Record::size)
     }
     /// The record of `key`, if it can be seen.
+    #[inline]
     pub fn look(&self, key: &[u8]) -> Option<&Record> {
-        let found = self.table.find(self.table.place(key), key).filter(|r| !r.is_expired(self.now));
+        self.peek(key).map(|record| self.table.load(record))
+    }
+    /// Like `look`, but it may return a stub, and so never reads the disk.
+    pub fn peek(&self, key: &[u8]) -> Option<&Record> {
+        let found = self.table.peek(self.table.place(key), key).filter(|r| !r.is_expired(self.now));
         if found.is_none() {
-            self.statistics.absent.update(|count| count + 1);
+            self.local.statistics.absent.update(|count| count + 1);
         }
         found
     }
@@ -222,7 +265,7 @@ impl State {
     }
     /// Sets a field of the object that `look_object` found at `key`, or creates the object if it found none.
     pub fn put_object_field(&mut self, key: &[u8], kind: Kind, name: &[u8], value: &[u8]) {
-        let (place, mark) = (self.settle(key).0, self.table.field_mark(name));
+        let (place, mark) = (self.settle_place(key), self.table.field_mark(name));
         let set = |record: &mut Record| record.fields_mut().map(|fields| fields.set(mark, name, value));
         if self.table.update(place, key, set).is_none() {
             let mut fields = Fields::default();
@@ -239,18 +282,29 @@ impl State {
     /// Where `key` belongs, and its record if it can be seen. One that is expired is gone afterwards, so that what a command makes in
     /// its place inherits nothing.
     pub fn settle(&mut self, key: &[u8]) -> (Place, Option<&Record>) {
+        let place = self.settle_place(key);
+        (place, self.table.find(place, key))
+    }
+    /// Like `settle`, but it may return a stub.
+    pub fn settle_unread(&mut self, key: &[u8]) -> (Place, Option<&Record>) {
+        let place = self.settle_place(key);
+        (place, self.table.peek(place, key))
+    }
+    /// Like `settle`, without the record.
+    #[inline]
+    pub fn settle_place(&mut self, key: &[u8]) -> Place {
         let place = self.table.place(key);
         if 0 < self.table.deadlines().len() + self.table.field_deadlines().len()
-            && self.table.find(place, key).is_some_and(|r| r.is_expired(self.now))
+            && self.table.peek(place, key).is_some_and(|r| r.is_expired(self.now))
         {
             self.expire(place, key, self.now);
         }
-        (place, self.table.find(place, key))
+        place
     }
     /// Removes and reports a record that had expired at `time`, by its own deadline or by those of its fields.
     #[cold]
     pub fn expire(&mut self, place: Place, key: &[u8], time: Stamp) {
-        if self.table.find(place, key).is_some_and(|record| record.has_deadline_passed(time)) {
+        if self.table.peek(place, key).is_some_and(|record| record.has_deadline_passed(time)) {
             self.notify(Class::Expired, "expired", key);
         } else {
             self.notify(Class::Hash, "hexpired", key);
@@ -260,16 +314,13 @@ impl State {
     }
     /// Takes the record of `key` out; whether it could be seen.
     pub fn remove(&mut self, key: &[u8]) -> bool {
-        let (place, found) = self.settle(key);
+        let (place, found) = self.settle_unread(key);
         found.is_some() && self.table.remove(place, key)
     }
     /// Makes `key` a string, whatever it was.
     pub fn put_string(&mut self, place: Place, key: &[u8], value: &[u8], deadline: Stamp) {
-        let replaced = self.table.update(place, key, |record| record.set_string(key, value, deadline));
-        match replaced {
-            Some(Some(old)) => self.table.bury(old),
-            Some(None) => {}
-            None => self.table.insert(place, Record::string(place.mark, key, value, deadline)),
+        if !self.table.replace(place, key, value, deadline) {
+            self.table.insert(place, Record::string(place.mark, key, value, deadline));
         }
     }
     /// Gives `key` the value and deadline of `record`, whatever it had.
@@ -289,7 +340,7 @@ impl State {
     pub fn put_deadline(&mut self, place: Place, key: &[u8], deadline: Stamp) {
         let chunks = self.table.update_deadline(place, key, |record| {
             record.set_deadline(deadline);
-            as_string(record).ok().and_then(Reference::parse).map_or(0, Reference::count)
+            reference_in(record).map_or(0, Reference::count)
         });
         self.measure(chunks.unwrap_or(0) as u64);
     }

@@ -25,11 +25,11 @@ pub(crate) fn watch(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>
     let tickets = Ticket::decode_after(next(&mut args)?).ok_or(CommandError::Syntax)?;
     // A key that has expired is removed now, so that its removal does not count as a change later.
     let settle = |key| {
-        let (place, _) = state.settle(key);
-        (place, state.table.find(place, key).map(|record| next_expiry(&state.table, record, state.now)))
+        let place = state.settle_place(key);
+        (place, state.table.peek(place, key).map(|record| next_expiry(&state.table, record, state.now)))
     };
     let keys: Vec<_> = args.map(settle).collect();
-    state.table.watches_mut().add(state.origin, tickets, state.now, &keys)?;
+    state.table.watches_mut().add(state.entry.origin, tickets, state.now, &keys)?;
     reply.ok();
     Ok(())
 }
@@ -41,7 +41,7 @@ pub(crate) fn exec(state: &mut State, command: &Command<'_>, mut replies: Option
     if let Some(replies) = &mut replies {
         let mut out = Writer::new(&mut replies.bytes, Version::of_flags(command.flags));
         match &admitted {
-            Ok(Some(_)) if matches!(state.mode, Mode::Check) => return out.ok(),
+            Ok(Some(_)) if matches!(state.entry.mode, Mode::Check) => return out.ok(),
             Ok(Some(steps)) => out.array(steps.clone().count()),
             Ok(None) => out.null_array(),
             // Clients retry on this code, and would not on EXECABORT.
@@ -50,9 +50,9 @@ pub(crate) fn exec(state: &mut State, command: &Command<'_>, mut replies: Option
         }
     }
     let Ok(Some(steps)) = admitted else { return };
-    let memory_max = state.memory_max;
+    let memory_max = state.entry.memory_max;
     // The commands of other clients in this entry must not cut it short.
-    let work_before = if level::METERING <= state.level { std::mem::take(&mut state.work) } else { 0 };
+    let work_before = if level::METERING <= state.level { std::mem::take(&mut state.entry.work) } else { 0 };
     for step in steps {
         let used = replies.as_ref().map_or(0, |replies| replies.bytes.len() - start);
         match (step.command_at(state.level), replies.as_deref_mut()) {
@@ -60,8 +60,8 @@ pub(crate) fn exec(state: &mut State, command: &Command<'_>, mut replies: Option
             (Some(command), replies) => {
                 // `admit` has checked memory for all other steps together, so they must not be refused on their own.
                 let is_checked = level::METERING <= state.level && grows_with_data(command.op);
-                state.memory_max = if is_checked { memory_max } else { 0 };
-                let used = used.saturating_sub(state.reserve.bytes_for(command.op, state.level));
+                state.entry.memory_max = if is_checked { memory_max } else { 0 };
+                let used = used.saturating_sub(state.entry.reserve.bytes_for(command.op, state.level));
                 answer_counted(state, &command, replies, Some(REPLY_BYTES_MAX.saturating_sub(used)));
             }
             (None, Some(replies)) => answer_local(state, &step, replies),
@@ -69,8 +69,8 @@ pub(crate) fn exec(state: &mut State, command: &Command<'_>, mut replies: Option
         }
         collect::after_command(state);
     }
-    state.memory_max = memory_max;
-    state.work += work_before;
+    state.entry.memory_max = memory_max;
+    state.entry.work += work_before;
 }
 
 /// The steps to run, or `None` if a watched key has changed. Except in a check, the watch ends either way.
@@ -79,13 +79,13 @@ fn admit<'a>(state: &mut State, mut args: Args<'a>) -> Result<Option<Frames<'a>>
         .filter(|(_, locks)| locks.is_empty() || level::CAPACITY <= state.level)
         .ok_or(CommandError::Syntax)?;
     let steps = Frames::new(next(&mut args)?);
-    let is_check = matches!(state.mode, Mode::Check);
+    let is_check = matches!(state.entry.mode, Mode::Check);
     let is_unchanged = match ticket.token {
         0 => true,
-        _ if is_check => state.table.watches().holds(state.origin, ticket, state.now),
-        _ => state.table.watches_mut().redeem(state.origin, ticket, state.now),
+        _ if is_check => state.table.watches().holds(state.entry.origin, ticket, state.now),
+        _ => state.table.watches_mut().redeem(state.entry.origin, ticket, state.now),
     };
-    if matches!(state.mode, Mode::Admitted | Mode::Rehearsal) {
+    if matches!(state.entry.mode, Mode::Admitted | Mode::Rehearsal) {
         return Ok(Some(steps));
     }
     let mut unchecked = steps.clone();
@@ -106,12 +106,12 @@ fn admit<'a>(state: &mut State, mut args: Args<'a>) -> Result<Option<Frames<'a>>
     if !unchecked.is_clean() {
         return Err(CommandError::Syntax);
     }
-    if state.memory_max != 0 && is_too_large(state, steps.clone()) {
+    if state.entry.memory_max != 0 && is_too_large(state, steps.clone()) {
         return Err(CommandError::OutOfMemory);
     }
     if is_unchanged {
         let level = state.level;
-        state.reserve.admit_transaction(level)?;
+        state.entry.reserve.admit_transaction(level)?;
         work::charge_all(state, steps.clone().filter_map(|step| step.command_at(level)))?;
     }
     Ok(is_unchanged.then_some(steps))
@@ -146,7 +146,7 @@ fn union_growth<'a>(state: &State, steps: impl Iterator<Item = Command<'a>> + Cl
     if state.level < level::METERING || !steps.clone().any(|step| is_union(&step)) {
         return 0;
     }
-    let (stored, mut sizes) = (|key: &[u8]| state.look(key).map_or(0, Record::size), SortedMap::new());
+    let (stored, mut sizes) = (|key: &[u8]| state.peek(key).map_or(0, Record::size), SortedMap::new());
     for step in steps.filter(|step| !step.op.is_read()) {
         if is_union(&step) {
             let sources =
@@ -166,7 +166,8 @@ fn union_growth<'a>(state: &State, steps: impl Iterator<Item = Command<'a>> + Cl
 fn is_too_large(state: &State, steps: Frames<'_>) -> bool {
     let growth = growth(state, steps.clone());
     let commands = steps.filter_map(|step| step.command_at(state.level));
-    state.is_full_by(growth) || state.cache.checks_fit && eviction::never_fits(state, growth, commands)
+    state.is_full_by(growth)
+        || state.entry.eviction.checks_fit && eviction::never_fits(state, growth, commands)
 }
 
 /// The logical bytes that must be free before the steps run.

@@ -29,7 +29,7 @@ const CHUNK_OVERHEAD: u64 = 256;
 
 /// The origin is part of the key, so that no node can add to the upload of another.
 fn key_of(state: &State, id: &[u8]) -> Result<Vec<u8>, CommandError> {
-    key_at(state.origin.node.0, id)
+    key_at(state.entry.origin.node.0, id)
 }
 
 fn key_at(node: u8, id: &[u8]) -> Result<Vec<u8>, CommandError> {
@@ -63,13 +63,13 @@ fn add_chunk(state: &mut State, key: &[u8], index: usize, bytes: &[u8]) -> Outco
     }
     // The command may be one that runs in a full store, and only `STAGED` will tell.
     let allowance =
-        STAGED_COMMAND_BYTES_MAX as u64 + state.table.timers().reserved().unused.min(state.memory_max);
+        STAGED_COMMAND_BYTES_MAX as u64 + state.table.timers().reserved().unused.min(state.entry.memory_max);
     let is_allowed = level::METERING <= state.level && state.table.blobs().staged_bytes() < allowance;
-    let is_full = || match state.cache.checks_fit {
-        true => allowance + state.cache.bytes < state.table.blobs().staged_bytes(),
+    let is_full = || match state.entry.eviction.checks_fit {
+        true => allowance + state.entry.eviction.bytes < state.table.blobs().staged_bytes(),
         false => state.is_full_by(bytes.len() as u64 + CHUNK_OVERHEAD),
     };
-    if state.memory_max != 0 && !is_allowed && is_full() {
+    if state.entry.memory_max != 0 && !is_allowed && is_full() {
         return Err(CommandError::OutOfMemory);
     }
     if STAGED_BYTES_MAX < state.table.blobs().staged_bytes() + bytes.len() as u64 {
@@ -88,9 +88,9 @@ pub(crate) fn staged_weight(state: &State) -> u64 {
 
 /// Stages a chunk of a transaction's message. A full store takes it too, because the transaction may have begun elsewhere.
 pub(crate) fn add_to_message(state: &mut State, id: &[u8], index: u32, bytes: &[u8]) -> Outcome {
-    let (key, memory_max) = (key_of(state, id)?, std::mem::take(&mut state.memory_max));
+    let (key, memory_max) = (key_of(state, id)?, std::mem::take(&mut state.entry.memory_max));
     let outcome = add_chunk(state, &key, index as usize, bytes);
-    state.memory_max = memory_max;
+    state.entry.memory_max = memory_max;
     outcome
 }
 
@@ -107,7 +107,7 @@ pub(crate) fn take_message(state: &mut State, id: &[u8]) -> Option<Vec<u8>> {
 /// STAGED upload body fingerprint: runs the command and appends its reply, like `execute`.
 #[inline(never)]
 pub(crate) fn run(state: &mut State, staged: &Command<'_>, replies: Option<&mut Replies>) {
-    state.upload = staged.args().next().and_then(|id| key_of(state, id).ok());
+    state.entry.upload = staged.args().next().and_then(|id| key_of(state, id).ok());
     let outcome = take(state, staged.args()).and_then(|(body, fingerprint)| {
         let mut frames = Frames::new(&body);
         let command = frames.next().and_then(|frame| frame.command_at(state.level));
@@ -121,26 +121,26 @@ pub(crate) fn run(state: &mut State, staged: &Command<'_>, replies: Option<&mut 
     });
     match (outcome, replies) {
         (Ok((body, fingerprint)), mut replies) => {
-            state.staged = Some(fingerprint);
+            state.entry.staged = Some(fingerprint);
             for command in Frames::new(&body).filter_map(|frame| frame.command()) {
                 if replies.is_some() || !command.op.is_read() {
                     execute(state, &command, replies.as_deref_mut());
                 }
             }
-            state.staged = None;
+            state.entry.staged = None;
         }
         (Err(error), Some(replies)) => refuse(replies, &error),
         (Err(_), None) => {}
     }
     // Only now: until the command has run, its values must count against the memory limit.
-    if let Some(key) = state.upload.take() {
+    if let Some(key) = state.entry.upload.take() {
         state.remove(&key);
     }
 }
 
 /// The chunks of the staged command that is running, if any.
 pub(crate) fn running_chunks(state: &State) -> Reference<'_> {
-    let stored = state.upload.as_ref().and_then(|key| state.look_string(key).ok().flatten());
+    let stored = state.entry.upload.as_ref().and_then(|key| state.look_string(key).ok().flatten());
     stored.and_then(Reference::parse).unwrap_or_default()
 }
 

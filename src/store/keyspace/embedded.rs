@@ -12,13 +12,13 @@ use quorate_resp::read::{self, Kind};
 impl Keyspace {
     /// Adds a chunk to an upload. After a gap the upload stays incomplete, and expires.
     pub fn stage(&mut self, origin: Origin, upload: &[u8], index: u32, chunk: &[u8]) {
-        self.state.origin = origin;
+        self.state.entry.origin = origin;
         let _gap = upload::add_to_message(&mut self.state, upload, index, chunk);
     }
 
     /// Ends an upload, and returns its bytes.
     pub fn take_staged(&mut self, origin: Origin, upload: &[u8]) -> Option<Vec<u8>> {
-        self.state.origin = origin;
+        self.state.entry.origin = origin;
         upload::take_message(&mut self.state, upload)
     }
 

@@ -4,7 +4,7 @@ use super::Keyspace;
 use crate::commands::resize::source::{self, CopyOrder, CopyStep};
 use crate::commands::search::Budget;
 use crate::commands::search::prepare::{BYTES_PER_NANOSECOND, BatchKind, Prepared, prepare};
-use crate::commands::state::State;
+use crate::commands::state::{LocalCaches, State};
 use crate::commands::system::acl::publish;
 use crate::commands::types::crdt::Statistics;
 use crate::snapshot::export::{ExportStep, begin, step};
@@ -18,7 +18,7 @@ use std::sync::Arc;
 impl Keyspace {
     /// Tells `listener` the users now, and from now on every change of them.
     pub fn publish_users(&mut self, listener: Arc<dyn Listener>) {
-        self.state.access.listener = Some(listener);
+        self.state.entry.access.listener = Some(listener);
         publish(&self.state);
     }
 }
@@ -39,7 +39,7 @@ impl Keyspace {
 impl Keyspace {
     /// From now on, gives the workers' distances in each aggregated round to fault detection.
     pub fn publish_rounds(&mut self, to: Queue<detect::Round>) {
-        self.state.models.rounds = Some(to);
+        self.state.local.models.rounds = Some(to);
     }
 }
 
@@ -47,7 +47,7 @@ impl Keyspace {
     /// Does a bounded step of bringing the indexes up to date. Returns false if there was nothing to do.
     #[inline]
     pub fn index_step(&mut self) -> bool {
-        let State { search, table, now, .. } = &mut self.state;
+        let State { local: LocalCaches { search, .. }, table, now, .. } = &mut self.state;
         if !search.is_building && search.is_current(table) {
             return false;
         }
@@ -56,20 +56,21 @@ impl Keyspace {
             search.is_building = !search.indexes.values_mut().all(|index| index.build(table, *now, budget));
             search.limit_growth(table, budget.spent);
         }
+        table.drop_loaded();
         true
     }
 
     /// Adds one vector to an HNSW graph, which takes about a millisecond. Returns false if there was nothing to do.
     #[inline]
     pub fn graph_step(&mut self) -> bool {
-        let search = &mut self.state.search;
+        let search = &mut self.state.local.search;
         search.is_graph_behind && !search.is_compared && search.grow_graph()
     }
 
     /// Takes the contents of dropped indexes. They can take long to free, so free them on another thread.
     #[inline]
     pub fn take_garbage(&mut self) -> Vec<Box<dyn Send>> {
-        std::mem::take(&mut self.state.search.garbage)
+        std::mem::take(&mut self.state.local.search.garbage)
     }
 }
 
@@ -77,7 +78,7 @@ impl Keyspace {
     /// Does a bounded step of what the searches in `batch` need. Call it with the same batch until that is ready, and then execute it.
     #[inline]
     pub fn prepare(&mut self, batch: &[u8], kind: BatchKind) -> Prepared {
-        let State { search, table, .. } = &self.state;
+        let State { local: LocalCaches { search, .. }, table, .. } = &self.state;
         let may_plan =
             kind != BatchKind::Read && (table.may_have_many_documents() || search.planned.is_some());
         if search.indexes.is_empty() && !may_plan {
@@ -85,6 +86,9 @@ impl Keyspace {
         }
         let mut budget = Budget::step();
         let is_ready = prepare(&mut self.state, batch, kind, &mut budget);
+        if !is_ready {
+            self.state.table.drop_loaded();
+        }
         Prepared { is_ready, spent_bytes: BYTES_PER_NANOSECOND * budget.spent }
     }
 }
@@ -108,13 +112,13 @@ impl Keyspace {
 impl Keyspace {
     /// Names who gets the statistics.
     pub fn report_to(&mut self, observer: Arc<dyn quorate_resp::statistics::Observer>) {
-        self.state.statistics.observer = Some(observer);
+        self.state.local.statistics.observer = Some(observer);
         self.report_statistics();
     }
 
     /// Passes on the statistics.
     pub fn report_statistics(&self) {
-        self.state.statistics.report(&self.state.table);
+        self.state.local.statistics.report(&self.state.table);
     }
 
     /// Begins to copy the group for a resize, or with `None` ends that.
@@ -127,6 +131,8 @@ impl Keyspace {
     /// Copies about one piece.
     pub fn copy_step(&mut self) -> CopyStep {
         // The records are consistent only between entries.
-        if self.has_work() { CopyStep::Pending } else { source::step(&mut self.state) }
+        let step = if self.has_work() { CopyStep::Pending } else { source::step(&mut self.state) };
+        self.state.table.drop_loaded();
+        step
     }
 }

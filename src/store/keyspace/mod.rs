@@ -1,8 +1,10 @@
 //! The Redis keyspace as a state machine: [`Keyspace`] executes commands, and saves, restores and hashes its records and watches.
 
+pub(crate) mod compaction;
 mod embedded;
 pub(crate) mod hooks;
 mod participant;
+pub(crate) mod storage;
 pub mod transfer;
 
 use super::error::CommandError;
@@ -16,6 +18,7 @@ use crate::commands::scripts::Share;
 use crate::commands::search;
 use crate::commands::state::State;
 use crate::commands::system::catalog::{self, Authority, Internal};
+use crate::commands::system::quota::UNLIMITED;
 use crate::commands::system::{acl, audit};
 use crate::commands::types::blob::collect;
 use crate::commands::types::hashes::deadlines as fields;
@@ -26,17 +29,14 @@ use crate::snapshot::digest::{head_digest, state_digest};
 use crate::snapshot::load::Loader;
 use crate::table::collection::pages;
 use crate::table::extents::Extent;
-use crate::table::format::{self, Header};
 use crate::table::prefetch::Commands;
-use crate::table::saving::Saving;
 use bytes::Bytes;
 use participant::{Announce, Notify, Parts};
 use quorate_core::base::bounds::Bounds;
-use quorate_core::base::{Digest, GROUP_ONE, Origin, Prng, Stamp, level};
+use quorate_core::base::{Digest, GROUP_ONE, Prng, Stamp, level};
 use quorate_core::catalog::{Catalog, Class};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::machine::quota::Eviction;
-use quorate_core::machine::sessions::SectionLengths;
 use quorate_core::machine::{Context, Digestible, Replies, Sessions, StateMachine};
 use quorate_core::wire::hop::SnapshotId;
 use quorate_resp::Op;
@@ -66,6 +66,10 @@ pub struct Keyspace {
     log_time: Stamp,
     announcement: Option<(Announce, Option<Arc<()>>)>,
     notify: Option<Notify>,
+    /// What the next snapshot is for.
+    purpose: storage::SnapshotPurpose,
+    /// What `set_full` has said of the next entry.
+    is_full: bool,
 }
 
 impl Keyspace {
@@ -76,30 +80,12 @@ impl Keyspace {
             table: Table::new(options.key, options.bucket_bits),
             routing: Routing::default(),
             share: None,
-            sandbox: None,
             now: Stamp::ZERO,
-            prng: Prng::from_seed(0),
-            write_prng: Prng::from_seed(0),
-            memory_max: 0,
             level: level::NEWEST,
-            origin: Origin::default(),
-            work: 0,
-            measured: Default::default(),
-            named_reply_bytes: 0,
-            reserve: Reserve::WHOLE,
-            staged: None,
-            upload: None,
-            events: Default::default(),
             crdt: None,
-            models: Default::default(),
-            search: Default::default(),
-            access: Default::default(),
-            mode: Default::default(),
-            held_locks: Vec::new(),
-            source: None,
             is_importing: false,
-            cache: Default::default(),
-            statistics: Default::default(),
+            entry: Default::default(),
+            local: Default::default(),
         };
         Keyspace {
             options,
@@ -111,6 +97,8 @@ impl Keyspace {
             log_time: Stamp::ZERO,
             announcement: None,
             notify: None,
+            purpose: Default::default(),
+            is_full: false,
         }
     }
     /// See [`Store::of_class`](super::Store::of_class).
@@ -118,7 +106,7 @@ impl Keyspace {
         assert_eq!(genesis.version, 0, "replicas start at different later versions");
         self.state.share = Share::of(class, self.options.group);
         let is_byzantine = class.protocol.capabilities().is_byzantine();
-        self.state.search.is_compared = is_byzantine;
+        self.state.local.search.is_compared = is_byzantine;
         self.authority = Some(Authority { cluster: genesis.cluster, is_byzantine, operator: class.operator });
         if class.protocol.capabilities().is_eventual() {
             self.state.crdt = Some(crdt::Replica::load(&self.state));
@@ -129,7 +117,7 @@ impl Keyspace {
     /// Takes the fault model of a class whose protocol may differ from that of the class which the group has joined.
     pub fn follow_protocol(&mut self, class: &Class) {
         let is_byzantine = class.protocol.capabilities().is_byzantine();
-        self.state.search.is_compared = is_byzantine;
+        self.state.local.search.is_compared = is_byzantine;
         self.authority =
             self.authority.map(|old| Authority { is_byzantine, operator: class.operator, ..old });
     }
@@ -157,7 +145,7 @@ impl Keyspace {
     /// The messages and changes of keys that the host has yet to pass to its front ends.
     #[inline]
     pub fn events(&mut self) -> &mut Events {
-        &mut self.state.events
+        &mut self.state.local.events
     }
     /// Panics when an invariant does not hold.
     pub(crate) fn check(&self) {
@@ -187,7 +175,7 @@ impl Keyspace {
             return audit::commands::execute(&mut self.state, frame, true, replies);
         }
         search::begin_entry(&mut self.state, batch);
-        if self.state.cache.follows_use {
+        if self.state.entry.eviction.follows_use {
             eviction::note_reads(&mut self.state, batch);
         }
         let mut commands = Commands::of(batch, replies.is_some());
@@ -242,7 +230,7 @@ impl Keyspace {
             // Only a stale read can get here, and this state was never the class's.
             return Frames::new(batch).for_each(|_| refuse(replies, &self.state.routing.frozen_error()));
         }
-        self.state.search.begin_read();
+        self.state.local.search.begin_read();
         let mut reads = Commands::of(batch, true);
         while let Some(command) = self.next_command(&mut reads, false, Some(replies)) {
             if command.op == Op::Scope {
@@ -308,32 +296,51 @@ impl StateMachine for Keyspace {
 
     fn apply(&mut self, batch: &[u8], context: &Context, replies: Option<&mut Replies>) {
         // Replicas compare their replies, so random choices must be a function of the log too.
-        self.state.prng = Prng::from_seed(context.slot.0);
-        self.state.write_prng = Prng::from_seed(!context.slot.0);
-        self.state.memory_max = context.size_bytes_max;
+        self.state.entry.prng = Prng::from_seed(context.slot.0);
+        self.state.entry.write_prng = Prng::from_seed(!context.slot.0);
+        self.state.entry.is_full = std::mem::take(&mut self.is_full);
+        self.state.entry.memory_max = if self.state.entry.is_full && context.size_bytes_max == 0 {
+            UNLIMITED
+        } else {
+            context.size_bytes_max
+        };
         self.state.level = context.level;
-        self.state.origin = context.origin;
-        (self.state.work, self.state.named_reply_bytes, self.state.reserve) = (0, 0, Reserve::WHOLE);
+        self.state.entry.origin = context.origin;
+        (self.state.entry.work, self.state.entry.named_reply_bytes, self.state.entry.reserve) =
+            (0, 0, Reserve::WHOLE);
         self.operator = context.operator;
         if self.state.routing.writers.is_some() {
             acl::author::begin_entry(&mut self.state, self.authority.is_some_and(|it| it.is_byzantine));
         }
-        if self.state.cache.policy != Eviction::Never || !self.state.table.blobs().uses.is_empty() {
-            return self.run_in_cache(batch, replies);
+        if self.state.entry.eviction.policy != Eviction::Never || !self.state.table.blobs().uses.is_empty() {
+            self.run_in_cache(batch, replies);
+        } else {
+            self.run_guarded(batch, true, replies);
         }
-        self.run_guarded(batch, true, replies);
+        self.state.table.keep_loaded();
     }
 
+    fn purge(&mut self) {
+        self.purge_remains();
+    }
+    fn set_full(&mut self, is_full: bool) {
+        self.is_full = is_full;
+    }
     fn set_eviction(&mut self, policy: Eviction) {
-        self.state.cache.policy = policy;
+        self.state.entry.eviction.policy = policy;
     }
     fn query(&mut self, batch: &[u8], level: u64, replies: &mut Replies) {
         self.state.level = level;
         self.run_guarded(batch, false, Some(replies));
+        self.state.table.keep_loaded();
         self.report_statistics();
     }
     #[inline]
     fn entry_time(&mut self, previous: Stamp, stamp: Stamp, level: u64) -> Stamp {
+        let storage = &self.state.table.storage;
+        if !storage.is_separated && storage.disk.is_some() && level::CAPACITY <= level {
+            self.state.table.separate();
+        }
         match self.state.crdt {
             Some(_) => crdt::entry_time(&mut self.state, previous, stamp, level),
             None => previous.max(stamp),
@@ -352,8 +359,8 @@ impl StateMachine for Keyspace {
         if 0 < self.state.table.field_deadlines().len() {
             fields::purge(&mut self.state, time, count(EXPIRING_FIELD_BYTES_MIN));
         }
-        if self.state.search.is_charged {
-            self.state.search.charge_changes(&mut self.state.table);
+        if self.state.local.search.is_charged {
+            self.state.local.search.charge_changes(&mut self.state.table);
         }
         pages::step(&mut self.state.table);
         collect::step(&mut self.state);
@@ -381,16 +388,17 @@ impl StateMachine for Keyspace {
     }
     #[inline]
     fn has_work(&self) -> bool {
-        self.state.search.has_work() || model::has_work(&self.state) || crdt::has_work(&self.state)
+        self.state.local.search.has_work() || model::has_work(&self.state) || crdt::has_work(&self.state)
     }
     fn work_step(&mut self) {
-        if self.state.search.has_work() {
+        if self.state.local.search.has_work() {
             search::work_step(&mut self.state);
         } else if crdt::has_work(&self.state) {
             crdt::work_step(&mut self.state);
         } else {
             model::work_step(&mut self.state);
         }
+        self.state.table.drop_loaded();
     }
     fn size_bytes(&self) -> u64 {
         self.state.table.used_memory()
@@ -400,12 +408,7 @@ impl StateMachine for Keyspace {
     }
 
     fn begin_snapshot(&mut self, id: SnapshotId, sessions: &Sessions) {
-        let table = &self.state.table;
-        let SectionLengths { lanes, replies, members } = sessions.section_lengths();
-        let header = Header { id, bits: table.bits(), key_check: table.key_check(), lanes, replies, members };
-        let head = format::head(&header, sessions, table.watches(), &self.state.routing);
-        let saving = Saving::new(&head, table.bits(), table.len(), table.memory());
-        self.state.table.begin_saving(saving);
+        self.begin_saving(id, sessions);
     }
     fn snapshot_step(&mut self, budget: usize) -> bool {
         self.state.table.save_step(budget)
@@ -424,7 +427,7 @@ impl StateMachine for Keyspace {
     }
 
     fn begin_restore(&self, id: SnapshotId) -> Loader {
-        Loader::new(id, self.options.key, self.options.bucket_bits)
+        Loader::new(id, self.new_table())
     }
     fn restore_chunk(loader: &mut Loader, chunk: &[u8]) -> Result<(), Damage> {
         loader.feed(chunk)
@@ -434,7 +437,7 @@ impl StateMachine for Keyspace {
     }
     fn install(&mut self, mut loader: Loader) {
         self.state.now = loader.id().stamp;
-        self.state.models.restart();
+        self.state.local.models.restart();
         self.state.routing = loader.take_routing();
         let mut old = std::mem::replace(&mut self.state.table, loader.into_table());
         self.state.table.extents().succeed(old.extents());

@@ -3,9 +3,10 @@
 use crate::routing::Routing;
 use crate::table::Table;
 use crate::table::format::{self, Header};
-use crate::table::saving::Saving;
+use crate::table::saving::{Content, Saving};
 use bytes::Bytes;
 use quorate_core::machine::Sessions;
+use quorate_core::machine::sessions::SectionLengths;
 use quorate_core::wire::hop::SnapshotId;
 
 /// The result of one step of an export.
@@ -17,24 +18,26 @@ pub enum ExportStep {
     Pending,
     /// All chunks were taken.
     Done,
-    /// No export is in progress: it has ended, or a restored snapshot has replaced the state.
+    /// No export is in progress: it has ended, a restored snapshot has replaced the state, or a value cannot be read.
     Abandoned,
 }
 
+pub(crate) fn header(table: &Table, id: SnapshotId, sessions: &Sessions) -> Header {
+    let SectionLengths { lanes, replies, members } = sessions.section_lengths();
+    Header { id, bits: table.bits(), key_check: table.key_check(), lanes, replies, members }
+}
+
 pub(crate) fn begin(table: &mut Table, id: SnapshotId, sessions: &Sessions, routing: &Routing) {
-    let lengths = sessions.section_lengths();
-    let (lanes, replies, members) = (lengths.lanes, lengths.replies, lengths.members);
-    let header = Header { id, bits: table.bits(), key_check: table.key_check(), lanes, replies, members };
-    let head = format::head(&header, sessions, table.watches(), routing);
-    table.replace_export(Some(Saving::new(&head, table.bits(), table.len(), table.memory())));
+    let head = format::head(&header(table, id, sessions), sessions, table.watches(), routing, false);
+    table.replace_export(Some(Saving::new(&head, table, Content::Whole)));
 }
 
 pub(crate) fn step(table: &mut Table, budget: usize) -> ExportStep {
-    let Some((export, buckets)) = table.export() else { return ExportStep::Abandoned };
-    let is_complete = export.ready_bytes() == 0 && export.step(buckets, budget);
+    let Some((export, is_complete)) = table.export_step(budget) else { return ExportStep::Abandoned };
     match export.next_chunk() {
         Some(chunk) => ExportStep::Chunk(chunk),
         None if is_complete => ExportStep::Done,
+        None if export.read_ahead.failure.is_some() => ExportStep::Abandoned,
         None => ExportStep::Pending,
     }
 }

@@ -11,16 +11,20 @@ use crate::Options;
 use crate::error::Damage;
 use crate::routing::Routing;
 use crate::table::fields::Fields;
-use crate::table::format::Header;
+use crate::table::format::{self, Header};
 use crate::table::hidden::is_hidden;
 use crate::table::record::{Kind, Record};
+use crate::table::saving::{Content, Saving};
 use crate::table::{Place, Table, audit};
+use crate::values::Values;
 use bytes::Bytes;
 use quorate_core::base::{Digest, GroupId, Slot, Stamp, Term};
 use quorate_core::catalog::Router;
 use quorate_core::machine::Sessions;
 use quorate_core::wire::hop::SnapshotId;
 use quorate_resp::{database, rdb};
+use std::io;
+use std::sync::Arc;
 
 const STEP_BYTES: usize = 1 << 20;
 
@@ -36,7 +40,12 @@ pub struct Imported {
     table: Table,
     routing: Routing,
     stamp: Stamp,
+    /// Why values could not be written. The records after that were skipped.
+    failure: Option<io::Error>,
 }
+
+/// A key for Redis: the name of its type, and its value if Redis has that type.
+type RedisKey = (rdb::Key, &'static str, Option<rdb::write::Value>);
 
 struct Builder<'a> {
     router: Option<&'a Router>,
@@ -59,6 +68,7 @@ impl<'a> Import<'a> {
             table: Table::new(options.key, options.bucket_bits),
             routing: Routing::of(catalog, catalog.class_of(group).expect("the group is in the catalog")),
             stamp: Stamp::ZERO,
+            failure: None,
         };
         Import {
             parser: Parser::new(),
@@ -70,15 +80,30 @@ impl<'a> Import<'a> {
     #[doc(hidden)]
     pub fn whole(group: GroupId, bucket_bits: u32) -> Import<'a> {
         let table = Table::new(crate::table::HashKey::derive(&[]), bucket_bits);
-        let state = Imported { group, table, routing: Routing::default(), stamp: Stamp::ZERO };
+        let state = Imported { group, table, routing: Routing::default(), stamp: Stamp::ZERO, failure: None };
         Import {
             parser: Parser::new(),
             builder: Builder { router: None, state, counter: Counter::default(), hash: None },
         }
     }
+
+    /// Writes the long values to `values` if they outgrow its cache. The result then needs [`Imported::write_values`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_values(mut self, values: Arc<Values>) -> Import<'a> {
+        let Imported { group, table, .. } = &mut self.builder.state;
+        (table.storage.disk, table.storage.evicts_early) = (Some((values, *group)), true);
+        self
+    }
+
     /// Reads the next bytes, in chunks of any size.
     pub fn feed(&mut self, chunk: &[u8]) -> Result<(), Damage> {
-        self.parser.feed(chunk, &mut self.builder)
+        self.parser.feed(chunk, &mut self.builder)?;
+        let Imported { table, failure, .. } = &mut self.builder.state;
+        if table.storage.has_cold() && failure.is_none() && table.storage.values().is_disk_behind() {
+            *failure = table.storage.values().write_now(false).err();
+        }
+        Ok(())
     }
     /// Checks that the snapshot is complete.
     pub fn finish(self) -> Result<Imported, Damage> {
@@ -91,21 +116,46 @@ impl Imported {
     pub fn keys(&self) -> usize {
         self.table.keys()
     }
-    /// Each key that has not expired, the name of its type, and its value if Redis has that type.
+
+    /// If any long value has left memory, makes all of them durable. The snapshot then only names them.
     #[doc(hidden)]
-    pub fn to_redis(&self) -> impl Iterator<Item = (rdb::Key, &'static str, Option<rdb::write::Value>)> {
-        self.table.used().flat_map(|bucket| bucket.iter()).filter(|record| record.is_listed(self.stamp)).map(
-            |record| {
-                let ((name, database), deadline) =
-                    (database::split(record.key()), Some(record.deadline().0).filter(|at| *at != 0));
-                let key = rdb::Key { database: database.into(), name: name.into(), deadline };
-                (
-                    key,
-                    crate::commands::keys::kind_name(record.view()),
-                    crate::commands::dump::encode(&self.table, record, self.stamp, usize::MAX).ok(),
-                )
-            },
-        )
+    pub fn write_values(&mut self) -> io::Result<()> {
+        self.failure.take().map_or(Ok(()), Err)?;
+        if self.table.storage.has_cold() {
+            let values = self.table.storage.values().clone();
+            values.cache_bytes.set(0);
+            self.table.separate();
+            while values.is_cache_full() {
+                self.table.evict(STEP_BYTES);
+                values.write_now(false)?;
+            }
+            values.write_now(true)?;
+        }
+        Ok(())
+    }
+
+    /// Each key that has not expired.
+    #[doc(hidden)]
+    pub fn to_redis(&self) -> impl Iterator<Item = RedisKey> {
+        (0..self.table.bucket_count()).flat_map(|bucket| self.bucket_to_redis(bucket))
+    }
+    /// The same, but the values that it reads do not stay in memory.
+    #[doc(hidden)]
+    pub fn stream_to_redis(&mut self) -> impl Iterator<Item = RedisKey> {
+        (0..self.table.bucket_count()).flat_map(|bucket| {
+            self.table.drop_loaded();
+            Vec::from_iter(self.bucket_to_redis(bucket))
+        })
+    }
+    fn bucket_to_redis(&self, bucket: usize) -> impl Iterator<Item = RedisKey> {
+        self.table.bucket(bucket).iter().filter(|record| record.is_listed(self.stamp)).map(|record| {
+            let record = self.table.load(record);
+            let ((name, database), deadline) =
+                (database::split(record.key()), Some(record.deadline().0).filter(|at| *at != 0));
+            let key = rdb::Key { database: database.into(), name: name.into(), deadline };
+            let value = crate::commands::dump::encode(&self.table, record, self.stamp, usize::MAX);
+            (key, record.type_name(), value.ok())
+        })
     }
 
     /// The commands that create its indexes.
@@ -128,7 +178,12 @@ impl Imported {
     /// The state as a snapshot at `slot`, in chunks. It keeps the log's time, so expired keys stay expired.
     pub fn snapshot(&mut self, slot: Slot, term: Term) -> (SnapshotId, impl Iterator<Item = Bytes>) {
         let id = SnapshotId { group: self.group, slot, term, stamp: self.stamp };
-        export::begin(&mut self.table, id, &Sessions::default(), &self.routing);
+        let (table, sessions, has_stubs) =
+            (&self.table, Sessions::default(), self.table.storage.is_separated);
+        let header = export::header(table, id, &sessions);
+        let head = format::head(&header, &sessions, table.watches(), &self.routing, has_stubs);
+        let saving = Saving::new(&head, table, if has_stubs { Content::Stubs } else { Content::Whole });
+        self.table.replace_export(Some(saving));
         let next = || loop {
             match export::step(&mut self.table, STEP_BYTES) {
                 ExportStep::Chunk(chunk) => return Some(chunk),
@@ -144,10 +199,11 @@ impl Builder<'_> {
     /// Where the key goes, or `None` if it is skipped.
     fn place(&self, key: &[u8]) -> Result<Option<Place>, Damage> {
         let place = self.state.table.place(key);
-        if self.state.table.find(place, key).is_some() {
+        if self.state.table.peek(place, key).is_some() {
             return Err(Damage::Malformed { at: 0, what: "a key is stored in two buckets" });
         }
-        if key.strip_prefix(audit::PREFIX).and_then(<[u8]>::first) == Some(&audit::TRANSACTIONS) {
+        let is_lock = key.strip_prefix(audit::PREFIX).and_then(<[u8]>::first) == Some(&audit::TRANSACTIONS);
+        if is_lock || self.state.failure.is_some() {
             return Ok(None);
         }
         Ok((is_hidden(key) || self.router.is_none_or(|it| it.group_of(key) == self.state.group))
@@ -156,6 +212,9 @@ impl Builder<'_> {
 }
 
 impl Sink for Builder<'_> {
+    fn stubs(&mut self) -> Result<(), Damage> {
+        Err(Damage::Malformed { at: 0, what: "it is a checkpoint, which lacks the long values" })
+    }
     fn header(&mut self, header: &Header, sessions: Sessions) -> Result<(), Damage> {
         self.state.stamp = header.id.stamp;
         self.counter.header(header, sessions)
@@ -163,7 +222,7 @@ impl Sink for Builder<'_> {
     fn bucket(&mut self, _number: u32) {}
     fn string(&mut self, key: &[u8], value: &[u8], deadline: Stamp) -> Result<(), Damage> {
         if let Some(place) = self.place(key)? {
-            self.state.table.insert(place, Record::string(place.mark, key, value, deadline));
+            self.state.table.insert_saved(place, Record::string(place.mark, key, value, deadline));
         }
         self.counter.string(key, value, deadline)
     }
@@ -175,7 +234,7 @@ impl Sink for Builder<'_> {
     fn record(&mut self, record: Record) -> Result<(), Damage> {
         self.counter.count(&record);
         if let Some(place) = self.place(record.key())? {
-            self.state.table.insert(place, record.placed(place.mark));
+            self.state.table.insert_saved(place, record.placed(place.mark));
         }
         Ok(())
     }
@@ -184,7 +243,9 @@ impl Sink for Builder<'_> {
             fields.set(self.state.table.field_mark(name), name, value);
         }
         if let Some((place, key, kind, deadline, fields)) = self.hash.take_if(|_| last) {
-            self.state.table.insert(place, Record::with_fields(kind, place.mark, &key, fields, deadline));
+            self.state
+                .table
+                .insert_saved(place, Record::with_fields(kind, place.mark, &key, fields, deadline));
         }
         self.counter.field(name, value, last)
     }

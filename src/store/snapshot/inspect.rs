@@ -5,10 +5,11 @@ use crate::Options;
 use crate::error::Damage;
 use crate::table::collection::Type;
 use crate::table::fields::FIELD_OVERHEAD;
-use crate::table::format::Header;
+use crate::table::format::{Header, STRING};
 use crate::table::hidden::is_hidden;
 use crate::table::key_check;
 use crate::table::record::{Kind, RECORD_OVERHEAD, Record, View};
+use crate::values::ValueDigest;
 use quorate_core::base::{Body, Stamp};
 use quorate_core::machine::Sessions;
 use quorate_core::wire::hop::{SnapshotId, StateHead};
@@ -89,6 +90,11 @@ impl Inspection {
         self.counter.summary.bytes += chunk.len() as u64;
         self.parser.feed(chunk, &mut self.counter)
     }
+    /// The digests and lengths of the long values that a checkpoint has named since the last call. The first call starts listing them.
+    #[doc(hidden)]
+    pub fn take_values(&mut self) -> Vec<(ValueDigest, u32)> {
+        self.counter.stubs.replace(Vec::new()).unwrap_or_default()
+    }
     /// How it begins, once that has been fed.
     pub fn header(&self) -> Option<Header> {
         self.counter.summary.header
@@ -130,28 +136,46 @@ pub(crate) struct Counter {
     head: StateHead,
     bucket_records: u64,
     names: BTreeSet<Vec<u8>>,
+    /// The digest and the length of each stub's value, if they are wanted.
+    stubs: Option<Vec<(ValueDigest, u32)>>,
 }
 
 impl Counter {
-    /// Counts a collection or a page.
+    /// Counts a collection, a page or a stub.
     pub fn count(&mut self, record: &Record) {
         self.key(record.key(), record.deadline());
+        *self.count_of(record.kind()) += 1;
         let summary = &mut self.summary;
         summary.memory += record.weight() - record.key().len() as u64 - RECORD_OVERHEAD;
-        let View::Collection(collection) = record.view() else {
-            summary.pages += 1;
-            return;
-        };
-        summary.value_bytes_max = summary.value_bytes_max.max(collection.longest() as u64);
-        match collection.kind() {
-            Type::List => summary.lists += 1,
-            Type::Set => summary.sets += 1,
-            Type::SortedSet => summary.sorted_sets += 1,
-            Type::Stream => summary.streams += 1,
-            Type::Hash => {
-                summary.hashes += 1;
-                summary.fields = summary.fields.saturating_add(collection.len() as u64);
+        let (longest, fields) = match record.cached_view() {
+            Some(View::Collection(it)) => {
+                (it.longest() as u64, if it.kind() == Type::Hash { it.len() as u64 } else { 0 })
             }
+            Some(_) => (0, 0),
+            None => {
+                let stub = record.summary();
+                self.stubs
+                    .iter_mut()
+                    .for_each(|stubs| stubs.extend(record.digest().map(|digest| (digest, stub.len))));
+                (stub.longest.into(), stub.fields())
+            }
+        };
+        summary.value_bytes_max = summary.value_bytes_max.max(longest);
+        summary.fields = summary.fields.saturating_add(fields);
+    }
+    fn count_of(&mut self, kind: u8) -> &mut u64 {
+        let summary = &mut self.summary;
+        match (Kind::from_u8(kind), Type::from_u8(kind)) {
+            (Some(Kind::Json), _) => &mut summary.documents,
+            (Some(Kind::Model), _) => &mut summary.models,
+            (Some(Kind::Versions), _) => &mut summary.histories,
+            (Some(_), _) | (_, Some(Type::Hash)) => &mut summary.hashes,
+            (_, Some(Type::List)) => &mut summary.lists,
+            (_, Some(Type::Set)) => &mut summary.sets,
+            (_, Some(Type::SortedSet)) => &mut summary.sorted_sets,
+            (_, Some(Type::Stream)) => &mut summary.streams,
+            (None, None) if kind == STRING => &mut summary.strings,
+            (None, None) => &mut summary.pages,
         }
     }
     fn key(&mut self, key: &[u8], deadline: Stamp) {
@@ -192,14 +216,7 @@ impl Sink for Counter {
         Ok(())
     }
     fn hash(&mut self, key: &[u8], kind: Kind, deadline: Stamp) -> Result<(), Damage> {
-        *match kind {
-            Kind::Hash | Kind::Counter | Kind::Script | Kind::Index | Kind::Audit | Kind::Users => {
-                &mut self.summary.hashes
-            }
-            Kind::Json => &mut self.summary.documents,
-            Kind::Model => &mut self.summary.models,
-            Kind::Versions => &mut self.summary.histories,
-        } += 1;
+        *self.count_of(kind as u8) += 1;
         self.names.clear();
         self.key(key, deadline);
         Ok(())

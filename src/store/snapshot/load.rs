@@ -7,7 +7,7 @@ use crate::table::fields::Fields;
 use crate::table::format::{self, Header};
 use crate::table::record::{Kind, Record};
 use crate::table::watches::{self, Watches};
-use crate::table::{HashKey, Place, Table};
+use crate::table::{Place, Table};
 use quorate_core::base::{Digest, Stamp};
 use quorate_core::machine::sessions::{SectionLengths, Sessions};
 use quorate_core::wire::hop::SnapshotId;
@@ -18,6 +18,10 @@ pub(crate) type PartialRecord = (Place, Box<[u8]>, Kind, Stamp, Fields);
 /// Who takes what a [`Parser`] finds.
 pub(crate) trait Sink {
     fn header(&mut self, header: &Header, sessions: Sessions) -> Result<(), Damage>;
+    /// Precedes `header` in a checkpoint.
+    fn stubs(&mut self) -> Result<(), Damage> {
+        Ok(())
+    }
     /// Follows `header`.
     fn watches(&mut self, _watches: Watches) {}
     /// Follows `watches`.
@@ -26,7 +30,7 @@ pub(crate) trait Sink {
     fn string(&mut self, key: &[u8], value: &[u8], deadline: Stamp) -> Result<(), Damage>;
     /// A record of any kind that has fields.
     fn hash(&mut self, key: &[u8], kind: Kind, deadline: Stamp) -> Result<(), Damage>;
-    /// A collection or a page.
+    /// A collection, a page or a stub.
     fn record(&mut self, record: Record) -> Result<(), Damage>;
     /// A field of the last hash; `last` for its last. False if the hash has it already.
     fn field(&mut self, name: &[u8], value: &[u8], last: bool) -> bool;
@@ -55,6 +59,7 @@ pub(crate) struct Parser {
     at: u64,
     hasher: blake3::Hasher,
     seen: Option<Bits>,
+    has_stubs: bool,
     /// The last key of the bucket.
     last_key: Option<Vec<u8>>,
 }
@@ -104,6 +109,7 @@ impl Parser {
             at: 0,
             hasher: blake3::Hasher::new(),
             seen: None,
+            has_stubs: false,
             last_key: None,
         }
     }
@@ -158,8 +164,9 @@ impl Parser {
 
     fn header(&mut self, unit: &mut Unit<'_>, sink: &mut impl Sink) -> Read<()> {
         let begins = |magic: &&[u8; 8]| unit.bytes.iter().zip(*magic).all(|(a, b)| a == b);
-        let extra_lengths = format::MAGICS.iter().position(begins).ok_or(Damage::Magic)?;
-        let [knows_members, has_watches, has_routing] = [1, 2, 3].map(|count| count == extra_lengths);
+        let version =
+            format::MAGICS.iter().chain([&format::MAGIC_OF_STUBS]).position(begins).ok_or(Damage::Magic)?;
+        let [knows_members, has_watches, has_routing, has_stubs] = [1, 2, 3, 4].map(|it| it == version);
         if unit.bytes.len() < format::HEADER_BYTES {
             return Ok(None);
         }
@@ -167,9 +174,9 @@ impl Parser {
         need!(unit.take(format::ID_BYTES));
         let (bits, key_check) = (need!(unit.u32()), need!(unit.u64()));
         let (lanes, replies) = (need!(unit.u32()), need!(unit.u32()));
-        let members = if 1 <= extra_lengths { need!(unit.u32()) } else { 0 };
-        let watches = if 2 <= extra_lengths { need!(unit.u32()) as usize } else { 0 };
-        let routing = if has_routing { need!(unit.u32()) as usize } else { 0 };
+        let members = if 1 <= version { need!(unit.u32()) } else { 0 };
+        let watches = if 2 <= version { need!(unit.u32()) as usize } else { 0 };
+        let routing = if 3 <= version { need!(unit.u32()) as usize } else { 0 };
         let header = Header { id, bits, key_check, lanes, replies, members };
         if !(1..=24).contains(&header.bits) {
             return self.malformed("the number of buckets is not between 2^1 and 2^24");
@@ -199,6 +206,8 @@ impl Parser {
         let Some(watches) = Watches::decode(watches) else {
             return self.malformed("the watch table is invalid");
         };
+        self.has_stubs = has_stubs;
+        has_stubs.then(|| sink.stubs()).transpose()?;
         sink.header(&header, sessions)?;
         sink.watches(watches);
         sink.routing(routing);
@@ -250,11 +259,11 @@ impl Parser {
                 sink.string(key, value, deadline)?;
                 self.expect = after;
             }
-            _ if format::is_encoded(kind) => {
+            _ if format::is_encoded(kind) && (kind != format::STUB || self.has_stubs) => {
                 let len = need!(unit.u32());
                 let bytes = need!(unit.take(self.length(len)?));
                 let Some(record) = Record::decode(kind, key, bytes, deadline) else {
-                    return self.malformed("a collection or one of its pages is invalid");
+                    return self.malformed("a collection, a page or a stub is invalid");
                 };
                 sink.record(record)?;
                 self.expect = after;
@@ -326,14 +335,14 @@ pub struct Loader {
 }
 
 impl Loader {
-    /// Expects the snapshot `id` of a store with this key and 2^bits buckets.
-    pub(crate) fn new(id: SnapshotId, key: HashKey, bits: u32) -> Loader {
+    /// Expects the snapshot `id` of a store like that of the empty `table`.
+    pub(crate) fn new(id: SnapshotId, table: Table) -> Loader {
         let builder = Builder {
             wanted: id,
             sessions: Sessions::default(),
             watches: Watches::default(),
             routing: Routing::default(),
-            table: Table::new(key, bits),
+            table,
             bucket: 0,
             hash: None,
         };
@@ -351,6 +360,9 @@ impl Loader {
         // Loaded chunks are not new. Otherwise the next entry would free more chunks here than on the other replicas.
         self.builder.table.blobs_mut().take_recent();
         self.builder.table.pages_mut().take_created();
+        if self.builder.table.storage.is_separated {
+            self.builder.table.follow_checkpoint(self.builder.wanted.slot);
+        }
         Ok(std::mem::take(&mut self.builder.sessions))
     }
     /// The snapshot that is expected.
@@ -389,6 +401,11 @@ impl Builder {
 }
 
 impl Sink for Builder {
+    fn stubs(&mut self) -> Result<(), Damage> {
+        self.table.storage.is_separated = self.table.storage.disk.is_some();
+        let what = "it is a checkpoint, whose long values are in the segments of its node";
+        self.table.storage.is_separated.then_some(()).ok_or(Damage::Malformed { at: 0, what })
+    }
     fn header(&mut self, header: &Header, sessions: Sessions) -> Result<(), Damage> {
         header.check(&self.wanted, self.table.bits(), self.table.key_check())?;
         self.sessions = sessions;
@@ -405,7 +422,7 @@ impl Sink for Builder {
     }
     fn string(&mut self, key: &[u8], value: &[u8], deadline: Stamp) -> Result<(), Damage> {
         let place = self.place(key)?;
-        self.table.insert(place, Record::string(place.mark, key, value, deadline));
+        self.table.insert_saved(place, Record::string(place.mark, key, value, deadline));
         Ok(())
     }
     fn hash(&mut self, key: &[u8], kind: Kind, deadline: Stamp) -> Result<(), Damage> {
@@ -414,8 +431,10 @@ impl Sink for Builder {
     }
     fn record(&mut self, record: Record) -> Result<(), Damage> {
         let place = self.place(record.key())?;
-        self.table.insert(place, record.placed(place.mark));
-        Ok(())
+        let is_stored = self.table.insert_saved(place, record.placed(place.mark));
+        is_stored
+            .then_some(())
+            .ok_or(Damage::Malformed { at: 0, what: "a value that it names is not in the segments" })
     }
     fn field(&mut self, name: &[u8], value: &[u8], last: bool) -> bool {
         let mark = self.table.field_mark(name);
@@ -424,7 +443,7 @@ impl Sink for Builder {
             return false;
         }
         if last && let Some((place, key, kind, deadline, fields)) = self.hash.take() {
-            self.table.insert(place, Record::with_fields(kind, place.mark, &key, fields, deadline));
+            self.table.insert_saved(place, Record::with_fields(kind, place.mark, &key, fields, deadline));
         }
         true
     }

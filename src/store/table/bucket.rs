@@ -78,6 +78,17 @@ impl Buckets {
         let (segment, rank) = (self.segment(at as u32), |mark| rank(Place { bucket: at as u32, mark }));
         Bucket(&segment.slots[segment.position(rank(0))..segment.position(rank_end(rank(u32::MAX)))])
     }
+    /// The records of a bucket. Their keys must stay.
+    pub fn get_mut(&mut self, at: usize) -> impl Iterator<Item = &mut Record> {
+        let (index, rank) = (self.index(at as u32), |mark| rank(Place { bucket: at as u32, mark }));
+        let segment = &mut self.segments[index];
+        let range = segment.position(rank(0))..segment.position(rank_end(rank(u32::MAX)));
+        segment.slots[range].iter_mut().filter(|slot| !slot.is_vacant())
+    }
+    /// The slots of the segment with this index, with the vacant ones. A sweep through them costs nothing for empty buckets.
+    pub fn slots_mut(&mut self, index: usize) -> Option<&mut [Record]> {
+        self.segments.get_mut(index).map(|segment| &mut segment.slots[..])
+    }
     pub fn records(&self) -> impl Iterator<Item = &Record> {
         self.segments.iter().flat_map(|segment| Bucket(&segment.slots).iter())
     }

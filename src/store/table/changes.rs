@@ -2,7 +2,7 @@
 
 use super::collection::Type;
 use super::hidden::is_hidden;
-use super::record::{Kind, Record, View};
+use super::record::{Kind, Record};
 use quorate_core::base::Arrange;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,10 +37,7 @@ impl Changes {
     #[inline(never)]
     fn note_if_covered(&mut self, record: &Record) {
         let key = record.key();
-        let is_document = match record.view() {
-            View::Collection(collection) => collection.kind() == Type::Hash,
-            view => matches!(view, View::Hash(_) | View::Object(Kind::Json, _)),
-        };
+        let is_document = [Type::Hash as u8, Kind::Hash as u8, Kind::Json as u8].contains(&record.kind());
         if !is_document || is_hidden(key) || quorate_resp::database::split(key).1 != 0 {
             return;
         }

@@ -5,11 +5,12 @@
 //! FLUSHALL hands over the old buckets.
 
 use super::bucket::Buckets;
-use super::format;
+use super::format::{self, Form};
 use super::leaf_hasher::LeafHasher;
 use super::merkle::{Tree, leaf_digest};
 use super::originals::Originals;
 use super::prefetch::{GROUP_LEN, Group};
+use super::storage::Storage;
 use quorate_core::base::Digest;
 use quorate_core::base::canary::{self, Canary};
 use std::sync::Arc;
@@ -28,6 +29,10 @@ pub(crate) struct Digesting {
     scratch: Vec<u8>,
     hasher: LeafHasher,
     pub originals: Originals,
+    /// How the digest in progress, or the last one, covers long values.
+    form: Form,
+    /// A share of the buckets and the number of shares. Their values are hashed again, by the next digest and by the one in progress.
+    pub distrusted: [Option<(usize, usize)>; 2],
 }
 
 impl Digesting {
@@ -39,26 +44,40 @@ impl Digesting {
             scratch: Vec::new(),
             hasher: LeafHasher::default(),
             originals: Originals::default(),
+            form: Form::Whole,
+            distrusted: [None; 2],
         }
     }
     /// Begins a digest of the buckets as they are now. The last has been made.
-    pub fn begin(&mut self) {
+    pub fn begin(&mut self, form: Form) {
         assert!(self.frozen.is_none(), "one digest at a time");
+        (self.form, self.distrusted) = (form, [None, self.distrusted[0]]);
         self.tree.begin();
     }
     /// The records of a bucket that have this mark, or all of them, are going to change.
-    pub fn before_change(&mut self, at: usize, buckets: &Buckets, mark: Option<u32>) {
+    pub fn before_change(
+        &mut self,
+        at: usize,
+        buckets: &mut Buckets,
+        storage: &mut Storage,
+        mark: Option<u32>,
+    ) {
         if self.lacks(at) && !canary::on(Canary::DigestAfterChange) && !self.originals.keep(at, buckets, mark)
         {
-            self.hash(&[at], buckets, usize::MAX);
+            self.hash_live(&[at], buckets, storage, usize::MAX);
         }
         self.mark(at);
     }
     /// These buckets, which it lacks, are probably going to change.
-    pub fn before_changes(&mut self, mut numbers: Group<usize>, buckets: &Buckets) {
+    pub fn before_changes(
+        &mut self,
+        mut numbers: Group<usize>,
+        buckets: &mut Buckets,
+        storage: &mut Storage,
+    ) {
         self.originals.retain_short(&mut numbers, buckets);
         if !canary::on(Canary::DigestAfterChange) {
-            self.hash(&numbers, buckets, usize::MAX);
+            self.hash_live(&numbers, buckets, storage, usize::MAX);
         }
     }
     /// The next digest must hash this bucket.
@@ -87,6 +106,9 @@ impl Digesting {
     pub fn waits(&self) -> bool {
         self.frozen.is_none() && 0 < self.tree.leaves_lacking()
     }
+    pub fn is_frozen(&self) -> bool {
+        self.frozen.is_some()
+    }
     /// What is still to be hashed, in nodes of the tree.
     pub fn lacking(&self) -> usize {
         self.tree.lacking()
@@ -96,12 +118,14 @@ impl Digesting {
         self.frozen.take()
     }
     /// Hashes about `budget` bytes of what is lacking; the digest when it is made. `live` are the state's buckets.
-    pub fn step(&mut self, live: &Buckets, mut budget: usize) -> Option<Digest> {
+    pub fn step(&mut self, live: &mut Buckets, storage: &mut Storage, mut budget: usize) -> Option<Digest> {
         let frozen = self.frozen.clone();
-        let buckets = frozen.as_deref().unwrap_or(live);
         while 0 < budget && self.tree.first_pending().is_some() {
             let numbers: Group<usize> = self.tree.pending().take(GROUP_LEN).collect();
-            budget = self.hash(&numbers, buckets, budget);
+            budget = match &frozen {
+                Some(buckets) => self.hash(&numbers, buckets, storage, budget),
+                None => self.hash_live(&numbers, live, storage, budget),
+            };
         }
         self.scratch.shrink_to(SCRATCH_BYTES);
         if 0 < self.tree.leaves_lacking() {
@@ -112,9 +136,40 @@ impl Digesting {
         self.tree.step(budget, |_| unreachable!("no leaf is pending"))
     }
 
+    /// Whether the digest in progress reads long values.
+    pub fn reads_values(&self) -> bool {
+        self.form == Form::Whole && 0 < self.tree.leaves_lacking()
+    }
+
+    /// Like `hash`, but the records keep the digests of their values.
+    fn hash_live(
+        &mut self,
+        numbers: &[usize],
+        live: &mut Buckets,
+        storage: &mut Storage,
+        budget: usize,
+    ) -> usize {
+        if self.form == Form::Whole || storage.long_bytes() == 0 {
+            return self.hash(numbers, live, storage, budget);
+        }
+        let (mut spent, mut count) = (0, 0);
+        while let Some(at) = numbers.get(count).filter(|_| spent < budget) {
+            let distrusts = self.distrusted[1].is_some_and(|(share, shares)| at % shares == share);
+            spent += live.get_mut(*at).map(|record| storage.hash(record, distrusts)).sum::<usize>();
+            count += 1;
+        }
+        self.hash(&numbers[..count], live, storage, budget).saturating_sub(spent)
+    }
+
     /// Reads buckets for their digests until the budget is spent, and returns the rest of it.
-    fn hash(&mut self, numbers: &[usize], buckets: &Buckets, mut budget: usize) -> usize {
-        let Digesting { tree, scratch, hasher, originals, .. } = self;
+    fn hash(
+        &mut self,
+        numbers: &[usize],
+        buckets: &Buckets,
+        storage: &mut Storage,
+        mut budget: usize,
+    ) -> usize {
+        let Digesting { tree, scratch, hasher, originals, form, .. } = self;
         let mut digests = Group::new();
         originals.read(numbers, buckets, &mut |at, records| {
             if !tree.is_pending(at) {
@@ -126,7 +181,7 @@ impl Digesting {
                 1
             } else {
                 scratch.clear();
-                format::bucket(scratch, at as u32, records);
+                format::bucket(scratch, at as u32, records, *form, storage);
                 hasher.add(at, scratch, &mut |at, hash, len| digests.push((at, leaf_digest(hash, len))));
                 BUCKET_COST + scratch.len()
             };

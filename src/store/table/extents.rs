@@ -1,7 +1,7 @@
 //! How large what is stored is: what replies can be long by. It is no part of the state, and no two replicas need agree on it.
 
 use super::bucket::{Bucket, Buckets};
-use super::record::{Record, View};
+use super::record::Record;
 use quorate_core::base::bounds::{Bounds, CLASSES, Class, Classes};
 
 /// Bounds of everything that is stored.
@@ -23,7 +23,7 @@ pub(crate) type Lengths = (u64, u64);
 
 /// No reply has the key of a page.
 fn key_bytes(record: &Record) -> u64 {
-    if matches!(record.view(), View::Page(_)) { 0 } else { record.key().len() as u64 }
+    if record.is_page() { 0 } else { record.key().len() as u64 }
 }
 fn classes((string, record): Lengths) -> Classes {
     Classes { string: Class::of(string), record: Class::of(record) }

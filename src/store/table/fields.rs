@@ -4,6 +4,7 @@
 //! [`ORDERED_MAX`] fields are found by their marks one after another, and removal keeps the order, as Redis does for small hashes.
 //! Above it an index finds them, and removal puts the last field into the hole.
 
+use bytes::{Buf, BufMut};
 use hashbrown::HashTable;
 use quorate_resp::blob::{Reference, is_reference};
 
@@ -69,6 +70,28 @@ impl Fields {
     /// At least the length of the longest name and value.
     pub fn longest(&self) -> usize {
         self.longest
+    }
+
+    pub fn encoded_len(&self) -> usize {
+        4 + self.weight as usize - self.len() * (FIELD_OVERHEAD as usize - 8)
+    }
+    pub fn encode(&self, out: &mut impl BufMut) {
+        out.put_u32_le(self.len() as u32);
+        for field in &self.items {
+            out.put_u32_le(field.name_len);
+            out.put_u32_le(field.value().len() as u32);
+            out.put_slice(&field.bytes);
+        }
+    }
+    /// `None` for bytes that `encode` cannot have written.
+    pub fn decode(mut bytes: &[u8], mark: impl Fn(&[u8]) -> u32) -> Option<Fields> {
+        let mut fields = Fields::default();
+        for _ in 0..bytes.try_get_u32_le().ok()? {
+            let (name, value) = (bytes.try_get_u32_le().ok()?, bytes.try_get_u32_le().ok()?);
+            let (name, value) = (bytes.split_off(..name as usize)?, bytes.split_off(..value as usize)?);
+            fields.set(mark(name), name, value).then_some(())?;
+        }
+        (bytes.is_empty() && 0 < fields.len()).then_some(fields)
     }
 
     /// The values that are references.

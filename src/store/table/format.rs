@@ -17,14 +17,20 @@
 //! object    kind u8 (`record::Kind`), then as a hash                                        (feature level 3)
 //! collection  type u8 (`collection::Type`), then as a string whose value is as in `collection`  (feature level 3)
 //! page      7 u8, then as a string whose value is a node as in `collection`                 (feature level 3)
+//! stub      8 u8, then as a string whose value is as in `record::long`                      (a separated state)
+//! removed   9 u8, then as a string without a value                                          (a delta)
 //! field     name length u32 · value length u32 · name · value                               (in the hash's order)
 //! trailer   2 u8 · records u64 · logical bytes u64 · BLAKE3 of everything before it
 //! ```
+//! The snapshot of a separated state, a *checkpoint*, has the newest magic, and a stub for each long value. A *delta* is the magic `QUODELT1`
+//! and its base's slot u64, followed by a checkpoint that has only the changed and the removed records, and the totals of the whole state.
+//!
 //! A bucket's bytes are canonical: equal buckets have equal bytes, whatever their history. The last 32 bytes of a snapshot are the
 //! BLAKE3 of all bytes before them, so whoever keeps it can check it without knowing the rest.
 
 use super::collection::{Type, pages};
 use super::record::{Kind, Record, View};
+use super::storage::Storage;
 use super::watches::Watches;
 use crate::error::Damage;
 use crate::routing::Routing;
@@ -44,15 +50,22 @@ pub(crate) const MAGIC_OF_WATCHES: &[u8; 8] = b"QUOSNAP4";
 pub(crate) const MAGIC_OF_ROUTING: &[u8; 8] = b"QUOSNAP5";
 /// Oldest first. Each has one more length in its header than the one before it.
 pub(crate) const MAGICS: [&[u8; 8]; 4] = [MAGIC, MAGIC_OF_MEMBERS, MAGIC_OF_WATCHES, MAGIC_OF_ROUTING];
+/// The same of a separated state, which only feature level 5 and above can have. Its header has all three lengths.
+pub(crate) const MAGIC_OF_STUBS: &[u8; 8] = b"QUOSNAP6";
+pub(crate) const MAGIC_OF_DELTA: &[u8; 8] = b"QUODELT1";
+/// The bytes of a delta before its checkpoint.
+pub(crate) const DELTA_BYTES: usize = 16;
+pub(crate) const STUB: u8 = 8;
+pub(crate) const REMOVED: u8 = 9;
 /// A section with the records of a bucket.
 pub(crate) const BUCKET: u8 = 1;
 /// The last section.
 pub(crate) const TRAILER: u8 = 2;
 /// A record that is a string.
 pub(crate) const STRING: u8 = 0;
-/// Whether a record of this type is a collection or a page, and so has the layout of a string.
+/// Whether a record of this type is a collection, a page or a stub, and so has the layout of a string.
 pub(crate) fn is_encoded(kind: u8) -> bool {
-    kind == pages::KIND || Type::from_u8(kind).is_some()
+    kind == pages::KIND || kind == STUB || Type::from_u8(kind).is_some()
 }
 /// Longest key, value or name that a snapshot may have, in bytes; more is damage.
 pub(crate) const LENGTH_MAX: usize = 64 << 20;
@@ -91,7 +104,7 @@ pub(crate) const HEADER_BYTES: usize = ID_BYTES + 4 + 8 + 4 + 4;
 
 /// Which state a snapshot is of that begins so. Sessions and last replies follow, and may be long.
 pub fn id_of(beginning: &[u8]) -> Result<SnapshotId, Damage> {
-    if !MAGICS.iter().any(|magic| beginning.starts_with(*magic)) {
+    if !MAGICS.iter().chain([&MAGIC_OF_STUBS]).any(|magic| beginning.starts_with(*magic)) {
         return Err(Damage::Magic);
     }
     let cut = Damage::Malformed { at: beginning.len() as u64, what: "the header is truncated" };
@@ -113,7 +126,7 @@ pub(crate) fn head_bytes(bytes: &[u8]) -> Option<usize> {
     let more = match bytes.first_chunk()? {
         MAGIC_OF_MEMBERS => 4 + number(HEADER_BYTES)?,
         MAGIC_OF_WATCHES => 8 + number(HEADER_BYTES)? + number(HEADER_BYTES + 4)?,
-        MAGIC_OF_ROUTING => {
+        MAGIC_OF_ROUTING | MAGIC_OF_STUBS => {
             12 + number(HEADER_BYTES)? + number(HEADER_BYTES + 4)? + number(HEADER_BYTES + 8)?
         }
         _ => 0,
@@ -122,11 +135,18 @@ pub(crate) fn head_bytes(bytes: &[u8]) -> Option<usize> {
 }
 
 /// Everything before the first bucket, in the oldest format that can hold it.
-pub(crate) fn head(header: &Header, sessions: &Sessions, watches: &Watches, routing: &Routing) -> Vec<u8> {
+pub(crate) fn head(
+    header: &Header,
+    sessions: &Sessions,
+    watches: &Watches,
+    routing: &Routing,
+    has_stubs: bool,
+) -> Vec<u8> {
     let routing = routing.encode();
     let lengths = [header.members, watches.encoded_len() as u32, routing.len() as u32];
     let format = lengths.iter().rposition(|length| *length != 0).map_or(0, |last| last + 1);
-    let mut out = MAGICS[format].to_vec();
+    let (magic, format) = if has_stubs { (MAGIC_OF_STUBS, lengths.len()) } else { (MAGICS[format], format) };
+    let mut out = magic.to_vec();
     out.put_u32_le(header.id.group.0);
     out.put_u64_le(header.id.slot.0);
     out.put_u64_le(header.id.term.0);
@@ -142,47 +162,93 @@ pub(crate) fn head(header: &Header, sessions: &Sessions, watches: &Watches, rout
     out
 }
 
+/// How long values are written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Form {
+    Whole,
+    /// As stubs, which are only hashed.
+    Stubs,
+    /// As stubs, whose values are stored.
+    StoredStubs,
+}
+
+pub(crate) fn bucket_header(out: &mut impl BufMut, number: u32, records: usize) {
+    let header = u128::from(BUCKET) | u128::from(number) << 8 | (records as u128) << 40;
+    out.put_slice(&header.to_le_bytes()[..9]);
+}
+
+#[inline(always)]
+fn record_header(out: &mut impl BufMut, kind: u8, key: &[u8], deadline: Stamp) {
+    let header = u128::from(kind) | u128::from(deadline.0) << 8 | (key.len() as u128) << 72;
+    out.put_slice(&header.to_le_bytes()[..13]);
+    out.put_slice(key);
+}
+
+#[inline(always)]
+fn put_sized(out: &mut impl BufMut, value: &[u8]) {
+    out.put_u32_le(value.len() as u32);
+    out.put_slice(value);
+}
+
 /// Appends a bucket with these records.
-pub(crate) fn bucket(out: &mut impl BufMut, number: u32, records: &mut [&Record]) {
+pub(crate) fn bucket(
+    out: &mut impl BufMut,
+    number: u32,
+    records: &mut [&Record],
+    form: Form,
+    storage: &mut Storage,
+) {
     if !canary::on(Canary::UnorderedBucket) {
         super::key_order::sort(records);
     }
-    let header = u128::from(BUCKET) | u128::from(number) << 8 | (records.len() as u128) << 40;
-    out.put_slice(&header.to_le_bytes()[..9]);
-    for record in records {
-        let kind = match record.view() {
-            View::String(_) => STRING,
-            View::Hash(_) => Kind::Hash as u8,
-            View::Object(kind, _) => kind as u8,
-            View::Collection(collection) => collection.kind() as u8,
-            View::Page(_) => pages::KIND,
-        };
-        let header =
-            u128::from(kind) | u128::from(record.deadline().0) << 8 | (record.key().len() as u128) << 72;
-        out.put_slice(&header.to_le_bytes()[..13]);
-        out.put_slice(record.key());
-        match record.view() {
-            View::String(value) => {
-                out.put_u32_le(value.len() as u32);
-                out.put_slice(value);
-            }
-            View::Collection(collection) => {
-                out.put_u32_le(collection.encoded_len() as u32);
-                collection.encode(out);
-            }
-            View::Page(page) => {
-                out.put_u32_le(page.node.encoded_len() as u32);
-                page.node.encode(out);
-            }
-            View::Hash(fields) | View::Object(_, fields) => {
-                out.put_u32_le(fields.len() as u32);
-                for field in fields.items() {
-                    out.put_u32_le(field.name().len() as u32);
-                    out.put_u32_le(field.value().len() as u32);
-                    out.put_slice(field.name());
-                    out.put_slice(field.value());
-                }
-            }
+    bucket_header(out, number, records.len());
+    records.iter().for_each(|it| record(out, it, form, storage));
+}
+
+/// Appends a bucket of a delta, unless it would be empty. `removed` is sorted.
+pub(crate) fn changes(
+    out: &mut impl BufMut,
+    number: u32,
+    records: &mut [&Record],
+    mut removed: Vec<Box<[u8]>>,
+    storage: &mut Storage,
+) {
+    super::key_order::sort(records);
+    removed.retain(|key| records.binary_search_by(|record| record.key().cmp(key)).is_err());
+    if !records.is_empty() || !removed.is_empty() {
+        bucket_header(out, number, records.len() + removed.len());
+    }
+    let mut records = records.iter().peekable();
+    for key in removed {
+        while let Some(before) = records.next_if(|record| record.key() < &key[..]) {
+            record(out, before, Form::StoredStubs, storage);
         }
+        record_header(out, REMOVED, &key, Stamp::ZERO);
+        put_sized(out, &[]);
+    }
+    records.for_each(|it| record(out, it, Form::StoredStubs, storage));
+}
+
+#[inline(always)]
+fn record(out: &mut impl BufMut, record: &Record, form: Form, storage: &mut Storage) {
+    if form != Form::Whole && record.is_long() {
+        let digest = if form == Form::Stubs { storage.digest_of(record) } else { storage.store_old(record) };
+        record_header(out, STUB, record.key(), record.deadline());
+        return put_sized(out, &record.encode_stub(digest));
+    }
+    record_header(out, record.kind(), record.key(), record.deadline());
+    match record.cached_view() {
+        None if Kind::from_u8(record.kind()).is_some() => out.put_slice(&storage.read(record)),
+        None => put_sized(out, &storage.read(record)),
+        Some(View::String(value)) => put_sized(out, value),
+        Some(View::Collection(collection)) => {
+            out.put_u32_le(collection.encoded_len() as u32);
+            collection.encode(out);
+        }
+        Some(View::Page(page)) => {
+            out.put_u32_le(page.node.encoded_len() as u32);
+            page.node.encode(out);
+        }
+        Some(View::Hash(fields) | View::Object(_, fields)) => fields.encode(out),
     }
 }

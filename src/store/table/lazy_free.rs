@@ -5,6 +5,7 @@ use super::deadlines::Deadlines;
 use super::fields::Fields;
 use super::originals::Originals;
 use super::record::Record;
+use super::storage::Storage;
 use std::sync::Arc;
 
 /// A hash with more fields than this is dropped in steps.
@@ -14,13 +15,17 @@ const FIELDS_AT_ONCE: usize = 64;
 #[derive(Default)]
 pub(crate) struct Graveyard {
     fields: Vec<Fields>,
-    records: Vec<Vec<Record>>,
+    /// With each list, whether its records hold references to their values. Copies do not.
+    records: Vec<(Vec<Record>, bool)>,
     deadlines: Vec<Deadlines>,
 }
 
 impl Graveyard {
     pub fn is_empty(&self) -> bool {
         self.fields.is_empty() && self.records.is_empty() && self.deadlines.is_empty()
+    }
+    pub fn has_references(&self) -> bool {
+        self.records.iter().any(|(_, have_references)| *have_references)
     }
     pub fn bury_record(&mut self, record: Record) {
         if let Some(fields) = record.into_fields() {
@@ -34,10 +39,12 @@ impl Graveyard {
     }
     /// Whoever is the last to need these buckets gives them here.
     pub fn bury_buckets(&mut self, buckets: Arc<Buckets>) {
-        self.records.extend(Arc::into_inner(buckets).into_iter().flat_map(Buckets::into_slots));
+        self.records.extend(
+            Arc::into_inner(buckets).into_iter().flat_map(Buckets::into_slots).map(|slots| (slots, true)),
+        );
     }
     pub fn bury_originals(&mut self, originals: Originals) {
-        self.records.extend(originals.into_records());
+        self.records.extend(originals.into_records().map(|records| (records, false)));
     }
     pub fn bury_deadlines(&mut self, deadlines: Deadlines) {
         if 0 < deadlines.len() {
@@ -52,7 +59,7 @@ impl Graveyard {
     }
 
     /// Drops about `count` things; how many it did.
-    pub fn step(&mut self, count: usize) -> usize {
+    pub fn step(&mut self, count: usize, storage: &mut Storage) -> usize {
         let mut done = 0;
         while done < count {
             if let Some(fields) = self.fields.last_mut() {
@@ -60,11 +67,14 @@ impl Graveyard {
                 if fields.shed(FIELDS_AT_ONCE) == 0 {
                     self.fields.pop();
                 }
-            } else if let Some(records) = self.records.last_mut() {
+            } else if let Some((records, have_references)) = self.records.last_mut() {
                 done += 1;
                 match records.pop() {
                     Some(record) => {
                         done -= usize::from(record.is_vacant());
+                        if *have_references {
+                            storage.release(&record);
+                        }
                         self.bury_record(record);
                     }
                     None => _ = self.records.pop(),

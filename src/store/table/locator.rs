@@ -27,7 +27,7 @@ impl<'k> Locator<'k> {
     }
     #[inline]
     pub fn find<'t>(&self, table: &'t Table) -> Option<&'t Record> {
-        table.search(self.place).find(|record| self.matches(record))
+        table.search(self.place).find(|record| self.matches(record)).map(|record| table.load(record))
     }
     /// Like `Table::update`.
     #[inline]

@@ -7,11 +7,13 @@
 pub(crate) mod audit;
 pub(crate) mod bits;
 pub(crate) mod bucket;
+mod cache;
 pub(crate) mod changes;
 pub(crate) mod chunks;
 pub(crate) mod collection;
 pub(crate) mod databases;
 pub(crate) mod deadlines;
+pub(crate) mod delta;
 pub(crate) mod digest;
 pub(crate) mod extents;
 pub(crate) mod fields;
@@ -26,8 +28,10 @@ pub(crate) mod merkle;
 pub(crate) mod model;
 pub(crate) mod originals;
 pub(crate) mod prefetch;
+pub(crate) mod read_ahead;
 pub(crate) mod record;
 pub(crate) mod saving;
+pub(crate) mod storage;
 pub(crate) mod timers;
 pub(crate) mod usage;
 pub(crate) mod watches;
@@ -45,10 +49,11 @@ use hidden::Hidden;
 use lazy_free::Graveyard;
 use quorate_core::base::bounds::Bounds;
 use quorate_core::base::{Digest, Stamp};
-use record::Record;
+use record::{CHANGED, NEW, Record, USED};
 use saving::Saving;
 use siphasher::sip::SipHasher13;
 use std::sync::Arc;
+use storage::Storage;
 use timers::Timers;
 use usage::Usage;
 use watches::Watches;
@@ -141,6 +146,18 @@ pub(super) struct Table {
     pages: pages::Index,
     /// Set while a resize copies the table. `clear` ends it.
     pub journal: Option<Box<journal::Journal>>,
+    pub storage: Storage,
+    /// `None` if the next checkpoint must be full.
+    delta: Option<Box<delta::Delta>>,
+}
+
+/// What a change needs of the old value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Access {
+    Edit,
+    Replace,
+    /// The value stays.
+    Deadline,
 }
 
 impl Table {
@@ -173,6 +190,8 @@ impl Table {
             timers: Timers::default(),
             pages: pages::Index::default(),
             journal: None,
+            storage: Storage::default(),
+            delta: None,
         }
     }
 
@@ -325,10 +344,19 @@ impl Table {
 
     /// The record of `key`, expired or not.
     pub fn find(&self, place: Place, key: &[u8]) -> Option<&Record> {
+        self.buckets.find(place, |record| record.key() == key).map(|record| self.load(record))
+    }
+    /// Like `find`, but it may return a stub.
+    pub fn peek(&self, place: Place, key: &[u8]) -> Option<&Record> {
         self.buckets.find(place, |record| record.key() == key)
     }
+    /// A record of this table with its value. It blocks if that is cold and was not prefetched.
+    #[inline(always)]
+    pub fn load<'t>(&'t self, record: &'t Record) -> &'t Record {
+        if record.is_cold() { self.storage.load(record, |name| self.field_mark(name)) } else { record }
+    }
 
-    /// The records whose keys hash to this place.
+    /// The records whose keys hash to this place. Like those of a bucket, they may be stubs.
     #[inline]
     pub fn search(&self, place: Place) -> impl Iterator<Item = &Record> {
         self.buckets.at(place)
@@ -348,9 +376,9 @@ impl Table {
     pub fn overwrite(&mut self, (place, slot): (Place, usize), key: &[u8], value: &[u8]) -> bool {
         self.touch(place);
         let Some(record) = self.buckets.in_slot(place, slot) else { return false };
-        let string = record.plain_string_mut(key);
-        let Some(string) = string.filter(|string| string.len() == value.len()) else { return false };
-        string.copy_from_slice(value);
+        if !record.overwrite(key, value) {
+            return false;
+        }
         if let Some(journal) = &mut self.journal {
             journal.note(place, key);
         }
@@ -372,8 +400,32 @@ impl Table {
         is_noted: bool,
         change: impl FnOnce(&mut Record) -> R,
     ) -> Option<R> {
+        self.change(place, which, (Access::Edit, is_noted), change)
+    }
+    /// Makes `key` a string if it has a record. It does not read the old value.
+    pub fn replace(&mut self, place: Place, key: &[u8], value: &[u8], deadline: Stamp) -> bool {
+        let set = |record: &mut Record| record.set_string(key, value, deadline);
+        let Some(old) = self.change(place, |it| it.key() == key, (Access::Replace, false), set) else {
+            return false;
+        };
+        if let Some(old) = old {
+            self.blobs.remove_values(&old);
+            self.pages.remove(&old);
+            self.graveyard.bury_record(old);
+        }
+        true
+    }
+    #[inline(always)]
+    fn change<R>(
+        &mut self,
+        place: Place,
+        which: impl Fn(&Record) -> bool,
+        (access, is_noted): (Access, bool),
+        change: impl FnOnce(&mut Record) -> R,
+    ) -> Option<R> {
         self.touch(place);
         let record = self.buckets.find_mut(place, which)?;
+        let flags = cache::before_change(record, access, &mut self.storage, &self.hasher);
         let (before, weight, deadline) = (record.lengths(), record.weight(), record.deadline());
         let (was_plain, mut references) = (record.is_plain(), Before::default());
         let mut field_deadline = Stamp::ZERO;
@@ -389,6 +441,8 @@ impl Table {
         self.usage.count(record, -1);
         let result = change(record);
         record.set_place(place);
+        cache::after_change(record, access, flags, &mut self.storage);
+        cache::note_change(&mut self.delta, place);
         if let Some(journal) = &mut self.journal {
             journal.note(place, record.key());
         }
@@ -410,7 +464,7 @@ impl Table {
         Some(result)
     }
 
-    /// Like `update` for a change of only the deadline, so that indexes need not read the record again.
+    /// Like `update` for a change of only the deadline, so that indexes need not read the record again. `change` may get a stub.
     pub fn update_deadline<R>(
         &mut self,
         place: Place,
@@ -418,7 +472,7 @@ impl Table {
         change: impl FnOnce(&mut Record) -> R,
     ) -> Option<R> {
         self.changes.kind = Change::Deadline;
-        let result = self.update(place, key, change);
+        let result = self.change(place, |record| record.key() == key, (Access::Deadline, false), change);
         self.changes.kind = Change::Value;
         result
     }
@@ -433,10 +487,14 @@ impl Table {
     ) -> (R, i64) {
         self.touch(place);
         let record = self.buckets.find_mut(place, |record| record.key() == key);
-        let node = record.and_then(Record::node_mut).expect("a branch lists only pages that exist");
+        let record = record.expect("a branch lists only pages that exist");
+        let flags = cache::before_change(record, Access::Edit, &mut self.storage, &self.hasher);
+        let node = record.node_mut().expect("it is a page");
         let before = node.encoded_len();
         let result = change(node);
         let growth = node.encoded_len() as i64 - before as i64;
+        cache::after_change(record, Access::Edit, flags, &mut self.storage);
+        cache::note_change(&mut self.delta, place);
         self.memory = self.memory.wrapping_add_signed(growth);
         self.pages.add_bytes(growth);
         (result, growth)
@@ -444,7 +502,35 @@ impl Table {
 
     /// Puts a record where there is none of its key.
     pub fn insert(&mut self, place: Place, mut record: Record) {
-        debug_assert!(self.find(place, record.key()).is_none());
+        assert!(!record.is_cold() || self.storage.acquire(&record), "a stub's value is stored");
+        record.set_flags(0, CHANGED | NEW | USED);
+        cache::note_change(&mut self.delta, place);
+        self.add(place, record);
+    }
+    /// Adds a record of a snapshot. Returns false for a stub whose value is not stored.
+    pub fn insert_saved(&mut self, place: Place, mut record: Record) -> bool {
+        if record.is_cold() && !(self.storage.disk.is_some() && self.storage.acquire(&record)) {
+            return false;
+        }
+        if record.is_long()
+            && !record.is_cold()
+            && self.storage.may_evict()
+            && self.storage.values().is_cache_full()
+        {
+            self.storage.store(&mut record);
+            record = record.stub(place.mark, record.key(), self.storage.digest_of(&record));
+        }
+        self.add(place, record);
+        self.storage.publish();
+        true
+    }
+    #[inline(always)]
+    fn add(&mut self, place: Place, mut record: Record) {
+        debug_assert!(self.peek(place, record.key()).is_none());
+        if !record.is_cold() {
+            record.reclassify();
+        }
+        self.storage.count(&record, 1);
         self.len += 1;
         self.touch(place);
         let lengths = record.lengths();
@@ -480,7 +566,12 @@ impl Table {
 
     /// Removes the record of `key` and returns it.
     pub fn take(&mut self, place: Place, key: &[u8]) -> Option<Record> {
-        self.take_where(place, |r| r.key() == key)
+        let record = self.take_where(place, |r| r.key() == key)?;
+        Some(if record.is_cold() {
+            self.storage.inflate(&record, |name| self.field_mark(name))
+        } else {
+            record
+        })
     }
 
     /// Takes out up to `count` of the records that are expired at `now`, the earliest first; how many. `expired` gets each key.
@@ -520,7 +611,9 @@ impl Table {
         let waits = waits || self.export.as_ref().is_some_and(|export| export.waits());
         // To drop much at once keeps everybody waiting as well; but what is to be dropped later must not gather.
         let is_dear = (waits || self.graveyard.is_empty()) && CLEARED_EACH_BYTES < self.memory;
-        if self.len < self.bucket_count() / 2 && !is_dear {
+        let is_ordered =
+            [&self.saving, &self.export].into_iter().flatten().any(|it| it.is_ordered && it.waits());
+        if self.len < self.bucket_count() / 2 && !is_dear && !is_ordered {
             self.clear_each();
         } else {
             self.clear_at_once();
@@ -535,15 +628,18 @@ impl Table {
         self.blobs = Index::default();
         self.timers = Timers::default();
         self.pages = pages::Index::default();
-        (self.len, self.memory, self.journal) = (0, 0, None);
+        self.storage.clear();
+        (self.len, self.memory, self.journal, self.delta) = (0, 0, None, None);
     }
     fn clear_each(&mut self) {
         while let Some(at) = self.used.first() {
             self.used.remove(at);
             self.preserve(at, None);
         }
-        let records = self.take_buckets().into_slots().flatten();
-        records.for_each(|record| self.graveyard.bury_record(record));
+        for record in self.take_buckets().into_slots().flatten() {
+            self.storage.release(&record);
+            self.graveyard.bury_record(record);
+        }
     }
     fn take_buckets(&mut self) -> Buckets {
         let empty = Buckets::new(self.bits());
@@ -560,12 +656,6 @@ impl Table {
         self.graveyard.bury_buckets(buckets);
     }
 
-    /// Drops a record that a string has replaced, in later steps.
-    pub fn bury(&mut self, record: Record) {
-        self.blobs.remove_values(&record);
-        self.pages.remove(&record);
-        self.graveyard.bury_record(record);
-    }
     /// Takes over what an abandoned table still has to drop, and its records.
     pub fn inherit(&mut self, mut other: Table) {
         other.replace_export(None);
@@ -574,17 +664,19 @@ impl Table {
         if let Some(buckets) = other.digesting.thaw() {
             other.graveyard.bury_buckets(buckets);
         }
+        self.storage.inherit(&mut other.storage);
         self.graveyard.bury_originals(other.digesting.originals);
         self.graveyard.join(other.graveyard);
     }
     /// Drops about `count` things that are no longer part of the state; how many.
     pub fn drop_step(&mut self, count: usize) -> usize {
-        if self.graveyard.is_empty() { 0 } else { self.graveyard.step(count) }
+        if self.graveyard.is_empty() { 0 } else { self.graveyard.step(count, &mut self.storage) }
     }
 
     /// Makes the next digest read one of `shares` of the buckets, even if they were not written. Returns whether any is in use.
     pub fn rehash(&mut self, share: usize, shares: usize) -> bool {
         let mut is_any = false;
+        self.digesting.distrusted[0] = Some((share, shares));
         for at in (share..self.used.bound()).step_by(shares).filter(|at| self.used.contains(*at)) {
             self.digesting.mark(at);
             is_any = true;
@@ -593,7 +685,11 @@ impl Table {
     }
     /// Begins a digest of the present records. The last has been made or abandoned.
     pub fn begin_digest(&mut self) {
-        self.digesting.begin();
+        self.digesting.begin(if self.storage.is_separated {
+            format::Form::Stubs
+        } else {
+            format::Form::Whole
+        });
     }
     /// What the digest in the making lacks, in nodes of its tree.
     pub fn digest_lacking(&self) -> usize {
@@ -601,7 +697,7 @@ impl Table {
     }
     /// Hashes about `budget` bytes of what the digest in the making lacks. The digest, when it is made.
     pub fn digest_step(&mut self, budget: usize) -> Option<Digest> {
-        let digest = self.digesting.step(&self.buckets, budget)?;
+        let digest = self.digesting.step(&mut self.buckets, &mut self.storage, budget)?;
         if let Some(buckets) = self.digesting.thaw() {
             self.graveyard.bury_buckets(buckets);
         }
@@ -627,7 +723,11 @@ impl Table {
     }
     /// Saves about `budget` bytes of buckets; true when the snapshot is complete.
     pub fn save_step(&mut self, budget: usize) -> bool {
-        self.saving.as_mut().is_some_and(|saving| saving.step(&self.buckets, budget))
+        let Some(saving) = &mut self.saving else { return false };
+        if let Some(why) = &saving.read_ahead.failure {
+            self.storage.values().fail(why);
+        }
+        saving.step(&mut self.buckets, &mut self.storage, budget)
     }
     /// Ends the snapshot in the making.
     pub fn abandon_saving(&mut self) {
@@ -636,9 +736,12 @@ impl Table {
         }
     }
 
-    /// The export in progress, and the buckets for its next step.
-    pub fn export(&mut self) -> Option<(&mut Saving, &Buckets)> {
-        Some((self.export.as_deref_mut()?, &self.buckets))
+    /// Continues the export in progress, unless it has a chunk ready. Also returns whether it is complete.
+    pub fn export_step(&mut self, budget: usize) -> Option<(&mut Saving, bool)> {
+        let export = self.export.as_deref_mut()?;
+        let is_complete =
+            export.ready_bytes() == 0 && export.step(&mut self.buckets, &mut self.storage, budget);
+        Some((export, is_complete))
     }
     /// Ends the export in progress, and begins `next`.
     pub fn replace_export(&mut self, next: Option<Saving>) {
@@ -659,6 +762,7 @@ impl Table {
         }
         assert_eq!(self.len, self.buckets.records().count());
         self.extents.check(&self.buckets);
+        self.storage.check(self.buckets.records());
         let mut hidden = Hidden::default();
         records().for_each(|(_, record)| hidden.add(record));
         assert_eq!(self.hidden, hidden);
@@ -692,9 +796,11 @@ impl Table {
     /// The records of a bucket that have this mark, or all of them, are going to change.
     #[inline(never)]
     fn preserve(&mut self, at: usize, mark: Option<u32>) {
-        self.digesting.before_change(at, &self.buckets, mark);
+        self.digesting.before_change(at, &mut self.buckets, &mut self.storage, mark);
+        // The checkpoint in progress may leave the flags of these records set.
+        self.delta.iter_mut().for_each(|delta| _ = delta.buckets.insert(at));
         for saving in [&mut self.export, &mut self.saving].into_iter().flatten() {
-            saving.before_change(at, &self.buckets, mark);
+            saving.before_change(at, &self.buckets, &mut self.storage, mark);
         }
     }
 
@@ -705,6 +811,7 @@ impl Table {
     fn take_where(&mut self, place: Place, which: impl FnMut(&Record) -> bool) -> Option<Record> {
         self.touch(place);
         let record = self.buckets.remove(place, which)?;
+        self.note_removal(place, &record);
         self.watches.changed(place);
         self.changes.note(&record);
         let lengths = record.lengths();
@@ -771,6 +878,6 @@ mod tests {
             let place = table.place(b"c");
             table.insert(place, Record::string(place.mark, b"c", value, Stamp::ZERO));
         }
-        assert_eq!((table.len(), table.graveyard.step(1 << 20) < 2 * 256), (1, true));
+        assert_eq!((table.len(), table.drop_step(1 << 20) < 2 * 256), (1, true));
     }
 }

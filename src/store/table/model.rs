@@ -134,7 +134,7 @@ impl Settings {
 /// `None` unless the record is a model.
 #[inline]
 pub(crate) fn reservation(record: &Record) -> Option<Reservation> {
-    let View::Object(Kind::Model, fields) = record.view() else { return None };
+    let View::Object(Kind::Model, fields) = record.cached_view()? else { return None };
     reservation_of(fields)
 }
 

@@ -44,15 +44,25 @@ impl Originals {
         if records.clone().any(|record| COPIED_BYTES_MAX < record.weight()) {
             return false;
         }
+        self.keep_copies(at, mark, records.cloned());
+        true
+    }
+
+    /// Keeps these as the records with this mark, unless it already has some.
+    pub fn keep_copies(&mut self, at: usize, mark: u32, copies: impl Iterator<Item = Record>) {
         if self.0.len() <= at {
             self.0.resize_with((at + 1).next_power_of_two(), Changed::default);
         }
         let changed = &mut self.0[at];
         if let Err(position) = changed.marks.binary_search(&mark) {
             changed.marks.insert(position, mark);
-            changed.records.extend(records.cloned());
+            changed.records.extend(copies);
         }
-        true
+    }
+
+    /// The marks of a bucket whose records have changed, in rising order, and the copies.
+    pub fn of(&self, at: usize) -> (&[u32], &[Record]) {
+        self.0.get(at).map_or((&[], &[]), |changed| (&changed.marks, &changed.records))
     }
 
     /// Of buckets that are about to change, leaves those that must be read first. For the others it starts loading what `keep` needs.
@@ -116,7 +126,7 @@ impl Changed {
 #[cfg(test)]
 mod tests {
     use crate::table::record::Record;
-    use crate::table::saving::Saving;
+    use crate::table::saving::{Content, Saving};
     use crate::table::{HashKey, Table};
     use quorate_core::base::{Prng, Stamp};
 
@@ -136,7 +146,7 @@ mod tests {
             let (mut table, prng) = (Table::new(HashKey([7; 16]), 3), &mut Prng::from_seed(1));
             (0..6000).for_each(|_| change(&mut table, prng));
             table.begin_digest();
-            table.begin_saving(Saving::new(b"", 3, table.len(), table.memory()));
+            table.begin_saving(Saving::new(b"", &table, Content::Whole));
             for _ in 0..4 {
                 let lacking = table.digest_lacking();
                 (0..changes).for_each(|_| change(&mut table, prng));
@@ -160,7 +170,7 @@ mod tests {
             let (mut table, prng) = (Table::new(HashKey([7; 16]), 10), &mut Prng::from_seed(1));
             (0..6000).for_each(|_| change(&mut table, prng));
             table.begin_digest();
-            table.begin_saving(Saving::new(b"", 10, table.len(), table.memory()));
+            table.begin_saving(Saving::new(b"", &table, Content::Whole));
             for _ in 0..groups {
                 let keys = [(); 16].map(|()| prng.below(3000).to_le_bytes()).repeat(2);
                 let places: Vec<_> = keys.iter().map(|key| table.place(key)).collect();

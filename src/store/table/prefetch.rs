@@ -220,12 +220,12 @@ fn find(table: &Table, places: &[Place], found: &mut [Found; GROUP_LEN]) {
 
 /// Lets a digest and a snapshot read these buckets together, rather than one by one as each is about to change.
 #[inline(always)]
-fn preserve(Table { digesting, saving, buckets, .. }: &mut Table, places: &[Place]) {
+fn preserve(Table { digesting, saving, buckets, storage, .. }: &mut Table, places: &[Place]) {
     if digesting.waits() {
-        digesting.before_changes(marked(places, |at| digesting.lacks(at)), buckets);
+        digesting.before_changes(marked(places, |at| digesting.lacks(at)), buckets, storage);
     }
-    if let Some(saving) = saving {
-        saving.before_changes(marked(places, |at| saving.lacks(at)), buckets);
+    if let Some(saving) = saving.as_mut().filter(|saving| !saving.is_ordered) {
+        saving.before_changes(marked(places, |at| saving.lacks(at)), buckets, storage);
     }
 }
 

@@ -3,13 +3,21 @@
 //! It is the state at the slot at which it began. Buckets are written in steps; one that is about to change and has not been written
 //! is written first, or leaves its `originals`. That is all that a write waits for: hashing what was written, and storing it, come
 //! when its chunk is taken. FLUSHALL hands over the old buckets, which then no longer change.
+//!
+//! A table whose values can be on disk always leaves originals, with stubs for long values. So no write waits for a read, and the buckets
+//! come in order, as merging a delta needs.
 
 use super::bits::Bits;
 use super::bucket::Buckets;
-use super::format;
+use super::delta::Delta;
+use super::format::{self, Form};
 use super::lazy_free::Graveyard;
 use super::originals::Originals;
 use super::prefetch::{GROUP_LEN, Group};
+use super::read_ahead::ReadAhead;
+use super::record::{CHANGED, NEW, Record};
+use super::storage::Storage;
+use super::{Place, Table};
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_core::base::canary::{self, Canary};
 use std::collections::VecDeque;
@@ -19,8 +27,21 @@ use std::sync::Arc;
 pub(crate) const CHUNK_BYTES: usize = 128 << 10;
 const TAKEN_MAX: usize = 16;
 
+/// What a snapshot holds.
+pub(crate) enum Content {
+    /// All records with their values.
+    Whole,
+    /// All records, with stubs for long values.
+    Stubs,
+    /// The same, and the next delta begins here. With a delta, only its records.
+    Checkpoint(Option<Delta>),
+}
+
 /// A snapshot in the making.
 pub(crate) struct Saving {
+    content: Content,
+    pub is_ordered: bool,
+    pub read_ahead: ReadAhead,
     saved: Bits,
     /// Invariant: every bucket below it is saved.
     next: usize,
@@ -44,19 +65,22 @@ pub(crate) struct Saving {
 }
 
 impl Saving {
-    /// Begins with a state's encoded `head`, bucket bits, number of records and logical bytes.
-    pub fn new(head: &[u8], bits: u32, records: usize, memory: u64) -> Saving {
-        let buckets = 1 << bits;
+    /// Begins with a state's encoded `head`.
+    pub fn new(head: &[u8], table: &Table, content: Content) -> Saving {
+        let buckets = table.bucket_count();
         let mut out = BytesMut::with_capacity(CHUNK_BYTES * 2);
         out.put_slice(head);
         Saving {
+            content,
+            is_ordered: table.storage.is_separated || table.storage.has_cold(),
+            read_ahead: ReadAhead::default(),
             saved: Bits::new(buckets),
             next: 0,
             buckets,
             frozen: None,
             originals: Originals::default(),
-            records: records as u64,
-            memory,
+            records: table.len() as u64,
+            memory: table.memory(),
             complete: false,
             out,
             chunks: VecDeque::new(),
@@ -68,26 +92,50 @@ impl Saving {
     }
 
     /// The records of a bucket that have this mark, or all of them, are going to change.
-    pub fn before_change(&mut self, at: usize, buckets: &Buckets, mark: Option<u32>) {
-        if self.lacks(at) && !canary::on(Canary::SaveAfterChange) && !self.originals.keep(at, buckets, mark) {
-            self.write(&[at], buckets, usize::MAX);
+    pub fn before_change(&mut self, at: usize, buckets: &Buckets, storage: &mut Storage, mark: Option<u32>) {
+        if !self.lacks(at) || canary::on(Canary::SaveAfterChange) {
+            return;
+        }
+        if let Some(mark) = mark.filter(|_| self.is_ordered) {
+            let is_delta = self.delta().is_some();
+            let records =
+                buckets.at(Place { bucket: at as u32, mark }).filter(|it| !is_delta || it.has(CHANGED));
+            let copy = |record: &Record| {
+                let mut copy = match record.is_long() {
+                    true => record.stub(mark, record.key(), storage.store_old(record)),
+                    false => record.clone(),
+                };
+                copy.set_flags(0, CHANGED);
+                copy
+            };
+            self.originals.keep_copies(at, mark, records.map(copy));
+        } else if !self.originals.keep(at, buckets, mark) {
+            self.write(&[at], buckets, storage, usize::MAX);
         }
     }
     /// These buckets, which it lacks, are probably going to change.
-    pub fn before_changes(&mut self, mut numbers: Group<usize>, buckets: &Buckets) {
+    pub fn before_changes(&mut self, mut numbers: Group<usize>, buckets: &Buckets, storage: &mut Storage) {
         self.originals.retain_short(&mut numbers, buckets);
         if !canary::on(Canary::SaveAfterChange) {
-            self.write(&numbers, buckets, usize::MAX);
+            self.write(&numbers, buckets, storage, usize::MAX);
         }
+    }
+    fn delta(&self) -> Option<&Delta> {
+        if let Content::Checkpoint(delta) = &self.content { delta.as_ref() } else { None }
     }
     /// Whether this bucket of the state is still to be saved.
     #[inline]
     pub fn lacks(&self, at: usize) -> bool {
-        self.frozen.is_none() && !self.saved.contains(at)
+        self.frozen.is_none()
+            && !self.saved.contains(at)
+            && self.delta().is_none_or(|it| it.buckets.contains(at))
     }
     /// Whether buckets of the state are still to be saved.
     pub fn waits(&self) -> bool {
         self.frozen.is_none() && !self.complete
+    }
+    pub fn is_frozen(&self) -> bool {
+        self.frozen.is_some()
     }
     /// The state drops all its buckets: keeps them if they are what is being saved.
     pub fn freeze(&mut self, buckets: &Arc<Buckets>) {
@@ -97,23 +145,84 @@ impl Saving {
     }
     /// How much of the state was not taken yet, in logical bytes, which are more than are written.
     pub fn lacking(&self) -> u64 {
-        self.memory.saturating_sub(self.taken_bytes)
+        match self.content {
+            Content::Whole => self.memory.saturating_sub(self.taken_bytes),
+            _ => (u128::from(self.memory) * (self.buckets - self.next) as u128 / self.buckets as u128) as u64,
+        }
     }
     /// Saves about `budget` bytes of what is left; true when all is saved. `live` are the state's buckets.
-    pub fn step(&mut self, live: &Buckets, mut budget: usize) -> bool {
+    pub fn step(&mut self, live: &mut Buckets, storage: &mut Storage, mut budget: usize) -> bool {
         let frozen = self.frozen.take();
-        let buckets = frozen.as_deref().unwrap_or(live);
         while self.next < self.buckets && 0 < budget {
-            let group = self.next..self.buckets.min(self.next + GROUP_LEN.min(budget));
-            let unsaved: Group<usize> = group.clone().filter(|at| !self.saved.contains(*at)).collect();
-            budget = self.write(&unsaved, buckets, budget).saturating_sub(group.len());
-            self.next = unsaved.iter().copied().find(|at| !self.saved.contains(*at)).unwrap_or(group.end);
+            let mut numbers = self.next_numbers(budget);
+            if self.is_ordered {
+                budget = budget.saturating_sub(self.prepare(
+                    &mut numbers,
+                    live,
+                    frozen.as_deref(),
+                    storage,
+                    budget,
+                ));
+            }
+            let Some(&last) = numbers.last() else { break };
+            numbers.retain(|at| !self.saved.contains(*at));
+            let marks = Vec::from_iter(numbers.iter().map(|at| self.originals.of(*at).0.to_vec()));
+            let buckets = frozen.as_deref().unwrap_or(live);
+            budget =
+                self.write(&numbers, buckets, storage, budget.max(1)).saturating_sub(numbers.len().max(1));
+            self.next = numbers.iter().copied().find(|at| !self.saved.contains(*at)).unwrap_or(last + 1);
+            if matches!(self.content, Content::Checkpoint(_)) && frozen.is_none() {
+                for (at, marks) in numbers.iter().zip(marks).filter(|(at, _)| **at < self.next) {
+                    for record in live.get_mut(*at) {
+                        let has_changed_since = marks.binary_search(&record.mark()).is_ok();
+                        record.set_flags(if has_changed_since { NEW } else { NEW | CHANGED }, 0);
+                    }
+                }
+            }
         }
         self.frozen = frozen;
         if self.next == self.buckets && !self.complete {
             self.finish();
         }
         self.complete
+    }
+    fn next_numbers(&mut self, budget: usize) -> Group<usize> {
+        let count = GROUP_LEN.min(budget);
+        let numbers: Group<usize> = match self.delta() {
+            Some(delta) => delta.buckets.from(self.next).take(count).collect(),
+            None => (self.next..self.buckets).take(count).collect(),
+        };
+        self.next = numbers.first().copied().unwrap_or(self.buckets);
+        numbers
+    }
+    /// Stores or prefetches the values of these buckets, and leaves the buckets that can be written now. Returns the bytes that it has stored.
+    fn prepare(
+        &mut self,
+        numbers: &mut Group<usize>,
+        live: &mut Buckets,
+        frozen: Option<&Buckets>,
+        storage: &mut Storage,
+        budget: usize,
+    ) -> usize {
+        let (mut stored, mut count) = (0, 0);
+        if matches!(self.content, Content::Whole) {
+            let (buckets, originals) = (frozen.unwrap_or(live), &self.originals);
+            let records = |at| buckets.get(at).iter().chain(originals.of(at).1);
+            let end = self.read_ahead.ready_until(self.next..self.buckets, storage, records);
+            count = numbers.partition_point(|at| *at < end);
+        } else {
+            while let Some(at) =
+                numbers.get(count).filter(|_| stored < budget && !storage.values().is_disk_behind())
+            {
+                let marks = self.originals.of(*at).0;
+                let is_due =
+                    |record: &&mut Record| frozen.is_none() && marks.binary_search(&record.mark()).is_err();
+                stored += live.get_mut(*at).filter(is_due).map(|record| storage.store(record)).sum::<usize>();
+                count += 1;
+            }
+        }
+        numbers.truncate(count);
+        stored
     }
     /// The next chunk that is ready.
     pub fn next_chunk(&mut self) -> Option<Bytes> {
@@ -139,12 +248,18 @@ impl Saving {
     }
 
     /// Saves buckets until the budget is spent, and returns the rest of it.
-    fn write(&mut self, numbers: &[usize], buckets: &Buckets, mut budget: usize) -> usize {
+    fn write(
+        &mut self,
+        numbers: &[usize],
+        buckets: &Buckets,
+        storage: &mut Storage,
+        mut budget: usize,
+    ) -> usize {
         let mut originals = std::mem::take(&mut self.originals);
         originals.read(numbers, buckets, &mut |at, records| {
-            if self.saved.insert(at) && !records.is_empty() {
+            if self.saved.insert(at) {
                 let before = self.out.len();
-                format::bucket(&mut self.out, at as u32, records);
+                self.write_bucket(at as u32, records, storage);
                 let written = self.out.len() - before;
                 if CHUNK_BYTES <= self.out.len() {
                     self.cut(written);
@@ -156,7 +271,20 @@ impl Saving {
         self.originals = originals;
         budget
     }
+    fn write_bucket(&mut self, number: u32, records: &mut [&Record], storage: &mut Storage) {
+        match &mut self.content {
+            Content::Checkpoint(Some(delta)) => {
+                let mut changed: Group<&Record> =
+                    records.iter().copied().filter(|it| it.has(CHANGED)).collect();
+                format::changes(&mut self.out, number, &mut changed, delta.take_removed(number), storage);
+            }
+            _ if records.is_empty() => {}
+            Content::Whole => format::bucket(&mut self.out, number, records, Form::Whole, storage),
+            _ => format::bucket(&mut self.out, number, records, Form::StoredStubs, storage),
+        }
+    }
     fn finish(&mut self) {
+        self.read_ahead = ReadAhead::default();
         self.out.put_u8(format::TRAILER);
         self.out.put_u64_le(self.records);
         self.out.put_u64_le(self.memory);

@@ -13,7 +13,7 @@ pub(crate) struct Timers {
 /// A model's first field begins with its timer, or with 0 if it has none.
 #[inline]
 fn timer(record: &Record) -> Option<Stamp> {
-    let View::Object(Kind::Model, fields) = record.view() else { return None };
+    let View::Object(Kind::Model, fields) = record.cached_view()? else { return None };
     Some(Stamp(u64::from_le_bytes(*fields.items().first()?.value().first_chunk()?)))
 }
 

@@ -258,10 +258,10 @@ fn lasting_size(record: &Record) -> u64 {
 
 /// The logical bytes of a key with its value, and with the chunks of its large values.
 pub(crate) fn size(record: &Record) -> u64 {
-    let large: usize = match record.view() {
-        View::String(bytes) => Reference::parse(bytes).map_or(0, Reference::len),
-        View::Hash(fields) | View::Object(_, fields) => fields.referenced_bytes(),
-        View::Collection(_) | View::Page(_) => 0,
+    let large: usize = match record.cached_view() {
+        Some(View::String(bytes)) => Reference::parse(bytes).map_or(0, Reference::len),
+        Some(View::Hash(fields) | View::Object(_, fields)) => fields.referenced_bytes(),
+        Some(View::Collection(_) | View::Page(_)) | None => 0,
     };
     record.size() + large as u64
 }

@@ -45,7 +45,10 @@ impl Pair {
         let entry = Entry { memory_mib_max: self.memory_mib_max, ..entry };
         let mut replies = replies_to(&mut self.store, &entry);
         self.silent.apply(&entry, None);
-        assert_eq!((self.work(), self.store.digest()), (state(&mut self.silent).work, self.silent.digest()));
+        assert_eq!(
+            (self.work(), self.store.digest()),
+            (state(&mut self.silent).entry.work, self.silent.digest())
+        );
         replies.split_off(if self.scope.is_empty() { 0 } else { "+OK | ".len() })
     }
     fn ask(&mut self, line: &str) -> String {
@@ -57,7 +60,7 @@ impl Pair {
         (self.memory_mib_max, self.scope) = limits;
     }
     fn work(&mut self) -> u64 {
-        state(&mut self.store).work
+        state(&mut self.store).entry.work
     }
     fn push(&mut self, key: &str, round: u64, worker: u64) -> String {
         self.ask(&format!("MODEL.PUSH {key} {round} {worker} {}", "AAAA".repeat(5000)))
@@ -124,7 +127,7 @@ fn an_entry_a_transaction_and_a_script_cannot_repeat_a_search_without_end() {
 
         let search = format!("LREM l 0 {absent}");
         let (state, mut replies) = (state(&mut pair.store), Replies::default());
-        state.work = MEASURED_MAX - 1;
+        state.entry.work = MEASURED_MAX - 1;
         let body = [batch_of(&[&search, &search, "INCR n", "LLEN l"]), exec(1, 0, &batch_of(&["INCR n"]))];
         batch::Reader::new(&body.concat()).for_each(|command| execute(state, &command, Some(&mut replies)));
         let text = render(&[b"*5\r\n", &replies.bytes[..]].concat()).unwrap().0;

@@ -155,6 +155,9 @@ impl lead::Control for Hierarchical {
             .iter_mut()
             .for_each(|representative| lead::Control::excuse_silence(&mut representative.core, until));
     }
+    fn trim_log(&mut self, through: Slot) {
+        lead::Control::trim_log(&mut self.raft, through);
+    }
     fn announce_commit(&mut self) {
         lead::Control::announce_commit(&mut self.raft);
     }

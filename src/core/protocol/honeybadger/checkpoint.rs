@@ -88,6 +88,8 @@ pub(super) struct Checkpointer {
     epoch_end: Slot,
     /// The bytes of the entries since the last slot at which a snapshot was due.
     bytes: u64,
+    /// A marker since then has asked for one.
+    is_snapshot_due: bool,
     checkpoints: Checkpoints,
     members: Reconfiguration,
     transfer: Transfer,
@@ -156,6 +158,7 @@ impl Checkpointer {
         let stamp = self.position.stamp.max(entry.stamp);
         self.position = Position { slot, stamp, next_epoch: term.0 + u64::from(is_last) };
         self.bytes += entry.body.len() as u64;
+        self.is_snapshot_due |= crate::wire::compaction::wants_snapshot(&entry);
         out.commit(entry);
         if is_last {
             self.end_epoch(term, is_boundary, out);
@@ -166,10 +169,11 @@ impl Checkpointer {
         let slot = self.position.slot;
         let previous = std::mem::replace(&mut self.epoch_end, slot);
         let passes = |every: u64| previous.0 / every < slot.0 / every;
-        let wants_snapshot = passes(self.options.snapshot_every) || self.options.snapshot_bytes <= self.bytes;
+        let is_long = std::mem::take(&mut self.is_snapshot_due) || self.options.snapshot_bytes <= self.bytes;
+        let wants_snapshot = passes(self.options.snapshot_every) || is_long;
         let (period, newest) = (self.options.snapshot_every, self.checkpoints.snapshot.0);
         let is_skipped = wants_snapshot
-            && self.bytes < self.options.snapshot_bytes
+            && !is_long
             && self.checkpoints.spacing.skips(Slot(newest - newest % period), slot, period, self.bytes);
         if wants_snapshot || is_boundary {
             self.retention.trail.pending_bytes += std::mem::take(&mut self.bytes);

@@ -54,6 +54,7 @@ pub use epochs::epoch_id;
 pub use evidence::InvalidShare;
 pub use message::{Bits, Content, Message, Shard, Vote};
 pub use options::WINDOW;
+pub(crate) use options::usual_sizes;
 pub use proposal::Proposal;
 pub use replica::HoneyBadger;
 

@@ -2,6 +2,7 @@
 
 use super::proposal::{PROPOSAL_BATCHES_MAX, PROPOSAL_BYTES_MAX};
 use crate::limits::{APPEND_BYTES_MAX, FRAME_BYTES_MAX, KIB, MIB};
+use crate::protocol::pbft::Sizes;
 use crate::protocol::registry::Settings;
 
 /// A replica takes part in this many epochs from its first unfinished one on, and drops the messages of later ones. Equal on all replicas.
@@ -29,15 +30,17 @@ pub(super) fn step_bytes_max(settings: &Settings) -> usize {
     STEP_BYTES_MAX.min(settings.pbft.new_view_bytes_max)
 }
 
+pub(crate) fn usual_sizes(settings: &Settings) -> Sizes {
+    // An epoch holds up to 8 MiB, whatever the number of members.
+    Sizes { message_bytes_max: 8 * MIB / settings.quorum.n(), proposals_max: usize::MAX, ..Sizes::usual() }
+}
+
 impl Options {
     pub fn from_settings(settings: &Settings) -> Options {
         let sizes = settings.pbft.sizes;
         let bytes_max = MIB.min(step_bytes_max(settings).saturating_sub(STEP_OVERHEAD_BYTES));
         Options {
-            // An epoch holds up to 8 MiB, whatever the number of members.
-            proposal_bytes: sizes
-                .map_or(8 * MIB / settings.quorum.n(), |s| s.message_bytes_max)
-                .min(bytes_max),
+            proposal_bytes: sizes.unwrap_or(usual_sizes(settings)).message_bytes_max.min(bytes_max),
             proposal_batches_max: sizes.map_or(usize::MAX, |s| s.proposals_max).min(PROPOSAL_BATCHES_MAX),
             read_bytes: sizes.map_or(usize::MAX, |s| s.message_bytes_max).min(APPEND_BYTES_MAX),
             memory_mib_max: settings.memory_mib_max,

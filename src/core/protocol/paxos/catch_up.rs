@@ -375,7 +375,8 @@ impl Replica {
         }
         self.learner.note_applied(slot);
         let (now, grown, patience) = (self.now, self.learner.grown(), self.options.election_max * 4);
-        let mut floor = Slot(slot.0.saturating_sub(self.options.trailing_entries));
+        let usual = Slot(slot.0.saturating_sub(self.options.trailing_entries));
+        let mut floor = usual.max(self.trimmed.min(Slot(slot.0.saturating_sub(1))));
         for serving in self.peers.iter_mut().filter_map(|peer| peer.serving.as_mut()) {
             serving.needs.take_if(|(_, limit)| *limit < grown || patience < now.since(serving.asked));
             floor = serving.needs.map_or(floor, |(above, _)| floor.min(above));

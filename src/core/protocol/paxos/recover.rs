@@ -143,6 +143,7 @@ impl Replica {
             me,
             generation: base.generation,
             memory_mib_max: setup.memory_mib_max,
+            trimmed: Slot::ZERO,
             cluster: base.cluster,
             prng: Prng::from_seed(seed),
             now,

@@ -158,6 +158,9 @@ impl lead::Control for Paxos {
     fn set_timeout(&mut self, timeout: std::time::Duration) {
         self.replica.options.set_election_timeout(timeout);
     }
+    fn trim_log(&mut self, through: Slot) {
+        self.replica.trimmed = through;
+    }
     /// A slot that it leaves undecided would block the others for a back-off.
     fn is_drained(&self) -> bool {
         self.replica.is_draining && (self.proposers().next().is_none() || !self.is_connected())
@@ -201,6 +204,9 @@ impl lead::Control for MultiPaxos {
     }
     fn set_eligible(&mut self, is_eligible: bool) {
         self.set_fitness(Some(is_eligible), self.replica.room);
+    }
+    fn trim_log(&mut self, through: Slot) {
+        self.replica.trimmed = through;
     }
     fn is_transferring(&self) -> bool {
         self.has_transfer()

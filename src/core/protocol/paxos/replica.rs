@@ -56,6 +56,8 @@ pub struct Replica {
     pub(super) generation: u32,
     /// See `Entry::memory_mib_max`.
     pub(super) memory_mib_max: u32,
+    /// See `Lead::trim_log`.
+    pub(super) trimmed: Slot,
     pub(super) cluster: ClusterId,
     pub(super) prng: Prng,
     /// The time of the last call.

@@ -50,6 +50,8 @@ pub(super) struct Checkpoints {
     kept: SortedMap<Slot, Option<Digest>>,
     /// Bytes of the values that were executed since the last slot of a snapshot.
     pub bytes: u64,
+    /// A marker since then has asked for one.
+    pub is_snapshot_due: bool,
     /// What was signed of the own states with the present key: whoever asks again costs no signature.
     said: SortedMap<Vote, HybridSignature>,
     /// The newest own snapshot on stable storage.
@@ -76,6 +78,7 @@ impl Checkpoints {
             signed: SortedMap::new(),
             kept: SortedMap::new(),
             bytes: 0,
+            is_snapshot_due: false,
             said: SortedMap::new(),
             snapshot,
             asked_snapshot: snapshot,
@@ -139,6 +142,7 @@ impl Checkpoints {
     /// Replicas may take a snapshot at this slot. `period` is `Options::snapshot_every`.
     pub fn keep(&mut self, slot: Slot, period: u64) {
         self.trail.pending_bytes += std::mem::take(&mut self.bytes);
+        self.is_snapshot_due = false;
         let own = self.own(slot);
         self.kept.entry(slot).or_insert(own);
         let oldest = self.kept.range(..=self.stable.slot).nth_back(KEPT_MAX - 1).map(|(slot, _)| *slot);
@@ -207,7 +211,7 @@ impl Pbft {
     fn begin_snapshot(&mut self, slot: Slot) -> bool {
         let Options { snapshot_every, snapshot_bytes, .. } = self.options;
         let ends_epoch = self.boundary() == Some(slot) || self.epochs.base.slot == slot;
-        let is_long = snapshot_bytes <= self.checkpoints.bytes;
+        let is_long = self.checkpoints.is_snapshot_due || snapshot_bytes <= self.checkpoints.bytes;
         if !(ends_epoch || is_long || slot.0.is_multiple_of(snapshot_every)) {
             return false;
         }

@@ -8,6 +8,7 @@ use crate::crypto::Signature;
 use crate::crypto::sign::OPERATOR;
 use crate::protocol::bft::report_bad_request;
 use crate::protocol::{FaultKind, Outbox, RefusalKind, Room};
+use crate::wire::compaction;
 use crate::wire::members::Amendment;
 use crate::wire::pbft::{self, Message, NULL, Note, Phase, Proposal, Vote};
 use crate::wire::{Batch, Entry, EntryKind};
@@ -563,6 +564,7 @@ impl Pbft {
         let is_shed = place.is_some_and(|place| place.is_shed(digest));
         let shed_bytes = place.map_or(0, |place| place.shed_bytes);
         self.checkpoints.bytes += entry.body.len().max(shed_bytes) as u64;
+        self.checkpoints.is_snapshot_due |= compaction::wants_snapshot(&entry);
         self.slots.pass(entry.slot);
         self.peers.progressed(now, accepted);
         if let Some(accepted) = accepted.filter(|_| self.begun < entry.slot) {

@@ -27,7 +27,7 @@ pub struct Settings {
     pub new_view_bytes_max: usize,
     /// Whether the cluster's keys are post-quantum.
     pub post_quantum: bool,
-    /// Replaces the default sizes. Only the simulator sets it.
+    /// Replaces the default sizes.
     pub sizes: Option<Sizes>,
 }
 
@@ -50,6 +50,23 @@ pub struct Sizes {
     pub origin_batches_max: usize,
     /// Executed entries that stay in memory.
     pub cache_entries_max: usize,
+}
+
+impl Sizes {
+    /// Those of the default options.
+    pub(crate) fn usual() -> Sizes {
+        let options = Options::default();
+        Sizes {
+            window: options.window,
+            checkpoint_every: options.checkpoint_every,
+            snapshot_every: options.snapshot_every,
+            snapshot_bytes: options.snapshot_bytes,
+            proposals_max: options.proposals_max,
+            message_bytes_max: options.message_bytes_max,
+            origin_batches_max: options.origin_batches_max,
+            cache_entries_max: options.cache_entries_max,
+        }
+    }
 }
 
 impl Options {

@@ -101,6 +101,8 @@ pub struct Raft {
     generation: u32,
     /// See `Entry::memory_mib_max`.
     memory_mib_max: u32,
+    /// See `Lead::trim_log`.
+    trimmed: Slot,
     cluster: ClusterId,
     configurations: Configurations,
     prng: Prng,

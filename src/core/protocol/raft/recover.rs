@@ -217,6 +217,7 @@ impl Raft {
             cluster: ClusterId::default(),
             generation: 0,
             memory_mib_max: 0,
+            trimmed: Slot::ZERO,
             configurations,
             now,
             term,

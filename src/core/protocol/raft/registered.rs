@@ -97,6 +97,9 @@ impl lead::Control for Raft {
     fn set_eligible(&mut self, is_eligible: bool) {
         self.set_eligible(is_eligible);
     }
+    fn trim_log(&mut self, through: Slot) {
+        self.trimmed = through;
+    }
     fn is_transferring(&self) -> bool {
         self.is_transferring()
     }

@@ -230,8 +230,8 @@ impl Raft {
         self.note_applied(slot);
         self.writes.snapshot(slot);
         self.recount = true;
-        let floor = self
-            .kept_above(now, Slot(slot.0.saturating_sub(self.tail.scaled(self.options.trailing_entries))));
+        let usual = Slot(slot.0.saturating_sub(self.tail.scaled(self.options.trailing_entries)));
+        let floor = self.kept_above(now, usual.max(self.trimmed.min(Slot(slot.0.saturating_sub(1)))));
         if self.tail.floor().slot < floor {
             self.tail.compact(floor);
             self.write_floor(self.tail.floor(), false, out);

@@ -8,6 +8,8 @@ use quorate_runtime::io::Driver;
 impl Take {
     /// Counts a new connection as open. At the limit, it displaces one that has not authenticated, of this front end if it can.
     pub(super) fn admit(&mut self, driver: &mut dyn Driver) -> bool {
+        // Otherwise the same connection would make room for two.
+        self.displace_for_others(driver);
         let limit = self.desk.options.connections_max;
         // The displaced connection counts until it is closed, a turn later.
         let has_displaced = limit as u64 <= self.desk.fronts.open()

@@ -19,8 +19,8 @@ const MATCHING_STEPS_MAX: usize = 1 << 24;
 
 type Section = (&'static str, fn(&Desk) -> String);
 
-/// In the order of Redis.
-const SECTIONS: [Section; 12] = [
+/// In the order of Redis, which has no `Storage`.
+const SECTIONS: [Section; 13] = [
     ("Server", server),
     ("Clients", clients),
     ("Memory", memory),
@@ -32,6 +32,7 @@ const SECTIONS: [Section; 12] = [
     ("Commandstats", commands),
     ("Errorstats", errors),
     ("Cluster", cluster),
+    ("Storage", storage),
     ("Keyspace", keyspace),
 ];
 
@@ -120,6 +121,20 @@ fn memory(desk: &Desk) -> String {
 /// The policy of the default class.
 fn eviction(desk: &Desk) -> Eviction {
     desk.groups.routes().map_or(Eviction::Never, |it| it.router.catalog().eviction(it.router.class_of(b"")))
+}
+
+fn storage(desk: &Desk) -> String {
+    let figures = desk.fronts.statistics().storage.get().map(|it| it.figures()).unwrap_or_default();
+    let numbers = [
+        ("ram_resident_bytes", figures.resident_bytes),
+        ("ram_limit_bytes", figures.ram_limit_bytes),
+        ("cache_bytes", figures.cache_bytes),
+        ("cache_limit_bytes", figures.cache_limit_bytes),
+        ("cache_hits", figures.cache_hits),
+        ("cold_reads", figures.cold_reads),
+        ("values_disk_bytes", figures.disk_bytes),
+    ];
+    lines(&numbers.map(|(name, number)| (name, number.to_string())))
 }
 
 fn cpu(_: &Desk) -> String {

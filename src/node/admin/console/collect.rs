@@ -34,6 +34,8 @@ pub(in crate::admin) async fn overview(context: &Context) -> Response {
     let all: Vec<_> = all.collect();
     let threads = all.iter().filter_map(|(node, id)| Some((id.to_string(), json!(threads.get(node)?))));
     let threads = Value::from_iter(threads);
+    let storage = peers::state(context).storage.clone();
+    let storage = Value::from_iter(all.iter().map(|(node, id)| (id.to_string(), json!(storage.get(node)))));
     let mut members: Vec<_> =
         all.into_iter().map(|(node, id)| MemberView { id, summary: summaries.remove(&node) }).collect();
     members.arrange_by_key(|member| member.id);
@@ -49,7 +51,10 @@ pub(in crate::admin) async fn overview(context: &Context) -> Response {
     // `Overview` is released, so it cannot get another field.
     let fields = serde_json::to_string(&overview).expect("plain data");
     let operations = json!(groups.catalog.unfinished());
-    let body = format!("{{\"operations\":{operations},\"threads\":{threads},{}\n", &fields[1..]);
+    let body = format!(
+        "{{\"operations\":{operations},\"threads\":{threads},\"storage\":{storage},{}\n",
+        &fields[1..]
+    );
     Response { status: 200, content_type: "application/json", body }
 }
 

@@ -7,10 +7,11 @@ use super::collect;
 use crate::context::Context;
 use crate::groups::Directory;
 use crate::observations::Topic;
-use crate::status::overview::{State, Summary};
+use crate::status::overview::{State, StorageTotals, Summary};
 use crate::status::threads::ThreadTime;
 use crate::sync::env;
 use quorate_core::base::{Arrange, NodeId, NodeSet, SortedMap, level, lock};
+use quorate_front::{StorageFigures, StorageSource};
 use serde::{Deserialize, Serialize};
 use std::rc::Rc;
 use std::sync::MutexGuard;
@@ -31,24 +32,30 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 /// An older summary is not shown.
 const AGE_MAX: Duration = Duration::from_secs(3);
 
-/// `Summary` is released, so it cannot get another field. Older nodes read a reply as a summary, and send no threads.
+/// `Summary` is released, so it cannot get another field. Older nodes read a reply as a summary, and send nothing else.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Reply {
     #[serde(flatten)]
     summary: Summary,
     #[serde(default)]
     threads: Vec<ThreadTime>,
+    #[serde(default)]
+    storage: Option<StorageTotals>,
 }
 
 impl Reply {
     fn own(context: &Context, directory: &Directory) -> Reply {
         let summary = collect::summary(context, &directory.latest());
-        Reply { summary, threads: context.status.threads.published() }
+        let StorageFigures { cache_bytes, disk_bytes, cache_hits, cold_reads, .. } =
+            directory.storage().figures();
+        let storage = Some(StorageTotals { cache_bytes, disk_bytes, cache_hits, cold_reads });
+        Reply { summary, threads: context.status.threads.published(), storage }
     }
 
     fn keep(self, state: &mut State, from: NodeId, now: std::time::Instant) {
         state.received.insert(from, (now, self.summary));
         state.threads.insert(from, self.threads);
+        state.storage.insert(from, self.storage);
     }
 }
 
@@ -138,7 +145,7 @@ fn encode_reply(mut reply: Reply) -> Vec<u8> {
         if bytes.len() <= REPLY_BYTES_MAX {
             return bytes;
         }
-        let Reply { summary, threads } = &mut reply;
+        let Reply { summary, threads, .. } = &mut reply;
         let has_lists =
             !(summary.classes.is_empty() && summary.evidence.is_empty() && summary.warnings.is_empty());
         if THREADS_KEPT < threads.len() || !has_lists {
@@ -167,9 +174,12 @@ mod tests {
             b"\x01{\"boot\":2,\"role\":\"leader\",\"unlinked\":[3],\"evidence\":[[4,\"x\"]],\"later\":1}";
         let (role, evidence) = ("leader".into(), vec![(4, "x".into())]);
         let summary = Summary { boot: 2, role, unlinked: vec![3], evidence, ..Summary::default() };
-        assert_eq!(decode_reply(fixture), Some(Reply { summary: summary.clone(), threads: Vec::new() }));
+        assert_eq!(
+            decode_reply(fixture),
+            Some(Reply { summary: summary.clone(), threads: Vec::new(), storage: None })
+        );
         let thread = |thread| ThreadTime { thread, cpu_seconds: thread.into(), ..ThreadTime::default() };
-        let reply = Reply { summary: summary.clone(), threads: vec![thread(0)] };
+        let reply = Reply { summary: summary.clone(), threads: vec![thread(0)], storage: None };
         let bytes = encode_reply(reply.clone());
         assert_eq!(decode_reply(&bytes).as_ref(), Some(&reply));
         assert_eq!(

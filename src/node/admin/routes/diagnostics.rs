@@ -77,10 +77,10 @@ pub(super) async fn describe(context: &Context) -> Response {
 }
 
 pub(super) fn sample(context: &Context) -> Response {
-    let stage = |stage: Stage| {
-        let nanos = context.board.histogram("quorate_stage_seconds", &[("stage", stage.name())]);
+    let stage = |name| {
+        let nanos = context.board.histogram("quorate_stage_seconds", &[("stage", name)]);
         let pairs = nanos.iter_recorded().flat_map(|it| [it.value_iterated_to(), it.count_at_value()]);
-        (stage.name(), Value::from_iter(pairs))
+        (name, Value::from_iter(pairs))
     };
     let (mut own, now) = (Figures::default(), env::unix_time());
     context.own.iter().for_each(|source| source.report(&mut own));
@@ -88,7 +88,7 @@ pub(super) fn sample(context: &Context) -> Response {
     let sample = json!({
         "boot": context.status.facts().boot, "time": now.as_secs_f64(), "events": events_after(now.saturating_sub(EVENTS_WITHIN)),
         "cpu_seconds": cpu_seconds(), "resident_bytes": env::resident_bytes(),
-        "stages": Value::from_iter(Stage::ALL.map(stage)),
+        "stages": Value::from_iter(Stage::names().map(stage)),
         "stages_age": context.status.uptime().as_secs_f64() - context.board.total("quorate_uptime_seconds"),
         "round_trips": Value::from_iter(peers.map(|peer| (peer, own.total("quorate_peer_rtt_seconds", &[("peer", peer)])))),
         "role": context.status.facts().role, "threads": context.status.threads.read(context.status.uptime()),

@@ -5,6 +5,7 @@ mod addresses;
 mod approvals;
 pub mod audit;
 pub(crate) mod backup;
+mod compaction;
 pub(crate) mod detection;
 pub(crate) mod diagnostics;
 pub(crate) mod flush_delay;

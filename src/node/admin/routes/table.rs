@@ -1,8 +1,8 @@
 //! Every route of the admin endpoint, with the right that it needs.
 
 use super::{
-    adapt, addresses, audit, backup, detection, diagnostics, flush_delay, groups, healing, members, node,
-    partition, users,
+    adapt, addresses, audit, backup, compaction, detection, diagnostics, flush_delay, groups, healing,
+    members, node, partition, users,
 };
 use crate::admin::console;
 use crate::context::Context;
@@ -64,6 +64,7 @@ macro_rules! call {
 }
 
 const ADAPT: Handler = call!(|c, r| adapt::answer(c, r).await);
+const COMPACTION: Handler = call!(|c, r| compaction::answer(c, r));
 const DETECTION: Handler = call!(|c, r| detection::answer(c, r));
 const FLUSH_DELAY: Handler = call!(|c, r| flush_delay::answer(c, r));
 const GROUPS: Handler = call!(|c, r| groups::answer(c, r).await);
@@ -111,6 +112,7 @@ static ROUTES: &[Route] = &[
     route(Admin, Post, "/suspects/scores", DETECTION, "the scores of your own model, as one more observer"),
     route(Admin, Post, "/partition/reports", call!(|c, r| partition::record(c, r)), "what an outside monitor reaches, for `quorate ctl monitor`"),
     route(Admin, Post, "/flush-delay?to=TIME", FLUSH_DELAY, "imitate a slow disk; 0s ends that, and GET shows it"),
+    route(Admin, Post, "/compaction", COMPACTION, "erase deleted data from this node's files, for `quorate ctl compact`; GET shows the progress"),
     route(Admin, Post, "/model-quality", call!(|c, r| console::record_quality(c, r)), "report a figure of a model, as JSON with model, metric and value"),
     route(Admin, Post, "/keys/next", call!(|c, _| members::make_keys(c)), "generate this node's next keys"),
     route(Admin, Post, "/tls/key", Handler::Renewal, "generate this node's next TLS key, for a renewal"),
@@ -127,6 +129,7 @@ static ROUTES: &[Route] = &[
     route(Admin, Post, "/backup/capture", Handler::Capture, "stream the state of groups, for `quorate ctl backup`"),
     route(Reader, Get, "/", call!(|_, _| Response::text(200, index())), ""),
     route(Reader, Get, "/ui/NAME", call!(|_, r| console::asset(r)), ""),
+    route(Reader, Get, "/compaction", COMPACTION, ""),
     route(Reader, Get, "/flush-delay", FLUSH_DELAY, ""),
     route(Reader, Get, "/catalog/switch", GROUPS, ""),
     route(Admin, Post, "/healing/spares/remove", HEALING, ""),

@@ -8,11 +8,14 @@ use crate::sync::env;
 use bytes::Bytes;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{GroupId, SortedMap};
+use quorate_core::machine::Applier;
 use quorate_runtime::http::token::Token;
-use quorate_store::{BUCKET_BITS, HashKey, Loading, Options, Store, bucket_bits_of, id_of};
+use quorate_store::{
+    BUCKET_BITS, ExportStep, HashKey, Keyspace, Loading, Options, Store, bucket_bits_of, id_of,
+};
+use std::borrow::BorrowMut;
 use std::collections::BTreeSet;
 
-const STEP_BYTES: usize = 1 << 20;
 const ATTEMPTS: usize = 2;
 
 /// The state with all writes of two replicas of an eventual group.
@@ -31,16 +34,22 @@ pub fn merged(first: Store, second: Store) -> Store {
 
 /// A full snapshot of `store`, in chunks.
 pub fn snapshot_of(mut store: Store) -> impl Iterator<Item = Bytes> {
-    store.begin_snapshot();
-    let mut is_complete = false;
+    let (id, sessions) = (store.begin_snapshot(), store.sessions().clone());
+    store.end_snapshot();
+    keyspace(&mut store).begin_export(id, &sessions);
     std::iter::from_fn(move || {
         loop {
-            match store.snapshot_chunk() {
-                None if !is_complete => is_complete = store.snapshot_step(STEP_BYTES),
-                chunk => return chunk,
+            match keyspace(&mut store).blocking_export_step() {
+                ExportStep::Chunk(chunk) => return Some(chunk),
+                ExportStep::Pending => {}
+                ExportStep::Done | ExportStep::Abandoned => return None,
             }
         }
     })
+}
+
+fn keyspace(store: &mut Store) -> &mut Keyspace {
+    BorrowMut::<Applier<Keyspace>>::borrow_mut(store).machine_mut()
 }
 
 /// The merged states of a few groups.

@@ -7,7 +7,7 @@ use crate::groups::{Directory, Groups};
 use crate::identity::members;
 use crate::sizes::Sizes;
 use bytes::Bytes;
-use quorate_core::base::{GroupId, NodeId, NodeSet, SortedMap};
+use quorate_core::base::{GroupId, NodeId, NodeSet, SortedMap, level};
 use quorate_core::catalog::regions::Locality;
 use quorate_core::catalog::{Definition, Router};
 use quorate_core::limits::NODES_MAX;
@@ -17,6 +17,7 @@ use quorate_core::wire::hop::SnapshotId;
 use quorate_runtime::config::Resolved;
 use quorate_store::Store;
 use quorate_store::snapshot::import::{Import, Imported};
+use quorate_store::values::Values;
 use std::io::Read;
 use std::sync::Arc;
 
@@ -28,7 +29,11 @@ pub const BYZANTINE_NODES_MIN: usize = 4;
 pub struct Seeder {
     groups: Arc<Groups>,
     router: Arc<Router>,
+    /// Where a group's long values go if they are too many for memory.
+    pub(crate) values: Option<Arc<ValuesOf>>,
 }
+
+type ValuesOf = dyn Fn() -> Arc<Values> + Send + Sync + std::panic::RefUnwindSafe;
 
 /// What the members of a group need, apart from the bytes of its snapshot.
 pub struct Seed {
@@ -46,7 +51,7 @@ impl Seeder {
     /// `config` is that of any node of the new cluster.
     pub fn new(config: &Resolved, sizes: &Sizes) -> Seeder {
         let groups = Directory::new(config, sizes, &members::first(config)).latest();
-        Seeder { router: Arc::new(Router::new(groups.catalog.clone())), groups }
+        Seeder { router: Arc::new(Router::new(groups.catalog.clone())), groups, values: None }
     }
 
     /// The ids of the new groups, rising.
@@ -61,7 +66,14 @@ impl Seeder {
 
     /// Begins to read an old snapshot as the state of `group`.
     pub fn import(&self, group: GroupId) -> Import<'_> {
-        Import::new(self.groups.all[&group].store_options(), &self.router)
+        let group = &self.groups.all[&group];
+        let import = Import::new(group.store_options(), &self.router);
+        let may_be_cold =
+            level::CAPACITY <= group.class.level && !group.class.protocol.capabilities().is_eventual();
+        match self.values.as_ref().filter(|_| may_be_cold) {
+            Some(values_of) => import.with_values(values_of()),
+            None => import,
+        }
     }
 
     /// Reads a backup to its end, and passes the state of each group to `install` with the group's new id.

@@ -69,8 +69,12 @@ pub(super) struct Hosting<E> {
     pub is_shared: bool,
     /// The next votes for a feature level go to the groups after this one.
     pub last_voted: GroupId,
-    /// The same for quotas.
+    /// The same for quotas, and for memory alarms.
     pub last_quota_vote: GroupId,
+    pub last_alarm_vote: GroupId,
+    /// The same for the markers of a compaction, and the number of that.
+    pub last_marked: GroupId,
+    pub compaction: u64,
 }
 
 impl<E> Hosting<E> {
@@ -129,6 +133,9 @@ impl ReplicaAgent<Engine> {
             is_shared: false,
             last_voted: GROUP_ONE,
             last_quota_vote: GroupId(0),
+            last_alarm_vote: GroupId(0),
+            last_marked: GroupId(0),
+            compaction: 0,
         });
         self
     }

@@ -57,6 +57,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let level = monitor.level();
         self.raise_groups(now, level);
         self.vote_for_quotas(now);
+        self.review_memory(now, shared);
+        self.compact(now);
         self.review_read_modes(now, wall, members, level);
         self.review_probing();
         self.resend_catalog();

@@ -1,11 +1,15 @@
-//! Votes in each group's log for the memory quota that the catalog gives it (`machine::quota`).
+//! Votes in each group's log for the memory quota that the catalog gives it (`machine::quota`), and on whether the node is out of memory
+//! (`machine::memory_alarm`).
 
 use super::ReplicaAgent;
 use super::levels::VOTES_PER_PERIOD;
 use crate::groups::Group;
-use quorate_core::base::{GroupId, Instant, level};
+use quorate_core::base::{GroupId, Instant, Stamp, level};
 use quorate_core::catalog::Catalog;
 use quorate_core::protocol::Lead;
+
+/// Groups go on growing until they have the vote.
+const ALARMS_PER_PERIOD: usize = 4 * VOTES_PER_PERIOD;
 
 impl<E: Lead + Send> ReplicaAgent<E> {
     /// Votes in the next groups whose state has an older quota. They take turns, so those without a quorum hold up no others.
@@ -32,5 +36,26 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             hosting.last_quota_vote = *last;
         }
         due.into_iter().for_each(|(group, quota)| self.shard.vote_for_quota(now, group, quota));
+    }
+
+    /// Resizes the caches, and raises or clears this node's alarm in the next groups that need it.
+    pub(super) fn review_memory(&mut self, now: Instant, clock: Stamp) {
+        let Some(hosting) = &mut self.hosting else { return };
+        let replicas = hosting.groups.all.values().filter(|group| group.is_member);
+        let is_full = hosting.directory.storage().divide(replicas.map(|group| (group.shard, &group.usage)));
+        let after = std::mem::replace(&mut hosting.last_alarm_vote, GroupId(0));
+        let vote = |group: &Group| {
+            let alarm = Some(group.usage.alarm()).filter(|alarm| is_full || alarm.is_raised)?;
+            let seat = self.shard.seat(group.id).filter(|seat| !seat.engine.is_witness())?;
+            let may_vote = group.told.loaded.get() != 0 && level::CAPACITY <= group.store.level.get();
+            alarm.next(is_full, seat.time.stamp(now, clock)).filter(|_| may_vote)
+        };
+        let groups = hosting.groups.hosted(hosting.shard).filter(|group| after < group.id);
+        let due =
+            Vec::from_iter(groups.filter_map(|group| Some((group.id, vote(group)?))).take(ALARMS_PER_PERIOD));
+        if let Some((last, _)) = due.get(ALARMS_PER_PERIOD - 1) {
+            hosting.last_alarm_vote = *last;
+        }
+        due.into_iter().for_each(|(group, alarm)| self.shard.vote_for_alarm(now, group, alarm));
     }
 }

@@ -1,9 +1,10 @@
-//! The shard's part in changing a group's memory quota.
+//! The shard's part in changing a group's memory quota, and in its memory alarm.
 
 use super::Shard;
 use crate::replica::group::Seat;
 use crate::replica::route::Dispatch;
 use quorate_core::base::{GroupId, Instant};
+use quorate_core::machine::memory_alarm::Alarm;
 use quorate_core::machine::quota::Quota;
 use quorate_core::protocol::Lead;
 
@@ -15,12 +16,25 @@ impl<E: Lead> Seat<E> {
         self.quota_vote = None;
         Some(Dispatch { to, attempt: 2, batch: quota.vote(self.route.origin().node) })
     }
+
+    #[inline]
+    pub(super) fn take_alarm_vote(&mut self) -> Option<Dispatch> {
+        let (alarm, to) = (self.alarm_vote?, self.proposer()?);
+        self.alarm_vote = None;
+        Some(Dispatch { to, attempt: 2, batch: alarm.vote(self.route.origin().node) })
+    }
 }
 
 impl<E: Lead> Shard<E> {
     /// Sends this node's vote. The caller repeats it.
     pub(in crate::replica) fn vote_for_quota(&mut self, now: Instant, group: GroupId, quota: Quota) {
         self.replicas.entry(group).and_modify(|replica| replica.quota_vote = Some(quota));
+        self.wake(now, group);
+    }
+
+    /// The same for this node's alarm.
+    pub(in crate::replica) fn vote_for_alarm(&mut self, now: Instant, group: GroupId, alarm: Alarm) {
+        self.replicas.entry(group).and_modify(|replica| replica.alarm_vote = Some(alarm));
         self.wake(now, group);
     }
 

@@ -1,10 +1,11 @@
 //! [`Encoder`]: turns the bytes of a snapshot into those of a packed file. It does no I/O.
 
-use super::CHAIN_FILES_MAX;
 use super::fingerprints::{Fingerprint, Fingerprints, Search};
 use super::layout::{BLOCK_BYTES, Copied, Layout};
+use super::{CHAIN_FILES_MAX, CHECKPOINT_FILES_MAX};
 use quorate_core::base::{Digest, Slot};
 use quorate_core::wire::hop::SnapshotId;
+use quorate_store::snapshot::merge::{base_of, is_checkpoint};
 use quorate_store::snapshot::pieces::Splitter;
 use std::rc::Rc;
 
@@ -19,14 +20,31 @@ const COPY_BYTES_MIN: usize = 64;
 pub(crate) struct Baseline {
     slot: Slot,
     checksum: Digest,
+    /// Its length. Of a checkpoint, that of the full one in its chain.
     bytes: u64,
     /// The files of its chain, and their literal bytes.
     files: usize,
     literal_bytes: u64,
-    fingerprints: Fingerprints,
+    /// `None` for a checkpoint, whose store knows what has changed.
+    fingerprints: Option<Fingerprints>,
 }
 
 impl Baseline {
+    /// That of a checkpoint with the length of its full file, and that of all its files. `None` if the next must be full.
+    pub(super) fn of_checkpoint(
+        slot: Slot,
+        checksum: Digest,
+        (bytes, literal_bytes): (u64, u64),
+        files: usize,
+    ) -> Option<Baseline> {
+        let may_grow = BASE_BYTES_MIN <= bytes && literal_bytes < 2 * bytes && files < CHECKPOINT_FILES_MAX;
+        may_grow.then_some(Baseline { slot, checksum, bytes, files, literal_bytes, fingerprints: None })
+    }
+
+    pub fn is_checkpoint(&self) -> bool {
+        self.fingerprints.is_none()
+    }
+
     /// Whether to extend the chain by a snapshot in which this share of the bytes has changed.
     ///
     /// A large change ends a chain early, because a full snapshot then costs little more. A small one only ends it at the hard limits.
@@ -44,6 +62,10 @@ pub(crate) struct Encoder {
     sample: Option<Vec<u8>>,
     splitter: Splitter,
     packer: Packer,
+    /// `None` before the first bytes.
+    is_checkpoint: Option<bool>,
+    /// It is a delta on another checkpoint than the base.
+    pub lacks_base: bool,
 }
 
 #[derive(Default)]
@@ -65,11 +87,17 @@ impl Encoder {
         let layout = Layout::new(id);
         let sample = base.is_some().then(Vec::new);
         let packer = Packer { base, output: layout.header(), layout, ..Packer::default() };
-        Encoder { sample, splitter: Splitter::default(), packer }
+        Encoder { sample, splitter: Splitter::default(), packer, is_checkpoint: None, lacks_base: false }
     }
 
     /// Takes the next bytes of the snapshot.
     pub fn feed(&mut self, chunk: &[u8]) {
+        if self.is_checkpoint.is_none() {
+            self.begin(chunk);
+        }
+        if self.is_checkpoint == Some(true) {
+            return self.packer.literal(chunk);
+        }
         let Some(sample) = &mut self.sample else {
             return self.splitter.feed(chunk, |bucket, piece| self.packer.piece(bucket, piece));
         };
@@ -77,6 +105,16 @@ impl Encoder {
         if SAMPLE_BYTES <= sample.len() {
             self.choose(false);
         }
+    }
+
+    fn begin(&mut self, beginning: &[u8]) {
+        let (wanted, base) = (base_of(beginning), &mut self.packer.base);
+        let is_checkpoint = *self.is_checkpoint.insert(wanted.is_some() || is_checkpoint(beginning));
+        base.take_if(|base| {
+            base.is_checkpoint() != is_checkpoint || (is_checkpoint && wanted != Some(base.slot))
+        });
+        self.lacks_base = wanted.is_some() && base.is_none();
+        self.sample.take_if(|_| is_checkpoint || base.is_none());
     }
 
     /// Whether the file is a delta; `None` until that is decided.
@@ -102,7 +140,11 @@ impl Encoder {
             let (mut search, mut compared, mut changed) = (Search::default(), 0, 0);
             Splitter::default().feed(&sample, |bucket, piece| {
                 let Some(bucket) = bucket else { return };
-                let is_unchanged = search.find(&base.fingerprints, bucket, Fingerprint::of(piece)).is_some();
+                let is_unchanged = base
+                    .fingerprints
+                    .as_ref()
+                    .and_then(|all| search.find(all, bucket, Fingerprint::of(piece)))
+                    .is_some();
                 compared += piece.len();
                 changed += if is_unchanged { 0 } else { piece.len() };
             });
@@ -123,11 +165,24 @@ impl Encoder {
         }
         layout.base = base.as_ref().map(|base| (base.slot, base.checksum));
         let (checksum, bytes) = (layout.put_end(&mut output), layout.bytes);
+        let full_bytes = base.as_ref().map_or(bytes, |base| base.bytes);
         let (files, literal_bytes) = base.map(|base| (base.files, base.literal_bytes)).unwrap_or_default();
         let (files, literal_bytes) = (files + 1, literal_bytes + layout.literal_bytes);
+        if self.is_checkpoint == Some(true) {
+            let baseline =
+                Baseline::of_checkpoint(layout.id.slot, checksum, (full_bytes, literal_bytes), files);
+            return (output, literal_bytes, baseline);
+        }
         let is_base = BASE_BYTES_MIN <= bytes && !fingerprints.is_empty();
         fingerprints.finish();
-        let baseline = Baseline { slot: layout.id.slot, checksum, bytes, files, literal_bytes, fingerprints };
+        let baseline = Baseline {
+            slot: layout.id.slot,
+            checksum,
+            bytes,
+            files,
+            literal_bytes,
+            fingerprints: Some(fingerprints),
+        };
         (output, bytes, is_base.then_some(baseline))
     }
 }
@@ -137,7 +192,7 @@ impl Packer {
         let from = bucket.and_then(|bucket| {
             let (fingerprint, at) = (Fingerprint::of(piece), self.layout.bytes + self.short.1.len() as u64);
             self.fingerprints.push(bucket, at, fingerprint);
-            self.search.find(&self.base.as_ref()?.fingerprints, bucket, fingerprint)
+            self.search.find(self.base.as_ref()?.fingerprints.as_ref()?, bucket, fingerprint)
         });
         match from {
             Some(from) => self.unchanged(from, piece),

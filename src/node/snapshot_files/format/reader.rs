@@ -1,11 +1,12 @@
 //! [`Reader`]: reads a stored snapshot of any form, with blocking calls.
 
 use super::layout::{BLOCK_BYTES, Layout, MAGIC, damage};
-use super::{CHAIN_FILES_MAX, ID_BYTES, id_of};
+use super::{Baseline, CHECKPOINT_FILES_MAX, ID_BYTES, id_of};
 use crate::snapshot_files::path_of;
-use quorate_core::base::Slot;
+use quorate_core::base::{Digest, Slot};
 use quorate_core::wire::hop::SnapshotId;
 use quorate_runtime::fs::{self, File};
+use quorate_store::snapshot::merge::{Merge, base_of, is_checkpoint};
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, Read};
@@ -26,6 +27,10 @@ pub struct Reader {
     form: Form,
     /// The offset of the next sequential read.
     position: u64,
+    /// Set for the delta of a checkpoint.
+    merge: Option<Box<Merge>>,
+    /// That of the own file, if it is a packed checkpoint.
+    checksum: Option<Digest>,
 }
 
 /// One of the files that hold a snapshot.
@@ -89,28 +94,55 @@ impl Reader {
                 parts: part(id),
                 form: Form::Plain(file),
                 position: 0,
+                merge: None,
+                checksum: None,
             });
         }
-        let (layout, _) = Layout::read(&file, file_bytes)?;
+        let (layout, checksum) = Layout::read(&file, file_bytes)?;
         let (id, bytes, mut parts) = (layout.id, layout.bytes, part(layout.id));
         let mut layers = vec![(file, layout)];
         while let Some((part, layer)) = open_base(path, &layers[layers.len() - 1].1)? {
-            if CHAIN_FILES_MAX <= layers.len() {
-                return Err(damage(format!("its chain has more than {CHAIN_FILES_MAX} files")));
+            if CHECKPOINT_FILES_MAX <= layers.len() {
+                return Err(damage(format!("its chain has more than {CHECKPOINT_FILES_MAX} files")));
             }
             parts.push(part);
             layers.push(layer);
         }
-        Ok(Reader { id, bytes, parts, form: Form::Packed(layers, Cache::default()), position: 0 })
+        let (file, layout) = &layers[0];
+        let beginning = if 0 < layout.literal_bytes { layout.read_block(file, 0)? } else { Vec::new() };
+        let merge = base_of(&beginning).map(|_| Box::new(Merge::new(layers.len())));
+        let bytes = if merge.is_some() { layers.iter().map(|(_, layout)| layout.bytes).sum() } else { bytes };
+        let checksum = (merge.is_some() || is_checkpoint(&beginning)).then_some(checksum);
+        Ok(Reader {
+            id,
+            bytes,
+            parts,
+            form: Form::Packed(layers, Cache::default()),
+            position: 0,
+            merge,
+            checksum,
+        })
+    }
+
+    /// What the next checkpoint needs to be a delta on this one.
+    pub(crate) fn baseline(&self) -> Option<Baseline> {
+        let Form::Packed(layers, _) = &self.form else { return None };
+        let lengths = (layers.last()?.1.bytes, layers.iter().map(|(_, layout)| layout.bytes).sum());
+        Baseline::of_checkpoint(self.id.slot, self.checksum?, lengths, layers.len())
+    }
+
+    /// The exact `size`. For the delta of a checkpoint, this reads all files.
+    pub(crate) fn measure(&mut self) -> io::Result<u64> {
+        self.read_at(u64::MAX, 1).map(|_| self.size())
     }
 
     /// The state that the snapshot holds.
     pub fn id(&self) -> SnapshotId {
         self.id
     }
-    /// The length of the snapshot as the state machine wrote it.
+    /// The length of the snapshot as the state machine wrote it. For the delta of a checkpoint it is an upper bound, until the end was read.
     pub fn size(&self) -> u64 {
-        self.bytes
+        self.merge.as_ref().and_then(|merge| merge.size()).unwrap_or(self.bytes)
     }
     /// The snapshot's own file, then the older ones that it needs.
     pub fn parts(&self) -> &[Part] {
@@ -128,10 +160,20 @@ impl Reader {
 
     /// Like `read_at`, but returns `None` rather than wait for the disk.
     pub(crate) fn read_cached(&mut self, offset: u64, length: usize) -> Option<Vec<u8>> {
-        self.is_compressed().then(|| self.read_stretch(offset, length, false).ok())?
+        (self.is_compressed() && self.merge.is_none())
+            .then(|| self.read_stretch(offset, length, false).ok())?
     }
 
     fn read_stretch(&mut self, offset: u64, length: usize, may_block: bool) -> io::Result<Vec<u8>> {
+        if let (Some(merge), Form::Packed(layers, cache)) = (&mut self.merge, &mut self.form) {
+            let mut walk = Walk { layers, cache, parts: &self.parts, may_block };
+            let mut source = |layer: usize, offset: u64, length: usize| {
+                let mut out =
+                    vec![0; walk.layers[layer].1.bytes.saturating_sub(offset).min(length as u64) as usize];
+                walk.fill(layer, offset, &mut out).map(|()| out)
+            };
+            return merge.read_at(&mut source, offset, length);
+        }
         let mut out = vec![0; self.bytes.saturating_sub(offset).min(length as u64) as usize];
         match &mut self.form {
             Form::Plain(file) => file.read_exact_at(&mut out, offset)?,

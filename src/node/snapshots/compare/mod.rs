@@ -53,6 +53,11 @@ impl Core {
         if let Report::Position { ticket, slot } = report {
             return self.positioned(id, ticket, slot).await;
         }
+        if let Report::Received { from, body } = &report
+            && self.take_pull_message(id, *from, body.bytes())
+        {
+            return;
+        }
         let takes_part = |group: &Group| {
             group.is_member && group.shard == self.shard && level::GROUPS <= group.store.level.get()
         };

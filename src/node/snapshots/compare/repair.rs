@@ -322,9 +322,10 @@ impl Attempt<'_> {
         let fetched = self.fetch(&mut gathered, own, source).await;
         let mut writer = gathered.writer.expect("it was set above");
         let completed = match fetched {
-            Ok(fetched) => {
-                writer.complete(&core.write_pace).await.map(|()| fetched).map_err(|error| error.to_string())
-            }
+            Ok(fetched) => match writer.complete(&core.write_pace).await {
+                Ok(()) => core.pull_values(&mut writer).await.map(|()| fetched),
+                Err(error) => Err(error.to_string()),
+            },
             Err(why) => Err(why),
         };
         match completed {

@@ -7,6 +7,7 @@ use crate::groups::{Directory, Group, Groups, Replicas, Start};
 use crate::identity::keys::Secrets;
 use crate::replica::agent::Logged;
 use crate::snapshot_files::{Found, KEEP_NONE};
+use crate::value_files::{self, ValueFiles};
 use quorate_core::base::incarnation::History;
 use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, Origin, Slot, SortedMap, SortedSet};
 use quorate_core::catalog::switch::{ready_marker, tagged, untagged};
@@ -103,7 +104,9 @@ pub fn boot_shard(
     let (groups, mut found) = (directory.recover_shard(&stale), files.survey_groups().map_err(unreadable)?);
     let (now, replicas) = (driver.now(), Replicas::new(config.cluster.id, known.origin, secrets));
     let (snapshots, passed_over, logged) = Default::default();
-    let mut loader = Loader { known, replicas, now, entropy, files, snapshots, passed_over, logged };
+    // An embedded engine, which alone observes its log, keeps all values in memory.
+    let values = known.observer.is_none().then(|| open_values(directory, shard)).transpose()?;
+    let mut loader = Loader { values, known, replicas, now, entropy, files, snapshots, passed_over, logged };
     let (mut recovered, mut keep) = (Vec::new(), BTreeMap::new());
     for group in groups.hosted(shard) {
         let (first, found) = (loader.snapshots.len(), found.remove(&group.id).unwrap_or_default());
@@ -138,6 +141,13 @@ pub fn boot_shard(
         logged,
     };
     Ok(BootedShard { rest, origin: known.origin, log, snapshots, passed_over, took: now.since(known.begun) })
+}
+
+fn open_values(directory: &Directory, shard: u8) -> Result<ValueFiles, RunError> {
+    let path = value_files::directory(&directory.config().node.dir, shard);
+    let opened =
+        directory.storage().open(directory.config(), shard).and_then(|files| files.settle().map(|()| files));
+    opened.map_err(|error| RunError::Unreadable { path, error })
 }
 
 fn in_group(group: GroupId, error: RunError) -> RunError {
@@ -264,6 +274,7 @@ impl Replay<'_> {
 
 /// Completes the recovery of each group with its snapshot.
 struct Loader<'a> {
+    values: Option<ValueFiles>,
     known: &'a Known,
     replicas: Replicas,
     now: Instant,
@@ -282,8 +293,13 @@ impl Loader<'_> {
         found: Vec<Found>,
     ) -> Result<Recovered, RunError> {
         let mut store = group.earliest().empty_store();
-        let Loaded { snapshots, mut passed_over } =
-            load_newest(self.files, found, &mut store, group.keeps_previous_snapshot());
+        self.values.iter().for_each(|files| store.use_values(&files.values));
+        let Loaded { snapshots, mut passed_over } = load_newest(
+            self.files,
+            found,
+            (&mut store, self.values.as_ref()),
+            group.keeps_previous_snapshot(),
+        );
         let snapshot = snapshots.last().map(|(id, _)| *id).unwrap_or_default();
         let applier: &Applier<Keyspace> = store.borrow();
         let state = applier.era();

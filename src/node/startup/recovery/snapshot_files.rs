@@ -4,12 +4,15 @@ use super::{evidence, snapshots};
 use crate::error::RunError;
 use crate::snapshot_files::format::{self, Reader};
 use crate::snapshot_files::{self, Found, proofs};
+use crate::value_files::ValueFiles;
 use bytes::Bytes;
 use quorate_core::base::{GROUP_ONE, GroupId, Slot};
 use quorate_core::wire::hop::SnapshotId;
 use quorate_runtime::fs;
 use quorate_store as store;
 use quorate_store::Store;
+use quorate_store::snapshot::inspect::Inspection;
+use quorate_store::snapshot::merge::is_checkpoint;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -149,7 +152,7 @@ impl PassedOver {
 pub(super) fn load_newest(
     snapshots: &mut dyn Snapshots,
     found: Vec<Found>,
-    store: &mut Store,
+    (store, values): (&mut Store, Option<&ValueFiles>),
     keeps_previous: bool,
 ) -> Loaded {
     let mut found = found.into_iter();
@@ -160,7 +163,7 @@ pub(super) fn load_newest(
             io::ErrorKind::InvalidData => Flaw::Damaged(error.to_string()),
             _ => Flaw::Unreadable(error),
         });
-        match came.and_then(|mut file| load_one(&mut file, store).map_err(Flaw::Damaged)) {
+        match came.and_then(|mut file| load_one(&mut file, store, values).map_err(Flaw::Damaged)) {
             Ok(id) => {
                 loaded.push((id, path));
                 break;
@@ -171,9 +174,12 @@ pub(super) fn load_newest(
     // Whoever takes it checks its ranges; here it is enough to know of which slot it is.
     let previous = found.filter(|_| keeps_previous && !loaded.is_empty()).find_map(|candidate| {
         let mut file = snapshots.open(&candidate.path).ok()?;
-        let (id, _) = beginning(&mut file, &mut vec![0; READ_BYTES]).ok()?;
+        let mut chunk = vec![0; READ_BYTES];
+        let (id, length) = beginning(&mut file, &mut chunk).ok()?;
         // After a power cut a file that was being written over may have its old name again.
-        (id.slot == candidate.slot).then_some((id, candidate.path))
+        let is_usable = id.slot == candidate.slot
+            && values.is_none_or(|it| hold_values(&mut file, (chunk, length), id, it));
+        is_usable.then_some((id, candidate.path))
     });
     loaded.splice(0..0, previous);
     Loaded { snapshots: loaded, passed_over }
@@ -189,17 +195,58 @@ fn beginning(file: &mut dyn Read, chunk: &mut [u8]) -> Result<(SnapshotId, usize
     Ok((id.map_err(|flaw| format!("{flaw}, while reading bytes 0 to {length}"))?, length))
 }
 
-fn load_one(file: &mut dyn Read, store: &mut Store) -> Result<SnapshotId, String> {
+/// Keeps the values of a checkpoint that is not loaded, whose first `length` bytes are in `chunk`. Returns false if it lacks one.
+fn hold_values(
+    file: &mut dyn Read,
+    (mut chunk, mut length): (Vec<u8>, usize),
+    id: SnapshotId,
+    files: &ValueFiles,
+) -> bool {
+    let (mut inspection, mut is_whole) = (Inspection::of_any(), true);
+    if !is_checkpoint(&chunk) {
+        return true;
+    }
+    inspection.take_values();
+    while 0 < length && inspection.feed(&chunk[..length]).is_ok() {
+        let mut held = Vec::from_iter(inspection.take_values().into_iter().map(|(digest, _)| digest));
+        let named = held.len();
+        held.retain(|digest| files.values.acquire(id.group, digest));
+        is_whole &= held.len() == named;
+        files.values.hold_for(id.group, id.slot, &held);
+        length = fill(file, &mut chunk).unwrap_or(0);
+    }
+    is_whole && inspection.finish().is_ok()
+}
+
+/// With `values`, those that an old snapshot has beyond the cache are written as it is read.
+fn load_one(
+    file: &mut dyn Read,
+    store: &mut Store,
+    values: Option<&ValueFiles>,
+) -> Result<SnapshotId, String> {
     let mut chunk = vec![0; READ_BYTES];
     let (id, mut length) = beginning(file, &mut chunk)?;
     let (mut loading, mut offset) = (store.loading(id), 0);
-    while 0 < length {
-        let end = offset + length as u64;
-        // Not every flaw has a place of its own.
-        let place = |flaw| format!("{flaw}, while reading bytes {offset} to {end}");
-        loading.feed(&chunk[..length]).map_err(place)?;
-        length = fill(file, &mut chunk).map_err(|e| format!("at byte {end}: {e}"))?;
-        offset = end;
+    let mut feed = || {
+        while 0 < length {
+            let end = offset + length as u64;
+            // Not every flaw has a place of its own.
+            let place = |flaw| format!("{flaw}, while reading bytes {offset} to {end}");
+            loading.feed(&chunk[..length]).map_err(place)?;
+            if let Some(files) = values.filter(|files| files.values.is_disk_behind()) {
+                files
+                    .values
+                    .write_now(false)
+                    .map_err(|error| format!("its values cannot be written: {error}"))?;
+            }
+            length = fill(file, &mut chunk).map_err(|e| format!("at byte {end}: {e}"))?;
+            offset = end;
+        }
+        Ok(())
+    };
+    if let Err(why) = feed() {
+        store.discard(loading);
+        return Err(why);
     }
     store.replace(loading).map_err(|flaw| format!("{flaw}, in bytes 0 to {offset}"))?;
     Ok(id)
@@ -235,7 +282,7 @@ mod tests {
         keeps_previous: bool,
     ) -> io::Result<Loaded> {
         let found = files.survey()?;
-        let loaded = load_newest(files, found, store, keeps_previous);
+        let loaded = load_newest(files, found, (store, None), keeps_previous);
         files.sweep(loaded.snapshots.first().map(|(id, _)| id.slot))?;
         Ok(loaded)
     }
@@ -266,7 +313,7 @@ mod tests {
         while let Some(chunk) = old.snapshot_chunk() {
             bytes.extend_from_slice(&chunk);
         }
-        assert_eq!(load_one(&mut ByBytes { bytes: &bytes, was_interrupted: false }, &mut new), Ok(id));
+        assert_eq!(load_one(&mut ByBytes { bytes: &bytes, was_interrupted: false }, &mut new, None), Ok(id));
         assert_eq!(new.digest(), old.digest());
     }
 

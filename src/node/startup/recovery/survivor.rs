@@ -147,7 +147,14 @@ impl Survivor {
         let (mut store, mut files) =
             (group.earliest().empty_store(), SnapshotFiles::of(&self.directory.config().node.dir));
         let found = self.snapshots.get(&id).cloned().unwrap_or_default();
-        let mut loaded = load_newest(&mut files, found, &mut store, false);
+        let path = crate::value_files::directory(&self.directory.config().node.dir, group.shard);
+        let opened = self
+            .directory
+            .storage()
+            .open(self.directory.config(), group.shard)
+            .map_err(|error| RunError::Unreadable { path, error })?;
+        store.use_values(&opened.values);
+        let mut loaded = load_newest(&mut files, found, (&mut store, None), false);
         let snapshot = loaded.snapshots.last().map(|(id, _)| *id).unwrap_or_default();
         let applier: &mut Applier<Keyspace> = store.borrow_mut();
         let era = applier.era().number;

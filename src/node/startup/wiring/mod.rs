@@ -238,7 +238,9 @@ fn make_log(
     rings: quorate_runtime::log::Rings,
     directory: Directory,
 ) -> LogAgent {
+    let erasure = directory.compaction().shard(log.shard() as u8).log.clone();
     LogAgent::new(log, rings)
+        .with_erasure(erasure)
         .with_flush_delay(directory.flush_delay_nanos().clone())
         .with_group_metrics_up_to(move || directory.latest().last_with_metrics())
 }

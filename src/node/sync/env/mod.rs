@@ -202,6 +202,17 @@ pub async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stati
     *result.downcast().expect("it is what the work has returned")
 }
 
+/// Like `unblock`, on a thread of its own, for work that would keep the others waiting.
+pub(crate) async fn unblock_apart<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    if is_simulated() { simulate_work(work).await } else { on_thread(work).await? }
+}
+
+pub(crate) fn is_simulated() -> bool {
+    simulation().is_some()
+}
+
 async fn unblock_boxed(work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>) -> Box<dyn Any + Send> {
     if simulation().is_some() {
         simulate_work(work).await

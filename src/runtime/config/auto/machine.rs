@@ -225,6 +225,20 @@ impl Root {
         self.cgroups("cpu").iter().filter_map(quota_of).min()
     }
 
+    /// The host's memory, or the lowest limit of the process's cgroups if that is less.
+    pub fn memory_bytes(&self) -> u64 {
+        let info = self.read("proc/meminfo").unwrap_or_default();
+        let kib = info
+            .lines()
+            .find_map(|line| line.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse().ok());
+        let limit_of = |cgroup: &String| {
+            let read = |file: &str| self.read(&format!("{cgroup}/{file}"));
+            read("memory.max").or_else(|| read("memory.limit_in_bytes"))?.parse().ok()
+        };
+        let limits = self.cgroups("memory");
+        limits.iter().filter_map(limit_of).chain(kib.map(|kib: u64| kib << 10)).min().unwrap_or(u64::MAX)
+    }
+
     /// The directory of the process's cgroup for `controller`, followed by those of its visible ancestors.
     fn cgroups(&self, controller: &str) -> Vec<String> {
         let table = self.read("proc/self/cgroup").unwrap_or_default();

@@ -3,6 +3,7 @@
 mod archive;
 mod crash;
 mod damage;
+mod erase;
 mod groups;
 mod interfaces;
 mod order;

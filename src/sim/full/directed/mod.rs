@@ -7,6 +7,8 @@ mod outages;
 pub mod reads;
 pub mod regions;
 #[cfg(test)]
+mod storage;
+#[cfg(test)]
 mod threads;
 
 use super::messages::Carried;

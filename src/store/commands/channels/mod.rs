@@ -6,7 +6,6 @@ mod waiters;
 
 pub(crate) use quorate_resp::events::{Class, Events};
 
-use super::keys::kind_name;
 use super::reply::Reply;
 use super::state::State;
 use super::types::blob::Value;
@@ -35,7 +34,7 @@ pub(crate) fn publish(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut
     let (channel, message) = (next(&mut args)?, next(&mut args)?);
     let receivers = args.next().map_or(Ok(0), integer)?;
     let message =
-        if state.staged.is_some() { Value::of(message, state.level) } else { Value::Inline(message) };
+        if state.entry.staged.is_some() { Value::of(message, state.level) } else { Value::Inline(message) };
     if MESSAGE_BYTES_MAX < message.len() {
         return Err(CommandError::text(format!(
             "ERR a message of {} bytes exceeds the limit of {MESSAGE_BYTES_MAX}; store it under a key, and publish the key",
@@ -43,8 +42,8 @@ pub(crate) fn publish(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut
         )));
     }
     let class = if op == Op::Publish { Class::Message } else { Class::ShardMessage };
-    if state.events.wants(class) {
-        state.events.push(class, channel, message.chunks(&state.table));
+    if state.local.events.wants(class) {
+        state.local.events.push(class, channel, message.chunks(&state.table));
     }
     reply.integer(receivers);
     Ok(())
@@ -59,8 +58,8 @@ pub(crate) fn relay(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>
     {
         waiters::update(state, &notice, b"");
     }
-    if state.events.wants(Class::Relayed) && state.now.0.saturating_sub(stamp.0) < RELAYED_AGE_MS_MAX {
-        state.events.push(Class::Relayed, head, [messages]);
+    if state.local.events.wants(Class::Relayed) && state.now.0.saturating_sub(stamp.0) < RELAYED_AGE_MS_MAX {
+        state.local.events.push(Class::Relayed, head, [messages]);
     }
     reply.ok();
     Ok(())
@@ -94,7 +93,7 @@ pub(crate) fn peek(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
 }
 
 fn has_type(state: &State, key: &[u8], name: &[u8]) -> bool {
-    state.look(key).is_some_and(|record| kind_name(record.view()).as_bytes() == name)
+    state.peek(key).is_some_and(|record| record.type_name().as_bytes() == name)
 }
 
 /// Whether the key would end the wait of a client in this kind of queue. `group` is a consumer's.
@@ -109,9 +108,9 @@ fn is_ready(state: &State, key: &[u8], kind: u64, group: &[u8]) -> bool {
 /// Runs a script or a transaction. As in Redis, an element that it both adds and removes wakes nobody.
 #[inline(never)]
 pub(crate) fn atomically<R>(state: &mut State, run: impl FnOnce(&mut State) -> R) -> R {
-    let start = state.events.position();
+    let start = state.local.events.position();
     let result = run(state);
-    state.events.end_atomic(start);
+    state.local.events.end_atomic(start);
     result
 }
 
@@ -139,7 +138,7 @@ pub(crate) fn note_attempt(state: &mut State, name: &Name<'_>, command: &Command
         notice.status = Status::Done;
     }
     waiters::update(state, &notice, group);
-    if state.events.wants(Class::Relayed) {
-        state.events.push(Class::Relayed, &NOTICE_HEAD.encode(), [&notice.encode()[..]]);
+    if state.local.events.wants(Class::Relayed) {
+        state.local.events.push(Class::Relayed, &NOTICE_HEAD.encode(), [&notice.encode()[..]]);
     }
 }

@@ -10,6 +10,7 @@ use crate::commands::types::blob::Value;
 use crate::table::collection::{Key, Reader};
 use crate::table::hidden::{is_hidden, is_named};
 use crate::table::journal::{Journal, Prefix};
+use crate::table::read_ahead::ReadAhead;
 use crate::table::record::{Record, View};
 use bytes::Bytes;
 use quorate_core::base::canary::{self, Canary};
@@ -69,6 +70,7 @@ pub(crate) struct Source {
     is_flushing: bool,
     has_ended: bool,
     work: usize,
+    pub read_ahead: ReadAhead,
 }
 
 type Entries<'i, 'a> = &'i mut dyn Iterator<Item = (usize, Key<'a>, &'a [u8])>;
@@ -78,7 +80,7 @@ pub(crate) fn begin(state: &mut State, order: CopyOrder) {
         .map(|to| Outbox::new(to, order.piece_bytes))
         .collect();
     let (round, unfinished, indexes) = Default::default();
-    state.source = Some(Box::new(Source {
+    state.local.source = Some(Box::new(Source {
         order,
         outboxes,
         round,
@@ -87,22 +89,23 @@ pub(crate) fn begin(state: &mut State, order: CopyOrder) {
         is_flushing: false,
         has_ended: false,
         work: 0,
+        read_ahead: ReadAhead::default(),
     }));
     state.table.journal = Some(Box::default());
 }
 
 pub(crate) fn end(state: &mut State) {
-    (state.source, state.table.journal) = (None, None);
+    (state.local.source, state.table.journal) = (None, None);
 }
 
 /// Takes the parts of the copy out of the state for `body`. `None` if the copy has failed.
 fn with_source<T>(state: &mut State, body: impl FnOnce(&mut Source, &mut Journal, &State) -> T) -> Option<T> {
-    let (mut source, mut journal) = state.source.take().zip(state.table.journal.take())?;
+    let (mut source, mut journal) = state.local.source.take().zip(state.table.journal.take())?;
     let result = body(&mut source, &mut journal, state);
     if journal.dirty_bytes + source.outboxes.iter().map(|outbox| outbox.held_bytes).sum::<usize>()
         <= BACKLOG_BYTES_MAX
     {
-        (state.source, state.table.journal) = (Some(source), Some(journal));
+        (state.local.source, state.table.journal) = (Some(source), Some(journal));
     }
     Some(result)
 }
@@ -150,7 +153,10 @@ impl Source {
         if let Err(why) = self.send_indexes(state) {
             return CopyStep::Failed(why);
         }
-        self.work = 0;
+        if let Some(why) = self.read_ahead.failure.take() {
+            return CopyStep::Failed(why);
+        }
+        (self.work, self.read_ahead.is_waiting) = (0, false);
         let mut has_more = !self.has_ended;
         while has_more && self.work < self.order.piece_bytes && !self.outboxes.iter().any(Outbox::is_due) {
             has_more = self.advance(journal, state);
@@ -206,11 +212,16 @@ impl Source {
         } else if DIRTY_BYTES_AIM < journal.dirty_bytes {
             self.begin_round(journal);
         } else {
-            state
-                .table
-                .bucket(journal.cursor)
-                .iter()
-                .for_each(|record| self.send_record(journal, state, record));
+            let table = &state.table;
+            let keys = |at| table.bucket(at).iter().filter(|record| !is_hidden(record.key()));
+            let rest = journal.cursor..table.bucket_count();
+            if table.storage.has_cold()
+                && self.read_ahead.ready_until(rest, &table.storage, keys) == journal.cursor
+            {
+                self.work = self.work.max(self.order.piece_bytes);
+                return true;
+            }
+            table.bucket(journal.cursor).iter().for_each(|record| self.send_record(journal, state, record));
             journal.cursor += 1;
         }
         true
@@ -226,9 +237,11 @@ impl Source {
 
     fn send_record(&mut self, journal: &mut Journal, state: &State, record: &Record) {
         let (key, none) = (record.key(), &mut std::iter::empty());
+        if is_hidden(key) {
+            return is_named(key).then_some(record).into_iter().for_each(|named| self.send_to_all(named));
+        }
+        let record = state.table.load(record);
         match record.view() {
-            _ if is_named(key) => self.send_to_all(record),
-            _ if is_hidden(key) => {}
             View::Collection(_) if journal.followed.contains_key(key) => {
                 _ = self.send(state, record, Some([0; 3]), none)
             }

@@ -98,8 +98,8 @@ pub(crate) fn import(state: &mut State, mut args: Args<'_>) -> Result<bool, Comm
         state.remove(&key());
         reload(state);
     }
-    if state.search.is_charged {
-        state.search.charge_changes(&mut state.table);
+    if state.local.search.is_charged {
+        state.local.search.charge_changes(&mut state.table);
     }
     pages::step(&mut state.table);
     // Nobody reads here yet, so replaced values need no hold.

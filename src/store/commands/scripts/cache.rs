@@ -47,7 +47,7 @@ pub(super) fn put(state: &mut State, sha: &str, text: &[u8], pins: bool) -> Outc
     let value = [&[u8::from(pins)][..], &state.now.0.to_be_bytes(), text].concat();
     // A client may have to load the script that frees memory. `BYTES_MAX` bounds the growth.
     let is_exempt = pins && level::METERING <= state.level;
-    if !is_exempt && state.memory_max != 0 && state.is_full_by(value.len() as u64) {
+    if !is_exempt && state.entry.memory_max != 0 && state.is_full_by(value.len() as u64) {
         return Err(CommandError::OutOfMemory);
     }
     let others =

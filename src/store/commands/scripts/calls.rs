@@ -7,7 +7,7 @@ use crate::commands::carry::inline_values;
 use crate::commands::execute::execute;
 use crate::commands::keys::name_bytes_max;
 use crate::commands::reply::Reserve;
-use crate::commands::state::{Mode, State};
+use crate::commands::state::{EntryContext, Mode, State};
 use crate::commands::system::acl::scope;
 use crate::commands::types::blob::{Builder, collect};
 use crate::error::CommandError;
@@ -103,11 +103,11 @@ impl Host<'_> {
             Writer::new(&mut replies.bytes, self.run.version).error(&error);
         }
         // No `pcall` catches the end of the budget.
-        if matches!(&self.state.mode, Mode::Script(replay) if replay.call.is_some()) {
+        if matches!(&self.state.entry.mode, Mode::Script(replay) if replay.call.is_some()) {
             return (replies.bytes, STEPS_MAX + 1);
         }
         let bytes = replies.spent + words.iter().map(|word| word.len() + 8 * STEP_BYTES).sum::<usize>();
-        let work = std::mem::take(&mut self.state.work) as usize;
+        let work = std::mem::take(&mut self.state.entry.work) as usize;
         (replies.bytes, (CALL_STEPS + bytes / STEP_BYTES + work / STEP_WORK) as u64)
     }
 
@@ -135,14 +135,14 @@ impl Host<'_> {
                     return Err("ERR Write commands are not allowed from read-only scripts.".into());
                 }
                 let args = &self.with_database(op, args)?;
-                match self.state.mode {
+                match self.state.entry.mode {
                     Mode::Script(_) => self.run_across_partitions(op, args, replies)?,
                     _ => self.run(op, args, replies)?,
                 }
                 self.run.has_written |= !op.is_read()
                     && (!replies.bytes.starts_with(b"-") || replies.bytes.starts_with(b"-INDETERMINATE"));
             }
-            (Kind::Local(Local::Time), _) => match &self.state.mode {
+            (Kind::Local(Local::Time), _) => match &self.state.entry.mode {
                 Mode::Script(replay) => out.time(replay.now.0),
                 _ => out.time(self.state.now.0),
             },
@@ -166,7 +166,9 @@ impl Host<'_> {
             for at in database::key_positions(op, words) {
                 stored.to_mut()[at] = database::stored(&args[at], self.run.database).into();
             }
-        } else if self.state.access.scope.is_some() && op.keys(words).any(|key| database::split(key).1 != 0) {
+        } else if self.state.entry.access.scope.is_some()
+            && op.keys(words).any(|key| database::split(key).1 != 0)
+        {
             return Err(database::RESERVED_KEY.into());
         }
         Ok(stored)
@@ -181,7 +183,7 @@ impl Host<'_> {
         replies: &mut Replies,
     ) -> Result<(), Refused> {
         let max = name_bytes_max(self.state.level);
-        let (State { mode: Mode::Script(replay), share, .. }, words) =
+        let (State { entry: EntryContext { mode: Mode::Script(replay), .. }, share, .. }, words) =
             (&mut *self.state, args.iter().map(Vec::as_slice))
         else {
             return Err(NOT_ALLOWED.into());
@@ -216,7 +218,7 @@ impl Host<'_> {
             Writer::new(&mut replies.bytes, self.run.version).error(&error);
         }
         if let (reply, Mode::Script(replay)) =
-            (inline_values(self.state, &replies.bytes), &mut self.state.mode)
+            (inline_values(self.state, &replies.bytes), &mut self.state.entry.mode)
         {
             replay.add_reply(reply);
         }
@@ -233,7 +235,7 @@ impl Host<'_> {
             let large =
                 args.clone().map(<[u8]>::len).filter(|len| BULK_BYTES_MAX < *len).sum::<usize>() as u64;
             if level::METERING <= self.state.level
-                && self.state.memory_max != 0
+                && self.state.entry.memory_max != 0
                 && op.may_grow()
                 && with_overdraft(self.state, may_overdraw, |state| state.is_full_by(large))
             {
@@ -264,13 +266,13 @@ impl Host<'_> {
             return Err(if self.run.has_written { LOCKED_AFTER_WRITES } else { STUCK }.into());
         }
         // As in a staged command, the references among the values are genuine.
-        self.state.staged = Some(0);
+        self.state.entry.staged = Some(0);
         // Each call has replies of its own.
-        let reserve = std::mem::replace(&mut self.state.reserve, Reserve::WHOLE);
+        let reserve = std::mem::replace(&mut self.state.entry.reserve, Reserve::WHOLE);
         with_overdraft(self.state, may_overdraw, |state| {
             Reader::new(&frame).for_each(|command| execute(state, &command, Some(replies)));
         });
-        (self.state.staged, self.state.reserve) = (None, reserve);
+        (self.state.entry.staged, self.state.entry.reserve) = (None, reserve);
         Ok(())
     }
 

@@ -114,8 +114,9 @@ impl Interpreter {
         (lua, chunk): (Lua, Option<Function>),
         has_libraries: bool,
     ) -> Interpreter {
-        let sandbox =
-            lua.load(&state.sandbox.get_or_insert_with(compile_sandbox)[..]).set_mode(ChunkMode::Binary);
+        let sandbox = lua
+            .load(&state.local.sandbox.get_or_insert_with(compile_sandbox)[..])
+            .set_mode(ChunkMode::Binary);
         let sandbox = sandbox.into_function().expect("the sandbox loads");
         let natives = natives::all(&lua).expect("there is no memory limit yet");
         let main = sandbox.call(natives.clone()).expect("the sandbox runs");

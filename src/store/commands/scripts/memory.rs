@@ -19,12 +19,12 @@ pub(super) fn with_overdraft<R>(state: &mut State, granted: bool, body: impl FnO
         return body(state);
     }
     let set = |state: &mut State, memory_max, has_overdraft| {
-        (state.memory_max, state.cache.has_overdraft) = (memory_max, has_overdraft);
-        if let Some(quota) = state.access.scope.as_mut().and_then(|scope| scope.memory.as_mut()) {
+        (state.entry.memory_max, state.entry.eviction.has_overdraft) = (memory_max, has_overdraft);
+        if let Some(quota) = state.entry.access.scope.as_mut().and_then(|scope| scope.memory.as_mut()) {
             quota.has_overdraft = has_overdraft;
         }
     };
-    let memory_max = state.memory_max;
+    let memory_max = state.entry.memory_max;
     set(state, overdrawn(memory_max), true);
     let result = body(state);
     set(state, memory_max, false);

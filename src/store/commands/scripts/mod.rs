@@ -94,14 +94,14 @@ fn eval(state: &mut State, (op, database): (Op, u8), mut args: Args<'_>, reply: 
         return Err(CommandError::text("ERR Number of keys can't be greater than number of args"));
     }
     // `blob::admit` checks only the commands that may grow.
-    if state.staged.is_none() && args.clone().any(is_reference) {
+    if state.entry.staged.is_none() && args.clone().any(is_reference) {
         return Err(CommandError::ReservedValue);
     }
-    let (sha, script) = match state.mode {
+    let (sha, script) = match state.entry.mode {
         Mode::Script(_) => find_across_partitions(state, (op, script), args.clone().take(count), reply)?,
         _ => find(state, op, script, reply)?,
     };
-    let replay = if let Mode::Script(replay) = &state.mode {
+    let replay = if let Mode::Script(replay) = &state.entry.mode {
         Some((replay.seed, replay.text.is_some()))
     } else {
         None
@@ -114,25 +114,25 @@ fn eval(state: &mut State, (op, database): (Op, u8), mut args: Args<'_>, reply: 
         return Err(CommandError::OutOfMemory);
     }
     // Replicas that owe no reply skip reads, so a read must not advance what writes depend on.
-    let seed = if op.is_read() { state.prng.next_u64() } else { state.write_prng.next_u64() };
+    let seed = if op.is_read() { state.entry.prng.next_u64() } else { state.entry.write_prng.next_u64() };
     let lease = {
         let budget = Budget::new(state.level, START_STEPS + compile_steps);
         Lease::take(state, &budget, script.clone())
             .inspect_err(|_| account(state, op, budget.steps(), reply))?
     };
     let interpreter = &lease.interpreter;
-    let outer_prng = std::mem::replace(&mut state.prng, Prng::from_seed(seed));
-    let (outer_work, staged) = (std::mem::take(&mut state.work), state.staged.take());
+    let outer_prng = std::mem::replace(&mut state.entry.prng, Prng::from_seed(seed));
+    let (outer_work, staged) = (std::mem::take(&mut state.entry.work), state.entry.staged.take());
 
     let (budget, mut run) = (
         Budget::new(state.level, interpreter.steps),
-        Run::new(flags, database, replay.map_or(state.prng.next_u64(), |(seed, _)| seed)),
+        Run::new(flags, database, replay.map_or(state.entry.prng.next_u64(), |(seed, _)| seed)),
     );
     budget.note_lengths(source.longest_token, source.longest_token);
     let outcome = interpreter.run(&mut Host { state, run: &mut run }, &budget, &sha, (args, count), reply);
     lease.end();
 
-    (state.prng, state.work, state.staged) = (outer_prng, outer_work, staged);
+    (state.entry.prng, state.entry.work, state.entry.staged) = (outer_prng, outer_work, staged);
     account(state, op, budget.steps(), reply);
     outcome.map_err(|error| match error.to_string() {
         // These two codes tell clients and `ONCE` that nothing has happened.
@@ -149,7 +149,10 @@ fn is_too_full(state: &State, flags: Flags, args: Args<'_>) -> bool {
     // Enough for an `EVALSHA` with these arguments, so that a store that refuses the smallest write is full.
     let growth =
         || growth_max(64 + args.clone().map(<[u8]>::len).sum::<usize>(), 3 + args.clone().count(), None);
-    needs_memory && level::METERING <= state.level && state.memory_max != 0 && state.is_full_by(growth())
+    needs_memory
+        && level::METERING <= state.level
+        && state.entry.memory_max != 0
+        && state.is_full_by(growth())
 }
 
 /// Compiles a new script, and charges for that.
@@ -165,7 +168,7 @@ fn account(state: &mut State, op: Op, steps: u64, reply: &mut Reply<'_>) {
     if op.is_read() {
         reply.looked_at(steps as usize / 32);
     } else {
-        state.work += steps;
+        state.entry.work += steps;
     }
 }
 
@@ -202,7 +205,9 @@ fn find_across_partitions<'a>(
     keys: impl Iterator<Item = &'a [u8]>,
     reply: &mut Reply<'_>,
 ) -> Result<(String, Rc<Script>), CommandError> {
-    let Mode::Script(mut replay) = std::mem::take(&mut state.mode) else { return Err(CommandError::Syntax) };
+    let Mode::Script(mut replay) = std::mem::take(&mut state.entry.mode) else {
+        return Err(CommandError::Syntax);
+    };
     let found = match &replay.text {
         Some(text) => {
             let sha = sha1(text);
@@ -212,7 +217,7 @@ fn find_across_partitions<'a>(
             .inspect(|(sha, _)| replay.begin(cache::get(state, sha).unwrap_or(script)))?,
     };
     replay.declared.extend(keys.map(quorate_resp::database::name).map(Vec::from));
-    state.mode = Mode::Script(replay);
+    state.entry.mode = Mode::Script(replay);
     Ok(found)
 }
 

@@ -46,8 +46,9 @@ fn no_result_and_no_count_of_steps_depends_on_earlier_runs() {
     for level in [METERING, CAPACITY] {
         let (script, mut store) = (format!("{branches} {PROBE} end"), store_at(level));
         ask(&mut store, &["SCRIPT", "LOAD", &script]);
-        let mut run =
-            |case: &str| (ask(&mut store, &["EVAL", &script, "0", case]), keyspace(&mut store).state.work);
+        let mut run = |case: &str| {
+            (ask(&mut store, &["EVAL", &script, "0", case]), keyspace(&mut store).state.entry.work)
+        };
         let expected = run("probe");
         assert!(expected.0.starts_with("\"table: 1 nil 2 3.14") && 500_000 < expected.1, "{expected:?}");
         for (at, (code, is_undone)) in (0..).zip(TRACES) {
@@ -71,7 +72,7 @@ fn a_blank_interpreter_keeps_no_trace_of_other_scripts() {
     let mut store = store_at(CAPACITY);
     let mut run = |script: &str| {
         ask(&mut store, &["SCRIPT", "LOAD", script]);
-        (ask(&mut store, &["EVAL", script, "0", "x"]), keyspace(&mut store).state.work)
+        (ask(&mut store, &["EVAL", script, "0", "x"]), keyspace(&mut store).state.entry.work)
     };
     let expected = run(PROBE);
     for other in others {

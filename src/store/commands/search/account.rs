@@ -225,7 +225,7 @@ impl Account {
             for record in
                 bucket.iter().filter(|record| schema.covers(record.key()) && !is_hidden(record.key()))
             {
-                let cost = Stored::new(table, Some(record)).cost(schema, record.key());
+                let cost = Stored::new(table, Some(table.load(record))).cost(schema, record.key());
                 budget.spend(cost.map_or(0, |cost| cost.work as usize * if schema.is_json { 20 } else { 2 }));
                 self.set(record.key(), cost);
             }

@@ -47,7 +47,7 @@ impl Effect {
         key: &[u8],
         mut cost: impl FnMut(&Schema) -> Option<(Cost, u64)>,
     ) -> Outcome {
-        for index in state.search.coverage.of(key).map(|name| &state.search.indexes[&name[..]]) {
+        for index in state.local.search.coverage.of(key).map(|name| &state.local.search.indexes[&name[..]]) {
             let old = index.account.as_ref().map_or(0, |account| account.bytes_of(key));
             let (new, rewritten) = cost(&index.schema).unwrap_or_default();
             let filled = rewritten.clamp(new.bytes.saturating_sub(old), new.bytes);
@@ -66,7 +66,7 @@ impl Effect {
 
     /// `growth` is that of the records. A refused command pays too, because its estimate took time.
     fn admit(self, state: &mut State, estimate: Outcome, growth: u64) -> Outcome {
-        state.work += self.work;
+        state.entry.work += self.work;
         estimate?;
         if self.freed < self.added && free_bytes(state) < growth + self.added - self.freed {
             return Err(CommandError::OutOfMemory);
@@ -78,13 +78,13 @@ impl Effect {
 /// What indexes may still take. A user's quota covers only records.
 pub(super) fn free_bytes(state: &State) -> u64 {
     let (used, reserved) = (state.table.used_memory(), state.table.timers().reserved());
-    let free = match (state.memory_max, state.search.memory_max) {
+    let free = match (state.entry.memory_max, state.local.search.memory_max) {
         (0, 0) => u64::MAX,
         // A transaction was admitted whole, by the size of its commands.
         (0, bytes) => Limit { bytes, used, reserved }.ceiling().saturating_sub(used),
         (bytes, _) => Limit { bytes, used, reserved }.free(state.level),
     };
-    if state.cache.checks_fit { free.min(eviction::emptied(state).free(state.level)) } else { free }
+    if state.entry.eviction.checks_fit { free.min(eviction::emptied(state).free(state.level)) } else { free }
 }
 
 /// Runs a command in a store whose indexes are charged.
@@ -102,18 +102,18 @@ pub(crate) fn run_charged(
     let estimate = estimate(state, command, &mut effect);
     effect.admit(state, estimate, command.growth())?;
     let outcome = dispatch(state, command, reply);
-    state.search.charge_changes(&mut state.table);
+    state.local.search.charge_changes(&mut state.table);
     outcome
 }
 
 /// Whether a write to this key must be admitted by an index.
 pub(crate) fn is_charged_for(state: &State, key: &[u8]) -> bool {
-    state.search.is_charged && state.search.coverage.of(key).next().is_some()
+    state.local.search.is_charged && state.local.search.coverage.of(key).next().is_some()
 }
 
 /// Admits JSON documents, each a key and its text as it is stored. `growth` is that of the records. On success the caller must store them.
 pub(crate) fn admit_json(state: &mut State, documents: &[(&[u8], Vec<u8>)], growth: u64) -> Outcome {
-    if !state.search.is_charged {
+    if !state.local.search.is_charged {
         return Ok(());
     }
     // The last text of a key is the one that stays.
@@ -129,7 +129,7 @@ pub(crate) fn admit_json(state: &mut State, documents: &[(&[u8], Vec<u8>)], grow
         })
     });
     effect.admit(state, estimate, growth)?;
-    state.search.admitted = admitted;
+    state.local.search.admitted = admitted;
     Ok(())
 }
 
@@ -143,15 +143,15 @@ pub(super) fn admit_index(
     let free = free_bytes(state).saturating_sub(growth);
     account.scan(schema, &state.table, free, &mut Budget::unlimited());
     let tests = state.table.len() * (1 + schema.prefixes.len() / 8) + state.table.bucket_count() / 16;
-    state.work += TEST_WORK * tests as u64;
+    state.entry.work += TEST_WORK * tests as u64;
     if free < account.total.bytes {
         // Replicas may have stopped at different totals, so neither the work nor the error can tell it.
-        state.work += WORK_MAX;
+        state.entry.work += WORK_MAX;
         return Err(CommandError::text(format!(
             "OOM the index needs more than the {free} bytes that 'maxmemory' leaves; index fewer keys or fields, or raise the limit"
         )));
     }
-    state.work += account.total.work + account.total.bytes / BYTES_PER_WORK;
+    state.entry.work += account.total.work + account.total.bytes / BYTES_PER_WORK;
     Ok(())
 }
 
@@ -251,12 +251,13 @@ impl Search {
                     .is_none_or(|account| account.scan(&index.schema, table, u64::MAX, budget))
             });
             table.index_bytes = self.charged_bytes();
+            table.drop_loaded();
         }
         !self.is_scanning_accounts
     }
 
     pub fn complete_accounts(&mut self, table: &mut Table) {
-        self.scan_accounts(table, &mut Budget::unlimited());
+        while !self.scan_accounts(table, &mut Budget::step()) {}
     }
 
     pub(super) fn charged_bytes(&self) -> u64 {

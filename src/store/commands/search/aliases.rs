@@ -18,7 +18,7 @@ pub(crate) fn alias_target(definition: &[u8]) -> Option<&[u8]> {
 
 /// The name of the index, if `name` is an alias.
 pub(super) fn resolve(state: &State, name: &[u8]) -> Option<Vec<u8>> {
-    if state.search.indexes.contains_key(name) {
+    if state.local.search.indexes.contains_key(name) {
         None
     } else {
         alias_target(definition(state, name)?).map(Vec::from)
@@ -32,12 +32,13 @@ pub(super) fn change(state: &mut State, op: Op, name: &[u8], args: Args<'_>) -> 
         match Vec::from_iter(args)[..] {
             [] => None,
             [MARKER, index] => Some(index),
-            [index] if state.search.indexes.contains_key(index) => Some(index),
+            [index] if state.local.search.indexes.contains_key(index) => Some(index),
             [index] => return Err(unknown_index(index)),
             _ => return Err(CommandError::Arity(op.name().to_ascii_lowercase())),
         },
     );
-    for index in old.as_deref().into_iter().chain(new).filter_map(|name| state.search.indexes.get(name)) {
+    for index in old.as_deref().into_iter().chain(new).filter_map(|name| state.local.search.indexes.get(name))
+    {
         check_index(state, op, &index.schema.prefixes, READ)?;
     }
     let stored = new.map_or(Vec::new(), |index| encode(Op::FtAliasadd, &[name, index]));
@@ -45,7 +46,7 @@ pub(super) fn change(state: &mut State, op: Op, name: &[u8], args: Args<'_>) -> 
         Op::FtAliasdel if old.is_none() => return Err(error("Alias does not exist")),
         Op::FtAliasdel => {}
         Op::FtAliasadd if old.is_some() => return Err(error("Alias already exists")),
-        _ if state.search.indexes.contains_key(name) => {
+        _ if state.local.search.indexes.contains_key(name) => {
             return Err(error(format_args!("{} is the name of an index; choose another", quoted(name))));
         }
         _ => admit_definition(state, name, &stored)?,
@@ -61,7 +62,7 @@ fn of(state: &State, index: &[u8]) -> Vec<Vec<u8>> {
 
 /// FT.ALIASLIST: the aliases that lie in this partition.
 pub(super) fn list(state: &State, index: &[u8], reply: &mut Reply<'_>) -> Outcome {
-    if let Some(index) = state.search.indexes.get(index) {
+    if let Some(index) = state.local.search.indexes.get(index) {
         check_index(state, Op::FtAliaslist, &index.schema.prefixes, READ)?;
     }
     let mut names = of(state, index);

@@ -17,7 +17,7 @@ use super::schema::Schema;
 use super::{Budget, info};
 use crate::commands::channels::Class;
 use crate::commands::reply::Reply;
-use crate::commands::state::State;
+use crate::commands::state::{LocalCaches, State};
 use crate::commands::syntax;
 use crate::commands::system::acl::scope::check_index;
 use crate::commands::types::blob::collect;
@@ -67,7 +67,9 @@ pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'
     let is_part = question.is_some()
         || op == Op::FtAlter && rest.clone().next() == Some(MARKER)
         || op == Op::FtDropindex && is_current && rest.clone().next().is_none_or(|first| first == MARKER);
-    if let Some(index) = state.search.indexes.get(name).filter(|_| !matches!(op, Op::FtCreate | Op::FtList)) {
+    if let Some(index) =
+        state.local.search.indexes.get(name).filter(|_| !matches!(op, Op::FtCreate | Op::FtList))
+    {
         check_index(state, op, &index.schema.prefixes, if op == Op::FtDropindex { WRITE } else { READ })?;
         if is_current && !is_part && spans_partitions(state.share.as_ref(), &index.schema) {
             return Err(CommandError::text(SPANS_PARTITIONS));
@@ -104,18 +106,24 @@ pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'
         Op::FtInfo => {
             complete(state, name)?;
             // Within an entry they are complete, and a replica that skips this read must not differ.
-            if state.search.is_scanning_accounts {
-                state.search.complete_accounts(&mut state.table);
+            if state.local.search.is_scanning_accounts {
+                state.local.search.complete_accounts(&mut state.table);
             }
-            info::write(reply, name, &state.search.indexes[name], state.level, state.search.is_exact);
+            info::write(
+                reply,
+                name,
+                &state.local.search.indexes[name],
+                state.level,
+                state.local.search.is_exact,
+            );
             Ok(())
         }
         _ => {
             complete(state, name)?;
-            let is_broken = state.search.indexes[name].is_broken();
+            let is_broken = state.local.search.indexes[name].is_broken();
             let outcome = if is_broken { None } else { contain(|| search(state, (op, name), args, reply)) };
             outcome.unwrap_or_else(|| {
-                state.search.indexes.get_mut(name).expect("the index exists").failed_searches += 1;
+                state.local.search.indexes.get_mut(name).expect("the index exists").failed_searches += 1;
                 Err(error(INTERNAL_ERROR))
             })
         }
@@ -127,12 +135,12 @@ fn search(state: &mut State, (op, name): (Op, &[u8]), args: Args<'_>, reply: &mu
     super::tests::failures::inject("search", b"");
     let mut rest = args.clone();
     rest.next();
-    let prepared = state.search.take_job(op, args);
-    let index = &state.search.indexes[name];
+    let prepared = state.local.search.take_job(op, args);
+    let index = &state.local.search.indexes[name];
     check_fences(state, &index.schema)?;
     let prepared = prepared.filter(|job| job.index_id == index.id && job.level == state.level);
-    let job =
-        prepared.unwrap_or_else(|| Job::new(op, rest.clone(), index, state.level, state.search.is_exact));
+    let job = prepared
+        .unwrap_or_else(|| Job::new(op, rest.clone(), index, state.level, state.local.search.is_exact));
     job.answer(rest, index, &state.table, reply)
 }
 
@@ -178,8 +186,9 @@ pub(super) fn altered(state: &State, args: Args<'_>) -> Parsed<Vec<u8>> {
         words.remove(1);
     }
     let name = words.first().copied().unwrap_or_default();
-    let (old, index) =
-        definition(state, name).zip(state.search.indexes.get(name)).ok_or_else(|| unknown_index(name))?;
+    let (old, index) = definition(state, name)
+        .zip(state.local.search.indexes.get(name))
+        .ok_or_else(|| unknown_index(name))?;
     let new = match &words[..] {
         [_, MARKER, whole @ ..] => [&[name], whole].concat(),
         [_, schema, add, fields @ ..] if is(schema, "SCHEMA") && is(add, "ADD") => {
@@ -220,7 +229,7 @@ pub(crate) fn replace_definition(state: &mut State, name: &[u8], definition: &[u
     }
     put_definition(state, name, definition);
     reload(state);
-    state.search.complete_accounts(&mut state.table);
+    state.local.search.complete_accounts(&mut state.table);
 }
 
 pub(crate) fn drop_all(state: &mut State) {
@@ -239,10 +248,10 @@ pub(crate) fn reload(state: &mut State) {
     let stored = definitions(state).map_or(&[][..], Fields::items).iter();
     let schemas: Vec<_> =
         stored.filter_map(|field| Some((field.name().to_vec(), parse(field.value())?))).collect();
-    state.search.clear();
-    schemas.into_iter().for_each(|(name, (schema, account))| state.search.add(&name, schema, account));
-    state.search.follow_indexes(&mut state.table);
-    state.search.is_scanning_accounts = state.search.is_charged;
+    state.local.search.clear();
+    schemas.into_iter().for_each(|(name, (schema, account))| state.local.search.add(&name, schema, account));
+    state.local.search.follow_indexes(&mut state.table);
+    state.local.search.is_scanning_accounts = state.local.search.is_charged;
 }
 
 /// Gives accounts to the indexes that were created below `level::METERING`.
@@ -252,21 +261,27 @@ pub(super) fn begin_charging(state: &mut State) {
         batch::write(&mut definition, Op::FtCreate, FLAG_CHARGED, args);
         state.put_object_field(&definitions_key(), Kind::Index, stored.name(), &definition);
     }
-    state.search.indexes.values_mut().for_each(|index| index.account = Some(Account::new(&index.schema)));
-    state.search.follow_indexes(&mut state.table);
-    state.search.is_scanning_accounts = true;
+    state
+        .local
+        .search
+        .indexes
+        .values_mut()
+        .for_each(|index| index.account = Some(Account::new(&index.schema)));
+    state.local.search.follow_indexes(&mut state.table);
+    state.local.search.is_scanning_accounts = true;
 }
 
 fn definitions_changed(state: &mut State) {
-    state.search.follow_indexes(&mut state.table);
+    state.local.search.follow_indexes(&mut state.table);
     if level::METERING <= state.level {
-        state.work += DEFINITION_BYTE_WORK * definitions(state).map_or(0, Fields::weight);
+        state.entry.work += DEFINITION_BYTE_WORK * definitions(state).map_or(0, Fields::weight);
     }
 }
 
 /// Does whatever is left to bring an index up to date. After `Keyspace::prepare` that is little.
 fn complete(state: &mut State, name: &[u8]) -> Parsed<()> {
-    let (State { search, table, now, .. }, budget) = (state, &mut Budget::unlimited());
+    let (State { local: LocalCaches { search, .. }, table, now, .. }, budget) =
+        (state, &mut Budget::unlimited());
     let unknown = || unknown_index(name);
     search.indexes.get_mut(name).ok_or_else(unknown)?.demand = Demand::Used;
     search.refresh(table, *now, budget);
@@ -302,10 +317,10 @@ fn create(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> O
     check_fences(state, &schema)?;
     let account = is_charged.then(|| open_account(state, &schema, args, definition.len())).transpose()?;
     put_definition(state, name, &definition);
-    if let Some(old) = state.search.indexes.remove(name) {
-        state.search.discard(old);
+    if let Some(old) = state.local.search.indexes.remove(name) {
+        state.local.search.discard(old);
     }
-    state.search.add(name, schema, account);
+    state.local.search.add(name, schema, account);
     definitions_changed(state);
     reply.ok();
     Ok(())
@@ -330,13 +345,13 @@ pub(super) fn admit_definition(state: &State, name: &[u8], definition: &[u8]) ->
 }
 
 fn open_account(state: &mut State, schema: &Schema, args: Args<'_>, growth: usize) -> Parsed<Account> {
-    state.search.charge_changes(&mut state.table);
-    let mut account = state.search.take_account(args).unwrap_or_else(|| Account::new(schema));
+    state.local.search.charge_changes(&mut state.table);
+    let mut account = state.local.search.take_account(args).unwrap_or_else(|| Account::new(schema));
     if let Err(error) = admit_index(state, schema, &mut account, growth as u64) {
-        state.search.free(account.document_count(), Box::new(account));
+        state.local.search.free(account.document_count(), Box::new(account));
         // Nothing would read the changes under the planned prefixes.
-        if state.search.indexes.is_empty() {
-            state.search.follow_indexes(&mut state.table);
+        if state.local.search.indexes.is_empty() {
+            state.local.search.follow_indexes(&mut state.table);
         }
         return Err(error);
     }
@@ -344,24 +359,26 @@ fn open_account(state: &mut State, schema: &Schema, args: Args<'_>, growth: usiz
 }
 
 fn drop_index(state: &mut State, name: &[u8], args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let ends_entry =
-        args.clone().last().is_some_and(|last| last.as_ptr_range().end.addr() == state.search.entry_end);
+    let ends_entry = args
+        .clone()
+        .last()
+        .is_some_and(|last| last.as_ptr_range().end.addr() == state.local.search.entry_end);
     let mut args = Arguments(args);
     let deletes = args.take("DD");
     if let Some(option) = args.0.next() {
         return Err(unsupported("the option", option, "DD"));
     }
-    if deletes || !state.search.indexes.contains_key(name) {
+    if deletes || !state.local.search.indexes.contains_key(name) {
         complete(state, name)?;
     }
-    let mut index = state.search.indexes.remove(name).expect("the index exists");
+    let mut index = state.local.search.indexes.remove(name).expect("the index exists");
     put_definition(state, name, &[]);
     aliases::remove_all(state, name);
     definitions_changed(state);
-    state.search.deleting = deletes.then(|| index.take_keys());
-    state.search.discard(index);
+    state.local.search.deleting = deletes.then(|| index.take_keys());
+    state.local.search.discard(index);
     // Work that an entry leaves runs after all its commands, and those must not see the documents.
-    while !ends_entry && state.search.deleting.is_some() {
+    while !ends_entry && state.local.search.deleting.is_some() {
         delete_some(state);
     }
     reply.ok();
@@ -370,8 +387,8 @@ fn drop_index(state: &mut State, name: &[u8], args: Args<'_>, reply: &mut Reply<
 
 fn delete_some(state: &mut State) {
     for _ in 0..DELETED_PER_STEP {
-        let Some(key) = state.search.deleting.as_mut().and_then(Iterator::next) else {
-            state.search.deleting = None;
+        let Some(key) = state.local.search.deleting.as_mut().and_then(Iterator::next) else {
+            state.local.search.deleting = None;
             return;
         };
         state.remove(&key);
@@ -382,8 +399,8 @@ fn delete_some(state: &mut State) {
 /// Continues the `FT.DROPINDEX DD` that ended the last entry.
 pub(crate) fn work_step(state: &mut State) {
     delete_some(state);
-    state.search.charge_changes(&mut state.table);
-    if !state.search.has_work() {
+    state.local.search.charge_changes(&mut state.table);
+    if !state.local.search.has_work() {
         pages::step(&mut state.table);
         collect::step(state);
     }
@@ -392,6 +409,7 @@ pub(crate) fn work_step(state: &mut State) {
 fn list(state: &State, reply: &mut Reply<'_>) {
     let (op, is_current) = (Op::FtList, level::METERING <= state.level);
     let readable = state
+        .local
         .search
         .indexes
         .iter()

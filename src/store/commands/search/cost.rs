@@ -18,7 +18,7 @@ const WORK_PER_MILLISECOND: u64 = 1_000_000;
 const WORK_MAX: u64 = 2_000_000_000;
 const WORK_PER_DOCUMENT: u64 = 4096;
 const WORK_PER_BYTE: u64 = 64;
-/// Only the replicas that owe a reply run a search, so its work counts against the replies of its batch, not against `State::work`.
+/// Only the replicas that owe a reply run a search, so its work counts against the replies of its batch, not against `EntryContext::work`.
 pub(super) const WORK_PER_REPLY_BYTE: u64 = 64;
 pub(super) const BATCH_WORK_MAX: u64 = WORK_PER_REPLY_BYTE * BATCH_REPLIES_MAX as u64;
 

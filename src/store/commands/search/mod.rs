@@ -149,21 +149,21 @@ impl Budget {
 /// Call it before the commands of an entry.
 #[inline]
 pub(crate) fn begin_entry(state: &mut State, body: &[u8]) {
-    (state.search.is_exact, state.search.entry_end) = (true, body.as_ptr_range().end.addr());
-    state.search.memory_max = state.memory_max;
-    if !state.search.indexes.is_empty() {
+    (state.local.search.is_exact, state.local.search.entry_end) = (true, body.as_ptr_range().end.addr());
+    state.local.search.memory_max = state.entry.memory_max;
+    if !state.local.search.indexes.is_empty() {
         catch_up(state);
     }
 }
 
 #[inline(never)]
 fn catch_up(state: &mut State) {
-    if level::METERING <= state.level && !state.search.is_charged {
+    if level::METERING <= state.level && !state.local.search.is_charged {
         commands::begin_charging(state);
     }
-    state.search.complete_accounts(&mut state.table);
+    state.local.search.complete_accounts(&mut state.table);
     while CHANGES_MAX < state.table.changes_mut().keys.len() {
-        state.search.refresh(&mut state.table, state.now, &mut Budget::step());
+        state.local.search.refresh(&mut state.table, state.now, &mut Budget::step());
     }
 }
 

@@ -92,17 +92,17 @@ impl Task {
         let mut args = self.args();
         let is_new = args
             .next()
-            .is_some_and(|name| self.op == Op::FtAlter || !state.search.indexes.contains_key(name));
+            .is_some_and(|name| self.op == Op::FtAlter || !state.local.search.indexes.contains_key(name));
         if is_new
             && level::METERING <= state.level
-            && state.search.planned.is_none()
+            && state.local.search.planned.is_none()
             && let Ok(schema) = Schema::parse(args, state.level)
         {
             let (command, account) = (self.command.clone(), Account::new(&schema));
-            state.search.planned = Some(Box::new(Planned { command, schema, account }));
-            state.search.follow_indexes(&mut state.table);
+            state.local.search.planned = Some(Box::new(Planned { command, schema, account }));
+            state.local.search.follow_indexes(&mut state.table);
         }
-        let (free, planned) = (free_bytes(state), state.search.planned.as_deref_mut());
+        let (free, planned) = (free_bytes(state), state.local.search.planned.as_deref_mut());
         planned.is_none_or(|Planned { schema, account, .. }| account.scan(schema, &state.table, free, budget))
     }
 
@@ -113,7 +113,7 @@ impl Task {
         }
         let name = self.args().next().unwrap_or_default();
         let alias = super::aliases::resolve(state, name);
-        let Some(index) = state.search.indexes.get_mut(alias.as_deref().unwrap_or(name)) else {
+        let Some(index) = state.local.search.indexes.get_mut(alias.as_deref().unwrap_or(name)) else {
             return true;
         };
         index.demand = Demand::Used;
@@ -210,14 +210,14 @@ impl Preparation {
     }
 
     fn step(&mut self, state: &mut State, kind: BatchKind, budget: &mut Budget) {
-        if !state.search.scan_accounts(&mut state.table, budget) {
+        if !state.local.search.scan_accounts(&mut state.table, budget) {
             return;
         }
-        let is_current = state.search.refresh(&mut state.table, state.now, budget);
+        let is_current = state.local.search.refresh(&mut state.table, state.now, budget);
         if kind == BatchKind::Read {
             budget.renew();
         }
-        let is_exact = kind != BatchKind::Read || state.search.is_compared;
+        let is_exact = kind != BatchKind::Read || state.local.search.is_compared;
         while let Some(task) = self.tasks.get_mut(self.next) {
             let has_room = self.hit_count < RESULTS_MAX && self.work < BATCH_WORK_MAX;
             if budget.is_spent() || !task.step(state, has_room.then_some(is_exact), budget) {
@@ -229,7 +229,7 @@ impl Preparation {
         }
         self.is_running = !is_current;
         if kind == BatchKind::Read {
-            state.search.is_draining = !is_current;
+            state.local.search.is_draining = !is_current;
         }
     }
 }
@@ -278,19 +278,22 @@ impl Search {
 
 pub(crate) fn prepare(state: &mut State, batch: &[u8], kind: BatchKind, budget: &mut Budget) -> bool {
     let is_read = kind == BatchKind::Read;
-    if !is_read && !state.search.scan_accounts(&mut state.table, budget) {
+    if !is_read && !state.local.search.scan_accounts(&mut state.table, budget) {
         return false;
     }
-    if !is_read && (state.search.is_draining || BACKLOG_MAX < state.table.changes_mut().keys.len()) {
-        state.search.is_draining &= !state.search.refresh(&mut state.table, state.now, budget);
+    if !is_read && (state.local.search.is_draining || BACKLOG_MAX < state.table.changes_mut().keys.len()) {
+        state.local.search.is_draining &= !state.local.search.refresh(&mut state.table, state.now, budget);
         return false;
     }
-    let mut preparation =
-        if is_read { state.search.take_read(batch) } else { std::mem::take(&mut state.search.entry) };
+    let mut preparation = if is_read {
+        state.local.search.take_read(batch)
+    } else {
+        std::mem::take(&mut state.local.search.entry)
+    };
     if !preparation.is_running {
-        if let Some(unused) = state.search.planned.take_if(|_| !is_read) {
-            state.search.free(unused.account.document_count(), unused);
-            state.search.follow_indexes(&mut state.table);
+        if let Some(unused) = state.local.search.planned.take_if(|_| !is_read) {
+            state.local.search.free(unused.account.document_count(), unused);
+            state.local.search.follow_indexes(&mut state.table);
         }
         preparation = Preparation::begin(state, batch, kind != BatchKind::Entry { has_replies: false });
     }
@@ -298,6 +301,6 @@ pub(crate) fn prepare(state: &mut State, batch: &[u8], kind: BatchKind, budget: 
         preparation.step(state, kind, budget);
     }
     let is_ready = !preparation.is_running;
-    *(if is_read { &mut state.search.read } else { &mut state.search.entry }) = preparation;
+    *(if is_read { &mut state.local.search.read } else { &mut state.local.search.entry }) = preparation;
     is_ready
 }

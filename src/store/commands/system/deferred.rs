@@ -73,7 +73,7 @@ pub(crate) fn run(state: &mut State, command: &Command<'_>, replies: Option<&mut
 
 /// The encoded result of the first attempt.
 fn run_once(state: &mut State, head: &Head, command: &Command<'_>, scope: Option<Command<'_>>) -> Vec<u8> {
-    let node = sender_of(state.group, state.origin.node);
+    let node = sender_of(state.group, state.entry.origin.node);
     let (key, name) =
         ([&crate::table::audit::PREFIX[..], &[b'q', node.0]].concat(), head.sequence.to_be_bytes());
     let last = field(state, &key, LAST).and_then(|last| last.strip_prefix(&head.queue.to_be_bytes()));
@@ -113,9 +113,9 @@ fn attempt(
     if let Some((status, text)) = refusal {
         return deferred::Outcome::error(status, &text);
     }
-    let (mut made, mut resp2, memory_max) = (Replies::default(), Vec::new(), state.memory_max);
+    let (mut made, mut resp2, memory_max) = (Replies::default(), Vec::new(), state.entry.memory_max);
     if memory_max == 0 {
-        state.memory_max = head.quota;
+        state.entry.memory_max = head.quota;
     }
     if let Some(scope) = scope {
         acl::scope::run(state, (&scope, Some(*command)), Some(&[]), Some(&mut made));
@@ -124,7 +124,7 @@ fn attempt(
     } else {
         execute(state, command, Some(&mut made));
     }
-    state.memory_max = memory_max;
+    state.entry.memory_max = memory_max;
     let status = if made.bytes.starts_with(b"-") { Status::Failed } else { Status::Applied };
     if REPLY_BYTES_MAX < made.bytes.len() {
         let text: std::borrow::Cow<str> = match status {
@@ -141,7 +141,7 @@ fn charged_version(state: &mut State, key: &[u8]) -> Result<u64, CommandError> {
     work::admit_measured(state)?;
     let version = version(state, key)?;
     if level::METERING <= state.level {
-        state.work += state.look(key).map_or(0, |record| record.size());
+        state.entry.work += state.look(key).map_or(0, |record| record.size());
     }
     Ok(version)
 }

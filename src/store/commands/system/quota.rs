@@ -14,7 +14,7 @@ use quorate_resp::blob::{CHUNK_BYTES, is_reference, mark_values};
 use quorate_resp::command::Group;
 use std::cell::Cell;
 
-/// Stands for a group without a memory limit while a quota applies, because commands check nothing if `State::memory_max` is 0.
+/// Stands for a group without a memory limit while a quota applies, because commands check nothing if `EntryContext::memory_max` is 0.
 pub(crate) const UNLIMITED: u64 = u64::MAX;
 
 pub(crate) struct MemoryQuota {
@@ -38,11 +38,11 @@ impl MemoryQuota {
         })
     }
 
-    /// Call it before a command that may write. The caller restores `State::memory_max` afterwards.
+    /// Call it before a command that may write. The caller restores `EntryContext::memory_max` afterwards.
     pub fn begin(&self, state: &mut State) {
         state.table.select_usage(&self.prefixes);
-        if state.memory_max == 0 {
-            state.memory_max = UNLIMITED;
+        if state.entry.memory_max == 0 {
+            state.entry.memory_max = UNLIMITED;
         }
     }
 
@@ -89,7 +89,7 @@ pub(crate) fn admit(state: &State, command: &Command<'_>) -> Outcome {
 }
 
 pub(crate) fn admit_large_element(state: &State) -> Outcome {
-    if let Some(scope) = state.access.scope.as_ref().filter(|scope| scope.memory.is_some()) {
+    if let Some(scope) = state.entry.access.scope.as_ref().filter(|scope| scope.memory.is_some()) {
         return Err(CommandError::text(format!(
             "QUOTA user '{}' has the quota {}={}, so a large command cannot store a value of more than {CHUNK_BYTES} bytes in a hash, \
              list or stream; store it as a string",

@@ -74,6 +74,9 @@ impl<'a> SetOptions<'a> {
         }
         Ok(options)
     }
+    fn reads(&self) -> bool {
+        self.get || self.only_if_equal.is_some()
+    }
     fn allow(&self, state: &State, current: Option<&[u8]>) -> bool {
         let equals =
             |wanted| current.is_some_and(|value| Value::of(value, state.level).equals(&state.table, wanted));
@@ -81,6 +84,11 @@ impl<'a> SetOptions<'a> {
             || self.only_if_present && current.is_none()
             || self.only_if_equal.is_some_and(|wanted| !equals(wanted)))
     }
+}
+
+/// Whether a `SET` with these options reads the old value.
+pub(crate) fn set_reads(options: Args<'_>) -> bool {
+    SetOptions::parse(options, level::NEWEST).is_ok_and(|options| options.reads())
 }
 
 /// SET key value [NX | XX | IFEQ value] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL].
@@ -99,18 +107,17 @@ pub(crate) fn set(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) 
         Some((unit, number)) => unit.deadline(number, state.now, state.level, "set")?,
         None => Stamp::ZERO,
     };
-    let place = state.settle(key).0;
-    let found = state.table.find(place, key);
+    let place = state.settle_place(key);
+    let found = state.table.peek(place, key);
     // NX and XX ask for any type; GET and IFEQ for a string.
-    let current = match found.map(as_string).transpose() {
-        Ok(current) => current,
-        Err(_) if !options.get && options.only_if_equal.is_none() => Some(&[][..]),
-        Err(wrong_type) => return Err(wrong_type),
+    let current = match found {
+        Some(record) if options.reads() => Some(as_string(state.table.load(record))?),
+        _ => found.map(|_| &[][..]),
     };
     let kept = found.filter(|_| options.keep_deadline).map_or(Stamp::ZERO, |r| r.deadline());
     let allowed = options.allow(state, current);
     if options.get {
-        state.reserve.admit_value(current, state.level)?;
+        state.entry.reserve.admit_value(current, state.level)?;
         reply.value_or_null(current);
     } else if allowed {
         reply.ok();
@@ -142,9 +149,9 @@ pub(crate) fn setex(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut R
 /// GETSET key value.
 pub(crate) fn getset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, value) = (next(&mut args)?, next(&mut args)?);
-    let place = state.settle(key).0;
+    let place = state.settle_place(key);
     let old = state.table.find(place, key).map(as_string).transpose()?;
-    state.reserve.admit_value(old, state.level)?;
+    state.entry.reserve.admit_value(old, state.level)?;
     reply.value_or_null(old);
     state.put_string(place, key, value, Stamp::ZERO);
     state.notify(Class::String, "set", key);
@@ -154,9 +161,9 @@ pub(crate) fn getset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_
 /// GETDEL key.
 pub(crate) fn getdel(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = next(&mut args)?;
-    let place = state.settle(key).0;
+    let place = state.settle_place(key);
     let value = state.table.find(place, key).map(as_string).transpose()?;
-    state.reserve.admit_value(value, state.level)?;
+    state.entry.reserve.admit_value(value, state.level)?;
     reply.value_or_null(value);
     if value.is_some() {
         state.table.remove(place, key);
@@ -346,7 +353,7 @@ pub(crate) fn mset(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -> 
 
 /// MSETNX key value..., SETNX key value: all or nothing.
 pub(crate) fn msetnx(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let free = args.clone().step_by(2).all(|key| state.look(key).is_none());
+    let free = args.clone().step_by(2).all(|key| state.peek(key).is_none());
     if free {
         put_all(state, args);
     }

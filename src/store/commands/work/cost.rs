@@ -15,7 +15,7 @@ pub(crate) enum Cost {
     Measured,
     /// The same, but it is also charged an estimate before it runs.
     Estimated,
-    /// A write that adds to `State::work` itself, and calls `admit_metered`.
+    /// A write that adds to `EntryContext::work` itself, and calls `admit_metered`.
     Metered,
 }
 

@@ -80,7 +80,7 @@ pub(crate) fn stores_result(op: Op) -> bool {
 
 /// A `Cost::Metered` command is refused like others once the entry is at its limit. A transaction was admitted whole, so it needs this second limit.
 pub(crate) fn admit_metered(state: &State) -> Outcome {
-    if state.work < 4 * WORK_MAX {
+    if state.entry.work < 4 * WORK_MAX {
         return Ok(());
     }
     Err(CommandError::text(
@@ -91,8 +91,8 @@ pub(crate) fn admit_metered(state: &State) -> Outcome {
 /// Charges the entry the estimate of a write, or refuses the write. `is_step` says that it is part of an admitted transaction.
 #[inline]
 pub(crate) fn begin(state: &mut State, command: &Command<'_>, is_step: bool) -> Outcome {
-    state.measured.set(0);
-    if MEASURED_MAX <= state.work || is_counted(command.op) {
+    state.entry.measured.set(0);
+    if MEASURED_MAX <= state.entry.work || is_counted(command.op) {
         charge(state, command, is_step)
     } else {
         Ok(())
@@ -107,7 +107,7 @@ fn charge(state: &mut State, command: &Command<'_>, is_step: bool) -> Outcome {
     let work = work_of(state, command, Estimate::stored(state, key));
     if is_step {
         let limit = if 0 < work { MEASURED_MAX } else { 2 * MEASURED_MAX };
-        if limit <= state.work {
+        if limit <= state.entry.work {
             return Err(CommandError::text(format!(
                 "ERR the transaction has passed the work limit of {limit} bytes, so this step was not executed; split it, or send a \
                  pipeline without MULTI"
@@ -117,22 +117,22 @@ fn charge(state: &mut State, command: &Command<'_>, is_step: bool) -> Outcome {
         admit_estimate(state, 0, work)?;
         admit_measured(state)?;
     }
-    state.work += work;
+    state.entry.work += work;
     Ok(())
 }
 
 /// Charges a write its measured work, if that is more than it has paid since the entry's work was `before`.
 #[inline]
 pub(crate) fn end(state: &mut State, op: Op, before: u64) {
-    let (measured, paid) = (state.measured.take(), state.work.saturating_sub(before));
+    let (measured, paid) = (state.entry.measured.take(), state.entry.work.saturating_sub(before));
     if FREE_BYTES_MAX < measured.max(paid) && level::METERING <= state.level {
         let most = if Cost::of(op) == Cost::Metered { COMMAND_WORK_MAX.max(paid) } else { COMMAND_WORK_MAX };
-        state.work = before + measured.max(paid).min(most);
+        state.entry.work = before + measured.max(paid).min(most);
     }
 }
 
 pub(crate) fn admit_measured(state: &State) -> Outcome {
-    if state.work < MEASURED_MAX || state.level < level::METERING {
+    if state.entry.work < MEASURED_MAX || state.level < level::METERING {
         return Ok(());
     }
     Err(CommandError::text(format!(
@@ -166,7 +166,7 @@ pub(crate) fn charge_all<'a>(state: &mut State, steps: impl Iterator<Item = Comm
     }
     admit_estimate(state, earlier, last)?;
     if state.level < level::METERING {
-        state.work += earlier + last;
+        state.entry.work += earlier + last;
     }
     Ok(())
 }
@@ -176,7 +176,7 @@ fn admit_estimate(state: &State, earlier: u64, last: u64) -> Outcome {
     if WORK_MAX <= earlier {
         return Err(CommandError::TransactionTooCostly { limit: WORK_MAX });
     }
-    if 0 < last && WORK_MAX <= state.work + earlier {
+    if 0 < last && WORK_MAX <= state.entry.work + earlier {
         return Err(CommandError::BatchTooCostly { limit: WORK_MAX });
     }
     Ok(())
@@ -196,7 +196,7 @@ fn work_of(state: &State, command: &Command<'_>, first: Estimate) -> u64 {
             let mut seen = SortedSet::new();
             let keys =
                 command.keys().skip(1).filter(|key| state.level < level::METERING || seen.insert(*key));
-            let sizes = keys.filter_map(|key| state.look(key)).map(Record::size);
+            let sizes = keys.filter_map(|key| state.peek(key)).map(Record::size);
             sizes.filter(|size| FREE_BYTES_MAX < *size).sum()
         }
         _ if first.weight <= FREE_BYTES_MAX => 0,
@@ -228,9 +228,9 @@ struct Estimate {
 
 impl Estimate {
     fn stored(state: &State, key: &[u8]) -> Estimate {
-        let Some(record) = state.look(key) else { return Estimate::default() };
-        let chunks = match record.view() {
-            View::String(bytes) => match Value::of(bytes, state.level) {
+        let Some(record) = state.peek(key) else { return Estimate::default() };
+        let chunks = match record.cached_view() {
+            Some(View::String(bytes)) => match Value::of(bytes, state.level) {
                 Value::Large(reference) => reference.count(),
                 Value::Inline(_) => 0,
             },

@@ -41,7 +41,7 @@ impl Keyspace {
     /// Lets commands that are about to run with these locks check their undeclared keys.
     pub(super) fn expose_held_locks(&mut self, needed: &[u64]) {
         if self.has_queue() && needed.contains(&UNDECLARED) {
-            self.state.held_locks = self.parts.locks().into_iter().cloned().collect();
+            self.state.entry.held_locks = self.parts.locks().into_iter().cloned().collect();
         }
     }
 
@@ -69,7 +69,7 @@ impl Keyspace {
         } else {
             self.run(batch, is_entry, replies);
         }
-        self.state.held_locks.clear();
+        self.state.entry.held_locks.clear();
     }
 
     #[cold]

@@ -115,13 +115,26 @@ impl Keyspace {
         self.update_announcement();
     }
 
+    /// Calls `each` with the commands that these messages will run.
+    pub(super) fn commands_of(&self, messages: &[u8], mut each: impl FnMut(&[u8])) {
+        for message in Frames::new(messages).filter_map(|frame| Message::decode(&frame)) {
+            match message.verb {
+                Verb::Commit => {
+                    table::part(&self.state, &message.id).into_iter().for_each(|part| each(part.commands))
+                }
+                Verb::Run | Verb::Inline | Verb::Check | Verb::Rehearse => each(message.body),
+                _ => {}
+            }
+        }
+    }
+
     fn has_queue(&self) -> bool {
         level::CAPACITY <= self.state.level
     }
 
     /// The node or the native client that has submitted the entry.
     fn sender(&self) -> u8 {
-        sender_of(self.state.group, self.state.origin.node).0
+        sender_of(self.state.group, self.state.entry.origin.node).0
     }
 
     /// The reply to a message. `None` stands for `Status::Gone`.
@@ -267,20 +280,20 @@ impl Keyspace {
         open.began = open.frozen_time().unwrap_or(now);
         (open.phase, open.step, open.changed, self.state.now) = (Phase::Running, step, now, open.began);
         let (is_recorded, mut made) = (!is_commit || message.number == 1, Replies::default());
-        let reserve = std::mem::replace(&mut self.state.reserve, Reserve::WHOLE);
+        let reserve = std::mem::replace(&mut self.state.entry.reserve, Reserve::WHOLE);
         let reply = if is_commit {
             let record = open.commit(&mut self.state, &id);
             let commands = record.as_ref().and_then(table::part_in).map_or(&[][..], |part| part.commands);
             made.spent =
                 BATCH_REPLIES_MAX.saturating_sub(COMMIT_REPLIES_MAX / (open.groups.len() / 4).max(1));
-            self.state.reserve = Reserve::beside(BATCH_REPLIES_MAX - made.spent);
+            self.state.entry.reserve = Reserve::beside(BATCH_REPLIES_MAX - made.spent);
             self.run_as(Mode::Admitted, commands, (is_recorded || is_answered).then_some(&mut made));
             Status::Ok.reply(made.ends.len(), &made.bytes)
         } else {
             Status::Ok.reply(1, &self.run_step(message))
         };
-        (self.state.now, self.state.reserve) = (now, reserve);
-        self.state.held_locks.clear();
+        (self.state.now, self.state.entry.reserve) = (now, reserve);
+        self.state.entry.held_locks.clear();
         // A commit without replies is not recorded, so a barrier's coordinator learns that another node has ended it.
         if is_recorded && reply.len() <= LENGTH_MAX && !(is_commit && made.ends.is_empty()) {
             table::record(&mut self.state, &id, step, &reply);

@@ -43,8 +43,8 @@ impl Keyspace {
 
     /// Gives a part its locks, unless its commands would not run. Locks keep that verdict true.
     fn grant(&mut self, id: &Id, open: &mut Open) {
-        let sender = self.state.origin;
-        self.state.origin = open.origin.unwrap_or(sender);
+        let sender = self.state.entry.origin;
+        self.state.entry.origin = open.origin.unwrap_or(sender);
         match self.refusal(id) {
             Some(reply) => {
                 table::record(&mut self.state, id, REFUSAL_STEP, &reply);
@@ -52,13 +52,13 @@ impl Keyspace {
             }
             None => open.phase = Phase::Locked,
         }
-        self.state.origin = sender;
+        self.state.entry.origin = sender;
     }
 
     pub(super) fn enqueue(&mut self, id: Id, attempt: u32, encoded: &[u8]) -> Option<Vec<u8>> {
         self.drop_stuck_barriers();
         let mut open = self.begin_attempt(id, attempt, encoded)?;
-        open.origin.get_or_insert(self.state.origin);
+        open.origin.get_or_insert(self.state.entry.origin);
         if open.holds_locks() && self.is_wanted(&id, &open) {
             open.phase = Phase::Waiting;
         } else if self.is_waiting(&open) && self.may_lock(&id, &open) {

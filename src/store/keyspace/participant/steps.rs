@@ -23,8 +23,8 @@ fn error(text: &str) -> Vec<u8> {
 
 /// Indexes charge for a key when it changes, and no command has changed these.
 fn charge_indexes(state: &mut State) {
-    if state.search.is_charged {
-        state.search.charge_changes(&mut state.table);
+    if state.local.search.is_charged {
+        state.local.search.charge_changes(&mut state.table);
     }
 }
 
@@ -33,14 +33,14 @@ impl Keyspace {
         let runs = matches!(mode, Mode::Admitted | Mode::Rehearsal | Mode::Script(_));
         let chunked = runs.then(|| carry::chunk_values(&mut self.state, commands)).flatten();
         // Replies may be recorded, and only some replicas have run the reads that came before.
-        self.state.prng = Prng::from_seed(self.state.write_prng.next_u64());
-        self.state.mode = mode;
+        self.state.entry.prng = Prng::from_seed(self.state.entry.write_prng.next_u64());
+        self.state.entry.mode = mode;
         self.run_entry(chunked.as_deref().unwrap_or(commands), replies);
         if chunked.is_some() {
             carry::release_values(&mut self.state);
         }
-        if !matches!(self.state.mode, Mode::Script(_)) {
-            self.state.mode = Mode::Whole;
+        if !matches!(self.state.entry.mode, Mode::Script(_)) {
+            self.state.entry.mode = Mode::Whole;
         }
     }
 
@@ -78,7 +78,7 @@ impl Keyspace {
             Verb::Script => {
                 let reply =
                     self.run_one(Mode::Script(Box::new(Replay::new(&id, extra, self.state.now))), body);
-                match std::mem::take(&mut self.state.mode) {
+                match std::mem::take(&mut self.state.entry.mode) {
                     Mode::Script(replay) => replay.suspension().unwrap_or(reply),
                     _ => reply,
                 }
@@ -91,7 +91,7 @@ impl Keyspace {
     fn run_with(&mut self, keys: &[u8], command: &[u8]) -> Vec<u8> {
         let is_write =
             Frames::new(command).filter_map(|frame| frame.command()).any(|command| !command.op.is_read());
-        if is_write && self.state.memory_max != 0 && self.state.is_full_by(keys.len() as u64) {
+        if is_write && self.state.entry.memory_max != 0 && self.state.is_full_by(keys.len() as u64) {
             return error(&CommandError::OutOfMemory.to_string());
         }
         let borrowed = carry::import(&mut self.state, keys);

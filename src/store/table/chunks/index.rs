@@ -104,6 +104,12 @@ impl Index {
     pub fn first_hold(&self) -> Option<&[u8]> {
         self.holds.first().map(|(_, key)| &**key)
     }
+    pub fn first_hold_deadline(&self) -> Option<Stamp> {
+        self.holds.first().map(|(deadline, _)| *deadline)
+    }
+    pub fn last_hold_deadline(&self) -> Stamp {
+        self.holds.last().map_or(Stamp::ZERO, |(deadline, _)| *deadline)
+    }
     /// Whether the chunk exists and neither a key nor an upload refers to it.
     pub fn is_retired(&self, chunk: u64) -> bool {
         self.chunks.get(&chunk).is_some_and(|usage| usage.owners == 0 && 0 < usage.weight)
@@ -162,8 +168,8 @@ impl Index {
             fields.take_changes();
         }
         self.count_hidden(record, -1);
-        match record.view() {
-            View::String(bytes) if Reference::parse(bytes).is_some() => Before(bytes.to_vec()),
+        match record.cached_view() {
+            Some(View::String(bytes)) if Reference::parse(bytes).is_some() => Before(bytes.to_vec()),
             _ => Before::default(),
         }
     }
@@ -191,7 +197,8 @@ impl Index {
 
     #[inline]
     fn count_references(&mut self, record: &Record, change: i64) {
-        match record.view() {
+        let Some(view) = record.cached_view() else { return };
+        match view {
             View::String(bytes) => {
                 if let Some(reference) = Reference::parse(bytes)
                     && let Some(user) = user_of(record)
@@ -221,7 +228,7 @@ impl Index {
             self.expiring = self.expiring.wrapping_add_signed(change as isize);
         }
         match name {
-            [] if matches!(record.view(), View::Object(Kind::Counter, _)) => self.is_active = is_added,
+            [] if record.kind() == Kind::Counter as u8 => self.is_active = is_added,
             [HOLD, ..] if is_added => _ = self.holds.insert((record.deadline(), record.key().into())),
             [HOLD, ..] => _ = self.holds.remove(&(record.deadline(), record.key().into())),
             [super::USES, ..] if is_added => _ = self.uses.insert(record.key().into()),

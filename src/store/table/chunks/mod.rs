@@ -26,6 +26,11 @@ pub(crate) fn chunk_key(id: u64) -> [u8; PREFIX.len() + 9] {
     key
 }
 
+#[inline]
+pub(crate) fn is_chunk(key: &[u8]) -> bool {
+    key.len() == PREFIX.len() + 9 && key.starts_with(PREFIX) && key[PREFIX.len()] == CHUNK
+}
+
 pub(crate) fn chunk(table: &Table, id: u64) -> Option<&[u8]> {
     let key = chunk_key(id);
     match table.find(table.place(&key), &key)?.view() {
@@ -35,8 +40,8 @@ pub(crate) fn chunk(table: &Table, id: u64) -> Option<&[u8]> {
 }
 
 /// The reference that a record holds as its string.
-fn reference_in(record: &Record) -> Option<Reference<'_>> {
-    match record.view() {
+pub(crate) fn reference_in(record: &Record) -> Option<Reference<'_>> {
+    match record.cached_view()? {
         View::String(bytes) => Reference::parse(bytes),
         _ => None,
     }

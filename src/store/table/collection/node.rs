@@ -3,7 +3,7 @@
 use super::pages::NUMBER_MAX;
 use crate::table::prefetch::Lines;
 use bytes::{Buf, BufMut};
-use quorate_resp::blob::Reference;
+use quorate_resp::blob::{Reference, is_reference};
 use siphasher::sip::SipHasher13;
 use std::ops::Range;
 
@@ -76,6 +76,8 @@ struct Slot {
 pub(crate) struct Node {
     /// 0 for a leaf.
     height: u8,
+    /// Invariant: the number of values that are references to large values. A branch has none.
+    references: u32,
     /// Invariant: the number of leaf entries in it or below it.
     total: usize,
     /// Invariant: the encoded bytes of its entries.
@@ -88,7 +90,7 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) const fn new(height: u8) -> Node {
-        Node { height, total: 0, bytes: 0, slots: Vec::new(), data: Vec::new() }
+        Node { height, references: 0, total: 0, bytes: 0, slots: Vec::new(), data: Vec::new() }
     }
     pub(crate) fn height(&self) -> u8 {
         self.height
@@ -114,8 +116,14 @@ impl Node {
     }
     /// The values that are references to large values.
     pub fn references(&self) -> impl Iterator<Item = Reference<'_>> {
-        let values = if self.is_leaf() { self.len() } else { 0 };
+        let values = if self.has_references() { self.len() } else { 0 };
         self.entries().take(values).filter_map(|entry| Reference::parse(entry.value))
+    }
+    pub fn has_references(&self) -> bool {
+        0 < self.references
+    }
+    fn count_reference(&self, value: &[u8]) -> u32 {
+        u32::from(self.is_leaf() && is_reference(value))
     }
     /// The work of copying it or moving it to another page. An ordinary node is paid for by the changes that filled or emptied it.
     pub(crate) fn moving_work(&self) -> u64 {
@@ -204,11 +212,13 @@ impl Node {
         self.slots.insert(index, slot);
         self.bytes += ENTRY_BYTES + key.name.len() + value.len();
         self.total += self.count_of(value);
+        self.references += self.count_reference(value);
     }
     pub(crate) fn remove(&mut self, indices: Range<usize>) {
         for index in indices.clone() {
             let Entry { key, value } = self.entry(index);
             let (bytes, count) = (ENTRY_BYTES + key.name.len() + value.len(), self.count_of(value));
+            self.references -= self.count_reference(value);
             self.bytes -= bytes;
             self.total -= count;
         }
@@ -221,6 +231,8 @@ impl Node {
     pub(crate) fn replace(&mut self, index: usize, entry: Entry<'_>) {
         let value = self.value_range(self.slots[index]);
         if value.len() == entry.value.len() {
+            self.references += self.count_reference(entry.value);
+            self.references -= self.count_reference(&self.data[value.clone()]);
             self.data[value].copy_from_slice(entry.value);
         } else {
             self.remove(index..index + 1);

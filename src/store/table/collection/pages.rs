@@ -35,18 +35,18 @@ impl Page {
     pub fn key(&self) -> &[u8] {
         &self.key
     }
-    /// The collection id and the page number.
-    fn numbers(&self) -> (u64, u64) {
-        let mut numbers = &self.key[PREFIX.len() + 1..];
-        (numbers.get_u64_le(), numbers.get_u64_le())
-    }
     /// `None` for a key or bytes that no page can have.
     pub fn decode(key: &[u8], mut bytes: &[u8]) -> Option<Page> {
         let page = Page { key: key.try_into().ok()?, node: Node::decode(&mut bytes)? };
-        let (id, number) = page.numbers();
-        let is_valid = bytes.is_empty() && id.max(number) <= NUMBER_MAX && page.key == key_of(id, number);
-        is_valid.then_some(page)
+        (bytes.is_empty() && numbers_of(key).is_some()).then_some(page)
     }
+}
+
+/// The collection id and the page number, if it is the key of a page.
+pub(crate) fn numbers_of(key: &[u8]) -> Option<(u64, u64)> {
+    let mut numbers = key.get(PREFIX.len() + 1..)?;
+    let (id, number) = (numbers.try_get_u64_le().ok()?, numbers.try_get_u64_le().ok()?);
+    (id.max(number) <= NUMBER_MAX && key == key_of(id, number)).then_some((id, number))
 }
 
 fn key_of(id: u64, number: u64) -> [u8; KEY_BYTES] {
@@ -104,10 +104,20 @@ impl Address {
             _ => unreachable!("a branch lists only pages that exist"),
         }
     }
+    /// The page's record, which may be a stub.
+    pub fn peek<'t>(&self, table: &'t Table) -> &'t Record {
+        table.peek(self.place, &self.key).expect("a branch lists only pages that exist")
+    }
     pub fn insert(&self, table: &mut Table, node: Node) {
+        self.put(table, self.record(node));
+    }
+    fn record(&self, node: Node) -> Record {
+        Record::page(self.place.mark, Page { key: self.key, node })
+    }
+    fn put(&self, table: &mut Table, record: Record) {
         // Below feature level 3 a client could write any key.
         table.remove(self.place, &self.key);
-        table.insert(self.place, Record::page(self.place.mark, Page { key: self.key, node }));
+        table.insert(self.place, record);
     }
 }
 
@@ -140,18 +150,18 @@ impl Index {
     /// The table has gained this record.
     #[inline]
     pub fn add(&mut self, record: &Record) {
-        match record.view() {
-            View::Collection(collection) if collection.id != 0 => self.count_owner(collection, 1),
-            View::Page(page) => self.count_page(page, 1),
-            _ => {}
-        }
+        self.count(record, 1);
     }
     /// The table has lost this record.
     #[inline]
     pub fn remove(&mut self, record: &Record) {
-        match record.view() {
-            View::Collection(collection) if collection.id != 0 => self.count_owner(collection, -1),
-            View::Page(page) => self.count_page(page, -1),
+        self.count(record, -1);
+    }
+    #[inline]
+    fn count(&mut self, record: &Record, change: i64) {
+        match record.cached_view() {
+            Some(View::Collection(collection)) if collection.id != 0 => self.count_owner(collection, change),
+            _ if record.is_page() => self.count_page(record, change),
             _ => {}
         }
     }
@@ -161,11 +171,11 @@ impl Index {
         self.add_bytes(-change * collection.page_bytes as i64);
         self.classify(id);
     }
-    fn count_page(&mut self, page: &Page, change: i64) {
-        let numbers = page.numbers();
+    fn count_page(&mut self, page: &Record, change: i64) {
+        let numbers = numbers_of(page.key()).expect("a page has the key of one");
         _ = if 0 < change { self.pages.insert(numbers) } else { self.pages.remove(&numbers) };
         self.created += usize::from(0 < change);
-        self.add_bytes(change * weight(&page.node) as i64);
+        self.add_bytes(change * page.weight() as i64);
         self.classify(numbers.0);
     }
     fn classify(&mut self, id: u64) {
@@ -218,8 +228,13 @@ pub(crate) fn copy(table: &mut Table, record: &mut Record) {
     let Some(collection) = record.collection_mut().filter(|collection| collection.id != 0) else { return };
     let (from, to) = (collection.id, table.pages().unused_id());
     for number in table.pages().numbers(from).collect::<Vec<_>>() {
-        let node = Address::new(table, from, number).node(table).clone();
-        Address::new(table, to, number).insert(table, node);
+        let (source, target) = (Address::new(table, from, number), Address::new(table, to, number));
+        let page = source.peek(table);
+        let copy = match page.digest().filter(|_| page.is_cold()) {
+            Some(digest) => page.stub(target.place.mark, &target.key, digest),
+            None => target.record(source.node(table).clone()),
+        };
+        target.put(table, copy);
     }
     collection.id = to;
 }
@@ -229,7 +244,7 @@ pub(crate) fn check<'r>(table: &Table, records: impl Iterator<Item = &'r Record>
     let mut expected = Index::default();
     for record in records {
         expected.add(record);
-        if let View::Collection(collection) = record.view() {
+        if let Some(View::Collection(collection)) = record.cached_view() {
             let (reader, id) = (Reader::new(table, collection), collection.id);
             let listed: u64 = (0..TREES_MAX).map(|tree| reader.tree(tree).check()).sum();
             let stored = table.pages().numbers(id).map(|n| weight(Address::new(table, id, n).node(table)));

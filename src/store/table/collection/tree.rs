@@ -75,7 +75,7 @@ impl<'a> Tree<'a> {
     /// Like `prefetch`, but tries these leaves instead of descending. Returns the orders that are not within theirs, and the entries.
     pub fn prefetch_in(self, leaves: &[Hint], orders: &[u64]) -> (Group<u64>, Upcoming) {
         prefetch::records(self.table, &leaves.iter().map(|leaf| leaf.place).collect::<Group<_>>());
-        let node = |leaf: &Hint| match self.table.search(leaf.place).next().map(Record::view) {
+        let node = |leaf: &Hint| match self.table.search(leaf.place).next().and_then(Record::cached_view) {
             Some(View::Page(page)) if page.node.is_leaf() => &page.node,
             _ => &EMPTY,
         };
@@ -124,6 +124,36 @@ impl<'a> Tree<'a> {
             let entry = if is_reversed { entries.next_back() } else { entries.next() };
             entry.expect("the length is exact")
         })
+    }
+
+    /// The ranks of the leaf that covers the key. It reads no leaf.
+    pub fn ranks_near(self, key: Key<'_>) -> Range<usize> {
+        let (mut node, mut start) = (self.root, 0);
+        while !node.is_leaf() {
+            let index = node.child_of_key(key);
+            start += (0..index).map(|before| node.child(before).count).sum::<usize>();
+            if node.height() == 1 {
+                return start..start + node.child(index).count;
+            }
+            node = self.child(node, index);
+        }
+        0..node.total()
+    }
+    /// The record of the leaf that holds a rank, which may be a stub, and the ranks of that leaf. `None` if the leaf is the root.
+    pub fn page_at(self, rank: usize) -> Option<(&'a Record, Range<usize>)> {
+        let (mut node, mut within) = (self.root, rank);
+        while !node.is_leaf() && rank < self.len() {
+            let (index, rest) = node.child_of_rank(within);
+            if node.height() == 1 {
+                let (child, start) = (node.child(index), rank - rest);
+                return Some((
+                    Address::new(self.table, self.id, child.page).peek(self.table),
+                    start..start + child.count,
+                ));
+            }
+            (node, within) = (self.child(node, index), rest);
+        }
+        None
     }
 
     /// The leaf that holds a rank, and the index in it.

@@ -74,6 +74,7 @@ impl Checkpointer {
             },
             epoch_end: snapshot.slot,
             bytes: 0,
+            is_snapshot_due: false,
             checkpoints: Checkpoints::new((snapshot.slot, snapshot.term), floor, proof),
             members,
             transfer: Default::default(),

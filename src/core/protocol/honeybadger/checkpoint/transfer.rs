@@ -214,7 +214,7 @@ impl Checkpointer {
             return;
         }
         self.position = Position { slot, stamp, next_epoch: term.0 + 1 };
-        (self.epoch_end, self.bytes) = (slot, 0);
+        (self.epoch_end, self.bytes, self.is_snapshot_due) = (slot, 0, false);
         self.members.state =
             Members::decode(head.members.bytes()).expect("it was read before it was installed");
         self.checkpoints.installed(slot, term);

@@ -76,6 +76,12 @@ export function partition({ node, partition: view }) {
   return [html("section", {}, heading, html("div", { class: "scroll short" }, table([["Part"], ["Finding", "prose"]], [...sides, ...links, ...unreachable])))];
 }
 
+/** @type {(overview: Overview, id: number) => string[]} */
+function storage(overview, id) {
+  const totals = overview.storage[id];
+  return totals ? [`${count(totals.disk_bytes / 2 ** 20)} MiB`, count(totals.cache_hits), count(totals.cold_reads)] : [NONE, NONE, NONE];
+}
+
 /** @type {(sample: Sample, activity: Activity) => Element} */
 export function nodes(sample, activity) {
   const { overview } = sample;
@@ -87,9 +93,9 @@ export function nodes(sample, activity) {
     const lags = overview.groups.flatMap((group) => lagOf(overview, group, id) ?? []);
     const lag = lags.length > 0 ? count(Math.max(...lags)) : NONE;
     const [leads, memory] = [`${count(summary.groups.led)} of ${count(summary.groups.hosted)}`, `${count(summary.resident_bytes / 2 ** 20)} MiB`];
-    return [...head, summary.role || "recovering", leads, lag, count(rates?.writes), count(rates?.reads), count(summary.connections), memory];
+    return [...head, summary.role || "recovering", leads, lag, count(rates?.writes), count(rates?.reads), count(summary.connections), memory, ...storage(overview, id)];
   });
-  const numbers = ["Leads", "Lag", "Writes/s", "Reads/s", "Clients", "Memory"].map((title) => /** @type {[string, string]} */ ([title, "number"]));
+  const numbers = ["Leads", "Lag", "Writes/s", "Reads/s", "Clients", "Memory", "Values on disk", "Cache hits", "Cold reads"].map((title) => /** @type {[string, string]} */ ([title, "number"]));
   return table([["Node"], ["State"], [overview.group_count > 1 ? "Role in group 1" : "Role"], ...numbers], rows);
 }
 

@@ -16,9 +16,10 @@ export interface Partition {
   sides: { nodes: number[]; has_quorum: boolean }[]; cut_links: { from: number; to: number; is_one_way: boolean }[];
   unreachable: number[]; has_quorum: boolean; monitors: string[]; queued_writes: number;
 }
+export interface Storage { cache_bytes: number; disk_bytes: number; cache_hits: number; cold_reads: number }
 export interface Overview {
   node: number; cluster: string; bounds: number[]; members: Member[]; groups: Group[]; group_count: number; partition: Partition | null;
-  operations: string[];
+  operations: string[]; storage: Record<string, Storage | null>;
 }
 
 export interface Suspicion { score: number; cause: string; since: number; explanation: string }

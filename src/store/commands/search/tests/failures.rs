@@ -70,7 +70,7 @@ fn a_panic_while_searching_fails_that_search() {
     FAULT.take();
     assert_eq!(ask(&mut store, search), r#"[:1 "bad"]"#);
     assert!(ask(&mut store, "FT.INFO i").contains("+failed searches :1"));
-    keyspace(&mut store).state.search.is_compared = true;
+    keyspace(&mut store).state.local.search.is_compared = true;
     assert_eq!(ask(&mut store, "FT.INFO i"), before);
 }
 

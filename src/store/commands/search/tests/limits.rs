@@ -78,7 +78,7 @@ fn an_account_that_was_begun_in_steps_gives_the_same_result() {
                 steps += 1;
             }
             assert_eq!(0 < steps, prepares);
-            (apply(&mut store, limit, &lines), store.memory(), keyspace(&mut store).state.work)
+            (apply(&mut store, limit, &lines), store.memory(), keyspace(&mut store).state.entry.work)
         });
         assert_eq!(results[0], results[1]);
         assert!(results[0].0[3].starts_with(expected));
@@ -115,7 +115,7 @@ fn old_indexes_that_dwarf_their_documents_are_built_only_when_they_are_read() {
     ask(&mut written, &format!("HSET a t {}", (0..2000).map(|n| format!("w{n},")).collect::<String>()));
     for mut store in [restore(&snapshot(&mut written)), written] {
         while keyspace(&mut store).index_step() {}
-        assert!(keyspace(&mut store).state.search.indexes.values().all(|index| index.slots.is_empty()));
+        assert!(keyspace(&mut store).state.local.search.indexes.values().all(|index| index.slots.is_empty()));
         for (key, expected) in [("b", "[:2]"), ("c", "[:3]")] {
             ask(&mut store, &format!("HSET {key} t w7"));
             assert_eq!(ask(&mut store, "FT.SEARCH 0 w7 LIMIT 0 0"), expected);
@@ -130,7 +130,7 @@ fn a_named_command_is_prepared_on_every_replica() {
     let name = [&[Op::FtSearch as u8][..], &[0; 17], b"0-client"].concat();
     write(&mut body, Op::Once, 0, [&name[..], b"i", b"x"].into_iter());
     while !keyspace(&mut store).prepare(&body, BatchKind::Entry { has_replies: false }).is_ready {}
-    assert_eq!(keyspace(&mut store).state.search.indexes[&b"i"[..]].slots.len(), 1);
+    assert_eq!(keyspace(&mut store).state.local.search.indexes[&b"i"[..]].slots.len(), 1);
 }
 
 /// The flags are stored in snapshots. Never change them.

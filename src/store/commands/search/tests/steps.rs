@@ -31,7 +31,7 @@ pub(super) fn filled(metric: &str, prng: &mut Prng) -> Store {
 fn a_search_in_steps_sees_the_writes_between_them() {
     let prng = &mut Prng::from_seed(3);
     let mut store = filled("L2", prng);
-    keyspace(&mut store).state.search.is_compared = true;
+    keyspace(&mut store).state.local.search.is_compared = true;
     let (filter, point) = ("(dog | cat | *og | %cot%)", point(prng));
     for search in [
         format!(r#"FT.SEARCH i "{filter}=>[KNN 10 @v $q]" NOCONTENT PARAMS 2 q {point}"#),
@@ -68,7 +68,7 @@ fn a_graph_finds_most_neighbours_and_every_new_vector() {
             let search = knn("*", &point(prng));
             let body = batch_of(&[&search]);
             while !keyspace(&mut store).prepare(&body, BatchKind::Read).is_ready {}
-            assert!(keyspace(&mut store).state.search.read_uses_graph());
+            assert!(keyspace(&mut store).state.local.search.read_uses_graph());
             let truth = keys(&ask(&mut exact, &search)).1;
             found += keys(&ask(&mut store, &search)).1.iter().filter(|key| truth.contains(key)).count();
         }
@@ -98,7 +98,7 @@ fn a_graph_keeps_its_recall_while_all_vectors_are_replaced() {
         let search = format!(r#"FT.SEARCH i "*=>[KNN 10 @v $q]" PARAMS 2 q {}"#, point(prng));
         let body = batch_of(&[&search]);
         while !keyspace(&mut store).prepare(&body, BatchKind::Read).is_ready {}
-        assert!(keyspace(&mut store).state.search.read_uses_graph());
+        assert!(keyspace(&mut store).state.local.search.read_uses_graph());
         ask(&mut store, &search) == ask(&mut exact, &search)
     });
     let equal = equal.count();

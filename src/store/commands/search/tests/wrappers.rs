@@ -24,7 +24,7 @@ fn a_wrapped_search_is_prepared_in_steps() {
     apply(store, plain.clone());
     apply(store, encode(Op::Stage, &[&[1; 24], &[0; 4], &named]));
     // The entry before the staged command can be from any node.
-    keyspace(store).state.origin.node.0 ^= 1;
+    keyspace(store).state.entry.origin.node.0 ^= 1;
     let staged =
         encode(Op::Staged, &[&[1; 24], &Reference::encode([Part { chunk: 0, len: named.len() }]), &[0; 8]]);
     let scoped = [encode(Op::Scope, &[b""]), named.clone()].concat();
@@ -33,7 +33,9 @@ fn a_wrapped_search_is_prepared_in_steps() {
         let steps = (0..1000).take_while(|_| !keyspace.prepare(&body, kind).is_ready).count();
         assert!(3 < steps, "{steps}");
         let args = Frames::new(&plain).next().unwrap().args();
-        assert!(keyspace.state.search.take_job(Op::FtSearch, args).is_some_and(|job| 10 <= job.hit_count()));
+        assert!(
+            keyspace.state.local.search.take_job(Op::FtSearch, args).is_some_and(|job| 10 <= job.hit_count())
+        );
     }
 }
 

@@ -25,16 +25,16 @@ pub(crate) enum Author {
 }
 
 fn sender(state: &State) -> NodeId {
-    sender_of(state.group, state.origin.node)
+    sender_of(state.group, state.entry.origin.node)
 }
 
 /// Call it before each entry of a group that has writers.
 #[inline(never)]
 pub(crate) fn begin_entry(state: &mut State, is_byzantine: bool) {
     let (sender, writers) = (sender(state), state.routing.writers.as_ref().filter(|_| is_byzantine));
-    state.access.is_guarded = writers.is_some();
-    state.access.author = writers.and_then(|writers| match writers.rules.get(&sender) {
-        _ if canary::on(Canary::ForwardedWriteTrusted) && is_client(state.origin.node) => None,
+    state.entry.access.is_guarded = writers.is_some();
+    state.entry.access.author = writers.and_then(|writers| match writers.rules.get(&sender) {
+        _ if canary::on(Canary::ForwardedWriteTrusted) && is_client(state.entry.origin.node) => None,
         _ if !is_client(sender) => Some(Author::Node),
         _ if writers.is_closed => Some(Author::Unknown),
         rules => Some(Author::Client(Box::new(client_user(sender, rules?)))),
@@ -44,7 +44,7 @@ pub(crate) fn begin_entry(state: &mut State, is_byzantine: bool) {
 /// Fails if the command may change what the entry's author must not.
 #[inline(always)]
 pub(crate) fn admit(state: &mut State, command: &Command<'_>) -> Outcome {
-    if state.access.author.is_none() { Ok(()) } else { check(state, command) }
+    if state.entry.access.author.is_none() { Ok(()) } else { check(state, command) }
 }
 
 #[inline(never)]
@@ -55,7 +55,8 @@ fn check(state: &mut State, command: &Command<'_>) -> Outcome {
         op => op.is_read(),
     };
     // Users have a check of their own.
-    let user = match state.access.author.as_ref().filter(|_| !serves_reads && command.op != Op::SetAcl) {
+    let user = match state.entry.access.author.as_ref().filter(|_| !serves_reads && command.op != Op::SetAcl)
+    {
         None => return Ok(()),
         Some(Author::Node) => return refuse(state, UNSIGNED),
         Some(Author::Unknown) => return Err(CommandError::text(CLOSED)),
@@ -65,13 +66,13 @@ fn check(state: &mut State, command: &Command<'_>) -> Outcome {
     let Some(row) = table::find(command.op.name().as_bytes()) else { return Ok(()) };
     let budget = Budget::default();
     let verdict = user.check_within(row, command.args(), &budget);
-    state.work += budget.taken() / STEPS_PER_WORK;
+    state.entry.work += budget.taken() / STEPS_PER_WORK;
     verdict.or_else(|denial| refuse(state, &client_refusal(user, &denial)))
 }
 
 /// Fails unless the author may create or drop an index over these prefixes.
 pub(super) fn admit_index(state: &State, op: Op, prefixes: &[Vec<u8>], access: u8) -> Outcome {
-    match &state.access.author {
+    match &state.entry.access.author {
         Some(Author::Client(user)) if !op.is_read() => {
             check_prefixes((user, &Budget::default()), op, prefixes, access)
         }
@@ -81,7 +82,7 @@ pub(super) fn admit_index(state: &State, op: Op, prefixes: &[Vec<u8>], access: u
 
 /// Fails unless the author may send the pieces of a resize.
 pub(crate) fn admit_copy(state: &State) -> Outcome {
-    match state.routing.writers.as_ref().filter(|_| state.access.is_guarded) {
+    match state.routing.writers.as_ref().filter(|_| state.entry.access.is_guarded) {
         Some(writers) if writers.copiers.iter().all(|node| node != sender(state)) => {
             refuse(state, "NOPERM the operator has not trusted this node to copy keys")
         }
@@ -91,6 +92,11 @@ pub(crate) fn admit_copy(state: &State) -> Outcome {
 
 /// Reports the attempt, and fails.
 pub(super) fn refuse(state: &State, why: &str) -> Outcome {
-    state.access.listener.iter().for_each(|listener| listener.refused_write(sender(state), state.now.0));
+    state
+        .entry
+        .access
+        .listener
+        .iter()
+        .for_each(|listener| listener.refused_write(sender(state), state.now.0));
     Err(CommandError::text(why.to_owned()))
 }

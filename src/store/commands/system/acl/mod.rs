@@ -67,14 +67,14 @@ fn pairs(state: &State) -> impl Iterator<Item = (&[u8], &[u8])> {
 
 /// Call it after the record may have changed.
 pub(crate) fn publish(state: &State) {
-    if let Some(listener) = state.access.listener.as_ref().filter(|_| state.group == GROUP_ONE) {
+    if let Some(listener) = state.entry.access.listener.as_ref().filter(|_| state.group == GROUP_ONE) {
         listener.changed_to(&encoded(state));
     }
 }
 
 /// Like `publish`, after a change of only these users or classes. Parsing all users again would make creating many of them quadratic.
 fn publish_edit<'a>(state: &State, before: u64, kind: u8, names: impl Iterator<Item = &'a [u8]>) {
-    let Some(listener) = &state.access.listener else { return };
+    let Some(listener) = &state.entry.access.listener else { return };
     let names = Vec::from_iter(names.map(|name| field_name(kind, name)).chain([VERSION_FIELD.to_vec()]));
     if !listener.edited(before, &Vec::from_iter(names.iter().map(|name| (&name[..], field(state, name))))) {
         publish(state);
@@ -106,7 +106,7 @@ pub(crate) fn change(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -
         return approved::replace(state, args).map(|()| reply.ok());
     }
     // A native client can submit any batch, and may belong to a worker that nobody trusts.
-    if is_client(state.origin.node) {
+    if is_client(state.entry.origin.node) {
         return Err(CommandError::text(
             "NOPERM a native client cannot change users or quotas; connect to a node",
         ));

@@ -78,27 +78,28 @@ pub(crate) fn run(
     }
     let Some(command) = command.filter(|command| replies.is_some() || !command.op.is_read()) else { return };
     let encoded = scope.args().next().unwrap_or_default();
-    let last = state.access.last.take().filter(|last| last.encoded == encoded);
+    let last = state.entry.access.last.take().filter(|last| last.encoded == encoded);
     let scope = last.or_else(|| Scope::decode(state, encoded));
     let Some(mut scope) = scope.filter(|_| logged.is_some() || command.op.is_read()) else {
         return replies.into_iter().for_each(|replies| refuse(replies, &CommandError::Syntax));
     };
     scope.is_answered = replies.is_some();
-    let (memory_max, start) = (state.memory_max, replies.as_ref().map_or(0, |replies| replies.bytes.len()));
+    let (memory_max, start) =
+        (state.entry.memory_max, replies.as_ref().map_or(0, |replies| replies.bytes.len()));
     if let Some(quota) = scope.memory.as_ref().filter(|_| !command.op.is_read()) {
         if !state.table.usage().tracks(&quota.prefixes) {
             track_quotas(state, logged.unwrap_or_default());
         }
         quota.begin(state);
     }
-    state.access.scope = Some(scope);
+    state.entry.access.scope = Some(scope);
     execute(state, &command, replies.as_deref_mut());
-    state.memory_max = memory_max;
-    let scope = state.access.scope.take().expect("no command ends a scope");
+    state.entry.memory_max = memory_max;
+    let scope = state.entry.access.scope.take().expect("no command ends a scope");
     if let Some(quota) = &scope.memory {
         quota.end(&scope.user, replies.map(|replies| (replies, start)));
     }
-    state.access.last = Some(scope);
+    state.entry.access.last = Some(scope);
 }
 
 fn budget_at(level: u64) -> Budget {
@@ -113,11 +114,11 @@ pub(crate) fn metered(
     reply: &mut Reply<'_>,
     run: impl FnOnce(&mut State, &mut Reply<'_>) -> Outcome,
 ) -> Outcome {
-    if let Some(scope) = &mut state.access.scope {
+    if let Some(scope) = &mut state.entry.access.scope {
         scope.budget = budget_at(state.level);
     }
     let outcome = run(state, reply);
-    let Some(scope) = state.access.scope.as_ref().filter(|_| level::METERING <= state.level) else {
+    let Some(scope) = state.entry.access.scope.as_ref().filter(|_| level::METERING <= state.level) else {
         return outcome;
     };
     let work = scope.budget.taken() / STEPS_PER_WORK;
@@ -137,19 +138,24 @@ pub(crate) fn metered(
 pub(crate) fn is_listed(state: &State, database: u8, record: &Record) -> bool {
     record.is_listed(state.now)
         && quorate_resp::database::split(record.key()).1 == database
-        && state.access.scope.as_ref().is_none_or(|scope| scope.user.may_read(record.key(), &scope.budget))
+        && state
+            .entry
+            .access
+            .scope
+            .as_ref()
+            .is_none_or(|scope| scope.user.may_read(record.key(), &scope.budget))
 }
 
 /// Fails with the error for the script if its user may not run this command.
 pub(crate) fn check_call(state: &mut State, command: &Row, args: &[Vec<u8>]) -> Result<(), String> {
-    let Some(scope) = &state.access.scope else { return Ok(()) };
+    let Some(scope) = &state.entry.access.scope else { return Ok(()) };
     let budget = budget_at(state.level);
     let verdict = scope.user.check_within(command, args.iter().map(Vec::as_slice), &budget);
     if level::METERING <= state.level {
-        state.work += budget.taken() / STEPS_PER_WORK;
+        state.entry.work += budget.taken() / STEPS_PER_WORK;
     }
     verdict.map_err(|denial| {
-        if let Some(listener) = state.access.listener.as_ref().filter(|_| scope.is_answered) {
+        if let Some(listener) = state.entry.access.listener.as_ref().filter(|_| scope.is_answered) {
             listener.denied_in_script(&scope.user.name, denial.reason.name(), &denial.object, state.now.0);
         }
         format!("ERR ACL failure in script: {}", denial.text(&scope.user.name, false))
@@ -160,6 +166,7 @@ pub(crate) fn check_call(state: &mut State, command: &Row, args: &[Vec<u8>]) -> 
 pub(crate) fn check_index(state: &State, op: Op, prefixes: &[Vec<u8>], access: u8) -> Outcome {
     super::author::admit_index(state, op, prefixes, access)?;
     state
+        .entry
         .access
         .scope
         .as_ref()

@@ -127,7 +127,7 @@ fn from_level_4_on_a_script_pays_for_the_checks_of_its_calls() {
     let is_charged = [level::GROUPS, level::METERING].map(|level| {
         let mut store = Store::new(OPTIONS).starting_at(level, NodeSet(0b1110));
         assert_eq!(run(&mut store, &rules, &line), b"$-1\r\n");
-        100_000 < std::borrow::Borrow::<Applier<Keyspace>>::borrow(&store).machine().state.work
+        100_000 < std::borrow::Borrow::<Applier<Keyspace>>::borrow(&store).machine().state.entry.work
     });
     assert_eq!(is_charged, [false, true]);
 }

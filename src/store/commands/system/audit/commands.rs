@@ -34,7 +34,7 @@ pub(crate) fn only_in(batch: &[u8], level: u64) -> Option<Frame<'_>> {
 /// `may_write` says whether the request came through the log.
 #[cold]
 pub(crate) fn execute(state: &mut State, frame: Frame<'_>, may_write: bool, replies: Option<&mut Replies>) {
-    let is_from_node = (1..=NODES_MAX).contains(&usize::from(state.origin.node.0));
+    let is_from_node = (1..=NODES_MAX).contains(&usize::from(state.entry.origin.node.0));
     let answer = match frame.opcode {
         LIST | GET if replies.is_none() => return,
         _ if state.group != GROUP_ONE => Err(CommandError::Syntax),
@@ -56,7 +56,7 @@ pub(crate) fn execute(state: &mut State, frame: Frame<'_>, may_write: bool, repl
 
 fn append(state: &mut State, mut args: Args<'_>) -> Result<Vec<u8>, CommandError> {
     let (session, count) = (number(args.next())?, number(args.next())?);
-    let (events, author) = (events(args)?, [state.origin.node.0]);
+    let (events, author) = (events(args)?, [state.entry.origin.node.0]);
     let last = field(state, PREFIX, &author).split_at_checked(8);
     let is_repeated = last.is_some_and(|(last_session, last_count)| {
         last_session == session.to_le_bytes() && number(Some(last_count)).is_ok_and(|last| count <= last)
@@ -82,7 +82,7 @@ fn swap(state: &mut State, mut args: Args<'_>) -> Result<Vec<u8>, CommandError> 
 
 fn push(state: &mut State, event: Event) {
     let (last, previous) = head(state);
-    let (seq, logged_ms, by) = (last.saturating_add(1), state.now.0, state.origin.node.0);
+    let (seq, logged_ms, by) = (last.saturating_add(1), state.now.0, state.entry.origin.node.0);
     let mut entry = Entry { seq, logged_ms, by, previous, event, hash: Digest::default() };
     entry.hash = entry.computed_hash();
     let (page, slot) = position(seq);

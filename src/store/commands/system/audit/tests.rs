@@ -11,7 +11,7 @@ use quorate_resp::{Op, batch};
 
 fn keyspace() -> Keyspace {
     let mut keyspace = Keyspace::new(Options { group: GROUP_ONE, key: HashKey([3; 16]), bucket_bits: 6 });
-    (keyspace.state.origin.node, keyspace.state.now) = (NodeId(2), Stamp(9));
+    (keyspace.state.entry.origin.node, keyspace.state.now) = (NodeId(2), Stamp(9));
     keyspace
 }
 
@@ -70,7 +70,7 @@ fn a_repeated_request_appends_once_and_only_nodes_append() {
     }
     let unprintable = [Event { text: "\n".into(), ..event("") }];
     assert!(run(&mut keyspace, Request::Append { session: 1, number: 9, events: &unprintable }).is_err());
-    keyspace.state.origin.node = NodeId(64);
+    keyspace.state.entry.origin.node = NodeId(64);
     assert!(run(&mut keyspace, Request::Append { session: 1, number: 9, events: &[event("c")] }).is_err());
     assert_eq!(list(&mut keyspace, None, 9).last, 3);
     assert!(commands::only_in(&Request::Get.encode(), level::GROUPS - 1).is_none());

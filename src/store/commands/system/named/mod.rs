@@ -38,7 +38,7 @@ const SMALL_BYTES: usize = 64;
 /// Executes a `ONCE` and appends one reply to `replies.bytes`.
 #[inline(never)]
 pub(crate) fn once(state: &mut State, command: &Command<'_>, mut replies: Option<&mut Replies>) {
-    let (level, reserve) = (state.level, state.reserve);
+    let (level, reserve) = (state.level, state.entry.reserve);
     let outcome = run(state, command, |reply, inner| match replies.as_deref_mut() {
         Some(replies) => send(replies, reply, inner, Version::of_flags(command.flags), level, reserve),
         None => Ok(()),
@@ -79,14 +79,14 @@ fn run(
         .ok_or(CommandError::Syntax)?;
     let inner = command.without_first_argument().as_op(name.op, FLAG_RESP3);
     // A reply can hold more than the command names, so a restricted user must not get one that was made for somebody else.
-    let user = state.access.scope.as_ref().map_or(0, |scope| scope.fingerprint);
-    let (context, level) = (state.staged.unwrap_or(0) ^ user, state.level);
+    let user = state.entry.access.scope.as_ref().map_or(0, |scope| scope.fingerprint);
+    let (context, level) = (state.entry.staged.unwrap_or(0) ^ user, state.level);
     let fingerprint_at = |level| fingerprint(&inner, level) ^ context;
     let fingerprint = fingerprint_at(level);
     // The level may have risen since the first attempt.
     let is_same =
         |first: u64| first == fingerprint || (level::GROUPS..level).any(|it| first == fingerprint_at(it));
-    if let Mode::Record(reply) = &mut state.mode {
+    if let Mode::Record(reply) = &mut state.entry.mode {
         let reply = std::mem::take(reply);
         // The command has run, so the client gets its reply even if the name has expired meanwhile.
         if !is_transient(&reply) && matches!(records::look_up(state, &name), Ok(Lookup::New)) {
@@ -94,7 +94,7 @@ fn run(
         }
         return send(&reply, &inner);
     }
-    let is_lookup = matches!(state.mode, Mode::LookUp);
+    let is_lookup = matches!(state.entry.mode, Mode::LookUp);
     match records::look_up(state, &name)? {
         Lookup::Found(first) if !is_same(first.fingerprint) => {
             return Err(CommandError::SequenceReused { sequence: name.sequence });
@@ -110,11 +110,11 @@ fn run(
         Lookup::New if name.is_full => return Err(CommandError::OutOfMemory),
         Lookup::New => {}
     }
-    if REPLIES_MADE_MAX <= state.named_reply_bytes {
+    if REPLIES_MADE_MAX <= state.entry.named_reply_bytes {
         return Err(CommandError::RepliesTooLong { limit: REPLIES_MADE_MAX });
     }
     // Only the client's node executes the unnamed reads of the batch, and they advance the generator.
-    state.prng = Prng::from_seed(state.now.0 ^ name.sequence.rotate_left(32));
+    state.entry.prng = Prng::from_seed(state.now.0 ^ name.sequence.rotate_left(32));
     let mut made = Replies::default();
     match with_resp3_steps(&inner) {
         Some(frame) => Frames::new(&frame)
@@ -122,7 +122,7 @@ fn run(
             .for_each(|exec| execute(state, &exec, Some(&mut made))),
         None => execute(state, &inner, Some(&mut made)),
     }
-    state.named_reply_bytes += made.spent;
+    state.entry.named_reply_bytes += made.spent;
     if !is_transient(&made.bytes) {
         records::put(state, &name, Recorded { sequence: name.sequence, fingerprint, reply: &made.bytes });
     }

@@ -75,7 +75,7 @@ pub(crate) fn flush_others(state: &mut State) {
     }
     // Later steps of a staged transaction still refer to the chunks of its upload.
     let chunks = running_chunks(state).parts().map(|part| chunks::chunk_key(part.chunk).to_vec());
-    let staged: Vec<Vec<u8>> = chunks.chain(state.upload.clone()).collect();
+    let staged: Vec<Vec<u8>> = chunks.chain(state.entry.upload.clone()).collect();
     for key in staged {
         let place = state.table.place(&key);
         kept.extend(state.table.take(place, &key).map(|record| (place, record)));
@@ -159,7 +159,7 @@ pub(super) fn look_up<'s>(state: &'s State, name: &Name<'_>) -> Result<Lookup<'s
 
 /// Records the result of a command that `look_up` found to be new, and keeps the records within their limits.
 pub(super) fn put(state: &mut State, name: &Name<'_>, result: Recorded<'_>) {
-    let bytes_max = match [state.cache.bytes, state.memory_max, name.quota]
+    let bytes_max = match [state.entry.eviction.bytes, state.entry.memory_max, name.quota]
         .into_iter()
         .find(|quota| !matches!(*quota, 0 | UNLIMITED))
     {
@@ -179,6 +179,29 @@ pub(super) fn put(state: &mut State, name: &Name<'_>, result: Recorded<'_>) {
     while (RECORDS_MAX < state.table.hidden().len() || bytes_max < state.table.hidden().bytes)
         && evict(state, key)
     {}
+}
+
+/// Drops every reply that may quote a key or a value. A retry is still recognised.
+pub(crate) fn drop_replies(state: &mut State) {
+    let quoting = |fields: &Fields| {
+        let results = fields.items().iter().filter_map(|field| Recorded::decode(field.value()));
+        let results = results.filter(|it| !matches!(it.reply, [] | [b':' | b'_', ..] | b"+OK\r\n"));
+        Vec::from_iter(results.map(|it| Recorded {
+            sequence: it.sequence,
+            fingerprint: it.fingerprint,
+            reply: &[],
+        }))
+    };
+    for (deadline, key) in Vec::from_iter(state.table.hidden().keys.iter().cloned()) {
+        let place = state.table.place(&key);
+        let Some(View::Hash(fields)) = state.table.find(place, &key).map(Record::view) else { continue };
+        let results: Vec<Recorded<'static>> = quoting(fields);
+        if !results.is_empty() {
+            let mut fields = state.table.take(place, &key).and_then(Record::into_fields).unwrap_or_default();
+            results.iter().for_each(|result| result.store(state, &mut fields));
+            state.table.insert(place, Record::hash(place.mark, &key, fields, deadline));
+        }
+    }
 }
 
 /// Returns false if there is no long reply.

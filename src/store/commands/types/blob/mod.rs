@@ -221,7 +221,7 @@ pub(crate) fn admit(state: &State, command: &Command<'_>) -> Outcome {
     let is_forged = command.op.may_grow()
         && command.args().any(is_reference)
         && mark_values(command.op, command.args()).any(|(arg, is_value)| is_value && is_reference(arg));
-    if is_forged && state.staged.is_none() && level::GROUPS <= state.level {
+    if is_forged && state.entry.staged.is_none() && level::GROUPS <= state.level {
         return Err(CommandError::ReservedValue);
     }
     Ok(())

@@ -89,7 +89,7 @@ impl<'a> Editor<'a> {
     /// Deletes the key, whatever its type, for a new collection.
     pub fn replacing(state: &'a mut State, key: &'a [u8], kind: Type) -> Editor<'a> {
         let place = state.table.place(key);
-        if state.table.find(place, key).is_some() {
+        if state.table.peek(place, key).is_some() {
             state.table.remove(place, key);
         }
         let record = Locator::new(&mut state.table, place, key);
@@ -195,7 +195,7 @@ impl<'a> Editor<'a> {
             None => {}
         }
         debug_assert_eq!(self.page_growth, 0, "the root is written last");
-        if self.state.source.is_some() && self.id != 0 {
+        if self.state.local.source.is_some() && self.id != 0 {
             self.note_edit(tree, target);
         }
         true

@@ -51,5 +51,5 @@ pub(crate) fn admit_pop(
 ) -> Outcome {
     // As `Reply` counts them.
     let bytes = bytes(from.read()) + count * (24 + 64 * usize::from(has_scores));
-    from.state.reserve.admit(bytes, from.state.level).inspect_err(|_| from.state.measure(bytes as u64))
+    from.state.entry.reserve.admit(bytes, from.state.level).inspect_err(|_| from.state.measure(bytes as u64))
 }

@@ -84,15 +84,16 @@ pub(crate) fn run(
 #[inline(never)]
 pub(crate) fn overwrite(state: &mut State, slot: (Place, usize), key: &[u8], value: &[u8]) -> bool {
     let overwrite = |replica: &mut Replica, state: &mut State| {
-        let is_plain =
-            replica.deadline_items == 0 && !replica.may_have_elements(key) && state.work < work::MEASURED_MAX;
+        let is_plain = replica.deadline_items == 0
+            && !replica.may_have_elements(key)
+            && state.entry.work < work::MEASURED_MAX;
         if !is_plain || !state.table.overwrite(slot, key, value) {
             return false;
         }
-        state.measured.set(0);
+        state.entry.measured.set(0);
         replica.clock = replica.clock.saturating_add(1).max(state.now.0 << 16);
         replica.assign(state, Name::of(key, Kind::String), value);
-        work::end(state, Op::Set, state.work);
+        work::end(state, Op::Set, state.entry.work);
         true
     };
     key.len() <= NAME_BYTES_MAX && with_replica(state, overwrite) == Some(true)

@@ -82,6 +82,8 @@ pub(crate) struct Replica {
     reported_control: Option<StoreReport>,
     boot: u64,
     is_collecting: bool,
+    /// The stable writes of the last complete collection since the start.
+    collected: VersionVector,
     /// Without it, nobody listens.
     pub(crate) packets: Option<Packets>,
     pub(crate) statistics: Statistics,
@@ -110,6 +112,7 @@ impl Replica {
             reported_control: None,
             boot: 0,
             is_collecting: false,
+            collected: VersionVector::default(),
             packets: None,
             statistics: Statistics::default(),
         });

@@ -30,7 +30,7 @@ pub(crate) fn apply_internal(
     is_entry: bool,
     replies: Option<&mut Replies>,
 ) -> bool {
-    if is_entry && state.origin.lane == LANE {
+    if is_entry && state.entry.origin.lane == LANE {
         with_replica(state, |replica, state| replica.receive(state, batch));
         pages::step(&mut state.table);
         return true;
@@ -182,5 +182,18 @@ impl Replica {
             }
         }
         self.is_collecting = due.len() == COLLECTED_MAX && self.tombstones.len() < before;
+        if !self.is_collecting {
+            self.collected.clone_from(stable);
+        }
+    }
+
+    pub(crate) fn writes(&self) -> VersionVector {
+        self.vector.clone()
+    }
+
+    /// Whether the tombstones among these writes have gone, as far as they can.
+    pub(crate) fn has_collected(&self, writes: &VersionVector) -> bool {
+        let has_any = |last: Dot| self.tombstones.range(Dot { counter: 0, ..last }..=last).next().is_some();
+        self.collected.covers(writes) || !writes.iter().any(has_any)
     }
 }

@@ -12,6 +12,7 @@
 
 use super::FIELDS;
 use crate::commands::channels::Class;
+use crate::commands::prefetch::Plan;
 use crate::commands::state::State;
 use crate::commands::types::collection::editor::Editor;
 use crate::table::Table;
@@ -82,12 +83,21 @@ impl<'a> Expiring<'a> {
 /// The first time after `now` at which a record that has not expired changes by itself: it expires, or one of its fields does. Zero for
 /// never.
 pub(crate) fn next_expiry(table: &Table, record: &Record, now: Stamp) -> Stamp {
-    let (View::Collection(collection), Some(_)) = (record.view(), record.field_deadlines()) else {
+    let (Some(View::Collection(collection)), Some(_)) = (record.cached_view(), record.field_deadlines())
+    else {
         return record.deadline();
     };
     let of_field = Expiring::new(Reader::new(table, collection), now).next_deadline();
     let of_key = Some(record.deadline()).filter(|deadline| *deadline != Stamp::ZERO);
     of_field.into_iter().chain(of_key).min().unwrap_or(Stamp::ZERO)
+}
+
+/// Adds the leaves that a command on this field reads.
+pub(crate) fn prefetch<'t>(plan: &mut Plan<'t>, hash: Reader<'t>, field: Key<'_>) {
+    plan.add_key(hash.tree(super::FIELDS), field);
+    if plan.add_key(hash.tree(BY_NAME), field) {
+        plan.add_ends(hash.tree(BY_TIME), 1);
+    }
 }
 
 /// Changes a field's deadline, where zero stands for none. Call it also after a field was added or removed.

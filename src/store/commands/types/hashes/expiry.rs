@@ -133,7 +133,7 @@ fn hgetex(state: &mut State, op: Op, key: &[u8], args: Args<'_>, reply: &mut Rep
     // As `Reply` counts them.
     let sizes = fields.clone().map(|name| 24 + value_of(hash.read(state), name).map_or(0, <[u8]>::len));
     let bytes = sizes.sum();
-    state.reserve.admit(bytes, state.level)?;
+    state.entry.reserve.admit(bytes, state.level)?;
     let (has_passed, mut has_changed) = (matches!(expiry, Expiry::At(at) if at <= state.now), false);
     reply.array(fields.clone().count());
     for name in fields {
@@ -173,7 +173,7 @@ fn deadline_of(state: &State, hash: &Writer<'_>, name: &[u8]) -> Option<Stamp> {
 
 /// As in Redis, a full store still sets deadlines, because they free memory later.
 fn admit_deadlines(state: &State, hash: &Writer<'_>, fields: FieldList<'_>, deadline: Stamp) -> Outcome {
-    if state.memory_max == 0 || deadline <= state.now {
+    if state.entry.memory_max == 0 || deadline <= state.now {
         return Ok(());
     }
     let new = fields.filter(|name| deadline_of(state, hash, name) == Some(Stamp::ZERO));

@@ -250,7 +250,7 @@ pub(crate) fn all(state: &State, op: Op, mut args: Args<'_>, reply: &mut Reply<'
 /// HRANDFIELD key [count [WITHVALUES]].
 pub(crate) fn hrandfield(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = next(&mut args)?;
-    let mut sample = Sample::parse(args, Some("WITHVALUES"), &mut state.prng)?;
+    let mut sample = Sample::parse(args, Some("WITHVALUES"), &mut state.entry.prng)?;
     let hash = read(state, key)?;
     let mut ranks = sample.begin(hash.map_or(0, Hash::len), reply)?;
     if let Some(Hash::Expiring(hash)) = hash {

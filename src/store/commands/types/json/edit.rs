@@ -137,7 +137,7 @@ pub(super) fn run(
     if op == Op::JsonArrpop {
         let bytes =
             |result: Option<&Edited>| if let Some(Edited::Popped(text)) = result { text.len() } else { 0 };
-        state.reserve.admit(each.clone().map(|result| bytes(result) + 24).sum(), state.level)?;
+        state.entry.reserve.admit(each.clone().map(|result| bytes(result) + 24).sum(), state.level)?;
     }
     if 0 < changed {
         store(state, key, document, event)?;

@@ -61,7 +61,7 @@ pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'
     }
     work::admit_metered(state)?;
     let outcome = write::run(state, op, args, reply, &mut cost);
-    state.work += cost.work();
+    state.entry.work += cost.work();
     outcome
 }
 

@@ -157,7 +157,9 @@ fn store(state: &mut State, key: &[u8], Edit(range, text): Edit) -> Outcome {
     };
     let old = Value::of(&field, level::GROUPS);
     check_size((old.len() - range.len() + text.len()).saturating_sub(2))?;
-    if state.memory_max != 0 && state.is_full_by((copied + text.len()).saturating_sub(range.len()) as u64) {
+    if state.entry.memory_max != 0
+        && state.is_full_by((copied + text.len()).saturating_sub(range.len()) as u64)
+    {
         return Err(CommandError::OutOfMemory);
     }
     let mut builder = Builder::default();

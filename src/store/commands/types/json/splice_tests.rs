@@ -81,7 +81,7 @@ fn an_edit_of_the_text_equals_that_of_the_parsed_document_with_or_without_outlin
             };
             keyspace(&mut cold).state.table.blobs_mut().outlines.0.clear();
             let [a, b, c] = [&mut warm, &mut cold, &mut parsing]
-                .map(|store| (ask(store, words), text(store), keyspace(store).state.work));
+                .map(|store| (ask(store, words), text(store), keyspace(store).state.entry.work));
             assert!(
                 a == b && (&a.0, &a.1) == (&c.0, &c.1),
                 "seed {seed}, {} {path}: {} {} {}",

@@ -204,7 +204,7 @@ fn mset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut
             applied[*position] = rewrites[index].change(state, *change, cost)?;
         }
     }
-    if matches!(state.mode, crate::commands::state::Mode::Rehearsal) {
+    if matches!(state.entry.mode, crate::commands::state::Mode::Rehearsal) {
         reply.ok();
         return Ok(());
     }
@@ -658,7 +658,7 @@ fn store_all(state: &mut State, texts: Vec<(&[u8], Vec<u8>)>, notify: impl Fn(&m
         freed += stored(state, key)?.map_or(0, |old| freed_by(state, old));
     }
     // A path can put one argument in many places, so the length of the command is no bound.
-    if state.memory_max != 0 && state.is_full_by(added.saturating_sub(freed) as u64) {
+    if state.entry.memory_max != 0 && state.is_full_by(added.saturating_sub(freed) as u64) {
         return Err(CommandError::OutOfMemory);
     }
     search::admit_json(state, &texts, added.saturating_sub(freed) as u64)?;

@@ -17,7 +17,7 @@ use std::mem::take;
 
 /// The work of one step. Each coordinate costs about the square of the number of vectors.
 const STEP_WORK: usize = 8 << 20;
-/// Rounds are aggregated within their commands until an entry has done this much work (`State::work`).
+/// Rounds are aggregated within their commands until an entry has done this much work (`EntryContext::work`).
 const INLINE_WORK_MAX: u64 = 8 << 20;
 /// The selection among the vectors costs as much as this many coordinates, and storing a coordinate as much as this many pairs.
 const SELECTION_COORDINATES: u64 = 2048;
@@ -88,10 +88,10 @@ pub(crate) fn has_work(state: &State) -> bool {
 }
 
 pub(crate) fn work_step(state: &mut State) {
-    let job = state.models.job.take().or_else(|| begin_due(state));
-    state.models.job = job.and_then(|mut job| (!job.step(state)).then_some(job));
+    let job = state.local.models.job.take().or_else(|| begin_due(state));
+    state.local.models.job = job.and_then(|mut job| (!job.step(state)).then_some(job));
     // No record refers yet to the chunks that are being stored.
-    if state.models.job.as_ref().is_none_or(|job| matches!(job.phase, Phase::Free(_))) {
+    if state.local.models.job.as_ref().is_none_or(|job| matches!(job.phase, Phase::Free(_))) {
         collect::step(state);
     }
 }
@@ -123,10 +123,10 @@ pub(super) fn measure_rounds(state: &State, settings: &Settings, rounds: u64, co
 pub(super) fn aggregate_if_small(state: &mut State, key: &[u8], model: &Model) {
     let work = round_pairs(&model.settings, model.settings.dimension);
     for _ in model.aggregated..model.open {
-        if INLINE_WORK_MAX < state.work + work {
+        if INLINE_WORK_MAX < state.entry.work + work {
             return;
         }
-        state.work += work;
+        state.entry.work += work;
         let Some(mut job) = Model::load(state, key).ok().and_then(|model| Job::new(state, key, model)) else {
             return;
         };
@@ -168,7 +168,7 @@ impl Job {
                         (worker.distance, worker.weight) = (outcome.distances[at], outcome.weights[at]);
                     }
                     round.save(state, key, number);
-                    state.models.publish(key, members, &storing.outcome);
+                    state.local.models.publish(key, members, &storing.outcome);
                     let inputs =
                         members.iter().map(|worker| Vector::Input { round: number, worker: *worker });
                     *phase = Phase::Free(inputs.chain(retire(state, key, model)).collect());

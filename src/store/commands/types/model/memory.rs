@@ -9,7 +9,7 @@ use quorate_core::base::level;
 
 /// Fails unless a further model can reserve this many bytes.
 pub(super) fn admit_model(state: &State, bytes: u64) -> Outcome {
-    if state.memory_max == 0 || state.level < level::METERING {
+    if state.entry.memory_max == 0 || state.level < level::METERING {
         return Ok(());
     }
     let free = |limit: Limit| limit.free(state.level).min(limit.bytes.saturating_sub(limit.reserved.total));
@@ -26,9 +26,9 @@ pub(super) fn admit_model(state: &State, bytes: u64) -> Outcome {
 /// Fails if a vector has neither reserved nor free memory. `is_early` says that its round is not open yet.
 pub(super) fn admit_vector(state: &State, settings: &Settings, is_early: bool) -> Outcome {
     // The chunks of a staged vector count already.
-    let growth = if state.staged.is_some() { FIELD_BYTES } else { settings.vector_bytes() };
+    let growth = if state.entry.staged.is_some() { FIELD_BYTES } else { settings.vector_bytes() };
     let refuses = |limit: Limit| (is_early || !limit.covers_models()) && limit.free(state.level) < growth;
-    if state.memory_max != 0 && level::METERING <= state.level && state.find_limit(refuses).is_some() {
+    if state.entry.memory_max != 0 && level::METERING <= state.level && state.find_limit(refuses).is_some() {
         return Err(CommandError::OutOfMemory);
     }
     Ok(())

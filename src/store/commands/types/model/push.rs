@@ -24,7 +24,7 @@ pub(super) fn now(state: &State) -> Stamp {
 
 /// The native client that sent the entry.
 pub(super) fn native_client(state: &State) -> Option<NodeId> {
-    Some(sender_of(state.group, state.origin.node)).filter(|node| is_client(*node))
+    Some(sender_of(state.group, state.entry.origin.node)).filter(|node| is_client(*node))
 }
 
 pub(super) fn push(state: &mut State, key: &[u8], mut args: Args<'_>) -> Outcome {

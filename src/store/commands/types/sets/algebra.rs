@@ -229,9 +229,9 @@ pub(crate) fn store(
     }
     let (trees, class) = if kind == Type::Set { (1, Class::Set) } else { (2, Class::SortedSet) };
     let bytes: u64 = members.iter().map(|(name, _)| name.len() as u64 + MEMBER_BYTES).sum();
-    let replaced = state.look(key).map_or(0, |record| record.size());
+    let replaced = state.peek(key).map_or(0, |record| record.size());
     let growth = (trees * bytes + key.len() as u64 + KEY_BYTES).saturating_sub(replaced);
-    if state.memory_max != 0 && state.is_full_by(growth) {
+    if state.entry.memory_max != 0 && state.is_full_by(growth) {
         return Err(CommandError::OutOfMemory);
     }
     state.measure(trees * (bytes / 2 + work::EDIT * members.len().min(MEASURED_MEMBERS) as u64));

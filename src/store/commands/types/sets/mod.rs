@@ -81,7 +81,7 @@ fn spop(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
     let count = count.map(args::count).transpose()?;
     let mut set = Editor::open(state, key, Type::Set)?;
     let len = set.len();
-    let mut ranks = random::distinct(&mut set.state.write_prng, len, count.unwrap_or(1));
+    let mut ranks = random::distinct(&mut set.state.entry.write_prng, len, count.unwrap_or(1));
     super::collection::admit_pop(&mut set, ranks.len(), false, |set| {
         ranks.iter().filter_map(|rank| set.tree(MEMBERS).at(*rank)).map(|entry| entry.key.name.len()).sum()
     })?;
@@ -110,7 +110,7 @@ fn spop(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
 /// SRANDMEMBER key [count]
 fn srandmember(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = next(&mut args)?;
-    let mut sample = Sample::parse(args, None, &mut state.prng)?;
+    let mut sample = Sample::parse(args, None, &mut state.entry.prng)?;
     let tree = members(state, key)?;
     let ranks = sample.begin(tree.len(), reply)?;
     ranks.into_iter().filter_map(|rank| tree.at(rank)).for_each(|entry| reply.bulk(entry.key.name));

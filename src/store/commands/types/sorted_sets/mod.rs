@@ -1,6 +1,7 @@
 //! Commands on sorted sets. A sorted set is a collection with two trees: one from hashed members to scores, and one sorted by score.
 
 mod combine;
+pub(crate) mod prefetch;
 mod ranges;
 pub(crate) mod score;
 
@@ -301,7 +302,7 @@ fn zmpop(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
 /// ZRANDMEMBER key [count [WITHSCORES]]
 fn zrandmember(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = next(&mut args)?;
-    let mut sample = Sample::parse(args, Some("WITHSCORES"), &mut state.prng)?;
+    let mut sample = Sample::parse(args, Some("WITHSCORES"), &mut state.entry.prng)?;
     let tree = read(state, key)?.tree(SCORES);
     for entry in sample.begin(tree.len(), reply)?.into_iter().filter_map(|rank| tree.at(rank)) {
         write_member(reply, entry.key.name, score::of_order(entry.key.order), sample.has_values);

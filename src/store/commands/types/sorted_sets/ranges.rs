@@ -1,6 +1,7 @@
 //! Commands on a range of a sorted set. Every range, whether by rank, score or name, is first turned into ranks.
 
 use super::{SCORES, combine, read, remove_ranks, score, write_member};
+use crate::commands::prefetch::Plan;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
 use crate::commands::types::collection::args::{self, is};
@@ -203,6 +204,35 @@ impl Options {
     }
 }
 
+/// Adds the leaves in which a range begins and ends, and returns its ranks once those can be read. `args` are those after the first.
+pub(super) fn prefetch<'t>(
+    plan: &mut Plan<'t>,
+    op: Op,
+    tree: Tree<'t>,
+    mut args: Args<'_>,
+) -> Option<Range<usize>> {
+    if op == Op::Zrangestore {
+        args.next();
+    }
+    let bounds = [args.next()?, args.next()?];
+    let Options { by, is_reversed, part, .. } = Options::parse(op, args).ok()?;
+    let (bounds, mut is_ready) = (Bounds::parse(by, bounds, is_reversed).ok()?, true);
+    if let Bounds::Cuts(min, max) = bounds {
+        for cut in [min, max] {
+            // A range of names needs equal scores.
+            let order =
+                |plan: &mut Plan<'t>| plan.add_ranks(tree, 0..1).then(|| tree.at(0))?.map(|it| it.key.order);
+            let key = match cut {
+                Cut::Start | Cut::End => continue,
+                Cut::Score(order) => Key::new(order, &[]),
+                Cut::BeforeName(name) | Cut::AfterName(name) => Key::new(order(plan)?, name),
+            };
+            is_ready &= plan.add_key(tree, key);
+        }
+    }
+    is_ready.then(|| within(bounds.ranks(tree, is_reversed), part, is_reversed))
+}
+
 /// ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES], its older forms, and ZRANGESTORE destination ...
 pub(super) fn select(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let destination = if op == Op::Zrangestore { args.next() } else { None };
@@ -221,6 +251,6 @@ pub(super) fn select(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut 
     };
     work::admit_metered(state)?;
     let members = owned(members);
-    state.work += members.iter().map(|(name, _)| 2 * name.len() as u64 + MEMBER_BYTES).sum::<u64>();
+    state.entry.work += members.iter().map(|(name, _)| 2 * name.len() as u64 + MEMBER_BYTES).sum::<u64>();
     combine::store(state, destination, "zrangestore", &members, reply)
 }

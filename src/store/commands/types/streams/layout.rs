@@ -25,13 +25,13 @@ use quorate_resp::batch::Args;
 use quorate_resp::blob::is_reference;
 use std::ops::Range;
 
-const ENTRIES: usize = 0;
+pub(super) const ENTRIES: usize = 0;
 const ITEMS: usize = 1;
-const GROUPS: usize = 2;
-const CONSUMERS: usize = 3;
-const PENDING: usize = 4;
-const OWNED: usize = 5;
-const NAMES: usize = 6;
+pub(super) const GROUPS: usize = 2;
+pub(super) const CONSUMERS: usize = 3;
+pub(super) const PENDING: usize = 4;
+pub(super) const OWNED: usize = 5;
+pub(super) const NAMES: usize = 6;
 
 /// The logical bytes of a consumer beside its name, and of a pending entry.
 const CONSUMER_BYTES: u64 = 56;

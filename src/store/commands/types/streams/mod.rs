@@ -11,7 +11,10 @@ mod id;
 mod info;
 mod layout;
 mod pending;
+mod prefetch;
 mod read;
+
+pub(crate) use prefetch::add as prefetch;
 
 pub(crate) use read::{has_unread, last_id};
 

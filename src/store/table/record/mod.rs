@@ -1,11 +1,14 @@
 //! A key with its value.
 
+mod long;
+
 use super::Place;
 use super::collection::pages::{self, Page};
 use super::collection::{Collection, FieldDeadlines, Node, Type};
 use super::fields::Fields;
 use super::hidden::is_hidden;
 use super::prefetch::Lines;
+use crate::values::ValueDigest;
 use quorate_core::base::Stamp;
 use quorate_resp::blob::is_reference;
 
@@ -15,23 +18,38 @@ pub(crate) const RECORD_OVERHEAD: u64 = 64;
 /// How many low bits of its bucket's number a record knows.
 pub(super) const RANK_BUCKET_BITS: u32 = 16;
 const HAS_DEADLINE: u64 = 1 << 15;
+/// Its value can be stored apart from it (`long`).
+pub(super) const LONG: u64 = 1 << 14;
+/// It is a stub: a summary stands in place of its value. Implies `LONG`, `HASHED` and `STORED`.
+pub(super) const COLD: u64 = 1 << 13;
+/// It holds the digest of its value.
+pub(super) const HASHED: u64 = 1 << 12;
+/// Its value is in the segments, and has a reference for it. Implies `HASHED`.
+pub(super) const STORED: u64 = 1 << 11;
+/// It differs from the last checkpoint.
+pub(super) const CHANGED: u64 = 1 << 10;
+/// The last checkpoint does not have its key.
+pub(super) const NEW: u64 = 1 << 9;
+/// It was used since the cache last looked at it.
+pub(super) const USED: u64 = 1 << 8;
 /// The mask of a key's length. No `Value::String` has a key this long, so no head is a `rank_end`.
-const KEY_LEN: u64 = HAS_DEADLINE - 1;
+const KEY_LEN: u64 = USED - 1;
+const LOW_BITS: u64 = (1 << 16) - 1;
 const DEADLINE_BYTES: usize = 8;
 
 /// A key with its value: one allocation for a string.
 #[derive(Clone)]
 pub(crate) struct Record {
-    /// Its `rank`. The low bits of a `Value::String` hold `HAS_DEADLINE` and `KEY_LEN`.
+    /// Its `rank`, and in the low bits its flags. Only a `Value::String` uses `HAS_DEADLINE` and `KEY_LEN`.
     head: u64,
     value: Value,
 }
 
 #[derive(Clone)]
 enum Value {
-    /// The key, the string, and the deadline if it has had one.
+    /// The key, the string, space for the digest if it is long, and the deadline if it has had one.
     String(Box<[u8]>),
-    Other(Box<(Other, Stamp)>),
+    Other(Box<(Other, Stamp, Option<Box<ValueDigest>>)>),
 }
 
 // A third variant of `Value` would need a tag, and eight more bytes.
@@ -55,7 +73,7 @@ pub(super) fn rank(place: Place) -> u64 {
 /// The records of this rank are before it, and those of higher ranks are not.
 #[inline(always)]
 pub(super) fn rank_end(rank: u64) -> u64 {
-    rank | HAS_DEADLINE | KEY_LEN
+    rank | LOW_BITS
 }
 
 #[derive(Clone)]
@@ -143,22 +161,30 @@ impl Other {
 
 impl Record {
     pub fn string(mark: u32, key: &[u8], value: &[u8], deadline: Stamp) -> Record {
+        Record::of_bytes(mark, key, value, deadline, long::is_long_string(key, value))
+    }
+    #[inline(always)]
+    fn of_bytes(mark: u32, key: &[u8], value: &[u8], deadline: Stamp, is_long: bool) -> Record {
         if KEY_LEN <= key.len() as u64 {
             return Record::other(mark, Other::Growing([key, value].concat(), key.len()), deadline);
         }
         let expires = deadline != Stamp::ZERO;
-        let mut bytes = Vec::with_capacity(key.len() + value.len() + usize::from(expires) * DEADLINE_BYTES);
-        let mut head = rank(Place { bucket: 0, mark }) | key.len() as u64;
+        let flags = if expires { HAS_DEADLINE } else { 0 } | if is_long { LONG } else { 0 };
+        let mut bytes = Vec::with_capacity(key.len() + value.len() + Record::trailer_bytes(flags));
         bytes.extend_from_slice(key);
         bytes.extend_from_slice(value);
+        if is_long {
+            bytes.extend_from_slice(&[0; ValueDigest::BYTES]);
+        }
         if expires {
             bytes.extend_from_slice(&deadline.0.to_le_bytes());
-            head |= HAS_DEADLINE;
         }
+        let head = rank(Place { bucket: 0, mark }) | flags | key.len() as u64;
         Record { head, value: Value::String(bytes.into()) }
     }
     fn other(mark: u32, other: Other, deadline: Stamp) -> Record {
-        Record { head: rank(Place { bucket: 0, mark }), value: Value::Other(Box::new((other, deadline))) }
+        let head = rank(Place { bucket: 0, mark }) | if other.is_long() { LONG } else { 0 };
+        Record { head, value: Value::Other(Box::new((other, deadline, None))) }
     }
     /// Fills a slot that has no record. It is before nothing.
     #[inline]
@@ -178,9 +204,10 @@ impl Record {
     pub fn page(mark: u32, page: Page) -> Record {
         Record::other(mark, Other::Page(page), Stamp::ZERO)
     }
-    /// Reads a collection or a page. `None` for what `format::bucket` cannot have written. Its mark is 0 until `placed`.
+    /// Reads a collection, a page or a stub. `None` for what `format::bucket` cannot have written. Its mark is 0 until `placed`.
     pub fn decode(kind: u8, key: &[u8], bytes: &[u8], deadline: Stamp) -> Option<Record> {
         match Type::from_u8(kind) {
+            _ if kind == super::format::STUB => Record::decode_stub(key, bytes, deadline),
             Some(kind) => Some(Record::collection(0, key, Collection::decode(kind, bytes)?, deadline)),
             None if deadline == Stamp::ZERO => Some(Record::page(0, Page::decode(key, bytes)?)),
             None => None,
@@ -193,6 +220,19 @@ impl Record {
     #[inline(always)]
     pub(super) fn set_place(&mut self, place: Place) {
         self.head = rank(place) | self.head & rank_end(0);
+    }
+
+    #[inline(always)]
+    pub(super) fn has(&self, flags: u64) -> bool {
+        self.head & flags != 0
+    }
+    #[inline(always)]
+    pub(super) fn flags(&self, mask: u64) -> u64 {
+        self.head & mask
+    }
+    #[inline(always)]
+    pub(super) fn set_flags(&mut self, mask: u64, flags: u64) {
+        self.head = self.head & !mask | flags;
     }
 
     /// The same value and deadline under another key.
@@ -226,7 +266,13 @@ impl Record {
     /// Where the string lies in the bytes of a `Value::String`.
     #[inline(always)]
     fn string_range(head: u64, bytes: &[u8]) -> std::ops::Range<usize> {
-        (head & KEY_LEN) as usize..bytes.len() - usize::from(head & HAS_DEADLINE != 0) * DEADLINE_BYTES
+        (head & KEY_LEN) as usize..bytes.len() - Record::trailer_bytes(head)
+    }
+    #[inline(always)]
+    fn trailer_bytes(head: u64) -> usize {
+        const BYTES: [usize; 4] =
+            [0, ValueDigest::BYTES, DEADLINE_BYTES, ValueDigest::BYTES + DEADLINE_BYTES];
+        BYTES[(head / LONG % 4) as usize]
     }
     #[inline]
     pub fn key(&self) -> &[u8] {
@@ -267,8 +313,19 @@ impl Record {
             Value::Other(other) => Lines::of(&**other),
         }
     }
+    /// Panics on a stub. [`Table::find`](super::Table::find) and `Table::load` return none.
     #[inline]
     pub fn view(&self) -> View<'_> {
+        assert!(!self.is_cold(), "the value was not loaded");
+        self.raw_view()
+    }
+    /// `None` for a stub. Its value has no references to large values, no pages, no timer and no fields that expire.
+    #[inline]
+    pub fn cached_view(&self) -> Option<View<'_>> {
+        (!self.is_cold()).then(|| self.raw_view())
+    }
+    #[inline]
+    fn raw_view(&self) -> View<'_> {
         match &self.value {
             Value::String(bytes) => View::String(&bytes[Record::string_range(self.head, bytes)]),
             Value::Other(other) => other.0.view(),
@@ -278,7 +335,9 @@ impl Record {
     #[inline(always)]
     pub fn is_plain(&self) -> bool {
         let Value::String(bytes) = &self.value else { return false };
-        !is_hidden(self.key()) && !is_reference(&bytes[Record::string_range(self.head, bytes)])
+        !self.is_cold()
+            && !is_hidden(self.key())
+            && !is_reference(&bytes[Record::string_range(self.head, bytes)])
     }
     /// Whether it cannot be seen at `now`: its deadline has passed, or those of all its fields have.
     #[inline]
@@ -315,12 +374,15 @@ impl Record {
     #[inline(always)]
     pub fn weight(&self) -> u64 {
         match &self.value {
-            Value::String(bytes) => Record::string_range(self.head, bytes).end as u64 + RECORD_OVERHEAD,
-            Value::Other(_) => self.weight_of_view(),
+            Value::String(bytes) if !self.is_cold() => {
+                Record::string_range(self.head, bytes).end as u64 + RECORD_OVERHEAD
+            }
+            _ => self.weight_of_view(),
         }
     }
     fn weight_of_view(&self) -> u64 {
-        let value = match self.view() {
+        let value = match self.raw_view() {
+            _ if self.is_cold() => self.summary().weight.into(),
             View::String(value) => value.len() as u64,
             View::Hash(fields) | View::Object(_, fields) => fields.weight(),
             View::Collection(collection) => collection.encoded_len() as u64,
@@ -332,10 +394,10 @@ impl Record {
     /// The logical bytes of the whole value, which a copy adds to the store.
     #[inline]
     pub fn size(&self) -> u64 {
-        match self.view() {
+        match self.raw_view() {
             View::Collection(collection) => self.weight() + collection.page_bytes(),
             // The record of its key counts it.
-            View::Page(_) => 0,
+            _ if self.is_page() => 0,
             _ => self.weight(),
         }
     }
@@ -344,7 +406,8 @@ impl Record {
     #[inline]
     pub fn longest(&self) -> usize {
         let key_len = self.key().len();
-        match self.view() {
+        match self.raw_view() {
+            _ if self.is_cold() => self.summary().longest_with(key_len),
             View::String(value) => key_len + value.len(),
             View::Hash(fields) | View::Object(_, fields) => key_len.max(fields.longest()),
             View::Collection(collection) => key_len.max(collection.longest()),
@@ -356,8 +419,8 @@ impl Record {
     #[inline(always)]
     pub fn lengths(&self) -> (u64, u64) {
         match &self.value {
-            Value::String(_) => (self.weight() - RECORD_OVERHEAD, self.weight()),
-            Value::Other(_) => self.lengths_of_view(),
+            Value::String(_) if !self.is_cold() => (self.weight() - RECORD_OVERHEAD, self.weight()),
+            _ => self.lengths_of_view(),
         }
     }
     #[inline(never)]
@@ -365,19 +428,30 @@ impl Record {
         (self.longest() as u64, self.size())
     }
 
-    /// Its string, if it has this key, has never had a deadline, and is no reference.
+    /// Replaces its string if that changes no account: it has this key and a string of the same length that is no reference, has never had a
+    /// deadline, and has changed since it was last saved.
     #[inline(always)]
-    pub(super) fn plain_string_mut(&mut self, key: &[u8]) -> Option<&mut [u8]> {
-        let Value::String(bytes) = &mut self.value else { return None };
-        let (own, string) = bytes.split_at_mut_checked((self.head & KEY_LEN) as usize)?;
-        (self.head & HAS_DEADLINE == 0 && own == key && !is_reference(string)).then_some(string)
+    pub(super) fn overwrite(&mut self, key: &[u8], value: &[u8]) -> bool {
+        let Value::String(bytes) = &mut self.value else { return false };
+        let Some((own, rest)) = bytes.split_at_mut_checked((self.head & KEY_LEN) as usize) else {
+            return false;
+        };
+        let fits = self.head & (HAS_DEADLINE | STORED | CHANGED) == CHANGED
+            && rest.len() == value.len() + Record::trailer_bytes(self.head);
+        if !fits || own != key || is_reference(rest) {
+            return false;
+        }
+        rest[..value.len()].copy_from_slice(value);
+        self.head = self.head & !HASHED | USED;
+        true
     }
-    /// Makes it a string; returns the old record unless that was a string.
+    /// Makes it a string; returns the old record unless that was a string or a stub.
     #[inline(always)]
     pub fn set_string(&mut self, key: &[u8], value: &[u8], deadline: Stamp) -> Option<Record> {
         if let Value::String(bytes) = &mut self.value
             && let range = Record::string_range(self.head, bytes)
             && range.len() == value.len()
+            && self.head & (LONG | COLD) == if long::is_long_string(key, value) { LONG } else { 0 }
         {
             bytes[range].copy_from_slice(value);
             if self.deadline() != deadline {
@@ -386,10 +460,11 @@ impl Record {
             return None;
         }
         let old = std::mem::replace(self, Record::string(self.mark(), key, value, deadline));
-        (!matches!(old.view(), View::String(_))).then_some(old)
+        (!matches!(old.raw_view(), View::String(_))).then_some(old)
     }
     /// The key with the string behind it, and the key's length. `None` if it is no string.
     pub fn string_mut(&mut self) -> Option<(&mut Vec<u8>, usize)> {
+        assert!(!self.is_cold(), "the value was not loaded");
         let deadline = self.deadline();
         if let Value::String(bytes) = &mut self.value {
             let (range, mut bytes) =

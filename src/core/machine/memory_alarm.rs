@@ -1,0 +1,85 @@
+//! The rule by which a group stops growing, at one slot on all its replicas, while its members are out of memory.
+//!
+//! A member raises or clears its alarm with a vote in the log. The group is full while a third of its voters, which includes a correct one,
+//! have raised theirs. An alarm lapses unless it is renewed, so a member that is gone holds nobody up for ever. Like the votes for a quota,
+//! these are rows of the session table.
+
+use super::sessions::Sessions;
+use crate::base::{Arrange, NodeId, NodeSet, Origin, Stamp};
+use crate::wire::Batch;
+
+/// The lane of the votes. The incarnation field holds the log time of a vote, and the sequence number says whether it raises the alarm.
+pub const LANE: u8 = 249;
+/// How long an alarm lasts, in milliseconds of log time.
+const LASTS_MS: u64 = 600_000;
+const CLEARED: u64 = 1;
+const RAISED: u64 = 2;
+
+/// A member's newest vote.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Alarm {
+    /// When it was cast.
+    pub at: Stamp,
+    /// Whether the member was out of memory.
+    pub is_raised: bool,
+}
+
+impl Alarm {
+    /// The vote of `voter` that the state has.
+    pub fn of(sessions: &Sessions, voter: NodeId) -> Alarm {
+        alarms(sessions).find(|(node, _)| *node == voter).map(|(_, alarm)| alarm).unwrap_or_default()
+    }
+
+    /// The vote that should replace this one at the log time `now`, if any.
+    pub fn next(self, is_full: bool, now: Stamp) -> Option<Alarm> {
+        let is_due = is_full != self.is_raised || is_full && self.at.0.saturating_add(LASTS_MS / 2) <= now.0;
+        is_due.then(|| Alarm { at: now.max(Stamp(self.at.0.saturating_add(1))), is_raised: is_full })
+    }
+
+    /// It as an unsigned batch.
+    pub fn vote(self, voter: NodeId) -> Batch {
+        let (origin, sequence) = (
+            Origin { node: voter, lane: LANE, boot: self.at.0 },
+            if self.is_raised { RAISED } else { CLEARED },
+        );
+        Batch { origin, sequence, floor: sequence, ..Batch::default() }
+    }
+}
+
+fn alarms(sessions: &Sessions) -> impl Iterator<Item = (NodeId, Alarm)> {
+    let rows = sessions.lanes().filter(|(origin, _)| origin.lane == LANE);
+    rows.map(|(origin, last)| (origin.node, Alarm { at: Stamp(origin.boot), is_raised: last == RAISED }))
+}
+
+/// The log time until which the group is full. `None` if nobody has ever voted.
+pub(super) fn full_until(sessions: &Sessions, voters: NodeSet) -> Option<Stamp> {
+    let raised = alarms(sessions).filter(|(voter, alarm)| voters.contains(*voter) && alarm.is_raised);
+    let mut ends = Vec::from_iter(raised.map(|(_, alarm)| Stamp(alarm.at.0.saturating_add(LASTS_MS))));
+    ends.arrange();
+    let end = ends.iter().nth_back(voters.len().div_ceil(3).saturating_sub(1)).copied();
+    alarms(sessions).next().map(|_| end.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_third_of_the_voters_fill_a_group_until_they_clear_or_stop_renewing() {
+        let (mut sessions, voters) = (Sessions::default(), NodeSet::from_iter((1..=4).map(NodeId)));
+        assert_eq!(full_until(&sessions, voters), None);
+        let mut cast = |voter, is_full, now| {
+            if let Some(alarm) = Alarm::of(&sessions, NodeId(voter)).next(is_full, Stamp(now)) {
+                let Batch { origin, sequence, floor, .. } = alarm.vote(NodeId(voter));
+                sessions.admit(origin, sequence, floor);
+            }
+            full_until(&sessions, voters).unwrap().0
+        };
+        assert_eq!(cast(1, true, u64::MAX), 0, "one of four may lie");
+        assert_eq!(cast(9, true, 10), 0, "it is no voter");
+        assert_eq!(cast(2, true, 10), 10 + LASTS_MS);
+        assert_eq!(cast(2, true, 20), 10 + LASTS_MS, "it is too early to renew");
+        assert_eq!(cast(2, true, LASTS_MS), 2 * LASTS_MS);
+        assert_eq!(cast(2, false, 5), 0, "a clock that went back clears it too");
+    }
+}

@@ -1,0 +1,28 @@
+//! What the front ends know of the node's cache and of its values on disk.
+
+/// Provides [`StorageFigures`].
+pub trait StorageSource: Send + Sync + std::panic::RefUnwindSafe {
+    /// Whether a read may have to wait for the disk. It may be a second old.
+    fn has_cold_values(&self) -> bool;
+    /// The sums over all shards.
+    fn figures(&self) -> StorageFigures;
+}
+
+impl std::fmt::Debug for dyn StorageSource {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.figures().fmt(formatter)
+    }
+}
+
+/// The metrics of the same names say what they mean.
+#[derive(Clone, Copy, Debug, Default)]
+#[allow(missing_docs)]
+pub struct StorageFigures {
+    pub resident_bytes: u64,
+    pub ram_limit_bytes: u64,
+    pub cache_bytes: u64,
+    pub cache_limit_bytes: u64,
+    pub disk_bytes: u64,
+    pub cache_hits: u64,
+    pub cold_reads: u64,
+}

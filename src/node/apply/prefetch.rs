@@ -1,0 +1,192 @@
+//! Makes a group's batches wait until the cold values that they will read have arrived, and its entries while the disk is behind.
+
+use super::Observable;
+use super::commit::Committed;
+use super::hosted::Hosted;
+use super::shared::Shared;
+use quorate_core::base::{NodeId, Slot, SortedMap};
+use quorate_core::machine::Applier;
+use quorate_core::machine::memory_alarm::Alarm;
+use quorate_core::wire::EntryKind;
+use quorate_core::wire::hop::Decided;
+use quorate_store::values::{Readiness, Reads};
+use std::borrow::BorrowMut;
+
+/// While one batch waits, so many of the next ask for their values too.
+const AHEAD_MAX: usize = 64;
+/// A checkpoint is due when the long values have shrunk by this much and by a quarter, because only it frees their space.
+const SHRUNK_BYTES_MIN: u64 = 16 << 20;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Batch {
+    Entry(Slot),
+    Read(u64),
+    FastRead,
+}
+
+#[derive(Default)]
+pub(super) struct Prefetches {
+    /// For the batches that have asked and have not run.
+    reads: SortedMap<Batch, Reads>,
+    /// The slot of the last restored snapshot. A local checkpoint of that slot may need the values of the state that it has replaced.
+    pub restored: Slot,
+    /// The most bytes of long values since the last checkpoint.
+    pub long_bytes_max: u64,
+}
+
+impl Prefetches {
+    /// Whether a read cannot be answered. It is then forgotten.
+    #[inline]
+    pub fn has_failed(&mut self, id: u64) -> bool {
+        let reads = self.reads.get_mut(&Batch::Read(id));
+        reads.is_some_and(|reads| matches!(reads.readiness(), Readiness::Failed(_)))
+            && self.reads.remove(&Batch::Read(id)).is_some()
+    }
+    pub fn is_waiting(&mut self, id: u64) -> bool {
+        self.reads.get_mut(&Batch::Read(id)).is_some_and(|reads| reads.readiness() == Readiness::Waiting)
+    }
+    #[inline]
+    pub fn end_read(&mut self, id: u64) {
+        self.reads.remove(&Batch::Read(id));
+    }
+    pub fn end_fast_read(&mut self) {
+        self.reads.remove(&Batch::FastRead);
+    }
+}
+
+impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+    #[inline]
+    fn has_cold_values(&mut self) -> bool {
+        self.keyspace().is_some_and(|keyspace| keyspace.has_cold_values())
+    }
+
+    #[inline(never)]
+    fn prefetch(&mut self, shared: &mut Shared, batch: Batch, body: &[u8], runs_reads: bool) -> Readiness {
+        let Some(keyspace) = self.state.borrow_mut().machine_mut().keyspace() else {
+            return Readiness::Ready;
+        };
+        let readiness = keyspace.prefetch(body, runs_reads, self.prefetches.reads.entry(batch).or_default());
+        match &readiness {
+            Readiness::Waiting => {
+                shared.await_reads(self.id);
+                // A read that cannot start has no completion to wake the group.
+                self.is_blocked = true;
+            }
+            Readiness::Failed(why) if shared.warnings.is_empty() => shared.warnings.push(why.clone()),
+            _ => {}
+        }
+        readiness
+    }
+
+    /// Returns whether the entry can be applied now.
+    #[inline]
+    pub(super) fn prefetch_entry(&mut self, shared: &mut Shared, held: &Committed) -> bool {
+        let is_congested = shared.cache.as_ref().is_some_and(|cache| cache.values().is_congested());
+        !(is_congested || self.has_cold_values()) || self.await_entry(shared, held, is_congested)
+    }
+
+    fn await_entry(&mut self, shared: &mut Shared, held: &Committed, is_congested: bool) -> bool {
+        let entry = &held.entry;
+        if entry.kind != EntryKind::Batch || entry.slot <= self.applier().applied() {
+            return true;
+        }
+        let runs_reads = self.has_replies(shared, entry.origin, held.is_answered);
+        match self.prefetch(shared, Batch::Entry(entry.slot), entry.body.bytes(), runs_reads) {
+            Readiness::Ready if !is_congested => return true,
+            Readiness::Failed(why) => {
+                shared.cache.iter_mut().for_each(|cache| cache.failure = Some(why.clone()))
+            }
+            _ => {}
+        }
+        (self.is_blocked, self.searching.blocks_entries) = (true, true);
+        self.waiting.extend(self.backlog.take_reads(shared));
+        let next = self.backlog.iter().take(AHEAD_MAX).filter_map(|value| match value {
+            Decided::Commit { entry, is_answered, .. } if entry.kind == EntryKind::Batch => {
+                let batch = Some(Batch::Entry(entry.slot))
+                    .filter(|batch| !self.prefetches.reads.contains_key(batch))?;
+                Some((
+                    batch,
+                    entry.body.bytes().clone(),
+                    self.has_replies(shared, entry.origin, *is_answered),
+                ))
+            }
+            _ => None,
+        });
+        self.prefetch_ahead(shared, next.collect());
+        false
+    }
+
+    fn prefetch_ahead(&mut self, shared: &mut Shared, batches: Vec<(Batch, bytes::Bytes, bool)>) {
+        for (batch, body, runs_reads) in batches {
+            if !self.has_cold_values()
+                || !shared.cache.as_ref().is_some_and(|it| it.values().may_read_ahead())
+            {
+                return;
+            }
+            self.prefetch(shared, batch, &body, runs_reads);
+        }
+    }
+
+    #[inline]
+    pub(super) fn end_entry_prefetch(&mut self) {
+        let applied = Batch::Entry(self.applier().applied());
+        while self.prefetches.reads.keys().next().is_some_and(|first| *first <= applied) {
+            self.prefetches.reads.pop_first();
+        }
+    }
+
+    /// Returns whether the read can be answered now, if only with an error.
+    #[inline]
+    pub(super) fn prefetch_read(&mut self, shared: &mut Shared, id: u64, body: &[u8]) -> bool {
+        !self.has_cold_values() || self.prefetch(shared, Batch::Read(id), body, true) != Readiness::Waiting
+    }
+
+    /// Asks for the values of the reads behind the first.
+    pub(super) fn prefetch_waiting(&mut self, shared: &mut Shared) {
+        let next = self.waiting.iter().take(AHEAD_MAX).map(|(_, id, body)| (Batch::Read(*id), body));
+        let new = next.filter(|(batch, _)| !self.prefetches.reads.contains_key(batch));
+        self.prefetch_ahead(shared, new.map(|(batch, body)| (batch, body.clone(), true)).collect());
+    }
+
+    /// Returns a native client's fast read if it can be answered now. One that fails gets no answer from this replica.
+    pub(super) fn prefetch_fast_read(&mut self, shared: &mut Shared, ask: Decided) -> Option<Decided> {
+        let (Decided::Ask { body, .. }, true) = (&ask, self.has_cold_values()) else { return Some(ask) };
+        match self.prefetch(shared, Batch::FastRead, body, true) {
+            Readiness::Ready => return Some(ask),
+            Readiness::Waiting => {
+                (self.searching.fast_read, self.searching.blocks_entries) = (Some(ask), true)
+            }
+            Readiness::Failed(_) => self.prefetches.end_fast_read(),
+        }
+        None
+    }
+
+    #[inline]
+    pub(super) fn publish_usage(&mut self, node: NodeId) {
+        let Some(keyspace) = self.state.borrow_mut().machine_mut().keyspace() else { return };
+        let (resident_bytes, long_bytes) = keyspace.memory_needs();
+        self.usage.resident_bytes.set(resident_bytes);
+        self.usage.long_bytes.set(long_bytes);
+        self.usage.has_cold_values.set(keyspace.has_cold_values().into());
+        if self.applier().is_full().is_some() {
+            self.usage.set_alarm(Alarm::of(self.applier().sessions(), node));
+        }
+    }
+
+    /// Passes on the references that the state has given up. Returns 1 if that makes a checkpoint due, which only `is_tidy` allows.
+    #[inline]
+    pub(super) fn retire_values(&mut self, is_tidy: bool) -> usize {
+        let slot = self.applier().applied().max(self.prefetches.restored.next());
+        let Some(keyspace) = self.keyspace() else { return 0 };
+        keyspace.retire_values(slot);
+        let (bytes, is_separated) = (keyspace.long_bytes(), keyspace.checkpoint_bytes().is_some());
+        let most = &mut self.prefetches.long_bytes_max;
+        *most = bytes.max(*most);
+        let has_shrunk = is_tidy && is_separated && SHRUNK_BYTES_MIN.max(*most / 4) <= *most - bytes;
+        if has_shrunk {
+            *most = bytes;
+            self.snapshots.request();
+        }
+        usize::from(has_shrunk)
+    }
+}

@@ -1,0 +1,156 @@
+//! [`Storage`]: divides a node's memory between what its groups cannot move to disk and the caches of its shards.
+
+use crate::value_files::ValueFiles;
+use quorate_core::base::{Arrange, Number, SortedMap, Stamp, lock};
+use quorate_core::machine::memory_alarm::Alarm;
+use quorate_front::{StorageFigures, StorageSource};
+use quorate_runtime::config::Resolved;
+use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// `store.cache_bytes` and `store.ram_bytes`, which hold for a whole process.
+pub(crate) static LIMITS: [AtomicU64; 2] = [const { AtomicU64::new(u64::MAX) }; 2];
+
+/// What a group's store publishes for this.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Usage {
+    /// The bytes that cannot be cold.
+    pub resident_bytes: Number,
+    /// The bytes that the cache could hold.
+    pub long_bytes: Number,
+    pub has_cold_values: Number,
+    pub compaction: super::compaction::Steps,
+    /// This node's vote: its time, followed by one bit.
+    alarm: Number,
+}
+
+impl Usage {
+    pub fn set_alarm(&self, alarm: Alarm) {
+        self.alarm.set(alarm.at.0 << 1 | u64::from(alarm.is_raised));
+    }
+    pub fn alarm(&self) -> Alarm {
+        let packed = self.alarm.get();
+        Alarm { at: Stamp(packed >> 1), is_raised: packed & 1 == 1 }
+    }
+}
+
+/// The long values of a node, and its memory.
+pub struct Storage {
+    shards: Mutex<SortedMap<u8, ValueFiles>>,
+    cache_bytes: Number,
+    ram_bytes: Number,
+    /// As of the last `divide`.
+    resident_bytes: Number,
+    has_cold_values: Number,
+}
+
+impl Storage {
+    pub(super) fn new() -> Storage {
+        let [cache_bytes, ram_bytes] = LIMITS.each_ref().map(|limit| Number::new(limit.load(Relaxed)));
+        let (shards, resident_bytes, has_cold_values) = Default::default();
+        Storage { shards, cache_bytes, ram_bytes, resident_bytes, has_cold_values }
+    }
+
+    /// Replaces the limits of the process for this node.
+    pub fn set_limits(&self, cache_bytes: u64, ram_bytes: u64) {
+        self.cache_bytes.set(cache_bytes);
+        self.ram_bytes.set(ram_bytes);
+        self.divide(std::iter::empty());
+    }
+
+    /// The long values of a shard, once it is recovered. An embedded engine has none.
+    pub fn values(&self, shard: u8) -> Option<ValueFiles> {
+        lock(&self.shards).get(&shard).cloned()
+    }
+
+    /// Reads the index of a shard's long values. Blocks.
+    pub(crate) fn open(&self, config: &Resolved, shard: u8) -> std::io::Result<ValueFiles> {
+        let share = self.cache_bytes.get() / u64::from(config.cluster.shards);
+        let files = self.values(shard).map_or_else(|| ValueFiles::open(config, shard, share), Ok)?;
+        Ok(lock(&self.shards).entry(shard).or_insert(files).clone())
+    }
+
+    /// Takes the usage of every replica with its shard, and sets the size of the caches. Returns whether the node is out of memory.
+    pub(crate) fn divide<'u>(&self, replicas: impl Iterator<Item = (u8, &'u Usage)>) -> bool {
+        let shards = lock(&self.shards);
+        let mut wanted = SortedMap::from_iter(shards.keys().map(|shard| (*shard, 0)));
+        let (mut resident_bytes, mut has_cold_values) = (0, 0);
+        for (shard, usage) in replicas {
+            resident_bytes += usage.resident_bytes.get();
+            has_cold_values |= usage.has_cold_values.get();
+            wanted.entry(shard).and_modify(|bytes| *bytes += usage.long_bytes.get());
+        }
+        self.resident_bytes.set(resident_bytes);
+        self.has_cold_values.set(has_cold_values);
+        let share = fair_share(self.cache_limit(), wanted.into_values().collect());
+        shards.values().for_each(|files| files.values.cache_bytes.set(share));
+        self.is_full()
+    }
+
+    fn cache_limit(&self) -> u64 {
+        self.cache_bytes.get().min(self.ram_bytes.get().saturating_sub(self.resident_bytes.get()))
+    }
+
+    fn is_full(&self) -> bool {
+        self.ram_bytes.get() < self.resident_bytes.get()
+    }
+
+    /// What the operator must know while the node is out of memory.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let [resident, limit] = [&self.resident_bytes, &self.ram_bytes].map(|bytes| bytes.get() >> 20);
+        self.is_full().then(|| {
+            format!(
+                "keys, short values and indexes need {resident} MiB of memory, but store.ram_bytes allows {limit} MiB, so writes \
+                 that add data get -OOM; delete keys, or add memory or nodes"
+            )
+        })
+    }
+}
+
+/// The highest limit for each shard with which all of them together stay within `total`, if they want these amounts.
+fn fair_share(mut total: u64, mut wanted: Vec<u64>) -> u64 {
+    wanted.arrange();
+    for (bytes, left) in wanted.iter().zip((1..=wanted.len() as u64).rev()) {
+        if left == 1 || total / left < *bytes {
+            return total / left;
+        }
+        total -= bytes;
+    }
+    total
+}
+
+impl StorageSource for Storage {
+    fn has_cold_values(&self) -> bool {
+        self.has_cold_values.get() != 0
+    }
+
+    fn figures(&self) -> StorageFigures {
+        let shards = lock(&self.shards);
+        let sum =
+            |of: fn(&quorate_store::values::Values) -> u64| shards.values().map(|it| of(&it.values)).sum();
+        StorageFigures {
+            resident_bytes: self.resident_bytes.get(),
+            ram_limit_bytes: self.ram_bytes.get(),
+            cache_bytes: sum(|values| values.cached_bytes()),
+            cache_limit_bytes: self.cache_limit(),
+            disk_bytes: sum(|values| values.space().bytes),
+            cache_hits: sum(|values| values.counters.hits.get()),
+            cold_reads: sum(|it| it.counters.cold_reads.get() + it.counters.blocking_reads.get()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shards_that_want_little_leave_the_rest_to_the_others() {
+        for (wanted, share) in
+            [(vec![500], 100), (vec![0, 500, 0], 100), (vec![500, 10, 80], 45), (vec![5, 10], 95)]
+        {
+            assert_eq!(fair_share(100, wanted), share);
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Drives a shard's part of a compaction (`groups::compaction`).
+
+use super::ReplicaAgent;
+use crate::groups::Group;
+use quorate_core::base::{GroupId, Instant, lock};
+use quorate_core::catalog::switch::tagged;
+use quorate_core::protocol::Lead;
+use quorate_core::wire::compaction::Marker;
+use quorate_runtime::io::driver::Doorbell;
+
+/// The markers that a shard sends in a period, and those for one group.
+const MARKERS_MAX: u64 = 1024;
+const GROUP_MARKERS_MAX: u64 = 128;
+
+/// The id of the group's present log.
+fn log_of(group: &Group) -> GroupId {
+    tagged(group.id, group.class.era.number)
+}
+
+/// The markers that bring the group to its next snapshot.
+fn toward_snapshot(group: &Group) -> (Marker, u64) {
+    let every =
+        group.class.protocol.checkpoints(&group.protocol_settings()).map_or(1, |it| it.checkpoint_every);
+    (Marker::Snapshot, (every - group.store.applied.get() % every).min(GROUP_MARKERS_MAX))
+}
+
+impl<E: Lead + Send> ReplicaAgent<E> {
+    pub(super) fn compact(&mut self, now: Instant) {
+        let Some(hosting) = &mut self.hosting else { return };
+        let compaction = hosting.directory.compaction();
+        if hosting.shard == 0 {
+            compaction.count_period();
+        }
+        let Some(number) = compaction.running(hosting.shard) else { return };
+        let shared = compaction.shard(hosting.shard);
+        let has_state = |group: &&std::sync::Arc<Group>| {
+            self.shard.seat(group.id).is_none_or(|seat| !seat.engine.is_witness())
+        };
+        let groups = Vec::from_iter(hosting.groups.hosted(hosting.shard).filter(has_state));
+        if std::mem::replace(&mut hosting.compaction, number) != number {
+            groups.iter().for_each(|group| group.usage.compaction.first_marker.set(self.shard.next_marker()));
+        }
+        let is_purged = |group: &Group| group.usage.compaction.purged.get() == number;
+        if groups.iter().all(|group| is_purged(group)) {
+            shared.log.begin(number, || groups.iter().map(|group| log_of(group)).collect());
+        }
+        let (mut waiting, mut budget) = (Vec::new(), MARKERS_MAX);
+        let turn = groups.partition_point(|group| group.id <= hosting.last_marked);
+        for group in groups[turn..].iter().chain(&groups[..turn]) {
+            let (steps, floor) = (&group.usage.compaction, shared.log.awaited(log_of(group)));
+            if is_purged(group) && steps.saved.get() == number && floor.is_none() {
+                continue;
+            }
+            waiting.push(group.id);
+            if 0 < budget && steps.is_saving.get() == 0 {
+                let (marker, count) =
+                    if is_purged(group) { toward_snapshot(group) } else { (Marker::Purge, 1) };
+                self.shard.send_markers(now, group.id, (marker, count), floor);
+                (hosting.last_marked, budget) = (group.id, budget.saturating_sub(count));
+            }
+        }
+        if waiting.is_empty() && shared.collected.get() == number && shared.log.is_done(number) {
+            shared.done.set(number);
+        }
+        *lock(&shared.waiting) = waiting;
+        shared.bell.ring();
+    }
+}

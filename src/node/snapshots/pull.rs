@@ -1,0 +1,281 @@
+//! Fetches the long values that a received checkpoint names and this node lacks, and serves them to peers.
+//!
+//! Each value is verified against its digest, so any member may send it. What has arrived stays for the next attempt, also with a newer
+//! checkpoint. So a long transfer ends although its first checkpoint does not last that long.
+//!
+//! ```text
+//! 5 · request u64 · slot u64 · offset u64 · digest 28...
+//! 6 · request u64 · bytes...
+//! ```
+//! The response has the requested values one after another, from the offset on. It ends with the first that its sender lacks.
+
+use super::Core;
+use super::install::CHUNK_BYTES;
+use super::writer::Writer;
+use crate::sync::bell::Bell;
+use crate::sync::env;
+use bytes::{Buf, BufMut, Bytes};
+use quorate_core::base::{Body, GroupId, NodeId, NodeSet, Slot, SortedMap};
+use quorate_core::wire::hop::{Kept, SnapshotId};
+use quorate_core::wire::members::Members;
+use quorate_runtime::io::driver::Doorbell;
+use quorate_store::snapshot::inspect::Inspection;
+use quorate_store::snapshot::merge::is_checkpoint;
+use quorate_store::values::{ValueDigest, Values};
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+const REQUEST: u8 = 5;
+const RESPONSE: u8 = 6;
+/// The requests that one transfer has outstanding, and that a shard serves at a time.
+const WINDOW: usize = 8;
+const SERVED_MAX: usize = 16;
+const DIGESTS_MAX: usize = 256;
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// How often each peer may fail a request before the attempt ends.
+const ROUNDS_MAX: usize = 3;
+
+/// A value's digest and length.
+type Wanted = (ValueDigest, u32);
+
+#[derive(Default)]
+struct Response {
+    bell: Bell,
+    bytes: Cell<Option<Bytes>>,
+}
+
+#[derive(Default)]
+pub(super) struct Pulls {
+    requests: Cell<u64>,
+    open: RefCell<SortedMap<(u64, NodeId), Rc<Response>>>,
+    served: Cell<usize>,
+}
+
+/// The transfer of one checkpoint's values.
+struct Pull<'a> {
+    core: &'a Core,
+    values: &'a Values,
+    id: SnapshotId,
+    peers: Vec<NodeId>,
+    /// The position of the peer that has answered last.
+    source: Cell<usize>,
+    /// The values that have a reference for this transfer.
+    held: RefCell<Vec<ValueDigest>>,
+    missing: Cell<usize>,
+}
+
+impl Core {
+    /// Makes this node have all values that a complete file names.
+    pub(super) async fn pull_values(&self, writer: &mut Writer) -> Result<(), String> {
+        let Some(values) = self.values() else { return Ok(()) };
+        let (source, held, missing) = Default::default();
+        let mut pull = Pull { core: self, values, id: writer.id, peers: Vec::new(), source, held, missing };
+        let outcome = pull.run(writer).await;
+        values.hold_for(writer.id.group, writer.id.slot, &pull.held.take());
+        outcome
+    }
+
+    fn piece_bytes(&self) -> usize {
+        self.directory.as_ref().map_or(CHUNK_BYTES, |directory| directory.config().raft.snapshot_piece_bytes)
+    }
+
+    async fn send_to(&self, group: GroupId, to: NodeId, message: Vec<u8>) {
+        self.tell(Kept::Send { group, to: [to].into_iter().collect(), body: Body::new(message.into()) })
+            .await;
+    }
+
+    /// Returns false for a message of another module.
+    pub(super) fn take_pull_message(self: &Rc<Self>, group: GroupId, from: NodeId, message: &Bytes) -> bool {
+        let mut rest = message.clone();
+        match (rest.try_get_u8(), rest.try_get_u64_le()) {
+            (Ok(REQUEST), Ok(request)) if self.pulls.served.get() < SERVED_MAX => {
+                self.pulls.served.update(|count| count + 1);
+                let core = self.clone();
+                env::detach(async move {
+                    if let Some(bytes) = core.read_values(group, rest).await {
+                        core.send_to(group, from, [&[RESPONSE][..], &request.to_le_bytes(), &bytes].concat())
+                            .await;
+                    }
+                    core.pulls.served.update(|count| count - 1);
+                });
+            }
+            (Ok(RESPONSE), Ok(request)) => {
+                if let Some(response) = self.pulls.open.borrow().get(&(request, from)) {
+                    response.bytes.set(Some(rest));
+                    response.bell.ring();
+                }
+            }
+            (tag, _) => return tag == Ok(REQUEST),
+        }
+        true
+    }
+
+    async fn read_values(&self, group: GroupId, mut request: Bytes) -> Option<Vec<u8>> {
+        let (slot, offset) = (Slot(request.try_get_u64_le().ok()?), request.try_get_u64_le().ok()?);
+        let (values, most) = (self.segments.as_ref()?.files.values.clone(), self.piece_bytes());
+        // That keeps the checkpoint, and so its values.
+        self.shelves.borrow_mut().get_mut(&group).and_then(|shelf| shelf.ask(Some(slot), env::now()));
+        self.export(group);
+        let read = move || {
+            let (mut out, mut skip) = (Vec::new(), offset as usize);
+            for digest in request.as_chunks().0.iter().take(DIGESTS_MAX) {
+                let value =
+                    (out.len() < most).then(|| values.get(group, &ValueDigest(*digest)).ok()).flatten();
+                let Some(rest) = value.as_ref().and_then(|value| value.get(std::mem::take(&mut skip)..))
+                else {
+                    break;
+                };
+                out.extend_from_slice(&rest[..rest.len().min(most - out.len())]);
+            }
+            Ok(out)
+        };
+        let bytes = env::unblock_apart(read).await.ok()?;
+        self.read_pace.spend(bytes.len()).await;
+        self.counts.of(group, |tally| tally.shipped_bytes += bytes.len() as u64);
+        Some(bytes)
+    }
+}
+
+impl Pull<'_> {
+    async fn run(&mut self, writer: &mut Writer) -> Result<(), String> {
+        let (mut inspection, total) = (Inspection::of_any(), writer.len());
+        inspection.take_values();
+        for offset in (0..total).step_by(CHUNK_BYTES) {
+            let chunk = writer.read(offset, CHUNK_BYTES.min((total - offset) as usize)).await;
+            let chunk = chunk.map_err(|error| error.to_string())?;
+            if offset == 0 && !is_checkpoint(&chunk) {
+                return Ok(());
+            }
+            inspection.feed(&chunk).map_err(|damage| damage.to_string())?;
+            let mut wanted = inspection.take_values();
+            wanted.retain(|(digest, _)| !self.hold(digest));
+            if !wanted.is_empty() {
+                self.find_peers(&inspection);
+                self.fetch_all(&wanted).await?;
+            }
+            env::yield_if_needed().await;
+        }
+        match self.missing.get() {
+            0 => Ok(()),
+            count => Err(format!(
+                "no peer has {count} of its values any more; the transfer continues with a newer checkpoint"
+            )),
+        }
+    }
+
+    fn hold(&self, digest: &ValueDigest) -> bool {
+        let is_stored = self.values.acquire(self.id.group, digest);
+        self.held.borrow_mut().extend(is_stored.then_some(*digest));
+        is_stored
+    }
+
+    /// The leader comes first, because its checkpoint is probably the one that was received.
+    fn find_peers(&mut self, inspection: &Inspection) {
+        let Some(group) = self.core.group(self.id.group).filter(|_| self.peers.is_empty()) else { return };
+        let members = Members::decode(inspection.state_head().members.bytes());
+        let named =
+            members.as_ref().and_then(Members::now).map(|(_, now)| now.nodes().without(now.witnesses));
+        let leader = NodeId(group.told.leader.get() as u8);
+        let all = NodeSet(named.unwrap_or(group.class.members).0 | group.class.members.0);
+        let me = self.core.directory.as_ref().map(|directory| directory.config().node.id);
+        let others = all.iter().filter(|node| *node != leader);
+        self.peers =
+            [leader].into_iter().chain(others).filter(|node| node.0 != 0 && Some(*node) != me).collect();
+    }
+
+    async fn fetch_all(&self, wanted: &[Wanted]) -> Result<(), String> {
+        let rest = Cell::new(wanted);
+        let next = || {
+            let (mut bytes, most) = (0, self.core.piece_bytes());
+            let fits = |(_, len): &&Wanted| {
+                bytes += *len as usize;
+                bytes <= most.max(*len as usize)
+            };
+            let (now, later) =
+                rest.get().split_at(rest.get().iter().take(DIGESTS_MAX).take_while(fits).count());
+            rest.set(later);
+            (!now.is_empty()).then_some(now)
+        };
+        let work = |_| async {
+            while let Some(some) = next() {
+                self.fetch(some).await.inspect_err(|_| rest.set(&[]))?;
+            }
+            Ok(())
+        };
+        env::join_all((0..WINDOW).map(work)).await.into_iter().collect()
+    }
+
+    /// Skips a value that every peer has denied.
+    async fn fetch(&self, mut wanted: &[Wanted]) -> Result<(), String> {
+        let (mut partial, mut failures, mut denials) = (Vec::new(), 0, NodeSet::default());
+        let mut source = self.source.get();
+        while let Some((_, len)) = wanted.first() {
+            if self.core.is_dropped(self.id.group) {
+                return Err("the group was dropped".into());
+            }
+            if ROUNDS_MAX * self.peers.len() <= failures {
+                if denials.is_empty() {
+                    return Err("no peer sends its values".into());
+                }
+                self.missing.update(|count| count + 1);
+                (wanted, failures, denials) = (&wanted[1..], 0, NodeSet::default());
+                continue;
+            }
+            let peer = self.peers[source % self.peers.len()];
+            let response =
+                if denials.contains(peer) { None } else { self.request(peer, partial.len(), wanted).await };
+            let is_progress = response.as_ref().is_some_and(|bytes| !bytes.is_empty());
+            partial.extend_from_slice(response.as_deref().unwrap_or_default());
+            let stored = self.store(&mut partial, wanted).await?;
+            wanted = &wanted[stored..];
+            if 0 < stored {
+                self.source.set(source);
+                (failures, denials) = (0, NodeSet::default());
+            } else if !is_progress || *len as usize <= partial.len() {
+                denials = NodeSet(denials.0 | response.map_or(0, |_| NodeSet::from_iter([peer]).0));
+                (partial, source) = (Vec::new(), source + 1);
+                failures += 1;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the complete and correct values from the beginning of `bytes`, and returns their number.
+    async fn store(&self, bytes: &mut Vec<u8>, wanted: &[Wanted]) -> Result<usize, String> {
+        if self.values.is_disk_behind() {
+            self.core.write_values(false).await.map_err(|error| error.to_string())?;
+        }
+        let (mut rest, mut count) = (&bytes[..], 0);
+        for (digest, len) in wanted {
+            let Some(value) = rest.get(..*len as usize).filter(|value| ValueDigest::of(value) == *digest)
+            else {
+                break;
+            };
+            self.values.put(self.id.group, digest, value);
+            self.held.borrow_mut().push(*digest);
+            (rest, count) = (&rest[value.len()..], count + 1);
+        }
+        let used = bytes.len() - rest.len();
+        self.core.counts.of(self.id.group, |tally| tally.taken_bytes += used as u64);
+        bytes.drain(..used);
+        Ok(count)
+    }
+
+    async fn request(&self, peer: NodeId, offset: usize, wanted: &[Wanted]) -> Option<Bytes> {
+        let pulls = &self.core.pulls;
+        let (request, response) =
+            (pulls.requests.replace(pulls.requests.get() + 1), Rc::new(Response::default()));
+        let mut message = vec![REQUEST];
+        [request, self.id.slot.0, offset as u64].into_iter().for_each(|number| message.put_u64_le(number));
+        wanted.iter().for_each(|(digest, _)| message.put_slice(&digest.0));
+        pulls.open.borrow_mut().insert((request, peer), response.clone());
+        self.core.send_to(self.id.group, peer, message).await;
+        // The peer's rate limit may be as low as this node's.
+        let rate = self.core.options.read_bytes_per_second;
+        let queued = ((SERVED_MAX * self.core.piece_bytes()) as u64 * 1000).checked_div(rate).unwrap_or(0);
+        env::timeout(TIMEOUT + Duration::from_millis(queued), response.bell.rung()).await;
+        pulls.open.borrow_mut().remove(&(request, peer));
+        response.bytes.take()
+    }
+}

@@ -1,0 +1,159 @@
+//! Writes a shard's long values to their segments, and collects the segments that are mostly garbage.
+
+use super::Core;
+use crate::sync::bell::Bell;
+use crate::sync::env;
+use crate::value_files::ValueFiles;
+use glommio::sync::Semaphore;
+use quorate_core::base::{GROUP_ONE, GroupId};
+use quorate_runtime::io::driver::Doorbell;
+use quorate_store::values::Values;
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The pause after the disk has refused something.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The references that are dropped while the index is locked once.
+const RELEASED_AT_ONCE: usize = 512;
+/// The bytes of a segment that are collected at a time.
+const COLLECTED_BYTES: u32 = 4 << 20;
+
+pub(super) struct Segments {
+    pub files: ValueFiles,
+    writing: Semaphore,
+    collecting: Semaphore,
+}
+
+impl Segments {
+    pub fn new(files: ValueFiles) -> Segments {
+        Segments { files, writing: Semaphore::new(1), collecting: Semaphore::new(1) }
+    }
+}
+
+impl Core {
+    pub(super) fn values(&self) -> Option<&Values> {
+        self.segments.as_ref().map(|segments| &*segments.files.values)
+    }
+
+    /// Starts the two tasks. Call it once the snapshots that the node has started from are on their shelves.
+    pub(super) fn tend_values(self: &Rc<Self>) {
+        let Some(values) = self.values() else { return };
+        let bells = [Bell::new(), Bell::new()];
+        let [to_write, to_collect] = bells.clone();
+        values.set_writer(Box::new(move || bells.iter().for_each(Doorbell::ring)));
+        let core = self.clone();
+        env::detach(async move {
+            loop {
+                match core.write_values(false).await {
+                    Ok(()) => to_write.rung().await,
+                    Err(error) => core.pause_after("writing values", &error).await,
+                }
+            }
+        });
+        let core = self.clone();
+        env::detach(async move {
+            loop {
+                match core.collect_garbage().await {
+                    Ok(()) => to_collect.rung().await,
+                    Err(error) => core.pause_after("collecting a segment of values", &error).await,
+                }
+            }
+        });
+    }
+
+    pub(super) async fn pause_after(&self, operation: &'static str, error: &io::Error) {
+        self.disk_error(GROUP_ONE, operation, error);
+        env::sleep(RETRY_PAUSE).await;
+    }
+
+    /// Makes the full batches durable, or `all` values that were stored so far.
+    pub(super) async fn write_values(&self, all: bool) -> io::Result<()> {
+        let Some(Segments { files, writing, .. }) = &self.segments else { return Ok(()) };
+        if !files.values.unwritten(all).is_empty() {
+            let (_turn, files) = (writing.acquire_permit(1).await?, files.clone());
+            env::unblock_apart(move || files.values.write_now(false)).await?;
+            self.wake_data_plane();
+        }
+        Ok(())
+    }
+
+    async fn collect_garbage(&self) -> io::Result<()> {
+        let Some(values) = self.values() else { return Ok(()) };
+        loop {
+            while values.release(RELEASED_AT_ONCE) {
+                env::yield_if_needed().await;
+            }
+            let Some(segment) = values.next_to_collect() else { return Ok(()) };
+            self.collect(segment).await?;
+        }
+    }
+
+    /// Leaves no value on disk that nothing needs now.
+    pub(super) async fn collect_all(&self) -> io::Result<()> {
+        let Some(values) = self.values() else { return Ok(()) };
+        while values.release(RELEASED_AT_ONCE) {
+            env::yield_if_needed().await;
+        }
+        let segments = values.segments_with_garbage();
+        self.write_values(true).await?;
+        for segment in segments {
+            self.collect(segment).await?;
+        }
+        Ok(())
+    }
+
+    /// Moves the live values of a complete segment, and deletes it.
+    async fn collect(&self, segment: u32) -> io::Result<()> {
+        let Some(Segments { files, collecting, .. }) = &self.segments else { return Ok(()) };
+        let _turn = collecting.acquire_permit(1).await?;
+        let outcome =
+            if files.values.has_segment(segment) { self.vacate(files, segment).await } else { Ok(()) };
+        files.values.collected(segment, outcome.is_ok());
+        outcome
+    }
+
+    async fn vacate(&self, files: &ValueFiles, segment: u32) -> io::Result<()> {
+        let own = files.clone();
+        let rows = env::unblock_apart(move || own.rows(segment)).await?;
+        for rows in
+            rows.chunk_by(|(one, _), (next, _)| one.offset / COLLECTED_BYTES == next.offset / COLLECTED_BYTES)
+        {
+            self.write_values(false).await?;
+            let (own, rows) = (files.clone(), rows.to_vec());
+            env::unblock_apart(move || own.relocate(&rows)).await?;
+        }
+        if !files.values.is_vacated(segment) {
+            return Err(io::Error::other(format!(
+                "the index of {} is corrupt",
+                files.path(segment).display()
+            )));
+        }
+        self.write_values(true).await?;
+        let own = files.clone();
+        env::unblock_apart(move || own.delete(segment)).await
+    }
+
+    /// Tells the store which checkpoint its next one may be a delta on.
+    pub(super) fn note_base(&self, group: GroupId) {
+        let base = self
+            .newest(group)
+            .filter(|newest| newest.baseline.borrow().as_ref().is_some_and(|it| it.is_checkpoint()));
+        self.values()
+            .into_iter()
+            .for_each(|values| values.set_base(group, base.as_ref().map(|it| it.id.slot)));
+    }
+
+    /// Frees the values that only snapshots needed which are gone now.
+    pub(super) fn note_retention(&self, group: GroupId) {
+        let oldest = self.shelves.borrow().get(&group).and_then(|shelf| shelf.oldest_slot());
+        if let Some((values, oldest)) = self.values().zip(oldest) {
+            values.set_oldest(group, self.export_slot(group).map_or(oldest, |export| export.min(oldest)));
+        }
+    }
+
+    pub(super) fn drop_values(&self, group: GroupId) {
+        self.note_base(group);
+        self.values().into_iter().for_each(|values| values.set_oldest(group, Values::DROPPED));
+    }
+}

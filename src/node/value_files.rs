@@ -1,0 +1,226 @@
+//! The segments of a shard's long values on disk. All calls block.
+//!
+//! ```text
+//! N.values   value...
+//! N.index    (group u32 · digest 28 · length u32 · offset u32 · checksum 8)...
+//! ```
+//! A row is written once its value is durable, and checkpoints name only values whose rows are. So a start reads just the index files, and
+//! skips any row that fails its checksum. That covers the segment's number too.
+
+use quorate_core::base::SortedSet;
+use quorate_runtime::config::Resolved;
+use quorate_runtime::fs::{self, File};
+use quorate_store::values::{Batch, Files, Location, ROW_BYTES, Row, Values};
+use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+const CHECKED_BYTES: usize = ROW_BYTES + 4;
+const STORED_ROW_BYTES: usize = CHECKED_BYTES + 8;
+/// Segments have at least this size, or that of the log's.
+const SEGMENT_BYTES: u64 = 16 << 20;
+/// An offline tool keeps at most this many bytes of a group's long values in memory.
+const OFFLINE_CACHE_BYTES: u64 = 64 << 20;
+/// The status with which commands end that a file or the disk has failed.
+const EXIT_IO: i32 = 6;
+
+/// A shard's values, and their directory.
+#[derive(Clone)]
+pub struct ValueFiles {
+    /// The index and the cache.
+    pub values: Arc<Values>,
+    folder: Folder,
+}
+
+#[derive(Clone)]
+struct Folder(Arc<Path>);
+
+impl Folder {
+    fn path(&self, segment: u32, extension: &str) -> PathBuf {
+        self.0.join(format!("{segment:08}.{extension}"))
+    }
+}
+
+impl Files for Folder {
+    fn read(&self, at: Location) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; at.len as usize];
+        File::open(&self.path(at.segment, "values"))?.read_exact_at(&mut bytes, at.offset.into())?;
+        Ok(bytes)
+    }
+    /// After a failure the batches are written again, because the kernel may have dropped their pages.
+    fn write(&self, values: &Values, all: bool) -> io::Result<()> {
+        for batches in values.unwritten(all).chunk_by(|one, next| one.segment == next.segment) {
+            let (segment, is_new) = (batches[0].segment, batches[0].offset == 0);
+            if is_new {
+                fs::create_directory(&self.0)?;
+            }
+            let file = File::open_or_create(&self.path(segment, "values"), 0o666)?;
+            let index = File::open_or_create(&self.path(segment, "index"), 0o666)?;
+            batches.iter().try_for_each(|batch| file.write_all_at(&batch.values, batch.offset.into()))?;
+            file.sync_all()?;
+            if is_new {
+                fs::sync_directory(&self.0)?;
+            }
+            let rows = Vec::from_iter(batches.iter().map(|batch| encode_rows(batch))).concat();
+            index.write_all_at(&rows, u64::from(batches[0].first_row) * STORED_ROW_BYTES as u64)?;
+            index.sync_all()?;
+            // The cache has what is worth keeping, and cold reads bypass the kernel's.
+            file.descriptor().into_iter().for_each(quorate_runtime::io::page_cache::release);
+            values.written(batches.len());
+        }
+        Ok(())
+    }
+    fn describe(&self, segment: u32) -> String {
+        self.path(segment, "values").display().to_string()
+    }
+    fn fail(&self, why: &str) -> ! {
+        let why = unreadable(why);
+        assert!(!crate::sync::env::is_simulated(), "{why}");
+        eprintln!("quorate: {why}");
+        std::process::exit(EXIT_IO)
+    }
+}
+
+/// Why a node stops that needs a value for an entry.
+pub(crate) fn unreadable(why: &str) -> String {
+    format!("{why}. Cure: check the disk; then restart the node, or replace it if the value stays unreadable")
+}
+
+fn checksum(segment: u32, row: &[u8]) -> [u8; 8] {
+    let hash = blake3::Hasher::new().update(&segment.to_le_bytes()).update(row).finalize();
+    *hash.as_bytes().first_chunk().expect("a hash has 32 bytes")
+}
+
+fn encode_rows(batch: &Batch) -> Vec<u8> {
+    let (mut out, mut offset) = (Vec::new(), batch.offset);
+    for row in batch.rows.as_chunks::<ROW_BYTES>().0 {
+        out.extend_from_slice(row);
+        out.extend_from_slice(&offset.to_le_bytes());
+        out.extend(checksum(batch.segment, &out[out.len() - CHECKED_BYTES..]));
+        offset += Row::decode(row).len;
+    }
+    out
+}
+
+fn decode_row(segment: u32, bytes: &[u8; STORED_ROW_BYTES]) -> Option<(Location, Row)> {
+    let (checked, stated) = bytes.split_at(CHECKED_BYTES);
+    let (row, offset) = (Row::decode(checked.first_chunk()?), u32::from_le_bytes(*checked.last_chunk()?));
+    (checksum(segment, checked) == stated).then_some((Location { segment, offset, len: row.len }, row))
+}
+
+fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
+    result
+        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(T::default()) } else { Err(error) })
+}
+
+/// The directory of a shard's values.
+pub fn directory(data: &Path, shard: u8) -> PathBuf {
+    data.join(if shard == 0 { "values".into() } else { format!("values-{shard}") })
+}
+
+/// The numbers of the segments in a directory of values.
+pub(crate) fn segments(directory: &Path) -> io::Result<SortedSet<u32>> {
+    let number =
+        |path: &PathBuf| path.file_stem()?.to_str()?.parse().ok().filter(|number| *number < u32::MAX);
+    Ok(unless_missing(fs::list(directory))?.iter().filter_map(number).collect())
+}
+
+/// The two files of a segment.
+pub(crate) fn paths(directory: &Path, segment: u32) -> [PathBuf; 2] {
+    ["values", "index"].map(|extension| Folder(directory.into()).path(segment, extension))
+}
+
+impl ValueFiles {
+    fn new(directory: &Path, cache_bytes: u64, segment_bytes: u64) -> ValueFiles {
+        let folder = Folder(directory.into());
+        // The key of the index is random, but nothing depends on the order of its entries.
+        let secret = [0, 1].map(|half| RandomState::new().hash_one(half).to_le_bytes());
+        let secret = *secret.as_flattened().first_chunk().expect("it has two halves");
+        let values = Values::new(Box::new(folder.clone()), secret, cache_bytes, segment_bytes as u32);
+        ValueFiles { values, folder }
+    }
+
+    /// For a state that an offline tool builds. Its segments are numbered above `last`.
+    pub fn offline(directory: &Path, last: u32, cache_bytes: u64) -> Arc<Values> {
+        let ValueFiles { values, .. } =
+            ValueFiles::new(directory, cache_bytes.min(OFFLINE_CACHE_BYTES), SEGMENT_BYTES);
+        values.recover(last, std::iter::empty());
+        values
+    }
+
+    /// Reads the index. The directory is made when the first value is written.
+    pub(crate) fn open(config: &Resolved, shard: u8, cache_bytes: u64) -> io::Result<ValueFiles> {
+        let directory = directory(&config.node.dir, shard);
+        let files = ValueFiles::new(&directory, cache_bytes, SEGMENT_BYTES.min(config.log.segment_bytes));
+        for segment in &segments(&directory)? {
+            files.values.recover(*segment, files.rows(*segment)?.into_iter());
+            files.values.recover_size(*segment, unless_missing(fs::size(&files.path(*segment)))?);
+        }
+        Ok(files)
+    }
+
+    /// Makes durable what a killed process has written last, because new checkpoints may name it.
+    pub(crate) fn settle(&self) -> io::Result<()> {
+        let paths = unless_missing(fs::list(&self.folder.0))?;
+        let mut indexes = paths.iter().filter(|path| path.extension().is_some_and(|it| it == "index"));
+        indexes.try_for_each(|path| File::open(path)?.sync_all())
+    }
+
+    /// The file with a segment's values.
+    pub fn path(&self, segment: u32) -> PathBuf {
+        self.folder.path(segment, "values")
+    }
+
+    /// The values of a segment, by rising offset.
+    pub fn rows(&self, segment: u32) -> io::Result<Vec<(Location, Row)>> {
+        let size = unless_missing(fs::size(&self.path(segment)))?;
+        let index = unless_missing(fs::read(&self.folder.path(segment, "index")))?;
+        let rows = index.as_chunks().0.iter().filter_map(|bytes| decode_row(segment, bytes));
+        Ok(rows.filter(|(at, _)| u64::from(at.offset) + u64::from(at.len) <= size).collect())
+    }
+
+    /// Appends the live ones of these consecutive values to the newest segment, and forgets the dead ones.
+    pub(crate) fn relocate(&self, rows: &[(Location, Row)]) -> io::Result<()> {
+        let live = Vec::from_iter(rows.iter().filter(|(at, row)| self.values.keeps(*at, row)));
+        let Some(((first, _), (last, _))) = live.first().zip(live.last()) else { return Ok(()) };
+        let bytes = self.folder.read(Location { len: last.offset + last.len - first.offset, ..*first })?;
+        for (at, row) in &live {
+            self.values.relocate(*at, row, &bytes[(at.offset - first.offset) as usize..][..at.len as usize]);
+        }
+        Ok(())
+    }
+
+    /// Deletes a segment whose live values are durable elsewhere.
+    pub(crate) fn delete(&self, segment: u32) -> io::Result<()> {
+        let remove = |extension| unless_missing(fs::remove(&self.folder.path(segment, extension)));
+        remove("index").and_then(|()| remove("values"))?;
+        fs::sync_directory(&self.folder.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::base::GroupId;
+    use quorate_core::base::hex::to_hex;
+    use quorate_runtime::io::scratch::Scratch;
+    use quorate_store::values::ValueDigest;
+
+    #[test]
+    fn the_index_keeps_its_format_and_a_torn_row_is_skipped() {
+        let scratch = Scratch::new("value-files");
+        let files = ValueFiles::new(scratch.path(), 0, SEGMENT_BYTES);
+        [b"first", b"other"].iter().for_each(|it| files.values.put(GroupId(7), &ValueDigest::of(*it), *it));
+        files.values.write_now(true).unwrap();
+        let [values, index] = paths(scratch.path(), 1);
+        let mut rows = fs::read(&index).unwrap();
+        assert_eq!(fs::read(&values).unwrap(), b"firstother");
+        assert_eq!(to_hex(&rows), include_str!("value_files.hex").trim());
+        rows[5] ^= 1;
+        fs::update(&index, &rows, 0o666).unwrap();
+        let found = Vec::from_iter(files.rows(1).unwrap().into_iter().map(|(at, _)| at));
+        assert_eq!(found, [Location { segment: 1, offset: 5, len: 5 }]);
+    }
+}

@@ -1,0 +1,252 @@
+//! Erases from the log's files every entry that they hold when it begins.
+//!
+//! It waits until each group's floor has passed its present entries. Then it takes every segment out of the log, by beginning new ones and
+//! by rewriting, and fills the files with zeros. The archive is compacted, and its other file zeroed before and after.
+
+use super::Fatal;
+use super::archive::{FILES, side};
+use super::compact::{FULL_PAUSE, lacking};
+use super::writer::{ERASE, Free, Log};
+use crate::io::driver::ALIGN;
+use crate::io::{Driver, Op, Outcome};
+use quorate_core::base::{GroupId, Instant, Number, Slot, SortedMap, SortedSet, lock};
+use std::io;
+use std::sync::Mutex;
+use std::time::Duration;
+
+const PIECE_BYTES: u64 = 256 << 10;
+/// There may be thousands of floors to check.
+const CHECK_EVERY: Duration = Duration::from_millis(50);
+
+/// How another thread asks a log for an erasure, and follows it.
+#[derive(Default)]
+pub struct Erasure {
+    /// The number of the newest request, and of the newest that is done.
+    asked: Number,
+    done: Number,
+    /// The groups of that request, and then those whose floors it waits for.
+    groups: Mutex<Vec<GroupId>>,
+    awaited: Mutex<SortedMap<GroupId, Slot>>,
+}
+
+impl Erasure {
+    /// Begins the erasure `number` of the entries of `groups`, unless it has begun. Numbers rise.
+    pub fn begin(&self, number: u64, groups: impl FnOnce() -> Vec<GroupId>) {
+        if self.asked.get() < number {
+            *lock(&self.groups) = groups();
+            self.asked.set(number);
+        }
+    }
+    /// Whether that erasure is complete.
+    pub fn is_done(&self, number: u64) -> bool {
+        number <= self.done.get()
+    }
+    /// The position that the group's floor has yet to reach.
+    pub fn awaited(&self, group: GroupId) -> Option<Slot> {
+        lock(&self.awaited).get(&group).copied()
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Floors,
+    Segments,
+    /// Zeroes the file to which the archive will move.
+    NextArchive,
+    /// Waits until it has left this epoch.
+    Compaction(u32),
+    OldArchive,
+    Done,
+}
+
+/// A file that is being zeroed.
+struct Wipe {
+    file: u16,
+    offset: u64,
+    end: u64,
+    in_flight: bool,
+    not_before: Instant,
+}
+
+pub(super) struct Erasing {
+    number: u64,
+    stage: Stage,
+    floors: SortedMap<GroupId, Slot>,
+    check_at: Instant,
+    /// The files of segments that may hold old entries.
+    dirty: SortedSet<u16>,
+    wipe: Option<Wipe>,
+}
+
+impl Log {
+    /// Whether this file must not be used again before it is zeroed.
+    pub(super) fn is_dirty(&self, file: u16) -> bool {
+        self.erasing.as_ref().is_some_and(|erasing| erasing.dirty.contains(&file))
+    }
+    /// Whether the next batch must begin a segment.
+    #[inline]
+    pub(super) fn must_change_segment(&self) -> bool {
+        // Free files come first, so that the next spare can be one of them.
+        self.erasing.as_ref().is_some_and(|erasing| erasing.wipe.is_none())
+            && self.has_next()
+            && self.carry.is_empty()
+            && self.active().opened_by != 0
+            && self.spares.iter().chain([self.active()]).any(|segment| self.is_dirty(segment.file))
+    }
+    /// Whether the archive must be compacted now, and whether it must be left alone.
+    pub(super) fn archive_orders(&self) -> (bool, bool) {
+        let Some(Erasing { stage, wipe, .. }) = self.erasing.as_deref() else { return (false, false) };
+        let is_wiped = wipe.as_ref().is_some_and(|wipe| FILES.contains(&wipe.file));
+        (*stage == Stage::Compaction(self.archive.committed.epoch), is_wiped)
+    }
+    /// When `erase` has something to do again.
+    pub(super) fn erase_at(&self) -> Option<Instant> {
+        self.erasing.as_ref()?.wipe.as_ref().filter(|wipe| !wipe.in_flight).map(|wipe| wipe.not_before)
+    }
+
+    /// Does the next step of the erasure that `shared` asks for, if any. Returns whether it did.
+    #[inline]
+    pub fn erase(&mut self, shared: &Erasure, driver: &mut dyn Driver) -> bool {
+        shared.done.get() < shared.asked.get() && self.failed.is_none() && self.step_erasure(shared, driver)
+    }
+
+    #[cold]
+    fn step_erasure(&mut self, shared: &Erasure, driver: &mut dyn Driver) -> bool {
+        let is_outdated = |erasing: &Erasing| erasing.number < shared.asked.get() && erasing.wipe.is_none();
+        if self.erasing.as_deref().is_none_or(is_outdated) {
+            let (number, groups) = (shared.asked.get(), lock(&shared.groups));
+            let floors =
+                groups.iter().filter_map(|id| Some((*id, self.index.group(*id)?.newest()))).collect();
+            let (stage, dirty, wipe) = (Stage::Floors, SortedSet::new(), None);
+            self.erasing =
+                Some(Box::new(Erasing { number, stage, floors, check_at: driver.now(), dirty, wipe }));
+        }
+        if self.erasing_mut().wipe.is_some() {
+            return self.write_zeros(driver);
+        }
+        let stage = self.erasing_mut().stage;
+        let next = match stage {
+            Stage::Floors if driver.now() < self.erasing_mut().check_at => Ok(stage),
+            Stage::Floors => Ok(self.await_floors(shared, driver.now())),
+            Stage::Segments => self.erase_segments(driver),
+            Stage::NextArchive | Stage::OldArchive => self.wipe_archive(stage, driver),
+            Stage::Compaction(epoch) if self.archive.committed.epoch == epoch => {
+                self.retire();
+                Ok(stage)
+            }
+            Stage::Compaction(_) => Ok(Stage::OldArchive),
+            Stage::Done => {
+                self.erasing.take().into_iter().for_each(|erasing| shared.done.set(erasing.number));
+                return true;
+            }
+        };
+        match next {
+            Ok(next) => self.erasing_mut().stage = next,
+            Err((file, error)) => self.fail(Fatal::Open { file: self.path(file), error }),
+        }
+        self.erasing_mut().stage != stage
+    }
+
+    fn erasing_mut(&mut self) -> &mut Erasing {
+        self.erasing.as_mut().expect("an erasure is in progress")
+    }
+
+    fn await_floors(&mut self, shared: &Erasure, now: Instant) -> Stage {
+        let (erasing, mut awaited) = (self.erasing.as_mut().expect("it has begun"), lock(&shared.awaited));
+        let is_behind = |id: &GroupId, slot: &Slot| {
+            self.index.group(*id).is_some_and(|group| group.floor_durable < group.newest().min(*slot))
+        };
+        erasing.floors.retain(|id, slot| is_behind(id, slot));
+        awaited.clone_from(&erasing.floors);
+        erasing.check_at = now.after(CHECK_EVERY);
+        if !erasing.floors.is_empty() {
+            return Stage::Floors;
+        }
+        erasing.dirty = (1..=self.file_count).collect();
+        Stage::Segments
+    }
+
+    fn erase_segments(&mut self, driver: &mut dyn Driver) -> Result<Stage, (u16, io::Error)> {
+        if let Some(at) = self.free.iter().position(|free| self.is_dirty(free.file)) {
+            let file = self.free.remove(at).file;
+            self.begin_wipe(file, driver)?;
+        } else if self.erasing_mut().dirty.is_empty() {
+            return Ok(Stage::NextArchive);
+        } else if self.must_change_segment() {
+            self.seal_now(driver.now());
+        } else {
+            self.retire();
+        }
+        Ok(Stage::Segments)
+    }
+
+    fn wipe_archive(&mut self, stage: Stage, driver: &mut dyn Driver) -> Result<Stage, (u16, io::Error)> {
+        let epoch = self.archive.committed.epoch;
+        if self.is_rewriting() || self.archive.epoch_stated != epoch {
+            return Ok(stage);
+        }
+        let file = FILES[side(epoch + 1)];
+        match self.open_archive(driver, epoch + 1, false) {
+            Ok(()) => self.begin_wipe(file, driver)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) if lacking(&error).is_some() => return Ok(stage),
+            Err(error) => return Err((file, error)),
+        }
+        Ok(if stage == Stage::NextArchive && epoch != 0 { Stage::Compaction(epoch) } else { Stage::Done })
+    }
+
+    fn handle(&self, file: u16) -> crate::io::FileId {
+        match FILES.iter().position(|archive| *archive == file) {
+            Some(side) => self.archive.files[side].expect("it was opened"),
+            None => self.file(file),
+        }
+    }
+
+    fn begin_wipe(&mut self, file: u16, driver: &mut dyn Driver) -> Result<(), (u16, io::Error)> {
+        let end = driver.file_len(self.handle(file)).map_err(|error| (file, error))?;
+        let end = end.next_multiple_of(ALIGN as u64).max(ALIGN as u64);
+        self.erasing_mut().wipe =
+            Some(Wipe { file, offset: 0, end, in_flight: false, not_before: driver.now() });
+        Ok(())
+    }
+
+    fn write_zeros(&mut self, driver: &mut dyn Driver) -> bool {
+        if self.erase_at().is_none_or(|at| driver.now() < at) {
+            return false;
+        }
+        let wipe = self.erasing_mut().wipe.as_mut().expect("it is due");
+        wipe.in_flight = true;
+        let (file, offset, len) = (wipe.file, wipe.offset, PIECE_BYTES.min(wipe.end - wipe.offset) as usize);
+        let mut buffer = driver.buffer(len);
+        buffer.space()[..len].fill(0);
+        buffer.len = len;
+        driver
+            .submit(Op::Write { file: self.handle(file), offset, buffer, durable: true }, self.token(ERASE));
+        true
+    }
+
+    /// Takes the completion of a write of zeros.
+    pub(super) fn wiped(&mut self, outcome: Outcome, driver: &mut dyn Driver) {
+        let wipe = self.erasing_mut().wipe.as_mut().expect("a write belongs to a wipe");
+        wipe.in_flight = false;
+        let (file, offset, end) = (wipe.file, wipe.offset, wipe.end);
+        match outcome {
+            Outcome::Written(buffer) => {
+                wipe.offset += buffer.len as u64;
+                driver.release(buffer);
+            }
+            Outcome::Failed { error, buffer } if lacking(&error).is_some() => {
+                wipe.not_before = driver.now().after(FULL_PAUSE);
+                buffer.into_iter().for_each(|buffer| driver.release(buffer));
+            }
+            Outcome::Failed { error, .. } => {
+                return self.fail(Fatal::Write { file: self.path(file), offset, error });
+            }
+            _ => unreachable!("a write completes as written or failed"),
+        }
+        let erasing = self.erasing_mut();
+        if erasing.wipe.take_if(|wipe| end <= wipe.offset).is_some() && erasing.dirty.remove(&file) {
+            self.free.push(Free { file, filled: end == u64::from(self.options.segment_bytes) });
+        }
+    }
+}

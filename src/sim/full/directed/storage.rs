@@ -1,0 +1,178 @@
+//! Long values that are overwritten all the time, so that checkpoints and garbage collection run between crashes, power cuts and full disks.
+
+use crate::full::inspect::Waiter;
+use crate::full::world::Event;
+use crate::full::{Swarm, World};
+use crate::options::{Faults, Options, ProtocolName};
+use crate::violation::{catch, hold, violates};
+use quorate_core::base::{GROUP_ONE, Prng, Slot};
+use quorate_store::values::Values;
+use std::sync::Arc;
+use std::time::Duration;
+
+const KEPT: &str = "a long value is the last that was written";
+const NODES: usize = 4;
+const KEYS: usize = 40;
+
+struct Run {
+    world: World,
+    prng: Prng,
+    /// By key, the last acknowledged version and those that may have taken effect since.
+    versions: Vec<Vec<u64>>,
+    written: u64,
+    /// The cold reads and the moved bytes of the lives that have ended.
+    counts: [u64; 2],
+}
+
+fn value(version: u64) -> String {
+    format!("{version:05}").repeat(300)
+}
+
+impl Run {
+    fn new(protocol: ProtocolName, snapshot_threshold: u64) -> Run {
+        let options = Options { protocol, nodes: Some(NODES), faults: Faults::NONE, ..Options::of(0) };
+        let mut swarm = super::swarm(NODES, Vec::new());
+        (swarm.protocol, swarm.raft.snapshot_threshold) = (protocol, snapshot_threshold);
+        if let Some(mut pbft) = Swarm::of(0, &options).pbft {
+            (pbft.sizes.window, pbft.sizes.checkpoint_every, pbft.sizes.snapshot_every) = (64, 16, 32);
+            (pbft.sizes.snapshot_bytes, pbft.request_timeout) = (u64::MAX, Duration::from_millis(400));
+            swarm.fit(&pbft);
+            swarm.pbft = Some(pbft);
+        }
+        let mut world = World::new(1, swarm);
+        world.run_for(2000);
+        let mut run =
+            Run { world, prng: Prng::from_seed(1), versions: vec![vec![]; KEYS], written: 0, counts: [0; 2] };
+        for key in 0..KEYS {
+            while !run.write(key) {}
+        }
+        run
+    }
+
+    fn values(&self, node: usize) -> Option<Arc<Values>> {
+        let storage = self.world.nodes[node].life.as_ref()?.directory.storage();
+        Some(storage.values(0)?.values)
+    }
+
+    fn ask(&mut self, command: &str) -> Option<String> {
+        let node = self.prng.below(NODES as u64) as usize;
+        let life = self.world.nodes[node].lives;
+        self.world.run_for(1);
+        self.world.calls.last = None;
+        self.world.submit((node, GROUP_ONE), &[command], None, Waiter::Scenario);
+        while self.world.calls.last.is_none() && self.world.lives(node, life) {
+            self.world.run_for(1);
+        }
+        self.world.calls.last.take()?.ok()?.pop()
+    }
+
+    fn write(&mut self, key: usize) -> bool {
+        self.written += 1;
+        let is_done = self.ask(&format!("SET a:{key} {}", value(self.written))).as_deref() == Some("OK");
+        if is_done {
+            self.versions[key].clear();
+        }
+        self.versions[key].push(self.written);
+        is_done
+    }
+
+    fn read(&mut self, key: usize) -> bool {
+        let Some(found) = self.ask(&format!("GET a:{key}")) else { return false };
+        let versions = &self.versions[key];
+        hold!(KEPT, versions.iter().any(|it| value(*it) == found), "a:{key} is {found:.5}, not {versions:?}");
+        true
+    }
+
+    fn crash(&mut self, node: usize) {
+        if let Some(counters) = self.values(node).as_ref().map(|values| &values.counters) {
+            self.counts[0] += counters.cold_reads.get();
+            self.counts[1] += counters.moved_bytes.get();
+        }
+        let power = self.prng.chance(2, 3);
+        self.world.crash(node, power);
+    }
+
+    fn load(&mut self, rounds: usize) {
+        for _ in 0..rounds {
+            // Some keys are rarely written, so their values are moved.
+            let key = self.prng.below(KEYS as u64).min(self.prng.below(KEYS as u64)) as usize;
+            self.write(key * key / KEYS);
+            let key = self.prng.below(KEYS as u64) as usize;
+            self.read(key);
+        }
+    }
+
+    fn harm(&mut self, round: usize) {
+        let node = self.prng.below(NODES as u64) as usize;
+        match round % 3 {
+            0 => self.crash(node),
+            1 => (0..NODES).for_each(|node| self.crash(node)),
+            _ => {
+                let shelf = &mut self.world.nodes[node].shelf;
+                shelf.capacity = Some(shelf.held() + 2000);
+                self.world.plan_within(500_000, Event::DiskWell { node });
+            }
+        }
+    }
+
+    fn finish(&mut self) {
+        (0..NODES).for_each(|node| self.crash(node));
+        for key in 0..KEYS {
+            while !self.read(key) {}
+        }
+    }
+}
+
+#[test]
+fn long_values_survive_crashes_power_cuts_and_full_disks() {
+    for protocol in [ProtocolName::Raft, ProtocolName::MultiPaxos, ProtocolName::Pbft] {
+        let mut run = Run::new(protocol, 30);
+        for round in 0..6 {
+            run.load(80);
+            run.harm(round);
+            while !run.read(0) {}
+        }
+        run.finish();
+        assert!(run.counts.iter().all(|count| 0 < *count), "{protocol:?}: {:?}", run.counts);
+        run.world.run_for(2000);
+    }
+}
+
+#[test]
+fn collecting_the_values_of_a_kept_checkpoint_is_noticed() {
+    let mut run = Run::new(ProtocolName::Raft, 200);
+    let found = catch(move || {
+        for round in 0..350 {
+            run.write(round % KEYS);
+            let all = (0..NODES).filter_map(|node| run.values(node));
+            all.for_each(|values| values.set_oldest(GROUP_ONE, Slot(Values::DROPPED.0 - 1)));
+        }
+        run.finish();
+    });
+    let found = found.expect_err("a checkpoint without its values is loaded").to_string();
+    assert!(found.contains("not in the segments"), "{found}");
+}
+
+#[test]
+fn another_value_is_noticed() {
+    let mut run = Run::new(ProtocolName::Raft, 30);
+    run.versions[0] = vec![0];
+    violates("a long value is the last that was written", || run.finish());
+}
+
+#[test]
+fn replicas_refuse_the_same_writes_while_a_third_of_them_are_out_of_memory() {
+    for protocol in [ProtocolName::Raft, ProtocolName::Pbft] {
+        let mut run = Run::new(protocol, 30);
+        for (full, is_refused) in [(1, false), (2, true), (0, false)] {
+            for (node, life) in run.world.nodes.iter().flat_map(|node| &node.life).enumerate() {
+                life.directory.storage().set_limits(0, if node < full { 1 } else { u64::MAX });
+            }
+            run.world.run_for(2500);
+            let reply = run.ask("SET a:new 1").expect("no fault is injected");
+            assert_eq!(reply.starts_with("-OOM"), is_refused, "{protocol:?} with {full}: {reply}");
+            assert!(run.read(1) && run.ask("DEL a:new").is_some_and(|reply| !reply.starts_with('-')));
+        }
+        run.world.run_for(2000);
+    }
+}

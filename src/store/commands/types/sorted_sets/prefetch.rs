@@ -1,0 +1,60 @@
+//! The leaves that commands on a sorted set will read. One tree's entries lead to the other's, so this may take several rounds.
+
+use super::{MEMBERS, SCORES, ranges, score, score_key, score_of};
+use crate::commands::prefetch::{Plan, count_option};
+use crate::commands::types::collection::args::end_ranks;
+use crate::numbers::parse_i64;
+use crate::table::collection::{Key, Reader};
+use quorate_resp::Op;
+use quorate_resp::batch::Args;
+use std::ops::Range;
+
+/// `args` are those after the first.
+pub(crate) fn add<'t>(plan: &mut Plan<'t>, op: Op, set: Reader<'t>, mut args: Args<'_>) {
+    use Op::*;
+    match op {
+        Zscore | Zmscore => args.for_each(|member| _ = plan.add_key(set.tree(MEMBERS), Key::hashed(member))),
+        Zrem | Zrank | Zrevrank => args.for_each(|member| _ = add_member(plan, set, member)),
+        Zadd | Zincrby => {
+            let mut pairs = args.skip_while(|word| score::parse_bound(word).is_none());
+            while let Some((number, member)) = pairs.next().and_then(score::parse_bound).zip(pairs.next()) {
+                let base = add_member(plan, set, member).filter(|_| op == Zincrby).unwrap_or(0.0);
+                plan.add_key(set.tree(SCORES), score_key(base + number, member));
+            }
+        }
+        Zpopmin | Zpopmax | Bzpopmin | Bzpopmax => {
+            let count =
+                args.next().filter(|_| matches!(op, Zpopmin | Zpopmax)).and_then(parse_i64).unwrap_or(1);
+            add_removal(plan, set, end_ranks(count as usize, set.len(), matches!(op, Zpopmax | Bzpopmax)));
+        }
+        Zmpop | Bzmpop => {
+            let count = count_option(args).unwrap_or(1);
+            [false, true]
+                .into_iter()
+                .for_each(|is_last| add_removal(plan, set, end_ranks(count, set.len(), is_last)));
+        }
+        Zrandmember => {}
+        _ => match (ranges::prefetch(plan, op, set.tree(SCORES), args), op) {
+            (None, _) | (_, Zcount | Zlexcount) => {}
+            (Some(ranks), Zremrangebyrank | Zremrangebyscore | Zremrangebylex) => {
+                add_removal(plan, set, ranks)
+            }
+            (Some(ranks), _) => _ = plan.add_ranks(set.tree(SCORES), ranks),
+        },
+    }
+}
+
+/// Returns the member's score, once that can be read.
+fn add_member<'t>(plan: &mut Plan<'t>, set: Reader<'t>, member: &[u8]) -> Option<f64> {
+    let key = Key::hashed(member);
+    let score = plan.add_key(set.tree(MEMBERS), key).then(|| score_of(set, key))??;
+    plan.add_key(set.tree(SCORES), score_key(score, member));
+    Some(score)
+}
+
+fn add_removal<'t>(plan: &mut Plan<'t>, set: Reader<'t>, ranks: Range<usize>) {
+    if plan.add_ranks(set.tree(SCORES), ranks.clone()) {
+        let members = set.tree(SCORES).range(ranks).map(|entry| Key::hashed(entry.key.name));
+        members.for_each(|member| _ = plan.add_key(set.tree(MEMBERS), member));
+    }
+}

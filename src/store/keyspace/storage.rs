@@ -1,0 +1,168 @@
+//! What a host needs to keep a keyspace's long values on disk: prefetching, eviction and checkpoints.
+
+use super::Keyspace;
+use crate::commands::prefetch::Plan;
+use crate::snapshot::export::{ExportStep, header};
+use crate::table::Table;
+use crate::table::format;
+use crate::table::saving::{Content, Saving};
+use crate::values::{Readiness, Reads, Values};
+use quorate_core::base::{Slot, level};
+use quorate_core::machine::Sessions;
+use quorate_core::wire::hop::SnapshotId;
+use quorate_resp::coordination::OPCODE;
+use std::sync::Arc;
+
+/// Why a snapshot is taken.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum SnapshotPurpose {
+    /// It stands alone.
+    #[default]
+    Export,
+    /// It is kept, and may be a delta on the last.
+    Checkpoint,
+}
+
+#[doc(hidden)]
+impl Keyspace {
+    /// Stores long values in `values` from feature level 5 on. All replicas of a group must do so, or none. Eventual groups do not.
+    pub fn use_values(&mut self, values: &Arc<Values>, level: u64) {
+        if self.state.crdt.is_none() && self.state.table.storage.disk.is_none() {
+            (self.state.table.storage.disk, self.state.level) =
+                (Some((values.clone(), self.options.group)), level);
+        }
+    }
+
+    /// An empty table for a snapshot.
+    pub(super) fn new_table(&self) -> Table {
+        let mut table = Table::new(self.options.key, self.options.bucket_bits);
+        table.storage.disk.clone_from(&self.state.table.storage.disk);
+        table.storage.evicts_early = table.storage.disk.is_some() && level::CAPACITY <= self.state.level;
+        table
+    }
+
+    /// Whether some values are on disk only.
+    #[inline]
+    pub fn has_cold_values(&self) -> bool {
+        self.state.table.storage.has_cold()
+    }
+
+    /// The logical bytes of those values.
+    pub fn cold_bytes(&self) -> u64 {
+        self.state.table.storage.cold_bytes()
+    }
+
+    /// The logical bytes of all long values.
+    pub fn long_bytes(&self) -> u64 {
+        self.state.table.storage.long_bytes()
+    }
+
+    /// The bytes that must stay in memory, and those that the cache could hold.
+    #[inline]
+    pub fn memory_needs(&self) -> (u64, u64) {
+        let (table, storage) = (&self.state.table, &self.state.table.storage);
+        let whole = table.memory() + table.index_bytes;
+        match storage.is_separated {
+            true => (whole - storage.long_bytes() + storage.stub_bytes(), storage.long_bytes()),
+            false => (whole, 0),
+        }
+    }
+
+    /// Like `export_step`, but it reads cold values itself.
+    pub fn blocking_export_step(&mut self) -> ExportStep {
+        let (step, disk) = (self.export_step(1 << 20), &self.state.table.storage.disk);
+        if let Some((values, _)) = disk {
+            if let Some(why) = self.export_failure() {
+                values.fail(&why);
+            }
+            values.read_now();
+        }
+        step
+    }
+
+    /// About the bytes of a full checkpoint. `None` if the state is not separated.
+    pub fn checkpoint_bytes(&self) -> Option<u64> {
+        let table = &self.state.table;
+        table.storage.is_separated.then(|| table.memory() - table.storage.long_bytes())
+    }
+
+    /// Asks for the cold values that a batch will read. Call it with the same `reads` until they are ready, and keep those until it has run.
+    pub fn prefetch(&mut self, batch: &[u8], runs_reads: bool, reads: &mut Reads) -> Readiness {
+        let readiness = reads.readiness();
+        if readiness != Readiness::Ready {
+            return readiness;
+        }
+        let mut plan = Plan::new(&self.state.table, reads);
+        match batch.first() {
+            Some(&OPCODE) => self.commands_of(batch, |commands| plan.add_batch(commands, true)),
+            _ => plan.add_batch(batch, runs_reads),
+        }
+        let (hits, readiness) = (plan.hits, reads.readiness());
+        let table = &mut self.state.table;
+        hits.iter().for_each(|place| table.note_use(*place));
+        if readiness == Readiness::Ready && !hits.is_empty() {
+            table.storage.values().counters.hits.add(hits.len() as u64);
+        }
+        readiness
+    }
+
+    /// Evicts values while the cache is full, for about `budget` bytes of work. Returns the rest of it, and whether the next group is due.
+    pub fn evict(&mut self, budget: usize) -> (usize, bool) {
+        self.state.table.keep_loaded();
+        self.state.table.evict(budget)
+    }
+
+    /// Passes on the references that the state no longer has. A checkpoint of `slot` or later will not need them.
+    #[inline]
+    pub fn retire_values(&mut self, slot: Slot) {
+        self.state.table.keep_loaded();
+        self.state.table.retire(slot);
+    }
+
+    /// It applies to the next snapshot only.
+    pub fn set_snapshot_purpose(&mut self, purpose: SnapshotPurpose) {
+        self.purpose = purpose;
+    }
+
+    pub fn is_snapshot_waiting(&self) -> bool {
+        self.state.table.is_snapshot_waiting()
+    }
+
+    /// Whether a backup or a resize waits for reads.
+    pub fn is_capture_waiting(&self) -> bool {
+        let copy = self.state.local.source.as_ref().map(|source| &source.read_ahead);
+        self.state.table.export_reads().into_iter().chain(copy).any(|reads| reads.is_waiting)
+    }
+
+    /// Why the export cannot go on.
+    pub fn export_failure(&self) -> Option<String> {
+        self.state.table.export_reads()?.failure.clone()
+    }
+
+    pub(super) fn begin_saving(&mut self, id: SnapshotId, sessions: &Sessions) {
+        let (table, purpose) = (&mut self.state.table, std::mem::take(&mut self.purpose));
+        let content = match purpose {
+            _ if !table.storage.is_separated => Content::Whole,
+            SnapshotPurpose::Export => Content::Stubs,
+            SnapshotPurpose::Checkpoint => {
+                let base = table.storage.values().begin_checkpoint(id.group);
+                table.begin_checkpoint(id.slot, base)
+            }
+        };
+        let mut head = match &content {
+            Content::Checkpoint(Some(delta)) => {
+                [*format::MAGIC_OF_DELTA, delta.base.0.to_le_bytes()].concat()
+            }
+            _ => Vec::new(),
+        };
+        let has_stubs = table.storage.is_separated;
+        head.extend(format::head(
+            &header(table, id, sessions),
+            sessions,
+            table.watches(),
+            &self.state.routing,
+            has_stubs,
+        ));
+        table.begin_saving(Saving::new(&head, table, content));
+    }
+}

@@ -1,0 +1,165 @@
+//! The table's side of the cache and of checkpoints: what a change means for them, and the work between entries.
+
+use super::delta::Delta;
+use super::record::{CHANGED, NEW, Record, STORED, USED};
+use super::saving::Content;
+use super::storage::Storage;
+use super::{Access, Place, Table};
+use quorate_core::base::Slot;
+use siphasher::sip::SipHasher13;
+
+/// With more removed keys than this and than the table has left, a full checkpoint is smaller than a delta.
+const REMOVED_MIN: usize = 1024;
+
+/// Returns the flags that the record must have afterwards.
+#[inline(always)]
+pub(super) fn before_change(
+    record: &mut Record,
+    access: Access,
+    storage: &mut Storage,
+    hasher: &SipHasher13,
+) -> u64 {
+    if record.has(STORED) {
+        release(record, access, storage, hasher);
+    }
+    storage.count(record, -1);
+    record.flags(NEW) | CHANGED | USED
+}
+
+#[inline(never)]
+fn release(record: &mut Record, access: Access, storage: &mut Storage, hasher: &SipHasher13) {
+    if record.is_cold() && access == Access::Edit {
+        storage.warm(record, |name| hasher.hash(name) as u32);
+    } else if record.is_cold() {
+        storage.forget(record);
+    }
+    if access != Access::Deadline {
+        storage.release(record);
+    }
+}
+
+#[inline(always)]
+pub(super) fn after_change(record: &mut Record, access: Access, flags: u64, storage: &mut Storage) {
+    if access != Access::Deadline {
+        record.reclassify();
+    }
+    record.set_flags(0, flags);
+    storage.count(record, 1);
+}
+
+#[inline(always)]
+pub(super) fn note_change(delta: &mut Option<Box<Delta>>, place: Place) {
+    if let Some(delta) = delta {
+        delta.buckets.insert(place.bucket as usize);
+    }
+}
+
+impl Table {
+    #[inline]
+    pub(super) fn note_removal(&mut self, place: Place, record: &Record) {
+        if record.is_cold() {
+            self.storage.forget(record);
+        }
+        self.storage.release(record);
+        self.storage.count(record, -1);
+        let Some(delta) = &mut self.delta else { return };
+        if !record.has(NEW) || self.saving.as_ref().is_some_and(|it| it.lacks(place.bucket as usize)) {
+            delta.buckets.insert(place.bucket as usize);
+            delta.note_removed(place.bucket, record.key());
+        }
+        if self.len.max(REMOVED_MIN) < delta.removed() {
+            self.delta = None;
+        }
+    }
+
+    /// From now on, digests and checkpoints have stubs for long values.
+    #[cold]
+    pub fn separate(&mut self) {
+        let counted = self.storage.may_evict();
+        self.storage.is_separated = true;
+        self.used.iter().for_each(|at| self.digesting.mark(at));
+        self.storage.publish();
+        if !counted {
+            self.storage.values().allow(self.storage.long_bytes());
+        }
+    }
+
+    /// Begins to track changes after the checkpoint of `slot`. Returns its content: a delta if the table has the changes since `base`.
+    pub fn begin_checkpoint(&mut self, slot: Slot, base: Option<Slot>) -> Content {
+        let last = self.delta.replace(Box::new(Delta::new(slot, self.bucket_count())));
+        Content::Checkpoint(last.filter(|delta| Some(delta.base) == base && delta.base < slot).map(|it| *it))
+    }
+
+    /// Puts the values that commands have loaded into the cache.
+    #[inline]
+    pub fn keep_loaded(&mut self) {
+        if self.storage.has_loaded() {
+            for record in self.storage.take_loaded() {
+                let place = self.hash(record.key());
+                let stub = self.buckets.find_mut(place, |it| it.key() == record.key());
+                let stub = stub.expect("a stub that leaves takes its value along");
+                stub.set_flags(0, USED);
+                self.storage.exchange(stub, record);
+            }
+        }
+        self.storage.publish();
+    }
+
+    /// Drops the values that a scan has loaded, so that it does not flush the cache.
+    #[inline]
+    pub fn drop_loaded(&mut self) {
+        if self.storage.has_loaded() {
+            self.storage.take_loaded();
+        }
+    }
+
+    /// A command is about to use the value of a record at this place.
+    pub fn note_use(&mut self, place: Place) {
+        if let Some(record) = self.buckets.find_mut(place, Record::is_long) {
+            record.set_flags(0, USED);
+        }
+    }
+
+    /// See [`Storage::sweep`].
+    pub fn evict(&mut self, budget: usize) -> (usize, bool) {
+        if self.storage.may_evict() { self.storage.sweep(&mut self.buckets, budget) } else { (budget, true) }
+    }
+
+    /// Passes on the references that records have given up by `slot`, unless a scan of an earlier state may still read their values.
+    #[inline]
+    pub fn retire(&mut self, slot: Slot) {
+        if self.export.is_none() && !self.digesting.reads_values() {
+            self.storage.retire(slot);
+        }
+    }
+
+    /// Whether the snapshot in progress waits for the disk.
+    pub fn is_snapshot_waiting(&self) -> bool {
+        self.saving.as_ref().is_some_and(|saving| saving.read_ahead.is_waiting)
+            || self.storage.is_separated && self.storage.values().is_disk_behind()
+    }
+
+    /// The reads of the export in progress.
+    pub fn export_reads(&self) -> Option<&super::read_ahead::ReadAhead> {
+        self.export.as_ref().map(|export| &export.read_ahead)
+    }
+
+    /// Whether records that have left the table may still have references to their values.
+    pub fn holds_removed_values(&self) -> bool {
+        let is_frozen = self.saving.as_ref().is_some_and(|it| it.is_frozen()) || self.digesting.is_frozen();
+        is_frozen
+            || self.export.is_some()
+            || self.digesting.reads_values() && self.storage.is_separated
+            || self.graveyard.has_references()
+    }
+
+    /// Makes the next checkpoint full.
+    pub fn forget_checkpoint(&mut self) {
+        self.delta = None;
+    }
+
+    /// The state equals the checkpoint of `slot`, from which it was loaded.
+    pub fn follow_checkpoint(&mut self, slot: Slot) {
+        self.delta = Some(Box::new(Delta::new(slot, self.bucket_count())));
+    }
+}

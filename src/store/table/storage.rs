@@ -1,0 +1,270 @@
+//! [`Storage`]: which of a table's long values are in memory, and which are in the segments. No reply and no digest depends on it.
+//!
+//! The cache evicts by the CLOCK rule: a hand sweeps the slots, and takes the values that were not used since it last passed.
+
+use super::bucket::Buckets;
+use super::record::{HASHED, Record, STORED, USED};
+use crate::values::{Reads, ValueDigest, Values};
+use bytes::Bytes;
+use elsa::FrozenMap;
+use quorate_core::base::{GroupId, Slot};
+use std::sync::Arc;
+
+/// Looking at a slot costs about as much as storing this many bytes.
+const SLOT_COST: usize = 8;
+const STUB_MEMORY_BYTES: u64 = 80;
+const SCRATCH_BYTES_MAX: usize = 256 << 10;
+
+#[derive(Default)]
+pub(crate) struct Storage {
+    /// `None` if all values stay in memory.
+    pub disk: Option<(Arc<Values>, GroupId)>,
+    /// Whether digests and checkpoints have stubs for long values. It is replicated state.
+    pub is_separated: bool,
+    /// Set while an old snapshot is loaded whose state is about to be separated.
+    pub evicts_early: bool,
+    /// Invariant: the logical bytes of the long values in memory, and of those that stubs stand for.
+    cached_bytes: u64,
+    cold_bytes: u64,
+    /// Invariant: the number of both.
+    long_count: u64,
+    /// What the shard's sum has of `cached_bytes`.
+    published_bytes: u64,
+    /// The references that records have given up since `retire`.
+    released: Vec<ValueDigest>,
+    /// What was loaded through a shared reference to the table, by the address of its stub's key.
+    loaded: FrozenMap<usize, Box<Record>>,
+    /// A segment of the table, and a slot in it.
+    hand: (usize, usize),
+    scratch: Vec<u8>,
+}
+
+fn address(stub: &Record) -> usize {
+    stub.key().as_ptr().addr()
+}
+
+impl Storage {
+    #[inline(always)]
+    pub fn has_cold(&self) -> bool {
+        0 < self.cold_bytes
+    }
+    pub fn cold_bytes(&self) -> u64 {
+        self.cold_bytes
+    }
+    pub fn long_bytes(&self) -> u64 {
+        self.cached_bytes + self.cold_bytes
+    }
+    /// About the memory that their stubs and their entries in the index take.
+    pub fn stub_bytes(&self) -> u64 {
+        self.long_count * STUB_MEMORY_BYTES
+    }
+    pub fn may_evict(&self) -> bool {
+        self.is_separated || self.evicts_early
+    }
+    fn disk(&self) -> (&Arc<Values>, GroupId) {
+        let (values, group) = self.disk.as_ref().expect("only a table with segments stores values");
+        (values, *group)
+    }
+    pub fn values(&self) -> &Arc<Values> {
+        self.disk().0
+    }
+
+    /// The table has gained (1) or lost (-1) this version of a record.
+    #[inline(always)]
+    pub fn count(&mut self, record: &Record, sign: i64) {
+        if record.is_long() {
+            let sum = if record.is_cold() { &mut self.cold_bytes } else { &mut self.cached_bytes };
+            *sum = sum.wrapping_add_signed(sign * record.long_bytes() as i64);
+            self.long_count = self.long_count.wrapping_add_signed(sign);
+        }
+    }
+    /// The table has lost all its records. The caller releases them.
+    pub fn clear(&mut self) {
+        (self.cached_bytes, self.cold_bytes, self.long_count) = (0, 0, 0);
+        self.loaded.as_mut().clear();
+        self.publish();
+    }
+    /// Adds this table's part to the shard's cache.
+    #[inline]
+    pub fn publish(&mut self) {
+        let bytes = if self.may_evict() { self.cached_bytes } else { 0 };
+        if bytes != self.published_bytes {
+            let before = std::mem::replace(&mut self.published_bytes, bytes);
+            self.values().count_cached(before, bytes);
+        }
+    }
+
+    /// A stub is about to enter the table. Returns false if its value is not stored.
+    pub fn acquire(&self, stub: &Record) -> bool {
+        let (values, group) = self.disk();
+        stub.digest().is_some_and(|digest| values.acquire(group, &digest))
+    }
+    /// The record leaves the table, or its value is about to change.
+    #[inline(always)]
+    pub fn release(&mut self, record: &Record) {
+        if record.has(STORED) && !record.is_vacant() {
+            self.released.extend(record.digest());
+        }
+    }
+    /// Passes on the released references. Checkpoints before `slot` may need them.
+    #[inline]
+    pub fn retire(&mut self, slot: Slot) {
+        if !self.released.is_empty() {
+            let (values, group) = self.disk();
+            values.retire(group, slot, &self.released);
+            self.released.clear();
+            self.released.shrink_to(1024);
+        }
+    }
+    pub fn inherit(&mut self, other: &mut Storage) {
+        self.released.append(&mut other.released);
+    }
+
+    /// Asks for the value of a stub. Returns whether it has arrived.
+    pub fn prefetch(&self, stub: &Record, reads: &mut Reads) -> bool {
+        let (values, group) = self.disk();
+        stub.digest().is_some_and(|digest| reads.add(values, group, &digest))
+    }
+    /// The encoded value of a stub. It blocks unless the value was prefetched.
+    pub fn read(&self, stub: &Record) -> Bytes {
+        let (values, group) = self.disk();
+        values.require(group, &stub.digest().expect("a stub has a digest"))
+    }
+    /// Like `load`, for a stub that has left the table.
+    pub fn inflate(&self, stub: &Record, field_mark: impl Fn(&[u8]) -> u32) -> Record {
+        stub.inflate(&self.read(stub), field_mark).expect("a value with the right digest is what was encoded")
+    }
+    /// The record that a stub stands for. It stays in memory until `take_loaded`.
+    #[cold]
+    pub fn load<'s>(&'s self, stub: &Record, field_mark: impl Fn(&[u8]) -> u32) -> &'s Record {
+        let known = self.loaded.get(&address(stub));
+        known.unwrap_or_else(|| self.loaded.insert(address(stub), Box::new(self.inflate(stub, field_mark))))
+    }
+    /// Takes what was loaded for a stub, which is about to change or to leave the table.
+    pub fn forget(&mut self, stub: &Record) -> Option<Record> {
+        self.loaded.as_mut().remove(&address(stub)).map(|record| *record)
+    }
+    /// Replaces a stub of the table with its record.
+    #[cold]
+    pub fn warm(&mut self, stub: &mut Record, field_mark: impl Fn(&[u8]) -> u32) {
+        let record = self.forget(stub).unwrap_or_else(|| self.inflate(stub, field_mark));
+        self.exchange(stub, record);
+    }
+    #[inline]
+    pub fn has_loaded(&mut self) -> bool {
+        !self.loaded.as_mut().is_empty()
+    }
+    pub fn take_loaded(&mut self) -> Vec<Record> {
+        self.loaded.as_mut().drain().map(|(_, record)| *record).collect()
+    }
+    /// Puts another form of the same record into a slot of the table, and returns the old one.
+    pub fn exchange(&mut self, slot: &mut Record, other: Record) -> Record {
+        self.count(slot, -1);
+        self.count(&other, 1);
+        slot.exchange(other)
+    }
+
+    /// The digest of a long value.
+    pub fn digest_of(&mut self, record: &Record) -> ValueDigest {
+        record.digest().unwrap_or_else(|| ValueDigest::of(record.encoded(&mut self.scratch)))
+    }
+    /// Gives a record of the table its digest, and returns the bytes that were hashed. With `distrusts`, memory may have been corrupted.
+    pub fn hash(&mut self, record: &mut Record, distrusts: bool) -> usize {
+        if !record.is_long() || record.is_cold() || (record.has(HASHED) && !distrusts) {
+            return 0;
+        }
+        let value = record.encoded(&mut self.scratch);
+        let (digest, len) = (ValueDigest::of(value), value.len());
+        if record.digest() != Some(digest) {
+            self.release(record);
+            record.reclassify();
+            record.set_digest(digest);
+        }
+        len
+    }
+    fn put(&mut self, record: &Record) -> (ValueDigest, usize) {
+        let (values, group) = self.disk.as_ref().expect("only a table with segments stores values");
+        let value = record.encoded(&mut self.scratch);
+        let (digest, len) = (record.digest().unwrap_or_else(|| ValueDigest::of(value)), value.len());
+        values.put(*group, &digest, value);
+        self.scratch.shrink_to(SCRATCH_BYTES_MAX);
+        (digest, len)
+    }
+    /// Stores the long value of a record of the table, and returns its bytes if that was necessary.
+    pub fn store(&mut self, record: &mut Record) -> usize {
+        if !record.is_long() || record.has(STORED) {
+            return 0;
+        }
+        let (digest, len) = self.put(record);
+        record.set_digest(digest);
+        record.set_flags(0, STORED);
+        len
+    }
+    /// Stores the long value of a record that has left the table, for the snapshot in progress.
+    pub fn store_old(&mut self, record: &Record) -> ValueDigest {
+        record.digest().filter(|_| record.has(STORED)).unwrap_or_else(|| {
+            let digest = self.put(record).0;
+            self.released.push(digest);
+            digest
+        })
+    }
+    /// Replaces a record of the table with its stub, and returns the record.
+    pub fn evict(&mut self, record: &mut Record) -> Record {
+        self.store(record);
+        let stub = record.stub(record.mark(), record.key(), record.digest().expect("it was stored"));
+        self.values().counters.evictions.add(1);
+        self.exchange(record, stub)
+    }
+
+    /// Moves the hand until the cache has space or the budget is spent. Returns the rest of the budget, and whether it has completed a round.
+    pub fn sweep(&mut self, buckets: &mut Buckets, mut budget: usize) -> (usize, bool) {
+        while 0 < budget && self.values().is_cache_full() {
+            let Some(slots) = buckets.slots_mut(self.hand.0).filter(|_| 0 < self.published_bytes) else {
+                self.hand = (0, 0);
+                return (budget, true);
+            };
+            let rest = slots.get_mut(self.hand.1..).unwrap_or_default();
+            let Some(at) = rest.iter().position(|slot| slot.is_long() && !slot.is_cold()) else {
+                (self.hand, budget) =
+                    ((self.hand.0 + 1, 0), budget.saturating_sub(SLOT_COST * (1 + rest.len())));
+                continue;
+            };
+            let record = &mut rest[at];
+            (self.hand.1, budget) = (self.hand.1 + at + 1, budget.saturating_sub(SLOT_COST * (at + 1)));
+            if record.has(USED) {
+                record.set_flags(USED, 0);
+            } else if record.has(STORED) || !self.values().is_disk_behind() {
+                budget = budget.saturating_sub(self.evict(record).weight() as usize);
+                self.publish();
+            }
+        }
+        (budget, false)
+    }
+
+    /// Panics unless it describes these records.
+    pub fn check<'r>(&self, records: impl Iterator<Item = &'r Record>) {
+        let mut expected = Storage::default();
+        for record in records {
+            expected.count(record, 1);
+            if let Some(view) = record.cached_view() {
+                let mut copy = record.clone();
+                copy.reclassify();
+                assert_eq!(copy.is_long(), record.is_long());
+                if let super::record::View::String(value) = view {
+                    assert_eq!(
+                        Record::string(0, record.key(), value, record.deadline()).is_long(),
+                        record.is_long()
+                    );
+                }
+                assert!(record.digest().is_none_or(|digest| digest == expected.digest_of(&copy)));
+            }
+        }
+        assert_eq!((self.cached_bytes, self.cold_bytes), (expected.cached_bytes, expected.cold_bytes));
+    }
+}
+
+impl Drop for Storage {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}

@@ -1,0 +1,57 @@
+//! [`Index`]: where each value of the segments is. Dead values stay in it until their segment is collected.
+
+use super::Location;
+use hashbrown::HashTable;
+
+/// Tables grow one at a time, so that no write waits for all entries to move.
+const TABLES: usize = 256;
+
+/// 96 bits of a keyed hash of a group and a digest. Nobody can construct a collision, and among 2^32 values one has a chance of 2^-33.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Fingerprint([u32; 3]);
+
+impl Fingerprint {
+    pub fn of(hash: u128) -> Fingerprint {
+        Fingerprint([hash as u32, (hash >> 32) as u32, (hash >> 64) as u32])
+    }
+    fn table(self) -> usize {
+        self.0[2] as usize % TABLES
+    }
+    pub fn hash(self) -> u64 {
+        u64::from(self.0[0]) | u64::from(self.0[1]) << 32
+    }
+}
+
+pub(super) struct Entry {
+    fingerprint: Fingerprint,
+    pub at: Location,
+    pub references: u32,
+}
+
+#[derive(Default)]
+pub(super) struct Index(Vec<HashTable<Entry>>);
+
+impl Index {
+    pub fn get(&self, fingerprint: Fingerprint) -> Option<&Entry> {
+        self.0.get(fingerprint.table())?.find(fingerprint.hash(), |entry| entry.fingerprint == fingerprint)
+    }
+    pub fn get_mut(&mut self, fingerprint: Fingerprint) -> Option<&mut Entry> {
+        let table = self.0.get_mut(fingerprint.table())?;
+        table.find_mut(fingerprint.hash(), |entry| entry.fingerprint == fingerprint)
+    }
+    /// Adds a value that is not there, without references.
+    pub fn insert(&mut self, fingerprint: Fingerprint, at: Location) {
+        self.0.resize_with(TABLES, HashTable::new);
+        let entry = Entry { fingerprint, at, references: 0 };
+        self.0[fingerprint.table()].insert_unique(fingerprint.hash(), entry, |it| it.fingerprint.hash());
+    }
+    pub fn remove(&mut self, fingerprint: Fingerprint) {
+        let table = &mut self.0[fingerprint.table()];
+        if let Ok(entry) = table.find_entry(fingerprint.hash(), |entry| entry.fingerprint == fingerprint) {
+            entry.remove();
+        }
+        if table.len() < table.capacity() / 8 {
+            table.shrink_to(2 * table.len(), |it| it.fingerprint.hash());
+        }
+    }
+}

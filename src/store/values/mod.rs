@@ -1,0 +1,354 @@
+//! [`Values`]: the long values of a shard's groups, stored by their digests in append-only *segments*.
+//!
+//! Records and checkpoints name a value by its digest alone. So a checkpoint is equal on all replicas, and a value can move to another
+//! segment without any change to them. Nothing here does I/O: the host writes the [`Batch`]es, and performs the [`Read`]s.
+//!
+//! A value is live while it has references. Each record in a table holds one. When a record gives it up, it is *retired* until the group
+//! has no older checkpoint.
+
+mod index;
+mod reads;
+mod segments;
+#[cfg(test)]
+mod tests;
+
+pub use reads::{Read, Readiness, Reads};
+pub use segments::{Batch, ROW_BYTES, Row, Space};
+
+use bytes::Bytes;
+use index::{Fingerprint, Index};
+use quorate_core::base::{GroupId, Locked, Number, Slot, SortedMap};
+use segments::Segments;
+use siphasher::sip128::SipHasher13;
+use std::collections::VecDeque;
+use std::io;
+use std::ops::DerefMut;
+use std::sync::Arc;
+
+/// Background work adds no values while this many bytes wait for the disk, and entries wait at twice as many.
+const UNWRITTEN_BYTES_MAX: u64 = 12 << 20;
+/// The cache may exceed its limit by this much while values are evicted.
+const CACHE_SLACK_BYTES: u64 = 8 << 20;
+/// A blocking read is tried this often.
+const TRIES_MAX: usize = 4;
+
+/// The first 224 bits of a value's BLAKE3 hash.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct ValueDigest(pub [u8; ValueDigest::BYTES]);
+
+impl ValueDigest {
+    pub const BYTES: usize = 28;
+
+    pub fn of(value: &[u8]) -> ValueDigest {
+        ValueDigest(*blake3::hash(value).as_bytes().first_chunk().expect("a hash has 32 bytes"))
+    }
+}
+
+/// Where a value is stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Location {
+    pub segment: u32,
+    pub offset: u32,
+    pub len: u32,
+}
+
+/// The host's files, for offline tools and for the reads that could not be foreseen.
+pub trait Files: Send + Sync {
+    /// Blocks.
+    fn read(&self, at: Location) -> io::Result<Vec<u8>>;
+    /// Makes the full batches of `values` durable, or `all`. Blocks.
+    fn write(&self, values: &Values, all: bool) -> io::Result<()>;
+    /// Names a segment in messages.
+    fn describe(&self, segment: u32) -> String;
+    /// Stops the node, because a command that has begun needs a value that cannot be read.
+    fn fail(&self, why: &str) -> !;
+}
+
+/// What has happened since the start.
+#[derive(Default)]
+pub struct Counters {
+    /// Long values that commands found in memory, while their group had others on disk only.
+    pub hits: Number,
+    pub cold_reads: Number,
+    pub blocking_reads: Number,
+    pub read_bytes: Number,
+    pub failed_reads: Number,
+    pub evictions: Number,
+    pub written_bytes: Number,
+    /// The part of `written_bytes` that garbage collection has moved.
+    pub moved_bytes: Number,
+}
+
+/// The store's thread and the snapshot manager share it. Commands on cached values never take its lock.
+pub struct Values {
+    inner: Locked<Inner>,
+    hasher: SipHasher13,
+    files: Box<dyn Files>,
+    /// The limit on `cached_bytes`.
+    pub cache_bytes: Number,
+    cached_bytes: Number,
+    /// By how much the cache is above its limit because a group has moved to this storage. It only falls.
+    allowance: Number,
+    unwritten_bytes: Number,
+    wake_writer: Locked<Option<Box<dyn Fn() + Send + Sync>>>,
+    pub counters: Counters,
+}
+
+struct Inner {
+    index: Index,
+    segments: Segments,
+    groups: SortedMap<GroupId, Retention>,
+    staging: reads::Staging,
+}
+
+/// What a group's checkpoints still need.
+#[derive(Default)]
+struct Retention {
+    /// References, each list with the first slot whose checkpoint does not need them.
+    retired: VecDeque<(Slot, Vec<Fingerprint>)>,
+    /// The last list takes no more, because a checkpoint has begun since.
+    is_sealed: bool,
+    /// The slot of the oldest checkpoint that is kept.
+    oldest: Slot,
+    /// The checkpoint that the next one may be a delta on.
+    base: Option<Slot>,
+}
+
+impl Retention {
+    fn revive(&mut self) {
+        if self.oldest == Values::DROPPED {
+            self.oldest = Slot::ZERO;
+        }
+    }
+}
+
+impl Values {
+    /// For `set_oldest`: the group has left the node.
+    pub const DROPPED: Slot = Slot(u64::MAX);
+
+    /// `secret` must be unknown to clients and peers. Segments have at least `segment_bytes`.
+    pub fn new(files: Box<dyn Files>, secret: [u8; 16], cache_bytes: u64, segment_bytes: u32) -> Arc<Values> {
+        let (index, groups, staging) = Default::default();
+        let (cached_bytes, allowance, unwritten_bytes, wake_writer, counters) = Default::default();
+        Arc::new(Values {
+            inner: Locked::new(Inner { index, segments: Segments::new(segment_bytes), groups, staging }),
+            hasher: SipHasher13::new_with_key(&secret),
+            files,
+            cache_bytes: Number::new(cache_bytes),
+            cached_bytes,
+            allowance,
+            unwritten_bytes,
+            wake_writer,
+            counters,
+        })
+    }
+
+    /// `wake` is called when a batch is full, and when space can be freed.
+    pub fn set_writer(&self, wake: Box<dyn Fn() + Send + Sync>) {
+        *self.wake_writer.lock() = Some(wake);
+    }
+    fn wake(&self) {
+        self.wake_writer.lock().iter().for_each(|wake| wake());
+    }
+    fn inner(&self) -> impl DerefMut<Target = Inner> {
+        self.inner.lock()
+    }
+    /// Groups share no values, so a peer learns nothing about a group of which it is no member.
+    fn fingerprint(&self, group: GroupId, digest: &ValueDigest) -> Fingerprint {
+        let mut bytes = [0; 4 + ValueDigest::BYTES];
+        bytes[..4].copy_from_slice(&group.0.to_le_bytes());
+        bytes[4..].copy_from_slice(&digest.0);
+        Fingerprint::of(self.hasher.hash(&bytes).as_u128())
+    }
+
+    /// The bytes of long values that the groups have in memory.
+    pub fn cached_bytes(&self) -> u64 {
+        self.cached_bytes.get()
+    }
+    pub(crate) fn count_cached(&self, before: u64, now: u64) {
+        self.cached_bytes.add(now.wrapping_sub(before));
+    }
+    pub(crate) fn allow(&self, bytes: u64) {
+        self.allowance.add(bytes);
+    }
+    /// Whether values must be evicted.
+    #[inline]
+    pub fn is_cache_full(&self) -> bool {
+        self.cache_bytes.get() < self.cached_bytes()
+    }
+    /// Whether background work must wait for the disk.
+    #[inline]
+    pub fn is_disk_behind(&self) -> bool {
+        UNWRITTEN_BYTES_MAX <= self.unwritten_bytes.get()
+    }
+    /// Whether entries must wait, so that memory does not grow.
+    #[inline]
+    pub fn is_congested(&self) -> bool {
+        let excess = self.cached_bytes().saturating_sub(self.cache_bytes.get());
+        let allowance = self.allowance.get();
+        if excess < allowance {
+            self.allowance.set(excess);
+        }
+        allowance + CACHE_SLACK_BYTES < excess || 2 * UNWRITTEN_BYTES_MAX <= self.unwritten_bytes.get()
+    }
+
+    /// Adds a reference to a value, which is stored unless it already is. It can be read at once.
+    pub fn put(&self, group: GroupId, digest: &ValueDigest, value: &[u8]) {
+        let (fingerprint, mut inner) = (self.fingerprint(group, digest), self.inner());
+        if !inner.acquire(fingerprint) {
+            let row = Row { group, digest: *digest, len: value.len() as u32 };
+            let at = self.append(&mut inner, &row, value);
+            inner.index.insert(fingerprint, at);
+            inner.acquire(fingerprint);
+        }
+    }
+
+    /// Adds a reference to a value. Returns false if it is not stored.
+    pub fn acquire(&self, group: GroupId, digest: &ValueDigest) -> bool {
+        self.inner().acquire(self.fingerprint(group, digest))
+    }
+
+    /// Gives up references, which checkpoints before `slot` may still need.
+    pub fn retire(&self, group: GroupId, slot: Slot, digests: &[ValueDigest]) {
+        let fingerprints = digests.iter().map(|digest| self.fingerprint(group, digest));
+        let mut inner = self.inner();
+        let retention = inner.groups.entry(group).or_default();
+        let is_needed = retention.oldest < slot;
+        match retention.retired.back_mut() {
+            _ if !is_needed => retention.retired.push_front((slot, fingerprints.collect())),
+            Some((last, list)) if !retention.is_sealed && retention.oldest < *last => {
+                *last = slot.max(*last);
+                list.extend(fingerprints);
+            }
+            _ => retention.retired.push_back((slot, fingerprints.collect())),
+        }
+        retention.is_sealed &= !is_needed;
+        drop(inner);
+        if !is_needed {
+            self.wake();
+        }
+    }
+
+    /// Like `retire`, for the references that were taken for the checkpoint of `slot`. They last until a later one is the oldest.
+    pub fn hold_for(&self, group: GroupId, slot: Slot, digests: &[ValueDigest]) {
+        self.inner().groups.entry(group).or_default().revive();
+        if !digests.is_empty() {
+            self.retire(group, slot.next(), digests);
+        }
+    }
+
+    /// A checkpoint of the group begins. Returns the one that it may be a delta on.
+    pub(crate) fn begin_checkpoint(&self, group: GroupId) -> Option<Slot> {
+        let mut inner = self.inner();
+        let retention = inner.groups.entry(group).or_default();
+        retention.is_sealed = true;
+        retention.revive();
+        retention.base
+    }
+
+    /// Names the durable checkpoint that the group's next one may be a delta on.
+    pub fn set_base(&self, group: GroupId, base: Option<Slot>) {
+        self.inner().groups.entry(group).or_default().base = base;
+    }
+
+    /// The group keeps no checkpoint before `oldest`.
+    pub fn set_oldest(&self, group: GroupId, oldest: Slot) {
+        let mut inner = self.inner();
+        let retention = inner.groups.entry(group).or_default();
+        let is_new =
+            std::mem::replace(&mut retention.oldest, oldest) < oldest && !retention.retired.is_empty();
+        drop(inner);
+        if is_new {
+            self.wake();
+        }
+    }
+
+    /// Drops up to `count` of the retired references that no checkpoint needs. Returns false if there was none.
+    pub fn release(&self, count: usize) -> bool {
+        let mut inner = self.inner();
+        let mut released = Vec::new();
+        for Retention { retired, oldest, .. } in inner.groups.values_mut() {
+            while let Some((_, list)) =
+                retired.front_mut().filter(|(slot, _)| slot <= oldest && released.len() < count)
+            {
+                released.extend(list.drain(list.len().saturating_sub(count)..));
+                if list.is_empty() {
+                    retired.pop_front();
+                }
+            }
+        }
+        released.iter().for_each(|fingerprint| inner.release(*fingerprint));
+        !released.is_empty()
+    }
+
+    /// Reads and verifies a value. It blocks unless the value was prefetched.
+    pub fn get(&self, group: GroupId, digest: &ValueDigest) -> Result<Bytes, String> {
+        let (fingerprint, mut failure) = (self.fingerprint(group, digest), String::new());
+        // Garbage collection may move the value during the read.
+        for _ in 0..TRIES_MAX {
+            let inner = self.inner();
+            let at =
+                inner.index.get(fingerprint).ok_or("the node does not have a value that a key names")?.at;
+            if let Some(value) = inner.staging.get(fingerprint).or_else(|| inner.segments.unwritten(at)) {
+                return Ok(value);
+            }
+            drop(inner);
+            let read = self.files.read(at);
+            match self.verify(digest, at, read.as_deref().map_err(ToString::to_string)) {
+                Ok(()) => return Ok(read.unwrap_or_default().into()),
+                Err(why) => failure = why,
+            }
+        }
+        self.counters.failed_reads.add(1);
+        Err(failure)
+    }
+
+    /// Like `get`, for a command that cannot be undone.
+    pub(crate) fn require(&self, group: GroupId, digest: &ValueDigest) -> Bytes {
+        let staged = self.inner().staging.get(self.fingerprint(group, digest));
+        staged.unwrap_or_else(|| {
+            self.counters.blocking_reads.add(1);
+            self.get(group, digest).unwrap_or_else(|why| self.fail(&why))
+        })
+    }
+
+    /// See [`Files::write`]. Only one caller at a time may write.
+    pub fn write_now(&self, all: bool) -> io::Result<()> {
+        self.files.write(self, all)
+    }
+
+    pub(crate) fn fail(&self, why: &str) -> ! {
+        self.files.fail(why)
+    }
+
+    fn verify(&self, digest: &ValueDigest, at: Location, read: Result<&[u8], String>) -> Result<(), String> {
+        self.counters.read_bytes.add(at.len.into());
+        let why = match read {
+            Ok(bytes) if ValueDigest::of(bytes) == *digest => return Ok(()),
+            Ok(_) => "it is corrupt".to_string(),
+            Err(why) => why,
+        };
+        let Location { segment, offset, len } = at;
+        let file = self.files.describe(segment);
+        Err(format!("cannot read the value of {len} bytes at byte {offset} of {file}: {why}"))
+    }
+}
+
+impl Inner {
+    fn acquire(&mut self, fingerprint: Fingerprint) -> bool {
+        let Some(entry) = self.index.get_mut(fingerprint) else { return false };
+        if entry.references == 0 {
+            self.segments.count_live(entry.at, 1);
+        }
+        entry.references += 1;
+        true
+    }
+
+    fn release(&mut self, fingerprint: Fingerprint) {
+        let entry = self.index.get_mut(fingerprint).expect("a value stays while it has references");
+        entry.references -= 1;
+        if entry.references == 0 {
+            self.segments.count_live(entry.at, -1);
+        }
+    }
+}

@@ -1,0 +1,269 @@
+//! The segments: what waits to be written to them, how much of each is live, and which to collect.
+
+use super::{Inner, Location, ValueDigest, Values};
+use bytes::{Buf, BufMut, Bytes};
+use quorate_core::base::{GroupId, SortedMap};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+const BATCH_BYTES: usize = 1 << 20;
+/// Segments grow with the data so that there are about this many, up to `SEGMENT_BYTES_MAX`.
+const SEGMENTS_AIM: u64 = 64;
+const SEGMENT_BYTES_MAX: u64 = 1 << 30;
+/// Segments are collected while more than one part in so many of all bytes is dead.
+const DEAD_SHARE_MAX: u64 = 3;
+pub const ROW_BYTES: usize = 4 + ValueDigest::BYTES + 4;
+
+/// Describes one value. The values of a segment follow each other without gaps, in the order of their rows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Row {
+    pub group: GroupId,
+    pub digest: ValueDigest,
+    pub len: u32,
+}
+
+impl Row {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u32_le(self.group.0);
+        out.put_slice(&self.digest.0);
+        out.put_u32_le(self.len);
+    }
+    pub fn decode(bytes: &[u8; ROW_BYTES]) -> Row {
+        let (mut bytes, mut digest) = (&bytes[..], ValueDigest::default());
+        let group = GroupId(bytes.get_u32_le());
+        bytes.copy_to_slice(&mut digest.0);
+        Row { group, digest, len: bytes.get_u32_le() }
+    }
+}
+
+/// Consecutive values of one segment.
+#[derive(Default)]
+pub struct Batch {
+    pub segment: u32,
+    pub offset: u32,
+    /// The number of the segment's values before these.
+    pub first_row: u32,
+    pub values: Vec<u8>,
+    /// Encoded [`Row`]s.
+    pub rows: Vec<u8>,
+}
+
+/// The bytes in segments.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Space {
+    pub bytes: u64,
+    pub live_bytes: u64,
+}
+
+#[derive(Default)]
+struct Segment {
+    space: Space,
+    /// The entries of the index that point into it.
+    entries: u32,
+    /// Its collection has failed, so others come first.
+    failures: u32,
+}
+
+pub(super) struct Segments {
+    all: SortedMap<u32, Segment>,
+    total: Space,
+    bytes_min: u32,
+    /// Where the next value goes.
+    open: Batch,
+    /// Oldest first. They stay readable until they are durable.
+    full: VecDeque<Arc<Batch>>,
+}
+
+impl Segments {
+    pub fn new(bytes_min: u32) -> Segments {
+        let (all, total, full) = Default::default();
+        Segments { all, total, bytes_min, open: Batch { segment: 1, ..Batch::default() }, full }
+    }
+
+    pub fn count_live(&mut self, at: Location, sign: i64) {
+        let segment = self.all.get_mut(&at.segment).expect("the index points into existing segments");
+        for space in [&mut segment.space, &mut self.total] {
+            space.live_bytes = space.live_bytes.wrapping_add_signed(sign * i64::from(at.len));
+        }
+    }
+
+    fn add(&mut self, at: Location) {
+        let segment = self.all.entry(at.segment).or_default();
+        segment.entries += 1;
+        segment.space.bytes += u64::from(at.len);
+        self.total.bytes += u64::from(at.len);
+    }
+
+    fn remove_entry(&mut self, at: Location) {
+        self.all.get_mut(&at.segment).expect("the index points into existing segments").entries -= 1;
+    }
+
+    /// A copy of a value that is not durable yet.
+    pub fn unwritten(&self, at: Location) -> Option<Bytes> {
+        let batches = self.full.iter().map(Arc::as_ref).chain([&self.open]);
+        batches.filter(|batch| batch.segment == at.segment).find_map(|batch| {
+            let start = at.offset.checked_sub(batch.offset)? as usize;
+            batch.values.get(start..start + at.len as usize).map(Bytes::copy_from_slice)
+        })
+    }
+
+    fn close_batch(&mut self) {
+        let Batch { segment, offset, first_row, values, rows } = &self.open;
+        if !values.is_empty() {
+            let next = Batch {
+                segment: *segment,
+                offset: offset + values.len() as u32,
+                first_row: first_row + (rows.len() / ROW_BYTES) as u32,
+                ..Batch::default()
+            };
+            self.full.push_back(Arc::new(std::mem::replace(&mut self.open, next)));
+        }
+    }
+
+    fn close_segment(&mut self) {
+        self.close_batch();
+        if 0 < self.open.offset {
+            self.open = Batch { segment: self.open.segment + 1, ..Batch::default() };
+        }
+    }
+
+    fn is_written(&self, segment: u32) -> bool {
+        segment < self.full.front().map_or(self.open.segment, |batch| batch.segment)
+    }
+}
+
+impl Values {
+    pub(super) fn append(&self, inner: &mut Inner, row: &Row, value: &[u8]) -> Location {
+        let segments = &mut inner.segments;
+        let bytes_max =
+            (segments.total.live_bytes / SEGMENTS_AIM).clamp(segments.bytes_min.into(), SEGMENT_BYTES_MAX);
+        let (full, filled) = (segments.full.len(), segments.open.values.len() + value.len());
+        if bytes_max < u64::from(segments.open.offset) + filled as u64 {
+            segments.close_segment();
+        } else if BATCH_BYTES < filled {
+            segments.close_batch();
+        }
+        if full < segments.full.len() {
+            segments.open.values.reserve_exact(BATCH_BYTES.min(bytes_max as usize));
+            self.wake();
+        }
+        let open = &mut segments.open;
+        let at =
+            Location { segment: open.segment, offset: open.offset + open.values.len() as u32, len: row.len };
+        open.values.extend_from_slice(value);
+        row.encode(&mut open.rows);
+        segments.add(at);
+        self.unwritten_bytes.add(value.len() as u64);
+        at
+    }
+
+    /// Takes a segment that was found at startup, with its values. Segments must come in rising order, and are never appended to.
+    pub fn recover(&self, segment: u32, rows: impl Iterator<Item = (Location, Row)>) {
+        let inner = &mut *self.inner();
+        inner.segments.all.entry(segment).or_default();
+        inner.segments.open.segment = segment + 1;
+        for (at, row) in rows {
+            inner.segments.add(at);
+            let fingerprint = self.fingerprint(row.group, &row.digest);
+            match inner.index.get_mut(fingerprint) {
+                // A collection was interrupted.
+                Some(entry) => inner.segments.remove_entry(std::mem::replace(&mut entry.at, at)),
+                None => inner.index.insert(fingerprint, at),
+            }
+        }
+    }
+
+    /// The file of a recovered segment has this size. What its index does not list is garbage.
+    pub fn recover_size(&self, segment: u32, bytes: u64) {
+        let segments = &mut self.inner().segments;
+        let space = &mut segments.all.entry(segment).or_default().space;
+        let unlisted = bytes.saturating_sub(space.bytes);
+        space.bytes += unlisted;
+        segments.total.bytes += unlisted;
+    }
+
+    /// The batches that are not durable, oldest first: the full ones, or `all`.
+    pub fn unwritten(&self, all: bool) -> Vec<Arc<Batch>> {
+        let segments = &mut self.inner().segments;
+        if all {
+            segments.close_batch();
+        }
+        segments.full.iter().cloned().collect()
+    }
+
+    /// The first `count` of the unwritten batches are durable.
+    pub fn written(&self, count: usize) {
+        let batches = Vec::from_iter(self.inner().segments.full.drain(..count));
+        let bytes: u64 = batches.iter().map(|batch| batch.values.len() as u64).sum();
+        self.unwritten_bytes.add(bytes.wrapping_neg());
+        self.counters.written_bytes.add(bytes);
+    }
+
+    pub fn space(&self) -> Space {
+        self.inner().segments.total
+    }
+
+    /// Ends the current segment, and returns all that hold anything dead.
+    pub fn segments_with_garbage(&self) -> Vec<u32> {
+        let segments = &mut self.inner().segments;
+        segments.close_segment();
+        let has_garbage = |space: Space| space.live_bytes == 0 || space.live_bytes < space.bytes;
+        segments.all.iter().filter(|(_, it)| has_garbage(it.space)).map(|(number, _)| *number).collect()
+    }
+
+    /// The segment that is worth collecting most, if any is.
+    pub fn next_to_collect(&self) -> Option<u32> {
+        let segments = &self.inner().segments;
+        let is_sparse = |space: Space| space.bytes < DEAD_SHARE_MAX * (space.bytes - space.live_bytes);
+        let candidates = segments.all.iter().filter(|(number, it)| {
+            let is_worth_it = it.space.live_bytes == 0 || (is_sparse(it.space) && is_sparse(segments.total));
+            is_worth_it && segments.is_written(**number)
+        });
+        let order = |it: &Segment| (it.failures, (it.space.live_bytes << 16) / it.space.bytes.max(1));
+        candidates.min_by_key(|(_, segment)| order(segment)).map(|(number, _)| *number)
+    }
+
+    /// Whether a value of a segment that is being collected must be moved. If it is dead, it is forgotten.
+    pub fn keeps(&self, at: Location, row: &Row) -> bool {
+        let (fingerprint, inner) = (self.fingerprint(row.group, &row.digest), &mut *self.inner());
+        let Some(entry) = inner.index.get(fingerprint).filter(|entry| entry.at == at) else { return false };
+        let is_live = 0 < entry.references;
+        if !is_live {
+            inner.index.remove(fingerprint);
+            inner.segments.remove_entry(at);
+        }
+        is_live
+    }
+
+    /// Appends a value that `keeps` has accepted. Its old segment must stay until the new copy is durable.
+    pub fn relocate(&self, from: Location, row: &Row, value: &[u8]) {
+        let (fingerprint, inner) = (self.fingerprint(row.group, &row.digest), &mut *self.inner());
+        let to = self.append(inner, row, value);
+        let entry = inner.index.get_mut(fingerprint).expect("only the collector forgets values");
+        entry.at = to;
+        let live = i64::from(0 < entry.references);
+        inner.segments.count_live(from, -live);
+        inner.segments.count_live(to, live);
+        inner.segments.remove_entry(from);
+        self.counters.moved_bytes.add(value.len() as u64);
+    }
+
+    /// Whether nothing points into the segment any more.
+    pub fn is_vacated(&self, segment: u32) -> bool {
+        self.inner().segments.all.get(&segment).is_none_or(|segment| segment.entries == 0)
+    }
+
+    /// Ends the collection of a segment.
+    pub fn collected(&self, segment: u32, is_deleted: bool) {
+        let segments = &mut self.inner().segments;
+        if is_deleted {
+            segments.total.bytes -= segments.all.remove(&segment).map_or(0, |it| it.space.bytes);
+        } else {
+            segments.all.entry(segment).and_modify(|segment| segment.failures += 1);
+        }
+    }
+
+    pub fn has_segment(&self, segment: u32) -> bool {
+        self.inner().segments.all.contains_key(&segment)
+    }
+}

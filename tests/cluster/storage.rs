@@ -1,0 +1,248 @@
+//! Data that is larger than the cache.
+
+use super::harness::{Client, Cluster, Reply, await_true, quorate_in};
+use quorate_node::snapshot_files::format::Reader;
+use quorate_runtime::io::scratch::Scratch;
+use std::io::Read;
+
+const CACHE_BYTES: usize = 256 << 10;
+const KEYS: usize = 600;
+
+fn value(key: usize, round: usize) -> String {
+    let len = if key == 7 { 1 << 20 } else { 200 + key * 37 % 9000 };
+    format!("{key:05}-{round:04}").repeat(len / 10)
+}
+
+fn pipeline(client: &mut Client, commands: impl Iterator<Item = String>) -> Vec<Reply> {
+    let commands = Vec::from_iter(commands);
+    let ask = |commands: &[String]| {
+        commands.iter().for_each(|it| client.send(&Vec::from_iter(it.split(' '))).expect("it is open"));
+        let replies = Vec::from_iter(commands.iter().map(|_| client.reply().expect("it answers")));
+        let again = |(reply, command): (Reply, &String)| {
+            if reply.is_served() { reply } else { client.served(command.clone()) }
+        };
+        Vec::from_iter(replies.into_iter().zip(commands).map(again))
+    };
+    commands.chunks(20).flat_map(ask).collect()
+}
+
+/// Strings, and a hash that alone is larger than the cache.
+fn fill(cluster: &Cluster, node: usize, prefix: &str, round: usize) {
+    let strings = (0..KEYS).map(|key| format!("SET {prefix}{key} {}", value(key, round)));
+    let fields = (8..KEYS / 3).map(|key| format!("HSET {prefix}hash {key} {}", value(key, round + 1)));
+    for reply in pipeline(&mut cluster.client(node), strings.chain(fields)) {
+        assert!(!reply.is_error(""), "{reply:?}");
+    }
+}
+
+fn check(cluster: &Cluster, node: usize, prefix: &str, round: usize) {
+    let client = &mut cluster.client(node);
+    for (key, reply) in pipeline(client, (0..KEYS).map(|key| format!("GET {prefix}{key}"))).iter().enumerate()
+    {
+        assert!(
+            *reply == Reply::bulk(&value(key, round)),
+            "{prefix}{key} on node {node}: {:.80}",
+            format!("{reply:?}")
+        );
+    }
+    for (reply, key) in
+        pipeline(client, (8..KEYS / 3).map(|key| format!("HGET {prefix}hash {key}"))).iter().zip(8..)
+    {
+        assert!(*reply == Reply::bulk(&value(key, round + 1)), "field {key} on node {node}");
+    }
+}
+
+fn start(cluster: Cluster) -> Cluster {
+    let cluster = cluster.with("store", "cache_bytes", CACHE_BYTES as i64);
+    cluster.with("raft", "snapshot_threshold", 50).with("raft", "snapshot_keep", 0).patient().serving()
+}
+
+fn info(cluster: &Cluster, node: usize, name: &str) -> usize {
+    let text = cluster.ask(node, "INFO storage").text();
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok()).expect("a field")
+}
+
+#[test]
+fn cold_values_survive_kills_a_transfer_a_resize_and_a_restore() {
+    let (scratch, flags) = (Scratch::new("storage"), ["--group", "rules:pbft:rules:"]);
+    let mut cluster = start(Cluster::init_flags("storage", 4, &flags));
+    let both = |act: fn(&Cluster, usize, &str, usize), cluster: &Cluster, node, round| {
+        ["", "rules:"].iter().for_each(|prefix| act(cluster, node, prefix, round));
+    };
+    both(fill, &cluster, 1, 0);
+    cluster.kill(4);
+    both(fill, &cluster, 2, 10);
+    super::snapshots::take_snapshots(&cluster);
+    cluster.start_node(4);
+    cluster.await_metric(4, "store_loads_total", 1.0);
+    both(check, &cluster, 4, 10);
+    assert!(0 < info(&cluster, 4, "cold_reads") && 10 * CACHE_BYTES < info(&cluster, 4, "values_disk_bytes"));
+    await_true(|| info(&cluster, 4, "cache_bytes") <= CACHE_BYTES, || "the cache shrinks".into());
+    assert_eq!(cluster.metric(4, "blocking_reads_total"), 0.0);
+    cluster.kill_all();
+    let mut cluster = cluster.serving();
+    cluster.ctl_ok("groups resize --name default --partitions 2");
+    both(check, &cluster, 3, 10);
+
+    let run = |words: String| {
+        let mut command = quorate_in(scratch.path(), words);
+        let output =
+            command.env("QUORATE_STORE__CACHE_BYTES", CACHE_BYTES.to_string()).output().expect("it runs");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    };
+    run(format!("ctl backup --config {} --to backup", cluster.config_path(1).display()));
+    run("export --from backup --to dump.rdb".into());
+    let dump = String::from_utf8_lossy(&std::fs::read(scratch.path().join("dump.rdb")).expect("a file"))
+        .into_owned();
+    assert!([7, 300].iter().all(|key| dump.contains(&value(*key, 10)[..10])));
+    let flags = cluster.retire(&scratch.path().join("old"));
+    run(format!("restore --from backup {flags}"));
+    assert!(cluster.data_dir(4).join("values").exists(), "the values did not fit in the tool's cache");
+    let cluster = start(cluster);
+    both(check, &cluster, 4, 10);
+    both(fill, &cluster, 1, 20);
+    both(check, &cluster, 2, 20);
+}
+
+#[test]
+fn a_corrupt_value_is_an_error_and_overwriting_it_reads_nothing() {
+    let cluster = start(Cluster::init("storage-corrupt", 1));
+    fill(&cluster, 1, "", 0);
+    super::snapshots::take_snapshots(&cluster);
+    for file in std::fs::read_dir(cluster.data_dir(1).join("values")).expect("a directory").flatten() {
+        if file.path().extension().is_some_and(|extension| extension == "values") {
+            let bytes =
+                Vec::from_iter(std::fs::read(file.path()).expect("a file").iter().map(|byte| byte ^ 1));
+            std::fs::write(file.path(), bytes).expect("it is ours");
+        }
+    }
+    let mut client = cluster.client(1);
+    let is_cold = |key: &usize| match client.call(format!("GET {key}")) {
+        reply if reply == Reply::bulk(&value(*key, 0)) => false,
+        reply => reply.is_error("TRYAGAIN") || panic!("{reply:?}"),
+    };
+    let key = (8..KEYS).find(is_cold).expect("most are cold");
+    cluster.await_log(1, "it is corrupt");
+    assert_eq!(client.call(format!("SET {key} new")), Reply::ok());
+    assert_eq!(client.call(format!("GET {key}")), Reply::bulk("new"));
+}
+
+#[test]
+fn keys_that_outgrow_the_memory_are_refused_until_some_are_deleted() {
+    let mut cluster =
+        Cluster::init("storage-full", 3).with("store", "ram_bytes", "100KiB").patient().serving();
+    cluster.kill(3);
+    let (mut client, mut count) = (cluster.client(1), 0);
+    let is_refused = || {
+        count += 1;
+        client.served(format!("SET {count}{} v", "k".repeat(1000))).is_error("OOM")
+    };
+    await_true(is_refused, || "writes are refused".into());
+    cluster.await_log(1, "store.ram_bytes allows");
+    assert!(100 << 10 < info(&cluster, 1, "ram_resident_bytes"));
+    assert_eq!(client.served("FLUSHALL"), Reply::ok());
+    client.ask_until("SET k v", Reply::is_ok);
+}
+
+const SECRET: &str = "5ecre7";
+
+/// The files of a node that hold the text, decoded where they are snapshots.
+fn files_with(directory: &std::path::Path, text: &str) -> Vec<std::path::PathBuf> {
+    let search = |path: std::path::PathBuf| {
+        if path.is_dir() {
+            return files_with(&path, text);
+        }
+        let mut bytes = std::fs::read(&path).unwrap_or_default();
+        if path.extension().is_some_and(|extension| extension == "qs")
+            && let Ok(mut reader) = Reader::open(&path)
+        {
+            let _replaced_meanwhile = reader.read_to_end(&mut bytes);
+        }
+        Vec::from_iter(String::from_utf8_lossy(&bytes).contains(text).then_some(path))
+    };
+    std::fs::read_dir(directory)
+        .expect("a directory")
+        .flatten()
+        .flat_map(|file| search(file.path()))
+        .collect()
+}
+
+fn write_secrets(cluster: &Cluster, prefix: &str) {
+    let (mut client, long) = (cluster.client(1), SECRET.repeat(100));
+    let created = std::time::UNIX_EPOCH.elapsed().expect("a clock").as_millis();
+    let mut writes = vec![
+        format!("SET {prefix}{SECRET} 1"),
+        format!("SET {prefix}short {SECRET}"),
+        format!("SET {prefix}long {long}"),
+        format!("HSET {prefix}hash gone {long} kept 1"),
+        format!("SET {prefix}kept {}", "kept".repeat(100)),
+    ];
+    let mut removals = vec![
+        format!("DEL {prefix}{SECRET}"),
+        format!("SET {prefix}short 1"),
+        format!("SET {prefix}long 1"),
+        format!("HDEL {prefix}hash gone"),
+    ];
+    if prefix != "eventual:" {
+        writes.extend([
+            format!("SET {prefix}large {}", long.repeat(300)),
+            format!("SET {prefix}once {SECRET}"),
+        ]);
+        writes.extend((0..4).map(|_| format!("RPUSH {prefix}list {}", [&*long; 20].join(" "))));
+        removals.extend(["large", "list"].map(|key| format!("DEL {prefix}{key}")));
+        removals.push(format!("ONCE {created}-test 1 GETDEL {prefix}once"));
+    }
+    for command in writes.into_iter().chain(removals) {
+        assert!(!client.served(command.clone()).is_error(""), "{command:.80}");
+    }
+}
+
+fn compact(mut cluster: Cluster, prefixes: &[&str], has_node_down: bool) {
+    let last = cluster.nodes.len();
+    prefixes.iter().for_each(|prefix| write_secrets(&cluster, prefix));
+    let found = |cluster: &Cluster, node| files_with(&cluster.data_dir(node), SECRET);
+    await_true(|| (1..=last).all(|node| !found(&cluster, node).is_empty()), || "the search finds it".into());
+    if has_node_down {
+        cluster.kill(last);
+        let (code, _, said) = cluster.ctl("compact --wait 90");
+        assert!(code == Some(5) && said.contains(&format!("node {last} may still")), "{code:?}: {said}");
+        assert_eq!(found(&cluster, 1), [""; 0].map(std::path::PathBuf::from));
+        cluster.start_node(last);
+        cluster.await_all();
+    }
+    assert_eq!(cluster.ctl_ok("compact --wait 90")["compacted"].as_array().map(Vec::len), Some(last));
+    assert_eq!(
+        Vec::from_iter((1..=last).flat_map(|node| found(&cluster, node))),
+        [""; 0].map(std::path::PathBuf::from)
+    );
+    cluster.kill_all();
+    let cluster = cluster.serving();
+    for prefix in prefixes {
+        assert_eq!(cluster.served(last, format!("GET {prefix}kept")), Reply::bulk(&"kept".repeat(100)));
+    }
+}
+
+fn with_classes(name: &str, protocols: &[&str], flags: &[&str]) -> (Cluster, Vec<String>) {
+    let classes = Vec::from_iter(protocols.iter().map(|it| format!("--group={it}:{it}:{it}:")));
+    let flags = Vec::from_iter(classes.iter().map(String::as_str).chain(flags.iter().copied()));
+    let cluster = Cluster::init_flags(name, 4, &flags).with("store", "cache_bytes", 0).patient().serving();
+    (cluster, protocols.iter().map(|it| format!("{it}:")).chain([String::new()]).collect())
+}
+
+#[test]
+fn compaction_erases_deleted_data_under_every_protocol() {
+    let protocols = ["pbft", "paxos", "multi-paxos", "honeybadger", "eventual"];
+    let (cluster, prefixes) = with_classes("compact", &protocols, &["--shards", "2", "--partitions", "2"]);
+    compact(cluster, &Vec::from_iter(prefixes.iter().map(String::as_str)), false);
+}
+
+#[test]
+fn compaction_names_a_member_that_is_down() {
+    compact(Cluster::start("compact-down", 3), &[""], true);
+}
+
+#[test]
+fn compaction_erases_a_hierarchical_class() {
+    let cluster = Cluster::init_flags("compact-regions", 4, &["--regions", "4"]).patient().serving();
+    compact(cluster, &["global:"], false);
+}
