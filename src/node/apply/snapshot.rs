@@ -30,6 +30,10 @@ const LARGE_LOG_RATIO: u64 = 2;
 /// An operator who has set a lower one wants a short log.
 const LONG_LOG_BYTES: std::ops::RangeInclusive<u64> = 256 << 20..=1 << 30;
 const LONG_LOG_RATIO: u64 = 10;
+/// The byte threshold is this many times lower while values go to disk anyway. A checkpoint then adds little, and shortens a restart.
+const EVICTING_DIVISOR: u64 = 4;
+/// A long value is hashed, indexed and later collected, so its bytes count this many times.
+const LONG_VALUE_COST: u64 = 3;
 /// The approximate bytes that an entry adds to the log besides its body.
 const ENTRY_OVERHEAD: u64 = 128;
 /// An idle group takes a snapshot if its log has grown by this much since the previous one, and by this many times its state.
@@ -132,10 +136,13 @@ impl Snapshots {
     pub fn deadline(&self, now: Instant) -> Option<Instant> {
         (self.phase == Phase::Chunks).then(|| self.pace.next(now))
     }
-    fn is_due(&self, state_bytes: u64) -> bool {
+    /// `cached_bytes` are the long values that a checkpoint may have to store. `None` while they go to disk anyway.
+    fn is_due(&self, state_bytes: u64, cached_bytes: Option<u64>) -> bool {
+        let divisor = if cached_bytes.is_none() { EVICTING_DIVISOR } else { 1 };
+        let cost = state_bytes + cached_bytes.unwrap_or(0) * LONG_VALUE_COST;
         let bytes = match self.triggers.bytes {
-            short if short < *LONG_LOG_BYTES.start() => short,
-            long => long.max(state_bytes.saturating_mul(LONG_LOG_RATIO).min(*LONG_LOG_BYTES.end())),
+            short if short < *LONG_LOG_BYTES.start() => short / divisor,
+            long => (long / divisor).max(cost.saturating_mul(LONG_LOG_RATIO).min(*LONG_LOG_BYTES.end())),
         };
         let enough = self.triggers.entries <= self.entries_since || bytes <= self.bytes_since;
         let log_bytes_min = state_bytes
@@ -159,7 +166,10 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             Phase::Idle if self.snapshots.is_export_requested => self.begin_export(shared.now),
             Phase::Idle => {
                 let bytes = self.snapshot_bytes();
-                if self.snapshots.is_due(bytes) && shared.permits.acquire(self.id, &mut self.snapshots.claim)
+                let is_evicting = shared.cache.as_ref().is_some_and(|cache| cache.values().is_evicting());
+                let cached_bytes = (!is_evicting).then(|| self.usage.long_bytes.get());
+                if self.snapshots.is_due(bytes, cached_bytes)
+                    && shared.permits.acquire(self.id, &mut self.snapshots.claim)
                 {
                     let is_requested = std::mem::take(&mut self.snapshots.is_requested);
                     self.begin_snapshot(shared.now, is_requested);
@@ -292,9 +302,9 @@ mod tests {
             let mut snapshots =
                 Snapshots::new(Triggers { entries: 9, bytes, ahead: 0, beside: 0, every: 9, within });
             snapshots.count_entry((due - 1) << 20, false);
-            assert!(!snapshots.is_due(state << 20));
+            assert!(!snapshots.is_due(state << 20, Some(0)));
             snapshots.count_entry(1 << 20, false);
-            assert!(snapshots.is_due(state << 20));
+            assert!(snapshots.is_due(state << 20, Some(0)));
         }
     }
 }

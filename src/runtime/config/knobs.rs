@@ -540,13 +540,13 @@ pub const KNOBS: &[Knob] = &[
         "raft.snapshot_threshold_bytes",
         size(64 * KIB, 1 << 40),
         Value("256MiB"),
-        "Also take a snapshot after this many bytes of commands. A value of 256MiB or more rises to ten times the state, up to 1GiB. A lower value speeds up restarts but writes more.",
+        "Also take a snapshot after this many bytes of commands. A value of 256MiB or more rises with the data, up to 1GiB. It is a quarter as high while the data exceeds the cache. A lower value speeds up restarts but writes more.",
     ),
     knob(
         "raft.snapshot_keep",
         integer(0, 1 << 40),
         Value("1000"),
-        "Number of entries kept in the log before a snapshot, so that a slightly lagging follower does not need the snapshot. More are kept while a follower is receiving one, and proportionally fewer if they exceed 256KiB.",
+        "Number of entries kept in the log before a snapshot, so that a slightly lagging follower does not need the snapshot. More are kept while a follower is receiving one, and proportionally fewer if they exceed 256KiB, or 32KiB behind a small snapshot.",
     ),
     knob(
         "raft.snapshot_piece_bytes",

@@ -16,7 +16,7 @@ use crate::io::{Completion, Driver, Op, Outcome};
 use bytes::Bytes;
 use quorate_core::base::{GroupId, Slot, SortedSet};
 use quorate_core::catalog::GROUPS_MAX;
-use quorate_core::wire::hop::{LogFetch, LogFetched, RecordKind, Stored};
+use quorate_core::wire::hop::{LogFetch, LogFetched, META_MAX, RecordKind, Stored};
 use std::collections::VecDeque;
 
 /// How many errands are under way at most, answers that nobody has taken included.
@@ -25,6 +25,8 @@ pub const FETCHES_MAX: usize = 8;
 const READS_MAX: usize = 4;
 /// Most bytes that one errand reads, unless its first entry is larger.
 const READ_MAX: usize = 2 << 20;
+/// A read ends where the wanted bytes do, if that is within so many entries.
+const COUNTED_MAX: usize = 256;
 
 /// The errands of a log.
 #[derive(Default)]
@@ -128,7 +130,12 @@ impl Log {
         let largest = record::batch_bytes(self.options.body_max);
         let bytes = fetch.bytes.clamp(largest, READ_MAX.max(largest));
         // Up to the entry behind the last one wanted, if that is known and near; else as far as bytes go.
-        let behind = entry(Slot(fetch.from.0.saturating_add(fetch.count.max(1) as u64)));
+        let (mut bodies, lengths) = (0, group.into_iter().flat_map(|group| group.lengths(fetch.from)));
+        let fitting = lengths.take(fetch.count.min(COUNTED_MAX)).position(|length| {
+            bodies += length.saturating_sub(record::RECORD_HEAD + META_MAX);
+            fetch.bytes < bodies
+        });
+        let behind = entry(Slot(fetch.from.0.saturating_add(fitting.unwrap_or(fetch.count).max(1) as u64)));
         let near = behind.filter(|l| l.segment == first.segment && first.position < l.position);
         let near = near.map(|l| l.position - first.position);
         Step::Read(first, near.map_or(bytes, |n| bytes.min(n as usize)))

@@ -176,6 +176,11 @@ impl Values {
     pub fn is_cache_full(&self) -> bool {
         self.cache_bytes.get() < self.cached_bytes()
     }
+    /// Whether the cache is at least nearly full.
+    #[inline]
+    pub fn is_evicting(&self) -> bool {
+        self.cache_bytes.get() / 8 * 7 <= self.cached_bytes()
+    }
     /// Whether background work must wait for the disk.
     #[inline]
     pub fn is_disk_behind(&self) -> bool {

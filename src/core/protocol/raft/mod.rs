@@ -215,7 +215,7 @@ impl Protocol for Raft {
             }
             Input::Applied { slot } => self.note_applied(slot),
             Input::Fetched { job, found } => self.fetched(now, job, found, out),
-            Input::Snapshotted { slot, .. } => self.snapshotted(now, slot, out),
+            Input::Snapshotted { slot, bytes } => self.snapshotted(now, slot, bytes, out),
             Input::Installed { slot, term, stamp, head, .. } => {
                 self.installed(Mark { slot, term, stamp }, &head.members, out);
                 // Its configuration may give a replica without a leader a reason to campaign.

@@ -222,7 +222,7 @@ impl Raft {
 impl Raft {
     /// A snapshot of the own store is durable: all but the newest of what it holds leaves the log. What trails is for followers
     /// that are a little behind, to whom entries are cheaper than a snapshot.
-    pub(super) fn snapshotted(&mut self, now: Instant, slot: Slot, out: &mut Outbox) {
+    pub(super) fn snapshotted(&mut self, now: Instant, slot: Slot, bytes: u64, out: &mut Outbox) {
         if self.commit < slot || self.is_witness() {
             // Taken from a state that a leader's snapshot brought, of which this core is yet to be told.
             return;
@@ -230,7 +230,7 @@ impl Raft {
         self.note_applied(slot);
         self.writes.snapshot(slot);
         self.recount = true;
-        let usual = Slot(slot.0.saturating_sub(self.tail.scaled(self.options.trailing_entries)));
+        let usual = Slot(slot.0.saturating_sub(self.tail.scaled(self.options.trailing_entries, bytes)));
         let floor = self.kept_above(now, usual.max(self.trimmed.min(Slot(slot.0.saturating_sub(1)))));
         if self.tail.floor().slot < floor {
             self.tail.compact(floor);
