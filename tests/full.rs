@@ -119,4 +119,4 @@ fn a_run_of_whole_nodes_is_a_function_of_its_seed() {
 }
 
 /// Hashes of transcripts, as they were recorded.
-const RECORDED: [(u64, u64); 2] = [(1, 16485982865052589698), (2, 11089126384916805071)];
+const RECORDED: [(u64, u64); 2] = [(1, 11917701314928977626), (2, 15513472008816884989)];

@@ -2,7 +2,18 @@
 
 from dataclasses import replace
 
-from . import bench, flood, maintenance, memory, peers, scaling, soak, store, tables
+from . import (
+    bench,
+    capacity,
+    flood,
+    maintenance,
+    memory,
+    peers,
+    scaling,
+    soak,
+    store,
+    tables,
+)
 from .figures import Figure, field
 from .model import Case, Report, Section
 from .tables import (
@@ -412,13 +423,15 @@ SPARE = Section(
     by_case("Cluster", {"From `kill -9` until the spare votes": own(Figure(field("seconds"), "s"))}),
 )
 
+CAPACITY = Section("capacity", [Case("capacity", "", run=capacity.run, once=True)], capacity.table)
+
 SOAK = Section("soak", [Case("soak", "", run=soak.run, once=True)], tables.soak)
 
 SECTIONS = {
     section.name: section
     for section in (
         *(OVERVIEW, PEERS, BASELINES, PROTOCOLS, ASYNCHRONOUS, CLUSTER_SIZE, VALUE_SIZE, KEYS, MEMORY),
-        *(WORKLOADS, COLLECTIONS, LARGE, MAINTENANCE, HEALING, SPARE),
+        *(WORKLOADS, COLLECTIONS, LARGE, CAPACITY, MAINTENANCE, HEALING, SPARE),
         *(SECURITY, QUOTAS, GROUPS, THREADS, SCALING, RESIZE, BATCHING, IO_URING, ATTACKS, SOAK),
     )
 }

@@ -33,7 +33,8 @@ struct State {
     number: u64,
     done: bool,
     waiting: Vec<u32>,
-    eventual: BTreeMap<String, Spread>,
+    /// By eventual group.
+    spreads: BTreeMap<String, Spread>,
 }
 
 /// How many of a replica's own writes all its peers have.
@@ -110,11 +111,10 @@ impl Run<'_> {
 }
 
 fn unshared(first: &State, now: &State) -> Option<String> {
-    let is_behind = |(id, spread): &(&String, &Spread)| {
-        now.eventual.get(*id).is_some_and(|it| it.copied < spread.written)
-    };
+    let is_behind =
+        |(id, spread): &(&String, &Spread)| now.spreads.get(*id).is_some_and(|it| it.copied < spread.written);
     first
-        .eventual
+        .spreads
         .iter()
         .find(is_behind)
         .map(|(id, _)| format!("waits for its writes to reach all members of group {id}"))

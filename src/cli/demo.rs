@@ -16,7 +16,7 @@ use quorate_bench::wan::{self, Site, Wan};
 use quorate_core::base::NodeId;
 use quorate_core::catalog::Catalog;
 use quorate_core::protocol::ProtocolKind;
-use quorate_runtime::config::Resolved;
+use quorate_runtime::config::{Resolved, units};
 use quorate_runtime::io::scratch::Scratch;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -168,6 +168,11 @@ fn same(args: &DemoArgs, found: Layout) -> Result<Layout, Failure> {
         ("--f", args.faulty.map(|f| f.to_string()), Some(config.group.faulty.to_string())),
         ("--shards", wanted.shards.map(|s| s.to_string()), Some(cluster.shards.to_string())),
         ("--partitions", wanted.partitions.map(|k| k.to_string()), Some(cluster.partitions.to_string())),
+        (
+            "--maxmemory",
+            wanted.maxmemory.map(units::show_size),
+            Some(units::show_size(config.store.maxmemory)),
+        ),
         (
             "--group",
             wanted.group_flags().and(typed.group_flags()),

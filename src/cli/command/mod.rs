@@ -50,7 +50,7 @@ enum Command {
     ///
     /// In --hosts, IPv6 addresses need no brackets, and a repeated host runs several nodes. Ports follow from --base-port, so a host
     /// with a port other than its node's client port is refused.
-    #[command(group = ArgGroup::new("topology").args(["groups", "partitions", "shards", "regions"]).multiple(true).conflicts_with("join"))]
+    #[command(group = ArgGroup::new("topology").args(["groups", "partitions", "shards", "regions", "maxmemory"]).multiple(true).conflicts_with("join"))]
     Init {
         #[command(flatten)]
         args: init::InitArgs,

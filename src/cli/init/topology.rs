@@ -39,7 +39,7 @@ pub(crate) struct Topology {
     #[arg(long, value_name = "R", value_parser = regions::parse)]
     pub regions: Option<RegionNames>,
     /// Limit on the data of each class, like 200GiB; 0 for none [default: half of this disk's free space, divided among the nodes of a host]
-    #[arg(long, value_name = "SIZE", value_parser = units::size, conflicts_with = "join")]
+    #[arg(long, value_name = "SIZE", value_parser = units::size)]
     pub maxmemory: Option<u64>,
     /// The key of the operator's token, in a zero-trust cluster.
     #[arg(skip)]

@@ -153,6 +153,22 @@ fn searches_get_batches_of_their_own_and_the_next_read_of_the_connection_waits()
 }
 
 #[test]
+fn beside_cold_values_a_connection_has_one_read_batch_of_its_own_at_a_time() {
+    let mut client = Client::new();
+    client.desk.groups[FIRST].isolates_reads = true;
+    client.run(b"GET a\r\nGET b\r\n");
+    let other = Session::new(1, Arc::default(), true);
+    let first = std::mem::replace(&mut client.session, other);
+    client.desk.groups.connection = 1;
+    client.run(b"GET c\r\n");
+    (client.session, client.desk.groups.connection) = (first, 0);
+    assert_eq!(client.run(b"GET d\r\n").stop, Stop::Waiting);
+    client.answer_all();
+    client.run(b"GET d\r\n");
+    assert_eq!(short(&client.plans), "r1:0+2 r2:0+1 r3:0+1");
+}
+
+#[test]
 fn a_burst_of_commands_of_one_road_is_one_plan() {
     let mut client = Client::new();
     let ran = client.run(b"SET a 1\r\nINCR a\r\nPING\r\nECHO x\r\nDEL a\r\n");

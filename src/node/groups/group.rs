@@ -31,6 +31,7 @@ const SAVED_WITHIN: Duration = Duration::from_secs(8);
 /// A partition's share of the snapshot thresholds is at least this.
 const SNAPSHOT_ENTRIES_MIN: u64 = 1000;
 const SNAPSHOT_BYTES_MIN: u64 = 1 << 20;
+const TRAILING_ENTRIES_MIN: u64 = 250;
 /// A partition has at least 2^this buckets.
 const BUCKET_BITS_MIN: u32 = 4;
 
@@ -278,7 +279,8 @@ impl Group {
 
     /// The settings of its protocol.
     pub fn protocol_settings(&self) -> Settings {
-        let whole = self.sizes.protocol_settings(&self.config);
+        let mut whole = self.sizes.protocol_settings(&self.config);
+        whole.raft.trailing_entries = self.share(whole.raft.trailing_entries, TRAILING_ENTRIES_MIN);
         let is_first = self.id == GROUP_ONE;
         let quorum = Quorum::new(self.class.members.len(), self.class.faulty.into());
         let settings = Settings {
@@ -338,10 +340,14 @@ impl Group {
                 within: 2 * within,
             };
         }
-        let share = |whole: u64, min: u64| (whole / u64::from(self.whole.partitions)).max(min.min(whole));
-        let entries = share(raft.snapshot_threshold, SNAPSHOT_ENTRIES_MIN);
-        let bytes = share(raft.snapshot_threshold_bytes, SNAPSHOT_BYTES_MIN);
+        let entries = self.share(raft.snapshot_threshold, SNAPSHOT_ENTRIES_MIN);
+        let bytes = self.share(raft.snapshot_threshold_bytes, SNAPSHOT_BYTES_MIN);
         Triggers { entries, bytes, ahead, beside: u64::MAX, every: entries, within }
+    }
+
+    /// This partition's part of a limit on its class's log.
+    fn share(&self, whole: u64, min: u64) -> u64 {
+        (whole / u64::from(self.whole.partitions)).max(min.min(whole))
     }
 
     fn availability(&self) -> Availability {

@@ -58,6 +58,10 @@ impl Installs {
     pub fn contains(&self, id: SnapshotId) -> bool {
         self.pending.borrow().get(&id.group).is_some_and(|(ids, _)| ids.contains(&id))
     }
+    /// Whether a newer snapshot of the group waits behind this one, as after a change of the leader.
+    pub fn is_superseded(&self, id: SnapshotId) -> bool {
+        self.pending.borrow().get(&id.group).is_some_and(|(ids, _)| ids.iter().any(|it| id.slot < it.slot))
+    }
     pub fn forget(&self, group: GroupId) {
         self.asked.borrow_mut().remove(&group);
     }

@@ -15,7 +15,8 @@ use super::writer::Writer;
 use crate::sync::bell::Bell;
 use crate::sync::env;
 use bytes::{Buf, BufMut, Bytes};
-use quorate_core::base::{Body, GroupId, NodeId, NodeSet, Slot, SortedMap};
+use quorate_core::base::{Body, GroupId, NodeId, NodeSet, Slot, SortedMap, SortedSet};
+use quorate_core::wire::compare::VALUES_RESPONSE as RESPONSE;
 use quorate_core::wire::hop::{Kept, SnapshotId};
 use quorate_core::wire::members::Members;
 use quorate_runtime::io::driver::Doorbell;
@@ -27,7 +28,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 const REQUEST: u8 = 5;
-const RESPONSE: u8 = 6;
 /// The requests that one transfer has outstanding, and that a shard serves at a time.
 const WINDOW: usize = 8;
 const SERVED_MAX: usize = 16;
@@ -60,6 +60,8 @@ struct Pull<'a> {
     peers: Vec<NodeId>,
     /// The position of the peer that has answered last.
     source: Cell<usize>,
+    /// The peers whose last request has timed out. Those that have left the group never answer.
+    silent: RefCell<SortedSet<NodeId>>,
     /// The values that have a reference for this transfer.
     held: RefCell<Vec<ValueDigest>>,
     missing: Cell<usize>,
@@ -69,8 +71,8 @@ impl Core {
     /// Makes this node have all values that a complete file names.
     pub(super) async fn pull_values(&self, writer: &mut Writer) -> Result<(), String> {
         let Some(values) = self.values() else { return Ok(()) };
-        let (source, held, missing) = Default::default();
-        let mut pull = Pull { core: self, values, id: writer.id, peers: Vec::new(), source, held, missing };
+        let (peers, source, silent, held, missing) = Default::default();
+        let mut pull = Pull { core: self, values, id: writer.id, peers, source, silent, held, missing };
         let outcome = pull.run(writer).await;
         values.hold_for(writer.id.group, writer.id.slot, &pull.held.take());
         outcome
@@ -206,13 +208,16 @@ impl Pull<'_> {
         env::join_all((0..WINDOW).map(work)).await.into_iter().collect()
     }
 
-    /// Skips a value that every peer has denied.
+    /// Skips a value that every peer has denied, apart from the silent ones.
     async fn fetch(&self, mut wanted: &[Wanted]) -> Result<(), String> {
         let (mut partial, mut failures, mut denials) = (Vec::new(), 0, NodeSet::default());
         let mut source = self.source.get();
         while let Some((_, len)) = wanted.first() {
             if self.core.is_dropped(self.id.group) {
                 return Err("the group was dropped".into());
+            }
+            if self.core.installs.is_superseded(self.id) {
+                return Err("a newer checkpoint has arrived; the transfer continues with that".into());
             }
             if ROUNDS_MAX * self.peers.len() <= failures {
                 if denials.is_empty() {
@@ -223,8 +228,9 @@ impl Pull<'_> {
                 continue;
             }
             let peer = self.peers[source % self.peers.len()];
-            let response =
-                if denials.contains(peer) { None } else { self.request(peer, partial.len(), wanted).await };
+            let is_useless =
+                denials.contains(peer) || !denials.is_empty() && self.silent.borrow().contains(&peer);
+            let response = if is_useless { None } else { self.request(peer, partial.len(), wanted).await };
             let is_progress = response.as_ref().is_some_and(|bytes| !bytes.is_empty());
             partial.extend_from_slice(response.as_deref().unwrap_or_default());
             let stored = self.store(&mut partial, wanted).await?;
@@ -276,6 +282,11 @@ impl Pull<'_> {
         let queued = ((SERVED_MAX * self.core.piece_bytes()) as u64 * 1000).checked_div(rate).unwrap_or(0);
         env::timeout(TIMEOUT + Duration::from_millis(queued), response.bell.rung()).await;
         pulls.open.borrow_mut().remove(&(request, peer));
-        response.bytes.take()
+        let (bytes, mut silent) = (response.bytes.take(), self.silent.borrow_mut());
+        match bytes {
+            Some(_) => silent.remove(&peer),
+            None => silent.insert(peer),
+        };
+        bytes
     }
 }

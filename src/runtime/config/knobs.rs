@@ -546,7 +546,7 @@ pub const KNOBS: &[Knob] = &[
         "raft.snapshot_keep",
         integer(0, 1 << 40),
         Value("1000"),
-        "Number of entries kept in the log before a snapshot, so that a slightly lagging follower does not need the snapshot. More are kept while a follower is receiving one, and proportionally fewer if they exceed 256KiB, or 32KiB behind a small snapshot.",
+        "Number of entries kept in the log before a snapshot, so that a slightly lagging follower does not need the snapshot. More are kept while a follower is receiving one, and proportionally fewer if they exceed 256KiB, or 32KiB behind a small snapshot. Partitions share it, down to 250 each.",
     ),
     knob(
         "raft.snapshot_piece_bytes",

@@ -7,7 +7,7 @@
 //! may have been truncated, or its segment reused, during the read.
 
 use super::Fatal;
-use super::index::Location;
+use super::index::{Extent, Location};
 use super::record::{self, Flaw, Head};
 use super::segment;
 use super::writer::{FETCH, Log};
@@ -27,6 +27,8 @@ const READS_MAX: usize = 4;
 const READ_MAX: usize = 2 << 20;
 /// A read ends where the wanted bytes do, if that is within so many entries.
 const COUNTED_MAX: usize = 256;
+/// A read also ends before this many bytes of other groups' records, which cost more than another read.
+const GAP_BYTES: u64 = 64 << 10;
 
 /// The errands of a log.
 #[derive(Default)]
@@ -129,16 +131,13 @@ impl Log {
         }
         let largest = record::batch_bytes(self.options.body_max);
         let bytes = fetch.bytes.clamp(largest, READ_MAX.max(largest));
-        // Up to the entry behind the last one wanted, if that is known and near; else as far as bytes go.
-        let (mut bodies, lengths) = (0, group.into_iter().flat_map(|group| group.lengths(fetch.from)));
-        let fitting = lengths.take(fetch.count.min(COUNTED_MAX)).position(|length| {
-            bodies += length.saturating_sub(record::RECORD_HEAD + META_MAX);
-            fetch.bytes < bodies
+        let extents = group.into_iter().flat_map(|group| group.entries_from(fetch.from));
+        // Values have no extents here. They end before the one behind the last that is wanted.
+        let span = span(extents, fetch).or_else(|| {
+            let behind = entry(Slot(fetch.from.0.saturating_add(fetch.count.max(1) as u64)))?;
+            (behind.segment == first.segment && first < behind).then(|| behind.offset() - first.offset())
         });
-        let behind = entry(Slot(fetch.from.0.saturating_add(fitting.unwrap_or(fetch.count).max(1) as u64)));
-        let near = behind.filter(|l| l.segment == first.segment && first.position < l.position);
-        let near = near.map(|l| l.position - first.position);
-        Step::Read(first, near.map_or(bytes, |n| bytes.min(n as usize)))
+        Step::Read(first, span.map_or(bytes, |span| bytes.min(span as usize)))
     }
     fn read(&mut self, driver: &mut dyn Driver, fetch: LogFetch, first: Location, bytes: usize) {
         let (file, open, size) = if first.is_archived() {
@@ -219,4 +218,24 @@ impl Log {
         }
         Ok(records)
     }
+}
+
+/// The bytes from the first wanted entry to the end of the last one that is worth reading with it. `None` if they are too many to count.
+fn span(mut extents: impl Iterator<Item = Extent>, fetch: &LogFetch) -> Option<u64> {
+    let body = |extent: Extent| (extent.bytes as usize).saturating_sub(record::RECORD_HEAD + META_MAX);
+    let first = extents.next()?;
+    let (mut bodies, mut end) = (body(first), first.at.offset() + u64::from(first.bytes));
+    for (counted, next) in extents.take(fetch.count.saturating_sub(1)).enumerate() {
+        bodies += body(next);
+        let is_near =
+            next.at.segment == first.at.segment && (end..end + GAP_BYTES).contains(&next.at.offset());
+        if fetch.bytes < bodies || !is_near {
+            break;
+        }
+        if counted == COUNTED_MAX {
+            return None;
+        }
+        end = next.at.offset() + u64::from(next.bytes);
+    }
+    Some(end - first.at.offset())
 }

@@ -115,10 +115,10 @@ impl Group {
         let entry = self.entry_index(place).map(|index| self.entries[index].at);
         entry.or_else(|| self.values.get(&place).copied())
     }
-    /// The lengths of the records of the entries from `place` on.
-    pub(super) fn lengths(&self, place: Slot) -> impl Iterator<Item = usize> {
+    /// The records of the entries from `place` on.
+    pub(super) fn entries_from(&self, place: Slot) -> impl Iterator<Item = Extent> {
         let first = self.entry_index(place).unwrap_or(self.entries.len());
-        self.entries.range(first..).map(|extent| extent.bytes as usize)
+        self.entries.range(first..).copied()
     }
     /// The first place that has an entry, and the one after the last.
     pub fn places(&self) -> std::ops::Range<u64> {

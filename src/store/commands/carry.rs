@@ -113,8 +113,7 @@ pub(super) fn import_key<'a>(
     let (mut args, is_splice) = (frame.args(), frame.flags == SPLICE);
     let key = args.next().filter(|key| !is_hidden(key))?;
     let (deadline, meta) = (Stamp(args.next()?.try_get_u64_le().ok()?), args.next()?);
-    let mut splice = if is_splice { args.next()? } else { &[] };
-    let [tree, rank, removed] = [(); 3].map(|()| splice.try_get_u64_le().unwrap_or(0) as u32 as usize);
+    let [tree, rank, removed] = splice_numbers(if is_splice { args.next()? } else { &[] });
     let mut entries: Vec<Entry<'_>> = Vec::new();
     while let (Some([form, tree, order @ ..]), Some(name), Some(mut value)) =
         (args.next(), args.next(), args.next())
@@ -163,6 +162,16 @@ pub(super) fn import_key<'a>(
         }
     }
     Some(key)
+}
+
+fn splice_numbers(mut bytes: &[u8]) -> [usize; 3] {
+    [(); 3].map(|()| bytes.try_get_u64_le().unwrap_or(0) as u32 as usize)
+}
+
+/// The key that a frame continues, with the tree, the rank and the number of entries that it removes there.
+pub(super) fn splice_of<'a>(frame: &Frame<'a>) -> Option<(&'a [u8], [usize; 3])> {
+    let mut args = frame.args();
+    args.next().filter(|_| frame.flags == SPLICE).zip(args.nth(2).map(splice_numbers))
 }
 
 fn store_large(state: &mut State, value: &[u8]) -> Vec<u8> {

@@ -2,11 +2,13 @@
 //!
 //! It changes no result. What it misses is read while the command waits, and what it fetches in vain is dropped.
 
+use super::carry;
+use super::resize::target::joined_parts;
 use super::types::collection::args;
 use super::types::{hashes, sorted_sets, streams, strings};
 use crate::numbers::{integer, parse_i64};
 use crate::table::chunks::chunk_key;
-use crate::table::collection::{Key, Reader, Tree, Type as CollectionType};
+use crate::table::collection::{Key, Reader, TREES_MAX, Tree, Type as CollectionType};
 use crate::table::record::{Kind, Record, View};
 use crate::table::{Place, Table};
 use crate::values::Reads;
@@ -57,6 +59,23 @@ impl<'t> Plan<'t> {
                     steps.for_each(|step| self.add_command(&step, runs_reads || is_named));
                 }
                 command => self.add_command(&command, runs_reads || is_named),
+            }
+        }
+    }
+
+    /// A piece of a resize.
+    pub fn add_piece(&mut self, piece: &[u8]) {
+        self.is_write = true;
+        let mut args = Frames::new(piece).take(1).flat_map(|frame| frame.args());
+        let Some((head, operations)) = args.next().zip(args.next()) else { return };
+        self.add_chunks(joined_parts(self.table, head, operations).into_iter().flatten());
+        for (key, [tree, rank, removed]) in Frames::new(operations).filter_map(|it| carry::splice_of(&it)) {
+            let place = self.table.place(key);
+            let Some(record) = self.table.peek(place, key) else { continue };
+            self.add(place, record);
+            if let Some(View::Collection(collection)) = record.cached_view() {
+                let tree = Reader::new(self.table, collection).tree(tree % TREES_MAX);
+                self.add_ranks(tree, rank.min(tree.len()).saturating_sub(1)..rank + removed + 1);
             }
         }
     }
@@ -194,7 +213,7 @@ impl<'t> Plan<'t> {
     }
 
     fn add_all(&mut self, reader: Reader<'t>) {
-        for tree in (0..crate::table::collection::TREES_MAX).map(|at| reader.tree(at)) {
+        for tree in (0..TREES_MAX).map(|at| reader.tree(at)) {
             self.add_ranks(tree, 0..tree.len());
         }
     }

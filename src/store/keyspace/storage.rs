@@ -2,6 +2,7 @@
 
 use super::Keyspace;
 use crate::commands::prefetch::Plan;
+use crate::routing::IMPORT;
 use crate::snapshot::export::{ExportStep, header};
 use crate::table::Table;
 use crate::table::format;
@@ -95,6 +96,7 @@ impl Keyspace {
         let mut plan = Plan::new(&self.state.table, reads);
         match batch.first() {
             Some(&OPCODE) => self.commands_of(batch, |commands| plan.add_batch(commands, true)),
+            Some(&IMPORT) => plan.add_piece(batch),
             _ => plan.add_batch(batch, runs_reads),
         }
         let (hits, readiness) = (plan.hits, reads.readiness());

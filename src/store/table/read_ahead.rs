@@ -1,4 +1,4 @@
-//! [`ReadAhead`]: prefetches the cold values of a scan through the buckets. They do not enter the cache.
+//! [`ReadAhead`]: prefetches the cold values of a scan. They do not enter the cache.
 
 use super::record::Record;
 use super::storage::Storage;
@@ -8,9 +8,17 @@ use std::ops::Range;
 const WINDOW_BYTES: usize = 1 << 20;
 const WINDOW_RECORDS: usize = 4096;
 
+/// What a scan reads besides the buckets. Each has a window of its own.
+#[derive(Clone, Copy)]
+pub(crate) enum Sequence {
+    Records,
+    Chunks,
+}
+
 #[derive(Default)]
 pub(crate) struct ReadAhead {
     reads: Reads,
+    sequences: [Reads; 2],
     /// The buckets whose values it has asked for.
     window: Range<usize>,
     /// The last call has found the values missing.
@@ -39,8 +47,46 @@ impl ReadAhead {
             }
         }
         let readiness = self.reads.readiness();
+        if self.note(readiness) { self.window.end } else { rest.start }
+    }
+
+    /// Whether the first of `records`, and `needed_bytes` after it, can be read without waiting. If not, it asks for a window of them.
+    pub fn has_next<'r>(
+        &mut self,
+        sequence: Sequence,
+        storage: &Storage,
+        records: impl Iterator<Item = &'r Record> + Clone,
+        needed_bytes: usize,
+    ) -> bool {
+        let stubs = |bytes: usize| {
+            let mut left = Some(bytes as u64 + records.clone().next().map_or(0, Record::weight));
+            let fits = move |record: &&Record| {
+                let before = left;
+                left = left.and_then(|left| left.checked_sub(record.weight()));
+                before.is_some()
+            };
+            records.clone().take_while(fits).filter(|record| record.is_cold())
+        };
+        let reads = &mut self.sequences[sequence as usize];
+        if reads.readiness() == Readiness::Ready
+            && !stubs(needed_bytes).all(|stub| storage.prefetch(stub, reads))
+        {
+            let mut window = Reads::default();
+            stubs(needed_bytes.max(WINDOW_BYTES)).for_each(|stub| _ = storage.prefetch(stub, &mut window));
+            *reads = window;
+        }
+        let readiness = reads.readiness();
+        self.note(readiness)
+    }
+
+    fn note(&mut self, readiness: Readiness) -> bool {
         self.is_waiting = readiness == Readiness::Waiting;
         self.failure = if let Readiness::Failed(why) = readiness { Some(why) } else { None };
-        if self.is_waiting || self.failure.is_some() { rest.start } else { self.window.end }
+        !self.is_stopped()
+    }
+
+    /// Whether the last call has found a value missing or unreadable.
+    pub fn is_stopped(&self) -> bool {
+        self.is_waiting || self.failure.is_some()
     }
 }

@@ -778,10 +778,10 @@ fn a_leader_sends_again_what_a_follower_has_lost() {
 
 #[test]
 fn fewer_large_entries_trail_a_snapshot() {
-    for (bytes, trailing) in [(8, 1000), (256 << 10, 1000), (1 << 20, 250)] {
+    for (bytes, trailing, behind_short) in [(8, 1000, 1000), (256 << 10, 1000, 125), (1 << 20, 250, 33)] {
         let (mut tail, body) = (Tail::new(Mark::ZERO), Body::new(vec![0; bytes].into()));
         (1..=1000).for_each(|slot| tail.push(Entry { body: body.clone(), ..entry(1, slot) }));
         assert_eq!((tail.scaled(1000, 1 << 30), tail.scaled(1, 0)), (trailing, 1));
-        assert_eq!(tail.scaled(1000, 0), if bytes == 8 { 1000 } else { trailing.div_ceil(8) });
+        assert_eq!(tail.scaled(1000, 0), behind_short);
     }
 }

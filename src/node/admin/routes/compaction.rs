@@ -29,7 +29,7 @@ pub(in crate::admin) fn answer(context: &Context, request: &Request) -> Response
     }
     compaction.renew();
     let fronts = &directory.routes().latest().fronts;
-    let eventual = groups.all.keys().filter_map(|id| {
+    let spreads = groups.all.keys().filter_map(|id| {
         let replication = fronts.replication(*id)?;
         let copied = replication.copied.iter().copied().min().unwrap_or(replication.written);
         Some((id.to_string(), json!({"written": replication.written, "copied": copied})))
@@ -42,7 +42,7 @@ pub(in crate::admin) fn answer(context: &Context, request: &Request) -> Response
         "number": compaction.number(),
         "done": compaction.is_done(),
         "waiting": Value::from_iter(compaction.waiting().iter().map(|group| group.0)),
-        "eventual": Value::from_iter(eventual),
+        "spreads": Value::from_iter(spreads),
     });
     Response::json(200, &state)
 }

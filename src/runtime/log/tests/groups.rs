@@ -351,6 +351,22 @@ fn appends_do_not_wait_for_a_step_of_rewriting() {
 }
 
 #[test]
+fn a_fetch_does_not_read_across_long_records_of_other_groups() {
+    let mut world = World::with(Options {
+        segment_bytes: 1 << 20,
+        body_max: 128 << 10,
+        batch_bytes: 256 << 10,
+        ..options(1)
+    });
+    for (place, others) in (1..).zip([10, 100 << 10, 10]) {
+        world.entry(G2, place, 10);
+        world.entry(G1, place, others);
+    }
+    world.rest();
+    assert_eq!([1, 3].map(|from| world.fetch_from(G2, from).len()), [2, 1]);
+}
+
+#[test]
 fn a_fetch_from_a_dropped_group_is_answered_even_if_the_log_is_not_durable() {
     for durable in [true, false] {
         let mut world = World::with(Options { durable, ..options(1) });

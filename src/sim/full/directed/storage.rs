@@ -5,7 +5,8 @@ use crate::full::world::Event;
 use crate::full::{Swarm, World};
 use crate::options::{Faults, Options, ProtocolName};
 use crate::violation::{catch, hold, violates};
-use quorate_core::base::{GROUP_ONE, Prng, Slot};
+use quorate_core::base::{GROUP_ONE, Prng, ReadMode, Slot};
+use quorate_resp::{Op, batch};
 use quorate_store::values::Values;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +35,7 @@ impl Run {
         let mut swarm = super::swarm(NODES, Vec::new());
         (swarm.protocol, swarm.raft.snapshot_threshold) = (protocol, snapshot_threshold);
         if let Some(mut pbft) = Swarm::of(0, &options).pbft {
-            (pbft.sizes.window, pbft.sizes.checkpoint_every, pbft.sizes.snapshot_every) = (64, 16, 32);
+            (pbft.sizes.window, pbft.sizes.checkpoint_every, pbft.sizes.snapshot_every) = (64, 16, 128);
             (pbft.sizes.snapshot_bytes, pbft.request_timeout) = (u64::MAX, Duration::from_millis(400));
             swarm.fit(&pbft);
             swarm.pbft = Some(pbft);
@@ -151,6 +152,24 @@ fn collecting_the_values_of_a_kept_checkpoint_is_noticed() {
     });
     let found = found.expect_err("a checkpoint without its values is loaded").to_string();
     assert!(found.contains("not in the segments"), "{found}");
+}
+
+#[test]
+fn a_read_of_a_key_in_memory_overtakes_one_that_waits_for_the_disk() {
+    let mut run = Run::new(ProtocolName::Raft, 30);
+    assert_eq!(run.ask("SET a:short 1").as_deref(), Some("OK"));
+    let world = &mut run.world;
+    world.nodes[0].life.as_ref().expect("no fault is injected").directory.storage().set_limits(0, u64::MAX);
+    world.run_for(3000);
+    // No read of the disk ends within the test.
+    (world.swarm.read_us, world.calls.last) = (1 << 50, None);
+    for (key, reply) in [("a:0", None), ("a:short", Some("1"))] {
+        let mut read = Vec::new();
+        batch::write(&mut read, Op::Get, batch::FLAG_OVERTAKES, [key.as_bytes()].into_iter());
+        world.submit_batch((0, GROUP_ONE), read, Some(ReadMode::default()), Waiter::Scenario);
+        world.run_for(100);
+        assert_eq!(world.calls.last.take().map(|it| it.expect("no fault").concat()).as_deref(), reply);
+    }
 }
 
 #[test]

@@ -5,6 +5,8 @@ use crate::commands::types::blob::{self, CHUNK_BYTES};
 use crate::routing::IMPORT;
 use crate::routing::procedure::batch;
 use crate::table::Table;
+use crate::table::chunks::chunk_key;
+use crate::table::read_ahead::{ReadAhead, Sequence};
 use bytes::Bytes;
 use quorate_core::base::GroupId;
 use quorate_resp::batch::write_frame;
@@ -63,6 +65,16 @@ impl Outbox {
             write_frame(last, opcode, flags, args.iter().copied());
             self.held_bytes += last.len();
         }
+    }
+
+    /// Whether `take` would not wait for the disk.
+    pub fn prefetch(&self, table: &Table, read_ahead: &mut ReadAhead) -> bool {
+        let chunks = self.items.iter().filter_map(|item| {
+            let Item::Chunk(part) = item else { return None };
+            let key = chunk_key(part.chunk);
+            table.peek(table.place(&key), &key)
+        });
+        read_ahead.has_next(Sequence::Chunks, &table.storage, chunks, 2 * self.piece_bytes)
     }
 
     /// The next piece, as a batch. `stream` names the source and its stream.

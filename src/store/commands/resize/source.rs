@@ -10,7 +10,7 @@ use crate::commands::types::blob::Value;
 use crate::table::collection::{Key, Reader};
 use crate::table::hidden::{is_hidden, is_named};
 use crate::table::journal::{Journal, Prefix};
-use crate::table::read_ahead::ReadAhead;
+use crate::table::read_ahead::{ReadAhead, Sequence};
 use crate::table::record::{Record, View};
 use bytes::Bytes;
 use quorate_core::base::canary::{self, Canary};
@@ -20,6 +20,7 @@ use quorate_core::limits::MIB;
 use quorate_resp::coordination::search::is_scattered;
 use smallvec::SmallVec;
 use std::collections::btree_set::IntoIter;
+use std::iter::Peekable;
 
 /// With this many bytes of changed keys, they go before the rest of the first pass.
 const DIRTY_BYTES_AIM: usize = 64 * MIB;
@@ -62,7 +63,7 @@ pub enum CopyStep {
 pub(crate) struct Source {
     order: CopyOrder,
     outboxes: Vec<Outbox>,
-    round: IntoIter<Box<[u8]>>,
+    round: Peekable<IntoIter<Box<[u8]>>>,
     /// The followed collections of which entries may be left.
     unfinished: Vec<Box<[u8]>>,
     /// The definitions as they were sent.
@@ -79,11 +80,11 @@ pub(crate) fn begin(state: &mut State, order: CopyOrder) {
     let outboxes = overlapping(&order.from, state.group, &order.to)
         .map(|to| Outbox::new(to, order.piece_bytes))
         .collect();
-    let (round, unfinished, indexes) = Default::default();
+    let (unfinished, indexes) = Default::default();
     state.local.source = Some(Box::new(Source {
         order,
         outboxes,
-        round,
+        round: IntoIter::default().peekable(),
         unfinished,
         indexes,
         is_flushing: false,
@@ -160,8 +161,14 @@ impl Source {
         let mut has_more = !self.has_ended;
         while has_more && self.work < self.order.piece_bytes && !self.outboxes.iter().any(Outbox::is_due) {
             has_more = self.advance(journal, state);
+            if self.read_ahead.is_stopped() {
+                return CopyStep::Pending;
+            }
         }
         if let Some(outbox) = self.outboxes.iter_mut().find(|it| it.is_due() || it.is_flushed) {
+            if state.table.storage.has_cold() && !outbox.prefetch(&state.table, &mut self.read_ahead) {
+                return CopyStep::Pending;
+            }
             let stream = [&state.group.0.to_le_bytes()[..], &self.order.stream.to_le_bytes()].concat();
             let percent = 100 * journal.cursor / state.table.bucket_count();
             return CopyStep::Piece(outbox.target, outbox.take(&state.table, &stream), percent as u8);
@@ -190,7 +197,7 @@ impl Source {
     }
 
     fn begin_round(&mut self, journal: &mut Journal) {
-        (self.round, journal.dirty_bytes) = (std::mem::take(&mut journal.dirty).into_iter(), 0);
+        (self.round, journal.dirty_bytes) = (std::mem::take(&mut journal.dirty).into_iter().peekable(), 0);
     }
 
     /// Does a little of this round. Returns false if nothing is left.
@@ -200,7 +207,13 @@ impl Source {
             if self.continue_collection(journal, state, &key).is_some() {
                 self.unfinished.push(key);
             }
-        } else if let Some(key) = self.round.next() {
+        } else if let Some(key) = self.round.peek() {
+            let (table, storage) = (&state.table, &state.table.storage);
+            let record = table.peek(table.place(key), key).into_iter();
+            if storage.has_cold() && !self.read_ahead.has_next(Sequence::Records, storage, record, 0) {
+                return true;
+            }
+            let key = self.round.next().expect("it was seen");
             match find(state, &key) {
                 Some(record) => self.send_record(journal, state, record),
                 None => {
@@ -218,7 +231,6 @@ impl Source {
             if table.storage.has_cold()
                 && self.read_ahead.ready_until(rest, &table.storage, keys) == journal.cursor
             {
-                self.work = self.work.max(self.order.piece_bytes);
                 return true;
             }
             table.bucket(journal.cursor).iter().for_each(|record| self.send_record(journal, state, record));
@@ -265,7 +277,19 @@ impl Source {
     fn continue_collection(&mut self, journal: &mut Journal, state: &State, key: &[u8]) -> Option<()> {
         let (tree, prefix) =
             journal.followed.get_mut(key)?.iter_mut().enumerate().find(|(_, it)| it.copied < it.len)?;
-        let (record, reader) = collection(state, key)?;
+        let ((record, reader), storage) = (collection(state, key)?, &state.table.storage);
+        if storage.has_cold() {
+            let page_at = |rank| reader.tree(tree).page_at(rank);
+            let pages = std::iter::successors(page_at(prefix.copied), |(_, ranks)| page_at(ranks.end));
+            if !self.read_ahead.has_next(
+                Sequence::Records,
+                storage,
+                pages.map(|it| it.0),
+                2 * OPERATION_BYTES,
+            ) {
+                return Some(());
+            }
+        }
         let entries =
             &mut reader.tree(tree).range(prefix.copied..prefix.len).map(|it| (tree, it.key, it.value));
         let count = self.send(state, record, Some([tree, prefix.copied, 0]), entries);

@@ -15,7 +15,7 @@ use crate::table::collection::pages;
 use crate::table::fields::Fields;
 use crate::table::hidden::{is_hidden, is_named};
 use crate::table::record::Kind;
-use crate::table::{audit, chunks};
+use crate::table::{Table, audit, chunks};
 use bytes::Buf;
 use quorate_core::base::Stamp;
 use quorate_core::catalog::Catalog;
@@ -71,7 +71,7 @@ pub(crate) fn import(state: &mut State, mut args: Args<'_>) -> Result<bool, Comm
         return Ok(number <= last);
     }
     state.put_object_field(&key(), Kind::Audit, source, position);
-    let upload = [&chunks::PREFIX[..], &[chunks::UPLOAD], source].concat();
+    let upload = upload_key(source);
     let mut staged =
         Vec::from_iter(state.look_string(&upload)?.and_then(Reference::parse).unwrap_or_default().parts());
     search::begin_entry(state, body);
@@ -106,6 +106,18 @@ pub(crate) fn import(state: &mut State, mut args: Args<'_>) -> Result<bool, Comm
     state.table.blobs_mut().forget_released(usize::MAX);
     collect::step(state);
     Ok(true)
+}
+
+fn upload_key(source: &[u8]) -> Vec<u8> {
+    [&chunks::PREFIX[..], &[chunks::UPLOAD], source].concat()
+}
+
+/// The chunks of earlier pieces that a piece may read.
+pub(crate) fn joined_parts(table: &Table, head: &[u8], body: &[u8]) -> Option<Vec<Part>> {
+    let count = Frames::new(body).find(|it| it.opcode == JOIN)?.args().next()?.try_get_u32_le().ok()?;
+    let upload = upload_key(head.get(..4)?);
+    let staged = chunks::reference_in(table.peek(table.place(&upload), &upload)?)?;
+    Some(staged.parts().skip(staged.count().saturating_sub(count as usize)).collect())
 }
 
 fn join(state: &State, operation: &Frame<'_>, staged: &mut Vec<Part>) -> Option<Vec<u8>> {

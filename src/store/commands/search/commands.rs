@@ -30,6 +30,7 @@ use quorate_core::base::level;
 use quorate_resp::Op;
 use quorate_resp::acl::{READ, WRITE};
 use quorate_resp::batch::{self, Args, Frames};
+use quorate_resp::coordination::search::NEEDS_COORDINATOR;
 
 /// The definitions are one record, which is hashed and saved in one step. Changing these limits needs a new feature level.
 const INDEXES_MAX: usize = 1024;
@@ -67,9 +68,8 @@ pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'
     let is_part = question.is_some()
         || op == Op::FtAlter && rest.clone().next() == Some(MARKER)
         || op == Op::FtDropindex && is_current && rest.clone().next().is_none_or(|first| first == MARKER);
-    if let Some(index) =
-        state.local.search.indexes.get(name).filter(|_| !matches!(op, Op::FtCreate | Op::FtList))
-    {
+    let index = state.local.search.indexes.get(name);
+    if let Some(index) = index.filter(|_| !matches!(op, Op::FtCreate | Op::FtList)) {
         check_index(state, op, &index.schema.prefixes, if op == Op::FtDropindex { WRITE } else { READ })?;
         if is_current && !is_part && spans_partitions(state.share.as_ref(), &index.schema) {
             return Err(CommandError::text(SPANS_PARTITIONS));
@@ -95,9 +95,7 @@ pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'
         Op::FtAliasadd | Op::FtAliasupdate | Op::FtAliasdel => {
             aliases::change(state, op, name, rest).map(|()| reply.ok())
         }
-        Op::FtHybrid | Op::FtCursor => {
-            Err(CommandError::text(quorate_resp::coordination::search::NEEDS_COORDINATOR))
-        }
+        Op::FtHybrid | Op::FtCursor => Err(CommandError::text(NEEDS_COORDINATOR)),
         Op::FtDropindex => drop_index(state, name, rest, reply),
         Op::FtList => {
             list(state, reply);
@@ -105,17 +103,12 @@ pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'
         }
         Op::FtInfo => {
             complete(state, name)?;
+            let search = &mut state.local.search;
             // Within an entry they are complete, and a replica that skips this read must not differ.
-            if state.local.search.is_scanning_accounts {
-                state.local.search.complete_accounts(&mut state.table);
+            if search.is_scanning_accounts {
+                search.complete_accounts(&mut state.table);
             }
-            info::write(
-                reply,
-                name,
-                &state.local.search.indexes[name],
-                state.level,
-                state.local.search.is_exact,
-            );
+            info::write(reply, name, &search.indexes[name], state.level, search.is_exact);
             Ok(())
         }
         _ => {
