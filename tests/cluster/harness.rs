@@ -29,6 +29,8 @@ const LEADER_ANSWERS: Duration = Duration::from_secs(3);
 
 /// Each cluster gets ports of its own: those of the last one may linger.
 static NEXT_BASE: AtomicU16 = AtomicU16::new(0);
+/// Those of the existing clusters. Their ports look free while their first nodes are down.
+static TAKEN_BASES: Mutex<Vec<u16>> = Mutex::new(Vec::new());
 
 /// Five small clusters at a time, or one that is large. Most of them wait for timers.
 const NODES_AT_A_TIME: usize = 17;
@@ -70,6 +72,7 @@ impl Drop for Turn {
 
 pub struct Cluster {
     turn: Option<Turn>,
+    base: u16,
     pub dir: PathBuf,
     pub nodes: Vec<Option<Process>>,
     /// Client addresses, by node (node 1 first).
@@ -176,12 +179,14 @@ impl Cluster {
         let dir = std::env::temp_dir().join(format!("quorate-test-{}-{name}", std::process::id()));
         let _ = std::fs::remove_dir_all(&dir);
         let base = free_base(count as u16);
+        lock(&TAKEN_BASES).push(base);
         let regions = more.iter().skip_while(|flag| **flag != "--regions").nth(1);
         let regions = regions.map_or(1, |text| text.parse().unwrap_or(text.split(',').count()));
         let hosts: Vec<&str> = hosts.iter().flat_map(|host| ["--hosts", host.as_str()]).collect();
         launch::init(program, &dir, count / regions, base, &[&hosts[..], more].concat()).expect("init");
         let mut cluster = Cluster {
             turn,
+            base,
             dir,
             nodes: (0..count).map(|_| None).collect(),
             clients: Vec::new(),
@@ -506,6 +511,7 @@ impl Outside {
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.nodes.clear();
+        lock(&TAKEN_BASES).retain(|base| *base != self.base);
         if !std::thread::panicking() {
             let _ = std::fs::remove_dir_all(&self.dir);
         }
@@ -553,7 +559,7 @@ pub fn free_base(count: u16) -> u16 {
     let first = (std::process::id() % 88) as u16;
     loop {
         let base = 10_000 + (first + NEXT_BASE.fetch_add(1, Ordering::Relaxed) % 88) % 88 * 250;
-        if launch::are_ports_free(base, count) {
+        if !lock(&TAKEN_BASES).contains(&base) && launch::are_ports_free(base, count) {
             return base;
         }
     }

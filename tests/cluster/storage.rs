@@ -148,6 +148,8 @@ fn a_replica_fetches_values_from_members_that_joined_while_it_was_down() {
     for _ in 0..100 {
         cluster.served(4, "INCR entries");
     }
+    std::fs::copy(cluster.data_dir(4).join("members"), cluster.data_dir(3).join("members"))
+        .expect("it is ours");
     cluster.start_node(3);
     check(&cluster, 3, "", 0);
     cluster.await_metric(3, "store_loads_total", 1.0);

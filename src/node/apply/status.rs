@@ -172,10 +172,14 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let memory = self.applier().machine().size_bytes();
         shared.totals.memory =
             shared.totals.memory - std::mem::replace(&mut self.counts.memory, memory) + memory;
+        // An idle group needs one entry after its level has risen.
+        let level = self.applier().level();
+        let at_once = self.keyspace().is_some_and(|keyspace| keyspace.awaits_separation(level));
         let (applier, machine) = (self.applier(), self.applier().machine());
+        let due = if at_once { Some(applier.stamp()) } else { machine.next_deadline() };
         shared.level_max = shared.level_max.max(applier.level());
         self.progress.memory.set(memory);
-        self.progress.due.set(machine.next_deadline().map_or(u64::MAX, |deadline| deadline.0));
+        self.progress.due.set(due.map_or(u64::MAX, |deadline| deadline.0));
         self.progress.settled.set(applier.sessions().last(shared.own));
         self.progress.level.set(applier.level());
         applier.quota().iter().for_each(|quota| self.applied_quota.set(quota.version));

@@ -42,6 +42,16 @@ impl Keyspace {
         table
     }
 
+    /// Whether it has long values that the next entry at this feature level will allow to move to disk.
+    #[inline]
+    pub fn awaits_separation(&self, level: u64) -> bool {
+        let storage = &self.state.table.storage;
+        !storage.is_separated
+            && level::CAPACITY <= level
+            && storage.disk.is_some()
+            && 0 < storage.long_bytes()
+    }
+
     /// Whether some values are on disk only.
     #[inline]
     pub fn has_cold_values(&self) -> bool {
