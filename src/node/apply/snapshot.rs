@@ -31,7 +31,7 @@ const LARGE_LOG_RATIO: u64 = 2;
 const LONG_LOG_BYTES: std::ops::RangeInclusive<u64> = 256 << 20..=1 << 30;
 const LONG_LOG_RATIO: u64 = 10;
 /// The byte threshold is this many times lower while values go to disk anyway. A checkpoint then adds little, and shortens a restart.
-const EVICTING_DIVISOR: u64 = 4;
+const EVICTING_DIVISOR: u64 = 8;
 /// A long value is hashed, indexed and later collected, so its bytes count this many times.
 const LONG_VALUE_COST: u64 = 3;
 /// The approximate bytes that an entry adds to the log besides its body.

@@ -95,7 +95,7 @@ impl Tail {
     /// How many entries like the recent ones count as `entries` of ordinary size. It is at least 1. Behind a short snapshot less is
     /// ordinary, because a follower gets that cheaply, and every start reads these entries.
     pub(super) fn scaled(&self, entries: u64, snapshot_bytes: u64) -> u64 {
-        let ordinary = (snapshot_bytes / 512).clamp(ORDINARY_BYTES_MAX / 8, ORDINARY_BYTES_MAX);
+        let ordinary = (snapshot_bytes / 1024).clamp(ORDINARY_BYTES_MAX / 8, ORDINARY_BYTES_MAX);
         entries.div_ceil((self.mean_bytes + ordinary / 2).max(ordinary) / ordinary)
     }
     /// Entries in memory.
