@@ -224,6 +224,12 @@ pub(super) fn report_memory(storage: &Storage, to: &mut dyn Report) {
 }
 
 impl Shared {
+    /// Whether values go to disk anyway, so that a checkpoint adds little.
+    #[inline]
+    pub fn is_evicting(&self) -> bool {
+        self.cache.as_ref().is_some_and(|cache| cache.values().is_evicting())
+    }
+
     /// Starts the reads that the group has asked for, and wakes it when one ends.
     pub fn await_reads(&mut self, group: GroupId) {
         if let Some(cache) = &mut self.cache {

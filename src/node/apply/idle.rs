@@ -58,6 +58,10 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         self.idle.reserved = None;
         if digests {
             self.begin_digest();
+            if shared.is_evicting() {
+                let bytes = self.snapshot_bytes();
+                self.snapshots.shorten_log(bytes);
+            }
         } else {
             self.tidy();
         }

@@ -2,6 +2,7 @@
 
 use super::Observable;
 use super::hosted::Hosted;
+use super::idle::IDLE_BEFORE_DIGEST;
 use super::pace::Pace;
 use super::permits::{Claim, Pool};
 use super::shared::Shared;
@@ -31,7 +32,7 @@ const LARGE_LOG_RATIO: u64 = 2;
 const LONG_LOG_BYTES: std::ops::RangeInclusive<u64> = 256 << 20..=1 << 30;
 const LONG_LOG_RATIO: u64 = 10;
 /// The byte threshold is this many times lower while values go to disk anyway. A checkpoint then adds little, and shortens a restart.
-const EVICTING_DIVISOR: u64 = 8;
+const EVICTING_DIVISOR: u64 = 4;
 /// A long value is hashed, indexed and later collected, so its bytes count this many times.
 const LONG_VALUE_COST: u64 = 3;
 /// The approximate bytes that an entry adds to the log besides its body.
@@ -166,8 +167,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             Phase::Idle if self.snapshots.is_export_requested => self.begin_export(shared.now),
             Phase::Idle => {
                 let bytes = self.snapshot_bytes();
-                let is_evicting = shared.cache.as_ref().is_some_and(|cache| cache.values().is_evicting());
-                let cached_bytes = (!is_evicting).then(|| self.usage.long_bytes.get());
+                let cached_bytes = (!shared.is_evicting()).then(|| self.usage.long_bytes.get());
                 if self.snapshots.is_due(bytes, cached_bytes)
                     && shared.permits.acquire(self.id, &mut self.snapshots.claim)
                 {
@@ -237,6 +237,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let is_urgent = self.digests.requested.is_some_and(|(slot, snapshot)| snapshot && slot <= applied)
             || self.comparing.blocks_entries()
             || self.is_switching()
+            || shared.is_evicting() && self.last_entry.after(IDLE_BEFORE_DIGEST) <= shared.now
             || READY_BYTES_MAX < machine.snapshot_ready_bytes()
             || shared.permits.is_contended(&self.snapshots.claim);
         let Snapshots { triggers, pace, entries_since, bytes_since, .. } = &self.snapshots;
