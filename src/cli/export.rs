@@ -17,7 +17,7 @@ use quorate_node::value_files::ValueFiles;
 use quorate_resp::rdb::{CRC, write};
 use quorate_runtime::fs as durable;
 use quorate_runtime::http::token::Token;
-use quorate_store::snapshot::import::{Import, Imported};
+use quorate_store::snapshot::import::{Import, Imported, RedisPart};
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Seek, Write};
 use std::path::{Path, PathBuf};
@@ -200,7 +200,21 @@ impl Converter<'_> {
         let Converter { put, report, indexes, has_json, has_field_deadlines, ambiguous, .. } = self;
         // Partitions on different nodes are listed as classes with one prefix. Beside those, group 1 serves no keys.
         let prefix = manifest.groups().find(|(id, _)| *id == group).map(|(_, class)| &class.prefix);
-        for (key, kind, value) in state.stream_to_redis() {
+        // The key whose parts are being written.
+        let mut current = None;
+        state.stream_to_redis(|part| {
+            let (key, kind, value) = match part {
+                RedisPart::Key(key) => key,
+                RedisPart::More(value) => {
+                    let Some(key) = &current else { return Ok(()) };
+                    if value.has_ambiguous_trailer && ambiguous.len() < NAMES_MAX {
+                        ambiguous.push(show(key));
+                        ambiguous.dedup();
+                    }
+                    return put(value.as_bytes());
+                }
+            };
+            current = None;
             // A group can still hold keys whose prefix has gone to another class.
             let classes =
                 manifest.classes.iter().filter(|class| key.name.starts_with(class.prefix.as_bytes()));
@@ -210,17 +224,16 @@ impl Converter<'_> {
             match value {
                 _ if !is_served => {}
                 Some(value) => {
-                    ambiguous.extend(
-                        (value.has_ambiguous_trailer && ambiguous.len() < NAMES_MAX).then(|| show(&key)),
-                    );
                     *has_field_deadlines |= value.has_field_deadlines();
                     put(&value.record(&key))?;
                     report.keys += 1;
                     *has_json |= kind == "ReJSON-RL";
+                    current = Some(key);
                 }
                 None => _ = report.add(&format!("Redis has no type {kind}"), show(&key)),
             }
-        }
+            Ok(())
+        })?;
         for words in state.index_commands() {
             let line = Vec::from_iter(words.iter().map(|word| format!("\"{}\"", word.escape_ascii())))
                 .join(" ")

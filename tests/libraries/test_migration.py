@@ -27,6 +27,8 @@ def fill(port):
         pipe.hset("hash", mapping={f"f{n}": noise(n % 50) for n in range(size)})
         for n in range(size):
             pipe.xadd("stream", {f"f{n % 3}": n}, f"{n + 1}-{n % 2}")
+            # An export writes these in several parts.
+            pipe.xadd("spacious stream", {"f": noise(900)}, f"{n + 1}-0").hset("spacious hash", n, noise(900))
         pipe.xgroup_create("stream", "g", 0).xreadgroup("g", "first", {"stream": ">"}, size // 2 + 1)
         pipe.xclaim("stream", "g", "second", 0, ["1-0"]).xdel("stream", "2-1").xgroup_createconsumer(
             "stream", "g", "idle"

@@ -24,6 +24,25 @@ impl Value {
         Value { bytes, has_ambiguous_trailer: false }
     }
 
+    /// Continues another value, so it has no type.
+    pub fn part() -> Value {
+        Value::new(Vec::new())
+    }
+
+    pub fn append(&mut self, mut part: Value) {
+        self.has_ambiguous_trailer |= part.has_ambiguous_trailer;
+        self.bytes.append(&mut part.bytes);
+    }
+
+    /// Whether it has at least this many bytes.
+    pub fn has(&self, bytes: usize) -> bool {
+        bytes <= self.bytes.len()
+    }
+
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
     pub fn string(bytes: &[u8]) -> Value {
         let mut value = Value::new(vec![code::STRING]);
         value.word(bytes);
@@ -100,29 +119,57 @@ impl Value {
         groups: &[(Group, Vec<Consumer>)],
         has_activity: bool,
     ) -> Value {
-        let (mut entries, mut nodes, mut count, mut len) = (entries.peekable(), Value::new(Vec::new()), 0, 0);
+        let (mut entries, mut nodes, mut len) = (entries.peekable(), Value::part(), 0);
         let first = entries.peek().map_or(0, |entry| entry.0);
-        while let Some(base) = entries.peek().map(|entry| entry.0) {
-            let (mut node, before) = (Listpack::default(), len);
-            while let Some(entry) = entries.next_if(|_| node.bytes.len() < NODE_BYTES) {
-                node.entry(base, &entry);
-                len += 1;
-            }
-            nodes.has_ambiguous_trailer |= node.has_ambiguous_trailer;
-            nodes.word(&base.to_be_bytes());
-            nodes.word(&node.finish(len - before));
-            count += 1;
-        }
+        let count = nodes.stream_nodes(&mut entries.inspect(|_| len += 1), usize::MAX);
+        let mut value = Value::stream_head(count, has_activity);
+        value.append(nodes);
+        value.stream_tail((len, first), counters, groups, has_activity);
+        value
+    }
+
+    /// The caller adds that many `stream_nodes`, and the `stream_tail`.
+    pub fn stream_head(nodes: u64, has_activity: bool) -> Value {
         let mut value =
             Value::new(vec![if has_activity { code::STREAM_ACTIVITY } else { code::STREAM_COUNTERS }]);
-        value.has_ambiguous_trailer = nodes.has_ambiguous_trailer;
-        value.lengths([count]);
-        value.bytes.append(&mut nodes.bytes);
-        value.lengths([len]);
-        [counters.last, first, counters.deleted_max].into_iter().for_each(|id| value.id(id));
-        value.lengths([counters.added, groups.len() as u64]);
-        groups.iter().for_each(|(group, consumers)| value.group(group, consumers, has_activity));
+        value.lengths([nodes]);
         value
+    }
+
+    /// Adds nodes until it has `bytes`, and returns their number.
+    pub fn stream_nodes(&mut self, entries: &mut dyn Iterator<Item = Entry>, bytes: usize) -> u64 {
+        let mut count = 0;
+        while !self.has(bytes)
+            && let Some(first) = entries.next()
+        {
+            let (mut node, mut len) = (Listpack::default(), 1);
+            node.entry(first.0, &first);
+            while node.bytes.len() < NODE_BYTES
+                && let Some(entry) = entries.next()
+            {
+                node.entry(first.0, &entry);
+                len += 1;
+            }
+            self.has_ambiguous_trailer |= node.has_ambiguous_trailer;
+            self.word(&first.0.to_be_bytes());
+            self.word(&node.finish(len));
+            count += 1;
+        }
+        count
+    }
+
+    /// `len` is the number of entries, and `first` the id of the first.
+    pub fn stream_tail(
+        &mut self,
+        (len, first): (u64, u128),
+        counters: Counters,
+        groups: &[(Group, Vec<Consumer>)],
+        has_activity: bool,
+    ) {
+        self.lengths([len]);
+        [counters.last, first, counters.deleted_max].into_iter().for_each(|id| self.id(id));
+        self.lengths([counters.added, groups.len() as u64]);
+        groups.iter().for_each(|(group, consumers)| self.group(group, consumers, has_activity));
     }
 
     fn group(&mut self, group: &Group, consumers: &[Consumer], has_activity: bool) {

@@ -1,6 +1,5 @@
 //! `DUMP` and `RESTORE`, and the values of an export, in Redis's serialization (`resp::rdb`).
 
-use super::carry;
 use super::reply::Reply;
 use super::state::State;
 use super::system::quota;
@@ -16,7 +15,7 @@ use crate::commands::types::strings::next;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::integer;
 use crate::table::Table;
-use crate::table::collection::{Key, Reader, Type};
+use crate::table::collection::{self, Key, Reader, Type};
 use crate::table::record::{Kind, Record, View};
 use quorate_core::base::{Stamp, level};
 use quorate_core::limits::{BULK_BYTES_MAX, REPLY_BYTES_MAX};
@@ -57,34 +56,24 @@ pub(crate) fn encode(
         left.update(|left| left?.checked_sub(Value::of(stored, level::NEWEST).len()));
         left.get().map_or(Vec::new(), |_| joined(table, stored).into())
     };
-    let elements = |collection, len| {
-        let mut out = write::Value::collection(collection, len);
-        for (_, key, stored) in carry::entries(table, record).take(len) {
-            if collection != Collection::List {
-                out.word(key.name);
-            }
-            match collection {
-                Collection::List | Collection::Hash => out.word(&load(stored)),
-                Collection::SortedSet => out.score(score::decode(stored)),
-                Collection::Set => {}
-            }
-        }
-        out
-    };
     let value = match record.view() {
         View::String(stored) => write::Value::string(&load(stored)),
-        View::Hash(fields) => elements(Collection::Hash, fields.len()),
+        View::Hash(fields) => {
+            let mut out = write::Value::collection(Collection::Hash, fields.len());
+            for field in fields.items() {
+                out.word(field.name());
+                out.word(&load(field.value()));
+            }
+            out
+        }
         View::Object(Kind::Json, fields) => write::Value::json(&json::text(table, fields)),
-        View::Collection(collection) => match collection.kind() {
-            Type::List => elements(Collection::List, collection.len()),
-            Type::Set => elements(Collection::Set, collection.len()),
-            Type::SortedSet => elements(Collection::SortedSet, collection.len()),
-            Type::Hash => match Hash::of(table, record, now) {
-                Some(Hash::Expiring(hash)) => encode_expiring(hash, &load),
-                _ => elements(Collection::Hash, collection.len()),
-            },
-            Type::Stream => streams::dump::encode(Reader::new(table, collection), &load),
-        },
+        View::Collection(collection) => {
+            let paged = Paged { table, record, collection, now };
+            let part = paged.part(0, usize::MAX, &load);
+            let mut out = paged.head(part.nodes);
+            out.append(part.value);
+            out
+        }
         _ => {
             let kind = record.type_name();
             return Err(CommandError::text(format!(
@@ -95,20 +84,95 @@ pub(crate) fn encode(
     left.get().map(|_| value).ok_or_else(too_large)
 }
 
-fn encode_expiring(expiring: Expiring<'_>, load: &dyn Fn(&[u8]) -> Vec<u8>) -> write::Value {
-    let (hash, earliest) = (Hash::Expiring(expiring), expiring.next_deadline());
-    let mut out = match earliest {
-        Some(earliest) => write::Value::expiring_hash(earliest.0, hash.len()),
-        None => write::Value::collection(Collection::Hash, hash.len()),
-    };
-    for (name, stored) in hash.iter() {
-        if let Some(earliest) = earliest {
-            out.field_deadline(expiring.deadline(Key::hashed(name)).0.checked_sub(earliest.0));
-        }
-        out.word(name);
-        out.word(&load(stored));
+/// A collection, which can be encoded in parts.
+#[derive(Clone, Copy)]
+pub(crate) struct Paged<'a> {
+    table: &'a Table,
+    record: &'a Record,
+    collection: &'a collection::Collection,
+    now: Stamp,
+}
+
+pub(crate) struct Part {
+    pub value: write::Value,
+    /// The rank at which the next part begins.
+    pub next: Option<usize>,
+    /// The nodes of a stream.
+    pub nodes: u64,
+}
+
+impl<'a> Paged<'a> {
+    pub fn of(table: &'a Table, record: &'a Record, now: Stamp) -> Option<Paged<'a>> {
+        let View::Collection(collection) = record.view() else { return None };
+        Some(Paged { table, record, collection, now })
     }
-    out
+
+    pub fn is_stream(self) -> bool {
+        self.collection.kind() == Type::Stream
+    }
+
+    /// With the earliest deadline, for a hash that has one.
+    fn expiring(self) -> Option<(Expiring<'a>, Option<Stamp>)> {
+        let Hash::Expiring(hash) = Hash::of(self.table, self.record, self.now)? else { return None };
+        Some((hash, hash.next_deadline()))
+    }
+
+    /// What precedes the parts. `nodes` is the sum of theirs.
+    pub fn head(self, nodes: u64) -> write::Value {
+        let kind = match self.collection.kind() {
+            Type::List => Collection::List,
+            Type::Set => Collection::Set,
+            Type::SortedSet => Collection::SortedSet,
+            Type::Hash => Collection::Hash,
+            Type::Stream => return write::Value::stream_head(nodes, false),
+        };
+        match self.expiring() {
+            Some((hash, Some(earliest))) => write::Value::expiring_hash(earliest.0, hash.len()),
+            Some((hash, None)) => write::Value::collection(kind, hash.len()),
+            None => write::Value::collection(kind, self.collection.len()),
+        }
+    }
+
+    /// About `bytes` of elements from `rank` on.
+    pub fn next_part(self, rank: usize, bytes: usize) -> Part {
+        self.part(rank, bytes, &|stored| joined(self.table, stored).into())
+    }
+
+    fn part(self, mut rank: usize, bytes: usize, load: &dyn Fn(&[u8]) -> Vec<u8>) -> Part {
+        let (reader, mut value) = (Reader::new(self.table, self.collection), write::Value::part());
+        if self.is_stream() {
+            let (rank, nodes) = streams::dump::encode_entries(reader, (rank, bytes), load, &mut value);
+            let next = value.has(bytes).then_some(rank);
+            if next.is_none() {
+                streams::dump::encode_tail(reader, &mut value);
+            }
+            return Part { value, next, nodes };
+        }
+        let (kind, expiring) = (self.collection.kind(), self.expiring());
+        let tree = expiring.map_or(reader.tree(0), |(hash, _)| hash.stored());
+        for entry in tree.range(rank..tree.len()) {
+            rank += 1;
+            match expiring {
+                Some((hash, _)) if hash.is_expired(entry.key) => continue,
+                Some((hash, Some(earliest))) => {
+                    value.field_deadline(hash.deadline(Key::hashed(entry.key.name)).0.checked_sub(earliest.0))
+                }
+                _ => {}
+            }
+            if kind != Type::List {
+                value.word(entry.key.name);
+            }
+            match kind {
+                Type::List | Type::Hash => value.word(&load(entry.value)),
+                Type::SortedSet => value.score(score::decode(entry.value)),
+                Type::Set | Type::Stream => {}
+            }
+            if value.has(bytes) {
+                break;
+            }
+        }
+        Part { value, next: Some(rank).filter(|rank| *rank < tree.len()), nodes: 0 }
+    }
 }
 
 /// DUMP key.

@@ -8,6 +8,7 @@ use super::export::{self, ExportStep};
 use super::inspect::Counter;
 use super::load::{Parser, Sink};
 use crate::Options;
+use crate::commands::dump::{Paged, Part};
 use crate::error::Damage;
 use crate::routing::Routing;
 use crate::table::fields::Fields;
@@ -46,6 +47,20 @@ pub struct Imported {
 
 /// A key for Redis: the name of its type, and its value if Redis has that type.
 type RedisKey = (rdb::Key, &'static str, Option<rdb::write::Value>);
+
+/// What [`Imported::stream_to_redis`] yields.
+#[doc(hidden)]
+pub enum RedisPart {
+    Key(RedisKey),
+    /// It continues the last key's value.
+    More(rdb::write::Value),
+}
+
+fn redis_key(record: &Record) -> rdb::Key {
+    let ((name, database), deadline) =
+        (database::split(record.key()), Some(record.deadline().0).filter(|at| *at != 0));
+    rdb::Key { database: database.into(), name: name.into(), deadline }
+}
 
 struct Builder<'a> {
     router: Option<&'a Router>,
@@ -137,25 +152,53 @@ impl Imported {
     /// Each key that has not expired.
     #[doc(hidden)]
     pub fn to_redis(&self) -> impl Iterator<Item = RedisKey> {
-        (0..self.table.bucket_count()).flat_map(|bucket| self.bucket_to_redis(bucket))
+        let records = (0..self.table.bucket_count()).flat_map(|bucket| self.table.bucket(bucket).iter());
+        records.filter(|record| record.is_listed(self.stamp)).map(|record| self.redis_value(record))
     }
-    /// The same, but the values that it reads do not stay in memory.
+    /// The same in bounded memory. A large collection comes in parts.
     #[doc(hidden)]
-    pub fn stream_to_redis(&mut self) -> impl Iterator<Item = RedisKey> {
-        (0..self.table.bucket_count()).flat_map(|bucket| {
-            self.table.drop_loaded();
-            Vec::from_iter(self.bucket_to_redis(bucket))
-        })
+    pub fn stream_to_redis<E>(&mut self, mut put: impl FnMut(RedisPart) -> Result<(), E>) -> Result<(), E> {
+        for bucket in 0..self.table.bucket_count() {
+            for at in 0..self.table.bucket(bucket).len() {
+                self.table.drop_loaded();
+                let record = self.record_at((bucket, at));
+                if !record.is_listed(self.stamp) {
+                    continue;
+                }
+                let (key, kind) = (redis_key(record), self.table.load(record).type_name());
+                let Some(paged) = self.paged((bucket, at)) else {
+                    put(RedisPart::Key(self.redis_value(record)))?;
+                    continue;
+                };
+                let (mut rank, mut nodes) = (paged.is_stream().then_some(0), 0);
+                while let Some(part) = self.next_part((bucket, at), &mut rank) {
+                    nodes += part.nodes;
+                }
+                put(RedisPart::Key((key, kind, self.paged((bucket, at)).map(|paged| paged.head(nodes)))))?;
+                let mut rank = Some(0);
+                while let Some(part) = self.next_part((bucket, at), &mut rank) {
+                    put(RedisPart::More(part.value))?;
+                }
+            }
+        }
+        Ok(())
     }
-    fn bucket_to_redis(&self, bucket: usize) -> impl Iterator<Item = RedisKey> {
-        self.table.bucket(bucket).iter().filter(|record| record.is_listed(self.stamp)).map(|record| {
-            let record = self.table.load(record);
-            let ((name, database), deadline) =
-                (database::split(record.key()), Some(record.deadline().0).filter(|at| *at != 0));
-            let key = rdb::Key { database: database.into(), name: name.into(), deadline };
-            let value = crate::commands::dump::encode(&self.table, record, self.stamp, usize::MAX);
-            (key, record.type_name(), value.ok())
-        })
+    fn record_at(&self, (bucket, at): (usize, usize)) -> &Record {
+        self.table.bucket(bucket).iter().nth(at).expect("the table does not change")
+    }
+    fn paged(&self, position: (usize, usize)) -> Option<Paged<'_>> {
+        Paged::of(&self.table, self.table.load(self.record_at(position)), self.stamp)
+    }
+    fn next_part(&mut self, position: (usize, usize), rank: &mut Option<usize>) -> Option<Part> {
+        self.table.drop_loaded();
+        let part = self.paged(position)?.next_part((*rank)?, STEP_BYTES);
+        *rank = part.next;
+        Some(part)
+    }
+    fn redis_value(&self, record: &Record) -> RedisKey {
+        let record = self.table.load(record);
+        let value = crate::commands::dump::encode(&self.table, record, self.stamp, usize::MAX);
+        (redis_key(record), record.type_name(), value.ok())
     }
 
     /// The commands that create its indexes.

@@ -59,7 +59,7 @@ impl<'a> Expiring<'a> {
         self.reader.tree(BY_TIME).at(self.expired_count()).map(|entry| Stamp(entry.key.order))
     }
     #[inline(never)]
-    pub(super) fn len(self) -> usize {
+    pub fn len(self) -> usize {
         self.stored().len().saturating_sub(self.expired_count())
     }
     #[inline(never)]

@@ -10,11 +10,24 @@ use quorate_resp::rdb::{self, Counters, Piece, write};
 /// Commands add to counts, and reply with them as signed numbers.
 const COUNT_MAX: u64 = 1 << 62;
 
-/// `load` gives the bytes of a stored value.
-pub(crate) fn encode(reader: Reader<'_>, load: &dyn Fn(&[u8]) -> Vec<u8>) -> write::Value {
+/// Adds the entries from `rank` on, until `out` has `bytes`. Returns the next rank and the number of nodes. `load` gives the bytes of a
+/// stored value.
+pub(crate) fn encode_entries(
+    reader: Reader<'_>,
+    (mut rank, bytes): (usize, usize),
+    load: &dyn Fn(&[u8]) -> Vec<u8>,
+    out: &mut write::Value,
+) -> (usize, u64) {
     let stream = Stream::of(reader);
-    let mut entries =
-        stream.entries().iter().map(|entry| (id_of(entry).0, stream.words(entry).map(load).collect()));
+    let entries = stream.entries().range(rank..stream.len()).inspect(|_| rank += 1);
+    let mut entries = entries.map(|entry| (id_of(entry).0, stream.words(entry).map(load).collect()));
+    let nodes = out.stream_nodes(&mut entries, bytes);
+    (rank, nodes)
+}
+
+/// Adds what follows the entries.
+pub(crate) fn encode_tail(reader: Reader<'_>, out: &mut write::Value) {
+    let stream = Stream::of(reader);
     let mut groups = Vec::new();
     for (name, group) in stream.groups() {
         let consumers = stream.consumers(group).map(|consumer| {
@@ -43,7 +56,8 @@ pub(crate) fn encode(reader: Reader<'_>, load: &dyn Fn(&[u8]) -> Vec<u8>) -> wri
         deleted_max: stream.meta.deleted_max.0,
         added: stream.meta.added,
     };
-    write::Value::stream(&mut entries, counters, &groups, false)
+    let first = stream.entries().at(0).map_or(0, |entry| id_of(entry).0);
+    out.stream_tail((stream.len() as u64, first), counters, &groups, false);
 }
 
 /// Adds a piece to the stream at `key`. Doing that again changes nothing.
