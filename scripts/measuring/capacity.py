@@ -195,6 +195,7 @@ class _Run:
         with self.step("Add a node"), self.load():
             joiner = cluster.start_joiner(cluster.nodes[0], 4)
             self.ctl("members", "add", "--member", cluster.config(joiner.id), *WAIT)
+            self.ctl("members", "add", "--group", "data", "--id", joiner.id, *WAIT)
             cluster.nodes.append(joiner)
         with self.step("Read and check all values"):
             self.verify()
@@ -232,7 +233,7 @@ def table(cases: list[Case], runs: Runs) -> str:
     if "steps" not in report:
         return "**The run failed.**\n"
     rows = [
-        [step["title"], f"{rounded(step['seconds'])} s", *(f"{rounded(step[of] / 1e6)} MB" if step[of] else "" for of in ("node_bytes", "tool_bytes"))]
+        [step["title"], *(f"{rounded(step[of] / 1e6)} MB" if step[of] else "" for of in ("node_bytes", "tool_bytes"))]
         for step in report["steps"]
     ]
-    return markdown(["Step", "Duration", "Peak memory of a node", "Peak memory of the command"], rows)
+    return markdown(["Step", "Peak memory of a node", "Peak memory of the command"], rows)
