@@ -103,7 +103,7 @@ fn a_graph_that_threads_have_built_and_repaired_finds_the_nearest_with_and_witho
         graph.set_entry(Graph::highest(COUNT, |row| deleted <= row));
         let mut hits = 0;
         for _ in 0..50 {
-            let (target, mut accepts) = (quantizer.target(point()), |owner: u32| owner % every == 0);
+            let (target, mut accepts) = (quantizer.target(point()), |owner: u32| owner.is_multiple_of(every));
             let filter = (1 < every).then_some(&mut accepts as &mut dyn FnMut(u32) -> bool);
             let found = graph.search(&rows, &target, Reach { breadth: 64, radius: 0.0 }, filter);
             let mut all = Vec::from_iter((deleted..COUNT).filter(|row| row % every == 0));

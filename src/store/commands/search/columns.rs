@@ -248,6 +248,7 @@ impl Columns {
         }
         let (counted, place) = (terms.counted(), (field, self.schema.stemming(field).is_some()));
         let dictionary = self.dictionary_mut(field);
+        dictionary.prefetch(counted.iter().map(|(id, _)| *id));
         let count =
             |(id, count): &&(u32, u32)| dictionary.count(place, slot, *id, sign as i64 * i64::from(*count));
         let (words, column) = (counted.iter().filter(count).count(), &mut self.all[field]);
@@ -263,6 +264,8 @@ impl Columns {
         let Frequencies { terms, length } =
             if is_scored { Frequencies::of(self, data) } else { Frequencies::default() };
         let mut highest = 0;
+        let impacts = terms.iter().flat_map(|((form, id), _)| self.text.impacts(*form, *id));
+        impacts.for_each(|impacts| impacts.all.prefetch());
         for (term, frequency) in &terms {
             let term: (Form, u32) = *term;
             self.text.set_impact(term, slot, *frequency, is_member);

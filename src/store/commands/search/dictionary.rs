@@ -3,11 +3,14 @@
 use super::postings::{Impacts, Postings};
 use super::score::Form;
 use super::text::{Stemming, stem};
+use crate::table::prefetch::Lines;
 use quorate_learn::nearest::Pages;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
+
+const LISTS_PER_PAGE: usize = 512;
 
 /// A word or a tag.
 pub(super) type Term = Arc<[u8]>;
@@ -62,7 +65,8 @@ pub(crate) struct Dictionary {
     /// A B-tree, because a hash table would pause the shard when it grows.
     ids: BTreeMap<Term, u32>,
     pub(super) words: Pages<Word>,
-    lists: Pages<Lists>,
+    /// In pages of `LISTS_PER_PAGE`, for the same reason.
+    lists: Vec<Vec<Lists>>,
     /// All ids are below this.
     pub(super) end: u32,
     free: Vec<u32>,
@@ -70,7 +74,7 @@ pub(crate) struct Dictionary {
 
 impl Default for Dictionary {
     fn default() -> Dictionary {
-        let (words, lists) = (Pages::new(1, 8 << 10), Pages::new(1, 32 << 10));
+        let (words, lists) = (Pages::new(1, 8 << 10), Vec::new());
         Dictionary { ids: BTreeMap::new(), words, lists, end: 0, free: Vec::new() }
     }
 }
@@ -90,7 +94,30 @@ impl Dictionary {
     }
     #[inline]
     fn lists(&self, id: u32) -> &Lists {
-        &self.lists.get(id).expect("the id is in use")[0]
+        &self.lists[id as usize / LISTS_PER_PAGE][id as usize % LISTS_PER_PAGE]
+    }
+    #[inline]
+    fn lists_mut(&mut self, id: u32) -> &mut Lists {
+        &mut self.lists[id as usize / LISTS_PER_PAGE][id as usize % LISTS_PER_PAGE]
+    }
+    /// Makes room for an id.
+    fn reserve(&mut self, id: u32) {
+        while self.end <= id {
+            if (self.end as usize).is_multiple_of(LISTS_PER_PAGE) {
+                self.lists.push(Vec::new());
+            }
+            self.lists[self.end as usize / LISTS_PER_PAGE].push(Lists::default());
+            self.end += 1;
+        }
+    }
+    /// Starts loading what `count` and `set_impact` write for these terms, so that their cache misses overlap.
+    #[inline]
+    pub fn prefetch(&self, ids: impl Iterator<Item = u32> + Clone) {
+        ids.clone().for_each(|id| Lines::of(self.lists(id)).prefetch());
+        for lists in ids.map(|id| self.lists(id)) {
+            lists.uses.first().into_iter().for_each(|it| it.postings.prefetch());
+            lists.impacts[0].iter().for_each(|it| Lines::of(&**it).prefetch_first());
+        }
     }
     #[inline]
     pub fn text(&self, id: u32) -> &Term {
@@ -125,18 +152,18 @@ impl Dictionary {
         if language.is_some() && self.word(id).stem.is_none() {
             let stem = self.intern(&stem(language, text), is_stopword);
             self.words.get_mut(id)[0].stem = Some(stem);
-            self.lists.get_mut(stem)[0].stemmed += 1;
+            self.lists_mut(stem).stemmed += 1;
         }
         id
     }
 
     /// Gives an unused id its word.
     pub(super) fn restore(&mut self, id: u32, word: Word, is_stopword: &dyn Fn(&[u8]) -> bool) {
-        self.end = self.end.max(id + 1);
+        self.reserve(id.max(word.stem.unwrap_or(0)));
         let Some(text) = &word.text else { return self.free.push(id) };
-        self.lists.get_mut(id)[0].is_stopword = is_stopword(text);
+        self.lists_mut(id).is_stopword = is_stopword(text);
         self.ids.insert(text.clone(), id);
-        word.stem.into_iter().for_each(|stem| self.lists.get_mut(stem)[0].stemmed += 1);
+        word.stem.into_iter().for_each(|stem| self.lists_mut(stem).stemmed += 1);
         self.words.get_mut(id)[0] = word;
     }
 
@@ -150,36 +177,36 @@ impl Dictionary {
         occurrences: i64,
     ) -> bool {
         let stem = if is_stemmed { self.stem(id) } else { id };
-        let own = self.lists.get_mut(id)[0].of_mut(field);
+        let own = self.lists_mut(id).of_mut(field);
         let before = own.occurrences;
         (own.occurrences, own.is_stemmed) = (before.wrapping_add_signed(occurrences), is_stemmed);
         let has_changed = before == 0 || own.occurrences == 0;
-        let of_stem = if stem == id { own } else { self.lists.get_mut(stem)[0].of_mut(field) };
+        let of_stem = if stem == id { own } else { self.lists_mut(stem).of_mut(field) };
         of_stem.postings.set(slot, 0 < occurrences);
         has_changed
     }
 
     #[inline]
     pub(super) fn set_impact(&mut self, (form, id): (Form, u32), slot: u32, frequency: u64, is_member: bool) {
-        let impacts = &mut self.lists.get_mut(id)[0].impacts[form as usize];
+        let impacts = &mut self.lists_mut(id).impacts[form as usize];
         impacts.get_or_insert_default().set(slot, frequency, is_member);
         impacts.take_if(|impacts| impacts.all.is_empty());
     }
 
     /// Frees a word that was counted out, and its stem, unless they are still in use.
     pub fn collect(&mut self, id: u32) {
-        let lists = &mut self.lists.get_mut(id)[0];
+        let lists = self.lists_mut(id);
         lists.uses.retain(|it| 0 < it.occurrences || !it.postings.is_empty());
         let needs_stem = lists.uses.iter().any(|it| it.is_stemmed && 0 < it.occurrences);
         if let Some(stem) = self.word(id).stem.filter(|_| !needs_stem) {
             self.words.get_mut(id)[0].stem = None;
-            self.lists.get_mut(stem)[0].stemmed -= 1;
+            self.lists_mut(stem).stemmed -= 1;
             self.collect(stem);
         }
         let lists = self.lists(id);
         if lists.uses.is_empty() && lists.stemmed == 0 && self.word(id).text.is_some() {
             let text = self.words.get_mut(id)[0].text.take().expect("it was just checked");
-            self.lists.get_mut(id)[0] = Lists::default();
+            *self.lists_mut(id) = Lists::default();
             self.ids.remove(&text);
             self.free.push(id);
         }

@@ -1,5 +1,6 @@
 //! [`Postings`]: a set of slots. [`Impacts`] also knows how often each document has a term.
 
+use crate::table::prefetch::word;
 use roaring::RoaringBitmap;
 use smallvec::SmallVec;
 use std::borrow::Cow;
@@ -56,6 +57,15 @@ impl Postings {
                 Cow::Owned(Slots::from_sorted_iter(slots.iter().copied()).expect("they are sorted"))
             }
             Postings::Many(slots) => Cow::Borrowed(slots),
+        }
+    }
+
+    /// Starts loading the place of a further slot.
+    #[inline]
+    pub fn prefetch(&self) {
+        match self {
+            Postings::Few(slots) => slots.last().into_iter().for_each(word),
+            Postings::Many(slots) => word(&**slots),
         }
     }
 
