@@ -95,7 +95,7 @@ def _add_common_arguments(parser: argparse.ArgumentParser) -> None:
     )
     add("--etcd", type=Path, metavar="FILE", help="default: from the PATH")
     add("--libraries-python", type=Path, metavar="FILE", help="a Python with the soak's client libraries (default: that of scripts/check-libraries)")
-    add("--vectors-python", type=Path, metavar="FILE", help="a Python with faiss-cpu, onnxruntime, tokenizers, huggingface_hub and psycopg")
+    add("--vectors-python", type=Path, metavar="FILE", help="a Python with faiss-cpu, onnxruntime, tokenizers<1, huggingface_hub and psycopg")
     add("--package-python", type=Path, metavar="FILE", help="a Python with the measured build's wheel, scikit-learn, matplotlib and byzfl")
 
 
