@@ -188,11 +188,11 @@ impl Quantizer {
         mut visit: impl FnMut(u32, [f64; 2]),
     ) {
         let (a, a_error) = (f64::from(target.head.length), f64::from(target.head.error));
-        // The limit as a Euclidean distance, so that excluding a code takes no square root.
+        // The limit as a Euclidean distance, so that excluding a code takes no square root. The margins exceed those of `bounds_of`.
         let radius = match self.metric {
-            Metric::L2 => ((limit + TINY) / (1.0 - self.summing())).max(0.0).sqrt(),
+            Metric::L2 => ((limit + 2.0 * TINY) / (1.0 - self.summing())).max(0.0).sqrt(),
             Metric::Cosine if limit < 2.0 => {
-                (2.0 * (limit + 2.0 * UNIT_TOLERANCE + self.summing())).max(0.0).sqrt()
+                (2.0 * (limit + 3.0 * UNIT_TOLERANCE + self.summing())).max(0.0).sqrt()
             }
             _ => f64::INFINITY,
         };

@@ -21,6 +21,8 @@ const SAVE_CHECK_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
 /// A state that stops short of its saved indexes for this long is not going to reach them.
 const REPLAY_PATIENCE: Duration = Duration::from_secs(30);
+/// Stands for the number of a compaction when the group is dropped.
+const DROPPED: u64 = u64::MAX;
 
 enum Done {
     Graph,
@@ -93,7 +95,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     /// Returns whether the files of a dropped group are gone.
     pub(super) fn drop_indexes(&mut self, shared: &mut Shared) -> bool {
-        let is_done = self.erase_indexes(u64::MAX);
+        let is_done = self.erase_indexes(DROPPED);
         if !is_done {
             self.tend_indexes(shared);
             shared.is_blocked = true;
@@ -158,7 +160,10 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             shared.warnings.push(why);
             indexing.files_at = shared.now.after(RETRY_PAUSE);
         }
-        self.publish(shared);
+        // A dropped group has left the totals.
+        if indexing.erase != DROPPED {
+            self.publish(shared);
+        }
     }
 
     /// Returns whether the state has just caught up with its saved indexes.

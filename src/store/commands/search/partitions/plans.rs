@@ -8,7 +8,7 @@ use crate::commands::search::cost::Meter;
 use crate::commands::search::explain;
 use crate::commands::search::request::Request;
 use bytes::Bytes;
-use quorate_core::base::level;
+use quorate_core::base::{Arrange, level};
 use quorate_resp::batch::Command;
 use quorate_resp::reply::Writer;
 use quorate_resp::{Op, read};
@@ -17,7 +17,8 @@ impl Scatter<'_> {
     pub async fn explain(&mut self, command: &Command<'_>) -> Result<Bytes, Stop> {
         let args = command.without_first_argument().args();
         self.set_command(Op::FtSearch, &Vec::from_iter(args.clone()));
-        let answers = self.answers_to(Question::Plan).await?;
+        let mut answers = self.answers_to(Question::Plan).await?;
+        answers.arrange_by_key(|(group, _)| *group);
         let schema = self.schema()?;
         let request = Request::parse(Op::FtSearch, args, &schema, level::CAPACITY, &Meter::default())?;
         let mut text = explain::tree(&schema, &request.query);
@@ -43,7 +44,8 @@ impl Scatter<'_> {
             return Err(error("FT.PROFILE takes an index, SEARCH or AGGREGATE, and then QUERY with the query and its options").into());
         }
         self.set_command(op, &Vec::from_iter(args.0));
-        let answers = self.answers_to(Question::Profile).await?;
+        let mut answers = self.answers_to(Question::Profile).await?;
+        answers.arrange_by_key(|(group, _)| *group);
         let (results, mut reply) = (self.read().await?, Vec::new());
         let out = &mut Writer::new(&mut reply, self.version());
         if out.is_resp3() {
