@@ -3,7 +3,6 @@
 pub(crate) mod compaction;
 mod embedded;
 pub(crate) mod hooks;
-mod indexes;
 mod participant;
 pub(crate) mod storage;
 pub mod transfer;
@@ -402,7 +401,7 @@ impl StateMachine for Keyspace {
         self.state.table.drop_loaded();
     }
     fn size_bytes(&self) -> u64 {
-        self.state.table.used_memory() - self.state.local.search.bounds
+        self.state.table.used_memory()
     }
     fn reclaim(&mut self, budget: usize) -> usize {
         self.state.table.drop_step(budget)
@@ -445,7 +444,7 @@ impl StateMachine for Keyspace {
         self.state.table.inherit(old);
         crate::commands::resize::target::reload(&mut self.state);
         crdt::reload(&mut self.state);
-        search::restore(&mut self.state);
+        search::reload(&mut self.state);
         acl::publish(&self.state);
         self.parts = Parts::load(&self.state);
         self.update_announcement();

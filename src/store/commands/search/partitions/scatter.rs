@@ -132,8 +132,6 @@ pub fn scatter<'a>(
             Op::FtAlter => scatter.alter().await,
             Op::FtAliasadd | Op::FtAliasupdate | Op::FtAliasdel => scatter.change_alias().await,
             Op::FtHybrid => scatter.hybrid(&command).await,
-            Op::FtExplain => scatter.explain(&command).await,
-            Op::FtProfile => scatter.profile(&command).await,
             Op::FtCursor => scatter.continue_cursor(&command).await,
             op if needs_coordinator(op, command.args()) => scatter.begin_cursor(&command).await,
             _ => scatter.read().await,
@@ -160,11 +158,8 @@ impl Scatter<'_> {
 
     /// From now on the partitions get an aggregation with these arguments after the name.
     pub fn aggregate(&mut self, args: &[&[u8]]) {
-        self.set_command(Op::FtAggregate, args);
-    }
-
-    pub fn set_command(&mut self, op: Op, args: &[&[u8]]) {
-        self.command = frame(op as u8, self.command().flags, &[&[&self.name[..]], args].concat());
+        self.command =
+            frame(Op::FtAggregate as u8, self.command().flags, &[&[&self.name[..]], args].concat());
     }
 
     pub fn version(&self) -> Version {
@@ -313,9 +308,7 @@ impl Scatter<'_> {
 
     pub async fn read(&mut self) -> Result<Bytes, Stop> {
         if self.command().op == Op::FtInfo {
-            return Ok(merge::info(&self.answers_to(Question::Info).await?, self.version())
-                .ok_or_else(malformed)?
-                .into());
+            return Ok(merge::info(&self.answers().await?, self.version()).ok_or_else(malformed)?.into());
         }
         let matches = self.matches().await?;
         let may_retry = self.command().op == Op::FtAggregate
@@ -345,7 +338,7 @@ impl Scatter<'_> {
     }
 
     pub async fn matches(&mut self) -> Result<Matches, Stop> {
-        let answers = self.answers_to(Question::Matches).await?;
+        let answers = self.answers().await?;
         contained(|| Matches::of(&self.command(), &self.schema()?, &answers))
     }
 
@@ -356,10 +349,10 @@ impl Scatter<'_> {
         Ok((results.total, contained(|| results.reply(self.version()))?))
     }
 
-    pub async fn answers_to(&mut self, question: Question) -> Result<Answers, Stop> {
+    async fn answers(&mut self) -> Result<Answers, Stop> {
         let (mut attempts, mut is_resolved) = (0, false);
         loop {
-            match self.attempt(question).await {
+            match self.attempt().await {
                 Err(Stop::Alias(index)) if !is_resolved => {
                     self.aim(&index);
                     is_resolved = true;
@@ -375,10 +368,10 @@ impl Scatter<'_> {
         }
     }
 
-    async fn attempt(&mut self, question: Question) -> Result<Answers, Stop> {
+    async fn attempt(&mut self) -> Result<Answers, Stop> {
         (self.definition, self.corpora) = Default::default();
-        if question != Question::Matches {
-            return self.ask_all(question).await;
+        if self.command().op == Op::FtInfo {
+            return self.ask_all(Question::Info).await;
         }
         let mut answers = self.ask_all(Question::Matches).await?;
         let decode = |(group, answer): &(GroupId, Bytes)| {
