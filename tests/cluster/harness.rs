@@ -559,7 +559,8 @@ pub fn free_base(count: u16) -> u16 {
     let first = (std::process::id() % 88) as u16;
     loop {
         let base = 10_000 + (first + NEXT_BASE.fetch_add(1, Ordering::Relaxed) % 88) % 88 * 250;
-        if !lock(&TAKEN_BASES).contains(&base) && launch::are_ports_free(base, count) {
+        // A test may add nodes later.
+        if !lock(&TAKEN_BASES).contains(&base) && launch::are_ports_free(base, count + 8) {
             return base;
         }
     }
